@@ -19,8 +19,7 @@ use leveret_engine::view::{Alarm, PeerAlarm};
 use leveret_frontend::Event;
 use parking_lot::Mutex;
 
-use crate::node::Node;
-use crate::state::{Armed, ConnectionHandle, Timer};
+use crate::state::{Armed, ConnectionHandle, NodeState, Peers, Timer};
 
 /// How often a node repeats its alarm and reviews those of its peers, in milliseconds.
 const REPEAT_MS: u64 = 500;
@@ -28,9 +27,10 @@ const REPEAT_MS: u64 = 500;
 /// How long the alarm of a peer applies without being repeated, in milliseconds.
 const SILENCE_MS: u64 = 5_000;
 
-/// The resource alarms of all nodes, as this one knows them.
-#[derive(Default)]
+/// The resource alarms of all nodes, as this node knows them.
 pub(crate) struct Alarms {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
     raised: Mutex<Raised>,
     armed: Armed,
 }
@@ -68,6 +68,15 @@ impl Raised {
 }
 
 impl Alarms {
+    pub(crate) fn new(state: &Arc<NodeState>) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            raised: Mutex::default(),
+            armed: Armed::default(),
+        })
+    }
+
     /// Tells a client that has just come, if there is an alarm. Locked meanwhile: otherwise it could hear of the end first.
     pub(crate) fn notify_client(&self, client: &ConnectionHandle) {
         let raised = self.raised.lock();
@@ -81,35 +90,33 @@ impl Alarms {
     pub(crate) fn reason(&self) -> Option<Arc<str>> {
         self.raised.lock().reason()
     }
-}
 
-impl Node {
     /// Raises or clears the resource alarm of this node: publishers of all nodes are blocked while there is a reason, such as
     /// `low on memory`.
-    pub fn set_alarm(&self, reason: Option<Arc<str>>) {
+    pub(crate) fn set_alarm(&self, reason: Option<Arc<str>>) {
         self.change_alarms(|raised| {
             if raised.own == reason {
                 return;
             }
             self.broadcast_alarm(reason.as_ref());
             raised.own = reason;
-            if self.membership().is_some() {
-                self.timers.arm(Timer::Alarms, &self.alarms.armed, Some(Timestamp(0)));
+            if self.peers.membership().is_some() {
+                self.state.timers().arm(Timer::Alarms, &self.armed, Some(Timestamp(0)));
             }
         });
     }
 
     /// Whether this node has an alarm itself.
     #[must_use]
-    pub fn has_alarm(&self) -> bool {
-        self.alarms.raised.lock().own.is_some()
+    pub(crate) fn has_alarm(&self) -> bool {
+        self.raised.lock().own.is_some()
     }
 
     /// The alarms of peers that block the publishers of this node.
     #[must_use]
-    pub fn peer_alarms(&self) -> Vec<PeerAlarm> {
+    pub(crate) fn peer_alarms(&self) -> Vec<PeerAlarm> {
         let mut alarms = Vec::new();
-        for (node, reason) in self.alarms.raised.lock().applying() {
+        for (node, reason) in self.raised.lock().applying() {
             // Peers send the text of `connection.blocked`, which names the resources.
             let resources = [Alarm::Disk, Alarm::Memory].into_iter();
             let low = resources.filter(|alarm| reason.contains(alarm.resource()));
@@ -133,7 +140,7 @@ impl Node {
     pub(crate) fn send_alarm_to(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
         self.change_alarms(|raised| {
             if raised.own.is_some() {
-                self.send_frame(node, Frame::Alarm(raised.own.clone()));
+                self.peers.send_frame(node, Frame::Alarm(raised.own.clone()));
             }
             let before = raised.incarnations.insert(node, incarnation);
             if before.is_some_and(|before| before != incarnation) {
@@ -145,8 +152,8 @@ impl Node {
     }
 
     /// Repeats the alarm of this node and reviews those of its peers.
-    pub(crate) fn tick_alarms(&self, now: Timestamp) {
-        self.alarms.armed.reset();
+    pub(crate) fn tick(&self, now: Timestamp) {
+        self.armed.reset();
         self.change_alarms(|raised| {
             if raised.own.is_some() {
                 self.broadcast_alarm(raised.own.as_ref());
@@ -158,26 +165,26 @@ impl Node {
     /// Decides which alarms of peers apply, and schedules the next review while there is any alarm.
     fn review_alarms(&self, raised: &mut Raised, now: Timestamp) {
         // A 0.1.0 peer does not repeat its alarm, so at level 0 a connection to it counts as well.
-        let is_v0 = self.feature_level() < FeatureLevel::V1;
-        let connected = if is_v0 { self.connected_nodes() } else { Vec::new() };
+        let is_v0 = self.peers.feature_level() < FeatureLevel::V1;
+        let connected = if is_v0 { self.peers.connected_nodes() } else { Vec::new() };
         let metadata = self.peers.metadata();
         for (node, reported) in &mut raised.peers {
             let is_heard = reported.is_fresh(now) || connected.contains(node);
             reported.applies = is_heard && metadata.is_live(*node);
         }
         if raised.own.is_some() || !raised.peers.is_empty() {
-            self.timers.arm(Timer::Alarms, &self.alarms.armed, Some(now.plus(REPEAT_MS)));
+            self.state.timers().arm(Timer::Alarms, &self.armed, Some(now.plus(REPEAT_MS)));
         }
     }
 
     fn broadcast_alarm(&self, reason: Option<&Arc<str>>) {
-        for node in self.connected_nodes() {
-            self.send_frame(node, Frame::Alarm(reason.cloned()));
+        for node in self.peers.connected_nodes() {
+            self.peers.send_frame(node, Frame::Alarm(reason.cloned()));
         }
     }
 
     fn change_alarms(&self, change: impl FnOnce(&mut Raised)) {
-        let mut raised = self.alarms.raised.lock();
+        let mut raised = self.raised.lock();
         let before = raised.reason();
         let mut ended: Vec<_> = raised.applying().map(|(node, _)| node).collect();
         change(&mut raised);
@@ -195,7 +202,7 @@ impl Node {
         if reason == before {
             return;
         }
-        for handle in self.connections.all() {
+        for handle in self.state.connections().all() {
             handle.mailbox.post(Event::Alarm(reason.clone()));
         }
     }

@@ -14,11 +14,11 @@ use leveret_engine::{AuthError, PeerAddress, Timestamp, User};
 use parking_lot::Mutex;
 use tracing::warn;
 
-use crate::node::Node;
+use self::admission::Admission;
+use self::passwords::Passwords;
+use crate::state::NodeState;
 
-pub(crate) use self::admission::Admission;
 pub use self::passwords::BlockingRunner;
-pub(crate) use self::passwords::Passwords;
 
 /// How long failed logins of an address count, in milliseconds.
 const FAILURES_COUNT_MS: u64 = 60_000;
@@ -26,10 +26,17 @@ const FAILURES_COUNT_MS: u64 = 60_000;
 /// Addresses whose failures are remembered at once; each costs about a hundred bytes. Those beyond it are not held back.
 const ADDRESSES_MAX: usize = 10_000;
 
-/// The counts of this node.
-pub(crate) struct Logins(Mutex<Inner>, OnceLock<Arc<dyn TokenValidator>>);
+/// Authenticates users and enforces the limits on connections, channels and failed logins.
+pub(crate) struct Authenticator {
+    state: Arc<NodeState>,
+    logins: Mutex<Logins>,
+    tokens: OnceLock<Arc<dyn TokenValidator>>,
+    passwords: Passwords,
+    admission: Admission,
+}
 
-pub(crate) struct Inner {
+/// The login counters and the recent failures of each address.
+struct Logins {
     /// Failed logins of an address within the time they count, after which it is held back.
     failures_max: Option<u32>,
     amqp: Counts,
@@ -50,26 +57,11 @@ struct Failures {
 }
 
 impl Logins {
-    pub(crate) fn new(failures_max: Option<u32>) -> Self {
+    fn new(failures_max: Option<u32>) -> Self {
         let (amqp, http) = (Counts::default(), Counts::default());
-        let inner = Inner { failures_max, amqp, http, failures: HashMap::default() };
-        Self(Mutex::new(inner), OnceLock::new())
+        Self { failures_max, amqp, http, failures: HashMap::default() }
     }
 
-    /// The user of a token, if the login shows one and tokens are read here.
-    fn by_token(
-        &self,
-        login: &LoginRequest<'_>,
-        now: Timestamp,
-    ) -> Option<Result<Arc<User>, AuthError>> {
-        let tokens = self.1.get()?;
-        let Credentials::Password(password) = login.proof else { return None };
-        let token = str::from_utf8(password).ok().filter(|text| is_token(text))?;
-        Some(tokens.user(token, now).map(Arc::new).map_err(AuthError::from))
-    }
-}
-
-impl Inner {
     fn counts(&mut self, protocol: LoginProtocol) -> &mut Counts {
         match protocol {
             LoginProtocol::Amqp => &mut self.amqp,
@@ -101,25 +93,43 @@ impl Inner {
     }
 }
 
-impl Node {
+impl Authenticator {
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        login_failures_max: Option<u32>,
+        connection_max: Option<u64>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            logins: Mutex::new(Logins::new(login_failures_max)),
+            tokens: OnceLock::default(),
+            passwords: Passwords::default(),
+            admission: Admission::new(connection_max),
+        })
+    }
+
     /// Lets somebody in, or says why not.
     ///
     /// # Errors
     /// [`AuthError`]; clients are not told which.
-    pub fn log_in(&self, login: &LoginRequest<'_>, now: Timestamp) -> Result<Arc<User>, AuthError> {
+    pub(crate) fn log_in(
+        &self,
+        login: &LoginRequest<'_>,
+        now: Timestamp,
+    ) -> Result<Arc<User>, AuthError> {
         // Everybody on this machine has the same address, and so have all who come through a proxy on it.
-        if !login.loopback && self.logins.0.lock().is_held_back(login.address, now) {
-            self.logins.0.lock().counts(login.protocol).failed += 1;
+        if !login.loopback && self.logins.lock().is_held_back(login.address, now) {
+            self.logins.lock().counts(login.protocol).failed += 1;
             return Err(AuthError::TooManyFailures);
         }
         let peer = PeerAddress { loopback: login.loopback };
-        let user = self.logins.by_token(login, now).unwrap_or_else(|| match login.proof {
+        let user = self.by_token(login, now).unwrap_or_else(|| match login.proof {
             Credentials::Password(password) => self.check_password(login.user, password, peer),
             Credentials::Certificate => {
-                self.topology.read().authenticate_external(login.user, peer)
+                self.state.topology().read().authenticate_external(login.user, peer)
             }
         });
-        let mut logins = self.logins.0.lock();
+        let mut logins = self.logins.lock();
         let Ok(_) = &user else {
             logins.counts(login.protocol).failed += 1;
             if !login.loopback && logins.note_failure(login.address, now) {
@@ -136,15 +146,15 @@ impl Node {
     }
 
     /// From now on passwords that are bearer tokens are read by `tokens`, once and for all.
-    pub fn set_tokens(&self, tokens: Arc<dyn TokenValidator>) {
+    pub(crate) fn set_tokens(&self, tokens: Arc<dyn TokenValidator>) {
         // Only the server does it, when it starts.
-        let _ = self.logins.1.set(tokens);
+        let _ = self.tokens.set(tokens);
     }
 
     /// How many logins there were by each protocol.
     #[must_use]
-    pub fn login_counts(&self) -> Vec<LoginCounts> {
-        let logins = self.logins.0.lock();
+    pub(crate) fn login_counts(&self) -> Vec<LoginCounts> {
+        let logins = self.logins.lock();
         let of = |protocol, counts: Counts| LoginCounts {
             protocol,
             succeeded: counts.succeeded,
@@ -154,42 +164,60 @@ impl Node {
     }
 
     /// Begins to count logins anew.
-    pub fn reset_login_counts(&self) {
-        let mut logins = self.logins.0.lock();
+    pub(crate) fn reset_login_counts(&self) {
+        let mut logins = self.logins.lock();
         (logins.amqp, logins.http) = (Counts::default(), Counts::default());
     }
 
     /// Changes how many logins of an address may fail within a minute; `None` is without limit.
-    pub fn set_login_failures_max(&self, max: Option<u32>) {
-        self.logins.0.lock().failures_max = max;
+    pub(crate) fn set_login_failures_max(&self, max: Option<u32>) {
+        self.logins.lock().failures_max = max;
     }
 
     /// From now on `aside` checks passwords with slow hashes, once and for all.
-    pub fn set_blocking_runner(&self, aside: BlockingRunner) {
+    pub(crate) fn set_blocking_runner(&self, aside: BlockingRunner) {
         // Only the server does it, when it starts.
         self.passwords.set_blocking_runner(aside);
     }
 
     /// The user of a name and password.
-    pub(crate) fn check_password(
+    fn check_password(
         &self,
         name: &str,
         password: &[u8],
         peer: PeerAddress,
     ) -> Result<Arc<User>, AuthError> {
-        let user = self.topology.read().user(name).cloned();
+        let user = self.state.topology().read().user(name).cloned();
         let hash = user.as_ref().and_then(|user| Some((user, user.password.as_ref()?)));
         let Some((user, hash)) = hash.filter(|(_, hash)| hash.algorithm().is_slow()) else {
-            return self.topology.read().authenticate(name, password, peer);
+            return self.state.topology().read().authenticate(name, password, peer);
         };
         if !self.passwords.is_cached(user, password) {
             if !self.passwords.verify(hash, password) {
                 return Err(AuthError::InvalidCredentials);
             }
-            let quick = PasswordHash::new(HashAlgorithm::Sha256, password, self.random_bytes());
+            let quick =
+                PasswordHash::new(HashAlgorithm::Sha256, password, self.state.random_bytes());
             self.passwords.remember(user, hash, quick);
         }
-        self.topology.read().authenticate_external(name, peer)
+        self.state.topology().read().authenticate_external(name, peer)
+    }
+
+    /// The user of a token, if the login shows one and tokens are read here.
+    fn by_token(
+        &self,
+        login: &LoginRequest<'_>,
+        now: Timestamp,
+    ) -> Option<Result<Arc<User>, AuthError>> {
+        let tokens = self.tokens.get()?;
+        let Credentials::Password(password) = login.proof else { return None };
+        let token = str::from_utf8(password).ok().filter(|text| is_token(text))?;
+        Some(tokens.user(token, now).map(Arc::new).map_err(AuthError::from))
+    }
+
+    /// Returns the counts of connections and channels, with their limits.
+    pub(crate) fn admission(&self) -> &Admission {
+        &self.admission
     }
 }
 
@@ -205,8 +233,7 @@ mod tests {
 
     #[test]
     fn an_address_that_fails_too_often_is_held_back_for_a_while_and_others_are_not() {
-        let logins = Logins::new(Some(3));
-        let mut inner = logins.0.lock();
+        let mut inner = Logins::new(Some(3));
         let at = |ms: u64| Timestamp(1_000_000 + ms);
         assert!(!inner.note_failure("a", at(0)));
         assert!(!inner.note_failure("a", at(1)));
@@ -224,8 +251,7 @@ mod tests {
 
     #[test]
     fn no_more_addresses_are_remembered_than_there_is_room_for() {
-        let logins = Logins::new(Some(1));
-        let mut inner = logins.0.lock();
+        let mut inner = Logins::new(Some(1));
         for n in 0..ADDRESSES_MAX {
             assert!(inner.note_failure(&n.to_string(), Timestamp(5)));
         }

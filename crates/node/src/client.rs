@@ -7,11 +7,23 @@ mod session;
 
 use std::sync::Arc;
 
+use leveret_engine::auth::User;
 use leveret_engine::{Command, Timestamp};
-use leveret_frontend::{ConnectionConfig, Peer, Protocol};
+use leveret_frontend::{ConnectionConfig, Mechanism, Peer, Protocol};
 
-use crate::node::Node;
-use crate::state::{ConnectionHandle, Endpoints};
+use self::commands::ClientCommands;
+use crate::alarms::Alarms;
+use crate::auth::Authenticator;
+use crate::dedup::Deduplicator;
+use crate::dispatch::Dispatcher;
+use crate::events::Events;
+use crate::executor::QueueExecutor;
+use crate::metadata::MetadataApplier;
+use crate::proposals::{Deletions, MetadataProposer, PeerAcks};
+use crate::proxy::{LeaderProxy, OriginProxy, ProxyCoordinator, ProxyTable};
+use crate::routing::Router;
+use crate::state::{ConnectionHandle, Endpoints, NodeState, Peers};
+use crate::stats::Stats;
 
 #[cfg(test)]
 pub(crate) use self::batch::Batches;
@@ -19,30 +31,112 @@ pub(crate) use self::batch::Batches;
 pub(crate) use self::broker::NodeBroker;
 pub use self::session::ClientSession;
 
-impl Node {
-    pub(crate) fn open_session_with<P: Protocol>(
+/// The parts of the node that client sessions call. Each session holds a reference to it.
+pub(crate) struct ClientServices {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    stats: Arc<Stats>,
+    auth: Arc<Authenticator>,
+    alarms: Arc<Alarms>,
+    events: Arc<Events>,
+    proposer: Arc<MetadataProposer>,
+    deletions: Arc<Deletions>,
+    dedup: Arc<Deduplicator>,
+    executor: Arc<QueueExecutor>,
+    proxies: Arc<ProxyTable>,
+    leader: Arc<LeaderProxy>,
+    origin: Arc<OriginProxy>,
+    router: Arc<Router>,
+    dispatcher: Arc<Dispatcher>,
+    commands: Arc<ClientCommands>,
+}
+
+impl ClientServices {
+    #[expect(clippy::too_many_arguments, reason = "one for each lower owner that it calls")]
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        stats: &Arc<Stats>,
+        auth: &Arc<Authenticator>,
+        alarms: &Arc<Alarms>,
+        events: &Arc<Events>,
+        proposer: &Arc<MetadataProposer>,
+        deletions: &Arc<Deletions>,
+        acks: &Arc<PeerAcks>,
+        dedup: &Arc<Deduplicator>,
+        executor: &Arc<QueueExecutor>,
+        proxies: &Arc<ProxyTable>,
+        leader: &Arc<LeaderProxy>,
+        origin: &Arc<OriginProxy>,
+        coordinator: &Arc<ProxyCoordinator>,
+        router: &Arc<Router>,
+        dispatcher: &Arc<Dispatcher>,
+        applier: &Arc<MetadataApplier>,
+    ) -> Arc<Self> {
+        let commands =
+            ClientCommands::new(state, proposer, acks, executor, origin, coordinator, applier);
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            stats: Arc::clone(stats),
+            auth: Arc::clone(auth),
+            alarms: Arc::clone(alarms),
+            events: Arc::clone(events),
+            proposer: Arc::clone(proposer),
+            deletions: Arc::clone(deletions),
+            dedup: Arc::clone(dedup),
+            executor: Arc::clone(executor),
+            proxies: Arc::clone(proxies),
+            leader: Arc::clone(leader),
+            origin: Arc::clone(origin),
+            router: Arc::clone(router),
+            dispatcher: Arc::clone(dispatcher),
+            commands,
+        })
+    }
+
+    /// Registers a connection and returns its session.
+    pub(crate) fn open_session<P: Protocol>(
         self: &Arc<Self>,
         config: Arc<ConnectionConfig>,
         peer: Peer,
         endpoints: Endpoints,
         now: Timestamp,
     ) -> ClientSession<P> {
-        let id = self.ids.connection();
+        let id = self.state.ids().connection();
         let connection = P::new(id, config, peer, now);
         let handle = Arc::new(ConnectionHandle::new(id, endpoints));
-        self.connections.add(&handle);
+        self.state.connections().add(&handle);
         self.alarms.notify_client(&handle);
         ClientSession::new(Arc::clone(self), connection, handle)
     }
 
     /// The socket of a connection is gone and its session has given back what it held.
     pub(crate) fn disconnected(&self, handle: &ConnectionHandle, now: Timestamp) {
-        self.connections.remove(handle.id);
-        self.end_producers_of(handle, now);
-        self.admission.release(handle.id);
-        self.retired.add(handle);
+        self.state.connections().remove(handle.id);
+        self.origin.publishes().end_producers_of(handle, now);
+        self.auth.admission().release(handle.id);
+        self.stats.connections().add(handle);
         let command = Command::DeleteOwned { connection: handle.id };
         // Nobody waits for this any more.
-        let _ = self.propose(command, now, Box::new(|_| {}));
+        let _ = self.proposer.propose(command, now, Box::new(|_| {}));
+    }
+
+    /// Opens a session within this process for a user who has authenticated elsewhere, such as over
+    /// HTTP. It logs in by the EXTERNAL mechanism and has no heartbeats.
+    pub(crate) fn open_internal_session<P: Protocol>(
+        self: &Arc<Self>,
+        user: &Arc<User>,
+        now: Timestamp,
+    ) -> ClientSession<P> {
+        let peer = Peer {
+            address: Arc::from("management"),
+            loopback: true,
+            certificate_name: Some(Arc::clone(&user.name)),
+            known: Some(Arc::clone(user)),
+        };
+        let endpoints = Endpoints { local: Arc::from("management"), tls: None };
+        let mut config = ConnectionConfig::clone(&self.state.connection_config());
+        (config.mechanisms, config.heartbeat) = (vec![Mechanism::External], 0);
+        self.open_session(Arc::new(config), peer, endpoints, now)
     }
 }

@@ -15,7 +15,7 @@ mod scan;
 mod tests;
 mod window;
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 use std::task::Waker;
 
 use foldhash::HashSet;
@@ -23,22 +23,98 @@ use leveret_engine::Timestamp;
 use leveret_engine::queue::storage::ops::encode::WrittenBodies;
 use leveret_store::{Batch, Gcn, Slot, StoreError};
 
+use self::checkpoints::Checkpointer;
 use self::group::GroupMember;
-use crate::node::Node;
-use crate::state::{ClosedGroup, DroppedSlots, IdMap, Turn, wake};
+use self::loads::ChunkLoader;
+use self::pending::PendingCheckpoints;
+use self::rebuild::ReplicaRebuilder;
+use self::recovery::QueueRecovery;
+use self::relocate::LogRelocator;
+use crate::dispatch::Dispatcher;
+use crate::executor::QueueExecutor;
+use crate::proxy::{LeaderProxy, OriginProxy};
+use crate::remote::RemoteClients;
+use crate::replication::ReplicaManager;
+use crate::state::{ClosedGroup, DroppedSlots, IdMap, NodeState, Peers, Turn};
 
 pub use self::group::SealedGroup;
-pub(crate) use self::pending::PendingCheckpoints;
 pub use self::quarantine::QuarantinedReplica;
 pub use self::rebuild::ReplicaError;
 pub use self::recovery::{Delivered, Recovered};
 pub use self::scan::RecoveryError;
-pub(crate) use self::window::Window;
 
 /// Bytes of chunks from which a group is divided: what less takes is little beside a sync.
 const SPLIT_BYTES: usize = 1024 * 1024;
 
-impl Node {
+/// Turns the journal's groups into store batches, and confirms their ops after the fsync.
+pub(crate) struct GroupCommit {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    executor: Arc<QueueExecutor>,
+    replicas: Arc<ReplicaManager>,
+    dispatcher: Arc<Dispatcher>,
+    relocator: Arc<LogRelocator>,
+    checkpoints: Arc<Checkpointer>,
+    loader: Arc<ChunkLoader>,
+    rebuilder: Arc<ReplicaRebuilder>,
+    recovery: Arc<QueueRecovery>,
+}
+
+impl GroupCommit {
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        remote: &Arc<RemoteClients>,
+        executor: &Arc<QueueExecutor>,
+        replicas: &Arc<ReplicaManager>,
+        leader: &Arc<LeaderProxy>,
+        origin: &Arc<OriginProxy>,
+        dispatcher: &Arc<Dispatcher>,
+    ) -> Arc<Self> {
+        let pending = PendingCheckpoints::new(state, remote);
+        let relocator = LogRelocator::new(state, &pending);
+        let checkpoints = Checkpointer::new(state, executor, &pending, &relocator);
+        let loader = ChunkLoader::new(state, executor, replicas, dispatcher);
+        let rebuilder = ReplicaRebuilder::new(state, executor, replicas, origin, dispatcher);
+        let recovery = QueueRecovery::new(
+            state,
+            remote,
+            executor,
+            replicas,
+            leader,
+            dispatcher,
+            &checkpoints,
+            &loader,
+        );
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            executor: Arc::clone(executor),
+            replicas: Arc::clone(replicas),
+            dispatcher: Arc::clone(dispatcher),
+            relocator,
+            checkpoints,
+            loader,
+            rebuilder,
+            recovery,
+        })
+    }
+
+    pub(crate) fn checkpoints(&self) -> &Checkpointer {
+        &self.checkpoints
+    }
+
+    pub(crate) fn loader(&self) -> &ChunkLoader {
+        &self.loader
+    }
+
+    pub(crate) fn rebuilder(&self) -> &ReplicaRebuilder {
+        &self.rebuilder
+    }
+
+    pub(crate) fn recovery(&self) -> &QueueRecovery {
+        &self.recovery
+    }
+
     /// Closes the open group and says what is to be written of it, with checkpoints where it is time for them. `None` if
     /// there is nothing to do; then `waker` is woken when there is. `slot` gives slots to queues that had nothing on
     /// disk yet.
@@ -48,12 +124,12 @@ impl Node {
     ///
     /// # Errors
     /// Those of `slot`.
-    pub fn seal(
+    pub(crate) fn seal(
         &self,
         waker: &Waker,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
     ) -> Result<Option<SealedGroup>, StoreError> {
-        let journal = &self.journal;
+        let journal = self.state.journal();
         if !journal.is_sealable(waker) {
             return Ok(None);
         }
@@ -67,7 +143,7 @@ impl Node {
         let checkpoints = if journal.is_writing_checkpoints() {
             Vec::new()
         } else {
-            self.add_due_checkpoints(&mut batch, slot)?
+            self.checkpoints.add_due_checkpoints(&mut batch, slot)?
         };
         let (
             ClosedGroup { number, entries, bytes },
@@ -90,10 +166,10 @@ impl Node {
             sealed.add(entry, &mut bodies, slot)?;
         }
         // What a new slot is for has to be there with its first ops, and copies of queues write more than ops.
-        sealed.is_splittable = n_slots == 0 && self.membership().is_none();
+        sealed.is_splittable = n_slots == 0 && self.peers.membership().is_none();
         sealed.batch.dropped_slots.extend(dropped);
         sealed.record_bytes = sealed.batch.record.len() as u64;
-        if journal.window.lock().leaves_none {
+        if self.checkpoints.window().leaves_none {
             sealed.batch.record_parts.clear();
         }
         Ok(Some(sealed))
@@ -102,12 +178,12 @@ impl Node {
     /// Takes the checkpoints out of a group if they bring much to write, so that its publishers need not wait for that. What
     /// is returned is to be written like a group when this one has been, and further ones may be written meanwhile: none of
     /// them has checkpoints until [`Node::checkpoints_synced`] is called.
-    pub fn split_checkpoints(&self, group: &mut SealedGroup) -> Option<SealedGroup> {
+    pub(crate) fn split_checkpoints(&self, group: &mut SealedGroup) -> Option<SealedGroup> {
         let bytes: usize = group.batch.chunks.iter().map(|chunk| chunk.data.len()).sum();
         if !group.is_splittable || bytes < SPLIT_BYTES {
             return None;
         }
-        self.journal.writing_checkpoints.store(true, Ordering::Release);
+        self.state.journal().begin_checkpoints();
         let ops = group.batch.take_record();
         Some(SealedGroup {
             batch: std::mem::replace(&mut group.batch, ops),
@@ -122,36 +198,24 @@ impl Node {
     }
 
     /// What [`Node::split_checkpoints`] gave has been written and synced.
-    pub fn checkpoints_synced(&self) {
-        self.journal.writing_checkpoints.store(false, Ordering::Release);
-        let waker = self.journal.open.lock().waker.take();
-        wake(waker);
+    pub(crate) fn checkpoints_synced(&self) {
+        self.state.journal().end_checkpoints();
     }
 
     /// Says whether a group that was written is being synced now. Meanwhile [`Node::seal`] closes no small one, since each costs a
     /// sync. Whoever has one writer only need not say so.
-    pub fn set_syncing(&self, syncing: bool) {
-        let waker = {
-            let mut open = self.journal.open.lock();
-            open.syncing = syncing;
-            open.waker_if_due()
-        };
-        wake(waker);
+    pub(crate) fn set_syncing(&self, syncing: bool) {
+        self.state.journal().set_syncing(syncing);
     }
 
     /// Whether a group should be written during the sync of the one before, because there is much of it. Otherwise `waker` is woken
     /// when that is so.
-    pub fn wants_second_writer(&self, waker: &Waker) -> bool {
-        let mut open = self.journal.open.lock();
-        let wants = open.syncing && open.is_due();
-        if !wants {
-            open.second_writer = Some(waker.clone());
-        }
-        wants
+    pub(crate) fn wants_second_writer(&self, waker: &Waker) -> bool {
+        self.state.journal().wants_second_writer(waker)
     }
 
     /// The batch of a group has been written as number `gcn`.
-    pub fn written(&self, sealed: &mut SealedGroup, gcn: Gcn) {
+    pub(crate) fn written(&self, sealed: &mut SealedGroup, gcn: Gcn) {
         sealed.gcn = gcn;
         let mut relocated = HashSet::default();
         for GroupMember {
@@ -163,7 +227,7 @@ impl Node {
             ..
         } in &mut sealed.queues
         {
-            if *has_whole_log && self.refer_to_relocated(cell, *life, copied, gcn) {
+            if *has_whole_log && self.relocator.refer_to_relocated(cell, *life, copied, gcn) {
                 relocated.insert(cell.id);
             }
             if whole.is_empty() && copied.is_empty() {
@@ -181,33 +245,33 @@ impl Node {
         }
         for done in &sealed.checkpoints {
             done.cell.queue.lock().checkpoint_stored(done.number, gcn.0);
-            self.snapshot_stored(&done.cell, done.number);
+            self.replicas.snapshots().snapshot_stored(&done.cell, done.number);
         }
-        self.replicas.group_written(sealed.number);
+        self.executor.store_tasks().group_written(sealed.number);
         if sealed.record_bytes > 0 {
             let ops = sealed.queues.iter().map(GroupMember::ops);
-            let mut window = self.journal.window.lock();
+            let mut window = self.checkpoints.window();
             window.add(gcn, sealed.record_bytes, ops);
             window.supersede(relocated);
         }
     }
 
     /// A group is on disk, or nothing of it had to be: publishers get their confirms.
-    pub fn synced(&self, sealed: SealedGroup, now: Timestamp) {
+    pub(crate) fn synced(&self, sealed: SealedGroup, now: Timestamp) {
         let mut turn = Turn::new(now);
         for GroupMember { cell, last, ticket, .. } in sealed.queues {
             match ticket {
-                None => {
-                    self.with_queue(&cell, &mut turn, |queue, fx| queue.mark_durable(last, now, fx))
-                }
-                Some(ticket) => self.replica_written(&cell, ticket, &mut turn),
+                None => self
+                    .executor
+                    .with_queue(&cell, &mut turn, |queue, fx| queue.mark_durable(last, now, fx)),
+                Some(ticket) => self.replicas.replica_written(&cell, ticket, &mut turn),
             }
         }
-        self.note_synced(sealed.record_bytes, now);
-        let window = self.journal.window.lock().bytes_max();
+        self.replicas.snapshots().note_synced(sealed.record_bytes, now);
+        let window = self.checkpoints.window().bytes_max();
         for done in sealed.checkpoints {
             done.cell.retire_log(window);
         }
-        self.finish(&mut turn);
+        self.dispatcher.finish(&mut turn);
     }
 }

@@ -24,24 +24,25 @@ use leveret_engine::{ChannelKey, Confirm, ConfirmOutcome, Exchange, RouteDecisio
 use leveret_frontend::Screening;
 use parking_lot::Mutex;
 
-use self::sharing::Sharing;
+use self::sharing::KeySharing;
 use self::tracker::{Finished, Tracker};
-use crate::node::Node;
-use crate::state::{Armed, DEDUP_CHANNEL, ExchangeCell, Turn};
+use crate::state::{DEDUP_CHANNEL, ExchangeCell, NodeState, Turn};
 
-/// The publishes through deduplication exchanges that are not confirmed yet.
-#[derive(Default)]
-pub(crate) struct Dedup {
+/// Tracks the publishes through deduplication exchanges until they are confirmed.
+pub(crate) struct Deduplicator {
+    state: Arc<NodeState>,
+    sharing: Arc<KeySharing>,
     tracker: Mutex<Tracker>,
-    sharing: Mutex<Sharing>,
-    armed: Armed,
 }
 
-impl Dedup {
-    /// Whether an answer of a queue is for a tracked publish.
-    #[inline]
-    pub(crate) fn owns(settled: &Confirm) -> bool {
-        settled.channel == DEDUP_CHANNEL
+impl Deduplicator {
+    pub(crate) fn new(state: &Arc<NodeState>) -> Arc<Self> {
+        let sharing = KeySharing::new(state);
+        Arc::new(Self { state: Arc::clone(state), sharing, tracker: Mutex::default() })
+    }
+
+    pub(crate) fn sharing(&self) -> &KeySharing {
+        &self.sharing
     }
 
     /// Notes that a queue refuses tracked publishes only because its leader changed.
@@ -61,9 +62,7 @@ impl Dedup {
         screening.is_duplicate |= passage == RouteDecision::Duplicate;
         passage
     }
-}
 
-impl Node {
     /// Takes over the confirm of a routed message that has a ticket, and returns the confirm to
     /// publish it with to each of its queues.
     pub(crate) fn track_publish(
@@ -73,7 +72,7 @@ impl Node {
         confirm: Option<(ChannelKey, u64)>,
         turn: &mut Turn<'_>,
     ) -> (ChannelKey, u64) {
-        self.dedup.tracker.lock().routed(ticket, n_queues, confirm);
+        self.tracker.lock().routed(ticket, n_queues, confirm);
         // Routing counts as one answer, so that a publish without queues finishes too.
         let outcome = ConfirmOutcome::Accepted;
         turn.tracked.push(Confirm { channel: DEDUP_CHANNEL, first_tag: ticket, n: 1, outcome });
@@ -84,25 +83,25 @@ impl Node {
     pub(crate) fn confirm_tracked(&self, turn: &mut Turn<'_>) {
         let mut finished = Finished::default();
         {
-            let mut tracker = self.dedup.tracker.lock();
+            let mut tracker = self.tracker.lock();
             turn.tracked.drain(..).for_each(|settled| tracker.settle(&settled, &mut finished));
         }
         let Finished { keys, acks, nacks, retries, dropped } = finished;
         for ((vhost, exchange), cause) in dropped {
             Dropped::at_exchange(turn.dropped(), &vhost, exchange.as_bytes(), cause);
         }
-        retries.iter().for_each(|settled| self.letters.retry_if_refused(settled));
-        for settled in self.share_keys(keys, acks, turn.now).into_iter().chain(nacks) {
-            self.confirm_publisher(settled, turn);
+        retries.iter().for_each(|settled| self.state.letters().retry_if_refused(settled));
+        for settled in self.sharing.share_keys(keys, acks, turn.now).into_iter().chain(nacks) {
+            self.state.confirm_publisher(settled, turn);
         }
     }
 
     /// Notes a new exchange. Peers that learned of it earlier may have keys for it already.
     pub(crate) fn exchange_added(&self, exchange: &Exchange) {
-        self.exchanges.add(exchange);
-        let cell = self.exchanges.find(&exchange.vhost, &exchange.name);
+        self.state.exchanges().add(exchange);
+        let cell = self.state.exchanges().find(&exchange.vhost, &exchange.name);
         if let Some(cell) = cell.filter(|cell| cell.deduplicates) {
-            self.fetch_keys(std::slice::from_ref(&cell.name));
+            self.sharing.fetch_keys(std::slice::from_ref(&cell.name));
         }
     }
 }

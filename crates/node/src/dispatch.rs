@@ -1,9 +1,46 @@
 //! Drains the work list of a [`Turn`] by handing each item to its owner.
 
-use crate::node::Node;
-use crate::state::{ProxyWork, Turn};
+use std::sync::Arc;
 
-impl Node {
+use crate::dedup::Deduplicator;
+use crate::proposals::Deletions;
+use crate::proxy::{LeaderProxy, OriginProxy};
+use crate::routing::DeadLetterRouter;
+use crate::state::{DrainTurn, NodeState, Peers, ProxyWork, Turn};
+use crate::stats::Stats;
+
+/// Drains the work list at the end of each [`Turn`].
+pub(crate) struct Dispatcher {
+    peers: Arc<Peers>,
+    stats: Arc<Stats>,
+    deletions: Arc<Deletions>,
+    dedup: Arc<Deduplicator>,
+    leader: Arc<LeaderProxy>,
+    origin: Arc<OriginProxy>,
+    dead_letters: Arc<DeadLetterRouter>,
+}
+
+impl Dispatcher {
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        stats: &Arc<Stats>,
+        deletions: &Arc<Deletions>,
+        dedup: &Arc<Deduplicator>,
+        leader: &Arc<LeaderProxy>,
+        origin: &Arc<OriginProxy>,
+        dead_letters: &Arc<DeadLetterRouter>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            peers: Arc::clone(state.peers()),
+            stats: Arc::clone(stats),
+            deletions: Arc::clone(deletions),
+            dedup: Arc::clone(dedup),
+            leader: Arc::clone(leader),
+            origin: Arc::clone(origin),
+            dead_letters: Arc::clone(dead_letters),
+        })
+    }
+
     /// Ends a turn: dead letters reach their queues, queues that are to go are deleted.
     pub(crate) fn finish(&self, turn: &mut Turn<'_>) {
         loop {
@@ -12,32 +49,32 @@ impl Node {
             }
             // First, so that the dead letter of a refused publish does not meet its own claim.
             if !turn.tracked.is_empty() {
-                self.confirm_tracked(turn);
+                self.dedup.confirm_tracked(turn);
             }
             while let Some(dead) = turn.dead_letters.pop_front() {
-                self.dead_letter(&dead, turn);
+                self.dead_letters.dead_letter(&dead, turn);
             }
             if let Some(due) = turn.due.pop_front() {
-                self.release_delayed(&due, turn);
+                self.dead_letters.release_delayed(&due, turn);
                 continue;
             }
             if let Some(consumer) = turn.ready_remote.pop() {
-                self.serve_consumer(consumer, turn);
+                self.leader.deliveries().serve_consumer(consumer, turn);
                 continue;
             }
             turn.hold = None;
             if let Some(answered) = turn.letter_outcomes.pop() {
-                self.complete_letter(answered, turn);
+                self.dead_letters.complete_letter(answered, turn);
                 continue;
             }
             if !turn.tracked.is_empty() || !turn.proxy_work.is_empty() {
                 continue;
             }
             let Some(deletion) = turn.deletes.pop() else { break };
-            self.propose_deletion(deletion, turn.now);
+            self.deletions.propose_deletion(deletion, turn.now);
         }
         for dropped in turn.fx.dropped.drain(..) {
-            self.record_drop(dropped, turn.now);
+            self.stats.drops().record(dropped, turn.now);
         }
     }
 
@@ -45,16 +82,27 @@ impl Node {
         match work {
             ProxyWork::RetryGet { cell, node, request, asked_at } => {
                 // Otherwise that node asks the next leader.
-                if self.leads(cell.id) {
-                    self.handle_get(node, request, (&cell, Some(asked_at)), turn);
+                if self.peers.leads(cell.id) {
+                    self.leader.consumers().handle_get(
+                        node,
+                        request,
+                        (&cell, Some(asked_at)),
+                        turn,
+                    );
                 }
             }
             ProxyWork::AdmitConsumers(queue) => {
-                self.admit_consumers(queue, turn);
+                self.origin.requests().admit_consumers(queue, turn);
             }
             ProxyWork::EndProducer(queue, session) => {
-                self.end_producer_at_leader(queue, session, turn);
+                self.origin.publishes().end_producer_at_leader(queue, session, turn);
             }
         }
+    }
+}
+
+impl DrainTurn for Dispatcher {
+    fn drain(&self, turn: &mut Turn<'_>) {
+        self.finish(turn);
     }
 }

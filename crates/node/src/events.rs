@@ -3,8 +3,8 @@
 
 mod cluster;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 use leveret_cluster::ids::NodeId;
 use leveret_engine::command::Change;
@@ -13,20 +13,39 @@ use leveret_engine::event::{EVENT_EXCHANGE, EVENT_VHOST, Event, EventMessage};
 use leveret_engine::{ConsumerSpec, HandOver, QueueId, QueueMeta, Topology};
 use leveret_frontend::ConnectionEnd;
 
-use crate::node::Node;
-use crate::routing::InternalMessage;
-use crate::state::{ConnectionDetails, ConnectionHandle, Turn, node_of_id};
+use crate::state::{ConnectionDetails, ConnectionHandle, NodeState, Peers, Turn, node_of_id};
 
 pub use self::cluster::{ClusterEventBatch, PendingClusterEvent};
-pub(crate) use self::cluster::{Operators, forgotten};
+pub(crate) use self::cluster::{ClusterEvents, forgotten};
 
-/// Whether anybody wants to hear of events. Written with the topology locked, read by everybody.
-#[derive(Debug, Default)]
-pub(crate) struct Watched {
-    listened: AtomicBool,
+/// Publishes event messages. The router implements it.
+///
+/// It is a trait, and not an entry of the work list, because an event must reach the bindings that
+/// exist when it happens, and in the order in which events happen.
+pub(crate) trait EventSink: Send + Sync {
+    /// Routes `message` in `vhost`. It is dropped for a queue that cannot keep up.
+    fn publish_event(&self, vhost: &str, message: &EventMessage, turn: &mut Turn<'_>);
 }
 
-impl Watched {
+/// Publishes events to the event exchange.
+pub(crate) struct Events {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    /// Whether anything is bound to the event exchange. Written with the topology locked.
+    listened: AtomicBool,
+    sink: OnceLock<Weak<dyn EventSink>>,
+}
+
+impl Events {
+    pub(crate) fn new(state: &Arc<NodeState>) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            listened: AtomicBool::default(),
+            sink: OnceLock::default(),
+        })
+    }
+
     /// Looks at what the topology says.
     pub(crate) fn update(&self, topology: &Topology) {
         let vhost = topology.vhost(EVENT_VHOST);
@@ -39,21 +58,11 @@ impl Watched {
     pub(crate) fn is_listened(&self) -> bool {
         self.listened.load(Ordering::Relaxed)
     }
-}
 
-impl Node {
-    pub(crate) fn publish_notice(
-        &self,
-        vhost: &str,
-        notice: Option<EventMessage>,
-        turn: &mut Turn<'_>,
-    ) {
-        let Some(EventMessage { exchange, key, block }) = notice else { return };
-        self.send_diagnostic(
-            vhost,
-            &InternalMessage { exchange, keys: &[&key], block: &block },
-            turn,
-        );
+    fn publish_notice(&self, vhost: &str, notice: Option<EventMessage>, turn: &mut Turn<'_>) {
+        if let Some((message, sink)) = notice.zip(self.sink.get().and_then(Weak::upgrade)) {
+            sink.publish_event(vhost, &message, turn);
+        }
     }
 
     /// Tells whoever listens what happened.
@@ -69,7 +78,7 @@ impl Node {
         turn: &mut Turn<'_>,
         event: impl FnOnce(&ClientInfo<'_>) -> Event,
     ) {
-        if self.watched.is_listened()
+        if self.is_listened()
             && let Some(shape) = handle.details()
         {
             self.publish_event(event(&self.facts(&shape, handle)), turn);
@@ -93,7 +102,7 @@ impl Node {
 
     /// A queue, if anybody wants to hear of it.
     pub(crate) fn queue_if_listened(&self, queue: QueueId) -> Option<Arc<QueueMeta>> {
-        if self.watched.is_listened() { self.queue_meta(queue) } else { None }
+        if self.is_listened() { self.state.queue_meta(queue) } else { None }
     }
 
     /// A consumer goes with its queue, which was led here. What its channel tells is told by the node of that.
@@ -109,7 +118,7 @@ impl Node {
         if let Some(event) = consumer.queue_deleted(&meta.settings, by) {
             self.publish_event(event, turn);
         }
-        if let Some(handle) = self.connections.get(connection) {
+        if let Some(handle) = self.state.connections().get(connection) {
             self.publish_client_event(&handle, turn, |client| {
                 client.cancelled_by_broker(queue, spec)
             });
@@ -126,8 +135,8 @@ impl Node {
 
     fn name_or_own(&self, node: Option<NodeId>) -> Arc<str> {
         let metadata = self.peers.metadata();
-        let known = self.membership().and(node).and_then(|node| metadata.node(node));
-        Arc::clone(known.map_or(&self.name, |node| &node.name))
+        let known = self.peers.membership().and(node).and_then(|node| metadata.node(node));
+        Arc::clone(known.map_or(self.state.name(), |node| &node.name))
     }
 
     fn facts<'a>(
@@ -149,7 +158,7 @@ impl Node {
             frame_max: info.frame_max,
             channel_max: info.channel_max,
             connected_at: info.connected_at,
-            node: &self.name,
+            node: self.state.name(),
         }
     }
 
@@ -186,5 +195,10 @@ impl Node {
         if refused || was_open {
             self.publish_client_event(handle, turn, |client| client.disconnected());
         }
+    }
+
+    /// Sets the publisher of event messages, once, when the node is built.
+    pub(crate) fn set_sink(&self, sink: Weak<dyn EventSink>) {
+        let _ = self.sink.set(sink);
     }
 }

@@ -9,20 +9,82 @@ mod store_tasks;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use leveret_cluster::ids::ProducerId;
+use leveret_cluster::replication;
 use leveret_cluster::wire::proxy::ProxyEvent;
-use leveret_engine::{ConfirmOutcome, ConsumerId, Effects, Queue, QueueId};
+use leveret_engine::{Confirm, ConfirmOutcome, ConsumerId, Effects, Queue, QueueId, Timestamp};
 use leveret_frontend::Event;
 
-use crate::dedup::Dedup;
-use crate::node::Node;
+use self::replica_log::ReplicaLog;
+use self::store_tasks::StoreTasks;
+use crate::dedup::Deduplicator;
+use crate::proposals::{Deletions, MetadataProposer};
+use crate::remote::RemoteClients;
 use crate::state::{
-    LetterTracker, ProxyWork, QueueCell, Ready, Source, Timer, Turn, node_of_id, post, producer_of,
+    LetterTracker, NodeState, Peers, ProxyWork, QueueCell, Ready, ReplicaDriver, Source, Timer,
+    Turn, is_deduplicated, node_of_id, post, producer_of,
 };
+use crate::stats::Stats;
 
 #[cfg(test)]
 pub(crate) use self::replica_log::{FRAME_BYTES_MAX, frames_of};
 
-impl Node {
+/// Runs work on queues and their replicas. Every change of a queue that has effects goes through
+/// [`Self::with_queue`].
+pub(crate) struct QueueExecutor {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    stats: Arc<Stats>,
+    deletions: Arc<Deletions>,
+    dedup: Arc<Deduplicator>,
+    remote: Arc<RemoteClients>,
+    store_tasks: Arc<StoreTasks>,
+    replica_log: Arc<ReplicaLog>,
+    confirms: Arc<dyn ProducerConfirms>,
+}
+
+/// Receives the confirms that a queue issues for producers, whose publishes came through a proxy.
+///
+/// The proxy implements it. It is a trait, and not an entry of the work list, so that a confirm
+/// is recorded before the same turn looks at a resent publish or sends a later response.
+pub(crate) trait ProducerConfirms: Send + Sync {
+    /// Passes on a confirm of a queue on this node.
+    fn confirm(&self, queue: QueueId, producer: ProducerId, confirm: &Confirm, turn: &mut Turn<'_>);
+}
+
+impl QueueExecutor {
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        stats: &Arc<Stats>,
+        proposer: &Arc<MetadataProposer>,
+        deletions: &Arc<Deletions>,
+        dedup: &Arc<Deduplicator>,
+        remote: &Arc<RemoteClients>,
+        confirms: Arc<dyn ProducerConfirms>,
+    ) -> Arc<Self> {
+        let store_tasks = StoreTasks::new(state);
+        let replica_log = ReplicaLog::new(state, proposer, remote, &store_tasks);
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            stats: Arc::clone(stats),
+            deletions: Arc::clone(deletions),
+            dedup: Arc::clone(dedup),
+            remote: Arc::clone(remote),
+            store_tasks,
+            replica_log,
+            confirms,
+        })
+    }
+
+    pub(crate) fn store_tasks(&self) -> &StoreTasks {
+        &self.store_tasks
+    }
+
+    pub(crate) fn replica_log(&self) -> &ReplicaLog {
+        &self.replica_log
+    }
+
     /// Runs `work` on a queue under its lock, then carries out its effects with the lock released.
     pub(crate) fn with_queue<R>(
         &self,
@@ -31,23 +93,23 @@ impl Node {
         work: impl FnOnce(&mut Queue, &mut Effects) -> R,
     ) -> R {
         if turn.hold.is_none() {
-            self.journal.yield_to_close();
+            self.state.journal().yield_to_close();
         }
         let (result, deadline) = {
             let mut queue = cell.queue.lock();
             let result = work(&mut queue, &mut turn.fx);
             if !turn.fx.ops.is_empty() {
                 if !turn.fx.dead_letters.is_empty() {
-                    turn.hold.get_or_insert_with(|| self.journal.hold());
+                    turn.hold.get_or_insert_with(|| self.state.journal().hold());
                 }
                 if cell.replica.is_present() {
-                    self.log_ops(cell, &mut queue, turn.now, &mut turn.fx);
+                    self.replica_log.log_ops(cell, &mut queue, turn.now, &mut turn.fx);
                 } else {
-                    self.journal.append(cell, &mut turn.fx.ops);
+                    self.state.journal().append(cell, &mut turn.fx.ops);
                 }
             }
             if turn.fx.delete.take().is_some() {
-                turn.deletes.extend(self.decide_deletion(cell));
+                turn.deletes.extend(self.deletions.decide_deletion(cell));
             }
             let deadline = queue.next_deadline();
             (
@@ -56,7 +118,7 @@ impl Node {
             )
         };
         if !cell.deleting.load(Ordering::Relaxed) {
-            self.timers.arm(Timer::Queue(cell.id), &cell.armed, deadline);
+            self.state.timers().arm(Timer::Queue(cell.id), &cell.armed, deadline);
         }
         self.apply_effects(cell, turn);
         result
@@ -67,20 +129,22 @@ impl Node {
             let ready = || Ready { source: Source::Queue(Arc::clone(cell)), consumer };
             match &mut turn.local {
                 Some((own, out)) if *own == connection => out.ready.push(ready()),
-                _ if self.is_foreign(connection.0) => turn.ready_remote.push(consumer),
+                _ if self.peers.is_foreign(connection.0) => turn.ready_remote.push(consumer),
                 _ => {
-                    self.connections.with(connection, |to| to.mailbox.ready(ready()));
+                    self.state.connections().with(connection, |to| to.mailbox.ready(ready()));
                 }
             }
         }
         for settled in turn.fx.settled.drain(..) {
             if LetterTracker::owns(&settled) {
-                if settled.outcome == ConfirmOutcome::Rejected && !self.leads(cell.id) {
-                    self.letters.retry_if_refused(&settled);
+                if settled.outcome == ConfirmOutcome::Rejected && !self.peers.leads(cell.id) {
+                    self.state.letters().retry_if_refused(&settled);
                 }
-                self.letters.confirm(&settled, |answered| turn.letter_outcomes.push(answered));
-            } else if Dedup::owns(&settled) {
-                if settled.outcome == ConfirmOutcome::Rejected && !self.leads(cell.id) {
+                self.state
+                    .letters()
+                    .confirm(&settled, |answered| turn.letter_outcomes.push(answered));
+            } else if is_deduplicated(&settled) {
+                if settled.outcome == ConfirmOutcome::Rejected && !self.peers.leads(cell.id) {
                     self.dedup.mark_retryable(&settled);
                 }
                 turn.tracked.push(settled);
@@ -88,44 +152,99 @@ impl Node {
                 turn.producer_confirms.push((cell.id, session, settled));
             } else {
                 let connection = settled.channel.connection;
-                post(self, &mut turn.local, connection, Event::Settled(settled));
+                post(
+                    self.state.connections(),
+                    &mut turn.local,
+                    connection,
+                    Event::Settled(settled),
+                );
             }
         }
         for (queue, session, settled) in std::mem::take(&mut turn.producer_confirms) {
-            self.queue_confirmed(queue, session, &settled, turn);
+            self.confirms.confirm(queue, session, &settled, turn);
         }
         for (_, channel, consumer) in turn.fx.cancelled.drain(..) {
-            if self.is_foreign(channel.connection.0) {
+            if self.peers.is_foreign(channel.connection.0) {
                 self.cancel_remote_consumer(cell.id, consumer);
                 continue;
             }
             let event = Event::Cancelled { channel, consumer };
-            post(self, &mut turn.local, channel.connection, event);
+            post(self.state.connections(), &mut turn.local, channel.connection, event);
         }
         turn.dead_letters.extend(turn.fx.dead_letters.drain(..));
         turn.due.extend(turn.fx.due.drain(..));
         if !turn.fx.loads.is_empty() {
-            self.journal.loads.request(cell, &mut turn.fx.loads);
+            self.state.journal().loads().request(cell, &mut turn.fx.loads);
         }
         if let Some(timed) = turn.fx.timed.take() {
-            self.stages.add(timed);
+            self.stats.stages().add(timed);
         }
         for deaths in turn.fx.deaths.drain(..) {
-            self.deaths.add(deaths);
+            self.stats.deaths().add(deaths);
         }
     }
 
     /// Tries calls of `basic.get` again that have waited for a queue.
     pub(crate) fn retry_gets(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
-        for ((node, request), asked_at) in self.journal.loads.retry_gets(cell) {
+        for ((node, request), asked_at) in self.state.journal().loads().retry_gets(cell) {
             turn.defer(ProxyWork::RetryGet { cell: Arc::clone(cell), node, request, asked_at });
         }
     }
 
     /// A queue has cancelled a consumer of another node.
-    pub(crate) fn cancel_remote_consumer(&self, queue: QueueId, consumer: ConsumerId) {
-        if self.remote.consumers.remove(consumer) {
-            self.send_event(node_of_id(consumer.0), ProxyEvent::Cancelled { queue, consumer });
+    fn cancel_remote_consumer(&self, queue: QueueId, consumer: ConsumerId) {
+        if self.remote.consumers().remove(consumer) {
+            self.peers
+                .send_event(node_of_id(consumer.0), ProxyEvent::Cancelled { queue, consumer });
         }
+    }
+
+    /// Lets the copy of a queue work, if it is here, and does what it wants done.
+    pub(crate) fn with_replica(
+        &self,
+        cell: &Arc<QueueCell>,
+        turn: &mut Turn<'_>,
+        work: impl FnOnce(&mut replication::Replica, Timestamp, &mut replication::Effects),
+    ) {
+        self.with_driver(cell, turn, |driver, now, fx| {
+            if let Some(replica) = driver.replica_mut() {
+                work(replica, now, fx);
+            }
+        });
+    }
+
+    /// The same with all that belongs to the copy, once it knows what is agreed on.
+    pub(crate) fn with_driver(
+        &self,
+        cell: &Arc<QueueCell>,
+        turn: &mut Turn<'_>,
+        work: impl FnOnce(&mut ReplicaDriver, Timestamp, &mut replication::Effects),
+    ) {
+        if !cell.replica.is_present() {
+            return;
+        }
+        let now = turn.now;
+        let turned = self.with_queue(cell, turn, |queue, fx| {
+            let mut place = cell.replica.lock();
+            let Some(driver) = place.as_mut().filter(|driver| driver.is_live()) else {
+                return false;
+            };
+            let mut effects = replication::Effects::default();
+            work(driver, now, &mut effects);
+            self.replica_log.apply_replica_effects(cell, driver, queue, effects, now, fx);
+            let turned = std::mem::take(&mut driver.delivery_changed);
+            if fx.ops.is_empty() && driver.is_log_unneeded() {
+                self.replica_log.end_replica(cell, &mut place, queue, now, fx);
+            }
+            turned || place.is_none()
+        });
+        if turned {
+            self.retry_gets(cell, turn);
+        }
+    }
+
+    /// A queue may have waited until something was settled.
+    pub(super) fn poll_replica(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
+        self.with_replica(cell, turn, |_, _, _| {});
     }
 }

@@ -7,6 +7,8 @@ mod fencing;
 mod tests;
 mod transient;
 
+use std::sync::Arc;
+
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::{ClusterCommand, Metadata, MetadataChanges};
 use leveret_cluster::{ApplyResult, MetadataEntry, StateMachine, StateSnapshot, TopologyOutcome};
@@ -14,14 +16,39 @@ use leveret_engine::command::Outcome;
 use leveret_engine::event::changes::AppliedCommand;
 use leveret_engine::{Applied, BindingSpec, BrokerError, Command, Timestamp, Topology};
 
-use self::changes::FollowUp;
+use self::changes::{ChangeHandler, FollowUp};
 use self::difference::{install_snapshot, verify_snapshot};
-use crate::events::forgotten;
-use crate::node::Node;
+use self::transient::TransientSync;
+use crate::dedup::Deduplicator;
+use crate::dispatch::Dispatcher;
+use crate::events::{ClusterEvents, Events, forgotten};
+use crate::executor::QueueExecutor;
+use crate::proposals::{Deletions, MetadataProposer, PeerAcks};
+use crate::proxy::{LeaderProxy, OriginProxy, ProxyCoordinator};
+use crate::replication::ReplicaManager;
+use crate::routing::Router;
+use crate::state::{NodeState, Peers};
+use crate::stats::Stats;
 
 #[cfg(test)]
 pub(crate) use self::transient::EXPECTED_MS;
-pub(crate) use self::transient::Transients;
+
+/// The Raft state machine of a node: applies committed entries and snapshots.
+pub(crate) struct MetadataApplier {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    events: Arc<Events>,
+    cluster_events: Arc<ClusterEvents>,
+    proposer: Arc<MetadataProposer>,
+    deletions: Arc<Deletions>,
+    dedup: Arc<Deduplicator>,
+    replicas: Arc<ReplicaManager>,
+    leader: Arc<LeaderProxy>,
+    coordinator: Arc<ProxyCoordinator>,
+    router: Arc<Router>,
+    changes: Arc<ChangeHandler>,
+    transient: Arc<TransientSync>,
+}
 
 /// Where a command comes from.
 #[derive(Clone, Copy)]
@@ -32,7 +59,7 @@ enum CommandSource {
     Committed(NodeId),
 }
 
-impl StateMachine for Node {
+impl StateMachine for MetadataApplier {
     fn offer(&self, command: &Command, now: Timestamp) -> Option<TopologyOutcome> {
         self.change(command, CommandSource::Local, now, |topology| {
             topology.submit(command, now).transpose()
@@ -42,9 +69,10 @@ impl StateMachine for Node {
     fn apply(&self, agreed: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
         match agreed {
             MetadataEntry::Topology(command)
-                if self.with_metadata(|all| all.supersedes(command)) =>
+                if self.peers.with_metadata(|all| all.supersedes(command)) =>
             {
-                self.change_transients(now, |update| update.committed(command, from, None));
+                self.transient
+                    .change_transients(now, |update| update.committed(command, from, None));
                 ApplyResult::Topology(TopologyOutcome::skipped())
             }
             MetadataEntry::Topology(command) => {
@@ -66,20 +94,25 @@ impl StateMachine for Node {
             }
             MetadataEntry::Cluster(command) => {
                 let forgotten = forgotten(command, &self.peers.metadata());
-                let (reply, changes) = self.peers.decide(command, &self.topology.read());
+                let (reply, changes) = self.peers.decide(command, &self.state.topology().read());
                 self.apply_assignments(&changes, now);
-                self.note_fenced(command, now);
-                self.record_cluster_events(&changes.notices, forgotten.as_ref(), now);
+                self.leader.roll_call().note_fenced(command, now);
+                self.cluster_events.record_cluster_events(
+                    &changes.notices,
+                    forgotten.as_ref(),
+                    now,
+                );
                 if !changes.touched.is_empty() {
-                    self.abort_superseded(&mut self.topology.write());
+                    self.deletions.abort_superseded(&mut self.state.topology().write());
                 }
                 let mut is_fenced = false;
-                self.change_transients(now, |update| is_fenced = update.cluster_changed(command));
+                self.transient
+                    .change_transients(now, |update| is_fenced = update.cluster_changed(command));
                 if is_fenced {
                     self.disconnect_subscribers();
                 }
                 if let (ClusterCommand::Forget { node }, Ok(_)) = (command, &reply) {
-                    self.forget_producers_of(*node, now);
+                    self.coordinator.forget_producers_of(*node, now);
                 }
                 ApplyResult::Cluster(reply)
             }
@@ -87,7 +120,7 @@ impl StateMachine for Node {
     }
 
     fn snapshot(&self) -> StateSnapshot {
-        let commands = self.topology.read().snapshot_commands();
+        let commands = self.state.topology().read().snapshot_commands();
         StateSnapshot { commands, metadata: self.peers.metadata().clone() }
     }
 
@@ -100,23 +133,24 @@ impl StateMachine for Node {
     fn try_restore(&self, state: &StateSnapshot, now: Timestamp) -> Result<(), String> {
         let mut records = MetadataChanges::default();
         let mut verdict = Ok(());
-        self.change_quietly(now, |topology| {
+        self.changes.change_quietly(now, |topology| {
             records = self.peers.replace(&state.metadata);
             let steps = install_snapshot(topology, &state.commands, now);
             verdict = verify_snapshot(topology, &state.commands);
-            self.abort_superseded(topology);
-            let repairs = self.with_transients(topology, now, |update| update.restored(&steps));
+            self.deletions.abort_superseded(topology);
+            let repairs =
+                self.transient.with_transients(topology, now, |update| update.restored(&steps));
             steps.into_iter().flat_map(|(_, applied)| applied.changes).chain(repairs).collect()
         });
         verdict?;
-        self.refetch_keys();
+        self.dedup.sharing().refetch_keys();
         self.apply_assignments(&records, now);
         self.disconnect_subscribers();
         Ok(())
     }
 
     fn entry_applied(&self, index: u64, now: Timestamp) {
-        self.change_transients(now, |update| update.entry_applied(index));
+        self.transient.change_transients(now, |update| update.entry_applied(index));
     }
 
     fn with_metadata(&self, look: &mut dyn FnMut(&Metadata)) {
@@ -124,14 +158,69 @@ impl StateMachine for Node {
     }
 }
 
-impl Node {
+impl MetadataApplier {
+    #[expect(clippy::too_many_arguments, reason = "one for each lower owner that it calls")]
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        stats: &Arc<Stats>,
+        events: &Arc<Events>,
+        cluster_events: &Arc<ClusterEvents>,
+        proposer: &Arc<MetadataProposer>,
+        deletions: &Arc<Deletions>,
+        acks: &Arc<PeerAcks>,
+        dedup: &Arc<Deduplicator>,
+        executor: &Arc<QueueExecutor>,
+        replicas: &Arc<ReplicaManager>,
+        leader: &Arc<LeaderProxy>,
+        origin: &Arc<OriginProxy>,
+        coordinator: &Arc<ProxyCoordinator>,
+        router: &Arc<Router>,
+        dispatcher: &Arc<Dispatcher>,
+    ) -> Arc<Self> {
+        let changes = ChangeHandler::new(
+            state,
+            stats,
+            events,
+            dedup,
+            executor,
+            origin,
+            coordinator,
+            router,
+            dispatcher,
+        );
+        let transient = TransientSync::new(state, deletions, acks, coordinator, &changes);
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            events: Arc::clone(events),
+            cluster_events: Arc::clone(cluster_events),
+            proposer: Arc::clone(proposer),
+            deletions: Arc::clone(deletions),
+            dedup: Arc::clone(dedup),
+            replicas: Arc::clone(replicas),
+            leader: Arc::clone(leader),
+            coordinator: Arc::clone(coordinator),
+            router: Arc::clone(router),
+            changes,
+            transient,
+        })
+    }
+
+    pub(crate) fn changes(&self) -> &ChangeHandler {
+        &self.changes
+    }
+
+    pub(crate) fn transient(&self) -> &TransientSync {
+        &self.transient
+    }
+
     /// Declares a durable auto-delete exchange again that another node took for unused while this one bound something
     /// non-durable to it. The bindings wait in the registry of every node meanwhile.
     fn keep_exchange(&self, declare: Command, bindings: Vec<BindingSpec>, now: Timestamp) {
-        let is_own = |spec| self.remote_transient_queue(&Command::Bind(spec)).is_none();
-        if self.membership().is_some() && bindings.into_iter().any(is_own) {
+        let is_own = |spec| self.transient.remote_transient_queue(&Command::Bind(spec)).is_none();
+        if self.peers.membership().is_some() && bindings.into_iter().any(is_own) {
             // Nobody waits for the outcome.
-            let _ = self.propose(declare, now, Box::new(|_| {}));
+            let _ = self.proposer.propose(declare, now, Box::new(|_| {}));
         }
     }
 
@@ -144,7 +233,7 @@ impl Node {
         change: impl FnOnce(&mut Topology) -> Option<Result<Applied, BrokerError>>,
     ) -> Option<TopologyOutcome> {
         let (settled, follow_ups, records) = {
-            let mut topology = self.topology.write();
+            let mut topology = self.state.topology().write();
             let applied = change(&mut topology)?;
             let records = match (source, &applied) {
                 (CommandSource::Committed(from), Ok(applied)) => {
@@ -152,39 +241,40 @@ impl Node {
                 }
                 _ => MetadataChanges::default(),
             };
-            let repairs =
-                self.with_transients(&mut topology, now, |update| match (source, &applied) {
+            let repairs = self.transient.with_transients(&mut topology, now, |update| {
+                match (source, &applied) {
                     (CommandSource::Committed(from), _) => {
                         update.committed(command, from, applied.as_ref().ok())
                     }
                     (CommandSource::Local, Ok(applied)) => update.local(command, applied),
                     (CommandSource::Local, Err(_)) => {}
-                });
+                }
+            });
             // What follows of it on one node alone.
             let is_own = match source {
                 CommandSource::Local => true,
                 CommandSource::Committed(from) => {
-                    self.membership().is_none_or(|me| me.node == from)
+                    self.peers.membership().is_none_or(|me| me.node == from)
                 }
             };
             let changes = applied.as_ref().map(|applied| applied.changes.clone());
             let changes = changes.unwrap_or_default();
             for change in changes.iter().filter(|_| is_own) {
-                self.warn_of_two_replicas(change);
-                self.warn_of_no_mirrors(change);
+                self.cluster_events.warn_of_two_replicas(change);
+                self.cluster_events.warn_of_no_mirrors(change);
             }
             let mut follow_ups: Vec<_> = changes
                 .into_iter()
                 .chain(repairs)
-                .filter_map(|change| self.apply_change(change, command.actor(), now))
+                .filter_map(|change| self.changes.apply_change(change, command.actor(), now))
                 .collect();
-            let was_listened = self.watched.is_listened();
-            self.watched.update(&topology);
+            let was_listened = self.events.is_listened();
+            self.events.update(&topology);
             if is_own
-                && (was_listened || self.watched.is_listened())
+                && (was_listened || self.events.is_listened())
                 && let Ok(applied) = &applied
             {
-                let node = &self.node_of_events(&applied.changes);
+                let node = &self.events.node_of_events(&applied.changes);
                 let events =
                     AppliedCommand { command, applied, topology: &topology, node }.events();
                 follow_ups.extend(events.into_iter().map(FollowUp::Publish));
@@ -193,26 +283,26 @@ impl Node {
                 && matches!(&applied, Ok(applied)
                 if matches!(applied.outcome, Outcome::Bound { created: true }));
             if bound && let Command::Bind(spec) = command.inner() {
-                follow_ups.extend(self.replay_of(&topology, spec).map(FollowUp::Replay));
+                follow_ups.extend(self.router.replay_of(&topology, spec).map(FollowUp::Replay));
             }
             (TopologyOutcome::from(applied), follow_ups, records)
         };
         self.apply_assignments(&records, now);
-        self.record_cluster_events(&records.notices, None, now);
+        self.cluster_events.record_cluster_events(&records.notices, None, now);
         for rest in follow_ups {
-            self.follow_up(rest, now);
+            self.changes.follow_up(rest, now);
         }
         Some(settled)
     }
 
     /// Records of queues have changed: whoever has a copy learns its record, whoever works with one led elsewhere finds
     /// its leader.
-    pub(crate) fn apply_assignments(&self, changes: &MetadataChanges, now: Timestamp) {
-        if self.peers.membership.is_none() || changes.touched.is_empty() {
+    fn apply_assignments(&self, changes: &MetadataChanges, now: Timestamp) {
+        if self.peers.membership().is_none() || changes.touched.is_empty() {
             return;
         }
-        self.before_leader_change(changes, now);
-        self.follow_changes(changes, now);
-        self.after_leader_change(changes, now);
+        self.coordinator.before_leader_change(changes, now);
+        self.replicas.assignments().follow_changes(changes, now);
+        self.coordinator.after_leader_change(changes, now);
     }
 }

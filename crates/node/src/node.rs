@@ -1,324 +1,763 @@
-//! The node: topology, queues, connections, timers, and the doors through which the server enters.
+//! [`Node`]: builds the parts of a broker and delegates each entry point to its owner.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::task::Waker;
 
+use bytes::Bytes;
 use leveret_cluster::ids::{Incarnation, NodeId};
-use leveret_cluster::metadata::{ClusterCommand, Metadata};
+use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata};
 use leveret_cluster::wire::Frame;
-use leveret_cluster::{MetaConsensus, StateMachine};
-use leveret_engine::auth::User;
-use leveret_engine::{ConnectionId, QueueId, Timestamp, Topology};
-use leveret_frontend::{ConnectionConfig, Event, Mechanism, Peer, Protocol};
-use parking_lot::{Mutex, RwLock};
-use rand::SeedableRng;
-use rand::rngs::StdRng;
+use leveret_cluster::{
+    ApplyResult, ClusterCallback, MetaConsensus, MetadataEntry, ProposalCallback, ProposalResult,
+    StateMachine, StateSnapshot, TopologyOutcome,
+};
+use leveret_engine::auth::{LoginCounts, LoginRequest, TokenValidator, User};
+use leveret_engine::drops::DropTotal;
+use leveret_engine::event::cluster::ClusterEvent;
+use leveret_engine::view::{
+    ChannelFlows, ChannelView, ConnectionView, ConsumerView, DelayedMessageView, DeleteConditions,
+    Distribution, ExchangeTotals, PeerAlarm, QueueMetrics, Registry, RoutedTotals, Totals,
+    VhostTotals,
+};
+use leveret_engine::{
+    AuthError, BrokerError, Command, ConnectionId, DeathCount, QueueId, QueueMeta, QueueResidence,
+    Seq, Stage, Timestamp, Topology, TraceSampler,
+};
+use leveret_frontend::{ConnectionConfig, Counts, Peer, Protocol};
+use leveret_store::{Gcn, MessageStore, Slot, StoreError};
 
 use crate::alarms::Alarms;
-use crate::auth::{Admission, Logins, Passwords};
-use crate::client::ClientSession;
-use crate::dedup::Dedup;
-use crate::events::{Operators, Watched};
-use crate::proposals::FailedDeletions;
-use crate::proxy::Remote;
-use crate::replication::{LEASE_MARGIN_MS, Replicas};
+use crate::auth::{Authenticator, BlockingRunner};
+use crate::client::{ClientServices, ClientSession};
+use crate::commit::{Delivered, GroupCommit, Recovered, RecoveryError, ReplicaError, SealedGroup};
+use crate::dedup::Deduplicator;
+use crate::dispatch::Dispatcher;
+use crate::events::{ClusterEventBatch, ClusterEvents, Events, PendingClusterEvent};
+use crate::executor::QueueExecutor;
+use crate::metadata::MetadataApplier;
+use crate::proposals::{Deletions, MetadataProposer, PeerAcks};
+use crate::proxy::{ConfirmRelay, LeaderProxy, OriginProxy, ProxyCoordinator, ProxyTable};
+use crate::remote::RemoteClients;
+use crate::replication::ReplicaManager;
+use crate::routing::{DeadLetterRouter, Router};
 use crate::state::{
-    ConnectionTable, Endpoints, ExchangeTable, Ids, Journal, LetterTracker, Membership, Peers,
-    QueueTable, Replies, Sender, Timer, Timers, Turn,
+    ChunkLoad, Endpoints, Leads, Membership, NodeState, Peers, Sender, StateConfig, Timer, Turn,
 };
-use crate::stats::{
-    ConnectionTotals, DeathCounters, DropLog, ExchangeStats, SpanTable, StageTimes,
-};
+use crate::stats::{Spans, Stats};
+use crate::views::{NodeViews, Peeked, QueueAdmin};
 
-/// What a node is made with.
+/// A lease that ends within this many milliseconds may have lapsed by the time it is checked.
+const LEASE_MARGIN_MS: u64 = 500;
+
+/// Implements trait methods by calling the methods of the same name on a field.
+macro_rules! delegate {
+    ($field:ident: $(fn $name:ident($($arg:ident: $ty:ty),*) $(-> $result:ty)?;)*) => {
+        $(fn $name(&self, $($arg: $ty),*) $(-> $result)? {
+            self.$field.$name($($arg),*)
+        })*
+    };
+}
+
+/// The configuration and initial state of a [`Node`].
 pub struct NodeConfig {
-    /// The node's name, `rabbit@host`.
+    /// The node's name, such as `rabbit@host`.
     pub name: Arc<str>,
-    /// Settings of client connections.
+    /// The configuration of client connections.
     pub connection: ConnectionConfig,
-    /// Seed of everything random on this node (server-made names, reply addresses): from the operating system in a broker, from
-    /// the test's seed in a simulation. It is a secret.
+    /// The secret seed of all randomness on this node (server-generated names, reply addresses).
+    /// A broker takes it from the operating system, a simulation from the test's seed.
     pub seed: [u8; 32],
-    /// Client connections at once, at most; `None` is without limit.
+    /// The maximum number of client connections; `None` is unlimited.
     pub connection_max: Option<u64>,
-    /// Logins of an address that may fail within a minute; `None` is without limit.
+    /// The maximum number of failed logins per address and minute; `None` is unlimited.
     pub login_failures_max: Option<u32>,
-    /// The state to begin with.
+    /// The initial topology.
     pub topology: Topology,
-    /// Nodes and copies to begin with; none on a node that is alone.
+    /// The initial nodes and queue assignments; empty on a standalone node.
     pub metadata: Metadata,
-    /// Who this node is in its cluster; none if it is alone.
+    /// This node's identity in its cluster; `None` on a standalone node.
     pub membership: Option<Membership>,
-    /// The agreement that changes it from now on.
+    /// The Raft group that commits changes of the topology and the metadata.
     pub meta: Arc<dyn MetaConsensus>,
-    /// Whether somebody stores what [`Node::seal`] gives: without it everything is in memory only.
+    /// Whether the caller stores the batches of [`Node::seal`]. If not, messages stay in memory.
     pub keeps_messages: bool,
 }
 
-/// A broker process without its threads.
+/// One broker, without threads, sockets or a clock.
+///
+/// It is a facade: each method delegates to the part that owns the state in question.
 pub struct Node {
-    me: Weak<Self>,
-    pub(crate) name: Arc<str>,
-    pub(crate) topology: RwLock<Topology>,
-    pub(crate) peers: Peers,
-    pub(crate) routing_version: Arc<AtomicU64>,
-    pub(crate) queues: QueueTable,
-    pub(crate) exchanges: ExchangeTable,
-    pub(crate) dedup: Dedup,
-    pub(crate) journal: Arc<Journal>,
-    pub(crate) letters: LetterTracker,
-    pub(crate) replicas: Replicas,
-    pub(crate) watched: Watched,
-    pub(crate) operators: Operators,
-    pub(crate) spans: SpanTable,
-    pub(crate) connections: ConnectionTable,
-    pub(crate) admission: Admission,
-    pub(crate) logins: Logins,
-    pub(crate) passwords: Passwords,
-    pub(crate) replies: Replies,
-    pub(crate) remote: Remote,
-    pub(crate) timers: Timers,
-    pub(crate) retired: ConnectionTotals,
-    pub(crate) published: ExchangeStats,
-    pub(crate) stages: StageTimes,
-    pub(crate) deaths: DeathCounters,
-    pub(crate) drops: DropLog,
-    pub(crate) ids: Ids,
-    pub(crate) connection_config: Mutex<Arc<ConnectionConfig>>,
-    pub(crate) alarms: Alarms,
-    pub(crate) failed_deletions: FailedDeletions,
-    pub(crate) random: Mutex<StdRng>,
-    pub(crate) meta: Arc<dyn MetaConsensus>,
+    state: Arc<NodeState>,
+    stats: Arc<Stats>,
+    auth: Arc<Authenticator>,
+    alarms: Arc<Alarms>,
+    cluster_events: Arc<ClusterEvents>,
+    proposer: Arc<MetadataProposer>,
+    deletions: Arc<Deletions>,
+    acks: Arc<PeerAcks>,
+    dedup: Arc<Deduplicator>,
+    replicas: Arc<ReplicaManager>,
+    leader: Arc<LeaderProxy>,
+    origin: Arc<OriginProxy>,
+    coordinator: Arc<ProxyCoordinator>,
+    dispatcher: Arc<Dispatcher>,
+    applier: Arc<MetadataApplier>,
+    views: Arc<NodeViews>,
+    admin: Arc<QueueAdmin>,
+    commit: Arc<GroupCommit>,
+    clients: Arc<ClientServices>,
+    #[cfg(test)]
+    internals: tests::Internals,
 }
 
+/// Construction and timers.
 impl Node {
-    /// A node with the queues of its topology in place.
+    /// Builds the parts in their import order and creates the queues of the topology.
+    #[rustfmt::skip]
     pub fn new(config: NodeConfig, now: Timestamp) -> Arc<Self> {
-        let mut topology = config.topology;
-        if let Some(me) = config.membership {
-            topology.init_transient_ids(me.incarnation.0 as u32);
-        }
-        let node = Arc::new_cyclic(|me: &Weak<Self>| Self {
-            me: Weak::clone(me),
+        let state = NodeState::new(StateConfig {
             name: config.name,
-            routing_version: topology.routing_version(),
-            topology: RwLock::new(topology),
+            topology: config.topology,
             peers: Peers::new(config.membership, config.metadata),
-            queues: QueueTable::new(config.keeps_messages, config.membership.is_some()),
-            exchanges: ExchangeTable::default(),
-            dedup: Dedup::default(),
-            journal: Arc::default(),
-            letters: LetterTracker::default(),
-            replicas: Replicas::default(),
-            watched: Watched::default(),
-            operators: Operators::default(),
-            spans: SpanTable::default(),
-            connections: ConnectionTable::default(),
-            admission: Admission::new(config.connection_max),
-            logins: Logins::new(config.login_failures_max),
-            passwords: Passwords::default(),
-            replies: Replies::default(),
-            remote: Remote::default(),
-            timers: Timers::default(),
-            retired: ConnectionTotals::default(),
-            published: ExchangeStats::default(),
-            stages: StageTimes::default(),
-            deaths: DeathCounters::default(),
-            drops: DropLog::default(),
-            ids: Ids::of(config.membership),
-            connection_config: Mutex::new(Arc::new(config.connection)),
-            alarms: Alarms::default(),
-            failed_deletions: FailedDeletions::default(),
-            random: Mutex::new(StdRng::from_seed(config.seed)),
-            meta: config.meta,
+            connection: config.connection,
+            seed: config.seed,
+            is_persistent: config.keeps_messages,
         });
-        node.open_queues(now);
-        node.open_transients(now);
-        let machine: Weak<dyn StateMachine> = node.weak();
-        node.meta.attach(machine);
+        let stats = Stats::new(&state);
+        let auth = Authenticator::new(&state, config.login_failures_max, config.connection_max);
+        let alarms = Alarms::new(&state);
+        let events = Events::new(&state);
+        let cluster_events = ClusterEvents::new(&state, &stats, &events);
+        let proposer = MetadataProposer::new(&state, config.meta);
+        let deletions = Deletions::new(&state, &proposer);
+        let acks = PeerAcks::new(&state, &proposer);
+        let dedup = Deduplicator::new(&state);
+        let remote = RemoteClients::new(&state);
+        let proxies = ProxyTable::new(&state);
+        let confirms = ConfirmRelay::new(&state, &remote, &proxies);
+        let executor = QueueExecutor::new(
+            &state, &stats, &proposer, &deletions, &dedup, &remote, Arc::clone(&confirms) as _,
+        );
+        let replicas = ReplicaManager::new(&state, &proposer, &remote, &executor);
+        let leader = LeaderProxy::new(
+            &state, &proposer, &acks, &remote, &executor, &replicas, &proxies, &confirms,
+        );
+        let origin = OriginProxy::new(
+            &state, &events, &deletions, &remote, &executor, &proxies, &confirms, &leader,
+        );
+        let coordinator = ProxyCoordinator::new(
+            &state, &deletions, &acks, &remote, &replicas, &proxies, &leader, &origin,
+        );
+        let router = Router::new(&state, &dedup, &origin);
+        let letters = DeadLetterRouter::new(&state, &executor, &origin, &router);
+        let dispatcher =
+            Dispatcher::new(&state, &stats, &deletions, &dedup, &leader, &origin, &letters);
+        let applier = MetadataApplier::new(
+            &state, &stats, &events, &cluster_events, &proposer, &deletions, &acks, &dedup,
+            &executor, &replicas, &leader, &origin, &coordinator, &router, &dispatcher,
+        );
+        let views = NodeViews::new(&state, &stats, &auth);
+        let admin = QueueAdmin::new(&state, &executor, &dispatcher);
+        let commit =
+            GroupCommit::new(&state, &remote, &executor, &replicas, &leader, &origin, &dispatcher);
+        let clients = ClientServices::new(
+            &state, &stats, &auth, &alarms, &events, &proposer, &deletions, &acks, &dedup,
+            &executor, &proxies, &leader, &origin, &coordinator, &router, &dispatcher, &applier,
+        );
+
+        events.set_sink(Arc::downgrade(&router) as _);
+        state.set_dispatcher(Arc::downgrade(&dispatcher) as _);
+        applier.changes().open_queues(now);
+        applier.transient().open_transients(now);
+        let machine = Arc::downgrade(&applier);
+        let node = Arc::new(Self {
+            state, stats, auth, alarms, cluster_events, proposer, deletions, acks, dedup, replicas,
+            leader, origin, coordinator, dispatcher, applier, views, admin, commit, clients,
+            #[cfg(test)]
+            internals: tests::Internals { remote, executor, proxies, router },
+        });
+        node.proposer.attach_machine(machine);
         node
     }
 
+    /// Returns when [`Node::tick`] is due. `waker` is woken when that time moves earlier.
+    pub fn next_deadline(&self, waker: &Waker) -> Option<Timestamp> {
+        self.state.timers().next(waker)
+    }
+
+    /// Runs the timers that are due: message TTL, delayed messages, `x-expires` and periodic work.
+    pub fn tick(&self, now: Timestamp) {
+        for timer in self.state.timers().due(now) {
+            let mut turn = Turn::new(now);
+            match timer {
+                Timer::Queue(queue) => self.replicas.tick_queue(queue, &mut turn),
+                Timer::Alarms => self.alarms.tick(now),
+                Timer::Dedup => self.dedup.sharing().tick(now),
+                Timer::DropLog => self.stats.drops().tick(now),
+            }
+            self.dispatcher.finish(&mut turn);
+        }
+    }
+}
+
+/// Clients and authentication.
+impl Node {
     /// Opens the session of a client that has just connected and speaks the protocol `P`.
     pub fn open_session<P: Protocol>(
-        self: &Arc<Self>,
+        &self,
         peer: Peer,
         endpoints: Endpoints,
         now: Timestamp,
     ) -> ClientSession<P> {
-        let config = Arc::clone(&self.connection_config.lock());
-        self.open_session_with(config, peer, endpoints, now)
-    }
-
-    /// Sets the configuration of the connections that are opened from now on.
-    pub fn set_connection_config(&self, config: ConnectionConfig) {
-        *self.connection_config.lock() = Arc::new(config);
+        self.clients.open_session(self.state.connection_config(), peer, endpoints, now)
     }
 
     /// Opens a session within this process for a user who has authenticated elsewhere, such as over
     /// HTTP. It logs in by the EXTERNAL mechanism and has no heartbeats.
     pub fn open_internal_session<P: Protocol>(
-        self: &Arc<Self>,
+        &self,
         user: &Arc<User>,
         now: Timestamp,
     ) -> ClientSession<P> {
-        let peer = Peer {
-            address: Arc::from("management"),
-            loopback: true,
-            certificate_name: Some(Arc::clone(&user.name)),
-            known: Some(Arc::clone(user)),
-        };
-        let endpoints = Endpoints { local: Arc::from("management"), tls: None };
-        let mut config = ConnectionConfig::clone(&self.connection_config.lock());
-        (config.mechanisms, config.heartbeat) = (vec![Mechanism::External], 0);
-        self.open_session_with(Arc::new(config), peer, endpoints, now)
+        self.clients.open_internal_session(user, now)
     }
 
-    /// When [`Node::tick`] is to be called; `waker` is woken when that moves earlier.
-    pub fn next_deadline(&self, waker: &Waker) -> Option<Timestamp> {
-        self.timers.next(waker)
+    /// Sets the configuration of the connections that are opened from now on.
+    pub fn set_connection_config(&self, config: ConnectionConfig) {
+        self.state.set_connection_config(config);
     }
 
-    /// Looks at what has its time: messages expire, delayed ones reach their queues, unused queues go.
-    pub fn tick(&self, now: Timestamp) {
-        for timer in self.timers.due(now) {
-            let mut turn = Turn::new(now);
-            match timer {
-                Timer::Queue(queue) => self.tick_queue(queue, &mut turn),
-                Timer::Alarms => self.tick_alarms(now),
-                Timer::Dedup => self.tick_dedup(now),
-                Timer::DropLog => self.tick_drop_log(now),
-            }
-            self.finish(&mut turn);
-        }
-    }
-
-    fn tick_queue(&self, id: QueueId, turn: &mut Turn<'_>) {
-        let Some(cell) = self.queues.get(id) else { return };
-        cell.armed.reset();
-        let now = turn.now;
-        // The replica first: a leader whose lease has ended must not let its queue expire.
-        self.tick_replica(&cell, turn);
-        self.with_queue(&cell, turn, |queue, fx| queue.tick(now, fx));
-    }
-
-    /// Asks every client to go: `connection.close` with 320 and `text`.
-    pub fn close_all(&self, text: &str) {
-        for handle in self.connections.all() {
-            handle.mailbox.post(Event::forced_close(text));
-        }
-    }
-
-    /// How many clients are connected.
+    /// Returns the number of client connections.
     pub fn connection_count(&self) -> usize {
-        self.connections.len()
+        self.state.connections().len()
     }
 
-    pub(crate) fn weak(&self) -> Weak<Self> {
-        Weak::clone(&self.me)
+    /// Closes a connection with reply code 320 and `reason`. Returns whether it existed.
+    pub fn close_connection(&self, id: ConnectionId, reason: &str) -> bool {
+        self.state.connections().close(id, reason)
     }
 
-    /// What is to be sent to other nodes, in order per node; `waker` is woken when there is more.
+    /// Closes every connection with reply code 320 and `text`.
+    pub fn close_all(&self, text: &str) {
+        self.state.connections().close_all(text);
+    }
+
+    /// Authenticates a user.
+    ///
+    /// # Errors
+    /// The reason for the refusal, which must not be sent to the client.
+    pub fn log_in(&self, login: &LoginRequest<'_>, now: Timestamp) -> Result<Arc<User>, AuthError> {
+        self.auth.log_in(login, now)
+    }
+
+    /// Sets the validator for passwords that are bearer tokens. Only the first call has an effect.
+    pub fn set_tokens(&self, tokens: Arc<dyn TokenValidator>) {
+        self.auth.set_tokens(tokens);
+    }
+
+    /// Sets the function that runs slow password hashes. Only the first call has an effect.
+    pub fn set_blocking_runner(&self, runner: BlockingRunner) {
+        self.auth.set_blocking_runner(runner);
+    }
+
+    /// Sets the maximum number of failed logins per address and minute; `None` is unlimited.
+    pub fn set_login_failures_max(&self, max: Option<u32>) {
+        self.auth.set_login_failures_max(max);
+    }
+
+    /// Returns the number of logins for each protocol.
+    #[must_use]
+    pub fn login_counts(&self) -> Vec<LoginCounts> {
+        self.auth.login_counts()
+    }
+
+    /// Resets the login counters to zero.
+    pub fn reset_login_counts(&self) {
+        self.auth.reset_login_counts();
+    }
+}
+
+/// Topology and queue operations.
+impl Node {
+    /// Proposes a topology change. Returns the outcome if it is known at once; otherwise `done` is
+    /// called with it later.
+    pub fn propose(
+        &self,
+        command: Command,
+        now: Timestamp,
+        done: ProposalCallback,
+    ) -> Option<ProposalResult> {
+        self.proposer.propose(command, now, done)
+    }
+
+    /// Like [`Node::propose`], but reports a transient change only once every node that serves
+    /// clients has acknowledged it. `done` is called exactly once, possibly before this returns.
+    pub fn propose_acked(&self, command: Command, now: Timestamp, done: ProposalCallback) {
+        self.acks.propose_acked(command, now, done);
+    }
+
+    /// Proposes a change of the nodes or the queue assignments, and calls `done` with the outcome.
+    pub fn propose_cluster_command(
+        &self,
+        command: ClusterCommand,
+        now: Timestamp,
+        done: ClusterCallback,
+    ) {
+        self.proposer.propose_cluster_command(command, now, done);
+    }
+
+    /// Returns the counts of a queue that this node leads. If they meet the conditions, the queue
+    /// takes no more messages or consumers. The caller then proposes the deletion, and calls
+    /// [`Node::abort_deletion`] if that fails.
+    pub fn decide_delete_if(&self, meta: &QueueMeta, only: DeleteConditions) -> Counts {
+        self.deletions.decide_delete_if(meta, only)
+    }
+
+    /// Returns a queue to service after its deletion has failed.
+    pub fn abort_deletion(&self, queue: QueueId, now: Timestamp) {
+        self.coordinator.abort_deletion(queue, now);
+    }
+
+    /// Looks up a queue by name.
+    ///
+    /// # Errors
+    /// If the queue does not exist.
+    pub fn find_queue(&self, vhost: &str, name: &str) -> Result<Arc<QueueMeta>, BrokerError> {
+        self.admin.find_queue(vhost, name)
+    }
+
+    /// Removes the ready messages of a queue and returns their number.
+    ///
+    /// # Errors
+    /// If the queue does not exist or is a stream.
+    pub fn purge_queue(&self, vhost: &str, name: &str, now: Timestamp) -> Result<u64, BrokerError> {
+        self.admin.purge_queue(vhost, name, now)
+    }
+
+    /// Removes a delayed message from its queue. Returns whether it was still waiting there.
+    pub fn cancel_delayed(&self, queue: QueueId, id: u64, now: Timestamp) -> bool {
+        self.admin.cancel_delayed(queue, id, now)
+    }
+
+    /// Returns ready messages of a queue that this node leads, starting at `from`, without taking
+    /// them. `limits` is the maximum number of messages and of body bytes per message.
+    #[must_use]
+    pub fn peek(
+        &self,
+        queue: QueueId,
+        from: Option<Seq>,
+        limits: (u32, usize),
+        now: Timestamp,
+    ) -> Peeked {
+        self.admin.peek(queue, from, limits, now)
+    }
+}
+
+/// Storage. The store's writer calls these in a loop: seal, write, fsync.
+impl Node {
+    /// Fills the queues with their messages from `store`. Call it once, before any other use of the
+    /// queues. Without `delivered`, every message counts as redelivered.
+    ///
+    /// # Errors
+    /// If the store cannot be read or has an unknown format.
+    pub fn recover(
+        &self,
+        store: &dyn MessageStore,
+        delivered: Option<Delivered>,
+        now: Timestamp,
+    ) -> Result<Recovered, RecoveryError> {
+        self.commit.recovery().recover(store, delivered, now)
+    }
+
+    /// Returns which messages have been delivered, for [`Node::recover`] at the next start. Call it
+    /// once all clients are closed and everything is synced; it is `None` while consumers remain.
+    #[must_use]
+    pub fn delivered_before(&self) -> Option<Delivered> {
+        self.commit.recovery().delivered_before()
+    }
+
+    /// Closes the open group and returns its batch, with any checkpoints that are due. Returns
+    /// `None` if there is nothing to write; `waker` is then woken when there is. `slot` allocates
+    /// slots for queues that have nothing on disk yet.
+    ///
+    /// The caller saves [`SealedGroup::quarantined_replicas`], writes [`SealedGroup::batch`], calls
+    /// [`Node::written`], fsyncs, and calls [`Node::synced`]. Groups must be written in order.
+    ///
+    /// # Errors
+    /// The errors of `slot`.
+    pub fn seal(
+        &self,
+        waker: &Waker,
+        slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
+    ) -> Result<Option<SealedGroup>, StoreError> {
+        self.commit.seal(waker, slot)
+    }
+
+    /// Splits large checkpoints off a group, so that its confirms need not wait for them. Write the
+    /// result like a group, after this one; later groups may be written meanwhile. They have no
+    /// checkpoints until [`Node::checkpoints_synced`] is called.
+    pub fn split_checkpoints(&self, group: &mut SealedGroup) -> Option<SealedGroup> {
+        self.commit.split_checkpoints(group)
+    }
+
+    /// Reports that the result of [`Node::split_checkpoints`] is written and synced.
+    pub fn checkpoints_synced(&self) {
+        self.commit.checkpoints_synced();
+    }
+
+    /// Reports whether a written group is being synced. Meanwhile [`Node::seal`] closes no small
+    /// group, since each costs an fsync. A caller with a single writer need not call this.
+    pub fn set_syncing(&self, syncing: bool) {
+        self.commit.set_syncing(syncing);
+    }
+
+    /// Returns whether the open group is large enough to be written during the previous group's
+    /// fsync. If not, `waker` is woken when it is.
+    pub fn wants_second_writer(&self, waker: &Waker) -> bool {
+        self.commit.wants_second_writer(waker)
+    }
+
+    /// Reports that a group's batch was written as group commit number `gcn`.
+    pub fn written(&self, sealed: &mut SealedGroup, gcn: Gcn) {
+        self.commit.written(sealed, gcn);
+    }
+
+    /// Reports that a group is synced, or had nothing to write. This releases its confirms.
+    pub fn synced(&self, sealed: SealedGroup, now: Timestamp) {
+        self.commit.synced(sealed, now);
+    }
+
+    /// Rebuilds replicas and reads snapshot parts. The store's writer calls it between two groups,
+    /// as often as [`Node::seal`]; it costs nothing while there is no such work.
+    ///
+    /// # Errors
+    /// [`ReplicaError`]; the process must stop.
+    pub fn serve_replicas(
+        &self,
+        store: &dyn MessageStore,
+        now: Timestamp,
+    ) -> Result<(), ReplicaError> {
+        self.commit.rebuilder().serve_replicas(store, now)
+    }
+
+    /// Returns the next chunk to read. If there is none, `waker` is woken when there is.
+    pub fn next_load(&self, waker: &Waker) -> Option<ChunkLoad> {
+        self.commit.loader().next_load(waker)
+    }
+
+    /// Passes a chunk to its queue; `bytes` is `None` if it is corrupt or missing. Returns `false`
+    /// if messages that the queue still had are lost.
+    pub fn loaded(&self, load: ChunkLoad, bytes: Option<&Bytes>, now: Timestamp) -> bool {
+        self.commit.loader().loaded(load, bytes, now)
+    }
+
+    /// Reports a chunk with a wrong checksum, so that an in-sync replica takes over. Returns the
+    /// load if there is none: its messages are lost, which the caller reports to [`Node::loaded`].
+    pub fn repair_replica(&self, load: ChunkLoad, now: Timestamp) -> Option<ChunkLoad> {
+        self.replicas.repair().repair_replica(load, now)
+    }
+
+    /// Sets how many bytes of commit records are retained; the default is 64 MiB. A smaller window
+    /// shortens recovery after a crash and writes more messages twice.
+    pub fn set_window(&self, bytes: u64) {
+        self.commit.checkpoints().set_window(bytes);
+    }
+
+    /// Checks the memory of the queues; call it about ten times a second. Above `limit` bytes the
+    /// next group pages messages out, and publishers are throttled while that does not keep up.
+    pub fn limit_memory(&self, limit: usize) {
+        self.commit.checkpoints().limit_memory(limit);
+    }
+}
+
+/// The cluster.
+impl Node {
+    /// Returns this node's identity in its cluster; `None` on a standalone node.
+    pub fn membership(&self) -> Option<Membership> {
+        self.state.peers().membership()
+    }
+
+    /// Returns the feature level that this node has applied; always `V0` on a standalone node.
+    /// Nodes learn of a rise at different times, so it limits what a node writes and sends, never
+    /// what it accepts.
+    #[inline]
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.state.peers().feature_level()
+    }
+
+    /// Calls `look` with the committed nodes and queue assignments.
+    pub fn with_metadata<R>(&self, look: impl FnOnce(&Metadata) -> R) -> R {
+        self.state.peers().with_metadata(look)
+    }
+
+    /// Returns the leader of a queue.
+    #[inline]
+    pub fn leader_of(&self, queue: QueueId) -> Leads {
+        self.state.peers().leader_of(queue)
+    }
+
+    /// Returns whether this node has exchanged the transient topology with its peers since it
+    /// started or was fenced.
+    #[inline]
+    pub fn is_synced_with_peers(&self) -> bool {
+        self.state.is_synced_with_peers()
+    }
+
+    /// Extends the lease after an answered heartbeat. Until `until`, this node may serve clients
+    /// and deliver from replicated queues. Also runs the cluster's periodic work.
+    pub fn set_lease(&self, until: Timestamp, now: Timestamp) {
+        self.applier.transient().renew_transients(until, now);
+        let previous = self.state.set_lease(until);
+        self.on_lease_renewed(previous, now);
+    }
+
+    /// Runs the periodic work that needs current metadata, which a new lease guarantees.
+    fn on_lease_renewed(&self, previous: Timestamp, now: Timestamp) {
+        self.cluster_events.publish_due_events(now);
+        self.origin.failover().apply_timeouts(now);
+        self.leader.roll_call().review_roll_calls(now);
+        self.resume_senders(now);
+        self.deletions.retry_deletions(now);
+        self.origin.credit().resend_held_up();
+        self.state.journal().loads().retry_postponed();
+        if previous <= now.plus(LEASE_MARGIN_MS) {
+            // Reads and deliveries may have stopped for lack of a lease.
+            self.state.resume_clients();
+            self.replicas.poll_replicas(now);
+        }
+    }
+
+    /// Takes the frames to send, in order per peer. `waker` is woken when there are more.
     pub fn take_frames(&self, waker: &Waker) -> Vec<(NodeId, Frame)> {
         self.take_frames_for(waker, &|_| true)
     }
 
-    /// Like [`Node::take_frames`], but frames for a node whose connection has no room stay here,
-    /// which makes their senders wait. [`Node::resume_senders`] is to be called afterwards.
+    /// Like [`Node::take_frames`], but leaves the frames of peers whose connection has no room,
+    /// which applies backpressure to their senders. Call [`Node::resume_senders`] afterwards.
     pub fn take_frames_for(
         &self,
         waker: &Waker,
         has_room: &dyn Fn(NodeId) -> bool,
     ) -> Vec<(NodeId, Frame)> {
-        self.peers.links.take(waker, has_room)
+        self.state.peers().links().take(waker, has_room)
     }
 
-    /// Lets the senders go on that were waiting for room on a link, until it is full again.
+    /// Resumes the senders that wait for room on a link, until it is full again.
     pub fn resume_senders(&self, now: Timestamp) {
-        while let Some(sender) = self.peers.links.next_sender() {
-            let mut turn = Turn::new(now);
+        while let Some(sender) = self.state.peers().links().next_sender() {
+            let turn = &mut Turn::new(now);
             match sender {
-                Sender::Publishes(queue) => self.resume_publishes(queue, &mut turn),
-                Sender::Deliveries(consumer) => self.serve_consumer(consumer, &mut turn),
+                Sender::Publishes(queue) => self.origin.publishes().resume_publishes(queue, turn),
+                Sender::Deliveries(id) => self.leader.deliveries().serve_consumer(id, turn),
             }
-            self.finish(&mut turn);
+            self.dispatcher.finish(turn);
         }
     }
 
-    /// A frame from a node that has proved who it is, in the order in which it was sent. Frames that are not for a node but
-    /// for its agreement and its transport do not come here.
+    /// Handles a frame from an authenticated peer, in the order of sending. Frames for Raft and for
+    /// the transport do not come here.
     pub fn receive_frame(&self, from: NodeId, frame: Frame, now: Timestamp) {
+        let transient = self.applier.transient();
         match frame {
-            Frame::Copies(messages) => self.receive_messages(from, messages, now),
-            Frame::Alter(alteration) => {
-                // The leader of the queue sees in the record whether it was done.
-                self.propose_cluster_command(
-                    ClusterCommand::Alter(alteration),
-                    now,
-                    Box::new(|_| {}),
-                );
+            Frame::Copies(messages) => self.replicas.receive_messages(from, messages, now),
+            Frame::Alter(change) => {
+                // The queue's leader sees the outcome in the assignment.
+                self.propose_cluster_command(ClusterCommand::Alter(change), now, Box::new(|_| {}));
             }
-            Frame::Ask(epoch, ask) => self.handle_request(from, epoch, ask, now),
-            Frame::Tell(tell) => self.handle_event(from, tell, now),
-            Frame::Transient(told) => self.receive_legacy_commands(from, told, now),
-            Frame::Routing(message) => self.routing_received(from, message, now),
-            Frame::Notified(told) => self.receive_sent_events(&told),
-            Frame::Alarm(reason) => self.receive_alarm(from, reason, now),
-            Frame::Dedup(message) => self.dedup_message(from, message, now),
-            Frame::Knows { upto } => self.receive_legacy_ack(from, upto),
+            Frame::Ask(epoch, request) => self.leader.handle_request(from, epoch, request, now),
+            Frame::Tell(event) => self.origin.handle_event(from, event, now),
+            Frame::Transient(update) => transient.receive_legacy_commands(from, update, now),
+            Frame::Routing(message) => transient.receive_routing(from, message, now),
+            Frame::Notified(events) => self.cluster_events.receive_sent_events(&events),
+            Frame::Alarm(reason) => self.alarms.receive_alarm(from, reason, now),
+            Frame::Dedup(message) => self.dedup.sharing().receive(from, message, now),
+            Frame::Knows { upto } => self.acks.receive_legacy_ack(from, upto),
             _ => {}
         }
     }
 
-    /// A node is connected: frames reach it from now on.
+    /// Reports that the connection to a peer is up, so frames reach it from now on.
     pub fn peer_up(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
-        self.peers.links.open(node);
-        self.peer_reconnected(node, now);
-        self.link_up(node, incarnation, now);
-        self.send_sent_events(node);
-        self.send_alarm_to(node, incarnation, now);
-        self.dedup_peer_up(node, now);
+        self.state.peers().links().open(node);
+        self.replicas.peer_reconnected(node, now);
+        let sync_topology = || self.applier.transient().send_all_to(node, incarnation, now);
+        self.coordinator.link_up(node, incarnation, now, sync_topology);
+        self.cluster_events.send_sent_events(node);
+        self.alarms.send_alarm_to(node, incarnation, now);
+        self.dedup.sharing().peer_up(node, now);
     }
 
-    /// The connection to a node has ended; frames that were sent may be lost.
+    /// Reports that the connection to a peer has ended. Frames that were sent may be lost.
     pub fn peer_down(&self, node: NodeId, now: Timestamp) {
-        self.peers.links.close(node);
-        self.link_down(node, now);
-        self.dedup_peer_down(node, now);
+        self.state.peers().links().close(node);
+        self.coordinator.link_down(node, now);
+        self.dedup.sharing().peer_down(node, now);
     }
 
-    /// The connection of a node to this one has ended.
+    /// Reports that the connection from a peer to this node has ended.
     pub fn peer_silent(&self, node: NodeId, now: Timestamp) {
-        self.receive_alarm(node, None, now);
-        self.link_silent(node, now);
+        self.alarms.receive_alarm(node, None, now);
+        self.coordinator.link_silent(node, now);
+    }
+}
+
+/// Alarms, cluster events and traces.
+impl Node {
+    /// Raises or clears this node's resource alarm. While there is a reason, such as
+    /// `low on memory`, the publishers of all nodes are blocked.
+    pub fn set_alarm(&self, reason: Option<Arc<str>>) {
+        self.alarms.set_alarm(reason);
     }
 
-    /// This node may serve clients, and deliver from queues with other copies, until then: a heartbeat was answered.
-    pub fn set_lease(&self, until: Timestamp, now: Timestamp) {
-        self.renew_transients(until, now);
-        let before = self.replicas.lease_until.swap(until.0, Ordering::Relaxed);
-        self.publish_due_events(now);
-        self.apply_timeouts(now);
-        self.review_roll_calls(now);
-        self.resume_senders(now);
-        self.retry_deletions(now);
-        self.resend_held_up();
-        self.journal.loads.retry_postponed();
-        if before > now.plus(LEASE_MARGIN_MS).0 {
-            return;
-        }
-        self.resume_clients();
-        for cell in self.replicated_queues() {
-            let mut turn = Turn::new(now);
-            self.with_replica(&cell, &mut turn, |_, _, _| {});
-            self.finish(&mut turn);
-        }
+    /// Returns whether this node itself has a resource alarm.
+    #[must_use]
+    pub fn has_alarm(&self) -> bool {
+        self.alarms.has_alarm()
     }
 
-    /// Asks a client to go: 320 with `reason`. `false` if it is gone already.
-    pub fn close_connection(&self, id: ConnectionId, reason: &str) -> bool {
-        let event = Event::forced_close(reason);
-        self.connections.with(id, |handle| handle.mailbox.post(event)).is_some()
+    /// Returns the alarms of peers that block this node's publishers.
+    #[must_use]
+    pub fn peer_alarms(&self) -> Vec<PeerAlarm> {
+        self.alarms.peer_alarms()
+    }
+
+    /// Announces that [`Node::take_cluster_events`] will be called, as for a webhook. Otherwise a
+    /// cluster event counts as sent once it is on the event exchange.
+    pub fn expect_event_sender(&self) {
+        self.cluster_events.expect_event_sender();
+    }
+
+    /// Takes the cluster events that this node must send. `waker` is woken when there are more.
+    pub fn take_cluster_events(&self, waker: &Waker) -> ClusterEventBatch {
+        self.cluster_events.take_cluster_events(waker)
+    }
+
+    /// Returns whether a taken event must still be sent; another node may have sent it.
+    pub fn is_event_pending(&self, event: &PendingClusterEvent) -> bool {
+        self.cluster_events.is_event_pending(event)
+    }
+
+    /// Reports that an event was sent.
+    pub fn mark_event_sent(&self, event: &PendingClusterEvent) {
+        self.cluster_events.mark_event_sent(event);
+    }
+
+    /// Returns how often each cluster event has occurred since this process started.
+    pub fn cluster_event_counts(&self) -> Vec<(ClusterEvent, u64)> {
+        self.cluster_events.cluster_event_counts()
+    }
+
+    /// Starts to record spans for the sampled traces. Only the first call has an effect.
+    pub fn follow_traces(&self, sampler: TraceSampler) {
+        self.stats.spans().follow_traces(sampler);
+    }
+
+    /// Takes the spans that were recorded since the last call.
+    pub fn take_spans(&self) -> Spans {
+        self.stats.spans().take_spans()
+    }
+
+    /// Logs the dropped messages that the rate limit has held back. Call it before exiting.
+    pub fn flush_drop_log(&self) {
+        self.stats.drops().flush_all();
+    }
+}
+
+impl StateMachine for Node {
+    delegate! { applier:
+        fn offer(command: &Command, now: Timestamp) -> Option<TopologyOutcome>;
+        fn apply(entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult;
+        fn snapshot() -> StateSnapshot;
+        fn restore(state: &StateSnapshot, now: Timestamp);
+        fn try_restore(state: &StateSnapshot, now: Timestamp) -> Result<(), String>;
+        fn entry_applied(index: u64, now: Timestamp);
+        fn with_metadata(look: &mut dyn FnMut(&Metadata));
+    }
+}
+
+impl Registry for Node {
+    delegate! { views:
+        fn with_topology(f: &mut dyn FnMut(&Topology));
+        fn queue_figures(id: QueueId) -> Option<QueueMetrics>;
+        fn queue_residence(id: QueueId) -> Option<QueueResidence>;
+        fn delayed(id: QueueId, n: usize) -> Vec<DelayedMessageView>;
+        fn login_counts() -> Vec<LoginCounts>;
+        fn connections() -> Vec<ConnectionView>;
+        fn channels() -> Vec<ChannelView>;
+        fn consumers() -> Vec<ConsumerView>;
+        fn totals() -> Totals;
+        fn times(stage: Stage) -> Distribution;
+        fn exchange_totals() -> Vec<ExchangeTotals>;
+        fn routed() -> Vec<RoutedTotals>;
+        fn flows() -> Vec<ChannelFlows>;
+        fn deaths() -> Vec<DeathCount>;
+        fn drops() -> Vec<DropTotal>;
+        fn vhost_totals() -> HashMap<Arc<str>, VhostTotals>;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    /// The parts that no entry point calls directly.
+    pub(super) struct Internals {
+        pub(super) remote: Arc<RemoteClients>,
+        pub(super) executor: Arc<QueueExecutor>,
+        pub(super) proxies: Arc<ProxyTable>,
+        pub(super) router: Arc<Router>,
+    }
+
+    /// Gives unit tests access to the parts.
+    impl Node {
+        pub(crate) fn state(&self) -> &NodeState {
+            &self.state
+        }
+
+        pub(crate) fn stats(&self) -> &Stats {
+            &self.stats
+        }
+
+        pub(crate) fn alarms(&self) -> &Alarms {
+            &self.alarms
+        }
+
+        pub(crate) fn dedup(&self) -> &Deduplicator {
+            &self.dedup
+        }
+
+        pub(crate) fn replicas(&self) -> &ReplicaManager {
+            &self.replicas
+        }
+
+        pub(crate) fn origin(&self) -> &OriginProxy {
+            &self.origin
+        }
+
+        pub(crate) fn dispatcher(&self) -> &Dispatcher {
+            &self.dispatcher
+        }
+
+        pub(crate) fn clients(&self) -> &Arc<ClientServices> {
+            &self.clients
+        }
+
+        pub(crate) fn remote(&self) -> &RemoteClients {
+            &self.internals.remote
+        }
+
+        pub(crate) fn executor(&self) -> &QueueExecutor {
+            &self.internals.executor
+        }
+
+        pub(crate) fn proxies(&self) -> &ProxyTable {
+            &self.internals.proxies
+        }
+
+        pub(crate) fn router(&self) -> &Router {
+            &self.internals.router
+        }
     }
 }

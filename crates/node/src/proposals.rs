@@ -3,27 +3,41 @@
 mod acks;
 mod deletions;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use leveret_cluster::metadata::ClusterCommand;
-use leveret_cluster::{ClusterCallback, ProposalCallback, ProposalResult};
+use leveret_cluster::{
+    ClusterCallback, MetaConsensus, ProposalCallback, ProposalResult, StateMachine,
+};
 use leveret_engine::{BrokerError, Command, Timestamp};
 use parking_lot::Mutex;
 
-use crate::node::Node;
+use crate::state::NodeState;
 
 pub(crate) use self::acks::PeerAcks;
-pub(crate) use self::deletions::{FailedDeletions, check_delete, may_delete};
+pub(crate) use self::deletions::{Deletions, check_delete, delete_command, may_delete};
 
-impl Node {
+/// The node's only way to propose commands to Raft.
+pub(crate) struct MetadataProposer {
+    state: Arc<NodeState>,
+    meta: Arc<dyn MetaConsensus>,
+    /// For callbacks that outlive a call.
+    me: Weak<Self>,
+}
+
+impl MetadataProposer {
+    pub(crate) fn new(state: &Arc<NodeState>, meta: Arc<dyn MetaConsensus>) -> Arc<Self> {
+        Arc::new_cyclic(|me| Self { state: Arc::clone(state), meta, me: Weak::clone(me) })
+    }
+
     /// Proposes a change of the topology. `Some` is the outcome; with `None` it is told to `done`, later.
-    pub fn propose(
+    pub(crate) fn propose(
         &self,
         command: Command,
         now: Timestamp,
         done: ProposalCallback,
     ) -> Option<ProposalResult> {
-        let pending = self.topology.read().pending_deletion(&command);
+        let pending = self.state.topology().read().pending_deletion(&command);
         if let Some(deletion) = pending {
             self.declare_after(deletion, command, now, done);
             return None;
@@ -32,7 +46,7 @@ impl Node {
     }
 
     /// Proposes a change of nodes and copies; what came of it is told to `done`.
-    pub fn propose_cluster_command(
+    pub(crate) fn propose_cluster_command(
         &self,
         command: ClusterCommand,
         now: Timestamp,
@@ -42,16 +56,16 @@ impl Node {
     }
 
     /// Proposes `declare` once `deletion` is complete. Proposing a deletion twice is harmless, so this needs no list of waiters.
-    pub(crate) fn declare_after(
+    fn declare_after(
         &self,
         deletion: Command,
         declare: Command,
         now: Timestamp,
         done: ProposalCallback,
     ) {
-        let node = self.weak();
-        let then = move |deleted: ProposalResult| match (deleted, node.upgrade()) {
-            (Ok(_), Some(node)) => node.propose_then(declare, now, done),
+        let me = self.me.clone();
+        let then = move |deleted: ProposalResult| match (deleted, me.upgrade()) {
+            (Ok(_), Some(me)) => me.propose_then(declare, now, done),
             (Ok(_), None) => done(Err(BrokerError::ShuttingDown)),
             (Err(error), _) => done(Err(error)),
         };
@@ -59,7 +73,7 @@ impl Node {
     }
 
     /// Like [`Node::propose`], but calls `done` for an immediate outcome too.
-    pub(crate) fn propose_then(&self, command: Command, now: Timestamp, done: ProposalCallback) {
+    fn propose_then(&self, command: Command, now: Timestamp, done: ProposalCallback) {
         let slot = Arc::new(Mutex::new(Some(done)));
         let call = move |outcome| {
             let done = slot.lock().take();
@@ -70,5 +84,10 @@ impl Node {
         if let Some(outcome) = self.propose(command, now, Box::new(call.clone())) {
             call(outcome);
         }
+    }
+
+    /// Names the state machine to which Raft applies commands.
+    pub(crate) fn attach_machine(&self, machine: Weak<dyn StateMachine>) {
+        self.meta.attach(machine);
     }
 }

@@ -17,65 +17,73 @@ mod snapshots;
 mod tests;
 mod validate;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use leveret_cluster::bugs::Bug;
 use leveret_cluster::ids::{Epoch, NodeId, ProducerId};
 use leveret_cluster::replication;
-use leveret_cluster::replication::{FatalError, ProducerState, ReplicaMessage, WriteTicket};
+use leveret_cluster::replication::{ProducerState, ReplicaMessage, WriteTicket};
 use leveret_engine::{QueueId, Timestamp};
-use parking_lot::Mutex;
 
-use self::snapshots::SnapshotThrottle;
+use self::assignment::AssignmentApplier;
+use self::repair::ReplicaRepair;
+use self::snapshots::SnapshotSender;
 use self::validate::SuspendedFollowers;
-use crate::node::Node;
-use crate::state::{IdMap, QueueCell, ReplicaDriver, Turn};
+use crate::executor::QueueExecutor;
+use crate::proposals::MetadataProposer;
+use crate::remote::RemoteClients;
+use crate::state::{NodeState, Peers, QueueCell, Turn};
 
 pub(crate) use self::assignment::refill;
 
-/// A lease that ends so soon, in milliseconds, may be over by the time that somebody looks at it.
-pub(crate) const LEASE_MARGIN_MS: u64 = 500;
-
-/// What concerns all copies of this node.
-#[derive(Default)]
-pub(crate) struct Replicas {
-    /// Until when this node may deliver from queues with other copies (rule R14).
-    pub(crate) lease_until: AtomicU64,
-    /// The number of the next group to be written.
-    pub(crate) next_group: AtomicU64,
-    /// The highest ticket of the copies that have ended.
-    pub(crate) last_ticket: AtomicU64,
-    /// Queues that are to be made again from the store, once a group is written.
-    pub(crate) rebuilds: Mutex<IdMap<QueueId, (Arc<QueueCell>, u64)>>,
-    /// Queues of which parts are wanted.
-    pub(crate) snapshots: Mutex<BTreeMap<QueueId, Arc<QueueCell>>>,
-    /// When they may be sent.
-    throttle: Mutex<SnapshotThrottle>,
-    /// Bytes of parts that are on their way to mirrors.
-    in_flight: Arc<AtomicUsize>,
-    /// Followers that were sent something they cannot decode.
+/// Feeds peer messages, fsync completions and timer ticks to the replicas on this node.
+pub(crate) struct ReplicaManager {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    executor: Arc<QueueExecutor>,
+    assignments: Arc<AssignmentApplier>,
+    repair: Arc<ReplicaRepair>,
+    snapshots: Arc<SnapshotSender>,
+    /// Followers that received data which they cannot decode.
     suspended: SuspendedFollowers,
-    /// Why this node must not go on.
-    pub(crate) fatal: Mutex<Option<FatalError>>,
 }
 
-impl Replicas {
-    /// A group has been written, so that the store shows it.
-    pub(crate) fn group_written(&self, number: u64) {
-        self.next_group.fetch_max(number + 1, Ordering::Release);
+impl ReplicaManager {
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        proposer: &Arc<MetadataProposer>,
+        remote: &Arc<RemoteClients>,
+        executor: &Arc<QueueExecutor>,
+    ) -> Arc<Self> {
+        let assignments = AssignmentApplier::new(state, remote, executor);
+        let repair = ReplicaRepair::new(state, proposer);
+        let snapshots = SnapshotSender::new(state, proposer, executor, &repair);
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            executor: Arc::clone(executor),
+            assignments,
+            repair,
+            snapshots,
+            suspended: SuspendedFollowers::default(),
+        })
     }
 
-    pub(crate) fn lease_until(&self) -> Timestamp {
-        Timestamp(self.lease_until.load(Ordering::Relaxed))
+    pub(crate) fn assignments(&self) -> &AssignmentApplier {
+        &self.assignments
     }
-}
 
-impl Node {
+    pub(crate) fn repair(&self) -> &ReplicaRepair {
+        &self.repair
+    }
+
+    pub(crate) fn snapshots(&self) -> &SnapshotSender {
+        &self.snapshots
+    }
+
     /// The queues with a copy here, in one order.
-    pub(crate) fn replicated_queues(&self) -> Vec<Arc<QueueCell>> {
-        let mut cells = self.queues.all();
+    fn replicated_queues(&self) -> Vec<Arc<QueueCell>> {
+        let mut cells = self.state.queues().all();
         cells.retain(|cell| cell.replica.is_present());
         cells.sort_unstable_by_key(|cell| cell.id);
         cells
@@ -91,26 +99,26 @@ impl Node {
         let mut turn = Turn::new(now);
         for message in messages {
             // One that is not here, or not any more: its leader asks again.
-            if let Some(cell) = self.queues.get(message.queue())
-                && self.replicas.suspended.admits(&cell, from, &message, now)
+            if let Some(cell) = self.state.queues().get(message.queue())
+                && self.suspended.admits(&cell, from, &message, now)
             {
-                self.with_replica(&cell, &mut turn, |replica, now, fx| {
+                self.executor.with_replica(&cell, &mut turn, |replica, now, fx| {
                     replica.receive(message, now, fx);
                 });
             }
         }
-        self.finish(&mut turn);
+        self.state.finish(&mut turn);
     }
 
     /// The connection to a node is new: what was sent over the one before may be lost.
     pub(crate) fn peer_reconnected(&self, node: NodeId, now: Timestamp) {
         let mut turn = Turn::new(now);
         for cell in self.replicated_queues() {
-            self.with_replica(&cell, &mut turn, |replica, now, fx| {
+            self.executor.with_replica(&cell, &mut turn, |replica, now, fx| {
                 replica.on_reconnect(node, now, fx);
             });
         }
-        self.finish(&mut turn);
+        self.state.finish(&mut turn);
     }
 
     /// What a copy has written is on disk.
@@ -120,7 +128,7 @@ impl Node {
         upto: WriteTicket,
         turn: &mut Turn<'_>,
     ) {
-        self.with_driver(cell, turn, |driver, now, fx| {
+        self.executor.with_driver(cell, turn, |driver, now, fx| {
             if let Some(replica) = driver.replica_mut() {
                 replica.on_durable(upto, now, fx);
             }
@@ -153,12 +161,14 @@ impl Node {
             return;
         }
         let now = turn.now;
-        self.with_queue(cell, turn, |queue, fx| {
+        self.executor.with_queue(cell, turn, |queue, fx| {
             let mut place = cell.replica.lock();
             let Some(driver) = place.as_mut() else { return };
             let mut effects = replication::Effects::default();
             driver.end_producer(queue, session, now, &mut effects);
-            self.apply_replica_effects(cell, driver, queue, effects, now, fx);
+            self.executor
+                .replica_log()
+                .apply_replica_effects(cell, driver, queue, effects, now, fx);
         });
     }
 
@@ -177,61 +187,31 @@ impl Node {
     }
 
     /// Looks after a copy whose time has come.
-    pub(crate) fn tick_replica(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
-        self.with_replica(cell, turn, |replica, now, fx| {
-            for node in self.peers.links.parked_for(cell.id) {
+    fn tick_replica(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
+        self.executor.with_replica(cell, turn, |replica, now, fx| {
+            for node in self.peers.links().parked_for(cell.id) {
                 replica.postpone_resend(node, now);
             }
             replica.tick(now, fx);
         });
     }
 
-    /// Lets the copy of a queue work, if it is here, and does what it wants done.
-    pub(crate) fn with_replica(
-        &self,
-        cell: &Arc<QueueCell>,
-        turn: &mut Turn<'_>,
-        work: impl FnOnce(&mut replication::Replica, Timestamp, &mut replication::Effects),
-    ) {
-        self.with_driver(cell, turn, |driver, now, fx| {
-            if let Some(replica) = driver.replica_mut() {
-                work(replica, now, fx);
-            }
-        });
+    /// Lets every replica re-evaluate whether it may deliver, as after a lapse of the lease.
+    pub(crate) fn poll_replicas(&self, now: Timestamp) {
+        for cell in self.replicated_queues() {
+            let mut turn = Turn::new(now);
+            self.executor.poll_replica(&cell, &mut turn);
+            self.state.finish(&mut turn);
+        }
     }
 
-    /// The same with all that belongs to the copy, once it knows what is agreed on.
-    fn with_driver(
-        &self,
-        cell: &Arc<QueueCell>,
-        turn: &mut Turn<'_>,
-        work: impl FnOnce(&mut ReplicaDriver, Timestamp, &mut replication::Effects),
-    ) {
-        if !cell.replica.is_present() {
-            return;
-        }
+    /// Runs the timers of a queue and of its replica.
+    pub(crate) fn tick_queue(&self, id: QueueId, turn: &mut Turn<'_>) {
+        let Some(cell) = self.state.queues().get(id) else { return };
+        cell.armed.reset();
         let now = turn.now;
-        let turned = self.with_queue(cell, turn, |queue, fx| {
-            let mut place = cell.replica.lock();
-            let Some(driver) = place.as_mut().filter(|driver| driver.is_live()) else {
-                return false;
-            };
-            let mut effects = replication::Effects::default();
-            work(driver, now, &mut effects);
-            self.apply_replica_effects(cell, driver, queue, effects, now, fx);
-            let turned = std::mem::take(&mut driver.delivery_changed);
-            if fx.ops.is_empty() && driver.is_log_unneeded() {
-                self.end_replica(cell, &mut place, queue, now, fx);
-            }
-            turned || place.is_none()
-        });
-        if turned {
-            self.retry_gets(cell, turn);
-        }
-    }
-
-    /// A queue may have waited until something was settled.
-    pub(super) fn poll_replica(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
-        self.with_replica(cell, turn, |_, _, _| {});
+        // The replica first: a leader whose lease has ended must not let its queue expire.
+        self.tick_replica(&cell, turn);
+        self.executor.with_queue(&cell, turn, |queue, fx| queue.tick(now, fx));
     }
 }

@@ -8,6 +8,7 @@ mod history;
 use std::sync::Arc;
 
 use leveret_engine::drops::DropCause;
+use leveret_engine::event::EventMessage;
 use leveret_engine::{
     Block, ConfirmRun, Exchange, PublishBatch, QueueMeta, Routable, RouteDecision, Routed,
     Timestamp,
@@ -15,9 +16,12 @@ use leveret_engine::{
 use leveret_frontend::Screening;
 use smallvec::SmallVec;
 
-use crate::node::Node;
-use crate::state::{ExchangeCell, QueueCell, Turn};
+use crate::dedup::Deduplicator;
+use crate::events::EventSink;
+use crate::proxy::OriginProxy;
+use crate::state::{ExchangeCell, NodeState, Peers, QueueCell, Turn};
 
+pub(crate) use self::dead_letters::DeadLetterRouter;
 pub(crate) use self::history::Replay;
 
 /// Unconfirmed bytes that the node itself may have for one queue before messages that no queue
@@ -26,6 +30,15 @@ pub(crate) const OWN_BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 /// How long a connection is not read when its dead letters exceed that, in milliseconds.
 const BACKLOG_THROTTLE_MS: u64 = 1_000;
+
+/// Routes messages that originate in the node: dead letters, delayed messages, replays, traces and
+/// events.
+pub(crate) struct Router {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    dedup: Arc<Deduplicator>,
+    origin: Arc<OriginProxy>,
+}
 
 /// The queues that an [`InternalMessage`] message goes to.
 struct Targets {
@@ -43,7 +56,20 @@ pub(crate) struct InternalMessage<'a> {
     pub(crate) block: &'a Block,
 }
 
-impl Node {
+impl Router {
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        dedup: &Arc<Deduplicator>,
+        origin: &Arc<OriginProxy>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            dedup: Arc::clone(dedup),
+            origin: Arc::clone(origin),
+        })
+    }
+
     /// The confirm to hand a message in with: `confirm`, unless a deduplication exchange tracks it.
     fn tracked_confirm(
         &self,
@@ -54,7 +80,7 @@ impl Node {
     ) -> Option<ConfirmRun> {
         let Some(ticket) = screening.ticket else { return confirm };
         let confirm = confirm.map(|run| (run.channel, run.first_tag));
-        let (channel, first_tag) = self.track_publish(ticket, n_queues, confirm, turn);
+        let (channel, first_tag) = self.dedup.track_publish(ticket, n_queues, confirm, turn);
         Some(ConfirmRun { first_record: 0, n: 1, channel, first_tag })
     }
 
@@ -68,7 +94,11 @@ impl Node {
         turn: &mut Turn<'_>,
     ) -> Option<DropCause> {
         let targets = self.targets(vhost, message, wanted, turn.now);
-        if targets.cells.iter().any(|cell| self.own_backlog(cell.id) >= OWN_BACKLOG_BYTES_MAX) {
+        if targets
+            .cells
+            .iter()
+            .any(|cell| self.origin.publishes().own_backlog(cell.id) >= OWN_BACKLOG_BYTES_MAX)
+        {
             turn.throttle_ms = turn.throttle_ms.max(BACKLOG_THROTTLE_MS);
         }
         let dropped = targets.cells.is_empty().then_some(targets.if_none);
@@ -86,8 +116,8 @@ impl Node {
     ) {
         let mut targets = self.targets(vhost, message, |_| true, turn.now);
         targets.cells.retain(|cell| {
-            let is_full = self.own_backlog(cell.id) >= OWN_BACKLOG_BYTES_MAX;
-            self.record_drop_in(cell.id, DropCause::Refused, u64::from(is_full), turn);
+            let is_full = self.origin.publishes().own_backlog(cell.id) >= OWN_BACKLOG_BYTES_MAX;
+            self.state.record_drop_in(cell.id, DropCause::Refused, u64::from(is_full), turn);
             !is_full
         });
         self.send_to(targets, message, turn);
@@ -100,7 +130,7 @@ impl Node {
                 block: message.block.clone(),
                 confirms: SmallVec::from_iter(confirm),
             };
-            self.publish(cell, None, incoming, turn);
+            self.origin.publish(cell, None, incoming, turn);
         }
     }
 
@@ -116,17 +146,17 @@ impl Node {
             if_none: DropCause::DeadLetterUnroutable,
             screening: Screening::default(),
         };
-        let topology = self.topology.read();
+        let topology = self.state.topology().read();
         let Some(vhost) = topology.vhost(vhost) else { return targets };
         let routable = Routable::from_record(&message.block.record(0), message.keys);
-        let mut routed = Routed::new(self.random_seed());
+        let mut routed = Routed::new(self.state.random_seed());
         let pass = |exchange: &Exchange| {
             let keep = || message.block.clone();
             self.screen(exchange, routable.properties, &mut targets.screening, now, keep)
         };
         vhost.route(message.exchange, &routable, pass, &mut routed);
         let queues = vhost.routed(&routed).filter(|queue| wanted(queue));
-        targets.cells.extend(queues.filter_map(|queue| self.queues.get(queue.id)));
+        targets.cells.extend(queues.filter_map(|queue| self.state.queues().get(queue.id)));
         if targets.screening.is_duplicate {
             targets.if_none = DropCause::Duplicate;
         } else if !routed.is_empty() {
@@ -145,7 +175,7 @@ impl Node {
         now: Timestamp,
         keep: impl FnOnce() -> Block,
     ) -> RouteDecision {
-        let Some(cell) = self.exchanges.find(&exchange.vhost, &exchange.name) else {
+        let Some(cell) = self.state.exchanges().find(&exchange.vhost, &exchange.name) else {
             return RouteDecision::Route;
         };
         let candidate = cell.candidate(properties, now);
@@ -167,7 +197,7 @@ impl Node {
         now: Timestamp,
         keep: impl FnOnce() -> Block,
     ) -> RouteDecision {
-        let Some(cell) = self.exchanges.find(&exchange.vhost, &exchange.name) else {
+        let Some(cell) = self.state.exchanges().find(&exchange.vhost, &exchange.name) else {
             return RouteDecision::Route;
         };
         self.pass_cell(&cell, properties, now, keep)
@@ -183,8 +213,15 @@ impl Node {
         let mut state = cell.state.lock();
         match state.admit(properties, now, keep) {
             // In a cluster every node has in memory what came its way: its publishers wait for no other.
-            RouteDecision::Kept if self.membership().is_some() => RouteDecision::Route,
+            RouteDecision::Kept if self.peers.membership().is_some() => RouteDecision::Route,
             passage => passage,
         }
+    }
+}
+
+impl EventSink for Router {
+    fn publish_event(&self, vhost: &str, message: &EventMessage, turn: &mut Turn<'_>) {
+        let EventMessage { exchange, key, block } = message;
+        self.send_diagnostic(vhost, &InternalMessage { exchange, keys: &[key], block }, turn);
     }
 }

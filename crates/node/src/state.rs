@@ -19,33 +19,35 @@ mod replies;
 mod timers;
 mod turn;
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 use leveret_engine::drops::DropCause;
-use leveret_engine::{Confirm, QueueId, QueueMeta, Timestamp};
-use leveret_frontend::Event;
-use rand::RngCore;
+use leveret_engine::{Confirm, QueueId, QueueMeta, Timestamp, Topology};
+use leveret_frontend::{ConnectionConfig, Event};
+use parking_lot::{Mutex, RwLock};
+use rand::rngs::StdRng;
+use rand::{RngCore, SeedableRng};
 
-use crate::dedup::Dedup;
-use crate::node::Node;
+use self::connections::ConnectionTable;
+use self::exchanges::ExchangeTable;
+use self::ids::Ids;
+use self::journal::Journal;
+use self::queues::QueueTable;
+use self::timers::Timers;
 
 pub use self::connections::Endpoints;
-pub(crate) use self::connections::{
-    ConnectionDetails, ConnectionHandle, ConnectionTable, SentTotals,
-};
+pub(crate) use self::connections::{ConnectionDetails, ConnectionHandle, SentTotals};
 pub(crate) use self::consumer::{ProxyConsumer, ROOM_BYTES, decode_delivery, weight};
-pub(crate) use self::exchanges::{ExchangeCell, ExchangeTable};
+pub(crate) use self::exchanges::ExchangeCell;
 pub(crate) use self::id_map::IdMap;
-pub(crate) use self::ids::{
-    Ids, first_id, is_created_by, node_of_id, producer_channel, producer_of,
-};
+pub(crate) use self::ids::{first_id, is_created_by, node_of_id, producer_channel, producer_of};
 pub use self::journal::ChunkLoad;
 #[cfg(test)]
 pub(crate) use self::journal::GROUP_BYTES;
 pub(crate) use self::journal::{
-    BEFORE_ALL, ChunkDestination, ClosedGroup, Content, DroppedSlots, Entry, Journal, JournalState,
-    ReplicaWrite, chunk_key, wake,
+    BEFORE_ALL, ChunkDestination, ClosedGroup, Content, DroppedSlots, Entry, JournalState,
+    ReplicaWrite, chunk_key,
 };
 pub(crate) use self::letters::{Letter, LetterOutcome, LetterTracker, RetryPolicy};
 #[cfg(test)]
@@ -55,15 +57,159 @@ pub(crate) use self::mailbox::{Mail, Ready, Retry, Source};
 pub use self::peers::{Leads, Membership};
 pub(crate) use self::peers::{Peers, queue_of};
 pub(crate) use self::queues::{
-    Deletion, DeliveredByKind, QueueCell, QueueTable, add_delivered, declare_counts, log_mode,
+    Deletion, DeliveredByKind, QueueCell, add_delivered, declare_counts, log_mode,
 };
 pub(crate) use self::ranges::{range_of, ranges_of, row};
 pub(crate) use self::replica::{OutgoingSnapshot, ReplicaDriver, SnapshotStage, decode_entry_ops};
 pub(crate) use self::replies::Replies;
-pub(crate) use self::timers::{Armed, Timer, Timers};
-pub(crate) use self::turn::{DEDUP_CHANNEL, LocalMail, ProxyWork, Turn, post};
+pub(crate) use self::timers::{Armed, Timer};
+pub(crate) use self::turn::{
+    DEDUP_CHANNEL, DrainTurn, LocalMail, ProxyWork, Turn, is_deduplicated, post,
+};
 
-impl Node {
+/// The initial contents of a [`NodeState`].
+pub(crate) struct StateConfig {
+    pub(crate) name: Arc<str>,
+    pub(crate) topology: Topology,
+    pub(crate) peers: Peers,
+    pub(crate) connection: ConnectionConfig,
+    pub(crate) seed: [u8; 32],
+    /// Whether durable queues write their ops to the journal.
+    pub(crate) is_persistent: bool,
+}
+
+/// The tables that all parts of the node share. Each has its own lock.
+pub(crate) struct NodeState {
+    name: Arc<str>,
+    topology: RwLock<Topology>,
+    peers: Arc<Peers>,
+    queues: QueueTable,
+    exchanges: ExchangeTable,
+    journal: Arc<Journal>,
+    letters: LetterTracker,
+    connections: ConnectionTable,
+    replies: Replies,
+    timers: Timers,
+    ids: Ids,
+    /// The topology's routing version, readable without its lock.
+    routing_version: Arc<AtomicU64>,
+    /// The end of the lease, in milliseconds.
+    lease_until: AtomicU64,
+    /// Written under the lock of the peer acknowledgements, and read without it.
+    is_synced: AtomicBool,
+    connection_config: Mutex<Arc<ConnectionConfig>>,
+    random: Mutex<StdRng>,
+    dispatcher: OnceLock<Weak<dyn DrainTurn>>,
+}
+
+impl NodeState {
+    pub(crate) fn new(config: StateConfig) -> Arc<Self> {
+        let StateConfig { name, mut topology, peers, connection, seed, is_persistent } = config;
+        let membership = peers.membership();
+        if let Some(me) = membership {
+            topology.init_transient_ids(me.incarnation.0 as u32);
+        }
+        Arc::new(Self {
+            name,
+            routing_version: topology.routing_version(),
+            topology: RwLock::new(topology),
+            peers: Arc::new(peers),
+            queues: QueueTable::new(is_persistent, membership.is_some()),
+            exchanges: ExchangeTable::default(),
+            journal: Arc::default(),
+            letters: LetterTracker::default(),
+            connections: ConnectionTable::default(),
+            replies: Replies::default(),
+            timers: Timers::default(),
+            ids: Ids::of(membership),
+            lease_until: AtomicU64::new(0),
+            is_synced: AtomicBool::new(false),
+            connection_config: Mutex::new(Arc::new(connection)),
+            random: Mutex::new(StdRng::from_seed(seed)),
+            dispatcher: OnceLock::new(),
+        })
+    }
+
+    /// Returns the node's name, such as `rabbit@host`.
+    #[inline]
+    pub(crate) fn name(&self) -> &Arc<str> {
+        &self.name
+    }
+
+    /// Returns vhosts, users, exchanges, queues and bindings.
+    #[inline]
+    pub(crate) fn topology(&self) -> &RwLock<Topology> {
+        &self.topology
+    }
+
+    /// Returns the cluster membership and the links to other nodes.
+    #[inline]
+    pub(crate) fn peers(&self) -> &Arc<Peers> {
+        &self.peers
+    }
+
+    /// Returns the live queues.
+    #[inline]
+    pub(crate) fn queues(&self) -> &QueueTable {
+        &self.queues
+    }
+
+    /// Returns the state of stateful exchanges.
+    #[inline]
+    pub(crate) fn exchanges(&self) -> &ExchangeTable {
+        &self.exchanges
+    }
+
+    /// Returns the ops that wait for a group commit.
+    #[inline]
+    pub(crate) fn journal(&self) -> &Arc<Journal> {
+        &self.journal
+    }
+
+    /// Returns the dead letters that wait for confirms.
+    #[inline]
+    pub(crate) fn letters(&self) -> &LetterTracker {
+        &self.letters
+    }
+
+    /// Returns the client connections.
+    #[inline]
+    pub(crate) fn connections(&self) -> &ConnectionTable {
+        &self.connections
+    }
+
+    /// Returns the direct reply-to addresses.
+    #[inline]
+    pub(crate) fn replies(&self) -> &Replies {
+        &self.replies
+    }
+
+    /// Returns the pending deadlines.
+    #[inline]
+    pub(crate) fn timers(&self) -> &Timers {
+        &self.timers
+    }
+
+    /// Returns the source of connection and consumer ids.
+    #[inline]
+    pub(crate) fn ids(&self) -> &Ids {
+        &self.ids
+    }
+
+    /// Sets the dispatcher for [`Self::finish`], once, when the node is built.
+    pub(crate) fn set_dispatcher(&self, dispatcher: Weak<dyn DrainTurn>) {
+        let _ = self.dispatcher.set(dispatcher);
+    }
+
+    /// Ends a turn that began below the dispatcher. Code above it calls the dispatcher directly.
+    pub(crate) fn finish(&self, turn: &mut Turn<'_>) {
+        if !turn.is_drained()
+            && let Some(dispatcher) = self.dispatcher.get().and_then(Weak::upgrade)
+        {
+            dispatcher.drain(turn);
+        }
+    }
+
     /// Like [`Turn::record_drop`] for a queue that is known by its id and may be deleted by now.
     pub(crate) fn record_drop_in(
         &self,
@@ -87,11 +233,11 @@ impl Node {
             self.letters.confirm(&settled, |answered| turn.letter_outcomes.push(answered));
             return;
         }
-        if Dedup::owns(&settled) {
+        if is_deduplicated(&settled) {
             return turn.tracked.push(settled);
         }
         let connection = settled.channel.connection;
-        post(self, &mut turn.local, connection, Event::Settled(settled));
+        post(&self.connections, &mut turn.local, connection, Event::Settled(settled));
     }
 
     /// How long a delivery may stay unacknowledged where neither queue nor policy says, in milliseconds.
@@ -128,8 +274,7 @@ impl Node {
     /// Whether this node knows what the others have, and what is agreed on but for the time of a lease. One that is alone does.
     #[inline]
     pub(crate) fn is_current(&self, now: Timestamp) -> bool {
-        self.peers.membership().is_none()
-            || now < self.replicas.lease_until() && self.is_synced_with_peers()
+        self.peers.membership().is_none() || now < self.lease_until() && self.is_synced_with_peers()
     }
 
     /// Clients may not have been read until now, since this node was not [current](Self::is_current).
@@ -141,8 +286,8 @@ impl Node {
 
     /// Whether this node and the others have told each other what they have, since it started or was fenced.
     #[inline]
-    pub fn is_synced_with_peers(&self) -> bool {
-        self.remote.acks.is_synced.load(Ordering::Acquire)
+    pub(crate) fn is_synced_with_peers(&self) -> bool {
+        self.is_synced.load(Ordering::Acquire)
     }
 
     /// Tells clients of this node, and letters, what became of their publishes.
@@ -150,5 +295,30 @@ impl Node {
         for settled in told {
             self.confirm_publisher(settled, turn);
         }
+    }
+
+    /// Sets [`Self::is_synced_with_peers`] and returns the previous value.
+    pub(crate) fn set_synced_with_peers(&self, is_synced: bool) -> bool {
+        self.is_synced.swap(is_synced, Ordering::AcqRel)
+    }
+
+    /// Returns the end of the lease. Until then this node may deliver from replicated queues (R14).
+    pub(crate) fn lease_until(&self) -> Timestamp {
+        Timestamp(self.lease_until.load(Ordering::Relaxed))
+    }
+
+    /// Sets the end of the lease and returns the previous one.
+    pub(crate) fn set_lease(&self, until: Timestamp) -> Timestamp {
+        Timestamp(self.lease_until.swap(until.0, Ordering::Relaxed))
+    }
+
+    /// Returns the configuration for new connections.
+    pub(crate) fn connection_config(&self) -> Arc<ConnectionConfig> {
+        Arc::clone(&self.connection_config.lock())
+    }
+
+    /// Sets the configuration for new connections.
+    pub(crate) fn set_connection_config(&self, config: ConnectionConfig) {
+        *self.connection_config.lock() = Arc::new(config);
     }
 }

@@ -7,11 +7,62 @@ mod exchanges;
 mod spans;
 mod stages;
 
-pub(crate) use self::connections::{ConnectionTotals, Counters};
-pub(crate) use self::deaths::DeathCounters;
-pub(crate) use self::drops::DropLog;
-pub(crate) use self::exchanges::ExchangeStats;
-pub(crate) use self::spans::SpanTable;
+use std::sync::Arc;
+
+use self::connections::ConnectionTotals;
+use self::deaths::DeathCounters;
+use self::drops::DropLog;
+use self::exchanges::ExchangeStats;
+use self::spans::SpanTable;
+use self::stages::StageTimes;
+use crate::state::NodeState;
+
+pub(crate) use self::connections::Counters;
 pub use self::spans::{Span, Spans, Step};
-pub(crate) use self::stages::StageTimes;
 pub use self::stages::distribution;
+
+/// The statistics of a node.
+pub(crate) struct Stats {
+    connections: Arc<ConnectionTotals>,
+    deaths: Arc<DeathCounters>,
+    drops: Arc<DropLog>,
+    exchanges: Arc<ExchangeStats>,
+    spans: Arc<SpanTable>,
+    stages: Arc<StageTimes>,
+}
+
+impl Stats {
+    pub(crate) fn new(state: &Arc<NodeState>) -> Arc<Self> {
+        let connections = ConnectionTotals::new(state);
+        let deaths = Arc::<DeathCounters>::default();
+        let drops = DropLog::new(state);
+        let exchanges = Arc::<ExchangeStats>::default();
+        let spans = SpanTable::new(state);
+        let stages = Arc::<StageTimes>::default();
+        Arc::new(Self { connections, deaths, drops, exchanges, spans, stages })
+    }
+
+    pub(crate) fn connections(&self) -> &ConnectionTotals {
+        &self.connections
+    }
+
+    pub(crate) fn deaths(&self) -> &DeathCounters {
+        &self.deaths
+    }
+
+    pub(crate) fn drops(&self) -> &DropLog {
+        &self.drops
+    }
+
+    pub(crate) fn exchanges(&self) -> &ExchangeStats {
+        &self.exchanges
+    }
+
+    pub(crate) fn spans(&self) -> &SpanTable {
+        &self.spans
+    }
+
+    pub(crate) fn stages(&self) -> &StageTimes {
+        &self.stages
+    }
+}

@@ -15,20 +15,43 @@ use leveret_engine::view::{
 use leveret_engine::{DeathCount, QueueId, QueueResidence, Stage, Topology};
 use leveret_frontend::{ChannelInfo, FlowsInfo, MessageCounters};
 
-use crate::node::Node;
-use crate::state::{ConnectionHandle, add_delivered};
-use crate::stats::Counters;
+use crate::auth::Authenticator;
+use crate::state::{ConnectionHandle, NodeState, Peers, add_delivered};
+use crate::stats::{Counters, Stats};
 
 pub use self::admin::Peeked;
-pub(crate) use self::admin::admin_message;
+pub(crate) use self::admin::{QueueAdmin, admin_message};
 
-impl Registry for Node {
+/// The node as the management API reads it.
+pub(crate) struct NodeViews {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    stats: Arc<Stats>,
+    auth: Arc<Authenticator>,
+}
+
+impl NodeViews {
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        stats: &Arc<Stats>,
+        auth: &Arc<Authenticator>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            stats: Arc::clone(stats),
+            auth: Arc::clone(auth),
+        })
+    }
+}
+
+impl Registry for NodeViews {
     fn with_topology(&self, f: &mut dyn FnMut(&Topology)) {
-        f(&self.topology.read());
+        f(&self.state.topology().read());
     }
 
     fn queue_figures(&self, id: QueueId) -> Option<QueueMetrics> {
-        let cell = self.queues.get(id).filter(|_| self.leads(id))?;
+        let cell = self.state.queues().get(id).filter(|_| self.peers.leads(id))?;
         let queue = cell.queue.lock();
         let single = queue.settings().single_active_consumer;
         let tag = |wanted: bool, exclusive: bool| {
@@ -51,7 +74,7 @@ impl Registry for Node {
     }
 
     fn delayed(&self, id: QueueId, n: usize) -> Vec<DelayedMessageView> {
-        let Some(cell) = self.queues.get(id) else { return Vec::new() };
+        let Some(cell) = self.state.queues().get(id) else { return Vec::new() };
         let queue = cell.queue.lock();
         let shown = queue.delayed().take(n).map(|(position, due, record)| DelayedMessageView {
             id: position.0,
@@ -66,20 +89,20 @@ impl Registry for Node {
     }
 
     fn login_counts(&self) -> Vec<LoginCounts> {
-        Self::login_counts(self)
+        self.auth.login_counts()
     }
 
     fn queue_residence(&self, id: QueueId) -> Option<QueueResidence> {
-        Some(self.queues.get(id)?.queue.lock().residence())
+        Some(self.state.queues().get(id)?.queue.lock().residence())
     }
 
     fn connections(&self) -> Vec<ConnectionView> {
-        self.connections.all().iter().filter_map(|handle| connection_view(handle)).collect()
+        self.state.connections().all().iter().filter_map(|handle| connection_view(handle)).collect()
     }
 
     fn channels(&self) -> Vec<ChannelView> {
         let mut channels = Vec::new();
-        for handle in self.connections.all() {
+        for handle in self.state.connections().all() {
             if let Some(shape) = handle.details() {
                 channels.extend(shape.channels.iter().map(channel_view));
             }
@@ -89,8 +112,8 @@ impl Registry for Node {
 
     fn consumers(&self) -> Vec<ConsumerView> {
         let mut consumers = Vec::new();
-        let default_timeout = self.consumer_timeout_ms();
-        for cell in self.queues.all() {
+        let default_timeout = self.state.consumer_timeout_ms();
+        for cell in self.state.queues().all() {
             let queue = cell.queue.lock();
             let timeout_ms = queue.settings().consumer_timeout.or(default_timeout);
             consumers.extend(queue.consumers().map(|consumer| ConsumerView {
@@ -115,11 +138,11 @@ impl Registry for Node {
     }
 
     fn totals(&self) -> Totals {
-        let tally = self.connection_counters();
-        let (cells, gone) = self.queues.all_and_deleted();
+        let tally = self.stats.connections().connection_counters();
+        let (cells, gone) = self.state.queues().all_and_deleted();
         let mut totals = Totals {
-            connections: self.connections.len() as u64,
-            connections_opened: self.ids.connections_made(),
+            connections: self.state.connections().len() as u64,
+            connections_opened: self.state.ids().connections_made(),
             connections_closed: tally.connections_closed,
             channels: tally.channels_opened.saturating_sub(tally.channels_closed),
             channels_opened: tally.channels_opened,
@@ -136,7 +159,7 @@ impl Registry for Node {
             published_sizes: tally.messages.publish_sizes,
             ..Totals::default()
         };
-        self.queues.churn().add_to(&mut totals);
+        self.state.queues().churn().add_to(&mut totals);
         for cell in gone.closing {
             add_delivered(&mut totals.delivered, &cell.queue.lock());
         }
@@ -146,7 +169,7 @@ impl Registry for Node {
                 add_delivered(&mut totals.delivered, &queue);
                 (queue.counts(), queue.oldest_ready())
             };
-            if !self.leads(cell.id) {
+            if !self.peers.leads(cell.id) {
                 continue;
             }
             totals.oldest_ready = totals.oldest_ready.into_iter().chain(oldest).min();
@@ -161,22 +184,23 @@ impl Registry for Node {
     }
 
     fn times(&self, stage: Stage) -> Distribution {
-        self.stages.distribution(stage)
+        self.stats.stages().distribution(stage)
     }
 
     fn exchange_totals(&self) -> Vec<ExchangeTotals> {
-        self.published.forget_queues(&self.topology.read());
-        self.published.totals()
+        self.stats.exchanges().forget_queues(&self.state.topology().read());
+        self.stats.exchanges().totals()
     }
 
     fn routed(&self) -> Vec<RoutedTotals> {
-        self.published.routed(&self.topology.read())
+        self.stats.exchanges().routed(&self.state.topology().read())
     }
 
     fn flows(&self) -> Vec<ChannelFlows> {
-        let shapes = self.connections.all().into_iter().filter_map(|handle| handle.details());
+        let shapes =
+            self.state.connections().all().into_iter().filter_map(|handle| handle.details());
         let shapes: Vec<_> = shapes.collect();
-        let topology = self.topology.read();
+        let topology = self.state.topology().read();
         let channels = shapes.iter().flat_map(|shape| {
             let vhost = &shape.connection.vhost;
             shape.channels.iter().map(|channel| flows(channel, vhost, &topology))
@@ -185,15 +209,15 @@ impl Registry for Node {
     }
 
     fn deaths(&self) -> Vec<DeathCount> {
-        self.deaths.all()
+        self.stats.deaths().all()
     }
 
     fn drops(&self) -> Vec<DropTotal> {
-        self.drops.totals()
+        self.stats.drops().totals()
     }
 
     fn vhost_totals(&self) -> HashMap<Arc<str>, VhostTotals> {
-        let tallies = self.vhost_counters().into_iter();
+        let tallies = self.stats.connections().vhost_counters().into_iter();
         let show = |tally: Counters| VhostTotals {
             received_bytes: tally.bytes_received,
             sent_bytes: tally.sent.bytes,

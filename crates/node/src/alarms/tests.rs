@@ -15,7 +15,7 @@ fn alarmed(level: FeatureLevel) -> World {
 
 fn is_blocked(world: &World, of: usize) -> bool {
     let node = world.node(of).unwrap();
-    let is_blocked = node.alarms.reason().is_some();
+    let is_blocked = node.alarms().reason().is_some();
     let culprit = is_blocked.then(|| PeerAlarm { node: "rabbit@2".into(), alarm: Alarm::Memory });
     assert_eq!(node.peer_alarms(), Vec::from_iter(culprit));
     is_blocked
@@ -60,6 +60,6 @@ fn alarm_of_a_process_that_vanished_does_not_return_with_its_successor() {
     world.hang(2, 60_000);
     world.run_for(15_000);
     // The machine was switched off, so its connection to node 0 never ended.
-    world.node(0).unwrap().send_alarm_to(world.id(2), Incarnation(99), world.time());
-    assert!(world.node(0).unwrap().alarms.raised.lock().peers.is_empty());
+    world.node(0).unwrap().alarms().send_alarm_to(world.id(2), Incarnation(99), world.time());
+    assert!(world.node(0).unwrap().alarms().raised.lock().peers.is_empty());
 }

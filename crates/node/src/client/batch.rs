@@ -62,7 +62,7 @@ impl QueueBatch {
     }
 
     /// Memory that the queue has no use for serves the next block.
-    pub(crate) fn reuse(&mut self, spare: Option<Block>) {
+    pub(super) fn reuse(&mut self, spare: Option<Block>) {
         if let Some(block) = spare {
             self.block = block;
         }
@@ -174,7 +174,7 @@ impl Batches {
     }
 
     /// Hands over what was settled.
-    pub(crate) fn flush_settled(&mut self, mut hand_over: impl FnMut(&mut QueueBatch)) {
+    pub(super) fn flush_settled(&mut self, mut hand_over: impl FnMut(&mut QueueBatch)) {
         for at in self.settled.drain(..) {
             if let Some(batch) = self.batches.get_mut(at) {
                 hand_over(batch);
@@ -183,7 +183,7 @@ impl Batches {
     }
 
     /// Everything was handed over.
-    pub(crate) fn mark_flushed(&mut self) {
+    pub(super) fn mark_flushed(&mut self) {
         self.published = false;
     }
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::task::Poll;
 
-use leveret_cluster::ProposalResult;
 use leveret_engine::auth::LoginRequest;
 use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::exchange::ExchangeCounters;
@@ -18,8 +17,9 @@ use leveret_frontend::{Answer, Broker, Call, Counts, Event, Screening, Tap};
 use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
 
+use super::ClientServices;
 use super::batch::{Batches, Push, QueueBatch};
-use crate::node::Node;
+use super::commands::ClientCommands;
 use crate::proxy::{PendingRequest, RequestKind};
 use crate::state::{ConnectionHandle, QueueCell, Retry, Turn, declare_counts};
 
@@ -30,7 +30,7 @@ const THROTTLE_MS: u64 = 1;
 
 /// One connection's way into the node during one turn.
 pub(crate) struct NodeBroker<'n, 's> {
-    node: &'n Node,
+    services: &'n ClientServices,
     handle: &'n Arc<ConnectionHandle>,
     batches: &'n mut Batches,
     turn: &'n mut Turn<'s>,
@@ -38,12 +38,12 @@ pub(crate) struct NodeBroker<'n, 's> {
 
 impl<'n, 's> NodeBroker<'n, 's> {
     pub(crate) fn new(
-        node: &'n Node,
+        services: &'n ClientServices,
         handle: &'n Arc<ConnectionHandle>,
         pending: &'n mut Batches,
         turn: &'n mut Turn<'s>,
     ) -> Self {
-        Self { node, handle, batches: pending, turn }
+        Self { services, handle, batches: pending, turn }
     }
 
     /// Hands everything pending to its queues: one lock per queue, or two. Publishes go first, so that a message that was
@@ -51,9 +51,9 @@ impl<'n, 's> NodeBroker<'n, 's> {
     /// those to its queue, so that whoever acks and publishes is ready for the next message.
     pub(crate) fn flush(&mut self) {
         for batch in self.batches.batches() {
-            flush_publishes(self.node, self.handle, self.turn, batch);
+            flush_publishes(self.services, self.handle, self.turn, batch);
         }
-        self.batches.flush_settled(|batch| flush_settles(self.node, self.turn, batch));
+        self.batches.flush_settled(|batch| flush_settles(self.services, self.turn, batch));
         self.batches.mark_flushed();
     }
 
@@ -63,23 +63,19 @@ impl<'n, 's> NodeBroker<'n, 's> {
         queue: QueueId,
         work: impl FnOnce(&mut Queue, &mut Effects) -> R,
     ) -> Option<R> {
-        let cell = self.node.queues.get(queue)?;
-        Some(self.node.with_queue(&cell, self.turn, work))
+        let cell = self.services.state.queues().get(queue)?;
+        Some(self.services.executor.with_queue(&cell, self.turn, work))
     }
 
-    /// Proposes `command`; `reply` makes the answer of what it came to, now or later.
-    fn propose(
-        &mut self,
-        channel: ChannelKey,
-        command: Command,
-        reply: impl Fn(&Node, ProposalResult, Timestamp) -> Answer + Clone + Send + Sync + 'static,
-    ) -> Option<Answer> {
-        self.node.propose_for_client(
+    /// Proposes `command`. The client is answered with its outcome, now or later.
+    fn propose(&mut self, channel: ChannelKey, command: Command) -> Option<Answer> {
+        let reply = |_: &ClientCommands, proposed, _| Some(Answer::Applied(proposed));
+        self.services.commands.propose_for_client(
             self.handle,
             channel,
             command,
             self.turn.now,
-            move |node, came, now| Some(reply(node, came, now)),
+            reply,
         )
     }
 
@@ -87,13 +83,13 @@ impl<'n, 's> NodeBroker<'n, 's> {
     fn declare(&mut self, channel: ChannelKey, declare: QueueDeclare) -> Option<Answer> {
         let (command, handle) = (Command::DeclareQueue(declare.clone()), Arc::clone(self.handle));
         let (declare, now) = (Arc::new(declare), self.turn.now);
-        self.node.propose_for_client(
+        self.services.commands.propose_for_client(
             self.handle,
             channel,
             command,
             now,
-            move |node, proposed, now| match proposed {
-                Ok(outcome) => node.answer_declare((&handle, channel), &declare, outcome, now),
+            move |commands, proposed, now| match proposed {
+                Ok(outcome) => commands.answer_declare((&handle, channel), &declare, outcome, now),
                 Err(error) => Some(Answer::Declared(Err(error))),
             },
         )
@@ -106,21 +102,21 @@ impl<'n, 's> NodeBroker<'n, 's> {
         if_unused: bool,
         if_empty: bool,
     ) -> Option<Answer> {
-        let counts = if self.node.leads(meta.id) {
-            self.node.decide_delete_if(meta, DeleteConditions { if_unused, if_empty })
+        let counts = if self.services.peers.leads(meta.id) {
+            self.services.deletions.decide_delete_if(meta, DeleteConditions { if_unused, if_empty })
         } else {
-            match self.node.no_leader_error(meta.id) {
+            match self.services.origin.requests().no_leader_error(meta.id) {
                 Some(error) if if_unused || if_empty => return Some(Answer::Deleted(Err(error))),
                 // rabbitmq: a queue whose node is down is deleted all the same
                 Some(_) => Counts::default(),
                 None => {
-                    let queue = Arc::clone(meta);
-                    let kind = RequestKind::Delete { channel, queue, if_unused, if_empty };
-                    return self.request(meta.id, kind);
+                    let (only, now) = ((if_unused, if_empty), self.turn.now);
+                    self.services.commands.delete_remote(self.handle, channel, meta, only, now);
+                    return None;
                 }
             }
         };
-        self.node.delete_with_counts(
+        self.services.commands.delete_with_counts(
             self.handle,
             channel,
             meta,
@@ -136,8 +132,8 @@ impl<'n, 's> NodeBroker<'n, 's> {
         queue: QueueId,
         work: impl FnOnce(&mut Queue, &mut Effects) -> Result<R, BrokerError>,
     ) -> Option<Result<R, BrokerError>> {
-        let cell = self.node.queues.get(queue)?;
-        Some(self.node.with_queue(&cell, self.turn, |queue, fx| {
+        let cell = self.services.state.queues().get(queue)?;
+        Some(self.services.executor.with_queue(&cell, self.turn, |queue, fx| {
             cell.check_not_deleting(queue)?;
             work(queue, fx)
         }))
@@ -146,20 +142,20 @@ impl<'n, 's> NodeBroker<'n, 's> {
     /// Asks the leader of a queue, which is another node.
     fn request(&self, queue: QueueId, kind: RequestKind) -> Option<Answer> {
         let handle = Arc::clone(self.handle);
-        self.node.request(PendingRequest { queue, handle, kind }, self.turn.now);
+        self.services.origin.requests().send(PendingRequest { queue, handle, kind }, self.turn.now);
         None
     }
 
     fn consume(&mut self, queue: QueueId, spec: ConsumerSpec) -> Result<(), BrokerError> {
         let (now, channel, consumer) = (self.turn.now, spec.channel, spec.id);
-        let told = self.node.queue_if_listened(queue).map(|meta| (meta, spec.clone()));
+        let told = self.services.events.queue_if_listened(queue).map(|meta| (meta, spec.clone()));
         let taken = self.with_live_queue(queue, |queue, fx| queue.consume(spec, now, fx));
         if let (Some((meta, spec)), Some(Ok(()))) = (told, &taken) {
-            self.node.publish_client_event(self.handle, self.turn, |client| {
+            self.services.events.publish_client_event(self.handle, self.turn, |client| {
                 client.consumer_created(&meta.name, &spec)
             });
         }
-        if self.node.is_deleted(queue) {
+        if self.services.state.is_deleted(queue) {
             // Since it was looked up: to the client that was a moment later.
             self.handle.mailbox.post(Event::Cancelled { channel, consumer });
         }
@@ -174,18 +170,20 @@ impl<'n, 's> NodeBroker<'n, 's> {
         consumer: ConsumerId,
         hand_over: HandOver,
     ) -> Option<Vec<Delivery>> {
-        let _held = self.node.lock_consumers();
+        let _held = self.services.proxies.lock_consumers();
         let channel_stays = hand_over == HandOver::AtOnce;
-        if let Some(consumer) = self.node.proxy_consumer(queue, consumer) {
-            if channel_stays && self.node.is_served(&consumer) {
+        if let Some(consumer) = self.services.proxies.consumer(queue, consumer) {
+            if channel_stays && self.services.origin.consumers().is_served(&consumer) {
                 self.request(queue, RequestKind::Finish { consumer });
                 return None;
             }
-            return Some(self.node.end_consumer(&consumer, hand_over, self.turn));
+            return Some(
+                self.services.origin.consumers().end_consumer(&consumer, hand_over, self.turn),
+            );
         }
         let mut last = Vec::new();
         let now = self.turn.now;
-        let listened = self.node.watched.is_listened();
+        let listened = self.services.events.is_listened();
         let gone = self.with(queue, |queue, fx| {
             let gone = if listened { queue.consumer(consumer) } else { None };
             let gone = gone.map(|view| view.spec.clone());
@@ -197,10 +195,15 @@ impl<'n, 's> NodeBroker<'n, 's> {
         });
         // The deletion is proposed at the end of the turn, and the client's next frame may be part of this one.
         if let Some(deletion) = self.turn.deletes.last().filter(|it| it.queue == queue) {
-            self.node.mark_deleting(*deletion);
+            self.services.deletions.mark_deleting(*deletion);
         }
         if let Some(spec) = gone.flatten() {
-            self.node.consumer_cancelled(self.handle, (queue, &spec), hand_over, self.turn);
+            self.services.events.consumer_cancelled(
+                self.handle,
+                (queue, &spec),
+                hand_over,
+                self.turn,
+            );
         }
         Some(last)
     }
@@ -215,11 +218,15 @@ impl<'n, 's> NodeBroker<'n, 's> {
                 self.declare(channel, Arc::unwrap_or_clone(declare))
             }
             Retry::Cancel(consumer) => {
-                let _held = self.node.lock_consumers();
+                let _held = self.services.proxies.lock_consumers();
                 let (queue, id) = (consumer.queue, consumer.spec.id);
-                let last = match self.node.proxy_consumer(queue, id) {
+                let last = match self.services.proxies.consumer(queue, id) {
                     _ if consumer.is_cancelled() => Vec::new(),
-                    Some(_) => self.node.end_consumer(&consumer, HandOver::AtOnce, self.turn),
+                    Some(_) => self.services.origin.consumers().end_consumer(
+                        &consumer,
+                        HandOver::AtOnce,
+                        self.turn,
+                    ),
                     // Its queue is led here now.
                     None => self.cancel(queue, id, HandOver::AtOnce)?,
                 };
@@ -230,7 +237,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
 
     /// The next message, or that there is none; `None` while the queue reads it from disk: then the connection is told to
     /// try again. `asked_at` is the op of the queue that was the last one at the first try.
-    pub(crate) fn get_or_wait(
+    fn get_or_wait(
         &mut self,
         cell: &Arc<QueueCell>,
         channel: ChannelKey,
@@ -238,15 +245,15 @@ impl<'n, 's> NodeBroker<'n, 's> {
         asked_at: Option<OpIndex>,
     ) -> Option<Answer> {
         let now = self.turn.now;
-        let (node, handle) = (self.node, self.handle);
-        if !node.leads(cell.id) && !cell.journal.is_deleted() {
-            return match node.no_leader_error(cell.id) {
+        let (services, handle) = (self.services, self.handle);
+        if !services.peers.leads(cell.id) && !cell.journal.is_deleted() {
+            return match services.origin.requests().no_leader_error(cell.id) {
                 Some(error) => Some(Answer::Got(Err(error))),
                 None => self.request(cell.id, RequestKind::Get { channel, no_ack }),
             };
         }
         handle.note_get(cell.id);
-        node.with_queue(cell, self.turn, |queue, fx| {
+        services.executor.with_queue(cell, self.turn, |queue, fx| {
             if let Err(error) = cell.check_not_deleting(queue) {
                 return Some(Answer::Got(Err(error)));
             }
@@ -256,7 +263,12 @@ impl<'n, 's> NodeBroker<'n, 's> {
             };
             let Poll::Ready(found) = cell.get(queue, upto, get) else {
                 // Under the queue's lock: it cannot be there before this is noted.
-                node.journal.loads.wait_for_client(cell, handle, (channel, no_ack), upto);
+                services.state.journal().loads().wait_for_client(
+                    cell,
+                    handle,
+                    (channel, no_ack),
+                    upto,
+                );
                 return None;
             };
             Some(Answer::Got(Ok(found)))
@@ -280,20 +292,20 @@ impl Broker for NodeBroker<'_, '_> {
         Self: 'a;
 
     fn topology(&self) -> Self::Guard<'_> {
-        self.node.topology.read()
+        self.services.state.topology().read()
     }
 
     fn log_in(&self, login: &LoginRequest<'_>, now: Timestamp) -> Result<Arc<User>, AuthError> {
-        self.node.log_in(login, now)
+        self.services.auth.log_in(login, now)
     }
 
     fn exchange_counters(&self, vhost: &Arc<str>, exchange: &Exchange) -> Arc<ExchangeCounters> {
-        self.node.published.counters(vhost, &exchange.name)
+        self.services.stats.exchanges().counters(vhost, &exchange.name)
     }
 
     #[inline]
     fn routing_version(&self) -> u64 {
-        self.node.routing_version()
+        self.services.state.routing_version()
     }
 
     #[inline]
@@ -303,12 +315,12 @@ impl Broker for NodeBroker<'_, '_> {
         record: &NewRecord<'_>,
         confirm: Option<(ChannelKey, u64)>,
     ) {
-        let node = self.node;
-        match self.batches.publish(queue, record, confirm, |id| node.queues.get(id)) {
+        let services = self.services;
+        match self.batches.publish(queue, record, confirm, |id| services.state.queues().get(id)) {
             Push::Room => {}
-            Push::Full(batch) => flush_publishes(node, self.handle, self.turn, batch),
+            Push::Full(batch) => flush_publishes(services, self.handle, self.turn, batch),
             Push::Gone => {
-                node.record_drop_in(queue, DropCause::QueueDeleted, 1, self.turn);
+                services.state.record_drop_in(queue, DropCause::QueueDeleted, 1, self.turn);
                 if let Some((channel, tag)) = confirm {
                     self.turn.confirm_at_once(channel, tag);
                 }
@@ -317,7 +329,7 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> RouteDecision {
-        self.node.pass(exchange, record.properties, self.turn.now, || block_of(record))
+        self.services.router.pass(exchange, record.properties, self.turn.now, || block_of(record))
     }
 
     fn screen(
@@ -326,7 +338,9 @@ impl Broker for NodeBroker<'_, '_> {
         record: &NewRecord<'_>,
         screening: &mut Screening,
     ) -> RouteDecision {
-        self.node.screen(exchange, record.properties, screening, self.turn.now, || block_of(record))
+        self.services
+            .router
+            .screen(exchange, record.properties, screening, self.turn.now, || block_of(record))
     }
 
     fn track(
@@ -335,7 +349,7 @@ impl Broker for NodeBroker<'_, '_> {
         n_queues: usize,
         confirm: Option<(ChannelKey, u64)>,
     ) -> Option<(ChannelKey, u64)> {
-        Some(self.node.track_publish(ticket, n_queues, confirm, self.turn))
+        Some(self.services.dedup.track_publish(ticket, n_queues, confirm, self.turn))
     }
 
     fn dropped(&mut self, vhost: &Arc<str>, exchange: &[u8], cause: DropCause) {
@@ -343,43 +357,44 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn tap(&mut self, tap: &Tap<'_>) {
-        self.node.tap(tap, &self.handle.endpoints.local, self.turn);
+        self.services.router.tap(tap, &self.handle.endpoints.local, self.turn);
     }
 
     #[inline]
     fn followed(&self) -> TraceSampler {
-        self.node.spans.followed()
+        self.services.stats.spans().followed()
     }
 
     fn follow(&mut self, context: TraceContext, tap: &Tap<'_>) {
-        self.node.note_span(context, tap, self.turn.now);
+        self.services.stats.spans().note_span(context, tap, self.turn.now);
     }
 
     fn settle(&mut self, queue: QueueId, settle: Settle) {
-        self.batches.settle(queue, settle, |id| self.node.queues.get(id));
+        self.batches.settle(queue, settle, |id| self.services.state.queues().get(id));
     }
 
     fn reply(&mut self, token: &str, record: &NewRecord<'_>) -> bool {
         let mut block = Block::new();
         block.push(record);
-        match self.node.replies.find(token) {
-            Some(channel) => self.node.reply_to(channel, block),
-            None => self.node.reply_remote(token, &block, self.handle),
+        match self.services.state.replies().find(token) {
+            Some(channel) => self.services.origin.replies().reply_to(channel, block),
+            None => self.services.origin.replies().reply_remote(token, &block, self.handle),
         }
     }
 
     fn reply_alive(&self, token: &str) -> bool {
-        self.node.replies.find(token).is_some() || self.node.remote_reply_node(token).is_some()
+        self.services.state.replies().find(token).is_some()
+            || self.services.origin.replies().remote_reply_node(token).is_some()
     }
 
     fn open_reply(&mut self, channel: ChannelKey) -> Arc<str> {
-        let secret = self.node.random_bytes();
-        let node = self.node.membership().map(|me| me.node);
-        self.node.replies.open(channel, secret, node)
+        let secret = self.services.state.random_bytes();
+        let node = self.services.peers.membership().map(|me| me.node);
+        self.services.state.replies().open(channel, secret, node)
     }
 
     fn close_reply(&mut self, channel: ChannelKey) {
-        self.node.replies.close(channel);
+        self.services.state.replies().close(channel);
     }
 
     fn call(&mut self, channel: ChannelKey, call: Call) -> Option<Answer> {
@@ -388,63 +403,70 @@ impl Broker for NodeBroker<'_, '_> {
         Some(match call {
             Call::Open { vhost, user } => {
                 let opened = {
-                    let topology = self.node.topology.read();
+                    let topology = self.services.state.topology().read();
                     let id = self.handle.id;
-                    self.node.admission.connection(&topology, id, &vhost, &user)
+                    self.services.auth.admission().connection(&topology, id, &vhost, &user)
                 };
                 if opened.is_ok() {
-                    self.node.connection_opened(self.handle, &user, &vhost, self.turn);
+                    self.services.events.connection_opened(self.handle, &user, &vhost, self.turn);
                 }
                 Answer::Opened(opened)
             }
             Call::OpenChannel { user } => {
                 let opened = {
-                    let topology = self.node.topology.read();
-                    self.node.admission.channel(&topology, self.handle.id, &user)
+                    let topology = self.services.state.topology().read();
+                    self.services.auth.admission().channel(&topology, self.handle.id, &user)
                 };
                 if opened.is_ok() {
                     let number = channel.number;
-                    self.node.publish_client_event(self.handle, self.turn, |client| {
+                    self.services.events.publish_client_event(self.handle, self.turn, |client| {
                         client.channel_opened(number)
                     });
                 }
                 Answer::Opened(opened)
             }
             Call::CloseChannel { consumers, .. } => {
-                self.node.admission.release_channel(self.handle.id);
+                self.services.auth.admission().release_channel(self.handle.id);
                 let number = channel.number;
-                self.node.publish_client_event(self.handle, self.turn, |client| {
+                self.services.events.publish_client_event(self.handle, self.turn, |client| {
                     client.channel_closed(number, consumers)
                 });
                 Answer::Noted
             }
             Call::Command(command) => {
-                return self.propose(channel, command, |_, proposed, _| Answer::Applied(proposed));
+                return self.propose(channel, command);
             }
             Call::DeclareQueue(declare) => return self.declare(channel, declare),
             Call::DeleteQueue { queue, if_unused, if_empty } => {
                 return self.delete(channel, &queue, if_unused, if_empty);
             }
             Call::Consume { queue, spec } => {
-                let _held = self.node.lock_consumers();
-                if self.node.leads(queue) && !self.node.defers_consumers(queue) {
+                let _held = self.services.proxies.lock_consumers();
+                if self.services.peers.leads(queue)
+                    && !self.services.leader.roll_call().defers_consumers(queue)
+                {
                     return Some(Answer::Consuming(self.consume(queue, spec)));
                 }
-                if let Some(error) = self.node.no_leader_error(queue) {
+                if let Some(error) = self.services.origin.requests().no_leader_error(queue) {
                     return Some(Answer::Consuming(Err(error)));
                 }
-                self.node.consume_remote(queue, spec, self.handle, self.turn.now);
+                self.services.origin.requests().consume_remote(
+                    queue,
+                    spec,
+                    self.handle,
+                    self.turn.now,
+                );
                 return None;
             }
             Call::Cancel { queue, consumer, hand_over } => {
                 Answer::Cancelled(self.cancel(queue, consumer, hand_over)?)
             }
-            Call::Get { queue, no_ack } => match self.node.queues.get(queue) {
+            Call::Get { queue, no_ack } => match self.services.state.queues().get(queue) {
                 Some(cell) => return self.get_or_wait(&cell, channel, no_ack, None),
                 None => Answer::Got(Ok(None)),
             },
-            Call::Purge { queue } if !self.node.leads(queue) => {
-                if let Some(error) = self.node.no_leader_error(queue) {
+            Call::Purge { queue } if !self.services.peers.leads(queue) => {
+                if let Some(error) = self.services.origin.requests().no_leader_error(queue) {
                     return Some(Answer::Purged(Err(error)));
                 }
                 return self.request(queue, RequestKind::Purge { channel });
@@ -453,16 +475,16 @@ impl Broker for NodeBroker<'_, '_> {
                 let purged = self.with_live_queue(queue, |queue, fx| Ok(queue.purge(fx)));
                 Answer::Purged(purged.unwrap_or(Ok(0)))
             }
-            Call::Counts { queue } if !self.node.leads(queue) => {
-                if let Some(error) = self.node.no_leader_error(queue) {
+            Call::Counts { queue } if !self.services.peers.leads(queue) => {
+                if let Some(error) = self.services.origin.requests().no_leader_error(queue) {
                     return Some(Answer::Counts(Err(error)));
                 }
                 return self.request(queue, RequestKind::Counts { channel });
             }
             Call::Counts { queue } => Answer::Counts(Ok(self.counts(queue))),
             Call::ShareCredit { queue, consumer, credit } => {
-                match self.node.proxy_consumer(queue, consumer) {
-                    Some(proxy) => self.node.share_credit(&proxy, credit),
+                match self.services.proxies.consumer(queue, consumer) {
+                    Some(proxy) => self.services.origin.credit().share_credit(&proxy, credit),
                     None => {
                         self.with(queue, |queue, _| queue.share_credit(consumer, credit));
                     }
@@ -470,8 +492,8 @@ impl Broker for NodeBroker<'_, '_> {
                 Answer::Noted
             }
             Call::Credit { queue, consumer } => {
-                match self.node.proxy_consumer(queue, consumer) {
-                    Some(proxy) => self.node.credit_changed(&proxy, self.turn),
+                match self.services.proxies.consumer(queue, consumer) {
+                    Some(proxy) => self.services.origin.credit().credit_changed(&proxy, self.turn),
                     None => {
                         self.with(queue, |queue, fx| queue.credit_changed(consumer, now, fx));
                     }
@@ -482,11 +504,11 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn random(&mut self) -> [u8; 16] {
-        self.node.random_bytes()
+        self.services.state.random_bytes()
     }
 
     fn next_consumer_id(&mut self) -> ConsumerId {
-        self.node.ids.consumer()
+        self.services.state.ids().consumer()
     }
 }
 
@@ -498,7 +520,7 @@ fn block_of(record: &NewRecord<'_>) -> Block {
 
 #[inline]
 fn flush_publishes(
-    node: &Node,
+    services: &ClientServices,
     publisher: &Arc<ConnectionHandle>,
     turn: &mut Turn<'_>,
     batch: &mut QueueBatch,
@@ -508,15 +530,15 @@ fn flush_publishes(
     }
     let now = turn.now;
     let early = std::mem::take(&mut batch.early);
-    if node.uses_proxy(&batch.cell, Some(publisher)) {
+    if services.origin.publishes().uses_proxy(&batch.cell, Some(publisher)) {
         let settles: SmallVec<[Settle; 4]> = batch.settles.drain(..early).collect();
-        settle_anywhere(node, turn, &batch.cell, &settles);
+        settle_anywhere(services, turn, &batch.cell, &settles);
         let (queue, incoming) = (batch.cell.id, batch.take_incoming());
-        return node.publish_proxied(queue, Some(publisher), incoming, turn);
+        return services.origin.publish_proxied(queue, Some(publisher), incoming, turn);
     }
     let incoming = batch.take_incoming();
     let settled = batch.settles.get(..early).unwrap_or_default();
-    let pressed = node.with_queue(&batch.cell, turn, |queue, fx| {
+    let pressed = services.executor.with_queue(&batch.cell, turn, |queue, fx| {
         if !settled.is_empty() {
             queue.settle(settled, now, fx);
         }
@@ -527,23 +549,28 @@ fn flush_publishes(
     if pressed {
         turn.throttle_ms = turn.throttle_ms.max(THROTTLE_MS);
     }
-    turn.throttle_ms = turn.throttle_ms.max(node.journal.throttle(publisher));
+    turn.throttle_ms = turn.throttle_ms.max(services.state.journal().throttle(publisher));
     batch.reuse(turn.take_spare());
 }
 
 #[inline]
-fn flush_settles(node: &Node, turn: &mut Turn<'_>, batch: &mut QueueBatch) {
+fn flush_settles(services: &ClientServices, turn: &mut Turn<'_>, batch: &mut QueueBatch) {
     if batch.settles.is_empty() {
         return;
     }
-    settle_anywhere(node, turn, &batch.cell, &batch.settles);
+    settle_anywhere(services, turn, &batch.cell, &batch.settles);
     batch.settles.clear();
     batch.early = 0;
 }
 
 #[inline]
-fn settle_anywhere(node: &Node, turn: &mut Turn<'_>, cell: &Arc<QueueCell>, settles: &[Settle]) {
-    if !settles.is_empty() && !node.settle_proxied(cell.id, settles, turn) {
-        node.settle_local(cell, settles, turn);
+fn settle_anywhere(
+    services: &ClientServices,
+    turn: &mut Turn<'_>,
+    cell: &Arc<QueueCell>,
+    settles: &[Settle],
+) {
+    if !settles.is_empty() && !services.origin.settles().settle_proxied(cell.id, settles, turn) {
+        services.origin.settles().settle_local(cell, settles, turn);
     }
 }

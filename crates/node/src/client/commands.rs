@@ -1,7 +1,7 @@
 //! What clients are answered when they have declared, deleted or otherwise changed something: at once, or later by whoever
 //! knows.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use leveret_cluster::ProposalResult;
 use leveret_engine::command::Outcome;
@@ -11,15 +11,52 @@ use leveret_engine::{
 };
 use leveret_frontend::{Answer, Counts, Declared, Event};
 
-use crate::node::Node;
-use crate::proposals::check_delete;
-use crate::proxy::{PendingRequest, RequestKind};
-use crate::state::{ConnectionHandle, QueueCell, Retry, Turn, declare_counts};
+use crate::executor::QueueExecutor;
+use crate::metadata::MetadataApplier;
+use crate::proposals::{MetadataProposer, PeerAcks, check_delete, delete_command};
+use crate::proxy::{OriginProxy, PendingRequest, ProxyCoordinator, RequestKind};
+use crate::state::{ConnectionHandle, NodeState, Peers, QueueCell, Retry, Turn, declare_counts};
 
-impl Node {
+/// Proposes the topology changes of clients, and answers them at once or when they are applied.
+pub(crate) struct ClientCommands {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    proposer: Arc<MetadataProposer>,
+    acks: Arc<PeerAcks>,
+    executor: Arc<QueueExecutor>,
+    origin: Arc<OriginProxy>,
+    coordinator: Arc<ProxyCoordinator>,
+    applier: Arc<MetadataApplier>,
+    /// For callbacks that outlive a call.
+    me: Weak<Self>,
+}
+
+impl ClientCommands {
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        proposer: &Arc<MetadataProposer>,
+        acks: &Arc<PeerAcks>,
+        executor: &Arc<QueueExecutor>,
+        origin: &Arc<OriginProxy>,
+        coordinator: &Arc<ProxyCoordinator>,
+        applier: &Arc<MetadataApplier>,
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|me| Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            proposer: Arc::clone(proposer),
+            acks: Arc::clone(acks),
+            executor: Arc::clone(executor),
+            origin: Arc::clone(origin),
+            coordinator: Arc::clone(coordinator),
+            applier: Arc::clone(applier),
+            me: Weak::clone(me),
+        })
+    }
+
     /// Proposes `command` for a client; `reply` makes the answer of what it came to, now or later, unless somebody else
     /// answers.
-    pub(crate) fn propose_for_client(
+    pub(super) fn propose_for_client(
         &self,
         handle: &Arc<ConnectionHandle>,
         channel: ChannelKey,
@@ -35,35 +72,38 @@ impl Node {
             Some(client) => command.by(&client.connection.user),
             None => command,
         };
-        if let Some(queue) = self.remote_transient_queue(&command) {
-            let (command, reply) = (Box::new(command), Arc::new(reply));
+        if let Some(queue) = self.applier.transient().remote_transient_queue(&command) {
+            let (command, me) = (Box::new(command), self.me.clone());
+            let reply = Arc::new(move |proposed, now| reply(&*me.upgrade()?, proposed, now));
             let kind = RequestKind::Apply { channel, command, reply };
-            self.request(PendingRequest { queue, handle: Arc::clone(handle), kind }, now);
+            self.origin
+                .requests()
+                .send(PendingRequest { queue, handle: Arc::clone(handle), kind }, now);
             return None;
         }
         let reply_later = reply.clone();
         // It is applied later if it has to wait for a deletion.
         let is_transient = matches!(command.inner(), Command::DeclareExchange(it) if !it.durable);
-        let (told, client) = (self.remote.last_sent(), handle);
-        let (node, handle) = (self.weak(), Arc::clone(handle));
+        let (told, client) = (self.acks.last_sent(), handle);
+        let (me, handle) = (self.me.clone(), Arc::clone(handle));
         let later = Box::new(move |proposed: ProposalResult| {
-            if let Some(node) = node.upgrade()
-                && let Some(answer) = reply_later(&node, proposed, now)
+            if let Some(this) = me.upgrade()
+                && let Some(answer) = reply_later(&this, proposed, now)
                 && let Some(answer) = match is_transient {
-                    true => node.answer_once_acked(told, (&handle, channel), answer),
+                    true => this.acks.answer_once_acked(told, (&handle, channel), answer),
                     false => Some(answer),
                 }
             {
                 handle.mailbox.post(Event::Answer { channel, answer });
             }
         });
-        let proposed = self.propose(command, now, later)?;
+        let proposed = self.proposer.propose(command, now, later)?;
         let answer = reply(self, proposed, now)?;
-        self.answer_once_acked(told, (client, channel), answer)
+        self.acks.answer_once_acked(told, (client, channel), answer)
     }
 
     /// Deletes a queue for a client, unless there is more in it than the client allows.
-    pub(crate) fn delete_with_counts(
+    pub(super) fn delete_with_counts(
         &self,
         handle: &Arc<ConnectionHandle>,
         channel: ChannelKey,
@@ -77,18 +117,18 @@ impl Node {
         }
         // rabbitmq: who deletes a stream is not told how much was in it
         let n = if meta.kind == QueueKind::Stream { 0 } else { counts.ready };
-        let (command, id) = (Self::delete_command(meta), meta.id);
-        let is_doomed = (if_unused || if_empty) && self.leads(id);
-        self.propose_for_client(handle, channel, command, now, move |node, proposed, now| {
+        let (command, id) = (delete_command(meta), meta.id);
+        let is_doomed = (if_unused || if_empty) && self.peers.leads(id);
+        self.propose_for_client(handle, channel, command, now, move |this, proposed, now| {
             if is_doomed && proposed.is_err() {
-                node.abort_deletion(id, now);
+                this.coordinator.abort_deletion(id, now);
             }
             Some(Answer::Deleted(proposed.map(|_| n)))
         })
     }
 
     /// What a `queue.declare` is answered with; `None` if other nodes have to be heard first.
-    pub(crate) fn answer_declare(
+    pub(super) fn answer_declare(
         &self,
         (handle, channel): (&Arc<ConnectionHandle>, ChannelKey),
         declare: &Arc<QueueDeclare>,
@@ -99,10 +139,10 @@ impl Node {
             let error = BrokerError::Internal("a declare was applied as something else".into());
             return Some(Answer::Declared(Err(error)));
         };
-        self.queues.churn().declared();
+        self.state.queues().churn().declared();
         let empty = |queue| Declared { queue, ready: 0, consumers: 0 };
-        if self.leads(queue.id) {
-            let cell = self.queues.get(queue.id);
+        if self.peers.leads(queue.id) {
+            let cell = self.state.queues().get(queue.id);
             let declared = match &cell {
                 Some(cell) => self.touch_declared(queue, cell, now),
                 None => empty(queue),
@@ -112,17 +152,17 @@ impl Node {
                 handle.mailbox.retry(Retry::Declare { channel, declare: Arc::clone(declare) });
                 return None;
             }
-            return self.answer_once_named((handle, channel), declare, declared);
+            return self.acks.answer_once_named((handle, channel), declare, declared);
         }
         if created {
             return Some(Answer::Declared(Ok(empty(queue))));
         }
-        if let Some(error) = self.no_leader_error(queue.id) {
+        if let Some(error) = self.origin.requests().no_leader_error(queue.id) {
             return Some(Answer::Declared(Err(error)));
         }
         let (id, handle) = (queue.id, Arc::clone(handle));
         let kind = RequestKind::Declare { channel, queue, declare: Arc::clone(declare) };
-        self.request(PendingRequest { queue: id, handle, kind }, now);
+        self.origin.requests().send(PendingRequest { queue: id, handle, kind }, now);
         None
     }
 
@@ -133,10 +173,37 @@ impl Node {
         now: Timestamp,
     ) -> Declared {
         let mut turn = Turn::new(now);
-        let counts = self.with_queue(cell, &mut turn, |live, _| {
+        let counts = self.executor.with_queue(cell, &mut turn, |live, _| {
             live.touch(now);
             declare_counts(live)
         });
         Declared { queue, ready: counts.ready, consumers: counts.consumers }
+    }
+
+    /// Asks another node for the counts of a queue that it leads, and then deletes the queue.
+    pub(super) fn delete_remote(
+        &self,
+        handle: &Arc<ConnectionHandle>,
+        channel: ChannelKey,
+        meta: &Arc<QueueMeta>,
+        (if_unused, if_empty): (bool, bool),
+        now: Timestamp,
+    ) {
+        let (me, client, queue) = (self.me.clone(), Arc::clone(handle), Arc::clone(meta));
+        let then = Box::new(move |counts, now| {
+            me.upgrade()?.delete_with_counts(
+                &client,
+                channel,
+                &queue,
+                (if_unused, if_empty),
+                counts,
+                now,
+            )
+        });
+        let kind =
+            RequestKind::Delete { channel, queue: Arc::clone(meta), if_unused, if_empty, then };
+        self.origin
+            .requests()
+            .send(PendingRequest { queue: meta.id, handle: Arc::clone(handle), kind }, now);
     }
 }

@@ -12,9 +12,9 @@ use leveret_frontend::{
     Answer, ConnectionEnd, ConnectionInfo, ConnectionState, Event, Output, Protocol, Put, Watchers,
 };
 
+use super::ClientServices;
 use super::batch::Batches;
 use super::broker::NodeBroker;
-use crate::node::Node;
 use crate::state::{ConnectionHandle, LocalMail, Mail, Ready, Retry, Source, Turn};
 
 /// Encoded bytes beyond which a connection takes no more deliveries until its socket has taken some. As large as a
@@ -29,7 +29,7 @@ const SHARE_RECORDS: u32 = 8192;
 
 /// A client connection, without its socket.
 pub struct ClientSession<P> {
-    node: Arc<Node>,
+    services: Arc<ClientServices>,
     connection: P,
     handle: Arc<ConnectionHandle>,
     batches: Batches,
@@ -49,9 +49,13 @@ pub struct ClientSession<P> {
 }
 
 impl<P: Protocol> ClientSession<P> {
-    pub(crate) fn new(node: Arc<Node>, connection: P, handle: Arc<ConnectionHandle>) -> Self {
+    pub(crate) fn new(
+        services: Arc<ClientServices>,
+        connection: P,
+        handle: Arc<ConnectionHandle>,
+    ) -> Self {
         Self {
-            node,
+            services,
             connection,
             handle,
             batches: Batches::default(),
@@ -124,7 +128,7 @@ impl<P: Protocol> ClientSession<P> {
             && self.out.len() < OUTPUT_HIGH
             && !self.handle.unconfirmed.is_full()
             && self.connection.wants_read()
-            && (self.node.is_current(now) || !self.is_open())
+            && (self.services.state.is_current(now) || !self.is_open())
     }
 
     /// Whether [`ClientSession::run`] has deliveries to encode at once.
@@ -175,16 +179,16 @@ impl<P: Protocol> ClientSession<P> {
         let events = std::mem::take(&mut self.mail.events);
         self.handle_events(events, now);
         self.turn(now, |connection, broker, _| connection.closed(now, broker));
-        self.node.forget_requests_of(&self.handle);
+        self.services.origin.requests().forget_requests_of(&self.handle);
         // Messages that have come meanwhile go back with the others.
         let mut events = self.handle.mailbox.close();
         events.retain(|event| matches!(event, Event::Answer { answer: Answer::Got(_), .. }));
         self.handle_events(events, now);
         let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
         let end = self.connection.end();
-        self.node.connection_ended(&self.handle, &end, was_open, &mut turn);
-        self.node.finish(&mut turn);
-        self.node.disconnected(&self.handle, now);
+        self.services.events.connection_ended(&self.handle, &end, was_open, &mut turn);
+        self.services.dispatcher.finish(&mut turn);
+        self.services.disconnected(&self.handle, now);
     }
 
     fn turn<R>(
@@ -226,10 +230,11 @@ impl<P: Protocol> ClientSession<P> {
         work: impl FnOnce(&mut P, &mut NodeBroker<'_, '_>, &mut Output) -> R,
     ) -> R {
         let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
-        let mut broker = NodeBroker::new(&self.node, &self.handle, &mut self.batches, &mut turn);
+        let mut broker =
+            NodeBroker::new(&self.services, &self.handle, &mut self.batches, &mut turn);
         let result = work(&mut self.connection, &mut broker, &mut self.out);
         broker.flush();
-        self.node.finish(&mut turn);
+        self.services.dispatcher.finish(&mut turn);
         self.now = now;
         if turn.throttle_ms > 0 {
             self.throttled_until = now.plus(turn.throttle_ms);
@@ -242,7 +247,8 @@ impl<P: Protocol> ClientSession<P> {
         if self.ready.is_empty() {
             return;
         }
-        let watchers = Watchers { firehose: self.is_traced(), traces: self.node.spans.followed() };
+        let watchers =
+            Watchers { firehose: self.is_traced(), traces: self.services.stats.spans().followed() };
         let watched = !watchers.is_none();
         let mut tapped = Vec::new();
         let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
@@ -258,14 +264,22 @@ impl<P: Protocol> ClientSession<P> {
             let budget = Budget { records: SHARE_RECORDS, bytes: bytes as u32 };
             let taken = &mut self.deliveries;
             let more = match &entry.source {
-                Source::Queue(cell) => self.node.with_queue(cell, &mut turn, |queue, fx| {
-                    queue.take_in_order(entry.consumer, budget, now, taken, fx)
-                }),
-                Source::Proxy(consumer) => self.node.take_deliveries(consumer, budget, taken),
+                Source::Queue(cell) => {
+                    self.services.executor.with_queue(cell, &mut turn, |queue, fx| {
+                        queue.take_in_order(entry.consumer, budget, now, taken, fx)
+                    })
+                }
+                Source::Proxy(consumer) => {
+                    self.services.origin.consumers().take_deliveries(consumer, budget, taken)
+                }
             };
             for delivery in self.deliveries.drain(..) {
                 if !self.connection.deliver(&delivery, &mut self.out) {
-                    self.node.requeue_undelivered(&entry.source, &delivery, &mut turn);
+                    self.services.origin.settles().requeue_undelivered(
+                        &entry.source,
+                        &delivery,
+                        &mut turn,
+                    );
                 } else if watched {
                     tapped.push(delivery);
                 }
@@ -277,7 +291,7 @@ impl<P: Protocol> ClientSession<P> {
                 Source::Proxy(_) => self.ready.push_front(entry),
             }
         }
-        self.node.finish(&mut turn);
+        self.services.dispatcher.finish(&mut turn);
         if !tapped.is_empty() {
             self.step(now, |connection, broker, _| {
                 tapped.iter().for_each(|delivery| connection.tap(delivery, watchers, broker));
@@ -289,9 +303,10 @@ impl<P: Protocol> ClientSession<P> {
 
     /// Whether what is delivered is copied to the firehose. Looked up again only when something was changed.
     fn is_traced(&mut self) -> bool {
-        let version = self.node.routing_version();
+        let version = self.services.state.routing_version();
         if self.traced.0 != version {
-            self.traced = (version, self.connection.is_traced(&self.node.topology.read()));
+            self.traced =
+                (version, self.connection.is_traced(&self.services.state.topology().read()));
         }
         self.traced.1
     }

@@ -5,17 +5,21 @@
 //! queue, in the batch that retires the record.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use foldhash::HashSet;
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_store::{Batch, ChunkData, ChunkPut, Slot, StoreError};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::encode::WrittenCheckpoint;
 use super::format::head;
-use crate::node::Node;
-use crate::state::QueueCell;
+use super::pending::PendingCheckpoints;
+use super::relocate::LogRelocator;
+use super::window::Window;
+use crate::executor::QueueExecutor;
+use crate::state::{NodeState, QueueCell};
 
 /// Looks at memory after which chunks that nothing needs are removed: seconds, since removing them one by one costs a
 /// checkpoint each time.
@@ -27,40 +31,69 @@ const COUNTED_ONCE: usize = 64 * 1024;
 /// Queues smaller than this are not worth a chunk.
 const PAGED_MIN: usize = 256 * 1024;
 
-impl Node {
+/// Adds checkpoints to group commits and retires the commit records that they cover.
+pub(crate) struct Checkpointer {
+    state: Arc<NodeState>,
+    executor: Arc<QueueExecutor>,
+    pending: Arc<PendingCheckpoints>,
+    relocator: Arc<LogRelocator>,
+    /// Only the store's writer locks it, once per group.
+    window: Mutex<Window>,
+    /// Bytes of memory that were freed, or are being freed, since the last memory check.
+    freed: AtomicUsize,
+    /// Memory checks since the last one that requested a sweep.
+    n_checks: AtomicUsize,
+}
+
+impl Checkpointer {
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        executor: &Arc<QueueExecutor>,
+        pending: &Arc<PendingCheckpoints>,
+        relocator: &Arc<LogRelocator>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            executor: Arc::clone(executor),
+            pending: Arc::clone(pending),
+            relocator: Arc::clone(relocator),
+            window: Mutex::default(),
+            freed: AtomicUsize::default(),
+            n_checks: AtomicUsize::default(),
+        })
+    }
+
     /// Keeps records in the log until they have so many bytes together, instead of 64 MiB. A smaller window makes a
     /// start after a crash quicker and writes more messages twice.
-    pub fn set_window(&self, bytes: u64) {
-        self.journal.window.lock().limit = bytes;
+    pub(crate) fn set_window(&self, bytes: u64) {
+        self.window.lock().limit = bytes;
     }
 
     /// To be called about ten times a second: looks at what the queues hold in memory. Beyond `limit` bytes the next group frees what is too much, and while
     /// that goes on and is not enough, publishers rest.
-    pub fn limit_memory(&self, limit: usize) {
+    pub(crate) fn limit_memory(&self, limit: usize) {
         let (mut used, mut garbage) = (0, 0);
         // By their addresses: what several queues have takes memory once.
         let mut bodies = HashSet::default();
-        for cell in self.queues.all() {
+        for cell in self.state.queues().all() {
             let queue = cell.queue.lock();
             let large = queue.shared_bodies().filter(|body| body.len() >= COUNTED_ONCE);
             let again = large.filter(|body| !bodies.insert(body.as_ptr())).map(Bytes::len);
             used += queue.memory() - again.sum::<usize>();
             garbage += queue.n_obsolete_chunks();
         }
-        if garbage > 0
-            && self.journal.n_checks.fetch_add(1, Ordering::Relaxed) >= SWEEP_EVERY_CHECKS
-        {
-            self.journal.n_checks.store(0, Ordering::Relaxed);
-            self.journal.request_sweep();
+        if garbage > 0 && self.n_checks.fetch_add(1, Ordering::Relaxed) >= SWEEP_EVERY_CHECKS {
+            self.n_checks.store(0, Ordering::Relaxed);
+            self.state.journal().request_sweep();
         }
         let excess = used.saturating_sub(limit);
-        let freed = self.journal.freed.swap(0, Ordering::Relaxed);
+        let freed = self.freed.swap(0, Ordering::Relaxed);
         // What is being written beside the groups is going to free some, however long it takes.
-        let goes_on = freed > 0 || self.journal.writing_checkpoints.load(Ordering::Acquire);
-        self.journal.memory_pressure.store(goes_on && excess > limit / 2, Ordering::Relaxed);
+        let goes_on = freed > 0 || self.state.journal().is_writing_checkpoints();
+        self.state.journal().set_memory_pressure(goes_on && excess > limit / 2);
         if excess > 0 {
             // A little more than needed, so that the next message does not ask again.
-            self.journal.request_paging(excess + limit / 8);
+            self.state.journal().request_paging(excess + limit / 8);
         }
     }
 
@@ -70,25 +103,26 @@ impl Node {
         batch: &mut Batch,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
     ) -> Result<Vec<WrittenCheckpoint>, StoreError> {
-        let journal = &self.journal;
+        let journal = self.state.journal();
         let mut written = Vec::new();
-        journal.checkpoints_wanted.store(false, Ordering::Release);
-        self.release_pending(batch, &mut written);
+        journal.clear_checkpoint_request();
+        self.pending.release_pending(batch, &mut written);
         self.page_out(batch, &mut written, slot)?;
-        if journal.sweep.swap(false, Ordering::Relaxed) {
+        if journal.take_sweep() {
             self.remove_garbage(batch, &mut written);
         }
         self.take_snapshots(batch, &mut written);
-        let mut window = journal.window.lock();
+        let mut window = self.window.lock();
         for ops in window.oldest() {
             if ops.is_retired() {
                 continue;
             }
             let (upto, cell) = (ops.last, &ops.cell);
-            self.add_checkpoint(batch, &mut written, cell, |queue| Some(queue.checkpoint(upto)));
+            self.pending
+                .add_checkpoint(batch, &mut written, cell, |queue| Some(queue.checkpoint(upto)));
         }
         batch.retire_upto = window.retire();
-        self.relocate_pinned(&mut window);
+        self.relocator.relocate_pinned(&mut window);
         if !written.is_empty() {
             let stays = |chunk: &ChunkPut| matches!(chunk.data, ChunkData::InRecord(_));
             window.leaves_none = !batch.chunks.iter().any(stays);
@@ -98,8 +132,8 @@ impl Node {
 
     /// Removes the chunks that queues do not need any more, although nothing else is written of them.
     fn remove_garbage(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
-        for cell in self.queues.all() {
-            self.add_checkpoint(batch, written, &cell, |queue| {
+        for cell in self.state.queues().all() {
+            self.pending.add_checkpoint(batch, written, &cell, |queue| {
                 (queue.n_obsolete_chunks() > 0).then(|| queue.checkpoint(OpIndex(0)))
             });
         }
@@ -112,7 +146,7 @@ impl Node {
         written: &mut Vec<WrittenCheckpoint>,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
     ) -> Result<(), StoreError> {
-        let mut wanted = self.journal.take_paging();
+        let mut wanted = self.state.journal().take_paging();
         if wanted == 0 {
             return Ok(());
         }
@@ -120,7 +154,7 @@ impl Node {
             let memory = cell.queue.lock().memory();
             (memory, cell)
         };
-        let mut cells: Vec<_> = self.queues.all().into_iter().map(sized).collect();
+        let mut cells: Vec<_> = self.state.queues().all().into_iter().map(sized).collect();
         cells.sort_unstable_by_key(|(memory, _)| std::cmp::Reverse(*memory));
         for (memory, cell) in cells {
             if wanted == 0 || memory < PAGED_MIN {
@@ -133,22 +167,21 @@ impl Node {
                 batch.checkpoints.push((own, head(cell.id)));
             }
             let mut freed = 0;
-            self.add_checkpoint(batch, written, &cell, |queue| {
+            self.pending.add_checkpoint(batch, written, &cell, |queue| {
                 let paged = queue.page_out(wanted);
                 freed = paged.freed + paged.leaving;
                 paged.checkpoint
             });
             wanted = wanted.saturating_sub(freed);
-            self.journal.freed.fetch_add(freed, Ordering::Relaxed);
+            self.freed.fetch_add(freed, Ordering::Relaxed);
         }
         Ok(())
     }
 
     /// Makes the checkpoints that are wanted for copies.
-    pub(crate) fn take_snapshots(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
-        let cells = self.replicas.snapshots.lock().clone();
-        for cell in cells.into_values() {
-            self.add_checkpoint(batch, written, &cell, |queue| {
+    fn take_snapshots(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
+        for cell in self.executor.store_tasks().snapshot_queues() {
+            self.pending.add_checkpoint(batch, written, &cell, |queue| {
                 let mut place = cell.replica.lock();
                 let driver = place.as_mut().filter(|driver| driver.wants_snapshot())?;
                 let checkpoint = queue.checkpoint(OpIndex(u64::MAX));
@@ -156,5 +189,10 @@ impl Node {
                 Some(checkpoint)
             });
         }
+    }
+
+    /// Locks the window of commit records.
+    pub(super) fn window(&self) -> MutexGuard<'_, Window> {
+        self.window.lock()
     }
 }

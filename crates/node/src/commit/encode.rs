@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use leveret_cluster::ids::Position;
 use leveret_cluster::replication::stored::{LogWrite, Producers, SnapshotChunk, encode_writes};
@@ -122,7 +121,7 @@ fn incoming_slot(
         return Ok(own);
     }
     let own = slot()?;
-    place.incoming.store(own.0 + 1, Ordering::Relaxed);
+    place.set_incoming(own);
     batch.checkpoints.push((own, incoming_head()));
     Ok(own)
 }

@@ -1,7 +1,6 @@
 //! A closed group of ops, encoded as one batch for the store.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use leveret_cluster::ids::Position;
 use leveret_cluster::replication::WriteTicket;
@@ -73,7 +72,7 @@ impl SealedGroup {
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
     ) -> Result<(), StoreError> {
         let Entry { cell, n_discarded: given_up, content, producers } = entry;
-        if cell.journal.n_discarded.load(Ordering::Relaxed) != given_up {
+        if cell.journal.n_discarded() != given_up {
             return Ok(());
         }
         let (mut copied, mut relocation, mut has_whole_log) =

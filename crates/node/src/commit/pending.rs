@@ -12,12 +12,13 @@ use parking_lot::Mutex;
 
 use super::encode::{WrittenCheckpoint, put_checkpoint};
 use super::format::{head_with, replica_head};
-use crate::node::Node;
-use crate::state::QueueCell;
+use crate::remote::RemoteClients;
+use crate::state::{NodeState, QueueCell};
 
-/// What is held back. Only the store's owner touches it.
-#[derive(Default)]
+/// Checkpoints that wait until their ops are committed. Only the store's writer uses it.
 pub(crate) struct PendingCheckpoints {
+    state: Arc<NodeState>,
+    remote: Arc<RemoteClients>,
     pending: Mutex<Vec<PendingCheckpoint>>,
 }
 
@@ -38,28 +39,14 @@ enum Verdict {
     Forget,
 }
 
-impl PendingCheckpoints {
-    /// Changes the checkpoint that is held back for a queue, if there is one.
-    pub(super) fn change<R>(
-        &self,
-        cell: &QueueCell,
-        change: impl FnOnce(Option<&mut Checkpoint>) -> R,
-    ) -> R {
-        let mut held = self.pending.lock();
-        change(
-            held.iter_mut().find(|held| held.cell.id == cell.id).map(|held| &mut held.checkpoint),
-        )
-    }
-}
-
 /// Adds it to the batch if it is time; gives it back if it is not.
 fn release(
-    node: &Node,
+    owner: &PendingCheckpoints,
     it: PendingCheckpoint,
     batch: &mut Batch,
     written: &mut Vec<WrittenCheckpoint>,
 ) -> Option<PendingCheckpoint> {
-    match it.verdict(node) {
+    match it.verdict(owner) {
         Verdict::Write(state, retires) => {
             let PendingCheckpoint { cell, mut checkpoint, .. } = it;
             checkpoint.retires = retires;
@@ -73,7 +60,7 @@ fn release(
 }
 
 impl PendingCheckpoint {
-    fn verdict(&self, node: &Node) -> Verdict {
+    fn verdict(&self, owner: &PendingCheckpoints) -> Verdict {
         let Self { cell, checkpoint, last, n_rebuilds: made } = self;
         let _queue = cell.queue.lock();
         if cell.journal.is_deleted() || cell.replica.n_rebuilds() != *made {
@@ -81,9 +68,9 @@ impl PendingCheckpoint {
         }
         let place = cell.replica.lock();
         let Some(driver) = place.as_ref() else {
-            let producers = node.stored_positions(cell.id);
+            let producers = owner.remote.positions().stored_positions(cell.id);
             // The positions are those of now, and must not reach the disk before their publishes.
-            if !producers.0.is_empty() && node.journal.has_later_ops(&cell.journal) {
+            if !producers.0.is_empty() && owner.state.journal().has_later_ops(&cell.journal) {
                 return Verdict::Wait;
             }
             return Verdict::Write(head_with(cell.id, &producers), checkpoint.retires);
@@ -97,24 +84,44 @@ impl PendingCheckpoint {
     }
 }
 
-impl Node {
+impl PendingCheckpoints {
+    pub(super) fn new(state: &Arc<NodeState>, remote: &Arc<RemoteClients>) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            remote: Arc::clone(remote),
+            pending: Mutex::default(),
+        })
+    }
+
+    /// Changes the checkpoint that is held back for a queue, if there is one.
+    pub(super) fn change<R>(
+        &self,
+        cell: &QueueCell,
+        change: impl FnOnce(Option<&mut Checkpoint>) -> R,
+    ) -> R {
+        let mut held = self.pending.lock();
+        change(
+            held.iter_mut().find(|held| held.cell.id == cell.id).map(|held| &mut held.checkpoint),
+        )
+    }
+
     /// Makes a checkpoint of a queue, if there is one to make, and adds it to the batch, now or when it is committed. One
     /// that has none on disk yet, of which one is held, or that goes on in a later group, is left.
-    pub(crate) fn add_checkpoint(
+    pub(super) fn add_checkpoint(
         &self,
         batch: &mut Batch,
         written: &mut Vec<WrittenCheckpoint>,
         cell: &Arc<QueueCell>,
         make: impl FnOnce(&mut Queue) -> Option<Checkpoint>,
     ) {
-        let mut held = self.journal.pending_checkpoints.pending.lock();
+        let mut held = self.pending.lock();
         if cell.journal.slot().is_none() || held.iter().any(|held| held.cell.id == cell.id) {
             return;
         }
         let (checkpoint, last, made) = {
             let mut queue = cell.queue.lock();
             // What it says of later ops would be on disk before what these did to other queues.
-            if !cell.replica.may_checkpoint() || self.journal.has_later_ops(&cell.journal) {
+            if !cell.replica.may_checkpoint() || self.state.journal().has_later_ops(&cell.journal) {
                 return;
             }
             let Some(checkpoint) = make(&mut queue) else { return };
@@ -126,7 +133,7 @@ impl Node {
 
     /// Adds what was held back and is committed by now.
     pub(super) fn release_pending(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
-        let mut held = self.journal.pending_checkpoints.pending.lock();
+        let mut held = self.pending.lock();
         let before = std::mem::take(&mut *held);
         held.extend(before.into_iter().filter_map(|it| release(self, it, batch, written)));
     }

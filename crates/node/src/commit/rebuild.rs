@@ -1,7 +1,6 @@
 //! Runs the store tasks of replicas: rebuilds queues from the store, then sends snapshot parts.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use leveret_cluster::replication::FatalError;
 use leveret_engine::Timestamp;
@@ -9,9 +8,20 @@ use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_store::{MessageStore, StoreError};
 
 use super::scan::{RecoveryError, scan_store};
-use crate::node::Node;
-use crate::replication::refill;
-use crate::state::{Turn, log_mode};
+use crate::dispatch::Dispatcher;
+use crate::executor::QueueExecutor;
+use crate::proxy::OriginProxy;
+use crate::replication::{ReplicaManager, refill};
+use crate::state::{NodeState, Turn, log_mode};
+
+/// Rebuilds a replica's queue from the store after a truncation or a snapshot.
+pub(crate) struct ReplicaRebuilder {
+    state: Arc<NodeState>,
+    executor: Arc<QueueExecutor>,
+    replicas: Arc<ReplicaManager>,
+    origin: Arc<OriginProxy>,
+    dispatcher: Arc<Dispatcher>,
+}
 
 /// Why the node has to end.
 #[derive(Debug, thiserror::Error)]
@@ -30,37 +40,45 @@ impl From<StoreError> for ReplicaError {
     }
 }
 
-impl Node {
+impl ReplicaRebuilder {
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        executor: &Arc<QueueExecutor>,
+        replicas: &Arc<ReplicaManager>,
+        origin: &Arc<OriginProxy>,
+        dispatcher: &Arc<Dispatcher>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            executor: Arc::clone(executor),
+            replicas: Arc::clone(replicas),
+            origin: Arc::clone(origin),
+            dispatcher: Arc::clone(dispatcher),
+        })
+    }
+
     /// Does what copies need of the store. To be called by its owner between two groups, whenever [`Node::seal`] is; it
     /// costs nothing while there is nothing to do.
     ///
     /// # Errors
     /// [`ReplicaError`]; the process has to end.
-    pub fn serve_replicas(
+    pub(crate) fn serve_replicas(
         &self,
         store: &dyn MessageStore,
         now: Timestamp,
     ) -> Result<(), ReplicaError> {
-        if !self.journal.take_task_request() {
+        if !self.state.journal().take_task_request() {
             return Ok(());
         }
-        if let Some(fatal) = *self.replicas.fatal.lock() {
+        if let Some(fatal) = self.executor.store_tasks().fatal_error() {
             return Err(fatal.into());
         }
         self.rebuild_due(store, now)?;
-        self.serve_parts(store, now)
+        Ok(self.replicas.snapshots().serve_parts(store, now)?)
     }
 
     fn rebuild_due(&self, store: &dyn MessageStore, now: Timestamp) -> Result<(), ReplicaError> {
-        let next = self.replicas.next_group.load(Ordering::Acquire);
-        let due: Vec<_> = {
-            let mut again = self.replicas.rebuilds.lock();
-            let due = again.extract_if(|_, (_, group)| *group < next);
-            due.map(|(_, (cell, _))| cell).collect()
-        };
-        if !self.replicas.rebuilds.lock().is_empty() {
-            self.journal.request_tasks();
-        }
+        let due = self.executor.store_tasks().take_due_rebuilds();
         if due.is_empty() {
             return Ok(());
         }
@@ -74,27 +92,29 @@ impl Node {
             let (recovery, driver) = found.finish(false)?;
             let Some((_, applied)) = driver else { continue };
             let mut turn = Turn::new(now);
-            let leads = self.with_queue(&cell, &mut turn, |queue, fx| {
+            let leads = self.executor.with_queue(&cell, &mut turn, |queue, fx| {
                 let mut place = cell.replica.lock();
                 // It may have changed once more.
-                let again = self.replicas.rebuilds.lock().contains_key(&cell.id);
+                let again = self.executor.store_tasks().awaits_rebuild(cell.id);
                 let Some(driver) = place.as_mut().filter(|_| !again) else { return false };
                 queue.reset(log_mode(cell.keep, OpIndex(1)), now, fx);
                 refill(&cell, queue, recovery, applied, now, fx);
                 driver.rebuilt(queue, applied, now, fx);
                 if driver.has_unreadable_entry {
-                    self.stop_for(FatalError::UnreadableEntry { queue: cell.id });
+                    self.executor
+                        .store_tasks()
+                        .stop_for(FatalError::UnreadableEntry { queue: cell.id });
                 }
                 if driver.wants_snapshot() {
-                    self.request_snapshot(&cell);
+                    self.executor.store_tasks().request_snapshot(&cell);
                 }
-                driver.update_delivery(queue, self.replicas.lease_until(), now, fx);
+                driver.update_delivery(queue, self.state.lease_until(), now, fx);
                 queue.is_leader()
             });
-            self.finish(&mut turn);
+            self.dispatcher.finish(&mut turn);
             if leads {
                 // What came while it could not be taken in.
-                self.resume_queue(cell.id, now);
+                self.origin.failover().resume_queue(cell.id, now);
             }
         }
         Ok(())

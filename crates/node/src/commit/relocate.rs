@@ -17,15 +17,25 @@ use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::queue::storage::ops::encode::LoggedChunk;
 use leveret_store::Gcn;
 
+use super::pending::PendingCheckpoints;
 use super::window::{STEP, Window};
-use crate::node::Node;
-use crate::state::{IdMap, QueueCell, ReplicaWrite};
+use crate::state::{IdMap, NodeState, QueueCell, ReplicaWrite};
 
 /// The largest log that is relocated, in bytes: it goes into one record, and the store takes none of 4 GiB. A larger one stays
 /// where it is and pins the window until its queue commits again.
 const RELOCATED_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 1 << 30 };
 
-impl Node {
+/// Rewrites the replication logs that keep old commit records from being retired.
+pub(crate) struct LogRelocator {
+    state: Arc<NodeState>,
+    pending: Arc<PendingCheckpoints>,
+}
+
+impl LogRelocator {
+    pub(super) fn new(state: &Arc<NodeState>, pending: &Arc<PendingCheckpoints>) -> Arc<Self> {
+        Arc::new(Self { state: Arc::clone(state), pending: Arc::clone(pending) })
+    }
+
     /// Adds the logs that pin the window to the open group, if that frees at least twice their size. The window thus stays
     /// within about its limit plus twice those logs, and relocation at most doubles what is written.
     pub(super) fn relocate_pinned(&self, window: &mut Window) {
@@ -58,7 +68,7 @@ impl Node {
         let kept =
             [LogWrite::Begins { life, base }, LogWrite::Life(life), LogWrite::Truncate { first }];
         let writes = kept.into_iter().chain(append).map(ReplicaWrite::Log);
-        self.journal.append_replica(
+        self.state.journal().append_replica(
             cell,
             writes.chain([ReplicaWrite::Relocated]).collect(),
             driver.written_upto(),
@@ -74,7 +84,7 @@ impl Node {
         blocks: &[(Position, LoggedChunk)],
         gcn: Gcn,
     ) -> bool {
-        self.journal.pending_checkpoints.change(cell, |held| {
+        self.pending.change(cell, |held| {
             let mut queue = cell.queue.lock();
             let mut place = cell.replica.lock();
             let Some(driver) = place.as_mut().filter(|_| cell.journal.generation() == life) else {

@@ -242,7 +242,7 @@ impl StoreScan {
 }
 
 /// Reads what a store has of the queues that `find` knows. Each record is told, with what it has of them.
-pub(crate) fn scan_store(
+pub(super) fn scan_store(
     store: &dyn MessageStore,
     find: &dyn Fn(Slot, QueueId) -> Option<Arc<QueueCell>>,
     each_record: &mut dyn FnMut(Gcn, u64, Vec<Ops>),

@@ -5,7 +5,6 @@ mod released;
 mod unreadable;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use bytes::Bytes;
@@ -27,6 +26,7 @@ use leveret_store::{MemoryStore, MessageStore, StoreId};
 use super::group::SealedGroup;
 use super::scan::RecoveryError;
 use crate::node::{Node, NodeConfig};
+use crate::proposals::delete_command;
 use crate::state::{Endpoints, GROUP_BYTES, Mail, QueueCell, Turn};
 
 const NOW: Timestamp = Timestamp(1_000_000);
@@ -85,7 +85,7 @@ impl Bench {
         };
         let node = Node::new(config, NOW);
         node.recover(&store, None, NOW)?;
-        let [main, dead] = [main, dead].map(|id| node.queues.get(id).unwrap());
+        let [main, dead] = [main, dead].map(|id| node.state().queues().get(id).unwrap());
         Ok(Self { node, store, main, dead })
     }
 
@@ -104,8 +104,10 @@ impl Bench {
 
     fn take_in(&self, incoming: PublishBatch) {
         let mut turn = Turn::new(NOW);
-        self.node.with_queue(&self.main, &mut turn, |queue, fx| queue.publish(incoming, NOW, fx));
-        self.node.finish(&mut turn);
+        self.node
+            .executor()
+            .with_queue(&self.main, &mut turn, |queue, fx| queue.publish(incoming, NOW, fx));
+        self.node.dispatcher().finish(&mut turn);
     }
 
     /// Publishes a message to both queues.
@@ -114,9 +116,11 @@ impl Bench {
         for cell in [&self.main, &self.dead] {
             let mut incoming = PublishBatch::default();
             incoming.block.push(&NewRecord { body: Body::Shared(body), ..record(b"", true) });
-            self.node.with_queue(cell, &mut turn, |queue, fx| queue.publish(incoming, NOW, fx));
+            self.node
+                .executor()
+                .with_queue(cell, &mut turn, |queue, fx| queue.publish(incoming, NOW, fx));
         }
-        self.node.finish(&mut turn);
+        self.node.dispatcher().finish(&mut turn);
     }
 
     /// Gets a message and settles it; its body.
@@ -126,14 +130,14 @@ impl Bench {
 
     fn get_from(&self, cell: &Arc<QueueCell>, how: Settlement) -> Option<Vec<u8>> {
         let mut turn = Turn::new(NOW);
-        let body = self.node.with_queue(cell, &mut turn, |queue, fx| {
+        let body = self.node.executor().with_queue(cell, &mut turn, |queue, fx| {
             let (delivery, _) = queue.get(NOW, fx)?;
             let body = delivery.block.record(delivery.first).body().bytes().to_vec();
             let range = SeqRange { first: delivery.first_seq, n: 1 };
             queue.settle(&[Settle { consumer: None, range, how }], NOW, fx);
             Some(body)
         });
-        self.node.finish(&mut turn);
+        self.node.dispatcher().finish(&mut turn);
         body
     }
 
@@ -291,7 +295,7 @@ fn a_full_group_takes_dead_letters_that_are_on_their_way() {
     let bench = Bench::new();
     bench.publish(numbers(0..1), true);
     bench.commit();
-    let hold = bench.node.journal.hold();
+    let hold = bench.node.state().journal().hold();
     bench.publish([vec![0; GROUP_BYTES]], true);
     bench.get(Settlement::Reject);
     drop(hold);
@@ -308,15 +312,15 @@ fn a_turn_that_is_cut_short_with_a_dead_letter_on_its_way_holds_up_nobody() {
     bench.publish(numbers(0..1), true);
     bench.commit();
     let mut turn = Turn::new(NOW);
-    bench.node.with_queue(&bench.main, &mut turn, |queue, fx| {
+    bench.node.executor().with_queue(&bench.main, &mut turn, |queue, fx| {
         let (delivery, _) = queue.get(NOW, fx).expect("it is there");
         let range = SeqRange { first: delivery.first_seq, n: 1 };
         queue.settle(&[Settle { consumer: None, range, how: Settlement::Reject }], NOW, fx);
     });
-    assert_eq!(bench.node.journal.open.lock().holds, 1);
+    assert_eq!(bench.node.state().journal().n_holds(), 1);
     // As a panic does.
     drop(turn);
-    assert_eq!(bench.node.journal.open.lock().holds, 0);
+    assert_eq!(bench.node.state().journal().n_holds(), 0);
     assert_eq!(bench.commit(), 1);
 }
 
@@ -325,12 +329,12 @@ fn dead_letters_that_never_end_do_not_keep_a_group_from_the_disk() {
     let bench = Bench::new();
     bench.publish(numbers(0..2), true);
     bench.commit();
-    let journal = &bench.node.journal;
+    let journal = &bench.node.state().journal();
     let hold = journal.hold();
     bench.get(Settlement::Reject);
     std::thread::scope(|threads| {
         let sealed = threads.spawn(|| bench.seal().expect("a message was rejected"));
-        while !journal.closing.load(Ordering::Relaxed) {
+        while !journal.is_closing() {
             std::thread::yield_now();
         }
         // A turn that would hold the group as well comes after it, unless that takes too long.
@@ -339,7 +343,7 @@ fn dead_letters_that_never_end_do_not_keep_a_group_from_the_disk() {
         bench.write(sealed.join().unwrap());
         next.join().unwrap();
     });
-    assert!(!journal.closing.load(Ordering::Relaxed));
+    assert!(!journal.is_closing());
     bench.commit();
     assert_eq!(bench.crash().ready(), (0, 2));
 }
@@ -353,7 +357,7 @@ fn confirms_of_persistent_messages_wait_for_the_disk_and_others_do_not() {
         Endpoints { local: "test".into(), tls: None },
         NOW,
     );
-    let handle = bench.node.connections.all().remove(0);
+    let handle = bench.node.state().connections().all().remove(0);
     let channel = ChannelKey { connection: handle.id, number: 1, incarnation: 1 };
     let confirmed = || {
         let mut mail = Mail::default();
@@ -438,7 +442,7 @@ fn chunks_that_are_written_beside_later_groups_lose_nothing() {
         next += 1;
         assert_eq!(bench.get(Settlement::Ack).map(|body| body.len()), Some(256 * 1024));
         bench.node.limit_memory(1 << 20);
-        assert!(bench.node.journal.memory_pressure.load(Ordering::Relaxed), "publishers rest");
+        assert!(bench.node.state().journal().has_memory_pressure(), "publishers rest");
         let group = bench.seal().expect("something was published");
         assert!(group.batch.is_record_only());
         bench.write(group);
@@ -485,7 +489,7 @@ fn memory_is_freed_and_messages_come_back_from_disk() {
         }
         bench.commit();
         let before = bench.main.queue.lock().memory();
-        bench.node.journal.request_paging(before);
+        bench.node.state().journal().request_paging(before);
         bench.commit();
         let after = bench.main.queue.lock().memory();
         assert!(after < before / 4, "{before} bytes before, {after} after");
@@ -506,7 +510,7 @@ fn a_large_body_that_two_queues_have_is_written_once_and_each_can_lose_it() {
     bench.node.limit_memory(3 << 20);
     assert_eq!(bench.commit(), 0, "in memory they are once, too");
     let both = [&bench.main, &bench.dead];
-    bench.node.journal.request_paging(8 << 20);
+    bench.node.state().journal().request_paging(8 << 20);
     bench.commit();
     assert_eq!(both.map(|cell| cell.queue.lock().paged_out().0), [2, 2]);
     // The queue that has them in its own ops is done with the first.
@@ -536,7 +540,7 @@ fn what_the_log_has_is_not_written_again_after_a_restart() {
     bench.publish_to_both(&body);
     bench.commit();
     let after = bench.crash();
-    after.node.journal.request_paging(8 << 20);
+    after.node.state().journal().request_paging(8 << 20);
     let group = after.seal().expect("memory is to be freed");
     let (chunks, written) = (group.batch.chunks.len(), group.batch.bytes());
     assert!(chunks == 2 && written < 10_000, "{chunks} chunks, {written} bytes");
@@ -567,7 +571,7 @@ fn a_queue_of_which_nothing_can_leave_memory_keeps_what_comes_later() {
     };
     // It never takes what is assigned to it, so that has to stay.
     bench.main.queue.lock().consume(consumer, NOW, &mut Effects::default()).unwrap();
-    bench.node.journal.request_paging(1 << 20);
+    bench.node.state().journal().request_paging(1 << 20);
     bench.commit();
     bench.publish(numbers(0..1), true);
     bench.commit();
@@ -579,8 +583,8 @@ fn a_deleted_queue_leaves_nothing_behind() {
     let bench = Bench::new();
     bench.publish(numbers(0..100), true);
     bench.commit();
-    let meta = bench.node.queue_meta(bench.main.id).unwrap();
-    bench.node.propose(Node::delete_command(&meta), NOW, Box::new(|_| {})).unwrap().unwrap();
+    let meta = bench.node.state().queue_meta(bench.main.id).unwrap();
+    bench.node.propose(delete_command(&meta), NOW, Box::new(|_| {})).unwrap().unwrap();
     bench.commit();
     let mut slots = 0;
     bench.store.crash(0).checkpoints(&mut |_, _| slots += 1).unwrap();

@@ -5,6 +5,7 @@
 //! A key that fails to arrive lets a duplicate through, and never loses a message.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::FeatureLevel;
@@ -12,10 +13,10 @@ use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::dedup::{DedupMessage, ExchangeName};
 use leveret_engine::exchange::deduplication::{Stamp, StampedKey};
 use leveret_engine::{Confirm, Timestamp};
+use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-use crate::node::Node;
-use crate::state::{Timer, Turn};
+use crate::state::{Armed, NodeState, Peers, Timer, Turn};
 
 /// How long a confirm waits for a peer to take its key, in milliseconds. Then it is sent anyway.
 pub(super) const PEER_WAIT_MS: u64 = 2_000;
@@ -25,6 +26,14 @@ const FETCH_RETRY_MS: u64 = 500;
 
 /// Keys per page, about 130 kB. One page per peer is in flight.
 pub(super) const PAGE_KEYS: usize = 4096;
+
+/// Sends deduplication keys to peers and fetches theirs.
+pub(crate) struct KeySharing {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    sharing: Mutex<Sharing>,
+    armed: Armed,
+}
 
 /// The key traffic with peers that is under way.
 #[derive(Default)]
@@ -81,7 +90,16 @@ impl Sharing {
     }
 }
 
-impl Node {
+impl KeySharing {
+    pub(super) fn new(state: &Arc<NodeState>) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            sharing: Mutex::default(),
+            armed: Armed::default(),
+        })
+    }
+
     /// Sends safe keys to the peers. Returns `acks` if they need not wait for an answer.
     pub(super) fn share_keys(
         &self,
@@ -93,83 +111,87 @@ impl Node {
             return acks;
         }
         // Under the lock, so that batches leave in order and a lost link finds its batch listed.
-        let mut sharing = self.dedup.sharing.lock();
+        let mut sharing = self.sharing.lock();
         sharing.last_batch += 1;
-        let (number, peers) = (sharing.last_batch, self.connected_nodes());
+        let (number, peers) = (sharing.last_batch, self.peers.connected_nodes());
         let message = DedupMessage::Remember { batch: number, keys };
-        peers.iter().for_each(|peer| self.send_frame(*peer, Frame::Dedup(message.clone())));
-        let awaited: SmallVec<_> =
-            self.with_metadata(|it| peers.into_iter().filter(|peer| it.is_live(*peer)).collect());
+        peers.iter().for_each(|peer| self.peers.send_frame(*peer, Frame::Dedup(message.clone())));
+        let awaited: SmallVec<_> = self
+            .peers
+            .with_metadata(|it| peers.into_iter().filter(|peer| it.is_live(*peer)).collect());
         if awaited.is_empty() || acks.is_empty() {
             return acks;
         }
         let deadline = now.plus(PEER_WAIT_MS);
         sharing.batches.push_back(Batch { number, deadline, awaited, acks });
-        self.timers.arm(Timer::Dedup, &self.dedup.armed, Some(deadline));
+        self.state.timers().arm(Timer::Dedup, &self.armed, Some(deadline));
         Vec::new()
     }
 
     /// Handles a message of a peer.
-    pub(crate) fn dedup_message(&self, from: NodeId, message: DedupMessage, now: Timestamp) {
+    pub(crate) fn receive(&self, from: NodeId, message: DedupMessage, now: Timestamp) {
         match message {
             DedupMessage::Remember { batch, keys } => {
-                keys.iter().for_each(|(name, keys)| self.exchanges.merge_keys(name, keys, now));
-                return self.send_frame(from, Frame::Dedup(DedupMessage::Remembered { batch }));
+                keys.iter()
+                    .for_each(|(name, keys)| self.state.exchanges().merge_keys(name, keys, now));
+                return self
+                    .peers
+                    .send_frame(from, Frame::Dedup(DedupMessage::Remembered { batch }));
             }
             DedupMessage::Fetch { exchange, before } => {
                 return self.send_page(from, exchange, before, now);
             }
-            DedupMessage::Remembered { batch } => self.dedup.sharing.lock().answered(from, batch),
+            DedupMessage::Remembered { batch } => self.sharing.lock().answered(from, batch),
             DedupMessage::Resync => {
-                let exchanges = self.exchanges.deduplicating();
-                self.dedup.sharing.lock().fetch(from, &exchanges);
+                let exchanges = self.state.exchanges().deduplicating();
+                self.sharing.lock().fetch(from, &exchanges);
             }
             DedupMessage::Page { exchange, before, keys, next } => {
-                self.exchanges.merge_keys(&exchange, &keys, now);
-                self.dedup.sharing.lock().paged(from, exchange, before, next);
+                self.state.exchanges().merge_keys(&exchange, &keys, now);
+                self.sharing.lock().paged(from, exchange, before, next);
             }
         }
         self.advance_sharing(now);
     }
 
     /// A link to `peer` is up. Keys may have been missed in both directions.
-    pub(crate) fn dedup_peer_up(&self, peer: NodeId, now: Timestamp) {
-        let exchanges = self.exchanges.deduplicating();
+    pub(crate) fn peer_up(&self, peer: NodeId, now: Timestamp) {
+        let exchanges = self.state.exchanges().deduplicating();
         if exchanges.is_empty() {
             return;
         }
         if self.shares_keys() {
-            self.send_frame(peer, Frame::Dedup(DedupMessage::Resync));
+            self.peers.send_frame(peer, Frame::Dedup(DedupMessage::Resync));
         }
-        self.dedup.sharing.lock().fetch(peer, &exchanges);
+        self.sharing.lock().fetch(peer, &exchanges);
         self.advance_sharing(now);
     }
 
     /// The link to `peer` is down, so no confirm waits for it.
-    pub(crate) fn dedup_peer_down(&self, peer: NodeId, now: Timestamp) {
-        self.dedup.sharing.lock().answered(peer, u64::MAX);
+    pub(crate) fn peer_down(&self, peer: NodeId, now: Timestamp) {
+        self.sharing.lock().answered(peer, u64::MAX);
         self.advance_sharing(now);
     }
 
     /// Schedules a fetch of exchanges from every connected peer. Takes no lock of the topology.
-    pub(crate) fn fetch_keys(&self, exchanges: &[ExchangeName]) {
-        let mut sharing = self.dedup.sharing.lock();
-        self.connected_nodes().into_iter().for_each(|peer| sharing.fetch(peer, exchanges));
+    pub(super) fn fetch_keys(&self, exchanges: &[ExchangeName]) {
+        let mut sharing = self.sharing.lock();
+        self.peers.connected_nodes().into_iter().for_each(|peer| sharing.fetch(peer, exchanges));
         if !sharing.fetches.is_empty() {
-            self.timers.arm(Timer::Dedup, &self.dedup.armed, Some(Timestamp(0)));
+            self.state.timers().arm(Timer::Dedup, &self.armed, Some(Timestamp(0)));
         }
     }
 
     /// Replaces the keys of this node by those of its peers. A Raft snapshot does not show that an
     /// exchange was deleted and declared again, and keys of the old one must not suppress messages.
     pub(crate) fn refetch_keys(&self) {
-        self.exchanges.clear_keys();
-        self.fetch_keys(&self.exchanges.deduplicating());
+        self.state.exchanges().clear_keys();
+        self.fetch_keys(&self.state.exchanges().deduplicating());
     }
 
     /// Handles the timer.
-    pub(crate) fn tick_dedup(&self, now: Timestamp) {
-        self.dedup.armed.reset();
+    pub(crate) fn tick(&self, now: Timestamp) {
+        self.armed.reset();
         self.advance_sharing(now);
     }
 
@@ -178,17 +200,17 @@ impl Node {
         let mut turn = Turn::new(now);
         let mut acks = Vec::new();
         {
-            let mut sharing = self.dedup.sharing.lock();
+            let mut sharing = self.sharing.lock();
             let is_done = |it: &mut Batch| it.awaited.is_empty() || it.deadline <= now;
             while let Some(batch) = sharing.batches.pop_front_if(is_done) {
                 acks.extend(batch.acks);
             }
             let deadline = sharing.batches.front().map(|batch| batch.deadline);
             let due = deadline.into_iter().chain(self.send_fetches(&mut sharing, now)).min();
-            self.timers.arm(Timer::Dedup, &self.dedup.armed, due);
+            self.state.timers().arm(Timer::Dedup, &self.armed, due);
         }
-        acks.into_iter().for_each(|settled| self.confirm_publisher(settled, &mut turn));
-        self.finish(&mut turn);
+        acks.into_iter().for_each(|settled| self.state.confirm_publisher(settled, &mut turn));
+        self.state.finish(&mut turn);
     }
 
     /// Returns when the next request is due. Below level 1 requests wait for the level to rise.
@@ -197,7 +219,7 @@ impl Node {
             return None;
         }
         // A peer that connects again is fetched from the start.
-        let connected = self.connected_nodes();
+        let connected = self.peers.connected_nodes();
         sharing.fetches.retain(|peer, _| connected.contains(peer));
         for (peer, fetch) in sharing.fetches.iter_mut().filter(|(_, it)| it.due <= now) {
             fetch.due = now.plus(FETCH_RETRY_MS);
@@ -205,7 +227,7 @@ impl Node {
                 && self.shares_keys()
             {
                 let request = DedupMessage::Fetch { exchange: exchange.clone(), before: *before };
-                self.send_frame(*peer, Frame::Dedup(request));
+                self.peers.send_frame(*peer, Frame::Dedup(request));
             }
         }
         sharing.fetches.values().map(|fetch| fetch.due).min()
@@ -214,16 +236,17 @@ impl Node {
     /// Answers a fetch. A node that is not current may hold the keys of a deleted exchange, and
     /// leaves the request to be repeated.
     fn send_page(&self, to: NodeId, exchange: ExchangeName, before: Stamp, now: Timestamp) {
-        if !self.is_current(now) {
+        if !self.state.is_current(now) {
             return;
         }
-        let cell = self.exchanges.find(&exchange.0, &exchange.1);
+        let cell = self.state.exchanges().find(&exchange.0, &exchange.1);
         let page = cell.and_then(|cell| cell.with_keys(|keys| keys.page(before, PAGE_KEYS)));
         let (keys, next) = page.unwrap_or_default();
-        self.send_frame(to, Frame::Dedup(DedupMessage::Page { exchange, before, keys, next }));
+        self.peers
+            .send_frame(to, Frame::Dedup(DedupMessage::Page { exchange, before, keys, next }));
     }
 
     fn shares_keys(&self) -> bool {
-        self.membership().is_some() && self.feature_level() >= FeatureLevel::V1
+        self.peers.membership().is_some() && self.peers.feature_level() >= FeatureLevel::V1
     }
 }

@@ -5,6 +5,7 @@ use leveret_engine::{Command, ParameterValue, QueueId, Value};
 use super::sharing::{PAGE_KEYS, PEER_WAIT_MS};
 use super::tracker::TRACKED_MAX;
 use super::*;
+use crate::node::Node;
 use crate::testing::World;
 use crate::testing::amqp::{Amqp, Standalone, bind, exchange};
 
@@ -20,7 +21,7 @@ fn key(number: usize) -> [(&'static str, Value); 1] {
 }
 
 fn n_ready(node: &Node, queue: QueueId) -> u64 {
-    node.queues.get(queue).unwrap().queue.lock().counts().ready
+    node.state().queues().get(queue).unwrap().queue.lock().counts().ready
 }
 
 /// `dx` routes to `q`, which is full.
@@ -55,7 +56,7 @@ fn retry_of_a_refused_publish_is_routed_with_and_without_confirms() {
     broker.sync();
     assert_eq!(client.confirms(broker.now), [NACK, NACK, ACK]);
     assert_eq!(n_ready(&broker.node, queue), 1);
-    assert_eq!(broker.node.dedup.tracker.lock().len(), 0);
+    assert_eq!(broker.node.dedup().tracker.lock().len(), 0);
 }
 
 #[test]
@@ -143,7 +144,7 @@ fn at_least_once_dead_letter_is_retried_when_refused_and_done_when_it_is_a_dupli
         .publish("", "source", &key(1))
         .flush(broker.now);
     broker.pass(100);
-    let n_held = |node: &Node| node.queues.get(source).unwrap().queue.lock().n_messages();
+    let n_held = |node: &Node| node.state().queues().get(source).unwrap().queue.lock().n_messages();
     assert_eq!(n_held(&broker.node), 2);
     broker.node.purge_queue("/", "q", broker.now).unwrap();
     broker.pass(600_000);
@@ -153,15 +154,15 @@ fn at_least_once_dead_letter_is_retried_when_refused_and_done_when_it_is_a_dupli
 #[test]
 fn duplicates_beyond_the_tracking_limit_are_routed() {
     let (broker, _) = roomy();
-    let cell = broker.node.exchanges.find(&"/".into(), &"dx".into()).unwrap();
+    let cell = broker.node.state().exchanges().find(&"/".into(), &"dx".into()).unwrap();
     let headers = crate::testing::amqp::table(&key(1)).to_bytes();
     let properties = [&[0x20, 0, 0, 0, 0, headers.len() as u8][..], &headers].concat();
     let candidate = cell.candidate(&properties, broker.now).unwrap();
     let screen =
-        |_| broker.node.dedup.screen(&cell, &candidate, &mut Screening::default(), broker.now);
+        |_| broker.node.dedup().screen(&cell, &candidate, &mut Screening::default(), broker.now);
     let n_routed =
         (0..TRACKED_MAX + 3).map(screen).filter(|it| *it == RouteDecision::Route).count();
-    assert_eq!((n_routed, broker.node.dedup.tracker.lock().len()), (1 + 3, TRACKED_MAX));
+    assert_eq!((n_routed, broker.node.dedup().tracker.lock().len()), (1 + 3, TRACKED_MAX));
 }
 
 /// Three nodes; `dx` routes to the mirrored queue `main`.
@@ -225,7 +226,7 @@ fn dead_letter_is_sent_again_if_the_publish_that_it_duplicates_fails() {
     world.start(2);
     world.run_for(30_000);
     assert_eq!(n_queued(&mut world, queue), 1);
-    assert!(world.node(0).unwrap().drops.totals().iter().all(|it| it.n_messages == 0));
+    assert!(world.node(0).unwrap().stats().drops().totals().iter().all(|it| it.n_messages == 0));
 }
 
 #[test]

@@ -21,17 +21,22 @@ use leveret_engine::event::cluster::{ClusterEvent, ClusterEventInfo};
 use parking_lot::Mutex;
 
 use self::outbox::Outbox;
-use crate::node::Node;
-use crate::state::Turn;
+use super::Events;
+use crate::state::{NodeState, Peers, Turn};
+use crate::stats::Stats;
 
 pub use self::outbox::PendingClusterEvent;
 
 /// Lines in the log of one change, at most: with a node thousands of queues may change their leader.
 const LINES_MAX: usize = 50;
 
-/// Counts of what happened, and what waits to be told.
-#[derive(Default)]
-pub(crate) struct Operators {
+/// Reports cluster events to operators: in the log, as counters, on the event exchange and through
+/// a webhook.
+pub(crate) struct ClusterEvents {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    stats: Arc<Stats>,
+    events: Arc<Events>,
     counts: [AtomicU64; ClusterEvent::ALL.len()],
     outbox: Mutex<Outbox>,
     sender: Mutex<Sender>,
@@ -57,34 +62,51 @@ pub struct ClusterEventBatch {
     pub dropped: u64,
 }
 
-impl Node {
+impl ClusterEvents {
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        stats: &Arc<Stats>,
+        events: &Arc<Events>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            stats: Arc::clone(stats),
+            events: Arc::clone(events),
+            counts: Default::default(),
+            outbox: Mutex::default(),
+            sender: Mutex::default(),
+            warned_of_no_mirrors: AtomicBool::default(),
+        })
+    }
+
     /// Somebody will take notices to send them elsewhere. Without it they are told by being on the event exchange.
-    pub fn expect_event_sender(&self) {
-        *self.operators.sender.lock() = Sender::Expected;
+    pub(crate) fn expect_event_sender(&self) {
+        *self.sender.lock() = Sender::Expected;
     }
 
     /// What this node has to send elsewhere; `waker` is woken when there is more.
-    pub fn take_cluster_events(&self, waker: &Waker) -> ClusterEventBatch {
-        *self.operators.sender.lock() = Sender::Waits(waker.clone());
-        let mut outbox = self.operators.outbox.lock();
+    pub(crate) fn take_cluster_events(&self, waker: &Waker) -> ClusterEventBatch {
+        *self.sender.lock() = Sender::Waits(waker.clone());
+        let mut outbox = self.outbox.lock();
         let notices = outbox.take();
         let dropped = if notices.is_empty() { 0 } else { std::mem::take(&mut outbox.dropped) };
         ClusterEventBatch { notices, dropped }
     }
 
     /// Whether a notice that was taken is still to be sent: another node may have done so.
-    pub fn is_event_pending(&self, notice: &PendingClusterEvent) -> bool {
-        self.operators.outbox.lock().is_taken(&notice.dated)
+    pub(crate) fn is_event_pending(&self, notice: &PendingClusterEvent) -> bool {
+        self.outbox.lock().is_taken(&notice.dated)
     }
 
     /// A notice was sent.
-    pub fn mark_event_sent(&self, notice: &PendingClusterEvent) {
+    pub(crate) fn mark_event_sent(&self, notice: &PendingClusterEvent) {
         self.mark_sent(vec![notice.dated]);
     }
 
     /// How often each thing has happened since this process began.
-    pub fn cluster_event_counts(&self) -> Vec<(ClusterEvent, u64)> {
-        let counts = self.operators.counts.iter().map(|count| count.load(Ordering::Relaxed));
+    pub(crate) fn cluster_event_counts(&self) -> Vec<(ClusterEvent, u64)> {
+        let counts = self.counts.iter().map(|count| count.load(Ordering::Relaxed));
         ClusterEvent::ALL.into_iter().zip(counts).collect()
     }
 
@@ -99,7 +121,7 @@ impl Node {
         if notices.is_empty() {
             return;
         }
-        self.record_stale_promotions(notices, at);
+        self.stats.drops().record_stale_promotions(notices, at);
         let in_words = |notice: &MetadataEvent| {
             let (dated, notice) =
                 (TimedEvent { at, notice: *notice }, self.describe(notice, forgotten)?);
@@ -107,7 +129,7 @@ impl Node {
         };
         let notices: Vec<_> = notices.iter().filter_map(in_words).collect();
         for untold in &notices {
-            if let Some(count) = self.operators.counts.get(untold.notice.event as usize) {
+            if let Some(count) = self.counts.get(untold.notice.event as usize) {
                 count.fetch_add(1, Ordering::Relaxed);
             }
         }
@@ -115,36 +137,36 @@ impl Node {
         if let Some(more) = notices.len().checked_sub(LINES_MAX).filter(|more| *more > 0) {
             tracing::warn!(more, "further queues have changed in the same way");
         }
-        self.operators.outbox.lock().push(notices);
+        self.outbox.lock().push(notices);
     }
 
     /// Tells what is this node's to tell. It has a lease, and so knows who else is up.
     pub(crate) fn publish_due_events(&self, now: Timestamp) {
-        if self.operators.outbox.lock().is_empty() {
+        if self.outbox.lock().is_empty() {
             return;
         }
         let Some(before) = self.n_older_nodes() else { return };
-        let publish = self.operators.outbox.lock().advance(before, now);
-        if self.watched.is_listened() {
+        let publish = self.outbox.lock().advance(before, now);
+        if self.events.is_listened() {
             let mut turn = Turn::new(now);
             for untold in &publish {
                 let event = untold.notice.event().into_message(untold.at());
-                self.publish_notice(EVENT_VHOST, event, &mut turn);
+                self.events.publish_notice(EVENT_VHOST, event, &mut turn);
             }
-            self.finish(&mut turn);
+            self.state.finish(&mut turn);
         }
-        match &*self.operators.sender.lock() {
+        match &*self.sender.lock() {
             Sender::Nobody => {}
             Sender::Expected => return,
             Sender::Waits(waker) => return waker.wake_by_ref(),
         }
-        let told = self.operators.outbox.lock().take();
+        let told = self.outbox.lock().take();
         self.mark_sent(told.iter().map(|untold| untold.dated).collect());
     }
 
     /// How many nodes are up that have been so for longer than this one; `None` if it does not count as up itself.
     fn n_older_nodes(&self) -> Option<u64> {
-        let me = self.membership()?;
+        let me = self.peers.membership()?;
         let metadata = self.peers.metadata();
         let own = metadata.node(me.node)?;
         let longer =
@@ -157,29 +179,29 @@ impl Node {
         if told.is_empty() {
             return;
         }
-        self.operators.outbox.lock().mark_sent(&told);
-        for node in self.connected_nodes() {
-            self.send_frame(node, Frame::Notified(told.clone()));
+        self.outbox.lock().mark_sent(&told);
+        for node in self.peers.connected_nodes() {
+            self.peers.send_frame(node, Frame::Notified(told.clone()));
         }
     }
 
     /// Another node has told operators something.
     pub(crate) fn receive_sent_events(&self, told: &[TimedEvent]) {
-        self.operators.outbox.lock().mark_sent_by_peer(told);
+        self.outbox.lock().mark_sent_by_peer(told);
     }
 
     /// A node is connected again: it may not have heard what was told meanwhile.
     pub(crate) fn send_sent_events(&self, node: NodeId) {
-        let told = self.operators.outbox.lock().sent();
+        let told = self.outbox.lock().sent();
         if !told.is_empty() {
-            self.send_frame(node, Frame::Notified(told));
+            self.peers.send_frame(node, Frame::Notified(told));
         }
     }
 
     /// Two copies have no majority without one of them, which may surprise whoever declares such a queue.
     pub(crate) fn warn_of_two_replicas(&self, change: &Change) {
         let Change::QueueAdded(queue) = change else { return };
-        let has_two = self.with_metadata(|metadata| {
+        let has_two = self.peers.with_metadata(|metadata| {
             let record = metadata.queue(queue.id);
             record.is_some_and(|record| record.placement.quorum && record.replicas.len() == 2)
         });
@@ -195,9 +217,9 @@ impl Node {
         let mut policies = queue.policy.iter().chain(&queue.operator_policy);
         if !queue.durable
             && queue.exclusive_owner.is_none()
-            && self.membership().is_some()
+            && self.peers.membership().is_some()
             && policies.any(|policy| policy.get("ha-mode").is_some())
-            && !self.operators.warned_of_no_mirrors.swap(true, Ordering::Relaxed)
+            && !self.warned_of_no_mirrors.swap(true, Ordering::Relaxed)
         {
             tracing::warn!(
                 "{} is not durable, so it gets no mirrors and goes with its node: declare it as durable. \
@@ -279,14 +301,14 @@ impl Node {
             MetadataEvent::QueueLost(queue) => {
                 let detail = "has no copy left that has all messages: `leveret ctl promote_queue` lets another lead"
                     .into();
-                (E::QueueLost, Arc::clone(&self.name), Some(*queue), detail)
+                (E::QueueLost, Arc::clone(self.state.name()), Some(*queue), detail)
             }
         };
         drop(metadata);
         let Some(id) = queue else {
             return Some(ClusterEventInfo { event, node, queue: None, detail });
         };
-        let meta = self.queue_meta(id)?;
+        let meta = self.state.queue_meta(id)?;
         let (vhost, name) = (Arc::clone(&meta.vhost), Arc::clone(&meta.name));
         let detail = format!("queue '{name}' in vhost '{vhost}' {detail}");
         Some(ClusterEventInfo { event, node, queue: Some((vhost, name)), detail })

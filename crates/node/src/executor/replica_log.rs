@@ -3,7 +3,7 @@
 //! Everything here runs under the queue's lock, so all replicas see the ops in one order.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::ClusterCommand;
@@ -16,16 +16,45 @@ use leveret_engine::queue::Queue;
 use leveret_engine::{Effects, QueueId, Timestamp};
 use parking_lot::MutexGuard;
 
-use crate::node::Node;
-use crate::state::{Membership, QueueCell, ReplicaDriver, ReplicaWrite};
+use super::store_tasks::StoreTasks;
+use crate::proposals::MetadataProposer;
+use crate::remote::RemoteClients;
+use crate::state::{Membership, NodeState, Peers, QueueCell, ReplicaDriver, ReplicaWrite};
 
 /// Bytes of what copies tell another node in one frame, at most, unless one message has more: a mirror that comes back may lack
 /// more than a frame can have.
 pub(crate) const FRAME_BYTES_MAX: usize = 4 << 20;
 
-impl Node {
+/// Connects the replication log of each queue to the journal, the peers and Raft.
+pub(crate) struct ReplicaLog {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    proposer: Arc<MetadataProposer>,
+    remote: Arc<RemoteClients>,
+    store_tasks: Arc<StoreTasks>,
+    /// The highest write ticket of the replicas that have ended.
+    last_ticket: AtomicU64,
+}
+
+impl ReplicaLog {
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        proposer: &Arc<MetadataProposer>,
+        remote: &Arc<RemoteClients>,
+        store_tasks: &Arc<StoreTasks>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            proposer: Arc::clone(proposer),
+            remote: Arc::clone(remote),
+            store_tasks: Arc::clone(store_tasks),
+            last_ticket: AtomicU64::default(),
+        })
+    }
+
     /// Takes the ops that a queue has emitted into its log. The caller holds the queue's lock.
-    pub(crate) fn log_ops(
+    pub(super) fn log_ops(
         &self,
         cell: &Arc<QueueCell>,
         queue: &mut Queue,
@@ -63,24 +92,23 @@ impl Node {
         let replication::Effects { writes, mut sends, alterations, supplies, happened, fatal } =
             effects;
         if let Some(fatal) = fatal {
-            return self.stop_for(fatal);
+            return self.store_tasks.stop_for(fatal);
         }
         if happened.iter().any(|it| matches!(it, ReplicaEvent::Quarantined { .. })) {
-            self.journal.quarantine(cell);
+            self.state.journal().quarantine(cell);
         }
         let kept = driver.journal_writes(writes, &happened, cell.journal.slot().is_some());
         let again = driver.needs_rebuild(&kept);
         if !kept.is_empty() {
-            let group = self.journal.append_replica(cell, kept, driver.written_upto());
+            let group = self.state.journal().append_replica(cell, kept, driver.written_upto());
             if again {
                 cell.replica.count_rebuild();
-                self.replicas.rebuilds.lock().insert(cell.id, (Arc::clone(cell), group));
-                self.journal.request_tasks();
+                self.store_tasks.request_rebuild(cell, group);
             }
         }
         driver.incoming.iter_mut().for_each(|incoming| incoming.answer(&mut sends));
         if driver.awaits_checkpoint() && happened.iter().any(begins_snapshot) {
-            self.request_snapshot(cell);
+            self.store_tasks.request_snapshot(cell);
         }
         let committed = happened
             .iter()
@@ -90,31 +118,36 @@ impl Node {
                 let had = queue.unacked_ranges();
                 driver.note_stood_down(had.clone(), now);
                 // Where the record says so, they have been led away.
-                if self.leads(cell.id) {
-                    driver.note_local_unacked(self.remote.locally_unacked(cell.id, had));
+                if self.peers.leads(cell.id) {
+                    driver
+                        .note_local_unacked(self.remote.consumers().locally_unacked(cell.id, had));
                 }
             }
             driver.apply_event(queue, happened, now, fx);
         }
         if driver.has_unreadable_entry {
-            return self.stop_for(FatalError::UnreadableEntry { queue: cell.id });
+            return self.store_tasks.stop_for(FatalError::UnreadableEntry { queue: cell.id });
         }
-        driver.update_delivery(queue, self.replicas.lease_until(), now, fx);
+        driver.update_delivery(queue, self.state.lease_until(), now, fx);
         if committed && driver.outgoing.as_ref().is_some_and(|sending| sending.waits_for_commit()) {
-            self.journal.request_checkpoints();
+            self.state.journal().request_checkpoints();
         }
         self.send_messages(cell.id, sends);
         for alteration in alterations {
             // The record tells whether it was done; until then it is asked for again.
-            self.propose_cluster_command(ClusterCommand::Alter(alteration), now, Box::new(|_| {}));
+            self.proposer.propose_cluster_command(
+                ClusterCommand::Alter(alteration),
+                now,
+                Box::new(|_| {}),
+            );
         }
         if !supplies.is_empty() {
             driver.outgoing.get_or_insert_default().request(supplies);
-            self.replicas.snapshots.lock().insert(cell.id, Arc::clone(cell));
-            self.journal.request_tasks();
+            self.store_tasks.add_snapshot(cell);
+            self.state.journal().request_tasks();
         }
-        if driver.count_in_flight() && !self.replicas.snapshots.lock().is_empty() {
-            self.journal.request_tasks();
+        if driver.count_in_flight() && self.store_tasks.has_snapshots() {
+            self.state.journal().request_tasks();
         }
         driver.repeat_window(queue, fx);
         if committed && let Some(effects) = driver.note_oldest(queue, now) {
@@ -124,7 +157,7 @@ impl Node {
 
     pub(crate) fn send_messages(&self, queue: QueueId, sends: Vec<(NodeId, ReplicaMessage)>) {
         for (to, messages) in frames_of(sends) {
-            self.peers.links.send_replication(to, queue, messages);
+            self.peers.links().send_replication(to, queue, messages);
         }
     }
 
@@ -134,7 +167,7 @@ impl Node {
         me: Membership,
         recovered: RecoveredReplica,
     ) -> Replica {
-        let last = WriteTicket(self.replicas.last_ticket.load(Ordering::Relaxed));
+        let last = WriteTicket(self.last_ticket.load(Ordering::Relaxed));
         Replica::new(queue, me.node, me.incarnation, recovered).with_tickets_after(last)
     }
 
@@ -147,7 +180,7 @@ impl Node {
         let driver = place.take()?;
         cell.replica.set_present(false);
         let (_, WriteTicket(last)) = driver.written_upto();
-        self.replicas.last_ticket.fetch_max(last, Ordering::Relaxed);
+        self.last_ticket.fetch_max(last, Ordering::Relaxed);
         Some(driver)
     }
 
@@ -162,15 +195,15 @@ impl Node {
     ) {
         let Some(driver) = self.take_driver(cell, place) else { return };
         let (reign, sessions) = driver.producer_states();
-        self.remote.take_log_over(cell.id, reign, sessions);
-        self.store_all_positions(cell);
-        self.journal.append_replica(
+        self.remote.producers().take_log_over(cell.id, reign, sessions);
+        self.remote.positions().store_all_positions(cell);
+        self.state.journal().append_replica(
             cell,
             vec![ReplicaWrite::Log(LogWrite::Ends)],
             driver.written_upto(),
         );
         queue.set_replicated(false, now, fx);
-        match self.leads(cell.id) {
+        match self.peers.leads(cell.id) {
             true => queue.set_delivery_enabled(true, now, fx),
             // Nobody does, while its node is not heard of.
             false => queue.pause(),

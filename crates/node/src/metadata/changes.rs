@@ -10,11 +10,30 @@ use leveret_engine::command::Change;
 use leveret_engine::drops::DropCause;
 use leveret_engine::event::Event;
 use leveret_engine::{Effects, Queue, QueueMeta, Timestamp, Topology};
-use leveret_frontend::Event as ClientEvent;
 
-use crate::node::Node;
-use crate::routing::Replay;
-use crate::state::{ConnectionDetails, DeliveredByKind, QueueCell, Timer, Turn, add_delivered};
+use crate::dedup::Deduplicator;
+use crate::dispatch::Dispatcher;
+use crate::events::Events;
+use crate::executor::QueueExecutor;
+use crate::proposals::delete_command;
+use crate::proxy::{OriginProxy, ProxyCoordinator};
+use crate::routing::{Replay, Router};
+use crate::state::{DeliveredByKind, NodeState, Peers, QueueCell, Timer, Turn, add_delivered};
+use crate::stats::Stats;
+
+/// Creates, reconfigures and closes the live objects that correspond to the topology.
+pub(crate) struct ChangeHandler {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    stats: Arc<Stats>,
+    events: Arc<Events>,
+    dedup: Arc<Deduplicator>,
+    executor: Arc<QueueExecutor>,
+    origin: Arc<OriginProxy>,
+    coordinator: Arc<ProxyCoordinator>,
+    router: Arc<Router>,
+    dispatcher: Arc<Dispatcher>,
+}
 
 /// What is left to do of a command's changes once the topology is unlocked.
 pub(super) enum FollowUp {
@@ -34,7 +53,33 @@ pub(super) enum Clients {
     User(Arc<str>),
 }
 
-impl Node {
+impl ChangeHandler {
+    #[expect(clippy::too_many_arguments, reason = "one for each lower owner that it calls")]
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        stats: &Arc<Stats>,
+        events: &Arc<Events>,
+        dedup: &Arc<Deduplicator>,
+        executor: &Arc<QueueExecutor>,
+        origin: &Arc<OriginProxy>,
+        coordinator: &Arc<ProxyCoordinator>,
+        router: &Arc<Router>,
+        dispatcher: &Arc<Dispatcher>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            stats: Arc::clone(stats),
+            events: Arc::clone(events),
+            dedup: Arc::clone(dedup),
+            executor: Arc::clone(executor),
+            origin: Arc::clone(origin),
+            coordinator: Arc::clone(coordinator),
+            router: Arc::clone(router),
+            dispatcher: Arc::clone(dispatcher),
+        })
+    }
+
     /// Like [`Node::change`], for changes that another node reports on the event exchange.
     pub(super) fn change_quietly(
         &self,
@@ -42,9 +87,9 @@ impl Node {
         change: impl FnOnce(&mut Topology) -> Vec<Change>,
     ) {
         let follow_ups: Vec<_> = {
-            let mut topology = self.topology.write();
+            let mut topology = self.state.topology().write();
             let changes = change(&mut topology);
-            self.watched.update(&topology);
+            self.events.update(&topology);
             changes.into_iter().filter_map(|change| self.apply_change(change, None, now)).collect()
         };
         for rest in follow_ups {
@@ -54,15 +99,15 @@ impl Node {
 
     /// Makes the queues that the topology begins with, and watches their deadlines.
     pub(crate) fn open_queues(&self, now: Timestamp) {
-        let topology = self.topology.read();
-        self.watched.update(&topology);
+        let topology = self.state.topology().read();
+        self.events.update(&topology);
         for exchange in topology.vhosts().flat_map(|vhost| vhost.exchanges()) {
-            self.exchanges.add(exchange);
+            self.state.exchanges().add(exchange);
         }
         for queue in topology.vhosts().flat_map(|vhost| vhost.queues()) {
-            let cell = self.queues.add(queue, now);
+            let cell = self.state.queues().add(queue, now);
             let deadline = cell.queue.lock().next_deadline();
-            self.timers.arm(Timer::Queue(cell.id), &cell.armed, deadline);
+            self.state.timers().arm(Timer::Queue(cell.id), &cell.armed, deadline);
         }
     }
 
@@ -75,26 +120,26 @@ impl Node {
     ) -> Option<FollowUp> {
         match change {
             Change::QueueAdded(queue) => {
-                self.queues.add(&queue, now);
+                self.state.queues().add(&queue, now);
                 None
             }
             Change::QueueRemoved(queue) => {
-                let cell = self.queues.remove(queue.id)?;
-                self.journal.forget(&cell);
+                let cell = self.state.queues().remove(queue.id)?;
+                self.state.journal().forget(&cell);
                 Some(FollowUp::Close(cell, queue, by.cloned()))
             }
             Change::QueueChanged(queue) => Some(FollowUp::Reconfigure(queue)),
             Change::ExchangeAdded(exchange) => {
-                self.exchange_added(&exchange);
+                self.dedup.exchange_added(&exchange);
                 None
             }
             Change::ExchangeRemoved(exchange) => {
-                self.exchanges.remove(&exchange, now);
-                self.published.forget(&exchange.vhost, &exchange.name);
+                self.state.exchanges().remove(&exchange, now);
+                self.stats.exchanges().forget(&exchange.vhost, &exchange.name);
                 None
             }
             Change::VhostRemoved(name) => {
-                self.published.forget_vhost(&name);
+                self.stats.exchanges().forget_vhost(&name);
                 let text = format!("vhost '{name}' is deleted");
                 Some(FollowUp::Disconnect { who: Clients::Vhost(name), text })
             }
@@ -110,60 +155,51 @@ impl Node {
         let mut turn = Turn::new(now);
         match rest {
             FollowUp::Close(cell, meta, by) => {
-                self.timers.retire(Timer::Queue(cell.id), &cell.armed);
-                if self.has_lost_home(&meta) {
-                    self.record_lost_queue(&Self::delete_command(&meta), now);
+                self.state.timers().retire(Timer::Queue(cell.id), &cell.armed);
+                if self.peers.has_lost_home(&meta) {
+                    self.stats.drops().record_lost_queue(&delete_command(&meta), now);
                 }
-                self.record_unsent_publishes(&meta, &mut turn);
-                self.queue_deleted(cell.id, &mut turn);
+                self.origin.publishes().record_unsent_publishes(&meta, &mut turn);
+                self.coordinator.queue_deleted(cell.id, &mut turn);
                 let (mut delivered, mut consumers) = (DeliveredByKind::default(), Vec::new());
-                self.with_queue(&cell, &mut turn, |queue, fx| {
-                    if self.watched.is_listened() {
+                self.executor.with_queue(&cell, &mut turn, |queue, fx| {
+                    if self.events.is_listened() {
                         consumers.extend(queue.consumers().map(|view| view.spec.clone()));
                     }
                     report_deletion(&cell, queue, fx);
                     queue.close(now, fx);
                     add_delivered(&mut delivered, queue);
                 });
-                self.retry_gets(&cell, &mut turn);
-                self.queues.closed(&cell, &delivered);
+                self.executor.retry_gets(&cell, &mut turn);
+                self.state.queues().closed(&cell, &delivered);
                 for spec in &consumers {
-                    self.consumer_lost_queue((&meta, spec), by.as_deref(), &mut turn);
+                    self.events.consumer_lost_queue((&meta, spec), by.as_deref(), &mut turn);
                 }
             }
             FollowUp::Reconfigure(meta) => {
-                if let Some(cell) = self.queues.get(meta.id) {
+                if let Some(cell) = self.state.queues().get(meta.id) {
                     let settings = meta.settings.clone();
-                    self.with_queue(&cell, &mut turn, |queue, fx| {
+                    self.executor.with_queue(&cell, &mut turn, |queue, fx| {
                         queue.set_settings(settings, now, fx);
                     });
                 }
             }
-            FollowUp::Publish(event) => self.publish_event(event, &mut turn),
-            FollowUp::Replay(replay) => self.replay(&replay, &mut turn),
+            FollowUp::Publish(event) => self.events.publish_event(event, &mut turn),
+            FollowUp::Replay(replay) => self.router.replay(&replay, &mut turn),
             FollowUp::Disconnect { who, text } => {
-                self.close_where(&text, |shape| match &who {
+                self.state.connections().close_where(&text, |shape| match &who {
                     Clients::Vhost(name) => shape.connection.vhost == *name,
                     Clients::User(name) => shape.connection.user == *name,
                 });
             }
         }
-        self.finish(&mut turn);
-    }
-
-    /// Closes the connections that `chosen` names: 320 with `text`.
-    pub(crate) fn close_where(&self, text: &str, chosen: impl Fn(&ConnectionDetails) -> bool) {
-        for handle in self.connections.all() {
-            if handle.details().is_some_and(|shape| chosen(&shape)) {
-                handle.mailbox.post(ClientEvent::forced_close(text));
-            }
-        }
+        self.dispatcher.finish(&mut turn);
     }
 }
 
 /// Sends on the dead letters of a queue that is being deleted and reports its other messages, if
 /// this replica leads it.
-pub(crate) fn report_deletion(cell: &QueueCell, queue: &Queue, fx: &mut Effects) {
+fn report_deletion(cell: &QueueCell, queue: &Queue, fx: &mut Effects) {
     if queue.is_leader() {
         let is_unused = cell.deleting.load(Ordering::Relaxed);
         let cause = if is_unused { DropCause::QueueUnused } else { DropCause::QueueDeleted };

@@ -8,30 +8,30 @@ use std::collections::BTreeSet;
 use leveret_engine::ConnectionId;
 use leveret_frontend::Event;
 
-use crate::node::Node;
+use super::MetadataApplier;
 use crate::state::is_created_by;
 
 /// The reply text that such a client gets, with code 320.
-pub(crate) const FENCED_TEXT: &str = "this node was cut off from its cluster; its exclusive and \
+const FENCED_TEXT: &str = "this node was cut off from its cluster; its exclusive and \
                                       non-durable queues may have missed messages";
 
-impl Node {
+impl MetadataApplier {
     /// Closes the connections that own, consume from or poll a non-durable queue of this node.
     pub(super) fn disconnect_subscribers(&self) {
-        let Some(me) = self.membership() else { return };
-        let cells = self.queues.all();
+        let Some(me) = self.peers.membership() else { return };
+        let cells = self.state.queues().all();
         let mut readers = BTreeSet::<ConnectionId>::new();
         let mut n_queues = 0;
         for cell in cells.iter().filter(|cell| is_created_by(cell.id, me.incarnation)) {
             n_queues += 1;
-            readers.extend(self.queue_meta(cell.id).and_then(|meta| meta.exclusive_owner));
+            readers.extend(self.state.queue_meta(cell.id).and_then(|meta| meta.exclusive_owner));
             let queue = cell.queue.lock();
             readers.extend(queue.consumers().map(|view| view.spec.channel.connection));
         }
         if n_queues == 0 {
             return;
         }
-        let mut handles = self.connections.all();
+        let mut handles = self.state.connections().all();
         handles.retain(|handle| readers.contains(&handle.id) || handle.polls_transient());
         tracing::warn!(
             n_queues,

@@ -30,7 +30,7 @@ fn ready(mut world: World) -> World {
 }
 
 fn serves(world: &World, of: usize) -> bool {
-    world.running(of).is_some_and(|node| node.is_current(world.time()))
+    world.running(of).is_some_and(|node| node.state().is_current(world.time()))
 }
 
 fn all_serve(world: &World) -> bool {
@@ -69,7 +69,7 @@ fn ask(world: &mut World, client: &mut Client, call: Call) -> Answer {
 /// Lets a new client of a node make a change that succeeds.
 fn apply(world: &mut World, on: usize, command: Command) {
     let mut client = client(world, on);
-    let is_durable = world.node(on).unwrap().topology.read().is_durable_change(&command);
+    let is_durable = world.node(on).unwrap().state().topology().read().is_durable_change(&command);
     let answer = ask(world, &mut client, Call::Command(command));
     assert!(matches!(answer, Answer::Applied(Ok(_))), "{answer:?}");
     world.run_for(if is_durable { APPLIED_WITHIN_MS } else { 0 });
@@ -146,7 +146,7 @@ fn delete_exchange(name: &str) -> Command {
 
 /// The queues that a node routes a publish to.
 fn route(world: &World, on: usize, exchange: &str, key: &str) -> Vec<QueueId> {
-    let topology = world.node(on).unwrap().topology.read();
+    let topology = world.node(on).unwrap().state().topology().read();
     let (keys, mut routed) = ([key.as_bytes()], Routed::new(0));
     let vhost = topology.vhost("/").unwrap();
     vhost.route(exchange, &Routable::from_keys(&keys), |_| RouteDecision::Route, &mut routed);
@@ -155,7 +155,7 @@ fn route(world: &World, on: usize, exchange: &str, key: &str) -> Vec<QueueId> {
 
 /// The queues, exchanges and bindings of a node.
 fn table(world: &World, of: usize) -> BTreeSet<String> {
-    let topology = world.node(of).unwrap().topology.read();
+    let topology = world.node(of).unwrap().state().topology().read();
     let mut lines = BTreeSet::new();
     for vhost in topology.vhosts() {
         let name = vhost.name();
@@ -173,7 +173,7 @@ fn assert_converged(world: &World, context: &str) {
         let (first, own) = (table(world, 0), table(world, of));
         let differences: Vec<_> = first.symmetric_difference(&own).collect();
         assert!(differences.is_empty(), "{context}: nodes 0 and {of} differ in {differences:#?}");
-        let durable = world.node(of).unwrap().topology.read().snapshot_commands();
+        let durable = world.node(of).unwrap().state().topology().read().snapshot_commands();
         assert_eq!(durable, committed, "{context}: node {of}");
     }
 }

@@ -10,29 +10,45 @@ mod expected;
 mod gossip;
 mod registry;
 
+use std::sync::Arc;
+
 use leveret_cluster::ids::{Incarnation, NodeId};
-use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata, NodeState};
+use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata, NodeState as Liveness};
 use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::TransientUpdate;
 use leveret_cluster::wire::routing::LogPosition;
 use leveret_engine::{
     Applied, Change, Command, Destination, QueueId, QueueMeta, Timestamp, Topology,
 };
+use parking_lot::Mutex;
 
 use self::expected::Expected;
 use self::gossip::Gossip;
 use self::registry::{Member, Registry};
-use crate::node::Node;
-use crate::state::{Leads, Membership, is_created_by};
+use super::changes::ChangeHandler;
+use crate::proposals::{Deletions, PeerAcks, delete_command};
+use crate::proxy::ProxyCoordinator;
+use crate::state::{Leads, Membership, NodeState, Peers, is_created_by};
 
 #[cfg(test)]
 pub(crate) use self::expected::EXPECTED_MS;
 
+/// Synchronizes the transient topology (non-durable queues, exchanges and bindings) with the peers.
+pub(crate) struct TransientSync {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    deletions: Arc<Deletions>,
+    acks: Arc<PeerAcks>,
+    coordinator: Arc<ProxyCoordinator>,
+    changes: Arc<ChangeHandler>,
+    transients: Mutex<Transients>,
+}
+
 /// The non-durable topology of the cluster as this node has it, and the state of its exchange with peers.
 #[derive(Default)]
 pub(crate) struct Transients {
-    pub(super) registry: Registry,
-    pub(super) gossip: Gossip,
+    registry: Registry,
+    gossip: Gossip,
     pub(super) expected: Expected,
     is_fenced: bool,
     /// Whether a snapshot was installed whose log position is not known yet.
@@ -42,7 +58,7 @@ pub(crate) struct Transients {
 
 /// One change of the non-durable topology, with the topology locked.
 pub(crate) struct RegistryUpdate<'a> {
-    node: &'a Node,
+    sync: &'a TransientSync,
     me: Membership,
     now: Timestamp,
     pub(super) topology: &'a mut Topology,
@@ -53,12 +69,12 @@ pub(crate) struct RegistryUpdate<'a> {
 
 impl RegistryUpdate<'_> {
     /// Brings the routing table in line with the registry, and tells the peers of this node's own changes.
-    pub(super) fn reconcile(&mut self) {
+    fn reconcile(&mut self) {
         let changes = self.state.registry.reconcile(self.topology, self.now);
         if let Some(delta) = self.state.registry.close_batch() {
-            let number = self.node.remote.next_number();
+            let number = self.sync.acks.next_number();
             assert_eq!(number, delta.batch, "batches and acknowledgements share their numbers");
-            self.node.send_delta(self.state, &delta);
+            self.sync.send_delta(self.state, &delta);
         }
         self.send_own_queues(&changes);
         self.changes.extend(changes);
@@ -78,7 +94,7 @@ impl RegistryUpdate<'_> {
             if let Some(Command::Bind(spec)) = commands.last() {
                 commands.splice(..0, self.topology.binding_prerequisite(spec));
             }
-            self.node.send_legacy_commands(&commands);
+            self.sync.send_legacy_commands(&commands);
         }
     }
 
@@ -93,10 +109,10 @@ impl RegistryUpdate<'_> {
     }
 
     /// A Raft command about nodes or replicas was applied. Returns whether it has fenced this node.
-    pub(crate) fn cluster_changed(&mut self, command: &ClusterCommand) -> bool {
+    pub(super) fn cluster_changed(&mut self, command: &ClusterCommand) -> bool {
         self.advance(Registry::count_command);
         if let ClusterCommand::Fence { node, incarnation, lease_over: false } = *command
-            && self.node.with_metadata(|all| is_fenced(all, node))
+            && self.sync.peers.with_metadata(|all| is_fenced(all, node))
         {
             self.state.expected.note_early_fence(incarnation, self.now);
         }
@@ -112,7 +128,7 @@ impl RegistryUpdate<'_> {
     }
 
     /// A snapshot was installed by these commands. This node may have been fenced in the part of the log that it replaces.
-    pub(crate) fn restored(&mut self, steps: &[(Command, Applied)]) {
+    pub(super) fn restored(&mut self, steps: &[(Command, Applied)]) {
         self.advance(Registry::count_command);
         for (command, applied) in steps {
             self.state.registry.record_committed(self.topology, (command, false), applied);
@@ -141,41 +157,42 @@ impl RegistryUpdate<'_> {
     /// Follows the nodes and the feature level of the Raft state.
     fn follow_metadata(&mut self) {
         let (members, is_fenced) =
-            self.node.with_metadata(|all| (members(all), is_fenced(all, self.me.node)));
+            self.sync.peers.with_metadata(|all| (members(all), is_fenced(all, self.me.node)));
         self.state.is_fenced = is_fenced;
         let has_changed = self.state.registry.set_members(members);
-        let begins =
-            self.node.feature_level() >= FeatureLevel::V1 && !self.state.registry.is_replicated();
+        let begins = self.sync.peers.feature_level() >= FeatureLevel::V1
+            && !self.state.registry.is_replicated();
         if begins {
             self.reconcile();
-            self.state.registry.begin_replication(self.topology, self.node.remote.next_number());
-            self.node.remote.begin_relayed_acks();
+            self.state.registry.begin_replication(self.topology, self.sync.acks.next_number());
+            self.sync.acks.begin_relayed_acks();
         }
         if has_changed || begins {
             self.reconcile();
-            self.node.update_expected(self.state);
-            self.node.introduce(self.state);
+            self.sync.update_expected(self.state);
+            self.sync.introduce(self.state);
         }
     }
 
     /// Peers have answered changes without waiting for this node: it serves no client until it has their state again.
     fn resync(&mut self) {
         self.state.gossip.since = self.state.registry.position();
-        self.node.remote.forget_acks();
+        self.sync.acks.forget_acks();
     }
 
     /// At feature level 0, peers forget the queues of a fenced node.
     fn resend_all(&mut self) {
         if !self.state.registry.is_replicated() {
             self.reconcile();
-            self.node.connected_nodes().into_iter().for_each(|node| self.send_all(node));
+            self.sync.peers.connected_nodes().into_iter().for_each(|node| self.send_all(node));
         }
     }
 
     fn send_all(&self, node: NodeId) {
         let commands = self.topology.transient_commands(|queue| self.owns(queue));
-        let number = self.node.remote.last_sent();
-        self.node
+        let number = self.sync.acks.last_sent();
+        self.sync
+            .peers
             .send_frame(node, Frame::Transient(TransientUpdate { all: true, number, commands }));
     }
 
@@ -188,10 +205,10 @@ impl RegistryUpdate<'_> {
             Change::QueueAdded(queue) if self.owns(queue) => {
                 Some(Command::DeclareQueue(queue.declaration()))
             }
-            Change::QueueRemoved(queue) if self.owns(queue) => Some(Node::delete_command(queue)),
+            Change::QueueRemoved(queue) if self.owns(queue) => Some(delete_command(queue)),
             _ => None,
         });
-        self.node.send_legacy_commands(&told.collect::<Vec<_>>());
+        self.sync.send_legacy_commands(&told.collect::<Vec<_>>());
     }
 
     fn owns(&self, queue: &QueueMeta) -> bool {
@@ -199,26 +216,44 @@ impl RegistryUpdate<'_> {
     }
 }
 
-impl Node {
+impl TransientSync {
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        deletions: &Arc<Deletions>,
+        acks: &Arc<PeerAcks>,
+        coordinator: &Arc<ProxyCoordinator>,
+        changes: &Arc<ChangeHandler>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            deletions: Arc::clone(deletions),
+            acks: Arc::clone(acks),
+            coordinator: Arc::clone(coordinator),
+            changes: Arc::clone(changes),
+            transients: Mutex::default(),
+        })
+    }
+
     /// Sets up the registry of a node that starts.
     pub(crate) fn open_transients(&self, now: Timestamp) {
-        let Some(me) = self.membership() else { return };
-        self.remote.transients.lock().registry = Registry::new(me.incarnation, Vec::new());
+        let Some(me) = self.peers.membership() else { return };
+        self.transients.lock().registry = Registry::new(me.incarnation, Vec::new());
         self.change_transients(now, |update| update.follow_metadata());
     }
 
     /// Runs `work` on the registry and reconciles the routing table, which the caller has locked. Returns the changes of the
     /// table, for the caller to act on. Does nothing on a standalone broker.
-    pub(crate) fn with_transients(
+    pub(super) fn with_transients(
         &self,
         topology: &mut Topology,
         now: Timestamp,
         work: impl FnOnce(&mut RegistryUpdate<'_>),
     ) -> Vec<Change> {
-        let Some(me) = self.membership() else { return Vec::new() };
-        let state = &mut *self.remote.transients.lock();
+        let Some(me) = self.peers.membership() else { return Vec::new() };
+        let state = &mut *self.transients.lock();
         let mut update =
-            RegistryUpdate { node: self, me, now, topology, state, changes: Vec::new() };
+            RegistryUpdate { sync: self, me, now, topology, state, changes: Vec::new() };
         work(&mut update);
         update.reconcile();
         if std::mem::take(&mut update.state.gossip.owes_acks) {
@@ -230,21 +265,22 @@ impl Node {
     /// The queue whose node has to make a change, if that is another one: it is not durable, and itself or its bindings
     /// change.
     pub(crate) fn remote_transient_queue(&self, command: &Command) -> Option<QueueId> {
-        self.membership()?;
+        self.peers.membership()?;
         let (vhost, name) = changed_queue(command)?;
-        let queue = self.topology.read().queue(vhost, name).filter(|queue| !queue.durable)?.id;
-        (self.home_of_transient(queue) != Leads::Here).then_some(queue)
+        let queue =
+            self.state.topology().read().queue(vhost, name).filter(|queue| !queue.durable)?.id;
+        (self.peers.home_of_transient(queue) != Leads::Here).then_some(queue)
     }
 
     /// This node is about to hold a lease until `until`, and so has applied the Raft log as it was a moment ago.
     pub(crate) fn renew_transients(&self, until: Timestamp, now: Timestamp) {
-        if self.remote.transients.lock().registry.has_provisional() && now < until {
+        if self.transients.lock().registry.has_provisional() && now < until {
             self.change_transients(now, |update| {
                 update.state.registry.settle_due(update.topology, now)
             });
         }
         {
-            let state = &mut *self.remote.transients.lock();
+            let state = &mut *self.transients.lock();
             state.lease_until = until;
             state.expected.tick(state.registry.members(), now);
             self.update_expected(state);
@@ -252,14 +288,14 @@ impl Node {
                 self.gossip(state);
             }
         }
-        self.release_waiters();
+        self.acks.release_waiters();
     }
 
     /// Makes answers wait for the nodes that may be serving clients now.
-    pub(super) fn update_expected(&self, state: &Transients) {
-        let Some(me) = self.membership() else { return };
+    fn update_expected(&self, state: &Transients) {
+        let Some(me) = self.peers.membership() else { return };
         let nodes = || state.expected.nodes(state.registry.members(), me.node);
-        self.remote.set_expected((!state.is_fenced).then(nodes));
+        self.acks.set_expected((!state.is_fenced).then(nodes));
     }
 
     /// Tells a node that is newly connected of everything here that is not durable.
@@ -280,11 +316,11 @@ impl Node {
         if commands.is_empty() {
             return;
         }
-        let number = self.remote.next_number();
-        for node in self.remote.linked.read().keys() {
+        let number = self.acks.next_number();
+        for node in self.peers.reached_nodes() {
             let commands = commands.to_vec();
-            self.send_frame(
-                *node,
+            self.peers.send_frame(
+                node,
                 Frame::Transient(TransientUpdate { all: false, number, commands }),
             );
         }
@@ -317,23 +353,23 @@ impl Node {
             }
         });
         if all {
-            self.link_heard(from, now);
+            self.coordinator.link_heard(from, now);
         }
         // Last: it may serve clients when it hears this, and has to be waited for from then on.
         if is_adopted {
-            self.send_legacy_ack(from, number);
+            self.acks.send_legacy_ack(from, number);
         }
     }
 
     /// Runs `work` on the registry of non-durable topology, and acts on the changes of the routing table that follow.
-    pub(crate) fn change_transients(
+    pub(super) fn change_transients(
         &self,
         now: Timestamp,
         work: impl FnOnce(&mut RegistryUpdate<'_>),
     ) {
-        if self.membership().is_some() {
-            self.change_quietly(now, |topology| self.with_transients(topology, now, work));
-            self.release_waiters();
+        if self.peers.membership().is_some() {
+            self.changes.change_quietly(now, |topology| self.with_transients(topology, now, work));
+            self.acks.release_waiters();
         }
     }
 }
@@ -346,7 +382,7 @@ fn members(metadata: &Metadata) -> Vec<Member> {
 }
 
 fn is_fenced(metadata: &Metadata, node: NodeId) -> bool {
-    metadata.node(node).is_none_or(|record| record.state == NodeState::Fenced)
+    metadata.node(node).is_none_or(|record| record.state == Liveness::Fenced)
 }
 
 /// Vhost and name of the queue that a command deletes, binds or unbinds.

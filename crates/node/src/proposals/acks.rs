@@ -5,8 +5,7 @@
 //! no client until it has *met* the others: each has told the other all that it has.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::wire::Frame;
@@ -16,16 +15,18 @@ use leveret_engine::{ChannelKey, Command, QueueDeclare, QueueMeta, Timestamp};
 use leveret_frontend::{Answer, Declared, Event};
 use parking_lot::Mutex;
 
-use crate::node::Node;
-use crate::proxy::Remote;
-use crate::state::{ConnectionHandle, Retry};
+use super::MetadataProposer;
+use crate::state::{ConnectionHandle, NodeState, Peers, Retry};
 
-/// Who knows how much of what is not durable.
-#[derive(Default)]
+/// Tracks which transient topology changes each peer has acknowledged, and holds back the replies
+/// that wait for that.
 pub(crate) struct PeerAcks {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    proposer: Arc<MetadataProposer>,
     inner: Mutex<Inner>,
-    /// Changed under the lock, and read without it whenever a client is.
-    pub(crate) is_synced: AtomicBool,
+    /// For callbacks that outlive a call.
+    me: Weak<Self>,
 }
 
 #[derive(Default)]
@@ -63,7 +64,7 @@ enum Reply {
         declared: Declared,
     },
     /// For a client of another node, which has asked this one.
-    Node {
+    Peer {
         node: NodeId,
         tell: ProxyEvent,
     },
@@ -71,15 +72,25 @@ enum Reply {
     Outcome(ProposalCallback, ProposalResult),
 }
 
-impl Remote {
+impl PeerAcks {
+    pub(crate) fn new(state: &Arc<NodeState>, proposer: &Arc<MetadataProposer>) -> Arc<Self> {
+        Arc::new_cyclic(|me| Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            proposer: Arc::clone(proposer),
+            inner: Mutex::default(),
+            me: Weak::clone(me),
+        })
+    }
+
     /// The number of what the others were told last.
     pub(crate) fn last_sent(&self) -> u64 {
-        self.acks.inner.lock().last
+        self.inner.lock().last
     }
 
     /// The number of what they are told next.
     pub(crate) fn next_number(&self) -> u64 {
-        let mut known = self.acks.inner.lock();
+        let mut known = self.inner.lock();
         known.last += 1;
         known.last
     }
@@ -96,36 +107,34 @@ impl Remote {
         if known.is_relayed {
             return expected.iter().all(knows);
         }
-        let heard = self.heard.read();
-        let linked = self.linked.read();
-        let can_say = |node: &&NodeId| linked.contains_key(*node) && heard.contains(*node);
-        linked.keys().filter(can_say).chain(expected).all(|node| can_say(&node) && knows(node))
+        let linked = self.peers.linked_nodes();
+        expected.iter().all(|node| linked.contains(node)) && linked.iter().all(knows)
     }
 
     /// Sets the nodes to wait for; `None` while this node is fenced.
     pub(crate) fn set_expected(&self, nodes: Option<Vec<NodeId>>) {
-        let mut known = self.acks.inner.lock();
-        self.acks.is_synced.fetch_and(nodes.is_some(), Ordering::AcqRel);
+        let mut known = self.inner.lock();
+        if nodes.is_none() {
+            self.state.set_synced_with_peers(false);
+        }
         known.expected = nodes;
     }
 
     /// This node serves no client until every peer has acknowledged it anew.
     pub(crate) fn forget_acks(&self) {
-        let mut known = self.acks.inner.lock();
-        self.acks.is_synced.store(false, Ordering::Release);
+        let mut known = self.inner.lock();
+        self.state.set_synced_with_peers(false);
         known.others.clear();
     }
 
     /// From now on only the acknowledgements of feature level 1 count.
     pub(crate) fn begin_relayed_acks(&self) {
-        let mut known = self.acks.inner.lock();
+        let mut known = self.inner.lock();
         known.is_relayed = true;
         known.others.clear();
         known.of_others.clear();
     }
-}
 
-impl Node {
     /// Gives an answer back if all nodes know what they were told after `before`; otherwise the client has it once they do.
     pub(crate) fn answer_once_acked(
         &self,
@@ -133,8 +142,8 @@ impl Node {
         (handle, channel): (&Arc<ConnectionHandle>, ChannelKey),
         answer: Answer,
     ) -> Option<Answer> {
-        let mut known = self.remote.acks.inner.lock();
-        let Some(upto) = self.remote.unacked_since(&known, before) else { return Some(answer) };
+        let mut known = self.inner.lock();
+        let Some(upto) = self.unacked_since(&known, before) else { return Some(answer) };
         let answer = Reply::Client { handle: Arc::clone(handle), channel, answer };
         known.held.push(Waiter { upto, answer });
         None
@@ -148,42 +157,42 @@ impl Node {
         declare: &Arc<QueueDeclare>,
         declared: Declared,
     ) -> Option<Answer> {
-        if declared.queue.durable || self.membership().is_none() {
+        if declared.queue.durable || self.peers.membership().is_none() {
             return Some(Answer::Declared(Ok(declared)));
         }
         let (handle, declare) = (Arc::clone(handle), Arc::clone(declare));
         let answer = Reply::Declared { handle, channel, declare, declared };
-        let upto = self.remote.last_sent();
-        self.remote.acks.inner.lock().held.push(Waiter { upto, answer });
+        let upto = self.last_sent();
+        self.inner.lock().held.push(Waiter { upto, answer });
         self.release_waiters();
         None
     }
 
     /// Tells a node something once all nodes know what they were told after `before`.
     pub(crate) fn send_once_acked(&self, before: u64, node: NodeId, tell: ProxyEvent) {
-        let mut known = self.remote.acks.inner.lock();
-        if let Some(upto) = self.remote.unacked_since(&known, before) {
-            return known.held.push(Waiter { upto, answer: Reply::Node { node, tell } });
+        let mut known = self.inner.lock();
+        if let Some(upto) = self.unacked_since(&known, before) {
+            return known.held.push(Waiter { upto, answer: Reply::Peer { node, tell } });
         }
         drop(known);
-        self.send_event(node, tell);
+        self.peers.send_event(node, tell);
     }
 
     /// Like [`Node::propose`], but a change that is not durable is reported only once every node that serves clients knows it.
     /// `done` is called exactly once, possibly before this returns.
-    pub fn propose_acked(&self, command: Command, now: Timestamp, done: ProposalCallback) {
-        let (node, before) = (self.weak(), self.remote.last_sent());
-        let waits = !self.topology.read().is_durable_change(&command);
-        let then = move |outcome| match node.upgrade().filter(|_| waits) {
-            Some(node) => node.report_once_acked(before, done, outcome),
+    pub(crate) fn propose_acked(&self, command: Command, now: Timestamp, done: ProposalCallback) {
+        let (me, before) = (self.me.clone(), self.last_sent());
+        let waits = !self.state.topology().read().is_durable_change(&command);
+        let then = move |outcome| match me.upgrade().filter(|_| waits) {
+            Some(me) => me.report_once_acked(before, done, outcome),
             None => done(outcome),
         };
-        self.propose_then(command, now, Box::new(then));
+        self.proposer.propose_then(command, now, Box::new(then));
     }
 
     fn report_once_acked(&self, before: u64, done: ProposalCallback, outcome: ProposalResult) {
-        let mut known = self.remote.acks.inner.lock();
-        if let Some(upto) = self.remote.unacked_since(&known, before) {
+        let mut known = self.inner.lock();
+        if let Some(upto) = self.unacked_since(&known, before) {
             return known.held.push(Waiter { upto, answer: Reply::Outcome(done, outcome) });
         }
         drop(known);
@@ -192,7 +201,7 @@ impl Node {
 
     /// A node at feature level 0 says how far it knows what this one has told.
     pub(crate) fn receive_legacy_ack(&self, node: NodeId, upto: u64) {
-        if !self.remote.acks.inner.lock().is_relayed {
+        if !self.inner.lock().is_relayed {
             self.acknowledged(node, upto);
         }
     }
@@ -200,7 +209,7 @@ impl Node {
     /// A node routes by the changes of this one up to a number.
     pub(crate) fn acknowledged(&self, node: NodeId, upto: u64) {
         {
-            let mut known = self.remote.acks.inner.lock();
+            let mut known = self.inner.lock();
             let has = known.others.entry(node).or_default();
             *has = upto.max(*has);
         }
@@ -209,16 +218,15 @@ impl Node {
 
     /// Answers those who need not wait any more.
     pub(crate) fn release_waiters(&self) {
-        let mut known = self.remote.acks.inner.lock();
+        let mut known = self.inner.lock();
         let held = std::mem::take(&mut known.held);
         let (ready, rest): (Vec<_>, Vec<_>) =
-            held.into_iter().partition(|held| self.remote.is_acked(&known, held.upto));
+            held.into_iter().partition(|held| self.is_acked(&known, held.upto));
         known.held = rest;
-        let meets = self.remote.is_acked(&known, 0)
-            && !self.remote.acks.is_synced.swap(true, Ordering::AcqRel);
+        let meets = self.is_acked(&known, 0) && !self.state.set_synced_with_peers(true);
         drop(known);
         if meets {
-            self.resume_clients();
+            self.state.resume_clients();
         }
         for held in ready {
             match held.answer {
@@ -233,7 +241,7 @@ impl Node {
                         handle.mailbox.post(Event::Answer { channel, answer });
                     }
                 }
-                Reply::Node { node, tell } => self.send_event(node, tell),
+                Reply::Peer { node, tell } => self.peers.send_event(node, tell),
                 Reply::Outcome(done, outcome) => done(outcome),
             }
         }
@@ -241,29 +249,29 @@ impl Node {
 
     /// This node knows what another one has told, and says so.
     pub(crate) fn send_legacy_ack(&self, of: NodeId, upto: u64) {
-        self.remote.acks.inner.lock().of_others.insert(of, upto);
-        self.send_frame(of, Frame::Knows { upto });
+        self.inner.lock().of_others.insert(of, upto);
+        self.peers.send_frame(of, Frame::Knows { upto });
     }
 
     /// Frames reach a node from now on, perhaps another start of it: it has not said anything, and may not have heard anything.
     pub(crate) fn reset_peer(&self, node: NodeId) {
-        let mut known = self.remote.acks.inner.lock();
+        let mut known = self.inner.lock();
         known.others.remove(&node);
         if let Some(upto) = known.of_others.get(&node).copied() {
-            self.send_frame(node, Frame::Knows { upto });
+            self.peers.send_frame(node, Frame::Knows { upto });
         }
     }
 
     /// Nothing comes from a node any more, and its next start counts anew.
     pub(crate) fn forget_peer(&self, node: NodeId) {
-        self.remote.acks.inner.lock().of_others.remove(&node);
+        self.inner.lock().of_others.remove(&node);
         self.release_waiters();
     }
 
     /// Whether a queue may have lost its name to another one, which may be gone by now as well. One that expires might do so each
     /// time before its client is answered.
-    pub(super) fn has_lost_name(&self, queue: &QueueMeta) -> bool {
-        match self.topology.read().queue(&queue.vhost, &queue.name) {
+    fn has_lost_name(&self, queue: &QueueMeta) -> bool {
+        match self.state.topology().read().queue(&queue.vhost, &queue.name) {
             Some(named) => named.id != queue.id,
             None => queue.settings.expires.is_none(),
         }

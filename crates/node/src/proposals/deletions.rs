@@ -17,35 +17,49 @@ use leveret_engine::{
 use leveret_frontend::Counts;
 use parking_lot::Mutex;
 
-use crate::node::Node;
-use crate::state::{Deletion, QueueCell};
+use super::MetadataProposer;
+use crate::state::{Deletion, NodeState, Peers, QueueCell};
 
-/// Deletions whose proposal failed, as it does without a Raft majority. There is at most one per queue.
-#[derive(Default)]
-pub(crate) struct FailedDeletions(Mutex<Vec<Deletion>>);
+/// Decides and proposes the deletion of queues that are unused or meet the conditions of a delete.
+pub(crate) struct Deletions {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    proposer: Arc<MetadataProposer>,
+    /// Deletions whose proposal failed, as it does without a Raft majority; at most one per queue.
+    failed: Arc<Mutex<Vec<Deletion>>>,
+}
 
-impl Node {
+impl Deletions {
+    pub(crate) fn new(state: &Arc<NodeState>, proposer: &Arc<MetadataProposer>) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            proposer: Arc::clone(proposer),
+            failed: Arc::default(),
+        })
+    }
+
     /// Decides to delete a queue that has asked for it, unless that is decided already. The caller holds the queue's lock.
     #[cold]
     pub(crate) fn decide_deletion(&self, cell: &QueueCell) -> Option<Deletion> {
-        let epoch = self.with_metadata(|all| all.queue(cell.id).map(|record| record.epoch));
-        let decided = self.leads(cell.id) && !cell.deleting.swap(true, Ordering::Relaxed);
+        let epoch = self.peers.with_metadata(|all| all.queue(cell.id).map(|record| record.epoch));
+        let decided = self.peers.leads(cell.id) && !cell.deleting.swap(true, Ordering::Relaxed);
         let deletion = Deletion { queue: cell.id, epoch: epoch.unwrap_or_default() };
         decided.then_some(deletion).inspect(|deletion| self.announce_deletion(*deletion))
     }
 
     /// Marks the queue as doomed and returns the command that deletes it; `None` if it is gone or has a new leader.
     pub(crate) fn mark_deleting(&self, deletion: Deletion) -> Option<Command> {
-        let mut topology = self.topology.write();
+        let mut topology = self.state.topology().write();
         let meta = topology.queue_by_id(deletion.queue)?;
-        let (bare, is_durable) = (Self::delete_command(meta), meta.durable);
+        let (bare, is_durable) = (delete_command(meta), meta.durable);
         let guarded = Command::InEpoch { epoch: deletion.epoch.0, command: Box::new(bare.clone()) };
         if self.peers.metadata().supersedes(&guarded) {
             topology.unmark_deleting_queues(|queue, _| queue == deletion.queue);
             self.clear_deleting(deletion.queue);
             return None;
         }
-        let is_guarded = is_durable && self.feature_level() >= FeatureLevel::V1;
+        let is_guarded = is_durable && self.peers.feature_level() >= FeatureLevel::V1;
         let command = if is_guarded { guarded } else { bare };
         topology.mark_queue_deleting(deletion.queue, command.clone()).then_some(command)
     }
@@ -53,18 +67,18 @@ impl Node {
     /// Carries out a decision to delete.
     pub(crate) fn propose_deletion(&self, deletion: Deletion, now: Timestamp) {
         let Some(command) = self.mark_deleting(deletion) else { return };
-        let node = self.weak();
+        let failed = Arc::clone(&self.failed);
         let done = move |outcome: ProposalResult| {
-            if let (Err(_), Some(node)) = (outcome, node.upgrade()) {
-                node.failed_deletions.0.lock().push(deletion);
+            if outcome.is_err() {
+                failed.lock().push(deletion);
             }
         };
-        self.propose_then(command, now, Box::new(done));
+        self.proposer.propose_then(command, now, Box::new(done));
     }
 
     /// Proposes failed deletions again. Called with each lease, which shows that there is a majority.
     pub(crate) fn retry_deletions(&self, now: Timestamp) {
-        let failed = std::mem::take(&mut *self.failed_deletions.0.lock());
+        let failed = std::mem::take(&mut *self.failed.lock());
         failed.into_iter().for_each(|deletion| self.propose_deletion(deletion, now));
     }
 
@@ -79,8 +93,8 @@ impl Node {
 
     /// Returns the counts of a queue that this node leads. If they meet the conditions of a delete, the queue takes no more
     /// messages or consumers; the caller then proposes the deletion, and calls [`Node::abort_deletion`] if that fails.
-    pub fn decide_delete_if(&self, meta: &QueueMeta, only: DeleteConditions) -> Counts {
-        let Some(cell) = self.queues.get(meta.id) else { return Counts::default() };
+    pub(crate) fn decide_delete_if(&self, meta: &QueueMeta, only: DeleteConditions) -> Counts {
+        let Some(cell) = self.state.queues().get(meta.id) else { return Counts::default() };
         let (counts, is_decided) = {
             let queue = cell.queue.lock();
             let is_decided = only != DeleteConditions::default() && may_delete(&queue, only);
@@ -88,37 +102,28 @@ impl Node {
             (queue.counts(), is_decided)
         };
         if is_decided {
-            self.topology.write().mark_queue_deleting(meta.id, Self::delete_command(meta));
+            self.state.topology().write().mark_queue_deleting(meta.id, delete_command(meta));
         }
         Counts { ready: counts.ready, consumers: counts.consumers }
     }
 
     /// Returns a queue to service whose deletion by a client has failed.
-    pub fn abort_deletion(&self, queue: QueueId, now: Timestamp) {
-        self.topology.write().unmark_deleting_queues(|doomed, _| doomed == queue);
+    pub(crate) fn abort(&self, queue: QueueId) {
+        self.state.topology().write().unmark_deleting_queues(|doomed, _| doomed == queue);
         self.clear_deleting(queue);
-        self.resume_queue(queue, now);
     }
 
     fn clear_deleting(&self, queue: QueueId) {
-        if let Some(cell) = self.queues.get(queue) {
+        if let Some(cell) = self.state.queues().get(queue) {
             cell.deleting.store(false, Ordering::Relaxed);
         }
     }
 
-    pub(crate) fn delete_command(queue: &QueueMeta) -> Command {
-        Command::DeleteQueue {
-            vhost: Arc::clone(&queue.vhost),
-            name: Arc::clone(&queue.name),
-            id: Some(queue.id),
-        }
-    }
-
     /// Tells the peers that a durable queue is about to be deleted. This precedes the answer to the cancel that caused it.
-    pub(crate) fn announce_deletion(&self, Deletion { queue, epoch }: Deletion) {
-        if !queue.is_transient() && self.feature_level() >= FeatureLevel::V1 {
-            for node in self.connected_nodes() {
-                self.send_routing(node, Body::Doomed { queue, epoch });
+    fn announce_deletion(&self, Deletion { queue, epoch }: Deletion) {
+        if !queue.is_transient() && self.peers.feature_level() >= FeatureLevel::V1 {
+            for node in self.peers.connected_nodes() {
+                self.peers.send_routing(node, Body::Doomed { queue, epoch });
             }
         }
     }
@@ -145,4 +150,13 @@ pub(crate) fn check_delete(
 pub(crate) fn may_delete(queue: &Queue, only: DeleteConditions) -> bool {
     let counts = queue.counts();
     check_delete(Counts { ready: counts.ready, consumers: counts.consumers }, only).is_ok()
+}
+
+/// Returns the command that deletes exactly this queue, and no later one of the same name.
+pub(crate) fn delete_command(queue: &QueueMeta) -> Command {
+    Command::DeleteQueue {
+        vhost: Arc::clone(&queue.vhost),
+        name: Arc::clone(&queue.name),
+        id: Some(queue.id),
+    }
 }

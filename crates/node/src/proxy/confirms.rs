@@ -1,16 +1,41 @@
 //! Carries publisher confirms from a queue's leader to the publisher, on this node or another.
 
+use std::sync::Arc;
+
 use leveret_cluster::ids::ProducerId;
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::drops::DropCause;
 use leveret_engine::{Confirm, ConfirmOutcome, ConnectionId, QueueId};
 
-use crate::node::Node;
-use crate::state::{ProxyWork, Turn, node_of_id};
+use super::table::ProxyTable;
+use crate::executor::ProducerConfirms;
+use crate::remote::RemoteClients;
+use crate::state::{NodeState, Peers, ProxyWork, Turn, node_of_id};
 
-impl Node {
+/// Passes a queue's confirms to the origin node of their producer, and there to the publisher.
+pub(crate) struct ConfirmRelay {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    remote: Arc<RemoteClients>,
+    proxies: Arc<ProxyTable>,
+}
+
+impl ConfirmRelay {
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        remote: &Arc<RemoteClients>,
+        proxies: &Arc<ProxyTable>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            remote: Arc::clone(remote),
+            proxies: Arc::clone(proxies),
+        })
+    }
+
     /// A queue that this node leads has answered publishes of a session.
-    pub(crate) fn queue_confirmed(
+    fn queue_confirmed(
         &self,
         queue: QueueId,
         session: ProducerId,
@@ -19,8 +44,8 @@ impl Node {
     ) {
         let Confirm { first_tag, n, outcome, .. } = *settled;
         let key = (queue, session);
-        let fresh = self.remote.producers.confirm(key, (first_tag, n), outcome);
-        if !self.leads(queue) {
+        let fresh = self.remote.producers().confirm(key, (first_tag, n), outcome);
+        if !self.peers.leads(queue) {
             // What it says is for its next leader to say.
             return;
         }
@@ -38,11 +63,11 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         let home = node_of_id(session.channel);
-        if self.membership().is_some_and(|me| me.node == home) {
+        if self.peers.membership().is_some_and(|me| me.node == home) {
             return self.receive_confirm(queue, session, (first, n), outcome, turn);
         }
         let taken = outcome == ConfirmOutcome::Accepted;
-        self.send_event(home, ProxyEvent::Settled { queue, session, first, n, taken });
+        self.peers.send_event(home, ProxyEvent::Settled { queue, session, first, n, taken });
     }
 
     /// The leader has answered publishes of a client of this node.
@@ -54,7 +79,7 @@ impl Node {
         outcome: ConfirmOutcome,
         turn: &mut Turn<'_>,
     ) {
-        let Some(proxy) = self.remote.proxy(queue) else { return };
+        let Some(proxy) = self.proxies.get(queue) else { return };
         let mut told = Vec::new();
         let (ended, n_dropped) = {
             let mut state = proxy.state.lock();
@@ -70,14 +95,27 @@ impl Node {
             }
             (ended, n_dropped)
         };
-        let is_dead_lettered =
-            || self.queue_meta(queue).is_some_and(|meta| meta.settings.dead_letters_refused());
+        let is_dead_lettered = || {
+            self.state.queue_meta(queue).is_some_and(|meta| meta.settings.dead_letters_refused())
+        };
         if n_dropped > 0 && !is_dead_lettered() {
-            self.record_drop_in(queue, DropCause::Refused, n_dropped, turn);
+            self.state.record_drop_in(queue, DropCause::Refused, n_dropped, turn);
         }
-        self.confirm_publishers(told, turn);
+        self.state.confirm_publishers(told, turn);
         if ended {
             turn.defer(ProxyWork::EndProducer(queue, session));
         }
+    }
+}
+
+impl ProducerConfirms for ConfirmRelay {
+    fn confirm(
+        &self,
+        queue: QueueId,
+        producer: ProducerId,
+        confirm: &Confirm,
+        turn: &mut Turn<'_>,
+    ) {
+        self.queue_confirmed(queue, producer, confirm, turn);
     }
 }

@@ -15,14 +15,94 @@ use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest, ProxyResponse};
 use leveret_engine::view::DeleteConditions;
 use leveret_engine::{BrokerError, Command as C, DeleteCause, QueueId, Resumed, Timestamp};
 
-use crate::node::Node;
-use crate::proposals::may_delete;
-use crate::state::{QueueCell, Turn, declare_counts, queue_of};
+use self::consumers::ConsumerHandler;
+use self::deliveries::DeliverySender;
+use self::failover::RollCaller;
+use self::publishes::PublishReceiver;
+use self::purges::Purges;
+use self::waiting::WaitingOrigins;
+use super::confirms::ConfirmRelay;
+use super::table::ProxyTable;
+use crate::executor::QueueExecutor;
+use crate::proposals::{MetadataProposer, PeerAcks, may_delete};
+use crate::remote::RemoteClients;
+use crate::replication::ReplicaManager;
+use crate::state::{NodeState, Peers, Turn, declare_counts, queue_of};
 
-pub(crate) use self::purges::Purges;
-pub(crate) use self::roll_call::RollCalls;
+/// Serves the requests of origin nodes for the queues that this node leads.
+pub(crate) struct LeaderProxy {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    proposer: Arc<MetadataProposer>,
+    acks: Arc<PeerAcks>,
+    remote: Arc<RemoteClients>,
+    executor: Arc<QueueExecutor>,
+    proxies: Arc<ProxyTable>,
+    waiting: Arc<WaitingOrigins>,
+    purges: Arc<Purges>,
+    publishes: Arc<PublishReceiver>,
+    deliveries: Arc<DeliverySender>,
+    roll_call: Arc<RollCaller>,
+    consumers: Arc<ConsumerHandler>,
+}
 
-impl Node {
+impl LeaderProxy {
+    #[expect(clippy::too_many_arguments, reason = "one for each lower owner that it calls")]
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        proposer: &Arc<MetadataProposer>,
+        acks: &Arc<PeerAcks>,
+        remote: &Arc<RemoteClients>,
+        executor: &Arc<QueueExecutor>,
+        replicas: &Arc<ReplicaManager>,
+        proxies: &Arc<ProxyTable>,
+        confirms: &Arc<ConfirmRelay>,
+    ) -> Arc<Self> {
+        let waiting = WaitingOrigins::new(state);
+        let purges = Arc::<Purges>::default();
+        let publishes =
+            PublishReceiver::new(state, remote, executor, replicas, proxies, confirms, &waiting);
+        let deliveries = DeliverySender::new(state, remote, executor);
+        let roll_call = RollCaller::new(state, remote, executor, &waiting, &purges);
+        let consumers =
+            ConsumerHandler::new(state, remote, executor, proxies, &waiting, &roll_call);
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            proposer: Arc::clone(proposer),
+            acks: Arc::clone(acks),
+            remote: Arc::clone(remote),
+            executor: Arc::clone(executor),
+            proxies: Arc::clone(proxies),
+            waiting,
+            purges,
+            publishes,
+            deliveries,
+            roll_call,
+            consumers,
+        })
+    }
+
+    pub(crate) fn waiting(&self) -> &WaitingOrigins {
+        &self.waiting
+    }
+
+    pub(crate) fn publishes(&self) -> &PublishReceiver {
+        &self.publishes
+    }
+
+    pub(crate) fn deliveries(&self) -> &DeliverySender {
+        &self.deliveries
+    }
+
+    pub(crate) fn roll_call(&self) -> &RollCaller {
+        &self.roll_call
+    }
+
+    pub(crate) fn consumers(&self) -> &ConsumerHandler {
+        &self.consumers
+    }
+
     /// Takes what a node asks of the leader of a queue, which it knows in this epoch.
     pub(crate) fn handle_request(
         &self,
@@ -32,35 +112,31 @@ impl Node {
         now: Timestamp,
     ) {
         let queue = queue_of(&ask);
-        if is_answered(&ask) && epoch < self.epoch_of(queue) {
+        if is_answered(&ask) && epoch < self.peers.epoch_of(queue) {
             // It asks again in each new epoch, and another leader may have done this long ago.
             return;
         }
         let may_be_early = matches!(ask, ProxyRequest::StoodDown { .. });
         // Other nodes may have applied more of what was agreed on than this one.
-        let is_not_here = match self.cell(queue) {
-            Some(_) => !self.leads(queue),
-            None => self.topology.read().is_future_queue_id(queue),
+        let is_not_here = match self.state.queues().get(queue) {
+            Some(_) => !self.peers.leads(queue),
+            None => self.state.topology().read().is_future_queue_id(queue),
         };
         if is_not_here && !may_be_early {
             if let ProxyRequest::Settle { settles, .. } = ask {
-                self.settle_elsewhere(from, queue, settles);
+                self.proxies.settle_elsewhere(from, queue, settles);
             }
             // It knows more than this node does, or less. In the first case it is told when this one knows, too; that may be now.
-            self.remote.producers.turn_away(queue, from);
-            return self.notify_waiting(queue);
+            self.waiting.add(queue, from);
+            return self.waiting.notify(queue);
         }
-        if is_answered(&ask) && !self.remote.reaches(from) {
+        if is_answered(&ask) && !self.peers.reaches(from) {
             // Its frames come here already, those of this node do not go there yet. It asks again when they do.
             return;
         }
         let mut turn = Turn::new(now);
         self.dispatch_request((from, epoch), ask, &mut turn);
-        self.finish(&mut turn);
-    }
-
-    fn cell(&self, queue: QueueId) -> Option<Arc<QueueCell>> {
-        self.queues.get(queue)
+        self.state.finish(&mut turn);
     }
 
     fn dispatch_request(
@@ -70,86 +146,103 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         let answer = |request, queue, told| {
-            self.send_event(from, ProxyEvent::Answer { request, queue, told });
+            self.peers.send_event(from, ProxyEvent::Answer { request, queue, told });
         };
         let now = turn.now;
         match ask {
             ProxyRequest::Publish { queue, session, after, first, block } => {
-                self.handle_publish(from, queue, session, (after, first), &block, turn);
+                self.publishes.handle_publish(from, queue, session, (after, first), &block, turn);
             }
             ProxyRequest::EndSession { queue, session } => {
-                self.end_producer(queue, session, turn);
+                self.publishes.end_producer(queue, session, turn);
             }
             ProxyRequest::Settle { queue, settles } => {
-                self.handle_settle(from, queue, settles, turn)
+                self.consumers.handle_settle(from, queue, settles, turn)
             }
             ProxyRequest::Consume { request, queue, consumer } => {
-                self.handle_consume((from, epoch), (request, queue), &consumer, None, turn);
+                self.consumers.handle_consume(
+                    (from, epoch),
+                    (request, queue),
+                    &consumer,
+                    None,
+                    turn,
+                );
             }
             ProxyRequest::Resume { request, queue, consumer, held, was_active } => {
                 let resumed = Some(Resumed { held: &held, lost: &[], was_active });
-                self.handle_consume((from, epoch), (request, queue), &consumer, resumed, turn);
+                self.consumers.handle_consume(
+                    (from, epoch),
+                    (request, queue),
+                    &consumer,
+                    resumed,
+                    turn,
+                );
             }
             ProxyRequest::Roster { queue, roster } => {
-                self.handle_roster((from, epoch), queue, &roster, turn)
+                self.roll_call.handle_roster((from, epoch), queue, &roster, turn)
             }
             // Version 0.1.0 sends this to the old leader when it moves a consumer to the new one.
-            ProxyRequest::Cancel { queue, .. } if epoch > self.epoch_of(queue) => {
-                if let Some(cell) = self.cell(queue) {
-                    self.suspend_consumers(&cell, from, epoch, turn);
+            ProxyRequest::Cancel { queue, .. } if epoch > self.peers.epoch_of(queue) => {
+                if let Some(cell) = self.state.queues().get(queue) {
+                    self.roll_call.suspend_consumers(&cell, from, epoch, turn);
                 }
             }
             ProxyRequest::Cancel { queue, consumer, untaken, hand_over } => {
-                self.handle_cancel(from, (queue, consumer), &untaken, hand_over, turn);
+                self.consumers.handle_cancel(from, (queue, consumer), &untaken, hand_over, turn);
             }
             ProxyRequest::Finish { request, queue, consumer } => {
-                self.handle_finish(from, queue, consumer, turn);
+                self.deliveries.handle_finish(from, queue, consumer, turn);
                 answer(request, queue, ProxyResponse::Finished);
             }
             ProxyRequest::Room { consumer, bytes, .. } => {
-                if self.remote.consumers.add_room(from, consumer, bytes) {
-                    self.serve_consumer(consumer, turn);
+                if self.remote.consumers().add_room(from, consumer, bytes) {
+                    self.deliveries.serve_consumer(consumer, turn);
                 }
             }
             ProxyRequest::Credit { consumer, limit, .. } => {
-                self.handle_credit(consumer, limit, turn)
+                self.deliveries.handle_credit(consumer, limit, turn)
             }
-            ProxyRequest::HeldUp { consumer, .. } => self.handle_held_up(from, consumer),
+            ProxyRequest::HeldUp { consumer, .. } => self.deliveries.handle_held_up(from, consumer),
             ProxyRequest::PutBack { consumer, untaken, .. } => {
-                self.handle_put_back(from, consumer, &untaken, turn)
+                self.deliveries.handle_put_back(from, consumer, &untaken, turn)
             }
-            ProxyRequest::Get { request, queue } => match self.cell(queue) {
-                Some(cell) => self.handle_get(from, request, (&cell, None), turn),
+            ProxyRequest::Get { request, queue } => match self.state.queues().get(queue) {
+                Some(cell) => self.consumers.handle_get(from, request, (&cell, None), turn),
                 None => answer(request, queue, ProxyResponse::Got(None)),
             },
             ProxyRequest::Purge { request, queue } => {
-                let n = self.cell(queue).map_or(0, |cell| {
-                    let purge = || self.with_queue(&cell, turn, |queue, fx| queue.purge(fx));
-                    self.remote.purges.once((queue, from), request, purge)
+                let n = self.state.queues().get(queue).map_or(0, |cell| {
+                    let purge =
+                        || self.executor.with_queue(&cell, turn, |queue, fx| queue.purge(fx));
+                    self.purges.once((queue, from), request, purge)
                 });
                 answer(request, queue, ProxyResponse::Purged(n));
             }
             // Its name may be another queue's by now. The node hears that it is gone, which is its answer.
-            ProxyRequest::Apply { queue, .. } if self.is_deleted(queue) => {}
+            ProxyRequest::Apply { queue, .. } if self.state.is_deleted(queue) => {}
             ProxyRequest::Apply { request, queue, command } => {
                 // It concerns this node alone, and so is done at once.
                 let (C::DeleteQueue { .. } | C::Bind(_) | C::Unbind(_)) = command.inner() else {
                     return tracing::error!(node = %from, "a change that is not one of a queue");
                 };
-                let before = self.remote.last_sent();
-                let came = self.propose(*command, now, Box::new(|_| {}));
+                let before = self.acks.last_sent();
+                let came = self.proposer.propose(*command, now, Box::new(|_| {}));
                 let came = came.unwrap_or(Err(BrokerError::Internal("not applied at once".into())));
                 let told = ProxyResponse::Applied(came);
-                self.send_once_acked(before, from, ProxyEvent::Answer { request, queue, told });
+                self.acks.send_once_acked(
+                    before,
+                    from,
+                    ProxyEvent::Answer { request, queue, told },
+                );
             }
             ProxyRequest::StoodDown { queue, reign, had } => {
-                let Some(cell) = self.cell(queue) else { return };
-                self.with_queue(&cell, turn, |_, _| {
+                let Some(cell) = self.state.queues().get(queue) else { return };
+                self.executor.with_queue(&cell, turn, |_, _| {
                     if let Some(copy) = cell.replica.lock().as_mut() {
                         copy.note_previous_leader(reign, &had);
                     }
                 });
-                self.poll_replica(&cell, turn);
+                self.executor.poll_replica(&cell, turn);
             }
             ProxyRequest::DeleteIf { request, queue, if_unused, if_empty } => {
                 self.handle_delete_if(
@@ -168,21 +261,21 @@ impl Node {
     fn handle_counts(&self, from: NodeId, (request, queue): (u64, QueueId), turn: &mut Turn<'_>) {
         let now = turn.now;
         // It may answer a declare. For a deleted queue the node hears nothing: it learns of the deletion, and declares a new one.
-        let Some(cell) = self.cell(queue) else { return };
-        let counts = self.with_queue(&cell, turn, |queue, _| {
+        let Some(cell) = self.state.queues().get(queue) else { return };
+        let counts = self.executor.with_queue(&cell, turn, |queue, _| {
             queue.touch(now);
             declare_counts(queue)
         });
         if cell.is_deleting() {
-            return self.remote.producers.turn_away(queue, from);
+            return self.waiting.add(queue, from);
         }
         let counts = Some((counts.ready, counts.consumers));
         let tell = ProxyEvent::Answer { request, queue, told: ProxyResponse::Counts(counts) };
         if queue.is_transient() {
             // It may answer a declare, and until then the queue may lose its name.
-            return self.send_once_acked(0, from, tell);
+            return self.acks.send_once_acked(0, from, tell);
         }
-        self.send_event(from, tell);
+        self.peers.send_event(from, tell);
     }
 
     /// Decides a conditional delete under the queue's lock, and completes it even if the asking node fails.
@@ -194,18 +287,18 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         // The node learns that the queue is deleted, which is its answer.
-        let Some(cell) = self.cell(queue) else { return };
+        let Some(cell) = self.state.queues().get(queue) else { return };
         if cell.is_deleting() {
-            return self.remote.producers.turn_away(queue, from);
+            return self.waiting.add(queue, from);
         }
-        let counts = self.with_queue(&cell, turn, |queue, fx| {
+        let counts = self.executor.with_queue(&cell, turn, |queue, fx| {
             if may_delete(queue, only) {
                 fx.delete = Some(DeleteCause::Unused);
             }
             queue.counts()
         });
         let told = ProxyResponse::Counts(Some((counts.ready, counts.consumers)));
-        self.send_event(from, ProxyEvent::Answer { request, queue, told });
+        self.peers.send_event(from, ProxyEvent::Answer { request, queue, told });
     }
 }
 

@@ -13,14 +13,124 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::wire::proxy::ProxyEvent;
-use leveret_engine::{ConfirmOutcome, ConnectionId, PublishBatch, Timestamp};
+use leveret_engine::{ConfirmOutcome, ConnectionId, PublishBatch, QueueId, Timestamp};
 
-use crate::node::Node;
-use crate::state::{ConnectionHandle, QueueCell, Turn, decode_delivery};
+use self::consumers::ProxyConsumers;
+use self::credit::CreditForwarder;
+use self::failover::OriginFailover;
+use self::publishing::PublishForwarder;
+use self::replies::ReplyForwarder;
+use self::requests::{RequestTable, Requester};
+use self::settling::SettleForwarder;
+use super::confirms::ConfirmRelay;
+use super::leader::LeaderProxy;
+use super::table::ProxyTable;
+use crate::events::Events;
+use crate::executor::QueueExecutor;
+use crate::proposals::Deletions;
+use crate::remote::RemoteClients;
+use crate::state::{ConnectionHandle, NodeState, QueueCell, Turn, decode_delivery};
 
-pub(crate) use self::requests::{PendingRequest, RequestKind, RequestTable};
+pub(crate) use self::requests::{PendingRequest, RequestKind};
 
-impl Node {
+/// Acts for local clients on queues that are replicated or led by another node.
+pub(crate) struct OriginProxy {
+    state: Arc<NodeState>,
+    executor: Arc<QueueExecutor>,
+    proxies: Arc<ProxyTable>,
+    confirms: Arc<ConfirmRelay>,
+    publishes: Arc<PublishForwarder>,
+    consumers: Arc<ProxyConsumers>,
+    credit: Arc<CreditForwarder>,
+    settles: Arc<SettleForwarder>,
+    requests: Arc<Requester>,
+    replies: Arc<ReplyForwarder>,
+    failover: Arc<OriginFailover>,
+}
+
+impl OriginProxy {
+    #[expect(clippy::too_many_arguments, reason = "one for each lower owner that it calls")]
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        events: &Arc<Events>,
+        deletions: &Arc<Deletions>,
+        remote: &Arc<RemoteClients>,
+        executor: &Arc<QueueExecutor>,
+        proxies: &Arc<ProxyTable>,
+        confirms: &Arc<ConfirmRelay>,
+        leader: &Arc<LeaderProxy>,
+    ) -> Arc<Self> {
+        let open_requests = Arc::<RequestTable>::default();
+        let publishes = PublishForwarder::new(state, proxies, leader);
+        let consumers = ProxyConsumers::new(state, events, remote, executor, proxies, leader);
+        let credit = CreditForwarder::new(state, proxies);
+        let settles = SettleForwarder::new(state, executor, proxies);
+        let requests = Requester::new(
+            state,
+            events,
+            deletions,
+            executor,
+            proxies,
+            leader,
+            &open_requests,
+            &publishes,
+            &consumers,
+        );
+        let replies = ReplyForwarder::new(state);
+        let failover = OriginFailover::new(
+            state,
+            executor,
+            proxies,
+            leader,
+            &open_requests,
+            &publishes,
+            &consumers,
+            &settles,
+            &requests,
+        );
+        Arc::new(Self {
+            state: Arc::clone(state),
+            executor: Arc::clone(executor),
+            proxies: Arc::clone(proxies),
+            confirms: Arc::clone(confirms),
+            publishes,
+            consumers,
+            credit,
+            settles,
+            requests,
+            replies,
+            failover,
+        })
+    }
+
+    pub(crate) fn publishes(&self) -> &PublishForwarder {
+        &self.publishes
+    }
+
+    pub(crate) fn consumers(&self) -> &ProxyConsumers {
+        &self.consumers
+    }
+
+    pub(crate) fn credit(&self) -> &CreditForwarder {
+        &self.credit
+    }
+
+    pub(crate) fn settles(&self) -> &SettleForwarder {
+        &self.settles
+    }
+
+    pub(crate) fn requests(&self) -> &Requester {
+        &self.requests
+    }
+
+    pub(crate) fn replies(&self) -> &ReplyForwarder {
+        &self.replies
+    }
+
+    pub(crate) fn failover(&self) -> &OriginFailover {
+        &self.failover
+    }
+
     /// Takes what a node tells as the leader of a queue.
     pub(crate) fn handle_event(&self, from: NodeId, tell: ProxyEvent, now: Timestamp) {
         let mut turn = Turn::new(now);
@@ -28,33 +138,39 @@ impl Node {
             ProxyEvent::Settled { queue, session, first, n, taken } => {
                 let outcome =
                     if taken { ConfirmOutcome::Accepted } else { ConfirmOutcome::Rejected };
-                self.receive_confirm(queue, session, (first, n), outcome, &mut turn);
+                self.confirms.receive_confirm(queue, session, (first, n), outcome, &mut turn);
             }
             ProxyEvent::Missing { queue, session } => {
-                self.resend_publishes(queue, ConnectionId(session.channel), &mut turn);
+                self.publishes.resend_publishes(queue, ConnectionId(session.channel), &mut turn);
             }
             ProxyEvent::Leads { queue } => {
-                if let Some(proxy) = self.remote.proxy(queue) {
-                    self.resync(&proxy, &mut turn);
+                if let Some(proxy) = self.proxies.get(queue) {
+                    self.failover.resync(&proxy, &mut turn);
                 }
             }
             ProxyEvent::Deliver { queue, consumer, messages } => {
                 match decode_delivery(consumer, &messages) {
-                    Some(delivery) => self.receive_delivery(from, queue, consumer, delivery),
+                    Some(delivery) => {
+                        self.consumers.receive_delivery(from, queue, consumer, delivery)
+                    }
                     None => tracing::error!(node = %from, "a delivery with damaged messages"),
                 }
             }
             ProxyEvent::Cancelled { queue, consumer } => {
-                self.cancelled_by_leader(from, queue, consumer, &mut turn)
+                self.consumers.cancelled_by_leader(from, queue, consumer, &mut turn)
             }
-            ProxyEvent::Recall { queue, consumer } => self.handle_recall(from, queue, consumer),
-            ProxyEvent::RollCall { queue, epoch } => self.answer_roll_call(from, queue, epoch),
-            ProxyEvent::Reply { token, block } => self.receive_reply(from, &token, &block),
+            ProxyEvent::Recall { queue, consumer } => {
+                self.credit.handle_recall(from, queue, consumer)
+            }
+            ProxyEvent::RollCall { queue, epoch } => {
+                self.consumers.answer_roll_call(from, queue, epoch)
+            }
+            ProxyEvent::Reply { token, block } => self.replies.receive_reply(from, &token, &block),
             ProxyEvent::Answer { request, queue, told } => {
-                self.receive_response(from, (request, queue), told, &mut turn);
+                self.requests.receive_response(from, (request, queue), told, &mut turn);
             }
         }
-        self.finish(&mut turn);
+        self.state.finish(&mut turn);
     }
 
     /// Publishes to a queue, wherever it is led; `publisher` is none for what no client sent.
@@ -65,10 +181,23 @@ impl Node {
         incoming: PublishBatch,
         turn: &mut Turn<'_>,
     ) {
-        if self.uses_proxy(cell, publisher) {
+        if self.publishes.uses_proxy(cell, publisher) {
             return self.publish_proxied(cell.id, publisher, incoming, turn);
         }
         let now = turn.now;
-        self.with_queue(cell, turn, |queue, fx| queue.publish(incoming, now, fx));
+        self.executor.with_queue(cell, turn, |queue, fx| queue.publish(incoming, now, fx));
+    }
+
+    /// Publishes through the queue's proxy. If the queue was deleted meanwhile, confirms at once.
+    pub(crate) fn publish_proxied(
+        &self,
+        queue: QueueId,
+        publisher: Option<&Arc<ConnectionHandle>>,
+        incoming: PublishBatch,
+        turn: &mut Turn<'_>,
+    ) {
+        if let Some(proxy) = self.publishes.forward(queue, publisher, incoming, turn) {
+            self.requests.end_if_deleted(&proxy, turn);
+        }
     }
 }

@@ -97,7 +97,7 @@ impl Producer {
     }
 
     /// The next messages that the leader has not been sent: one run, or several where some between them are settled.
-    pub(crate) fn take_unsent(&mut self) -> SmallVec<[PublishRun; 1]> {
+    pub(super) fn take_unsent(&mut self) -> SmallVec<[PublishRun; 1]> {
         let mut runs = SmallVec::new();
         while runs.is_empty() {
             let Some(sent) = self.sent.get(self.n_sent) else { break };
@@ -128,12 +128,12 @@ impl Producer {
     }
 
     /// Whether the leader has not been sent everything.
-    pub(crate) fn has_more(&self) -> bool {
+    pub(super) fn has_more(&self) -> bool {
         self.n_sent < self.sent.len()
     }
 
     /// Somebody else leads, or something was lost on the way: everything that is not settled goes out again.
-    pub(crate) fn rewind(&mut self) {
+    pub(super) fn rewind(&mut self) {
         self.n_sent = 0;
     }
 
@@ -177,12 +177,12 @@ impl Producer {
     }
 
     /// How many messages were refused since the last call without their publisher being told.
-    pub(crate) fn take_dropped(&mut self) -> u64 {
+    pub(super) fn take_dropped(&mut self) -> u64 {
         std::mem::take(&mut self.n_dropped)
     }
 
     /// How many unsettled messages have not been handed to the present leader.
-    pub(crate) fn n_unsent(&self) -> u64 {
+    pub(super) fn n_unsent(&self) -> u64 {
         let first = self.sent.get(self.n_sent).map_or(self.next, |sent| sent.first);
         self.open.iter().map(|range| range.end.saturating_sub(range.start.max(first))).sum()
     }
@@ -212,12 +212,12 @@ impl Producer {
     }
 
     /// Whether everything is settled, and there will be no more.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(super) fn is_over(&self) -> bool {
         self.ended && self.is_done()
     }
 
     /// Nobody takes what a client has published. What the node itself has under way is limited, and waits.
-    pub(crate) fn nack_all(&mut self, told: &mut Vec<Confirm>) {
+    pub(super) fn nack_all(&mut self, told: &mut Vec<Confirm>) {
         if self.handle.is_some() {
             self.answer_all(ConfirmOutcome::Rejected, told);
         }
@@ -225,7 +225,7 @@ impl Producer {
 
     /// The queue is gone: that is how its deletion answers what was outstanding.
     // rabbitmq: publisher confirms
-    pub(crate) fn confirm_all(&mut self, queue: QueueId, told: &mut Vec<Confirm>) {
+    pub(super) fn confirm_all(&mut self, queue: QueueId, told: &mut Vec<Confirm>) {
         if let Some(handle) = &self.handle {
             handle.forget_proxied(queue);
         }

@@ -1,11 +1,9 @@
 //! The proxies of this node: one for each queue that its clients use through the queue's leader.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
-use foldhash::HashSet;
-use leveret_cluster::ids::{Epoch, Incarnation, NodeId, ProducerId};
-use leveret_cluster::replication::ProducerState;
+use leveret_cluster::ids::{Epoch, NodeId, ProducerId};
 use leveret_cluster::wire::proxy::{ProxyRequest, Roster, SettleAction, SettledRange};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{
@@ -13,15 +11,9 @@ use leveret_engine::{
 };
 use parking_lot::{Mutex, ReentrantMutex, RwLock};
 
-use super::leader::{Purges, RollCalls};
 use super::numbers::PublishNumbers;
-use super::origin::RequestTable;
 use super::producer::Producer;
-use crate::metadata::Transients;
-use crate::node::Node;
-use crate::proposals::PeerAcks;
-use crate::remote::{ProducerTable, RemoteConsumers};
-use crate::state::{IdMap, Leads, ProxyConsumer, range_of, ranges_of, row};
+use crate::state::{IdMap, Leads, NodeState, Peers, ProxyConsumer, range_of, ranges_of, row};
 
 /// Sessions that have ended and whose leader could not be told, at most: what a leader remembers of the others goes when
 /// this node starts again.
@@ -37,24 +29,13 @@ const ACKED_MAX: u64 = 4096;
 /// How long they wait, in milliseconds.
 pub(super) const WAIT_MS: u64 = 60_000;
 
-/// All that this node does for its clients with queues that it does not lead alone, and for clients of others.
-#[derive(Default)]
-pub(crate) struct Remote {
-    pub(super) proxies: RwLock<IdMap<QueueId, Arc<QueueProxy>>>,
-    /// See [`Node::lock_consumers`].
+/// The proxies of this node, by queue.
+pub(crate) struct ProxyTable {
+    peers: Arc<Peers>,
+    by_queue: RwLock<IdMap<QueueId, Arc<QueueProxy>>>,
+    /// See [`Self::lock_consumers`].
     moving: ReentrantMutex<()>,
-    pub(super) requests: RequestTable,
-    pub(crate) producers: ProducerTable,
-    pub(crate) consumers: RemoteConsumers,
-    pub(super) roll_calls: Mutex<RollCalls>,
-    pub(super) purges: Purges,
-    pub(crate) transients: Mutex<Transients>,
-    pub(crate) acks: PeerAcks,
-    pub(super) numbers: PublishNumbers,
-    /// The nodes that this node's frames reach, with their starts.
-    pub(crate) linked: RwLock<IdMap<NodeId, Incarnation>>,
-    /// The nodes whose frames come here.
-    pub(crate) heard: RwLock<HashSet<NodeId>>,
+    numbers: PublishNumbers,
 }
 
 /// A queue as clients of this node use it by way of its leader.
@@ -236,86 +217,60 @@ impl ProxyState {
     }
 }
 
-impl Remote {
-    pub(super) fn proxy(&self, queue: QueueId) -> Option<Arc<QueueProxy>> {
-        self.proxies.read().get(&queue).cloned()
+impl ProxyTable {
+    pub(crate) fn new(state: &Arc<NodeState>) -> Arc<Self> {
+        Arc::new(Self {
+            peers: Arc::clone(state.peers()),
+            by_queue: RwLock::default(),
+            moving: ReentrantMutex::default(),
+            numbers: PublishNumbers::default(),
+        })
     }
 
-    pub(super) fn proxy_or_new(&self, queue: QueueId) -> Arc<QueueProxy> {
-        if let Some(proxy) = self.proxy(queue) {
+    pub(super) fn get(&self, queue: QueueId) -> Option<Arc<QueueProxy>> {
+        self.by_queue.read().get(&queue).cloned()
+    }
+
+    pub(super) fn get_or_create(&self, queue: QueueId) -> Arc<QueueProxy> {
+        if let Some(proxy) = self.get(queue) {
             return proxy;
         }
-        let mut all = self.proxies.write();
+        let mut all = self.by_queue.write();
         let new = || Arc::new(QueueProxy { id: queue, state: Mutex::default() });
         Arc::clone(all.entry(queue).or_insert_with(new))
     }
 
-    pub(super) fn all_proxies(&self) -> Vec<Arc<QueueProxy>> {
-        self.proxies.read().values().cloned().collect()
+    pub(super) fn all(&self) -> Vec<Arc<QueueProxy>> {
+        self.by_queue.read().values().cloned().collect()
     }
 
-    /// What is known of the publishes to a queue that this node leads alone, for the log of its copies. Under the queue's lock.
-    pub(crate) fn written_producers(&self, queue: QueueId) -> Vec<(ProducerId, u64)> {
-        self.producers.written_producers(queue)
+    /// Removes the proxy of a deleted queue.
+    pub(super) fn remove(&self, queue: QueueId) {
+        self.by_queue.write().remove(&queue);
     }
 
-    /// The log of a queue's copies ends: what it has of publishes in this reign stays known. Under the queue's lock.
-    pub(crate) fn take_log_over(
-        &self,
-        queue: QueueId,
-        reign: Epoch,
-        log: Vec<(ProducerId, ProducerState)>,
-    ) {
-        self.producers.take_log_over(queue, reign, log);
+    /// Returns the source of each new producer's first publish number.
+    pub(super) fn numbers(&self) -> &PublishNumbers {
+        &self.numbers
     }
 
-    /// Of what was taken from a queue that which clients of this node have.
-    pub(crate) fn locally_unacked(&self, queue: QueueId, taken: Vec<SeqRange>) -> RangeSet {
-        self.consumers.locally_unacked(queue, taken)
-    }
-
-    /// Forgets the remote consumers of a queue that is deleted or led elsewhere, and returns
-    /// their nodes.
-    pub(super) fn forget_consumers(&self, queue: QueueId) -> BTreeSet<NodeId> {
-        self.roll_calls.lock().forget(queue);
-        self.purges.forget_queue(queue);
-        self.consumers.forget_queue(queue)
-    }
-
-    /// Whether this node's frames reach another one.
-    pub(crate) fn reaches(&self, node: NodeId) -> bool {
-        self.linked.read().contains_key(&node)
-    }
-
-    /// Whether a node can be asked: frames go there, and answers come back. Each node connects to the other when it comes to
-    /// it, so for a while they go one way only.
-    pub(super) fn is_linked(&self, node: NodeId) -> bool {
-        self.reaches(node) && self.heard.read().contains(&node)
-    }
-}
-
-impl Node {
     /// A queue for somebody who is about to ask its leader: when another one leads, he begins again.
-    pub(super) fn proxy_for_request(&self, queue: QueueId) -> Arc<QueueProxy> {
-        let proxy = self.remote.proxy_or_new(queue);
-        proxy.state.lock().followed.get_or_insert_with(|| self.leader_and_epoch(queue));
+    pub(super) fn get_for_request(&self, queue: QueueId) -> Arc<QueueProxy> {
+        let proxy = self.get_or_create(queue);
+        proxy.state.lock().followed.get_or_insert_with(|| self.peers.leader_and_epoch(queue));
         proxy
     }
 
     /// Keeps consumers where they are, with their queue here or on the way to its leader. Whoever moves them holds this, and so
     /// does whoever begins or ends one: between the two places it would be missed.
     pub(crate) fn lock_consumers(&self) -> Option<impl Sized + '_> {
-        self.membership().map(|_| self.remote.moving.lock())
+        self.peers.membership().map(|_| self.moving.lock())
     }
 
     /// The consumer of a client of this node, if its queue is led elsewhere.
-    pub(crate) fn proxy_consumer(
-        &self,
-        queue: QueueId,
-        id: ConsumerId,
-    ) -> Option<Arc<ProxyConsumer>> {
-        self.membership()?;
-        self.remote.proxy(queue)?.state.lock().consumers.get(&id).cloned()
+    pub(crate) fn consumer(&self, queue: QueueId, id: ConsumerId) -> Option<Arc<ProxyConsumer>> {
+        self.peers.membership()?;
+        self.get(queue)?.state.lock().consumers.get(&id).cloned()
     }
 
     /// A node has settled messages with this one, which does not lead their queue any more, or not yet.
@@ -325,19 +280,19 @@ impl Node {
         queue: QueueId,
         settles: Vec<SettledRange>,
     ) {
-        match self.leader_of(queue) {
+        match self.peers.leader_of(queue) {
             // Not back to where it may have come from.
-            Leads::There(leader) if leader != from && self.remote.is_linked(leader) => {
-                self.send_request(leader, ProxyRequest::Settle { queue, settles });
+            Leads::There(leader) if leader != from && self.peers.is_linked(leader) => {
+                self.peers.send_request(leader, ProxyRequest::Settle { queue, settles });
             }
-            _ => self.remote.proxy_or_new(queue).state.lock().buffer_settles(settles),
+            _ => self.get_or_create(queue).state.lock().buffer_settles(settles),
         }
     }
 
     /// The queue here is about to lead: it hears of this when it does. Under the queue's lock, so that it cannot begin before
     /// this is noted.
     pub(super) fn settle_when_led(&self, queue: QueueId, settles: Vec<SettledRange>) {
-        let proxy = self.remote.proxy_or_new(queue);
+        let proxy = self.get_or_create(queue);
         let mut state = proxy.state.lock();
         state.awaits_leader = true;
         state.buffer_settles(settles);

@@ -157,7 +157,7 @@ fn get_purge_and_delete_reach_the_leader() {
     assert!(matches!(client.answer(), Answer::Purged(Ok(2))));
 
     client.publish(queue, &["d"]);
-    let meta = cluster.node(2).queue_meta(queue).unwrap();
+    let meta = cluster.node(2).state().queue_meta(queue).unwrap();
     let delete = |if_empty| Call::DeleteQueue { queue: meta.clone(), if_unused: false, if_empty };
     client.call(delete(true));
     cluster.flow();
@@ -165,7 +165,7 @@ fn get_purge_and_delete_reach_the_leader() {
     client.call(delete(false));
     cluster.flow();
     assert!(matches!(client.answer(), Answer::Deleted(Ok(1))));
-    assert!(cluster.node(1).queue_meta(queue).is_none());
+    assert!(cluster.node(1).state().queue_meta(queue).is_none());
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn a_client_that_goes_leaves_nothing_behind() {
     one.leave();
     cluster.flow();
     assert_eq!(counts(&mut other, &cluster, queue), Counts { ready: 1, consumers: 0 });
-    let far = cluster.node(2).remote.proxy(queue).unwrap();
+    let far = cluster.node(2).proxies().get(queue).unwrap();
     assert!(far.state.lock().is_idle());
 }
 
@@ -296,17 +296,17 @@ fn a_question_to_a_leader_that_is_not_reached_is_refused_after_a_minute() {
     cluster.cut(1, 2);
     client.call(Call::Purge { queue });
     for waited in [0, 59_999] {
-        node.apply_timeouts(support::NOW.plus(waited));
+        node.origin().failover().apply_timeouts(support::NOW.plus(waited));
     }
     assert!(!client.has_answer());
-    node.apply_timeouts(support::NOW.plus(60_000));
+    node.origin().failover().apply_timeouts(support::NOW.plus(60_000));
     assert!(matches!(client.answer(), Answer::Purged(Err(BrokerError::HomeNodeDown { .. }))));
 }
 
 #[test]
 fn a_node_that_is_low_on_something_holds_publishers_of_all_nodes_back() {
     let cluster = Cluster::new(2);
-    let reason = |n| cluster.node(n).alarms.reason();
+    let reason = |n| cluster.node(n).alarms().reason();
     cluster.node(1).set_alarm(Some("low on disk".into()));
     cluster.flow();
     assert_eq!(reason(2).as_deref(), Some("low on disk"));
@@ -403,7 +403,7 @@ fn nobody_waits_for_a_queue_that_was_deleted_after_it_was_looked_up() {
     assert_eq!(client.cancelled, [id]);
     client.call(Call::Purge { queue });
     assert!(matches!(client.answer(), Answer::Purged(Ok(0))));
-    assert!(cluster.node(2).remote.proxy(queue).is_none());
+    assert!(cluster.node(2).proxies().get(queue).is_none());
 }
 
 #[test]

@@ -13,14 +13,14 @@ use leveret_engine::{ConfirmOutcome, QueueId};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-use crate::state::{IdMap, node_of_id};
+use crate::state::node_of_id;
+
+pub(crate) use self::positions::ProducerPositions;
 
 /// What this node does for others.
 #[derive(Default)]
 pub(crate) struct ProducerTable {
     progress: Mutex<BTreeMap<(QueueId, ProducerId), ProducerProgress>>,
-    /// Who is to be told when this node leads a queue.
-    turned_away: Mutex<IdMap<QueueId, SmallVec<[NodeId; 2]>>>,
 }
 
 /// The publishes of a session to one queue, since this node leads it.
@@ -203,23 +203,6 @@ impl ProducerTable {
         fresh
     }
 
-    /// A queue is led by another node, or was for a while. Its publishers and consumers may have heard of that long ago, and
-    /// may have come here for the next reign of this node: when that begins, they are told to come again.
-    pub(crate) fn stand_down(&self, queue: QueueId) {
-        let mut nodes: SmallVec<[NodeId; 4]> = SmallVec::new();
-        let sessions = self.progress.lock();
-        let of_queue = sessions.keys().filter(|(of, _)| *of == queue);
-        nodes.extend(of_queue.map(|(_, session)| node_of_id(session.channel)));
-        drop(sessions);
-        nodes.into_iter().for_each(|node| self.turn_away(queue, node));
-    }
-
-    /// A queue is gone: what was known of its publishers is of no use.
-    pub(crate) fn forget_queue(&self, queue: QueueId) {
-        self.forget_producers(queue);
-        self.turned_away.lock().remove(&queue);
-    }
-
     /// Another copy of a queue may lead: its log says what it knows of publishes.
     pub(crate) fn forget_producers(&self, queue: QueueId) {
         self.progress.lock().retain(|(of, _), _| *of != queue);
@@ -230,18 +213,11 @@ impl ProducerTable {
         self.progress.lock().retain(|(_, session), _| !ended(*session));
     }
 
-    /// A node has asked for something of a queue that this node does not lead, as far as it knows.
-    pub(crate) fn turn_away(&self, queue: QueueId, node: NodeId) {
-        let mut turned_away = self.turned_away.lock();
-        let nodes = turned_away.entry(queue).or_default();
-        if !nodes.contains(&node) {
-            nodes.push(node);
-        }
-    }
-
-    /// Who is to be told that this node leads a queue now.
-    pub(crate) fn call_back(&self, queue: QueueId) -> SmallVec<[NodeId; 2]> {
-        self.turned_away.lock().remove(&queue).unwrap_or_default()
+    /// Returns the origin node of each producer of a queue.
+    pub(crate) fn origins(&self, queue: QueueId) -> SmallVec<[NodeId; 4]> {
+        let progress = self.progress.lock();
+        let of_queue = progress.keys().filter(|(of, _)| *of == queue);
+        of_queue.map(|(_, producer)| node_of_id(producer.channel)).collect()
     }
 }
 

@@ -15,8 +15,19 @@ use leveret_engine::queue::storage::recovery::Recovery;
 use leveret_engine::{Effects, QueueId, Timestamp};
 use parking_lot::MutexGuard;
 
-use crate::node::Node;
-use crate::state::{Membership, QueueCell, ReplicaDriver, ReplicaWrite, Turn, log_mode};
+use crate::executor::QueueExecutor;
+use crate::remote::RemoteClients;
+use crate::state::{
+    Membership, NodeState, Peers, QueueCell, ReplicaDriver, ReplicaWrite, Turn, log_mode,
+};
+
+/// Starts, updates and discards the replicas on this node as their Raft assignments change.
+pub(crate) struct AssignmentApplier {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    remote: Arc<RemoteClients>,
+    executor: Arc<QueueExecutor>,
+}
 
 /// What is agreed on of one queue, as this node sees it.
 struct Assignment {
@@ -39,7 +50,20 @@ impl Assignment {
     }
 }
 
-impl Node {
+impl AssignmentApplier {
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        remote: &Arc<RemoteClients>,
+        executor: &Arc<QueueExecutor>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            remote: Arc::clone(remote),
+            executor: Arc::clone(executor),
+        })
+    }
+
     /// Records of queues have changed.
     pub(crate) fn follow_changes(&self, changes: &MetadataChanges, now: Timestamp) {
         for queue in &changes.touched {
@@ -48,21 +72,22 @@ impl Node {
     }
 
     pub(crate) fn follow_queue(&self, queue: QueueId, now: Timestamp) {
-        let (Some(cell), Some(assignment)) = (self.queues.get(queue), self.assignment(queue))
+        let (Some(cell), Some(assignment)) =
+            (self.state.queues().get(queue), self.assignment(queue))
         else {
             return;
         };
         let mut turn = Turn::new(now);
-        self.with_queue(&cell, &mut turn, |queue, fx| {
+        self.executor.with_queue(&cell, &mut turn, |queue, fx| {
             self.follow_record(&cell, queue, &assignment, now, fx);
         });
-        self.retry_gets(&cell, &mut turn);
-        self.finish(&mut turn);
+        self.executor.retry_gets(&cell, &mut turn);
+        self.state.finish(&mut turn);
     }
 
     fn assignment(&self, queue: QueueId) -> Option<Assignment> {
-        let me = self.membership()?;
-        self.with_metadata(|metadata| {
+        let me = self.peers.membership()?;
+        self.peers.with_metadata(|metadata| {
             let record = metadata.queue(queue)?;
             let mine = record.replica(me.node).copied();
             let registered = metadata.node(me.node).map(|node| node.incarnation)?;
@@ -80,7 +105,7 @@ impl Node {
     ) {
         let mut place = cell.replica.lock();
         if assignment.leaves_behind(place.as_deref()) {
-            self.journal.quarantine(cell);
+            self.state.journal().quarantine(cell);
             self.discard_replica(cell, &mut place, queue, now, fx);
         }
         let Some(mine) = assignment.mine else {
@@ -89,7 +114,7 @@ impl Node {
         if place.is_none() && assignment.record.replicas.len() == 1 {
             // Nobody else has it: there is nothing that others would have to agree on.
             match mine.is_in_sync() {
-                true if self.leads(cell.id) => {
+                true if self.peers.leads(cell.id) => {
                     lead_unreplicated(queue, assignment.record.epoch, now, fx)
                 }
                 // Its consumers have been led away.
@@ -103,20 +128,20 @@ impl Node {
             cell.replica.set_present(true);
         }
         let Some(driver) = place.as_mut() else { return };
-        driver.open(|found| self.new_replica(cell.id, assignment.me, found));
+        driver.open(|found| self.executor.replica_log().new_replica(cell.id, assignment.me, found));
         let Some(replica) = driver.replica_mut() else { return };
         let mut effects = replication::Effects::default();
         replica.apply_assignment(&assignment.record, assignment.registered, now, &mut effects);
-        self.apply_replica_effects(cell, driver, queue, effects, now, fx);
+        self.executor.replica_log().apply_replica_effects(cell, driver, queue, effects, now, fx);
         let (leader, reign) = (assignment.record.leader, assignment.record.epoch);
         if let Some(leader) = leader.filter(|leader| leader.node != assignment.me.node)
             && let Some(had) = driver.take_stood_down(reign)
         {
             let told = ProxyRequest::StoodDown { queue: cell.id, reign, had };
-            self.send_frame(leader.node, Frame::Ask(reign, told));
+            self.peers.send_frame(leader.node, Frame::Ask(reign, told));
         }
         if fx.ops.is_empty() && driver.is_log_unneeded() {
-            self.end_replica(cell, &mut place, queue, now, fx);
+            self.executor.replica_log().end_replica(cell, &mut place, queue, now, fx);
         }
     }
 
@@ -134,13 +159,19 @@ impl Node {
         let last = queue.last_op().unwrap_or_default();
         let base = Position { index: last, ..Position::default() };
         let (rid, lineage) = (mine.rid, assignment.record.lineage);
-        let sessions = self.remote.written_producers(cell.id);
+        let sessions = self.remote.producers().written_producers(cell.id);
         let recovered =
             RecoveredReplica { rid, lineage, base, sessions, ..RecoveredReplica::default() };
-        let driver =
-            ReplicaDriver::beginning(self.new_replica(cell.id, assignment.me, recovered), last);
+        let driver = ReplicaDriver::beginning(
+            self.executor.replica_log().new_replica(cell.id, assignment.me, recovered),
+            last,
+        );
         let begins = LogWrite::Begins { life: driver.identity(), base };
-        self.journal.append_replica(cell, vec![ReplicaWrite::Log(begins)], driver.written_upto());
+        self.state.journal().append_replica(
+            cell,
+            vec![ReplicaWrite::Log(begins)],
+            driver.written_upto(),
+        );
         queue.set_replicated(true, now, fx);
         if assignment.record.is_led_by(assignment.me.node) && queue.is_leader() {
             // If it has rested until now, it goes on behind the start of its epoch.
@@ -159,11 +190,12 @@ impl Node {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let had = self.take_driver(cell, place).is_some() || queue.last_op() > Some(OpIndex(0));
+        let had = self.executor.replica_log().take_driver(cell, place).is_some()
+            || queue.last_op() > Some(OpIndex(0));
         queue.step_down(fx);
         if had {
             cell.replica.count_rebuild();
-            self.journal.discard_replica(cell);
+            self.state.journal().discard_replica(cell);
             queue.reset(log_mode(cell.keep, OpIndex(1)), now, fx);
         }
     }
@@ -177,7 +209,7 @@ impl Node {
         turn: &mut Turn<'_>,
     ) -> u64 {
         let now = turn.now;
-        self.with_queue(cell, turn, |queue, fx| {
+        self.executor.with_queue(cell, turn, |queue, fx| {
             *cell.replica.lock() = Some(Box::new(ReplicaDriver::found(found, applied)));
             cell.replica.set_present(true);
             queue.step_down(fx);

@@ -8,7 +8,7 @@
 mod throttle;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use leveret_cluster::metadata::sync_batch_size;
@@ -17,12 +17,13 @@ use leveret_cluster::replication::{NextPart, SnapshotRead};
 use leveret_engine::queue::storage::checkpoint::{ChunkMeta, check_chunk, cut_chunk};
 use leveret_engine::{Corrupt, Timestamp};
 use leveret_store::{ChunkIndex, ChunkKey, MessageStore, ReadError, StoreError};
+use parking_lot::Mutex;
 
-use crate::commit::ReplicaError;
-use crate::node::Node;
-use crate::state::{OutgoingSnapshot, QueueCell, SnapshotStage, Turn};
-
-pub(crate) use self::throttle::SnapshotThrottle;
+use self::throttle::SnapshotThrottle;
+use super::repair::ReplicaRepair;
+use crate::executor::QueueExecutor;
+use crate::proposals::MetadataProposer;
+use crate::state::{NodeState, OutgoingSnapshot, Peers, QueueCell, SnapshotStage, Turn};
 
 /// Bytes of parts that are read between two groups at most, about: publishers wait meanwhile.
 const PARTS_BYTES: isize = 1 << 20;
@@ -34,7 +35,36 @@ const PART_BYTES_MIN: usize = 4 << 10;
 /// the disk behind it, takes memory here and there.
 pub(super) const IN_FLIGHT_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 64 << 20 };
 
-impl Node {
+/// Reads snapshot parts from the store and sends them to followers.
+pub(crate) struct SnapshotSender {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    proposer: Arc<MetadataProposer>,
+    executor: Arc<QueueExecutor>,
+    repair: Arc<ReplicaRepair>,
+    throttle: Mutex<SnapshotThrottle>,
+    /// Bytes of snapshot parts that followers have not acknowledged.
+    in_flight: Arc<AtomicUsize>,
+}
+
+impl SnapshotSender {
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        proposer: &Arc<MetadataProposer>,
+        executor: &Arc<QueueExecutor>,
+        repair: &Arc<ReplicaRepair>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            proposer: Arc::clone(proposer),
+            executor: Arc::clone(executor),
+            repair: Arc::clone(repair),
+            throttle: Mutex::default(),
+            in_flight: Arc::default(),
+        })
+    }
+
     /// A checkpoint of a queue has been written: it may be one for a copy.
     pub(crate) fn snapshot_stored(&self, cell: &QueueCell, number: u64) {
         if !cell.replica.is_present() {
@@ -42,8 +72,10 @@ impl Node {
         }
         let _queue = cell.queue.lock();
         if let Some(driver) = cell.replica.lock().as_mut() {
-            self.send_messages(cell.id, driver.snapshot_stored(number).into_iter().collect());
-            self.journal.request_tasks();
+            self.executor
+                .replica_log()
+                .send_messages(cell.id, driver.snapshot_stored(number).into_iter().collect());
+            self.state.journal().request_tasks();
         }
     }
 
@@ -51,19 +83,19 @@ impl Node {
         &self,
         store: &dyn MessageStore,
         now: Timestamp,
-    ) -> Result<(), ReplicaError> {
-        if !self.replicas.throttle.lock().allows(now) {
+    ) -> Result<(), StoreError> {
+        if !self.throttle.lock().allows(now) {
             return Ok(());
         }
         let (mut room, mut waiting) = (PARTS_BYTES, Vec::new());
-        let under_way = &self.replicas.in_flight;
+        let under_way = &self.in_flight;
         let next = || {
             let may = under_way.load(Ordering::Relaxed) < IN_FLIGHT_BYTES_MAX;
-            if may { self.replicas.snapshots.lock().pop_first() } else { None }
+            if may { self.executor.store_tasks().pop_snapshot() } else { None }
         };
         // A queue comes back at once if what was sent is to be followed by another part.
         while room > 0
-            && let Some((id, cell)) = next()
+            && let Some(cell) = next()
         {
             let supplies = {
                 let _queue = cell.queue.lock();
@@ -71,7 +103,7 @@ impl Node {
                 let sending = place.as_mut().and_then(|driver| driver.outgoing.as_mut());
                 sending.map_or_else(Vec::new, |sending| {
                     if sending.begin_outgoing(under_way) {
-                        self.journal.request_checkpoints();
+                        self.state.journal().request_checkpoints();
                     }
                     std::mem::take(&mut sending.reads)
                 })
@@ -90,25 +122,25 @@ impl Node {
                     let newer = std::mem::replace(&mut sending.reads, left);
                     sending.request(newer);
                 }
-                waiting.push((id, Arc::clone(&cell)));
+                waiting.push(Arc::clone(&cell));
             }
         }
-        self.replicas.snapshots.lock().extend(waiting);
+        waiting.iter().for_each(|cell| self.executor.store_tasks().add_snapshot(cell));
         if room < PARTS_BYTES {
-            self.replicas.throttle.lock().sent(now);
+            self.throttle.lock().sent(now);
         }
         // Otherwise it goes on when a group has been synced, or a part is asked for again.
         if room <= 0 {
-            self.journal.request_tasks();
+            self.state.journal().request_tasks();
         }
         Ok(())
     }
 
     /// So many bytes of ops are on disk: parts that gave way to them may go on.
     pub(crate) fn note_synced(&self, written: u64, now: Timestamp) {
-        self.replicas.throttle.lock().written(written, now);
-        if !self.replicas.snapshots.lock().is_empty() {
-            self.journal.request_tasks();
+        self.throttle.lock().written(written, now);
+        if self.executor.store_tasks().has_snapshots() {
+            self.state.journal().request_tasks();
         }
     }
 
@@ -120,8 +152,8 @@ impl Node {
         supply: &SnapshotRead,
         room: &mut isize,
         now: Timestamp,
-    ) -> Result<bool, ReplicaError> {
-        if !self.with_metadata(|metadata| metadata.is_live(supply.node)) {
+    ) -> Result<bool, StoreError> {
+        if !self.peers.with_metadata(|metadata| metadata.is_live(supply.node)) {
             // It would be on its way for ever, and keep others waiting. It is asked for again.
             return Ok(true);
         }
@@ -130,7 +162,7 @@ impl Node {
             self.send_part(cell, supply, &SnapshotPayload::Begins, NextPart::OnArrival, now);
             return Ok(true);
         };
-        let batch_size = self.queue_meta(cell.id).as_deref().and_then(sync_batch_size);
+        let batch_size = self.state.queue_meta(cell.id).as_deref().and_then(sync_batch_size);
         let (found, follows) = {
             let _queue = cell.queue.lock();
             let mut place = cell.replica.lock();
@@ -155,10 +187,10 @@ impl Node {
         let state = match found {
             Ok((key, index)) => match read_part(store, &key, index, has(supply, key.priority))? {
                 Ok(state) => state,
-                Err(damage) if let Some(command) = self.repair_command(cell.id) => {
+                Err(damage) if let Some(command) = self.repair.repair_command(cell.id) => {
                     tracing::error!(%damage, "a part of a queue cannot be copied; a mirror takes over. Look at the disk");
                     // The part is asked for again for as long as this node leads.
-                    self.propose_cluster_command(command, now, Box::new(|_| {}));
+                    self.proposer.propose_cluster_command(command, now, Box::new(|_| {}));
                     return Ok(true);
                 }
                 // What is damaged is lost here too, and the queue says so when it comes to it.
@@ -182,11 +214,16 @@ impl Node {
         let bytes = state.to_bytes();
         let n = bytes.len();
         let mut turn = Turn::new(now);
-        self.with_replica(cell, &mut turn, |replica, now, fx| {
+        self.executor.with_replica(cell, &mut turn, |replica, now, fx| {
             replica.send_snapshot_part(supply, bytes, follows, now, fx);
         });
-        self.finish(&mut turn);
+        self.state.finish(&mut turn);
         n
+    }
+
+    #[cfg(test)]
+    pub(super) fn bytes_in_flight(&self) -> usize {
+        self.in_flight.load(Ordering::Relaxed)
     }
 }
 
@@ -227,7 +264,7 @@ fn part_from(
     Ok(rest.map_or(SnapshotPayload::Gone, |(meta, rest)| part(key.priority, from, meta, &rest)))
 }
 
-pub(crate) fn part(priority: u8, first: u64, meta: ChunkMeta, data: &[u8]) -> SnapshotPayload {
+fn part(priority: u8, first: u64, meta: ChunkMeta, data: &[u8]) -> SnapshotPayload {
     let ChunkMeta { n, end, bytes, min_expiry, first_at, flags } = meta;
     // All messages of a copy last.
     let flags = flags & !ChunkMeta::TRANSIENT;

@@ -10,8 +10,6 @@ mod stalled;
 mod streams;
 mod unreadable;
 
-use std::sync::atomic::Ordering;
-
 use leveret_cluster::ids::{ConfigVersion, Epoch, NodeId, Position, ReplicaId};
 use leveret_cluster::metadata::{ClusterCommand, SyncMode};
 use leveret_cluster::replication::{ReplicaMessage, SnapshotPart};
@@ -218,7 +216,7 @@ fn a_queue_with_one_copy_gets_others_while_it_runs_and_loses_them_again() {
     world.set_policy("main", &[("max-length", ParameterValue::Integer(1_000))]);
     world.run_until("one copy", |world| world.metadata().queue(queue).unwrap().replicas.len() == 1);
     publish(&mut world, queue, 250..300);
-    let cell = world.node(leader).unwrap().queues.get(queue).unwrap();
+    let cell = world.node(leader).unwrap().state().queues().get(queue).unwrap();
     assert!(!cell.replica.is_present(), "a log that nobody needs");
     world.crash(leader, 0);
     world.start(leader);
@@ -300,7 +298,7 @@ fn a_dead_letter_is_in_its_queue_or_in_the_next_whoever_leads_them() {
         let missing = (0..20).filter(|number| !both.contains(number)).count() as u64;
         // Those whose target another node leads now stay where they are; some may be in both queues.
         let leader = world.leader(queues[0]).unwrap();
-        let cell = world.node(leader).unwrap().queues.get(queues[0]).unwrap();
+        let cell = world.node(leader).unwrap().state().queues().get(queues[0]).unwrap();
         let held = cell.queue.lock().counts().dead;
         assert!(missing <= held, "seed {seed}: {missing} are nowhere, {held} wait");
     }
@@ -432,7 +430,7 @@ fn copies_of_many_queues_wait_for_each_other() {
     for queue in &queues {
         world.run_until("all copies in sync", |world| {
             let nodes = (0..2).filter_map(|on| world.node(on));
-            let under_way = |node: &Node| node.replicas.in_flight.load(Ordering::Relaxed);
+            let under_way = |node: &Node| node.replicas().snapshots().bytes_in_flight();
             most = nodes.map(|node| under_way(node)).chain([most]).max().unwrap();
             world.in_sync(*queue).len() == 3
         });

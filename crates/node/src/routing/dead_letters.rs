@@ -1,16 +1,41 @@
 //! Routes dead letters and delayed messages to their target queues.
 
+use std::sync::Arc;
+
 use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::delay::DueMessage;
 use leveret_engine::settings::DeadLetterStrategy;
 use leveret_engine::{Block, DeadLetter, PublishBatch, QueueId, QueueMeta};
 use smallvec::SmallVec;
 
-use super::{InternalMessage, Targets};
-use crate::node::Node;
-use crate::state::{Letter, LetterOutcome, RetryPolicy, Turn};
+use super::{InternalMessage, Router, Targets};
+use crate::executor::QueueExecutor;
+use crate::proxy::OriginProxy;
+use crate::state::{Letter, LetterOutcome, NodeState, RetryPolicy, Turn};
 
-impl Node {
+/// Routes dead letters and delayed messages, and reports the outcome to their source queue.
+pub(crate) struct DeadLetterRouter {
+    state: Arc<NodeState>,
+    executor: Arc<QueueExecutor>,
+    origin: Arc<OriginProxy>,
+    router: Arc<Router>,
+}
+
+impl DeadLetterRouter {
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        executor: &Arc<QueueExecutor>,
+        origin: &Arc<OriginProxy>,
+        router: &Arc<Router>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            executor: Arc::clone(executor),
+            origin: Arc::clone(origin),
+            router: Arc::clone(router),
+        })
+    }
+
     pub(crate) fn dead_letter(&self, dead: &DeadLetter, turn: &mut Turn<'_>) {
         let held_at = |n: u64| {
             let (queue, position) = (dead.source, dead.held_at?.plus(n));
@@ -25,7 +50,7 @@ impl Node {
             let wanted = |queue: &QueueMeta| !letter.is_cycle(&queue.name);
             match held_at(n) {
                 None => {
-                    if let Some(cause) = self.send(&dead.vhost, &message, wanted, turn) {
+                    if let Some(cause) = self.router.send(&dead.vhost, &message, wanted, turn) {
                         turn.record_drop(&dead.vhost, &dead.queue, cause, 1);
                     }
                 }
@@ -36,7 +61,7 @@ impl Node {
 
     /// How often the dead letters of a queue are tried, which stay there until then.
     fn retry_policy(&self, queue: QueueId) -> RetryPolicy {
-        match self.queue_meta(queue).map(|meta| meta.settings.dead_letter_strategy) {
+        match self.state.queue_meta(queue).map(|meta| meta.settings.dead_letter_strategy) {
             Some(DeadLetterStrategy::AtMostOnce) => RetryPolicy::Once,
             _ => RetryPolicy::UntilTaken,
         }
@@ -60,7 +85,7 @@ impl Node {
         letter: Letter,
         turn: &mut Turn<'_>,
     ) {
-        if !self.is_current(turn.now) {
+        if !self.state.is_current(turn.now) {
             // This node may be missing a binding. The queue sends the message again later.
             return turn.letter_outcomes.push(LetterOutcome {
                 letter,
@@ -68,11 +93,12 @@ impl Node {
                 dropped: None,
             });
         }
-        let Targets { cells, if_none, screening } = self.targets(vhost, message, wanted, turn.now);
+        let Targets { cells, if_none, screening } =
+            self.router.targets(vhost, message, wanted, turn.now);
         // A duplicate of a pending message waits for the outcome of that message.
         let waits = screening.is_duplicate && screening.ticket.is_some();
         if cells.is_empty() && !waits {
-            self.tracked_confirm(screening, 0, None, turn);
+            self.router.tracked_confirm(screening, 0, None, turn);
             let taken = letter.tries != RetryPolicy::UntilTaken || screening.is_duplicate;
             let cause = match (if_none, letter.tries) {
                 (DropCause::DeadLetterUnroutable, RetryPolicy::UntilNotRefused) => {
@@ -86,20 +112,20 @@ impl Node {
                 dropped: taken.then_some(cause),
             });
         }
-        let confirm = self.letters.send(letter, screening.n_answers(cells.len()));
-        let confirm = self.tracked_confirm(screening, cells.len(), Some(confirm), turn);
+        let confirm = self.state.letters().send(letter, screening.n_answers(cells.len()));
+        let confirm = self.router.tracked_confirm(screening, cells.len(), Some(confirm), turn);
         for cell in cells {
             let confirms = SmallVec::from_iter(confirm);
             let incoming = PublishBatch { block: message.block.clone(), confirms };
-            self.publish(&cell, None, incoming, turn);
+            self.origin.publish(&cell, None, incoming, turn);
         }
     }
 
     pub(crate) fn complete_letter(&self, answered: LetterOutcome, turn: &mut Turn<'_>) {
         let LetterOutcome { letter, taken, dropped } = answered;
-        let Some(cell) = self.queues.get(letter.queue) else { return };
+        let Some(cell) = self.state.queues().get(letter.queue) else { return };
         let now = turn.now;
-        self.with_queue(&cell, turn, |queue, fx| {
+        self.executor.with_queue(&cell, turn, |queue, fx| {
             // After a failover the next leader sends the letter again and decides on it.
             if let Some(cause) = dropped.filter(|_| queue.is_leader()) {
                 queue.report_drop(cause, 1, fx);

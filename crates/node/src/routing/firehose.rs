@@ -4,11 +4,10 @@
 use leveret_engine::firehose::{EXCHANGE, Event, Observation, TraceMessage};
 use leveret_frontend::{Tap, TapEvent};
 
-use super::InternalMessage;
-use crate::node::Node;
+use super::{InternalMessage, Router};
 use crate::state::Turn;
 
-impl Node {
+impl Router {
     /// Copies what a client has published or is about to get, over the broker's end `local` of its connection.
     pub(crate) fn tap(&self, tap: &Tap<'_>, local: &str, turn: &mut Turn<'_>) {
         let connection = format!("{} -> {local}", tap.peer);
@@ -19,7 +18,7 @@ impl Node {
     }
 
     fn firehose_copy(&self, tap: &Tap<'_>, connection: &str) -> Option<TraceMessage> {
-        let topology = self.topology.read();
+        let topology = self.state.topology().read();
         let name = |id| topology.queue_by_id(id).map(|queue| &*queue.name);
         let routed: Vec<&str>;
         let event = match tap.event {
@@ -32,7 +31,7 @@ impl Node {
             }
         };
         let seen = Observation {
-            node: &self.name,
+            node: self.state.name(),
             vhost: tap.vhost,
             connection,
             channel: tap.channel,

@@ -6,8 +6,7 @@ use leveret_engine::exchange::RetainedMessage;
 use leveret_engine::{BindingSpec, Destination, PublishBatch, QueueId, Topology};
 use smallvec::SmallVec;
 
-use super::InternalMessage;
-use crate::node::Node;
+use super::{InternalMessage, Router};
 use crate::state::Turn;
 
 /// Recent messages for a new binding.
@@ -23,12 +22,12 @@ enum ReplayTo {
     Exchange(Arc<str>),
 }
 
-impl Node {
+impl Router {
     /// What a new binding receives of the exchange's recent messages. The topology is locked for writing, so every
     /// message is either among these or finds the binding.
     // rabbitmq: x-recent-history
     pub(crate) fn replay_of(&self, topology: &Topology, spec: &BindingSpec) -> Option<Replay> {
-        let cell = self.exchanges.find(&spec.vhost, &spec.source)?;
+        let cell = self.state.exchanges().find(&spec.vhost, &spec.source)?;
         let messages: Vec<_> = cell.state.lock().history()?.messages().cloned().collect();
         if messages.is_empty() {
             return None;
@@ -44,11 +43,11 @@ impl Node {
         let now = turn.now;
         match &replay.to {
             ReplayTo::Queue(id) => {
-                let Some(cell) = self.queues.get(*id) else { return };
+                let Some(cell) = self.state.queues().get(*id) else { return };
                 for message in &replay.messages {
                     let block = message.to_replay_block(now);
                     let incoming = PublishBatch { block, confirms: SmallVec::new() };
-                    self.publish(&cell, None, incoming, turn);
+                    self.origin.publish(&cell, None, incoming, turn);
                 }
             }
             ReplayTo::Exchange(name) => {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use leveret_engine::view::TlsView;
 use leveret_engine::{ConnectionId, QueueId, Timestamp};
 use leveret_frontend::{
-    ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState, Protocol,
+    ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState, Event, Protocol,
 };
 use parking_lot::{Mutex, RwLock};
 
@@ -19,7 +19,7 @@ const INFO_AGE_MS: u64 = 1000;
 
 /// Bytes of messages that one connection may have under way to other nodes, or to queues with several copies. Beyond
 /// it the connection is not read until some are settled: as much as a fast network and a fast disk have under way.
-pub(crate) const UNCONFIRMED_BYTES_MAX: usize = 16 * 1024 * 1024;
+const UNCONFIRMED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// What a connection shows to the rest of the node.
 pub(crate) struct ConnectionHandle {
@@ -208,6 +208,27 @@ impl ConnectionTable {
 
     pub(crate) fn len(&self) -> usize {
         self.handles.read().len()
+    }
+
+    /// Closes the connections that `chosen` names: 320 with `text`.
+    pub(crate) fn close_where(&self, text: &str, chosen: impl Fn(&ConnectionDetails) -> bool) {
+        for handle in self.all() {
+            if handle.details().is_some_and(|shape| chosen(&shape)) {
+                handle.mailbox.post(Event::forced_close(text));
+            }
+        }
+    }
+
+    /// Closes every connection with reply code 320 and `text`.
+    pub(crate) fn close_all(&self, text: &str) {
+        for handle in self.all() {
+            handle.mailbox.post(Event::forced_close(text));
+        }
+    }
+
+    /// Closes one connection with reply code 320 and `text`. Returns whether it existed.
+    pub(crate) fn close(&self, id: ConnectionId, text: &str) -> bool {
+        self.with(id, |handle| handle.mailbox.post(Event::forced_close(text))).is_some()
     }
 }
 

@@ -35,12 +35,12 @@ impl ExchangeCell {
 /// All exchanges that keep something. Written when one comes or goes, while the topology is locked for writing.
 #[derive(Default)]
 pub(crate) struct ExchangeTable {
-    pub(crate) inner: RwLock<Inner>,
+    inner: RwLock<Inner>,
 }
 
 #[derive(Default)]
-pub(crate) struct Inner {
-    pub(crate) by_name: HashMap<ExchangeName, Arc<ExchangeCell>>,
+struct Inner {
+    by_name: HashMap<ExchangeName, Arc<ExchangeCell>>,
     /// The first stamp after the latest deletion of a deduplication exchange.
     after_deletions: Stamp,
 }
@@ -95,6 +95,11 @@ impl ExchangeTable {
 
     pub(crate) fn find(&self, vhost: &Arc<str>, name: &Arc<str>) -> Option<Arc<ExchangeCell>> {
         self.inner.read().by_name.get(&key(vhost, name)).cloned()
+    }
+
+    /// Returns all stateful exchanges.
+    pub(crate) fn all(&self) -> Vec<Arc<ExchangeCell>> {
+        self.inner.read().by_name.values().cloned().collect()
     }
 }
 

@@ -40,7 +40,6 @@ use self::loads::LoadQueue;
 use super::connections::ConnectionHandle;
 use super::id_map::IdMap;
 use super::queues::QueueCell;
-use crate::commit::{PendingCheckpoints, Window};
 
 pub(crate) use self::cell::JournalState;
 pub(crate) use self::closing::DroppedSlots;
@@ -81,39 +80,31 @@ const OP_BYTES: usize = 48;
 /// The ops that wait to be written, and what is known of those that were.
 #[derive(Default)]
 pub(crate) struct Journal {
-    pub(crate) open: Mutex<OpenGroup>,
+    open: Mutex<OpenGroup>,
     /// Told when the last hold on the open group ends.
     released: Condvar,
     /// Whether the open group is to be closed before anybody else holds it, and told when it is.
-    pub(crate) closing: AtomicBool,
+    closing: AtomicBool,
     closed: Condvar,
-    /// Only the store's owner touches it, once per group.
-    pub(crate) window: Mutex<Window>,
-    pub(crate) loads: LoadQueue,
-    /// Checkpoints that wait until what they say is committed.
-    pub(crate) pending_checkpoints: PendingCheckpoints,
+    loads: LoadQueue,
     /// Whether the store's owner is wanted for something else than a group.
     tasks_wanted: AtomicBool,
     /// Whether checkpoints are being written beside the groups.
-    pub(crate) writing_checkpoints: AtomicBool,
+    writing_checkpoints: AtomicBool,
     /// Whether a group is wanted for the checkpoints in it.
-    pub(crate) checkpoints_wanted: AtomicBool,
+    checkpoints_wanted: AtomicBool,
     /// Bytes of memory to be freed with the next group.
     paging: AtomicUsize,
     /// Whether freeing memory does not keep up with publishers.
-    pub(crate) memory_pressure: AtomicBool,
-    /// Bytes of memory that were freed, or are being freed, since the queues were last looked at.
-    pub(crate) freed: AtomicUsize,
+    memory_pressure: AtomicBool,
     /// Whether the next group removes what queues left on disk.
-    pub(crate) sweep: AtomicBool,
-    /// Looks at memory since the last one that swept.
-    pub(crate) n_checks: AtomicUsize,
+    sweep: AtomicBool,
     /// Bytes of the open group and of the full ones. Changed under their lock, and read without.
     waiting_bytes: AtomicUsize,
 }
 
 #[derive(Default)]
-pub(crate) struct OpenGroup {
+struct OpenGroup {
     /// The groups before it that are full, oldest first.
     full: VecDeque<ClosedGroup>,
     /// Which group it is, counted from the start of the process.
@@ -127,14 +118,14 @@ pub(crate) struct OpenGroup {
     /// Slots that are to be read out before they go.
     quarantined: IdMap<Slot, Arc<QueueCell>>,
     /// Turns that took messages from one queue and have not put them into the next yet.
-    pub(crate) holds: u32,
+    holds: u32,
     /// Publishers that are not read until the group is closed.
     throttled: Vec<Arc<ConnectionHandle>>,
     /// Whether the group before is being synced.
-    pub(crate) syncing: bool,
-    pub(crate) waker: Option<Waker>,
+    syncing: bool,
+    waker: Option<Waker>,
     /// Whoever writes a large group during a sync.
-    pub(crate) second_writer: Option<Waker>,
+    second_writer: Option<Waker>,
 }
 
 /// What was in a group.
@@ -246,6 +237,23 @@ impl Journal {
     fn is_behind(&self) -> bool {
         self.waiting_bytes.load(Ordering::Relaxed) > WAITING_BYTES_HIGH
     }
+
+    /// Returns the queue of chunks to read.
+    pub(crate) fn loads(&self) -> &LoadQueue {
+        &self.loads
+    }
+
+    /// Returns the number of holds on the open group.
+    #[cfg(test)]
+    pub(crate) fn n_holds(&self) -> u32 {
+        self.open.lock().holds
+    }
+
+    /// Returns whether a group waits for its holds to end.
+    #[cfg(test)]
+    pub(crate) fn is_closing(&self) -> bool {
+        self.closing.load(Ordering::Relaxed)
+    }
 }
 
 /// Holds the open group until it is dropped, whatever becomes of the turn that needs it.
@@ -263,13 +271,13 @@ impl Drop for GroupHold {
 
 impl OpenGroup {
     /// Whether there is a group to be closed now.
-    pub(crate) fn is_due(&self) -> bool {
+    fn is_due(&self) -> bool {
         let is_worth_it = !self.syncing || self.bytes >= EARLY_BYTES;
         !self.full.is_empty() || (!self.entries.is_empty() && is_worth_it)
     }
 
     /// Whoever is to write the group, if it is time for that: the second writer when the first one is at the sync.
-    pub(crate) fn waker_if_due(&mut self) -> Option<Waker> {
+    fn waker_if_due(&mut self) -> Option<Waker> {
         if !self.is_due() {
             return None;
         }
@@ -324,14 +332,14 @@ impl OpenGroup {
     }
 }
 
-pub(crate) fn wake(waker: Option<Waker>) {
+fn wake(waker: Option<Waker>) {
     if let Some(waker) = waker {
         waker.wake();
     }
 }
 
 /// About how much memory an op takes while it waits, and how many bytes it has.
-pub(crate) fn op_size(logged: &LoggedOp) -> usize {
+pub(super) fn op_size(logged: &LoggedOp) -> usize {
     match &logged.op {
         Op::Publish { block, .. } => block.memory() + OP_BYTES,
         _ => OP_BYTES,

@@ -5,6 +5,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -21,7 +22,6 @@ use parking_lot::{RwLock, RwLockReadGuard};
 
 use super::ids::{is_created_by, node_of_id};
 use super::links::Links;
-use crate::node::Node;
 
 /// That a node is in a cluster: its number, and the start of its process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,12 +45,16 @@ pub enum Leads {
 
 /// What this node knows of the others.
 pub(crate) struct Peers {
-    pub(crate) membership: Option<Membership>,
+    membership: Option<Membership>,
     /// Nodes and copies as they were agreed on. Written with the topology locked, read without.
     metadata: RwLock<Metadata>,
     /// The feature level of `metadata`, readable without its lock.
     feature_level: AtomicU8,
     pub(crate) links: Links,
+    /// The peers that this node's frames reach.
+    outbound: RwLock<BTreeSet<NodeId>>,
+    /// The peers whose frames arrive here.
+    inbound: RwLock<BTreeSet<NodeId>>,
 }
 
 impl Peers {
@@ -58,7 +62,14 @@ impl Peers {
         // A standalone broker whose data directory came from a cluster has that cluster's level in its metadata.
         let level = membership.map_or(FeatureLevel::V0, |_| metadata.feature_level());
         let feature_level = AtomicU8::new(level.0);
-        Self { membership, metadata: RwLock::new(metadata), feature_level, links: Links::default() }
+        Self {
+            membership,
+            metadata: RwLock::new(metadata),
+            feature_level,
+            links: Links::default(),
+            outbound: RwLock::default(),
+            inbound: RwLock::default(),
+        }
     }
 
     fn note_feature_level(&self, metadata: &Metadata) {
@@ -67,11 +78,6 @@ impl Peers {
             let before = self.feature_level.swap(level.0, Ordering::AcqRel);
             assert!(before <= level.0, "the feature level fell from {before} to {level}");
         }
-    }
-
-    /// Who this node is in its cluster; none if it is alone.
-    pub(crate) fn membership(&self) -> Option<Membership> {
-        self.membership
     }
 
     /// Nodes and copies as they were agreed on.
@@ -110,46 +116,39 @@ impl Peers {
         self.note_feature_level(&metadata);
         (reply, changes)
     }
-}
-
-impl Node {
-    /// Who this node is in its cluster; none if it is alone.
-    pub fn membership(&self) -> Option<Membership> {
-        self.peers.membership()
-    }
 
     /// The cluster feature level that this node has applied; always `V0` on a standalone broker. It takes no lock.
     ///
     /// The level can rise while the node runs, and other nodes may learn of it earlier or later. It therefore limits what a
     /// node writes and sends, never what it accepts.
     #[inline]
-    pub fn feature_level(&self) -> FeatureLevel {
-        FeatureLevel(self.peers.feature_level.load(Ordering::Acquire))
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        FeatureLevel(self.feature_level.load(Ordering::Acquire))
     }
 
     /// Shows nodes and copies as they were agreed on.
-    pub fn with_metadata<R>(&self, look: impl FnOnce(&Metadata) -> R) -> R {
-        look(&self.peers.metadata())
+    pub(crate) fn with_metadata<R>(&self, look: impl FnOnce(&Metadata) -> R) -> R {
+        look(&self.metadata())
     }
 
     /// The nodes that frames reach now.
     pub(crate) fn connected_nodes(&self) -> Vec<NodeId> {
-        self.peers.links.connected()
+        self.links.connected()
     }
 
     /// Sends a frame, if the node is connected. It may be lost all the same.
     pub(crate) fn send_frame(&self, to: NodeId, frame: Frame) {
-        self.peers.links.send(to, frame);
+        self.links.send(to, frame);
     }
 
     /// Who leads a queue. Costs nothing on a node that is alone.
     #[inline]
-    pub fn leader_of(&self, queue: QueueId) -> Leads {
-        let Some(me) = self.peers.membership else { return Leads::Here };
+    pub(crate) fn leader_of(&self, queue: QueueId) -> Leads {
+        let Some(me) = self.membership else { return Leads::Here };
         if queue.is_transient() {
             return self.home_of_transient(queue);
         }
-        let metadata = self.peers.metadata();
+        let metadata = self.metadata();
         match metadata.queue(queue).and_then(|record| record.leader) {
             Some(leader) if leader.node != me.node => Leads::There(leader.node),
             Some(leader) if leader.incarnation == me.incarnation => Leads::Here,
@@ -165,7 +164,7 @@ impl Node {
 
     /// The name of the node that a queue is on, in the first place.
     pub(crate) fn home_node(&self, queue: QueueId) -> Arc<str> {
-        let metadata = self.peers.metadata();
+        let metadata = self.metadata();
         let first = metadata.queue(queue).and_then(|record| record.replicas.first());
         let home = first.and_then(|replica| metadata.node(replica.node));
         home.map_or_else(|| Arc::from("nobody"), |node| Arc::clone(&node.name))
@@ -198,14 +197,14 @@ impl Node {
 
     /// The epoch of a queue as it is agreed on; 0 for one that is not durable.
     pub(crate) fn epoch_of(&self, queue: QueueId) -> Epoch {
-        self.peers.metadata().queue(queue).map(|record| record.epoch).unwrap_or_default()
+        self.metadata().queue(queue).map(|record| record.epoch).unwrap_or_default()
     }
 
     pub(crate) fn send_routing(&self, to: NodeId, body: Body) {
         let Some(me) = self.membership() else { return };
         let frame =
             Frame::Routing(Routing { from: me.node, incarnation: me.incarnation, to, body });
-        if self.remote.reaches(to) {
+        if self.reaches(to) {
             return self.send_frame(to, frame);
         }
         for via in self.connected_nodes() {
@@ -219,7 +218,7 @@ impl Node {
         if is_created_by(queue, me.incarnation) {
             return Leads::Here;
         }
-        let metadata = self.peers.metadata();
+        let metadata = self.metadata();
         let home = metadata.nodes().find(|(_, node)| is_created_by(queue, node.incarnation));
         home.map_or(Leads::Nobody, |(node, _)| Leads::There(node))
     }
@@ -229,9 +228,61 @@ impl Node {
         !queue.durable
             && match self.home_of_transient(queue.id) {
                 Leads::Here => false,
-                Leads::There(node) => !self.peers.metadata().is_live(node),
+                Leads::There(node) => !self.metadata().is_live(node),
                 Leads::Nobody => true,
             }
+    }
+
+    /// Whether this node's frames reach another one.
+    pub(crate) fn reaches(&self, node: NodeId) -> bool {
+        self.outbound.read().contains(&node)
+    }
+
+    /// Whether a node can be asked: frames go there, and answers come back. Each node connects to the other when it comes to
+    /// it, so for a while they go one way only.
+    pub(crate) fn is_linked(&self, node: NodeId) -> bool {
+        self.reaches(node) && self.inbound.read().contains(&node)
+    }
+
+    /// Who this node is in its cluster; none if it is alone.
+    pub(crate) fn membership(&self) -> Option<Membership> {
+        self.membership
+    }
+
+    /// Returns the outgoing frame queues.
+    pub(crate) fn links(&self) -> &Links {
+        &self.links
+    }
+
+    /// Records that frames reach `node`, and returns whether they did already.
+    pub(crate) fn note_outbound(&self, node: NodeId) -> bool {
+        !self.outbound.write().insert(node)
+    }
+
+    /// Records that frames no longer reach `node`.
+    pub(crate) fn forget_outbound(&self, node: NodeId) {
+        self.outbound.write().remove(&node);
+    }
+
+    /// Records that frames arrive from `node`.
+    pub(crate) fn note_inbound(&self, node: NodeId) {
+        self.inbound.write().insert(node);
+    }
+
+    /// Records that frames no longer arrive from `node`.
+    pub(crate) fn forget_inbound(&self, node: NodeId) {
+        self.inbound.write().remove(&node);
+    }
+
+    /// Returns the peers for which [`Self::reaches`] holds.
+    pub(crate) fn reached_nodes(&self) -> Vec<NodeId> {
+        self.outbound.read().iter().copied().collect()
+    }
+
+    /// Returns the peers for which [`Self::is_linked`] holds.
+    pub(crate) fn linked_nodes(&self) -> Vec<NodeId> {
+        let inbound = self.inbound.read();
+        inbound.intersection(&self.outbound.read()).copied().collect()
     }
 }
 

@@ -63,7 +63,7 @@ impl QueueCell {
     }
 
     /// A cell that is in no table, for stored messages whose queue is not in the topology.
-    pub(crate) fn detached(queue: Queue) -> Self {
+    pub(super) fn detached(queue: Queue) -> Self {
         Self {
             id: queue.id(),
             queue: Mutex::new(queue),

@@ -18,13 +18,11 @@ use leveret_engine::{
 use leveret_frontend::Event;
 use smallvec::SmallVec;
 
-use super::connections::ConnectionHandle;
+use super::connections::{ConnectionHandle, ConnectionTable};
 use super::journal::GroupHold;
 use super::letters::LetterOutcome;
 use super::mailbox::Ready;
 use super::queues::{Deletion, QueueCell};
-use crate::dedup::Dedup;
-use crate::node::Node;
 
 /// The channel that tracked publishes are confirmed to. No client has connection 0.
 pub(crate) const DEDUP_CHANNEL: ChannelKey =
@@ -54,6 +52,15 @@ pub(crate) struct Turn<'a> {
     pub(crate) tracked: Vec<Confirm>,
     /// Work for the proxies, oldest first.
     pub(crate) proxy_work: VecDeque<ProxyWork>,
+}
+
+/// Drains a turn's work list. The dispatcher implements it.
+///
+/// It is a trait because some code below the dispatcher starts a turn of its own, whose effects
+/// must be complete before that code continues.
+pub(crate) trait DrainTurn: Send + Sync {
+    /// Does all the work on the list.
+    fn drain(&self, turn: &mut Turn<'_>);
 }
 
 /// Work for the proxies that arises in code which the proxies call themselves.
@@ -110,6 +117,19 @@ impl Turn<'_> {
         }
     }
 
+    /// Returns whether the work list is empty.
+    pub(super) fn is_drained(&self) -> bool {
+        self.proxy_work.is_empty()
+            && self.tracked.is_empty()
+            && self.dead_letters.is_empty()
+            && self.due.is_empty()
+            && self.ready_remote.is_empty()
+            && self.hold.is_none()
+            && self.letter_outcomes.is_empty()
+            && self.deletes.is_empty()
+            && self.fx.dropped.is_empty()
+    }
+
     /// Schedules work for the proxies at the end of this turn.
     pub(crate) fn defer(&mut self, work: ProxyWork) {
         self.proxy_work.push_back(work);
@@ -129,7 +149,7 @@ impl Turn<'_> {
     // rabbitmq: publisher confirms
     pub(crate) fn confirm_at_once(&mut self, channel: ChannelKey, tag: u64) {
         let settled = Confirm { channel, first_tag: tag, n: 1, outcome: ConfirmOutcome::Accepted };
-        if Dedup::owns(&settled) {
+        if is_deduplicated(&settled) {
             self.tracked.push(settled);
         } else if let Some((_, own)) = &mut self.local {
             own.events.push(Event::Settled(settled));
@@ -148,8 +168,9 @@ impl Turn<'_> {
     }
 }
 
+/// Passes an event to a connection: directly if the turn is its own, otherwise through its mailbox.
 pub(crate) fn post(
-    node: &Node,
+    connections: &ConnectionTable,
     own: &mut Option<(ConnectionId, &mut LocalMail)>,
     to: ConnectionId,
     event: Event,
@@ -157,7 +178,13 @@ pub(crate) fn post(
     match own {
         Some((connection, own)) if *connection == to => own.events.push(event),
         _ => {
-            node.connections.with(to, |handle| handle.mailbox.post(event));
+            connections.with(to, |handle| handle.mailbox.post(event));
         }
     }
+}
+
+/// Returns whether a confirm is for a publish that the deduplicator tracks.
+#[inline]
+pub(crate) fn is_deduplicated(confirm: &Confirm) -> bool {
+    confirm.channel == DEDUP_CHANNEL
 }

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use leveret_frontend::{ConnectionCounters, MessageCounters};
 use parking_lot::Mutex;
 
-use crate::node::Node;
-use crate::state::{ConnectionHandle, SentTotals};
+use crate::state::{ConnectionHandle, NodeState, SentTotals};
 
 /// What ended connections leave behind.
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,14 +36,22 @@ impl Counters {
     }
 }
 
-/// What ended connections leave behind: of the node, and of each vhost that is still there.
-#[derive(Default)]
+/// The counters of closed connections, for the node and for each existing vhost.
 pub(crate) struct ConnectionTotals {
+    state: Arc<NodeState>,
     node: Mutex<Counters>,
     vhosts: Mutex<HashMap<Arc<str>, Counters>>,
 }
 
 impl ConnectionTotals {
+    pub(super) fn new(state: &Arc<NodeState>) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            node: Mutex::default(),
+            vhosts: Mutex::default(),
+        })
+    }
+
     pub(crate) fn add(&self, handle: &ConnectionHandle) {
         let counted = handle.counters();
         if let Some(vhost) = handle.vhost() {
@@ -54,13 +61,11 @@ impl ConnectionTotals {
         tally.connections_closed += 1;
         tally.add(counted);
     }
-}
 
-impl Node {
     /// Everything counted since the start, by connections gone and present.
     pub(crate) fn connection_counters(&self) -> Counters {
-        let mut tally = *self.retired.node.lock();
-        for handle in self.connections.all() {
+        let mut tally = *self.node.lock();
+        for handle in self.state.connections().all() {
             tally.add(handle.counters());
         }
         tally
@@ -68,13 +73,13 @@ impl Node {
 
     /// The same of each vhost that there is and that clients were in.
     pub(crate) fn vhost_counters(&self) -> HashMap<Arc<str>, Counters> {
-        let mut retired = self.retired.vhosts.lock();
-        let topology = self.topology.read();
+        let mut retired = self.vhosts.lock();
+        let topology = self.state.topology().read();
         retired.retain(|vhost, _| topology.vhost(vhost).is_some());
         drop(topology);
         let mut tallies = retired.clone();
         drop(retired);
-        for handle in self.connections.all() {
+        for handle in self.state.connections().all() {
             if let Some(vhost) = handle.vhost() {
                 tallies.entry(vhost).or_default().add(handle.counters());
             }

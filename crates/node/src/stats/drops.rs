@@ -18,12 +18,12 @@ use leveret_engine::{Command, Timestamp};
 use parking_lot::Mutex;
 
 use self::limiter::{Limiter, Line};
-use crate::node::Node;
-use crate::state::{Armed, Timer};
+use crate::state::{Armed, NodeState, Peers, Timer};
 
 /// The drop counters of a node and the state of their log.
-#[derive(Default)]
 pub(crate) struct DropLog {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
     /// Indexed by cause. Each has its own log budget, so routine drops cannot crowd out warnings.
     accounts: [Account; DropCause::ALL.len()],
     armed: Armed,
@@ -37,6 +37,15 @@ struct Account {
 }
 
 impl DropLog {
+    pub(super) fn new(state: &Arc<NodeState>) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            accounts: Default::default(),
+            armed: Armed::default(),
+        })
+    }
+
     /// The counters of every cause.
     pub(crate) fn totals(&self) -> Vec<DropTotal> {
         let total = |(cause, account): (DropCause, &Account)| DropTotal {
@@ -59,35 +68,33 @@ impl DropLog {
         };
         DropCause::ALL.into_iter().zip(&self.accounts).filter_map(flush).min()
     }
-}
 
-impl Node {
     /// Counts dropped messages and logs them, now or as part of a later summary.
-    pub(crate) fn record_drop(&self, dropped: Dropped, now: Timestamp) {
+    pub(crate) fn record(&self, dropped: Dropped, now: Timestamp) {
         let Dropped { vhost, site, cause, n } = dropped;
-        let account = &self.drops.accounts[cause as usize];
+        let account = &self.accounts[cause as usize];
         account.n_messages.fetch_add(n, Ordering::Relaxed);
         let (line, due) = {
             let mut limiter = account.limiter.lock();
             (limiter.admit((vhost, site), n, now), limiter.due())
         };
-        self.timers.arm(Timer::DropLog, &self.drops.armed, due);
+        self.state.timers().arm(Timer::DropLog, &self.armed, due);
         if let Some(line) = line {
             log(cause, &line);
         }
     }
 
     /// Records that a queue may have lost messages whose number is known only to a lost node.
-    pub(crate) fn record_unmeasured_drop(
+    fn record_unmeasured_drop(
         &self,
         vhost: &Arc<str>,
         queue: &Arc<str>,
         cause: DropCause,
         now: Timestamp,
     ) {
-        self.drops.accounts[cause as usize].n_unmeasured.fetch_add(1, Ordering::Relaxed);
+        self.accounts[cause as usize].n_unmeasured.fetch_add(1, Ordering::Relaxed);
         let (vhost, site) = (Arc::clone(vhost), DropSite::Queue(Arc::clone(queue)));
-        self.record_drop(Dropped { vhost, site, cause, n: 0 }, now);
+        self.record(Dropped { vhost, site, cause, n: 0 }, now);
     }
 
     /// Records the stale promotions that make this node a leader. A promotion that is replayed
@@ -95,8 +102,8 @@ impl Node {
     pub(crate) fn record_stale_promotions(&self, notices: &[MetadataEvent], now: Timestamp) {
         for notice in notices {
             if let MetadataEvent::UncleanPromotion { queue, .. } = notice
-                && self.leads(*queue)
-                && let Some(meta) = self.queue_meta(*queue)
+                && self.peers.leads(*queue)
+                && let Some(meta) = self.state.queue_meta(*queue)
             {
                 self.record_unmeasured_drop(
                     &meta.vhost,
@@ -114,21 +121,21 @@ impl Node {
         let first_live =
             self.peers.metadata().nodes().find(|(_, node)| node.is_live()).map(|(id, _)| id);
         if let Command::DeleteQueue { vhost, name, .. } = deletion
-            && self.membership().map(|me| me.node) == first_live
+            && self.peers.membership().map(|me| me.node) == first_live
         {
             self.record_unmeasured_drop(vhost, name, DropCause::NodeLost, now);
         }
     }
 
     /// Logs the suppressed counts that are due.
-    pub(crate) fn tick_drop_log(&self, now: Timestamp) {
-        self.drops.armed.reset();
-        self.timers.arm(Timer::DropLog, &self.drops.armed, self.drops.flush(now));
+    pub(crate) fn tick(&self, now: Timestamp) {
+        self.armed.reset();
+        self.state.timers().arm(Timer::DropLog, &self.armed, self.flush(now));
     }
 
     /// Logs all drops that the rate limit has held back. To be called before the process exits.
-    pub fn flush_drop_log(&self) {
-        self.drops.flush(Timestamp(u64::MAX));
+    pub(crate) fn flush_all(&self) {
+        self.flush(Timestamp(u64::MAX));
     }
 }
 

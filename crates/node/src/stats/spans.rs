@@ -7,7 +7,7 @@ use leveret_engine::{Timestamp, TraceContext, TraceSampler};
 use leveret_frontend::{Tap, TapEvent};
 use parking_lot::Mutex;
 
-use crate::node::Node;
+use crate::state::NodeState;
 
 /// Spans that wait to be taken, at most: a few megabytes. They are taken every second, so this bounds as well what
 /// following traces costs a busy node.
@@ -58,14 +58,22 @@ pub struct Spans {
     pub dropped: u64,
 }
 
-/// What waits to be taken, and which traces are followed.
-#[derive(Default)]
+/// Buffers the spans of sampled traces until the exporter takes them.
 pub(crate) struct SpanTable {
+    state: Arc<NodeState>,
     followed: OnceLock<TraceSampler>,
     waiting: Mutex<Spans>,
 }
 
 impl SpanTable {
+    pub(super) fn new(state: &Arc<NodeState>) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            followed: OnceLock::default(),
+            waiting: Mutex::default(),
+        })
+    }
+
     #[inline]
     pub(crate) fn followed(&self) -> TraceSampler {
         self.followed.get().copied().unwrap_or_default()
@@ -78,28 +86,26 @@ impl SpanTable {
         waiting.dropped += u64::from(!room);
         room
     }
-}
 
-impl Node {
     /// From now on keeps what happens to messages of these traces, once and for all.
-    pub fn follow_traces(&self, share: TraceSampler) {
+    pub(crate) fn follow_traces(&self, share: TraceSampler) {
         // Whoever comes first counts.
-        let _ = self.spans.followed.set(share);
+        let _ = self.followed.set(share);
     }
 
     /// What has happened since it was asked last.
-    pub fn take_spans(&self) -> Spans {
-        std::mem::take(&mut *self.spans.waiting.lock())
+    pub(crate) fn take_spans(&self) -> Spans {
+        std::mem::take(&mut *self.waiting.lock())
     }
 
     pub(crate) fn note_span(&self, context: TraceContext, tap: &Tap<'_>, now: Timestamp) {
-        if !self.spans.has_room() {
+        if !self.has_room() {
             return;
         }
         let step = match tap.event {
             TapEvent::Published(queues) => Step::Published { queues: queues.len() },
             TapEvent::Delivered { queue, redelivered } => {
-                let Some(meta) = self.queue_meta(queue) else { return };
+                let Some(meta) = self.state.queue_meta(queue) else { return };
                 Step::Delivered { queue: Arc::clone(&meta.name), redelivered }
             }
         };
@@ -113,6 +119,6 @@ impl Node {
             routing_key: text(tap.record.routing_key()),
             body_bytes: tap.record.body_len(),
         };
-        self.spans.waiting.lock().spans.push(span);
+        self.waiting.lock().spans.push(span);
     }
 }

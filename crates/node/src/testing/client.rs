@@ -42,10 +42,10 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(node: &Arc<Node>, now: Timestamp) -> Self {
         let node = Arc::clone(node);
-        let id = node.ids.connection();
+        let id = node.state().ids().connection();
         let endpoints = Endpoints { local: "test".into(), tls: None };
         let handle = Arc::new(ConnectionHandle::new(id, endpoints));
-        node.connections.add(&handle);
+        node.state().connections().add(&handle);
         let channel = ChannelKey { connection: id, number: 1, incarnation: 1 };
         Self {
             node,
@@ -86,10 +86,11 @@ impl Client {
 
     fn turn<R>(&mut self, work: impl FnOnce(&mut NodeBroker<'_, '_>) -> R) -> R {
         let mut turn = Turn::for_connection(self.handle.id, &mut self.own, self.now);
-        let mut broker = NodeBroker::new(&self.node, &self.handle, &mut self.pending, &mut turn);
+        let mut broker =
+            NodeBroker::new(self.node.clients(), &self.handle, &mut self.pending, &mut turn);
         let result = work(&mut broker);
         broker.flush();
-        self.node.finish(&mut turn);
+        self.node.dispatcher().finish(&mut turn);
         result
     }
 
@@ -159,7 +160,7 @@ impl Client {
 
     pub(crate) fn spec(&mut self, prefetch: u16) -> ConsumerSpec {
         ConsumerSpec {
-            id: self.node.ids.consumer(),
+            id: self.node.state().ids().consumer(),
             channel: self.channel,
             tag: "tag".into(),
             no_ack: false,
@@ -201,15 +202,18 @@ impl Client {
                 let mut turn = Turn::for_connection(self.handle.id, &mut self.own, self.now);
                 match &ready.source {
                     Source::Queue(cell) => {
-                        while self.node.with_queue(cell, &mut turn, |queue, fx| {
+                        while self.node.executor().with_queue(cell, &mut turn, |queue, fx| {
                             queue.take(ready.consumer, budget, self.now, &mut taken, fx)
                         }) {}
                     }
                     Source::Proxy(consumer) => {
-                        self.node.take_deliveries(consumer, budget, &mut taken);
+                        self.node
+                            .origin()
+                            .consumers()
+                            .take_deliveries(consumer, budget, &mut taken);
                     }
                 }
-                self.node.finish(&mut turn);
+                self.node.dispatcher().finish(&mut turn);
             }
         }
     }
@@ -232,8 +236,8 @@ impl Client {
 
     /// Its connection is lost.
     pub(crate) fn leave(self) {
-        self.node.forget_requests_of(&self.handle);
-        self.node.disconnected(&self.handle, self.now);
+        self.node.origin().requests().forget_requests_of(&self.handle);
+        self.node.clients().disconnected(&self.handle, self.now);
     }
 
     pub(crate) fn accepted(&self) -> Vec<u64> {

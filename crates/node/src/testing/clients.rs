@@ -36,7 +36,8 @@ impl Publisher {
         let peer = Peer { address: "test".into(), loopback: true, ..Peer::default() };
         let endpoints = Endpoints { local: "test".into(), tls: None };
         let session = node.open_session::<Connection>(peer, endpoints, world.time());
-        let handle = node.connections.all().into_iter().max_by_key(|handle| handle.id).unwrap();
+        let handle =
+            node.state().connections().all().into_iter().max_by_key(|handle| handle.id).unwrap();
         let channel = ChannelKey { connection: handle.id, number: 1, incarnation: 1 };
         let waiting = BTreeMap::new();
         Self {
@@ -85,10 +86,10 @@ impl Publisher {
         }
         let run = ConfirmRun { first_record: 0, n: block.len(), channel: self.channel, first_tag };
         let incoming = PublishBatch { block, confirms: [run].into_iter().collect() };
-        let Some(cell) = self.node.queues.get(self.queue) else { return };
+        let Some(cell) = self.node.state().queues().get(self.queue) else { return };
         let mut turn = Turn::new(now);
-        self.node.publish(&cell, Some(&self.handle), incoming, &mut turn);
-        self.node.finish(&mut turn);
+        self.node.origin().publish(&cell, Some(&self.handle), incoming, &mut turn);
+        self.node.dispatcher().finish(&mut turn);
         world.pump();
     }
 
@@ -137,9 +138,9 @@ pub(crate) fn get(
 ) -> Option<(u32, bool)> {
     let now = world.time();
     let node = Arc::clone(world.node(on)?);
-    let cell = node.queues.get(queue)?;
+    let cell = node.state().queues().get(queue)?;
     let mut turn = Turn::new(now);
-    let got = node.with_queue(&cell, &mut turn, |queue, fx| {
+    let got = node.executor().with_queue(&cell, &mut turn, |queue, fx| {
         let (delivery, _) = queue.get(now, fx)?;
         let record = delivery.block.record(delivery.first);
         let number = u32::from_be_bytes(*record.body().bytes().first_chunk().unwrap());
@@ -149,7 +150,7 @@ pub(crate) fn get(
         }
         Some((number, delivery.redelivered))
     });
-    node.finish(&mut turn);
+    node.dispatcher().finish(&mut turn);
     world.pump();
     got
 }

@@ -506,7 +506,8 @@ impl World {
     pub(crate) fn copies(&self) -> String {
         let mut all = format!("{:?}\n", self.metadata());
         for (at, machine) in self.machines.iter().enumerate() {
-            let cells = machine.process.iter().flat_map(|process| process.node.queues.all());
+            let cells =
+                machine.process.iter().flat_map(|process| process.node.state().queues().all());
             for cell in cells {
                 let queue = cell.queue.lock();
                 let (name, last, counts) = (queue.name(), queue.last_op(), queue.counts());

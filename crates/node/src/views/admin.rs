@@ -8,11 +8,20 @@ use leveret_engine::{
     with_returns,
 };
 
-use crate::node::Node;
-use crate::state::Turn;
+use crate::dispatch::Dispatcher;
+use crate::executor::QueueExecutor;
+use crate::state::{NodeState, Peers, Turn};
 
 /// What is looked at with the queue held, at most; more takes more calls.
 const AT_ONCE: Budget = Budget { records: 256, bytes: 1 << 20 };
+
+/// Performs the management API's operations on queues.
+pub(crate) struct QueueAdmin {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    executor: Arc<QueueExecutor>,
+    dispatcher: Arc<Dispatcher>,
+}
 
 /// Some messages of a queue.
 #[derive(Debug, Default)]
@@ -25,26 +34,39 @@ pub struct Peeked {
     pub next: Option<Seq>,
 }
 
-impl Node {
+impl QueueAdmin {
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        executor: &Arc<QueueExecutor>,
+        dispatcher: &Arc<Dispatcher>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            executor: Arc::clone(executor),
+            dispatcher: Arc::clone(dispatcher),
+        })
+    }
+
     /// Looks at ready messages of a queue that this node leads, at most `n`, from a position on or from the first.
     #[must_use]
-    pub fn peek(
+    pub(crate) fn peek(
         &self,
         queue: QueueId,
         from: Option<Seq>,
         (n, keep_bytes): (u32, usize),
         now: Timestamp,
     ) -> Peeked {
-        let Some(cell) = self.queues.get(queue).filter(|_| self.leads(queue)) else {
+        let Some(cell) = self.state.queues().get(queue).filter(|_| self.peers.leads(queue)) else {
             return Peeked::default();
         };
         let mut turn = Turn::new(now);
         let mut found = Vec::new();
         let budget = Budget { records: n.min(AT_ONCE.records), ..AT_ONCE };
-        let (next, ready) = self.with_queue(&cell, &mut turn, |queue, fx| {
+        let (next, ready) = self.executor.with_queue(&cell, &mut turn, |queue, fx| {
             (queue.peek(from, budget, &mut found, fx), queue.counts().ready)
         });
-        self.finish(&mut turn);
+        self.dispatcher.finish(&mut turn);
         let messages = found.iter().map(|message| admin_message(message, keep_bytes)).collect();
         Peeked { messages, ready, next }
     }
@@ -53,26 +75,34 @@ impl Node {
     ///
     /// # Errors
     /// When there is no such queue, or it is a stream.
-    pub fn purge_queue(&self, vhost: &str, name: &str, now: Timestamp) -> Result<u64, BrokerError> {
+    pub(crate) fn purge_queue(
+        &self,
+        vhost: &str,
+        name: &str,
+        now: Timestamp,
+    ) -> Result<u64, BrokerError> {
         let queue = self.find_queue(vhost, name)?;
         if queue.kind == QueueKind::Stream {
             let text = format!("queue.purge not supported by stream queues {}", queue.resource());
             return Err(BrokerError::NotImplemented(text.into()));
         }
-        let Some(cell) = self.queues.get(queue.id) else { return Ok(0) };
+        let Some(cell) = self.state.queues().get(queue.id) else { return Ok(0) };
         let mut turn = Turn::new(now);
-        let purged = self.with_queue(&cell, &mut turn, |queue, fx| queue.purge(fx));
-        self.finish(&mut turn);
+        let purged = self.executor.with_queue(&cell, &mut turn, |queue, fx| queue.purge(fx));
+        self.dispatcher.finish(&mut turn);
         Ok(purged)
     }
 
     /// Takes a delayed message out of its queue; `false` if it does not wait there any more.
-    pub fn cancel_delayed(&self, queue: QueueId, id: u64, now: Timestamp) -> bool {
-        let Some(cell) = self.queues.get(queue).filter(|_| self.leads(queue)) else { return false };
+    pub(crate) fn cancel_delayed(&self, queue: QueueId, id: u64, now: Timestamp) -> bool {
+        let Some(cell) = self.state.queues().get(queue).filter(|_| self.peers.leads(queue)) else {
+            return false;
+        };
         let mut turn = Turn::new(now);
-        let cancelled =
-            self.with_queue(&cell, &mut turn, |queue, fx| queue.cancel_delayed(Seq(id), fx));
-        self.finish(&mut turn);
+        let cancelled = self
+            .executor
+            .with_queue(&cell, &mut turn, |queue, fx| queue.cancel_delayed(Seq(id), fx));
+        self.dispatcher.finish(&mut turn);
         cancelled
     }
 
@@ -80,8 +110,12 @@ impl Node {
     ///
     /// # Errors
     /// When there is none.
-    pub fn find_queue(&self, vhost: &str, name: &str) -> Result<Arc<QueueMeta>, BrokerError> {
-        let found = self.topology.read().queue(vhost, name).cloned();
+    pub(crate) fn find_queue(
+        &self,
+        vhost: &str,
+        name: &str,
+    ) -> Result<Arc<QueueMeta>, BrokerError> {
+        let found = self.state.topology().read().queue(vhost, name).cloned();
         found.ok_or_else(|| BrokerError::NotFound(ResourceName::queue(&Arc::from(vhost), name)))
     }
 }

@@ -14,6 +14,7 @@ fn a_queue_whose_messages_never_reach_the_disk_does_not_pin_the_window() {
     incoming.block.push(&record(b"consumed at once", true));
     bench
         .node
+        .executor()
         .with_queue(&bench.dead, &mut Turn::new(NOW), |queue, fx| queue.publish(incoming, NOW, fx));
     assert!(bench.get_from(&bench.dead, Settlement::Ack).is_some());
     bench.publish(numbers(0..1), true);

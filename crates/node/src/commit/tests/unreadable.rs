@@ -78,7 +78,7 @@ fn an_unreadable_entry_that_is_not_committed_yet_stops_the_start() {
     let (bench, slot) = stored();
     let head = checkpoint(slot, replica_head(bench.main.id, &CheckpointHead::default()));
     let store = with_batch(&bench, Batch { record: record(slot, &log_with_unknown_op()), ..head });
-    let find = |_, id| bench.node.queues.get(id);
+    let find = |_, id| bench.node.state().queues().get(id);
     let found = scan_store(&store, &find, &mut |_, _, _| {}).unwrap().queues.remove(&slot).unwrap();
     assert!(matches!(found.finish(false), Err(RecoveryError::Entry { .. })));
 }

@@ -24,7 +24,7 @@ const SENT_MAX: usize = 1_000;
 /// What happened and has not been told.
 #[derive(Clone, Debug)]
 pub struct PendingClusterEvent {
-    pub(crate) dated: TimedEvent,
+    pub(super) dated: TimedEvent,
     /// In words.
     pub notice: ClusterEventInfo,
 }

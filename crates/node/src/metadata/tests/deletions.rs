@@ -68,7 +68,7 @@ fn a_declare_after_expiry_creates_a_new_queue() {
 fn a_declare_after_a_conditional_delete_creates_a_new_queue() {
     let mut world = ready(World::new(1, 2));
     let old = declare(&mut world, 0, durable_queue("q"));
-    let queue = world.node(0).unwrap().queue_meta(old).unwrap();
+    let queue = world.node(0).unwrap().state().queue_meta(old).unwrap();
     let [mut deleter, mut other] = [(); 2].map(|()| client(&world, 0));
     send(&mut world, &mut deleter, Call::DeleteQueue { queue, if_unused: false, if_empty: true });
     assert_eq!(route(&world, 0, "", "q"), []);
@@ -79,7 +79,7 @@ fn a_declare_after_a_conditional_delete_creates_a_new_queue() {
 fn a_conditional_delete_through_another_node_is_decided_by_the_leader() {
     let [mut world, _] = both_levels(2);
     let id = declare(&mut world, 0, durable_queue("q"));
-    let queue = world.node(1).unwrap().queue_meta(id).unwrap();
+    let queue = world.node(1).unwrap().state().queue_meta(id).unwrap();
     let mut deleter = client(&world, 1);
     // No deletion is committed for now.
     (0..2).for_each(|node| world.set_away(node, true));
@@ -136,7 +136,7 @@ fn an_auto_delete_exchange_that_is_declared_while_its_last_queue_goes_is_a_new_o
         world.set_away(0, false);
         assert!(matches!(answer(&mut world, &mut client), Answer::Applied(Ok(_))));
         world.run_for(500);
-        assert!(world.node(0).unwrap().topology.read().exchange("/", "x").is_some());
+        assert!(world.node(0).unwrap().state().topology().read().exchange("/", "x").is_some());
     }
 }
 
@@ -152,7 +152,7 @@ fn an_auto_delete_exchange_that_is_declared_after_its_exclusive_queue_went_is_a_
     owner.leave();
     apply(&mut world, 0, Command::DeclareExchange(exchange));
     world.run_for(500);
-    assert!(world.node(0).unwrap().topology.read().exchange("/", "x").is_some());
+    assert!(world.node(0).unwrap().state().topology().read().exchange("/", "x").is_some());
 }
 
 #[test]
@@ -202,6 +202,6 @@ fn a_chain_of_auto_delete_exchanges_is_followed_for_eight_links() {
         apply(&mut world, 0, Command::Bind(spec));
     }
     last_consumer_leaves(&mut world, 0, queue);
-    let topology = world.node(0).unwrap().topology.read();
+    let topology = world.node(0).unwrap().state().topology().read();
     assert_eq!([8, 9].map(|n| topology.pending_deletion(&exchange(n)).is_some()), [true, false]);
 }

@@ -89,7 +89,7 @@ fn an_exchange_does_not_outlive_its_vhost_on_a_node_that_hears_of_it_late() {
     world.agree(1, vhost);
     world.run_for(3_000);
     assert_converged(&world, "late exchange");
-    assert!(world.node(2).unwrap().topology.read().exchange("v", "x").is_none());
+    assert!(world.node(2).unwrap().state().topology().read().exchange("v", "x").is_none());
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn removals_that_a_node_has_missed_reach_it_and_are_not_undone() {
     (0..2).for_each(|other| world.mend(other, 2));
     catch_up(&mut world);
     assert_eq!(route(&world, 0, "shop", "new"), []);
-    assert!(world.node(0).unwrap().topology.read().exchange("/", "old").is_none());
+    assert!(world.node(0).unwrap().state().topology().read().exchange("/", "old").is_none());
 }
 
 #[test]

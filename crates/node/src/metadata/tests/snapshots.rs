@@ -97,7 +97,7 @@ fn vhosts_and_users_become_those_of_the_snapshot() {
         permission,
     ];
     let world = catch_up(ready(World::new(3, 3)), &before, &meanwhile);
-    let topology = world.node(2).unwrap().topology.read();
+    let topology = world.node(2).unwrap().state().topology().read();
     assert!(topology.vhost("protected").is_none());
     assert_eq!(topology.queue("typed", "q").unwrap().kind, QueueKind::Classic);
 }

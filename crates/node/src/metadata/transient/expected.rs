@@ -17,7 +17,7 @@ use super::registry::Member;
 pub(crate) const EXPECTED_MS: u64 = LEASE_OVER_MS;
 
 /// How long the lease of a node can last after it was fenced for refusing connections, in milliseconds.
-pub(super) const LEASE_LEFT_MS: u64 = LEASE_OVER_MS - GONE_AFTER_MS;
+const LEASE_LEFT_MS: u64 = LEASE_OVER_MS - GONE_AFTER_MS;
 
 #[derive(Default)]
 pub(crate) struct Expected {

@@ -11,9 +11,8 @@ use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::routing::{Body, Delta, FullSet, LogPosition, Routing, VersionVector};
 use leveret_engine::Timestamp;
 
-use super::Transients;
 use super::registry::Member;
-use crate::node::Node;
+use super::{TransientSync, Transients};
 use crate::state::Deletion;
 
 /// Least time between two full sets that a peer gets on request, in milliseconds. The earlier one may still be on its way.
@@ -61,24 +60,24 @@ impl Transients {
     }
 }
 
-impl Node {
+impl TransientSync {
     /// Handles a message that came over the connection of `via`.
-    pub(crate) fn routing_received(&self, via: NodeId, message: Routing, now: Timestamp) {
-        let Some(me) = self.membership() else { return };
+    pub(crate) fn receive_routing(&self, via: NodeId, message: Routing, now: Timestamp) {
+        let Some(me) = self.peers.membership() else { return };
         if message.to != me.node {
             if message.from == via {
-                self.send_frame(message.to, Frame::Routing(message));
+                self.peers.send_frame(message.to, Frame::Routing(message));
             }
             return;
         }
         let Routing { from, incarnation, body, .. } = message;
         let opens_link = matches!(body, Body::State { opens_link: true, .. }) && from == via;
         // A node that has yet to apply the feature level asks for the full set when it has.
-        if self.remote.transients.lock().registry.is_replicated() {
+        if self.transients.lock().registry.is_replicated() {
             self.handle_routing((from, incarnation), body, now);
         }
         if opens_link {
-            self.link_heard(from, now);
+            self.coordinator.link_heard(from, now);
         }
     }
 
@@ -86,11 +85,11 @@ impl Node {
         match body {
             Body::Delta(delta) => self.merge_delta(peer, delta, now),
             Body::State { set, position, awaits, .. } => {
-                let counts = awaits == self.membership().map(|me| me.incarnation);
+                let counts = awaits == self.peers.membership().map(|me| me.incarnation);
                 self.merge_state(peer, set, counts.then_some(position), now);
             }
             Body::Status { seen, wants_state } => {
-                let mut state = self.remote.transients.lock();
+                let mut state = self.transients.lock();
                 let lacks = |(origin, batch): (_, &u64)| seen.get(origin).unwrap_or(&0) < batch;
                 let is_due = now.since(state.peer(peer.1).state_sent_at) >= STATE_EVERY_MS;
                 if is_due && (wants_state || state.gossip.seen[1].iter().any(lacks)) {
@@ -101,19 +100,19 @@ impl Node {
             }
             Body::Ack { origin, batch, own } => {
                 let counts = {
-                    let state = self.remote.transients.lock();
-                    self.membership().is_some_and(|me| me.incarnation == origin)
+                    let state = self.transients.lock();
+                    self.peers.membership().is_some_and(|me| me.incarnation == origin)
                         && state.is_synced_with(peer.1)
                         && state.registry.last_batch(peer.1) >= own
                 };
                 // One that does not count yet is repeated with the peer's next lease.
                 if counts {
-                    self.acknowledged(peer.0, batch);
+                    self.acks.acknowledged(peer.0, batch);
                 }
             }
             Body::Doomed { queue, epoch } => {
-                if !self.leads(queue) {
-                    self.mark_deleting(Deletion { queue, epoch });
+                if !self.peers.leads(queue) {
+                    self.deletions.mark_deleting(Deletion { queue, epoch });
                 }
             }
         }
@@ -192,8 +191,8 @@ impl Node {
     /// Sends a batch of this node to every peer that may receive it.
     pub(super) fn send_delta(&self, state: &Transients, delta: &Delta) {
         for member in self.other_members(state) {
-            if member.is_live || self.remote.reaches(member.node) {
-                self.send_routing(member.node, Body::Delta(delta.clone()));
+            if member.is_live || self.peers.reaches(member.node) {
+                self.peers.send_routing(member.node, Body::Delta(delta.clone()));
             }
         }
     }
@@ -211,25 +210,26 @@ impl Node {
         state.peer(incarnation).is_introduced = is_live;
         let (set, position) = (state.registry.full(), state.registry.position());
         let awaits = is_live.then_some(incarnation);
-        self.send_routing(node, Body::State { set, position, awaits, opens_link });
+        self.peers.send_routing(node, Body::State { set, position, awaits, opens_link });
         self.send_ack(state, (node, incarnation));
     }
 
     fn send_status(&self, state: &Transients, to: NodeId, wants_state: bool) {
-        self.send_routing(to, Body::Status { seen: state.registry.seen().clone(), wants_state });
+        self.peers
+            .send_routing(to, Body::Status { seen: state.registry.seen().clone(), wants_state });
     }
 
     fn send_ack(&self, state: &Transients, (node, origin): (NodeId, Incarnation)) {
-        let Some(me) = self.membership() else { return };
+        let Some(me) = self.peers.membership() else { return };
         let batch = state.registry.last_batch(origin);
         if batch > 0 && !state.registry.is_blocked(origin) {
             let own = state.registry.last_batch(me.incarnation);
-            self.send_routing(node, Body::Ack { origin, batch, own });
+            self.peers.send_routing(node, Body::Ack { origin, batch, own });
         }
     }
 
     fn other_members(&self, state: &Transients) -> Vec<Member> {
-        let me = self.membership().map(|me| me.node);
+        let me = self.peers.membership().map(|me| me.node);
         state.registry.members().iter().filter(|member| Some(member.node) != me).copied().collect()
     }
 }

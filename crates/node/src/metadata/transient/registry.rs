@@ -30,7 +30,7 @@ use crate::state::is_created_by;
 
 /// Deleted durable exchanges, and deleted vhosts, whose log position is remembered. Beyond this the older half is forgotten.
 /// A late entry that refers to one of those stays until its origin applies the deletion and retracts it.
-pub(super) const DELETIONS_MAX: usize = 4096;
+const DELETIONS_MAX: usize = 4096;
 
 /// A node of the cluster, as the Raft state has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ impl Registry {
         self.position
     }
 
-    pub(crate) fn members(&self) -> &[Member] {
+    pub(super) fn members(&self) -> &[Member] {
         &self.members
     }
 
@@ -118,22 +118,22 @@ impl Registry {
     }
 
     /// Whether the set is exchanged with peers, as it is from feature level 1 on.
-    pub(crate) fn is_replicated(&self) -> bool {
+    pub(super) fn is_replicated(&self) -> bool {
         self.last_batch(self.me) > 0
     }
 
     /// Whether an entry of this process is missing from the routing table only because this node is behind in the Raft log.
-    pub(crate) fn is_blocked(&self, origin: Incarnation) -> bool {
+    pub(super) fn is_blocked(&self, origin: Incarnation) -> bool {
         self.blocked.contains_key(&origin)
     }
 
     /// The same for any process.
-    pub(crate) fn is_any_blocked(&self) -> bool {
+    pub(super) fn is_any_blocked(&self) -> bool {
         !self.blocked.is_empty()
     }
 
     /// Returns the local changes since the last call as a batch for the peers.
-    pub(crate) fn close_batch(&mut self) -> Option<Delta> {
+    pub(super) fn close_batch(&mut self) -> Option<Delta> {
         if self.is_replicated() {
             return self.set.close_batch();
         }
@@ -142,17 +142,17 @@ impl Registry {
     }
 
     /// Merges a batch and returns the new entries; `None` if an earlier batch is missing.
-    pub(crate) fn merge_delta(&mut self, origin: Incarnation, delta: Delta) -> Option<Vec<Tag>> {
+    pub(super) fn merge_delta(&mut self, origin: Incarnation, delta: Delta) -> Option<Vec<Tag>> {
         self.set.merge_delta(origin, delta)
     }
 
     /// Merges the set of a peer and returns the new entries.
-    pub(crate) fn merge_full(&mut self, set: FullSet) -> Vec<Tag> {
+    pub(super) fn merge_full(&mut self, set: FullSet) -> Vec<Tag> {
         self.set.merge_full(set)
     }
 
     /// Notes which of the newly merged entries are ahead of this node. Called after [`Registry::reconcile`].
-    pub(crate) fn note_merged(&mut self, topology: &Topology, new: &[Tag]) {
+    pub(super) fn note_merged(&mut self, topology: &Topology, new: &[Tag]) {
         for entry in new.iter().filter_map(|tag| self.set.get(*tag)) {
             if entry.made_at <= self.position {
                 continue;
@@ -166,7 +166,7 @@ impl Registry {
     }
 
     /// Counts one applied Raft command.
-    pub(crate) fn count_command(&mut self) {
+    pub(super) fn count_command(&mut self) {
         let LogPosition { entry, commands } = self.position;
         self.advance(LogPosition { entry, commands: commands + 1 });
     }
@@ -185,7 +185,7 @@ impl Registry {
     }
 
     /// Takes over the nodes of the Raft state; returns whether they have changed.
-    pub(crate) fn set_members(&mut self, members: Vec<Member>) -> bool {
+    pub(super) fn set_members(&mut self, members: Vec<Member>) -> bool {
         if self.members == members {
             return false;
         }
@@ -195,7 +195,7 @@ impl Registry {
     }
 
     /// Records a command of a client of this node, which was applied to the routing table at once.
-    pub(crate) fn record_local(&mut self, topology: &Topology, command: &Command, done: &Applied) {
+    pub(super) fn record_local(&mut self, topology: &Topology, command: &Command, done: &Applied) {
         let command = command.inner();
         for change in &done.changes {
             match change {
@@ -233,7 +233,7 @@ impl Registry {
     }
 
     /// Records a Raft command that was applied to the routing table. `is_own`: this node proposed it.
-    pub(crate) fn record_committed(
+    pub(super) fn record_committed(
         &mut self,
         topology: &Topology,
         (command, is_own): (&Command, bool),

@@ -12,11 +12,45 @@ use leveret_engine::{
 };
 
 use super::deliveries::encode_delivery;
-use crate::node::Node;
+use super::failover::RollCaller;
+use super::waiting::WaitingOrigins;
+use crate::executor::QueueExecutor;
 use crate::proxy::settlements::{requeued, settle_earlier, settle_of};
-use crate::state::{QueueCell, Turn, node_of_id};
+use crate::proxy::table::ProxyTable;
+use crate::remote::RemoteClients;
+use crate::state::{NodeState, Peers, QueueCell, Turn, node_of_id};
 
-impl Node {
+/// Applies the requests of remote consumers to their queues.
+pub(crate) struct ConsumerHandler {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    remote: Arc<RemoteClients>,
+    executor: Arc<QueueExecutor>,
+    proxies: Arc<ProxyTable>,
+    waiting: Arc<WaitingOrigins>,
+    roll_call: Arc<RollCaller>,
+}
+
+impl ConsumerHandler {
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        remote: &Arc<RemoteClients>,
+        executor: &Arc<QueueExecutor>,
+        proxies: &Arc<ProxyTable>,
+        waiting: &Arc<WaitingOrigins>,
+        roll_call: &Arc<RollCaller>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            remote: Arc::clone(remote),
+            executor: Arc::clone(executor),
+            proxies: Arc::clone(proxies),
+            waiting: Arc::clone(waiting),
+            roll_call: Arc::clone(roll_call),
+        })
+    }
+
     pub(super) fn handle_settle(
         &self,
         from: NodeId,
@@ -25,13 +59,13 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         let now = turn.now;
-        let Some(cell) = self.cell(queue) else { return };
-        let any_earlier = self.with_queue(&cell, turn, |queue, fx| {
+        let Some(cell) = self.state.queues().get(queue) else { return };
+        let any_earlier = self.executor.with_queue(&cell, turn, |queue, fx| {
             if !queue.is_leader() {
-                self.settle_when_led(cell.id, settles);
+                self.proxies.settle_when_led(cell.id, settles);
                 return false;
             }
-            let sorted = self.remote.consumers.split_settles(from, cell.id, &settles);
+            let sorted = self.remote.consumers().split_settles(from, cell.id, &settles);
             let present: Vec<_> = sorted.present.iter().map(settle_of).collect();
             if !present.is_empty() {
                 queue.settle(&present, now, fx);
@@ -41,7 +75,7 @@ impl Node {
             !earlier.is_empty()
         });
         if any_earlier {
-            self.poll_replica(&cell, turn);
+            self.executor.poll_replica(&cell, turn);
         }
     }
 
@@ -55,25 +89,25 @@ impl Node {
     ) {
         let answer = |taken| {
             let told = ProxyResponse::Consuming(taken);
-            self.send_event(from, ProxyEvent::Answer { request, queue, told });
+            self.peers.send_event(from, ProxyEvent::Answer { request, queue, told });
         };
-        let Some(cell) = self.cell(queue) else { return answer(Ok(None)) };
+        let Some(cell) = self.state.queues().get(queue) else { return answer(Ok(None)) };
         let spec = match self.subscriber_spec(from, &cell, consumer) {
             Ok(Some(spec)) => spec,
             Ok(None) => return answer(Ok(None)),
             Err(error) => return answer(Err(error)),
         };
-        let (id, now, subscribers) = (spec.id, turn.now, &self.remote.consumers);
+        let (id, now, subscribers) = (spec.id, turn.now, self.remote.consumers());
         // The frame may have overtaken the thread that applies the election.
-        self.call_roll_if_elected(queue, now);
-        self.with_queue(&cell, turn, |queue, fx| {
+        self.roll_call.call_roll_if_elected(queue, now);
+        self.executor.with_queue(&cell, turn, |queue, fx| {
             if let Err(error) = cell.check_not_deleting(queue) {
                 return answer(Err(error));
             }
             let is_new = resumed.is_none() && subscribers.queue_of(id).is_none();
-            if is_new && self.defers_consumers(cell.id) {
+            if is_new && self.roll_call.defers_consumers(cell.id) {
                 // Its node is called back when the existing consumers have resumed.
-                return self.remote.producers.turn_away(cell.id, from);
+                return self.waiting.add(cell.id, from);
             }
             let resumed = resumed.unwrap_or_default();
             let held = if queue.is_stream() { &[] } else { resumed.held };
@@ -92,7 +126,7 @@ impl Node {
                     let adopted = queue.resume(spec, Resumed { lost: &lost, ..resumed }, now, fx);
                     adopted.map(|adopted| {
                         adopted.iter().for_each(|range| _ = subscribers.note_sent(id, *range, 0));
-                        self.note_resumed(&cell, &adopted, resumed.was_active);
+                        self.roll_call.note_resumed(&cell, &adopted, resumed.was_active);
                     })
                 }
             };
@@ -103,7 +137,7 @@ impl Node {
             answer(taken.map(|()| queue.next_offset_of(id)));
         });
         if resumed.is_some() {
-            self.after_resume(&cell, turn);
+            self.roll_call.after_resume(&cell, turn);
         }
     }
 
@@ -118,7 +152,7 @@ impl Node {
         if node_of_id(id.0) != from || node_of_id(subscriber.channel.connection.0) != from {
             return Err(BrokerError::Internal("a consumer that is none of the node's".into()));
         }
-        let Some(meta) = self.queue_meta(cell.id) else { return Ok(None) };
+        let Some(meta) = self.state.queue_meta(cell.id) else { return Ok(None) };
         let arguments = &subscriber.arguments;
         let mut read = StreamRead::from_arguments(arguments, meta.kind, &meta.resource())?;
         if let Some(offset) = subscriber.from {
@@ -149,12 +183,13 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         // Not sorted after it has left: then it may be forgotten.
-        let sorted = self.remote.consumers.split_settles(from, queue, &requeued(consumer, untaken));
-        self.remote.consumers.mark_cancelled(from, consumer);
-        let Some(cell) = self.cell(queue) else { return };
+        let sorted =
+            self.remote.consumers().split_settles(from, queue, &requeued(consumer, untaken));
+        self.remote.consumers().mark_cancelled(from, consumer);
+        let Some(cell) = self.state.queues().get(queue) else { return };
         let back: Vec<_> = sorted.present.iter().map(settle_of).collect();
         let now = turn.now;
-        self.with_queue(&cell, turn, |queue, fx| {
+        self.executor.with_queue(&cell, turn, |queue, fx| {
             queue.settle(&back, now, fx);
             queue.cancel(consumer, hand_over, now, fx);
         });
@@ -169,11 +204,11 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         let now = turn.now;
-        let found = self.with_queue(cell, turn, |queue, fx| {
+        let found = self.executor.with_queue(cell, turn, |queue, fx| {
             let upto = asked_at.or_else(|| queue.last_op()).unwrap_or_default();
             let Poll::Ready(found) = cell.get(queue, upto, |queue| queue.get(now, fx)) else {
                 // Under the queue's lock: it cannot be there before this is noted.
-                self.journal.loads.wait_for_node(cell, (from, request), upto);
+                self.state.journal().loads().wait_for_node(cell, (from, request), upto);
                 return None;
             };
             Some(found)
@@ -181,18 +216,18 @@ impl Node {
         let Some(found) = found else { return };
         let queue = cell.id;
         let found = found.map(|(delivery, left)| {
-            self.remote.consumers.note_get(
+            self.remote.consumers().note_get(
                 from,
                 queue,
                 SeqRange { first: delivery.first_seq, n: 1 },
             );
             (encode_delivery(&delivery), left)
         });
-        if found.is_some() && !self.remote.reaches(from) {
+        if found.is_some() && !self.peers.reaches(from) {
             // It went meanwhile, and would not give it back.
-            self.suspend_node(from, turn);
+            self.roll_call.suspend_node(from, turn);
         }
-        self.send_event(
+        self.peers.send_event(
             from,
             ProxyEvent::Answer { request, queue, told: ProxyResponse::Got(found) },
         );

@@ -1,5 +1,7 @@
 //! Sends deliveries to the consumers of other nodes, within their credit and the link's budget.
 
+use std::sync::Arc;
+
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::wire::proxy::{DeliveryBatch, ProxyEvent};
 use leveret_engine::{
@@ -7,9 +9,10 @@ use leveret_engine::{
     Timestamp,
 };
 
-use crate::node::Node;
+use crate::executor::QueueExecutor;
 use crate::proxy::settlements::requeued;
-use crate::state::{Sender, Turn, node_of_id, weight};
+use crate::remote::RemoteClients;
+use crate::state::{NodeState, Peers, Sender, Turn, node_of_id, weight};
 
 /// Records that are taken at once for a consumer of another node: bounds the time a queue's lock is held.
 const TURN_RECORDS: u32 = 4096;
@@ -17,7 +20,28 @@ const TURN_RECORDS: u32 = 4096;
 /// Bytes of bodies that go into one frame for a consumer, about.
 const TURN_BYTES: u32 = 256 * 1024;
 
-impl Node {
+/// Takes messages for remote consumers and sends them to their nodes.
+pub(crate) struct DeliverySender {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    remote: Arc<RemoteClients>,
+    executor: Arc<QueueExecutor>,
+}
+
+impl DeliverySender {
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        remote: &Arc<RemoteClients>,
+        executor: &Arc<QueueExecutor>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            remote: Arc::clone(remote),
+            executor: Arc::clone(executor),
+        })
+    }
+
     pub(super) fn handle_finish(
         &self,
         from: NodeId,
@@ -26,12 +50,12 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         let now = turn.now;
-        if let Some(cell) = self.cell(queue) {
-            self.with_queue(&cell, turn, |queue, fx| {
+        if let Some(cell) = self.state.queues().get(queue) {
+            self.executor.with_queue(&cell, turn, |queue, fx| {
                 let mut last = Vec::new();
                 queue.take_remaining(consumer, now, &mut last, fx);
                 self.send_taken(from, queue, &last, now, fx);
-                self.remote.consumers.mark_cancelled(from, consumer);
+                self.remote.consumers().mark_cancelled(from, consumer);
                 queue.cancel(consumer, HandOver::AtOnce, now, fx);
             });
         }
@@ -39,13 +63,13 @@ impl Node {
 
     /// Takes for a consumer of another node what its queue has for it, and in between what there is for others on its channel.
     pub(crate) fn serve_consumer(&self, consumer: ConsumerId, turn: &mut Turn<'_>) {
-        let Some(cell) = self.remote.consumers.queue_of(consumer) else { return };
+        let Some(cell) = self.remote.consumers().queue_of(consumer) else { return };
         let node = node_of_id(consumer.0);
         let (now, mut taken, mut more) = (turn.now, Vec::new(), true);
         while more {
-            more = self.with_queue(&cell, turn, |queue, fx| {
-                let Some(room) = self.remote.consumers.room(consumer) else { return false };
-                if !self.peers.links.admits(node, Sender::Deliveries(consumer)) {
+            more = self.executor.with_queue(&cell, turn, |queue, fx| {
+                let Some(room) = self.remote.consumers().room(consumer) else { return false };
+                if !self.peers.links().admits(node, Sender::Deliveries(consumer)) {
                     return false;
                 }
                 let bytes = u32::try_from(room).unwrap_or(u32::MAX).min(TURN_BYTES);
@@ -72,7 +96,7 @@ impl Node {
             if self.note_sending(queue, delivery, now, fx) {
                 let (queue, consumer) = (queue.id(), delivery.consumer);
                 let messages = encode_delivery(delivery);
-                self.send_event(node, ProxyEvent::Deliver { queue, consumer, messages });
+                self.peers.send_event(node, ProxyEvent::Deliver { queue, consumer, messages });
             }
         }
     }
@@ -87,7 +111,7 @@ impl Node {
     ) -> bool {
         let Delivery { consumer, n, first_seq, .. } = *delivery;
         let range = SeqRange { first: first_seq, n };
-        match self.remote.consumers.note_sent(consumer, range, weight(delivery)) {
+        match self.remote.consumers().note_sent(consumer, range, weight(delivery)) {
             None => {
                 let how = Settlement::Requeue;
                 queue.settle(&[Settle { consumer: Some(consumer), range, how }], now, fx);
@@ -101,17 +125,17 @@ impl Node {
     }
 
     pub(super) fn handle_credit(&self, consumer: ConsumerId, limit: u32, turn: &mut Turn<'_>) {
-        let Some(cell) = self.remote.consumers.queue_of(consumer) else { return };
+        let Some(cell) = self.remote.consumers().queue_of(consumer) else { return };
         let now = turn.now;
-        self.with_queue(&cell, turn, |queue, fx| {
+        self.executor.with_queue(&cell, turn, |queue, fx| {
             queue.remote_credit_changed(consumer, limit, now, fx)
         });
     }
 
     pub(super) fn handle_held_up(&self, from: NodeId, consumer: ConsumerId) {
-        let Some(cell) = self.remote.consumers.queue_of(consumer) else { return };
+        let Some(cell) = self.remote.consumers().queue_of(consumer) else { return };
         if cell.queue.lock().is_wanted_by_other_channel(consumer) {
-            self.send_event(from, ProxyEvent::Recall { queue: cell.id, consumer });
+            self.peers.send_event(from, ProxyEvent::Recall { queue: cell.id, consumer });
         }
     }
 
@@ -122,11 +146,11 @@ impl Node {
         untaken: &[SeqRange],
         turn: &mut Turn<'_>,
     ) {
-        let Some(cell) = self.remote.consumers.queue_of(consumer) else { return };
+        let Some(cell) = self.remote.consumers().queue_of(consumer) else { return };
         let now = turn.now;
-        self.with_queue(&cell, turn, |queue, fx| {
+        self.executor.with_queue(&cell, turn, |queue, fx| {
             let sorted =
-                self.remote.consumers.split_settles(from, cell.id, &requeued(consumer, untaken));
+                self.remote.consumers().split_settles(from, cell.id, &requeued(consumer, untaken));
             let ranges: Vec<_> = sorted.present.iter().map(|done| done.range).collect();
             queue.return_undelivered(consumer, &ranges, now, fx);
         });

@@ -11,43 +11,76 @@
 //! Only a client leaving, or its node being given up, cancels a consumer.
 //! [`super::roll_call`] has the timeouts.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leveret_cluster::ids::{Epoch, Incarnation, NodeId};
-use leveret_cluster::metadata::{ClusterCommand, NodeState};
+use leveret_cluster::metadata::{ClusterCommand, NodeState as Liveness};
 use leveret_cluster::wire::proxy::{ProxyEvent, Roster};
 use leveret_engine::{ConsumerId, Effects, HandOver, Queue, QueueId, SeqRange, Timestamp};
+use parking_lot::Mutex;
 
-use super::roll_call::{PeerState, SingleActive, Step};
-use crate::node::Node;
+use super::purges::Purges;
+use super::roll_call::{PeerState, RollCalls, SingleActive, Step};
+use super::waiting::WaitingOrigins;
+use crate::executor::QueueExecutor;
 use crate::proxy::settlements::note_accounted;
-use crate::remote::Released;
-use crate::state::{Leads, ProxyWork, QueueCell, Turn};
+use crate::remote::{Released, RemoteClients};
+use crate::state::{Leads, NodeState, Peers, ProxyWork, QueueCell, Turn};
 
 /// Later than every epoch: selects consumers whenever they subscribed.
 const ANY_EPOCH: Epoch = Epoch(u64::MAX);
 
-impl Node {
+/// Suspends, resumes and cancels remote consumers after a failover or a lost link.
+pub(crate) struct RollCaller {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    remote: Arc<RemoteClients>,
+    executor: Arc<QueueExecutor>,
+    waiting: Arc<WaitingOrigins>,
+    purges: Arc<Purges>,
+    roll_calls: Mutex<RollCalls>,
+}
+
+impl RollCaller {
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        remote: &Arc<RemoteClients>,
+        executor: &Arc<QueueExecutor>,
+        waiting: &Arc<WaitingOrigins>,
+        purges: &Arc<Purges>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            remote: Arc::clone(remote),
+            executor: Arc::clone(executor),
+            waiting: Arc::clone(waiting),
+            purges: Arc::clone(purges),
+            roll_calls: Mutex::default(),
+        })
+    }
+
     /// Whether a new consumer of a queue led here has to wait until existing ones have resumed.
     pub(crate) fn defers_consumers(&self, queue: QueueId) -> bool {
-        self.membership().is_some() && self.remote.roll_calls.lock().is_gathering(queue)
+        self.peers.membership().is_some() && self.roll_calls.lock().is_gathering(queue)
     }
 
     /// Starts a roll call if this node has become the leader of a queue that had another before.
     pub(crate) fn call_roll_if_elected(&self, queue: QueueId, now: Timestamp) {
-        let (leads, epoch) = self.leader_and_epoch(queue);
-        if leads != Leads::Here || !self.remote.roll_calls.lock().is_new_epoch(queue, epoch) {
+        let (leads, epoch) = self.peers.leader_and_epoch(queue);
+        if leads != Leads::Here || !self.roll_calls.lock().is_new_epoch(queue, epoch) {
             return;
         }
-        let Some(cell) = self.queues.get(queue) else { return };
+        let Some(cell) = self.state.queues().get(queue) else { return };
         let mut turn = Turn::new(now);
         // There are some if this node skipped another leader's epoch by installing a snapshot.
-        for node in self.remote.consumers.nodes_before(queue, epoch) {
+        for node in self.remote.consumers().nodes_before(queue, epoch) {
             self.suspend_consumers(&cell, node, epoch, &mut turn);
         }
         self.observe_peers(now);
-        let holds_deliveries = self.uses_rosters();
-        self.with_queue(&cell, &mut turn, |queue, _| {
+        let holds_deliveries = self.peers.uses_rosters();
+        self.executor.with_queue(&cell, &mut turn, |queue, _| {
             if queue.is_stream() {
                 return;
             }
@@ -56,17 +89,17 @@ impl Node {
                 false => SingleActive::No,
             };
             let takeover = holds_deliveries.then_some(single_active);
-            self.remote.roll_calls.lock().take_over((cell.id, epoch), takeover, now);
+            self.roll_calls.lock().take_over((cell.id, epoch), takeover, now);
         });
         self.review_roll_call(&cell, &mut turn);
-        self.finish(&mut turn);
+        self.state.finish(&mut turn);
     }
 
     /// Suspends all consumers of a node, since frames to or from it may have been lost.
     pub(crate) fn suspend_node(&self, node: NodeId, turn: &mut Turn<'_>) {
-        self.journal.loads.forget_gets_of(node);
-        for queue in self.remote.consumers.queues_of(node) {
-            if let Some(cell) = self.queues.get(queue) {
+        self.state.journal().loads().forget_gets_of(node);
+        for queue in self.remote.consumers().queues_of(node) {
+            if let Some(cell) = self.state.queues().get(queue) {
                 self.suspend_consumers(&cell, node, ANY_EPOCH, turn);
             }
         }
@@ -80,14 +113,14 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         let now = turn.now;
-        if !self.remote.roll_calls.lock().connected(node, incarnation, now) {
+        if !self.roll_calls.lock().connected(node, incarnation, now) {
             return;
         }
-        self.remote.purges.forget_node(node);
+        self.purges.forget_node(node);
         self.suspend_node(node, turn);
-        for queue in self.remote.consumers.queues_of(node) {
-            let Some(cell) = self.queues.get(queue) else { continue };
-            self.with_queue(&cell, turn, |queue, fx| {
+        for queue in self.remote.consumers().queues_of(node) {
+            let Some(cell) = self.state.queues().get(queue) else { continue };
+            self.executor.with_queue(&cell, turn, |queue, fx| {
                 self.drop_unlisted(queue, node, &Roster::default(), now, fx);
             });
         }
@@ -102,15 +135,15 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         let now = turn.now;
-        self.with_queue(cell, turn, |queue, fx| {
-            let suspended = self.remote.consumers.suspend(cell.id, node, epoch);
+        self.executor.with_queue(cell, turn, |queue, fx| {
+            let suspended = self.remote.consumers().suspend(cell.id, node, epoch);
             if queue.is_stream() {
                 // A reader owns no messages, and resumes by its offset.
                 self.drop_unlisted(queue, node, &Roster::default(), now, fx);
                 return;
             }
             suspended.into_iter().for_each(|consumer| queue.suspend(consumer, now, fx));
-            self.remote.roll_calls.lock().expect(cell.id, node, now);
+            self.roll_calls.lock().expect(cell.id, node, now);
         });
         self.advance_roll_call(cell, turn);
     }
@@ -125,7 +158,7 @@ impl Node {
         now: Timestamp,
         fx: &mut Effects,
     ) -> Vec<ConsumerId> {
-        let subscribers = &self.remote.consumers;
+        let subscribers = self.remote.consumers();
         let is_listed = |id| roster.running.contains(&id) || roster.starting.contains(&id);
         requeue_released(
             queue,
@@ -151,21 +184,21 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         // A roster of another epoch says nothing of this one; the roll call is repeated.
-        let cell = self.queues.get(queue).filter(|_| epoch == self.epoch_of(queue));
+        let cell = self.state.queues().get(queue).filter(|_| epoch == self.peers.epoch_of(queue));
         let (Some(cell), now) = (cell, turn.now) else { return };
         // The frame may have overtaken the thread that applies the election.
         self.call_roll_if_elected(queue, now);
-        self.with_queue(&cell, turn, |queue, fx| {
+        self.executor.with_queue(&cell, turn, |queue, fx| {
             self.drop_unlisted(queue, from, roster, now, fx);
-            let subscribers = &self.remote.consumers;
+            let subscribers = self.remote.consumers();
             if roster.running.iter().all(|id| subscribers.is_attached(*id))
                 && subscribers.suspended(cell.id, from).is_empty()
             {
-                self.remote.roll_calls.lock().answered(cell.id, from);
+                self.roll_calls.lock().answered(cell.id, from);
             } else {
                 // If its consumers are still missing when their messages are released, it is
                 // asked to resume them.
-                self.remote.producers.turn_away(cell.id, from);
+                self.waiting.add(cell.id, from);
             }
             if roster.consumer_left {
                 queue.note_consumer_left(fx);
@@ -177,10 +210,10 @@ impl Node {
     /// Acts on a Raft command that says that a node's process has ended.
     pub(crate) fn note_fenced(&self, command: &ClusterCommand, now: Timestamp) {
         let ClusterCommand::Fence { node, lease_over, .. } = *command else { return };
-        let is_other = self.membership().is_some_and(|me| me.node != node);
+        let is_other = self.peers.membership().is_some_and(|me| me.node != node);
         // A fence does not wait for the lease only if the node's host refuses connections.
         if is_other && !lease_over && !self.peers.metadata().is_live(node) {
-            self.remote.roll_calls.lock().observe(node, PeerState::Stopped, now);
+            self.roll_calls.lock().observe(node, PeerState::Stopped, now);
         }
         self.review_roll_calls(now);
     }
@@ -188,54 +221,57 @@ impl Node {
     /// Repeats unanswered roll calls and applies their timeouts.
     pub(crate) fn review_roll_calls(&self, now: Timestamp) {
         self.observe_peers(now);
-        let queues = self.remote.roll_calls.lock().queues();
+        let queues = self.roll_calls.lock().queues();
         for queue in queues {
             let mut turn = Turn::new(now);
-            match self.queues.get(queue) {
+            match self.state.queues().get(queue) {
                 Some(cell) => self.review_roll_call(&cell, &mut turn),
-                None => self.remote.roll_calls.lock().forget(queue),
+                None => self.roll_calls.lock().forget(queue),
             }
-            self.finish(&mut turn);
+            self.state.finish(&mut turn);
         }
     }
 
     fn observe_peers(&self, now: Timestamp) {
-        let Some(me) = self.membership() else { return };
-        let mut nodes = self.remote.roll_calls.lock().peers();
-        let states: Vec<_> = self.with_metadata(|metadata| {
+        let Some(me) = self.peers.membership() else { return };
+        let mut nodes = self.roll_calls.lock().peers();
+        let states: Vec<_> = self.peers.with_metadata(|metadata| {
             nodes.retain(|node| metadata.is_forgotten(*node));
             let members = metadata.nodes().filter(|(node, _)| *node != me.node);
-            let forgotten = nodes.into_iter().map(|node| (node, NodeState::Stopped));
+            let forgotten = nodes.into_iter().map(|node| (node, Liveness::Stopped));
             members.map(|(node, record)| (node, record.state)).chain(forgotten).collect()
         });
         for (node, state) in states {
             let state = match state {
-                NodeState::Stopped => PeerState::Stopped,
-                NodeState::Fenced => PeerState::Fenced,
-                _ if self.remote.is_linked(node) => PeerState::Linked,
+                Liveness::Stopped => PeerState::Stopped,
+                Liveness::Fenced => PeerState::Fenced,
+                _ if self.peers.is_linked(node) => PeerState::Linked,
                 _ => PeerState::Unlinked,
             };
-            self.remote.roll_calls.lock().observe(node, state, now);
+            self.roll_calls.lock().observe(node, state, now);
         }
     }
 
     fn review_roll_call(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
-        let (id, epoch, now) = (cell.id, self.epoch_of(cell.id), turn.now);
-        let peers_answer = self.uses_rosters();
-        self.with_queue(cell, turn, |queue, fx| {
-            let steps = self.remote.roll_calls.lock().steps(id, peers_answer, now);
+        let (id, epoch, now) = (cell.id, self.peers.epoch_of(cell.id), turn.now);
+        let peers_answer = self.peers.uses_rosters();
+        self.executor.with_queue(cell, turn, |queue, fx| {
+            let steps = self.roll_calls.lock().steps(id, peers_answer, now);
             for (node, step) in steps {
                 match step {
-                    Step::Ask => self.send_event(node, ProxyEvent::RollCall { queue: id, epoch }),
+                    Step::Ask => {
+                        self.peers.send_event(node, ProxyEvent::RollCall { queue: id, epoch })
+                    }
                     Step::Release => {
-                        let released = self.remote.consumers.release((id, node), &[], |_| false);
+                        let released = self.remote.consumers().release((id, node), &[], |_| false);
                         requeue_released(queue, released, now, fx);
-                        self.notify_waiting(id);
+                        self.waiting.notify(id);
                     }
                     Step::GiveUp => {
                         for consumer in self.drop_unlisted(queue, node, &Roster::default(), now, fx)
                         {
-                            self.send_event(node, ProxyEvent::Cancelled { queue: id, consumer });
+                            self.peers
+                                .send_event(node, ProxyEvent::Cancelled { queue: id, consumer });
                         }
                     }
                 }
@@ -247,8 +283,8 @@ impl Node {
     /// Brings the queue in line with its roll call, and admits the consumers that had to wait.
     fn advance_roll_call(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
         let now = turn.now;
-        let has_gathered = self.with_queue(cell, turn, |queue, fx| {
-            let mut calls = self.remote.roll_calls.lock();
+        let has_gathered = self.executor.with_queue(cell, turn, |queue, fx| {
+            let mut calls = self.roll_calls.lock();
             let was_gathering = calls.is_gathering(cell.id);
             let wait = calls.advance(cell.id, now);
             let has_gathered = was_gathering && !calls.is_gathering(cell.id);
@@ -264,15 +300,23 @@ impl Node {
     /// Starts deliveries that waited for a consumer that has now resumed.
     pub(crate) fn after_resume(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
         self.advance_roll_call(cell, turn);
-        self.poll_replica(cell, turn);
+        self.executor.poll_replica(cell, turn);
     }
 
     /// A consumer has resumed, so a new leader need not wait for its messages to be settled.
     pub(crate) fn note_resumed(&self, cell: &QueueCell, adopted: &[SeqRange], was_active: bool) {
         note_accounted(cell, adopted.iter().copied());
         if was_active {
-            self.remote.roll_calls.lock().active_resumed(cell.id);
+            self.roll_calls.lock().active_resumed(cell.id);
         }
+    }
+
+    /// Forgets the remote consumers of a queue that is deleted or led elsewhere, and returns
+    /// their nodes.
+    pub(crate) fn forget_consumers(&self, queue: QueueId) -> BTreeSet<NodeId> {
+        self.roll_calls.lock().forget(queue);
+        self.purges.forget_queue(queue);
+        self.remote.consumers().forget_queue(queue)
     }
 }
 

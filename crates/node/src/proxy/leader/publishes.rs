@@ -1,6 +1,7 @@
 //! Takes numbered publishes into a queue that this node leads, and skips those that are resent.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use leveret_cluster::ids::{NodeId, ProducerId};
 use leveret_cluster::replication::PublishRange;
@@ -12,9 +13,25 @@ use leveret_engine::{
 };
 use smallvec::SmallVec;
 
-use crate::node::Node;
-use crate::remote::{Admitted, Gap};
-use crate::state::{QueueCell, Turn, node_of_id, producer_channel};
+use super::waiting::WaitingOrigins;
+use crate::executor::QueueExecutor;
+use crate::proxy::confirms::ConfirmRelay;
+use crate::proxy::table::ProxyTable;
+use crate::remote::{Admitted, Gap, RemoteClients};
+use crate::replication::ReplicaManager;
+use crate::state::{NodeState, Peers, QueueCell, Turn, node_of_id, producer_channel};
+
+/// Enqueues the publishes of producers exactly once.
+pub(crate) struct PublishReceiver {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    remote: Arc<RemoteClients>,
+    executor: Arc<QueueExecutor>,
+    replicas: Arc<ReplicaManager>,
+    proxies: Arc<ProxyTable>,
+    confirms: Arc<ConfirmRelay>,
+    waiting: Arc<WaitingOrigins>,
+}
 
 /// What became of publishes that reached this node.
 enum Receipt {
@@ -26,7 +43,28 @@ enum Receipt {
     NotLeader,
 }
 
-impl Node {
+impl PublishReceiver {
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        remote: &Arc<RemoteClients>,
+        executor: &Arc<QueueExecutor>,
+        replicas: &Arc<ReplicaManager>,
+        proxies: &Arc<ProxyTable>,
+        confirms: &Arc<ConfirmRelay>,
+        waiting: &Arc<WaitingOrigins>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            remote: Arc::clone(remote),
+            executor: Arc::clone(executor),
+            replicas: Arc::clone(replicas),
+            proxies: Arc::clone(proxies),
+            confirms: Arc::clone(confirms),
+            waiting: Arc::clone(waiting),
+        })
+    }
+
     pub(super) fn handle_publish(
         &self,
         from: NodeId,
@@ -58,25 +96,25 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         let (n, now) = (block.len(), turn.now);
-        let Some(cell) = self.queues.get(queue) else {
+        let Some(cell) = self.state.queues().get(queue) else {
             let outcome = ConfirmOutcome::Accepted;
-            return self.send_confirm((queue, session), (first, n), outcome, turn);
+            return self.confirms.send_confirm((queue, session), (first, n), outcome, turn);
         };
         let key = (queue, session);
-        let taken = self.with_queue(&cell, turn, |queue, fx| {
+        let taken = self.executor.with_queue(&cell, turn, |queue, fx| {
             if !queue.is_leader() {
                 // Under the queue's lock: it cannot begin to lead before this is noted.
                 self.note_not_leader(from, queue.id());
                 return Receipt::NotLeader;
             }
-            let known = self.logged_producer_state(&cell, session);
-            match self.remote.producers.admit(key, (after, first, n), known) {
+            let known = self.replicas.logged_producer_state(&cell, session);
+            match self.remote.producers().admit(key, (after, first, n), known) {
                 Ok(Admitted { fresh, answers }) => {
                     for numbers in fresh {
                         let part = part_of(&mut block, first, &numbers);
                         publish_numbered(queue, &cell, (session, numbers.start), part, now, fx);
                     }
-                    self.store_position(&cell, session, fx);
+                    self.remote.positions().store_position(&cell, session, fx);
                     Receipt::In(answers)
                 }
                 Err(Gap) => Receipt::Missing,
@@ -85,11 +123,11 @@ impl Node {
         match (taken, from) {
             (Receipt::In(answers), _) => {
                 for (first, n, outcome) in answers {
-                    self.send_confirm(key, (first, n), outcome, turn);
+                    self.confirms.send_confirm(key, (first, n), outcome, turn);
                 }
             }
             (Receipt::Missing, Some(node)) => {
-                self.send_event(node, ProxyEvent::Missing { queue, session })
+                self.peers.send_event(node, ProxyEvent::Missing { queue, session })
             }
             (Receipt::NotLeader, _) | (Receipt::Missing, None) => {}
         }
@@ -97,8 +135,8 @@ impl Node {
 
     /// Whoever publishes is to begin again when the queue here leads.
     fn note_not_leader(&self, from: Option<NodeId>, queue: QueueId) {
-        match (from, self.remote.proxy(queue)) {
-            (Some(node), _) => self.remote.producers.turn_away(queue, node),
+        match (from, self.proxies.get(queue)) {
+            (Some(node), _) => self.waiting.add(queue, node),
             (None, Some(proxy)) => proxy.state.lock().awaits_leader = true,
             (None, None) => {}
         }
@@ -106,9 +144,9 @@ impl Node {
 
     /// A session will not publish to a queue any more that this node leads: nothing of it is remembered.
     pub(crate) fn end_producer(&self, queue: QueueId, session: ProducerId, turn: &mut Turn<'_>) {
-        self.forget_position(queue, session);
-        if let Some(cell) = self.queues.get(queue) {
-            self.end_logged_producer(&cell, session, turn);
+        self.remote.positions().forget_position(queue, session);
+        if let Some(cell) = self.state.queues().get(queue) {
+            self.replicas.end_logged_producer(&cell, session, turn);
         }
     }
 }

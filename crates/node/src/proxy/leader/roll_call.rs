@@ -14,20 +14,20 @@ use crate::state::IdMap;
 
 /// How long a new leader holds deliveries and new consumers back for the rosters of live nodes.
 /// After that, messages that a late consumer holds may be redelivered to others.
-pub(super) const GATHER_MS: u64 = 1_000;
+const GATHER_MS: u64 = 1_000;
 
 /// How long an unreachable node keeps its unacknowledged messages before they are requeued.
-pub(super) const RELEASE_MS: u64 = 5_000;
+const RELEASE_MS: u64 = 5_000;
 
 /// How long a fenced node keeps its consumers. A node closes its client connections after ten
 /// seconds without a lease, so none of them is connected by then.
-pub(super) const FENCED_MS: u64 = 12_000;
+const FENCED_MS: u64 = 12_000;
 
 /// How long a live but unreachable node keeps its consumers. It has cancelled them by then.
-pub(super) const UNREACHABLE_MS: u64 = WAIT_MS + 10_000;
+const UNREACHABLE_MS: u64 = WAIT_MS + 10_000;
 
 /// How long a connected node has to subscribe again at feature level 0, which has no rosters.
-pub(super) const NO_ROSTER_MS: u64 = 10_000;
+const NO_ROSTER_MS: u64 = 10_000;
 
 /// Another node, as the metadata and the transport show it now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

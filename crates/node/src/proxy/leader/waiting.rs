@@ -1,17 +1,47 @@
 //! The nodes whose requests a queue's leader could not serve yet. They resend when notified.
 
+use std::sync::Arc;
+
+use leveret_cluster::ids::NodeId;
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::QueueId;
+use parking_lot::Mutex;
+use smallvec::SmallVec;
 
-use crate::node::Node;
+use crate::state::{IdMap, NodeState, Peers};
 
-impl Node {
+/// The origin nodes to notify once this node can serve a queue.
+pub(crate) struct WaitingOrigins {
+    peers: Arc<Peers>,
+    nodes: Mutex<IdMap<QueueId, SmallVec<[NodeId; 2]>>>,
+}
+
+impl WaitingOrigins {
+    pub(super) fn new(state: &Arc<NodeState>) -> Arc<Self> {
+        Arc::new(Self { peers: Arc::clone(state.peers()), nodes: Mutex::default() })
+    }
+
     /// Tells those who asked for a queue too early that this node leads it, if it does.
-    pub(crate) fn notify_waiting(&self, queue: QueueId) {
-        if self.leads(queue) {
-            for node in self.remote.producers.call_back(queue) {
-                self.send_event(node, ProxyEvent::Leads { queue });
+    pub(crate) fn notify(&self, queue: QueueId) {
+        if self.peers.leads(queue) {
+            let nodes = self.nodes.lock().remove(&queue).unwrap_or_default();
+            for node in nodes {
+                self.peers.send_event(node, ProxyEvent::Leads { queue });
             }
         }
+    }
+
+    /// Records that this node could not serve a request of `node` for a queue.
+    pub(crate) fn add(&self, queue: QueueId, node: NodeId) {
+        let mut waiting = self.nodes.lock();
+        let nodes = waiting.entry(queue).or_default();
+        if !nodes.contains(&node) {
+            nodes.push(node);
+        }
+    }
+
+    /// Forgets the nodes that wait for a deleted queue.
+    pub(crate) fn forget(&self, queue: QueueId) {
+        self.nodes.lock().remove(&queue);
     }
 }

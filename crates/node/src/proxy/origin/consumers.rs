@@ -12,11 +12,44 @@ use leveret_engine::{
 };
 use leveret_frontend::Event;
 
-use crate::node::Node;
-use crate::proxy::table::QueueProxy;
-use crate::state::{Leads, ProxyConsumer, QueueCell, Ready, Source, Turn, row};
+use crate::events::Events;
+use crate::executor::QueueExecutor;
+use crate::proxy::leader::LeaderProxy;
+use crate::proxy::table::{ProxyTable, QueueProxy};
+use crate::remote::RemoteClients;
+use crate::state::{Leads, NodeState, Peers, ProxyConsumer, QueueCell, Ready, Source, Turn, row};
 
-impl Node {
+/// Serves the local consumers of queues that another node leads.
+pub(crate) struct ProxyConsumers {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    events: Arc<Events>,
+    remote: Arc<RemoteClients>,
+    executor: Arc<QueueExecutor>,
+    proxies: Arc<ProxyTable>,
+    leader: Arc<LeaderProxy>,
+}
+
+impl ProxyConsumers {
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        events: &Arc<Events>,
+        remote: &Arc<RemoteClients>,
+        executor: &Arc<QueueExecutor>,
+        proxies: &Arc<ProxyTable>,
+        leader: &Arc<LeaderProxy>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            events: Arc::clone(events),
+            remote: Arc::clone(remote),
+            executor: Arc::clone(executor),
+            proxies: Arc::clone(proxies),
+            leader: Arc::clone(leader),
+        })
+    }
+
     /// The queue of a consumer is deleted. One that has not been answered yet is cancelled after that.
     pub(super) fn cancel_with_queue(&self, consumer: &ProxyConsumer, turn: &mut Turn<'_>) {
         consumer.release_unacked();
@@ -30,7 +63,7 @@ impl Node {
     pub(super) fn notify_cancelled(&self, consumer: &ProxyConsumer, turn: &mut Turn<'_>) {
         let ProxyConsumer { queue_name, spec, handle, .. } = consumer;
         handle.mailbox.post(Event::Cancelled { channel: spec.channel, consumer: spec.id });
-        self.publish_client_event(handle, turn, |client| {
+        self.events.publish_client_event(handle, turn, |client| {
             client.cancelled_by_broker(queue_name, spec)
         });
     }
@@ -46,17 +79,18 @@ impl Node {
         let (queue, id) = (consumer.queue, consumer.spec.id);
         if let Some(leader) = taken.leader {
             if let Some(range) = taken.ack {
-                if let Some(proxy) = self.remote.proxy(queue) {
+                if let Some(proxy) = self.proxies.get(queue) {
                     proxy.state.lock().note_acked([range]);
                 }
                 let done = SettledRange { consumer: Some(id), range, how: SettleAction::Ack };
-                self.send_request(leader, ProxyRequest::Settle { queue, settles: vec![done] });
+                self.peers
+                    .send_request(leader, ProxyRequest::Settle { queue, settles: vec![done] });
             }
             if taken.is_held_up {
-                self.send_request(leader, ProxyRequest::HeldUp { queue, consumer: id });
+                self.peers.send_request(leader, ProxyRequest::HeldUp { queue, consumer: id });
             }
             if let Some(bytes) = taken.room {
-                self.send_request(leader, ProxyRequest::Room { queue, consumer: id, bytes });
+                self.peers.send_request(leader, ProxyRequest::Room { queue, consumer: id, bytes });
             }
         }
         taken.more
@@ -64,7 +98,7 @@ impl Node {
 
     /// Whether the leader of a consumer's queue can be asked for the last that it has for it.
     pub(crate) fn is_served(&self, consumer: &ProxyConsumer) -> bool {
-        consumer.attached_to().is_some_and(|leader| self.remote.is_linked(leader))
+        consumer.attached_to().is_some_and(|leader| self.peers.is_linked(leader))
     }
 
     /// Cancels a consumer and returns what its client is handed before it is told: what has come for it, unless its channel ends,
@@ -76,7 +110,7 @@ impl Node {
         turn: &mut Turn<'_>,
     ) -> Vec<Delivery> {
         if consumer.is_announced() && !consumer.is_cancelled() {
-            self.consumer_cancelled(
+            self.events.consumer_cancelled(
                 &consumer.handle,
                 (consumer.queue, &consumer.spec),
                 hand_over,
@@ -97,11 +131,11 @@ impl Node {
     }
 
     /// Cancels a consumer. What its client did not take goes back.
-    pub(crate) fn cancel_consumer(&self, consumer: &ProxyConsumer, hand_over: HandOver) {
+    pub(super) fn cancel_consumer(&self, consumer: &ProxyConsumer, hand_over: HandOver) {
         let (queue, id) = (consumer.queue, consumer.spec.id);
         let leader = consumer.attached_to();
         let (untaken, is_done) = consumer.cancel();
-        if let Some(proxy) = self.remote.proxy(queue) {
+        if let Some(proxy) = self.proxies.get(queue) {
             let mut state = proxy.state.lock();
             state.consumer_left |= leader.is_none() && consumer.is_announced();
             if is_done {
@@ -109,7 +143,7 @@ impl Node {
             }
         }
         if let Some(leader) = leader {
-            self.send_request(
+            self.peers.send_request(
                 leader,
                 ProxyRequest::Cancel { queue, consumer: id, untaken, hand_over },
             );
@@ -125,16 +159,16 @@ impl Node {
         delivery: Delivery,
     ) {
         let range = SeqRange { first: delivery.first_seq, n: delivery.n };
-        let Some(consumer) = self.proxy_consumer(queue, id).filter(|known| !known.is_cancelled())
+        let Some(consumer) = self.proxies.consumer(queue, id).filter(|known| !known.is_cancelled())
         else {
-            if self.leader_of(queue) != Leads::There(from) {
+            if self.peers.leader_of(queue) != Leads::There(from) {
                 // The consumer may have moved to the new leader, and a cancel could make the
                 // old one delete the queue. It drops its consumers when it learns of the change.
                 return;
             }
             // It was cancelled while this was on its way, or before its leader knew that it leads.
             let (untaken, hand_over) = (vec![range], HandOver::AtOnce);
-            return self.send_request(
+            return self.peers.send_request(
                 from,
                 ProxyRequest::Cancel { queue, consumer: id, untaken, hand_over },
             );
@@ -146,7 +180,7 @@ impl Node {
         }
         if let Some(range) = arrived.back {
             let done = SettledRange { consumer: Some(id), range, how: SettleAction::Requeue };
-            self.send_request(from, ProxyRequest::Settle { queue, settles: vec![done] });
+            self.peers.send_request(from, ProxyRequest::Settle { queue, settles: vec![done] });
         }
     }
 
@@ -160,7 +194,7 @@ impl Node {
         fx: &mut Effects,
     ) -> Result<(), BrokerError> {
         let spec = consumer.local_spec();
-        let Some(proxy) = self.remote.proxy(cell.id).filter(|_| consumer.is_announced()) else {
+        let Some(proxy) = self.proxies.get(cell.id).filter(|_| consumer.is_announced()) else {
             return queue.consume(spec, now, fx);
         };
         let (mut state, was_active) = (proxy.state.lock(), consumer.was_active());
@@ -170,7 +204,7 @@ impl Node {
         let adopted = queue.resume(spec, resumed, now, fx)?;
         adopted.iter().for_each(|range| _ = state.earlier.remove(row(*range)));
         drop(state);
-        self.note_resumed(cell, &adopted, was_active);
+        self.leader.roll_call().note_resumed(cell, &adopted, was_active);
         Ok(())
     }
 
@@ -179,19 +213,19 @@ impl Node {
         // Locked while it is sent, so that no consumer starts or ends in between.
         let mut state = proxy.state.lock();
         let ask = ProxyRequest::Roster { queue: proxy.id, roster: state.roster() };
-        self.send_frame(leader, Frame::Ask(epoch, ask));
+        self.peers.send_frame(leader, Frame::Ask(epoch, ask));
     }
 
     /// Answers a roll call. While consumers have yet to move to that leader, the move answers it.
     pub(super) fn answer_roll_call(&self, from: NodeId, queue: QueueId, epoch: Epoch) {
-        let _held = self.lock_consumers();
-        let cell = self.queues.get(queue);
+        let _held = self.proxies.lock_consumers();
+        let cell = self.state.queues().get(queue);
         if cell.is_some_and(|cell| cell.queue.lock().consumers().next().is_some()) {
             return;
         }
-        let Some(proxy) = self.remote.proxy(queue) else {
+        let Some(proxy) = self.proxies.get(queue) else {
             let ask = ProxyRequest::Roster { queue, roster: Roster::default() };
-            return self.send_frame(from, Frame::Ask(epoch, ask));
+            return self.peers.send_frame(from, Frame::Ask(epoch, ask));
         };
         // Otherwise acks that the leader has not seen may still wait here.
         let is_followed = proxy.state.lock().followed == Some((Leads::There(from), epoch));
@@ -202,26 +236,28 @@ impl Node {
 
     /// Consumers of this node's clients whose queue is led elsewhere from now on.
     pub(crate) fn move_consumers(&self, queue: QueueId, turn: &mut Turn<'_>) {
-        let Some(cell) = self.queues.get(queue) else { return };
-        let _held = self.lock_consumers();
-        let (name, active, specs, taken) = self.with_queue(&cell, turn, |queue, _| {
-            let mut taken = self.remote.locally_unacked(queue.id(), queue.unacked_ranges());
+        let Some(cell) = self.state.queues().get(queue) else { return };
+        let _held = self.proxies.lock_consumers();
+        let (name, active, specs, taken) = self.executor.with_queue(&cell, turn, |queue, _| {
+            let mut taken =
+                self.remote.consumers().locally_unacked(queue.id(), queue.unacked_ranges());
             let left = cell.replica.lock().as_mut().map(|copy| copy.take_local_unacked());
             left.iter().flat_map(RangeSet::iter).for_each(|range| taken.insert(range));
             let active = queue.consumers().find(|view| view.active).map(|view| view.spec.id);
             (Arc::clone(queue.name()), active, queue.detach_consumers(), taken)
         });
-        let own = specs.into_iter().filter(|spec| !self.is_foreign(spec.channel.connection.0));
+        let own =
+            specs.into_iter().filter(|spec| !self.peers.is_foreign(spec.channel.connection.0));
         let moved: Vec<_> = own
             .filter_map(|spec| {
-                let handle = self.connections.get(spec.channel.connection)?;
+                let handle = self.state.connections().get(spec.channel.connection)?;
                 handle.note_proxied(queue);
                 let (named, was_active) = ((queue, Arc::clone(&name)), active == Some(spec.id));
                 Some(Arc::new(ProxyConsumer::from_local(named, spec, handle, was_active)))
             })
             .collect();
         if !moved.is_empty() || !taken.is_empty() {
-            let proxy = self.remote.proxy_or_new(queue);
+            let proxy = self.proxies.get_or_create(queue);
             let known = moved.into_iter().map(|consumer| (consumer.spec.id, consumer));
             let mut state = proxy.state.lock();
             state.leader = Some(Leads::Here);
@@ -239,11 +275,11 @@ impl Node {
         id: ConsumerId,
         turn: &mut Turn<'_>,
     ) {
-        let Some(consumer) = self.proxy_consumer(queue, id) else { return };
+        let Some(consumer) = self.proxies.consumer(queue, id) else { return };
         if consumer.attached_to() != Some(from) || consumer.is_cancelled() {
             return;
         }
-        if let Some(proxy) = self.remote.proxy(queue) {
+        if let Some(proxy) = self.proxies.get(queue) {
             proxy.state.lock().drop_consumer(id);
         }
         consumer.cancel();

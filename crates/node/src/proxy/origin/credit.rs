@@ -17,10 +17,20 @@ use leveret_cluster::ids::NodeId;
 use leveret_cluster::wire::proxy::ProxyRequest;
 use leveret_engine::{ChannelCredit, ConsumerId, QueueId};
 
-use crate::node::Node;
-use crate::state::{ProxyConsumer, Ready, Source, Turn};
+use crate::proxy::table::ProxyTable;
+use crate::state::{NodeState, Peers, ProxyConsumer, Ready, Source, Turn};
 
-impl Node {
+/// Keeps queue leaders informed of the prefetch limit that a channel's consumers share.
+pub(crate) struct CreditForwarder {
+    peers: Arc<Peers>,
+    proxies: Arc<ProxyTable>,
+}
+
+impl CreditForwarder {
+    pub(super) fn new(state: &Arc<NodeState>, proxies: &Arc<ProxyTable>) -> Arc<Self> {
+        Arc::new(Self { peers: Arc::clone(state.peers()), proxies: Arc::clone(proxies) })
+    }
+
     /// A consumer shares the credit of its channel from now on.
     pub(crate) fn share_credit(&self, consumer: &ProxyConsumer, credit: Arc<ChannelCredit>) {
         consumer.share(credit);
@@ -37,11 +47,11 @@ impl Node {
     }
 
     fn send_credit(&self, consumer: &ProxyConsumer) {
-        let Some(proxy) = self.remote.proxy(consumer.queue) else { return };
+        let Some(proxy) = self.proxies.get(consumer.queue) else { return };
         // It must not overtake what is being put back, or the consumer would be left out for ever.
         let _state = proxy.state.lock();
         if let Some((leader, limit)) = consumer.attached_to().zip(consumer.channel_limit()) {
-            self.send_request(
+            self.peers.send_request(
                 leader,
                 ProxyRequest::Credit { queue: proxy.id, consumer: consumer.spec.id, limit },
             );
@@ -50,10 +60,10 @@ impl Node {
 
     /// Tells leaders again what is held up, since somebody else may wait by now. To be called now and then.
     pub(crate) fn resend_held_up(&self) {
-        for proxy in self.remote.all_proxies() {
+        for proxy in self.proxies.all() {
             for consumer in proxy.state.lock().consumers.values().filter(|it| it.is_held_up()) {
                 if let Some(leader) = consumer.attached_to() {
-                    self.send_request(
+                    self.peers.send_request(
                         leader,
                         ProxyRequest::HeldUp { queue: proxy.id, consumer: consumer.spec.id },
                     );
@@ -64,12 +74,12 @@ impl Node {
 
     /// The leader wants back what is held up for a consumer.
     pub(super) fn handle_recall(&self, leader: NodeId, queue: QueueId, consumer: ConsumerId) {
-        let Some(proxy) = self.remote.proxy(queue) else { return };
+        let Some(proxy) = self.proxies.get(queue) else { return };
         let state = proxy.state.lock();
         let held = state.consumers.get(&consumer).and_then(|known| known.recall(leader));
         if let Some((untaken, bytes)) = held {
-            self.send_request(leader, ProxyRequest::PutBack { queue, consumer, untaken });
-            self.send_request(leader, ProxyRequest::Room { queue, consumer, bytes });
+            self.peers.send_request(leader, ProxyRequest::PutBack { queue, consumer, untaken });
+            self.peers.send_request(leader, ProxyRequest::Room { queue, consumer, bytes });
         }
     }
 }

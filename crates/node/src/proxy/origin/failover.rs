@@ -6,18 +6,62 @@ use std::sync::Arc;
 use leveret_cluster::ids::Epoch;
 use leveret_engine::{QueueId, Timestamp};
 
-use super::requests::{PendingRequest, RequestKind};
-use crate::node::Node;
+use super::consumers::ProxyConsumers;
+use super::publishing::PublishForwarder;
+use super::requests::{PendingRequest, RequestKind, RequestTable, Requester};
+use super::settling::SettleForwarder;
+use crate::executor::QueueExecutor;
+use crate::proxy::leader::LeaderProxy;
 use crate::proxy::settlements::requeued;
-use crate::proxy::table::QueueProxy;
-use crate::state::{Leads, ProxyConsumer, Turn, row};
+use crate::proxy::table::{ProxyTable, QueueProxy};
+use crate::state::{Leads, NodeState, Peers, ProxyConsumer, Turn, row};
 
-impl Node {
+/// Resynchronizes each proxy with its queue's leader, and gives up when no leader is reachable.
+pub(crate) struct OriginFailover {
+    pub(super) state: Arc<NodeState>,
+    pub(super) peers: Arc<Peers>,
+    executor: Arc<QueueExecutor>,
+    pub(super) proxies: Arc<ProxyTable>,
+    leader: Arc<LeaderProxy>,
+    pub(super) open_requests: Arc<RequestTable>,
+    publishes: Arc<PublishForwarder>,
+    pub(super) consumers: Arc<ProxyConsumers>,
+    settles: Arc<SettleForwarder>,
+    pub(super) requests: Arc<Requester>,
+}
+
+impl OriginFailover {
+    #[expect(clippy::too_many_arguments, reason = "one for each lower owner that it calls")]
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        executor: &Arc<QueueExecutor>,
+        proxies: &Arc<ProxyTable>,
+        leader: &Arc<LeaderProxy>,
+        open_requests: &Arc<RequestTable>,
+        publishes: &Arc<PublishForwarder>,
+        consumers: &Arc<ProxyConsumers>,
+        settles: &Arc<SettleForwarder>,
+        requests: &Arc<Requester>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            executor: Arc::clone(executor),
+            proxies: Arc::clone(proxies),
+            leader: Arc::clone(leader),
+            open_requests: Arc::clone(open_requests),
+            publishes: Arc::clone(publishes),
+            consumers: Arc::clone(consumers),
+            settles: Arc::clone(settles),
+            requests: Arc::clone(requests),
+        })
+    }
+
     /// The record of a queue has changed: if it is led in another reign than before, whoever works with it goes on with its
     /// present leader.
     pub(crate) fn follow_leader(&self, queue: QueueId, now: Timestamp) {
-        let reign = Some(self.leader_and_epoch(queue));
-        let proxy = self.remote.proxy(queue).filter(|proxy| {
+        let reign = Some(self.peers.leader_and_epoch(queue));
+        let proxy = self.proxies.get(queue).filter(|proxy| {
             let state = proxy.state.lock();
             state.followed != reign || state.awaits_leader
         });
@@ -26,7 +70,7 @@ impl Node {
 
     /// Whoever works with a queue goes on with its present leader.
     pub(crate) fn resume_queue(&self, queue: QueueId, now: Timestamp) {
-        self.resume_with(self.remote.proxy(queue).as_deref(), queue, now);
+        self.resume_with(self.proxies.get(queue).as_deref(), queue, now);
     }
 
     fn resume_with(&self, proxy: Option<&QueueProxy>, queue: QueueId, now: Timestamp) {
@@ -34,19 +78,19 @@ impl Node {
         if let Some(proxy) = proxy {
             self.resync(proxy, &mut turn);
         }
-        self.notify_waiting(queue);
-        self.finish(&mut turn);
+        self.leader.waiting().notify(queue);
+        self.state.finish(&mut turn);
     }
 
     /// A queue has another leader, the same one in another reign, or the connection to it is new: publishes that are not
     /// settled, consumers and questions go to it, in this order.
     pub(crate) fn resync(&self, proxy: &QueueProxy, turn: &mut Turn<'_>) {
-        if self.is_deleted(proxy.id) {
+        if self.state.is_deleted(proxy.id) {
             // Its leader may not know yet, and is to find its consumers when it does.
-            return self.end_if_deleted(proxy, turn);
+            return self.requests.end_if_deleted(proxy, turn);
         }
-        let _held = self.lock_consumers();
-        let (leads, epoch) = self.leader_and_epoch(proxy.id);
+        let _held = self.proxies.lock_consumers();
+        let (leads, epoch) = self.peers.leader_and_epoch(proxy.id);
         let mut cancelled = Vec::new();
         let (consumers, late, ended) = {
             let mut state = proxy.state.lock();
@@ -92,16 +136,16 @@ impl Node {
             let late = if leads == Leads::Nobody { Vec::new() } else { state.take_late() };
             (consumers, late, std::mem::take(&mut state.ended))
         };
-        self.settle_late(proxy.id, leads, late, turn);
-        self.send_waiting(proxy, turn);
-        self.end_producers_late(proxy.id, ended, turn);
+        self.settles.settle_late(proxy.id, leads, late, turn);
+        self.publishes.send_waiting(proxy, turn);
+        self.publishes.end_producers_late(proxy.id, ended, turn);
         // Not those that are asked only now.
-        let open = self.remote.requests.of_queue(proxy.id);
+        let open = self.open_requests.of_queue(proxy.id);
         self.attach(proxy.id, leads, consumers, turn);
-        self.send_open(proxy.id, open, turn);
+        self.requests.send_open(proxy.id, open, turn);
         self.report_consumers(proxy, (leads, epoch), turn);
         for consumer in cancelled {
-            self.notify_cancelled(&consumer, turn);
+            self.consumers.notify_cancelled(&consumer, turn);
         }
     }
 
@@ -113,17 +157,17 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         if let Leads::There(leader) = leads {
-            if self.uses_rosters() && self.remote.is_linked(leader) {
-                self.send_roster(proxy, leader, epoch);
+            if self.peers.uses_rosters() && self.peers.is_linked(leader) {
+                self.consumers.send_roster(proxy, leader, epoch);
             }
             return;
         }
         let consumer_left = std::mem::take(&mut proxy.state.lock().consumer_left);
         if consumer_left
             && leads == Leads::Here
-            && let Some(cell) = self.queues.get(proxy.id)
+            && let Some(cell) = self.state.queues().get(proxy.id)
         {
-            self.with_queue(&cell, turn, |queue, fx| queue.note_consumer_left(fx));
+            self.executor.with_queue(&cell, turn, |queue, fx| queue.note_consumer_left(fx));
         }
     }
 
@@ -135,7 +179,7 @@ impl Node {
         consumers: Vec<Arc<ProxyConsumer>>,
         turn: &mut Turn<'_>,
     ) {
-        let asked = self.remote.requests.consumers(queue);
+        let asked = self.open_requests.consumers(queue);
         for consumer in consumers {
             consumer.attach(None);
             if asked.contains(&consumer.spec.id) {
@@ -146,19 +190,19 @@ impl Node {
                 Leads::There(_) => {
                     let (channel, handle) = (consumer.spec.channel, Arc::clone(&consumer.handle));
                     let kind = RequestKind::Consume { consumer, channel };
-                    self.request(PendingRequest { queue, handle, kind }, turn.now);
+                    self.requests.send(PendingRequest { queue, handle, kind }, turn.now);
                 }
                 Leads::Here => {
                     let now = turn.now;
-                    let is_taken = self.queues.get(queue).is_some_and(|cell| {
-                        let taken = self.with_queue(&cell, turn, |queue, fx| {
-                            self.consume_locally((&cell, queue), &consumer, now, fx)
+                    let is_taken = self.state.queues().get(queue).is_some_and(|cell| {
+                        let taken = self.executor.with_queue(&cell, turn, |queue, fx| {
+                            self.consumers.consume_locally((&cell, queue), &consumer, now, fx)
                         });
-                        self.after_resume(&cell, turn);
+                        self.leader.roll_call().after_resume(&cell, turn);
                         taken.is_ok()
                     });
-                    if !is_taken || self.is_deleted(queue) {
-                        self.notify_cancelled(&consumer, turn);
+                    if !is_taken || self.state.is_deleted(queue) {
+                        self.consumers.notify_cancelled(&consumer, turn);
                     }
                 }
                 Leads::Nobody => {}

@@ -8,10 +8,20 @@ use leveret_engine::drops::DropCause;
 use leveret_engine::{Block, ConnectionId, PublishBatch, QueueId, QueueMeta, Timestamp};
 use smallvec::SmallVec;
 
-use crate::node::Node;
+use crate::proxy::leader::LeaderProxy;
 use crate::proxy::producer::{Producer, PublishRun};
-use crate::proxy::table::{ProxyState, QueueProxy};
-use crate::state::{ConnectionHandle, Leads, Membership, QueueCell, Sender, Turn, first_id};
+use crate::proxy::table::{ProxyState, ProxyTable, QueueProxy};
+use crate::state::{
+    ConnectionHandle, Leads, Membership, NodeState, Peers, QueueCell, Sender, Turn, first_id,
+};
+
+/// Numbers the publishes of local clients and sends them to the queue's leader, in order.
+pub(crate) struct PublishForwarder {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    proxies: Arc<ProxyTable>,
+    leader: Arc<LeaderProxy>,
+}
 
 /// What is to be done with publishes that wait.
 enum NextSend {
@@ -23,18 +33,32 @@ enum NextSend {
     Here(SmallVec<[PublishRun; 1]>),
 }
 
-impl Node {
+impl PublishForwarder {
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        proxies: &Arc<ProxyTable>,
+        leader: &Arc<LeaderProxy>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            proxies: Arc::clone(proxies),
+            leader: Arc::clone(leader),
+        })
+    }
+
     /// Hands publishes to the leader of a queue, now or when there is one.
-    pub(crate) fn publish_proxied(
+    /// Returns the queue's proxy; a standalone node has none.
+    pub(super) fn forward(
         &self,
         queue: QueueId,
         publisher: Option<&Arc<ConnectionHandle>>,
         incoming: PublishBatch,
         turn: &mut Turn<'_>,
-    ) {
-        let Some(me) = self.membership() else { return };
+    ) -> Option<Arc<QueueProxy>> {
+        let me = self.peers.membership()?;
         let connection = producer_connection(me, publisher);
-        let proxy = self.proxy_for_request(queue);
+        let proxy = self.proxies.get_for_request(queue);
         {
             let mut state = proxy.state.lock();
             let state = &mut *state;
@@ -43,7 +67,7 @@ impl Node {
                 if let Some(handle) = publisher {
                     handle.note_proxied(queue);
                 }
-                self.remote.numbers.begin(queue, Producer::new(session, publisher.cloned()))
+                self.proxies.numbers().begin(queue, Producer::new(session, publisher.cloned()))
             });
             known.push(incoming);
             if !state.waiting.contains(&connection) {
@@ -51,12 +75,12 @@ impl Node {
             }
         }
         self.send_waiting(&proxy, turn);
-        self.end_if_deleted(&proxy, turn);
+        Some(proxy)
     }
 
     /// The bytes that this node itself has published to a queue and its leader has not confirmed.
     pub(crate) fn own_backlog(&self, queue: QueueId) -> usize {
-        let found = self.membership().and_then(|me| Some((me, self.remote.proxy(queue)?)));
+        let found = self.peers.membership().and_then(|me| Some((me, self.proxies.get(queue)?)));
         let Some((me, proxy)) = found else { return 0 };
         proxy.state.lock().producers.get(&producer_connection(me, None)).map_or(0, Producer::bytes)
     }
@@ -74,7 +98,14 @@ impl Node {
                         let mut block = Block::new();
                         block.append_from(&run.block, run.records);
                         let numbers = (run.after, run.first);
-                        self.receive_publishes(None, proxy.id, run.session, numbers, block, turn);
+                        self.leader.publishes().receive_publishes(
+                            None,
+                            proxy.id,
+                            run.session,
+                            numbers,
+                            block,
+                            turn,
+                        );
                     }
                 }
             }
@@ -89,10 +120,10 @@ impl Node {
             return NextSend::Done;
         }
         state.sending = false;
-        let leads = self.leader_of(proxy.id);
+        let leads = self.peers.leader_of(proxy.id);
         let there = match leads {
             Leads::Here => None,
-            Leads::There(node) if self.remote.is_linked(node) => Some(node),
+            Leads::There(node) if self.peers.is_linked(node) => Some(node),
             _ => return NextSend::Done,
         };
         let Some(connection) = state.waiting.front().copied() else { return NextSend::Done };
@@ -100,7 +131,7 @@ impl Node {
             state.waiting.pop_front();
             return NextSend::Sent;
         };
-        if there.is_some_and(|node| !self.peers.links.admits(node, Sender::Publishes(proxy.id))) {
+        if there.is_some_and(|node| !self.peers.links().admits(node, Sender::Publishes(proxy.id))) {
             // Another connection goes first when the link has room.
             state.waiting.rotate_left(1);
             return NextSend::Done;
@@ -120,7 +151,7 @@ impl Node {
     fn send_runs(&self, leader: NodeId, queue: QueueId, runs: SmallVec<[PublishRun; 1]>) {
         for PublishRun { session, after, first, block, records } in runs {
             let block = block.pack(records).into();
-            self.send_request(
+            self.peers.send_request(
                 leader,
                 ProxyRequest::Publish { queue, session, after, first, block },
             );
@@ -129,7 +160,7 @@ impl Node {
 
     /// The link to the leader of a queue has room again.
     pub(crate) fn resume_publishes(&self, queue: QueueId, turn: &mut Turn<'_>) {
-        if let Some(proxy) = self.remote.proxy(queue) {
+        if let Some(proxy) = self.proxies.get(queue) {
             self.send_waiting(&proxy, turn);
         }
     }
@@ -150,7 +181,7 @@ impl Node {
 
     /// Records the publishes that a deleted queue never received. Its leader records the others.
     pub(crate) fn record_unsent_publishes(&self, queue: &QueueMeta, turn: &mut Turn<'_>) {
-        let Some(proxy) = self.remote.proxy(queue.id) else { return };
+        let Some(proxy) = self.proxies.get(queue.id) else { return };
         let n = proxy.state.lock().producers.values().map(Producer::n_unsent).sum();
         turn.record_drop(&queue.vhost, &queue.name, DropCause::QueueDeleted, n);
     }
@@ -162,13 +193,13 @@ impl Node {
         session: ProducerId,
         turn: &mut Turn<'_>,
     ) {
-        match self.leader_of(queue) {
-            Leads::Here => self.end_producer(queue, session, turn),
-            Leads::There(leader) if self.remote.is_linked(leader) => {
-                self.send_request(leader, ProxyRequest::EndSession { queue, session });
+        match self.peers.leader_of(queue) {
+            Leads::Here => self.leader.publishes().end_producer(queue, session, turn),
+            Leads::There(leader) if self.peers.is_linked(leader) => {
+                self.peers.send_request(leader, ProxyRequest::EndSession { queue, session });
             }
             _ => {
-                self.remote.proxy_or_new(queue).state.lock().note_ended(session);
+                self.proxies.get_or_create(queue).state.lock().note_ended(session);
             }
         }
     }
@@ -187,12 +218,12 @@ impl Node {
 
     /// A connection of this node is gone: what it has published is still to arrive, and then its sessions end.
     pub(crate) fn end_producers_of(&self, handle: &ConnectionHandle, now: Timestamp) {
-        if self.membership().is_none() {
+        if self.peers.membership().is_none() {
             return;
         }
         let mut turn = Turn::new(now);
         for queue in handle.take_proxied() {
-            let Some(proxy) = self.remote.proxy(queue) else { continue };
+            let Some(proxy) = self.proxies.get(queue) else { continue };
             let done = {
                 let mut state = proxy.state.lock();
                 let Some(publisher) = state.producers.get_mut(&handle.id) else { continue };
@@ -207,7 +238,7 @@ impl Node {
                 self.end_producer_at_leader(queue, session, &mut turn);
             }
         }
-        self.finish(&mut turn);
+        self.state.finish(&mut turn);
     }
 
     /// Whether what somebody publishes to a queue is handed to its leader by session: if another node leads it, and if it has
@@ -218,7 +249,7 @@ impl Node {
         cell: &QueueCell,
         publisher: Option<&Arc<ConnectionHandle>>,
     ) -> bool {
-        self.membership().is_some_and(|me| {
+        self.peers.membership().is_some_and(|me| {
             cell.replica.is_present() || self.uses_proxy_in_cluster(cell.id, me, publisher)
         })
     }
@@ -233,7 +264,7 @@ impl Node {
             let metadata = self.peers.metadata();
             metadata.queue(queue).is_some_and(|record| record.replicas.len() > 1)
         };
-        self.leader_of(queue) != Leads::Here
+        self.peers.leader_of(queue) != Leads::Here
             || has_mirrors()
             || self.has_unconfirmed(queue, me, publisher)
     }
@@ -248,7 +279,7 @@ impl Node {
         if publisher.is_some_and(|handle| handle.unconfirmed.is_empty()) {
             return false;
         }
-        let Some(proxy) = self.remote.proxy(queue) else { return false };
+        let Some(proxy) = self.proxies.get(queue) else { return false };
         let state = proxy.state.lock();
         let known = state.producers.get(&producer_connection(me, publisher));
         known.is_some_and(|known| !known.is_done())
@@ -261,7 +292,7 @@ impl Node {
         connection: ConnectionId,
         turn: &mut Turn<'_>,
     ) {
-        let Some(proxy) = self.remote.proxy(queue) else { return };
+        let Some(proxy) = self.proxies.get(queue) else { return };
         {
             let mut state = proxy.state.lock();
             let state = &mut *state;

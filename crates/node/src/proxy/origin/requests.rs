@@ -14,30 +14,76 @@ use leveret_engine::{
 use leveret_frontend::{Answer, Counts, Declared, Event};
 
 use self::table::ConsumerChange;
-use crate::node::Node;
-use crate::proxy::table::QueueProxy;
+use super::consumers::ProxyConsumers;
+use super::publishing::PublishForwarder;
+use crate::events::Events;
+use crate::executor::QueueExecutor;
+use crate::proposals::Deletions;
+use crate::proxy::leader::LeaderProxy;
+use crate::proxy::table::{ProxyTable, QueueProxy};
 use crate::state::{
-    ConnectionHandle, Leads, ProxyConsumer, Retry, Turn, declare_counts, decode_delivery,
+    ConnectionHandle, Leads, NodeState, Peers, ProxyConsumer, Retry, Turn, declare_counts,
+    decode_delivery,
 };
 
 pub(crate) use self::table::{PendingRequest, RequestKind, RequestTable};
 
-impl Node {
+/// Sends client requests to queue leaders and turns the responses into answers.
+pub(crate) struct Requester {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    events: Arc<Events>,
+    deletions: Arc<Deletions>,
+    executor: Arc<QueueExecutor>,
+    proxies: Arc<ProxyTable>,
+    leader: Arc<LeaderProxy>,
+    open_requests: Arc<RequestTable>,
+    publishes: Arc<PublishForwarder>,
+    consumers: Arc<ProxyConsumers>,
+}
+
+impl Requester {
+    #[expect(clippy::too_many_arguments, reason = "one for each lower owner that it calls")]
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        events: &Arc<Events>,
+        deletions: &Arc<Deletions>,
+        executor: &Arc<QueueExecutor>,
+        proxies: &Arc<ProxyTable>,
+        leader: &Arc<LeaderProxy>,
+        open_requests: &Arc<RequestTable>,
+        publishes: &Arc<PublishForwarder>,
+        consumers: &Arc<ProxyConsumers>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            events: Arc::clone(events),
+            deletions: Arc::clone(deletions),
+            executor: Arc::clone(executor),
+            proxies: Arc::clone(proxies),
+            leader: Arc::clone(leader),
+            open_requests: Arc::clone(open_requests),
+            publishes: Arc::clone(publishes),
+            consumers: Arc::clone(consumers),
+        })
+    }
+
     /// Asks the leader of a queue, now or when there is a connection to it.
-    pub(crate) fn request(&self, question: PendingRequest, now: Timestamp) {
+    pub(crate) fn send(&self, question: PendingRequest, now: Timestamp) {
         let queue = question.queue;
-        let proxy = self.proxy_for_request(queue);
-        let number = self.remote.requests.open(question);
+        let proxy = self.proxies.get_for_request(queue);
+        let number = self.open_requests.open(question);
         let mut turn = Turn::new(now);
         // It may be this node by now.
         self.send_open(queue, vec![number], &mut turn);
         self.end_if_deleted(&proxy, &mut turn);
-        self.finish(&mut turn);
+        self.state.finish(&mut turn);
     }
 
     /// Nobody answers for a queue: what a client is told.
     pub(crate) fn no_leader_error(&self, queue: QueueId) -> Option<BrokerError> {
-        if self.leader_of(queue) != Leads::Nobody {
+        if self.peers.leader_of(queue) != Leads::Nobody {
             return None;
         }
         self.home_down_error(queue)
@@ -45,45 +91,44 @@ impl Node {
 
     /// What a client is told of a queue whose leader is not there, unless the queue is gone as well.
     fn home_down_error(&self, queue: QueueId) -> Option<BrokerError> {
-        let meta = self.queue_meta(queue)?;
+        let meta = self.state.queue_meta(queue)?;
         let queue = ResourceName::queue(&meta.vhost, Arc::clone(&meta.name));
-        Some(BrokerError::HomeNodeDown { queue, node: self.home_node(meta.id) })
+        Some(BrokerError::HomeNodeDown { queue, node: self.peers.home_node(meta.id) })
     }
 
     /// Puts open questions to whoever leads their queue now.
     pub(super) fn send_open(&self, queue: QueueId, open: Vec<u64>, turn: &mut Turn<'_>) {
-        let leads = self.leader_of(queue);
+        let leads = self.peers.leader_of(queue);
         for number in open {
             match leads {
-                Leads::There(node) if self.remote.is_linked(node) => {
-                    let (proxy, is_v1) = (self.remote.proxy(queue), self.uses_rosters());
+                Leads::There(node) if self.peers.is_linked(node) => {
+                    let (proxy, is_v1) = (self.proxies.get(queue), self.peers.uses_rosters());
                     // Locked, so that no ack overtakes the list of messages that a consumer holds.
                     let mut state = proxy.as_ref().map(|proxy| proxy.state.lock());
-                    if let Some((connection, ask)) =
-                        self.remote.requests.prepare(number, node, is_v1)
+                    if let Some((connection, ask)) = self.open_requests.prepare(number, node, is_v1)
                     {
                         let follows_publishes = !matches!(
                             ask,
                             ProxyRequest::Consume { .. } | ProxyRequest::Resume { .. }
                         );
                         if let Some(state) = state.as_mut().filter(|_| follows_publishes) {
-                            self.flush_publishes((node, queue), state, connection);
+                            self.publishes.flush_publishes((node, queue), state, connection);
                         }
-                        self.send_request(node, ask);
+                        self.peers.send_request(node, ask);
                     }
                 }
                 Leads::There(_) => {}
                 Leads::Here
-                    if self.defers_consumers(queue)
-                        && self.remote.requests.is_new_consumer(number) => {}
+                    if self.leader.roll_call().defers_consumers(queue)
+                        && self.open_requests.is_new_consumer(number) => {}
                 Leads::Here => {
-                    if let Some(question) = self.remote.requests.take(number) {
+                    if let Some(question) = self.open_requests.take(number) {
                         self.answer_locally(question, turn);
                     }
                 }
                 Leads::Nobody => {
                     let Some(error) = self.home_down_error(queue) else { continue };
-                    let Some(question) = self.remote.requests.take(number) else { continue };
+                    let Some(question) = self.open_requests.take(number) else { continue };
                     self.refuse(&question, error, turn);
                 }
             }
@@ -94,7 +139,7 @@ impl Node {
     pub(super) fn refuse_requests(&self, queue: QueueId, open: Vec<u64>, turn: &mut Turn<'_>) {
         for number in open {
             let Some(error) = self.home_down_error(queue) else { return };
-            if let Some(question) = self.remote.requests.take(number) {
+            if let Some(question) = self.open_requests.take(number) {
                 self.refuse(&question, error, turn);
             }
         }
@@ -117,21 +162,21 @@ impl Node {
 
     /// This node leads the queue of a question itself.
     fn answer_locally(&self, question: PendingRequest, turn: &mut Turn<'_>) {
-        let Some(cell) = self.queues.get(question.queue) else {
+        let Some(cell) = self.state.queues().get(question.queue) else {
             return self.answer_deleted(&question, turn);
         };
         let now = turn.now;
         match &question.kind {
             RequestKind::Consume { consumer, .. } => {
-                if let Some(proxy) = self.remote.proxy(question.queue) {
+                if let Some(proxy) = self.proxies.get(question.queue) {
                     proxy.state.lock().consumers.remove(&consumer.spec.id);
                 }
                 // The answer has to be there before what the consumer is handed.
-                let change = self.with_queue(&cell, turn, |queue, fx| {
-                    let taken = self.consume_locally((&cell, queue), consumer, now, fx);
+                let change = self.executor.with_queue(&cell, turn, |queue, fx| {
+                    let taken = self.consumers.consume_locally((&cell, queue), consumer, now, fx);
                     question.answer_consumer(consumer, taken)
                 });
-                self.after_resume(&cell, turn);
+                self.leader.roll_call().after_resume(&cell, turn);
                 self.report_consumer_change(consumer, change, turn);
             }
             RequestKind::Finish { consumer } => finish_cancel(consumer),
@@ -145,17 +190,19 @@ impl Node {
                 });
             }
             RequestKind::Purge { .. } => {
-                let n = self.with_queue(&cell, turn, |queue, fx| queue.purge(fx));
+                let n = self.executor.with_queue(&cell, turn, |queue, fx| queue.purge(fx));
                 question.answer(Answer::Purged(Ok(n)));
             }
             // What is not durable does not move to another node.
             RequestKind::Apply { .. } => self.answer_deleted(&question, turn),
             &RequestKind::Delete { ref queue, if_unused, if_empty, .. } => {
-                let counts = self.decide_delete_if(queue, DeleteConditions { if_unused, if_empty });
+                let counts = self
+                    .deletions
+                    .decide_delete_if(queue, DeleteConditions { if_unused, if_empty });
                 self.complete_counts(question, Some(counts), turn);
             }
             RequestKind::Counts { .. } | RequestKind::Declare { .. } => {
-                let counts = self.with_queue(&cell, turn, |queue, _| {
+                let counts = self.executor.with_queue(&cell, turn, |queue, _| {
                     queue.touch(now);
                     declare_counts(queue)
                 });
@@ -175,7 +222,7 @@ impl Node {
                 // rabbitmq: to delete or unbind what is not there is no error
                 _ => Ok(Outcome::Deleted { existed: false }),
             };
-            if let Some(answer) = reply(self, outcome, turn.now) {
+            if let Some(answer) = reply(outcome, turn.now) {
                 question.answer(answer);
             }
             return;
@@ -197,9 +244,9 @@ impl Node {
     }
 
     /// Answers all questions of a queue that was deleted.
-    pub(super) fn answer_all_deleted(&self, queue: QueueId, turn: &mut Turn<'_>) {
-        for number in self.remote.requests.of_queue(queue) {
-            if let Some(question) = self.remote.requests.take(number) {
+    fn answer_all_deleted(&self, queue: QueueId, turn: &mut Turn<'_>) {
+        for number in self.open_requests.of_queue(queue) {
+            if let Some(question) = self.open_requests.take(number) {
                 self.answer_deleted(&question, turn);
             }
         }
@@ -213,7 +260,7 @@ impl Node {
         told: ProxyResponse,
         turn: &mut Turn<'_>,
     ) {
-        let Some(question) = self.remote.requests.take_answered(number, from) else {
+        let Some(question) = self.open_requests.take_answered(number, from) else {
             // Whoever asked is gone, or has been answered otherwise.
             if let ProxyResponse::Got(Some((messages, _))) = told {
                 self.give_back_got(from, queue, messages.first);
@@ -232,7 +279,7 @@ impl Node {
                 question.answer(Answer::Purged(Ok(n)))
             }
             (RequestKind::Apply { reply, .. }, ProxyResponse::Applied(came)) => {
-                if let Some(answer) = reply(self, came, turn.now) {
+                if let Some(answer) = reply(came, turn.now) {
                     question.answer(answer);
                 }
             }
@@ -252,7 +299,7 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         if taken.is_err()
-            && let Some(proxy) = self.remote.proxy(question.queue)
+            && let Some(proxy) = self.proxies.get(question.queue)
         {
             proxy.state.lock().drop_consumer(consumer.spec.id);
         }
@@ -270,14 +317,14 @@ impl Node {
         let ProxyConsumer { queue_name, spec, handle, .. } = consumer;
         match change {
             Some(ConsumerChange::Begun) => {
-                self.publish_client_event(handle, turn, |client| {
+                self.events.publish_client_event(handle, turn, |client| {
                     client.consumer_created(queue_name, spec)
                 });
-                if self.is_deleted(consumer.queue) {
-                    self.cancel_with_queue(consumer, turn);
+                if self.state.is_deleted(consumer.queue) {
+                    self.consumers.cancel_with_queue(consumer, turn);
                 }
             }
-            Some(ConsumerChange::Lost) => self.notify_cancelled(consumer, turn),
+            Some(ConsumerChange::Lost) => self.consumers.notify_cancelled(consumer, turn),
             None => {}
         }
     }
@@ -296,7 +343,7 @@ impl Node {
         let Some(position) = found.as_ref().map(|(delivery, _)| delivery.first_seq) else {
             return question.answer(Answer::Got(Ok(None)));
         };
-        let proxy = self.remote.proxy_or_new(queue);
+        let proxy = self.proxies.get_or_create(queue);
         // Locked, so that the client does not settle it before it is noted.
         let mut state = proxy.state.lock();
         let answer = Answer::Got(Ok(found));
@@ -315,15 +362,15 @@ impl Node {
 
     fn settle_got(&self, leader: NodeId, queue: QueueId, position: Seq, how: SettleAction) {
         let done = SettledRange { consumer: None, range: SeqRange { first: position, n: 1 }, how };
-        self.send_request(leader, ProxyRequest::Settle { queue, settles: vec![done] });
+        self.peers.send_request(leader, ProxyRequest::Settle { queue, settles: vec![done] });
     }
 
     /// A connection is gone, and wants no answer any more.
     pub(crate) fn forget_requests_of(&self, handle: &ConnectionHandle) {
-        let _held = self.lock_consumers();
-        for question in self.remote.requests.of_connection(handle.id) {
+        let _held = self.proxies.lock_consumers();
+        for question in self.open_requests.of_connection(handle.id) {
             if let RequestKind::Consume { consumer, .. } = &question.kind {
-                self.cancel_consumer(consumer, HandOver::WhenSettled);
+                self.consumers.cancel_consumer(consumer, HandOver::WhenSettled);
             }
         }
     }
@@ -341,12 +388,8 @@ impl Node {
                 let queue = Arc::clone(queue);
                 question.answer(Answer::Declared(Ok(Declared { queue, ready, consumers })));
             }
-            RequestKind::Delete { channel, queue, if_unused, if_empty } => {
-                let flags = (*if_unused, *if_empty);
-                let handle = &question.handle;
-                let answer =
-                    self.delete_with_counts(handle, *channel, queue, flags, told, turn.now);
-                if let Some(answer) = answer {
+            RequestKind::Delete { then, .. } => {
+                if let Some(answer) = then(told, turn.now) {
                     question.answer(answer);
                 }
             }
@@ -363,42 +406,43 @@ impl Node {
         now: Timestamp,
     ) {
         let (channel, id) = (spec.channel, spec.id);
-        let name = self.queue_meta(queue).map(|meta| Arc::clone(&meta.name)).unwrap_or_default();
+        let name =
+            self.state.queue_meta(queue).map(|meta| Arc::clone(&meta.name)).unwrap_or_default();
         let consumer = Arc::new(ProxyConsumer::new((queue, name), spec, Arc::clone(handle)));
-        let proxy = self.proxy_for_request(queue);
+        let proxy = self.proxies.get_for_request(queue);
         {
             let mut state = proxy.state.lock();
-            state.leader.get_or_insert_with(|| self.leader_of(queue));
+            state.leader.get_or_insert_with(|| self.peers.leader_of(queue));
             state.consumers.insert(id, Arc::clone(&consumer));
         }
         let kind = RequestKind::Consume { consumer, channel };
-        self.request(PendingRequest { queue, handle: Arc::clone(handle), kind }, now);
+        self.send(PendingRequest { queue, handle: Arc::clone(handle), kind }, now);
     }
 
     /// Admits the new consumers of a queue that waited for its roll call: local ones first.
     pub(crate) fn admit_consumers(&self, queue: QueueId, turn: &mut Turn<'_>) {
-        let _held = self.lock_consumers();
-        self.send_open(queue, self.remote.requests.new_consumers(queue), turn);
-        self.notify_waiting(queue);
+        let _held = self.proxies.lock_consumers();
+        self.send_open(queue, self.open_requests.new_consumers(queue), turn);
+        self.leader.waiting().notify(queue);
     }
 
     /// Answers, confirms and cancels whatever waits for a queue, if that is deleted. Also for whoever has added to what waits:
     /// the queue may have gone since it was looked up.
     pub(crate) fn end_if_deleted(&self, proxy: &QueueProxy, turn: &mut Turn<'_>) {
-        if !self.is_deleted(proxy.id) {
+        if !self.state.is_deleted(proxy.id) {
             return;
         }
         self.answer_all_deleted(proxy.id, turn);
-        self.remote.proxies.write().remove(&proxy.id);
+        self.proxies.remove(proxy.id);
         let mut told = Vec::new();
         let consumers = {
             let mut state = proxy.state.lock();
             state.producers.values_mut().for_each(|it| it.confirm_all(proxy.id, &mut told));
-            state.producers.values().for_each(|it| self.remote.numbers.retire(proxy.id, it));
+            state.producers.values().for_each(|it| self.proxies.numbers().retire(proxy.id, it));
             std::mem::take(&mut state.consumers)
         };
-        self.confirm_publishers(told, turn);
-        consumers.values().for_each(|consumer| self.cancel_with_queue(consumer, turn));
+        self.state.confirm_publishers(told, turn);
+        consumers.values().for_each(|consumer| self.consumers.cancel_with_queue(consumer, turn));
     }
 }
 

@@ -5,12 +5,33 @@ use std::sync::Arc;
 use leveret_cluster::wire::proxy::{ProxyRequest, SettledRange};
 use leveret_engine::{Delivery, Effects, Queue, QueueId, SeqRange, Settle, Settlement, Timestamp};
 
-use crate::node::Node;
+use crate::executor::QueueExecutor;
 use crate::proxy::settlements::{note_accounted, settle_action, settle_earlier, settle_of};
-use crate::proxy::table::QueueProxy;
-use crate::state::{Leads, QueueCell, Source, Turn, row};
+use crate::proxy::table::{ProxyTable, QueueProxy};
+use crate::state::{Leads, NodeState, Peers, QueueCell, Source, Turn, row};
 
-impl Node {
+/// Passes acks, requeues and rejections to the queue's leader, or buffers them while there is none.
+pub(crate) struct SettleForwarder {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    executor: Arc<QueueExecutor>,
+    proxies: Arc<ProxyTable>,
+}
+
+impl SettleForwarder {
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        executor: &Arc<QueueExecutor>,
+        proxies: &Arc<ProxyTable>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            executor: Arc::clone(executor),
+            proxies: Arc::clone(proxies),
+        })
+    }
+
     /// Settles messages of a queue that this node does not lead, or did not until now. False: nothing of that kind is
     /// known, and the queue here has to be told.
     pub(crate) fn settle_proxied(
@@ -19,19 +40,19 @@ impl Node {
         settles: &[Settle],
         turn: &mut Turn<'_>,
     ) -> bool {
-        if self.membership().is_none() {
+        if self.peers.membership().is_none() {
             return false;
         }
-        let Some(proxy) = self.remote.proxy(queue) else {
-            return match self.leader_of(queue) {
+        let Some(proxy) = self.proxies.get(queue) else {
+            return match self.peers.leader_of(queue) {
                 Leads::Here => false,
                 leads => {
-                    self.settle_at(leads, &self.remote.proxy_or_new(queue), settles);
+                    self.settle_at(leads, &self.proxies.get_or_create(queue), settles);
                     true
                 }
             };
         };
-        match self.leader_of(queue) {
+        match self.peers.leader_of(queue) {
             Leads::Here => self.settle_here(&proxy, settles, turn),
             leads => {
                 self.settle_at(leads, &proxy, settles);
@@ -51,11 +72,11 @@ impl Node {
             state.earlier.remove(row(settle.range));
         }
         match leads {
-            Leads::There(leader) if self.remote.is_linked(leader) => {
+            Leads::There(leader) if self.peers.is_linked(leader) => {
                 let acks = settles.iter().filter(|settle| settle.how == Settlement::Ack);
                 state.note_acked(acks.map(|settle| settle.range));
                 let settles = settles.iter().map(done).collect();
-                self.send_request(leader, ProxyRequest::Settle { queue: proxy.id, settles });
+                self.peers.send_request(leader, ProxyRequest::Settle { queue: proxy.id, settles });
             }
             _ => state.buffer_settles(settles.iter().map(done)),
         }
@@ -71,9 +92,9 @@ impl Node {
             }
             state.split_earlier(settles)
         };
-        let Some(cell) = self.queues.get(proxy.id) else { return true };
+        let Some(cell) = self.state.queues().get(proxy.id) else { return true };
         let now = turn.now;
-        let present = self.with_queue(&cell, turn, |queue, fx| {
+        let present = self.executor.with_queue(&cell, turn, |queue, fx| {
             // The same message may have been delivered again to another client of this node.
             earlier.iter().for_each(|settle| queue.settle_from_any_leader(settle, now, fx));
             if queue.is_leader() {
@@ -81,7 +102,7 @@ impl Node {
             }
             settle_led(queue, &cell, &present, now, fx)
         });
-        self.poll_replica(&cell, turn);
+        self.executor.poll_replica(&cell, turn);
         if !present {
             self.settle_later(proxy, settles);
         }
@@ -96,8 +117,11 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         let now = turn.now;
-        if !self.with_queue(cell, turn, |queue, fx| settle_led(queue, cell, settles, now, fx)) {
-            self.settle_later(&self.remote.proxy_or_new(cell.id), settles);
+        if !self
+            .executor
+            .with_queue(cell, turn, |queue, fx| settle_led(queue, cell, settles, now, fx))
+        {
+            self.settle_later(&self.proxies.get_or_create(cell.id), settles);
         }
     }
 
@@ -133,22 +157,22 @@ impl Node {
         if late.is_empty() {
             return;
         }
-        match (leads, self.queues.get(queue)) {
-            (Leads::There(leader), _) if self.remote.is_linked(leader) => {
-                self.send_request(leader, ProxyRequest::Settle { queue, settles: late });
+        match (leads, self.state.queues().get(queue)) {
+            (Leads::There(leader), _) if self.peers.is_linked(leader) => {
+                self.peers.send_request(leader, ProxyRequest::Settle { queue, settles: late });
             }
             (Leads::Here, Some(cell)) => {
-                self.with_queue(&cell, turn, |queue, fx| {
+                self.executor.with_queue(&cell, turn, |queue, fx| {
                     if !queue.is_leader() {
-                        return self.settle_when_led(cell.id, late);
+                        return self.proxies.settle_when_led(cell.id, late);
                     }
                     let late: Vec<_> = late.iter().map(settle_of).collect();
                     settle_earlier(queue, &cell, &late, fx);
                 });
-                self.poll_replica(&cell, turn);
+                self.executor.poll_replica(&cell, turn);
             }
             _ => {
-                if let Some(proxy) = self.remote.proxy(queue) {
+                if let Some(proxy) = self.proxies.get(queue) {
                     proxy.state.lock().buffer_settles(late);
                 }
             }

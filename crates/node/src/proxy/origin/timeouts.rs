@@ -6,23 +6,23 @@
 use leveret_engine::Timestamp;
 use leveret_engine::drops::DropCause;
 
-use crate::node::Node;
+use super::failover::OriginFailover;
 use crate::state::{Leads, Turn};
 
-impl Node {
+impl OriginFailover {
     /// Refuses what has waited for too long. To be called now and then.
     pub(crate) fn apply_timeouts(&self, now: Timestamp) {
         let mut turn = Turn::new(now);
-        let mut asked = self.remote.requests.of_clients();
-        for proxy in self.remote.all_proxies() {
-            self.end_if_deleted(&proxy, &mut turn);
-            let is_reached = match self.leader_of(proxy.id) {
+        let mut asked = self.open_requests.of_clients();
+        for proxy in self.proxies.all() {
+            self.requests.end_if_deleted(&proxy, &mut turn);
+            let is_reached = match self.peers.leader_of(proxy.id) {
                 Leads::Here => true,
-                Leads::There(node) => self.remote.is_linked(node),
+                Leads::There(node) => self.peers.is_linked(node),
                 Leads::Nobody => false,
             };
             let questions = asked.remove(&proxy.id).unwrap_or_default();
-            let _held = (!is_reached).then(|| self.lock_consumers());
+            let _held = (!is_reached).then(|| self.proxies.lock_consumers());
             let ((told, n_dropped), cancelled) = {
                 let mut state = proxy.state.lock();
                 if !state.is_stuck(is_reached, !questions.is_empty(), now) {
@@ -30,11 +30,13 @@ impl Node {
                 }
                 (state.refuse_publishes(), state.cancel_consumers())
             };
-            self.record_drop_in(proxy.id, DropCause::Refused, n_dropped, &mut turn);
-            self.confirm_publishers(told, &mut turn);
-            self.refuse_requests(proxy.id, questions, &mut turn);
-            cancelled.iter().for_each(|consumer| self.notify_cancelled(consumer, &mut turn));
+            self.state.record_drop_in(proxy.id, DropCause::Refused, n_dropped, &mut turn);
+            self.state.confirm_publishers(told, &mut turn);
+            self.requests.refuse_requests(proxy.id, questions, &mut turn);
+            cancelled
+                .iter()
+                .for_each(|consumer| self.consumers.notify_cancelled(consumer, &mut turn));
         }
-        self.finish(&mut turn);
+        self.state.finish(&mut turn);
     }
 }

@@ -57,7 +57,7 @@ fn reject_all(client: &mut Client, queue: QueueId) {
 
 /// The ready messages and the waiting dead letters of a queue on a node.
 fn counts(cluster: &Cluster, node: u64, queue: QueueId) -> (u64, u64) {
-    let counts = cluster.node(node).queues.get(queue).unwrap().queue.lock().counts();
+    let counts = cluster.node(node).state().queues().get(queue).unwrap().queue.lock().counts();
     (counts.ready, counts.dead)
 }
 
@@ -83,7 +83,7 @@ fn a_burst_of_dead_letters_reaches_a_queue_on_another_node() {
             reject_all(&mut client, queue);
         }
         assert_eq!(counts(&cluster, 1, queue), (0, 70));
-        let under_way = cluster.node(1).own_backlog(dead) as u64;
+        let under_way = cluster.node(1).origin().publishes().own_backlog(dead) as u64;
         assert!(under_way < DEAD_LETTERS_SENT_BYTES_MAX + MIB as u64, "{under_way}");
         cluster.flow();
         assert_eq!((counts(&cluster, 1, queue), counts(&cluster, 2, dead)), ((0, 0), (70, 0)));
@@ -133,12 +133,12 @@ fn beyond_its_own_backlog_a_node_throttles_dead_letters_and_drops_only_diagnosti
     let message = InternalMessage { exchange: "", keys: &[b"dead"], block: &block };
     let mut turn = Turn::new(NOW);
     for is_throttled in [false, false, true] {
-        node.send("/", &message, |_| true, &mut turn);
+        node.router().send("/", &message, |_| true, &mut turn);
         assert_eq!(turn.throttle_ms > 0, is_throttled);
     }
-    node.send_diagnostic("/", &message, &mut turn);
-    node.finish(&mut turn);
-    assert_eq!(node.own_backlog(queue) / (OWN_BACKLOG_BYTES_MAX / 2), 3);
+    node.router().send_diagnostic("/", &message, &mut turn);
+    node.dispatcher().finish(&mut turn);
+    assert_eq!(node.origin().publishes().own_backlog(queue) / (OWN_BACKLOG_BYTES_MAX / 2), 3);
 }
 
 #[test]
@@ -183,10 +183,10 @@ fn replication_of_many_queues_waits_for_its_link_and_is_not_resent_meanwhile() {
     let mut client = Client::new(&node, world.time());
     queues.iter().for_each(|queue| publish(&mut client, *queue, 1, MIB));
     let n_parked = queues.len() - LINK_BYTES_MAX / MIB;
-    assert_eq!(node.peers.links.n_parked(follower), n_parked);
+    assert_eq!(node.state().peers().links.n_parked(follower), n_parked);
     client.publish(queues[11], &["small"]);
     node.tick(world.time().plus(1_000));
-    assert_eq!(node.peers.links.n_parked(follower), n_parked + 1);
+    assert_eq!(node.state().peers().links.n_parked(follower), n_parked + 1);
     world.pump();
     world.run_for(2_000);
     client.look();
@@ -201,10 +201,12 @@ fn direct_replies_on_a_full_link_hold_their_publisher_back() {
     let channel = caller.channel;
     let token = caller.broker(|broker| leveret_frontend::Broker::open_reply(broker, channel));
     let block = block_of(MIB);
-    let handle = cluster.node(1).connections.get(server.channel.connection).unwrap();
+    let handle = cluster.node(1).state().connections().get(server.channel.connection).unwrap();
     let mut n = 0;
     while !handle.unconfirmed.is_full() {
-        assert!(cluster.node(1).reply_remote(&token, &block, &handle) && n < 100);
+        assert!(
+            cluster.node(1).origin().replies().reply_remote(&token, &block, &handle) && n < 100
+        );
         n += 1;
     }
     cluster.flow();

@@ -94,7 +94,7 @@ impl Scene {
     /// The ready and the unacknowledged messages on the leader.
     fn counts(&self) -> (u64, u64) {
         let leader = self.world.node(self.world.leader(self.queue).unwrap()).unwrap();
-        let counts = leader.queues.get(self.queue).unwrap().queue.lock().counts();
+        let counts = leader.state().queues().get(self.queue).unwrap().queue.lock().counts();
         (counts.ready, counts.unacked)
     }
 

@@ -132,7 +132,7 @@ impl World {
             // What was lost on its way to a client is said to come again.
             assert!(*firsts <= 1, "{body} was delivered {times} times");
         }
-        let cell = self.cluster.node(1).queues.get(self.queue).unwrap();
+        let cell = self.cluster.node(1).state().queues().get(self.queue).unwrap();
         let counts = cell.queue.lock().counts();
         assert_eq!((counts.ready, counts.unacked), (0, 0), "the queue is empty");
     }

@@ -39,11 +39,11 @@ fn bind(name: &str) -> BindingSpec {
 }
 
 fn knows(cluster: &Cluster, n: u64, queue: QueueId) -> bool {
-    cluster.node(n).queue_meta(queue).is_some()
+    cluster.node(n).state().queue_meta(queue).is_some()
 }
 
 fn n_bindings(cluster: &Cluster, n: u64) -> usize {
-    let topology = cluster.node(n).topology.read();
+    let topology = cluster.node(n).state().topology().read();
     topology.vhost("/").unwrap().bindings_from("amq.fanout").count()
 }
 
@@ -111,16 +111,16 @@ fn a_node_that_starts_serves_clients_once_it_and_the_others_have_told_what_they_
     let cluster = Cluster::new(3);
     cluster.cut(2, 3);
     let queue = declare(&cluster, 2, transient("q"));
-    assert_eq!([1, 2, 3].map(|n| cluster.node(n).is_current(NOW)), [true, false, false]);
+    assert_eq!([1, 2, 3].map(|n| cluster.node(n).state().is_current(NOW)), [true, false, false]);
     cluster.mend(2, 3);
     cluster.flow_from(2);
-    assert!(knows(&cluster, 3, queue) && !cluster.node(3).is_current(NOW));
+    assert!(knows(&cluster, 3, queue) && !cluster.node(3).state().is_current(NOW));
     cluster.flow();
-    assert!((1..=3).all(|n| cluster.node(n).is_current(NOW)));
+    assert!((1..=3).all(|n| cluster.node(n).state().is_current(NOW)));
     // Clients are served on while another node is missing.
     cluster.cut(2, 3);
     cluster.lease(3, 1);
-    assert!(cluster.node(3).is_current(NOW));
+    assert!(cluster.node(3).state().is_current(NOW));
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn a_node_that_starts_and_lacks_the_state_of_a_serving_one_serves_no_client() {
     cluster.cut(2, 3);
     cluster.flow();
     cluster.lease(3, EXPECTED_MS);
-    assert!(!cluster.node(3).is_current(NOW));
+    assert!(!cluster.node(3).state().is_current(NOW));
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn a_node_that_was_cut_off_serves_clients_when_it_is_taken_back_and_has_met_the_
     cluster.flow();
     let serves_after = |ms| {
         cluster.lease(3, ms);
-        cluster.node(3).is_current(NOW)
+        cluster.node(3).state().is_current(NOW)
     };
     assert!(!serves_after(10_000));
     cluster.decide(ClusterCommand::Unfence { node: NodeId(3), incarnation: Incarnation(3) });
@@ -149,7 +149,7 @@ fn a_node_that_was_cut_off_serves_clients_when_it_is_taken_back_and_has_met_the_
     assert!(!serves_after(20_000));
     cluster.mend(2, 3);
     cluster.flow();
-    assert!(cluster.node(3).is_current(NOW));
+    assert!(cluster.node(3).state().is_current(NOW));
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn a_queue_of_another_node_is_deleted_there() {
     let queue = declare(&cluster, 1, transient("q"));
     let mut far = cluster.client(3);
     far.publish(queue, &["a"]);
-    let meta = cluster.node(3).queue_meta(queue).unwrap();
+    let meta = cluster.node(3).state().queue_meta(queue).unwrap();
     far.call(Call::DeleteQueue { queue: meta, if_unused: false, if_empty: false });
     cluster.flow();
     let answer = far.answer();
@@ -209,7 +209,7 @@ fn whoever_publishes_to_a_queue_that_is_gone_is_not_reminded_of_it() {
     let delete = Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None };
     cluster.propose(1, delete);
     cluster.flow();
-    let handle = cluster.node(2).connections.get(far.channel.connection).unwrap();
+    let handle = cluster.node(2).state().connections().get(far.channel.connection).unwrap();
     assert!(handle.take_proxied().is_empty());
 }
 
@@ -219,7 +219,7 @@ fn an_exclusive_queue_is_its_connections_on_every_node_and_goes_with_it() {
     let owner = cluster.client(1);
     let exclusive_owner = Some(owner.channel.connection);
     let queue = declare(&cluster, 1, QueueDeclare { exclusive_owner, ..transient("q") });
-    let meta = cluster.node(2).queue_meta(queue).unwrap();
+    let meta = cluster.node(2).state().queue_meta(queue).unwrap();
     let stranger = cluster.client(2);
     assert!(meta.check_owner(stranger.channel.connection).is_err());
     let command = Command::DeclareQueue(QueueDeclare {
@@ -313,8 +313,9 @@ fn a_dead_letter_leaves_its_queue_when_the_other_node_has_it() {
     client.call(Call::Get { queue: source, no_ack: false });
     let Answer::Got(Ok(Some((delivery, _)))) = client.answer() else { panic!("nothing was got") };
     client.settle(source, &delivery, Settlement::Reject);
-    let held =
-        |cluster: &Cluster| cluster.node(1).queues.get(source).unwrap().queue.lock().counts().dead;
+    let held = |cluster: &Cluster| {
+        cluster.node(1).state().queues().get(source).unwrap().queue.lock().counts().dead
+    };
     assert_eq!(held(&cluster), 1);
     cluster.flow();
     assert_eq!(held(&cluster), 0);
@@ -352,7 +353,8 @@ fn of_clients_that_declare_one_exclusive_queue_at_once_one_has_it() {
 fn nodes_agree_on_a_name_in_whatever_order_they_hear_of_each_other() {
     for seed in 0..500 {
         let (cluster, mut random) = (Cluster::new(3), StdRng::seed_from_u64(seed));
-        let known = |n| cluster.node(n).topology.read().queue("/", "q").map(|queue| queue.id);
+        let known =
+            |n| cluster.node(n).state().topology().read().queue("/", "q").map(|queue| queue.id);
         let mut under_way: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
         cluster.flow();
         for _ in 0..40 {
@@ -360,7 +362,7 @@ fn nodes_agree_on_a_name_in_whatever_order_they_hear_of_each_other() {
             let (node, id) = (cluster.node(n), known(n));
             if let Some(frame) = under_way.entry((from, n)).or_default().pop_front() {
                 node.receive_frame(NodeId(from), frame, NOW);
-            } else if id.is_none_or(|id| node.leads(id)) {
+            } else if id.is_none_or(|id| node.state().peers().leads(id)) {
                 cluster.propose(
                     n,
                     match (id, random.random_range(0..3)) {

@@ -14,9 +14,8 @@ use leveret_engine::queue::storage::ops::{DiskFootprint, Op};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{ConfirmOutcome, Effects, QueueId};
 
-use super::ProducerProgress;
-use crate::node::Node;
-use crate::state::{QueueCell, node_of_id, producer_channel};
+use super::{ProducerProgress, ProducerTable};
+use crate::state::{NodeState, Peers, QueueCell, node_of_id, producer_channel};
 
 /// Producers in one checkpoint of a queue. Beyond that the oldest are left out, and what they resend after a restart is
 /// enqueued again.
@@ -25,6 +24,13 @@ const PRODUCERS_MAX: usize = if cfg!(test) { 8 } else { 65_536 };
 /// Ranges of refused publishes in one stored position. Older ones are stored as one range, so an accepted publish between them
 /// that is resent after a restart is enqueued again. A refused one is never confirmed by mistake.
 const MISSING_RANGES_MAX: usize = 256;
+
+/// Stores and restores the positions of remote producers for unreplicated durable queues.
+pub(crate) struct ProducerPositions {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    producers: Arc<ProducerTable>,
+}
 
 type ProgressMap = BTreeMap<(QueueId, ProducerId), ProducerProgress>;
 
@@ -46,14 +52,22 @@ impl ProducerProgress {
     }
 }
 
-impl Node {
+impl ProducerPositions {
+    pub(crate) fn new(state: &Arc<NodeState>, producers: &Arc<ProducerTable>) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            producers: Arc::clone(producers),
+        })
+    }
+
     /// A producer has just published to a queue, with the effects `fx`: its new position goes into the record of those ops. The
     /// caller holds the queue's lock.
     pub(crate) fn store_position(&self, cell: &QueueCell, producer: ProducerId, fx: &Effects) {
         if cell.replica.is_present() || cell.keep.is_none() {
             return;
         }
-        let mut sessions = self.remote.producers.progress.lock();
+        let mut sessions = self.producers.progress.lock();
         let Some(session) = sessions.get_mut(&(cell.id, producer)) else { return };
         // Noted before the queue is unlocked, or a checkpoint could store them as taken.
         let answers = fx.settled.iter().filter(|it| it.channel == producer_channel(producer));
@@ -68,29 +82,29 @@ impl Node {
             session.is_stored = true;
             let position = session.position();
             drop(sessions);
-            self.journal.stage_position(cell.id, producer, position);
+            self.state.journal().stage_position(cell.id, producer, position);
         }
     }
 
     fn stores_position_of(&self, producer: ProducerId) -> bool {
-        self.feature_level() >= FeatureLevel::V1 && self.is_foreign(producer.channel)
+        self.peers.feature_level() >= FeatureLevel::V1 && self.peers.is_foreign(producer.channel)
     }
 
     /// The replication log of a queue ends: the positions that it had are stored separately. The caller holds the queue's lock.
     pub(crate) fn store_all_positions(&self, cell: &Arc<QueueCell>) {
         let mut update = Producers::default();
-        for (producer, session) in of_queue(&mut self.remote.producers.progress.lock(), cell.id) {
+        for (producer, session) in of_queue(&mut self.producers.progress.lock(), cell.id) {
             session.is_stored = self.stores_position_of(producer);
             if session.is_stored {
                 update.0.insert(producer, session.position());
             }
         }
-        self.journal.store_positions(cell, update);
+        self.state.journal().store_positions(cell, update);
     }
 
     /// The positions for a checkpoint of an unreplicated queue. The caller holds the queue's lock.
     pub(crate) fn stored_positions(&self, queue: QueueId) -> Producers {
-        let mut sessions = self.remote.producers.progress.lock();
+        let mut sessions = self.producers.progress.lock();
         let stored = of_queue(&mut sessions, queue).rev().filter(|(_, session)| session.is_stored);
         let newest = stored.take(PRODUCERS_MAX);
         Producers(newest.map(|(producer, session)| (producer, session.position())).collect())
@@ -98,14 +112,16 @@ impl Node {
 
     /// A producer has ended: its position is removed from memory and from the disk.
     pub(crate) fn forget_position(&self, queue: QueueId, producer: ProducerId) {
-        let session = self.remote.producers.progress.lock().remove(&(queue, producer));
-        let Some(cell) = session.filter(|it| it.is_stored).and_then(|_| self.queues.get(queue))
+        let session = self.producers.progress.lock().remove(&(queue, producer));
+        let Some(cell) =
+            session.filter(|it| it.is_stored).and_then(|_| self.state.queues().get(queue))
         else {
             return;
         };
         let _queue = cell.queue.lock();
         if !cell.replica.is_present() {
-            self.journal
+            self.state
+                .journal()
                 .store_positions(&cell, Producers([(producer, PublishSet::default())].into()));
         }
     }
@@ -113,9 +129,9 @@ impl Node {
     /// Takes over the positions that recovery found. Those that no longer apply are removed from the disk, because a cluster
     /// that is founded anew with this data directory uses the same producer ids again.
     pub(crate) fn restore_positions(&self, cell: &Arc<QueueCell>, found: Producers) {
-        let Some(me) = self.membership() else { return };
+        let Some(me) = self.peers.membership() else { return };
         let applies = |producer: ProducerId| {
-            self.with_metadata(|metadata| {
+            self.peers.with_metadata(|metadata| {
                 let home = metadata.node(node_of_id(producer.channel));
                 home.is_some_and(|home| home.incarnation == producer.incarnation)
                     && metadata.queue(cell.id).is_some_and(|record| record.is_in_sync(me.node))
@@ -123,7 +139,9 @@ impl Node {
         };
         let mut ended = Producers::default();
         for (producer, position) in found.0 {
-            if applies(producer) && self.is_foreign(producer.channel) && !cell.replica.is_present()
+            if applies(producer)
+                && self.peers.is_foreign(producer.channel)
+                && !cell.replica.is_present()
             {
                 let (last, missing) = (position.last(), position.missing().clone());
                 let session = ProducerProgress {
@@ -132,13 +150,13 @@ impl Node {
                     is_stored: true,
                     ..ProducerProgress::default()
                 };
-                self.remote.producers.progress.lock().insert((cell.id, producer), session);
+                self.producers.progress.lock().insert((cell.id, producer), session);
             } else {
                 ended.0.insert(producer, PublishSet::default());
             }
         }
         let _queue = cell.queue.lock();
-        self.journal.store_positions(cell, ended);
+        self.state.journal().store_positions(cell, ended);
     }
 }
 

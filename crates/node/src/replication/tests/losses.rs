@@ -101,7 +101,7 @@ fn a_mirror_that_takes_over_with_a_copy_and_not_the_log_behind_it_goes_on() {
         "main",
         &[("ha-mode", text("all")), ("ha-promote-on-failure", text("always"))],
     );
-    let mirror = world.node(1).unwrap().queues.get(queue).unwrap();
+    let mirror = world.node(1).unwrap().state().queues().get(queue).unwrap();
     let log_end = || mirror.replica.lock().as_ref().map_or(0, |copy| copy.written_upto().0.0);
     let mut publisher = Publisher::connect(&world, 0, queue);
     while log_end() == 0 {
@@ -151,7 +151,7 @@ fn transient_messages_that_had_left_memory_are_copied_and_outlast_a_restart() {
         for at in [1, 2, 0] {
             world.move_leader(queue, at);
             assert_eq!(led_again(&mut world, queue), at);
-            let cell = world.node(at).unwrap().queues.get(queue).unwrap();
+            let cell = world.node(at).unwrap().state().queues().get(queue).unwrap();
             assert_eq!(cell.queue.lock().counts().ready, 448, "machine {at}");
         }
         assert_eq!(drain(&mut world, queue), Vec::from_iter(2..450));

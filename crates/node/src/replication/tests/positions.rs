@@ -44,7 +44,7 @@ fn retire_records(world: &mut World, other: QueueId) {
 }
 
 fn n_positions(world: &World, queue: QueueId) -> usize {
-    world.node(0).unwrap().stored_positions(queue).0.len()
+    world.node(0).unwrap().remote().positions().stored_positions(queue).0.len()
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn positions_survive_when_a_queue_gains_or_loses_its_mirrors() {
     for gains in [true, false] {
         let mut world = World::new(3, 113);
         let (queue, mut publisher) = single(&mut world, Table::default());
-        let cell = world.node(0).unwrap().queues.get(queue).unwrap();
+        let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
         if !gains {
             world.set_policy("main", &[("ha-mode", text("all"))]);
             whole(&mut world, queue);
@@ -151,7 +151,7 @@ fn a_checkpoint_has_a_bounded_number_of_producers() {
     let mut world = World::new(3, 115);
     let queue = world.declare(0, "main");
     let clients = Vec::from_iter((0..10).map(|_| client(&mut world, queue)));
-    let stored = world.node(0).unwrap().stored_positions(queue).0.into_keys();
+    let stored = world.node(0).unwrap().remote().positions().stored_positions(queue).0.into_keys();
     let newest = clients[2..].iter().map(|client| client.channel.connection.0);
     assert!(stored.map(|producer| producer.channel).eq(newest));
 }

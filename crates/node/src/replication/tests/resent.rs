@@ -83,7 +83,8 @@ fn a_publish_that_comes_again_is_known_when_the_mirrors_are_gone_by_then() {
     let (next, home) = ((old + 1) % 3, (old + 2) % 3);
     let mut publisher = Publisher::connect(&world, home, queue);
     publisher.publish(&mut world, [1]);
-    let cell = |world: &World, at: usize| world.node(at).unwrap().queues.get(queue).unwrap();
+    let cell =
+        |world: &World, at: usize| world.node(at).unwrap().state().queues().get(queue).unwrap();
     world.run_until("published", |world| cell(world, old).queue.lock().counts().ready == 1);
     // Its node hears no answer, nor what is agreed on.
     world.cut(old, home);
@@ -131,7 +132,7 @@ fn nothing_is_remembered_of_publishers_whose_node_is_forgotten() {
     publisher.publish(&mut world, [1]);
     world.run_until("answered", |_| !publisher.answers().is_empty());
     let sessions = |world: &World| {
-        let cell = world.node(leader).unwrap().queues.get(queue).unwrap();
+        let cell = world.node(leader).unwrap().state().queues().get(queue).unwrap();
         let copy = cell.replica.lock();
         copy.as_ref().unwrap().led_producers(|_| true).len()
     };

@@ -135,7 +135,8 @@ fn a_reader_of_the_leader_s_node_goes_on_where_it_was_when_the_lead_is_handed_ov
         world.move_leader(queue, to);
         world.run_for(200);
         assert_eq!(world.leader(queue), Some(to));
-        let from = world.node(to).unwrap().queues.get(queue).unwrap().queue.lock().offsets().1;
+        let from =
+            world.node(to).unwrap().state().queues().get(queue).unwrap().queue.lock().offsets().1;
         let from = u32::try_from(from).unwrap();
         publish(&mut world, queue, from..from + 5);
         for reader in [&mut first, &mut next] {
@@ -152,7 +153,9 @@ fn all_copies_of_a_stream_forget_the_same() {
     ];
     let (mut world, queue) = stream(20, &arguments);
     let offsets = |world: &World| {
-        let of = |on| world.node(on).unwrap().queues.get(queue).unwrap().queue.lock().offsets();
+        let of = |on| {
+            world.node(on).unwrap().state().queues().get(queue).unwrap().queue.lock().offsets()
+        };
         [0, 1, 2].map(of)
     };
     for round in 0..3 {
@@ -286,7 +289,7 @@ impl Run {
         for on in 0..3 {
             self.world.move_leader(self.queue, on);
             led_again(&mut self.world, self.queue);
-            let cell = self.world.node(on).unwrap().queues.get(self.queue).unwrap();
+            let cell = self.world.node(on).unwrap().state().queues().get(self.queue).unwrap();
             let n = cell.queue.lock().counts().ready as usize;
             let mut reader = Reader::new(&self.world, (on + 1) % 3, StreamOffset::At(0));
             copies.push(reader.read_n(&mut self.world, self.queue, n));

@@ -104,8 +104,8 @@ fn a_leader_that_cannot_decode_a_chunk_hands_over_and_drops_nothing() {
 /// Makes machine 0 load the first chunk of a queue, and answers with `bytes`.
 fn load_as(world: &mut World, queue: leveret_engine::QueueId, bytes: Option<&Bytes>) {
     let (node, now) = (Arc::clone(world.node(0).unwrap()), world.time());
-    let (cell, mut turn) = (node.queues.get(queue).unwrap(), Turn::new(now));
-    node.with_queue(&cell, &mut turn, |queue, fx| queue.load_ready(fx));
+    let (cell, mut turn) = (node.state().queues().get(queue).unwrap(), Turn::new(now));
+    node.executor().with_queue(&cell, &mut turn, |queue, fx| queue.load_ready(fx));
     node.loaded(node.next_load(Waker::noop()).expect("a chunk is on disk only"), bytes, now);
     world.pump();
 }

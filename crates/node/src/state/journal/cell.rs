@@ -18,11 +18,11 @@ pub(crate) struct JournalState {
     /// Whether the queue was deleted: nothing of it is written any more.
     pub(super) deleted: AtomicBool,
     /// The slot plus 1 of a copy that is on its way here.
-    pub(crate) incoming: AtomicU64,
+    incoming: AtomicU64,
     /// How often the copy here was given up or replaced: what was written before does not count.
     generation: AtomicU64,
     /// How often the copy here was given up: what waits to be written of it is not.
-    pub(crate) n_discarded: AtomicU64,
+    pub(super) n_discarded: AtomicU64,
     /// How often something was written that is in no entry of the log and that the next checkpoint makes superfluous, and
     /// how often that was when the newest checkpoint was written.
     notes: AtomicU64,
@@ -83,5 +83,15 @@ impl JournalState {
 
     pub(crate) fn has_retired_notes(&self, notes: u64) -> bool {
         self.notes_retired.load(Ordering::Relaxed) >= notes
+    }
+
+    /// Sets the slot of the snapshot that is being received.
+    pub(crate) fn set_incoming(&self, slot: Slot) {
+        self.incoming.store(slot.0 + 1, Ordering::Relaxed);
+    }
+
+    /// Returns how often the local replica was discarded.
+    pub(crate) fn n_discarded(&self) -> u64 {
+        self.n_discarded.load(Ordering::Relaxed)
     }
 }

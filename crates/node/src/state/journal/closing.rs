@@ -7,7 +7,7 @@ use std::task::Waker;
 use leveret_store::Slot;
 
 use super::cell::JournalState;
-use super::{ClosedGroup, HOLD_WAIT, Journal, OpenGroup};
+use super::{ClosedGroup, HOLD_WAIT, Journal, OpenGroup, wake};
 use crate::state::id_map::IdMap;
 use crate::state::queues::QueueCell;
 
@@ -69,5 +69,37 @@ impl Journal {
         let open = self.open.lock();
         let next = open.full.front().map_or(open.number, |full| full.number);
         place.group.load(Ordering::Relaxed) > next + 1
+    }
+
+    /// Records that checkpoints are being written beside the groups.
+    pub(crate) fn begin_checkpoints(&self) {
+        self.writing_checkpoints.store(true, Ordering::Release);
+    }
+
+    /// Records that those checkpoints are synced, and wakes the store's writer.
+    pub(crate) fn end_checkpoints(&self) {
+        self.writing_checkpoints.store(false, Ordering::Release);
+        let waker = self.open.lock().waker.take();
+        wake(waker);
+    }
+
+    /// Records whether the previous group is being synced.
+    pub(crate) fn set_syncing(&self, syncing: bool) {
+        let waker = {
+            let mut open = self.open.lock();
+            open.syncing = syncing;
+            open.waker_if_due()
+        };
+        wake(waker);
+    }
+
+    /// Returns whether a group is due during an fsync. If not, `waker` is woken when one is.
+    pub(crate) fn wants_second_writer(&self, waker: &Waker) -> bool {
+        let mut open = self.open.lock();
+        let wants = open.syncing && open.is_due();
+        if !wants {
+            open.second_writer = Some(waker.clone());
+        }
+        wants
     }
 }

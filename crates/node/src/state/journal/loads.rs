@@ -46,15 +46,15 @@ impl ChunkLoad {
 /// What has been asked for and not been handed out. Bounded by the read-ahead of the queues.
 #[derive(Default)]
 pub(crate) struct LoadQueue {
-    pub(crate) inner: Mutex<Inner>,
+    inner: Mutex<Inner>,
 }
 
 #[derive(Default)]
-pub(crate) struct Inner {
-    pub(crate) wanted: VecDeque<ChunkLoad>,
+struct Inner {
+    wanted: VecDeque<ChunkLoad>,
     /// Damaged ones of which nothing could be agreed on.
     put_off: Vec<ChunkLoad>,
-    pub(crate) wakers: Vec<Waker>,
+    wakers: Vec<Waker>,
     /// Calls of `basic.get` that wait for their queue to have its head in memory, or to be allowed to hand it out.
     gets: IdMap<QueueId, Vec<WaitingGet>>,
 }
@@ -63,7 +63,7 @@ enum WaitingGet {
     /// Of a client of this node.
     Client { handle: Arc<ConnectionHandle>, channel: ChannelKey, no_ack: bool, asked_at: OpIndex },
     /// Of another node, with the number of its question.
-    Node { question: (NodeId, u64), asked_at: OpIndex },
+    Peer { question: (NodeId, u64), asked_at: OpIndex },
 }
 
 impl LoadQueue {
@@ -86,7 +86,7 @@ impl LoadQueue {
         question: (NodeId, u64),
         asked_at: OpIndex,
     ) {
-        let get = WaitingGet::Node { question, asked_at };
+        let get = WaitingGet::Peer { question, asked_at };
         self.inner.lock().gets.entry(cell.id).or_default().push(get);
     }
 
@@ -94,7 +94,7 @@ impl LoadQueue {
     pub(crate) fn forget_gets_of(&self, node: NodeId) {
         self.inner.lock().gets.retain(|_, gets| {
             gets.retain(
-                |get| !matches!(get, WaitingGet::Node { question, .. } if question.0 == node),
+                |get| !matches!(get, WaitingGet::Peer { question, .. } if question.0 == node),
             );
             !gets.is_empty()
         });
@@ -110,7 +110,7 @@ impl LoadQueue {
                     let (queue, asked_at) = (Arc::clone(cell), Some(asked_at));
                     handle.mailbox.retry(Retry::Get { queue, channel, no_ack, asked_at });
                 }
-                WaitingGet::Node { question, asked_at } => of_nodes.push((question, asked_at)),
+                WaitingGet::Peer { question, asked_at } => of_nodes.push((question, asked_at)),
             }
         }
         of_nodes
@@ -144,6 +144,16 @@ impl LoadQueue {
             std::mem::take(&mut inner.wakers)
         };
         wakers.into_iter().for_each(Waker::wake);
+    }
+
+    /// Takes the next chunk to read. If there is none, `waker` is woken when there is.
+    pub(crate) fn next(&self, waker: &Waker) -> Option<ChunkLoad> {
+        let mut inner = self.inner.lock();
+        let next = inner.wanted.pop_front();
+        if next.is_none() && !inner.wakers.iter().any(|known| known.will_wake(waker)) {
+            inner.wakers.push(waker.clone());
+        }
+        next
     }
 }
 

@@ -35,4 +35,24 @@ impl Journal {
         let wanted = self.paging.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
         wanted.unwrap_or_default().min(PAGED_MAX)
     }
+
+    /// Returns and clears the request for a sweep.
+    pub(crate) fn take_sweep(&self) -> bool {
+        self.sweep.swap(false, Ordering::Relaxed)
+    }
+
+    /// Clears the request for checkpoints, before they are made.
+    pub(crate) fn clear_checkpoint_request(&self) {
+        self.checkpoints_wanted.store(false, Ordering::Release);
+    }
+
+    /// Records whether paging falls behind the publishers, which are then throttled.
+    pub(crate) fn set_memory_pressure(&self, has_pressure: bool) {
+        self.memory_pressure.store(has_pressure, Ordering::Relaxed);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_memory_pressure(&self) -> bool {
+        self.memory_pressure.load(Ordering::Relaxed)
+    }
 }

@@ -10,7 +10,7 @@ use leveret_engine::command::{QueueDeclare, VhostSpec};
 use leveret_engine::{Command, Outcome, Table, Timestamp, TopologyConfig};
 
 use super::*;
-use crate::node::NodeConfig;
+use crate::node::{Node, NodeConfig};
 
 const NOW: Timestamp = Timestamp(1_000);
 
@@ -99,15 +99,15 @@ fn a_transient_queue_is_led_here() {
 fn frames_for_nodes_that_are_not_connected_are_dropped() {
     let node = node();
     let waker = Waker::noop();
-    node.send_frame(NodeId(2), heard(1));
+    node.state().peers().send_frame(NodeId(2), heard(1));
     assert!(node.take_frames(waker).is_empty());
     node.peer_up(NodeId(2), Incarnation(2), NOW);
     node.peer_up(NodeId(3), Incarnation(3), NOW);
     // What every node is told first.
     assert_eq!(node.take_frames(waker).len(), 2);
-    node.send_frame(NodeId(2), heard(2));
-    node.send_frame(NodeId(3), heard(3));
-    node.send_frame(NodeId(2), heard(4));
+    node.state().peers().send_frame(NodeId(2), heard(2));
+    node.state().peers().send_frame(NodeId(3), heard(3));
+    node.state().peers().send_frame(NodeId(2), heard(4));
     node.peer_down(NodeId(3), NOW);
     let frames = node.take_frames(waker);
     assert_eq!(frames, [(NodeId(2), heard(2)), (NodeId(2), heard(4))]);

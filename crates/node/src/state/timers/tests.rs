@@ -41,7 +41,7 @@ fn trickle_of_messages_does_not_multiply_the_timers_of_a_mirrored_queue() {
     }
     assert_eq!(publisher.answers().len(), 50);
     for of in 0..3 {
-        let inner = world.node(of).unwrap().timers.inner.lock();
+        let inner = world.node(of).unwrap().state().timers().inner.lock();
         let n = inner.by_time.iter().filter(|(_, timer)| *timer == Timer::Queue(queue)).count();
         assert!(n <= 1, "node {of} has {n} timers for one queue");
     }

@@ -13,7 +13,7 @@ use leveret_engine::drops::DropSite;
 pub(super) const INTERVAL_MS: u64 = 10_000;
 
 /// How many queues and exchanges are named per interval. Drops elsewhere share one line.
-pub(super) const PLACES_MAX: usize = 64;
+const PLACES_MAX: usize = 64;
 
 /// A vhost, and a queue or exchange in it.
 pub(super) type Place = (Arc<str>, DropSite);

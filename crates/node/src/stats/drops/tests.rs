@@ -4,6 +4,7 @@ use leveret_engine::{ParameterValue, QueueDeclare, Settlement, Value};
 
 use super::limiter::INTERVAL_MS;
 use super::*;
+use crate::node::Node;
 use crate::state::Turn;
 use crate::testing::amqp::{Amqp, Standalone, bind, exchange, queue, table};
 use crate::testing::{Client, Publisher, World, get};
@@ -11,7 +12,7 @@ use crate::testing::{Client, Publisher, World, get};
 type Counts = Vec<(&'static str, u64)>;
 
 fn counts<'a>(nodes: impl Iterator<Item = &'a Arc<Node>>, of: fn(&DropTotal) -> u64) -> Counts {
-    let totals: Vec<_> = nodes.flat_map(|node| node.drops.totals()).collect();
+    let totals: Vec<_> = nodes.flat_map(|node| node.stats().drops().totals()).collect();
     let sum = |cause| totals.iter().filter(|it| it.cause == cause).map(of).sum();
     let all = DropCause::ALL.into_iter().map(|cause| (cause.as_str(), sum(cause)));
     all.filter(|(_, n)| *n > 0).collect()
@@ -144,7 +145,7 @@ fn stream_retention_counts_the_messages_that_leave() {
         broker.sync();
     }
     broker.pass(1000);
-    let n_left = broker.node.queues.get(queue).unwrap().queue.lock().n_messages();
+    let n_left = broker.node.state().queues().get(queue).unwrap().queue.lock().n_messages();
     assert_eq!(dropped(&broker), [("retention", 500 - n_left)]);
 }
 
@@ -159,11 +160,12 @@ fn unreadable_chunk_counts_its_messages() {
         client.publish(queue, &[body.as_str(); 16]);
     }
     broker.sync();
-    let (cell, mut turn) = (broker.node.queues.get(queue).unwrap(), Turn::new(broker.now));
+    let (cell, mut turn) =
+        (broker.node.state().queues().get(queue).unwrap(), Turn::new(broker.now));
     let bytes = cell.queue.lock().memory();
-    broker.node.journal.request_paging(bytes);
+    broker.node.state().journal().request_paging(bytes);
     broker.sync();
-    broker.node.with_queue(&cell, &mut turn, |queue, fx| queue.load_ready(fx));
+    broker.node.executor().with_queue(&cell, &mut turn, |queue, fx| queue.load_ready(fx));
     while let Some(load) = broker.node.next_load(std::task::Waker::noop()) {
         broker.node.loaded(load, None, broker.now);
     }
@@ -192,7 +194,7 @@ fn suppressed_counts_are_flushed_by_a_timer() {
     assert_eq!(broker.pass(INTERVAL_MS), 1);
     broker.pass(INTERVAL_MS);
     assert_eq!(
-        broker.node.drops.accounts[DropCause::Unroutable as usize].limiter.lock().due(),
+        broker.node.stats().drops().accounts[DropCause::Unroutable as usize].limiter.lock().due(),
         None
     );
 }

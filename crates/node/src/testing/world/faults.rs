@@ -128,7 +128,8 @@ impl World {
 
     /// A bit flips in every chunk that a machine has of a queue; how many these are.
     pub(crate) fn rot(&mut self, of: usize, queue: QueueId) -> usize {
-        let slot = self.node(of).unwrap().queues.get(queue).unwrap().journal.slot().unwrap();
+        let slot =
+            self.node(of).unwrap().state().queues().get(queue).unwrap().journal.slot().unwrap();
         let (store, mut keys) = (&self.machines[of].store, Vec::new());
         store.chunk_indexes(slot, &mut |key, _| keys.push(key)).unwrap();
         keys.into_iter().filter(|key| store.corrupt(Place::Chunk(*key))).count()

@@ -10,10 +10,9 @@ use leveret_engine::{
     BrokerError, ChannelKey, Command, ConnectionId, ConsumerId, QueueDeclare, QueueId, QueueMeta,
     Timestamp,
 };
-use leveret_frontend::{Answer, Event};
+use leveret_frontend::{Answer, Counts, Event};
 use parking_lot::Mutex;
 
-use crate::node::Node;
 use crate::state::{ConnectionHandle, ProxyConsumer};
 
 /// The questions that are open.
@@ -42,9 +41,13 @@ pub(crate) struct PendingRequest {
     pub(crate) kind: RequestKind,
 }
 
+/// Continues a delete with the counts that the queue's leader has reported. Returns the client's
+/// answer, or `None` if that follows later.
+pub(crate) type DeleteContinuation = Box<dyn Fn(Counts, Timestamp) -> Option<Answer> + Send + Sync>;
+
 /// What a client is answered, given what a proposal came to; `None` if somebody else answers.
 pub(crate) type ReplyBuilder =
-    Arc<dyn Fn(&Node, ProposalResult, Timestamp) -> Option<Answer> + Send + Sync>;
+    Arc<dyn Fn(ProposalResult, Timestamp) -> Option<Answer> + Send + Sync>;
 
 /// What is wanted.
 pub(crate) enum RequestKind {
@@ -63,7 +66,13 @@ pub(crate) enum RequestKind {
     /// The same for a declare.
     Declare { channel: ChannelKey, queue: Arc<QueueMeta>, declare: Arc<QueueDeclare> },
     /// The same, to delete the queue then.
-    Delete { channel: ChannelKey, queue: Arc<QueueMeta>, if_unused: bool, if_empty: bool },
+    Delete {
+        channel: ChannelKey,
+        queue: Arc<QueueMeta>,
+        if_unused: bool,
+        if_empty: bool,
+        then: DeleteContinuation,
+    },
 }
 
 impl RequestKind {

@@ -18,7 +18,7 @@ pub(super) struct Committed {
 
 impl Run {
     fn cell(&self, at: usize, queue: QueueId) -> Option<Arc<QueueCell>> {
-        self.world.running(at)?.queues.get(queue)
+        self.world.running(at)?.state().queues().get(queue)
     }
 
     /// How many messages the leader of a queue has, in whatever state.

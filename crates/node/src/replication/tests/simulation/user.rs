@@ -32,7 +32,8 @@ impl Run {
     /// Lets the client of a machine do something, if its node reads from clients now. One connects if there is none.
     fn with(&mut self, at: usize, work: impl FnOnce(&mut User, &mut Ledger, &mut World)) {
         let (now, world) = (self.world.time(), &mut self.world);
-        let Some(node) = world.running(at).filter(|node| node.is_current(now)).cloned() else {
+        let Some(node) = world.running(at).filter(|node| node.state().is_current(now)).cloned()
+        else {
             return;
         };
         let user = self.users[at].get_or_insert_with(|| {

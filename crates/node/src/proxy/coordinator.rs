@@ -1,0 +1,205 @@
+//! Applies leader changes, queue deletions and link changes to both sides of the proxy.
+
+use std::sync::Arc;
+
+use leveret_cluster::ids::{Incarnation, NodeId, ProducerId};
+use leveret_cluster::metadata::MetadataChanges;
+use leveret_engine::{QueueId, Timestamp};
+
+use super::leader::LeaderProxy;
+use super::origin::OriginProxy;
+use super::table::ProxyTable;
+use crate::proposals::{Deletions, PeerAcks};
+use crate::remote::RemoteClients;
+use crate::replication::ReplicaManager;
+use crate::state::{Leads, NodeState, Peers, Turn, node_of_id};
+
+/// Applies leader changes, queue deletions and link changes to both sides of the proxy.
+pub(crate) struct ProxyCoordinator {
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
+    deletions: Arc<Deletions>,
+    acks: Arc<PeerAcks>,
+    remote: Arc<RemoteClients>,
+    replicas: Arc<ReplicaManager>,
+    proxies: Arc<ProxyTable>,
+    leader: Arc<LeaderProxy>,
+    origin: Arc<OriginProxy>,
+}
+
+impl ProxyCoordinator {
+    #[expect(clippy::too_many_arguments, reason = "one for each lower owner that it calls")]
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        deletions: &Arc<Deletions>,
+        acks: &Arc<PeerAcks>,
+        remote: &Arc<RemoteClients>,
+        replicas: &Arc<ReplicaManager>,
+        proxies: &Arc<ProxyTable>,
+        leader: &Arc<LeaderProxy>,
+        origin: &Arc<OriginProxy>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state: Arc::clone(state),
+            peers: Arc::clone(state.peers()),
+            deletions: Arc::clone(deletions),
+            acks: Arc::clone(acks),
+            remote: Arc::clone(remote),
+            replicas: Arc::clone(replicas),
+            proxies: Arc::clone(proxies),
+            leader: Arc::clone(leader),
+            origin: Arc::clone(origin),
+        })
+    }
+
+    /// Records of queues have changed, and the copies here do not know yet: of a queue that is led elsewhere from now on
+    /// the consumers are led away.
+    pub(crate) fn before_leader_change(&self, changes: &MetadataChanges, now: Timestamp) {
+        for queue in &changes.touched {
+            if self.peers.leads(*queue) {
+                self.leader.roll_call().call_roll_if_elected(*queue, now);
+                continue;
+            }
+            let mut turn = Turn::new(now);
+            self.origin.consumers().move_consumers(*queue, &mut turn);
+            // These nodes may already have sent requests for this node's next epoch as the leader.
+            // They are told to resend when that epoch begins.
+            for node in self.remote.producers().origins(*queue) {
+                self.leader.waiting().add(*queue, node);
+            }
+            for node in self.leader.roll_call().forget_consumers(*queue) {
+                self.leader.waiting().add(*queue, node);
+            }
+            if !self.has_only_replica(*queue) {
+                self.remote.producers().forget_producers(*queue);
+            }
+            self.state.finish(&mut turn);
+        }
+    }
+
+    /// Whether everything of a queue is here, and only here: nobody else can lead it.
+    fn has_only_replica(&self, queue: QueueId) -> bool {
+        let Some(me) = self.peers.membership() else { return true };
+        self.state.queues().get(queue).is_some_and(|cell| !cell.replica.is_present())
+            && self.peers.with_metadata(|metadata| {
+                let record = metadata.queue(queue);
+                record.is_some_and(|it| it.replicas.len() == 1 && it.is_in_sync(me.node))
+            })
+    }
+
+    /// Records of queues have changed, and the copies here know: whoever works with them goes on with their present
+    /// leaders.
+    pub(crate) fn after_leader_change(&self, changes: &MetadataChanges, now: Timestamp) {
+        for queue in &changes.touched {
+            self.origin.failover().follow_leader(*queue, now);
+        }
+    }
+
+    /// A queue was deleted.
+    pub(crate) fn queue_deleted(&self, queue: QueueId, turn: &mut Turn<'_>) {
+        if self.peers.membership().is_none() {
+            return;
+        }
+        self.remote.producers().forget_producers(queue);
+        self.leader.waiting().forget(queue);
+        self.leader.roll_call().forget_consumers(queue);
+        if let Some(proxy) = self.proxies.get(queue) {
+            self.origin.requests().end_if_deleted(&proxy, turn);
+        }
+    }
+
+    /// A node is connected, as this start of it.
+    ///
+    /// `sync_topology` sends the transient topology. It runs once frames reach the node, and before
+    /// the proxies resend their requests.
+    pub(crate) fn link_up(
+        &self,
+        node: NodeId,
+        incarnation: Incarnation,
+        now: Timestamp,
+        sync_topology: impl FnOnce(),
+    ) {
+        let mut turn = Turn::new(now);
+        self.leader.roll_call().drop_previous_process(node, incarnation, &mut turn);
+        if self.peers.note_outbound(node) {
+            self.leader.roll_call().suspend_node(node, &mut turn);
+        }
+        self.acks.reset_peer(node);
+        sync_topology();
+        let earlier = |session: ProducerId| {
+            node_of_id(session.channel) == node && session.incarnation < incarnation
+        };
+        self.remote.producers().end_producers(earlier);
+        self.replicas.end_logged_producers(earlier, &mut turn);
+        self.resync_with(node, &mut turn);
+        self.state.finish(&mut turn);
+    }
+
+    /// A node does not come back: its sessions will not publish any more.
+    pub(crate) fn forget_producers_of(&self, node: NodeId, now: Timestamp) {
+        let mut turn = Turn::new(now);
+        let its = |session: ProducerId| node_of_id(session.channel) == node;
+        self.remote.producers().end_producers(its);
+        self.replicas.end_logged_producers(its, &mut turn);
+        self.state.finish(&mut turn);
+    }
+
+    /// A node has connected with this one: what it has told before may be lost, and it may have given back what clients here
+    /// had of its queues.
+    pub(crate) fn link_heard(&self, node: NodeId, now: Timestamp) {
+        self.peers.note_inbound(node);
+        self.acks.release_waiters();
+        let mut turn = Turn::new(now);
+        self.resync_with(node, &mut turn);
+        self.state.finish(&mut turn);
+    }
+
+    /// Nothing comes from a node any more. It may have cancelled and settled what is not known here: its consumers are
+    /// suspended until it resumes them.
+    pub(crate) fn link_silent(&self, node: NodeId, now: Timestamp) {
+        self.peers.forget_inbound(node);
+        self.acks.forget_peer(node);
+        let mut turn = Turn::new(now);
+        self.leader.roll_call().suspend_node(node, &mut turn);
+        self.state.finish(&mut turn);
+    }
+
+    /// Whoever works with queues that a node leads goes on, if it can be asked.
+    fn resync_with(&self, node: NodeId, turn: &mut Turn<'_>) {
+        if !self.peers.is_linked(node) {
+            return;
+        }
+        for proxy in self.proxies.all() {
+            if self.peers.leader_of(proxy.id) == Leads::There(node) {
+                self.origin.failover().resync(&proxy, turn);
+            }
+        }
+        self.leader.roll_call().review_roll_calls(turn.now);
+    }
+
+    /// The connection to a node has ended.
+    pub(crate) fn link_down(&self, node: NodeId, now: Timestamp) {
+        self.peers.forget_outbound(node);
+        self.acks.release_waiters();
+        let mut turn = Turn::new(now);
+        self.leader.roll_call().suspend_node(node, &mut turn);
+        for proxy in self.proxies.all() {
+            let mut state = proxy.state.lock();
+            state.consumers.values().for_each(|consumer| {
+                if consumer.attached_to() == Some(node) {
+                    consumer.attach(None);
+                }
+            });
+            if state.is_idle() {
+                state.waiting.clear();
+            }
+        }
+        self.state.finish(&mut turn);
+    }
+
+    /// Returns a queue to service after its deletion has failed, and resumes its proxies.
+    pub(crate) fn abort_deletion(&self, queue: QueueId, now: Timestamp) {
+        self.deletions.abort(queue);
+        self.origin.failover().resume_queue(queue, now);
+    }
+}
