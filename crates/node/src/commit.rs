@@ -1,4 +1,6 @@
-//! From the open group to a batch for the store, and back to the publishers once it is on disk.
+//! Group commit: turns the journal's open group into a store batch, and confirms it once synced.
+//!
+//! The submodules write checkpoints, retire commit records, and read queues back from the store.
 
 mod checkpoints;
 mod encode;
@@ -119,8 +121,8 @@ impl GroupCommit {
     /// there is nothing to do; then `waker` is woken when there is. `slot` gives slots to queues that had nothing on
     /// disk yet.
     ///
-    /// Whoever calls saves [`SealedGroup::quarantined_replicas`], writes [`SealedGroup::batch`], calls [`Node::written`], syncs, and calls
-    /// [`Node::synced`]. Groups are written in the order in which they were sealed.
+    /// Whoever calls saves [`SealedGroup::quarantined_replicas`], writes [`SealedGroup::batch`], calls [`Self::written`], syncs, and calls
+    /// [`Self::synced`]. Groups are written in the order in which they were sealed.
     ///
     /// # Errors
     /// Those of `slot`.
@@ -177,7 +179,7 @@ impl GroupCommit {
 
     /// Takes the checkpoints out of a group if they bring much to write, so that its publishers need not wait for that. What
     /// is returned is to be written like a group when this one has been, and further ones may be written meanwhile: none of
-    /// them has checkpoints until [`Node::checkpoints_synced`] is called.
+    /// them has checkpoints until [`Self::checkpoints_synced`] is called.
     pub(crate) fn split_checkpoints(&self, group: &mut SealedGroup) -> Option<SealedGroup> {
         let bytes: usize = group.batch.chunks.iter().map(|chunk| chunk.data.len()).sum();
         if !group.is_splittable || bytes < SPLIT_BYTES {
@@ -197,12 +199,12 @@ impl GroupCommit {
         })
     }
 
-    /// What [`Node::split_checkpoints`] gave has been written and synced.
+    /// What [`Self::split_checkpoints`] gave has been written and synced.
     pub(crate) fn checkpoints_synced(&self) {
         self.state.journal().end_checkpoints();
     }
 
-    /// Says whether a group that was written is being synced now. Meanwhile [`Node::seal`] closes no small one, since each costs a
+    /// Says whether a group that was written is being synced now. Meanwhile [`Self::seal`] closes no small one, since each costs a
     /// sync. Whoever has one writer only need not say so.
     pub(crate) fn set_syncing(&self, syncing: bool) {
         self.state.journal().set_syncing(syncing);

@@ -8,8 +8,6 @@
 //! The queues answer to this module instead of the publisher, so the outcome is known even without
 //! publisher confirms or after the connection is gone. A duplicate of a claimed key is not routed,
 //! and shares the outcome of the publish that holds the claim.
-//!
-//! *Lock order:* topology, then the tracker, then one exchange. No queue is locked under them.
 
 mod sharing;
 #[cfg(test)]

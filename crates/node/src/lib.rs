@@ -1,21 +1,60 @@
-//! leveret-node: what a broker process is, without its threads.
+//! One broker without IO: no threads, sockets, clock or randomness of its own.
 //!
 //! A [`Node`] holds the topology, the queues and the connections. A [`ClientSession`] is one client
-//! connection on it. Both are plain functions of their input and of `now`: the server calls them from its
-//! tasks, a simulator calls them from its one loop.
+//! connection to it. Every entry point is a function of its input and of `now`. The server calls
+//! them from its tasks, and the simulator from its one loop.
 //!
 //! ```text
-//!   bytes in ──► Session::receive ──► pending blocks, pending settles (per queue, no lock)
-//!                                          │ end of the batch, or before any other call
-//!                                          ▼
-//!                                     one lock per queue: publish, settle, take, ...
-//!                                          │ Effects
-//!                                          ▼
-//!   bytes out ◄── Session::run ◄── mailboxes: events, queues that have something for a consumer
+//! bytes in ──▶ ClientSession::receive ──▶ batches of publishes and settles (per queue, no lock)
+//!                                              │ at the end of the input, or before a call
+//!                                              ▼
+//!                                         one lock per queue: publish, settle, take, ...
+//!                                              │ effects
+//!                                              ▼
+//! bytes out ◀── ClientSession::run ◀── mailbox: confirms, answers, queues with deliveries
 //! ```
 //!
-//! *Invariants:* no thread, no clock, no IO and no randomness of its own. At most one queue lock is held at a
-//! time, and never while the topology is locked for writing by the same call.
+//! # Modules
+//!
+//! [`Node`] is a facade over owner types, which keep their state private. A module imports only
+//! from the modules below it in this table; `cargo xtask tidy` checks that.
+//!
+//! | Module | Owner types | Job |
+//! |---|---|---|
+//! | `renamed` | | deprecated aliases |
+//! | `node` | `Node` | construction and entry points |
+//! | `client` | `ClientSession`, `NodeBroker`, `ClientServices` | client connections |
+//! | `commit` | `GroupCommit` | group commit, checkpoints, recovery |
+//! | `views` | `NodeViews`, `QueueAdmin` | the management API's view |
+//! | `metadata` | `MetadataApplier`, `TransientSync` | Raft state machine, transient topology |
+//! | `dispatch` | `Dispatcher` | drains the work list of a turn |
+//! | `routing` | `Router`, `DeadLetterRouter` | messages that the node publishes itself |
+//! | `proxy` | `OriginProxy`, `LeaderProxy`, `ConfirmRelay` | using a queue through its leader |
+//! | `replication` | `ReplicaManager` | replica assignment, snapshots, repair |
+//! | `executor` | `QueueExecutor` | locks a queue and applies its effects |
+//! | `remote` | `RemoteClients` | a leader's producers and remote consumers |
+//! | `dedup` | `Deduplicator` | deduplication exchanges |
+//! | `proposals` | `MetadataProposer`, `Deletions`, `PeerAcks` | proposing metadata changes |
+//! | `events` | `Events`, `ClusterEvents` | event exchange and cluster events |
+//! | `alarms` | `Alarms` | resource alarms |
+//! | `auth` | `Authenticator` | logins and connection limits |
+//! | `stats` | `Stats` | counters and trace spans |
+//! | `state` | `NodeState`, `Peers`, `Journal` | shared tables and their data |
+//!
+//! Work for a higher module goes on the work list of the current `Turn`. Three traits call upwards
+//! where the order of effects matters: `DrainTurn`, `EventSink` and `ProducerConfirms`.
+//!
+//! # Lock order
+//!
+//! 1. The consumer lock, `ProxyTable::lock_consumers`. It is reentrant.
+//! 2. The topology. Under it come either the transient registry and then the peer acknowledgements,
+//!    or the deduplication tracker and then one exchange. No queue is locked under any of these,
+//!    except under the topology's read lock at startup.
+//! 3. On the store's writer: the commit window, then the pending checkpoints.
+//! 4. One queue, never two, and then its replica.
+//! 5. One queue proxy, then the request table, then the inbox of a proxied consumer.
+//! 6. The remaining tables, such as the journal, the Raft metadata, the links, the timers and the
+//!    mailboxes. None of the locks above is taken under them.
 #![forbid(unsafe_code)]
 
 mod alarms;

@@ -72,7 +72,7 @@ impl MetadataProposer {
         self.propose_then(deletion, now, Box::new(then));
     }
 
-    /// Like [`Node::propose`], but calls `done` for an immediate outcome too.
+    /// Like [`Self::propose`], but calls `done` for an immediate outcome too.
     fn propose_then(&self, command: Command, now: Timestamp, done: ProposalCallback) {
         let slot = Arc::new(Mutex::new(Some(done)));
         let call = move |outcome| {

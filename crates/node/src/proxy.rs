@@ -1,24 +1,23 @@
-//! Queues that another node leads, and queues with several copies: what clients of this node do with them, and what this
-//! node does, as a leader, for clients of others. A client may so be connected to any node.
+//! Lets a client use any queue from any node, through the queue's leader.
+//!
+//! The *origin* node is the one that the client is connected to. Publishes to a replicated queue go
+//! through the proxy even if the origin is the leader, so that they survive a failover.
 //!
 //! ```text
-//!  the client's node                                        the leader's node
-//!  Ports ──▶ Publisher, Consumer, Requests ──── Ask ───▶ Serving ──▶ Queue
-//!                                          ◀─── Tell ───
+//!  origin node                                                    leader node
+//!  NodeBroker ──▶ OriginProxy ──── ProxyRequest ───▶ LeaderProxy ──▶ Queue
+//!                             ◀──── ProxyEvent ─────
 //! ```
 //!
-//! - What is published is numbered by connection and queue ([`publisher`]) and kept until the leader has settled it. When
-//!   somebody else leads, everything that is not settled goes there in its order, and the leader leaves out what it knows
-//!   ([`serving`]). So it is with the queue's own node, too, if there are several copies.
-//! - A consumer is a mailbox that the leader fills ([`consumer`]). It resumes after a link reset or a leader
-//!   change without its client noticing ([`failover`]).
-//! - A question is asked again until it is answered ([`requests`]).
+//! - Publishes are numbered per connection and queue ([`producer`]) and retained until the leader
+//!   confirms them ([`confirms`]). After a failover the origin resends the unconfirmed ones in
+//!   order, and the leader skips those that it has ([`crate::remote`]).
+//! - A proxied consumer is an inbox that the leader fills. It resumes after a link reset or a
+//!   failover without its client noticing.
+//! - A request is resent until it is answered.
 //!
-//! Ids of connections and consumers have the number of their node in the upper bits, so that a queue may know those of
-//! other nodes as it knows its own.
-//!
-//! *Invariants:* what is published by one connection to one queue is handed over in its order, by one thread at a time. No
-//! queue is locked while a lock of this module is held, but for [`Node::lock_consumers`], which comes before all others.
+//! *Invariant:* the publishes of one connection to one queue are sent in order, by one thread at a
+//! time.
 
 mod confirms;
 mod coordinator;

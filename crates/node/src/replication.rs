@@ -1,14 +1,13 @@
-//! The copies of queues on this node. A queue that other nodes have copies of has a [`ReplicaDriver`] beside it: the log that its
-//! leader sends to its mirrors. What the log wants done is carried out here, under the queue's lock, so that all copies
-//! see everything in one order.
+//! The replicas on this node. A replicated queue has a `ReplicaDriver` beside it, with the log that
+//! the leader sends to its followers.
 //!
 //! ```text
-//!  leader:  queue ──ops──▶ log ──▶ group commit          mirror:  frames ──▶ log ──▶ group commit
-//!                           │                                                  │
-//!                           └──▶ frames to mirrors                 committed ops ──▶ queue, which is passive
+//!  leader:  queue ──ops──▶ log ──▶ group commit    follower:  frames ──▶ log ──▶ group commit
+//!                           │                                             │
+//!                           └──▶ frames to followers       committed ops ──▶ passive queue
 //! ```
 //!
-//! *Invariant:* the lock of a copy is taken under that of its queue, and frames are sent under both.
+//! This module feeds inputs to the logs. [`crate::executor`] applies their effects.
 
 mod assignment;
 mod repair;

@@ -166,7 +166,7 @@ impl Router {
     }
 
     /// Asks an exchange whether a message goes on; `keep` makes the message's one record. If
-    /// `screening` has a ticket after routing, the caller must call [`Node::track_publish`].
+    /// `screening` has a ticket after routing, the caller must call [`Deduplicator::track_publish`].
     pub(crate) fn screen(
         &self,
         exchange: &Exchange,
@@ -189,7 +189,7 @@ impl Router {
         }
     }
 
-    /// Like [`Node::screen`] for a caller that cannot report the outcome: a key is safe at once.
+    /// Like [`Self::screen`] for a caller that cannot report the outcome: a key is safe at once.
     pub(crate) fn pass(
         &self,
         exchange: &Exchange,

@@ -57,7 +57,7 @@ impl ReplicaRebuilder {
         })
     }
 
-    /// Does what copies need of the store. To be called by its owner between two groups, whenever [`Node::seal`] is; it
+    /// Does what copies need of the store. To be called by its owner between two groups, whenever `GroupCommit::seal` is; it
     /// costs nothing while there is nothing to do.
     ///
     /// # Errors

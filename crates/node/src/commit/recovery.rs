@@ -118,7 +118,7 @@ impl QueueRecovery {
         }
     }
 
-    /// What was delivered before, for [`Node::recover`] after a start that follows. To be called when all clients were told to
+    /// What was delivered before, for [`Self::recover`] after a start that follows. To be called when all clients were told to
     /// go and all is on disk. `None` if some still consume.
     #[must_use]
     pub(crate) fn delivered_before(&self) -> Option<Delivered> {

@@ -1,6 +1,7 @@
 //! Appends a queue's ops to its replication log and applies the effects of that log.
 //!
-//! Everything here runs under the queue's lock, so all replicas see the ops in one order.
+//! Everything here runs under the locks of the queue and its replica, sending included, so all
+//! replicas see the ops in one order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -80,7 +80,7 @@ impl ChangeHandler {
         })
     }
 
-    /// Like [`Node::change`], for changes that another node reports on the event exchange.
+    /// Like `MetadataApplier::change`, for changes that another node reports on the event exchange.
     pub(super) fn change_quietly(
         &self,
         now: Timestamp,

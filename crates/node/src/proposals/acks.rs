@@ -68,7 +68,7 @@ enum Reply {
         node: NodeId,
         tell: ProxyEvent,
     },
-    /// For a caller of [`Node::propose_acked`].
+    /// For a caller of [`PeerAcks::propose_acked`].
     Outcome(ProposalCallback, ProposalResult),
 }
 
@@ -178,7 +178,7 @@ impl PeerAcks {
         self.peers.send_event(node, tell);
     }
 
-    /// Like [`Node::propose`], but a change that is not durable is reported only once every node that serves clients knows it.
+    /// Like [`MetadataProposer::propose`], but a change that is not durable is reported only once every node that serves clients knows it.
     /// `done` is called exactly once, possibly before this returns.
     pub(crate) fn propose_acked(&self, command: Command, now: Timestamp, done: ProposalCallback) {
         let (me, before) = (self.me.clone(), self.last_sent());

@@ -92,7 +92,7 @@ impl Deletions {
     }
 
     /// Returns the counts of a queue that this node leads. If they meet the conditions of a delete, the queue takes no more
-    /// messages or consumers; the caller then proposes the deletion, and calls [`Node::abort_deletion`] if that fails.
+    /// messages or consumers; the caller then proposes the deletion, and calls [`Self::abort`] if that fails.
     pub(crate) fn decide_delete_if(&self, meta: &QueueMeta, only: DeleteConditions) -> Counts {
         let Some(cell) = self.state.queues().get(meta.id) else { return Counts::default() };
         let (counts, is_decided) = {

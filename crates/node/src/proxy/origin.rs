@@ -7,7 +7,6 @@ mod publishing;
 mod replies;
 mod requests;
 mod settling;
-mod timeouts;
 
 use std::sync::Arc;
 

@@ -27,7 +27,7 @@ impl ReplicaRepair {
     }
 
     /// The checksum of a chunk is wrong. Gives the chunk back if no other copy can stand in: then its messages are lost, which
-    /// [`Node::loaded`] is to be told.
+    /// `ChunkLoader::loaded` is to be told.
     pub(crate) fn repair_replica(&self, load: ChunkLoad, now: Timestamp) -> Option<ChunkLoad> {
         let Some(command) = self.repair_command(load.queue()) else { return Some(load) };
         let journal = Arc::clone(self.state.journal());

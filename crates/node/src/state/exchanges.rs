@@ -1,7 +1,4 @@
 //! What exchanges of some types keep between messages, each behind its own lock: recent messages, headers that were seen.
-//!
-//! *Invariant:* the lock of an exchange may be taken while the topology is locked, never the other way round; no queue
-//! is locked while it is held.
 
 use std::sync::Arc;
 

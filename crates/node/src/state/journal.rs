@@ -6,10 +6,10 @@
 //!                      what comes meanwhile ────┘              answers to publishers ◀──┘
 //! ```
 //!
-//! Whoever owns the store (a thread in the server, the loop of a simulator) calls [`Node::seal`], writes the
-//! batch, says [`Node::written`], syncs, and says [`Node::synced`]; then again. It never waits for company:
+//! Whoever owns the store (a thread in the server, the loop of a simulator) calls `GroupCommit::seal`, writes the
+//! batch, says `GroupCommit::written`, syncs, and says `GroupCommit::synced`; then again. It never waits for company:
 //! what arrives while it writes is the next group, or several if it is very much. If it is much, somebody else may write it
-//! during the sync already; see [`Node::wants_second_writer`].
+//! during the sync already; see `GroupCommit::wants_second_writer`.
 //!
 //! *Invariants:* the ops of a queue are appended in their order, since that happens under its lock. A message that
 //! was taken from one queue to be dead-lettered and the same message in its target are in one group:

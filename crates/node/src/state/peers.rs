@@ -1,6 +1,6 @@
-//! The other nodes, as this one knows them: what is to be sent to them, what they have sent, and who leads a queue.
+//! The cluster as this node sees it: membership, Raft metadata, queue leaders and links to peers.
 //!
-//! A node that is alone has no membership; nothing in here costs it more than a look at that.
+//! On a standalone node each query costs only a check that there is no membership.
 
 #[cfg(test)]
 mod tests;
@@ -50,7 +50,7 @@ pub(crate) struct Peers {
     metadata: RwLock<Metadata>,
     /// The feature level of `metadata`, readable without its lock.
     feature_level: AtomicU8,
-    pub(crate) links: Links,
+    links: Links,
     /// The peers that this node's frames reach.
     outbound: RwLock<BTreeSet<NodeId>>,
     /// The peers whose frames arrive here.

@@ -1,4 +1,4 @@
-//! One copy beside its queue: what its log says is done to the queue, and what the queue does is put into the log.
+//! A queue's replica: applies the replication log to the queue, and appends the queue's ops to it.
 
 mod incoming;
 mod outgoing;

@@ -1,4 +1,4 @@
-//! Exchanges the [`Registry`](crate::topology::Registry) with peers, from feature level 1 on.
+//! Exchanges the [`Registry`](super::registry::Registry) with peers, from feature level 1 on.
 //!
 //! A node sends each batch of its changes to every peer, and its version vector with each lease. A peer that lacks something is
 //! sent the whole set, which includes the entries of third nodes, dead ones too. A message for a node that this one has no

@@ -1,6 +1,8 @@
 //! Moves publishes, consumers and requests to a queue's new leader, or resends them after a
 //! reconnect.
 
+mod timeouts;
+
 use std::sync::Arc;
 
 use leveret_cluster::ids::Epoch;
@@ -18,16 +20,16 @@ use crate::state::{Leads, NodeState, Peers, ProxyConsumer, Turn, row};
 
 /// Resynchronizes each proxy with its queue's leader, and gives up when no leader is reachable.
 pub(crate) struct OriginFailover {
-    pub(super) state: Arc<NodeState>,
-    pub(super) peers: Arc<Peers>,
+    state: Arc<NodeState>,
+    peers: Arc<Peers>,
     executor: Arc<QueueExecutor>,
-    pub(super) proxies: Arc<ProxyTable>,
+    proxies: Arc<ProxyTable>,
     leader: Arc<LeaderProxy>,
-    pub(super) open_requests: Arc<RequestTable>,
+    open_requests: Arc<RequestTable>,
     publishes: Arc<PublishForwarder>,
-    pub(super) consumers: Arc<ProxyConsumers>,
+    consumers: Arc<ProxyConsumers>,
     settles: Arc<SettleForwarder>,
-    pub(super) requests: Arc<Requester>,
+    requests: Arc<Requester>,
 }
 
 impl OriginFailover {

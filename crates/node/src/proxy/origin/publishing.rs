@@ -1,4 +1,4 @@
-//! Publishes on their way to the leader of a queue, and their answers.
+//! Sends the publishes of local clients to the queue's leader, and resends them after a failover.
 
 use std::sync::Arc;
 

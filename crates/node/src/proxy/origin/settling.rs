@@ -1,4 +1,4 @@
-//! What clients of this node settle of queues that are led elsewhere, or were until now.
+//! Forwards the acks, requeues and rejections of local clients to the queue's present leader.
 
 use std::sync::Arc;
 

@@ -183,10 +183,10 @@ fn replication_of_many_queues_waits_for_its_link_and_is_not_resent_meanwhile() {
     let mut client = Client::new(&node, world.time());
     queues.iter().for_each(|queue| publish(&mut client, *queue, 1, MIB));
     let n_parked = queues.len() - LINK_BYTES_MAX / MIB;
-    assert_eq!(node.state().peers().links.n_parked(follower), n_parked);
+    assert_eq!(node.state().peers().links().n_parked(follower), n_parked);
     client.publish(queues[11], &["small"]);
     node.tick(world.time().plus(1_000));
-    assert_eq!(node.state().peers().links.n_parked(follower), n_parked + 1);
+    assert_eq!(node.state().peers().links().n_parked(follower), n_parked + 1);
     world.pump();
     world.run_for(2_000);
     client.look();

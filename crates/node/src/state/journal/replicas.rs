@@ -1,6 +1,7 @@
-//! What copies of queues keep, in the same group commits as everything else. A copy that is replaced as a whole gets a
-//! slot of its own, and the one before goes in the batch that names the new one. One that gets what it lacks stays where
-//! it is.
+//! Adds the writes of replicas to the open group.
+//!
+//! A replica that is replaced by a full snapshot gets a new slot, and the batch that names the new
+//! slot drops the old one. A replica that receives only what it lacks keeps its slot.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -6,7 +6,7 @@
 use leveret_engine::Timestamp;
 use leveret_engine::drops::DropCause;
 
-use super::failover::OriginFailover;
+use super::OriginFailover;
 use crate::state::{Leads, Turn};
 
 impl OriginFailover {
