@@ -69,7 +69,7 @@ impl Logins {
         }
     }
 
-    fn is_held_back(&self, address: &str, now: Timestamp) -> bool {
+    fn is_blocked(&self, address: &str, now: Timestamp) -> bool {
         let Some(max) = self.failures_max else { return false };
         let failed = self.failures.get(address);
         failed.is_some_and(|failed| failed.n >= max && now.since(failed.since) < FAILURES_COUNT_MS)
@@ -118,7 +118,7 @@ impl Authenticator {
         now: Timestamp,
     ) -> Result<Arc<User>, AuthError> {
         // Everybody on this machine has the same address, and so have all who come through a proxy on it.
-        if !login.loopback && self.logins.lock().is_held_back(login.address, now) {
+        if !login.loopback && self.logins.lock().is_blocked(login.address, now) {
             self.logins.lock().counts(login.protocol).failed += 1;
             return Err(AuthError::TooManyFailures);
         }
@@ -237,14 +237,14 @@ mod tests {
         let at = |ms: u64| Timestamp(1_000_000 + ms);
         assert!(!inner.note_failure("a", at(0)));
         assert!(!inner.note_failure("a", at(1)));
-        assert!(!inner.is_held_back("a", at(2)));
+        assert!(!inner.is_blocked("a", at(2)));
         assert!(inner.note_failure("a", at(2)), "told once");
         assert!(!inner.note_failure("a", at(3)));
-        assert!(inner.is_held_back("a", at(59_999)));
-        assert!(!inner.is_held_back("b", at(10)));
-        assert!(!inner.is_held_back("a", at(60_000)));
+        assert!(inner.is_blocked("a", at(59_999)));
+        assert!(!inner.is_blocked("b", at(10)));
+        assert!(!inner.is_blocked("a", at(60_000)));
         assert!(!inner.note_failure("a", at(60_001)), "counting begins anew");
-        assert!(!inner.is_held_back("a", at(60_002)));
+        assert!(!inner.is_blocked("a", at(60_002)));
         inner.failures_max = None;
         assert!(!inner.note_failure("a", at(60_003)));
     }

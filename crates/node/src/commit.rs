@@ -223,8 +223,8 @@ impl GroupCommit {
         for GroupMember {
             cell,
             generation: life,
-            whole,
-            replica_blocks: copied,
+            chunks: whole,
+            replica_chunks: copied,
             has_whole_log,
             ..
         } in &mut sealed.queues
@@ -238,8 +238,8 @@ impl GroupCommit {
             let mut queue = cell.queue.lock();
             match cell.replica.lock().as_mut() {
                 None => whole.iter().for_each(|block| queue.note_logged_chunk(block, gcn.0)),
-                Some(copy) if cell.journal.generation() == *life => {
-                    copy.logged(&mut queue, std::mem::take(copied), gcn.0);
+                Some(driver) if cell.journal.generation() == *life => {
+                    driver.note_logged_chunks(&mut queue, std::mem::take(copied), gcn.0);
                 }
                 // It was replaced meanwhile.
                 Some(_) => {}

@@ -44,8 +44,8 @@ impl Deduplicator {
     }
 
     /// Notes that a queue refuses tracked publishes only because its leader changed.
-    pub(crate) fn mark_retryable(&self, settled: &Confirm) {
-        self.tracker.lock().mark_retryable(settled);
+    pub(crate) fn mark_retryable(&self, confirm: &Confirm) {
+        self.tracker.lock().mark_retryable(confirm);
     }
 
     /// Decides whether a message with a key passes an exchange.
@@ -82,15 +82,15 @@ impl Deduplicator {
         let mut finished = Finished::default();
         {
             let mut tracker = self.tracker.lock();
-            turn.tracked.drain(..).for_each(|settled| tracker.settle(&settled, &mut finished));
+            turn.tracked.drain(..).for_each(|confirm| tracker.confirm(&confirm, &mut finished));
         }
         let Finished { keys, acks, nacks, retries, dropped } = finished;
         for ((vhost, exchange), cause) in dropped {
             Dropped::at_exchange(turn.dropped(), &vhost, exchange.as_bytes(), cause);
         }
-        retries.iter().for_each(|settled| self.state.letters().retry_if_refused(settled));
-        for settled in self.sharing.share_keys(keys, acks, turn.now).into_iter().chain(nacks) {
-            self.state.confirm_publisher(settled, turn);
+        retries.iter().for_each(|confirm| self.state.letters().retry_if_refused(confirm));
+        for confirm in self.sharing.share_keys(keys, acks, turn.now).into_iter().chain(nacks) {
+            self.state.confirm_publisher(confirm, turn);
         }
     }
 

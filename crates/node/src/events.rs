@@ -59,7 +59,7 @@ impl Events {
         self.listened.load(Ordering::Relaxed)
     }
 
-    fn publish_notice(&self, vhost: &str, notice: Option<EventMessage>, turn: &mut Turn<'_>) {
+    fn publish_message(&self, vhost: &str, notice: Option<EventMessage>, turn: &mut Turn<'_>) {
         if let Some((message, sink)) = notice.zip(self.sink.get().and_then(Weak::upgrade)) {
             sink.publish_event(vhost, &message, turn);
         }
@@ -68,7 +68,7 @@ impl Events {
     /// Tells whoever listens what happened.
     pub(crate) fn publish_event(&self, event: Event, turn: &mut Turn<'_>) {
         let notice = event.into_message(turn.now);
-        self.publish_notice(EVENT_VHOST, notice, turn);
+        self.publish_message(EVENT_VHOST, notice, turn);
     }
 
     /// Tells what a client does, if anybody listens.
@@ -81,7 +81,7 @@ impl Events {
         if self.is_listened()
             && let Some(shape) = handle.details()
         {
-            self.publish_event(event(&self.facts(&shape, handle)), turn);
+            self.publish_event(event(&self.client_info(&shape, handle)), turn);
         }
     }
 
@@ -139,7 +139,7 @@ impl Events {
         Arc::clone(known.map_or(self.state.name(), |node| &node.name))
     }
 
-    fn facts<'a>(
+    fn client_info<'a>(
         &'a self,
         shape: &'a ConnectionDetails,
         handle: &'a ConnectionHandle,

@@ -135,33 +135,33 @@ impl QueueExecutor {
                 }
             }
         }
-        for settled in turn.fx.settled.drain(..) {
-            if LetterTracker::owns(&settled) {
-                if settled.outcome == ConfirmOutcome::Rejected && !self.peers.leads(cell.id) {
-                    self.state.letters().retry_if_refused(&settled);
+        for confirm in turn.fx.settled.drain(..) {
+            if LetterTracker::owns(&confirm) {
+                if confirm.outcome == ConfirmOutcome::Rejected && !self.peers.leads(cell.id) {
+                    self.state.letters().retry_if_refused(&confirm);
                 }
                 self.state
                     .letters()
-                    .confirm(&settled, |answered| turn.letter_outcomes.push(answered));
-            } else if is_deduplicated(&settled) {
-                if settled.outcome == ConfirmOutcome::Rejected && !self.peers.leads(cell.id) {
-                    self.dedup.mark_retryable(&settled);
+                    .confirm(&confirm, |answered| turn.letter_outcomes.push(answered));
+            } else if is_deduplicated(&confirm) {
+                if confirm.outcome == ConfirmOutcome::Rejected && !self.peers.leads(cell.id) {
+                    self.dedup.mark_retryable(&confirm);
                 }
-                turn.tracked.push(settled);
-            } else if let Some(session) = producer_of(settled.channel) {
-                turn.producer_confirms.push((cell.id, session, settled));
+                turn.tracked.push(confirm);
+            } else if let Some(producer) = producer_of(confirm.channel) {
+                turn.producer_confirms.push((cell.id, producer, confirm));
             } else {
-                let connection = settled.channel.connection;
+                let connection = confirm.channel.connection;
                 post(
                     self.state.connections(),
                     &mut turn.local,
                     connection,
-                    Event::Settled(settled),
+                    Event::Settled(confirm),
                 );
             }
         }
-        for (queue, session, settled) in std::mem::take(&mut turn.producer_confirms) {
-            self.confirms.confirm(queue, session, &settled, turn);
+        for (queue, producer, confirm) in std::mem::take(&mut turn.producer_confirms) {
+            self.confirms.confirm(queue, producer, &confirm, turn);
         }
         for (_, channel, consumer) in turn.fx.cancelled.drain(..) {
             if self.peers.is_foreign(channel.connection.0) {
@@ -225,8 +225,8 @@ impl QueueExecutor {
         }
         let now = turn.now;
         let turned = self.with_queue(cell, turn, |queue, fx| {
-            let mut place = cell.replica.lock();
-            let Some(driver) = place.as_mut().filter(|driver| driver.is_live()) else {
+            let mut guard = cell.replica.lock();
+            let Some(driver) = guard.as_mut().filter(|driver| driver.is_live()) else {
                 return false;
             };
             let mut effects = replication::Effects::default();
@@ -234,9 +234,9 @@ impl QueueExecutor {
             self.replica_log.apply_replica_effects(cell, driver, queue, effects, now, fx);
             let turned = std::mem::take(&mut driver.delivery_changed);
             if fx.ops.is_empty() && driver.is_log_unneeded() {
-                self.replica_log.end_replica(cell, &mut place, queue, now, fx);
+                self.replica_log.end_replica(cell, &mut guard, queue, now, fx);
             }
-            turned || place.is_none()
+            turned || guard.is_none()
         });
         if turned {
             self.retry_gets(cell, turn);

@@ -66,8 +66,8 @@ impl StateMachine for MetadataApplier {
         })
     }
 
-    fn apply(&self, agreed: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
-        match agreed {
+    fn apply(&self, entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
+        match entry {
             MetadataEntry::Topology(command)
                 if self.peers.with_metadata(|all| all.supersedes(command)) =>
             {

@@ -140,11 +140,11 @@ impl ReplicaManager {
     pub(crate) fn logged_producer_state(
         &self,
         cell: &QueueCell,
-        session: ProducerId,
+        producer: ProducerId,
     ) -> Option<(Epoch, ProducerState)> {
-        let known = cell.replica.lock().as_ref().map(|driver| driver.producer_state(session));
+        let known = cell.replica.lock().as_ref().map(|driver| driver.producer_state(producer));
         if Bug::AppendsResentPublishes.is_planted() {
-            return known.map(|(reign, _)| (reign, ProducerState::default()));
+            return known.map(|(epoch, _)| (epoch, ProducerState::default()));
         }
         known
     }
@@ -153,7 +153,7 @@ impl ReplicaManager {
     pub(crate) fn end_logged_producer(
         &self,
         cell: &Arc<QueueCell>,
-        session: ProducerId,
+        producer: ProducerId,
         turn: &mut Turn<'_>,
     ) {
         if !cell.replica.is_present() {
@@ -161,10 +161,10 @@ impl ReplicaManager {
         }
         let now = turn.now;
         self.executor.with_queue(cell, turn, |queue, fx| {
-            let mut place = cell.replica.lock();
-            let Some(driver) = place.as_mut() else { return };
+            let mut guard = cell.replica.lock();
+            let Some(driver) = guard.as_mut() else { return };
             let mut effects = replication::Effects::default();
-            driver.end_producer(queue, session, now, &mut effects);
+            driver.end_producer(queue, producer, now, &mut effects);
             self.executor
                 .replica_log()
                 .apply_replica_effects(cell, driver, queue, effects, now, fx);
@@ -179,8 +179,8 @@ impl ReplicaManager {
     ) {
         for cell in self.replicated_queues() {
             let sessions = cell.replica.lock().as_ref().map(|driver| driver.led_producers(&ended));
-            for session in sessions.unwrap_or_default() {
-                self.end_logged_producer(&cell, session, turn);
+            for producer in sessions.unwrap_or_default() {
+                self.end_logged_producer(&cell, producer, turn);
             }
         }
     }

@@ -121,7 +121,7 @@ impl NodeState {
             connections: ConnectionTable::default(),
             replies: Replies::default(),
             timers: Timers::default(),
-            ids: Ids::of(membership),
+            ids: Ids::new(membership),
             lease_until: AtomicU64::new(0),
             is_synced: AtomicBool::new(false),
             connection_config: Mutex::new(Arc::new(connection)),
@@ -228,16 +228,16 @@ impl NodeState {
     }
 
     /// Tells a publisher what became of its messages: a client of this node, or letters.
-    pub(crate) fn confirm_publisher(&self, settled: Confirm, turn: &mut Turn<'_>) {
-        if LetterTracker::owns(&settled) {
-            self.letters.confirm(&settled, |answered| turn.letter_outcomes.push(answered));
+    pub(crate) fn confirm_publisher(&self, confirm: Confirm, turn: &mut Turn<'_>) {
+        if LetterTracker::owns(&confirm) {
+            self.letters.confirm(&confirm, |answered| turn.letter_outcomes.push(answered));
             return;
         }
-        if is_deduplicated(&settled) {
-            return turn.tracked.push(settled);
+        if is_deduplicated(&confirm) {
+            return turn.tracked.push(confirm);
         }
-        let connection = settled.channel.connection;
-        post(&self.connections, &mut turn.local, connection, Event::Settled(settled));
+        let connection = confirm.channel.connection;
+        post(&self.connections, &mut turn.local, connection, Event::Settled(confirm));
     }
 
     /// How long a delivery may stay unacknowledged where neither queue nor policy says, in milliseconds.
@@ -291,9 +291,9 @@ impl NodeState {
     }
 
     /// Tells clients of this node, and letters, what became of their publishes.
-    pub(super) fn confirm_publishers(&self, told: Vec<Confirm>, turn: &mut Turn<'_>) {
-        for settled in told {
-            self.confirm_publisher(settled, turn);
+    pub(super) fn confirm_publishers(&self, confirms: Vec<Confirm>, turn: &mut Turn<'_>) {
+        for confirm in confirms {
+            self.confirm_publisher(confirm, turn);
         }
     }
 

@@ -9,7 +9,7 @@ use leveret_engine::auth::PasswordHash;
 use parking_lot::Mutex;
 
 /// Users whose passwords are remembered, at most; some two hundred bytes each. With more, all are checked anew.
-const REMEMBERED_MAX: usize = 10_000;
+const CACHED_MAX: usize = 10_000;
 
 /// Does work that takes long, so that nothing else has to wait for it.
 pub type BlockingRunner = fn(&mut dyn FnMut());
@@ -49,7 +49,7 @@ impl Passwords {
 
     pub(super) fn remember(&self, user: &User, slow: &PasswordHash, quick: PasswordHash) {
         let mut remembered = self.0.lock();
-        if remembered.len() >= REMEMBERED_MAX {
+        if remembered.len() >= CACHED_MAX {
             remembered.clear();
         }
         remembered.insert(Arc::clone(&user.name), Verified { slow: slow.clone(), quick });

@@ -362,7 +362,7 @@ impl Broker for NodeBroker<'_, '_> {
 
     #[inline]
     fn followed(&self) -> TraceSampler {
-        self.services.stats.spans().followed()
+        self.services.stats.spans().sampler()
     }
 
     fn follow(&mut self, context: TraceContext, tap: &Tap<'_>) {

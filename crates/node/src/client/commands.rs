@@ -84,13 +84,13 @@ impl ClientCommands {
         let reply_later = reply.clone();
         // It is applied later if it has to wait for a deletion.
         let is_transient = matches!(command.inner(), Command::DeclareExchange(it) if !it.durable);
-        let (told, client) = (self.acks.last_sent(), handle);
+        let (last_sent, client) = (self.acks.last_sent(), handle);
         let (me, handle) = (self.me.clone(), Arc::clone(handle));
         let later = Box::new(move |proposed: ProposalResult| {
             if let Some(this) = me.upgrade()
                 && let Some(answer) = reply_later(&this, proposed, now)
                 && let Some(answer) = match is_transient {
-                    true => this.acks.answer_once_acked(told, (&handle, channel), answer),
+                    true => this.acks.answer_once_acked(last_sent, (&handle, channel), answer),
                     false => Some(answer),
                 }
             {
@@ -99,7 +99,7 @@ impl ClientCommands {
         });
         let proposed = self.proposer.propose(command, now, later)?;
         let answer = reply(self, proposed, now)?;
-        self.acks.answer_once_acked(told, (client, channel), answer)
+        self.acks.answer_once_acked(last_sent, (client, channel), answer)
     }
 
     /// Deletes a queue for a client, unless there is more in it than the client allows.
@@ -118,9 +118,9 @@ impl ClientCommands {
         // rabbitmq: who deletes a stream is not told how much was in it
         let n = if meta.kind == QueueKind::Stream { 0 } else { counts.ready };
         let (command, id) = (delete_command(meta), meta.id);
-        let is_doomed = (if_unused || if_empty) && self.peers.leads(id);
+        let is_marked = (if_unused || if_empty) && self.peers.leads(id);
         self.propose_for_client(handle, channel, command, now, move |this, proposed, now| {
-            if is_doomed && proposed.is_err() {
+            if is_marked && proposed.is_err() {
                 this.coordinator.abort_deletion(id, now);
             }
             Some(Answer::Deleted(proposed.map(|_| n)))

@@ -248,7 +248,7 @@ impl<P: Protocol> ClientSession<P> {
             return;
         }
         let watchers =
-            Watchers { firehose: self.is_traced(), traces: self.services.stats.spans().followed() };
+            Watchers { firehose: self.is_traced(), traces: self.services.stats.spans().sampler() };
         let watched = !watchers.is_none();
         let mut tapped = Vec::new();
         let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);

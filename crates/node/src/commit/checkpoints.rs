@@ -26,7 +26,7 @@ use crate::state::{NodeState, QueueCell};
 const SWEEP_EVERY_CHECKS: usize = 50;
 
 /// Bodies from this size count once however many queues have them. To look for smaller ones takes too long.
-const COUNTED_ONCE: usize = 64 * 1024;
+const SHARED_BODY_MIN: usize = 64 * 1024;
 
 /// Queues smaller than this are not worth a chunk.
 const PAGED_MIN: usize = 256 * 1024;
@@ -77,7 +77,7 @@ impl Checkpointer {
         let mut bodies = HashSet::default();
         for cell in self.state.queues().all() {
             let queue = cell.queue.lock();
-            let large = queue.shared_bodies().filter(|body| body.len() >= COUNTED_ONCE);
+            let large = queue.shared_bodies().filter(|body| body.len() >= SHARED_BODY_MIN);
             let again = large.filter(|body| !bodies.insert(body.as_ptr())).map(Bytes::len);
             used += queue.memory() - again.sum::<usize>();
             garbage += queue.n_obsolete_chunks();

@@ -83,23 +83,23 @@ pub(super) fn encode_replica_writes(
     record.push(REPLICA_ENTRY);
     let ops = encode_writes(&kept, record);
     let chunk = |(position, op): (Position, Range<usize>)| {
-        let mut whole = find_chunk(record.get(op.clone())?)?;
-        whole.bytes = op.start + whole.bytes.start..op.start + whole.bytes.end;
-        Some((position, whole))
+        let mut chunks = find_chunk(record.get(op.clone())?)?;
+        chunks.bytes = op.start + chunks.bytes.start..op.start + chunks.bytes.end;
+        Some((position, chunks))
     };
-    let whole = ops.into_iter().filter_map(chunk).collect();
+    let chunks = ops.into_iter().filter_map(chunk).collect();
     end_entry(record, start, own);
-    Ok(whole)
+    Ok(chunks)
 }
 
 /// The slot of the copy that has come; a new one if it has no chunks.
 fn replacement_slot(
     batch: &mut Batch,
-    place: &JournalState,
+    state: &JournalState,
     from: ChunkDestination,
     slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
 ) -> Result<Slot, StoreError> {
-    let own = place.take_incoming();
+    let own = state.take_incoming();
     if let (ChunkDestination::NewSlot { first: false }, Some(own)) = (from, own) {
         return Ok(own);
     }
@@ -110,18 +110,18 @@ fn replacement_slot(
 /// The slot of the copy that is on its way; one that was begun before goes.
 fn incoming_slot(
     batch: &mut Batch,
-    place: &JournalState,
+    state: &JournalState,
     first: bool,
     slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
 ) -> Result<Slot, StoreError> {
     if first {
-        batch.dropped_slots.extend(place.take_incoming());
+        batch.dropped_slots.extend(state.take_incoming());
     }
-    if let Some(own) = place.incoming() {
+    if let Some(own) = state.incoming() {
         return Ok(own);
     }
     let own = slot()?;
-    place.set_incoming(own);
+    state.set_incoming(own);
     batch.checkpoints.push((own, incoming_head()));
     Ok(own)
 }

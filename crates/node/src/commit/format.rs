@@ -43,9 +43,9 @@ pub(super) fn head_with(queue: QueueId, producers: &Producers) -> Vec<u8> {
 }
 
 /// The start of the checkpoint of a copy.
-pub(super) fn replica_head(queue: QueueId, copy: &CheckpointHead) -> Vec<u8> {
+pub(super) fn replica_head(queue: QueueId, driver: &CheckpointHead) -> Vec<u8> {
     let mut head = head_of(VERSION_REPLICA, queue);
-    copy.write(&mut head);
+    driver.write(&mut head);
     head
 }
 

@@ -43,9 +43,9 @@ pub(super) struct GroupMember {
     /// Of what a copy keeps.
     pub(super) ticket: Option<WriteTicket>,
     /// The blocks that the record has as chunks.
-    pub(super) whole: Vec<LoggedChunk>,
+    pub(super) chunks: Vec<LoggedChunk>,
     /// The same of a copy, with the entries that they are in.
-    pub(super) replica_blocks: Vec<(Position, LoggedChunk)>,
+    pub(super) replica_chunks: Vec<(Position, LoggedChunk)>,
     relocation: Relocation,
     /// Whether the group repeats the queue's whole replication log.
     pub(super) has_whole_log: bool,
@@ -108,8 +108,8 @@ impl SealedGroup {
             last,
             notes,
             ticket,
-            whole,
-            replica_blocks: copied,
+            chunks: whole,
+            replica_chunks: copied,
             relocation,
             has_whole_log,
         });
@@ -127,14 +127,14 @@ impl SealedGroup {
         let record = &mut self.batch.record;
         let start = record.len();
         record.extend_from_slice(&[0; ENTRY_HEAD]);
-        let whole = encode_ops_to(record, bodies, ops);
+        let chunks = encode_ops_to(record, bodies, ops);
         let len = record.len() - start - ENTRY_HEAD;
         if len == 0 {
             record.truncate(start);
-            return Ok(whole);
+            return Ok(chunks);
         }
         let own = slot_of(&mut self.batch, cell, slot)?;
         end_entry(&mut self.batch.record, start, own);
-        Ok(whole)
+        Ok(chunks)
     }
 }

@@ -66,8 +66,8 @@ impl PendingCheckpoint {
         if cell.journal.is_deleted() || cell.replica.n_rebuilds() != *made {
             return Verdict::Forget;
         }
-        let place = cell.replica.lock();
-        let Some(driver) = place.as_ref() else {
+        let guard = cell.replica.lock();
+        let Some(driver) = guard.as_ref() else {
             let producers = owner.remote.positions().stored_positions(cell.id);
             // The positions are those of now, and must not reach the disk before their publishes.
             if !producers.0.is_empty() && owner.state.journal().has_later_ops(&cell.journal) {
@@ -99,9 +99,12 @@ impl PendingCheckpoints {
         cell: &QueueCell,
         change: impl FnOnce(Option<&mut Checkpoint>) -> R,
     ) -> R {
-        let mut held = self.pending.lock();
+        let mut pending = self.pending.lock();
         change(
-            held.iter_mut().find(|held| held.cell.id == cell.id).map(|held| &mut held.checkpoint),
+            pending
+                .iter_mut()
+                .find(|pending| pending.cell.id == cell.id)
+                .map(|pending| &mut pending.checkpoint),
         )
     }
 
@@ -114,8 +117,9 @@ impl PendingCheckpoints {
         cell: &Arc<QueueCell>,
         make: impl FnOnce(&mut Queue) -> Option<Checkpoint>,
     ) {
-        let mut held = self.pending.lock();
-        if cell.journal.slot().is_none() || held.iter().any(|held| held.cell.id == cell.id) {
+        let mut pending = self.pending.lock();
+        if cell.journal.slot().is_none() || pending.iter().any(|pending| pending.cell.id == cell.id)
+        {
             return;
         }
         let (checkpoint, last, made) = {
@@ -128,13 +132,13 @@ impl PendingCheckpoints {
             (checkpoint, queue.last_op().unwrap_or_default(), cell.replica.n_rebuilds())
         };
         let it = PendingCheckpoint { cell: Arc::clone(cell), checkpoint, last, n_rebuilds: made };
-        held.extend(release(self, it, batch, written));
+        pending.extend(release(self, it, batch, written));
     }
 
     /// Adds what was held back and is committed by now.
     pub(super) fn release_pending(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
-        let mut held = self.pending.lock();
-        let before = std::mem::take(&mut *held);
-        held.extend(before.into_iter().filter_map(|it| release(self, it, batch, written)));
+        let mut pending = self.pending.lock();
+        let before = std::mem::take(&mut *pending);
+        pending.extend(before.into_iter().filter_map(|it| release(self, it, batch, written)));
     }
 }

@@ -39,7 +39,7 @@ impl SealedGroup {
         let found = scan_store(store, &find, &mut |_, _, _| {})?.queues.into_iter();
         let copies = found.map(|(slot, found)| QuarantinedReplica::new(store, slot, found));
         let mut copies = copies.collect::<Result<Vec<_>, _>>()?;
-        copies.retain(|copy| copy.queue.counts().ready > 0);
+        copies.retain(|driver| driver.queue.counts().ready > 0);
         Ok(copies)
     }
 }

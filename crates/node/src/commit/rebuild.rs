@@ -93,11 +93,11 @@ impl ReplicaRebuilder {
             let Some((_, applied)) = driver else { continue };
             let mut turn = Turn::new(now);
             let leads = self.executor.with_queue(&cell, &mut turn, |queue, fx| {
-                let mut place = cell.replica.lock();
+                let mut guard = cell.replica.lock();
                 // It may have changed once more.
                 let again = self.executor.store_tasks().awaits_rebuild(cell.id);
-                let Some(driver) = place.as_mut().filter(|_| !again) else { return false };
-                queue.reset(log_mode(cell.keep, OpIndex(1)), now, fx);
+                let Some(driver) = guard.as_mut().filter(|_| !again) else { return false };
+                queue.reset(log_mode(cell.persistence, OpIndex(1)), now, fx);
                 refill(&cell, queue, recovery, applied, now, fx);
                 driver.rebuilt(queue, applied, now, fx);
                 if driver.has_unreadable_entry {

@@ -123,7 +123,8 @@ impl QueueRecovery {
     #[must_use]
     pub(crate) fn delivered_before(&self) -> Option<Delivered> {
         let mut all = Delivered::new();
-        for cell in self.state.queues().all().into_iter().filter(|cell| cell.keep.is_some()) {
+        for cell in self.state.queues().all().into_iter().filter(|cell| cell.persistence.is_some())
+        {
             let ranges = cell.queue.lock().delivered_ranges()?;
             if !ranges.is_empty() {
                 all.push((cell.id, ranges));
@@ -145,7 +146,7 @@ impl QueueRecovery {
     ) -> Result<Recovered, RecoveryError> {
         let mut delivered = delivered.map(IdMap::from_iter);
         let find = |slot, id| {
-            let cell = self.state.queues().get(id).filter(|cell| cell.keep.is_some())?;
+            let cell = self.state.queues().get(id).filter(|cell| cell.persistence.is_some())?;
             cell.journal.set_slot(slot);
             Some(cell)
         };
@@ -187,15 +188,15 @@ impl QueueRecovery {
         let (cell, now) = (Arc::clone(&found.cell), turn.now);
         let was_copy = found.replica.is_some();
         let logged = std::mem::take(&mut found.logged);
-        let (mut recovery, copy) = found.finish(self.peers.membership().is_none())?;
-        if let Some(copy) = copy {
+        let (mut recovery, driver) = found.finish(self.peers.membership().is_none())?;
+        if let Some(driver) = driver {
             // Another node may have led the queue since, and delivered.
-            return Ok(self.replicas.assignments().restore_replica(&cell, recovery, copy, turn));
+            return Ok(self.replicas.assignments().restore_replica(&cell, recovery, driver, turn));
         }
         if let Some(delivered) = delivered {
             recovery.set_delivered(delivered);
         }
-        let log = log_mode(cell.keep, recovery.next_op());
+        let log = log_mode(cell.persistence, recovery.next_op());
         if was_copy {
             let end = (OpIndex(recovery.next_op().0 - 1), WriteTicket::default());
             self.state.journal().append_replica(

@@ -54,19 +54,22 @@ impl LogRelocator {
 
     fn relocate(&self, cell: &Arc<QueueCell>) {
         let _queue = cell.queue.lock();
-        let place = cell.replica.lock();
+        let guard = cell.replica.lock();
         // The log may have ended since it was measured; a checkpoint then retires its records.
         let Some((driver, replica)) =
-            place.as_ref().and_then(|driver| Some((driver, driver.replica()?)))
+            guard.as_ref().and_then(|driver| Some((driver, driver.replica()?)))
         else {
             return;
         };
-        let (life, log) = (driver.identity(), replica.log());
+        let (generation, log) = (driver.identity(), replica.log());
         let (base, first) = (log.base(), OpIndex(log.base().index.0 + 1));
         let entries: Vec<_> = log.entries().map(|(_, entry)| entry.clone()).collect();
         let append = (!entries.is_empty()).then_some(LogWrite::Append { first, entries });
-        let kept =
-            [LogWrite::Begins { life, base }, LogWrite::Life(life), LogWrite::Truncate { first }];
+        let kept = [
+            LogWrite::Begins { life: generation, base },
+            LogWrite::Life(generation),
+            LogWrite::Truncate { first },
+        ];
         let writes = kept.into_iter().chain(append).map(ReplicaWrite::Log);
         self.state.journal().append_replica(
             cell,
@@ -80,19 +83,20 @@ impl LogRelocator {
     pub(super) fn refer_to_relocated(
         &self,
         cell: &QueueCell,
-        life: u64,
+        generation: u64,
         blocks: &[(Position, LoggedChunk)],
         gcn: Gcn,
     ) -> bool {
-        self.pending.change(cell, |held| {
+        self.pending.change(cell, |pending| {
             let mut queue = cell.queue.lock();
-            let mut place = cell.replica.lock();
-            let Some(driver) = place.as_mut().filter(|_| cell.journal.generation() == life) else {
+            let mut guard = cell.replica.lock();
+            let Some(driver) = guard.as_mut().filter(|_| cell.journal.generation() == generation)
+            else {
                 return false;
             };
             driver.forget_records(&mut queue);
             let Some(replica) = driver.replica() else { return false };
-            held.is_none_or(|held| refer_to_record(held, replica.log(), blocks, gcn))
+            pending.is_none_or(|pending| refer_to_record(pending, replica.log(), blocks, gcn))
         })
     }
 }
@@ -114,12 +118,12 @@ fn refer_to_record(
     let current = blocks.iter().filter(|(position, _)| log.has(*position));
     let by_first: IdMap<_, _> = current.map(|(_, block)| (block.first, &block.bytes)).collect();
     checkpoint.chunks.iter_mut().all(|chunk| {
-        let ChunkBytes::InRecord(place) = &mut chunk.data else { return true };
-        let bytes = by_first.get(&chunk.first).filter(|bytes| bytes.len() == place.len as usize);
+        let ChunkBytes::InRecord(guard) = &mut chunk.data else { return true };
+        let bytes = by_first.get(&chunk.first).filter(|bytes| bytes.len() == guard.len as usize);
         let Some(at) = bytes.and_then(|bytes| u32::try_from(bytes.start).ok()) else {
             return false;
         };
-        (place.gcn, place.at) = (gcn.0, at);
+        (guard.gcn, guard.at) = (gcn.0, at);
         true
     })
 }

@@ -86,11 +86,11 @@ pub(crate) type StoredReplica = Option<(ReplicaRecovery, OpIndex)>;
 impl StoredQueue {
     /// Decodes a checkpoint, given the `version` of its header and the `bytes` after the queue id.
     fn from_checkpoint(cell: Arc<QueueCell>, version: u8, bytes: &[u8]) -> Result<Self, String> {
-        let (mut recovery, mut copy, mut state) = (Recovery::default(), None, bytes);
+        let (mut recovery, mut driver, mut state) = (Recovery::default(), None, bytes);
         if version == VERSION_REPLICA {
             let (head, rest) = CheckpointHead::read(bytes).map_err(|error| error.to_string())?;
             recovery.keep_transient();
-            (copy, state) = (Some(ReplicaRecovery::with_head(head)), rest);
+            (driver, state) = (Some(ReplicaRecovery::with_head(head)), rest);
         }
         let mut producers = Producers::default();
         if version == VERSION_PRODUCERS {
@@ -100,7 +100,7 @@ impl StoredQueue {
             recovery.add_checkpoint(state).map_err(|error| error.to_string())?;
         }
         let (entries, began, logged) = Default::default();
-        Ok(Self { cell, recovery, replica: copy, entries, began, logged, producers })
+        Ok(Self { cell, recovery, replica: driver, entries, began, logged, producers })
     }
 
     /// What makes the queue again. Of a copy only what is known to be committed is in that, what its checkpoint includes; if
@@ -109,12 +109,12 @@ impl StoredQueue {
         mut self,
         alone: bool,
     ) -> Result<(Recovery, StoredReplica), RecoveryError> {
-        let Some(copy) = self.replica.take() else { return Ok((self.recovery, None)) };
+        let Some(driver) = self.replica.take() else { return Ok((self.recovery, None)) };
         let applied = match alone {
             true => OpIndex(u64::MAX),
-            false => self.recovery.checkpoint_op().max(copy.base().index).max(self.began),
+            false => self.recovery.checkpoint_op().max(driver.base().index).max(self.began),
         };
-        for (index, entry) in copy.entries() {
+        for (index, entry) in driver.entries() {
             // Later entries are decoded too: the replica would acknowledge them, and apply them once it is promoted.
             let read = match index <= applied {
                 true => self.replay_entry(index, entry),
@@ -122,7 +122,7 @@ impl StoredQueue {
             };
             read.map_err(|what| RecoveryError::Entry { queue: self.cell.id, what })?;
         }
-        Ok((self.recovery, (!alone).then_some((copy, applied))))
+        Ok((self.recovery, (!alone).then_some((driver, applied))))
     }
 
     fn replay_entry(&mut self, index: OpIndex, entry: &Entry) -> Result<(), String> {
@@ -158,8 +158,8 @@ impl StoredQueue {
                 }
             }
             kept => {
-                if let Some(copy) = &mut self.replica {
-                    copy.replay(kept);
+                if let Some(driver) = &mut self.replica {
+                    driver.replay(kept);
                 }
             }
         }

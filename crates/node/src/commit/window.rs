@@ -105,7 +105,7 @@ impl Window {
                 true
             } else if left < step {
                 false
-            } else if record.is_settled() {
+            } else if record.needs_no_chunks() {
                 true
             } else {
                 let long = may > 0 && record.is_waiting_behind(self.limit);
@@ -195,7 +195,7 @@ impl Ops {
 
 impl Record {
     /// Whether nothing is left of what its ops put into their queues.
-    fn is_settled(&self) -> bool {
+    fn needs_no_chunks(&self) -> bool {
         self.all(|queue, op| queue.needs_no_chunks(op))
     }
 

@@ -209,7 +209,7 @@ impl KeySharing {
             let due = deadline.into_iter().chain(self.send_fetches(&mut sharing, now)).min();
             self.state.timers().arm(Timer::Dedup, &self.armed, due);
         }
-        acks.into_iter().for_each(|settled| self.state.confirm_publisher(settled, &mut turn));
+        acks.into_iter().for_each(|confirm| self.state.confirm_publisher(confirm, &mut turn));
         self.state.finish(&mut turn);
     }
 

@@ -103,14 +103,14 @@ impl Tracker {
     }
 
     /// Notes that a run of tickets is refused only because the leader of its queue changed.
-    pub(super) fn mark_retryable(&mut self, settled: &Confirm) {
-        for ticket in settled.first_tag..settled.first_tag + u64::from(settled.n) {
+    pub(super) fn mark_retryable(&mut self, confirm: &Confirm) {
+        for ticket in confirm.first_tag..confirm.first_tag + u64::from(confirm.n) {
             self.get(ticket).is_retryable = true;
         }
     }
 
     /// Takes an answer for a run of tickets.
-    pub(super) fn settle(&mut self, settled: &Confirm, finished: &mut Finished) {
+    pub(super) fn confirm(&mut self, settled: &Confirm, finished: &mut Finished) {
         for ticket in settled.first_tag..settled.first_tag + u64::from(settled.n) {
             let Some(tracked) = self.publishes.get_mut(&ticket) else {
                 debug_assert!(false, "ticket {ticket} is answered more often than it has queues");
@@ -181,11 +181,11 @@ impl Tracked {
             } else {
                 (&mut finished.nacks, ConfirmOutcome::Rejected)
             };
-            let settled = Confirm { channel, first_tag, n: 1, outcome };
-            answers.push(settled);
-            if LetterTracker::owns(&settled) && self.is_retryable {
-                finished.retries.push(settled);
-            } else if LetterTracker::owns(&settled) && !self.has_queues {
+            let confirm = Confirm { channel, first_tag, n: 1, outcome };
+            answers.push(confirm);
+            if LetterTracker::owns(&confirm) && self.is_retryable {
+                finished.retries.push(confirm);
+            } else if LetterTracker::owns(&confirm) && !self.has_queues {
                 finished.dropped.push((self.exchange.name.clone(), DropCause::Duplicate));
             }
         } else if self.is_refused {

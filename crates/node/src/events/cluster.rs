@@ -47,7 +47,7 @@ pub(crate) struct ClusterEvents {
 #[derive(Default)]
 enum Sender {
     #[default]
-    Nobody,
+    None,
     /// It has not asked yet.
     Expected,
     Waits(Waker),
@@ -128,12 +128,12 @@ impl ClusterEvents {
             Some(PendingClusterEvent { dated, notice })
         };
         let notices: Vec<_> = notices.iter().filter_map(in_words).collect();
-        for untold in &notices {
-            if let Some(count) = self.counts.get(untold.notice.event as usize) {
+        for pending in &notices {
+            if let Some(count) = self.counts.get(pending.notice.event as usize) {
                 count.fetch_add(1, Ordering::Relaxed);
             }
         }
-        notices.iter().take(LINES_MAX).for_each(|untold| log(&untold.notice));
+        notices.iter().take(LINES_MAX).for_each(|pending| log(&pending.notice));
         if let Some(more) = notices.len().checked_sub(LINES_MAX).filter(|more| *more > 0) {
             tracing::warn!(more, "further queues have changed in the same way");
         }
@@ -149,19 +149,19 @@ impl ClusterEvents {
         let publish = self.outbox.lock().advance(before, now);
         if self.events.is_listened() {
             let mut turn = Turn::new(now);
-            for untold in &publish {
-                let event = untold.notice.event().into_message(untold.at());
-                self.events.publish_notice(EVENT_VHOST, event, &mut turn);
+            for pending in &publish {
+                let event = pending.notice.event().into_message(pending.at());
+                self.events.publish_message(EVENT_VHOST, event, &mut turn);
             }
             self.state.finish(&mut turn);
         }
         match &*self.sender.lock() {
-            Sender::Nobody => {}
+            Sender::None => {}
             Sender::Expected => return,
             Sender::Waits(waker) => return waker.wake_by_ref(),
         }
-        let told = self.outbox.lock().take();
-        self.mark_sent(told.iter().map(|untold| untold.dated).collect());
+        let sent = self.outbox.lock().take();
+        self.mark_sent(sent.iter().map(|pending| pending.dated).collect());
     }
 
     /// How many nodes are up that have been so for longer than this one; `None` if it does not count as up itself.
@@ -175,26 +175,26 @@ impl ClusterEvents {
         is_up.then(|| metadata.nodes().filter(longer).count() as u64)
     }
 
-    fn mark_sent(&self, told: Vec<TimedEvent>) {
-        if told.is_empty() {
+    fn mark_sent(&self, sent: Vec<TimedEvent>) {
+        if sent.is_empty() {
             return;
         }
-        self.outbox.lock().mark_sent(&told);
+        self.outbox.lock().mark_sent(&sent);
         for node in self.peers.connected_nodes() {
-            self.peers.send_frame(node, Frame::Notified(told.clone()));
+            self.peers.send_frame(node, Frame::Notified(sent.clone()));
         }
     }
 
     /// Another node has told operators something.
-    pub(crate) fn receive_sent_events(&self, told: &[TimedEvent]) {
-        self.outbox.lock().mark_sent_by_peer(told);
+    pub(crate) fn receive_sent_events(&self, sent: &[TimedEvent]) {
+        self.outbox.lock().mark_sent_by_peer(sent);
     }
 
     /// A node is connected again: it may not have heard what was told meanwhile.
     pub(crate) fn send_sent_events(&self, node: NodeId) {
-        let told = self.outbox.lock().sent();
-        if !told.is_empty() {
-            self.peers.send_frame(node, Frame::Notified(told));
+        let sent = self.outbox.lock().sent();
+        if !sent.is_empty() {
+            self.peers.send_frame(node, Frame::Notified(sent));
         }
     }
 

@@ -62,8 +62,8 @@ impl ReplicaLog {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let mut place = cell.replica.lock();
-        let Some(driver) = place.as_mut() else {
+        let mut guard = cell.replica.lock();
+        let Some(driver) = guard.as_mut() else {
             // It has just been given up.
             return fx.ops.clear();
         };
@@ -76,7 +76,7 @@ impl ReplicaLog {
             self.apply_replica_effects(cell, driver, queue, effects, now, fx);
         }
         if driver.is_log_unneeded() {
-            self.end_replica(cell, &mut place, queue, now, fx);
+            self.end_replica(cell, &mut guard, queue, now, fx);
         }
     }
 
@@ -90,41 +90,47 @@ impl ReplicaLog {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let replication::Effects { writes, mut sends, alterations, supplies, happened, fatal } =
-            effects;
+        let replication::Effects {
+            writes,
+            mut sends,
+            alterations: changes,
+            supplies: reads,
+            happened: event,
+            fatal,
+        } = effects;
         if let Some(fatal) = fatal {
             return self.store_tasks.stop_for(fatal);
         }
-        if happened.iter().any(|it| matches!(it, ReplicaEvent::Quarantined { .. })) {
+        if event.iter().any(|it| matches!(it, ReplicaEvent::Quarantined { .. })) {
             self.state.journal().quarantine(cell);
         }
-        let kept = driver.journal_writes(writes, &happened, cell.journal.slot().is_some());
-        let again = driver.needs_rebuild(&kept);
-        if !kept.is_empty() {
-            let group = self.state.journal().append_replica(cell, kept, driver.written_upto());
+        let log_writes = driver.journal_writes(writes, &event, cell.journal.slot().is_some());
+        let again = driver.needs_rebuild(&log_writes);
+        if !log_writes.is_empty() {
+            let group =
+                self.state.journal().append_replica(cell, log_writes, driver.written_upto());
             if again {
                 cell.replica.count_rebuild();
                 self.store_tasks.request_rebuild(cell, group);
             }
         }
         driver.incoming.iter_mut().for_each(|incoming| incoming.answer(&mut sends));
-        if driver.awaits_checkpoint() && happened.iter().any(begins_snapshot) {
+        if driver.awaits_checkpoint() && event.iter().any(begins_snapshot) {
             self.store_tasks.request_snapshot(cell);
         }
-        let committed = happened
-            .iter()
-            .any(|it| matches!(it, ReplicaEvent::Committed(_) | ReplicaEvent::Final));
-        for happened in happened {
-            if happened == ReplicaEvent::Deposed {
+        let committed =
+            event.iter().any(|it| matches!(it, ReplicaEvent::Committed(_) | ReplicaEvent::Final));
+        for event in event {
+            if event == ReplicaEvent::Deposed {
                 let had = queue.unacked_ranges();
-                driver.note_stood_down(had.clone(), now);
+                driver.note_stepped_down(had.clone(), now);
                 // Where the record says so, they have been led away.
                 if self.peers.leads(cell.id) {
                     driver
                         .note_local_unacked(self.remote.consumers().locally_unacked(cell.id, had));
                 }
             }
-            driver.apply_event(queue, happened, now, fx);
+            driver.apply_event(queue, event, now, fx);
         }
         if driver.has_unreadable_entry {
             return self.store_tasks.stop_for(FatalError::UnreadableEntry { queue: cell.id });
@@ -134,16 +140,16 @@ impl ReplicaLog {
             self.state.journal().request_checkpoints();
         }
         self.send_messages(cell.id, sends);
-        for alteration in alterations {
+        for change in changes {
             // The record tells whether it was done; until then it is asked for again.
             self.proposer.propose_cluster_command(
-                ClusterCommand::Alter(alteration),
+                ClusterCommand::Alter(change),
                 now,
                 Box::new(|_| {}),
             );
         }
-        if !supplies.is_empty() {
-            driver.outgoing.get_or_insert_default().request(supplies);
+        if !reads.is_empty() {
+            driver.outgoing.get_or_insert_default().request(reads);
             self.store_tasks.add_snapshot(cell);
             self.state.journal().request_tasks();
         }
@@ -176,9 +182,9 @@ impl ReplicaLog {
     pub(crate) fn take_driver(
         &self,
         cell: &QueueCell,
-        place: &mut Option<Box<ReplicaDriver>>,
+        guard: &mut Option<Box<ReplicaDriver>>,
     ) -> Option<Box<ReplicaDriver>> {
-        let driver = place.take()?;
+        let driver = guard.take()?;
         cell.replica.set_present(false);
         let (_, WriteTicket(last)) = driver.written_upto();
         self.last_ticket.fetch_max(last, Ordering::Relaxed);
@@ -189,14 +195,14 @@ impl ReplicaLog {
     pub(crate) fn end_replica(
         &self,
         cell: &Arc<QueueCell>,
-        place: &mut MutexGuard<'_, Option<Box<ReplicaDriver>>>,
+        guard: &mut MutexGuard<'_, Option<Box<ReplicaDriver>>>,
         queue: &mut Queue,
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let Some(driver) = self.take_driver(cell, place) else { return };
-        let (reign, sessions) = driver.producer_states();
-        self.remote.producers().take_log_over(cell.id, reign, sessions);
+        let Some(driver) = self.take_driver(cell, guard) else { return };
+        let (epoch, sessions) = driver.producer_states();
+        self.remote.producers().take_log_over(cell.id, epoch, sessions);
         self.remote.positions().store_all_positions(cell);
         self.state.journal().append_replica(
             cell,
@@ -213,8 +219,8 @@ impl ReplicaLog {
 }
 
 /// Whether a copy begins to come.
-fn begins_snapshot(happened: &ReplicaEvent) -> bool {
-    matches!(happened, ReplicaEvent::Received(part) if part.part == 0)
+fn begins_snapshot(event: &ReplicaEvent) -> bool {
+    matches!(event, ReplicaEvent::Received(part) if part.part == 0)
 }
 
 /// Messages that go to a node together, in their order.

@@ -199,14 +199,14 @@ impl RegistryUpdate<'_> {
         if self.state.registry.is_replicated() || changes.is_empty() {
             return;
         }
-        let told = changes.iter().filter_map(|change| match change {
+        let received = changes.iter().filter_map(|change| match change {
             Change::QueueAdded(queue) if self.owns(queue) => {
                 Some(Command::DeclareQueue(queue.declaration()))
             }
             Change::QueueRemoved(queue) if self.owns(queue) => Some(delete_command(queue)),
             _ => None,
         });
-        self.sync.send_legacy_commands(&told.collect::<Vec<_>>());
+        self.sync.send_legacy_commands(&received.collect::<Vec<_>>());
     }
 
     fn owns(&self, queue: &QueueMeta) -> bool {
@@ -328,10 +328,10 @@ impl TransientSync {
     pub(crate) fn receive_legacy_commands(
         &self,
         from: NodeId,
-        told: TransientUpdate,
+        received: TransientUpdate,
         now: Timestamp,
     ) {
-        let TransientUpdate { all, number, commands } = told;
+        let TransientUpdate { all, number, commands } = received;
         let mut is_adopted = false;
         self.change_transients(now, |update| {
             // Otherwise the peer is about to apply the feature level too, and sends its full set then.

@@ -34,14 +34,14 @@ pub(crate) struct Inner {
     /// The number of what this node has told last.
     last: u64,
     /// How far others know it, as they have said.
-    others: BTreeMap<NodeId, u64>,
+    acked_by: BTreeMap<NodeId, u64>,
     /// How far this node knows what others have told it.
-    of_others: BTreeMap<NodeId, u64>,
+    received: BTreeMap<NodeId, u64>,
     /// The [nodes to wait for](super::expected). `None` while this node is fenced: the others ignore its queues then.
     expected: Option<Vec<NodeId>>,
     /// Whether acknowledgements need no direct connection, as from feature level 1 on.
     is_relayed: bool,
-    held: Vec<Waiter>,
+    waiters: Vec<Waiter>,
 }
 
 /// An answer that waits for others to know.
@@ -90,21 +90,21 @@ impl PeerAcks {
 
     /// The number of what they are told next.
     pub(crate) fn next_number(&self) -> u64 {
-        let mut known = self.inner.lock();
-        known.last += 1;
-        known.last
+        let mut inner = self.inner.lock();
+        inner.last += 1;
+        inner.last
     }
 
     /// What others have to know of what they were told after `before`, if they do not.
-    fn unacked_since(&self, known: &Inner, before: u64) -> Option<u64> {
-        (known.last > before && !self.is_acked(known, known.last)).then_some(known.last)
+    fn unacked_since(&self, inner: &Inner, before: u64) -> Option<u64> {
+        (inner.last > before && !self.is_acked(inner, inner.last)).then_some(inner.last)
     }
 
     /// Whether every node knows it that may be serving clients.
-    fn is_acked(&self, known: &Inner, upto: u64) -> bool {
-        let Some(expected) = &known.expected else { return false };
-        let knows = |node: &NodeId| known.others.get(node).is_some_and(|has| *has >= upto);
-        if known.is_relayed {
+    fn is_acked(&self, inner: &Inner, upto: u64) -> bool {
+        let Some(expected) = &inner.expected else { return false };
+        let knows = |node: &NodeId| inner.acked_by.get(node).is_some_and(|has| *has >= upto);
+        if inner.is_relayed {
             return expected.iter().all(knows);
         }
         let linked = self.peers.linked_nodes();
@@ -113,26 +113,26 @@ impl PeerAcks {
 
     /// Sets the nodes to wait for; `None` while this node is fenced.
     pub(crate) fn set_expected(&self, nodes: Option<Vec<NodeId>>) {
-        let mut known = self.inner.lock();
+        let mut inner = self.inner.lock();
         if nodes.is_none() {
             self.state.set_synced_with_peers(false);
         }
-        known.expected = nodes;
+        inner.expected = nodes;
     }
 
     /// This node serves no client until every peer has acknowledged it anew.
     pub(crate) fn forget_acks(&self) {
-        let mut known = self.inner.lock();
+        let mut inner = self.inner.lock();
         self.state.set_synced_with_peers(false);
-        known.others.clear();
+        inner.acked_by.clear();
     }
 
     /// From now on only the acknowledgements of feature level 1 count.
     pub(crate) fn begin_relayed_acks(&self) {
-        let mut known = self.inner.lock();
-        known.is_relayed = true;
-        known.others.clear();
-        known.of_others.clear();
+        let mut inner = self.inner.lock();
+        inner.is_relayed = true;
+        inner.acked_by.clear();
+        inner.received.clear();
     }
 
     /// Gives an answer back if all nodes know what they were told after `before`; otherwise the client has it once they do.
@@ -142,10 +142,10 @@ impl PeerAcks {
         (handle, channel): (&Arc<ConnectionHandle>, ChannelKey),
         answer: Answer,
     ) -> Option<Answer> {
-        let mut known = self.inner.lock();
-        let Some(upto) = self.unacked_since(&known, before) else { return Some(answer) };
+        let mut inner = self.inner.lock();
+        let Some(upto) = self.unacked_since(&inner, before) else { return Some(answer) };
         let answer = Reply::Client { handle: Arc::clone(handle), channel, answer };
-        known.held.push(Waiter { upto, answer });
+        inner.waiters.push(Waiter { upto, answer });
         None
     }
 
@@ -163,19 +163,19 @@ impl PeerAcks {
         let (handle, declare) = (Arc::clone(handle), Arc::clone(declare));
         let answer = Reply::Declared { handle, channel, declare, declared };
         let upto = self.last_sent();
-        self.inner.lock().held.push(Waiter { upto, answer });
+        self.inner.lock().waiters.push(Waiter { upto, answer });
         self.release_waiters();
         None
     }
 
     /// Tells a node something once all nodes know what they were told after `before`.
-    pub(crate) fn send_once_acked(&self, before: u64, node: NodeId, tell: ProxyEvent) {
-        let mut known = self.inner.lock();
-        if let Some(upto) = self.unacked_since(&known, before) {
-            return known.held.push(Waiter { upto, answer: Reply::Peer { node, tell } });
+    pub(crate) fn send_once_acked(&self, before: u64, node: NodeId, event: ProxyEvent) {
+        let mut inner = self.inner.lock();
+        if let Some(upto) = self.unacked_since(&inner, before) {
+            return inner.waiters.push(Waiter { upto, answer: Reply::Peer { node, tell: event } });
         }
-        drop(known);
-        self.peers.send_event(node, tell);
+        drop(inner);
+        self.peers.send_event(node, event);
     }
 
     /// Like [`MetadataProposer::propose`], but a change that is not durable is reported only once every node that serves clients knows it.
@@ -191,11 +191,11 @@ impl PeerAcks {
     }
 
     fn report_once_acked(&self, before: u64, done: ProposalCallback, outcome: ProposalResult) {
-        let mut known = self.inner.lock();
-        if let Some(upto) = self.unacked_since(&known, before) {
-            return known.held.push(Waiter { upto, answer: Reply::Outcome(done, outcome) });
+        let mut inner = self.inner.lock();
+        if let Some(upto) = self.unacked_since(&inner, before) {
+            return inner.waiters.push(Waiter { upto, answer: Reply::Outcome(done, outcome) });
         }
-        drop(known);
+        drop(inner);
         done(outcome);
     }
 
@@ -209,8 +209,8 @@ impl PeerAcks {
     /// A node routes by the changes of this one up to a number.
     pub(crate) fn acknowledged(&self, node: NodeId, upto: u64) {
         {
-            let mut known = self.inner.lock();
-            let has = known.others.entry(node).or_default();
+            let mut inner = self.inner.lock();
+            let has = inner.acked_by.entry(node).or_default();
             *has = upto.max(*has);
         }
         self.release_waiters();
@@ -218,13 +218,13 @@ impl PeerAcks {
 
     /// Answers those who need not wait any more.
     pub(crate) fn release_waiters(&self) {
-        let mut known = self.inner.lock();
-        let held = std::mem::take(&mut known.held);
+        let mut inner = self.inner.lock();
+        let held = std::mem::take(&mut inner.waiters);
         let (ready, rest): (Vec<_>, Vec<_>) =
-            held.into_iter().partition(|held| self.is_acked(&known, held.upto));
-        known.held = rest;
-        let meets = self.is_acked(&known, 0) && !self.state.set_synced_with_peers(true);
-        drop(known);
+            held.into_iter().partition(|held| self.is_acked(&inner, held.upto));
+        inner.waiters = rest;
+        let meets = self.is_acked(&inner, 0) && !self.state.set_synced_with_peers(true);
+        drop(inner);
         if meets {
             self.state.resume_clients();
         }
@@ -241,7 +241,7 @@ impl PeerAcks {
                         handle.mailbox.post(Event::Answer { channel, answer });
                     }
                 }
-                Reply::Peer { node, tell } => self.peers.send_event(node, tell),
+                Reply::Peer { node, tell: event } => self.peers.send_event(node, event),
                 Reply::Outcome(done, outcome) => done(outcome),
             }
         }
@@ -249,22 +249,22 @@ impl PeerAcks {
 
     /// This node knows what another one has told, and says so.
     pub(crate) fn send_legacy_ack(&self, of: NodeId, upto: u64) {
-        self.inner.lock().of_others.insert(of, upto);
+        self.inner.lock().received.insert(of, upto);
         self.peers.send_frame(of, Frame::Knows { upto });
     }
 
     /// Frames reach a node from now on, perhaps another start of it: it has not said anything, and may not have heard anything.
     pub(crate) fn reset_peer(&self, node: NodeId) {
-        let mut known = self.inner.lock();
-        known.others.remove(&node);
-        if let Some(upto) = known.of_others.get(&node).copied() {
+        let mut inner = self.inner.lock();
+        inner.acked_by.remove(&node);
+        if let Some(upto) = inner.received.get(&node).copied() {
             self.peers.send_frame(node, Frame::Knows { upto });
         }
     }
 
     /// Nothing comes from a node any more, and its next start counts anew.
     pub(crate) fn forget_peer(&self, node: NodeId) {
-        self.inner.lock().of_others.remove(&node);
+        self.inner.lock().received.remove(&node);
         self.release_waiters();
     }
 

@@ -38,12 +38,12 @@ impl ConfirmRelay {
     fn queue_confirmed(
         &self,
         queue: QueueId,
-        session: ProducerId,
-        settled: &Confirm,
+        producer: ProducerId,
+        confirm: &Confirm,
         turn: &mut Turn<'_>,
     ) {
-        let Confirm { first_tag, n, outcome, .. } = *settled;
-        let key = (queue, session);
+        let Confirm { first_tag, n, outcome, .. } = *confirm;
+        let key = (queue, producer);
         let fresh = self.remote.producers().confirm(key, (first_tag, n), outcome);
         if !self.peers.leads(queue) {
             // What it says is for its next leader to say.
@@ -57,38 +57,39 @@ impl ConfirmRelay {
     /// Tells the node of a session what became of its publishes.
     pub(super) fn send_confirm(
         &self,
-        (queue, session): (QueueId, ProducerId),
+        (queue, producer): (QueueId, ProducerId),
         (first, n): (u64, u32),
         outcome: ConfirmOutcome,
         turn: &mut Turn<'_>,
     ) {
-        let home = node_of_id(session.channel);
+        let home = node_of_id(producer.channel);
         if self.peers.membership().is_some_and(|me| me.node == home) {
-            return self.receive_confirm(queue, session, (first, n), outcome, turn);
+            return self.receive_confirm(queue, producer, (first, n), outcome, turn);
         }
         let taken = outcome == ConfirmOutcome::Accepted;
-        self.peers.send_event(home, ProxyEvent::Settled { queue, session, first, n, taken });
+        self.peers
+            .send_event(home, ProxyEvent::Settled { queue, session: producer, first, n, taken });
     }
 
     /// The leader has answered publishes of a client of this node.
     pub(super) fn receive_confirm(
         &self,
         queue: QueueId,
-        session: ProducerId,
+        producer: ProducerId,
         (first, n): (u64, u32),
         outcome: ConfirmOutcome,
         turn: &mut Turn<'_>,
     ) {
         let Some(proxy) = self.proxies.get(queue) else { return };
-        let mut told = Vec::new();
+        let mut confirms = Vec::new();
         let (ended, n_dropped) = {
             let mut state = proxy.state.lock();
-            let connection = ConnectionId(session.channel);
+            let connection = ConnectionId(producer.channel);
             let publisher = state.producers.get_mut(&connection);
-            let Some(publisher) = publisher.filter(|known| known.id == session) else {
+            let Some(publisher) = publisher.filter(|existing| existing.id == producer) else {
                 return;
             };
-            publisher.confirm(first, n, outcome, &mut told);
+            publisher.confirm(first, n, outcome, &mut confirms);
             let (ended, n_dropped) = (publisher.is_over(), publisher.take_dropped());
             if ended {
                 state.producers.remove(&connection);
@@ -101,9 +102,9 @@ impl ConfirmRelay {
         if n_dropped > 0 && !is_dead_lettered() {
             self.state.record_drop_in(queue, DropCause::Refused, n_dropped, turn);
         }
-        self.state.confirm_publishers(told, turn);
+        self.state.confirm_publishers(confirms, turn);
         if ended {
-            turn.defer(ProxyWork::EndProducer(queue, session));
+            turn.defer(ProxyWork::EndProducer(queue, producer));
         }
     }
 }

@@ -126,8 +126,8 @@ impl ProxyCoordinator {
         }
         self.acks.reset_peer(node);
         sync_topology();
-        let earlier = |session: ProducerId| {
-            node_of_id(session.channel) == node && session.incarnation < incarnation
+        let earlier = |producer: ProducerId| {
+            node_of_id(producer.channel) == node && producer.incarnation < incarnation
         };
         self.remote.producers().end_producers(earlier);
         self.replicas.end_logged_producers(earlier, &mut turn);
@@ -138,7 +138,7 @@ impl ProxyCoordinator {
     /// A node does not come back: its sessions will not publish any more.
     pub(crate) fn forget_producers_of(&self, node: NodeId, now: Timestamp) {
         let mut turn = Turn::new(now);
-        let its = |session: ProducerId| node_of_id(session.channel) == node;
+        let its = |producer: ProducerId| node_of_id(producer.channel) == node;
         self.remote.producers().end_producers(its);
         self.replicas.end_logged_producers(its, &mut turn);
         self.state.finish(&mut turn);

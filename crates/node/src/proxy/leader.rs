@@ -108,53 +108,53 @@ impl LeaderProxy {
         &self,
         from: NodeId,
         epoch: Epoch,
-        ask: ProxyRequest,
+        message: ProxyRequest,
         now: Timestamp,
     ) {
-        let queue = queue_of(&ask);
-        if is_answered(&ask) && epoch < self.peers.epoch_of(queue) {
+        let queue = queue_of(&message);
+        if is_answered(&message) && epoch < self.peers.epoch_of(queue) {
             // It asks again in each new epoch, and another leader may have done this long ago.
             return;
         }
-        let may_be_early = matches!(ask, ProxyRequest::StoodDown { .. });
+        let may_be_early = matches!(message, ProxyRequest::StoodDown { .. });
         // Other nodes may have applied more of what was agreed on than this one.
         let is_not_here = match self.state.queues().get(queue) {
             Some(_) => !self.peers.leads(queue),
             None => self.state.topology().read().is_future_queue_id(queue),
         };
         if is_not_here && !may_be_early {
-            if let ProxyRequest::Settle { settles, .. } = ask {
+            if let ProxyRequest::Settle { settles, .. } = message {
                 self.proxies.settle_elsewhere(from, queue, settles);
             }
             // It knows more than this node does, or less. In the first case it is told when this one knows, too; that may be now.
             self.waiting.add(queue, from);
             return self.waiting.notify(queue);
         }
-        if is_answered(&ask) && !self.peers.reaches(from) {
+        if is_answered(&message) && !self.peers.reaches(from) {
             // Its frames come here already, those of this node do not go there yet. It asks again when they do.
             return;
         }
         let mut turn = Turn::new(now);
-        self.dispatch_request((from, epoch), ask, &mut turn);
+        self.dispatch_request((from, epoch), message, &mut turn);
         self.state.finish(&mut turn);
     }
 
     fn dispatch_request(
         &self,
         (from, epoch): (NodeId, Epoch),
-        ask: ProxyRequest,
+        message: ProxyRequest,
         turn: &mut Turn<'_>,
     ) {
-        let answer = |request, queue, told| {
-            self.peers.send_event(from, ProxyEvent::Answer { request, queue, told });
+        let answer = |request, queue, response| {
+            self.peers.send_event(from, ProxyEvent::Answer { request, queue, told: response });
         };
         let now = turn.now;
-        match ask {
-            ProxyRequest::Publish { queue, session, after, first, block } => {
-                self.publishes.handle_publish(from, queue, session, (after, first), &block, turn);
+        match message {
+            ProxyRequest::Publish { queue, session: producer, after, first, block } => {
+                self.publishes.handle_publish(from, queue, producer, (after, first), &block, turn);
             }
-            ProxyRequest::EndSession { queue, session } => {
-                self.publishes.end_producer(queue, session, turn);
+            ProxyRequest::EndSession { queue, session: producer } => {
+                self.publishes.end_producer(queue, producer, turn);
             }
             ProxyRequest::Settle { queue, settles } => {
                 self.consumers.handle_settle(from, queue, settles, turn)
@@ -228,18 +228,18 @@ impl LeaderProxy {
                 let before = self.acks.last_sent();
                 let came = self.proposer.propose(*command, now, Box::new(|_| {}));
                 let came = came.unwrap_or(Err(BrokerError::Internal("not applied at once".into())));
-                let told = ProxyResponse::Applied(came);
+                let response = ProxyResponse::Applied(came);
                 self.acks.send_once_acked(
                     before,
                     from,
-                    ProxyEvent::Answer { request, queue, told },
+                    ProxyEvent::Answer { request, queue, told: response },
                 );
             }
             ProxyRequest::StoodDown { queue, reign, had } => {
                 let Some(cell) = self.state.queues().get(queue) else { return };
                 self.executor.with_queue(&cell, turn, |_, _| {
-                    if let Some(copy) = cell.replica.lock().as_mut() {
-                        copy.note_previous_leader(reign, &had);
+                    if let Some(driver) = cell.replica.lock().as_mut() {
+                        driver.note_previous_leader(reign, &had);
                     }
                 });
                 self.executor.poll_replica(&cell, turn);
@@ -270,12 +270,12 @@ impl LeaderProxy {
             return self.waiting.add(queue, from);
         }
         let counts = Some((counts.ready, counts.consumers));
-        let tell = ProxyEvent::Answer { request, queue, told: ProxyResponse::Counts(counts) };
+        let event = ProxyEvent::Answer { request, queue, told: ProxyResponse::Counts(counts) };
         if queue.is_transient() {
             // It may answer a declare, and until then the queue may lose its name.
-            return self.acks.send_once_acked(0, from, tell);
+            return self.acks.send_once_acked(0, from, event);
         }
-        self.peers.send_event(from, tell);
+        self.peers.send_event(from, event);
     }
 
     /// Decides a conditional delete under the queue's lock, and completes it even if the asking node fails.
@@ -297,14 +297,14 @@ impl LeaderProxy {
             }
             queue.counts()
         });
-        let told = ProxyResponse::Counts(Some((counts.ready, counts.consumers)));
-        self.peers.send_event(from, ProxyEvent::Answer { request, queue, told });
+        let response = ProxyResponse::Counts(Some((counts.ready, counts.consumers)));
+        self.peers.send_event(from, ProxyEvent::Answer { request, queue, told: response });
     }
 }
 
 /// Whether a node is told what becomes of what it asks.
-fn is_answered(ask: &ProxyRequest) -> bool {
-    match ask {
+fn is_answered(message: &ProxyRequest) -> bool {
+    match message {
         ProxyRequest::Publish { .. }
         | ProxyRequest::Consume { .. }
         | ProxyRequest::Resume { .. }

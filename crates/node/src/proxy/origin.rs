@@ -131,16 +131,16 @@ impl OriginProxy {
     }
 
     /// Takes what a node tells as the leader of a queue.
-    pub(crate) fn handle_event(&self, from: NodeId, tell: ProxyEvent, now: Timestamp) {
+    pub(crate) fn handle_event(&self, from: NodeId, event: ProxyEvent, now: Timestamp) {
         let mut turn = Turn::new(now);
-        match tell {
-            ProxyEvent::Settled { queue, session, first, n, taken } => {
+        match event {
+            ProxyEvent::Settled { queue, session: producer, first, n, taken } => {
                 let outcome =
                     if taken { ConfirmOutcome::Accepted } else { ConfirmOutcome::Rejected };
-                self.confirms.receive_confirm(queue, session, (first, n), outcome, &mut turn);
+                self.confirms.receive_confirm(queue, producer, (first, n), outcome, &mut turn);
             }
-            ProxyEvent::Missing { queue, session } => {
-                self.publishes.resend_publishes(queue, ConnectionId(session.channel), &mut turn);
+            ProxyEvent::Missing { queue, session: producer } => {
+                self.publishes.resend_publishes(queue, ConnectionId(producer.channel), &mut turn);
             }
             ProxyEvent::Leads { queue } => {
                 if let Some(proxy) = self.proxies.get(queue) {
@@ -165,8 +165,8 @@ impl OriginProxy {
                 self.consumers.answer_roll_call(from, queue, epoch)
             }
             ProxyEvent::Reply { token, block } => self.replies.receive_reply(from, &token, &block),
-            ProxyEvent::Answer { request, queue, told } => {
-                self.requests.receive_response(from, (request, queue), told, &mut turn);
+            ProxyEvent::Answer { request, queue, told: response } => {
+                self.requests.receive_response(from, (request, queue), response, &mut turn);
             }
         }
         self.state.finish(&mut turn);

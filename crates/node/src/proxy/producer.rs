@@ -51,7 +51,7 @@ impl PendingBlock {
 /// Messages for the leader.
 #[derive(Clone)]
 pub(crate) struct PublishRun {
-    pub(crate) session: ProducerId,
+    pub(crate) producer: ProducerId,
     /// All behind this one and before `first` are settled.
     pub(crate) after: u64,
     /// The number of the first.
@@ -62,9 +62,9 @@ pub(crate) struct PublishRun {
 }
 
 impl Producer {
-    pub(crate) fn new(session: ProducerId, handle: Option<Arc<ConnectionHandle>>) -> Self {
+    pub(crate) fn new(producer: ProducerId, handle: Option<Arc<ConnectionHandle>>) -> Self {
         Self {
-            id: session,
+            id: producer,
             handle,
             next: 1,
             open: RangeSet::new(),
@@ -108,7 +108,7 @@ impl Producer {
                 if open {
                     let record = |number: u64| (number - sent.first) as u32;
                     runs.push(PublishRun {
-                        session: self.id,
+                        producer: self.id,
                         after: self.open_before(at),
                         first: at,
                         block: Arc::clone(&sent.block),
@@ -144,7 +144,7 @@ impl Producer {
         first: u64,
         n: u32,
         outcome: ConfirmOutcome,
-        told: &mut Vec<Confirm>,
+        confirms: &mut Vec<Confirm>,
     ) {
         let end = first.saturating_add(u64::from(n)).min(self.next);
         let mut at = first;
@@ -152,7 +152,7 @@ impl Producer {
             let (stop, open) = self.open.leading_run(at..end);
             if open {
                 self.open.remove(at..stop);
-                self.report(at..stop, outcome, told);
+                self.report(at..stop, outcome, confirms);
             }
             at = stop;
         }
@@ -163,7 +163,7 @@ impl Producer {
         &mut self,
         numbers: std::ops::Range<u64>,
         outcome: ConfirmOutcome,
-        told: &mut Vec<Confirm>,
+        confirms: &mut Vec<Confirm>,
     ) {
         let from = self.sent.partition_point(|sent| sent.end() <= numbers.start);
         for sent in self.sent.range(from..).take_while(|sent| sent.first < numbers.end) {
@@ -172,7 +172,7 @@ impl Producer {
             if outcome == ConfirmOutcome::Rejected {
                 self.n_dropped += n_unconfirmed(&sent.confirms, records.clone());
             }
-            told.extend(confirms_for(&sent.confirms, records, outcome));
+            confirms.extend(confirms_for(&sent.confirms, records, outcome));
         }
     }
 
@@ -217,25 +217,25 @@ impl Producer {
     }
 
     /// Nobody takes what a client has published. What the node itself has under way is limited, and waits.
-    pub(super) fn nack_all(&mut self, told: &mut Vec<Confirm>) {
+    pub(super) fn nack_all(&mut self, confirms: &mut Vec<Confirm>) {
         if self.handle.is_some() {
-            self.answer_all(ConfirmOutcome::Rejected, told);
+            self.answer_all(ConfirmOutcome::Rejected, confirms);
         }
     }
 
     /// The queue is gone: that is how its deletion answers what was outstanding.
     // rabbitmq: publisher confirms
-    pub(super) fn confirm_all(&mut self, queue: QueueId, told: &mut Vec<Confirm>) {
+    pub(super) fn confirm_all(&mut self, queue: QueueId, confirms: &mut Vec<Confirm>) {
         if let Some(handle) = &self.handle {
             handle.forget_proxied(queue);
         }
-        self.answer_all(ConfirmOutcome::Accepted, told);
+        self.answer_all(ConfirmOutcome::Accepted, confirms);
     }
 
-    fn answer_all(&mut self, outcome: ConfirmOutcome, told: &mut Vec<Confirm>) {
+    fn answer_all(&mut self, outcome: ConfirmOutcome, confirms: &mut Vec<Confirm>) {
         while let Some(range) = self.open.first() {
             self.open.remove(range.clone());
-            self.report(range, outcome, told);
+            self.report(range, outcome, confirms);
         }
         self.forget_confirmed();
     }
@@ -250,7 +250,7 @@ mod tests {
     use super::*;
     use crate::state::{producer_channel, producer_of};
 
-    const SESSION: ProducerId = ProducerId { incarnation: Incarnation(3), channel: 9 };
+    const PRODUCER: ProducerId = ProducerId { incarnation: Incarnation(3), channel: 9 };
     const CHANNEL: ChannelKey =
         ChannelKey { connection: ConnectionId(9), number: 1, incarnation: 1 };
 
@@ -287,7 +287,7 @@ mod tests {
 
     #[test]
     fn what_is_not_settled_goes_to_the_next_leader_in_order_and_is_answered_once() {
-        let mut publisher = Producer::new(SESSION, None);
+        let mut publisher = Producer::new(PRODUCER, None);
         push(&mut publisher, 3, 11);
         push(&mut publisher, 4, 14);
         assert_eq!(handed(&mut publisher), [(0, 1, 3), (3, 4, 4)]);
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     fn what_was_settled_before_is_left_out_at_the_front() {
-        let mut publisher = Producer::new(SESSION, None);
+        let mut publisher = Producer::new(PRODUCER, None);
         push(&mut publisher, 2, 1);
         assert_eq!(handed(&mut publisher).len(), 1);
         publisher.confirm(1, 2, ConfirmOutcome::Rejected, &mut Vec::new());
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn the_name_of_a_session_is_read_back() {
-        assert_eq!(producer_of(producer_channel(SESSION)), Some(SESSION));
+        assert_eq!(producer_of(producer_channel(PRODUCER)), Some(PRODUCER));
         assert_eq!(producer_of(CHANNEL), None);
     }
 }

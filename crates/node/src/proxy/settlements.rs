@@ -48,7 +48,7 @@ pub(super) fn settle_earlier(
 /// Tells a new leader that it need not wait for these deliveries of the previous leader: they are
 /// settled, or a resumed consumer holds them.
 pub(super) fn note_accounted(cell: &QueueCell, ranges: impl Iterator<Item = SeqRange>) {
-    if let Some(copy) = cell.replica.lock().as_mut() {
-        ranges.for_each(|range| copy.note_accounted(row(range)));
+    if let Some(driver) = cell.replica.lock().as_mut() {
+        ranges.for_each(|range| driver.note_accounted(row(range)));
     }
 }

@@ -115,16 +115,16 @@ impl ProxyState {
     pub(super) fn still_held(&self, ranges: &[SeqRange]) -> Vec<SeqRange> {
         let mut held = RangeSet::new();
         ranges.iter().for_each(|range| held.insert(row(*range)));
-        let mut settled = held.clone();
-        self.earlier.iter().for_each(|range| _ = settled.remove(range));
-        settled.iter().for_each(|range| _ = held.remove(range));
+        let mut confirm = held.clone();
+        self.earlier.iter().for_each(|range| _ = confirm.remove(range));
+        confirm.iter().for_each(|range| _ = held.remove(range));
         ranges_of(&held)
     }
 
     /// A session has ended, and the leader cannot be told now.
-    pub(super) fn note_ended(&mut self, session: ProducerId) {
+    pub(super) fn note_ended(&mut self, producer: ProducerId) {
         if self.ended.len() < ENDED_MAX {
-            self.ended.push(session);
+            self.ended.push(producer);
         }
     }
 
@@ -207,13 +207,13 @@ impl ProxyState {
 
     /// Returns the nacks, and the number of messages that have no confirm to carry one.
     pub(super) fn refuse_publishes(&mut self) -> (Vec<Confirm>, u64) {
-        let mut told = Vec::new();
-        self.producers.values_mut().for_each(|publisher| publisher.nack_all(&mut told));
+        let mut confirms = Vec::new();
+        self.producers.values_mut().for_each(|publisher| publisher.nack_all(&mut confirms));
         let n_dropped = self.producers.values_mut().map(Producer::take_dropped).sum();
         let gone = self.producers.extract_if(|_, publisher| publisher.is_over());
         let gone: Vec<_> = gone.map(|(_, publisher)| publisher.id).collect();
-        gone.into_iter().for_each(|session| self.note_ended(session));
-        (told, n_dropped)
+        gone.into_iter().for_each(|producer| self.note_ended(producer));
+        (confirms, n_dropped)
     }
 }
 

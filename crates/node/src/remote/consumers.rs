@@ -54,7 +54,7 @@ struct Gets {
 
 /// Settlements of a node, split by whether this leader sent the messages.
 #[derive(Default)]
-pub(crate) struct Sorted {
+pub(crate) struct SplitSettles {
     pub(crate) present: Vec<SettledRange>,
     pub(crate) earlier: Vec<SettledRange>,
 }
@@ -256,8 +256,8 @@ impl RemoteConsumers {
         node: NodeId,
         queue: QueueId,
         settles: &[SettledRange],
-    ) -> Sorted {
-        let mut sorted = Sorted::default();
+    ) -> SplitSettles {
+        let mut split = SplitSettles::default();
         let mut inner = self.inner.lock();
         let (mut rest, mut suspended) = (Vec::new(), None);
         for done in settles {
@@ -270,22 +270,22 @@ impl RemoteConsumers {
             };
             for &id in owners {
                 if let Some(it) = inner.get_mut(node, id) {
-                    claim(&mut it.unacked, Some(id), &mut rest, &mut sorted.present);
+                    claim(&mut it.unacked, Some(id), &mut rest, &mut split.present);
                     inner.forget_if_done(id);
                 }
             }
             if (is_repeated || done.consumer.is_none())
                 && let Some(gets) = inner.gets.get_mut(&(queue, node))
             {
-                claim(&mut gets.suspended, None, &mut rest, &mut sorted.present);
+                claim(&mut gets.suspended, None, &mut rest, &mut split.present);
                 if !is_repeated {
-                    claim(&mut gets.current, None, &mut rest, &mut sorted.present);
+                    claim(&mut gets.current, None, &mut rest, &mut split.present);
                 }
                 inner.forget_gets_if_done((queue, node));
             }
-            sorted.earlier.append(&mut rest);
+            split.earlier.append(&mut rest);
         }
-        sorted
+        split
     }
 
     /// Marks a consumer as cancelled. Its messages stay with its channel.
@@ -367,9 +367,9 @@ mod tests {
         let subscribers = RemoteConsumers::default();
         subscribers.note_get(NODE, QUEUE, range(3, 2));
         let done = SettledRange { consumer: None, range: range(2, 3), how: SettleAction::Ack };
-        let sorted = subscribers.split_settles(NODE, QUEUE, &[done]);
-        assert_eq!(sorted.present, [SettledRange { range: range(3, 2), ..done }]);
-        assert_eq!(sorted.earlier, [SettledRange { range: range(2, 1), ..done }]);
+        let split = subscribers.split_settles(NODE, QUEUE, &[done]);
+        assert_eq!(split.present, [SettledRange { range: range(3, 2), ..done }]);
+        assert_eq!(split.earlier, [SettledRange { range: range(2, 1), ..done }]);
         let again = subscribers.split_settles(NODE, QUEUE, &[done]);
         assert_eq!(again.earlier, [done]);
     }

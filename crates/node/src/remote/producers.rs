@@ -85,7 +85,7 @@ impl ProducerProgress {
     }
 
     /// The longest stretch from the start of a range of which the same is known.
-    fn stretch(&self, range: Range<u64>) -> (u64, PublishState) {
+    fn leading_run(&self, range: Range<u64>) -> (u64, PublishState) {
         if range.start > self.last {
             return (range.end, PublishState::Fresh);
         }
@@ -113,23 +113,23 @@ impl ProducerTable {
     /// caller holds the queue's lock.
     pub(crate) fn admit(
         &self,
-        (queue, session): (QueueId, ProducerId),
+        (queue, producer): (QueueId, ProducerId),
         (after, first, n): (u64, u64, u32),
         log: Option<(Epoch, ProducerState)>,
     ) -> Result<Admitted, Gap> {
-        let mut sessions = self.progress.lock();
-        let known = sessions.entry((queue, session)).or_default();
-        known.follow(log);
-        if after > known.last {
+        let mut table = self.progress.lock();
+        let progress = table.entry((queue, producer)).or_default();
+        progress.follow(log);
+        if after > progress.last {
             return Err(Gap);
         }
-        known.refused.remove(after + 1..first);
-        known.last = known.last.max(first.saturating_sub(1));
+        progress.refused.remove(after + 1..first);
+        progress.last = progress.last.max(first.saturating_sub(1));
         let end = first.saturating_add(u64::from(n));
         let mut admitted = Admitted::default();
         let mut at = first;
         while at < end {
-            let (until, state) = known.stretch(at..end);
+            let (until, state) = progress.leading_run(at..end);
             match state {
                 PublishState::Fresh => admitted.fresh.push(at..until),
                 PublishState::Open => {}
@@ -143,22 +143,22 @@ impl ProducerTable {
             at = until;
         }
         for fresh in &admitted.fresh {
-            known.missing.remove(fresh.clone());
-            known.open.insert(fresh.clone());
+            progress.missing.remove(fresh.clone());
+            progress.open.insert(fresh.clone());
         }
-        known.last = known.last.max(end - 1);
+        progress.last = progress.last.max(end - 1);
         Ok(admitted)
     }
 
     /// What is known of the publishes to a queue, as a log that begins has to know it.
     pub(crate) fn written_producers(&self, queue: QueueId) -> Vec<(ProducerId, u64)> {
-        let sessions = self.progress.lock();
-        let mut all: Vec<_> = sessions.iter().filter(|((of, _), _)| *of == queue).collect();
+        let table = self.progress.lock();
+        let mut all: Vec<_> = table.iter().filter(|((of, _), _)| *of == queue).collect();
         all.sort_by_key(|(key, _)| **key);
-        let written = all.into_iter().flat_map(|((_, session), known)| {
-            let mut missing = known.missing.clone();
-            known.refused.iter().for_each(|range| missing.insert(range));
-            PublishSet::new(known.last, missing).flatten(*session).collect::<Vec<_>>()
+        let written = all.into_iter().flat_map(|((_, producer), progress)| {
+            let mut missing = progress.missing.clone();
+            progress.refused.iter().for_each(|range| missing.insert(range));
+            PublishSet::new(progress.last, missing).flatten(*producer).collect::<Vec<_>>()
         });
         written.collect()
     }
@@ -167,15 +167,15 @@ impl ProducerTable {
     pub(crate) fn take_log_over(
         &self,
         queue: QueueId,
-        reign: Epoch,
+        epoch: Epoch,
         log: Vec<(ProducerId, ProducerState)>,
     ) {
-        let mut sessions = self.progress.lock();
-        for (session, known) in log {
-            sessions.entry((queue, session)).or_default().follow(Some((reign, known)));
+        let mut table = self.progress.lock();
+        for (producer, progress) in log {
+            table.entry((queue, producer)).or_default().follow(Some((epoch, progress)));
         }
-        let of_queue = sessions.iter_mut().filter(|((of, _), _)| *of == queue);
-        of_queue.for_each(|(_, known)| known.epoch = Epoch::default());
+        let of_queue = table.iter_mut().filter(|((of, _), _)| *of == queue);
+        of_queue.for_each(|(_, progress)| progress.epoch = Epoch::default());
     }
 
     /// The queue has answered. Gives back what it had not answered before: the first of each run, and how many.
@@ -186,15 +186,15 @@ impl ProducerTable {
         outcome: ConfirmOutcome,
     ) -> SmallVec<[(u64, u32); 1]> {
         let mut fresh = SmallVec::new();
-        let mut sessions = self.progress.lock();
-        let Some(known) = sessions.get_mut(&key) else { return fresh };
+        let mut table = self.progress.lock();
+        let Some(progress) = table.get_mut(&key) else { return fresh };
         let (mut at, end) = (first, first + u64::from(n));
         while at < end {
-            let (until, open) = known.open.leading_run(at..end);
+            let (until, open) = progress.open.leading_run(at..end);
             if open {
-                known.open.remove(at..until);
+                progress.open.remove(at..until);
                 if outcome == ConfirmOutcome::Rejected {
-                    known.refused.insert(at..until);
+                    progress.refused.insert(at..until);
                 }
                 fresh.push((at, (until - at) as u32));
             }
@@ -210,7 +210,7 @@ impl ProducerTable {
 
     /// The sessions of a node's earlier starts will not publish any more.
     pub(crate) fn end_producers(&self, ended: impl Fn(ProducerId) -> bool) {
-        self.progress.lock().retain(|(_, session), _| !ended(*session));
+        self.progress.lock().retain(|(_, producer), _| !ended(*producer));
     }
 
     /// Returns the origin node of each producer of a queue.

@@ -33,7 +33,7 @@ pub(crate) struct AssignmentApplier {
 struct Assignment {
     me: Membership,
     record: Arc<QueueAssignment>,
-    mine: Option<ReplicaAssignment>,
+    local_replica: Option<ReplicaAssignment>,
     /// The start of this node that is agreed on.
     registered: Incarnation,
 }
@@ -41,7 +41,7 @@ struct Assignment {
 impl Assignment {
     /// Whether what this node has of the queue may belong to a history that was given up, and no log of it is going to say so.
     fn leaves_behind(&self, driver: Option<&ReplicaDriver>) -> bool {
-        let Self { record, mine, me, .. } = self;
+        let Self { record, local_replica: mine, me, .. } = self;
         match driver {
             Some(driver) => mine.is_none() && driver.identity().lineage < record.lineage,
             // It had the queue alone, and never heard of the mirror that took over.
@@ -79,7 +79,7 @@ impl AssignmentApplier {
         };
         let mut turn = Turn::new(now);
         self.executor.with_queue(&cell, &mut turn, |queue, fx| {
-            self.follow_record(&cell, queue, &assignment, now, fx);
+            self.apply_assignment(&cell, queue, &assignment, now, fx);
         });
         self.executor.retry_gets(&cell, &mut turn);
         self.state.finish(&mut turn);
@@ -91,11 +91,11 @@ impl AssignmentApplier {
             let record = metadata.queue(queue)?;
             let mine = record.replica(me.node).copied();
             let registered = metadata.node(me.node).map(|node| node.incarnation)?;
-            Some(Assignment { me, record: Arc::clone(record), mine, registered })
+            Some(Assignment { me, record: Arc::clone(record), local_replica: mine, registered })
         })
     }
 
-    fn follow_record(
+    fn apply_assignment(
         &self,
         cell: &Arc<QueueCell>,
         queue: &mut Queue,
@@ -103,15 +103,15 @@ impl AssignmentApplier {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let mut place = cell.replica.lock();
-        if assignment.leaves_behind(place.as_deref()) {
+        let mut guard = cell.replica.lock();
+        if assignment.leaves_behind(guard.as_deref()) {
             self.state.journal().quarantine(cell);
-            self.discard_replica(cell, &mut place, queue, now, fx);
+            self.discard_replica(cell, &mut guard, queue, now, fx);
         }
-        let Some(mine) = assignment.mine else {
-            return self.discard_replica(cell, &mut place, queue, now, fx);
+        let Some(mine) = assignment.local_replica else {
+            return self.discard_replica(cell, &mut guard, queue, now, fx);
         };
-        if place.is_none() && assignment.record.replicas.len() == 1 {
+        if guard.is_none() && assignment.record.replicas.len() == 1 {
             // Nobody else has it: there is nothing that others would have to agree on.
             match mine.is_in_sync() {
                 true if self.peers.leads(cell.id) => {
@@ -123,25 +123,25 @@ impl AssignmentApplier {
             }
             return;
         }
-        if place.is_none() {
-            *place = Some(Box::new(self.begin_replica(cell, queue, assignment, mine, now, fx)));
+        if guard.is_none() {
+            *guard = Some(Box::new(self.begin_replica(cell, queue, assignment, mine, now, fx)));
             cell.replica.set_present(true);
         }
-        let Some(driver) = place.as_mut() else { return };
+        let Some(driver) = guard.as_mut() else { return };
         driver.open(|found| self.executor.replica_log().new_replica(cell.id, assignment.me, found));
         let Some(replica) = driver.replica_mut() else { return };
         let mut effects = replication::Effects::default();
         replica.apply_assignment(&assignment.record, assignment.registered, now, &mut effects);
         self.executor.replica_log().apply_replica_effects(cell, driver, queue, effects, now, fx);
-        let (leader, reign) = (assignment.record.leader, assignment.record.epoch);
+        let (leader, epoch) = (assignment.record.leader, assignment.record.epoch);
         if let Some(leader) = leader.filter(|leader| leader.node != assignment.me.node)
-            && let Some(had) = driver.take_stood_down(reign)
+            && let Some(had) = driver.take_stepped_down(epoch)
         {
-            let told = ProxyRequest::StoodDown { queue: cell.id, reign, had };
-            self.peers.send_frame(leader.node, Frame::Ask(reign, told));
+            let told = ProxyRequest::StoodDown { queue: cell.id, reign: epoch, had };
+            self.peers.send_frame(leader.node, Frame::Ask(epoch, told));
         }
         if fx.ops.is_empty() && driver.is_log_unneeded() {
-            self.executor.replica_log().end_replica(cell, &mut place, queue, now, fx);
+            self.executor.replica_log().end_replica(cell, &mut guard, queue, now, fx);
         }
     }
 
@@ -162,7 +162,7 @@ impl AssignmentApplier {
         let sessions = self.remote.producers().written_producers(cell.id);
         let recovered =
             RecoveredReplica { rid, lineage, base, sessions, ..RecoveredReplica::default() };
-        let driver = ReplicaDriver::beginning(
+        let driver = ReplicaDriver::new(
             self.executor.replica_log().new_replica(cell.id, assignment.me, recovered),
             last,
         );
@@ -185,18 +185,18 @@ impl AssignmentApplier {
     fn discard_replica(
         &self,
         cell: &Arc<QueueCell>,
-        place: &mut MutexGuard<'_, Option<Box<ReplicaDriver>>>,
+        guard: &mut MutexGuard<'_, Option<Box<ReplicaDriver>>>,
         queue: &mut Queue,
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let had = self.executor.replica_log().take_driver(cell, place).is_some()
+        let had = self.executor.replica_log().take_driver(cell, guard).is_some()
             || queue.last_op() > Some(OpIndex(0));
         queue.step_down(fx);
         if had {
             cell.replica.count_rebuild();
             self.state.journal().discard_replica(cell);
-            queue.reset(log_mode(cell.keep, OpIndex(1)), now, fx);
+            queue.reset(log_mode(cell.persistence, OpIndex(1)), now, fx);
         }
     }
 
@@ -210,7 +210,7 @@ impl AssignmentApplier {
     ) -> u64 {
         let now = turn.now;
         self.executor.with_queue(cell, turn, |queue, fx| {
-            *cell.replica.lock() = Some(Box::new(ReplicaDriver::found(found, applied)));
+            *cell.replica.lock() = Some(Box::new(ReplicaDriver::from_store(found, applied)));
             cell.replica.set_present(true);
             queue.step_down(fx);
             refill(cell, queue, recovery, applied, now, fx);
@@ -228,12 +228,12 @@ pub(crate) fn refill(
     now: Timestamp,
     fx: &mut Effects,
 ) {
-    queue.recover(recovery, log_mode(cell.keep, OpIndex(applied.0 + 1)), now, fx);
+    queue.recover(recovery, log_mode(cell.persistence, OpIndex(applied.0 + 1)), now, fx);
     queue.set_replicated(true, now, fx);
 }
 
-fn lead_unreplicated(queue: &mut Queue, reign: Epoch, now: Timestamp, fx: &mut Effects) {
-    queue.skip_earlier_epochs(reign.before());
+fn lead_unreplicated(queue: &mut Queue, epoch: Epoch, now: Timestamp, fx: &mut Effects) {
+    queue.skip_earlier_epochs(epoch.before());
     if !queue.is_leader() {
         let last = queue.last_op().unwrap_or_default();
         queue.become_leader(last, now, fx);

@@ -88,30 +88,30 @@ impl SnapshotSender {
             return Ok(());
         }
         let (mut room, mut waiting) = (PARTS_BYTES, Vec::new());
-        let under_way = &self.in_flight;
+        let in_flight = &self.in_flight;
         let next = || {
-            let may = under_way.load(Ordering::Relaxed) < IN_FLIGHT_BYTES_MAX;
+            let may = in_flight.load(Ordering::Relaxed) < IN_FLIGHT_BYTES_MAX;
             if may { self.executor.store_tasks().pop_snapshot() } else { None }
         };
         // A queue comes back at once if what was sent is to be followed by another part.
         while room > 0
             && let Some(cell) = next()
         {
-            let supplies = {
+            let reads = {
                 let _queue = cell.queue.lock();
-                let mut place = cell.replica.lock();
-                let sending = place.as_mut().and_then(|driver| driver.outgoing.as_mut());
+                let mut guard = cell.replica.lock();
+                let sending = guard.as_mut().and_then(|driver| driver.outgoing.as_mut());
                 sending.map_or_else(Vec::new, |sending| {
-                    if sending.begin_outgoing(under_way) {
+                    if sending.begin_outgoing(in_flight) {
                         self.state.journal().request_checkpoints();
                     }
                     std::mem::take(&mut sending.reads)
                 })
             };
             let mut left = Vec::new();
-            for supply in supplies {
-                if room <= 0 || !self.serve_part(store, &cell, &supply, &mut room, now)? {
-                    left.push(supply);
+            for read in reads {
+                if room <= 0 || !self.serve_part(store, &cell, &read, &mut room, now)? {
+                    left.push(read);
                 }
             }
             let _queue = cell.queue.lock();
@@ -149,30 +149,30 @@ impl SnapshotSender {
         &self,
         store: &dyn MessageStore,
         cell: &Arc<QueueCell>,
-        supply: &SnapshotRead,
+        read: &SnapshotRead,
         room: &mut isize,
         now: Timestamp,
     ) -> Result<bool, StoreError> {
-        if !self.peers.with_metadata(|metadata| metadata.is_live(supply.node)) {
+        if !self.peers.with_metadata(|metadata| metadata.is_live(read.node)) {
             // It would be on its way for ever, and keep others waiting. It is asked for again.
             return Ok(true);
         }
         let Some(slot) = cell.journal.slot() else { return Ok(false) };
-        let Some(number) = supply.part.checked_sub(1) else {
-            self.send_part(cell, supply, &SnapshotPayload::Begins, NextPart::OnArrival, now);
+        let Some(number) = read.part.checked_sub(1) else {
+            self.send_part(cell, read, &SnapshotPayload::Begins, NextPart::OnArrival, now);
             return Ok(true);
         };
         let batch_size = self.state.queue_meta(cell.id).as_deref().and_then(sync_batch_size);
         let (found, follows) = {
             let _queue = cell.queue.lock();
-            let mut place = cell.replica.lock();
-            let Some(driver) = place.as_mut() else { return Ok(true) };
-            let own = |it: &&mut OutgoingSnapshot| it.node == supply.node && it.at == supply.at;
+            let mut guard = cell.replica.lock();
+            let Some(driver) = guard.as_mut() else { return Ok(true) };
+            let own = |it: &&mut OutgoingSnapshot| it.node == read.node && it.at == read.at;
             let Some(outgoing) = driver.outgoing_snapshots().find(own) else { return Ok(true) };
             if let SnapshotStage::Stored { state } = &outgoing.stage {
                 let mut chunks = Vec::new();
                 store.chunk_indexes(slot, &mut |key, index| {
-                    if index.end_seq > has(supply, key.priority) {
+                    if index.end_seq > retained_upto(read, key.priority) {
                         chunks.push((key, index));
                     }
                 })?;
@@ -185,20 +185,22 @@ impl SnapshotSender {
             }
         };
         let state = match found {
-            Ok((key, index)) => match read_part(store, &key, index, has(supply, key.priority))? {
-                Ok(state) => state,
-                Err(damage) if let Some(command) = self.repair.repair_command(cell.id) => {
-                    tracing::error!(%damage, "a part of a queue cannot be copied; a mirror takes over. Look at the disk");
-                    // The part is asked for again for as long as this node leads.
-                    self.proposer.propose_cluster_command(command, now, Box::new(|_| {}));
-                    return Ok(true);
+            Ok((key, index)) => {
+                match read_part(store, &key, index, retained_upto(read, key.priority))? {
+                    Ok(state) => state,
+                    Err(damage) if let Some(command) = self.repair.repair_command(cell.id) => {
+                        tracing::error!(%damage, "a part of a queue cannot be copied; a mirror takes over. Look at the disk");
+                        // The part is asked for again for as long as this node leads.
+                        self.proposer.propose_cluster_command(command, now, Box::new(|_| {}));
+                        return Ok(true);
+                    }
+                    // What is damaged is lost here too, and the queue says so when it comes to it.
+                    Err(_) => SnapshotPayload::Gone,
                 }
-                // What is damaged is lost here too, and the queue says so when it comes to it.
-                Err(_) => SnapshotPayload::Gone,
-            },
+            }
             Err(state) => SnapshotPayload::State(state),
         };
-        *room -= self.send_part(cell, supply, &state, follows, now).max(PART_BYTES_MIN) as isize;
+        *room -= self.send_part(cell, read, &state, follows, now).max(PART_BYTES_MIN) as isize;
         Ok(true)
     }
 
@@ -206,7 +208,7 @@ impl SnapshotSender {
     fn send_part(
         &self,
         cell: &Arc<QueueCell>,
-        supply: &SnapshotRead,
+        read: &SnapshotRead,
         state: &SnapshotPayload,
         follows: NextPart,
         now: Timestamp,
@@ -215,7 +217,7 @@ impl SnapshotSender {
         let n = bytes.len();
         let mut turn = Turn::new(now);
         self.executor.with_replica(cell, &mut turn, |replica, now, fx| {
-            replica.send_snapshot_part(supply, bytes, follows, now, fx);
+            replica.send_snapshot_part(read, bytes, follows, now, fx);
         });
         self.state.finish(&mut turn);
         n
@@ -228,8 +230,8 @@ impl SnapshotSender {
 }
 
 /// Up to which position of a priority a mirror has all that is left.
-fn has(supply: &SnapshotRead, priority: u8) -> u64 {
-    supply.has.iter().find(|(own, _)| *own == priority).map_or(0, |(_, end)| *end)
+fn retained_upto(read: &SnapshotRead, priority: u8) -> u64 {
+    read.has.iter().find(|(own, _)| *own == priority).map_or(0, |(_, end)| *end)
 }
 
 /// Reads a chunk from position `from` on. The inner error describes a chunk that is corrupt or cannot be decoded.

@@ -39,7 +39,7 @@ impl DeadLetterRouter {
     pub(crate) fn dead_letter(&self, dead: &DeadLetter, turn: &mut Turn<'_>) {
         let held_at = |n: u64| {
             let (queue, position) = (dead.source, dead.held_at?.plus(n));
-            Some(Letter { queue, position, tries: self.retry_policy(queue) })
+            Some(Letter { queue, position, retry_policy: self.retry_policy(queue) })
         };
         for (letter, n) in dead.republish(turn.now).zip(0..) {
             let mut block = Block::new();
@@ -72,7 +72,7 @@ impl DeadLetterRouter {
         let (block, keys) = (due.released(turn.now), due.routing_keys());
         let message = InternalMessage { exchange: &due.exchange, keys: &keys, block: &block };
         let (queue, position) = (due.source, due.position);
-        let letter = Letter { queue, position, tries: RetryPolicy::UntilNotRefused };
+        let letter = Letter { queue, position, retry_policy: RetryPolicy::UntilNotRefused };
         self.send_tracked(&due.vhost, &message, |_| true, letter, turn);
     }
 
@@ -89,7 +89,7 @@ impl DeadLetterRouter {
             // This node may be missing a binding. The queue sends the message again later.
             return turn.letter_outcomes.push(LetterOutcome {
                 letter,
-                taken: false,
+                is_done: false,
                 dropped: None,
             });
         }
@@ -99,8 +99,8 @@ impl DeadLetterRouter {
         let waits = screening.is_duplicate && screening.ticket.is_some();
         if cells.is_empty() && !waits {
             self.router.tracked_confirm(screening, 0, None, turn);
-            let taken = letter.tries != RetryPolicy::UntilTaken || screening.is_duplicate;
-            let cause = match (if_none, letter.tries) {
+            let taken = letter.retry_policy != RetryPolicy::UntilTaken || screening.is_duplicate;
+            let cause = match (if_none, letter.retry_policy) {
                 (DropCause::DeadLetterUnroutable, RetryPolicy::UntilNotRefused) => {
                     DropCause::DelayedUnroutable
                 }
@@ -108,7 +108,7 @@ impl DeadLetterRouter {
             };
             return turn.letter_outcomes.push(LetterOutcome {
                 letter,
-                taken,
+                is_done: taken,
                 dropped: taken.then_some(cause),
             });
         }
@@ -122,7 +122,7 @@ impl DeadLetterRouter {
     }
 
     pub(crate) fn complete_letter(&self, answered: LetterOutcome, turn: &mut Turn<'_>) {
-        let LetterOutcome { letter, taken, dropped } = answered;
+        let LetterOutcome { letter, is_done: taken, dropped } = answered;
         let Some(cell) = self.state.queues().get(letter.queue) else { return };
         let now = turn.now;
         self.executor.with_queue(&cell, turn, |queue, fx| {

@@ -11,9 +11,9 @@ impl Router {
     /// Copies what a client has published or is about to get, over the broker's end `local` of its connection.
     pub(crate) fn tap(&self, tap: &Tap<'_>, local: &str, turn: &mut Turn<'_>) {
         let connection = format!("{} -> {local}", tap.peer);
-        let Some(copy) = self.firehose_copy(tap, &connection) else { return };
-        let keys = [copy.routing_key.as_slice()];
-        let message = InternalMessage { exchange: EXCHANGE, keys: &keys, block: &copy.block };
+        let Some(trace) = self.firehose_copy(tap, &connection) else { return };
+        let keys = [trace.routing_key.as_slice()];
+        let message = InternalMessage { exchange: EXCHANGE, keys: &keys, block: &trace.block };
         self.send_diagnostic(tap.vhost, &message, turn);
     }
 

@@ -130,7 +130,7 @@ impl ProxyConsumer {
     }
 
     /// What the leader has to know of it.
-    pub(crate) fn subscriber(&self) -> RemoteConsumerSpec {
+    pub(crate) fn remote_spec(&self) -> RemoteConsumerSpec {
         let spec = &self.spec;
         let next = self.inbox.lock().next;
         RemoteConsumerSpec {

@@ -23,7 +23,7 @@ pub(crate) struct Ids {
 }
 
 impl Ids {
-    pub(crate) fn of(membership: Option<Membership>) -> Self {
+    pub(crate) fn new(membership: Option<Membership>) -> Self {
         let base = membership.map_or(0, |me| first_id(me.node));
         Self { base, ..Self::default() }
     }
@@ -52,11 +52,11 @@ pub(crate) fn node_of_id(id: u64) -> NodeId {
 }
 
 /// How a queue names the publisher of a session when it answers. No channel of a client has the number 0.
-pub(crate) fn producer_channel(session: ProducerId) -> ChannelKey {
+pub(crate) fn producer_channel(producer: ProducerId) -> ChannelKey {
     ChannelKey {
-        connection: ConnectionId(session.channel),
+        connection: ConnectionId(producer.channel),
         number: 0,
-        incarnation: session.incarnation.0 as u32,
+        incarnation: producer.incarnation.0 as u32,
     }
 }
 

@@ -302,19 +302,20 @@ impl OpenGroup {
     }
 
     /// The queue's entry, for its ops or for what a copy keeps; made if there is none.
-    fn entry(&mut self, cell: &Arc<QueueCell>, copy: bool) -> usize {
+    fn entry(&mut self, cell: &Arc<QueueCell>, driver: bool) -> usize {
         self.make_room();
-        let place = &cell.journal;
-        let given_up = place.n_discarded.load(Ordering::Relaxed);
-        if place.group.load(Ordering::Relaxed) == self.number + 1 {
-            let at = place.entry.load(Ordering::Relaxed);
+        let state = &cell.journal;
+        let given_up = state.n_discarded.load(Ordering::Relaxed);
+        if state.group.load(Ordering::Relaxed) == self.number + 1 {
+            let at = state.entry.load(Ordering::Relaxed);
             let known = self.entries.get(at).filter(|entry| entry.n_discarded == given_up);
-            if known.is_some_and(|entry| matches!(entry.content, Content::Replica { .. }) == copy) {
+            if known.is_some_and(|entry| matches!(entry.content, Content::Replica { .. }) == driver)
+            {
                 return at;
             }
         }
         let at = self.entries.len();
-        let content = if copy {
+        let content = if driver {
             let (writes, last, ticket) = Default::default();
             Content::Replica { writes, last, ticket }
         } else {
@@ -326,8 +327,8 @@ impl OpenGroup {
             content,
             producers: Producers::default(),
         });
-        place.group.store(self.number + 1, Ordering::Relaxed);
-        place.entry.store(at, Ordering::Relaxed);
+        state.group.store(self.number + 1, Ordering::Relaxed);
+        state.entry.store(at, Ordering::Relaxed);
         at
     }
 }

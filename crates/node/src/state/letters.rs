@@ -16,7 +16,7 @@ const LETTER_CHANNEL: ChannelKey =
 pub(crate) struct Letter {
     pub(crate) queue: QueueId,
     pub(crate) position: Seq,
-    pub(crate) tries: RetryPolicy,
+    pub(crate) retry_policy: RetryPolicy,
 }
 
 /// When a letter that nobody has taken is tried again.
@@ -35,7 +35,7 @@ pub(crate) enum RetryPolicy {
 pub(crate) struct LetterOutcome {
     pub(crate) letter: Letter,
     /// Every target has it.
-    pub(crate) taken: bool,
+    pub(crate) is_done: bool,
     /// Why it counts as taken although a target does not have it.
     pub(crate) dropped: Option<DropCause>,
 }
@@ -70,23 +70,24 @@ impl LetterTracker {
     }
 
     /// Whether an answer is one for a dead letter.
-    pub(crate) fn owns(settled: &Confirm) -> bool {
-        settled.channel == LETTER_CHANNEL
+    pub(crate) fn owns(confirm: &Confirm) -> bool {
+        confirm.channel == LETTER_CHANNEL
     }
 
     /// Marks letters whose target refused them only because its leader changed.
-    pub(crate) fn retry_if_refused(&self, settled: &Confirm) {
+    pub(crate) fn retry_if_refused(&self, confirm: &Confirm) {
         let mut inner = self.inner.lock();
-        for ticket in settled.first_tag..settled.first_tag + u64::from(settled.n) {
+        for ticket in confirm.first_tag..confirm.first_tag + u64::from(confirm.n) {
             let waiting = inner.waiting.get_mut(&ticket);
-            if let Some(waiting) = waiting.filter(|it| it.letter.tries == RetryPolicy::Once) {
-                waiting.letter.tries = RetryPolicy::UntilNotRefused;
+            if let Some(waiting) = waiting.filter(|it| it.letter.retry_policy == RetryPolicy::Once)
+            {
+                waiting.letter.retry_policy = RetryPolicy::UntilNotRefused;
             }
         }
     }
 
     /// Takes in answers; those that were the last of their letters are told.
-    pub(crate) fn confirm(&self, settled: &Confirm, mut told: impl FnMut(LetterOutcome)) {
+    pub(crate) fn confirm(&self, settled: &Confirm, mut done: impl FnMut(LetterOutcome)) {
         let mut inner = self.inner.lock();
         for ticket in settled.first_tag..settled.first_tag + u64::from(settled.n) {
             let Some(waiting) = inner.waiting.get_mut(&ticket) else { continue };
@@ -95,9 +96,9 @@ impl LetterTracker {
             if waiting.n == 0
                 && let Some(Waiting { letter, refused, .. }) = inner.waiting.remove(&ticket)
             {
-                let taken = !refused || letter.tries == RetryPolicy::Once;
+                let taken = !refused || letter.retry_policy == RetryPolicy::Once;
                 let dropped = (refused && taken).then_some(DropCause::DeadLetterRefused);
-                told(LetterOutcome { letter, taken, dropped });
+                done(LetterOutcome { letter, is_done: taken, dropped });
             }
         }
     }
@@ -117,7 +118,7 @@ mod tests {
         let letters = LetterTracker::default();
         let letter = |index| {
             let (queue, position) = (QueueId(1), Seq::new(0, index));
-            Letter { queue, position, tries: RetryPolicy::UntilTaken }
+            Letter { queue, position, retry_policy: RetryPolicy::UntilTaken }
         };
         let runs = [letters.send(letter(0), 2), letters.send(letter(1), 1)];
         assert_ne!(runs[0].first_tag, runs[1].first_tag);
@@ -125,7 +126,7 @@ mod tests {
         let mut settle = |ticket, outcome| {
             let before = told.len();
             letters.confirm(&answer(ticket, outcome), |answered| {
-                told.push((answered.letter.position.index(), answered.taken));
+                told.push((answered.letter.position.index(), answered.is_done));
             });
             told.get(before).copied()
         };

@@ -176,12 +176,12 @@ impl Peers {
         self.membership().is_none() || self.leader_of(queue) == Leads::Here
     }
 
-    pub(crate) fn send_request(&self, leader: NodeId, ask: ProxyRequest) {
-        self.send_frame(leader, Frame::Ask(self.epoch_of(queue_of(&ask)), ask));
+    pub(crate) fn send_request(&self, leader: NodeId, message: ProxyRequest) {
+        self.send_frame(leader, Frame::Ask(self.epoch_of(queue_of(&message)), message));
     }
 
-    pub(crate) fn send_event(&self, node: NodeId, tell: ProxyEvent) {
-        self.send_frame(node, Frame::Tell(tell));
+    pub(crate) fn send_event(&self, node: NodeId, event: ProxyEvent) {
+        self.send_frame(node, Frame::Tell(event));
     }
 
     /// Whether all nodes understand [`ProxyRequest::Resume`], [`ProxyRequest::Roster`] and [`ProxyEvent::RollCall`].
@@ -287,8 +287,8 @@ impl Peers {
 }
 
 /// The queue of which something is asked.
-pub(crate) fn queue_of(ask: &ProxyRequest) -> QueueId {
-    match ask {
+pub(crate) fn queue_of(message: &ProxyRequest) -> QueueId {
+    match message {
         ProxyRequest::Publish { queue, .. }
         | ProxyRequest::EndSession { queue, .. }
         | ProxyRequest::Settle { queue, .. }

@@ -27,7 +27,7 @@ pub(crate) struct QueueCell {
     /// Whether it has asked to be deleted, so that it neither asks again nor is looked at until it is.
     pub(crate) deleting: AtomicBool,
     /// Which of its messages are kept on disk, if any.
-    pub(crate) keep: Option<Persistence>,
+    pub(crate) persistence: Option<Persistence>,
     /// Where the journal has it.
     pub(crate) journal: JournalState,
     /// Its copy on this node, if other nodes have copies as well.
@@ -49,14 +49,14 @@ impl QueueCell {
         if clustered {
             queue.always_park_dead_letters();
         }
-        let keep = keep(meta).filter(|_| keeps);
-        queue.set_log(log_mode(keep, OpIndex(1)), now, &mut Effects::default());
+        let persistence = persistence(meta).filter(|_| keeps);
+        queue.set_log(log_mode(persistence, OpIndex(1)), now, &mut Effects::default());
         Self {
             id: meta.id,
             queue: Mutex::new(queue),
             armed: Armed::default(),
             deleting: AtomicBool::new(false),
-            keep,
+            persistence,
             journal: JournalState::default(),
             replica: ReplicaCell::default(),
         }
@@ -69,7 +69,7 @@ impl QueueCell {
             queue: Mutex::new(queue),
             armed: Armed::default(),
             deleting: AtomicBool::new(false),
-            keep: None,
+            persistence: None,
             journal: JournalState::default(),
             replica: ReplicaCell::default(),
         }
@@ -209,7 +209,7 @@ pub(crate) struct Deletion {
 }
 
 /// Which messages of a queue are kept on disk.
-fn keep(meta: &QueueMeta) -> Option<Persistence> {
+fn persistence(meta: &QueueMeta) -> Option<Persistence> {
     let which = match meta.kind {
         // rabbitmq: what exchanges keep survives a restart whatever its delivery mode
         QueueKind::Classic if !meta.is_backing_queue() => Persistence::Persistent,
@@ -218,9 +218,13 @@ fn keep(meta: &QueueMeta) -> Option<Persistence> {
     meta.settings.durable.then_some(which)
 }
 
-/// The log of a queue that keeps `keep`.
-pub(crate) fn log_mode(keep: Option<Persistence>, next: OpIndex) -> LogMode {
-    keep.map_or(LogMode::Memory, |keep| LogMode::Kept { next, keep, shown: Visibility::AtOnce })
+/// The log of a queue that keeps `persistence`.
+pub(crate) fn log_mode(persistence: Option<Persistence>, next: OpIndex) -> LogMode {
+    persistence.map_or(LogMode::Memory, |persistence| LogMode::Kept {
+        next,
+        keep: persistence,
+        shown: Visibility::AtOnce,
+    })
 }
 
 /// Adds what a queue delivered.

@@ -27,7 +27,7 @@ use leveret_engine::{Confirm, ConfirmOutcome, Corrupt, Effects, SeqRange, Timest
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
-use self::incoming::{IncomingSnapshot, goes_on};
+use self::incoming::{IncomingSnapshot, changes_entries};
 use self::outgoing::OutgoingSnapshots;
 use super::ids::{producer_channel, producer_of};
 use super::journal::{ReplicaWrite, op_size};
@@ -80,7 +80,7 @@ pub(crate) struct ReplicaDriver {
     /// The last ticket that was given out.
     ticket: WriteTicket,
     /// The ops up to here are committed, though the leader may not have said so: a checkpoint has them.
-    found_upto: OpIndex,
+    recovered_upto: OpIndex,
     /// `None` while no copy is on its way here.
     pub(crate) incoming: Option<Box<IncomingSnapshot>>,
     /// `None` while none is on its way from here.
@@ -117,10 +117,10 @@ struct PreviousLeader {
 
 impl PreviousLeader {
     /// Whether it delivers no more and all is settled.
-    fn is_done(&mut self, reign: Option<Epoch>) -> bool {
-        let Some((before, had)) = &mut self.unacked else { return false };
-        self.accounted.iter().for_each(|range| _ = had.remove(range));
-        Some(*before) == reign && had.is_empty()
+    fn is_done(&mut self, epoch: Option<Epoch>) -> bool {
+        let Some((before, unacked)) = &mut self.unacked else { return false };
+        self.accounted.iter().for_each(|range| _ = unacked.remove(range));
+        Some(*before) == epoch && unacked.is_empty()
     }
 }
 
@@ -128,7 +128,7 @@ impl PreviousLeader {
 #[expect(clippy::large_enum_variant, reason = "all are live soon after a start")]
 enum Log {
     /// As it was found on disk, before anything is known of the others.
-    Found(Option<Box<ReplicaRecovery>>),
+    Recovered(Option<Box<ReplicaRecovery>>),
     Live(Replica),
 }
 
@@ -159,13 +159,13 @@ impl ReplicaCell {
 
     /// Whether the queue is as it should be.
     pub(crate) fn may_checkpoint(&self) -> bool {
-        !self.is_present() || self.lock().as_ref().is_none_or(|copy| copy.may_checkpoint())
+        !self.is_present() || self.lock().as_ref().is_none_or(|driver| driver.may_checkpoint())
     }
 
     /// When the copy is to be looked after, if that is before `deadline`.
     pub(crate) fn deadline(&self, deadline: Option<Timestamp>) -> Option<Timestamp> {
-        let place = self.lock();
-        let own = place.as_ref().and_then(|copy| copy.next_deadline());
+        let guard = self.lock();
+        let own = guard.as_ref().and_then(|driver| driver.next_deadline());
         deadline.into_iter().chain(own).min()
     }
 }
@@ -178,7 +178,8 @@ impl QueueCell {
             return;
         }
         let _queue = self.queue.lock();
-        if let Some(replica) = self.replica.lock().as_mut().and_then(|copy| copy.replica_mut()) {
+        if let Some(replica) = self.replica.lock().as_mut().and_then(|driver| driver.replica_mut())
+        {
             replica.compact(self.journal.retired(), bytes_max);
         }
     }
@@ -186,15 +187,15 @@ impl QueueCell {
 
 impl ReplicaDriver {
     /// A copy as it was found on disk, whose queue has done the ops up to `applied`.
-    pub(crate) fn found(found: ReplicaRecovery, applied: OpIndex) -> Self {
-        let life = found.identity();
-        Self::with(Log::Found(Some(Box::new(found))), life, applied)
+    pub(crate) fn from_store(found: ReplicaRecovery, applied: OpIndex) -> Self {
+        let identity = found.identity();
+        Self::with(Log::Recovered(Some(Box::new(found))), identity, applied)
     }
 
     /// A copy that begins with what the queue holds after `applied`.
-    pub(crate) fn beginning(replica: Replica, applied: OpIndex) -> Self {
-        let life = identity_of(&replica);
-        Self::with(Log::Live(replica), life, applied)
+    pub(crate) fn new(replica: Replica, applied: OpIndex) -> Self {
+        let identity = identity_of(&replica);
+        Self::with(Log::Live(replica), identity, applied)
     }
 
     fn with(log: Log, life: ReplicaIdentity, applied: OpIndex) -> Self {
@@ -213,7 +214,7 @@ impl ReplicaDriver {
             polled_at: Timestamp(0),
             identity: life,
             ticket: WriteTicket::default(),
-            found_upto: applied,
+            recovered_upto: applied,
             incoming: None,
             outgoing: None,
             oldest: None,
@@ -224,7 +225,7 @@ impl ReplicaDriver {
 
     /// Makes the log that was found live.
     pub(crate) fn open(&mut self, open: impl FnOnce(replication::RecoveredReplica) -> Replica) {
-        if let Log::Found(found) = &mut self.log {
+        if let Log::Recovered(found) = &mut self.log {
             let found = found.take().unwrap_or_default();
             self.log = Log::Live(open(found.finish()));
         }
@@ -255,7 +256,7 @@ impl ReplicaDriver {
         less
     }
 
-    pub(super) fn leads(&self) -> Option<Epoch> {
+    pub(super) fn leader_epoch(&self) -> Option<Epoch> {
         self.replica().and_then(Replica::leader_epoch)
     }
 
@@ -271,7 +272,7 @@ impl ReplicaDriver {
 
     /// How far its checkpoints may go: what was final when this process found it, and since.
     pub(crate) fn checkpoints_upto(&self) -> OpIndex {
-        self.replica().map(Replica::final_upto).unwrap_or_default().max(self.found_upto)
+        self.replica().map(Replica::final_upto).unwrap_or_default().max(self.recovered_upto)
     }
 
     fn may_checkpoint(&self) -> bool {
@@ -296,37 +297,40 @@ impl ReplicaDriver {
     pub(crate) fn journal_writes(
         &mut self,
         writes: Vec<Write>,
-        happened: &[ReplicaEvent],
+        event: &[ReplicaEvent],
         stored: bool,
     ) -> Vec<ReplicaWrite> {
-        let mut kept = Vec::new();
-        for happened in happened {
-            if let ReplicaEvent::Received(part) = happened {
+        let mut out = Vec::new();
+        for event in event {
+            if let ReplicaEvent::Received(part) = event {
                 if part.part == 0 {
                     let is_part = stored && self.is_prefix_of(part);
                     self.incoming.get_or_insert_default().begin(is_part);
                     // So that there is a group behind which the queue can be made again.
-                    kept.push(ReplicaWrite::Log(LogWrite::Life(self.identity)));
+                    out.push(ReplicaWrite::Log(LogWrite::Life(self.identity)));
                 }
-                kept.extend(self.incoming.get_or_insert_default().receive(part));
+                out.extend(self.incoming.get_or_insert_default().receive(part));
             }
         }
-        let Log::Live(replica) = &self.log else { return kept };
-        let life = identity_of(replica);
-        if life != self.identity {
-            self.identity = life;
-            kept.push(ReplicaWrite::Log(LogWrite::Life(life)));
+        let Log::Live(replica) = &self.log else { return out };
+        let identity = identity_of(replica);
+        if identity != self.identity {
+            self.identity = identity;
+            out.push(ReplicaWrite::Log(LogWrite::Life(identity)));
         }
         for Write { ticket, what } in writes {
             self.ticket = ticket;
-            kept.push(match what {
+            out.push(match what {
                 WriteKind::Append { first, entries } => {
                     ReplicaWrite::Log(LogWrite::Append { first, entries })
                 }
                 WriteKind::Truncate { first } => ReplicaWrite::Log(LogWrite::Truncate { first }),
                 WriteKind::Replace { base } => {
-                    let head =
-                        CheckpointHead { life, base, sessions: replica.producer_positions() };
+                    let head = CheckpointHead {
+                        life: identity,
+                        base,
+                        sessions: replica.producer_positions(),
+                    };
                     let (state, from) = self.incoming.take().unwrap_or_default().complete();
                     ReplicaWrite::Replace { head, state, from }
                 }
@@ -334,9 +338,9 @@ impl ReplicaDriver {
         }
         if let Some(incoming) = self.incoming.as_mut().filter(|_| !replica.is_receiving_snapshot())
         {
-            kept.extend(incoming.abandon());
+            out.extend(incoming.abandon());
         }
-        kept
+        out
     }
 
     /// Whether what this copy has is a part of the one that begins to come: nothing older is missing, and all that is not
@@ -349,10 +353,10 @@ impl ReplicaDriver {
     }
 
     /// Whether what is to be written makes the queue another than it is, so that it has to be made again.
-    pub(crate) fn needs_rebuild(&mut self, kept: &[ReplicaWrite]) -> bool {
+    pub(crate) fn needs_rebuild(&mut self, out: &[ReplicaWrite]) -> bool {
         let has_strays = self.incoming.as_deref().is_some_and(IncomingSnapshot::has_strays);
-        let strays = has_strays && goes_on(kept);
-        let undone = kept.iter().any(|write| match write {
+        let strays = has_strays && changes_entries(out);
+        let undone = out.iter().any(|write| match write {
             ReplicaWrite::Log(LogWrite::Truncate { first }) => {
                 self.applied.is_some_and(|applied| *first <= applied)
             }
@@ -386,22 +390,22 @@ impl ReplicaDriver {
     }
 
     /// This copy is about to be deposed: what all clients have. Whoever may not deliver yet knows nothing of others.
-    pub(crate) fn note_stood_down(&mut self, had: Vec<SeqRange>, now: Timestamp) {
+    pub(crate) fn note_stepped_down(&mut self, unacked: Vec<SeqRange>, now: Timestamp) {
         let alone = self.delivers || now >= self.deliver_from;
         self.deposed.get_or_insert_default().unacked =
-            (alone && had.len() <= UNACKED_RANGES_MAX).then_some(had);
+            (alone && unacked.len() <= UNACKED_RANGES_MAX).then_some(unacked);
     }
 
     /// What clients had of this copy when `reign` took the place of its own.
-    pub(crate) fn take_stood_down(&mut self, reign: Epoch) -> Option<Vec<SeqRange>> {
-        self.deposed.as_mut()?.unacked.take().filter(|_| self.epoch.next() == reign)
+    pub(crate) fn take_stepped_down(&mut self, epoch: Epoch) -> Option<Vec<SeqRange>> {
+        self.deposed.as_mut()?.unacked.take().filter(|_| self.epoch.next() == epoch)
     }
 
     /// The leader before `reign` delivers no more, and its clients have this.
-    pub(crate) fn note_previous_leader(&mut self, reign: Epoch, had: &[SeqRange]) {
+    pub(crate) fn note_previous_leader(&mut self, epoch: Epoch, unacked: &[SeqRange]) {
         let mut set = RangeSet::new();
-        had.iter().for_each(|range| set.insert(row(*range)));
-        self.previous_leader.get_or_insert_default().unacked = Some((reign, set));
+        unacked.iter().for_each(|range| set.insert(row(*range)));
+        self.previous_leader.get_or_insert_default().unacked = Some((epoch, set));
     }
 
     /// A client has settled what it had of an earlier leader.
@@ -433,16 +437,16 @@ impl ReplicaDriver {
     }
 
     /// In which reign this copy leads, and what its log has of a session.
-    pub(crate) fn producer_state(&self, session: ProducerId) -> (Epoch, ProducerState) {
-        let known = self.replica().map(|replica| replica.producer_state(session));
-        (self.leads().unwrap_or_default(), known.unwrap_or_default())
+    pub(crate) fn producer_state(&self, producer: ProducerId) -> (Epoch, ProducerState) {
+        let known = self.replica().map(|replica| replica.producer_state(producer));
+        (self.leader_epoch().unwrap_or_default(), known.unwrap_or_default())
     }
 
     /// In which reign this copy leads, and what its log has of every session.
     pub(crate) fn producer_states(&self) -> (Epoch, Vec<(ProducerId, ProducerState)>) {
         let open = self.replica().into_iter().flat_map(Replica::open_producers);
-        let known = open.map(|session| (session, self.producer_state(session).1));
-        (self.leads().unwrap_or_default(), known.collect())
+        let known = open.map(|producer| (producer, self.producer_state(producer).1));
+        (self.leader_epoch().unwrap_or_default(), known.collect())
     }
 
     /// An op that the queue has just emitted has publishes of a session.
@@ -478,15 +482,15 @@ impl ReplicaDriver {
     pub(crate) fn end_producer(
         &mut self,
         queue: &mut Queue,
-        session: ProducerId,
+        producer: ProducerId,
         now: Timestamp,
         effects: &mut replication::Effects,
     ) {
         let Log::Live(replica) = &mut self.log else { return };
-        let known = replica.open_producers().any(|open| open == session);
+        let known = replica.open_producers().any(|open| open == producer);
         if known
             && queue.is_leader()
-            && let Ok(index) = replica.end_producer(session, now, effects)
+            && let Ok(index) = replica.end_producer(producer, now, effects)
         {
             queue.skip_op(index);
             self.applied = Some(index);
@@ -497,18 +501,18 @@ impl ReplicaDriver {
     pub(crate) fn led_producers(&self, of: impl Fn(ProducerId) -> bool) -> Vec<ProducerId> {
         let leading = self.replica().filter(|replica| replica.leader_epoch().is_some());
         let open = leading.into_iter().flat_map(Replica::open_producers);
-        open.filter(|session| of(*session)).collect()
+        open.filter(|producer| of(*producer)).collect()
     }
 
     /// Tells the queue what has happened to its log.
     pub(crate) fn apply_event(
         &mut self,
         queue: &mut Queue,
-        happened: ReplicaEvent,
+        event: ReplicaEvent,
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        match happened {
+        match event {
             ReplicaEvent::Leads { next, epoch } => {
                 self.epoch = epoch;
                 if let Some(last) = &mut self.previous_leader {
@@ -536,8 +540,8 @@ impl ReplicaDriver {
                 }
             }
             ReplicaEvent::Committed(_) => self.committed(queue, now, fx),
-            ReplicaEvent::Confirmed { session, first, n } => {
-                let (channel, outcome) = (producer_channel(session), ConfirmOutcome::Accepted);
+            ReplicaEvent::Confirmed { session: producer, first, n } => {
+                let (channel, outcome) = (producer_channel(producer), ConfirmOutcome::Accepted);
                 fx.settled.push(Confirm { channel, first_tag: first, n, outcome });
             }
             ReplicaEvent::Final | ReplicaEvent::Received(_) | ReplicaEvent::Quarantined { .. } => {}
@@ -552,7 +556,7 @@ impl ReplicaDriver {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        (self.applied, self.found_upto) = (Some(applied), applied);
+        (self.applied, self.recovered_upto) = (Some(applied), applied);
         self.committed(queue, now, fx);
         self.lead_if_built(queue, now, fx);
     }
@@ -577,7 +581,7 @@ impl ReplicaDriver {
             return;
         }
         let commit = self.commit();
-        if self.leads().is_none() {
+        if self.leader_epoch().is_none() {
             self.apply_upto(queue, commit);
             queue.mark_visible(commit, now, fx);
         }
@@ -585,7 +589,7 @@ impl ReplicaDriver {
     }
 
     /// Group commit `gcn` has written blocks of these entries whole: a checkpoint need not write them again.
-    pub(crate) fn logged(
+    pub(crate) fn note_logged_chunks(
         &mut self,
         queue: &mut Queue,
         whole: Vec<(Position, LoggedChunk)>,
@@ -643,7 +647,7 @@ impl ReplicaDriver {
             let natural = ReplicaRole::Learner(SyncMode::Natural);
             record.replicas.iter().any(|replica| replica.role == natural)
         };
-        if !queue.is_leader() || !self.record().is_some_and(natural) {
+        if !queue.is_leader() || !self.assignment().is_some_and(natural) {
             return None;
         }
         let (commit, last) = (self.commit(), queue.last_op().unwrap_or_default());
@@ -680,18 +684,18 @@ impl ReplicaDriver {
     ) {
         // What was agreed on while this node was away comes with the time of then: a lease that is over stays over.
         let now = now.max(self.polled_at);
-        let reign = self.leads();
-        if self.previous_leader.as_mut().is_some_and(|last| last.is_done(reign)) {
+        let epoch = self.leader_epoch();
+        if self.previous_leader.as_mut().is_some_and(|last| last.is_done(epoch)) {
             self.deliver_from = self.deliver_from.min(now);
         }
         // The queue does not go on hiding what earlier leaders have left it once it has published behind that.
         let is_followed = self.delivers || self.replica().is_some_and(Replica::is_epoch_visible);
         let may = queue.is_leader()
-            && self.leads().is_some()
+            && self.leader_epoch().is_some()
             && is_followed
             && now >= self.deliver_from
             && (now < lease_until || Bug::DeliversWithoutLease.is_planted())
-            && self.record().is_some_and(|record| record.has_quorum());
+            && self.assignment().is_some_and(|record| record.has_quorum());
         if may != self.delivers {
             (self.delivers, self.delivery_changed) = (may, true);
             self.previous_leader = None;
@@ -709,7 +713,7 @@ impl ReplicaDriver {
         self
     }
 
-    fn record(&self) -> Option<&Arc<QueueAssignment>> {
+    fn assignment(&self) -> Option<&Arc<QueueAssignment>> {
         self.replica()?.assignment()
     }
 
@@ -719,7 +723,7 @@ impl ReplicaDriver {
         else {
             return false;
         };
-        let alone = self.record().is_some_and(|record| record.replicas.len() == 1);
+        let alone = self.assignment().is_some_and(|record| record.replicas.len() == 1);
         let log = replica.log();
         let done = replica.commit() == log.end().index && !log.is_writing();
         alone && done && self.applied == Some(log.end().index) && self.to_lead.is_none()

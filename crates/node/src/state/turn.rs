@@ -112,7 +112,7 @@ impl Turn<'_> {
     /// Tells a connection that there is something for one of its consumers.
     pub(crate) fn ready(&mut self, to: &ConnectionHandle, ready: Ready) {
         match &mut self.local {
-            Some((own, out)) if *own == to.id => out.ready.push(ready),
+            Some((local, out)) if *local == to.id => out.ready.push(ready),
             _ => to.mailbox.ready(ready),
         }
     }
@@ -148,11 +148,11 @@ impl Turn<'_> {
     /// Confirms a message whose queue was deleted meanwhile: that is how a deletion answers what was outstanding.
     // rabbitmq: publisher confirms
     pub(crate) fn confirm_at_once(&mut self, channel: ChannelKey, tag: u64) {
-        let settled = Confirm { channel, first_tag: tag, n: 1, outcome: ConfirmOutcome::Accepted };
-        if is_deduplicated(&settled) {
-            self.tracked.push(settled);
-        } else if let Some((_, own)) = &mut self.local {
-            own.events.push(Event::Settled(settled));
+        let confirm = Confirm { channel, first_tag: tag, n: 1, outcome: ConfirmOutcome::Accepted };
+        if is_deduplicated(&confirm) {
+            self.tracked.push(confirm);
+        } else if let Some((_, local)) = &mut self.local {
+            local.events.push(Event::Settled(confirm));
         }
     }
 
@@ -171,12 +171,12 @@ impl Turn<'_> {
 /// Passes an event to a connection: directly if the turn is its own, otherwise through its mailbox.
 pub(crate) fn post(
     connections: &ConnectionTable,
-    own: &mut Option<(ConnectionId, &mut LocalMail)>,
+    local: &mut Option<(ConnectionId, &mut LocalMail)>,
     to: ConnectionId,
     event: Event,
 ) {
-    match own {
-        Some((connection, own)) if *connection == to => own.events.push(event),
+    match local {
+        Some((connection, local)) if *connection == to => local.events.push(event),
         _ => {
             connections.with(to, |handle| handle.mailbox.post(event));
         }

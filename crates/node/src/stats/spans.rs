@@ -61,7 +61,7 @@ pub struct Spans {
 /// Buffers the spans of sampled traces until the exporter takes them.
 pub(crate) struct SpanTable {
     state: Arc<NodeState>,
-    followed: OnceLock<TraceSampler>,
+    sampler: OnceLock<TraceSampler>,
     waiting: Mutex<Spans>,
 }
 
@@ -69,14 +69,14 @@ impl SpanTable {
     pub(super) fn new(state: &Arc<NodeState>) -> Arc<Self> {
         Arc::new(Self {
             state: Arc::clone(state),
-            followed: OnceLock::default(),
+            sampler: OnceLock::default(),
             waiting: Mutex::default(),
         })
     }
 
     #[inline]
-    pub(crate) fn followed(&self) -> TraceSampler {
-        self.followed.get().copied().unwrap_or_default()
+    pub(crate) fn sampler(&self) -> TraceSampler {
+        self.sampler.get().copied().unwrap_or_default()
     }
 
     /// Whether one more can be kept; counts it if not.
@@ -90,7 +90,7 @@ impl SpanTable {
     /// From now on keeps what happens to messages of these traces, once and for all.
     pub(crate) fn follow_traces(&self, share: TraceSampler) {
         // Whoever comes first counts.
-        let _ = self.followed.set(share);
+        let _ = self.sampler.set(share);
     }
 
     /// What has happened since it was asked last.

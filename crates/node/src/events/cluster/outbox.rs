@@ -71,15 +71,19 @@ impl Outbox {
     /// Keeps what one change has brought.
     pub(super) fn push(&mut self, notices: Vec<PendingClusterEvent>) {
         self.dropped += notices.len().saturating_sub(OF_CHANGE_MAX) as u64;
-        for untold in notices.into_iter().take(OF_CHANGE_MAX) {
-            if self.sent.contains(&untold.dated) {
+        for pending in notices.into_iter().take(OF_CHANGE_MAX) {
+            if self.sent.contains(&pending.dated) {
                 continue;
             }
             if self.waiting.len() >= WAITING_MAX {
                 self.waiting.pop_front();
                 self.dropped += 1;
             }
-            self.waiting.push_back(Waiting { untold, published: false, stage: Stage::New });
+            self.waiting.push_back(Waiting {
+                untold: pending,
+                published: false,
+                stage: Stage::New,
+            });
         }
     }
 
@@ -118,18 +122,18 @@ impl Outbox {
     }
 
     /// This node has told something.
-    pub(super) fn mark_sent(&mut self, told: &[TimedEvent]) {
-        self.sent.extend(told);
+    pub(super) fn mark_sent(&mut self, sent: &[TimedEvent]) {
+        self.sent.extend(sent);
         while self.sent.len() > SENT_MAX {
             self.sent.pop_first();
         }
-        self.waiting.retain(|one| !told.contains(&one.untold.dated));
+        self.waiting.retain(|one| !sent.contains(&one.untold.dated));
     }
 
     /// Another node has. If it was before this one, the rest is left to it for as long as if it had happened now.
-    pub(super) fn mark_sent_by_peer(&mut self, told: &[TimedEvent]) {
+    pub(super) fn mark_sent_by_peer(&mut self, sent: &[TimedEvent]) {
         let waited = self.waiting.len();
-        self.mark_sent(told);
+        self.mark_sent(sent);
         if self.waiting.len() < waited {
             self.waiting.iter_mut().for_each(|one| one.stage = Stage::New);
         }

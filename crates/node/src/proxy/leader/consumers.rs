@@ -88,11 +88,11 @@ impl ConsumerHandler {
         turn: &mut Turn<'_>,
     ) {
         let answer = |taken| {
-            let told = ProxyResponse::Consuming(taken);
-            self.peers.send_event(from, ProxyEvent::Answer { request, queue, told });
+            let response = ProxyResponse::Consuming(taken);
+            self.peers.send_event(from, ProxyEvent::Answer { request, queue, told: response });
         };
         let Some(cell) = self.state.queues().get(queue) else { return answer(Ok(None)) };
-        let spec = match self.subscriber_spec(from, &cell, consumer) {
+        let spec = match self.local_spec(from, &cell, consumer) {
             Ok(Some(spec)) => spec,
             Ok(None) => return answer(Ok(None)),
             Err(error) => return answer(Err(error)),
@@ -142,7 +142,7 @@ impl ConsumerHandler {
     }
 
     /// What the queue here has to know of a consumer of another node; `None` if the queue is about to be gone.
-    fn subscriber_spec(
+    fn local_spec(
         &self,
         from: NodeId,
         cell: &QueueCell,

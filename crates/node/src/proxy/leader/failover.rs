@@ -68,8 +68,8 @@ impl RollCaller {
 
     /// Starts a roll call if this node has become the leader of a queue that had another before.
     pub(crate) fn call_roll_if_elected(&self, queue: QueueId, now: Timestamp) {
-        let (leads, epoch) = self.peers.leader_and_epoch(queue);
-        if leads != Leads::Here || !self.roll_calls.lock().is_new_epoch(queue, epoch) {
+        let (leader, epoch) = self.peers.leader_and_epoch(queue);
+        if leader != Leads::Here || !self.roll_calls.lock().is_new_epoch(queue, epoch) {
             return;
         }
         let Some(cell) = self.state.queues().get(queue) else { return };

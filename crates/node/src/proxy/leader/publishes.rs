@@ -36,9 +36,9 @@ pub(crate) struct PublishReceiver {
 /// What became of publishes that reached this node.
 enum Receipt {
     /// Its queue has them. What became of those that it knows: the first, how many, and what.
-    In(Vec<(u64, u32, ConfirmOutcome)>),
+    Accepted(Vec<(u64, u32, ConfirmOutcome)>),
     /// Some before them were lost on the way.
-    Missing,
+    Gap,
     /// Its copy of the queue does not lead, or not yet: they come again when that is settled.
     NotLeader,
 }
@@ -69,7 +69,7 @@ impl PublishReceiver {
         &self,
         from: NodeId,
         queue: QueueId,
-        session: ProducerId,
+        producer: ProducerId,
         numbers: (u64, u64),
         block: &[u8],
         turn: &mut Turn<'_>,
@@ -78,11 +78,11 @@ impl PublishReceiver {
             tracing::error!(node = %from, "publishes with damaged messages");
             return;
         };
-        if node_of_id(session.channel) != from || numbers.0 >= numbers.1 {
+        if node_of_id(producer.channel) != from || numbers.0 >= numbers.1 {
             tracing::error!(node = %from, "publishes of a session that is none of the node's");
             return;
         }
-        self.receive_publishes(Some(from), queue, session, numbers, block, turn);
+        self.receive_publishes(Some(from), queue, producer, numbers, block, turn);
     }
 
     /// Takes in publishes as the leader: from a node, or `None` from this one.
@@ -90,7 +90,7 @@ impl PublishReceiver {
         &self,
         from: Option<NodeId>,
         queue: QueueId,
-        session: ProducerId,
+        producer: ProducerId,
         (after, first): (u64, u64),
         mut block: Block,
         turn: &mut Turn<'_>,
@@ -98,38 +98,38 @@ impl PublishReceiver {
         let (n, now) = (block.len(), turn.now);
         let Some(cell) = self.state.queues().get(queue) else {
             let outcome = ConfirmOutcome::Accepted;
-            return self.confirms.send_confirm((queue, session), (first, n), outcome, turn);
+            return self.confirms.send_confirm((queue, producer), (first, n), outcome, turn);
         };
-        let key = (queue, session);
+        let key = (queue, producer);
         let taken = self.executor.with_queue(&cell, turn, |queue, fx| {
             if !queue.is_leader() {
                 // Under the queue's lock: it cannot begin to lead before this is noted.
                 self.note_not_leader(from, queue.id());
                 return Receipt::NotLeader;
             }
-            let known = self.replicas.logged_producer_state(&cell, session);
-            match self.remote.producers().admit(key, (after, first, n), known) {
+            let existing = self.replicas.logged_producer_state(&cell, producer);
+            match self.remote.producers().admit(key, (after, first, n), existing) {
                 Ok(Admitted { fresh, answers }) => {
                     for numbers in fresh {
                         let part = part_of(&mut block, first, &numbers);
-                        publish_numbered(queue, &cell, (session, numbers.start), part, now, fx);
+                        publish_numbered(queue, &cell, (producer, numbers.start), part, now, fx);
                     }
-                    self.remote.positions().store_position(&cell, session, fx);
-                    Receipt::In(answers)
+                    self.remote.positions().store_position(&cell, producer, fx);
+                    Receipt::Accepted(answers)
                 }
-                Err(Gap) => Receipt::Missing,
+                Err(Gap) => Receipt::Gap,
             }
         });
         match (taken, from) {
-            (Receipt::In(answers), _) => {
+            (Receipt::Accepted(answers), _) => {
                 for (first, n, outcome) in answers {
                     self.confirms.send_confirm(key, (first, n), outcome, turn);
                 }
             }
-            (Receipt::Missing, Some(node)) => {
-                self.peers.send_event(node, ProxyEvent::Missing { queue, session })
+            (Receipt::Gap, Some(node)) => {
+                self.peers.send_event(node, ProxyEvent::Missing { queue, session: producer })
             }
-            (Receipt::NotLeader, _) | (Receipt::Missing, None) => {}
+            (Receipt::NotLeader, _) | (Receipt::Gap, None) => {}
         }
     }
 
@@ -143,10 +143,10 @@ impl PublishReceiver {
     }
 
     /// A session will not publish to a queue any more that this node leads: nothing of it is remembered.
-    pub(crate) fn end_producer(&self, queue: QueueId, session: ProducerId, turn: &mut Turn<'_>) {
-        self.remote.positions().forget_position(queue, session);
+    pub(crate) fn end_producer(&self, queue: QueueId, producer: ProducerId, turn: &mut Turn<'_>) {
+        self.remote.positions().forget_position(queue, producer);
         if let Some(cell) = self.state.queues().get(queue) {
-            self.replicas.end_logged_producer(&cell, session, turn);
+            self.replicas.end_logged_producer(&cell, producer, turn);
         }
     }
 }
@@ -167,27 +167,27 @@ fn part_of(block: &mut Block, first: u64, numbers: &Range<u64>) -> Block {
 fn publish_numbered(
     queue: &mut Queue,
     cell: &QueueCell,
-    (session, first): (ProducerId, u64),
+    (producer, first): (ProducerId, u64),
     block: Block,
     now: Timestamp,
     fx: &mut Effects,
 ) {
     let mut at = 0;
     while at < block.len() {
-        let n = together(queue.settings(), &block, at);
+        let n = contiguous_len(queue.settings(), &block, at);
         if n == block.len() {
-            return publish_run(queue, cell, (session, first), block, now, fx);
+            return publish_run(queue, cell, (producer, first), block, now, fx);
         }
         let mut part = Block::new();
         part.append_from(&block, at..at + n);
-        publish_run(queue, cell, (session, first + u64::from(at)), part, now, fx);
+        publish_run(queue, cell, (producer, first + u64::from(at)), part, now, fx);
         at += n;
     }
 }
 
 /// How many records from `at` on surely become ops with successive records: a queue with priorities sorts them, and one
 /// that leaves out duplicates does not say which it took.
-fn together(settings: &QueueSettings, block: &Block, at: u32) -> u32 {
+fn contiguous_len(settings: &QueueSettings, block: &Block, at: u32) -> u32 {
     let (low, high) = block.priorities();
     if settings.deduplication.is_some() {
         1
@@ -202,18 +202,18 @@ fn together(settings: &QueueSettings, block: &Block, at: u32) -> u32 {
 fn publish_run(
     queue: &mut Queue,
     cell: &QueueCell,
-    (session, first): (ProducerId, u64),
+    (producer, first): (ProducerId, u64),
     block: Block,
     now: Timestamp,
     fx: &mut Effects,
 ) {
-    let (n, channel) = (block.len(), producer_channel(session));
+    let (n, channel) = (block.len(), producer_channel(producer));
     let confirm = ConfirmRun { first_record: 0, n, channel, first_tag: first };
     let incoming = PublishBatch { block, confirms: SmallVec::from_iter([confirm]) };
     let (ops, settled) = (fx.ops.len(), fx.settled.len());
     queue.publish(incoming, now, fx);
-    let mut copy = cell.replica.lock();
-    let Some(copy) = copy.as_mut() else { return };
+    let mut driver = cell.replica.lock();
+    let Some(driver) = driver.as_mut() else { return };
     let refused = |number: u64| {
         let mut answers = fx.settled[settled..].iter();
         answers.any(|it| {
@@ -228,7 +228,10 @@ fn publish_run(
             while refused(number) {
                 number += 1;
             }
-            copy.note_origin(logged.index, PublishRange { session, first: number, n: block.len() });
+            driver.note_origin(
+                logged.index,
+                PublishRange { session: producer, first: number, n: block.len() },
+            );
             number += u64::from(block.len());
         }
     }

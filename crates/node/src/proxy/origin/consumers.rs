@@ -159,7 +159,8 @@ impl ProxyConsumers {
         delivery: Delivery,
     ) {
         let range = SeqRange { first: delivery.first_seq, n: delivery.n };
-        let Some(consumer) = self.proxies.consumer(queue, id).filter(|known| !known.is_cancelled())
+        let Some(consumer) =
+            self.proxies.consumer(queue, id).filter(|existing| !existing.is_cancelled())
         else {
             if self.peers.leader_of(queue) != Leads::There(from) {
                 // The consumer may have moved to the new leader, and a cancel could make the
@@ -212,8 +213,8 @@ impl ProxyConsumers {
     pub(super) fn send_roster(&self, proxy: &QueueProxy, leader: NodeId, epoch: Epoch) {
         // Locked while it is sent, so that no consumer starts or ends in between.
         let mut state = proxy.state.lock();
-        let ask = ProxyRequest::Roster { queue: proxy.id, roster: state.roster() };
-        self.peers.send_frame(leader, Frame::Ask(epoch, ask));
+        let message = ProxyRequest::Roster { queue: proxy.id, roster: state.roster() };
+        self.peers.send_frame(leader, Frame::Ask(epoch, message));
     }
 
     /// Answers a roll call. While consumers have yet to move to that leader, the move answers it.
@@ -224,8 +225,8 @@ impl ProxyConsumers {
             return;
         }
         let Some(proxy) = self.proxies.get(queue) else {
-            let ask = ProxyRequest::Roster { queue, roster: Roster::default() };
-            return self.peers.send_frame(from, Frame::Ask(epoch, ask));
+            let message = ProxyRequest::Roster { queue, roster: Roster::default() };
+            return self.peers.send_frame(from, Frame::Ask(epoch, message));
         };
         // Otherwise acks that the leader has not seen may still wait here.
         let is_followed = proxy.state.lock().followed == Some((Leads::There(from), epoch));
@@ -241,7 +242,7 @@ impl ProxyConsumers {
         let (name, active, specs, taken) = self.executor.with_queue(&cell, turn, |queue, _| {
             let mut taken =
                 self.remote.consumers().locally_unacked(queue.id(), queue.unacked_ranges());
-            let left = cell.replica.lock().as_mut().map(|copy| copy.take_local_unacked());
+            let left = cell.replica.lock().as_mut().map(|driver| driver.take_local_unacked());
             left.iter().flat_map(RangeSet::iter).for_each(|range| taken.insert(range));
             let active = queue.consumers().find(|view| view.active).map(|view| view.spec.id);
             (Arc::clone(queue.name()), active, queue.detach_consumers(), taken)
@@ -258,12 +259,12 @@ impl ProxyConsumers {
             .collect();
         if !moved.is_empty() || !taken.is_empty() {
             let proxy = self.proxies.get_or_create(queue);
-            let known = moved.into_iter().map(|consumer| (consumer.spec.id, consumer));
+            let existing = moved.into_iter().map(|consumer| (consumer.spec.id, consumer));
             let mut state = proxy.state.lock();
             state.leader = Some(Leads::Here);
             // Whoever comes meanwhile must not make it look as if they had followed.
             state.followed = Some((Leads::Here, Epoch::default()));
-            state.consumers.extend(known);
+            state.consumers.extend(existing);
             taken.iter().for_each(|range| state.earlier.insert(range));
         }
     }

@@ -76,7 +76,7 @@ impl CreditForwarder {
     pub(super) fn handle_recall(&self, leader: NodeId, queue: QueueId, consumer: ConsumerId) {
         let Some(proxy) = self.proxies.get(queue) else { return };
         let state = proxy.state.lock();
-        let held = state.consumers.get(&consumer).and_then(|known| known.recall(leader));
+        let held = state.consumers.get(&consumer).and_then(|existing| existing.recall(leader));
         if let Some((untaken, bytes)) = held {
             self.peers.send_request(leader, ProxyRequest::PutBack { queue, consumer, untaken });
             self.peers.send_request(leader, ProxyRequest::Room { queue, consumer, bytes });

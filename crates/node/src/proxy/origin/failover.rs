@@ -62,10 +62,10 @@ impl OriginFailover {
     /// The record of a queue has changed: if it is led in another reign than before, whoever works with it goes on with its
     /// present leader.
     pub(crate) fn follow_leader(&self, queue: QueueId, now: Timestamp) {
-        let reign = Some(self.peers.leader_and_epoch(queue));
+        let epoch = Some(self.peers.leader_and_epoch(queue));
         let proxy = self.proxies.get(queue).filter(|proxy| {
             let state = proxy.state.lock();
-            state.followed != reign || state.awaits_leader
+            state.followed != epoch || state.awaits_leader
         });
         self.resume_with(proxy.as_deref(), queue, now);
     }
@@ -177,7 +177,7 @@ impl OriginFailover {
     fn attach(
         &self,
         queue: QueueId,
-        leads: Leads,
+        leader: Leads,
         consumers: Vec<Arc<ProxyConsumer>>,
         turn: &mut Turn<'_>,
     ) {
@@ -188,7 +188,7 @@ impl OriginFailover {
                 // It is about to be asked again.
                 continue;
             }
-            match leads {
+            match leader {
                 Leads::There(_) => {
                     let (channel, handle) = (consumer.spec.channel, Arc::clone(&consumer.handle));
                     let kind = RequestKind::Consume { consumer, channel };

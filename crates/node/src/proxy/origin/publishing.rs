@@ -62,14 +62,14 @@ impl PublishForwarder {
         {
             let mut state = proxy.state.lock();
             let state = &mut *state;
-            let session = ProducerId { incarnation: me.incarnation, channel: connection.0 };
-            let known = state.producers.entry(connection).or_insert_with(|| {
+            let producer = ProducerId { incarnation: me.incarnation, channel: connection.0 };
+            let existing = state.producers.entry(connection).or_insert_with(|| {
                 if let Some(handle) = publisher {
                     handle.note_proxied(queue);
                 }
-                self.proxies.numbers().begin(queue, Producer::new(session, publisher.cloned()))
+                self.proxies.numbers().begin(queue, Producer::new(producer, publisher.cloned()))
             });
-            known.push(incoming);
+            existing.push(incoming);
             if !state.waiting.contains(&connection) {
                 state.waiting.push_back(connection);
             }
@@ -101,7 +101,7 @@ impl PublishForwarder {
                         self.leader.publishes().receive_publishes(
                             None,
                             proxy.id,
-                            run.session,
+                            run.producer,
                             numbers,
                             block,
                             turn,
@@ -120,8 +120,8 @@ impl PublishForwarder {
             return NextSend::Done;
         }
         state.sending = false;
-        let leads = self.peers.leader_of(proxy.id);
-        let there = match leads {
+        let leader = self.peers.leader_of(proxy.id);
+        let there = match leader {
             Leads::Here => None,
             Leads::There(node) if self.peers.is_linked(node) => Some(node),
             _ => return NextSend::Done,
@@ -149,7 +149,7 @@ impl PublishForwarder {
     }
 
     fn send_runs(&self, leader: NodeId, queue: QueueId, runs: SmallVec<[PublishRun; 1]>) {
-        for PublishRun { session, after, first, block, records } in runs {
+        for PublishRun { producer: session, after, first, block, records } in runs {
             let block = block.pack(records).into();
             self.peers.send_request(
                 leader,
@@ -190,16 +190,17 @@ impl PublishForwarder {
     pub(crate) fn end_producer_at_leader(
         &self,
         queue: QueueId,
-        session: ProducerId,
+        producer: ProducerId,
         turn: &mut Turn<'_>,
     ) {
         match self.peers.leader_of(queue) {
-            Leads::Here => self.leader.publishes().end_producer(queue, session, turn),
+            Leads::Here => self.leader.publishes().end_producer(queue, producer, turn),
             Leads::There(leader) if self.peers.is_linked(leader) => {
-                self.peers.send_request(leader, ProxyRequest::EndSession { queue, session });
+                self.peers
+                    .send_request(leader, ProxyRequest::EndSession { queue, session: producer });
             }
             _ => {
-                self.proxies.get_or_create(queue).state.lock().note_ended(session);
+                self.proxies.get_or_create(queue).state.lock().note_ended(producer);
             }
         }
     }
@@ -211,8 +212,8 @@ impl PublishForwarder {
         ended: Vec<ProducerId>,
         turn: &mut Turn<'_>,
     ) {
-        for session in ended {
-            self.end_producer_at_leader(queue, session, turn);
+        for producer in ended {
+            self.end_producer_at_leader(queue, producer, turn);
         }
     }
 
@@ -234,8 +235,8 @@ impl PublishForwarder {
                 }
                 done
             };
-            if let Some(session) = done {
-                self.end_producer_at_leader(queue, session, &mut turn);
+            if let Some(producer) = done {
+                self.end_producer_at_leader(queue, producer, &mut turn);
             }
         }
         self.state.finish(&mut turn);
@@ -281,8 +282,8 @@ impl PublishForwarder {
         }
         let Some(proxy) = self.proxies.get(queue) else { return false };
         let state = proxy.state.lock();
-        let known = state.producers.get(&producer_connection(me, publisher));
-        known.is_some_and(|known| !known.is_done())
+        let existing = state.producers.get(&producer_connection(me, publisher));
+        existing.is_some_and(|existing| !existing.is_done())
     }
 
     /// Publishes of a connection were lost on the way.

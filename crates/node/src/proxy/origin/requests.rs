@@ -70,10 +70,10 @@ impl Requester {
     }
 
     /// Asks the leader of a queue, now or when there is a connection to it.
-    pub(crate) fn send(&self, question: PendingRequest, now: Timestamp) {
-        let queue = question.queue;
+    pub(crate) fn send(&self, request: PendingRequest, now: Timestamp) {
+        let queue = request.queue;
         let proxy = self.proxies.get_for_request(queue);
-        let number = self.open_requests.open(question);
+        let number = self.open_requests.open(request);
         let mut turn = Turn::new(now);
         // It may be this node by now.
         self.send_open(queue, vec![number], &mut turn);
@@ -98,23 +98,24 @@ impl Requester {
 
     /// Puts open questions to whoever leads their queue now.
     pub(super) fn send_open(&self, queue: QueueId, open: Vec<u64>, turn: &mut Turn<'_>) {
-        let leads = self.peers.leader_of(queue);
+        let leader = self.peers.leader_of(queue);
         for number in open {
-            match leads {
+            match leader {
                 Leads::There(node) if self.peers.is_linked(node) => {
                     let (proxy, is_v1) = (self.proxies.get(queue), self.peers.uses_rosters());
                     // Locked, so that no ack overtakes the list of messages that a consumer holds.
                     let mut state = proxy.as_ref().map(|proxy| proxy.state.lock());
-                    if let Some((connection, ask)) = self.open_requests.prepare(number, node, is_v1)
+                    if let Some((connection, message)) =
+                        self.open_requests.prepare(number, node, is_v1)
                     {
                         let follows_publishes = !matches!(
-                            ask,
+                            message,
                             ProxyRequest::Consume { .. } | ProxyRequest::Resume { .. }
                         );
                         if let Some(state) = state.as_mut().filter(|_| follows_publishes) {
                             self.publishes.flush_publishes((node, queue), state, connection);
                         }
-                        self.peers.send_request(node, ask);
+                        self.peers.send_request(node, message);
                     }
                 }
                 Leads::There(_) => {}
@@ -122,14 +123,14 @@ impl Requester {
                     if self.leader.roll_call().defers_consumers(queue)
                         && self.open_requests.is_new_consumer(number) => {}
                 Leads::Here => {
-                    if let Some(question) = self.open_requests.take(number) {
-                        self.answer_locally(question, turn);
+                    if let Some(request) = self.open_requests.take(number) {
+                        self.answer_locally(request, turn);
                     }
                 }
                 Leads::Nobody => {
                     let Some(error) = self.home_down_error(queue) else { continue };
-                    let Some(question) = self.open_requests.take(number) else { continue };
-                    self.refuse(&question, error, turn);
+                    let Some(request) = self.open_requests.take(number) else { continue };
+                    self.refuse(&request, error, turn);
                 }
             }
         }
@@ -139,17 +140,17 @@ impl Requester {
     pub(super) fn refuse_requests(&self, queue: QueueId, open: Vec<u64>, turn: &mut Turn<'_>) {
         for number in open {
             let Some(error) = self.home_down_error(queue) else { return };
-            if let Some(question) = self.open_requests.take(number) {
-                self.refuse(&question, error, turn);
+            if let Some(request) = self.open_requests.take(number) {
+                self.refuse(&request, error, turn);
             }
         }
     }
 
-    fn refuse(&self, question: &PendingRequest, error: BrokerError, turn: &mut Turn<'_>) {
-        question.answer(match &question.kind {
+    fn refuse(&self, request: &PendingRequest, error: BrokerError, turn: &mut Turn<'_>) {
+        request.answer(match &request.kind {
             RequestKind::Finish { consumer } => return finish_cancel(consumer),
             RequestKind::Consume { consumer, .. } => {
-                return self.complete_consume(question, consumer, Err(error), turn);
+                return self.complete_consume(request, consumer, Err(error), turn);
             }
             RequestKind::Get { .. } => Answer::Got(Err(error)),
             RequestKind::Purge { .. } => Answer::Purged(Err(error)),
@@ -161,20 +162,20 @@ impl Requester {
     }
 
     /// This node leads the queue of a question itself.
-    fn answer_locally(&self, question: PendingRequest, turn: &mut Turn<'_>) {
-        let Some(cell) = self.state.queues().get(question.queue) else {
-            return self.answer_deleted(&question, turn);
+    fn answer_locally(&self, request: PendingRequest, turn: &mut Turn<'_>) {
+        let Some(cell) = self.state.queues().get(request.queue) else {
+            return self.answer_deleted(&request, turn);
         };
         let now = turn.now;
-        match &question.kind {
+        match &request.kind {
             RequestKind::Consume { consumer, .. } => {
-                if let Some(proxy) = self.proxies.get(question.queue) {
+                if let Some(proxy) = self.proxies.get(request.queue) {
                     proxy.state.lock().consumers.remove(&consumer.spec.id);
                 }
                 // The answer has to be there before what the consumer is handed.
                 let change = self.executor.with_queue(&cell, turn, |queue, fx| {
                     let taken = self.consumers.consume_locally((&cell, queue), consumer, now, fx);
-                    question.answer_consumer(consumer, taken)
+                    request.answer_consumer(consumer, taken)
                 });
                 self.leader.roll_call().after_resume(&cell, turn);
                 self.report_consumer_change(consumer, change, turn);
@@ -182,38 +183,33 @@ impl Requester {
             RequestKind::Finish { consumer } => finish_cancel(consumer),
             RequestKind::Get { channel, no_ack } => {
                 let (queue, channel, no_ack) = (cell, *channel, *no_ack);
-                question.handle.mailbox.retry(Retry::Get {
-                    queue,
-                    channel,
-                    no_ack,
-                    asked_at: None,
-                });
+                request.handle.mailbox.retry(Retry::Get { queue, channel, no_ack, asked_at: None });
             }
             RequestKind::Purge { .. } => {
                 let n = self.executor.with_queue(&cell, turn, |queue, fx| queue.purge(fx));
-                question.answer(Answer::Purged(Ok(n)));
+                request.answer(Answer::Purged(Ok(n)));
             }
             // What is not durable does not move to another node.
-            RequestKind::Apply { .. } => self.answer_deleted(&question, turn),
+            RequestKind::Apply { .. } => self.answer_deleted(&request, turn),
             &RequestKind::Delete { ref queue, if_unused, if_empty, .. } => {
                 let counts = self
                     .deletions
                     .decide_delete_if(queue, DeleteConditions { if_unused, if_empty });
-                self.complete_counts(question, Some(counts), turn);
+                self.complete_counts(request, Some(counts), turn);
             }
             RequestKind::Counts { .. } | RequestKind::Declare { .. } => {
                 let counts = self.executor.with_queue(&cell, turn, |queue, _| {
                     queue.touch(now);
                     declare_counts(queue)
                 });
-                self.complete_counts(question, Some(counts), turn);
+                self.complete_counts(request, Some(counts), turn);
             }
         }
     }
 
     /// The queue of a question was deleted.
-    fn answer_deleted(&self, question: &PendingRequest, turn: &mut Turn<'_>) {
-        if let RequestKind::Apply { reply, command, .. } = &question.kind {
+    fn answer_deleted(&self, request: &PendingRequest, turn: &mut Turn<'_>) {
+        if let RequestKind::Apply { reply, command, .. } = &request.kind {
             let outcome = match command.inner() {
                 Command::Bind(it) => {
                     let name = Arc::clone(it.destination.name());
@@ -223,21 +219,21 @@ impl Requester {
                 _ => Ok(Outcome::Deleted { existed: false }),
             };
             if let Some(answer) = reply(outcome, turn.now) {
-                question.answer(answer);
+                request.answer(answer);
             }
             return;
         }
-        question.answer(match &question.kind {
+        request.answer(match &request.kind {
             RequestKind::Finish { consumer } => return finish_cancel(consumer),
             RequestKind::Consume { consumer, .. } => {
-                return self.complete_consume(question, consumer, Ok(None), turn);
+                return self.complete_consume(request, consumer, Ok(None), turn);
             }
             RequestKind::Get { .. } => Answer::Got(Ok(None)),
             RequestKind::Purge { .. } => Answer::Purged(Ok(0)),
             RequestKind::Counts { .. } | RequestKind::Apply { .. } => Answer::Counts(Ok(None)),
             RequestKind::Declare { channel, declare, .. } => {
                 let (channel, declare) = (*channel, Arc::clone(declare));
-                return question.handle.mailbox.retry(Retry::Declare { channel, declare });
+                return request.handle.mailbox.retry(Retry::Declare { channel, declare });
             }
             RequestKind::Delete { .. } => Answer::Deleted(Ok(0)),
         });
@@ -246,8 +242,8 @@ impl Requester {
     /// Answers all questions of a queue that was deleted.
     fn answer_all_deleted(&self, queue: QueueId, turn: &mut Turn<'_>) {
         for number in self.open_requests.of_queue(queue) {
-            if let Some(question) = self.open_requests.take(number) {
-                self.answer_deleted(&question, turn);
+            if let Some(request) = self.open_requests.take(number) {
+                self.answer_deleted(&request, turn);
             }
         }
     }
@@ -257,35 +253,35 @@ impl Requester {
         &self,
         from: NodeId,
         (number, queue): (u64, QueueId),
-        told: ProxyResponse,
+        response: ProxyResponse,
         turn: &mut Turn<'_>,
     ) {
-        let Some(question) = self.open_requests.take_answered(number, from) else {
+        let Some(request) = self.open_requests.take_answered(number, from) else {
             // Whoever asked is gone, or has been answered otherwise.
-            if let ProxyResponse::Got(Some((messages, _))) = told {
+            if let ProxyResponse::Got(Some((messages, _))) = response {
                 self.give_back_got(from, queue, messages.first);
             }
             return;
         };
-        match (&question.kind, told) {
+        match (&request.kind, response) {
             (RequestKind::Consume { consumer, .. }, ProxyResponse::Consuming(taken)) => {
-                self.complete_consume(&question, consumer, taken, turn);
+                self.complete_consume(&request, consumer, taken, turn);
             }
             (RequestKind::Finish { consumer }, ProxyResponse::Finished) => finish_cancel(consumer),
             (RequestKind::Get { channel, no_ack }, ProxyResponse::Got(found)) => {
-                self.complete_get(from, &question, (*channel, *no_ack), found);
+                self.complete_get(from, &request, (*channel, *no_ack), found);
             }
             (RequestKind::Purge { .. }, ProxyResponse::Purged(n)) => {
-                question.answer(Answer::Purged(Ok(n)))
+                request.answer(Answer::Purged(Ok(n)))
             }
             (RequestKind::Apply { reply, .. }, ProxyResponse::Applied(came)) => {
                 if let Some(answer) = reply(came, turn.now) {
-                    question.answer(answer);
+                    request.answer(answer);
                 }
             }
             (_, ProxyResponse::Counts(counts)) => {
                 let counts = counts.map(|(ready, consumers)| Counts { ready, consumers });
-                self.complete_counts(question, counts, turn);
+                self.complete_counts(request, counts, turn);
             }
             _ => tracing::error!(node = %from, "an answer that is none to what was asked"),
         }
@@ -293,18 +289,18 @@ impl Requester {
 
     fn complete_consume(
         &self,
-        question: &PendingRequest,
+        request: &PendingRequest,
         consumer: &ProxyConsumer,
         taken: Result<Option<u64>, BrokerError>,
         turn: &mut Turn<'_>,
     ) {
         if taken.is_err()
-            && let Some(proxy) = self.proxies.get(question.queue)
+            && let Some(proxy) = self.proxies.get(request.queue)
         {
             proxy.state.lock().drop_consumer(consumer.spec.id);
         }
         let change =
-            question.answer_consumer(consumer, taken.map(|offset| consumer.start_at(offset)));
+            request.answer_consumer(consumer, taken.map(|offset| consumer.start_at(offset)));
         self.report_consumer_change(consumer, change, turn);
     }
 
@@ -316,7 +312,7 @@ impl Requester {
     ) {
         let ProxyConsumer { queue_name, spec, handle, .. } = consumer;
         match change {
-            Some(ConsumerChange::Begun) => {
+            Some(ConsumerChange::Started) => {
                 self.events.publish_client_event(handle, turn, |client| {
                     client.consumer_created(queue_name, spec)
                 });
@@ -324,7 +320,7 @@ impl Requester {
                     self.consumers.cancel_with_queue(consumer, turn);
                 }
             }
-            Some(ConsumerChange::Lost) => self.consumers.notify_cancelled(consumer, turn),
+            Some(ConsumerChange::Cancelled) => self.consumers.notify_cancelled(consumer, turn),
             None => {}
         }
     }
@@ -332,22 +328,22 @@ impl Requester {
     fn complete_get(
         &self,
         from: NodeId,
-        question: &PendingRequest,
+        request: &PendingRequest,
         (channel, no_ack): (ChannelKey, bool),
         found: Option<(leveret_cluster::wire::proxy::DeliveryBatch, u64)>,
     ) {
-        let queue = question.queue;
+        let queue = request.queue;
         let found = found.and_then(|(messages, left)| {
             Some((decode_delivery(ConsumerId::GET, &messages)?, left))
         });
         let Some(position) = found.as_ref().map(|(delivery, _)| delivery.first_seq) else {
-            return question.answer(Answer::Got(Ok(None)));
+            return request.answer(Answer::Got(Ok(None)));
         };
         let proxy = self.proxies.get_or_create(queue);
         // Locked, so that the client does not settle it before it is noted.
         let mut state = proxy.state.lock();
         let answer = Answer::Got(Ok(found));
-        if !question.handle.mailbox.try_post(Event::Answer { channel, answer }) {
+        if !request.handle.mailbox.try_post(Event::Answer { channel, answer }) {
             self.give_back_got(from, queue, position);
         } else if no_ack {
             self.settle_got(from, queue, position, SettleAction::Ack);
@@ -368,8 +364,8 @@ impl Requester {
     /// A connection is gone, and wants no answer any more.
     pub(crate) fn forget_requests_of(&self, handle: &ConnectionHandle) {
         let _held = self.proxies.lock_consumers();
-        for question in self.open_requests.of_connection(handle.id) {
-            if let RequestKind::Consume { consumer, .. } = &question.kind {
+        for request in self.open_requests.of_connection(handle.id) {
+            if let RequestKind::Consume { consumer, .. } = &request.kind {
                 self.consumers.cancel_consumer(consumer, HandOver::WhenSettled);
             }
         }
@@ -377,23 +373,23 @@ impl Requester {
 
     fn complete_counts(
         &self,
-        question: PendingRequest,
+        request: PendingRequest,
         counts: Option<Counts>,
         turn: &mut Turn<'_>,
     ) {
-        let told = counts.unwrap_or_default();
-        match &question.kind {
+        let response = counts.unwrap_or_default();
+        match &request.kind {
             RequestKind::Declare { queue, .. } => {
-                let Counts { ready, consumers } = told;
+                let Counts { ready, consumers } = response;
                 let queue = Arc::clone(queue);
-                question.answer(Answer::Declared(Ok(Declared { queue, ready, consumers })));
+                request.answer(Answer::Declared(Ok(Declared { queue, ready, consumers })));
             }
             RequestKind::Delete { then, .. } => {
-                if let Some(answer) = then(told, turn.now) {
-                    question.answer(answer);
+                if let Some(answer) = then(response, turn.now) {
+                    request.answer(answer);
                 }
             }
-            _ => question.answer(Answer::Counts(Ok(counts))),
+            _ => request.answer(Answer::Counts(Ok(counts))),
         }
     }
 
@@ -434,14 +430,14 @@ impl Requester {
         }
         self.answer_all_deleted(proxy.id, turn);
         self.proxies.remove(proxy.id);
-        let mut told = Vec::new();
+        let mut response = Vec::new();
         let consumers = {
             let mut state = proxy.state.lock();
-            state.producers.values_mut().for_each(|it| it.confirm_all(proxy.id, &mut told));
+            state.producers.values_mut().for_each(|it| it.confirm_all(proxy.id, &mut response));
             state.producers.values().for_each(|it| self.proxies.numbers().retire(proxy.id, it));
             std::mem::take(&mut state.consumers)
         };
-        self.state.confirm_publishers(told, turn);
+        self.state.confirm_publishers(response, turn);
         consumers.values().for_each(|consumer| self.consumers.cancel_with_queue(consumer, turn));
     }
 }

@@ -46,16 +46,16 @@ impl SettleForwarder {
         let Some(proxy) = self.proxies.get(queue) else {
             return match self.peers.leader_of(queue) {
                 Leads::Here => false,
-                leads => {
-                    self.settle_at(leads, &self.proxies.get_or_create(queue), settles);
+                leader => {
+                    self.settle_at(leader, &self.proxies.get_or_create(queue), settles);
                     true
                 }
             };
         };
         match self.peers.leader_of(queue) {
             Leads::Here => self.settle_here(&proxy, settles, turn),
-            leads => {
-                self.settle_at(leads, &proxy, settles);
+            leader => {
+                self.settle_at(leader, &proxy, settles);
                 true
             }
         }
@@ -188,11 +188,11 @@ fn settle_led(
     now: Timestamp,
     fx: &mut Effects,
 ) -> bool {
-    let leads = queue.is_leader();
-    if leads {
+    let leader = queue.is_leader();
+    if leader {
         queue.settle(settles, now, fx);
-    } else if let Some(copy) = cell.replica.lock().as_mut() {
-        settles.iter().for_each(|settle| copy.forget_local_unacked(row(settle.range)));
+    } else if let Some(driver) = cell.replica.lock().as_mut() {
+        settles.iter().for_each(|settle| driver.forget_local_unacked(row(settle.range)));
     }
-    leads
+    leader
 }

@@ -64,11 +64,11 @@ impl ProducerPositions {
     /// A producer has just published to a queue, with the effects `fx`: its new position goes into the record of those ops. The
     /// caller holds the queue's lock.
     pub(crate) fn store_position(&self, cell: &QueueCell, producer: ProducerId, fx: &Effects) {
-        if cell.replica.is_present() || cell.keep.is_none() {
+        if cell.replica.is_present() || cell.persistence.is_none() {
             return;
         }
-        let mut sessions = self.producers.progress.lock();
-        let Some(session) = sessions.get_mut(&(cell.id, producer)) else { return };
+        let mut table = self.producers.progress.lock();
+        let Some(session) = table.get_mut(&(cell.id, producer)) else { return };
         // Noted before the queue is unlocked, or a checkpoint could store them as taken.
         let answers = fx.settled.iter().filter(|it| it.channel == producer_channel(producer));
         for refused in answers.filter(|it| it.outcome == ConfirmOutcome::Rejected) {
@@ -81,7 +81,7 @@ impl ProducerPositions {
         if is_persistent && self.stores_position_of(producer) {
             session.is_stored = true;
             let position = session.position();
-            drop(sessions);
+            drop(table);
             self.state.journal().stage_position(cell.id, producer, position);
         }
     }
@@ -104,8 +104,8 @@ impl ProducerPositions {
 
     /// The positions for a checkpoint of an unreplicated queue. The caller holds the queue's lock.
     pub(crate) fn stored_positions(&self, queue: QueueId) -> Producers {
-        let mut sessions = self.producers.progress.lock();
-        let stored = of_queue(&mut sessions, queue).rev().filter(|(_, session)| session.is_stored);
+        let mut table = self.producers.progress.lock();
+        let stored = of_queue(&mut table, queue).rev().filter(|(_, session)| session.is_stored);
         let newest = stored.take(PRODUCERS_MAX);
         Producers(newest.map(|(producer, session)| (producer, session.position())).collect())
     }
@@ -162,11 +162,11 @@ impl ProducerPositions {
 
 /// The sessions of a queue, oldest first.
 fn of_queue(
-    sessions: &mut ProgressMap,
+    table: &mut ProgressMap,
     queue: QueueId,
 ) -> impl DoubleEndedIterator<Item = (ProducerId, &mut ProducerProgress)> {
     let last = ProducerId { incarnation: Incarnation(u64::MAX), channel: u64::MAX };
-    let all = sessions.range_mut((queue, ProducerId::default())..=(queue, last));
+    let all = table.range_mut((queue, ProducerId::default())..=(queue, last));
     all.map(|((_, producer), session)| (*producer, session))
 }
 

@@ -65,10 +65,10 @@ impl Journal {
     }
 
     /// Whether a queue has ops in a later group than the one that is sealed next.
-    pub(crate) fn has_later_ops(&self, place: &JournalState) -> bool {
+    pub(crate) fn has_later_ops(&self, state: &JournalState) -> bool {
         let open = self.open.lock();
         let next = open.full.front().map_or(open.number, |full| full.number);
-        place.group.load(Ordering::Relaxed) > next + 1
+        state.group.load(Ordering::Relaxed) > next + 1
     }
 
     /// Records that checkpoints are being written beside the groups.

@@ -53,7 +53,7 @@ pub(crate) struct LoadQueue {
 struct Inner {
     wanted: VecDeque<ChunkLoad>,
     /// Damaged ones of which nothing could be agreed on.
-    put_off: Vec<ChunkLoad>,
+    postponed: Vec<ChunkLoad>,
     wakers: Vec<Waker>,
     /// Calls of `basic.get` that wait for their queue to have its head in memory, or to be allowed to hand it out.
     gets: IdMap<QueueId, Vec<WaitingGet>>,
@@ -83,10 +83,10 @@ impl LoadQueue {
     pub(crate) fn wait_for_node(
         &self,
         cell: &QueueCell,
-        question: (NodeId, u64),
+        request: (NodeId, u64),
         asked_at: OpIndex,
     ) {
-        let get = WaitingGet::Peer { question, asked_at };
+        let get = WaitingGet::Peer { question: request, asked_at };
         self.inner.lock().gets.entry(cell.id).or_default().push(get);
     }
 
@@ -94,7 +94,7 @@ impl LoadQueue {
     pub(crate) fn forget_gets_of(&self, node: NodeId) {
         self.inner.lock().gets.retain(|_, gets| {
             gets.retain(
-                |get| !matches!(get, WaitingGet::Peer { question, .. } if question.0 == node),
+                |get| !matches!(get, WaitingGet::Peer { question: request, .. } if request.0 == node),
             );
             !gets.is_empty()
         });
@@ -110,7 +110,9 @@ impl LoadQueue {
                     let (queue, asked_at) = (Arc::clone(cell), Some(asked_at));
                     handle.mailbox.retry(Retry::Get { queue, channel, no_ack, asked_at });
                 }
-                WaitingGet::Peer { question, asked_at } => of_nodes.push((question, asked_at)),
+                WaitingGet::Peer { question: request, asked_at } => {
+                    of_nodes.push((request, asked_at))
+                }
             }
         }
         of_nodes
@@ -123,12 +125,12 @@ impl LoadQueue {
 
     /// Keeps a chunk until [`Self::retry_postponed`].
     pub(crate) fn postpone(&self, load: ChunkLoad) {
-        self.inner.lock().put_off.push(load);
+        self.inner.lock().postponed.push(load);
     }
 
     /// Asks for what was put off.
     pub(crate) fn retry_postponed(&self) {
-        let put_off = std::mem::take(&mut self.inner.lock().put_off);
+        let put_off = std::mem::take(&mut self.inner.lock().postponed);
         for ChunkLoad { cell, id, .. } in put_off.into_iter().filter(ChunkLoad::is_wanted) {
             self.request(&cell, &mut vec![id]);
         }

@@ -44,7 +44,7 @@ pub(crate) enum ChunkDestination {
 
 impl ReplicaWrite {
     pub(crate) fn as_log(&self) -> Option<&LogWrite> {
-        if let Self::Log(kept) = self { Some(kept) } else { None }
+        if let Self::Log(new_writes) = self { Some(new_writes) } else { None }
     }
 
     fn size(&self) -> usize {
@@ -65,18 +65,18 @@ impl Journal {
     pub(crate) fn append_replica(
         &self,
         cell: &Arc<QueueCell>,
-        kept: Vec<ReplicaWrite>,
+        new_writes: Vec<ReplicaWrite>,
         (last, ticket): (OpIndex, WriteTicket),
     ) -> u64 {
-        let bytes: usize = kept.iter().map(ReplicaWrite::size).sum();
-        let replaced = kept.iter().any(|write| matches!(write, ReplicaWrite::Replace { .. }));
+        let bytes: usize = new_writes.iter().map(ReplicaWrite::size).sum();
+        let replaced = new_writes.iter().any(|write| matches!(write, ReplicaWrite::Replace { .. }));
         let (number, waker) = {
             let mut open = self.open.lock();
             let at = open.entry(cell, true);
             if let Some(Content::Replica { writes, last: upto, ticket: newest }) =
                 open.entries.get_mut(at).map(|entry| &mut entry.content)
             {
-                writes.extend(kept);
+                writes.extend(new_writes);
                 // What was cut off was in it all the same; what was replaced is in another place.
                 *upto = if replaced { last } else { last.max(*upto) };
                 *newest = ticket.max(*newest);
@@ -91,13 +91,13 @@ impl Journal {
 
     /// The copy of a queue on this node is given up: what is on disk of it may go.
     pub(crate) fn discard_replica(&self, cell: &QueueCell) {
-        let place = &cell.journal;
+        let state = &cell.journal;
         let waker = {
             let mut open = self.open.lock();
-            place.n_discarded.fetch_add(1, Ordering::Relaxed);
-            open.dropped.extend(place.slot());
-            open.dropped.extend(place.take_incoming());
-            place.reset(None);
+            state.n_discarded.fetch_add(1, Ordering::Relaxed);
+            open.dropped.extend(state.slot());
+            open.dropped.extend(state.take_incoming());
+            state.reset(None);
             open.waker.take()
         };
         wake(waker);

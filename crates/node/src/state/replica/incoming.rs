@@ -137,7 +137,7 @@ impl IncomingSnapshot {
         let ChunkTarget::AwaitingCheckpoint { checkpoint, answer } = &mut self.target else {
             return None;
         };
-        let (_, has) = checkpoint.take_if(|(made, _)| *made == number)?;
+        let (_, has) = checkpoint.take_if(|(n_rebuilds, _)| *n_rebuilds == number)?;
         let answer = answer.take().map(|answer| {
             let (leader, ack) = *answer;
             (leader, ReplicaMessage::PartAck(SnapshotAck { has: has.clone(), ..ack }))
@@ -179,9 +179,9 @@ impl IncomingSnapshot {
 }
 
 /// Whether something is written of a queue that has to stand behind what its checkpoint speaks of.
-pub(super) fn goes_on(kept: &[ReplicaWrite]) -> bool {
+pub(super) fn changes_entries(out: &[ReplicaWrite]) -> bool {
     let entries = |write: &ReplicaWrite| {
         matches!(write, ReplicaWrite::Log(LogWrite::Append { .. } | LogWrite::Truncate { .. }))
     };
-    kept.iter().any(entries)
+    out.iter().any(entries)
 }

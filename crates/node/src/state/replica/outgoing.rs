@@ -83,10 +83,10 @@ impl OutgoingSnapshot {
 
 impl OutgoingSnapshots {
     /// Mirrors want parts. Only the last one counts that each has asked for: what it said that it has may be gone since.
-    pub(crate) fn request(&mut self, supplies: Vec<SnapshotRead>) {
-        for supply in supplies {
-            self.reads.retain(|earlier| earlier.node != supply.node);
-            self.reads.push(supply);
+    pub(crate) fn request(&mut self, reads: Vec<SnapshotRead>) {
+        for read in reads {
+            self.reads.retain(|earlier| earlier.node != read.node);
+            self.reads.push(read);
         }
     }
 

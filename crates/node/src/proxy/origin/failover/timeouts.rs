@@ -23,7 +23,7 @@ impl OriginFailover {
             };
             let questions = asked.remove(&proxy.id).unwrap_or_default();
             let _held = (!is_reached).then(|| self.proxies.lock_consumers());
-            let ((told, n_dropped), cancelled) = {
+            let ((confirms, n_dropped), cancelled) = {
                 let mut state = proxy.state.lock();
                 if !state.is_stuck(is_reached, !questions.is_empty(), now) {
                     continue;
@@ -31,7 +31,7 @@ impl OriginFailover {
                 (state.refuse_publishes(), state.cancel_consumers())
             };
             self.state.record_drop_in(proxy.id, DropCause::Refused, n_dropped, &mut turn);
-            self.state.confirm_publishers(told, &mut turn);
+            self.state.confirm_publishers(confirms, &mut turn);
             self.requests.refuse_requests(proxy.id, questions, &mut turn);
             cancelled
                 .iter()

@@ -131,12 +131,12 @@ impl RequestTable {
         let open = inner.open.get_mut(&number)?;
         open.sent_to = Some(node);
         let queue = open.request.queue;
-        let ask = match &open.request.kind {
+        let message = match &open.request.kind {
             RequestKind::Consume { consumer, .. } => {
                 consumer.attach(Some(node));
                 let (held, was_active) = (consumer.held(), consumer.was_active());
                 let resumes = is_v1 && consumer.is_announced();
-                let consumer = Box::new(consumer.subscriber());
+                let consumer = Box::new(consumer.remote_spec());
                 match resumes {
                     true => {
                         ProxyRequest::Resume { request: number, queue, consumer, held, was_active }
@@ -161,7 +161,7 @@ impl RequestTable {
             | RequestKind::Declare { .. }
             | RequestKind::Delete { .. } => ProxyRequest::Counts { request: number, queue },
         };
-        Some((open.request.handle.id, ask))
+        Some((open.request.handle.id, message))
     }
 
     /// Takes out what a connection asked.
@@ -217,8 +217,8 @@ impl RequestTable {
 /// What the answer of a leader has made of a consumer.
 #[derive(Clone, Copy)]
 pub(super) enum ConsumerChange {
-    Begun,
-    Lost,
+    Started,
+    Cancelled,
 }
 
 impl PendingRequest {
@@ -230,10 +230,10 @@ impl PendingRequest {
     ) -> Option<ConsumerChange> {
         let is_taken = taken.is_ok();
         if consumer.mark_announced() {
-            return (!is_taken && !consumer.is_cancelled()).then_some(ConsumerChange::Lost);
+            return (!is_taken && !consumer.is_cancelled()).then_some(ConsumerChange::Cancelled);
         }
         self.answer(Answer::Consuming(taken));
-        (is_taken && !consumer.is_cancelled()).then_some(ConsumerChange::Begun)
+        (is_taken && !consumer.is_cancelled()).then_some(ConsumerChange::Started)
     }
 
     pub(super) fn answer(&self, answer: Answer) {
