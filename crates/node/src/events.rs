@@ -136,7 +136,7 @@ impl Events {
     fn name_or_own(&self, node: Option<NodeId>) -> Arc<str> {
         let metadata = self.peers.metadata();
         let known = self.peers.membership().and(node).and_then(|node| metadata.node(node));
-        Arc::clone(known.map_or(self.state.name(), |node| &node.name))
+        Arc::clone(known.map_or_else(|| self.state.name(), |node| &node.name))
     }
 
     fn client_info<'a>(

@@ -146,6 +146,20 @@ impl<'n, 's> NodeBroker<'n, 's> {
         None
     }
 
+    /// Starts a consumer on the local queue or through the proxy; `None` if the answer comes later.
+    fn consume_anywhere(&mut self, queue: QueueId, spec: ConsumerSpec) -> Option<Answer> {
+        let ClientServices { proxies, peers, leader, origin, .. } = self.services;
+        let _held = proxies.lock_consumers();
+        if peers.leads(queue) && !leader.roll_call().defers_consumers(queue) {
+            return Some(Answer::Consuming(self.consume(queue, spec)));
+        }
+        if let Some(error) = origin.requests().no_leader_error(queue) {
+            return Some(Answer::Consuming(Err(error)));
+        }
+        origin.requests().consume_remote(queue, spec, self.handle, self.turn.now);
+        None
+    }
+
     fn consume(&mut self, queue: QueueId, spec: ConsumerSpec) -> Result<(), BrokerError> {
         let (now, channel, consumer) = (self.turn.now, spec.channel, spec.id);
         let told = self.services.events.queue_if_listened(queue).map(|meta| (meta, spec.clone()));
@@ -440,24 +454,7 @@ impl Broker for NodeBroker<'_, '_> {
             Call::DeleteQueue { queue, if_unused, if_empty } => {
                 return self.delete(channel, &queue, if_unused, if_empty);
             }
-            Call::Consume { queue, spec } => {
-                let _held = self.services.proxies.lock_consumers();
-                if self.services.peers.leads(queue)
-                    && !self.services.leader.roll_call().defers_consumers(queue)
-                {
-                    return Some(Answer::Consuming(self.consume(queue, spec)));
-                }
-                if let Some(error) = self.services.origin.requests().no_leader_error(queue) {
-                    return Some(Answer::Consuming(Err(error)));
-                }
-                self.services.origin.requests().consume_remote(
-                    queue,
-                    spec,
-                    self.handle,
-                    self.turn.now,
-                );
-                return None;
-            }
+            Call::Consume { queue, spec } => return self.consume_anywhere(queue, spec),
             Call::Cancel { queue, consumer, hand_over } => {
                 Answer::Cancelled(self.cancel(queue, consumer, hand_over)?)
             }

@@ -2,7 +2,7 @@
 //!
 //! Queues go with their node; exchanges and bindings stay as long as any node does. Every change passes through the
 //! [`Registry`], under the topology's write lock, so a publisher never sees half of one. Peers are told by
-//! [gossip](super::gossip), or at feature level 0 by plain commands.
+//! [`gossip`], or at feature level 0 by plain commands.
 
 mod expected;
 mod gossip;

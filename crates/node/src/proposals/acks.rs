@@ -37,7 +37,7 @@ pub(crate) struct Inner {
     acked_by: BTreeMap<NodeId, u64>,
     /// How far this node knows what others have told it.
     received: BTreeMap<NodeId, u64>,
-    /// The [nodes to wait for](super::expected). `None` while this node is fenced: the others ignore its queues then.
+    /// The nodes to wait for (see `metadata::transient::expected`). `None` while this node is fenced: the others ignore its queues then.
     expected: Option<Vec<NodeId>>,
     /// Whether acknowledgements need no direct connection, as from feature level 1 on.
     is_relayed: bool,

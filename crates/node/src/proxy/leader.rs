@@ -13,7 +13,7 @@ use std::sync::Arc;
 use leveret_cluster::ids::{Epoch, NodeId};
 use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest, ProxyResponse};
 use leveret_engine::view::DeleteConditions;
-use leveret_engine::{BrokerError, Command as C, DeleteCause, QueueId, Resumed, Timestamp};
+use leveret_engine::{BrokerError, Command, DeleteCause, QueueId, Resumed, Timestamp};
 
 use self::consumers::ConsumerHandler;
 use self::deliveries::DeliverySender;
@@ -148,7 +148,6 @@ impl LeaderProxy {
         let answer = |request, queue, response| {
             self.peers.send_event(from, ProxyEvent::Answer { request, queue, told: response });
         };
-        let now = turn.now;
         match message {
             ProxyRequest::Publish { queue, session: producer, after, first, block } => {
                 self.publishes.handle_publish(from, queue, producer, (after, first), &block, turn);
@@ -221,19 +220,7 @@ impl LeaderProxy {
             // Its name may be another queue's by now. The node hears that it is gone, which is its answer.
             ProxyRequest::Apply { queue, .. } if self.state.is_deleted(queue) => {}
             ProxyRequest::Apply { request, queue, command } => {
-                // It concerns this node alone, and so is done at once.
-                let (C::DeleteQueue { .. } | C::Bind(_) | C::Unbind(_)) = command.inner() else {
-                    return tracing::error!(node = %from, "a change that is not one of a queue");
-                };
-                let before = self.acks.last_sent();
-                let came = self.proposer.propose(*command, now, Box::new(|_| {}));
-                let came = came.unwrap_or(Err(BrokerError::Internal("not applied at once".into())));
-                let response = ProxyResponse::Applied(came);
-                self.acks.send_once_acked(
-                    before,
-                    from,
-                    ProxyEvent::Answer { request, queue, told: response },
-                );
+                self.handle_apply(from, (request, queue), *command, turn.now);
             }
             ProxyRequest::StoodDown { queue, reign, had } => {
                 let Some(cell) = self.state.queues().get(queue) else { return };
@@ -256,6 +243,30 @@ impl LeaderProxy {
                 self.handle_counts(from, (request, queue), turn)
             }
         }
+    }
+
+    /// Deletes, binds or unbinds a transient queue of this node for a client of another node.
+    fn handle_apply(
+        &self,
+        from: NodeId,
+        (request, queue): (u64, QueueId),
+        command: Command,
+        now: Timestamp,
+    ) {
+        // It concerns this node alone, and so is done at once.
+        let (Command::DeleteQueue { .. } | Command::Bind(_) | Command::Unbind(_)) = command.inner()
+        else {
+            return tracing::error!(node = %from, "a change that is not one of a queue");
+        };
+        let before = self.acks.last_sent();
+        let outcome = self.proposer.propose(command, now, Box::new(|_| {}));
+        let outcome = outcome.unwrap_or(Err(BrokerError::Internal("not applied at once".into())));
+        let response = ProxyResponse::Applied(outcome);
+        self.acks.send_once_acked(
+            before,
+            from,
+            ProxyEvent::Answer { request, queue, told: response },
+        );
     }
 
     fn handle_counts(&self, from: NodeId, (request, queue): (u64, QueueId), turn: &mut Turn<'_>) {

@@ -2,7 +2,7 @@
 //! mirrors part by part.
 //!
 //! A copy that is sent is a checkpoint of the leader's queue with all that it holds in chunks, written here first. The
-//! chunks that the mirror lacks are read between two groups, at a [pace](super::pace) that spares publishers. One that is gone by then
+//! chunks that the mirror lacks are read between two groups, at a [pace](throttle) that spares publishers. One that is gone by then
 //! holds nothing that is not done, and the mirror is told of that by the entries that follow the copy.
 
 mod throttle;

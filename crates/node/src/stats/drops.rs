@@ -1,6 +1,6 @@
 //! Counts and logs messages that are dropped for good.
 //!
-//! Code that has a [`Turn`] calls [`Turn::record_drop`]; queues report through their effects.
+//! Code that has a `Turn` calls `Turn::record_drop`; queues report through their effects.
 //! Both are collected per turn and reach the counters and the log in `Dispatcher::finish`, when no
 //! queue is locked. Code without a turn calls [`DropLog::record`].
 //! Only the node that decides on a drop records it, never a follower or a replay.
