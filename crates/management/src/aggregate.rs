@@ -13,7 +13,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use leveret_engine::view::{Question, Told};
+use leveret_engine::view::{PeerRequest, PeerResponse};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::Value;
 use std::convert::Infallible;
@@ -102,7 +102,7 @@ impl ApiRequest {
         }
     }
 
-    fn to_peer_request(&self, caller: &Caller, part: bool, body: Vec<u8>) -> Question {
+    fn to_peer_request(&self, caller: &Caller, part: bool, body: Vec<u8>) -> PeerRequest {
         let mut headers = Vec::new();
         if !caller.user().operator {
             headers.push((USER, encoded(caller.name())));
@@ -120,7 +120,7 @@ impl ApiRequest {
             "" => self.path.clone(),
             query => format!("{}?{query}", self.path),
         };
-        Question { method: self.method.clone(), path, headers, body }
+        PeerRequest { method: self.method.clone(), path, headers, body }
     }
 }
 
@@ -171,7 +171,11 @@ impl State {
     }
 
     /// Sends the request to every peer and returns all responses, whatever their status.
-    pub(crate) async fn peer_responses(&self, caller: &Caller, request: &ApiRequest) -> Vec<Told> {
+    pub(crate) async fn peer_responses(
+        &self,
+        caller: &Caller,
+        request: &ApiRequest,
+    ) -> Vec<PeerResponse> {
         self.broadcast(caller, request)
             .await
             .into_iter()
@@ -183,7 +187,7 @@ impl State {
         &self,
         caller: &Caller,
         request: &ApiRequest,
-    ) -> Vec<(Arc<str>, Option<Told>)> {
+    ) -> Vec<(Arc<str>, Option<PeerResponse>)> {
         let members = if request.local_only { Vec::new() } else { self.cluster.members() };
         let mut response = Vec::new();
         let mut pending = JoinSet::new();
@@ -221,7 +225,7 @@ impl State {
     }
 }
 
-fn relay(response: Told) -> Response {
+fn relay(response: PeerResponse) -> Response {
     let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::BAD_GATEWAY);
     let json = HeaderValue::from_static("application/json");
     let mut response = (status, response.body).into_response();

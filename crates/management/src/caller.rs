@@ -10,7 +10,7 @@ use axum::http::{Extensions, HeaderMap};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_engine::AuthError;
-use leveret_engine::auth::{Grant, LogIn, LoginProof, LoginProtocol, User};
+use leveret_engine::auth::{Credentials, Grant, LoginProtocol, LoginRequest, User};
 use leveret_engine::topology::Topology;
 use leveret_engine::view::Registry;
 use std::sync::{Arc, OnceLock};
@@ -62,10 +62,10 @@ impl Caller {
     ) -> Result<Self, ApiError> {
         let client = extensions.get::<Client>();
         let address = client.map(Client::address).unwrap_or_default();
-        let login = LogIn {
+        let login = LoginRequest {
             protocol: LoginProtocol::Http,
             user: name,
-            proof: LoginProof::Password(password.as_bytes()),
+            proof: Credentials::Password(password.as_bytes()),
             address: &address,
             loopback: client.is_some_and(Client::is_loopback),
         };
@@ -97,8 +97,8 @@ fn forwarded_user(state: &State, headers: &HeaderMap) -> Result<Arc<User>, ApiEr
     let Some(name) = aggregate::user_of(headers) else { return Ok(Arc::new(User::operator())) };
     if let Some(scopes) = aggregate::scopes_of(headers) {
         // A token user is unrelated to an internal user of the same name.
-        let (grant, tags) = Grant::of(scopes.split_whitespace(), None);
-        return Ok(Arc::new(User::of_token(name.into(), tags, grant)));
+        let (grant, tags) = Grant::from_scopes(scopes.split_whitespace(), None);
+        return Ok(Arc::new(User::from_token(name.into(), tags, grant)));
     }
     let user = read(&*state.registry, |topology| topology.user(&name).cloned());
     user.ok_or_else(|| ApiError::login_failed("Not_Authorized"))

@@ -6,7 +6,7 @@
 use leveret_engine::QueueCounts;
 use leveret_engine::auth::LoginProtocol;
 use leveret_engine::view::{
-    ChannelView, ConnectionView, ExchangeTotals, MessageStats, NodeView, QueueFigures, Totals,
+    ChannelView, ConnectionView, ExchangeTotals, MessageStats, NodeView, QueueMetrics, Totals,
     VhostTotals,
 };
 
@@ -94,9 +94,9 @@ pub(crate) fn messages(stats: &MessageStats) -> [u64; LENGTHS_AT] {
 }
 
 /// Converts a queue's counters to message statistics. Counters that queues lack are 0.
-pub(crate) fn queue_messages(figures: &QueueFigures) -> MessageStats {
-    let mut stats = MessageStats { publish: figures.stats.published, ..MessageStats::default() };
-    stats.add_delivered(&figures.stats);
+pub(crate) fn queue_messages(metrics: &QueueMetrics) -> MessageStats {
+    let mut stats = MessageStats { publish: metrics.stats.published, ..MessageStats::default() };
+    stats.add_delivered(&metrics.stats);
     stats
 }
 
@@ -138,10 +138,10 @@ pub(crate) fn of_node(totals: &Totals, node: &dyn NodeView) -> Box<[u64]> {
     [&messages(&totals.messages)[..], &lengths, &churn(totals), &disk(node)].concat().into()
 }
 
-pub(crate) fn of_queue(figures: &QueueFigures) -> Box<[u64]> {
+pub(crate) fn of_queue(metrics: &QueueMetrics) -> Box<[u64]> {
     let mut lengths = Lengths::default();
-    lengths.add(&figures.counts);
-    [&messages(&queue_messages(figures))[..], &lengths.values()].concat().into()
+    lengths.add(&metrics.counts);
+    [&messages(&queue_messages(metrics))[..], &lengths.values()].concat().into()
 }
 
 pub(crate) fn of_vhost(totals: &VhostTotals, lengths: Lengths) -> Box<[u64]> {

@@ -3,7 +3,7 @@
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use leveret_engine::BrokerError;
-use leveret_engine::view::NotChanged;
+use leveret_engine::view::ReplicaChangeError;
 use serde_json::{Value, json};
 
 /// An error response.
@@ -177,11 +177,11 @@ impl From<BrokerError> for ApiError {
     }
 }
 
-impl From<NotChanged> for ApiError {
-    fn from(error: NotChanged) -> Self {
+impl From<ReplicaChangeError> for ApiError {
+    fn from(error: ReplicaChangeError) -> Self {
         match error {
-            NotChanged::Refused(reason) => Self::bad_request(reason),
-            NotChanged::Broker(error) => error.into(),
+            ReplicaChangeError::Refused(reason) => Self::bad_request(reason),
+            ReplicaChangeError::Broker(error) => error.into(),
         }
     }
 }

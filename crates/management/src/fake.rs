@@ -8,21 +8,21 @@ use axum::http::{Request, StatusCode, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_engine::auth::{
-    HashAlgorithm, LogIn, LoginCounts, LoginProof, LoginProtocol, PasswordHash, PeerAddress,
-    SALT_BYTES, User,
+    Credentials, HashAlgorithm, LoginCounts, LoginProtocol, LoginRequest, PasswordHash,
+    PeerAddress, SALT_BYTES, User,
 };
 use leveret_engine::command::Outcome;
 use leveret_engine::drops::{DropCause, DropTotal};
 use leveret_engine::topology::{Topology, TopologyConfig, default_commands};
 use leveret_engine::view::{
-    Alarm, Alone, BoxFuture, ChannelFlows, ChannelView, Cluster, ConnectionView, ConsumerView,
-    DeleteOnly, Distribution, ExchangeTotals, HandDelayed, HandGet, HandGot, HandPeek, HandPublish,
-    HandPublished, HandRefused, ListenerView, MessageStats, NodeView, PeerAlarm, Propose,
-    PutMessage, QueueFigures, Redrive, RedriveState, RedriveView, Registry, Resources,
-    RoutedTotals, StoreView, Totals, VhostTotals,
+    AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, Alarm,
+    BoxFuture, ChannelFlows, ChannelView, Cluster, ConnectionView, ConsumerView,
+    DelayedMessageView, DeleteConditions, Distribution, ExchangeTotals, ListenerView, MessageStats,
+    NodeView, PeerAlarm, Proposer, PutMessage, QueueMetrics, Redrive, RedriveState, RedriveView,
+    Registry, Resources, RoutedTotals, Standalone, StoreView, Totals, VhostTotals,
 };
 use leveret_engine::{
-    AuthError, BrokerError, Command, ConnectionId, DeathReason, Deaths, QueueCounts, QueueId,
+    AuthError, BrokerError, Command, ConnectionId, DeathCount, DeathReason, QueueCounts, QueueId,
     QueueKind, QueueResidence, QueueStats, Stage, Timestamp,
 };
 use serde_json::Value;
@@ -32,7 +32,7 @@ use tower::ServiceExt as _;
 
 pub(crate) struct Fake {
     pub(crate) topology: Mutex<Topology>,
-    pub(crate) figures: Mutex<HashMap<QueueId, QueueFigures>>,
+    pub(crate) metrics: Mutex<HashMap<QueueId, QueueMetrics>>,
     pub(crate) connections: Mutex<Vec<ConnectionView>>,
     pub(crate) channels: Mutex<Vec<ChannelView>>,
     pub(crate) consumers: Mutex<Vec<ConsumerView>>,
@@ -42,7 +42,7 @@ pub(crate) struct Fake {
     /// The connections that were closed, with the reason.
     pub(crate) closed: Mutex<Vec<(ConnectionId, String)>>,
     /// The messages published over HTTP.
-    pub(crate) published: Mutex<Vec<HandPublish>>,
+    pub(crate) published: Mutex<Vec<AdminPublish>>,
     /// The messages appended directly to queues.
     pub(crate) put: Mutex<Vec<PutMessage>>,
     pub(crate) redrives: Mutex<Vec<RedriveView>>,
@@ -61,7 +61,7 @@ impl Fake {
         }
         Arc::new(Self {
             topology: Mutex::new(topology),
-            figures: Mutex::default(),
+            metrics: Mutex::default(),
             connections: Mutex::default(),
             channels: Mutex::default(),
             consumers: Mutex::default(),
@@ -73,7 +73,7 @@ impl Fake {
             put: Mutex::default(),
             redrives: Mutex::default(),
             samples: Arc::default(),
-            cluster: Mutex::new(Arc::new(Alone)),
+            cluster: Mutex::new(Arc::new(Standalone)),
         })
     }
 
@@ -85,8 +85,8 @@ impl Fake {
     pub(crate) fn fill(&self, name: &str, ready: u64, published: u64) {
         let counts = QueueCounts { ready, ..QueueCounts::default() };
         let stats = QueueStats { published, ..QueueStats::default() };
-        let figures = QueueFigures { counts, stats, ..QueueFigures::default() };
-        self.figures.lock().unwrap().insert(self.queue_id(name), figures);
+        let metrics = QueueMetrics { counts, stats, ..QueueMetrics::default() };
+        self.metrics.lock().unwrap().insert(self.queue_id(name), metrics);
     }
 
     pub(crate) fn state(self: &Arc<Self>) -> State {
@@ -169,8 +169,8 @@ impl Registry for Fake {
         f(&self.topology.lock().unwrap());
     }
 
-    fn queue_figures(&self, id: QueueId) -> Option<QueueFigures> {
-        Some(self.figures.lock().unwrap().get(&id).cloned().unwrap_or_default())
+    fn queue_figures(&self, id: QueueId) -> Option<QueueMetrics> {
+        Some(self.metrics.lock().unwrap().get(&id).cloned().unwrap_or_default())
     }
 
     fn exchange_totals(&self) -> Vec<ExchangeTotals> {
@@ -203,7 +203,7 @@ impl Registry for Fake {
         self.channels().into_iter().map(flows).collect()
     }
 
-    fn delayed(&self, _id: QueueId, _n: usize) -> Vec<HandDelayed> {
+    fn delayed(&self, _id: QueueId, _n: usize) -> Vec<DelayedMessageView> {
         Vec::new()
     }
 
@@ -221,9 +221,9 @@ impl Registry for Fake {
         vec![total(DropCause::Expired, 3, 0), total(DropCause::NodeLost, 0, 1)]
     }
 
-    fn deaths(&self) -> Vec<Deaths> {
+    fn deaths(&self) -> Vec<DeathCount> {
         let (kind, reason) = (QueueKind::Classic, Some(DeathReason::Expired));
-        vec![Deaths { kind, reason, strategy: None, n: 2 }]
+        vec![DeathCount { kind, reason, strategy: None, n: 2 }]
     }
 
     fn vhost_totals(&self) -> HashMap<Arc<str>, VhostTotals> {
@@ -253,7 +253,7 @@ impl Registry for Fake {
         Totals {
             connections: self.connections.lock().unwrap().len() as u64,
             queues: self.topology.lock().unwrap().n_queues(),
-            ready: self.figures.lock().unwrap().values().map(|f| f.counts.ready).sum(),
+            ready: self.metrics.lock().unwrap().values().map(|f| f.counts.ready).sum(),
             connections_opened: 5,
             messages: MessageStats {
                 publish: 10,
@@ -321,9 +321,9 @@ impl NodeView for Fake {
     }
 }
 
-impl Propose for Fake {
-    fn log_in(&self, login: &LogIn<'_>) -> Result<Arc<User>, AuthError> {
-        let LoginProof::Password(password) = login.proof else {
+impl Proposer for Fake {
+    fn log_in(&self, login: &LoginRequest<'_>) -> Result<Arc<User>, AuthError> {
+        let Credentials::Password(password) = login.proof else {
             return Err(AuthError::InvalidCredentials);
         };
         let peer = PeerAddress { loopback: login.loopback };
@@ -350,11 +350,11 @@ impl Propose for Fake {
         &'a self,
         vhost: &'a str,
         name: &'a str,
-        only: DeleteOnly,
+        only: DeleteConditions,
         _user: &'a Arc<str>,
     ) -> BoxFuture<'a, Result<u64, BrokerError>> {
         let id = self.queue_id(name);
-        let ready = self.queue_figures(id).map_or(0, |figures| figures.counts.ready);
+        let ready = self.queue_figures(id).map_or(0, |metrics| metrics.counts.ready);
         let (vhost, name) = (vhost.into(), name.into());
         Box::pin(async move {
             if only.if_empty && ready > 0 {
@@ -372,8 +372,8 @@ impl Propose for Fake {
         name: &'a str,
     ) -> BoxFuture<'a, Result<u64, BrokerError>> {
         let id = self.queue_id(name);
-        let purged = self.figures.lock().unwrap().remove(&id);
-        Box::pin(async move { Ok(purged.map_or(0, |figures| figures.counts.ready)) })
+        let purged = self.metrics.lock().unwrap().remove(&id);
+        Box::pin(async move { Ok(purged.map_or(0, |metrics| metrics.counts.ready)) })
     }
 
     fn put<'a>(
@@ -381,7 +381,7 @@ impl Propose for Fake {
         _vhost: &'a str,
         _queue: &'a str,
         messages: Vec<PutMessage>,
-    ) -> BoxFuture<'a, Result<(), HandRefused>> {
+    ) -> BoxFuture<'a, Result<(), AdminError>> {
         self.put.lock().unwrap().extend(messages);
         Box::pin(async { Ok(()) })
     }
@@ -390,10 +390,10 @@ impl Propose for Fake {
         Timestamp(1_000_000_000)
     }
 
-    fn redrive(&self, wanted: Redrive) -> Option<u64> {
+    fn redrive(&self, request: Redrive) -> Option<u64> {
         let mut redrives = self.redrives.lock().unwrap();
         let id = redrives.len() as u64 + 1;
-        redrives.push(RedriveView::begun(id, wanted, self.now()));
+        redrives.push(RedriveView::new(id, request, self.now()));
         Some(id)
     }
 
@@ -407,30 +407,33 @@ impl Propose for Fake {
         found.map(|view| view.state = RedriveState::Cancelled).is_some()
     }
 
-    fn publish(&self, message: HandPublish) -> BoxFuture<'_, Result<HandPublished, HandRefused>> {
+    fn publish(
+        &self,
+        message: AdminPublish,
+    ) -> BoxFuture<'_, Result<AdminPublishOutcome, AdminError>> {
         let outcome = match &*message.routing_key {
-            "full" => Ok(HandPublished::Rejected),
-            "nowhere" => Ok(HandPublished::Unroutable),
-            _ => Ok(HandPublished::Routed),
+            "full" => Ok(AdminPublishOutcome::Rejected),
+            "nowhere" => Ok(AdminPublishOutcome::Unroutable),
+            _ => Ok(AdminPublishOutcome::Routed),
         };
         self.published.lock().unwrap().push(message);
         Box::pin(async move { outcome })
     }
 
     /// Returns the published messages whose routing key is the queue's name.
-    fn get(&self, wanted: HandGet) -> BoxFuture<'_, Result<Vec<HandGot>, HandRefused>> {
+    fn get(&self, request: AdminGet) -> BoxFuture<'_, Result<Vec<AdminMessage>, AdminError>> {
         let messages = self.published.lock().unwrap();
-        let got = messages.iter().filter(|message| message.routing_key == wanted.queue);
-        let got = got.take(wanted.count as usize);
-        let got = got.map(|message| to_received(message, wanted.keep_bytes)).collect();
+        let got = messages.iter().filter(|message| message.routing_key == request.queue);
+        let got = got.take(request.count as usize);
+        let got = got.map(|message| to_received(message, request.keep_bytes)).collect();
         Box::pin(async move { Ok(got) })
     }
 
     /// Returns the published messages, regardless of the queue.
-    fn peek(&self, wanted: HandPeek) -> BoxFuture<'_, Result<Vec<HandGot>, HandRefused>> {
+    fn peek(&self, request: AdminPeek) -> BoxFuture<'_, Result<Vec<AdminMessage>, AdminError>> {
         let messages = self.published.lock().unwrap();
-        let seen = messages.iter().take(wanted.count as usize);
-        let seen = seen.map(|message| to_received(message, wanted.keep_bytes)).collect();
+        let seen = messages.iter().take(request.count as usize);
+        let seen = seen.map(|message| to_received(message, request.keep_bytes)).collect();
         Box::pin(async move { Ok(seen) })
     }
 
@@ -440,12 +443,12 @@ impl Propose for Fake {
     }
 }
 
-fn to_received(message: &HandPublish, keep_bytes: usize) -> HandGot {
-    HandGot {
+fn to_received(message: &AdminPublish, keep_bytes: usize) -> AdminMessage {
+    AdminMessage {
         routing_key: message.routing_key.to_string(),
         properties: message.properties.clone(),
         body: message.body.iter().take(keep_bytes).copied().collect(),
         body_bytes: message.body.len() as u64,
-        ..HandGot::default()
+        ..AdminMessage::default()
     }
 }

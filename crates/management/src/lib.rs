@@ -2,7 +2,7 @@
 //! are RabbitMQ's, so its tools, dashboards and client test suites work unchanged.
 //!
 //! This crate builds routers and opens no sockets. It reads the broker through `Registry` and
-//! `NodeView`, changes it through `Propose`, and reaches peers through `Cluster`.
+//! `NodeView`, changes it through `Proposer`, and reaches peers through `Cluster`.
 //!
 //! ```text
 //!  request ─▶ caller (authenticate, check tags) ─▶ api/* ─▶ Registry, NodeView   read
@@ -45,7 +45,7 @@ pub use renamed::{Hashing, ROUND_EVERY, rehearse_definitions};
 pub use samples::{SAMPLE_INTERVAL, Samples};
 
 use axum::Router;
-use leveret_engine::view::{Cluster, NodeView, Propose, Registry};
+use leveret_engine::view::{Cluster, NodeView, Proposer, Registry};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ pub struct State {
     /// Information about this node's process.
     pub node: Arc<dyn NodeView>,
     /// Write access to the broker.
-    pub propose: Arc<dyn Propose>,
+    pub propose: Arc<dyn Proposer>,
     /// Access to cluster membership and peers.
     pub cluster: Arc<dyn Cluster>,
     /// Recent counter samples. The server adds one every [`SAMPLE_INTERVAL`].

@@ -8,7 +8,7 @@ mod history;
 pub(crate) use history::{History, Range};
 
 use crate::counters::{self, Lengths};
-use leveret_engine::view::{NodeView, QueueFigures, Registry};
+use leveret_engine::view::{NodeView, QueueMetrics, Registry};
 use leveret_engine::{ChannelKey, ConnectionId, QueueId, Timestamp};
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -105,7 +105,7 @@ impl Samples {
     /// Returns the queue's consumer capacity: a moving average of the rounds in which it could have
     /// delivered a message immediately. Uses the current state if the queue has not been sampled
     /// yet. Returns 0 without consumers.
-    pub(crate) fn capacity(&self, queue: QueueId, stats: &QueueFigures) -> f64 {
+    pub(crate) fn capacity(&self, queue: QueueId, stats: &QueueMetrics) -> f64 {
         if stats.counts.consumers == 0 {
             return 0.0;
         }

@@ -26,12 +26,12 @@ pub(super) struct Download {
 impl Download {
     // rabbitmq: seen with 3.10 and 4.3
     fn reply(&self, document: Value) -> ApiResult {
-        let mut answer = reply(document)?;
+        let mut response = reply(document)?;
         let name = self.download.as_ref().map(|name| format!("attachment; filename={name}"));
         if let Some(Ok(name)) = name.map(HeaderValue::try_from) {
-            answer.headers_mut().insert(header::CONTENT_DISPOSITION, name);
+            response.headers_mut().insert(header::CONTENT_DISPOSITION, name);
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -143,14 +143,14 @@ fn insert_objects(topology: &Topology, vhosts: &[&Vhost], document: &mut Map<Str
     put(
         "queues",
         queues
-            .filter(|queue| queue.exclusive_owner.is_none() && !queue.is_of_exchange())
+            .filter(|queue| queue.exclusive_owner.is_none() && !queue.is_backing_queue())
             .map(|queue| {
                 json!({
                     "name": &*queue.name,
                     "vhost": &*queue.vhost,
                     "durable": queue.durable,
                     "auto_delete": queue.auto_delete,
-                    "arguments": json::table(&queue.shown_arguments()),
+                    "arguments": json::table(&queue.display_arguments()),
                     "type": queue.kind.name(),
                 })
             })

@@ -11,7 +11,7 @@ use axum::extract::{Path, State};
 use leveret_engine::auth::Resource;
 use leveret_engine::error::Permission;
 use leveret_engine::exchange::delay;
-use leveret_engine::view::HandDelayed;
+use leveret_engine::view::DelayedMessageView;
 use leveret_engine::{BrokerError, QueueMeta};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -76,7 +76,7 @@ fn delay_queue(
     }
 }
 
-fn to_json(waiting: &HandDelayed) -> Value {
+fn to_json(waiting: &DelayedMessageView) -> Value {
     let message = waiting.message.as_ref();
     json!({
         "id": waiting.id,

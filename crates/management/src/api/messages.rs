@@ -11,7 +11,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_engine::error::Permission;
 use leveret_engine::limits::NAME_BYTES_MAX;
-use leveret_engine::view::{HandGet, HandGot, HandPeek, HandPublish, HandPublished, HandSettle};
+use leveret_engine::view::{
+    AdminAckMode, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -53,7 +55,7 @@ pub(super) async fn get(
         None => usize::MAX,
         Some(_) => required_integer(&fields, "truncate")?.try_into().unwrap_or(0),
     };
-    let wanted = HandGet {
+    let wanted = AdminGet {
         user: Arc::clone(caller.user()),
         vhost: Arc::clone(&queue.vhost),
         queue: Arc::clone(&queue.name),
@@ -107,7 +109,7 @@ pub(super) async fn peek(
         return app.forward(&node, &caller, &request, Vec::new()).await;
     }
     queues::check_leader(&app, &queue)?;
-    let wanted = HandPeek {
+    let wanted = AdminPeek {
         queue: queue.id,
         count: query.count.min(PEEK_COUNT_MAX),
         keep_bytes: query.truncate.unwrap_or(usize::MAX),
@@ -123,12 +125,12 @@ fn check_vhost(app: &App, caller: &Caller, vhost: &str) -> Result<(), ApiError> 
     app.read(|topology| caller.check_target_vhost(topology, vhost))
 }
 
-fn settle(word: &str) -> Result<HandSettle, ApiError> {
+fn settle(word: &str) -> Result<AdminAckMode, ApiError> {
     Ok(match word {
-        "ack_requeue_true" => HandSettle::Return,
-        "ack_requeue_false" => HandSettle::Ack,
-        "reject_requeue_true" => HandSettle::RejectAndReturn,
-        "reject_requeue_false" => HandSettle::Reject,
+        "ack_requeue_true" => AdminAckMode::Return,
+        "ack_requeue_false" => AdminAckMode::Ack,
+        "reject_requeue_true" => AdminAckMode::RejectAndReturn,
+        "reject_requeue_false" => AdminAckMode::Reject,
         other => {
             return Err(ApiError::bad_request(format!(
                 "Invalid ackmode value: {other}. Valid values are: ack_requeue_true, \
@@ -157,11 +159,11 @@ fn required_integer(fields: &Fields, key: &str) -> Result<i64, ApiError> {
 
 /// Returns a message in the JSON format that the API returns and accepts for publishing.
 #[must_use]
-pub fn message_json(message: &HandGot) -> Value {
+pub fn message_json(message: &AdminMessage) -> Value {
     to_json(message, Encoding::Auto)
 }
 
-fn to_json(message: &HandGot, encoding: Encoding) -> Value {
+fn to_json(message: &AdminMessage, encoding: Encoding) -> Value {
     let text = match encoding {
         Encoding::Auto => str::from_utf8(&message.body).ok(),
         Encoding::Base64 => None,
@@ -196,7 +198,7 @@ pub(super) async fn publish(
     if routing_key.len() > NAME_BYTES_MAX {
         return Err(ApiError::bad_request("routing key is too long"));
     }
-    let message = HandPublish {
+    let message = AdminPublish {
         user: Arc::clone(caller.user()),
         vhost: Arc::clone(&exchange.vhost),
         exchange: Arc::clone(&exchange.name),
@@ -215,9 +217,9 @@ pub(super) async fn publish(
         ApiError::bad_request(format!("{} {}", refused.code, refused.text))
     })?;
     match published {
-        HandPublished::Routed => reply(json!({"routed": true})),
-        HandPublished::Unroutable => reply(json!({"routed": false})),
-        HandPublished::Rejected => {
+        AdminPublishOutcome::Routed => reply(json!({"routed": true})),
+        AdminPublishOutcome::Unroutable => reply(json!({"routed": false})),
+        AdminPublishOutcome::Rejected => {
             let reason = "rejected Unable to publish message. Check queue limits.";
             Err(ApiError::bad_request(reason))
         }

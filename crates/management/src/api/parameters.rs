@@ -116,10 +116,10 @@ pub(super) async fn put(
         value: json::to_parameter(fields.0.get("value").unwrap_or(&Value::Null)),
     };
     let warning = shovels::no_effect_warning(&command);
-    let answer = app.put(&caller, command).await?;
+    let response = app.put(&caller, command).await?;
     Ok(match warning {
-        Some(warning) => with_warning(answer, warning),
-        None => answer,
+        Some(warning) => with_warning(response, warning),
+        None => response,
     })
 }
 

@@ -12,7 +12,7 @@ use crate::error::ApiError;
 use axum::extract::{Path, State};
 use leveret_engine::auth::Pattern;
 use leveret_engine::queue_meta::QueueMeta;
-use leveret_engine::view::{CopiesChange, CopyView};
+use leveret_engine::view::{ReplicaChange, ReplicaView};
 use leveret_engine::{QueueId, QueueKind};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -28,8 +28,8 @@ pub(super) async fn act(
     let queue = super::queues::find(&app, &caller, &vhost, &name)
         .map_err(|error| error.or_missing("queue_not_found"))?;
     let change = match fields.required_text("action")? {
-        "sync" => CopiesChange::Sync(queue.id),
-        "cancel_sync" => CopiesChange::CancelSync(queue.id),
+        "sync" => ReplicaChange::Sync(queue.id),
+        "cancel_sync" => ReplicaChange::CancelSync(queue.id),
         other => return Err(ApiError::bad_value("unknown", other)),
     };
     // Without replicas there is nothing to do, which is not an error in RabbitMQ 3.x either.
@@ -45,7 +45,7 @@ async fn change(
     (vhost, name): (&str, &str),
     caller: &Caller,
     fields: &Fields,
-    change: impl FnOnce(QueueId, Arc<str>) -> CopiesChange,
+    change: impl FnOnce(QueueId, Arc<str>) -> ReplicaChange,
 ) -> ApiResult {
     caller.require_administrator()?;
     let queue = super::queues::find(app, caller, vhost, name)?;
@@ -101,7 +101,7 @@ pub(super) async fn status(
         QueueKind::Quorum => {}
     }
     let view = super::replicas::of_queue(&app, &queue);
-    let to_json = |replica: &CopyView| {
+    let to_json = |replica: &ReplicaView| {
         let state = match &view.leader {
             _ if !replica.online => "noproc",
             Some(leader) if *leader == replica.node => "leader",
@@ -133,7 +133,7 @@ pub(super) async fn add_replica(
     if has_replica(&app, &queue, member(&app, &fields)?) {
         return no_content();
     }
-    let with = |queue, node| CopiesChange::Add { queue, node };
+    let with = |queue, node| ReplicaChange::Add { queue, node };
     change(&app, (&vhost, &name), &caller, &fields, with).await
 }
 
@@ -145,7 +145,7 @@ pub(super) async fn delete_replica(
 ) -> ApiResult {
     find_replicated(&app, &caller, (&vhost, &name))?;
     member(&app, &fields)?;
-    let with = |queue, node| CopiesChange::Drop { queue, node };
+    let with = |queue, node| ReplicaChange::Drop { queue, node };
     change(&app, (&vhost, &name), &caller, &fields, with).await
 }
 
@@ -156,7 +156,7 @@ pub(super) async fn transfer_leadership(
     caller: Caller,
     fields: Fields,
 ) -> ApiResult {
-    let with = |queue, node| CopiesChange::Lead { queue, node };
+    let with = |queue, node| ReplicaChange::Lead { queue, node };
     change(&app, (&vhost, &name), &caller, &fields, with).await
 }
 
@@ -167,7 +167,7 @@ pub(super) async fn promote(
     caller: Caller,
     fields: Fields,
 ) -> ApiResult {
-    let with = |queue, node| CopiesChange::Promote { queue, node };
+    let with = |queue, node| ReplicaChange::Promote { queue, node };
     change(&app, (&vhost, &name), &caller, &fields, with).await
 }
 
@@ -212,7 +212,7 @@ async fn grow_on(
     };
     let chosen = all.into_iter().filter(lacks);
     let changes =
-        chosen.map(|queue| (CopiesChange::Add { queue: queue.id, node: node.into() }, queue));
+        chosen.map(|queue| (ReplicaChange::Add { queue: queue.id, node: node.into() }, queue));
     Ok(apply_each(app, changes.collect()).await)
 }
 
@@ -222,7 +222,7 @@ async fn shrink_on(app: &App, caller: &Caller, node: &str) -> Result<Value, ApiE
     let all = quorum_queues(app, ".*", ".*")?;
     let chosen = all.into_iter().filter(|queue| has_replica(app, queue, node));
     let changes =
-        chosen.map(|queue| (CopiesChange::Drop { queue: queue.id, node: node.into() }, queue));
+        chosen.map(|queue| (ReplicaChange::Drop { queue: queue.id, node: node.into() }, queue));
     Ok(apply_each(app, changes.collect()).await)
 }
 
@@ -273,7 +273,7 @@ pub(super) async fn shrink_with_results(
 }
 
 /// Applies the changes one at a time and returns the result of each.
-async fn apply_each(app: &App, changes: Vec<(CopiesChange, Arc<QueueMeta>)>) -> Value {
+async fn apply_each(app: &App, changes: Vec<(ReplicaChange, Arc<QueueMeta>)>) -> Value {
     let mut done = Vec::new();
     for (change, queue) in changes {
         let (result, reason) = match app.cluster.change(change).await {

@@ -18,7 +18,7 @@ use leveret_engine::policy::effective_definition;
 use leveret_engine::{Permission, QueueCounts};
 
 use leveret_engine::queue_meta::QueueMeta;
-use leveret_engine::view::{DeleteOnly, LeaderView, QueueFigures};
+use leveret_engine::view::{DeleteConditions, LeaderView, QueueMetrics};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -82,7 +82,7 @@ fn insert_constants(value: &mut Value) {
     value["storage_version"] = json!(2);
 }
 
-fn insert_stats(value: &mut Value, queue_stats: &QueueFigures) {
+fn insert_stats(value: &mut Value, queue_stats: &QueueMetrics) {
     let counts = &queue_stats.counts;
     insert_totals(value, counts);
     for (key, n) in [
@@ -106,7 +106,7 @@ fn insert_stats(value: &mut Value, queue_stats: &QueueFigures) {
 }
 
 /// Inserts the in-memory and persistent message counts, and the consumer capacity.
-fn insert_residence(app: &App, value: &mut Value, queue: &QueueMeta, queue_stats: &QueueFigures) {
+fn insert_residence(app: &App, value: &mut Value, queue: &QueueMeta, queue_stats: &QueueMetrics) {
     let residence = app.registry.queue_residence(queue.id).unwrap_or_default();
     // A non-durable queue loses its messages on restart, whatever their delivery mode.
     let persistent = |n: u64| if queue.durable { n } else { 0 };
@@ -390,12 +390,12 @@ pub(super) async fn delete(
     let queue = find(&app, &caller, &vhost, &name)?;
     check(&app, &caller, &vhost, &name, Permission::Configure)?;
     check_not_exclusive(&queue)?;
-    let only = DeleteOnly { if_unused: only.if_unused, if_empty: only.if_empty };
+    let only = DeleteConditions { if_unused: only.if_unused, if_empty: only.if_empty };
     let only = queue.check_delete(only)?;
     if let Some(node) = remote_leader(&app, &queue) {
         return app.forward(&node, &caller, &request, Vec::new()).await;
     }
-    if only != DeleteOnly::default() {
+    if only != DeleteConditions::default() {
         check_leader(&app, &queue)?;
     }
     app.propose.delete_queue(&vhost, &name, only, caller.name()).await?;

@@ -4,7 +4,7 @@
 use super::App;
 use leveret_engine::QueueKind;
 use leveret_engine::queue_meta::QueueMeta;
-use leveret_engine::view::{CopiesView, CopyView, LeaderView};
+use leveret_engine::view::{LeaderView, ReplicaSetView, ReplicaView};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub(super) fn insert(app: &App, value: &mut Value, queue: &QueueMeta) {
     if let Some(node) = leader.clone().or(first) {
         value["node"] = json!(&*node);
     }
-    let names = |keep: fn(&CopyView) -> bool, with_leader: bool| -> Value {
+    let names = |keep: fn(&ReplicaView) -> bool, with_leader: bool| -> Value {
         let all = view.copies.iter().filter(|replica| keep(replica));
         let all = all.filter(|replica| with_leader || Some(&replica.node) != leader.as_ref());
         all.map(|replica| json!(&*replica.node)).collect()
@@ -54,11 +54,11 @@ pub(super) fn insert(app: &App, value: &mut Value, queue: &QueueMeta) {
 }
 
 /// Returns the replicas of a queue. On a standalone broker, the only replica is local.
-pub(super) fn of_queue(app: &App, queue: &QueueMeta) -> CopiesView {
+pub(super) fn of_queue(app: &App, queue: &QueueMeta) -> ReplicaSetView {
     app.cluster.copies(queue.id).unwrap_or_else(|| {
         let node: Arc<str> = app.node.name().into();
-        let only = CopyView { node: Arc::clone(&node), in_sync: true, online: true };
-        CopiesView { leader: Some(node), copies: vec![only], min_in_sync: 1, lost: false }
+        let only = ReplicaView { node: Arc::clone(&node), in_sync: true, online: true };
+        ReplicaSetView { leader: Some(node), copies: vec![only], min_in_sync: 1, lost: false }
     })
 }
 

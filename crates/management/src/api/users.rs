@@ -7,7 +7,9 @@ use crate::error::ApiError;
 use crate::list::ListQuery;
 use axum::extract::{Path, State};
 use leveret_engine::BrokerError;
-use leveret_engine::auth::{HashAlgorithm, LogIn, LoginProof, LoginProtocol, PasswordHash, User};
+use leveret_engine::auth::{
+    Credentials, HashAlgorithm, LoginProtocol, LoginRequest, PasswordHash, User,
+};
 use leveret_engine::command::{Command, UserSpec};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -118,10 +120,10 @@ pub(super) async fn authenticate(
 ) -> ApiResult {
     caller.require_administrator()?;
     let (name, password) = (fields.required_text("name")?, fields.required_text("password")?);
-    let login = LogIn {
+    let login = LoginRequest {
         protocol: LoginProtocol::Http,
         user: name,
-        proof: LoginProof::Password(password.as_bytes()),
+        proof: Credentials::Password(password.as_bytes()),
         address: "",
         loopback: true,
     };

@@ -124,8 +124,8 @@ fn with_messages(
     query: &ListQuery,
 ) -> Value {
     let mut lengths = Lengths::default();
-    for figures in queues.into_iter().filter_map(|id| app.registry.queue_figures(id)) {
-        lengths.add(&figures.counts);
+    for metrics in queues.into_iter().filter_map(|id| app.registry.queue_figures(id)) {
+        lengths.add(&metrics.counts);
     }
     for (key, n) in LENGTHS.iter().zip(lengths.values()) {
         value[*key] = json!(n);
@@ -150,7 +150,7 @@ pub(super) async fn put(
     let mut spec = parse_spec(&name, &fields, app.node.default_queue_type())?;
     let before = app.read(|topology| is_protected(topology, &name));
     spec.protected = before.unwrap_or(spec.protected);
-    let answer = app.put(&caller, Command::PutVhost(spec)).await?;
+    let response = app.put(&caller, Command::PutVhost(spec)).await?;
     if before.is_none()
         && let Some(access) = creator_permission(caller.user(), &name)
     {
@@ -160,7 +160,7 @@ pub(super) async fn put(
         let on = fields.flag("tracing")?;
         app.propose(&caller, Command::SetTracing { vhost: name.into(), on }).await?;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Returns the command that grants a vhost's creator full access. Returns `None` for token users,

@@ -7,7 +7,7 @@ use super::scrape::Scrape;
 use crate::State;
 use leveret_engine::settings::{DeadLetterStrategy, QueueKind};
 use leveret_engine::view::{Distribution, MessageStats, Totals};
-use leveret_engine::{DeathReason, Deaths};
+use leveret_engine::{DeathCount, DeathReason};
 
 /// The `protocol` label. All traffic is AMQP 0-9-1.
 const PROTOCOL: (&str, &str) = ("protocol", "amqp091");
@@ -130,7 +130,7 @@ fn delivered(totals: &Totals, scrape: &mut Scrape) {
     scrape.objects(&DELIVERED, &all, Some(&labels));
 }
 
-fn dead_letters(deaths: &[Deaths], scrape: &mut Scrape) {
+fn dead_letters(deaths: &[DeathCount], scrape: &mut Scrape) {
     for (reason, help) in [
         (
             Some(DeathReason::MaxLength),
@@ -158,7 +158,7 @@ fn dead_letters(deaths: &[Deaths], scrape: &mut Scrape) {
     }
 }
 
-fn of_deaths(deaths: &Deaths) -> [(&'static str, &'static str); 2] {
+fn of_deaths(deaths: &DeathCount) -> [(&'static str, &'static str); 2] {
     let strategy = match deaths.strategy {
         None => "disabled",
         Some(DeadLetterStrategy::AtMostOnce) => "at_most_once",

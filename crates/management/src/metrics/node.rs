@@ -7,7 +7,7 @@ use super::scrape::Scrape;
 use crate::State;
 use crate::counters::login_protocol;
 use leveret_engine::auth::LoginCounts;
-use leveret_engine::view::{AgreementView, Alarm, Resources, StoreView, Totals};
+use leveret_engine::view::{Alarm, RaftView, Resources, StoreView, Totals};
 
 const CHURN: [Metric<Totals>; 7] = [
     Metric::counter("connections_opened_total", "Total number of connections opened", |t| {
@@ -97,7 +97,7 @@ const LOGINS: [Metric<LoginCounts>; 3] = [
 /// The labels of RabbitMQ's metadata store, used for the metadata Raft group, leveret's only one.
 const GROUP: [(&str, &str); 2] = [("module", "rabbit_khepri"), ("ra_system", "coordination")];
 
-const RAFT: [Metric<AgreementView>; 7] = [
+const RAFT: [Metric<RaftView>; 7] = [
     Metric::counter("raft_term", "The current term.", |a| a.term),
     Metric::gauge(
         "raft_last_applied",
@@ -121,7 +121,7 @@ const RAFT: [Metric<AgreementView>; 7] = [
 ];
 
 /// The Raft metrics under the names they had before RabbitMQ 4.2.
-const RAFT_LEGACY: [Metric<AgreementView>; 6] = [
+const RAFT_LEGACY: [Metric<RaftView>; 6] = [
     Metric::counter("raft_term_total", "Current Raft term number", |a| a.term),
     Metric::gauge("raft_log_snapshot_index", "Raft log snapshot index", |a| a.snapshot),
     Metric::gauge("raft_log_last_applied_index", "Raft log last applied index", |a| a.last_applied),
@@ -159,10 +159,10 @@ pub(super) fn collect(state: &State, selection: &Selection, totals: &Totals, scr
         scrape.objects(&LOGINS, &logins, Some(&labels));
     }
     if selection.has("ra_metrics")
-        && let Some(agreement) = state.node.agreement()
+        && let Some(raft) = state.node.agreement()
     {
-        scrape.objects(&RAFT, &[agreement], Some(&[labels(&GROUP)]));
-        scrape.object(&RAFT_LEGACY, &agreement);
+        scrape.objects(&RAFT, &[raft], Some(&[labels(&GROUP)]));
+        scrape.object(&RAFT_LEGACY, &raft);
     }
 }
 

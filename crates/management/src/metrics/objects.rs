@@ -12,14 +12,14 @@ use crate::State;
 use crate::caller::read;
 use crate::counters::queue_messages;
 use leveret_engine::queue_meta::QueueMeta;
-use leveret_engine::view::{ChannelView, ConnectionView, MessageStats, QueueFigures, Totals};
+use leveret_engine::view::{ChannelView, ConnectionView, MessageStats, QueueMetrics, Totals};
 use leveret_engine::{QueueCounts, QueueResidence};
 use std::sync::Arc;
 
 /// A snapshot of one queue's statistics.
 struct Queue {
     meta: Arc<QueueMeta>,
-    figures: QueueFigures,
+    metrics: QueueMetrics,
     residence: QueueResidence,
     capacity: f64,
 }
@@ -63,7 +63,7 @@ const QUEUE: [Metric<Queue>; 12] = [
     Metric::gauge(
         "queue_process_memory_bytes",
         "Memory in bytes used by the messages of the queue",
-        |q| q.figures.memory,
+        |q| q.metrics.memory,
     ),
     Metric::gauge(
         "queue_messages_ram",
@@ -90,15 +90,15 @@ const QUEUE: [Metric<Queue>; 12] = [
     Metric::gauge(
         "queue_messages_bytes",
         "Size in bytes of ready and unacknowledged messages",
-        |q| q.figures.counts.ready_bytes + q.figures.counts.unacked_bytes,
+        |q| q.metrics.counts.ready_bytes + q.metrics.counts.unacked_bytes,
     ),
     Metric::gauge("queue_messages_ready_bytes", "Size in bytes of ready messages", |q| {
-        q.figures.counts.ready_bytes
+        q.metrics.counts.ready_bytes
     }),
     Metric::gauge(
         "queue_messages_unacked_bytes",
         "Size in bytes of all unacknowledged messages",
-        |q| q.figures.counts.unacked_bytes,
+        |q| q.metrics.counts.unacked_bytes,
     ),
 ];
 
@@ -267,7 +267,7 @@ fn queues(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Sc
     let queues = find_queues(state, selection, all);
     let labels = selection.labels(&queues, Queue::labels);
     let labels = labels.as_deref();
-    let counts: Vec<_> = queues.iter().map(|queue| queue.figures.counts).collect();
+    let counts: Vec<_> = queues.iter().map(|queue| queue.metrics.counts).collect();
     if coarse {
         scrape.objects(&QUEUE_COARSE, &counts, labels);
     }
@@ -281,7 +281,7 @@ fn queues(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Sc
     if delivery {
         let mut all = MessageStats::default();
         totals.delivered.iter().for_each(|kind| all.add(kind));
-        let messages = selection.counted(all, &queues, |queue| queue_messages(&queue.figures));
+        let messages = selection.counted(all, &queues, |queue| queue_messages(&queue.metrics));
         scrape.objects(&QUEUE_DELIVERY, &messages, labels);
     }
     if labels.is_some() {
@@ -297,14 +297,14 @@ fn find_queues(state: &State, selection: &Selection, all: bool) -> Vec<Queue> {
         queues.filter(|queue| selection.includes_queue(&queue.name)).cloned().collect()
     });
     let look = |meta: Arc<QueueMeta>| {
-        let figures = state.registry.queue_figures(meta.id)?;
+        let metrics = state.registry.queue_figures(meta.id)?;
         let (residence, capacity) = if all {
-            let capacity = state.samples.capacity(meta.id, &figures);
+            let capacity = state.samples.capacity(meta.id, &metrics);
             (state.registry.queue_residence(meta.id)?, capacity)
         } else {
             Default::default()
         };
-        Some(Queue { meta, figures, residence, capacity })
+        Some(Queue { meta, metrics, residence, capacity })
     };
     let mut queues = Vec::with_capacity(metas.len());
     queues.extend(metas.into_iter().filter_map(look));
@@ -331,7 +331,7 @@ fn disk_and_age(state: &State, queues: &[Queue], labels: Option<&[Labels]>, scra
     let residences: Vec<_> = queues.iter().map(|queue| queue.residence).collect();
     scrape.objects(&QUEUE_DISK, &residences, Some(labels));
     let now = state.propose.now();
-    let ages = queues.iter().map(|queue| age_seconds(queue.figures.oldest_ready, now));
+    let ages = queues.iter().map(|queue| age_seconds(queue.metrics.oldest_ready, now));
     let help = "Age of the oldest ready message in the queue";
     scrape.series(Kind::Gauge, OLDEST_MESSAGE_AGE, help, labels.iter().cloned().zip(ages));
 }

@@ -61,11 +61,11 @@ pub(super) async fn import_document(
     mut document: Fields,
 ) -> Result<(), ApiError> {
     hash_passwords(app, &mut document).await;
-    let copier = app.read(Topology::copier);
+    let clone_topology = app.read(Topology::deferred_clone);
     let (acting, vhost) = (Arc::clone(user), vhost.map(Arc::from));
     // A large document takes a while, so the dry run is kept off the async workers.
     let default = app.node.default_queue_type();
-    let validate = move || DryRun::new(copier(), acting, vhost, default).run(&document);
+    let validate = move || DryRun::new(clone_topology(), acting, vhost, default).run(&document);
     let validated = spawn_blocking(validate);
     let sections = join_task(validated).await?;
     let commands = sections.iter().flat_map(|section| section.rounds.iter().flatten());
@@ -332,10 +332,10 @@ async fn all(
 ) -> Result<(), BrokerError> {
     let mut result = Ok(());
     poll_fn(|context| {
-        waiting.retain_mut(|answer| match answer.as_mut().poll(context) {
+        waiting.retain_mut(|future| match future.as_mut().poll(context) {
             Poll::Pending => true,
-            Poll::Ready(answer) => {
-                result = std::mem::replace(&mut result, Ok(())).and_then(|()| answer.map(drop));
+            Poll::Ready(outcome) => {
+                result = std::mem::replace(&mut result, Ok(())).and_then(|()| outcome.map(drop));
                 false
             }
         });

@@ -8,7 +8,7 @@ use axum::extract::{Path, State};
 use leveret_engine::QueueKind;
 use leveret_engine::auth::Pattern;
 use leveret_engine::queue_meta::QueueMeta;
-use leveret_engine::view::{CopiesView, MemberView};
+use leveret_engine::view::{MemberView, ReplicaSetView};
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 const LISTED_MAX: usize = 1000;
 
 /// Returns the durable queues whose replicas match `keep`.
-fn queues(app: &App, keep: impl Fn(&QueueMeta, &CopiesView) -> bool) -> Vec<Arc<QueueMeta>> {
+fn queues(app: &App, keep: impl Fn(&QueueMeta, &ReplicaSetView) -> bool) -> Vec<Arc<QueueMeta>> {
     let mut queues: Vec<_> = app.read(|topology| {
         let all = topology.vhosts().flat_map(|vhost| vhost.queues());
         all.filter(|queue| queue.durable).cloned().collect()
@@ -82,7 +82,7 @@ pub(super) async fn quorum_critical(State(app): State<App>, _caller: Caller) -> 
 pub(super) async fn mirror_sync_critical(State(app): State<App>, _caller: Caller) -> ApiResult {
     let Some((own, _)) = membership(&app) else { return single_node() };
     let critical = queues(&app, |queue, view| {
-        let other = |replica: &leveret_engine::view::CopyView| {
+        let other = |replica: &leveret_engine::view::ReplicaView| {
             replica.in_sync && replica.online && replica.node != own.name
         };
         !needs_majority(queue.kind)
