@@ -244,8 +244,8 @@ impl Caller {
         }
     }
 
-    /// Like [`Self::check_objects_visible`], but reports a missing vhost as `vhost_not_found`, as requests that
-    /// create objects do.
+    /// Like [`Self::check_objects_visible`], but reports a missing vhost as `vhost_not_found`, as
+    /// requests that create objects do.
     pub(crate) fn check_target_vhost(
         &self,
         topology: &Topology,

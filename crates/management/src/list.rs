@@ -96,8 +96,8 @@ pub(crate) trait Row {
     /// Returns the item's vhost, if it has one. The default sort order is by vhost, then name.
     fn vhost(&self) -> Option<&str>;
 
-    /// Returns the value of a sort column, or `None` if that requires [`Self::to_json`]. For a given
-    /// column, either all rows of a list return `None` or none do.
+    /// Returns the value of a sort column, or `None` if that requires [`Self::to_json`]. For a
+    /// given column, either all rows of a list return `None` or none do.
     fn column(&self, column: &str) -> Option<Value>;
 
     /// Converts the item to JSON.
@@ -168,7 +168,7 @@ impl ListQuery {
         self.shape(rows).map(|shaped| axum::Json(shaped).into_response())
     }
 
-    /// Like [`Self::reply`], but merges in the peers' results for the query from [`Self::peer_query`].
+    /// Like [`Self::reply`], but merges in the peers' results for [`Self::peer_query`].
     pub(crate) fn reply_with<R: Row>(
         &self,
         rows: Vec<R>,

@@ -114,8 +114,8 @@ pub(super) async fn put(
     set(&app, &caller, Command::SetPermission(spec), code_points).await
 }
 
-/// Proposes a command that sets permission patterns. `format_pattern` formats an invalid pattern for the
-/// error.
+/// Proposes a command that sets permission patterns. `format_pattern` formats an invalid pattern
+/// for the error.
 async fn set(
     app: &App,
     caller: &Caller,

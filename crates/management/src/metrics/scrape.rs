@@ -1,7 +1,8 @@
 //! Builds the response to one scrape from collectors.
 //!
 //! Each family is encoded as soon as it is added. A per-object scrape of 10,000 queues has about
-//! 300,000 series, and holding them all as protocol values would take far more memory than the text.
+//! 300,000 series, and holding them all as protocol values would take several times the memory of
+//! the text.
 
 use super::collector::{HistogramCollector, Labels, ValueCollector, labels};
 use super::compat;
