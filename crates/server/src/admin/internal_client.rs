@@ -1,243 +1,195 @@
-//! An AMQP client inside the process, for a person who came by HTTP: publishing and getting by hand go
-//! the way of every other client, so that rights, limits and errors are the same. Holds no broker rule.
+//! The message operations of the management API: publish, put, get and peek.
+//!
+//! All but peek go through a [`leveret_frontend::InternalClient`], so permissions, limits and
+//! errors are the same as for an AMQP client. This module contains no broker rule.
 
-mod client;
 pub(crate) mod redrive;
+mod session;
 
 use crate::clock::Clock;
-use client::{Client, Said};
-use leveret_codec::amqp::{AMQPClass, basic};
-use leveret_codec::{put_body, put_content_header, put_method, put_nack, short_string};
+use leveret_engine::Settlement;
 use leveret_engine::auth::User;
 use leveret_engine::view::{
-    HandGet, HandGot, HandPeek, HandPublish, HandPublished, HandRefused, HandSettle, PutMessage,
+    AdminAckMode, AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
+    PutMessage,
 };
+use leveret_frontend::internal::{FetchedMessage, Publish, Request};
+use leveret_frontend::{Confirmation, encode_address};
 use leveret_node::Node;
+use session::InternalSession;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a person waits for all of one request. A broker under an alarm does not read publishers,
-/// and a mirror may be slow; RabbitMQ waits five seconds.
-const TIME_MAX: Duration = Duration::from_secs(10);
+/// The timeout of a whole request. A resource alarm blocks publishes, and a follower may be slow.
+/// RabbitMQ waits five seconds.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a batch of a migration may wait for its confirms. It may be one message of the largest size, and a timeout makes
-/// the next run store it a second time.
-const PUT_TIME_MAX: Duration = Duration::from_secs(120);
+/// The timeout for the confirms of a migration batch. The batch may be one message of the maximum
+/// size, and after a timeout the next migration run stores it a second time.
+const PUT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Payload kept for one request to get messages, in bytes: they are all in memory until the answer is
-/// written. Beyond it fewer messages are got than were asked for.
-const KEPT_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The payload bytes at which a get stops, even if more messages were requested. All of them stay
+/// in memory until the response is written.
+const GET_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Messages that one request gets at most; each costs a few hundred bytes until the answer is written.
-const GOT_MAX: u64 = 50_000;
+/// The maximum number of messages of one get. Each costs a few hundred bytes until the response is
+/// written.
+const GET_MESSAGES_MAX: u64 = 50_000;
 
-/// Payload that one request to look at messages is shown, in bytes; a little more if the last ones are large.
-const PEEKED_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The payload bytes at which a peek stops. The last messages may exceed it.
+const PEEK_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// How long a disk is given to read messages before they are looked for again.
-const READ_TIME: Duration = Duration::from_millis(2);
+/// How long a peek waits for messages to be loaded from disk before it retries.
+const PEEK_RETRY_DELAY: Duration = Duration::from_millis(2);
 
-/// The channel used.
-const CHANNEL: u16 = 1;
-
-/// Publishes a message and waits for the confirm.
+/// Publishes a mandatory message and waits for its confirm.
 pub(crate) async fn publish(
     node: &Arc<Node>,
     clock: &Arc<Clock>,
-    message: HandPublish,
-) -> Result<HandPublished, HandRefused> {
+    message: AdminPublish,
+) -> Result<AdminPublishOutcome, AdminError> {
+    let AdminPublish { user, vhost, exchange, routing_key, properties, body } = message;
     let work = async {
-        let mut client = Client::open(node, clock, &message.user, &message.vhost).await?;
-        client.select_confirms().await?;
-        let publish = basic::AMQPMethod::Publish(basic::Publish {
-            exchange: short_string(&message.exchange),
-            routing_key: short_string(&message.routing_key),
-            mandatory: true,
-            immediate: false,
-        });
-        client.send(|out, frame_max| {
-            put_method(out, CHANNEL, &AMQPClass::Basic(publish));
-            put_content_header(out, CHANNEL, message.body.len() as u64, &message.properties);
-            put_body(out, CHANNEL, frame_max, &message.body);
-        });
-        let mut outcome = HandPublished::Routed;
-        loop {
-            match client.said().await? {
-                Said::Method(AMQPClass::Basic(basic::AMQPMethod::Return(_))) => {
-                    outcome = HandPublished::Unroutable;
-                }
-                Said::Confirmed(_) => break,
-                Said::Refused(_) => {
-                    outcome = HandPublished::Rejected;
-                    break;
-                }
-                Said::Method(_) | Said::Header { .. } | Said::Body(_) => {}
-            }
-        }
-        client.close().await;
+        let mut session = InternalSession::open(node, clock, &user, &vhost, true).await?;
+        let publish =
+            Publish { exchange, routing_key, mandatory: true, properties, body: body.into() };
+        session.submit(Request::Publish(publish));
+        let outcome = match (session.next_confirm().await?, session.was_returned()) {
+            (Confirmation::Nack { .. }, _) => AdminPublishOutcome::Rejected,
+            (Confirmation::Ack { .. }, true) => AdminPublishOutcome::Unroutable,
+            (Confirmation::Ack { .. }, false) => AdminPublishOutcome::Routed,
+        };
+        session.close().await;
         Ok(outcome)
     };
-    within(work).await
+    with_timeout(REQUEST_TIMEOUT, work).await
 }
 
-/// Puts messages into a queue as they are, and waits until it has confirmed them all.
+/// Stores messages unchanged in a queue, bypassing exchanges, and waits for all their confirms.
 pub(crate) async fn put(
     node: &Arc<Node>,
     clock: &Arc<Clock>,
     vhost: &str,
     queue: &str,
     messages: Vec<PutMessage>,
-) -> Result<(), HandRefused> {
+) -> Result<(), AdminError> {
     let work = async {
-        let refused = |text: String| HandRefused { code: 406, text };
+        let refused = |text: String| AdminError { code: 406, text };
         let queue = node.find_queue(vhost, queue).map_err(|error| refused(error.explain()))?;
-        let mut client = Client::open(node, clock, &Arc::new(User::operator()), vhost).await?;
-        client.select_confirms().await?;
-        for message in &messages {
-            client.put(queue.id, message);
+        let operator = Arc::new(User::operator());
+        let mut session = InternalSession::open(node, clock, &operator, vhost, true).await?;
+        for PutMessage { exchange, routing_key, properties, body } in &messages {
+            session.put(queue.id, &encode_address(exchange, routing_key), properties, body);
         }
-        let mut left: Vec<u64> = (1..=messages.len() as u64).collect();
-        while !left.is_empty() {
-            match client.said().await? {
-                Said::Confirmed(settled) => left.retain(|number| !settled.is_of(*number)),
-                Said::Refused(_) => return Err(refused("the queue is full".to_owned())),
-                Said::Method(_) | Said::Header { .. } | Said::Body(_) => {}
+        let mut unconfirmed: Vec<u64> = (1..=messages.len() as u64).collect();
+        while !unconfirmed.is_empty() {
+            match session.next_confirm().await? {
+                Confirmation::Nack { .. } => return Err(refused("the queue is full".to_owned())),
+                ack => unconfirmed.retain(|tag| !ack.covers(*tag)),
             }
         }
-        // Dropping the client disconnects it. An orderly close could wait for an alarm to end, and the messages are confirmed.
+        // The messages are confirmed, so dropping the session is enough. An orderly close could be
+        // delayed by backpressure.
         Ok(())
     };
-    within_limit(PUT_TIME_MAX, work).await
+    with_timeout(PUT_TIMEOUT, work).await
 }
 
-/// Gets messages, and settles them as was asked.
+/// Fetches messages and settles them according to the request's ack mode.
 pub(crate) async fn get(
     node: &Arc<Node>,
     clock: &Arc<Clock>,
-    wanted: HandGet,
-) -> Result<Vec<HandGot>, HandRefused> {
-    let mut got = Vec::new();
+    request: AdminGet,
+) -> Result<Vec<AdminMessage>, AdminError> {
+    let no_ack = request.settle == AdminAckMode::Ack;
+    let mut messages = Vec::new();
     let work = async {
-        let mut client = Client::open(node, clock, &wanted.user, &wanted.vhost).await?;
-        let mut kept = 0;
-        let mut last = 0;
-        while (got.len() as u64) < wanted.count.min(GOT_MAX) && kept < KEPT_BYTES_MAX {
-            let (queue, no_ack) = (&wanted.queue, wanted.settle == HandSettle::Ack);
-            let got_one = one(&mut client, queue, no_ack, wanted.keep_bytes).await?;
-            let Some((tag, message)) = got_one else { break };
-            kept += message.body.len();
-            last = tag;
-            got.push(message);
+        let mut session =
+            InternalSession::open(node, clock, &request.user, &request.vhost, false).await?;
+        let mut bytes = 0;
+        while (messages.len() as u64) < request.count.min(GET_MESSAGES_MAX)
+            && bytes < GET_BYTES_MAX
+            && let Some(fetched) = session.get(&request.queue, no_ack).await?
+        {
+            let message = to_admin_message(&fetched, request.keep_bytes);
+            bytes += message.body.len();
+            messages.push(message);
         }
-        if last > 0 {
-            client.send(|out, _| settle(out, wanted.settle, last));
+        if let Some(how) = settlement(request.settle) {
+            session.submit(Request::SettleAll(how));
         }
-        client.close().await;
+        session.close().await;
         Ok(())
     };
-    let outcome = within(work).await;
-    // These have left the queue already, so an error in their place would lose them.
-    let are_removed = wanted.settle == HandSettle::Ack && !got.is_empty();
-    if are_removed { Ok(got) } else { outcome.map(|()| got) }
+    let outcome = with_timeout(REQUEST_TIMEOUT, work).await;
+    // Auto-acknowledged messages have left the queue, so returning an error would lose them.
+    if no_ack && !messages.is_empty() { Ok(messages) } else { outcome.map(|()| messages) }
 }
 
-/// Looks at messages, and leaves them as they are; waits for those that are on disk.
+/// Reads messages without changing the queue. Waits for those that must be loaded from disk.
 pub(crate) async fn peek(
     node: &Arc<Node>,
     clock: &Arc<Clock>,
-    wanted: HandPeek,
-) -> Result<Vec<HandGot>, HandRefused> {
+    request: AdminPeek,
+) -> Result<Vec<AdminMessage>, AdminError> {
     let work = async {
-        let mut seen: Vec<HandGot> = Vec::new();
+        let mut messages: Vec<AdminMessage> = Vec::new();
         let mut from = None;
-        let mut kept = 0;
-        while kept < PEEKED_BYTES_MAX {
-            let n = wanted.count.saturating_sub(seen.len() as u32);
-            let peeked = node.peek(wanted.queue, from, (n, wanted.keep_bytes), clock.now());
-            let waits = peeked.messages.is_empty();
+        let mut bytes = 0;
+        while bytes < PEEK_BYTES_MAX {
+            let n = request.count.saturating_sub(messages.len() as u32);
+            let peeked = node.peek(request.queue, from, (n, request.keep_bytes), clock.now());
+            let is_loading = peeked.messages.is_empty();
             for mut message in peeked.messages {
-                kept += message.body.len();
-                message.message_count = peeked.ready.saturating_sub(seen.len() as u64 + 1);
-                seen.push(message);
+                bytes += message.body.len();
+                message.message_count = peeked.ready.saturating_sub(messages.len() as u64 + 1);
+                messages.push(message);
             }
             from = peeked.next;
-            if from.is_none() || seen.len() as u32 >= wanted.count {
+            if from.is_none() || messages.len() as u32 >= request.count {
                 break;
             }
-            if waits {
-                tokio::time::sleep(READ_TIME).await;
+            if is_loading {
+                tokio::time::sleep(PEEK_RETRY_DELAY).await;
             }
         }
-        Ok(seen)
+        Ok(messages)
     };
-    within(work).await
+    with_timeout(REQUEST_TIMEOUT, work).await
 }
 
-async fn within<T>(work: impl Future<Output = Result<T, HandRefused>>) -> Result<T, HandRefused> {
-    within_limit(TIME_MAX, work).await
-}
-
-async fn within_limit<T>(
+async fn with_timeout<T>(
     limit: Duration,
-    work: impl Future<Output = Result<T, HandRefused>>,
-) -> Result<T, HandRefused> {
+    work: impl Future<Output = Result<T, AdminError>>,
+) -> Result<T, AdminError> {
     match tokio::time::timeout(limit, work).await {
         Ok(outcome) => outcome,
-        Err(_) => Err(HandRefused { code: 541, text: "timeout".to_owned() }),
+        Err(_) => Err(AdminError { code: 541, text: "timeout".to_owned() }),
     }
 }
 
-/// One message and its delivery tag; `None` when the queue has no more.
-async fn one(
-    client: &mut Client,
-    queue: &str,
-    no_ack: bool,
-    keep_bytes: usize,
-) -> Result<Option<(u64, HandGot)>, HandRefused> {
-    let get = basic::AMQPMethod::Get(basic::Get { queue: short_string(queue), no_ack });
-    client.send(|out, _| put_method(out, CHANNEL, &AMQPClass::Basic(get)));
-    let AMQPClass::Basic(basic::AMQPMethod::GetOk(ok)) = client.method().await? else {
-        return Ok(None);
-    };
-    let mut message = HandGot {
-        redelivered: ok.redelivered,
-        exchange: ok.exchange.to_string(),
-        routing_key: ok.routing_key.to_string(),
-        message_count: u64::from(ok.message_count),
-        ..HandGot::default()
-    };
-    let mut left = 0;
-    let mut begun = false;
-    while !begun || left > 0 {
-        match client.answer().await? {
-            Said::Header { body_bytes, properties } => {
-                begun = true;
-                left = body_bytes;
-                message.body_bytes = body_bytes;
-                message.properties = properties;
-            }
-            Said::Body(piece) => {
-                left = left.saturating_sub(piece.len() as u64);
-                let room = keep_bytes.saturating_sub(message.body.len());
-                message.body.extend_from_slice(piece.get(..room).unwrap_or(&piece));
-            }
-            Said::Method(_) | Said::Confirmed(_) | Said::Refused(_) => {}
-        }
+/// Copies a fetched message, with at most `body_bytes_max` bytes of its body.
+fn to_admin_message(fetched: &FetchedMessage, body_bytes_max: usize) -> AdminMessage {
+    let record = fetched.record();
+    let body = record.body().bytes();
+    AdminMessage {
+        redelivered: fetched.is_redelivered(),
+        exchange: String::from_utf8_lossy(record.exchange()).into_owned(),
+        routing_key: String::from_utf8_lossy(record.routing_key()).into_owned(),
+        message_count: fetched.remaining,
+        properties: fetched.properties().into_owned(),
+        body: body.get(..body_bytes_max).unwrap_or(body).to_vec(),
+        body_bytes: body.len() as u64,
     }
-    Ok(Some((ok.delivery_tag, message)))
 }
 
-fn settle(out: &mut bytes::BytesMut, how: HandSettle, last: u64) {
-    match how {
-        HandSettle::Ack => {}
-        HandSettle::Return => put_nack(out, CHANNEL, last, true, true),
-        HandSettle::RejectAndReturn | HandSettle::Reject => {
-            let requeue = how == HandSettle::RejectAndReturn;
-            // Reject knows no "multiple"; tags of one channel count from 1.
-            for delivery_tag in 1..=last {
-                let reject = basic::AMQPMethod::Reject(basic::Reject { delivery_tag, requeue });
-                put_method(out, CHANNEL, &AMQPClass::Basic(reject));
-            }
-        }
+/// Returns the settlement for an ack mode, or `None` if the get itself acknowledges. As with
+/// basic.reject, a rejection counts as a failed delivery.
+fn settlement(mode: AdminAckMode) -> Option<Settlement> {
+    match mode {
+        AdminAckMode::Ack => None,
+        AdminAckMode::Return => Some(Settlement::Requeue),
+        AdminAckMode::RejectAndReturn => Some(Settlement::RequeueFailed),
+        AdminAckMode::Reject => Some(Settlement::RejectFailed),
     }
 }

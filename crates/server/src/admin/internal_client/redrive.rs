@@ -1,16 +1,19 @@
-//! Moving messages by hand: takes them from a queue as any consumer would, puts them where they are to go, and acknowledges
-//! each only when it is there. What does not fit or cannot be moved goes back to its place at the end.
+//! Redrive: moves messages from one queue to others, typically dead letters back to their origin.
+//!
+//! Each message is fetched like any other, published directly to its target queue, and acknowledged
+//! only after the target's confirm. Messages that do not match the filter or cannot be moved stay
+//! unacknowledged, and return to their original position when the redrive ends.
 
-use super::client::{Client, Said};
-use super::{CHANNEL, one};
+use super::session::InternalSession;
 use crate::clock::Clock;
-use leveret_codec::{put_ack, put_nack};
-use leveret_engine::Timestamp;
 use leveret_engine::dead_letter::first_death;
 use leveret_engine::view::{
-    HandGot, HandRefused, Properties, PutMessage, REDRIVE_FAILURES_KEPT, Redrive, RedriveFailure,
-    RedriveState, RedriveView,
+    AdminError, Properties, REDRIVE_FAILURES_KEPT, Redrive, RedriveFailure, RedriveState,
+    RedriveView,
 };
+use leveret_engine::{Record, Settlement, Timestamp};
+use leveret_frontend::internal::{FetchedMessage, Request};
+use leveret_frontend::{Confirmation, encode_address};
 use leveret_node::Node;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -19,28 +22,30 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tracing::info;
 
-/// Redrives under way at once. Each has a connection inside the process.
+/// The maximum number of concurrent redrives. Each has its own internal connection.
 const RUNNING_MAX: usize = 8;
 
-/// Redrives that are remembered, running ones included.
-const REMEMBERED: usize = 50;
+/// The number of redrives whose status is retained, including the running ones.
+const HISTORY_MAX: usize = 50;
 
-/// Messages that are put before their confirms are waited for: enough that a sync of the disk serves many.
-const BATCH: u64 = 256;
+/// The messages published before waiting for confirms; enough for one fsync to cover many.
+const BATCH_MESSAGES: u64 = 256;
 
-/// Payload bytes of one batch, beyond which it ends early.
+/// The payload bytes at which a batch ends early.
 const BATCH_BYTES: usize = 8 * 1024 * 1024;
 
-/// Messages that one redrive looks at, at most: those that stay are held until the end, some bytes each.
-const LOOKED_MAX: u64 = 10_000_000;
+/// The maximum number of messages that one redrive examines. Those that are not moved stay
+/// unacknowledged until the end, at a few bytes each.
+const EXAMINED_MAX: u64 = 10_000_000;
 
-/// How long the confirms of one batch may take.
-const CONFIRMS_MAX: Duration = Duration::from_secs(60);
+/// The timeout for the confirms of one batch.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The number of the node begins here in the number of a redrive; with a million of them it is still exact in JavaScript.
+/// The bit position of the node number in a redrive id. It leaves room for a million redrives per
+/// node, and keeps the id exact as a JavaScript number.
 const NODE_SHIFT: u32 = 20;
 
-/// All redrives of this node.
+/// This node's running and recent redrives.
 pub(crate) struct Redrives {
     node: Arc<Node>,
     clock: Arc<Clock>,
@@ -61,20 +66,21 @@ struct Job {
 
 impl Redrives {
     pub(crate) fn new(node: Arc<Node>, clock: Arc<Clock>) -> Self {
-        // Numbers of different nodes differ.
+        // The node number keeps ids unique in the cluster.
         let next = node.membership().map_or(0, |me| me.node.0 << NODE_SHIFT);
         Self { node, clock, jobs: Mutex::new(Jobs { next, ..Jobs::default() }) }
     }
 
-    /// Begins one; must be called within a tokio runtime.
-    pub(crate) fn begin(&self, wanted: Redrive) -> Option<u64> {
+    /// Starts a redrive and returns its id, or `None` if too many are running. Must be called
+    /// within a tokio runtime.
+    pub(crate) fn begin(&self, request: Redrive) -> Option<u64> {
         let mut jobs = self.jobs.lock();
         if jobs.all.iter().filter(|job| job.is_running()).count() >= RUNNING_MAX {
             return None;
         }
         jobs.next += 1;
-        let job = Arc::new(Job::new(jobs.next, wanted, self.clock.now()));
-        if jobs.all.len() >= REMEMBERED
+        let job = Arc::new(Job::new(jobs.next, request, self.clock.now()));
+        if jobs.all.len() >= HISTORY_MAX
             && let Some(ended) = jobs.all.iter().position(|job| !job.is_running())
         {
             jobs.all.remove(ended);
@@ -82,7 +88,7 @@ impl Redrives {
         jobs.all.push_back(Arc::clone(&job));
         let (node, clock, id) = (Arc::clone(&self.node), Arc::clone(&self.clock), job.id);
         tokio::spawn(async move {
-            let outcome = Work::run(&node, &clock, &job).await;
+            let outcome = Worker::run(&node, &clock, &job).await;
             job.end(outcome, clock.now());
         });
         Some(id)
@@ -100,8 +106,8 @@ impl Redrives {
 }
 
 impl Job {
-    fn new(id: u64, wanted: Redrive, started: Timestamp) -> Self {
-        let view = RedriveView::begun(id, wanted, started);
+    fn new(id: u64, request: Redrive, started: Timestamp) -> Self {
+        let view = RedriveView::new(id, request, started);
         Self { id, view: Mutex::new(view), cancelled: AtomicBool::new(false) }
     }
 
@@ -113,11 +119,11 @@ impl Job {
         self.cancelled.load(Ordering::Relaxed)
     }
 
-    fn end(&self, outcome: Result<(), HandRefused>, now: Timestamp) {
+    fn end(&self, outcome: Result<(), AdminError>, now: Timestamp) {
         let mut view = self.view.lock();
         view.ended = Some(now);
         view.state = match outcome {
-            Err(refused) => RedriveState::Failed(refused.text),
+            Err(error) => RedriveState::Failed(error.text),
             Ok(()) if self.is_cancelled() => RedriveState::Cancelled,
             Ok(()) => RedriveState::Done,
         };
@@ -127,148 +133,152 @@ impl Job {
     }
 }
 
-/// Where a message goes.
-enum Way {
-    /// It does not fit what was asked for.
-    Stays,
-    /// It cannot be moved.
-    Nowhere(String),
-    /// Into a queue, with the exchange and key that it is to have.
-    To { queue: Arc<str>, exchange: Vec<u8>, routing_key: Vec<u8> },
+/// The decision about one message.
+enum Action {
+    /// The message does not match the filter.
+    Skip,
+    /// The message cannot be moved, for this reason.
+    Fail(String),
+    /// The message goes to `queue`, with this encoded exchange and routing key.
+    Move { queue: Arc<str>, address: Vec<u8> },
 }
 
-/// A message that was put and is not confirmed yet.
-struct Put {
-    /// The number of the publish.
-    number: u64,
-    /// The delivery from the queue that it was in.
-    delivery: u64,
+/// A message that was published to its target and is not confirmed yet.
+struct PendingMove {
+    confirm_tag: u64,
+    /// The tag of the delivery from the source queue.
+    delivery_tag: u64,
     position: u64,
     message_id: Option<String>,
     queue: Arc<str>,
 }
 
-/// One redrive under way.
-struct Work<'a> {
+/// Executes one redrive.
+struct Worker<'a> {
     node: &'a Arc<Node>,
     job: &'a Job,
-    wanted: Redrive,
-    client: Client,
-    /// Publishes so far.
-    numbers: u64,
+    request: Redrive,
+    session: InternalSession,
+    /// The number of publishes so far, which is the confirm tag of the last one.
+    published: u64,
 }
 
-impl<'a> Work<'a> {
+impl<'a> Worker<'a> {
     async fn run(
         node: &'a Arc<Node>,
         clock: &'a Arc<Clock>,
         job: &'a Job,
-    ) -> Result<(), HandRefused> {
-        let wanted = job.view.lock().wanted.clone();
-        let mut client = Client::open(node, clock, &wanted.user, &wanted.vhost).await?;
-        client.select_confirms().await?;
-        let total = ready(node, &wanted).min(wanted.limit.unwrap_or(u64::MAX)).min(LOOKED_MAX);
+    ) -> Result<(), AdminError> {
+        let request = job.view.lock().wanted.clone();
+        let session =
+            InternalSession::open(node, clock, &request.user, &request.vhost, true).await?;
+        let limit = request.limit.unwrap_or(u64::MAX).min(EXAMINED_MAX);
+        let total = ready_count(node, &request).min(limit);
         job.view.lock().total = total;
-        let mut work = Work { node, job, wanted, client, numbers: 0 };
-        let mut looked = 0;
-        while looked < total && !job.is_cancelled() {
-            let begun = clock.now();
-            let size = work.wanted.rate.map_or(BATCH, |rate| u64::from(rate).clamp(1, BATCH));
-            let n = work.batch(looked, size.min(total - looked)).await?;
+        let rate = request.rate.map(|rate| u64::from(rate).max(1));
+        let batch_size = rate.map_or(BATCH_MESSAGES, |rate| rate.min(BATCH_MESSAGES));
+        let mut worker = Worker { node, job, request, session, published: 0 };
+        let mut examined = 0;
+        while examined < total && !job.is_cancelled() {
+            let started = clock.now();
+            let n = worker.run_batch(examined, batch_size.min(total - examined)).await?;
             if n == 0 {
                 break;
             }
-            looked += n;
-            if let Some(rate) = work.wanted.rate {
-                let due = begun.plus(n * 1000 / u64::from(rate.max(1)));
-                tokio::time::sleep_until(clock.instant(due)).await;
+            examined += n;
+            if let Some(rate) = rate {
+                tokio::time::sleep_until(clock.instant(started.plus(n * 1000 / rate))).await;
             }
         }
-        // All that is not acknowledged goes back to where it was.
-        work.client.send(|out, _| put_nack(out, CHANNEL, 0, true, true));
-        work.client.close().await;
+        // Requeue explicitly: closing would count a failed delivery for each message.
+        worker.session.submit(Request::SettleAll(Settlement::Requeue));
+        worker.session.close().await;
         Ok(())
     }
 
-    /// Looks at up to `size` messages and moves those that fit; returns how many there were.
-    async fn batch(&mut self, looked: u64, size: u64) -> Result<u64, HandRefused> {
-        let mut puts = Vec::new();
+    /// Examines up to `size` messages and moves those that match. Returns how many it examined.
+    async fn run_batch(&mut self, examined: u64, size: u64) -> Result<u64, AdminError> {
+        let mut moves = Vec::new();
         let (mut n, mut bytes) = (0, 0);
-        while n < size && bytes < BATCH_BYTES {
-            let got = one(&mut self.client, &self.wanted.queue, false, usize::MAX).await?;
-            let Some((delivery, message)) = got else { break };
+        while n < size
+            && bytes < BATCH_BYTES
+            && let Some(message) = self.session.get(&self.request.queue, false).await?
+        {
             n += 1;
-            bytes += message.body.len();
+            bytes += message.record().body_len();
             self.job.view.lock().looked += 1;
-            self.look(delivery, looked + n, message, &mut puts);
+            moves.extend(self.start_move(&message, examined + n));
         }
-        tokio::time::timeout(CONFIRMS_MAX, self.settle(puts)).await.unwrap_or_else(|_| {
-            let text = "the queues did not confirm within a minute".to_owned();
-            Err(HandRefused { code: 541, text })
-        })?;
+        tokio::time::timeout(CONFIRM_TIMEOUT, self.finish_moves(moves)).await.unwrap_or_else(
+            |_| {
+                let text = "the queues did not confirm within a minute".to_owned();
+                Err(AdminError { code: 541, text })
+            },
+        )?;
         Ok(n)
     }
 
-    /// Decides about one message and puts it on its way.
-    fn look(&mut self, delivery: u64, position: u64, message: HandGot, puts: &mut Vec<Put>) {
-        let id = Properties::new(&message.properties).message_id();
+    /// Publishes a message to its target queue. Returns `None` if the message is skipped, fails, or
+    /// is only counted in a dry run.
+    fn start_move(&mut self, message: &FetchedMessage, position: u64) -> Option<PendingMove> {
+        let (record, properties) = (message.record(), message.properties());
+        let id = Properties::new(&properties).message_id();
         let message_id = id.map(|id| String::from_utf8_lossy(id).into_owned());
-        match way(&self.wanted, &message) {
-            Way::Stays => self.job.view.lock().passed += 1,
-            Way::Nowhere(reason) => {
-                self.failed(RedriveFailure { position, message_id, queue: None, reason });
+        let (queue, address) = match choose_action(&self.request, &record) {
+            Action::Skip => {
+                self.job.view.lock().passed += 1;
+                return None;
             }
-            Way::To { queue, exchange, routing_key } => {
-                let found = self.node.find_queue(&self.wanted.vhost, &queue);
-                let found = match found {
-                    Ok(found) => found,
-                    Err(error) => {
-                        let (queue, reason) = (Some(queue), error.explain());
-                        self.failed(RedriveFailure { position, message_id, queue, reason });
-                        return;
-                    }
-                };
-                if self.wanted.dry_run {
-                    *self.job.view.lock().moved.entry(queue).or_default() += 1;
-                    return;
-                }
-                let HandGot { properties, body, .. } = message;
-                self.client.put(found.id, &PutMessage { exchange, routing_key, properties, body });
-                self.numbers += 1;
-                puts.push(Put { number: self.numbers, delivery, position, message_id, queue });
+            Action::Fail(reason) => {
+                self.record_failure(RedriveFailure { position, message_id, queue: None, reason });
+                return None;
             }
+            Action::Move { queue, address } => (queue, address),
+        };
+        let target = match self.node.find_queue(&self.request.vhost, &queue) {
+            Ok(target) => target,
+            Err(error) => {
+                let (queue, reason) = (Some(queue), error.explain());
+                self.record_failure(RedriveFailure { position, message_id, queue, reason });
+                return None;
+            }
+        };
+        if self.request.dry_run {
+            self.record_move(queue);
+            return None;
         }
+        self.session.put(target.id, &address, &properties, record.body().bytes());
+        self.published += 1;
+        let (confirm_tag, delivery_tag) = (self.published, message.tag);
+        Some(PendingMove { confirm_tag, delivery_tag, position, message_id, queue })
     }
 
-    /// Waits for the confirms of a batch and acknowledges what has arrived.
-    async fn settle(&mut self, mut puts: Vec<Put>) -> Result<(), HandRefused> {
-        while !puts.is_empty() {
-            let (settled, confirmed) = match self.client.said().await? {
-                Said::Confirmed(settled) => (settled, true),
-                Said::Refused(settled) => (settled, false),
-                Said::Method(_) | Said::Header { .. } | Said::Body(_) => continue,
-            };
-            let (those, rest) = puts.into_iter().partition(|put: &Put| settled.is_of(put.number));
-            puts = rest;
-            for put in those {
-                self.settled(put, confirmed);
+    /// Waits for the confirms of a batch, and acknowledges each message that its target accepted.
+    async fn finish_moves(&mut self, mut moves: Vec<PendingMove>) -> Result<(), AdminError> {
+        while !moves.is_empty() {
+            let confirm = self.session.next_confirm().await?;
+            for pending in moves.extract_if(.., |pending| confirm.covers(pending.confirm_tag)) {
+                self.finish_move(pending, confirm);
             }
         }
         Ok(())
     }
 
-    fn settled(&mut self, put: Put, confirmed: bool) {
-        let Put { delivery, position, message_id, queue, .. } = put;
-        if confirmed {
-            self.client.send(|out, _| put_ack(out, CHANNEL, delivery, false));
-            *self.job.view.lock().moved.entry(queue).or_default() += 1;
-            return;
+    fn finish_move(&mut self, pending: PendingMove, confirm: Confirmation) {
+        let PendingMove { delivery_tag, position, message_id, queue, .. } = pending;
+        if let Confirmation::Ack { .. } = confirm {
+            self.session.submit(Request::Settle { tag: delivery_tag, how: Settlement::Ack });
+            return self.record_move(queue);
         }
         let reason = format!("queue '{queue}' refuses messages: it is full");
-        self.failed(RedriveFailure { position, message_id, queue: Some(queue), reason });
+        self.record_failure(RedriveFailure { position, message_id, queue: Some(queue), reason });
     }
 
-    fn failed(&self, failure: RedriveFailure) {
+    fn record_move(&self, queue: Arc<str>) {
+        *self.job.view.lock().moved.entry(queue).or_default() += 1;
+    }
+
+    fn record_failure(&self, failure: RedriveFailure) {
         let mut view = self.job.view.lock();
         view.failed += 1;
         if view.failures.len() < REDRIVE_FAILURES_KEPT {
@@ -277,35 +287,32 @@ impl<'a> Work<'a> {
     }
 }
 
-fn ready(node: &Arc<Node>, wanted: &Redrive) -> u64 {
+/// Returns the number of ready messages in the source queue, or 0 if it does not exist.
+fn ready_count(node: &Arc<Node>, request: &Redrive) -> u64 {
     use leveret_engine::view::Registry as _;
-    let found = node.find_queue(&wanted.vhost, &wanted.queue);
-    found.ok().and_then(|queue| node.queue_figures(queue.id)).map_or(0, |f| f.counts.ready)
+    let found = node.find_queue(&request.vhost, &request.queue);
+    found.ok().and_then(|queue| node.queue_figures(queue.id)).map_or(0, |it| it.counts.ready)
 }
 
-fn way(wanted: &Redrive, message: &HandGot) -> Way {
-    let death = first_death(&message.properties);
-    let filtered = wanted.died_in.is_some() || wanted.reason.is_some() || wanted.before.is_some();
-    let fits = death.is_some_and(|death| {
-        wanted.died_in.as_deref().is_none_or(|queue| queue == death.queue)
-            && wanted.reason.as_deref().is_none_or(|reason| reason == death.reason)
-            && wanted.before.is_none_or(|before| death.at.is_some_and(|at| at <= before))
+fn choose_action(request: &Redrive, record: &Record<'_>) -> Action {
+    let death = first_death(record.properties());
+    let filtered =
+        request.died_in.is_some() || request.reason.is_some() || request.before.is_some();
+    let matches = death.is_some_and(|death| {
+        request.died_in.as_deref().is_none_or(|queue| queue == death.queue)
+            && request.reason.as_deref().is_none_or(|reason| reason == death.reason)
+            && request.before.is_none_or(|before| death.at.is_some_and(|at| at <= before))
     });
-    if filtered && !fits {
-        return Way::Stays;
+    if filtered && !matches {
+        return Action::Skip;
     }
-    match (&wanted.to, death) {
-        // It keeps the address it has.
-        (Some(to), _) => Way::To {
-            queue: Arc::clone(to),
-            exchange: message.exchange.clone().into_bytes(),
-            routing_key: message.routing_key.clone().into_bytes(),
-        },
-        (None, Some(death)) => Way::To {
+    match (&request.to, death) {
+        // With an explicit target, the message keeps its exchange and routing key.
+        (Some(to), _) => Action::Move { queue: Arc::clone(to), address: record.address().to_vec() },
+        (None, Some(death)) => Action::Move {
             queue: death.queue.into(),
-            exchange: death.exchange.to_vec(),
-            routing_key: death.routing_key.to_vec(),
+            address: encode_address(death.exchange, death.routing_key),
         },
-        (None, None) => Way::Nowhere("it is no dead letter: it has no x-death".to_owned()),
+        (None, None) => Action::Fail("it is no dead letter: it has no x-death".to_owned()),
     }
 }
