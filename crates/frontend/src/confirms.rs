@@ -108,14 +108,14 @@ impl ConfirmTracker {
     /// that are to be acked.
     pub fn apply(
         &mut self,
-        settled: &Confirm,
+        confirm: &Confirm,
         mut confirmed: impl FnMut(ExchangeIndex, u64),
     ) -> u64 {
         let before = self.outstanding.len();
         let Self { outstanding, counts, acked, nacked, .. } = self;
-        let accepted = settled.outcome == ConfirmOutcome::Accepted;
+        let accepted = confirm.outcome == ConfirmOutcome::Accepted;
         let mut unfinished = Vec::new();
-        outstanding.take_range(settled.first_tag, settled.n, |run| match (run.value, accepted) {
+        outstanding.take_range(confirm.first_tag, confirm.n, |run| match (run.value, accepted) {
             (Targets::One(exchange), true) => {
                 confirmed(exchange, u64::from(run.n));
                 push_run(acked, run.first, run.n);

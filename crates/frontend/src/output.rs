@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_leave_in_the_order_in_which_they_came() {
+    fn bytes_are_written_in_append_order() {
         for step in 1..12 {
             let mut out = Output::new();
             out.buf().extend_from_slice(b"ab");

@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_route_holds_until_the_version_changes() {
+    fn route_is_cached_until_the_version_changes() {
         let mut routes = RouteCache::default();
         assert!(routes.find(b"\0\x01q").is_none());
         routes.validate(7);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_stays_small_and_holds_the_routes_of_a_usual_publisher() {
+    fn cache_is_bounded_and_fits_a_typical_publisher() {
         let mut routes = RouteCache::default();
         let address = |key: u32| format!("\u{6}events\u{9}user.{key:04}").into_bytes();
         let counters = Arc::default();

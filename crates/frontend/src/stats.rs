@@ -33,9 +33,9 @@ struct ExchangeStats {
     /// The exchange's own counters, which all connections write and which are told now and then.
     counters: Arc<ExchangeCounters>,
     counted: MessageStats,
-    told: MessageStats,
+    flushed: MessageStats,
     /// Copies that queues were given, as far as the exchange does not know of them.
-    copies: u64,
+    routed: u64,
     queues: BTreeMap<QueueId, RoutedCount>,
 }
 
@@ -44,7 +44,7 @@ struct ExchangeStats {
 struct RoutedCount {
     n: u64,
     /// How many of them the exchange knows of.
-    told: u64,
+    flushed: u64,
 }
 
 impl ChannelStats {
@@ -105,8 +105,8 @@ impl ChannelStats {
     }
 
     fn switch_exchange(&mut self, exchange: &Arc<ExchangeCounters>) {
-        let mut known = self.exchanges.iter();
-        let at = known.position(|one| one.counters.name() == exchange.name());
+        let mut tracked = self.exchanges.iter();
+        let at = tracked.position(|stats| stats.counters.name() == exchange.name());
         // Without room for another one the next is forgotten.
         let at = at.unwrap_or_else(|| match self.exchanges.len() {
             n if n < EXCHANGES_COUNTED => n,
@@ -116,11 +116,11 @@ impl ChannelStats {
         let new = || ExchangeStats { counters: Arc::clone(exchange), ..ExchangeStats::default() };
         match self.exchanges.get_mut(at) {
             None => self.exchanges.push(new()),
-            Some(one) if Arc::ptr_eq(&one.counters, exchange) => {}
+            Some(stats) if Arc::ptr_eq(&stats.counters, exchange) => {}
             // Another one, or it was deleted and declared again.
-            Some(one) => {
-                one.flush();
-                *one = new();
+            Some(stats) => {
+                stats.flush();
+                *stats = new();
             }
         }
     }
@@ -149,10 +149,10 @@ impl ChannelStats {
     #[inline]
     pub(crate) fn record_routed(&mut self, queues: &[QueueId], n: u64) {
         self.update_exchange(|last| {
-            last.copies += n * queues.len() as u64;
+            last.routed += n * queues.len() as u64;
             for queue in queues {
-                if let Some(given) = entry(&mut last.queues, *queue) {
-                    given.n += n;
+                if let Some(count) = entry(&mut last.queues, *queue) {
+                    count.n += n;
                 }
             }
         });
@@ -190,10 +190,10 @@ impl ChannelStats {
         }
         self.flush();
         let topology = broker.topology();
-        let is_there = |queue: &QueueId| topology.queue_by_id(*queue).is_some();
-        self.queues.retain(|queue, _| is_there(queue));
+        let exists = |queue: &QueueId| topology.queue_by_id(*queue).is_some();
+        self.queues.retain(|queue, _| exists(queue));
         for exchange in &mut self.exchanges {
-            exchange.queues.retain(|queue, _| is_there(queue));
+            exchange.queues.retain(|queue, _| exists(queue));
         }
     }
 
@@ -206,10 +206,10 @@ impl ChannelStats {
     #[must_use]
     pub fn info(&self) -> FlowsInfo {
         let exchanges = self.exchanges.iter();
-        let exchanges = exchanges.map(|one| (one.counters.name().clone(), one.counted));
+        let exchanges = exchanges.map(|stats| (stats.counters.name().clone(), stats.counted));
         let routed = self.exchanges.iter().flat_map(|exchange| {
             let name = exchange.counters.name();
-            exchange.queues.iter().map(|(queue, given)| (name.clone(), *queue, given.n))
+            exchange.queues.iter().map(|(queue, count)| (name.clone(), *queue, count.n))
         });
         FlowsInfo {
             exchanges: exchanges.collect(),
@@ -221,23 +221,21 @@ impl ChannelStats {
 
 impl ExchangeStats {
     fn flush(&mut self) {
-        let Self { counters, counted, told, copies, queues } = self;
-        if counted == told && *copies == 0 {
+        let Self { counters, counted, flushed, routed, queues } = self;
+        if counted == flushed && *routed == 0 {
             return;
         }
-        counters.add(counted.publish - told.publish, std::mem::take(copies));
-        counters.add_confirmed(counted.confirm - told.confirm);
+        counters.add(counted.publish - flushed.publish, std::mem::take(routed));
+        counters.add_confirmed(counted.confirm - flushed.confirm);
         counters.add_unroutable(
-            counted.return_unroutable - told.return_unroutable,
-            counted.drop_unroutable - told.drop_unroutable,
+            counted.return_unroutable - flushed.return_unroutable,
+            counted.drop_unroutable - flushed.drop_unroutable,
         );
-        *told = *counted;
-        let news = queues.iter_mut().filter(|(_, given)| given.n > given.told);
-        counters.add_by_queue(
-            news.map(|(queue, given)| {
-                (*queue, given.n - std::mem::replace(&mut given.told, given.n))
-            }),
-        );
+        *flushed = *counted;
+        let unflushed = queues.iter_mut().filter(|(_, count)| count.n > count.flushed);
+        counters.add_by_queue(unflushed.map(|(queue, count)| {
+            (*queue, count.n - std::mem::replace(&mut count.flushed, count.n))
+        }));
     }
 }
 
@@ -246,7 +244,7 @@ impl ExchangeStats {
 fn entry<T: Default>(queues: &mut BTreeMap<QueueId, T>, queue: QueueId) -> Option<&mut T> {
     let has_room = queues.len() < QUEUES_COUNTED;
     match queues.entry(queue) {
-        Entry::Occupied(known) => Some(known.into_mut()),
+        Entry::Occupied(found) => Some(found.into_mut()),
         Entry::Vacant(new) => has_room.then(|| new.insert(T::default())),
     }
 }
@@ -260,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn publishes_are_counted_by_exchange_and_queue_and_told_once() {
+    fn publishes_are_counted_by_exchange_and_queue_and_flushed_once() {
         let [a, b] = [exchange("a"), exchange("b")];
         let mut flows = ChannelStats::default();
         flows.record_published(&a, 3);
@@ -285,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exchange_that_is_declared_again_begins_anew() {
+    fn redeclared_exchange_starts_from_zero() {
         let mut flows = ChannelStats::default();
         for _ in 0..2 {
             flows.record_published(&exchange("a"), 5);
@@ -295,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn with_more_exchanges_and_queues_than_there_is_room_for_all_are_told() {
+    fn exchange_totals_stay_exact_beyond_the_tracking_limits() {
         let mut flows = ChannelStats::default();
         let exchanges = (0..=EXCHANGES_COUNTED).map(|n| exchange(&n.to_string()));
         let exchanges: Vec<_> = exchanges.collect();
@@ -306,8 +304,8 @@ mod tests {
         }
         queues.iter().for_each(|queue| flows.record_queue(*queue, |stats| stats.ack += 1));
         flows.flush();
-        let copies = 2 * queues.len() as u64;
-        assert!(exchanges.iter().all(|one| (one.published(), one.routed()) == (2, copies)));
+        let routed = 2 * queues.len() as u64;
+        assert!(exchanges.iter().all(|stats| (stats.published(), stats.routed()) == (2, routed)));
         let info = flows.info();
         assert_eq!((info.exchanges.len(), info.queues.len()), (EXCHANGES_COUNTED, QUEUES_COUNTED));
     }

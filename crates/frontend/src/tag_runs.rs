@@ -221,7 +221,7 @@ impl<V: RunValue> TagRuns<V> {
         self.tags -= to - from + 1;
         let lower = (from > run.first).then(|| run.part(run.first, from - 1));
         let upper = (to < run.last()).then(|| run.part(to + 1, run.last()));
-        let holds = |place: &Option<Run<V>>| place.is_some_and(|at| at.first == run.first);
+        let holds = |slot: &Option<Run<V>>| slot.is_some_and(|at| at.first == run.first);
         if holds(&self.front) {
             self.front = lower;
             self.keep(upper);

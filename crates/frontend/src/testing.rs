@@ -24,7 +24,7 @@ use leveret_engine::{
 use crate::{Answer, Broker, Call, Counts, Declared, Event, Tap};
 
 /// What a take may hand out at once; small, so that tests see deliveries in pieces.
-const TAKE: Budget = Budget { records: 100, bytes: 256 * 1024 };
+const TAKE_BUDGET: Budget = Budget { records: 100, bytes: 256 * 1024 };
 
 /// Deliveries of one queue on their way to a connection.
 pub type Deliveries = (ConnectionId, QueueId, Vec<Delivery>);
@@ -97,7 +97,7 @@ impl FakeNode {
     pub fn apply(&mut self, command: &Command) -> Result<Outcome, BrokerError> {
         let applied = self.topology.apply(command, self.now)?;
         for change in applied.changes {
-            self.act_on(change);
+            self.apply_change(change);
         }
         if let (Command::Bind(spec), Outcome::Bound { created: true }) = (command, &applied.outcome)
         {
@@ -106,7 +106,7 @@ impl FakeNode {
         Ok(applied.outcome)
     }
 
-    fn act_on(&mut self, change: Change) {
+    fn apply_change(&mut self, change: Change) {
         let now = self.now;
         match change {
             Change::QueueAdded(meta) => {
@@ -115,11 +115,13 @@ impl FakeNode {
                 self.queues.insert(meta.id, queue);
             }
             Change::QueueRemoved(meta) => {
-                self.with(meta.id, |queue, fx| queue.close(now, fx));
+                self.with_queue(meta.id, |queue, fx| queue.close(now, fx));
                 self.queues.remove(&meta.id);
             }
             Change::QueueChanged(meta) => {
-                self.with(meta.id, |queue, fx| queue.set_settings(meta.settings.clone(), now, fx));
+                self.with_queue(meta.id, |queue, fx| {
+                    queue.set_settings(meta.settings.clone(), now, fx)
+                });
             }
             Change::ExchangeAdded(meta) => {
                 if let Some(state) = ExchangeState::new(&meta) {
@@ -140,24 +142,24 @@ impl FakeNode {
         self.exchanges.get(&(exchange.vhost.clone(), exchange.name.clone()))
     }
 
-    fn pass_block(&self, exchange: &Exchange, block: &Block) -> RouteDecision {
+    fn admit_block(&self, exchange: &Exchange, block: &Block) -> RouteDecision {
         let Some(state) = self.exchange_state(exchange) else { return RouteDecision::Route };
         let properties = block.record(0).properties();
         state.borrow_mut().admit(properties, self.now, || block.clone())
     }
 
-    fn with<R>(
+    fn with_queue<R>(
         &mut self,
         id: QueueId,
         work: impl FnOnce(&mut Queue, &mut Effects) -> R,
     ) -> Option<R> {
         let mut fx = Effects::default();
         let result = work(self.queues.get_mut(&id)?, &mut fx);
-        self.carry_out(id, fx);
+        self.apply_effects(id, fx);
         Some(result)
     }
 
-    fn carry_out(&mut self, id: QueueId, fx: Effects) {
+    fn apply_effects(&mut self, id: QueueId, fx: Effects) {
         self.ready
             .extend(fx.wake.into_iter().map(|(connection, consumer)| (connection, id, consumer)));
         for settled in fx.settled {
@@ -172,7 +174,7 @@ impl FakeNode {
         for due in &fx.due {
             let (block, keys, now) = (due.released(self.now), due.routing_keys(), self.now);
             self.send(&due.vhost, &due.exchange, &keys, &block);
-            self.with(due.source, |queue, fx| {
+            self.with_queue(due.source, |queue, fx| {
                 queue.confirm_dead_letter(due.position, true, now, fx)
             });
         }
@@ -198,12 +200,12 @@ impl FakeNode {
         let (now, mut routed) = (self.now, Routed::new(0));
         if let Some(vhost) = self.topology.vhost(vhost) {
             let routable = Routable::from_record(&block.record(0), keys);
-            let pass = |exchange: &Exchange| self.pass_block(exchange, block);
+            let pass = |exchange: &Exchange| self.admit_block(exchange, block);
             vhost.route(exchange, &routable, pass, &mut routed);
         }
         for id in routed.queues().to_vec() {
             let incoming = PublishBatch { block: block.clone(), confirms: Default::default() };
-            self.with(id, |queue, fx| queue.publish(incoming, now, fx));
+            self.with_queue(id, |queue, fx| queue.publish(incoming, now, fx));
         }
     }
 
@@ -231,10 +233,10 @@ impl FakeNode {
     pub fn flush(&mut self) {
         let now = self.now;
         for (id, incoming) in std::mem::take(&mut self.incoming) {
-            self.with(id, |queue, fx| queue.publish(incoming, now, fx));
+            self.with_queue(id, |queue, fx| queue.publish(incoming, now, fx));
         }
         for (id, settles) in std::mem::take(&mut self.settles) {
-            self.with(id, |queue, fx| queue.settle(&settles, now, fx));
+            self.with_queue(id, |queue, fx| queue.settle(&settles, now, fx));
         }
     }
 
@@ -242,7 +244,7 @@ impl FakeNode {
     pub fn tick(&mut self) {
         let now = self.now;
         for id in self.queues.keys().copied().collect::<Vec<_>>() {
-            self.with(id, |queue, fx| queue.tick(now, fx));
+            self.with_queue(id, |queue, fx| queue.tick(now, fx));
         }
     }
 
@@ -271,7 +273,8 @@ impl FakeNode {
     pub fn next_deliveries(&mut self) -> Option<Deliveries> {
         let (connection, queue, consumer) = self.ready.pop_front()?;
         let (now, mut taken) = (self.now, Vec::new());
-        let more = self.with(queue, |live, fx| live.take(consumer, TAKE, now, &mut taken, fx));
+        let more = self
+            .with_queue(queue, |live, fx| live.take(consumer, TAKE_BUDGET, now, &mut taken, fx));
         if more == Some(true) {
             self.ready.push_back((connection, queue, consumer));
         }
@@ -317,8 +320,8 @@ impl FakeNode {
             let counts = queue.counts();
             (queue.name().to_string(), counts.ready, counts.unacked + counts.in_flight)
         };
-        let made = self.queues.values().filter(|queue| queue.settings().delays_for.is_none());
-        made.map(counts).collect()
+        let declared = self.queues.values().filter(|queue| queue.settings().delays_for.is_none());
+        declared.map(counts).collect()
     }
 
     fn open(
@@ -365,7 +368,7 @@ impl FakeNode {
 
     fn counts(&mut self, queue: QueueId) -> Option<Counts> {
         let now = self.now;
-        self.with(queue, |queue, _| {
+        self.with_queue(queue, |queue, _| {
             queue.touch(now);
             let counts = queue.counts();
             Counts { ready: counts.ready, consumers: counts.consumers }
@@ -413,11 +416,11 @@ impl FakeNode {
                 Answer::Deleted(self.delete(&queue, if_unused, if_empty))
             }
             Call::Consume { queue, spec } => Answer::Consuming(
-                self.with(queue, |queue, fx| queue.consume(spec, now, fx)).unwrap_or(Ok(())),
+                self.with_queue(queue, |queue, fx| queue.consume(spec, now, fx)).unwrap_or(Ok(())),
             ),
             Call::Cancel { queue, consumer, hand_over } => {
                 let mut last = Vec::new();
-                self.with(queue, |queue, fx| {
+                self.with_queue(queue, |queue, fx| {
                     if hand_over == HandOver::AtOnce {
                         queue.take_remaining(consumer, now, &mut last, fx);
                     }
@@ -425,23 +428,21 @@ impl FakeNode {
                 });
                 Answer::Cancelled(last)
             }
-            Call::Get { queue, no_ack } => {
-                Answer::Got(Ok(self
-                    .with(queue, |queue, fx| {
-                        if no_ack { queue.get_no_ack(now, fx) } else { queue.get(now, fx) }
-                    })
-                    .flatten()))
-            }
+            Call::Get { queue, no_ack } => Answer::Got(Ok(self
+                .with_queue(queue, |queue, fx| {
+                    if no_ack { queue.get_no_ack(now, fx) } else { queue.get(now, fx) }
+                })
+                .flatten())),
             Call::Purge { queue } => {
-                Answer::Purged(Ok(self.with(queue, |queue, fx| queue.purge(fx)).unwrap_or(0)))
+                Answer::Purged(Ok(self.with_queue(queue, |queue, fx| queue.purge(fx)).unwrap_or(0)))
             }
             Call::Counts { queue } => Answer::Counts(Ok(self.counts(queue))),
             Call::ShareCredit { queue, consumer, credit } => {
-                self.with(queue, |queue, _| queue.share_credit(consumer, credit));
+                self.with_queue(queue, |queue, _| queue.share_credit(consumer, credit));
                 Answer::Noted
             }
             Call::Credit { queue, consumer } => {
-                self.with(queue, |queue, fx| queue.credit_changed(consumer, now, fx));
+                self.with_queue(queue, |queue, fx| queue.credit_changed(consumer, now, fx));
                 Answer::Noted
             }
         }

@@ -171,7 +171,7 @@ impl Bench {
 }
 
 /// Nanoseconds that this thread has been running.
-fn running() -> f64 {
+fn thread_cpu_ns() -> f64 {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux");
     text.split(' ').next().and_then(|word| word.parse().ok()).expect("a number")
 }
@@ -183,11 +183,11 @@ fn measure(name: &str, mut batch: impl FnMut()) {
     }
     let mut best = f64::INFINITY;
     for _ in 0..ROUNDS {
-        let start = running();
+        let start = thread_cpu_ns();
         for _ in 0..BATCHES {
             batch();
         }
-        best = best.min((running() - start) / f64::from(BATCH * BATCHES));
+        best = best.min((thread_cpu_ns() - start) / f64::from(BATCH * BATCHES));
     }
     println!("{name:<48} {best:6.1} ns");
 }
@@ -235,8 +235,8 @@ fn confirms() {
     let mut first_tag = 1;
     measure("publish and confirm, one answer for the batch", || {
         bench.receive(&input);
-        let settled = Confirm { channel, first_tag, n: BATCH, outcome: ConfirmOutcome::Accepted };
-        let event = leveret_protocol::Event::Settled(settled);
+        let confirm = Confirm { channel, first_tag, n: BATCH, outcome: ConfirmOutcome::Accepted };
+        let event = leveret_protocol::Event::Settled(confirm);
         bench.connection.event(event, NOW, &mut bench.sink, &mut bench.out);
         bench.end_batch();
         first_tag += u64::from(BATCH);

@@ -50,18 +50,18 @@ const LINES: &[&str] = &[
 
 fn main() {
     let mut arguments = std::env::args().skip(1);
-    let mut number = |usual: u64| match arguments.next() {
+    let mut number = |default: u64| match arguments.next() {
         Some(text) => text.parse().expect("SECONDS and SEED are numbers"),
-        None => usual,
+        None => default,
     };
     let (limit, seed) = (Duration::from_secs(number(20)), number(1));
     let (start, mut random, mut sessions) = (Instant::now(), Random(seed), 0);
     while start.elapsed() < limit {
         for _ in 0..BATCH {
             let input = session(&mut random);
-            let told = Told(&input);
+            let guard = PrintOnPanic(&input);
             fuzz_connection(&input);
-            drop(told);
+            drop(guard);
         }
         sessions += BATCH;
     }
@@ -69,9 +69,9 @@ fn main() {
 }
 
 /// Prints its bytes when it is dropped by a panic.
-struct Told<'a>(&'a [u8]);
+struct PrintOnPanic<'a>(&'a [u8]);
 
-impl Drop for Told<'_> {
+impl Drop for PrintOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             println!("input: \"{}\"", self.0.escape_ascii());

@@ -7,14 +7,14 @@
 //! ```
 
 mod acks;
-mod answers;
+pub(crate) mod buffered_frames;
+mod calls;
 mod close;
 mod confirms;
 mod consume;
 mod content;
 mod deliver;
 mod exchange_methods;
-pub(crate) mod held;
 mod publish;
 mod qos;
 mod queue_methods;
@@ -38,9 +38,9 @@ use leveret_frontend::{
 use crate::connection::shared::{Context, Shared};
 use crate::error::{ConnectionError, Fault};
 
+use buffered_frames::BufferedFrames;
 pub(crate) use consume::Consumer;
 use content::Content;
-use held::Held;
 use reply_to::ReplyConsumer;
 use transaction::Transaction;
 
@@ -63,7 +63,7 @@ pub(crate) enum State {
 
 /// The call that holds back the frames behind it, and what its answer leads to.
 #[derive(Debug)]
-enum Waiting {
+enum PendingCall {
     Open,
     Applied(Option<Box<AMQPClass>>),
     DeclareQueue { nowait: bool },
@@ -98,13 +98,13 @@ pub(crate) struct Channel {
     credit_turn: u32,
     last_queue: Option<Arc<str>>,
     reply: Option<ReplyConsumer>,
-    waiting: Option<Waiting>,
+    waiting: Option<PendingCall>,
     /// Consumers whose queues are gone, which the client is told behind what it waits for.
-    gone_meanwhile: Vec<ConsumerId>,
+    deferred_cancels: Vec<ConsumerId>,
     /// Consumers of a closed channel whose queues have not let them go.
     cancelling: u32,
-    held: Held,
-    held_bytes: usize,
+    buffered: BufferedFrames,
+    buffered_bytes: usize,
     /// Whether the channel is in the connection's list of confirms to tell.
     dirty: bool,
     scratch_runs: Vec<Run<Delivered>>,
@@ -131,10 +131,10 @@ impl Channel {
             last_queue: None,
             reply: None,
             waiting: None,
-            gone_meanwhile: Vec::new(),
+            deferred_cancels: Vec::new(),
             cancelling: 0,
-            held: Held::default(),
-            held_bytes: 0,
+            buffered: BufferedFrames::default(),
+            buffered_bytes: 0,
             dirty: false,
             scratch_runs: Vec::new(),
             stats: ChannelStats::default(),
@@ -163,29 +163,29 @@ impl Channel {
     /// Asks the node to count the channel in.
     pub(crate) fn open<B: Broker>(&mut self, context: &mut Context<'_, B>) -> Result<(), Fault> {
         let user = context.shared.client.user_name.clone();
-        self.ask(Call::OpenChannel { user }, Waiting::Open, context)
+        self.call(Call::OpenChannel { user }, PendingCall::Open, context)
     }
 
     /// Keeps a frame that must wait.
-    pub(crate) fn hold<B>(&mut self, frame: &Frame<'_>, context: &mut Context<'_, B>) {
-        let cost = self.held.push(frame);
-        self.held_bytes += cost;
-        context.shared.held_bytes += cost;
+    pub(crate) fn buffer_frame<B>(&mut self, frame: &Frame<'_>, context: &mut Context<'_, B>) {
+        let cost = self.buffered.push(frame);
+        self.buffered_bytes += cost;
+        context.shared.buffered_bytes += cost;
     }
 
     /// Takes out the frames that were held.
-    pub(crate) fn take_held(&mut self, shared: &mut Shared) -> Vec<u8> {
-        shared.held_bytes -= std::mem::take(&mut self.held_bytes);
-        self.held.take()
+    pub(crate) fn take_buffered(&mut self, shared: &mut Shared) -> Vec<u8> {
+        shared.buffered_bytes -= std::mem::take(&mut self.buffered_bytes);
+        self.buffered.take()
     }
 
     /// The client has confirmed the close: the number is free.
-    pub(crate) fn confirmed_close(&mut self) {
+    pub(crate) fn on_close_ok(&mut self) {
         self.state = State::Gone;
     }
 
     /// What follows is no method's doing.
-    pub(crate) fn forget_method(&mut self) {
+    pub(crate) fn clear_method(&mut self) {
         self.method = (0, 0);
     }
 

@@ -7,14 +7,14 @@
 //! ```
 
 mod channels;
-mod class;
 mod closing;
 mod events;
 mod frames;
 mod heartbeat;
+mod methods;
 mod protocol;
 pub(crate) mod shared;
-mod time;
+mod timers;
 mod token;
 
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use leveret_frontend::{
 };
 
 use crate::handshake::Login;
-use crate::limits::{HELD_BYTES_MAX, INITIAL_FRAME_MAX, OUTPUT_BYTES_MAX};
+use crate::limits::{BUFFERED_BYTES_MAX, INITIAL_FRAME_MAX, OUTPUT_BYTES_MAX};
 
 use channels::Channels;
 use heartbeat::Heartbeat;
@@ -45,12 +45,12 @@ pub(crate) enum Phase {
     /// connection.open is due.
     Opening,
     /// The node is asked whether the connection may open.
-    OpenAsked,
+    Admitting,
     Running,
     /// The client closed; the node is deleting its exclusive queues.
-    Leaving,
+    ClosingByClient,
     /// Nothing more is done for the client; the socket is closed at the latest then.
-    Ending {
+    AwaitingClose {
         until: Timestamp,
         expects: Expects,
     },
@@ -84,7 +84,7 @@ pub struct Connection {
     connected_at: Timestamp,
     incarnation: u32,
     /// Bytes of input that were offered and not used.
-    left_over: usize,
+    unconsumed: usize,
     /// When delivery acknowledgement timeouts are looked at next.
     next_ack_check: Timestamp,
     end: ConnectionEnd,
@@ -109,7 +109,7 @@ impl Connection {
             login: Login::default(),
             connected_at: now,
             incarnation: 0,
-            left_over: 0,
+            unconsumed: 0,
             next_ack_check: now.plus(crate::limits::CONSUMER_TIMEOUT_TICK_MS),
             end: ConnectionEnd::Open,
         }
@@ -135,9 +135,9 @@ impl Connection {
         }
         // What was left over last time is offered again and has been counted.
         self.shared.client.counters.bytes_received +=
-            input.len().saturating_sub(self.left_over) as u64;
-        self.left_over = input.len() - used.min(input.len());
-        self.settle_turn(now, broker, out);
+            input.len().saturating_sub(self.unconsumed) as u64;
+        self.unconsumed = input.len() - used.min(input.len());
+        self.finish_turn(now, broker, out);
         used
     }
 
@@ -186,10 +186,10 @@ impl Connection {
     #[must_use]
     pub fn wants_read(&self) -> bool {
         match self.phase {
-            Phase::OpenAsked | Phase::Leaving | Phase::Closed => false,
+            Phase::Admitting | Phase::ClosingByClient | Phase::Closed => false,
             Phase::Running => {
                 !self.alarm.is_blocked()
-                    && self.shared.held_bytes < HELD_BYTES_MAX
+                    && self.shared.buffered_bytes < BUFFERED_BYTES_MAX
                     && !self.shared.client.has_too_many_unconfirmed()
             }
             _ => true,
@@ -221,7 +221,7 @@ impl Connection {
         self.end.clone()
     }
 
-    pub(crate) fn end_with(&mut self, end: ConnectionEnd) {
+    pub(crate) fn set_end(&mut self, end: ConnectionEnd) {
         if self.end == ConnectionEnd::Open {
             self.end = end;
         }
@@ -270,9 +270,9 @@ impl Connection {
         match self.phase {
             Phase::Header | Phase::Starting => ConnectionState::Starting,
             Phase::Tuning => ConnectionState::Tuning,
-            Phase::Opening | Phase::OpenAsked => ConnectionState::Opening,
+            Phase::Opening | Phase::Admitting => ConnectionState::Opening,
             Phase::Running => self.alarm.connection_state(),
-            Phase::Leaving | Phase::Ending { .. } => ConnectionState::Closing,
+            Phase::ClosingByClient | Phase::AwaitingClose { .. } => ConnectionState::Closing,
             Phase::Closed => ConnectionState::Closed,
         }
     }
@@ -283,12 +283,12 @@ impl Connection {
     }
 
     /// The last settles of the turn, and credit that other queues do not know of.
-    fn settle_turn<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
+    fn finish_turn<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
         let Self { shared, channels, .. } = self;
         let mut context = Context { shared, broker, out, now };
         context.flush_settles();
         for channel in channels.iter_mut().filter(|channel| channel.credit_has_changed()) {
-            channel.spread_credit(&mut context);
+            channel.announce_credit(&mut context);
         }
     }
 

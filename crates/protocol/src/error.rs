@@ -359,7 +359,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_texts_end_in_dots_at_255_bytes() {
+    fn long_reply_text_is_truncated_to_255_bytes() {
         let error = ConnectionError::ConsumerTagReused("t".repeat(255));
         let text = error.reply().text;
         assert_eq!(text.len(), 255);
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn the_code_of_a_refusal_decides_its_scope() {
+    fn reply_code_determines_the_error_scope() {
         let soft = Fault::from(BrokerError::DefaultExchange);
         assert!(matches!(soft.scope(), Scope::Channel(_)));
         let hard = Fault::from(BrokerError::NotImplemented("x".into()));
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn an_escalated_error_keeps_its_words() {
+    fn escalated_error_keeps_its_text() {
         let error = ChannelError::Refused(ErrorReply::unknown_delivery_tag(7)).escalate();
         assert_eq!(error.reply().text, "PRECONDITION_FAILED - unknown delivery tag 7");
     }

@@ -52,7 +52,7 @@ impl Connection {
             }
             Some(ProtocolHeader::Unsupported) => {
                 out.buf().extend_from_slice(&REFUSAL);
-                self.end_with(ConnectionEnd::WrongProtocol);
+                self.set_end(ConnectionEnd::WrongProtocol);
                 self.phase = Phase::Closed;
                 input.len()
             }
@@ -123,7 +123,7 @@ impl Connection {
         now: Timestamp,
         out: &mut Output,
     ) {
-        self.end_with(ConnectionEnd::LoginRefused { user: user.to_owned(), reason });
+        self.set_end(ConnectionEnd::LoginRefused { user: user.to_owned(), reason });
         if self.shared.capabilities.authentication_failure_close {
             let error = ConnectionError::LoginRefused(mechanism.name().to_owned());
             self.put_close(&error, (0, 0), now, out);
@@ -149,8 +149,9 @@ impl Connection {
     // rabbitmq: tune-ok
     pub(crate) fn tune_ok(&mut self, method: &connection::TuneOk, now: Timestamp) {
         let config = &self.shared.config;
-        let frame_max = in_range("frame_max", method.frame_max, FRAME_MIN, config.frame_max);
-        let channel_max = in_range(
+        let frame_max =
+            check_negotiated("frame_max", method.frame_max, FRAME_MIN, config.frame_max);
+        let channel_max = check_negotiated(
             "channel_max",
             u32::from(method.channel_max),
             1,
@@ -180,14 +181,14 @@ impl Connection {
         }
         self.shared.client.vhost = vhost.clone();
         let user = self.shared.client.user_name.clone();
-        self.phase = Phase::OpenAsked;
+        self.phase = Phase::Admitting;
         if let Some(answer) = broker.call(self.shared.client.key(), Call::Open { vhost, user }) {
-            self.open_answered(answer, now, broker, out);
+            self.on_open_answer(answer, now, broker, out);
         }
     }
 
     /// The limits allow it; the permission is looked at after them, as RabbitMQ does.
-    pub(crate) fn open_answered<B: Broker>(
+    pub(crate) fn on_open_answer<B: Broker>(
         &mut self,
         answer: Answer,
         now: Timestamp,
@@ -225,7 +226,7 @@ fn capabilities(properties: &Table) -> Capabilities {
 }
 
 /// RabbitMQ takes no minimum of both sides: a client value out of range is refused.
-fn in_range(name: &str, value: u32, min: u32, server: u32) -> Result<(), String> {
+fn check_negotiated(name: &str, value: u32, min: u32, server: u32) -> Result<(), String> {
     if value != 0 && value < min {
         return Err(format!(
             "negotiated {name} = {value} is lower than the minimum allowed value ({min})"

@@ -8,7 +8,7 @@ pub use crate::renamed::limits::*;
 /// Bytes of frames kept for channels whose call is unanswered, for one connection. Beyond it the
 /// connection is not read: a pipelining client waits instead of filling the memory. Four of the
 /// largest default frames fit.
-pub const HELD_BYTES_MAX: usize = 512 * 1024;
+pub const BUFFERED_BYTES_MAX: usize = 512 * 1024;
 
 /// Bytes of output beyond which the connection is not read: a client that asks without reading the
 /// answers waits. Answers are small, so this is far above what a client has in flight.
@@ -20,7 +20,7 @@ pub const UNREAD_REPLIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// How often a client that has no heartbeats is sent one while it is not read, in milliseconds: a client that died is
 /// found by that within a minute, and with it goes what it holds.
-pub const UNREAD_SEND_MS: u64 = 15_000;
+pub const PAUSED_HEARTBEAT_MS: u64 = 15_000;
 
 /// The frame size before tuning, as RabbitMQ 4.1 and later: credentials and client properties fit,
 /// and a stranger cannot make the broker buffer more.

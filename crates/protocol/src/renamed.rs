@@ -14,6 +14,14 @@ pub(crate) mod limits {
         UNCONFIRMED_MAX,
     };
 
+    /// The old name of [`crate::limits::BUFFERED_BYTES_MAX`].
+    #[deprecated(note = "renamed to `BUFFERED_BYTES_MAX`")]
+    pub const HELD_BYTES_MAX: usize = crate::limits::BUFFERED_BYTES_MAX;
+
+    /// The old name of [`crate::limits::PAUSED_HEARTBEAT_MS`].
+    #[deprecated(note = "renamed to `PAUSED_HEARTBEAT_MS`")]
+    pub const UNREAD_SEND_MS: u64 = crate::limits::PAUSED_HEARTBEAT_MS;
+
     /// The old name of [`leveret_frontend::limits::ROUTED_PER_TURN_MAX`].
     #[deprecated(note = "renamed to `leveret_frontend::limits::ROUTED_PER_TURN_MAX`")]
     pub const TURN_COPIES_MAX: u64 = leveret_frontend::limits::ROUTED_PER_TURN_MAX;

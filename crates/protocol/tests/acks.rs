@@ -29,7 +29,7 @@ fn unknown(tag: u64, method: u16) -> String {
 }
 
 #[test]
-fn acks_in_any_order() {
+fn acks_are_accepted_in_any_order() {
     three(
         "C1: basic.ack delivery=2\nC1: basic.ack delivery=1\nC1: basic.ack delivery=3\nholds\n# q: 0 ready, 0 unacked",
     );
@@ -40,7 +40,7 @@ fn acks_in_any_order() {
 }
 
 #[test]
-fn unknown_tags() {
+fn unknown_delivery_tag_closes_the_channel() {
     three(&format!("C1: basic.ack delivery=2\nC1: basic.ack delivery=2\n{}", unknown(2, 80)));
     three(&format!(
         "C1: basic.ack delivery=9 multiple\n{}\nholds\n# q: 3 ready, 0 unacked",
@@ -56,7 +56,7 @@ fn unknown_tags() {
 }
 
 #[test]
-fn tags_of_deliveries_without_ack_are_unknown() {
+fn no_ack_deliveries_cannot_be_acked() {
     check(&format!(
         "C1: queue.declare queue=q
 S1: queue.declare-ok queue=q
@@ -71,7 +71,7 @@ C1: basic.ack delivery=1
 }
 
 #[test]
-fn returned_messages_go_back_to_their_place() {
+fn requeued_messages_keep_their_position() {
     three(
         "C1: basic.nack delivery=2 requeue
 C1: publish key=q body=4
@@ -108,7 +108,7 @@ fn rejected_messages_are_dead_lettered() {
 }
 
 #[test]
-fn recover_returns_everything() {
+fn recover_requeues_all_unacked_messages() {
     check(&format!(
         "C1: queue.declare queue=q
 S1: queue.declare-ok queue=q
@@ -144,7 +144,7 @@ fn recover_without_requeue_is_not_implemented() {
 }
 
 #[test]
-fn acks_for_a_deleted_queue_are_taken() {
+fn acks_for_a_deleted_queue_are_accepted() {
     three(
         "C2: queue.delete queue=q
 S2: queue.delete-ok

@@ -123,7 +123,7 @@ fn play(session: &Session, piece: usize) -> (Vec<u8>, Vec<(String, u64, u64)>) {
 }
 
 /// Plays with a node that is slow at times and alarms that come and go.
-fn play_roughly(session: &Session) -> Vec<u8> {
+fn play_with_delays_and_alarms(session: &Session) -> Vec<u8> {
     let mut world = World::default();
     let id = world.connect();
     for part in login("/") {
@@ -176,7 +176,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_session_ends_alike_however_it_is_cut(session in session()) {
+    fn queue_contents_do_not_depend_on_read_boundaries(session in session()) {
         let (whole, left) = play(&session, usize::MAX);
         let (pieces, left_of_pieces) = play(&session, session.piece);
         prop_assert!(frames(&whole) > 0);
@@ -185,17 +185,17 @@ proptest! {
     }
 
     #[test]
-    fn a_slow_node_and_alarms_break_nothing(session in session()) {
-        frames(&play_roughly(&session));
+    fn output_stays_valid_with_deferred_calls_and_alarms(session in session()) {
+        frames(&play_with_delays_and_alarms(&session));
     }
 
     #[test]
-    fn any_bytes_are_survived(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
+    fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
         fuzz_connection(&bytes);
     }
 
     #[test]
-    fn any_bytes_behind_a_sound_start_are_survived(
+    fn corrupt_byte_in_a_valid_session_does_not_panic(
         session in session(),
         at in 0..5000usize,
         byte in any::<u8>(),

@@ -45,7 +45,7 @@ fn an_empty_message_passes_before_the_connection_is_blocked() {
 }
 
 #[test]
-fn clients_without_the_capability_are_not_told() {
+fn blocked_notification_requires_the_capability() {
     check(
         "
         C: log in capabilities={}
@@ -61,7 +61,7 @@ fn clients_without_the_capability_are_not_told() {
 }
 
 #[test]
-fn an_alarm_that_clears_in_time_blocks_nobody() {
+fn alarm_that_clears_before_a_publish_does_not_block() {
     check(
         "
         C1: queue.declare queue=q
@@ -76,7 +76,7 @@ fn an_alarm_that_clears_in_time_blocks_nobody() {
 }
 
 #[test]
-fn a_blocked_client_is_not_expected_to_beat() {
+fn blocked_client_has_no_heartbeat_timeout() {
     check(
         "
         C: log in heartbeat=10

@@ -24,7 +24,7 @@ fn after_a_channel_error_everything_but_close_ok_is_dropped() {
 }
 
 #[test]
-fn closes_of_a_channel_may_cross() {
+fn both_sides_may_close_a_channel_at_once() {
     check(
         "
         C1: queue.declare queue=none passive
@@ -51,7 +51,7 @@ fn a_closing_channel_cannot_be_opened() {
 }
 
 #[test]
-fn a_number_that_was_closed_starts_afresh() {
+fn reopened_channel_starts_with_fresh_state() {
     check(
         "
         C1: queue.declare queue=q exclusive
@@ -82,7 +82,7 @@ fn a_number_that_was_closed_starts_afresh() {
 }
 
 #[test]
-fn closing_a_channel_returns_what_is_unacked_before_close_ok() {
+fn channel_close_requeues_unacked_messages_before_close_ok() {
     check(
         "
         C1: queue.declare queue=q
@@ -136,7 +136,7 @@ fn exclusive_queues_are_gone_before_close_ok() {
 }
 
 #[test]
-fn a_lost_socket_returns_everything() {
+fn lost_socket_requeues_unacked_messages() {
     check(
         "
         D1: queue.declare queue=q
@@ -153,7 +153,7 @@ fn a_lost_socket_returns_everything() {
 }
 
 #[test]
-fn a_server_that_closed_obeys_nothing_more() {
+fn methods_after_connection_close_are_ignored() {
     check(
         "
         C1: basic.qos size=1
@@ -201,7 +201,7 @@ fn the_connection_may_close_in_the_middle_of_content() {
 }
 
 #[test]
-fn the_node_closes_connections() {
+fn node_can_force_a_connection_to_close() {
     check(
         "
         C: log in

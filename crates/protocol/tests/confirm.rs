@@ -24,7 +24,7 @@ fn numbering_starts_with_confirm_select() {
 }
 
 #[test]
-fn confirms_of_a_batch_are_one_ack() {
+fn confirms_of_a_batch_are_merged_into_one_ack() {
     check(
         "
         C1: queue.declare queue=q
@@ -47,7 +47,7 @@ fn confirms_of_a_batch_are_one_ack() {
 }
 
 #[test]
-fn a_full_queue_refuses() {
+fn full_queue_nacks_the_publish() {
     check(
         "
         C1: queue.declare queue=q arguments={x-max-length=I:1, x-overflow=S:reject-publish}
@@ -65,7 +65,7 @@ fn a_full_queue_refuses() {
 }
 
 #[test]
-fn channels_confirm_for_themselves() {
+fn each_channel_has_its_own_confirm_sequence() {
     check(
         "
         C1: queue.declare queue=q

@@ -5,7 +5,7 @@ use leveret_protocol::ConnectionConfig;
 use crate::script::{check, check_with};
 
 #[test]
-fn consumers_take_turns() {
+fn deliveries_go_to_consumers_round_robin() {
     check(
         "
         C1: queue.declare queue=q
@@ -49,7 +49,7 @@ fn tags_are_unique_on_their_channel() {
 }
 
 #[test]
-fn an_exclusive_consumer_is_alone() {
+fn exclusive_consumer_excludes_other_consumers() {
     let in_use = "code=403 text='ACCESS_REFUSED - queue 'q' in vhost '/' in exclusive use' class=60 method=20";
     check(&format!(
         "C1: queue.declare queue=q
@@ -70,7 +70,7 @@ S5: channel.close {in_use}"
 }
 
 #[test]
-fn a_cancelled_consumer_gets_nothing_more_and_keeps_what_it_has() {
+fn cancel_stops_deliveries_and_keeps_unacked_messages() {
     check(
         "
         C1: queue.declare queue=q
@@ -94,7 +94,7 @@ fn a_cancelled_consumer_gets_nothing_more_and_keeps_what_it_has() {
 }
 
 #[test]
-fn what_was_published_before_a_cancel_is_delivered_before_it_is_told() {
+fn earlier_publishes_are_delivered_before_cancel_ok() {
     check(
         "
         C1: queue.declare queue=q
@@ -113,7 +113,7 @@ fn what_was_published_before_a_cancel_is_delivered_before_it_is_told() {
 }
 
 #[test]
-fn consumers_of_a_deleted_queue_are_told_if_they_want_to_know() {
+fn cancel_notification_requires_the_capability() {
     check(
         "
         C1: queue.declare queue=q
@@ -136,7 +136,7 @@ fn consumers_of_a_deleted_queue_are_told_if_they_want_to_know() {
 }
 
 #[test]
-fn a_client_that_deletes_its_own_queue_is_answered_before_its_consumer_is_cancelled() {
+fn delete_ok_precedes_the_cancel_notification() {
     check(
         "
         C1: queue.declare queue=q
@@ -155,7 +155,7 @@ fn a_client_that_deletes_its_own_queue_is_answered_before_its_consumer_is_cancel
 }
 
 #[test]
-fn an_auto_delete_queue_goes_with_its_last_consumer() {
+fn auto_delete_queue_is_deleted_with_its_last_consumer() {
     check(
         "
         C1: queue.declare queue=q auto_delete
@@ -206,7 +206,7 @@ fn consumers_of_a_channel_may_be_limited() {
 }
 
 #[test]
-fn get_counts_what_is_left() {
+fn get_reports_the_remaining_messages() {
     check(
         "
         C1: queue.declare queue=q

@@ -13,7 +13,7 @@ mod exchanges;
 mod framing;
 mod handshake;
 mod heartbeat;
-mod held;
+mod pending_calls;
 mod permissions;
 mod publish;
 mod qos;

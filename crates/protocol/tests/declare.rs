@@ -12,7 +12,7 @@ const Q: &str = "C1: queue.declare queue=q durable\nS1: queue.declare-ok queue=q
 const X: &str = "C1: exchange.declare exchange=x type=direct durable\nS1: exchange.declare-ok";
 
 #[test]
-fn declare_a_queue_and_see_it() {
+fn declared_queue_is_found() {
     check(
         "
         C1: queue.declare queue=q durable
@@ -29,7 +29,7 @@ fn declare_a_queue_and_see_it() {
 }
 
 #[test]
-fn server_named_queues() {
+fn server_generates_queue_names() {
     check(
         "
         C1: queue.declare exclusive
@@ -82,7 +82,7 @@ fn an_empty_name_is_the_queue_declared_last_on_the_channel() {
 }
 
 #[test]
-fn what_does_not_exist() {
+fn missing_queue_or_exchange_is_not_found() {
     let queue = "code=404 text='NOT_FOUND - no queue 'none' in vhost '/''";
     let exchange = "code=404 text='NOT_FOUND - no exchange 'none' in vhost '/''";
     refused("", "queue.declare queue=none passive", &format!("{queue} class=50 method=10"));
@@ -110,7 +110,7 @@ fn what_does_not_exist() {
 }
 
 #[test]
-fn deleting_and_unbinding_what_does_not_exist_is_fine() {
+fn delete_and_unbind_are_idempotent() {
     check(
         "
         C1: queue.delete queue=none if_unused if_empty
@@ -132,7 +132,7 @@ fn deleting_and_unbinding_what_does_not_exist_is_fine() {
 }
 
 #[test]
-fn names_that_belong_to_the_broker() {
+fn reserved_names_are_refused() {
     let queue = "code=403 text='ACCESS_REFUSED - queue name 'amq.x' contains reserved prefix 'amq.*'' class=50 method=10";
     refused("", "queue.declare queue=amq.x", queue);
     let exchange = "code=403 text='ACCESS_REFUSED - exchange name 'amq.x' contains reserved prefix 'amq.*'' class=40 method=10";
@@ -153,7 +153,7 @@ fn names_that_belong_to_the_broker() {
 }
 
 #[test]
-fn redeclaring_differently() {
+fn inequivalent_redeclare_is_refused() {
     let text = |arg: &str, what: &str| {
         format!("code=406 text='PRECONDITION_FAILED - inequivalent arg '{arg}' for {what}")
     };
@@ -194,7 +194,7 @@ fn redeclaring_differently() {
 }
 
 #[test]
-fn arguments_and_types_that_are_wrong() {
+fn invalid_arguments_and_types_are_refused() {
     refused(
         "",
         "queue.declare queue=q arguments={x-message-ttl=S:10}",
@@ -223,7 +223,7 @@ fn arguments_and_types_that_are_wrong() {
 }
 
 #[test]
-fn deleting_with_conditions() {
+fn conditional_delete_checks_its_conditions() {
     let used = "C1: queue.declare queue=q\nS1: queue.declare-ok queue=q\nC1: basic.consume queue=q tag=c\nS1: basic.consume-ok tag=c";
     refused(
         used,
@@ -284,7 +284,7 @@ T1: queue.unbind-ok"
 }
 
 #[test]
-fn the_queue_limit_of_a_vhost() {
+fn vhost_queue_limit_is_enforced() {
     refused(
         &format!("limit vhost-queues / 1\n{Q}"),
         "queue.declare queue=r",
@@ -293,7 +293,7 @@ fn the_queue_limit_of_a_vhost() {
 }
 
 #[test]
-fn line_breaks_are_cut_from_names() {
+fn line_breaks_are_stripped_from_names() {
     check(
         "
         C1: queue.declare queue=a\u{d}b
@@ -307,7 +307,7 @@ fn line_breaks_are_cut_from_names() {
 }
 
 #[test]
-fn nowait_is_answered_by_nothing_but_errors() {
+fn nowait_suppresses_all_replies_except_errors() {
     check(
         "
         C1: queue.declare queue=q nowait

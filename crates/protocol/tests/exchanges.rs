@@ -3,7 +3,7 @@
 use crate::script::check;
 
 #[test]
-fn a_consistent_hash_exchange_has_weights_for_keys() {
+fn consistent_hash_binding_keys_are_weights() {
     check(
         "
         C1: queue.declare queue=a
@@ -44,7 +44,7 @@ fn a_consistent_hash_exchange_has_weights_for_keys() {
 }
 
 #[test]
-fn a_recent_history_exchange_tells_a_new_binding_what_was() {
+fn recent_history_is_replayed_to_a_new_binding() {
     check(
         "
         C1: exchange.declare exchange=h type=x-recent-history arguments={x-recent-history-length=I:2}
@@ -96,7 +96,7 @@ fn a_history_reaches_queues_behind_an_exchange() {
 }
 
 #[test]
-fn a_deduplication_exchange_lets_a_header_pass_once() {
+fn deduplication_exchange_routes_each_id_once() {
     check(
         "
         C1: queue.declare queue=q
@@ -132,7 +132,7 @@ fn a_deduplication_exchange_lets_a_header_pass_once() {
 }
 
 #[test]
-fn a_delayed_message_has_no_queue_until_its_time_has_come() {
+fn delayed_message_is_routed_after_its_delay() {
     check(
         "
         C1: queue.declare queue=q
@@ -166,7 +166,7 @@ fn a_delayed_message_has_no_queue_until_its_time_has_come() {
 }
 
 #[test]
-fn a_mandatory_message_of_a_transaction_that_only_waits_comes_back_at_the_commit() {
+fn mandatory_delayed_message_is_returned_at_commit() {
     check(
         "
         C1: queue.declare queue=q
@@ -192,7 +192,7 @@ fn a_mandatory_message_of_a_transaction_that_only_waits_comes_back_at_the_commit
 }
 
 #[test]
-fn delayed_messages_go_with_their_exchange() {
+fn delayed_messages_are_deleted_with_their_exchange() {
     check(
         "
         C1: queue.declare queue=q

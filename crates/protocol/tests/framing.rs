@@ -17,7 +17,7 @@ fn ends(lines: &str, close: &str) {
 }
 
 #[test]
-fn unknown_frame_types() {
+fn unknown_frame_type_is_a_frame_error() {
     ends(
         "C1: frame 4 97 98 99",
         "code=501 text='FRAME_ERROR - type 4, all octets = <<\"abc\">>: unknown_frame'",
@@ -39,7 +39,7 @@ fn unknown_frame_types() {
 }
 
 #[test]
-fn frames_where_they_make_no_sense() {
+fn unexpected_frame_closes_the_connection() {
     ends("C1: heartbeat", "code=505 text='UNEXPECTED_FRAME - type 8, all octets = <<>>'");
     ends("C: body x", "code=505 text='UNEXPECTED_FRAME - type 3, all octets = <<\"x\">>'");
     ends(
@@ -57,7 +57,7 @@ fn frames_where_they_make_no_sense() {
 }
 
 #[test]
-fn content_that_does_not_follow_its_method() {
+fn content_out_of_sequence_closes_the_connection() {
     let header = "code=505 text='UNEXPECTED_FRAME - expected content header for class 60, got non content header frame instead' class=60 method=40";
     ends("C1: basic.publish key=q \\\nC1: body x", header);
     ends("C1: basic.publish key=q \\\nC1: basic.qos count=1", header);
@@ -84,7 +84,7 @@ fn content_that_does_not_follow_its_method() {
 }
 
 #[test]
-fn streams_that_cannot_be_cut_any_more() {
+fn framing_errors_are_fatal() {
     check(
         "
         C: log in frame_max=8192
@@ -116,7 +116,7 @@ fn streams_that_cannot_be_cut_any_more() {
 }
 
 #[test]
-fn arguments_that_do_not_decode() {
+fn undecodable_arguments_close_the_connection() {
     ends(
         "C1: frame 1 0 50 0 10 0 0 1 113 0 0 0 0 50 1 107 116 1",
         "code=501 text='FRAME_ERROR - cannot decode <<0,0,1,113,0,0,0,0,50,1,107,116,1>>' class=50 method=10",
@@ -128,7 +128,7 @@ fn arguments_that_do_not_decode() {
 }
 
 #[test]
-fn methods_that_nobody_implements() {
+fn unimplemented_method_closes_the_connection() {
     let unimplemented = "code=503 text='COMMAND_INVALID - unimplemented method'";
     ends("C1: frame 1 0 77 0 10", &format!("{unimplemented} class=77 method=10"));
     ends("C: frame 1 0 10 0 99", &format!("{unimplemented} class=10 method=99"));
@@ -142,7 +142,7 @@ fn methods_that_nobody_implements() {
 }
 
 #[test]
-fn channels_that_are_not_open_or_open_twice() {
+fn channel_must_be_opened_exactly_once() {
     ends(
         "C3: unopened queue.declare queue=q",
         "code=504 text='CHANNEL_ERROR - expected 'channel.open'' class=50 method=10",
@@ -166,7 +166,7 @@ fn channels_that_are_not_open_or_open_twice() {
 }
 
 #[test]
-fn methods_of_channel_0_out_of_turn() {
+fn unexpected_method_on_channel_0_closes_the_connection() {
     let running = "code=504 text='CHANNEL_ERROR - unexpected method in connection state running'";
     ends("C: connection.open vhost=/", &format!("{running} class=10 method=40"));
     ends("C: connection.secure-ok response=x", &format!("{running} class=10 method=21"));
@@ -174,7 +174,7 @@ fn methods_of_channel_0_out_of_turn() {
 }
 
 #[test]
-fn bodies_may_be_cut_anywhere() {
+fn body_may_be_split_into_any_frames() {
     check(
         "
         C1: queue.declare queue=q
@@ -219,7 +219,7 @@ fn contents_of_two_channels_interleave() {
 }
 
 #[test]
-fn large_bodies_leave_in_frames_of_the_clients_size() {
+fn large_body_is_split_by_the_negotiated_frame_max() {
     check(
         "
         C: log in frame_max=4096

@@ -30,11 +30,11 @@ fn login(mechanism: &str, response: &str, capabilities: &str, outcome: &str) {
     check_with(config(), &format!("C: connect\nC: header\n{START}\n{start_ok}\n{outcome}"));
 }
 
-const TELL: &str = "authentication_failure_close=t:true";
+const FAILURE_CLOSE: &str = "authentication_failure_close=t:true";
 const TUNE: &str = "S: connection.tune channel_max=2047 frame_max=131072 heartbeat=60";
 const REFUSED: &str = "S: connection.close code=403 text='ACCESS_REFUSED - Login was refused using \
 authentication mechanism PLAIN. For details see the broker logfile.'";
-const SILENCE: &str = "+ 2900ms\n+ 100ms\nS: closed";
+const SILENT_CLOSE: &str = "+ 2900ms\n+ 100ms\nS: closed";
 
 #[test]
 fn plain_and_amqplain_log_in() {
@@ -44,34 +44,34 @@ fn plain_and_amqplain_log_in() {
 }
 
 #[test]
-fn a_wrong_password_is_told_to_those_who_asked() {
+fn wrong_password_is_reported_with_the_capability() {
     login(
         "PLAIN",
         "'\\0guest\\0wrong'",
-        TELL,
+        FAILURE_CLOSE,
         &format!("{REFUSED}\nC: connection.close-ok\nS: closed"),
     );
-    login("PLAIN", "'\\0nobody\\0x'", TELL, &format!("{REFUSED}\n+ 3s\nS: closed"));
-    login("PLAIN", "'\\0guest\\0'", TELL, REFUSED);
+    login("PLAIN", "'\\0nobody\\0x'", FAILURE_CLOSE, &format!("{REFUSED}\n+ 3s\nS: closed"));
+    login("PLAIN", "'\\0guest\\0'", FAILURE_CLOSE, REFUSED);
 }
 
 #[test]
-fn a_wrong_password_is_silence_for_the_others() {
-    login("PLAIN", "'\\0guest\\0wrong'", "", SILENCE);
+fn wrong_password_closes_silently_without_the_capability() {
+    login("PLAIN", "'\\0guest\\0wrong'", "", SILENT_CLOSE);
 }
 
 #[test]
-fn malformed_responses_and_unknown_mechanisms_are_silence() {
-    login("PLAIN", "'\\0guest\\0gue\\0st'", TELL, SILENCE);
-    login("PLAIN", "'someone\\0guest\\0guest'", TELL, SILENCE);
-    login("NTLM", "x", TELL, SILENCE);
-    login("EXTERNAL", "''", TELL, SILENCE);
-    login("AMQPLAIN", "'\u{5}LOGINS\\0\\0\\0\u{5}guest'", TELL, SILENCE);
+fn malformed_response_or_unknown_mechanism_closes_silently() {
+    login("PLAIN", "'\\0guest\\0gue\\0st'", FAILURE_CLOSE, SILENT_CLOSE);
+    login("PLAIN", "'someone\\0guest\\0guest'", FAILURE_CLOSE, SILENT_CLOSE);
+    login("NTLM", "x", FAILURE_CLOSE, SILENT_CLOSE);
+    login("EXTERNAL", "''", FAILURE_CLOSE, SILENT_CLOSE);
+    login("AMQPLAIN", "'\u{5}LOGINS\\0\\0\\0\u{5}guest'", FAILURE_CLOSE, SILENT_CLOSE);
 }
 
 #[test]
-fn guest_may_not_come_from_elsewhere() {
-    let start_ok = start_ok("PLAIN", "'\\0guest\\0guest'", TELL);
+fn guest_may_only_connect_over_loopback() {
+    let start_ok = start_ok("PLAIN", "'\\0guest\\0guest'", FAILURE_CLOSE);
     let script = format!("C: connect remote\nC: header\n{START}\n{start_ok}\n{REFUSED}");
     check_with(config(), &script);
 }
@@ -105,7 +105,7 @@ fn other_protocols_get_the_header_and_a_closed_socket() {
 }
 
 #[test]
-fn the_header_may_come_in_pieces() {
+fn protocol_header_may_arrive_in_parts() {
     check_with(
         config(),
         &format!("C: connect\nC: raw AMQ\nC: raw P\\0\\0\nC: raw '\u{9}\u{1}'\n{START}"),
@@ -113,33 +113,33 @@ fn the_header_may_come_in_pieces() {
 }
 
 #[test]
-fn the_handshake_has_ten_seconds() {
+fn handshake_times_out_after_ten_seconds() {
     let script = format!("C: connect\nC: header\n{START}\n+ 9s\n+ 900ms\n+ 100ms\nS: closed");
     check_with(config(), &script);
 }
 
 #[test]
-fn methods_out_of_turn_are_silence_before_tuning() {
+fn unexpected_method_before_tuning_closes_silently() {
     let wrong = "C: connection.tune-ok frame_max=131072";
-    check_with(config(), &format!("C: connect\nC: header\n{START}\n{wrong}\n{SILENCE}"));
-    let close = format!("{TUNE}\nC: connection.close code=200\n{SILENCE}");
+    check_with(config(), &format!("C: connect\nC: header\n{START}\n{wrong}\n{SILENT_CLOSE}"));
+    let close = format!("{TUNE}\nC: connection.close code=200\n{SILENT_CLOSE}");
     login("PLAIN", "'\\0guest\\0guest'", "", &close);
     login(
         "PLAIN",
         "'\\0guest\\0guest'",
         "",
-        &format!("{TUNE}\nC1: unopened channel.open\n{SILENCE}"),
+        &format!("{TUNE}\nC1: unopened channel.open\n{SILENT_CLOSE}"),
     );
 }
 
 #[test]
-fn a_start_ok_beyond_the_first_frame_size_is_silence() {
+fn oversized_start_ok_closes_silently() {
     let big = "C: connection.start-ok properties={big=S:9000*x} mechanism=PLAIN response=x";
-    check_with(config(), &format!("C: connect\nC: header\n{START}\n{big}\n{SILENCE}"));
+    check_with(config(), &format!("C: connect\nC: header\n{START}\n{big}\n{SILENT_CLOSE}"));
 }
 
 #[test]
-fn tune_ok_out_of_range_is_silence() {
+fn tune_ok_out_of_range_closes_silently() {
     for tune_ok in [
         "channel_max=2047 frame_max=100",
         "channel_max=2047 frame_max=4095",
@@ -148,13 +148,13 @@ fn tune_ok_out_of_range_is_silence() {
         "channel_max=2048 frame_max=131072",
         "frame_max=131072",
     ] {
-        let outcome = format!("{TUNE}\nC: connection.tune-ok {tune_ok}\n{SILENCE}");
+        let outcome = format!("{TUNE}\nC: connection.tune-ok {tune_ok}\n{SILENT_CLOSE}");
         login("PLAIN", "'\\0guest\\0guest'", "", &outcome);
     }
 }
 
 #[test]
-fn small_frames_and_long_heartbeats_are_fine() {
+fn small_frame_max_and_long_heartbeat_are_accepted() {
     let outcome = format!(
         "{TUNE}\nC: connection.tune-ok channel_max=1 frame_max=4096 heartbeat=600\n\
          C: connection.open vhost=/\nS: connection.open-ok"
@@ -163,7 +163,7 @@ fn small_frames_and_long_heartbeats_are_fine() {
 }
 
 #[test]
-fn methods_and_frames_out_of_turn_are_told_before_open() {
+fn unexpected_frame_after_tuning_is_reported() {
     let tuned = format!("{TUNE}\nC: connection.tune-ok channel_max=9 frame_max=131072\n");
     let close = "C: connection.close code=200\nS: connection.close code=504 \
                  text='CHANNEL_ERROR - unexpected method in connection state opening' class=10 method=50";
@@ -174,7 +174,7 @@ fn methods_and_frames_out_of_turn_are_told_before_open() {
 }
 
 #[test]
-fn everything_may_be_written_at_once() {
+fn handshake_may_be_pipelined() {
     let start_ok = start_ok("PLAIN", "'\\0guest\\0guest'", "");
     check_with(
         config(),
@@ -194,7 +194,7 @@ S5: channel.open-ok"
 }
 
 #[test]
-fn a_vhost_is_taken_as_it_is_named() {
+fn vhost_name_is_matched_literally() {
     check(
         "
         C: log in vhost=nope
@@ -272,7 +272,7 @@ fn channels_are_limited_by_user_and_by_tuning() {
 }
 
 #[test]
-fn a_secret_may_be_renewed() {
+fn update_secret_is_accepted() {
     check(
         "
         C: log in

@@ -1,9 +1,9 @@
 //! Heartbeats in both directions.
 
-use crate::script::{check, check_but_heartbeats};
+use crate::script::{check, check_ignoring_heartbeats};
 
 #[test]
-fn the_server_beats_when_it_has_nothing_to_say() {
+fn idle_server_sends_heartbeats() {
     check(
         "
         C: log in heartbeat=10
@@ -43,7 +43,7 @@ fn a_silent_client_is_dropped_without_a_frame() {
 }
 
 #[test]
-fn any_bytes_count_as_life() {
+fn any_traffic_counts_as_a_heartbeat() {
     check(
         "
         C: log in heartbeat=600
@@ -62,7 +62,7 @@ fn any_bytes_count_as_life() {
 }
 
 #[test]
-fn without_heartbeats_silence_is_fine() {
+fn idle_client_stays_connected_without_heartbeats() {
     check(
         "
         C: log in heartbeat=0
@@ -74,12 +74,12 @@ fn without_heartbeats_silence_is_fine() {
 }
 
 #[test]
-fn a_frame_that_trickles_in_is_life() {
+fn partial_frame_counts_as_a_heartbeat() {
     let mut script = "C: log in heartbeat=1\nC1: channel.open\nS1: channel.open-ok".to_owned();
     let frame = [1, 0, 1, 0, 0, 0, 5, 0, 20, 0, 20, 1, 0xCE_u8];
     for byte in &frame[..12] {
         script += &format!("\nC: octet {byte}\n+ 900ms");
     }
     script += "\nC: octet 206\nS1: channel.flow-ok active";
-    check_but_heartbeats(&script);
+    check_ignoring_heartbeats(&script);
 }

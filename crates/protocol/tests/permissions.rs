@@ -21,7 +21,7 @@ S1: channel.close code=403 text='ACCESS_REFUSED - {close}"
 }
 
 #[test]
-fn a_user_without_permissions() {
+fn user_without_permissions_is_refused() {
     for (line, what, ids) in [
         ("queue.declare queue=n", "configure access to queue 'n'", "class=50 method=10"),
         ("queue.declare queue=q", "configure access to queue 'q'", "class=50 method=10"),
@@ -156,7 +156,7 @@ S1: channel.close code=403 text='ACCESS_REFUSED - {close}"
 }
 
 #[test]
-fn a_permission_that_is_taken_away_holds_for_known_routes_too() {
+fn revoked_permission_invalidates_cached_routes() {
     check(
         "
         user u
@@ -175,7 +175,7 @@ fn a_permission_that_is_taken_away_holds_for_known_routes_too() {
 }
 
 #[test]
-fn the_exchange_type_is_looked_at_before_permissions() {
+fn exchange_type_is_checked_before_permissions() {
     check(
         "
         user u

@@ -18,7 +18,7 @@ S1: queue.declare-ok queue=q"
 }
 
 #[test]
-fn messages_keep_their_bytes() {
+fn properties_and_body_are_delivered_unchanged() {
     check(
         "
         C1: queue.declare queue=q
@@ -31,7 +31,7 @@ fn messages_keep_their_bytes() {
 }
 
 #[test]
-fn mandatory_messages_come_back_before_their_confirm() {
+fn mandatory_message_is_returned_before_its_confirm() {
     check(
         "
         C1: confirm.select
@@ -49,7 +49,7 @@ fn mandatory_messages_come_back_before_their_confirm() {
 }
 
 #[test]
-fn routes_follow_the_topology() {
+fn topology_change_invalidates_cached_routes() {
     check(
         "
         C1: queue.declare queue=q
@@ -71,7 +71,7 @@ fn routes_follow_the_topology() {
 }
 
 #[test]
-fn headers_exchanges_are_not_routed_by_address() {
+fn headers_exchange_routes_are_not_cached() {
     check(
         "
         C1: queue.declare queue=q
@@ -117,7 +117,7 @@ fn cc_is_kept_and_bcc_is_stripped() {
 }
 
 #[test]
-fn messages_that_are_wrong() {
+fn invalid_properties_close_the_channel() {
     refused("expiration=abc", "invalid expiration 'abc': no_integer");
     refused("expiration=10s", "invalid expiration '10s': {leftover_string,\"s\"}");
     refused("expiration=-1", "invalid expiration '-1': {value_negative,-1}");
@@ -135,7 +135,7 @@ fn messages_that_are_wrong() {
 }
 
 #[test]
-fn the_users_own_name_is_a_fine_user_id() {
+fn user_id_may_be_the_authenticated_user() {
     check(
         "
         C1: queue.declare queue=q
@@ -178,7 +178,7 @@ fn bodies_over_the_configured_size_close_the_channel() {
 }
 
 #[test]
-fn exchanges_that_cannot_be_published_to() {
+fn missing_or_internal_exchange_closes_the_channel() {
     check(
         "
         C1: publish exchange=none key=k
@@ -225,7 +225,7 @@ fn an_expired_message_is_not_delivered() {
 }
 
 #[test]
-fn keys_need_not_be_text() {
+fn routing_key_need_not_be_utf8() {
     check(
         "
         C1: queue.declare queue=q

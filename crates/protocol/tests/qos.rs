@@ -66,7 +66,7 @@ fn a_global_prefetch_is_shared_by_the_consumers_of_a_channel() {
 }
 
 #[test]
-fn credit_given_back_reaches_the_other_queue() {
+fn freed_global_credit_reaches_the_other_queue() {
     check(
         "
         C1: queue.declare queue=q
@@ -89,7 +89,7 @@ fn credit_given_back_reaches_the_other_queue() {
 }
 
 #[test]
-fn long_queues_take_turns_at_a_global_limit() {
+fn global_prefetch_alternates_between_busy_queues() {
     check(
         "
         C1: queue.declare queue=q
@@ -116,7 +116,7 @@ fn long_queues_take_turns_at_a_global_limit() {
 }
 
 #[test]
-fn a_global_limit_holds_for_consumers_that_were_there_before() {
+fn global_prefetch_applies_to_existing_consumers() {
     check(
         "
         C1: queue.declare queue=q
@@ -137,7 +137,7 @@ fn a_global_limit_holds_for_consumers_that_were_there_before() {
 }
 
 #[test]
-fn get_is_never_limited() {
+fn get_ignores_the_prefetch() {
     check(
         "
         C1: queue.declare queue=q
@@ -156,7 +156,7 @@ fn get_is_never_limited() {
 }
 
 #[test]
-fn a_size_is_not_implemented() {
+fn prefetch_size_is_not_implemented() {
     check(
         "
         C1: basic.qos size=10 count=1 global

@@ -2,7 +2,7 @@
 
 use crate::script::check;
 
-const ASK: &str = "D1: queue.declare queue=rpc
+const REQUEST: &str = "D1: queue.declare queue=rpc
 T1: queue.declare-ok queue=rpc
 C1: basic.consume queue=amq.rabbitmq.reply-to tag=rep no_ack
 S1: basic.consume-ok tag=rep
@@ -11,9 +11,9 @@ D1: basic.get queue=rpc no_ack
 T1: basic.get-ok delivery=1 key=rpc | correlation_id=c1 reply_to=amq.rabbitmq.reply-to.t2-1-1AAAAAAAAAAAAAAAA | ask";
 
 #[test]
-fn replies_reach_the_channel_that_asked() {
+fn reply_reaches_the_requesting_channel() {
     check(&format!(
-        "{ASK}
+        "{REQUEST}
 D1: confirm.select
 T1: confirm.select-ok
 D1: queue.declare queue=amq.rabbitmq.reply-to.t2-1-1AAAAAAAAAAAAAAAA passive
@@ -36,9 +36,9 @@ T1: channel.close code=404 text='NOT_FOUND - no queue 'amq.rabbitmq.reply-to.t2-
 }
 
 #[test]
-fn the_address_dies_with_its_channel() {
+fn reply_address_expires_with_its_channel() {
     check(&format!(
-        "{ASK}
+        "{REQUEST}
 C1: channel.close code=200
 S1: channel.close-ok
 C1: channel.open
@@ -52,7 +52,7 @@ T1: channel.close code=404 text='NOT_FOUND - no queue 'amq.rabbitmq.reply-to.t2-
 }
 
 #[test]
-fn one_consumer_without_acks_on_each_channel() {
+fn channel_allows_one_no_ack_reply_consumer() {
     check(
         "
         C1: basic.consume queue=amq.rabbitmq.reply-to tag=a
@@ -68,7 +68,7 @@ fn one_consumer_without_acks_on_each_channel() {
 }
 
 #[test]
-fn the_pseudo_queue_is_no_queue() {
+fn pseudo_queue_is_not_a_real_queue() {
     check(
         "
         C1: queue.bind queue=amq.rabbitmq.reply-to exchange=amq.direct key=k
@@ -86,7 +86,7 @@ fn the_pseudo_queue_is_no_queue() {
 #[test]
 fn replies_of_a_transaction_wait_for_its_commit() {
     check(&format!(
-        "{ASK}
+        "{REQUEST}
 D1: tx.select
 T1: tx.select-ok
 D1: publish key=amq.rabbitmq.reply-to.t2-1-1AAAAAAAAAAAAAAAA body=one

@@ -41,11 +41,11 @@ const CAPABILITIES: &str = "{authentication_failure_close=t:true, consumer_cance
 
 /// Plays a script without looking at the server's heartbeats.
 #[track_caller]
-pub(crate) fn check_but_heartbeats(script: &str) {
+pub(crate) fn check_ignoring_heartbeats(script: &str) {
     compare(script, &play(ConnectionConfig::default(), script).replace("S: heartbeat\n", ""));
 }
 
-struct Play {
+struct Player {
     world: World,
     connections: BTreeMap<&'static str, ConnectionId>,
     batch: Vec<u8>,
@@ -76,7 +76,7 @@ fn compare(script: &str, actual: &str) {
 
 /// Plays the client's lines; returns them with what the server said.
 fn play(config: ConnectionConfig, script: &str) -> String {
-    let mut play = Play {
+    let mut play = Player {
         world: World::new(config),
         connections: BTreeMap::new(),
         batch: Vec::new(),
@@ -85,14 +85,14 @@ fn play(config: ConnectionConfig, script: &str) -> String {
     for line in lines(script) {
         if line.starts_with("# ") && !line.ends_with(" unacked") {
             let _ = writeln!(play.transcript, "{line}");
-        } else if !is_servers(line) && !line.starts_with('#') {
+        } else if !is_server_line(line) && !line.starts_with('#') {
             play.line(line);
         }
     }
     play.transcript
 }
 
-fn is_servers(line: &str) -> bool {
+fn is_server_line(line: &str) -> bool {
     SIDES.iter().any(|(_, server)| {
         line.strip_prefix(server)
             .and_then(|rest| rest.split_once(':'))
@@ -100,7 +100,7 @@ fn is_servers(line: &str) -> bool {
     })
 }
 
-impl Play {
+impl Player {
     fn line(&mut self, line: &str) {
         let _ = writeln!(self.transcript, "{line}");
         let words = wire::words(line.trim_end_matches('\\'));
@@ -138,7 +138,7 @@ impl Play {
             "octet" => self.send(side, vec![rest[1].parse().expect("a byte")], more),
             "raw" => self.send(side, wire::bytes(&rest[1]), more),
             _ => {
-                self.ensure(side, channel);
+                self.ensure_channel(side, channel);
                 let bytes = frames(channel, rest);
                 self.send(side, bytes, more);
             }
@@ -146,7 +146,7 @@ impl Play {
     }
 
     /// A connection that is logged in and has the channel open, without a word in the transcript.
-    fn ensure(&mut self, side: &'static str, channel: u16) {
+    fn ensure_channel(&mut self, side: &'static str, channel: u16) {
         if !self.connections.contains_key(side) {
             self.log_in(side, &[]);
         }
@@ -156,7 +156,13 @@ impl Play {
         let open = client.connection.channel_infos().iter().any(|c| c.key.number == channel);
         let known = self.transcript.contains(&format!("{side}{channel}: "));
         let first = self.transcript.matches(&format!("{side}{channel}: ")).count() <= 1;
-        if channel != 0 && running && !open && known && first && !self.opens(side, channel) {
+        if channel != 0
+            && running
+            && !open
+            && known
+            && first
+            && !self.line_opens_channel(side, channel)
+        {
             let open = wire::frame(1, channel, &wire::method(&["channel.open".to_owned()]));
             let before = std::mem::take(&mut self.batch);
             self.send(side, open, false);
@@ -166,10 +172,10 @@ impl Play {
     }
 
     /// Whether the line in hand is itself about opening, or not to be helped.
-    fn opens(&self, side: &str, channel: u16) -> bool {
+    fn line_opens_channel(&self, side: &str, channel: u16) -> bool {
         let line = self.transcript.lines().last().unwrap_or_default();
-        let said = line.strip_prefix(&format!("{side}{channel}: ")).unwrap_or_default();
-        said.starts_with("channel.open") || said.starts_with("unopened")
+        let command = line.strip_prefix(&format!("{side}{channel}: ")).unwrap_or_default();
+        command.starts_with("channel.open") || command.starts_with("unopened")
     }
 
     fn connect(&mut self, side: &'static str, words: &[String]) {
@@ -189,9 +195,9 @@ impl Play {
         if !self.connections.contains_key(side) {
             self.connect(side, words);
         }
-        let get = |name: &str, usual: &str| {
+        let get = |name: &str, default: &str| {
             let found = words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
-            found.unwrap_or(usual).to_owned()
+            found.unwrap_or(default).to_owned()
         };
         let user = get("user", "guest");
         let steps = [
@@ -238,7 +244,7 @@ impl Play {
         for (client, server) in SIDES {
             let Some(id) = self.connections.get(client).copied() else { continue };
             let bytes = self.received(id);
-            for line in shown(&bytes) {
+            for line in format_frames(&bytes) {
                 let _ = writeln!(self.transcript, "{server}{line}");
             }
             if self.world.client(id).expect("a connection").closed {
@@ -344,8 +350,9 @@ fn frames(channel: u16, words: &[String]) -> Vec<u8> {
     let get = |name: &str| {
         words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('=').map(str::to_owned))
     };
-    let number =
-        |name: &str, usual: u64| get(name).map_or(usual, |text| text.parse().expect("a number"));
+    let number = |name: &str, default: u64| {
+        get(name).map_or(default, |text| text.parse().expect("a number"))
+    };
     let body = wire::bytes(&get("body").unwrap_or_default());
     match words[0].as_str() {
         "publish" => {
@@ -382,7 +389,7 @@ fn frames(channel: u16, words: &[String]) -> Vec<u8> {
 
 /// Received bytes as lines, each starting with its channel's number and a colon; content is one line
 /// with its method.
-fn shown(bytes: &[u8]) -> Vec<String> {
+fn format_frames(bytes: &[u8]) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     let mut rest = bytes;
     if let Some(after) = rest.strip_prefix(b"AMQP") {
@@ -396,7 +403,7 @@ fn shown(bytes: &[u8]) -> Vec<String> {
         let label = if channel == 0 { String::new() } else { channel.to_string() };
         match frame.kind {
             FrameKind::METHOD => {
-                lines.push(format!("{label}: {}", wire::shown_method(frame.payload)));
+                lines.push(format!("{label}: {}", wire::format_method(frame.payload)));
                 if wire::has_content(frame.payload) {
                     open.insert(channel, (lines.len() - 1, 0, Vec::new()));
                 }
@@ -404,7 +411,7 @@ fn shown(bytes: &[u8]) -> Vec<String> {
             FrameKind::HEADER => {
                 let (at, size, _) = open.get_mut(&channel).expect("a method with content");
                 *size = u64::from_be_bytes(frame.payload[4..12].try_into().expect("eight bytes"));
-                let properties = wire::shown_properties(&frame.payload[12..]);
+                let properties = wire::format_properties(&frame.payload[12..]);
                 let _ = write!(lines[*at], " |{properties}");
             }
             FrameKind::BODY => {
@@ -417,7 +424,7 @@ fn shown(bytes: &[u8]) -> Vec<String> {
             && frame.kind != FrameKind::METHOD
             && body.len() as u64 == *size
         {
-            let _ = write!(lines[*at], " | {}", wire::shown(body));
+            let _ = write!(lines[*at], " | {}", wire::format_bytes(body));
             open.remove(&channel);
         }
     }

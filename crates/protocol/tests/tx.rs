@@ -103,7 +103,7 @@ fn acks_of_a_transaction_are_not_recovered() {
 }
 
 #[test]
-fn a_queue_that_refuses_fails_the_commit() {
+fn rejected_publish_fails_the_commit() {
     check(
         "
         C1: queue.declare queue=q arguments={x-max-length=I:1, x-overflow=S:reject-publish}

@@ -3,7 +3,7 @@
 use super::*;
 use leveret_engine::ChannelKey;
 
-fn settled(first_tag: u64, n: u32, outcome: ConfirmOutcome) -> Confirm {
+fn confirm(first_tag: u64, n: u32, outcome: ConfirmOutcome) -> Confirm {
     Confirm { channel: ChannelKey::default(), first_tag, n, outcome }
 }
 
@@ -29,9 +29,9 @@ fn published(targets: &[usize]) -> ConfirmTracker {
 }
 
 #[test]
-fn what_is_confirmed_together_is_one_ack() {
+fn consecutive_confirms_are_merged_into_one_ack() {
     let mut confirms = published(&[1; 1000]);
-    assert_eq!(confirms.apply(&settled(1, 1000, ConfirmOutcome::Accepted), |_, _| ()), 1000);
+    assert_eq!(confirms.apply(&confirm(1, 1000, ConfirmOutcome::Accepted), |_, _| ()), 1000);
     assert_eq!(flush(&mut confirms), "a1000*");
     assert_eq!(confirms.outstanding(), 0);
 }
@@ -39,7 +39,7 @@ fn what_is_confirmed_together_is_one_ack() {
 #[test]
 fn a_single_confirm_is_not_multiple() {
     let mut confirms = published(&[1]);
-    confirms.apply(&settled(1, 1, ConfirmOutcome::Accepted), |_, _| ());
+    confirms.apply(&confirm(1, 1, ConfirmOutcome::Accepted), |_, _| ());
     assert_eq!(flush(&mut confirms), "a1");
 }
 
@@ -52,58 +52,58 @@ fn unroutable_messages_are_confirmed_at_once() {
 #[test]
 fn multiple_never_covers_an_outstanding_tag() {
     let mut confirms = published(&[1; 5]);
-    confirms.apply(&settled(1, 1, ConfirmOutcome::Accepted), |_, _| ());
-    confirms.apply(&settled(3, 1, ConfirmOutcome::Accepted), |_, _| ());
-    confirms.apply(&settled(5, 1, ConfirmOutcome::Accepted), |_, _| ());
+    confirms.apply(&confirm(1, 1, ConfirmOutcome::Accepted), |_, _| ());
+    confirms.apply(&confirm(3, 1, ConfirmOutcome::Accepted), |_, _| ());
+    confirms.apply(&confirm(5, 1, ConfirmOutcome::Accepted), |_, _| ());
     assert_eq!(flush(&mut confirms), "a1 a3 a5");
-    confirms.apply(&settled(2, 3, ConfirmOutcome::Accepted), |_, _| ());
+    confirms.apply(&confirm(2, 3, ConfirmOutcome::Accepted), |_, _| ());
     assert_eq!(flush(&mut confirms), "a4*");
 }
 
 #[test]
 fn acks_go_before_nacks_and_do_not_cover_them() {
     let mut confirms = published(&[1; 5]);
-    confirms.apply(&settled(3, 1, ConfirmOutcome::Rejected), |_, _| ());
-    confirms.apply(&settled(4, 2, ConfirmOutcome::Accepted), |_, _| ());
-    confirms.apply(&settled(1, 2, ConfirmOutcome::Accepted), |_, _| ());
+    confirms.apply(&confirm(3, 1, ConfirmOutcome::Rejected), |_, _| ());
+    confirms.apply(&confirm(4, 2, ConfirmOutcome::Accepted), |_, _| ());
+    confirms.apply(&confirm(1, 2, ConfirmOutcome::Accepted), |_, _| ());
     assert_eq!(flush(&mut confirms), "a2* a4 a5 n3");
 }
 
 #[test]
 fn several_queues_must_all_answer() {
     let mut confirms = published(&[1, 2, 2, 1]);
-    confirms.apply(&settled(1, 4, ConfirmOutcome::Accepted), |_, _| ());
+    confirms.apply(&confirm(1, 4, ConfirmOutcome::Accepted), |_, _| ());
     assert_eq!(confirms.outstanding(), 2);
     assert_eq!(flush(&mut confirms), "a1 a4");
-    confirms.apply(&settled(2, 2, ConfirmOutcome::Accepted), |_, _| ());
+    confirms.apply(&confirm(2, 2, ConfirmOutcome::Accepted), |_, _| ());
     assert_eq!(flush(&mut confirms), "a3*");
 }
 
 #[test]
-fn one_queue_that_refuses_is_enough_for_a_nack() {
+fn one_rejecting_queue_causes_a_nack() {
     let mut confirms = published(&[3, 1]);
-    confirms.apply(&settled(1, 1, ConfirmOutcome::Accepted), |_, _| ());
-    confirms.apply(&settled(1, 1, ConfirmOutcome::Rejected), |_, _| ());
+    confirms.apply(&confirm(1, 1, ConfirmOutcome::Accepted), |_, _| ());
+    confirms.apply(&confirm(1, 1, ConfirmOutcome::Rejected), |_, _| ());
     assert_eq!(flush(&mut confirms), "n1");
-    confirms.apply(&settled(1, 1, ConfirmOutcome::Accepted), |_, _| ());
+    confirms.apply(&confirm(1, 1, ConfirmOutcome::Accepted), |_, _| ());
     assert_eq!(flush(&mut confirms), "");
-    confirms.apply(&settled(2, 1, ConfirmOutcome::Accepted), |_, _| ());
+    confirms.apply(&confirm(2, 1, ConfirmOutcome::Accepted), |_, _| ());
     assert_eq!(flush(&mut confirms), "a2");
 }
 
 #[test]
-fn confirms_are_told_by_exchange() {
+fn confirms_are_counted_by_exchange() {
     let mut confirms = ConfirmTracker::default();
     for (exchange, targets) in [(0, 1), (0, 1), (1, 1), (1, 2), (0, 1)] {
         confirms.register(exchange, targets);
     }
-    let mut told = [0; 2];
+    let mut counts = [0; 2];
     let mut settle = |first, n, outcome| {
-        let settled = settled(first, n, outcome);
-        confirms.apply(&settled, |exchange, n| told[usize::from(exchange)] += n);
+        let confirm = confirm(first, n, outcome);
+        confirms.apply(&confirm, |exchange, n| counts[usize::from(exchange)] += n);
     };
     settle(1, 4, ConfirmOutcome::Accepted);
     settle(4, 1, ConfirmOutcome::Accepted);
     settle(5, 1, ConfirmOutcome::Rejected);
-    assert_eq!(told, [2, 2]);
+    assert_eq!(counts, [2, 2]);
 }

@@ -5,13 +5,13 @@ use std::fmt::Write as _;
 use leveret_codec::SHORT_STRING_MAX;
 
 /// RabbitMQ shows at most this many octets of a strange frame.
-const SHOWN: usize = 16;
+const SHOWN_MAX: usize = 16;
 
 /// `all octets = <<...>>`, or the first 16 of them.
 #[must_use]
 pub fn format_octets(payload: &[u8]) -> String {
-    match payload.get(..SHOWN) {
-        Some(first) if payload.len() > SHOWN => {
+    match payload.get(..SHOWN_MAX) {
+        Some(first) if payload.len() > SHOWN_MAX => {
             format!("first 16 octets = {}", format_binary(first))
         }
         _ => format!("all octets = {}", format_binary(payload)),

@@ -281,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expirations_are_read_as_erlang_reads_integers() {
+    fn expiration_is_parsed_like_an_erlang_integer() {
         for (text, result) in [
             ("0", Ok(0)),
             ("007", Ok(7)),

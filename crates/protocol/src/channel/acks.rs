@@ -20,7 +20,7 @@ impl Channel {
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         if let Some(transaction) = &self.transaction {
-            transaction.check_acks()?;
+            transaction.check_settle_limit()?;
         }
         let unknown = || ErrorReply::unknown_delivery_tag(tag);
         if !multiple {
@@ -47,7 +47,7 @@ impl Channel {
         if how == Settlement::Ack {
             runs.sort_by_key(|run| run.value.consumer);
         } else {
-            sort_by_names(&mut runs, context);
+            sort_by_queue_and_tag(&mut runs, context);
         }
         for run in runs.drain(..) {
             self.settle_run(run, how, context);
@@ -80,7 +80,7 @@ impl Channel {
         let mut runs = Vec::new();
         self.unacked.take_all(|run| runs.push(run));
         match how {
-            Settlement::Requeue => sort_by_names(&mut runs, context),
+            Settlement::Requeue => sort_by_queue_and_tag(&mut runs, context),
             // The channel closes, and its consumers are gone.
             _ => runs.sort_by_key(|run| run.value.consumer),
         }
@@ -119,7 +119,7 @@ impl Channel {
 /// Puts what is rejected or returned together in the order in which its queues hear of it: by the name of the queue, then
 /// what basic.get gave, then by consumer tag.
 // rabbitmq: seen with 4.3 and 3.10
-fn sort_by_names<B: Broker>(runs: &mut [Run<Delivered>], context: &Context<'_, B>) {
+fn sort_by_queue_and_tag<B: Broker>(runs: &mut [Run<Delivered>], context: &Context<'_, B>) {
     let source = |run: &Run<Delivered>| (run.value.queue, run.value.consumer);
     let Some(first) = runs.first().map(source) else { return };
     if runs.iter().all(|run| source(run) == first) {

@@ -6,7 +6,7 @@ use leveret_engine::{HandOver, Settlement};
 use leveret_frontend::{Answer, Broker, Call};
 
 use crate::channel::content::Content;
-use crate::channel::{Channel, State, Waiting};
+use crate::channel::{Channel, PendingCall, State};
 use crate::connection::shared::Context;
 use crate::error::ChannelError;
 
@@ -14,7 +14,7 @@ impl Channel {
     /// The client closes. close-ok follows when every queue has let the consumers go.
     // rabbitmq: channel.close
     pub(crate) fn close_by_client<B: Broker>(&mut self, context: &mut Context<'_, B>) {
-        self.tell_confirms(context);
+        self.flush_confirms_before_close(context);
         self.release(context);
         self.state = State::ClosedByClient;
         self.finish_close(context);
@@ -27,7 +27,7 @@ impl Channel {
         error: &ChannelError,
         context: &mut Context<'_, B>,
     ) {
-        self.tell_confirms(context);
+        self.flush_confirms_before_close(context);
         let reply = error.reply();
         let (class_id, method_id) = self.method;
         let close = channel::Close {
@@ -56,9 +56,9 @@ impl Channel {
     /// this channel.
     pub(crate) fn release<B: Broker>(&mut self, context: &mut Context<'_, B>) {
         // A channel that was refused was never counted in; one that is still asked for will be.
-        let counted = self.state == State::Open || matches!(self.waiting, Some(Waiting::Open));
-        context.shared.held_bytes -= std::mem::take(&mut self.held_bytes);
-        self.held = crate::channel::held::Held::default();
+        let counted = self.state == State::Open || matches!(self.waiting, Some(PendingCall::Open));
+        context.shared.buffered_bytes -= std::mem::take(&mut self.buffered_bytes);
+        self.buffered = crate::channel::buffered_frames::BufferedFrames::default();
         self.content = Content::Method;
         self.close_replies(context);
         self.abandon_call(context);
@@ -88,13 +88,13 @@ impl Channel {
     /// A call that is unanswered: what its answer will bring is not wanted any more.
     fn abandon_call<B: Broker>(&mut self, context: &mut Context<'_, B>) {
         match self.waiting.take() {
-            Some(Waiting::Consume { consumer, .. }) => {
+            Some(PendingCall::Consume { consumer, .. }) => {
                 // What has come for it goes back: nobody would settle it.
                 let (queue, hand_over) = (consumer.queue, HandOver::WhenSettled);
                 let call = Call::Cancel { queue, consumer: consumer.id, hand_over };
                 self.cancel_call(call, context);
             }
-            Some(Waiting::Cancel { consumer, .. }) => {
+            Some(PendingCall::Cancel { consumer, .. }) => {
                 if let Some(consumer) = context.shared.consumers.remove(&consumer) {
                     // Not to wait for its last messages any more.
                     let (queue, hand_over) = (consumer.queue, HandOver::WhenSettled);
@@ -102,7 +102,7 @@ impl Channel {
                     self.cancel_call(call, context);
                 }
             }
-            Some(Waiting::Get { queue, no_ack: false }) => {
+            Some(PendingCall::Get { queue, no_ack: false }) => {
                 context.shared.client.abandon_get(self.key, queue);
             }
             _ => {}
@@ -123,7 +123,7 @@ impl Channel {
     }
 
     /// An answer for a channel that is closed.
-    pub(crate) fn answered_late<B: Broker>(
+    pub(crate) fn on_answer_after_close<B: Broker>(
         &mut self,
         answer: &Answer,
         context: &mut Context<'_, B>,

@@ -29,16 +29,16 @@ impl Channel {
     }
 
     /// A queue has answered for publishes.
-    pub(crate) fn settled<B: Broker>(
+    pub(crate) fn on_confirm<B: Broker>(
         &mut self,
-        settled: &Confirm,
+        response: &Confirm,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         if let Some(transaction) = &mut self.transaction {
-            let finished = transaction.settled(settled);
-            return if finished { self.commit_settled(context) } else { Ok(()) };
+            let finished = transaction.on_confirm(response);
+            return if finished { self.finish_commit(context) } else { Ok(()) };
         }
-        self.publisher.on_confirm(settled, &mut context.shared.client, &mut self.stats);
+        self.publisher.on_confirm(response, &mut context.shared.client, &mut self.stats);
         self.mark_confirms(context);
         Ok(())
     }
@@ -67,7 +67,7 @@ impl Channel {
     }
 
     /// The same before the channel closes.
-    pub(super) fn tell_confirms<B>(&mut self, context: &mut Context<'_, B>) {
+    pub(super) fn flush_confirms_before_close<B>(&mut self, context: &mut Context<'_, B>) {
         if self.dirty {
             self.flush_confirms(context.shared, context.out);
         }

@@ -10,9 +10,9 @@ use leveret_engine::{
 };
 use leveret_frontend::{Broker, Call};
 
-use crate::channel::deliver::Got;
+use crate::channel::deliver::GetResult;
 use crate::channel::reply_to::REPLY_QUEUE;
-use crate::channel::{Channel, Waiting};
+use crate::channel::{Channel, PendingCall};
 use crate::connection::shared::Context;
 use crate::error::{ChannelError, ConnectionError, Fault};
 use crate::limits::CONSUMER_TIMEOUT_TICK_MS;
@@ -62,8 +62,8 @@ impl Channel {
         self.stats.evict_deleted_queues(context.broker);
         let consumer = self.new_consumer(method, &queue, context);
         let spec = self.consumer_spec(&consumer, read, &queue, context)?;
-        let waiting = Waiting::Consume { consumer: Box::new(consumer), nowait: method.nowait };
-        self.ask(Call::Consume { queue: queue.id, spec }, waiting, context)
+        let waiting = PendingCall::Consume { consumer: Box::new(consumer), nowait: method.nowait };
+        self.call(Call::Consume { queue: queue.id, spec }, waiting, context)
     }
 
     /// What queues of some types do not do.
@@ -143,7 +143,7 @@ impl Channel {
     }
 
     /// The queue has taken the consumer.
-    pub(super) fn consuming<B: Broker>(
+    pub(super) fn on_consume_accepted<B: Broker>(
         &mut self,
         consumer: Consumer,
         nowait: bool,
@@ -179,12 +179,12 @@ impl Channel {
         };
         let Some(consumer) = context.shared.consumers.get(&id) else { return Ok(()) };
         let (queue, hand_over) = (consumer.queue, HandOver::AtOnce);
-        let waiting = Waiting::Cancel { consumer: id, nowait: method.nowait };
-        self.ask(Call::Cancel { queue, consumer: id, hand_over }, waiting, context)
+        let waiting = PendingCall::Cancel { consumer: id, nowait: method.nowait };
+        self.call(Call::Cancel { queue, consumer: id, hand_over }, waiting, context)
     }
 
     /// The last messages for a consumer, and for others what came before them; then cancel-ok.
-    pub(super) fn cancelled<B: Broker>(
+    pub(super) fn on_cancel_completed<B: Broker>(
         &mut self,
         id: ConsumerId,
         last: &[Delivery],
@@ -216,14 +216,14 @@ impl Channel {
 
     /// The queue is gone: its consumer is told if its client wants to know.
     // rabbitmq: consumer cancel notification
-    pub(crate) fn cancelled_by_queue<B: Broker>(
+    pub(crate) fn on_consumer_cancelled<B: Broker>(
         &mut self,
         id: ConsumerId,
         context: &mut Context<'_, B>,
     ) {
         if self.is_waiting() {
             // rabbitmq: a channel that waits for an answer takes notice of nothing else
-            self.gone_meanwhile.push(id);
+            self.deferred_cancels.push(id);
             return;
         }
         let Some(consumer) = context.shared.consumers.remove(&id) else { return };
@@ -235,9 +235,9 @@ impl Channel {
     }
 
     /// Tells the client what has become of its consumers while it waited for an answer.
-    pub(super) fn tell_gone<B: Broker>(&mut self, context: &mut Context<'_, B>) {
-        for id in std::mem::take(&mut self.gone_meanwhile) {
-            self.cancelled_by_queue(id, context);
+    pub(super) fn send_deferred_cancels<B: Broker>(&mut self, context: &mut Context<'_, B>) {
+        for id in std::mem::take(&mut self.deferred_cancels) {
+            self.on_consumer_cancelled(id, context);
         }
     }
 
@@ -251,11 +251,11 @@ impl Channel {
         let queue = context.access(&context.broker.topology()).queue_for_get(&name)?;
         self.stats.evict_deleted_queues(context.broker);
         let (queue, no_ack) = (queue.id, method.no_ack);
-        self.ask(Call::Get { queue, no_ack }, Waiting::Get { queue, no_ack }, context)
+        self.call(Call::Get { queue, no_ack }, PendingCall::Get { queue, no_ack }, context)
     }
 
     /// basic.get-ok or basic.get-empty.
-    pub(super) fn got<B: Broker>(
+    pub(super) fn on_get_result<B: Broker>(
         &mut self,
         queue: QueueId,
         no_ack: bool,
@@ -264,12 +264,16 @@ impl Channel {
     ) {
         let delivery = found.map(|(delivery, _)| delivery);
         self.stats.record_get(&mut context.shared.client, queue, delivery, no_ack);
-        let Some((delivery, left)) = found else {
+        let Some((delivery, remaining)) = found else {
             let empty = basic::AMQPMethod::GetEmpty(basic::GetEmpty {});
             self.reply(AMQPClass::Basic(empty), context);
             return;
         };
-        self.put_got(&Got { queue, delivery, left: *left, no_ack }, context.shared, context.out);
+        self.put_get_result(
+            &GetResult { queue, delivery, remaining: *remaining, no_ack },
+            context.shared,
+            context.out,
+        );
         context.shared.client.tap_if_watched(self.key.number, queue, delivery, context.broker);
     }
 }

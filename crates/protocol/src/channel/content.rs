@@ -13,14 +13,14 @@ pub(crate) enum Content {
     #[default]
     Method,
     /// The content header of this publish.
-    Header(Pieces),
+    Header(PartialMessage),
     /// This many more bytes of its body.
-    Body(Pieces, u64),
+    Body(PartialMessage, u64),
 }
 
 /// The parts of a publish that have come, owned.
 #[derive(Debug, Default)]
-pub(crate) struct Pieces {
+pub(crate) struct PartialMessage {
     /// Exchange and routing key with their length bytes.
     pub(crate) address: Vec<u8>,
     pub(crate) mandatory: bool,
@@ -29,7 +29,7 @@ pub(crate) struct Pieces {
     pub(crate) body: BytesMut,
 }
 
-impl Pieces {
+impl PartialMessage {
     pub(crate) fn new(publish: &Publish<'_>) -> Self {
         Self {
             address: publish.address.to_vec(),
@@ -61,7 +61,7 @@ pub(crate) fn expect_header<'a>(
     Ok(header)
 }
 
-impl Pieces {
+impl PartialMessage {
     /// Notes the header; the body follows.
     pub(crate) fn add_header(&mut self, header: &ContentHeader<'_>) {
         // Room for the body is made as it comes: an announcement alone must cost nothing.

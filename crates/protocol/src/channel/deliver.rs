@@ -11,12 +11,12 @@ use leveret_engine::{
 };
 use leveret_frontend::{Delivered, MessageCounters, Output, Run};
 
-use crate::channel::stream_offset::WithOffset;
+use crate::channel::stream_offset::OffsetProperties;
 use crate::channel::{Channel, Consumer};
 use crate::connection::shared::Shared;
 
 /// Where a delivery goes on the wire.
-struct Line<'a> {
+struct DeliveryTarget<'a> {
     channel: u16,
     frame_max: u32,
     consumer_tag: &'a [u8],
@@ -35,8 +35,8 @@ impl Channel {
     ) -> MessageCounters {
         let first_tag = self.next_delivery_tag;
         let consumer_tag = consumer.tag.as_bytes();
-        let line = Line { channel: self.key.number, frame_max, consumer_tag };
-        let mut counted = self.put_records(&line, delivery, out);
+        let target = DeliveryTarget { channel: self.key.number, frame_max, consumer_tag };
+        let mut counted = self.put_records(&target, delivery, out);
         if consumer.no_ack {
             counted.deliver_no_ack = u64::from(delivery.n);
         } else {
@@ -61,29 +61,29 @@ impl Channel {
 
     fn put_records(
         &mut self,
-        line: &Line<'_>,
+        target: &DeliveryTarget<'_>,
         delivery: &Delivery,
         out: &mut Output,
     ) -> MessageCounters {
         if delivery.returns != ReturnCounts::default() {
-            return self.put_returned(line, delivery, out);
+            return self.put_with_return_counts(target, delivery, out);
         }
         if delivery.from_stream {
-            return self.put_offsets(line, delivery, out);
+            return self.put_with_stream_offsets(target, delivery, out);
         }
         let mut counted = MessageCounters::default();
-        let mut alike = Alike::default();
+        let mut cache = FrameCache::default();
         for at in delivery.first..delivery.first + delivery.n {
             let record = delivery.block.record(at);
             let redelivered = delivery.redelivered || record.redelivered();
             counted.redeliver += u64::from(redelivered);
             counted.deliver_bytes += record.body_len() as u64;
             let tag = self.next_delivery_tag;
-            let put = alike
-                .frames(line, &record, record.properties())
+            let put = cache
+                .frames(target, &record, record.properties())
                 .is_some_and(|(frames, body)| frames.put(out.buf(), tag, redelivered, body));
             if !put {
-                put_record(line, tag, redelivered, &record, record.properties(), out);
+                put_record(target, tag, redelivered, &record, record.properties(), out);
             }
             self.next_delivery_tag += 1;
         }
@@ -91,9 +91,9 @@ impl Channel {
     }
 
     /// Messages that say how often they came back.
-    fn put_returned(
+    fn put_with_return_counts(
         &mut self,
-        line: &Line<'_>,
+        target: &DeliveryTarget<'_>,
         delivery: &Delivery,
         out: &mut Output,
     ) -> MessageCounters {
@@ -104,33 +104,33 @@ impl Channel {
             counted.redeliver += u64::from(redelivered);
             counted.deliver_bytes += record.body_len() as u64;
             let properties = with_returns(record.properties(), delivery.returns);
-            put_record(line, self.next_delivery_tag, redelivered, &record, &properties, out);
+            put_record(target, self.next_delivery_tag, redelivered, &record, &properties, out);
             self.next_delivery_tag += 1;
         }
         counted
     }
 
     /// Messages of a stream, which say where they are in it.
-    fn put_offsets(
+    fn put_with_stream_offsets(
         &mut self,
-        line: &Line<'_>,
+        target: &DeliveryTarget<'_>,
         delivery: &Delivery,
         out: &mut Output,
     ) -> MessageCounters {
         let mut counted = MessageCounters::default();
-        let (mut alike, mut with_offset) = (Alike::default(), WithOffset::default());
+        let (mut cache, mut with_offset) = (FrameCache::default(), OffsetProperties::default());
         let offsets = delivery.first_seq.index()..;
         for (at, offset) in (delivery.first..delivery.first + delivery.n).zip(offsets) {
             let record = delivery.block.record(at);
             counted.deliver_bytes += record.body_len() as u64;
             let tag = self.next_delivery_tag;
             let properties = with_offset.put(record.properties(), offset);
-            let put = alike.frames(line, &record, properties).is_some_and(|(frames, body)| {
+            let put = cache.frames(target, &record, properties).is_some_and(|(frames, body)| {
                 frames.set_properties(properties);
                 frames.put(out.buf(), tag, false, body)
             });
             if !put {
-                put_record(line, tag, false, &record, properties, out);
+                put_record(target, tag, false, &record, properties, out);
             }
             self.next_delivery_tag += 1;
         }
@@ -142,10 +142,11 @@ impl Channel {
     pub(crate) fn deliver_replies(&mut self, block: &Block, shared: &mut Shared, out: &mut Output) {
         let Some(reply) = &self.reply else { return };
         let (number, frame_max) = (self.key.number, shared.frame_max);
-        let line = Line { channel: number, frame_max, consumer_tag: reply.tag.as_bytes() };
+        let target =
+            DeliveryTarget { channel: number, frame_max, consumer_tag: reply.tag.as_bytes() };
         for at in 0..block.len() {
             let record = block.record(at);
-            put_record(&line, self.next_delivery_tag, false, &record, record.properties(), out);
+            put_record(&target, self.next_delivery_tag, false, &record, record.properties(), out);
             self.next_delivery_tag += 1;
         }
         let n = u64::from(block.len());
@@ -154,18 +155,24 @@ impl Channel {
     }
 
     /// basic.get-ok with its content.
-    pub(crate) fn put_got(&mut self, got: &Got<'_>, shared: &Shared, out: &mut Output) {
-        let record = got.delivery.block.record(got.delivery.first);
-        let redelivered = got.delivery.redelivered || record.redelivered();
+    pub(crate) fn put_get_result(
+        &mut self,
+        result: &GetResult<'_>,
+        shared: &Shared,
+        out: &mut Output,
+    ) {
+        let record = result.delivery.block.record(result.delivery.first);
+        let redelivered = result.delivery.redelivered || record.redelivered();
         let (number, tag) = (self.key.number, self.next_delivery_tag);
         self.next_delivery_tag += 1;
-        let left = u32::try_from(got.left).unwrap_or(u32::MAX);
-        put_get_ok(out.buf(), number, tag, redelivered, record.address(), left);
-        let properties = with_returns(record.properties(), got.delivery.returns);
+        let remaining = u32::try_from(result.remaining).unwrap_or(u32::MAX);
+        put_get_ok(out.buf(), number, tag, redelivered, record.address(), remaining);
+        let properties = with_returns(record.properties(), result.delivery.returns);
         put_content(number, shared.frame_max, &properties, record.body(), out);
-        if !got.no_ack {
-            let (seq, minute) = (got.delivery.first_seq, shared.minute());
-            let value = Delivered { queue: got.queue, consumer: None, seq, minute, minutes_max: 0 };
+        if !result.no_ack {
+            let (seq, minute) = (result.delivery.first_seq, shared.minute());
+            let value =
+                Delivered { queue: result.queue, consumer: None, seq, minute, minutes_max: 0 };
             self.unacked.push(Run { first: tag, n: 1, value });
         }
     }
@@ -173,30 +180,30 @@ impl Channel {
 
 /// Messages in a row that differ in tag and body only: what they share is encoded once.
 #[derive(Default)]
-struct Alike<'b> {
+struct FrameCache<'b> {
     /// The message before.
-    before: Option<Record<'b>>,
+    previous: Option<Record<'b>>,
     /// Frames for these, once a second message had the same.
     frames: Option<DeliveryFrames>,
 }
 
-impl<'b> Alike<'b> {
+impl<'b> FrameCache<'b> {
     /// Frames for a message and its body, if it is like the one before and small. `properties` are those that the client
     /// is shown: the message's own, and whatever follows from them.
     #[inline]
     fn frames(
         &mut self,
-        line: &Line<'_>,
+        target: &DeliveryTarget<'_>,
         record: &Record<'b>,
         properties: &[u8],
     ) -> Option<(&mut DeliveryFrames, &'b [u8])> {
-        if !self.before.is_some_and(|before| record.has_same_metadata(&before)) {
-            *self = Self { before: Some(*record), frames: None };
+        if !self.previous.is_some_and(|previous| record.has_same_metadata(&previous)) {
+            *self = Self { previous: Some(*record), frames: None };
             return None;
         }
         let Body::Inline(body) = record.body() else { return None };
         let frames = self.frames.get_or_insert_with(|| {
-            let Line { channel, frame_max, consumer_tag } = *line;
+            let DeliveryTarget { channel, frame_max, consumer_tag } = *target;
             DeliveryFrames::new(channel, consumer_tag, record.address(), properties, frame_max)
         });
         Some((frames, body))
@@ -204,17 +211,17 @@ impl<'b> Alike<'b> {
 }
 
 /// A message that basic.get found.
-pub(crate) struct Got<'a> {
+pub(crate) struct GetResult<'a> {
     pub(crate) queue: QueueId,
     pub(crate) delivery: &'a Delivery,
     /// Ready messages behind it.
-    pub(crate) left: u64,
+    pub(crate) remaining: u64,
     pub(crate) no_ack: bool,
 }
 
 #[inline]
 fn put_record(
-    line: &Line<'_>,
+    target: &DeliveryTarget<'_>,
     tag: u64,
     redelivered: bool,
     record: &Record<'_>,
@@ -225,19 +232,19 @@ fn put_record(
     match record.body() {
         Body::Inline(body) => put_delivery(
             out.buf(),
-            line.channel,
-            line.consumer_tag,
+            target.channel,
+            target.consumer_tag,
             tag,
             redelivered,
             address,
             properties,
-            line.frame_max,
+            target.frame_max,
             body,
         ),
         Body::Shared(body) => {
-            put_deliver(out.buf(), line.channel, line.consumer_tag, tag, redelivered, address);
-            put_content_header(out.buf(), line.channel, body.len() as u64, properties);
-            put_shared_body(line.channel, line.frame_max, body, out);
+            put_deliver(out.buf(), target.channel, target.consumer_tag, tag, redelivered, address);
+            put_content_header(out.buf(), target.channel, body.len() as u64, properties);
+            put_shared_body(target.channel, target.frame_max, body, out);
         }
     }
 }

@@ -11,18 +11,18 @@ use leveret_engine::{
 };
 use leveret_frontend::{Broker, Call};
 
-use crate::channel::{Channel, Waiting};
+use crate::channel::{Channel, PendingCall};
 use crate::connection::shared::Context;
 use crate::error::Fault;
 
 /// Which way a binding method goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Binding {
+pub(crate) enum BindAction {
     Add,
     Remove,
 }
 
-fn done(method: exchange::AMQPMethod) -> AMQPClass {
+fn exchange_reply(method: exchange::AMQPMethod) -> AMQPClass {
     AMQPClass::Exchange(method)
 }
 
@@ -34,7 +34,7 @@ impl Channel {
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         let name = names::strip(method.exchange.as_str()).into_owned();
-        let reply = done(exchange::AMQPMethod::DeclareOk(exchange::DeclareOk {}));
+        let reply = exchange_reply(exchange::AMQPMethod::DeclareOk(exchange::DeclareOk {}));
         if method.passive {
             self.check_exchange_exists(&name, context)?;
             self.reply_unless(method.nowait, reply, context);
@@ -68,7 +68,7 @@ impl Channel {
         name: &str,
         context: &Context<'_, B>,
     ) -> Result<(), BrokerError> {
-        not_default(name)?;
+        check_not_default(name)?;
         let topology = context.broker.topology();
         let access = context.access(&topology);
         let missing = || BrokerError::NotFound(ResourceName::exchange(access.vhost_name(), name));
@@ -82,7 +82,7 @@ impl Channel {
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         let name = names::strip(method.exchange.as_str()).into_owned();
-        not_default(&name)?;
+        check_not_default(&name)?;
         if names::is_reserved(&name) {
             let exchange = ResourceName::exchange(&context.shared.client.vhost, &*name);
             return Err(BrokerError::SystemExchange(exchange).into());
@@ -93,7 +93,7 @@ impl Channel {
             name: Arc::from(name),
             if_unused: method.if_unused,
         };
-        let reply = done(exchange::AMQPMethod::DeleteOk(exchange::DeleteOk {}));
+        let reply = exchange_reply(exchange::AMQPMethod::DeleteOk(exchange::DeleteOk {}));
         self.command(command, method.nowait, reply, context)
     }
 
@@ -109,8 +109,8 @@ impl Channel {
             key: Arc::from(method.routing_key.as_str().as_bytes()),
             arguments: Table::from(method.arguments.clone()),
         };
-        let reply = done(exchange::AMQPMethod::BindOk(exchange::BindOk {}));
-        self.bind(spec, Binding::Add, method.nowait, reply, context)
+        let reply = exchange_reply(exchange::AMQPMethod::BindOk(exchange::BindOk {}));
+        self.bind(spec, BindAction::Add, method.nowait, reply, context)
     }
 
     pub(crate) fn exchange_unbind<B: Broker>(
@@ -125,8 +125,8 @@ impl Channel {
             key: Arc::from(method.routing_key.as_str().as_bytes()),
             arguments: Table::from(method.arguments.clone()),
         };
-        let reply = done(exchange::AMQPMethod::UnbindOk(exchange::UnbindOk {}));
-        self.bind(spec, Binding::Remove, method.nowait, reply, context)
+        let reply = exchange_reply(exchange::AMQPMethod::UnbindOk(exchange::UnbindOk {}));
+        self.bind(spec, BindAction::Remove, method.nowait, reply, context)
     }
 
     /// The checks that all four binding methods share, then the command.
@@ -134,18 +134,18 @@ impl Channel {
     pub(super) fn bind<B: Broker>(
         &mut self,
         spec: BindingSpec,
-        way: Binding,
+        action: BindAction,
         nowait: bool,
         reply: AMQPClass,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        if self.check_binding(&spec, way, context)? {
+        if self.check_binding(&spec, action, context)? {
             self.reply_unless(nowait, reply, context);
             return Ok(());
         }
-        let command = match way {
-            Binding::Add => Command::Bind(spec),
-            Binding::Remove => Command::Unbind(spec),
+        let command = match action {
+            BindAction::Add => Command::Bind(spec),
+            BindAction::Remove => Command::Unbind(spec),
         };
         self.command(command, nowait, reply, context)
     }
@@ -154,18 +154,18 @@ impl Channel {
     fn check_binding<B: Broker>(
         &self,
         spec: &BindingSpec,
-        way: Binding,
+        action: BindAction,
         context: &Context<'_, B>,
     ) -> Result<bool, BrokerError> {
         let topology = context.broker.topology();
         let access = context.access(&topology);
         topology.authorise_bind(access.user()?, spec)?;
-        let exists = match way {
-            Binding::Add => topology.examine_bind(spec)? && topology.has_durable_ends(spec),
-            Binding::Remove => false,
+        let exists = match action {
+            BindAction::Add => topology.examine_bind(spec)? && topology.has_durable_ends(spec),
+            BindAction::Remove => false,
         };
         // What is not bound is no matter of the queue's owner.
-        if way == Binding::Remove && !topology.is_bound(spec) {
+        if action == BindAction::Remove && !topology.is_bound(spec) {
             return Ok(false);
         }
         if let Destination::Queue(name) = &spec.destination
@@ -185,7 +185,7 @@ impl Channel {
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         let reply = (!nowait).then(|| Box::new(reply));
-        self.ask(Call::Command(command), Waiting::Applied(reply), context)
+        self.call(Call::Command(command), PendingCall::Applied(reply), context)
     }
 }
 
@@ -193,6 +193,6 @@ fn stripped(name: &str) -> Arc<str> {
     Arc::from(names::strip(name))
 }
 
-fn not_default(name: &str) -> Result<(), BrokerError> {
+fn check_not_default(name: &str) -> Result<(), BrokerError> {
     if name.is_empty() { Err(BrokerError::DefaultExchange) } else { Ok(()) }
 }

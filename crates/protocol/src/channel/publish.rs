@@ -10,7 +10,7 @@ use leveret_frontend::{
     Broker, Message, Output, PlainMessage, PublishContext, PublishHooks, Publisher, Put, Staged,
 };
 
-use crate::channel::content::{Content, Pieces, expect_header};
+use crate::channel::content::{Content, PartialMessage, expect_header};
 use crate::channel::deliver::put_unroutable;
 use crate::channel::reply_to::ReplyConsumer;
 use crate::channel::transaction::Transaction;
@@ -64,7 +64,7 @@ impl Channel {
         let Some((properties, body, used)) =
             whole_content(splitter, self.key.number, rest, body_max)
         else {
-            self.content = Content::Header(Pieces::new(publish));
+            self.content = Content::Header(PartialMessage::new(publish));
             return Ok(0);
         };
         let message = Message {
@@ -93,10 +93,11 @@ impl Channel {
             return 0;
         }
         let body_max = context.shared.config.max_message_size.min(BODY_BY_REFERENCE as u64 - 1);
-        let mut like = Like { method, channel: self.key.number, splitter, body_max, before: None };
+        let mut parser =
+            RunParser { method, channel: self.key.number, splitter, body_max, previous: None };
         let mut used = 0;
         let next = || {
-            let (message, len) = like.next(rest.get(used..).unwrap_or_default())?;
+            let (message, len) = parser.next(rest.get(used..).unwrap_or_default())?;
             used += len;
             Some(message)
         };
@@ -113,42 +114,42 @@ impl Channel {
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         self.method = BASIC_PUBLISH;
-        let (pieces, missing) = match std::mem::take(&mut self.content) {
+        let (partial, missing) = match std::mem::take(&mut self.content) {
             Content::Method => return Ok(()),
-            Content::Header(mut pieces) => {
+            Content::Header(mut partial) => {
                 let header = expect_header(frame, context.shared.config.max_message_size)?;
-                pieces.add_header(&header);
-                (pieces, header.body_size)
+                partial.add_header(&header);
+                (partial, header.body_size)
             }
-            Content::Body(mut pieces, missing) => {
-                let missing = pieces.add_body(frame, missing)?;
-                (pieces, missing)
+            Content::Body(mut partial, missing) => {
+                let missing = partial.add_body(frame, missing)?;
+                (partial, missing)
             }
         };
         if missing > 0 {
-            self.content = Content::Body(pieces, missing);
+            self.content = Content::Body(partial, missing);
             return Ok(());
         }
-        self.publish_pieces(pieces, context)
+        self.publish_assembled(partial, context)
     }
 
-    fn publish_pieces<B: Broker>(
+    fn publish_assembled<B: Broker>(
         &mut self,
-        mut pieces: Pieces,
+        mut partial: PartialMessage,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        let body = pieces.take_body();
+        let body = partial.take_body();
         let message = Message {
-            address: &pieces.address,
-            mandatory: pieces.mandatory,
-            properties: &pieces.properties,
+            address: &partial.address,
+            mandatory: partial.mandatory,
+            properties: &partial.properties,
             body: if body.len() >= BODY_BY_REFERENCE {
                 Body::Shared(&body)
             } else {
                 Body::Inline(&body)
             },
         };
-        self.publish_message(&message, pieces.immediate, context)
+        self.publish_message(&message, partial.immediate, context)
     }
 
     /// A body that came in one frame is copied out of the read buffer once: by the queue if it is
@@ -246,33 +247,33 @@ fn whole_content<'a>(
 }
 
 /// What the messages of a run have in common.
-struct Like<'a> {
+struct RunParser<'a> {
     /// Their method, undecoded.
     method: &'a [u8],
     channel: u16,
     splitter: &'a Splitter,
     body_max: u64,
     /// The bytes of the message before up to its body, and what they said.
-    before: Option<(&'a [u8], PlainMessage<'a>)>,
+    previous: Option<(&'a [u8], PlainMessage<'a>)>,
 }
 
-impl<'a> Like<'a> {
+impl<'a> RunParser<'a> {
     /// The next message of the run and its length, if it is whole and plain. Most differ from the one before in the bytes
     /// of their body only: what was found out of that one is not found out again.
     #[inline]
     fn next(&mut self, rest: &'a [u8]) -> Option<(PlainMessage<'a>, usize)> {
-        if let Some((head, mut before)) = self.before
+        if let Some((head, mut previous)) = self.previous
             && let Some(after) = rest.strip_prefix(head)
-            && let Some((body, [FRAME_END, ..])) = after.split_at_checked(before.body.len())
+            && let Some((body, [FRAME_END, ..])) = after.split_at_checked(previous.body.len())
         {
-            before.body = body;
-            return Some((before, head.len() + body.len() + 1));
+            previous.body = body;
+            return Some((previous, head.len() + body.len() + 1));
         }
         let (properties, body, len) = self.parse(rest)?;
         let plain = PlainMessage::new(properties, body)?;
         // Without a body there is no frame of it, and nothing to tell where its end octet is.
         let head = len.checked_sub(body.len() + 1).filter(|_| !body.is_empty());
-        self.before = head.and_then(|head| Some((rest.get(..head)?, plain)));
+        self.previous = head.and_then(|head| Some((rest.get(..head)?, plain)));
         Some((plain, len))
     }
 

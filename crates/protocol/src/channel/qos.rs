@@ -34,7 +34,7 @@ impl Channel {
                 self.credit_changed = true;
             }
             None if method.global => {
-                self.start_credit(Arc::new(ChannelCredit::new(limit)), context);
+                self.enable_shared_credit(Arc::new(ChannelCredit::new(limit)), context);
                 self.credit_changed = true;
             }
             None => {}
@@ -47,7 +47,7 @@ impl Channel {
     }
 
     /// The first limit for the whole channel holds for the consumers that it has as well.
-    fn start_credit<B: Broker>(
+    fn enable_shared_credit<B: Broker>(
         &mut self,
         credit: Arc<ChannelCredit>,
         context: &mut Context<'_, B>,
@@ -84,7 +84,7 @@ impl Channel {
 
     /// Tells the queues of the channel's consumers that its credit may have room again. Done for
     /// all of them, since only they know whether they were refused.
-    pub(crate) fn spread_credit<B: Broker>(&mut self, context: &mut Context<'_, B>) {
+    pub(crate) fn announce_credit<B: Broker>(&mut self, context: &mut Context<'_, B>) {
         self.credit_changed = false;
         let Some(credit) = &self.credit else { return };
         if let Some(first) = credit.reserved_for() {

@@ -10,8 +10,8 @@ use leveret_engine::{
 };
 use leveret_frontend::{Broker, Call, Counts};
 
-use crate::channel::exchange_methods::Binding;
-use crate::channel::{Channel, Waiting, reply_to};
+use crate::channel::exchange_methods::BindAction;
+use crate::channel::{Channel, PendingCall, reply_to};
 use crate::connection::shared::Context;
 use crate::error::{ChannelError, Fault};
 
@@ -49,8 +49,8 @@ impl Channel {
             let user = context.access(&topology).user()?;
             topology.authorise_queue_declare(user, &declare)?;
         }
-        let waiting = Waiting::DeclareQueue { nowait: method.nowait };
-        self.ask(Call::DeclareQueue(declare), waiting, context)
+        let waiting = PendingCall::DeclareQueue { nowait: method.nowait };
+        self.call(Call::DeclareQueue(declare), waiting, context)
     }
 
     fn declare_reply_queue<B: Broker>(
@@ -77,7 +77,7 @@ impl Channel {
     ) -> Result<(), Fault> {
         let queue = context.access(&context.broker.topology()).usable_queue(name)?;
         let call = Call::Counts { queue: queue.id };
-        self.ask(call, Waiting::Passive { name: queue.name.clone(), nowait }, context)
+        self.call(call, PendingCall::Passive { name: queue.name.clone(), nowait }, context)
     }
 
     /// queue.declare-ok; the queue is the channel's last from now on.
@@ -113,7 +113,7 @@ impl Channel {
             arguments: Table::from(method.arguments.clone()),
         };
         let reply = AMQPClass::Queue(queue::AMQPMethod::BindOk(queue::BindOk {}));
-        self.bind(spec, Binding::Add, method.nowait, reply, context)
+        self.bind(spec, BindAction::Add, method.nowait, reply, context)
     }
 
     pub(crate) fn queue_unbind<B: Broker>(
@@ -131,7 +131,7 @@ impl Channel {
             arguments: Table::from(method.arguments.clone()),
         };
         let reply = AMQPClass::Queue(queue::AMQPMethod::UnbindOk(queue::UnbindOk {}));
-        self.bind(spec, Binding::Remove, false, reply, context)
+        self.bind(spec, BindAction::Remove, false, reply, context)
     }
 
     /// Queue and key of a binding: with both empty the key is the last queue's name too.
@@ -165,8 +165,8 @@ impl Channel {
             let text = format!("queue.purge not supported by stream queues {}", queue.resource());
             return Err(BrokerError::NotImplemented(Arc::from(text)).into());
         }
-        let waiting = Waiting::Purge { nowait: method.nowait };
-        self.ask(Call::Purge { queue: queue.id }, waiting, context)
+        let waiting = PendingCall::Purge { nowait: method.nowait };
+        self.call(Call::Purge { queue: queue.id }, waiting, context)
     }
 
     // rabbitmq: queue.delete
@@ -187,10 +187,11 @@ impl Channel {
             return Ok(());
         };
         queue.check_owner(context.shared.client.id)?;
-        let asked = DeleteConditions { if_unused: method.if_unused, if_empty: method.if_empty };
-        let DeleteConditions { if_unused, if_empty } = queue.check_delete(asked)?;
-        let waiting = Waiting::DeleteQueue { nowait: method.nowait };
-        self.ask(Call::DeleteQueue { queue, if_unused, if_empty }, waiting, context)
+        let conditions =
+            DeleteConditions { if_unused: method.if_unused, if_empty: method.if_empty };
+        let DeleteConditions { if_unused, if_empty } = queue.check_delete(conditions)?;
+        let waiting = PendingCall::DeleteQueue { nowait: method.nowait };
+        self.call(Call::DeleteQueue { queue, if_unused, if_empty }, waiting, context)
     }
 
     /// queue.delete-ok.

@@ -12,13 +12,13 @@ const OFFSET: &str = "x-stream-offset";
 const TRANSIENT: &[u8] = &[1];
 
 /// Bytes of the number, which is at the end of the headers.
-const NUMBER: usize = 8;
+const OFFSET_BYTES: usize = 8;
 
 /// Properties with the header.
 #[derive(Default)]
-pub(crate) struct WithOffset<'b> {
+pub(crate) struct OffsetProperties<'b> {
     /// The properties of the message before, as they are stored.
-    before: Option<&'b [u8]>,
+    previous: Option<&'b [u8]>,
     /// The same with the header.
     bytes: Vec<u8>,
     /// Where the number is in them.
@@ -27,18 +27,18 @@ pub(crate) struct WithOffset<'b> {
     table: Vec<u8>,
 }
 
-impl<'b> WithOffset<'b> {
+impl<'b> OffsetProperties<'b> {
     /// The properties of a message at `offset`.
     pub(crate) fn put(&mut self, properties: &'b [u8], offset: u64) -> &[u8] {
-        if self.before != Some(properties) {
+        if self.previous != Some(properties) {
             if !self.rewrite(properties) {
                 // They were checked when the message was published.
-                self.before = None;
+                self.previous = None;
                 return properties;
             }
-            self.before = Some(properties);
+            self.previous = Some(properties);
         }
-        if let Some(number) = self.bytes.get_mut(self.at..self.at + NUMBER) {
+        if let Some(number) = self.bytes.get_mut(self.at..self.at + OFFSET_BYTES) {
             number.copy_from_slice(&offset.to_be_bytes());
         }
         &self.bytes
@@ -66,7 +66,7 @@ impl<'b> WithOffset<'b> {
         }
         let headers = Properties::new(&self.bytes).headers().unwrap_or_default();
         let end = headers.as_bytes().as_ptr_range().end.addr();
-        self.at = end.saturating_sub(self.bytes.as_ptr().addr() + NUMBER);
+        self.at = end.saturating_sub(self.bytes.as_ptr().addr() + OFFSET_BYTES);
         true
     }
 }
@@ -97,9 +97,9 @@ mod tests {
     }
 
     #[test]
-    fn every_message_has_its_own_offset_whatever_the_one_before_had() {
+    fn each_message_gets_its_own_offset() {
         let (plain, typed) = (vec![0, 0], properties(true, &[("a", 1)]));
-        let mut with = WithOffset::default();
+        let mut with = OffsetProperties::default();
         for (properties, offset) in [(&plain, 7), (&plain, 8), (&typed, 9), (&typed, 10)] {
             let bytes = with.put(properties, offset);
             assert!(Properties::new(bytes).check().is_ok());
@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn publishers_own_header_is_replaced() {
         let sent = properties(false, &[(OFFSET, 99), ("b", 2)]);
-        let mut with = WithOffset::default();
+        let mut with = OffsetProperties::default();
         assert_eq!(read(with.put(&sent, 3)), [("b".to_owned(), 2), (OFFSET.to_owned(), 3)]);
     }
 }

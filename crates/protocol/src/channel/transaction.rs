@@ -23,7 +23,7 @@ pub(crate) struct Transaction {
     /// Full blocks and the one that is being filled.
     blocks: Vec<Block>,
     /// For each record of the blocks, in order.
-    published: Vec<Pending>,
+    published: Vec<StagedMessage>,
     settles: Vec<(Run<Delivered>, Settlement)>,
     bytes: usize,
     /// Set when the limit was passed; the commit fails.
@@ -34,18 +34,18 @@ pub(crate) struct Transaction {
 }
 
 #[derive(Debug, Default)]
-struct Pending {
+struct StagedMessage {
     targets: SmallVec<[QueueId; 2]>,
     mandatory: bool,
     /// Whether it only waits in its exchange: to its publisher it has reached no queue.
-    waits: bool,
+    only_delayed: bool,
     /// The direct reply-to consumer it goes to instead.
     reply: Option<Box<str>>,
     /// Whether it is routed again at the commit.
     is_deferred: bool,
 }
 
-impl Pending {
+impl StagedMessage {
     /// Routes a deferred message again. If its exchange has been deleted, the earlier route stands.
     fn route_again<B: Broker>(
         &mut self,
@@ -54,14 +54,14 @@ impl Pending {
     ) -> Screening {
         route_deferred(stored, record, &mut context.shared.client, context.broker, |routed| {
             self.targets = SmallVec::from_slice(routed.queues());
-            self.waits = routed.is_only_delayed();
+            self.only_delayed = routed.is_only_delayed();
         })
     }
 
     /// Whether the message is to come back: also when its queues were deleted before the commit.
     // rabbitmq: seen with 3.10
-    fn comes_back<B: Broker>(&self, broker: &B) -> bool {
-        if !self.mandatory || self.waits {
+    fn is_returned<B: Broker>(&self, broker: &B) -> bool {
+        if !self.mandatory || self.only_delayed {
             return self.mandatory;
         }
         let topology = broker.topology();
@@ -73,14 +73,16 @@ impl Transaction {
     /// Buffers a routed message until the commit. A refused message makes the commit fail.
     pub(crate) fn stage(&mut self, record: &NewRecord<'_>, staged: Staged<'_>) {
         let pending = match staged {
-            Staged::Routed { targets, mandatory, only_delayed, screening } => Pending {
+            Staged::Routed { targets, mandatory, only_delayed, screening } => StagedMessage {
                 targets: SmallVec::from_slice(targets),
                 mandatory,
-                waits: only_delayed,
+                only_delayed,
                 reply: None,
                 is_deferred: screening.is_deferred,
             },
-            Staged::Reply(token) => Pending { reply: Some(token.into()), ..Pending::default() },
+            Staged::Reply(token) => {
+                StagedMessage { reply: Some(token.into()), ..StagedMessage::default() }
+            }
             Staged::Refused => {
                 self.refused = true;
                 return;
@@ -101,7 +103,7 @@ impl Transaction {
     }
 
     /// Whether another ack may be kept.
-    pub(crate) fn check_acks(&self) -> Result<(), ChannelError> {
+    pub(crate) fn check_settle_limit(&self) -> Result<(), ChannelError> {
         if self.settles.len() >= TRANSACTION_ACKS_MAX {
             return Err(ChannelError::TransactionTooLarge);
         }
@@ -128,14 +130,14 @@ impl Transaction {
     }
 
     /// A queue has answered for publishes of the commit. True when none is left.
-    pub(crate) fn settled(&mut self, settled: &Confirm) -> bool {
-        self.refused |= settled.outcome == ConfirmOutcome::Rejected;
+    pub(crate) fn on_confirm(&mut self, confirm: &Confirm) -> bool {
+        self.refused |= confirm.outcome == ConfirmOutcome::Rejected;
         let Some(confirms) = &mut self.committing else { return false };
-        confirms.apply(settled, |_, _| ());
+        confirms.apply(confirm, |_, _| ());
         confirms.outstanding() == 0
     }
 
-    fn records(&mut self) -> impl Iterator<Item = (Record<'_>, &mut Pending)> {
+    fn records(&mut self) -> impl Iterator<Item = (Record<'_>, &mut StagedMessage)> {
         let records =
             self.blocks.iter().flat_map(|block| (0..block.len()).map(|at| block.record(at)));
         records.zip(&mut self.published)
@@ -173,13 +175,13 @@ impl Channel {
         let mut transaction = std::mem::take(slot);
         let mut confirms = ConfirmTracker::default();
         for (stored, pending) in transaction.records() {
-            let record = copy_of(&stored, context.now);
+            let record = record_at_commit(&stored, context.now);
             let screening = if pending.is_deferred {
                 pending.route_again((&stored, &record), context)
             } else {
                 Screening::default()
             };
-            if pending.comes_back(context.broker) {
+            if pending.is_returned(context.broker) {
                 let (number, frame_max) = (self.key.number, context.shared.frame_max);
                 put_unroutable(number, frame_max, stored.address(), &record, context.out);
             }
@@ -212,7 +214,7 @@ impl Channel {
         if let Some(slot) = &mut self.transaction {
             slot.committing = Some(confirms);
         }
-        self.waiting = Some(crate::channel::Waiting::Commit);
+        self.waiting = Some(crate::channel::PendingCall::Commit);
         Ok(())
     }
 
@@ -223,8 +225,8 @@ impl Channel {
         settles: &mut [(Run<Delivered>, Settlement)],
         context: &mut Context<'_, B>,
     ) {
-        for alike in settles.chunk_by_mut(|(_, one), (_, next)| one == next) {
-            alike.sort_unstable_by_key(|(run, _)| run.first);
+        for group in settles.chunk_by_mut(|(_, one), (_, next)| one == next) {
+            group.sort_unstable_by_key(|(run, _)| run.first);
         }
         for (run, how) in &*settles {
             if *how == Settlement::Ack {
@@ -236,7 +238,7 @@ impl Channel {
     }
 
     /// Every queue of the commit has answered.
-    pub(crate) fn commit_settled<B: Broker>(
+    pub(crate) fn finish_commit<B: Broker>(
         &mut self,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
@@ -248,7 +250,7 @@ impl Channel {
             return Err(ChannelError::PartialTx.into());
         }
         self.commit_ok(context);
-        self.tell_gone(context);
+        self.send_deferred_cancels(context);
         Ok(())
     }
 
@@ -271,7 +273,7 @@ impl Channel {
 
 /// A kept message as it is published now: its time to live begins with the commit.
 // rabbitmq: seen with 4.3 and 3.10
-fn copy_of<'a>(record: &Record<'a>, now: Timestamp) -> NewRecord<'a> {
+fn record_at_commit<'a>(record: &Record<'a>, now: Timestamp) -> NewRecord<'a> {
     NewRecord {
         address: record.whole_address(),
         properties: record.properties(),

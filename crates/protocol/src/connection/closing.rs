@@ -25,14 +25,14 @@ impl Connection {
             Phase::Header | Phase::Starting | Phase::Tuning => {
                 self.silent_close(error.reply().text, now);
             }
-            Phase::Opening | Phase::OpenAsked | Phase::Running | Phase::Leaving => {
+            Phase::Opening | Phase::Admitting | Phase::Running | Phase::ClosingByClient => {
                 self.batch_end(out);
                 self.put_close(&error, method, now, out);
                 self.release_channels(now, broker, out);
             }
-            Phase::Ending { .. } => {
+            Phase::AwaitingClose { .. } => {
                 // Input that cannot be read any more: only the deadline is left.
-                if let Phase::Ending { expects, .. } = &mut self.phase
+                if let Phase::AwaitingClose { expects, .. } = &mut self.phase
                     && error.is_fatal()
                 {
                     *expects = Expects::Nothing;
@@ -65,15 +65,15 @@ impl Connection {
             self.close_deadline(now)
         };
         let expects = if error.is_fatal() { Expects::Nothing } else { Expects::CloseOk };
-        self.end_with(ConnectionEnd::ByServer { code: reply.code, text: reply.text });
-        self.phase = Phase::Ending { until, expects };
+        self.set_end(ConnectionEnd::ByServer { code: reply.code, text: reply.text });
+        self.phase = Phase::AwaitingClose { until, expects };
     }
 
     /// Says nothing and closes the socket after a while.
     pub(crate) fn silent_close(&mut self, reason: String, now: Timestamp) {
-        self.end_with(ConnectionEnd::Handshake(reason));
+        self.set_end(ConnectionEnd::Handshake(reason));
         let until = now.plus(SILENT_CLOSE_MS);
-        self.phase = Phase::Ending { until, expects: Expects::Nothing };
+        self.phase = Phase::AwaitingClose { until, expects: Expects::Nothing };
     }
 
     /// How long the client has to close: one heartbeat, at most half a minute.

@@ -22,32 +22,32 @@ impl Connection {
     ) {
         self.shared.now = now;
         match event {
-            Event::Settled(settled) => {
-                self.on_channel(settled.channel, now, broker, out, |channel, context| {
-                    channel.settled(&settled, context)
+            Event::Settled(confirm) => {
+                self.on_channel(confirm.channel, now, broker, out, |channel, context| {
+                    channel.on_confirm(&confirm, context)
                 })
             }
             Event::Answer { answer: Answer::Noted, .. } => {}
             Event::Answer { channel, answer } if channel.number == 0 => {
-                self.own_answer(answer, now, broker, out);
+                self.on_connection_answer(answer, now, broker, out);
             }
             Event::Answer { channel, answer } => {
                 if !self.shared.client.requeue_abandoned(channel, &answer, broker) {
                     self.on_channel(channel, now, broker, out, |channel, context| {
-                        channel.answered(answer, context)
+                        channel.on_answer(answer, context)
                     });
                 }
             }
             Event::Cancelled { channel, consumer } => {
                 self.on_channel(channel, now, broker, out, |channel, context| {
-                    channel.cancelled_by_queue(consumer, context);
+                    channel.on_consumer_cancelled(consumer, context);
                     Ok(())
                 });
             }
             Event::Reply { .. } if out.len() > UNREAD_REPLIES_BYTES_MAX => {
                 let text =
                     format!("more than {UNREAD_REPLIES_BYTES_MAX} bytes of replies were not read");
-                self.forced(ReplyCode::RESOURCE_ERROR, text, now, broker, out);
+                self.force_close(ReplyCode::RESOURCE_ERROR, text, now, broker, out);
             }
             Event::Reply { channel, block } => {
                 self.on_channel(channel, now, broker, out, |channel, context| {
@@ -57,9 +57,9 @@ impl Connection {
             }
             Event::Alarm(Some(reason)) => self.alarm.raise(reason),
             Event::Alarm(None) => self.alarm_cleared(now, out),
-            Event::Close { code, text } => self.forced(code, text, now, broker, out),
+            Event::Close { code, text } => self.force_close(code, text, now, broker, out),
         }
-        self.settle_turn(now, broker, out);
+        self.finish_turn(now, broker, out);
     }
 
     /// Puts a message into a queue, past every exchange, on an open channel; nothing happens on one that is not open.
@@ -75,7 +75,7 @@ impl Connection {
         self.shared.now = now;
         let Some(key) = self.channels.get_mut(number).map(|channel| channel.key) else { return };
         self.on_channel(key, now, broker, out, |channel, context| channel.put(put, context));
-        self.settle_turn(now, broker, out);
+        self.finish_turn(now, broker, out);
     }
 
     /// Does something with a channel, if it is still the one that was meant, then lets it go on
@@ -99,10 +99,10 @@ impl Connection {
         } else if waited {
             self.replay(key.number, now, broker, out);
         }
-        self.forget_if_gone(key.number);
+        self.remove_if_gone(key.number);
     }
 
-    fn own_answer<B: Broker>(
+    fn on_connection_answer<B: Broker>(
         &mut self,
         answer: Answer,
         now: Timestamp,
@@ -110,15 +110,15 @@ impl Connection {
         out: &mut Output,
     ) {
         match self.phase {
-            Phase::OpenAsked => self.open_answered(answer, now, broker, out),
-            Phase::Leaving => self.left(now, out),
+            Phase::Admitting => self.on_open_answer(answer, now, broker, out),
+            Phase::ClosingByClient => self.send_close_ok(now, out),
             _ => {}
         }
     }
 
     /// Content has come: under an alarm the connection is not read any more.
     // rabbitmq: connection.blocked
-    pub(super) fn content_came(&mut self, out: &mut Output) {
+    pub(super) fn on_content(&mut self, out: &mut Output) {
         let Some(reason) = self.alarm.on_publish() else { return };
         self.heartbeat.pause(true, self.shared.now);
         if self.shared.capabilities.connection_blocked {
@@ -141,7 +141,7 @@ impl Connection {
 
     /// The node closes the connection; one that is not open yet is told nothing.
     // rabbitmq: forced closes
-    fn forced<B: Broker>(
+    fn force_close<B: Broker>(
         &mut self,
         code: ReplyCode,
         text: String,
@@ -150,13 +150,13 @@ impl Connection {
         out: &mut Output,
     ) {
         match self.phase {
-            Phase::Running | Phase::OpenAsked => {
+            Phase::Running | Phase::Admitting => {
                 let error = ConnectionError::Forced { code, text };
                 self.fail(error, (0, 0), now, broker, out);
             }
-            Phase::Ending { .. } | Phase::Leaving | Phase::Closed => {}
+            Phase::AwaitingClose { .. } | Phase::ClosingByClient | Phase::Closed => {}
             _ => {
-                self.end_with(ConnectionEnd::ByServer { code, text });
+                self.set_end(ConnectionEnd::ByServer { code, text });
                 self.phase = Phase::Closed;
             }
         }

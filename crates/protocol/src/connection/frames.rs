@@ -5,7 +5,7 @@ use leveret_codec::{Frame, FrameKind, Method, decode_method, method_id};
 use leveret_engine::Timestamp;
 use leveret_frontend::{Broker, Output, format_octets};
 
-use crate::channel::{Channel, State, held};
+use crate::channel::{Channel, State, buffered_frames};
 use crate::connection::shared::Context;
 use crate::connection::{Connection, Expects, Phase};
 use crate::error::{ConnectionError, Fault, Scope};
@@ -30,7 +30,7 @@ impl Connection {
             && !Self::output_is_full(out)
             && self.shared.client.budget.remaining() > 0
         {
-            if self.is_deaf() {
+            if self.discards_input() {
                 return input.len();
             }
             let rest = input.get(used..).unwrap_or_default();
@@ -54,8 +54,8 @@ impl Connection {
     }
 
     /// Whether everything that comes is thrown away unread.
-    fn is_deaf(&self) -> bool {
-        matches!(self.phase, Phase::Ending { expects: Expects::Nothing, .. })
+    fn discards_input(&self) -> bool {
+        matches!(self.phase, Phase::AwaitingClose { expects: Expects::Nothing, .. })
     }
 
     /// Returns how much of `rest` was taken along.
@@ -89,7 +89,7 @@ impl Connection {
             kind => kind == FrameKind::BODY,
         };
         if !plain {
-            self.strange_kind(frame, now, broker, out);
+            self.fail_on_frame_kind(frame, now, broker, out);
             return 0;
         }
         // While an alarm waits for content, content is taken frame by frame.
@@ -105,7 +105,7 @@ impl Connection {
         }
         let mut context = Context { shared, broker, out, now };
         if channel.is_waiting() {
-            channel.hold(frame, &mut context);
+            channel.buffer_frame(frame, &mut context);
             return 0;
         }
         match channel.frame(frame, rest, splitter, &mut context) {
@@ -129,15 +129,15 @@ impl Connection {
             0
         });
         if frame.kind != FrameKind::METHOD {
-            self.content_came(out);
+            self.on_content(out);
         }
-        self.forget_if_gone(frame.channel);
+        self.remove_if_gone(frame.channel);
         taken
     }
 
     /// Frames of a kind that AMQP does not know, and heartbeats on a channel.
     #[cold]
-    fn strange_kind<B: Broker>(
+    fn fail_on_frame_kind<B: Broker>(
         &mut self,
         frame: &Frame<'_>,
         now: Timestamp,
@@ -203,7 +203,7 @@ impl Connection {
         let Self { shared, channels, .. } = self;
         let Some(channel) = channels.get_mut(frame.channel) else { return };
         if channel.state() == State::Opening {
-            channel.hold(frame, &mut Context { shared, broker, out, now });
+            channel.buffer_frame(frame, &mut Context { shared, broker, out, now });
             return;
         }
         if frame.kind != FrameKind::METHOD || channel.state() == State::ClosedByClient {
@@ -211,8 +211,8 @@ impl Connection {
         }
         match method_id(frame.payload) {
             Some((20, 41)) => {
-                channel.confirmed_close();
-                self.forget_if_gone(frame.channel);
+                channel.on_close_ok();
+                self.remove_if_gone(frame.channel);
             }
             Some((20, 40)) => {
                 let ok = channel::AMQPMethod::CloseOk(channel::CloseOk {});
@@ -225,7 +225,7 @@ impl Connection {
         }
     }
 
-    pub(super) fn forget_if_gone(&mut self, number: u16) {
+    pub(super) fn remove_if_gone(&mut self, number: u16) {
         if self.channels.get_mut(number).is_some_and(|channel| channel.state() == State::Gone) {
             self.channels.remove(number);
         }
@@ -263,8 +263,8 @@ impl Connection {
         broker: &mut B,
         out: &mut Output,
     ) {
-        if let Phase::Ending { expects, .. } = self.phase {
-            return self.ending_frame(frame, expects, out);
+        if let Phase::AwaitingClose { expects, .. } = self.phase {
+            return self.frame_after_close(frame, expects, out);
         }
         let kind = frame.kind.0;
         let unexpected =
@@ -294,7 +294,7 @@ impl Connection {
         let ids = method_id(frame.payload).unwrap_or((0, 0));
         match decode_method(frame.payload) {
             Ok(Method::Other(AMQPClass::Connection(method))) => {
-                self.class_connection(&method, ids, now, broker, out);
+                self.handle_connection_method(&method, ids, now, broker, out);
             }
             Ok(_) => self.unexpected_method(ids, now, broker, out),
             Err(error) => {
@@ -307,7 +307,7 @@ impl Connection {
 
     /// After connection.close only its answer and a close that crossed it mean anything.
     // rabbitmq: error classes
-    fn ending_frame(&mut self, frame: &Frame<'_>, expects: Expects, out: &mut Output) {
+    fn frame_after_close(&mut self, frame: &Frame<'_>, expects: Expects, out: &mut Output) {
         if frame.channel != 0 || frame.kind != FrameKind::METHOD || expects == Expects::Nothing {
             return;
         }
@@ -331,12 +331,12 @@ impl Connection {
     ) {
         let Some(bytes) = self.channels.get_mut(number).and_then(|channel| {
             (channel.state() == State::Open && !channel.is_waiting())
-                .then(|| channel.take_held(&mut self.shared))
+                .then(|| channel.take_buffered(&mut self.shared))
         }) else {
             return;
         };
         let mut rest = bytes.as_slice();
-        while let Some((frame, after)) = held::first_frame(rest, number) {
+        while let Some((frame, after)) = buffered_frames::first_frame(rest, number) {
             if self.phase != Phase::Running {
                 return;
             }

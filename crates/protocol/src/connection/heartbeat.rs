@@ -5,15 +5,15 @@
 
 use leveret_engine::Timestamp;
 
-use crate::limits::UNREAD_SEND_MS;
+use crate::limits::PAUSED_HEARTBEAT_MS;
 
 /// What a tick has to do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Due {
+pub(crate) struct HeartbeatAction {
     /// Send a heartbeat.
     pub(crate) send: bool,
     /// The peer is silent for too long.
-    pub(crate) lost: bool,
+    pub(crate) timed_out: bool,
 }
 
 /// The heartbeats of a connection. Off before tuning and with an interval of 0.
@@ -42,7 +42,7 @@ impl Heartbeat {
     /// While the socket is not read the peer's silence means nothing.
     pub(crate) fn pause(&mut self, paused: bool, now: Timestamp) {
         if !self.paused && paused && self.interval_ms == 0 {
-            self.next_send = now.plus(UNREAD_SEND_MS);
+            self.next_send = now.plus(PAUSED_HEARTBEAT_MS);
         }
         if self.paused && !paused {
             self.silent_checks = 0;
@@ -52,33 +52,33 @@ impl Heartbeat {
     }
 
     /// How often it looks whether something is to be sent, in milliseconds.
-    fn send_every(&self) -> Option<u64> {
+    fn send_interval(&self) -> Option<u64> {
         match (self.interval_ms, self.paused) {
             (0, false) => None,
-            (0, true) => Some(UNREAD_SEND_MS),
+            (0, true) => Some(PAUSED_HEARTBEAT_MS),
             (interval, _) => Some(interval / 2),
         }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
-        self.send_every()?;
+        self.send_interval()?;
         Some(if self.paused { self.next_send } else { self.next_send.min(self.next_check) })
     }
 
     /// `sent` and `received` count bytes since the connection began.
-    pub(crate) fn tick(&mut self, now: Timestamp, sent: u64, received: u64) -> Due {
-        let mut due = Due::default();
-        let Some(send_every) = self.send_every() else { return due };
+    pub(crate) fn tick(&mut self, now: Timestamp, sent: u64, received: u64) -> HeartbeatAction {
+        let mut due = HeartbeatAction::default();
+        let Some(send_interval) = self.send_interval() else { return due };
         if now >= self.next_send {
             due.send = sent == self.sent;
             self.sent = sent;
-            self.next_send = now.plus(send_every);
+            self.next_send = now.plus(send_interval);
         }
         if now >= self.next_check && !self.paused {
             self.silent_checks = if received == self.received { self.silent_checks + 1 } else { 0 };
             self.received = received;
             self.next_check = now.plus(self.interval_ms);
-            due.lost = self.silent_checks >= 2;
+            due.timed_out = self.silent_checks >= 2;
         }
         due
     }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_heartbeat_goes_out_after_each_silent_half_interval() {
+    fn heartbeat_is_sent_after_an_idle_half_interval() {
         let mut heartbeat = Heartbeat::default();
         heartbeat.start(10, Timestamp(0));
         assert_eq!(heartbeat.next_deadline(), Some(Timestamp(5000)));
@@ -105,45 +105,48 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_peer_is_lost_between_two_and_three_intervals() {
+    fn silent_peer_times_out_after_two_to_three_intervals() {
         let mut heartbeat = Heartbeat::default();
         heartbeat.start(1, Timestamp(0));
-        assert!(!heartbeat.tick(Timestamp(1000), 0, 5).lost);
-        assert!(!heartbeat.tick(Timestamp(2000), 0, 5).lost);
-        assert!(heartbeat.tick(Timestamp(3000), 0, 5).lost);
+        assert!(!heartbeat.tick(Timestamp(1000), 0, 5).timed_out);
+        assert!(!heartbeat.tick(Timestamp(2000), 0, 5).timed_out);
+        assert!(heartbeat.tick(Timestamp(3000), 0, 5).timed_out);
     }
 
     #[test]
-    fn no_peer_is_lost_while_it_is_not_read() {
+    fn paused_peer_does_not_time_out() {
         let mut heartbeat = Heartbeat::default();
         heartbeat.start(1, Timestamp(0));
         heartbeat.pause(true, Timestamp(0));
         for second in 1..10 {
-            assert!(!heartbeat.tick(Timestamp(second * 1000), 0, 0).lost);
+            assert!(!heartbeat.tick(Timestamp(second * 1000), 0, 0).timed_out);
         }
         heartbeat.pause(false, Timestamp(10_000));
-        assert!(!heartbeat.tick(Timestamp(11_000), 0, 5).lost);
+        assert!(!heartbeat.tick(Timestamp(11_000), 0, 5).timed_out);
     }
 
     #[test]
-    fn a_peer_without_heartbeats_is_sent_some_while_it_is_not_read() {
+    fn paused_peer_gets_heartbeats_even_if_they_are_disabled() {
         let mut heartbeat = Heartbeat::default();
         heartbeat.start(0, Timestamp(0));
         heartbeat.pause(true, Timestamp(1000));
-        let first = Timestamp(1000).plus(UNREAD_SEND_MS);
+        let first = Timestamp(1000).plus(PAUSED_HEARTBEAT_MS);
         assert_eq!(heartbeat.next_deadline(), Some(first));
         assert!(!heartbeat.tick(first, 100, 1).send, "something was sent before");
-        let second = first.plus(UNREAD_SEND_MS);
-        assert_eq!(heartbeat.tick(second, 100, 1), Due { send: true, lost: false });
+        let second = first.plus(PAUSED_HEARTBEAT_MS);
+        assert_eq!(
+            heartbeat.tick(second, 100, 1),
+            HeartbeatAction { send: true, timed_out: false }
+        );
         heartbeat.pause(false, second);
         assert_eq!(heartbeat.next_deadline(), None);
     }
 
     #[test]
-    fn interval_zero_is_no_heartbeat() {
+    fn zero_interval_disables_heartbeats() {
         let mut heartbeat = Heartbeat::default();
         heartbeat.start(0, Timestamp(0));
         assert_eq!(heartbeat.next_deadline(), None);
-        assert_eq!(heartbeat.tick(Timestamp(1 << 40), 0, 0), Due::default());
+        assert_eq!(heartbeat.tick(Timestamp(1 << 40), 0, 0), HeartbeatAction::default());
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct Shared {
     /// Every consumer of every channel.
     pub(crate) consumers: BTreeMap<ConsumerId, Consumer>,
     /// Bytes of frames held on all channels.
-    pub(crate) held_bytes: usize,
+    pub(crate) buffered_bytes: usize,
     /// Whether any consumer had a timeout for its acks.
     pub(crate) ack_timeouts: bool,
     /// Channels with confirms to tell at the end of the batch.
@@ -56,7 +56,7 @@ impl Shared {
             frame_max: crate::limits::INITIAL_FRAME_MAX,
             channel_max: 0,
             consumers: BTreeMap::new(),
-            held_bytes: 0,
+            buffered_bytes: 0,
             ack_timeouts: false,
             dirty: Vec::new(),
             now,

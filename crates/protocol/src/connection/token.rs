@@ -11,7 +11,7 @@ use crate::error::ConnectionError;
 
 impl Connection {
     /// Takes a new token of the same user. Other users have no secret that expires.
-    pub(super) fn renew<B: Broker>(
+    pub(super) fn update_secret<B: Broker>(
         &mut self,
         secret: &[u8],
         now: Timestamp,

@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_is_exactly_three_parts() {
+    fn plain_requires_exactly_three_parts() {
         let expected = Some(("u".to_owned(), b"p".to_vec()));
         assert_eq!(read(Mechanism::Plain, b"\0u\0p"), expected);
         for bad in [&b"u\0p"[..], b"a\0u\0p", b"\0u\0p\0", b"\0u", b""] {

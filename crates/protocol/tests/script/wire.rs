@@ -294,7 +294,7 @@ impl<'a> Reader<'a> {
 
     fn field(&mut self, kind: &str) -> Option<String> {
         let number = |n: u64| (n != 0).then(|| n.to_string());
-        let text = |bytes: &[u8]| (!bytes.is_empty()).then(|| shown(bytes));
+        let text = |bytes: &[u8]| (!bytes.is_empty()).then(|| format_bytes(bytes));
         match kind {
             "o" => number(self.number(1)),
             "w" => number(self.number(2)),
@@ -310,7 +310,7 @@ impl<'a> Reader<'a> {
             }
             "t" => {
                 let n = self.number(4) as usize;
-                Some(shown_table(TableView::new(self.take(n))))
+                Some(format_table(TableView::new(self.take(n))))
             }
             other => panic!("field kind {other}"),
         }
@@ -318,7 +318,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Bytes as text, quoted where a word would end.
-pub(crate) fn shown(bytes: &[u8]) -> String {
+pub(crate) fn format_bytes(bytes: &[u8]) -> String {
     if bytes.len() > 300 {
         return format!("<{} bytes>", bytes.len());
     }
@@ -326,26 +326,26 @@ pub(crate) fn shown(bytes: &[u8]) -> String {
     if text.contains([' ', '=']) || text.is_empty() { format!("'{text}'") } else { text }
 }
 
-fn shown_table(table: TableView<'_>) -> String {
+fn format_table(table: TableView<'_>) -> String {
     let fields: Vec<String> = table
         .iter()
         .map(|field| field.expect("a sound table"))
-        .map(|(key, value)| format!("{}={}", String::from_utf8_lossy(key), shown_value(value)))
+        .map(|(key, value)| format!("{}={}", String::from_utf8_lossy(key), format_value(value)))
         .collect();
     format!("{{{}}}", fields.join(", "))
 }
 
-fn shown_value(value: ValueView<'_>) -> String {
+fn format_value(value: ValueView<'_>) -> String {
     let letter = char::from(value.kind().letter());
     match value {
         ValueView::Bool(value) => format!("t:{value}"),
         ValueView::LongString(bytes) | ValueView::ByteArray(bytes) => {
             format!("{letter}:{}", String::from_utf8_lossy(bytes))
         }
-        ValueView::Table(table) => format!("F{}", shown_table(table)),
+        ValueView::Table(table) => format!("F{}", format_table(table)),
         ValueView::Array(array) => {
             let items: Vec<String> =
-                array.iter().map(|value| shown_value(value.expect("a value"))).collect();
+                array.iter().map(|value| format_value(value.expect("a value"))).collect();
             format!("A[{}]", items.join(", "))
         }
         ValueView::Timestamp(seconds) => format!("T:{seconds}"),
@@ -357,7 +357,7 @@ fn shown_value(value: ValueView<'_>) -> String {
 }
 
 /// A method frame's payload as a line.
-pub(crate) fn shown_method(payload: &[u8]) -> String {
+pub(crate) fn format_method(payload: &[u8]) -> String {
     let mut reader = Reader(payload);
     let (class, id) = (reader.number(2) as u16, reader.number(2) as u16);
     let found = METHODS.iter().find(|(_, c, m, _)| (*c, *m) == (class, id));
@@ -381,7 +381,7 @@ pub(crate) fn shown_method(payload: &[u8]) -> String {
 }
 
 /// Property bytes as ` name=value ...`.
-pub(crate) fn shown_properties(bytes: &[u8]) -> String {
+pub(crate) fn format_properties(bytes: &[u8]) -> String {
     let mut reader = Reader(bytes);
     let flags = reader.number(2);
     let mut line = String::new();

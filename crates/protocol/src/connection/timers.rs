@@ -14,18 +14,18 @@ impl Connection {
     pub fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
         self.shared.now = now;
         match self.phase {
-            Phase::Ending { until, .. } if now >= until => self.phase = Phase::Closed,
-            Phase::Ending { .. } | Phase::Closed | Phase::Leaving => {}
+            Phase::AwaitingClose { until, .. } if now >= until => self.phase = Phase::Closed,
+            Phase::AwaitingClose { .. } | Phase::Closed | Phase::ClosingByClient => {}
             Phase::Running => {
-                self.beat(now, out);
-                self.check_acks(now, broker, out);
+                self.tick_heartbeat(now, out);
+                self.check_ack_timeouts(now, broker, out);
                 self.check_token(now, broker, out);
             }
             _ if now >= self.handshake_deadline() => {
-                self.end_with(ConnectionEnd::HandshakeTimeout);
+                self.set_end(ConnectionEnd::HandshakeTimeout);
                 self.phase = Phase::Closed;
             }
-            _ => self.beat(now, out),
+            _ => self.tick_heartbeat(now, out),
         }
     }
 
@@ -34,8 +34,8 @@ impl Connection {
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let heartbeat = self.heartbeat.next_deadline();
         match self.phase {
-            Phase::Ending { until, .. } => Some(until),
-            Phase::Closed | Phase::Leaving => None,
+            Phase::AwaitingClose { until, .. } => Some(until),
+            Phase::Closed | Phase::ClosingByClient => None,
             Phase::Running => {
                 let acks = self.has_ack_timeouts().then_some(self.next_ack_check);
                 [heartbeat, acks, self.shared.client.token_deadline()].into_iter().flatten().min()
@@ -51,14 +51,14 @@ impl Connection {
         self.connected_at.plus(self.shared.config.handshake_timeout_ms)
     }
 
-    fn beat(&mut self, now: Timestamp, out: &mut Output) {
+    fn tick_heartbeat(&mut self, now: Timestamp, out: &mut Output) {
         // A connection that is not read for reasons of its own is not the peer's fault.
         let paused = !self.wants_read() || Self::output_is_full(out);
         self.heartbeat.pause(paused, now);
         let due = self.heartbeat.tick(now, out.total(), self.shared.client.counters.bytes_received);
-        if due.lost {
+        if due.timed_out {
             let seconds = self.heartbeat.seconds();
-            self.end_with(ConnectionEnd::HeartbeatTimeout { seconds });
+            self.set_end(ConnectionEnd::HeartbeatTimeout { seconds });
             self.phase = Phase::Closed;
         } else if due.send && out.is_empty() {
             put_heartbeat(out.buf());
@@ -71,7 +71,7 @@ impl Connection {
     }
 
     // rabbitmq: consumer timeout
-    fn check_acks<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
+    fn check_ack_timeouts<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
         if !self.has_ack_timeouts() || now < self.next_ack_check {
             return;
         }
@@ -81,7 +81,7 @@ impl Connection {
         for number in self.channels.numbers() {
             let Some(channel) = self.channels.get_mut(number) else { continue };
             if let Err(error) = channel.check_ack_timeout(minute) {
-                channel.forget_method();
+                channel.clear_method();
                 self.fault(number, error.into(), now, broker, out);
             }
         }

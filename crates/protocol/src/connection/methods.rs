@@ -9,7 +9,7 @@ use crate::connection::{Connection, Expects, Phase};
 use crate::error::ConnectionError;
 
 impl Connection {
-    pub(super) fn class_connection<B: Broker>(
+    pub(super) fn handle_connection_method<B: Broker>(
         &mut self,
         method: &connection::AMQPMethod,
         ids: (u16, u16),
@@ -29,7 +29,7 @@ impl Connection {
                 self.close_by_client(method, now, broker, out);
             }
             (Phase::Running, connection::AMQPMethod::UpdateSecret(method)) => {
-                if let Err(error) = self.renew(method.new_secret.as_bytes(), now, broker) {
+                if let Err(error) = self.update_secret(method.new_secret.as_bytes(), now, broker) {
                     return self.fail(error, ids, now, broker, out);
                 }
                 let ok = connection::AMQPMethod::UpdateSecretOk(connection::UpdateSecretOk {});
@@ -65,23 +65,24 @@ impl Connection {
         broker: &mut B,
         out: &mut Output,
     ) {
-        self.end_with(ConnectionEnd::ByClient {
+        self.set_end(ConnectionEnd::ByClient {
             code: method.reply_code,
             text: method.reply_text.as_str().to_owned(),
         });
         self.batch_end(out);
         self.release_channels(now, broker, out);
-        self.phase = Phase::Leaving;
+        self.phase = Phase::ClosingByClient;
         let command = Command::DeleteOwned { connection: self.shared.client.id };
         if broker.call(self.shared.client.key(), Call::Command(command)).is_some() {
-            self.left(now, out);
+            self.send_close_ok(now, out);
         }
     }
 
     /// Nothing of the connection is left; the client closes the socket.
-    pub(super) fn left(&mut self, now: Timestamp, out: &mut Output) {
+    pub(super) fn send_close_ok(&mut self, now: Timestamp, out: &mut Output) {
         let ok = connection::AMQPMethod::CloseOk(connection::CloseOk {});
         put_method(out.buf(), 0, &AMQPClass::Connection(ok));
-        self.phase = Phase::Ending { until: self.close_deadline(now), expects: Expects::Nothing };
+        self.phase =
+            Phase::AwaitingClose { until: self.close_deadline(now), expects: Expects::Nothing };
     }
 }

@@ -3,7 +3,7 @@
 use crate::script::check;
 
 #[test]
-fn frames_wait_behind_a_call_in_their_order() {
+fn frames_are_buffered_in_order_behind_a_call() {
     check(
         "
         C1: confirm.select
@@ -44,7 +44,7 @@ fn other_channels_do_not_wait() {
 }
 
 #[test]
-fn a_channel_opens_late() {
+fn channel_open_may_be_deferred() {
     check(
         "
         C: log in
@@ -60,7 +60,7 @@ fn a_channel_opens_late() {
 }
 
 #[test]
-fn a_connection_opens_late() {
+fn connection_open_may_be_deferred() {
     check(
         "
         node defers
@@ -75,7 +75,7 @@ fn a_connection_opens_late() {
 }
 
 #[test]
-fn an_error_that_comes_late_drops_what_was_held() {
+fn deferred_error_drops_the_buffered_frames() {
     check(
         "
         C1: queue.declare queue=q
@@ -114,7 +114,7 @@ fn consume_ok_comes_before_the_deliveries() {
 }
 
 #[test]
-fn a_get_whose_channel_is_gone_loses_nothing() {
+fn abandoned_get_requeues_its_message() {
     check(
         "
         C1: queue.declare queue=q
@@ -187,7 +187,7 @@ fn close_ok_waits_until_the_exclusive_queues_are_gone() {
 }
 
 #[test]
-fn commits_hold_back_what_follows() {
+fn frames_are_buffered_behind_a_commit() {
     check(
         "
         C1: queue.declare queue=q
@@ -207,7 +207,7 @@ fn commits_hold_back_what_follows() {
 }
 
 #[test]
-fn too_much_behind_a_call_is_not_read() {
+fn full_frame_buffer_applies_backpressure() {
     let mut script = "C1: queue.declare queue=q\nS1: queue.declare-ok queue=q\nnode defers\nC1: queue.declare queue=q passive".to_owned();
     for _ in 0..9 {
         script += "\nC1: publish key=q body=100000*x";

@@ -5,14 +5,14 @@ use leveret_codec::{FRAME_OVERHEAD, Frame, FrameKind};
 
 /// The frames of one channel, in one buffer.
 #[derive(Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct BufferedFrames {
     bytes: Vec<u8>,
 }
 
 /// Kind octet and length before each payload.
 const HEAD: usize = 5;
 
-impl Held {
+impl BufferedFrames {
     /// Keeps a frame; returns the bytes it counts for.
     pub(crate) fn push(&mut self, frame: &Frame<'_>) -> usize {
         self.bytes.push(frame.kind.0);
@@ -27,7 +27,7 @@ impl Held {
     }
 }
 
-/// The first frame of `bytes` that [`Held::take`] gave, and what follows it.
+/// The first frame of `bytes` that [`BufferedFrames::take`] gave, and what follows it.
 pub(crate) fn first_frame(bytes: &[u8], channel: u16) -> Option<(Frame<'_>, &[u8])> {
     let (head, rest) = bytes.split_first_chunk::<HEAD>()?;
     let [kind, l0, l1, l2, l3] = *head;
@@ -41,14 +41,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_come_out_as_they_went_in() {
-        let mut held = Held::default();
+    fn frames_round_trip_in_order() {
+        let mut buffered = BufferedFrames::default();
         let frames = [(1, &b"abc"[..]), (3, b""), (2, b"xy")];
         for (kind, payload) in frames {
-            held.push(&Frame { kind: FrameKind(kind), channel: 9, payload });
+            buffered.push(&Frame { kind: FrameKind(kind), channel: 9, payload });
         }
-        let bytes = held.take();
-        assert!(held.take().is_empty());
+        let bytes = buffered.take();
+        assert!(buffered.take().is_empty());
         let mut rest = bytes.as_slice();
         for (kind, payload) in frames {
             let (frame, after) = first_frame(rest, 9).unwrap();

@@ -4,21 +4,21 @@ use leveret_codec::amqp::{AMQPClass, channel};
 use leveret_engine::{BrokerError, ResourceName};
 use leveret_frontend::{Answer, Broker, Call, Counts};
 
-use crate::channel::{Channel, State, Waiting};
+use crate::channel::{Channel, PendingCall, State};
 use crate::connection::shared::Context;
 use crate::error::Fault;
 
 impl Channel {
     /// Asks the node. An answer at once is acted on at once; otherwise the frames that follow are
     /// held.
-    pub(super) fn ask<B: Broker>(
+    pub(super) fn call<B: Broker>(
         &mut self,
         call: Call,
-        waiting: Waiting,
+        waiting: PendingCall,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         match context.call(self.key, call) {
-            Some(answer) => self.act(waiting, answer, context),
+            Some(answer) => self.complete_call(waiting, answer, context),
             None => {
                 self.waiting = Some(waiting);
                 Ok(())
@@ -27,48 +27,48 @@ impl Channel {
     }
 
     /// The answer to the call that the channel waits for.
-    pub(crate) fn answered<B: Broker>(
+    pub(crate) fn on_answer<B: Broker>(
         &mut self,
         answer: Answer,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         if !matches!(self.state, State::Open | State::Opening) {
-            self.answered_late(&answer, context);
+            self.on_answer_after_close(&answer, context);
             return Ok(());
         }
         match self.waiting.take() {
             Some(waiting) => {
-                self.act(waiting, answer, context)?;
-                self.tell_gone(context);
+                self.complete_call(waiting, answer, context)?;
+                self.send_deferred_cancels(context);
                 Ok(())
             }
             None => Ok(()),
         }
     }
 
-    fn act<B: Broker>(
+    fn complete_call<B: Broker>(
         &mut self,
-        waiting: Waiting,
+        waiting: PendingCall,
         answer: Answer,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         match (waiting, answer) {
-            (Waiting::Open, Answer::Opened(result)) => {
+            (PendingCall::Open, Answer::Opened(result)) => {
                 result?;
-                self.opened(context);
+                self.on_opened(context);
             }
-            (Waiting::Applied(reply), Answer::Applied(result)) => {
+            (PendingCall::Applied(reply), Answer::Applied(result)) => {
                 result?;
                 if let Some(reply) = reply {
                     self.reply(*reply, context);
                 }
             }
-            (Waiting::DeclareQueue { nowait }, Answer::Declared(result)) => {
+            (PendingCall::DeclareQueue { nowait }, Answer::Declared(result)) => {
                 let declared = result?;
                 let counts = Counts { ready: declared.ready, consumers: declared.consumers };
                 self.declare_ok(&declared.queue.name, counts, nowait, context);
             }
-            (Waiting::Passive { name, nowait }, Answer::Counts(counts)) => {
+            (PendingCall::Passive { name, nowait }, Answer::Counts(counts)) => {
                 let gone = || {
                     BrokerError::NotFound(ResourceName::queue(
                         &context.shared.client.vhost,
@@ -78,28 +78,28 @@ impl Channel {
                 let counts = counts?.ok_or_else(gone)?;
                 self.declare_ok(&name, counts, nowait, context);
             }
-            (Waiting::DeleteQueue { nowait }, Answer::Deleted(result)) => {
+            (PendingCall::DeleteQueue { nowait }, Answer::Deleted(result)) => {
                 self.delete_ok(result?, nowait, context);
             }
-            (Waiting::Purge { nowait }, Answer::Purged(result)) => {
+            (PendingCall::Purge { nowait }, Answer::Purged(result)) => {
                 self.purge_ok(result?, nowait, context);
             }
-            (Waiting::Consume { consumer, nowait }, Answer::Consuming(result)) => {
+            (PendingCall::Consume { consumer, nowait }, Answer::Consuming(result)) => {
                 result?;
-                self.consuming(*consumer, nowait, context);
+                self.on_consume_accepted(*consumer, nowait, context);
             }
-            (Waiting::Cancel { consumer, nowait }, Answer::Cancelled(last)) => {
-                self.cancelled(consumer, &last, nowait, context);
+            (PendingCall::Cancel { consumer, nowait }, Answer::Cancelled(last)) => {
+                self.on_cancel_completed(consumer, &last, nowait, context);
             }
-            (Waiting::Get { queue, no_ack }, Answer::Got(result)) => {
-                self.got(queue, no_ack, result?.as_ref(), context);
+            (PendingCall::Get { queue, no_ack }, Answer::Got(result)) => {
+                self.on_get_result(queue, no_ack, result?.as_ref(), context);
             }
             (waiting, answer) => return Err(mismatch(&waiting, &answer).into()),
         }
         Ok(())
     }
 
-    fn opened<B: Broker>(&mut self, context: &mut Context<'_, B>) {
+    fn on_opened<B: Broker>(&mut self, context: &mut Context<'_, B>) {
         self.state = State::Open;
         context.shared.client.counters.channels_opened += 1;
         let ok = channel::AMQPMethod::OpenOk(channel::OpenOk {});
@@ -109,6 +109,6 @@ impl Channel {
 
 /// The node broke its contract; the connection pays, not the node.
 #[cold]
-fn mismatch(waiting: &Waiting, answer: &Answer) -> BrokerError {
+fn mismatch(waiting: &PendingCall, answer: &Answer) -> BrokerError {
     BrokerError::Internal(format!("{answer:?} is no answer to {waiting:?}").into())
 }
