@@ -1,5 +1,5 @@
-//! What a connection asks of its node, and what the node tells it: the seam between this crate and
-//! `node`. Plain values; every answer may come at once or later.
+//! The [`Broker`] trait, through which a connection calls the node, and the [`Event`]s that the
+//! node sends back. Every call may be answered immediately or asynchronously.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -15,35 +15,36 @@ use leveret_engine::{
     Record, RouteDecision, Settle, Timestamp, Topology, TraceContext, TraceSampler, User,
 };
 
-/// A node, as one connection sees it. All methods return at once; none blocks.
+/// The node's interface to one connection. No method blocks.
 ///
 /// # Contract
-/// - [`publish`](Broker::publish) and [`settle`](Broker::settle) may stay pending until the turn of
-///   the connection ends or until the next [`call`](Broker::call), whichever comes first. The
-///   publishes of a batch reach their queues before its settles.
-/// - Calls of one channel are answered in order. An answer that comes later arrives as
-///   [`Event::Answer`] with the channel's key, before any delivery that follows from it.
-/// - A queue that no longer exists takes publishes and settles silently: the publish is confirmed.
+/// - The node may buffer [`publish`](Broker::publish) and [`settle`](Broker::settle) until the
+///   connection's turn ends or until the next [`call`](Broker::call), whichever comes first. The
+///   publishes of a batch reach their queues before its settlements.
+/// - The calls of one channel are answered in order. An asynchronous answer arrives as
+///   [`Event::Answer`] with the channel's key, before any delivery that results from it.
+/// - Publishes and settlements for a deleted queue are ignored; such a publish is confirmed.
 pub trait Broker {
     /// A read guard of the topology.
     type Guard<'a>: Deref<Target = Topology>
     where
         Self: 'a;
 
-    /// The topology as it is now. Used and dropped before the next call on the broker.
+    /// Returns the current topology. The guard must be dropped before any `&mut self` method is
+    /// called.
     fn topology(&self) -> Self::Guard<'_>;
 
-    /// Lets somebody in.
+    /// Authenticates a client.
     ///
     /// # Errors
-    /// Why not; the client is not told.
+    /// Authentication failed. The reason is for the log and is not sent to the client.
     fn log_in(&self, login: &LoginRequest<'_>, now: Timestamp) -> Result<Arc<User>, AuthError>;
 
-    /// Changes whenever a route or a permission may have changed. Costs no lock.
+    /// Returns a number that changes whenever a route or a permission may have changed. Lock-free.
     fn routing_version(&self) -> u64;
 
-    /// Appends a message to a queue. With `confirm` the node reports the tag of that channel by
-    /// [`Event::Settled`], exactly once for each queue.
+    /// Appends a message to a queue. If `confirm` holds a channel and a tag, the node reports that
+    /// tag in an [`Event::Settled`], exactly once per queue.
     fn publish(
         &mut self,
         queue: QueueId,
@@ -51,12 +52,12 @@ pub trait Broker {
         confirm: Option<(ChannelKey, u64)>,
     );
 
-    /// Asks an exchange that keeps something of its messages whether it lets this one through. Called
-    /// while a message is routed.
+    /// Asks a stateful exchange (deduplication, recent history) whether it routes this message.
+    /// Called during routing.
     fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> RouteDecision;
 
-    /// Like [`pass`](Broker::pass), for a node that lets the state of an exchange depend on the
-    /// outcome of the publish. One `screening` serves all exchanges on the route of a message.
+    /// Like [`pass`](Broker::pass), for a node whose exchange state depends on the outcome of the
+    /// publish. All exchanges on a message's route share one `screening`.
     fn screen(
         &self,
         exchange: &Exchange,
@@ -66,9 +67,12 @@ pub trait Broker {
         self.pass(exchange, record)
     }
 
-    /// Must follow the routing of a message that was given a [`Screening::ticket`]. Returns the
-    /// confirm to [`publish`](Broker::publish) it with to each of its `n_queues` queues. The node
-    /// reports `confirm` by [`Event::Settled`] exactly once, however many queues there are.
+    /// Tracks the outcome of a message that was given a [`Screening::ticket`]. Must be called after
+    /// routing such a message.
+    ///
+    /// Returns the confirm to pass to [`publish`](Broker::publish) for each of the `n_queues`
+    /// queues. The node reports `confirm` in an [`Event::Settled`] exactly once, regardless of the
+    /// number of queues.
     fn track(
         &mut self,
         _ticket: u64,
@@ -81,46 +85,48 @@ pub trait Broker {
     /// Reports that a message published to `exchange` reached no queue and is not returned.
     fn dropped(&mut self, _vhost: &Arc<str>, _exchange: &[u8], _cause: DropCause) {}
 
-    /// The counters of an exchange, which hold until the routing version changes.
+    /// Returns the shared counters of an exchange. They are valid until the routing version
+    /// changes.
     fn exchange_counters(&self, vhost: &Arc<str>, exchange: &Exchange) -> Arc<ExchangeCounters>;
 
-    /// Copies a message to the firehose of the vhost, whose tracing is on.
+    /// Copies a message to the vhost's firehose. Called only while the firehose is enabled.
     // rabbitmq: rabbit_trace
     fn tap(&mut self, tap: &Tap<'_>);
 
-    /// The traces that somebody follows. Costs no lock.
+    /// Returns the sampler that selects the distributed traces to record. Lock-free.
     fn followed(&self) -> TraceSampler;
 
-    /// Tells of a message that is part of a trace which is followed.
+    /// Records a span for a message that belongs to a sampled trace.
     fn follow(&mut self, context: TraceContext, tap: &Tap<'_>);
 
-    /// Acks, returns or rejects what was delivered.
+    /// Acknowledges, requeues or rejects delivered messages.
     fn settle(&mut self, queue: QueueId, settle: Settle);
 
-    /// Sends a message to the direct reply-to consumer that `token` names. False if it is gone.
+    /// Sends a message to the direct reply-to consumer with this token. Returns `false` if the
+    /// consumer is gone.
     fn reply(&mut self, token: &str, record: &NewRecord<'_>) -> bool;
 
-    /// Whether the direct reply-to consumer that `token` names is there.
+    /// Returns whether the direct reply-to consumer with this token exists.
     fn reply_alive(&self, token: &str) -> bool;
 
-    /// Opens the reply address of a channel: an unguessable token.
+    /// Registers a direct reply-to address for a channel and returns its unguessable token.
     fn open_reply(&mut self, channel: ChannelKey) -> Arc<str>;
 
-    /// Closes the reply address of a channel, if it has one.
+    /// Removes the channel's direct reply-to address, if it has one.
     fn close_reply(&mut self, channel: ChannelKey);
 
-    /// Asks for something that may need the disk, another node or consensus. `None` means that the
-    /// answer comes later.
+    /// Sends a request that may involve the disk, another node or Raft. `None` means that the
+    /// answer will arrive as an [`Event::Answer`].
     fn call(&mut self, channel: ChannelKey, call: Call) -> Option<Answer>;
 
-    /// Unguessable bytes, for the names that the server makes.
+    /// Returns unguessable bytes for server-generated names.
     fn random(&mut self) -> [u8; 16];
 
-    /// A consumer id that was never used before.
+    /// Returns a consumer id that has never been used.
     fn next_consumer_id(&mut self) -> ConsumerId;
 }
 
-/// What the stateful exchanges on the route of one message have decided; see [`Broker::screen`].
+/// The decisions of the stateful exchanges on one message's route; see [`Broker::screen`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Screening {
     /// Set by the caller: the message is part of an open transaction, and no state may change.
@@ -134,37 +140,37 @@ pub struct Screening {
 }
 
 impl Screening {
-    /// Why the message is dropped if it reaches no queue.
+    /// Returns the cause to report if the message reaches no queue.
     #[must_use]
     pub fn drop_cause(&self) -> DropCause {
         if self.is_duplicate { DropCause::Duplicate } else { DropCause::Unroutable }
     }
 
-    /// How many answers the confirm of a message for `n_queues` queues waits for.
+    /// Returns how many responses the confirm of a message with `n_queues` target queues waits for.
     #[must_use]
     pub fn n_answers(&self, n_queues: usize) -> usize {
         if self.ticket.is_some() { 1 } else { n_queues }
     }
 }
 
-/// Who is told of messages besides their consumers.
+/// The observers that see messages in addition to their consumers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Watchers {
     /// Whether the vhost's messages are copied to its firehose.
     pub firehose: bool,
-    /// The traces that somebody follows.
+    /// The sampler for distributed traces.
     pub traces: TraceSampler,
 }
 
 impl Watchers {
-    /// Whether nobody is told of anything.
+    /// Returns whether no observer is enabled.
     #[must_use]
     pub fn is_none(&self) -> bool {
         !self.firehose && self.traces.is_none()
     }
 }
 
-/// A message that a client has published, or is about to get.
+/// A published or delivered message, as reported to the firehose or to distributed tracing.
 #[derive(Clone, Copy, Debug)]
 pub struct Tap<'a> {
     /// The vhost.
@@ -175,59 +181,62 @@ pub struct Tap<'a> {
     pub peer: &'a str,
     /// The channel's number.
     pub channel: u16,
-    /// What happens to it.
+    /// Whether the message was published or delivered.
     pub event: TapEvent<'a>,
     /// The message.
     pub record: Record<'a>,
 }
 
-/// What happens to a message.
+/// The point at which a message is observed.
 #[derive(Clone, Copy, Debug)]
 pub enum TapEvent<'a> {
-    /// It was published and routed to these queues.
+    /// The message was published and routed to these queues.
     Published(&'a [QueueId]),
-    /// It is delivered.
+    /// The message is being delivered.
     Delivered {
-        /// From this queue.
+        /// The source queue.
         queue: QueueId,
-        /// Whether it was delivered before.
+        /// Whether the message was delivered before.
         redelivered: bool,
     },
 }
 
-/// What holds back the frames behind it on its channel until it is answered.
+/// A request from a connection to the node. Unless stated otherwise, the channel processes no
+/// further input until the [`Answer`] arrives.
 #[derive(Clone, Debug)]
 pub enum Call {
-    /// `connection.open`: the limits of node, vhost and user. Answered by [`Answer::Opened`].
+    /// `connection.open`: checks the connection limits of the node, the vhost and the user.
+    /// Answered by [`Answer::Opened`].
     Open {
         /// The vhost, which exists.
         vhost: Arc<str>,
-        /// The user, authenticated.
+        /// The authenticated user.
         user: Arc<str>,
     },
-    /// `channel.open`: the limits of user and node. Answered by [`Answer::Opened`].
+    /// `channel.open`: checks the channel limits of the user and the node. Answered by
+    /// [`Answer::Opened`].
     OpenChannel {
         /// The user.
         user: Arc<str>,
     },
-    /// The channel is gone and no longer counts. Nobody waits for the answer, if there is one.
+    /// Releases a closed channel from the limits. The caller does not wait for an answer.
     CloseChannel {
         /// The user.
         user: Arc<str>,
-        /// How many consumers it had to the end.
+        /// The number of consumers that the channel had when it closed.
         consumers: u32,
     },
-    /// A change of topology. Answered by [`Answer::Applied`].
+    /// A topology change. Answered by [`Answer::Applied`].
     Command(Command),
-    /// `queue.declare`, not passive. Answered by [`Answer::Declared`].
+    /// A non-passive `queue.declare`. Answered by [`Answer::Declared`].
     DeclareQueue(QueueDeclare),
     /// `queue.delete` of a queue that exists. Answered by [`Answer::Deleted`].
     DeleteQueue {
         /// The queue.
         queue: Arc<QueueMeta>,
-        /// Refuse if it has consumers.
+        /// Fail if the queue has consumers.
         if_unused: bool,
-        /// Refuse if it has ready messages.
+        /// Fail if the queue has ready messages.
         if_empty: bool,
     },
     /// `basic.consume`. Answered by [`Answer::Consuming`].
@@ -237,20 +246,21 @@ pub enum Call {
         /// The consumer.
         spec: ConsumerSpec,
     },
-    /// `basic.cancel`, and the end of a channel. Answered by [`Answer::Cancelled`].
+    /// Cancels a consumer, for `basic.cancel` or a closing channel. Answered by
+    /// [`Answer::Cancelled`].
     Cancel {
         /// The queue.
         queue: QueueId,
         /// The consumer.
         consumer: ConsumerId,
-        /// When the next single active consumer begins.
+        /// When the next single active consumer takes over.
         hand_over: HandOver,
     },
-    /// `basic.get`. With `no_ack` the node acks at once. Answered by [`Answer::Got`].
+    /// `basic.get`. Answered by [`Answer::Got`].
     Get {
         /// The queue.
         queue: QueueId,
-        /// Whether the message is settled by being handed out.
+        /// Whether the node acknowledges the message as it returns it.
         no_ack: bool,
     },
     /// `queue.purge`. Answered by [`Answer::Purged`].
@@ -258,24 +268,24 @@ pub enum Call {
         /// The queue.
         queue: QueueId,
     },
-    /// What `queue.declare-ok` tells of a queue that exists; restarts its `x-expires` timer.
-    /// Answered by [`Answer::Counts`].
+    /// A passive `queue.declare`: reads the counts of an existing queue and restarts its
+    /// `x-expires` timer. Answered by [`Answer::Counts`].
     Counts {
         /// The queue.
         queue: QueueId,
     },
-    /// A consumer that started without one shares a channel-wide credit from now on. Nobody waits
-    /// for the answer, if there is one.
+    /// Puts an existing consumer under its channel's global prefetch. The caller does not wait for
+    /// an answer.
     ShareCredit {
         /// The queue.
         queue: QueueId,
         /// The consumer.
         consumer: ConsumerId,
-        /// The credit of its channel.
+        /// The channel's shared credit.
         credit: Arc<ChannelCredit>,
     },
-    /// The channel-wide credit of a consumer may have grown. Nobody waits for the answer, if there
-    /// is one.
+    /// Notifies a queue that the channel credit of its consumer may have increased. The caller does
+    /// not wait for an answer.
     Credit {
         /// The queue.
         queue: QueueId,
@@ -287,61 +297,63 @@ pub enum Call {
 /// The answer to a [`Call`].
 #[derive(Debug)]
 pub enum Answer {
-    /// To [`Call::Open`] and [`Call::OpenChannel`].
+    /// Answers [`Call::Open`] and [`Call::OpenChannel`].
     Opened(Result<(), BrokerError>),
-    /// To [`Call::Command`].
+    /// Answers [`Call::Command`].
     Applied(Result<Outcome, BrokerError>),
-    /// To [`Call::DeclareQueue`].
+    /// Answers [`Call::DeclareQueue`].
     Declared(Result<Declared, BrokerError>),
-    /// To [`Call::DeleteQueue`]: how many ready messages went with it.
+    /// Answers [`Call::DeleteQueue`] with the number of ready messages deleted.
     Deleted(Result<u64, BrokerError>),
-    /// To [`Call::Consume`].
+    /// Answers [`Call::Consume`].
     Consuming(Result<(), BrokerError>),
-    /// To [`Call::Cancel`]: what the client is handed before it is told, unless its channel ends.
+    /// Answers [`Call::Cancel`] with the remaining deliveries. They are sent before cancel-ok,
+    /// unless the channel is closing.
     Cancelled(Vec<Delivery>),
-    /// To [`Call::Get`]: the message and how many ready messages are left behind it.
+    /// Answers [`Call::Get`] with the message and the number of ready messages left, or `None` if
+    /// the queue is empty.
     Got(Result<Option<(Delivery, u64)>, BrokerError>),
-    /// To [`Call::Purge`]: how many messages were removed.
+    /// Answers [`Call::Purge`] with the number of messages removed.
     Purged(Result<u64, BrokerError>),
-    /// To [`Call::Counts`]; `None` if the queue went meanwhile.
+    /// Answers [`Call::Counts`]; `None` if the queue was deleted in the meantime.
     Counts(Result<Option<Counts>, BrokerError>),
-    /// To [`Call::CloseChannel`], [`Call::ShareCredit`] and [`Call::Credit`], where a node answers them at all.
+    /// The optional answer to [`Call::CloseChannel`], [`Call::ShareCredit`] and [`Call::Credit`].
     Noted,
 }
 
-/// A queue that was declared.
+/// The result of [`Call::DeclareQueue`].
 #[derive(Clone, Debug)]
 pub struct Declared {
-    /// The queue, new or as it was.
+    /// The new or existing queue.
     pub queue: Arc<QueueMeta>,
-    /// Ready messages.
+    /// The number of ready messages.
     pub ready: u64,
-    /// Consumers.
+    /// The number of consumers.
     pub consumers: u32,
 }
 
-/// What `queue.declare-ok` tells.
+/// The counts in `queue.declare-ok`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Ready messages.
+    /// The number of ready messages.
     pub ready: u64,
-    /// Consumers.
+    /// The number of consumers.
     pub consumers: u32,
 }
 
-/// What the node tells a connection without being asked at that moment.
+/// An asynchronous notification from the node to a connection.
 #[derive(Debug)]
 pub enum Event {
-    /// A call that was not answered at once is answered now.
+    /// The answer to a call that was not answered immediately.
     Answer {
-        /// The channel that called.
+        /// The channel that made the call.
         channel: ChannelKey,
         /// The answer.
         answer: Answer,
     },
-    /// Publishes that a queue has taken or refused.
+    /// A queue has accepted or rejected a run of publishes; the source of publisher confirms.
     Settled(Confirm),
-    /// A queue is gone, and its consumer with it.
+    /// The broker cancelled a consumer because its queue is gone.
     Cancelled {
         /// The consumer's channel.
         channel: ChannelKey,
@@ -355,14 +367,15 @@ pub enum Event {
         /// The messages.
         block: Block,
     },
-    /// A resource alarm: why publishers are to be blocked, such as `low on memory`; `None` when it
-    /// has cleared.
+    /// A resource alarm was raised, with the reason to report to publishers, such as `low on
+    /// memory`. `None` means that it has cleared.
     Alarm(Option<Arc<str>>),
-    /// The node closes the connection: an operator, a shutdown, a deleted vhost or user.
+    /// The node closes the connection, for example for an operator, a shutdown, or a deleted vhost
+    /// or user. Build it with [`Event::close`] and read it with [`Event::close_reason`].
     Close {
-        /// The reply code, as a rule 320.
+        /// The AMQP 0-9-1 reply code, usually 320.
         code: ReplyCode,
-        /// The text behind the code's name.
+        /// The explanation, without the name of the code.
         text: String,
     },
 }

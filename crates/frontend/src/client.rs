@@ -83,7 +83,7 @@ impl ClientState {
         ConnectionCounters { routed: self.budget.routed(), ..self.counters }
     }
 
-    /// Returns whether so many publishes wait for a confirm that the client must not be read.
+    /// Returns whether the unconfirmed publishes have reached the limit at which reading stops.
     #[inline]
     #[must_use]
     pub fn has_too_many_unconfirmed(&self) -> bool {

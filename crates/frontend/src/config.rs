@@ -1,41 +1,43 @@
-//! What a connection is configured with, and what the listener knows of its peer.
+//! Connection settings, and the listener's information about the peer.
 
 use leveret_engine::auth::{Credentials, LoginProtocol, LoginRequest, User};
 use std::sync::Arc;
 
-/// The version that is advertised unless something else is configured: `docs/decisions/003-advertised-version.md`.
+/// The RabbitMQ version that is advertised by default; see
+/// `docs/decisions/003-advertised-version.md`.
 pub const PRODUCT_VERSION: &str = "3.13.7";
 
 /// Settings shared by all connections of a listener.
 #[derive(Clone, Debug)]
 pub struct ConnectionConfig {
-    /// The version in server-properties. Clients parse it and switch features by it.
+    /// The version in server-properties. Clients parse it to enable features.
     pub product_version: String,
-    /// The cluster's name in server-properties.
+    /// The cluster name in server-properties.
     pub cluster_name: String,
     /// The platform in server-properties.
     pub platform: String,
-    /// Entries added to server-properties, or put in the place of the usual ones.
+    /// Entries that extend or override server-properties.
     pub server_properties: Vec<(String, String)>,
-    /// SASL mechanisms offered, the preferred one first.
+    /// The SASL mechanisms offered, in order of preference.
     pub mechanisms: Vec<Mechanism>,
-    /// The largest number of channels of a connection; 0 is without limit.
+    /// The maximum number of channels per connection; 0 means unlimited.
     pub channel_max: u16,
-    /// The largest frame in bytes, with its eight bytes around the payload; 0 is without limit.
+    /// The maximum frame size in bytes, including the eight bytes of framing; 0 means unlimited.
     pub frame_max: u32,
-    /// The heartbeat proposed to clients, in seconds; 0 proposes none.
+    /// The heartbeat interval proposed to clients, in seconds; 0 proposes none.
     pub heartbeat: u16,
-    /// Milliseconds from the first byte to connection.open.
+    /// The time allowed from connecting to connection.open, in milliseconds.
     pub handshake_timeout_ms: u64,
-    /// The largest message body in bytes; never more than
+    /// The maximum body size in bytes; at most
     /// [`BODY_BYTES_CEILING`](crate::limits::BODY_BYTES_CEILING).
     pub max_message_size: u64,
-    /// Consumers of one channel; `None` is without limit.
+    /// The maximum number of consumers per channel; `None` means unlimited.
     pub consumer_max_per_channel: Option<u32>,
-    /// The prefetch of consumers on channels without basic.qos; 0 is unlimited.
+    /// The consumer prefetch on channels without basic.qos; 0 means unlimited.
     pub default_consumer_prefetch: u16,
-    /// Milliseconds a delivery may stay unacknowledged before its channel is closed; `None` is for
-    /// ever. Applies to quorum queues, and to every queue that sets `x-consumer-timeout` itself.
+    /// The time in milliseconds that a delivery may stay unacknowledged before its channel is
+    /// closed; `None` disables the timeout. Applies to quorum queues. A queue of any type can set
+    /// its own with `x-consumer-timeout`.
     pub consumer_timeout_ms: Option<u64>,
 }
 
@@ -59,7 +61,7 @@ impl Default for ConnectionConfig {
     }
 }
 
-/// A way to log in.
+/// A SASL authentication mechanism.
 // rabbitmq: authentication
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mechanism {
@@ -67,12 +69,12 @@ pub enum Mechanism {
     Plain,
     /// A table with `LOGIN` and `PASSWORD`.
     AmqPlain,
-    /// The name in the client's certificate; offered only where there is one.
+    /// The name in the client's TLS certificate. Offered only to clients that present one.
     External,
 }
 
 impl Mechanism {
-    /// The name on the wire.
+    /// Returns the mechanism's name on the wire.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -82,28 +84,30 @@ impl Mechanism {
         }
     }
 
-    /// The mechanism of a name on the wire.
+    /// Parses a mechanism's name on the wire.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         [Self::Plain, Self::AmqPlain, Self::External].into_iter().find(|m| m.name() == name)
     }
 }
 
-/// The other end of a socket.
+/// The remote end of a connection.
 #[derive(Clone, Debug, Default)]
 pub struct Peer {
-    /// Its address and port as people read them.
+    /// The address and port, formatted for display.
     pub address: Arc<str>,
-    /// Whether it is on this machine: users such as `guest` may come from nowhere else.
+    /// Whether the peer is on this machine. Loopback users such as `guest` may connect only from
+    /// there.
     pub loopback: bool,
-    /// The name in its verified TLS certificate, for EXTERNAL.
+    /// The name in the peer's verified TLS certificate, used by EXTERNAL.
     pub certificate_name: Option<Arc<str>>,
-    /// A user whom the process itself knows to be at the other end; EXTERNAL takes it as it is.
+    /// The already authenticated user of a connection from within the process. It is accepted
+    /// without a further check.
     pub known: Option<Arc<User>>,
 }
 
 impl Peer {
-    /// A login of it with a password.
+    /// Builds a password login request from this peer.
     #[must_use]
     pub fn log_in<'a>(&'a self, user: &'a str, password: &'a [u8]) -> LoginRequest<'a> {
         LoginRequest {

@@ -1,6 +1,8 @@
-//! Publisher confirms: which publishes wait for their queues, and what is told to the publisher at
-//! the end of a batch. Hot path: publishes with one queue are kept in runs, only those with several
-//! are counted one by one.
+//! Tracks the publishes that wait for their queues, and produces the publisher confirms at the end
+//! of a batch.
+//!
+//! This is on the hot path. Publishes with one target queue are stored as runs; only those with
+//! several are tracked individually.
 
 use std::collections::BTreeMap;
 
@@ -37,11 +39,12 @@ impl Confirmation {
     }
 }
 
-/// What the publishes of one run share: their exchange, and whether there is one queue to answer.
+/// The value of a run of publishes: their exchange, and whether they have one target queue or
+/// several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Targets {
     One(ExchangeIndex),
-    /// The number is in `ConfirmTracker::counts`.
+    /// The number of queues is in `ConfirmTracker::counts`.
     Many(ExchangeIndex),
 }
 
@@ -57,20 +60,21 @@ impl RunValue for Targets {
     }
 }
 
-/// The confirms of one channel.
+/// The publisher confirm state of one channel.
 #[derive(Debug, Default)]
 pub struct ConfirmTracker {
     published: u64,
     outstanding: TagRuns<Targets>,
-    /// For publishes with several queues: how many have not answered.
+    /// For each publish with several targets, the number of queues that have not responded.
     counts: BTreeMap<u64, u32>,
-    /// Runs of tags to be acked, as they became so.
+    /// Runs of tags that are ready to be acked, in order of completion.
     acked: Vec<(u64, u32)>,
     nacked: Vec<u64>,
 }
 
 impl ConfirmTracker {
-    /// Gives the next publish its tag and notes for how many queues it waits.
+    /// Registers the next publish, which waits for `targets` responses, and returns its tag. With
+    /// no targets it is acked at the next flush.
     #[inline]
     pub fn register(&mut self, exchange: ExchangeIndex, targets: usize) -> u64 {
         self.published += 1;
@@ -86,26 +90,26 @@ impl ConfirmTracker {
         tag
     }
 
-    /// Gives the next publish its tag and refuses it.
+    /// Registers the next publish as refused; it is nacked at the next flush.
     pub(crate) fn register_refused(&mut self) {
         self.published += 1;
         self.nacked.push(self.published);
     }
 
-    /// How many publishes wait for a queue.
+    /// Returns the number of publishes that wait for a queue.
     #[must_use]
     pub fn outstanding(&self) -> u64 {
         self.outstanding.len()
     }
 
-    /// Whether [`ConfirmTracker::flush`] has something to say.
+    /// Returns whether [`ConfirmTracker::flush`] has confirms to send.
     #[inline]
     pub(crate) fn is_dirty(&self) -> bool {
         !self.acked.is_empty() || !self.nacked.is_empty()
     }
 
-    /// A queue has answered for a run of publishes; returns how many are not outstanding any more. `confirmed` is told of those
-    /// that are to be acked.
+    /// Applies a queue's response to a run of publishes, and returns how many are no longer
+    /// outstanding. Calls `confirmed` with the exchange and count of those that will be acked.
     pub fn apply(
         &mut self,
         confirm: &Confirm,
@@ -143,8 +147,8 @@ impl ConfirmTracker {
         before - outstanding.len()
     }
 
-    /// Tells the publisher. As RabbitMQ: everything below the lowest tag that is outstanding or
-    /// refused in one ack, the rest one by one, acks before nacks.
+    /// Sends the confirms that are ready, in RabbitMQ's order: one ack for all tags below the
+    /// lowest outstanding or refused tag, then the other acks individually, then the nacks.
     // rabbitmq: confirms
     pub(crate) fn flush(&mut self, mut send: impl FnMut(Confirmation)) -> FlushedConfirms {
         let mut flushed = FlushedConfirms::default();
@@ -181,7 +185,7 @@ impl ConfirmTracker {
     }
 }
 
-/// How many publishes a flush has answered.
+/// The number of publishes that a flush confirmed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FlushedConfirms {
     pub(crate) acked: u64,
@@ -200,7 +204,7 @@ fn push_run(runs: &mut Vec<(u64, u32)>, first: u64, n: u32) {
     runs.push((first, n));
 }
 
-/// True when no queue is left to answer.
+/// Counts one queue's response. Returns whether all target queues have responded.
 fn count_down(counts: &mut BTreeMap<u64, u32>, tag: u64) -> bool {
     let std::collections::btree_map::Entry::Occupied(mut left) = counts.entry(tag) else {
         return true;

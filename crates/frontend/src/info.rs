@@ -1,4 +1,4 @@
-//! What management and metrics show of a connection and its channels: plain values, copied out.
+//! Snapshots and counters of a connection and its channels, for the management API and metrics.
 
 use std::sync::Arc;
 
@@ -13,65 +13,66 @@ pub struct ConnectionCounters {
     pub bytes_received: u64,
     /// Frames received.
     pub frames_received: u64,
-    /// channel.open.
+    /// Channels opened.
     pub channels_opened: u64,
-    /// Channels closed, whoever closed them.
+    /// Channels closed by either side.
     pub channels_closed: u64,
-    /// Messages of all channels, those that are closed included.
+    /// Message counters of all channels, including closed ones.
     pub messages: MessageCounters,
-    /// Copies of published messages that queues were given.
+    /// Messages routed, counted once per target queue.
     pub routed: u64,
-    /// Messages for a consumer that waits for a direct reply, which come from no queue.
+    /// Messages delivered to direct reply-to consumers; these come from no queue.
     pub replies: u64,
 }
 
-/// Classes that published bodies are counted in.
+/// The number of buckets in the body size histogram.
 pub(crate) const SIZE_CLASSES: usize = leveret_engine::view::MESSAGE_SIZE_BOUNDS.len() + 1;
 
-/// The class of a body: as many bounds of [`leveret_engine::view::MESSAGE_SIZE_BOUNDS`] as it exceeds.
+/// Returns the histogram bucket of a body size: the number of
+/// [`leveret_engine::view::MESSAGE_SIZE_BOUNDS`] that it exceeds.
 #[inline]
 pub(crate) fn size_class(bytes: u64) -> usize {
     leveret_engine::view::MESSAGE_SIZE_BOUNDS.iter().map(|bound| usize::from(bytes > *bound)).sum()
 }
 
-/// Monotonic counters of messages, as RabbitMQ's `message_stats` name them.
+/// Monotonic message counters, named as in RabbitMQ's `message_stats`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessageCounters {
-    /// basic.publish.
+    /// Messages published.
     pub publish: u64,
-    /// Publishes answered by basic.ack.
+    /// Publishes confirmed with basic.ack.
     pub confirm: u64,
-    /// Publishes answered by basic.nack.
+    /// Publishes refused with basic.nack.
     pub nack_published: u64,
     /// Mandatory messages returned.
     pub return_unroutable: u64,
     /// Messages that matched no queue and were dropped.
     pub drop_unroutable: u64,
-    /// Deliveries that wait for an ack.
+    /// Deliveries with manual acknowledgement.
     pub deliver: u64,
-    /// Deliveries that do not.
+    /// Deliveries with automatic acknowledgement.
     pub deliver_no_ack: u64,
-    /// Deliveries that were not the first.
+    /// Redeliveries.
     pub redeliver: u64,
-    /// basic.get with a message that waits for an ack.
+    /// Messages fetched by basic.get with manual acknowledgement.
     pub get: u64,
-    /// basic.get with a message that does not.
+    /// Messages fetched by basic.get with automatic acknowledgement.
     pub get_no_ack: u64,
-    /// basic.get of an empty queue.
+    /// basic.get calls on an empty queue.
     pub get_empty: u64,
-    /// Deliveries acked.
+    /// Deliveries acknowledged.
     pub ack: u64,
-    /// Bytes of bodies published.
+    /// Body bytes published.
     pub publish_bytes: u64,
-    /// Publishes by the size of their body: how many exceed as many of
-    /// [`leveret_engine::view::MESSAGE_SIZE_BOUNDS`] as their index says.
+    /// A histogram of published body sizes. Bucket `i` counts the bodies that exceed exactly `i` of
+    /// the [`leveret_engine::view::MESSAGE_SIZE_BOUNDS`].
     pub publish_sizes: [u64; SIZE_CLASSES],
-    /// Bytes of bodies delivered or got.
+    /// Body bytes delivered or fetched.
     pub deliver_bytes: u64,
 }
 
 impl MessageCounters {
-    /// Counts a publish. Hot path.
+    /// Counts a publish with a body of `bytes`.
     #[inline]
     pub(crate) fn note_publish(&mut self, bytes: u64) {
         self.publish += 1;
@@ -81,14 +82,14 @@ impl MessageCounters {
         }
     }
 
-    /// Adds publishes by size.
+    /// Adds a histogram of body sizes.
     pub(crate) fn add_sizes(&mut self, sizes: &[u64; SIZE_CLASSES]) {
         for (sum, n) in self.publish_sizes.iter_mut().zip(sizes) {
             *sum += n;
         }
     }
 
-    /// Counts a message without a queue.
+    /// Counts an unroutable message.
     pub(crate) fn note_unroutable(&mut self, returned: bool) {
         if returned {
             self.return_unroutable += 1;
@@ -97,7 +98,7 @@ impl MessageCounters {
         }
     }
 
-    /// Adds what another set has counted.
+    /// Adds all counters of `other`.
     pub fn add(&mut self, other: &Self) {
         self.publish += other.publish;
         self.confirm += other.confirm;
@@ -117,29 +118,29 @@ impl MessageCounters {
     }
 }
 
-/// The state of a connection in RabbitMQ's words.
+/// The state of a connection, as RabbitMQ names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionState {
-    /// Before connection.start-ok.
+    /// Waiting for connection.start-ok.
     Starting,
-    /// Before connection.tune-ok.
+    /// Waiting for connection.tune-ok.
     Tuning,
-    /// Before connection.open-ok.
+    /// The vhost is not open yet.
     Opening,
     /// Open.
     Running,
-    /// An alarm is on; the next publish blocks.
+    /// A resource alarm is active; the next publish blocks the connection.
     Blocking,
-    /// Not read because of an alarm.
+    /// The connection is not read because of a resource alarm.
     Blocked,
-    /// Being closed.
+    /// The close handshake is in progress.
     Closing,
     /// Closed.
     Closed,
 }
 
 impl ConnectionState {
-    /// RabbitMQ's word.
+    /// Returns the name that the management API shows.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -155,143 +156,144 @@ impl ConnectionState {
     }
 }
 
-/// How a connection ended, for the log.
+/// The reason why a connection ended, for the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ConnectionEnd {
-    /// It has not.
+    /// The connection has not ended.
     #[default]
     Open,
-    /// The peer left before it sent a byte: a load balancer's health check.
+    /// The peer disconnected without sending a protocol header, as a load balancer's health check
+    /// does.
     HealthCheck,
     /// The peer did not speak AMQP 0-9-1.
     WrongProtocol,
-    /// The handshake took too long.
+    /// The handshake timed out.
     HandshakeTimeout,
-    /// A login was refused.
+    /// Authentication failed.
     LoginRefused {
-        /// Who wanted to log in, as far as known.
+        /// The user name that the client gave, if any.
         user: String,
-        /// Why; not for the client.
+        /// The reason, which is not sent to the client.
         reason: String,
     },
-    /// The handshake broke a rule; the peer was not told.
+    /// The handshake was invalid, and the socket was closed without an error frame.
     Handshake(String),
-    /// The client closed it properly.
+    /// The client closed the connection in an orderly way.
     ByClient {
         /// The client's reply code.
         code: u16,
-        /// The client's text.
+        /// The client's reply text.
         text: String,
     },
-    /// The server closed it.
+    /// The server closed the connection.
     ByServer {
         /// The reply code.
         code: ReplyCode,
-        /// The text that the client got.
+        /// The reply text sent to the client.
         text: String,
     },
-    /// Nothing came from the client for more than two heartbeats.
+    /// The client sent nothing for more than two heartbeat intervals.
     HeartbeatTimeout {
-        /// The heartbeat in seconds.
+        /// The heartbeat interval in seconds.
         seconds: u16,
     },
-    /// The socket went without a close method.
+    /// The socket closed without connection.close.
     SocketLost,
 }
 
-/// A connection as management shows it.
+/// A snapshot of a connection for the management API.
 #[derive(Clone, Debug)]
 pub struct ConnectionInfo {
-    /// Which connection.
+    /// The connection's id.
     pub id: ConnectionId,
     /// The peer's address and port.
     pub peer: Arc<str>,
-    /// The user, empty before the login.
+    /// The user; empty before authentication.
     pub user: Arc<str>,
-    /// The vhost, empty before connection.open.
+    /// The vhost; empty before connection.open.
     pub vhost: Arc<str>,
-    /// The SASL mechanism, empty before the login.
+    /// The SASL mechanism; empty before authentication.
     pub mechanism: &'static str,
-    /// client-properties as they came.
+    /// The client-properties as received.
     pub client_properties: Table,
-    /// `connection_name` of the client properties.
+    /// The `connection_name` client property.
     pub user_provided_name: Option<String>,
     /// The state.
     pub state: ConnectionState,
-    /// Largest number of channels, 0 is unlimited.
+    /// The negotiated channel limit; 0 means unlimited.
     pub channel_max: u16,
-    /// Largest frame, 0 is unlimited.
+    /// The negotiated frame size limit; 0 means unlimited.
     pub frame_max: u32,
-    /// Heartbeat in seconds, 0 is none.
+    /// The heartbeat interval in seconds; 0 means disabled.
     pub heartbeat: u16,
-    /// Open channels.
+    /// The number of open channels.
     pub channels: usize,
-    /// When the connection was made.
+    /// When the connection was accepted.
     pub connected_at: Timestamp,
-    /// What it has counted.
+    /// The connection's counters.
     pub counters: ConnectionCounters,
 }
 
-/// A channel as management shows it.
+/// A snapshot of a channel for the management API.
 #[derive(Clone, Debug)]
 pub struct ChannelInfo {
-    /// Which channel.
+    /// The channel's key.
     pub key: ChannelKey,
-    /// Its consumers.
+    /// The channel's consumers.
     pub consumers: Vec<ConsumerInfo>,
     /// Deliveries that wait for an ack.
     pub unacked: u64,
     /// Publishes that wait for a confirm.
     pub unconfirmed: u64,
-    /// Publishes of the open transaction.
+    /// Publishes in the open transaction.
     pub uncommitted: u64,
-    /// Acks of the open transaction.
+    /// Acknowledgements in the open transaction.
     pub uncommitted_acks: u64,
-    /// The prefetch of consumers to come.
+    /// The prefetch for new consumers.
     pub prefetch: u16,
-    /// The prefetch of the whole channel, 0 is unlimited.
+    /// The prefetch shared by all consumers of the channel; 0 means unlimited.
     pub global_prefetch: u32,
-    /// Whether it is in confirm mode.
+    /// Whether the channel is in confirm mode.
     pub confirm: bool,
-    /// Whether it is transactional.
+    /// Whether the channel is transactional.
     pub transactional: bool,
-    /// Whether a call of it is unanswered.
+    /// Whether the channel is waiting for the answer to a call.
     pub waiting: bool,
-    /// What it has counted.
+    /// The channel's message counters.
     pub counters: MessageCounters,
-    /// The same by exchange and queue.
+    /// The message counters by exchange and queue.
     pub flows: FlowsInfo,
 }
 
-/// What a channel has counted by exchange and queue, of which some may be gone.
+/// A channel's message counters by exchange and queue. May include deleted exchanges and queues.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FlowsInfo {
-    /// Publishes, by the name of the exchange.
+    /// Publish counters by exchange name.
     pub exchanges: Vec<(Arc<str>, MessageStats)>,
-    /// What was handed out and acked.
+    /// Delivery and acknowledgement counters by queue.
     pub queues: Vec<(QueueId, MessageStats)>,
-    /// How many messages went through an exchange into a queue.
+    /// The number of messages routed from each exchange to each queue.
     pub routed: Vec<(Arc<str>, QueueId, u64)>,
 }
 
-/// A consumer as management shows it.
+/// A snapshot of a consumer for the management API.
 #[derive(Clone, Debug)]
 pub struct ConsumerInfo {
-    /// Which consumer.
+    /// The consumer's id.
     pub id: ConsumerId,
-    /// Its tag.
+    /// The consumer tag.
     pub tag: Arc<str>,
     /// The queue.
     pub queue: QueueId,
     /// The queue's name.
     pub queue_name: Arc<str>,
-    /// Whether it acks nothing.
+    /// Whether deliveries are acknowledged automatically.
     pub no_ack: bool,
-    /// Whether it is exclusive.
+    /// Whether the consumer is exclusive.
     pub exclusive: bool,
-    /// Its prefetch, 0 is unlimited.
+    /// The prefetch; 0 means unlimited.
     pub prefetch: u16,
-    /// Its arguments.
+    /// The consumer's arguments.
     pub arguments: Table,
 }

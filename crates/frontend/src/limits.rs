@@ -1,27 +1,30 @@
 //! Fixed limits that apply to every client protocol, each with its reason. The configurable limits
 //! are in [`crate::ConnectionConfig`].
 
-/// Copies of messages that queues are given in one turn of a connection, before others have theirs: what is read at once may
-/// be thousands of messages, and each may go to thousands of queues. A publisher to one queue never has as many.
+/// The messages that a connection may route in one turn, counted once per target queue. One read
+/// may contain thousands of messages, each bound for thousands of queues, and would otherwise
+/// starve other connections. A publisher to a single queue never reaches the limit.
 pub const ROUTED_PER_TURN_MAX: u64 = 16 * 1024;
 
-/// The largest message body whatever the configuration says, as RabbitMQ.
+/// The upper bound of the configurable maximum body size, as in RabbitMQ.
 pub const BODY_BYTES_CEILING: u64 = 512 * 1024 * 1024;
 
-/// Publishes of one connection that wait for their confirm. Queues confirm within milliseconds;
-/// beyond this the connection is not read until they have.
+/// The unconfirmed publishes per connection at which it is no longer read. Queues normally confirm
+/// within milliseconds.
 pub const UNCONFIRMED_MAX: u64 = 1_000_000;
 
-/// Routes a channel remembers. A publisher alternates between few keys or uses thousands; for
-/// the latter no small table helps.
+/// The capacity of a channel's route cache. A publisher uses either a few routing keys or
+/// thousands, and no small cache helps with thousands.
 pub const ROUTES_CACHED: usize = 32;
 
-/// Bytes of memory that a route keeps for its address; longer ones are routed each time.
+/// The maximum length in bytes of a cached address. Messages with a longer one are routed every
+/// time.
 pub const ROUTE_ADDRESS_MAX: usize = 128;
 
-/// Exchanges for which a channel remembers what it published, for metrics. It costs memory; with more it forgets one for another.
+/// The exchanges for which a channel keeps its own counters. This bounds memory; a further exchange
+/// replaces one of them.
 pub const EXCHANGES_COUNTED: usize = 64;
 
-/// Queues for which a channel remembers what it took from them, and for each exchange what went into them. What has to do with
-/// further ones is in the sums only; one that is gone makes room.
+/// The queues for which a channel keeps delivery counters, and per exchange routing counters.
+/// Further queues appear only in the totals, until a deleted queue makes room.
 pub const QUEUES_COUNTED: usize = 1024;

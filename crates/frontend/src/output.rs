@@ -1,36 +1,36 @@
-//! Bytes on their way to the socket: one growing buffer for frames, with large bodies kept by
-//! reference in between, so that a vectored write sends both without a copy.
-//! Hot path. It never decides when to write; it must not be read by anything but the writer.
+//! The outgoing bytes of a connection: one growing buffer for frames, interleaved with large bodies
+//! held by reference, so that a vectored write sends both without copying.
+//!
+//! This is on the hot path. The socket's writer is the only reader, and decides when to write.
 
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
-/// Frames waiting to be written to one socket.
+/// Bytes waiting to be written to one socket.
 ///
-/// Invariant: `written` counts every byte ever put into `tail`; the position of the first byte
-/// still in `tail` is `written - tail.len()`, and the positions in `shared` lie between the two
-/// and never decrease.
+/// A position is an offset into all bytes ever appended to `tail`. Invariant: the positions in
+/// `shared` never decrease, and lie between `consumed` and `consumed + tail.len()`.
 #[derive(Debug, Default)]
 pub struct Output {
     tail: BytesMut,
-    /// Bytes ever appended to `tail` and already accounted for by [`Output::position`].
+    /// The position of the first byte of `tail`.
     consumed: u64,
-    /// Large bodies, each to be sent when `tail` has been sent up to the position.
+    /// Large bodies, each with the position in `tail` at which it is inserted.
     shared: VecDeque<(u64, Bytes)>,
     shared_bytes: usize,
     total_shared: u64,
 }
 
 impl Output {
-    /// An empty output without any memory.
+    /// Creates an empty output without allocating.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The buffer that frames are appended to. Only append; what is in it may already be on its
-    /// way.
+    /// Returns the buffer for frames. Callers must only append, because its content may already be
+    /// partly written.
     pub fn buf(&mut self) -> &mut BytesMut {
         &mut self.tail
     }
@@ -45,25 +45,27 @@ impl Output {
         self.shared.push_back((self.position(), bytes));
     }
 
-    /// The number of bytes not yet written to the socket.
+    /// Returns the number of bytes not yet written to the socket.
     #[must_use]
     pub fn len(&self) -> usize {
         self.tail.len() + self.shared_bytes
     }
 
-    /// Whether everything has been written.
+    /// Returns whether everything has been written.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.tail.is_empty() && self.shared.is_empty()
     }
 
-    /// All bytes ever appended; grows whenever something is to be sent. Heartbeats compare it.
+    /// Returns the number of bytes ever appended. The heartbeat timer uses it to detect outgoing
+    /// traffic.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.position() + self.total_shared
     }
 
-    /// Fills `slices` with what is to be written next, in order; returns how many it filled.
+    /// Fills `slices` with the next bytes to write, in order, and returns how many slices it
+    /// filled.
     pub fn chunks<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         let mut filled = 0;
         let mut offset = 0;
@@ -87,7 +89,7 @@ impl Output {
         filled
     }
 
-    /// Removes the `n` bytes that were written, which must not be more than [`Output::len`].
+    /// Removes `n` written bytes. `n` must not exceed [`Output::len`].
     pub fn advance(&mut self, mut n: usize) {
         while n > 0 {
             let before = match self.shared.front() {
@@ -117,7 +119,7 @@ impl Output {
     fn consume_tail(&mut self, n: usize) {
         self.consumed += n as u64;
         if n == self.tail.len() {
-            // Clearing keeps the memory for the next batch, advancing would give it up.
+            // Clearing keeps the capacity for the next batch; advancing would lose it.
             self.tail.clear();
         } else {
             self.tail.advance(n);

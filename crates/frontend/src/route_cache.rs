@@ -1,6 +1,7 @@
-//! The routes a channel took last: address → queues. An entry stands for every check that a publish
-//! needs besides those of its own properties, and holds as long as the routing version does.
-//! Hot path.
+//! A per-channel cache from a message's address (exchange and routing key) to its target queues.
+//!
+//! This is on the hot path. A hit replaces every check of a publish except those of its properties.
+//! Entries are valid until the routing version changes.
 
 use std::sync::Arc;
 
@@ -10,11 +11,12 @@ use smallvec::SmallVec;
 
 use crate::limits::{ROUTE_ADDRESS_MAX, ROUTES_CACHED};
 
-/// RouteCache that share a hash, so that a few keys of a publisher do not drive each other out.
+/// The associativity of the cache. Several ways keep a publisher's few keys from evicting each
+/// other.
 const WAYS: usize = 4;
 const SETS: usize = ROUTES_CACHED / WAYS;
 
-/// Where the messages of one address go.
+/// The target queues of one address.
 #[derive(Debug, Default)]
 struct Route {
     hash: u64,
@@ -23,7 +25,7 @@ struct Route {
     counters: Arc<ExchangeCounters>,
 }
 
-/// The place of a route in the table.
+/// The position of a route in the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RouteSlot {
     set: usize,
@@ -37,17 +39,17 @@ struct Set {
     next: usize,
 }
 
-/// A small table, indexed by a hash of the address; empty until the first route is stored.
+/// A small set-associative cache. It allocates when the first route is inserted.
 #[derive(Debug, Default)]
 pub(crate) struct RouteCache {
     version: u64,
     sets: Vec<Set>,
-    /// The exchange that was checked last: it exists and the user may publish to it.
+    /// The exchange that last passed its checks: it exists and the user may publish to it.
     exchange: Option<(Vec<u8>, Arc<ExchangeCounters>)>,
 }
 
 impl RouteCache {
-    /// Forgets everything that was found under another version.
+    /// Clears the cache if the routing version has changed.
     #[inline]
     pub(crate) fn validate(&mut self, version: u64) {
         if version != self.version {
@@ -57,7 +59,7 @@ impl RouteCache {
         }
     }
 
-    /// The place of the route of this address, if it is known.
+    /// Looks up the route of an address.
     #[inline]
     pub(crate) fn find(&self, address: &[u8]) -> Option<RouteSlot> {
         if self.sets.is_empty() {
@@ -70,14 +72,15 @@ impl RouteCache {
         Some(RouteSlot { set, way })
     }
 
-    /// The queues of a route that was found.
+    /// Returns the target queues of a route.
     #[inline]
     pub(crate) fn targets(&self, slot: RouteSlot) -> &[QueueId] {
         let route = self.sets.get(slot.set).and_then(|set| set.routes.get(slot.way));
         route.map_or(&[], |route| &route.targets)
     }
 
-    /// The counters of the exchange that a message goes to: by its route, or else that which was checked last.
+    /// Returns the counters of the route's exchange, or with `None` those of the exchange checked
+    /// last.
     #[inline]
     pub(crate) fn counters(&self, slot: Option<RouteSlot>) -> Option<&Arc<ExchangeCounters>> {
         match slot {
@@ -89,7 +92,7 @@ impl RouteCache {
         }
     }
 
-    /// Remembers a route.
+    /// Caches a route, unless its address is too long.
     pub(crate) fn insert(
         &mut self,
         address: &[u8],
@@ -119,12 +122,12 @@ impl RouteCache {
         set.next = (set.next + 1) % WAYS;
     }
 
-    /// Whether this exchange was the last that was checked.
+    /// Returns whether `exchange` is the one that last passed its checks.
     pub(crate) fn is_checked(&self, exchange: &[u8]) -> bool {
         self.exchange.as_ref().is_some_and(|(name, _)| name == exchange)
     }
 
-    /// Remembers that the exchange was checked.
+    /// Records that `exchange` passed its checks.
     pub(crate) fn mark_checked(&mut self, exchange: &[u8], counters: Arc<ExchangeCounters>) {
         self.exchange = Some((exchange.to_vec(), counters));
     }
@@ -135,7 +138,7 @@ fn set_of(hash: u64) -> usize {
     hash as usize % SETS
 }
 
-/// A hash of the length and both ends of the address, which is where names differ.
+/// Hashes the length and both ends of the address, where names usually differ.
 #[inline]
 fn hash(address: &[u8]) -> u64 {
     const ODD: u64 = 0xD6E8_FEB8_6659_FD93;

@@ -1,5 +1,6 @@
-//! What a channel published to each exchange and by way of it into each queue, and what it took from each queue: for those who
-//! watch single ones. Hot path: messages that come in runs are counted in runs.
+//! A channel's message counters: in total, by exchange, by queue, and by exchange-to-queue route.
+//!
+//! This is on the hot path, so a run of messages is counted with one update.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -14,36 +15,36 @@ use crate::client::ClientState;
 use crate::info::{FlowsInfo, MessageCounters};
 use crate::limits::{EXCHANGES_COUNTED, QUEUES_COUNTED};
 
-/// An exchange among those that the channel has published to.
+/// The index of an exchange among those that a channel has published to.
 pub type ExchangeIndex = u8;
 
-/// The counters of one channel.
+/// The message counters of one channel.
 #[derive(Debug, Default)]
 pub struct ChannelStats {
     /// The channel's totals.
     pub totals: MessageCounters,
     exchanges: Vec<ExchangeStats>,
-    /// The exchange of the last publish.
+    /// The current exchange, which is that of the last publish.
     last: ExchangeIndex,
     queues: BTreeMap<QueueId, MessageStats>,
 }
 
 #[derive(Debug, Default)]
 struct ExchangeStats {
-    /// The exchange's own counters, which all connections write and which are told now and then.
+    /// The exchange's counters, shared by all connections and updated by `flush`.
     counters: Arc<ExchangeCounters>,
     counted: MessageStats,
     flushed: MessageStats,
-    /// Copies that queues were given, as far as the exchange does not know of them.
+    /// Messages routed since the last flush, counted once per target queue.
     routed: u64,
     queues: BTreeMap<QueueId, RoutedCount>,
 }
 
-/// Messages that a queue was given.
+/// The messages routed from one exchange to one queue.
 #[derive(Clone, Copy, Debug, Default)]
 struct RoutedCount {
     n: u64,
-    /// How many of them the exchange knows of.
+    /// The part of `n` that has been added to the exchange's shared counters.
     flushed: u64,
 }
 
@@ -95,7 +96,7 @@ impl ChannelStats {
         self.record_exchange_unroutable(returned);
     }
 
-    /// Counts publishes to an exchange; what comes of them follows.
+    /// Counts `n` publishes, and makes `exchange` the current exchange for counting their outcome.
     #[inline]
     pub(crate) fn record_published(&mut self, exchange: &Arc<ExchangeCounters>, n: u64) {
         if !self.exchange_counters().is_some_and(|last| Arc::ptr_eq(last, exchange)) {
@@ -107,7 +108,7 @@ impl ChannelStats {
     fn switch_exchange(&mut self, exchange: &Arc<ExchangeCounters>) {
         let mut tracked = self.exchanges.iter();
         let at = tracked.position(|stats| stats.counters.name() == exchange.name());
-        // Without room for another one the next is forgotten.
+        // When the table is full, replace the entry after the current one.
         let at = at.unwrap_or_else(|| match self.exchanges.len() {
             n if n < EXCHANGES_COUNTED => n,
             n => (usize::from(self.last) + 1) % n,
@@ -117,7 +118,7 @@ impl ChannelStats {
         match self.exchanges.get_mut(at) {
             None => self.exchanges.push(new()),
             Some(stats) if Arc::ptr_eq(&stats.counters, exchange) => {}
-            // Another one, or it was deleted and declared again.
+            // The entry is being replaced, or its exchange was deleted and declared again.
             Some(stats) => {
                 stats.flush();
                 *stats = new();
@@ -125,13 +126,13 @@ impl ChannelStats {
         }
     }
 
-    /// The counters of the exchange of the last publish.
+    /// Returns the shared counters of the current exchange.
     #[inline]
     pub(crate) fn exchange_counters(&self) -> Option<&Arc<ExchangeCounters>> {
         self.exchanges.get(usize::from(self.last)).map(|last| &last.counters)
     }
 
-    /// Counts something of the last exchange.
+    /// Updates the counters of the current exchange.
     #[inline]
     fn update_exchange(&mut self, add: impl FnOnce(&mut ExchangeStats)) {
         if let Some(last) = self.exchanges.get_mut(usize::from(self.last)) {
@@ -139,13 +140,13 @@ impl ChannelStats {
         }
     }
 
-    /// The exchange of the last publish, for [`Self::record_confirmed`].
+    /// Returns the index of the current exchange, for [`Self::record_confirmed`].
     #[inline]
     pub(crate) fn current_exchange(&self) -> ExchangeIndex {
         self.last
     }
 
-    /// Counts `n` messages that each of these queues was given by the last exchange.
+    /// Counts `n` messages routed from the current exchange to each of `queues`.
     #[inline]
     pub(crate) fn record_routed(&mut self, queues: &[QueueId], n: u64) {
         self.update_exchange(|last| {
@@ -158,7 +159,7 @@ impl ChannelStats {
         });
     }
 
-    /// Counts a message of the last exchange that reached no queue.
+    /// Counts an unroutable message of the current exchange.
     fn record_exchange_unroutable(&mut self, returned: bool) {
         self.update_exchange(|last| {
             last.counted.return_unroutable += u64::from(returned);
@@ -166,7 +167,7 @@ impl ChannelStats {
         });
     }
 
-    /// Counts confirms.
+    /// Counts `n` confirmed publishes to an exchange.
     #[inline]
     pub(crate) fn record_confirmed(&mut self, exchange: ExchangeIndex, n: u64) {
         if let Some(exchange) = self.exchanges.get_mut(usize::from(exchange)) {
@@ -174,7 +175,7 @@ impl ChannelStats {
         }
     }
 
-    /// Counts what a queue has handed out, or has got back.
+    /// Updates the delivery and acknowledgement counters of a queue.
     #[inline]
     pub fn record_queue(&mut self, queue: QueueId, count: impl FnOnce(&mut MessageStats)) {
         if let Some(stats) = entry(&mut self.queues, queue) {
@@ -182,7 +183,7 @@ impl ChannelStats {
         }
     }
 
-    /// Forgets queues that are gone, if others would have no room.
+    /// Drops the counters of deleted queues if a table is full.
     pub fn evict_deleted_queues<B: Broker>(&mut self, broker: &B) {
         let mut published = self.exchanges.iter().map(|exchange| exchange.queues.len());
         if self.queues.len() < QUEUES_COUNTED && published.all(|n| n < QUEUES_COUNTED) {
@@ -197,12 +198,12 @@ impl ChannelStats {
         }
     }
 
-    /// Tells the exchanges what they do not know yet.
+    /// Adds the counts since the last flush to the exchanges' shared counters.
     pub fn flush(&mut self) {
         self.exchanges.iter_mut().for_each(ExchangeStats::flush);
     }
 
-    /// What management shows.
+    /// Returns a snapshot for the management API.
     #[must_use]
     pub fn info(&self) -> FlowsInfo {
         let exchanges = self.exchanges.iter();
@@ -239,7 +240,7 @@ impl ExchangeStats {
     }
 }
 
-/// The counters of a queue, unless there is no room for them.
+/// Returns the counters of a queue, or `None` if the queue is new and the table is full.
 #[inline]
 fn entry<T: Default>(queues: &mut BTreeMap<QueueId, T>, queue: QueueId) -> Option<&mut T> {
     let has_room = queues.len() < QUEUES_COUNTED;

@@ -1,20 +1,23 @@
-//! Runs of consecutive tags, each with a value: what is unacked on a channel and what is
-//! unconfirmed. Hot path: a batch is one run, whatever its length; taking tags from the front
-//! trims, taking them from the middle splits.
+//! A run-length encoded set of tags with values, for unacknowledged deliveries and unconfirmed
+//! publishes.
+//!
+//! This is on the hot path. A batch of any length is one run. Removing tags from the front trims a
+//! run, and removing them from the middle splits it.
 
 use std::collections::BTreeMap;
 
-/// What a run carries besides its tags.
+/// The value that a run stores for its first tag.
 pub trait RunValue: Copy {
-    /// The value of the run that begins `n` tags later.
+    /// Returns the value of the tag `n` positions later.
     #[must_use]
     fn advanced(self, n: u32) -> Self;
 
-    /// Whether a run with `next`, which begins `n` tags after this one, merely continues it.
+    /// Returns whether a run with the value `next`, starting `n` tags later, can be merged into
+    /// this one.
     fn continued_by(self, n: u32, next: Self) -> bool;
 }
 
-/// `n` consecutive tags from `first`.
+/// A run of consecutive tags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run<V> {
     /// The first tag.
@@ -34,7 +37,7 @@ impl<V: RunValue> Run<V> {
         tag >= self.first && tag <= self.last()
     }
 
-    /// The part from `first` to `last`, which must lie within.
+    /// Returns the sub-run `first..=last`, which must lie within this run.
     fn part(&self, first: u64, last: u64) -> Self {
         debug_assert!(first >= self.first && last <= self.last() && first <= last);
         Self {
@@ -45,14 +48,14 @@ impl<V: RunValue> Run<V> {
     }
 }
 
-/// A set of tags as runs in ascending order.
+/// A set of tags, stored as runs in ascending order.
 ///
-/// The oldest run and the newest are kept beside the tree, since most tags leave in the order in
-/// which they came and new ones continue the newest. The tree is keyed by the *last* tag of a run,
-/// so that trimming its front keeps the key.
+/// The oldest and the newest run are stored outside the tree, because most tags are removed in
+/// insertion order and new tags extend the newest run. The tree is keyed by the *last* tag of a
+/// run, so trimming a run's front does not change its key.
 ///
-/// Invariant: every tag of `front` is below those of `rest`, and those are below `back`; `rest` and
-/// `back` are empty if `front` is.
+/// Invariant: the tags of `front` are below those of `rest`, which are below those of `back`. If
+/// `front` is empty, so are `rest` and `back`.
 #[derive(Debug)]
 pub struct TagRuns<V> {
     front: Option<Run<V>>,
@@ -68,7 +71,7 @@ impl<V> Default for TagRuns<V> {
 }
 
 impl<V: RunValue> TagRuns<V> {
-    /// How many tags are in the set.
+    /// Returns the number of tags.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.tags
@@ -80,25 +83,25 @@ impl<V: RunValue> TagRuns<V> {
         self.tags == 0
     }
 
-    /// How many runs hold them; what bounds the memory.
+    /// Returns the number of runs, which determines the memory used.
     #[cfg(test)]
     pub(crate) fn runs(&self) -> usize {
         self.rest.len() + usize::from(self.front.is_some()) + usize::from(self.back.is_some())
     }
 
-    /// The lowest tag.
+    /// Returns the lowest tag.
     #[must_use]
     pub fn lowest(&self) -> Option<u64> {
         self.front.map(|run| run.first)
     }
 
-    /// The run with the lowest tags.
+    /// Returns the run with the lowest tags.
     #[must_use]
     pub fn front(&self) -> Option<&Run<V>> {
         self.front.as_ref()
     }
 
-    /// Adds a run above all others.
+    /// Appends a run whose tags are above all others.
     #[inline]
     pub fn push(&mut self, run: Run<V>) {
         if run.n == 0 {
@@ -122,7 +125,7 @@ impl<V: RunValue> TagRuns<V> {
         }
     }
 
-    /// Puts back a run that was taken out.
+    /// Reinserts a run that was removed.
     pub fn restore(&mut self, run: Run<V>) {
         if run.n == 0 {
             return;
@@ -145,13 +148,13 @@ impl<V: RunValue> TagRuns<V> {
         self.rest.insert(middle.last(), middle);
     }
 
-    /// Whether the tag is in the set.
+    /// Returns whether `tag` is in the set.
     #[must_use]
     pub fn contains(&self, tag: u64) -> bool {
         self.at_or_above(tag).is_some_and(|run| run.contains(tag))
     }
 
-    /// Takes one tag out.
+    /// Removes one tag.
     #[inline]
     pub fn take(&mut self, tag: u64) -> Option<Run<V>> {
         let front = self.front.as_mut()?;
@@ -166,7 +169,7 @@ impl<V: RunValue> TagRuns<V> {
         Some(run.part(tag, tag))
     }
 
-    /// Takes every tag from the lowest up to and including `tag`, run by run.
+    /// Removes all tags up to and including `tag`, and passes each removed run to `take`.
     pub fn take_through(&mut self, tag: u64, mut take: impl FnMut(Run<V>)) {
         while let Some(front) = self.front {
             if front.first > tag {
@@ -179,7 +182,7 @@ impl<V: RunValue> TagRuns<V> {
         }
     }
 
-    /// Takes every tag from `first` on that lies within the `n` tags, run by run.
+    /// Removes the tags in `first..first + n`, and passes each removed run to `take`.
     pub fn take_range(&mut self, first: u64, n: u32, mut take: impl FnMut(Run<V>)) {
         let last = first + u64::from(n).saturating_sub(1);
         if self.front.is_some_and(|front| front.first >= first) {
@@ -198,12 +201,12 @@ impl<V: RunValue> TagRuns<V> {
         }
     }
 
-    /// Takes everything out.
+    /// Removes all tags, and passes each run to `take`.
     pub fn take_all(&mut self, take: impl FnMut(Run<V>)) {
         self.take_through(u64::MAX, take);
     }
 
-    /// The run that holds `tag`, or else the next one above it.
+    /// Returns the run that contains `tag`, or else the next run above it.
     fn at_or_above(&self, tag: u64) -> Option<Run<V>> {
         if let Some(front) = self.front
             && tag <= front.last()
@@ -216,7 +219,7 @@ impl<V: RunValue> TagRuns<V> {
         }
     }
 
-    /// Removes `from..=to` from the stored `run`, keeping what is left of it on either side.
+    /// Removes `from..=to` from the stored `run`, and keeps the remainders on both sides.
     fn cut(&mut self, run: Run<V>, from: u64, to: u64) {
         self.tags -= to - from + 1;
         let lower = (from > run.first).then(|| run.part(run.first, from - 1));

@@ -1,5 +1,5 @@
-//! A node without threads, disk or peers: real topology, real queues, and a switch that makes its
-//! answers come later.
+//! A fake node for tests: a real topology and real queues, without threads, disk or peers. It can
+//! defer its answers to exercise asynchronous paths.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -23,25 +23,25 @@ use leveret_engine::{
 
 use crate::{Answer, Broker, Call, Counts, Declared, Event, Tap};
 
-/// What a take may hand out at once; small, so that tests see deliveries in pieces.
+/// The size of one delivery batch; small, so that tests see several batches.
 const TAKE_BUDGET: Budget = Budget { records: 100, bytes: 256 * 1024 };
 
-/// Deliveries of one queue on their way to a connection.
+/// A batch of deliveries from one queue to one connection.
 pub type Deliveries = (ConnectionId, QueueId, Vec<Delivery>);
 
-/// A node of one thread.
+/// A single-threaded implementation of [`Broker`].
 #[derive(Debug)]
 pub struct FakeNode {
-    /// The time of everything that happens.
+    /// The current virtual time.
     pub now: Timestamp,
-    /// Whether calls are kept until [`FakeNode::answer_calls`].
+    /// Whether calls are deferred until [`FakeNode::answer_calls`].
     pub defer: bool,
     /// The number of messages reported to the firehose.
     pub n_tapped: usize,
     topology: Topology,
     version: Arc<AtomicU64>,
     queues: BTreeMap<QueueId, Queue>,
-    /// By vhost and name.
+    /// The state of stateful exchanges, by vhost and name.
     exchanges: BTreeMap<(Arc<str>, Arc<str>), RefCell<ExchangeState>>,
     incoming: BTreeMap<QueueId, PublishBatch>,
     settles: BTreeMap<QueueId, Vec<Settle>>,
@@ -49,16 +49,16 @@ pub struct FakeNode {
     events: VecDeque<(ConnectionId, Event)>,
     ready: VecDeque<(ConnectionId, QueueId, ConsumerId)>,
     deferred: VecDeque<(ChannelKey, Call)>,
-    /// Vhost and user of every open connection.
+    /// The vhost and user of each open connection.
     connections: BTreeMap<ConnectionId, (Arc<str>, Arc<str>)>,
-    /// Users of open channels.
+    /// The number of open channels per user.
     channels: BTreeMap<Arc<str>, u64>,
     consumers: u64,
     randoms: u8,
 }
 
 impl FakeNode {
-    /// A node with the vhost `/` and the user `guest`.
+    /// Creates a node with the vhost `/` and the user `guest`.
     #[must_use]
     pub fn new(now: Timestamp) -> Self {
         let topology = Topology::new(TopologyConfig::default());
@@ -90,10 +90,11 @@ impl FakeNode {
         node
     }
 
-    /// Applies a command and acts on what it changed.
+    /// Applies a command to the topology, and creates, updates or removes the affected queues and
+    /// exchanges.
     ///
     /// # Errors
-    /// What the topology refuses.
+    /// The topology rejects the command.
     pub fn apply(&mut self, command: &Command) -> Result<Outcome, BrokerError> {
         let applied = self.topology.apply(command, self.now)?;
         for change in applied.changes {
@@ -136,7 +137,7 @@ impl FakeNode {
         }
     }
 
-    /// What an exchange keeps; `None` if it is of a type that keeps nothing.
+    /// Returns the state of an exchange, or `None` if its type is stateless.
     #[must_use]
     pub fn exchange_state(&self, exchange: &Exchange) -> Option<&RefCell<ExchangeState>> {
         self.exchanges.get(&(exchange.vhost.clone(), exchange.name.clone()))
@@ -195,7 +196,7 @@ impl FakeNode {
         }
     }
 
-    /// Publishes the one record of a block.
+    /// Routes and publishes the only record of `block`.
     fn send(&mut self, vhost: &str, exchange: &str, keys: &[&[u8]], block: &Block) {
         let (now, mut routed) = (self.now, Routed::new(0));
         if let Some(vhost) = self.topology.vhost(vhost) {
@@ -209,7 +210,7 @@ impl FakeNode {
         }
     }
 
-    /// Publishes the recent messages of an exchange to what was bound to it.
+    /// Replays a recent-history exchange's messages to a new binding.
     fn replay(&mut self, spec: &BindingSpec) {
         let Some(state) = self.exchanges.get(&(spec.vhost.clone(), spec.source.clone())) else {
             return;
@@ -229,7 +230,7 @@ impl FakeNode {
         }
     }
 
-    /// Hands what is pending to the queues, publishes first.
+    /// Passes the buffered publishes, then the buffered settlements, to their queues.
     pub fn flush(&mut self) {
         let now = self.now;
         for (id, incoming) in std::mem::take(&mut self.incoming) {
@@ -240,7 +241,7 @@ impl FakeNode {
         }
     }
 
-    /// Lets queues act on the time.
+    /// Runs the timers of all queues.
     pub fn tick(&mut self) {
         let now = self.now;
         for id in self.queues.keys().copied().collect::<Vec<_>>() {
@@ -248,28 +249,28 @@ impl FakeNode {
         }
     }
 
-    /// When a queue has something to do.
+    /// Returns the earliest deadline of any queue.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Timestamp> {
         self.queues.values().filter_map(Queue::next_deadline).min()
     }
 
-    /// Something for a connection.
+    /// Queues an event for a connection.
     pub fn post(&mut self, to: ConnectionId, event: Event) {
         self.events.push_back((to, event));
     }
 
-    /// The oldest event that was not taken.
+    /// Takes the oldest queued event.
     pub fn next_event(&mut self) -> Option<(ConnectionId, Event)> {
         self.events.pop_front()
     }
 
-    /// An event for a connection that is gone.
+    /// Discards an event whose connection is gone.
     pub fn undeliverable(&mut self, event: &Event) {
-        debug_assert!(!matches!(event, Event::Reply { .. }), "a reply to a closed address");
+        debug_assert!(!matches!(event, Event::Reply { .. }), "reply sent to a closed address");
     }
 
-    /// What the next consumer that was woken takes.
+    /// Takes a batch of deliveries for the next ready consumer.
     pub fn next_deliveries(&mut self) -> Option<Deliveries> {
         let (connection, queue, consumer) = self.ready.pop_front()?;
         let (now, mut taken) = (self.now, Vec::new());
@@ -281,7 +282,7 @@ impl FakeNode {
         Some((connection, queue, taken))
     }
 
-    /// Returns messages that their connection does not take any more.
+    /// Requeues messages that their connection did not accept.
     pub fn give_back(&mut self, queue: QueueId, delivery: &Delivery) {
         let range = SeqRange { first: delivery.first_seq, n: delivery.n };
         let consumer = Some(delivery.consumer);
@@ -289,7 +290,7 @@ impl FakeNode {
         self.flush();
     }
 
-    /// The socket of a connection is gone.
+    /// Cleans up after a connection whose socket has closed.
     pub fn connection_gone(&mut self, id: ConnectionId) {
         self.flush();
         self.connections.remove(&id);
@@ -297,7 +298,7 @@ impl FakeNode {
         debug_assert!(deleted.is_ok(), "{deleted:?}");
     }
 
-    /// Answers the oldest `n` calls that were kept.
+    /// Answers the oldest `n` deferred calls.
     pub fn answer_calls(&mut self, n: usize) {
         for _ in 0..n {
             let Some((channel, call)) = self.deferred.pop_front() else { return };
@@ -307,13 +308,13 @@ impl FakeNode {
         }
     }
 
-    /// How many calls are kept.
+    /// Returns the number of deferred calls.
     #[must_use]
     pub fn n_deferred(&self) -> usize {
         self.deferred.len()
     }
 
-    /// The queues that hold anything: name, ready, unacked.
+    /// Returns the name and the ready and unacknowledged counts of each declared queue.
     #[must_use]
     pub fn contents(&self) -> Vec<(String, u64, u64)> {
         let counts = |queue: &Queue| {
@@ -360,7 +361,7 @@ impl FakeNode {
 
     fn declared(&mut self, outcome: Outcome) -> Result<Declared, BrokerError> {
         let Outcome::QueueDeclared { queue, .. } = outcome else {
-            return Err(BrokerError::Internal("a declare that is none".into()));
+            return Err(BrokerError::Internal("unexpected outcome of a queue declaration".into()));
         };
         let counts = self.counts(queue.id).unwrap_or_default();
         Ok(Declared { queue, ready: counts.ready, consumers: counts.consumers })
@@ -545,7 +546,7 @@ impl Broker for FakeNode {
 
     fn open_reply(&mut self, channel: ChannelKey) -> Arc<str> {
         let token = format!("t{}-{}-{}", channel.connection, channel.number, channel.incarnation);
-        // As long as a random one.
+        // Pad to the length of a real token.
         let token: Arc<str> = format!("{token:A<22}").into();
         self.replies.insert(token.clone(), channel);
         token
@@ -557,7 +558,7 @@ impl Broker for FakeNode {
 
     fn call(&mut self, channel: ChannelKey, call: Call) -> Option<Answer> {
         self.flush();
-        // Calls of one channel are answered in their order.
+        // The calls of one channel are answered in order.
         if self.defer || self.deferred.iter().any(|(key, _)| *key == channel) {
             self.deferred.push_back((channel, call));
             return None;

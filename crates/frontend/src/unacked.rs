@@ -1,21 +1,22 @@
-//! Deliveries that wait for their ack, as runs: what a run remembers of its messages.
+//! Unacknowledged deliveries, stored as runs of delivery tags.
 
 use leveret_engine::{ConsumerId, QueueId, Seq, SeqRange};
 
 use crate::tag_runs::{Run, RunValue, TagRuns};
 
-/// What the deliveries of one run share; their positions in the queue follow one another.
+/// The value of a run of deliveries. Their sequence numbers in the queue are consecutive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delivered {
-    /// Where they came from.
+    /// The source queue.
     pub queue: QueueId,
-    /// For whom; `None` is basic.get.
+    /// The consumer, or `None` for basic.get.
     pub consumer: Option<ConsumerId>,
-    /// The position of the first in its queue.
+    /// The sequence number of the first message in its queue.
     pub seq: Seq,
-    /// When, in whole minutes: runs of different minutes do not merge, so that the oldest is known.
+    /// The delivery time in whole minutes. Runs of different minutes do not merge, so the age of
+    /// the oldest delivery is known.
     pub minute: u32,
-    /// Minutes they may stay unacked; 0 is for ever.
+    /// The acknowledgement timeout in minutes; 0 means none.
     pub minutes_max: u32,
 }
 
@@ -35,7 +36,7 @@ impl RunValue for Delivered {
 pub type Unacked = TagRuns<Delivered>;
 
 impl Run<Delivered> {
-    /// The messages of the run, as their queue knows them.
+    /// Returns the run's sequence numbers in its queue.
     #[inline]
     #[must_use]
     pub fn range(&self) -> SeqRange {

@@ -1,11 +1,11 @@
-//! Nanoseconds of protocol work per message: publish, confirm, deliver, ack.
+//! Measures the protocol's cost per message, in nanoseconds, for publish, confirm, deliver and ack.
 //!
-//! `cargo bench -p leveret-protocol [-- PART-OF-A-NAME]`. Each line is the best of several rounds, in
-//! processor time of this thread, so that a busy machine does not count. The node behind the
-//! connection only takes what it is given: a copy into a block for a publish, a list for acks.
+//! Run `cargo bench -p leveret-protocol [-- FILTER]`. Each result is the best of several rounds, in
+//! this thread's CPU time, so that other load on the machine does not count. The node only copies
+//! each publish into a block and collects the acks.
 
-#![expect(clippy::print_stdout, reason = "the figures are the output")]
-#![expect(clippy::expect_used, reason = "a bench that cannot be set up is a broken bench")]
+#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
+#![expect(clippy::expect_used, reason = "a setup failure is a bug in the benchmark")]
 
 use std::sync::Arc;
 
@@ -20,13 +20,13 @@ use leveret_protocol::testing::{FakeNode, login};
 use leveret_protocol::{Answer, Broker, Call, Connection, ConnectionConfig, Output, Peer};
 
 const ROUNDS: u32 = 10;
-/// Messages of one read buffer.
+/// Messages per read buffer.
 const BATCH: u32 = 800;
-/// Batches of one round.
+/// Batches per round.
 const BATCHES: u32 = 500;
 const NOW: Timestamp = Timestamp(1_700_000_000_000);
 
-/// A node that takes messages and does nothing with them.
+/// A node that collects messages without queueing them.
 struct Sink {
     node: FakeNode,
     block: Block,
@@ -120,7 +120,7 @@ struct Bench {
     out: Output,
 }
 
-/// A method frame.
+/// Encodes a method frame on channel 1.
 fn method(payload: &[u8]) -> Vec<u8> {
     let mut frame = vec![1, 0, 1];
     frame.extend((payload.len() as u32).to_be_bytes());
@@ -130,7 +130,8 @@ fn method(payload: &[u8]) -> Vec<u8> {
 }
 
 impl Bench {
-    /// A connection with channel 1 and the queues `q0` to `q99`, after `more` frames.
+    /// Opens a connection with channel 1 and the queues `q0` to `q99`, then sends the methods in
+    /// `more`.
     fn new(more: &[&[u8]]) -> Self {
         let peer = Peer { loopback: true, ..Peer::default() };
         let config = Arc::new(ConnectionConfig::default());
@@ -157,7 +158,7 @@ impl Bench {
 
     fn receive(&mut self, input: &[u8]) {
         let used = self.connection.receive(input, NOW, &mut self.sink, &mut self.out);
-        assert_eq!(used, input.len(), "everything is taken");
+        assert_eq!(used, input.len(), "all input is consumed");
         self.out.advance(self.out.len());
     }
 
@@ -170,13 +171,13 @@ impl Bench {
     }
 }
 
-/// Nanoseconds that this thread has been running.
+/// Returns this thread's CPU time in nanoseconds.
 fn thread_cpu_ns() -> f64 {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux");
     text.split(' ').next().and_then(|word| word.parse().ok()).expect("a number")
 }
 
-/// The best round's time per message.
+/// Prints the time per message of the best round.
 fn measure(name: &str, mut batch: impl FnMut()) {
     if !std::env::args().skip(1).filter(|word| !word.starts_with('-')).all(|w| name.contains(&w)) {
         return;
@@ -192,7 +193,7 @@ fn measure(name: &str, mut batch: impl FnMut()) {
     println!("{name:<48} {best:6.1} ns");
 }
 
-/// A read buffer of publishes; message `n` goes to queue `queue(n)`.
+/// Builds a read buffer of publishes; message `n` goes to queue `queue(n)`.
 fn publishes(properties: &[u8], body: usize, queue: impl Fn(u32) -> u32) -> BytesMut {
     let mut stream = BytesMut::new();
     for n in 0..BATCH {
@@ -258,7 +259,7 @@ fn block() -> Arc<Block> {
     Arc::new(block)
 }
 
-/// basic.consume of q0 with the tag `c`.
+/// Encodes basic.consume on `q0` with the tag `c`.
 fn consume(no_ack: bool) -> Vec<u8> {
     let bits = if no_ack { 2 } else { 0 };
     let mut payload = vec![0, 60, 0, 20, 0, 0, 2, b'q', b'0', 1, b'c', bits];

@@ -1,12 +1,12 @@
-//! Random sessions with random damage against a whole connection, on a stable toolchain.
+//! Fuzzes a whole connection with random, partly corrupted sessions, on a stable toolchain.
 //!
-//! `cargo run --release -p leveret-protocol --example fuzz_connections -- [SECONDS] [SEED]`: runs for
-//! SECONDS (20). It panics where an invariant does not hold, and prints the input first.
+//! Run `cargo run --release -p leveret-protocol --example fuzz_connections -- [SECONDS] [SEED]`.
+//! SECONDS defaults to 20. If an invariant is violated, it prints the input and panics.
 
-#![expect(clippy::print_stdout, reason = "the counts are the output")]
-#![expect(clippy::disallowed_methods, reason = "it runs for a time that its user names")]
-#![expect(clippy::expect_used, reason = "it reports by panicking")]
-#![allow(dead_code, reason = "only the writing half of the shared text form is used")]
+#![expect(clippy::print_stdout, reason = "the fuzzer prints its results")]
+#![expect(clippy::disallowed_methods, reason = "the fuzzer runs for a given wall-clock time")]
+#![expect(clippy::expect_used, reason = "the fuzzer reports failures by panicking")]
+#![allow(dead_code, reason = "only the encoders of the shared `wire` module are used")]
 
 #[path = "../tests/script/wire.rs"]
 mod wire;
@@ -15,12 +15,12 @@ use std::time::{Duration, Instant};
 
 use leveret_protocol::testing::fuzz_connection;
 
-/// Sessions between two looks at the clock.
+/// Sessions between two checks of the clock.
 const BATCH: u64 = 64;
-/// Frames of one session, at most.
+/// The maximum number of frames per session.
 const FRAMES_MAX: u64 = 40;
 
-/// Lines of clients that mean something together.
+/// Client methods that refer to the same queues, exchanges and tags.
 const LINES: &[&str] = &[
     "channel.open",
     "channel.close code=200",
@@ -68,7 +68,7 @@ fn main() {
     println!("connections: {sessions} sessions, seed {seed}");
 }
 
-/// Prints its bytes when it is dropped by a panic.
+/// Prints its bytes if it is dropped during a panic.
 struct PrintOnPanic<'a>(&'a [u8]);
 
 impl Drop for PrintOnPanic<'_> {
@@ -79,7 +79,8 @@ impl Drop for PrintOnPanic<'_> {
     }
 }
 
-/// Logged in or not, frames in any order, and a few bytes of it damaged.
+/// Generates a session: with or without a handshake, frames in random order, and a few corrupted
+/// bytes.
 fn session(random: &mut Random) -> Vec<u8> {
     let mut input = vec![random.below(256) as u8];
     for channel in 1..4 {
@@ -104,7 +105,7 @@ fn method(channel: u16, line: &str) -> Vec<u8> {
     wire::frame(1, channel, &wire::method(&wire::words(line)))
 }
 
-/// A content header and, mostly, the body it announces.
+/// Generates a content header and its body.
 fn content(channel: u16, random: &mut Random) -> Vec<u8> {
     let size = random.below(6000);
     let properties = wire::properties(&wire::words(
@@ -117,7 +118,7 @@ fn content(channel: u16, random: &mut Random) -> Vec<u8> {
     out
 }
 
-/// A small generator: splitmix64.
+/// A small random number generator (splitmix64).
 struct Random(u64);
 
 impl Random {

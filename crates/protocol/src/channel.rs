@@ -1,5 +1,4 @@
-//! One channel: which methods it takes in which state, and what it keeps between them. Each concern
-//! has a file of its own; this one dispatches.
+//! The state of one channel, and the dispatch of its methods to the modules in `channel/`.
 //!
 //! ```text
 //! Opening --ok--> Open --channel.close--> ClosedByClient --consumers cancelled, close-ok--> Gone
@@ -44,24 +43,25 @@ use content::Content;
 use reply_to::ReplyConsumer;
 use transaction::Transaction;
 
-/// The ids of basic.publish, which errors of its content name.
+/// The class and method id of basic.publish. Errors in content frames report them.
 const BASIC_PUBLISH: (u16, u16) = (60, 40);
 
-/// Whether the channel is open, and if not, who closed it.
+/// The lifecycle state of a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// channel.open is not answered yet.
+    /// channel.open-ok has not been sent yet.
     Opening,
     Open,
-    /// close-ok is owed to the client.
+    /// The client sent channel.close and waits for close-ok.
     ClosedByClient,
-    /// The client owes close-ok.
+    /// The server sent channel.close and waits for close-ok.
     ClosedByServer,
-    /// The number is free.
+    /// The channel is closed and its number can be reused.
     Gone,
 }
 
-/// The call that holds back the frames behind it, and what its answer leads to.
+/// The channel's unanswered call, with the data needed to complete it. Incoming frames are buffered
+/// until then.
 #[derive(Debug)]
 enum PendingCall {
     Open,
@@ -76,12 +76,12 @@ enum PendingCall {
     Commit,
 }
 
-/// A channel of a connection.
+/// One AMQP channel.
 #[derive(Debug)]
 pub(crate) struct Channel {
     pub(crate) key: ChannelKey,
     state: State,
-    /// The method that is being handled, for close methods; 0/0 is none.
+    /// The class and method id being handled, for close methods; `(0, 0)` if none.
     method: (u16, u16),
     content: Content,
     publisher: Publisher,
@@ -92,27 +92,28 @@ pub(crate) struct Channel {
     consumers: BTreeMap<Arc<str>, ConsumerId>,
     prefetch: u16,
     credit: Option<Arc<ChannelCredit>>,
-    /// Whether the shared credit may have room that no queue knows of.
+    /// Whether the shared credit may have increased since the queues were last notified.
     credit_changed: bool,
-    /// Counts through the consumers: each is the first to be offered shared credit in its turn.
+    /// A round-robin counter that selects the consumer to be offered freed shared credit first.
     credit_turn: u32,
     last_queue: Option<Arc<str>>,
     reply: Option<ReplyConsumer>,
     waiting: Option<PendingCall>,
-    /// Consumers whose queues are gone, which the client is told behind what it waits for.
+    /// Consumers that the broker cancelled during a pending call. The client is notified after the
+    /// call's reply.
     deferred_cancels: Vec<ConsumerId>,
-    /// Consumers of a closed channel whose queues have not let them go.
+    /// The number of unanswered consumer cancellations of a closing channel.
     cancelling: u32,
     buffered: BufferedFrames,
     buffered_bytes: usize,
-    /// Whether the channel is in the connection's list of confirms to tell.
+    /// Whether the channel is in the connection's list of channels with confirms to send.
     dirty: bool,
     scratch_runs: Vec<Run<Delivered>>,
     stats: ChannelStats,
 }
 
 impl Channel {
-    /// A channel that is being opened.
+    /// Creates a channel in [`State::Opening`].
     pub(crate) fn new(key: ChannelKey, prefetch: u16) -> Self {
         Self {
             key,
@@ -145,12 +146,12 @@ impl Channel {
         self.state
     }
 
-    /// The method that close methods name.
+    /// Returns the class and method id to report in a close method.
     pub(crate) fn method(&self) -> (u16, u16) {
         self.method
     }
 
-    /// Whether the frames that arrive now must wait.
+    /// Returns whether a call is pending, so that incoming frames must be buffered.
     #[inline]
     pub(crate) fn is_waiting(&self) -> bool {
         self.waiting.is_some()
@@ -160,37 +161,37 @@ impl Channel {
         self.credit_changed
     }
 
-    /// Asks the node to count the channel in.
+    /// Asks the node to admit the channel under its limits.
     pub(crate) fn open<B: Broker>(&mut self, context: &mut Context<'_, B>) -> Result<(), Fault> {
         let user = context.shared.client.user_name.clone();
         self.call(Call::OpenChannel { user }, PendingCall::Open, context)
     }
 
-    /// Keeps a frame that must wait.
+    /// Buffers a frame until the pending call completes.
     pub(crate) fn buffer_frame<B>(&mut self, frame: &Frame<'_>, context: &mut Context<'_, B>) {
         let cost = self.buffered.push(frame);
         self.buffered_bytes += cost;
         context.shared.buffered_bytes += cost;
     }
 
-    /// Takes out the frames that were held.
+    /// Takes the buffered frames.
     pub(crate) fn take_buffered(&mut self, shared: &mut Shared) -> Vec<u8> {
         shared.buffered_bytes -= std::mem::take(&mut self.buffered_bytes);
         self.buffered.take()
     }
 
-    /// The client has confirmed the close: the number is free.
+    /// Handles channel.close-ok, which frees the channel number.
     pub(crate) fn on_close_ok(&mut self) {
         self.state = State::Gone;
     }
 
-    /// What follows is no method's doing.
+    /// Clears the current method, for an error that no method caused.
     pub(crate) fn clear_method(&mut self) {
         self.method = (0, 0);
     }
 
-    /// Takes a frame of an open channel. `rest` is what follows it in the read buffer; returns how
-    /// much of that was taken along.
+    /// Handles a frame on an open channel. `rest` is the input after the frame. Returns how many
+    /// bytes of `rest` were consumed as well.
     #[inline]
     pub(crate) fn frame<B: Broker>(
         &mut self,
@@ -338,7 +339,8 @@ impl Channel {
         }
     }
 
-    /// access.request-ok with ticket 1, which the catalogue cannot write.
+    /// Sends access.request-ok with ticket 1. It is encoded here because `amq-protocol` cannot set
+    /// the ticket.
     // rabbitmq: access.request
     fn access_ok<B>(&self, context: &mut Context<'_, B>) {
         let [high, low] = self.key.number.to_be_bytes();
@@ -357,7 +359,7 @@ impl Channel {
         }
     }
 
-    /// What management shows.
+    /// Returns a snapshot for the management API.
     pub(crate) fn info<'a>(
         &mut self,
         consumers: impl Fn(ConsumerId) -> Option<&'a Consumer>,
@@ -387,7 +389,7 @@ impl Channel {
         }
     }
 
-    /// Forgets what was found with other permissions.
+    /// Discards the cached routes, which depend on the user's permissions.
     pub(crate) fn clear_routes(&mut self) {
         self.publisher.clear_routes();
     }

@@ -1,9 +1,10 @@
-//! A connection: bytes in, frames out, whatever time and node say in between. It owns its channels
-//! and the phases from protocol header to close; it neither reads a socket nor a clock.
+//! The AMQP connection state machine. It owns the channels and the phases from the protocol header
+//! to the close, and never touches a socket or a clock.
 //!
 //! ```text
-//! Header → Starting → Tuning → Opening → OpenAsked → Running → Leaving ─┐
-//!    └────────┴──────────┴────────┴── silent, refused, failed ─→ Ending ┴→ Closed
+//! Header → Starting → Tuning → Opening → Admitting → Running → ClosingByClient
+//!    │         │         │        │          │          │             │
+//!    └─────────┴─────────┴────────┴── error ─┴──────────┴─→ AwaitingClose → Closed
 //! ```
 
 mod channels;
@@ -33,45 +34,46 @@ use channels::Channels;
 use heartbeat::Heartbeat;
 use shared::{Context, Shared};
 
-/// How far a connection has come.
+/// The lifecycle phase of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// The protocol header is due.
+    /// Waiting for the protocol header.
     Header,
-    /// connection.start-ok is due.
+    /// Waiting for connection.start-ok.
     Starting,
-    /// connection.tune-ok is due.
+    /// Waiting for connection.tune-ok.
     Tuning,
-    /// connection.open is due.
+    /// Waiting for connection.open.
     Opening,
-    /// The node is asked whether the connection may open.
+    /// Waiting for the node to admit the connection under its limits.
     Admitting,
     Running,
-    /// The client closed; the node is deleting its exclusive queues.
+    /// The client sent connection.close; the node is deleting its exclusive queues.
     ClosingByClient,
-    /// Nothing more is done for the client; the socket is closed at the latest then.
+    /// No more methods are served. The socket is closed by `until` at the latest.
     AwaitingClose {
         until: Timestamp,
         expects: Expects,
     },
-    /// The output is to be written and the socket closed.
+    /// The socket must be closed once the output is written.
     Closed,
 }
 
-/// What still means something to a connection that ends.
+/// The input that a closing connection still handles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Expects {
-    /// Only the end of the socket.
+    /// None; the connection only waits for the socket to close.
     Nothing,
     /// connection.close-ok.
     CloseOk,
 }
 
-/// One client connection.
+/// The server side of one AMQP 0-9-1 connection.
 ///
 /// Drive it with [`receive`](Self::receive), [`event`](Self::event), [`deliver`](Self::deliver) and
-/// [`tick`](Self::tick); after each turn call [`batch_end`](Self::batch_end), write the output, and
-/// offer again whatever input `receive` left over.
+/// [`tick`](Self::tick). After each turn, call [`batch_end`](Self::batch_end), write the output,
+/// and pass in again any input that `receive` did not consume. The node does this through
+/// [`leveret_frontend::Protocol`].
 #[derive(Debug)]
 pub struct Connection {
     pub(crate) shared: Shared,
@@ -83,15 +85,15 @@ pub struct Connection {
     pub(crate) login: Login,
     connected_at: Timestamp,
     incarnation: u32,
-    /// Bytes of input that were offered and not used.
+    /// The number of input bytes that the last `receive` did not consume.
     unconsumed: usize,
-    /// When delivery acknowledgement timeouts are looked at next.
+    /// The time of the next check for delivery acknowledgement timeouts.
     next_ack_check: Timestamp,
     end: ConnectionEnd,
 }
 
 impl Connection {
-    /// A connection whose socket was just accepted.
+    /// Creates the connection for a newly accepted socket.
     #[must_use]
     pub fn new(
         id: ConnectionId,
@@ -115,9 +117,11 @@ impl Connection {
         }
     }
 
-    /// Takes what the socket brought; returns how many bytes were used. The rest is to be offered
-    /// again, with more behind it or after the next turn: a frame may be incomplete, or the
-    /// connection does not want to be read ([`wants_read`](Self::wants_read)).
+    /// Processes input and returns the number of bytes consumed.
+    ///
+    /// Input remains if a frame is incomplete or the connection applies backpressure
+    /// ([`wants_read`](Self::wants_read)). Pass it in again, with more input appended or after the
+    /// next turn.
     pub fn receive<B: Broker>(
         &mut self,
         input: &[u8],
@@ -133,7 +137,7 @@ impl Connection {
         if self.phase != Phase::Header {
             used += self.frames(input.get(used..).unwrap_or_default(), now, broker, out);
         }
-        // What was left over last time is offered again and has been counted.
+        // The unconsumed bytes of the last call are passed in again and were already counted.
         self.shared.client.counters.bytes_received +=
             input.len().saturating_sub(self.unconsumed) as u64;
         self.unconsumed = input.len() - used.min(input.len());
@@ -141,8 +145,8 @@ impl Connection {
         used
     }
 
-    /// Encodes messages for one consumer. False if the consumer is gone: the messages are to be
-    /// returned to their queue.
+    /// Encodes messages for one consumer. Returns `false` if the consumer is gone; the caller must
+    /// then requeue the messages.
     #[must_use]
     pub fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {
         let minute = self.shared.minute();
@@ -154,13 +158,13 @@ impl Connection {
         true
     }
 
-    /// Whether messages of the connection's vhost are copied to its firehose. It may change with
-    /// [`Broker::routing_version`].
+    /// Returns whether the firehose is enabled for the connection's vhost. The result is valid
+    /// until [`Broker::routing_version`] changes.
     pub fn is_traced(&self, topology: &Topology) -> bool {
         self.shared.client.is_traced(topology)
     }
 
-    /// Tells those who watch messages of what was delivered.
+    /// Reports delivered messages to the firehose and to distributed tracing.
     pub fn tap<B: Broker>(&self, delivery: &Delivery, watchers: Watchers, broker: &mut B) {
         let Some(consumer) = self.shared.consumers.get(&delivery.consumer) else { return };
         self.shared.client.tap_delivered(
@@ -172,7 +176,7 @@ impl Connection {
         );
     }
 
-    /// Ends a turn: tells publishers what has been confirmed.
+    /// Ends a turn and sends the publisher confirms that are ready.
     pub fn batch_end(&mut self, out: &mut Output) {
         while let Some(number) = self.shared.dirty.pop() {
             if let Some(channel) = self.channels.get_mut(number) {
@@ -181,8 +185,9 @@ impl Connection {
         }
     }
 
-    /// Whether the socket should be read. Not while the client is blocked by an alarm, while too
-    /// much is held or unconfirmed, or while the connection's own calls are unanswered.
+    /// Returns whether the socket should be read. It should not while the connection is blocked by
+    /// an alarm, has too many buffered frames or unconfirmed publishes, or waits for the answer to
+    /// a call of its own.
     #[must_use]
     pub fn wants_read(&self) -> bool {
         match self.phase {
@@ -196,14 +201,14 @@ impl Connection {
         }
     }
 
-    /// Whether the output is to be written and the socket closed.
+    /// Returns whether the socket should be closed once the output is written.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.phase == Phase::Closed
     }
 
-    /// The socket is gone: consumers are cancelled and everything unacked goes back. Exclusive
-    /// queues are the node's.
+    /// Handles the loss of the socket: cancels all consumers and requeues all unacknowledged
+    /// messages. The node deletes the exclusive queues.
     pub fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
         if self.end == ConnectionEnd::Open {
             self.end = match self.phase {
@@ -215,7 +220,7 @@ impl Connection {
         self.phase = Phase::Closed;
     }
 
-    /// How it ended; [`ConnectionEnd::Open`] while it has not.
+    /// Returns how the connection ended, or [`ConnectionEnd::Open`] if it has not.
     #[must_use]
     pub fn end(&self) -> ConnectionEnd {
         self.end.clone()
@@ -227,7 +232,7 @@ impl Connection {
         }
     }
 
-    /// What management shows of the connection.
+    /// Returns a snapshot of the connection for the management API.
     #[must_use]
     pub fn info(&self) -> ConnectionInfo {
         let shared = &self.shared;
@@ -249,13 +254,15 @@ impl Connection {
         }
     }
 
-    /// What it has counted, its channels included. A copy; cheap enough for every turn.
+    /// Returns a copy of the counters, including those of the channels. Cheap enough to call on
+    /// every turn.
     #[must_use]
     pub fn counters(&self) -> ConnectionCounters {
         self.shared.client.counters()
     }
 
-    /// What management shows of the channels, by number. Exchanges are told what they have not counted yet.
+    /// Returns a snapshot of each channel, ordered by number. Also adds the channels' pending
+    /// counts to the shared exchange counters.
     #[must_use]
     pub fn channel_infos(&mut self) -> Vec<ChannelInfo> {
         let Self { shared, channels, .. } = self;
@@ -264,7 +271,7 @@ impl Connection {
         numbers.filter_map(info).collect()
     }
 
-    /// The state in RabbitMQ's words.
+    /// Returns the connection state, as RabbitMQ names it.
     #[must_use]
     pub fn state(&self) -> ConnectionState {
         match self.phase {
@@ -277,12 +284,12 @@ impl Connection {
         }
     }
 
-    /// Whether answers pile up because the client does not read them.
+    /// Returns whether responses are accumulating because the client does not read them.
     fn output_is_full(out: &Output) -> bool {
         out.len() > OUTPUT_BYTES_MAX
     }
 
-    /// The last settles of the turn, and credit that other queues do not know of.
+    /// Flushes the pending settlement, and notifies queues of freed shared credit.
     fn finish_turn<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
         let Self { shared, channels, .. } = self;
         let mut context = Context { shared, broker, out, now };

@@ -1,11 +1,11 @@
-//! What closes a channel and what closes a connection, and the one place where both become a reply
-//! code and a text. The texts are RabbitMQ's, since clients match on them.
+//! AMQP channel and connection errors, with their reply codes and texts. The texts are RabbitMQ's,
+//! because clients match on them. Errors common to all protocols arrive as an [`ErrorReply`].
 
 use leveret_codec::{DecodeError, ReplyCode, method_id};
 use leveret_engine::{BrokerError, ResourceName};
 use leveret_frontend::{ErrorReply, PublishError, format_octets};
 
-/// Why a channel is closed. The connection and its other channels go on.
+/// An error that closes a channel. The connection and its other channels stay open.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.reply())]
 pub(crate) enum ChannelError {
@@ -21,65 +21,65 @@ pub(crate) enum ChannelError {
     ConfirmToTx,
     /// A queue refused a message of a transaction.
     PartialTx,
-    /// More uncommitted than a channel may hold.
+    /// A transaction exceeds its size limit.
     TransactionTooLarge,
-    /// A second consumer on the direct reply-to queue.
+    /// A second consumer on the direct reply-to pseudo-queue.
     ReplyConsumerSet,
-    /// A direct reply-to consumer that wants to ack.
+    /// A direct reply-to consumer with manual acknowledgement.
     ReplyConsumerAcks,
-    /// A consumer of a stream without a prefetch.
+    /// A stream consumer without a prefetch.
     StreamPrefetch(ResourceName),
     /// A delivery was not acked in time.
     AckTimeout {
-        /// The channel.
+        /// The channel number.
         channel: u16,
-        /// The time allowed.
+        /// The timeout in milliseconds.
         timeout_ms: u64,
     },
 }
 
-/// Why a connection is closed.
+/// An error that closes the connection.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.reply())]
 pub(crate) enum ConnectionError {
     /// An error from the broker or the frontend, or an escalated channel error.
     Refused(ErrorReply),
-    /// A frame of a kind that AMQP does not know, or an empty method.
+    /// A frame of an unknown type, or one that is too short for its type.
     UnknownFrame {
         /// The type octet.
         kind: u8,
         /// The payload in RabbitMQ's notation.
         octets: String,
     },
-    /// The stream cannot be cut into frames any more.
+    /// The input can no longer be split into frames.
     Framing {
         /// The type octet.
         kind: u8,
-        /// The payload in RabbitMQ's notation; nothing of a frame that is too large.
+        /// The payload in RabbitMQ's notation; empty for a frame that is too large.
         octets: String,
-        /// What is wrong.
+        /// The cause.
         error: DecodeError,
     },
-    /// A frame where it makes no sense.
+    /// A frame that is not valid on its channel or in the current state.
     UnexpectedFrame {
         /// The type octet.
         kind: u8,
         /// The payload in RabbitMQ's notation.
         octets: String,
     },
-    /// A content frame where a method was due.
+    /// A content frame where a method was expected.
     ExpectedMethod,
-    /// Something else than a header after a method with content.
+    /// A frame other than a content header after basic.publish.
     ExpectedHeader,
-    /// A content header of another class.
+    /// A content header of a class other than basic.
     HeaderOfClass(u16),
-    /// Something else than a body after a header.
+    /// A frame other than a body after a content header.
     ExpectedBody,
-    /// More body than the header announced.
+    /// More body bytes than the header announced.
     BodyTooLong,
     /// Method arguments or a content header that cannot be decoded.
     Undecodable(DecodeError, ErrorReply),
-    /// A method that is not the client's to send, or not known.
+    /// An unknown method, or one that only the server may send.
     UnimplementedMethod,
     /// A method on a channel that is not open.
     ChannelNotOpen,
@@ -87,24 +87,25 @@ pub(crate) enum ConnectionError {
     ChannelOpenTwice,
     /// More channels than were negotiated.
     ChannelMax {
-        /// How many are open.
+        /// The number of open channels.
         open: usize,
-        /// How many may be.
+        /// The negotiated limit.
         max: u16,
     },
     /// A method on channel 0 that is not legal in this state.
     UnexpectedMethod(&'static str),
-    /// A failed login, told to clients that asked to be told.
+    /// A failed login with this mechanism; sent only to clients with the
+    /// `authentication_failure_close` capability.
     LoginRefused(String),
-    /// basic.publish with immediate.
+    /// basic.publish with the `immediate` flag.
     Immediate,
-    /// basic.qos with a size.
+    /// basic.qos with a non-zero `prefetch_size`.
     PrefetchSize(u32),
-    /// channel.flow(false).
+    /// channel.flow with `active` false.
     FlowOff,
     /// basic.recover without requeue.
     RecoverWithoutRequeue,
-    /// A consumer tag that is taken.
+    /// A consumer tag that is already in use on the channel.
     ConsumerTagReused(String),
     /// More consumers on a channel than configured.
     ConsumerMax(u32),
@@ -112,16 +113,16 @@ pub(crate) enum ConnectionError {
     Forced {
         /// The reply code.
         code: ReplyCode,
-        /// The text.
+        /// The explanation.
         text: String,
     },
 }
 
-/// What a handler fails with. Boxed, so that success costs nothing to hand back.
+/// The error type of method handlers. It is boxed to keep their result the size of a pointer.
 #[derive(Debug)]
 pub(crate) struct Fault(Box<Scope>);
 
-/// The scope of an error is part of its type.
+/// An error together with its scope.
 #[derive(Debug)]
 pub(crate) enum Scope {
     /// Closes the channel.
@@ -164,7 +165,7 @@ impl ChannelError {
 }
 
 impl ConnectionError {
-    /// The code and text of connection.close.
+    /// Returns the code and text of connection.close.
     pub(crate) fn reply(&self) -> ErrorReply {
         match self {
             Self::Refused(reply) | Self::Undecodable(_, reply) => reply.clone(),
@@ -172,7 +173,7 @@ impl ConnectionError {
         }
     }
 
-    /// Whether the rest of the input has no meaning, so that not even close-ok can be read.
+    /// Returns whether the remaining input cannot be parsed, not even for close-ok.
     pub(crate) fn is_fatal(&self) -> bool {
         matches!(self, Self::Framing { .. })
     }
@@ -255,10 +256,10 @@ impl ConnectionError {
     }
 }
 
-/// The last column of a line into which Erlang prints a tuple without breaking it.
+/// The line width beyond which Erlang breaks a tuple across lines.
 const TUPLE_COLUMNS: usize = 78;
 
-/// What is wrong with the frame, as Erlang prints it from `column` on.
+/// Formats a framing error as Erlang would print it starting at `column`.
 fn framing_term(error: DecodeError, column: usize) -> String {
     match error {
         DecodeError::FrameTooLarge { size, max } => format!("{{frame_too_large,{size},{max}}}"),
@@ -274,7 +275,7 @@ fn framing_term(error: DecodeError, column: usize) -> String {
 }
 
 impl Fault {
-    /// What it closes.
+    /// Unwraps the error and its scope.
     pub(crate) fn scope(self) -> Scope {
         *self.0
     }
@@ -322,7 +323,7 @@ impl From<Box<PublishError>> for Fault {
 }
 
 impl ConnectionError {
-    /// The error for a stream that cannot be cut into frames at `rest`.
+    /// Returns the error for input that cannot be split into frames at `rest`.
     pub(crate) fn framing(error: DecodeError, rest: &[u8]) -> Self {
         let kind = rest.first().copied().unwrap_or_default();
         let payload = match (error, rest) {
@@ -335,7 +336,7 @@ impl ConnectionError {
         Self::Framing { kind, octets: format_octets(payload), error }
     }
 
-    /// The error for arguments of a method that do not decode.
+    /// Returns the error for a method or content header that cannot be decoded.
     pub(crate) fn decode(error: DecodeError, payload: &[u8]) -> Self {
         match error {
             DecodeError::UnknownMethod { .. } => Self::UnimplementedMethod,
@@ -343,8 +344,8 @@ impl ConnectionError {
         }
     }
 
-    /// The ids of the method in a payload that does not decode, as connection.close names them. Text that is
-    /// not UTF-8 is found before RabbitMQ knows which method it belongs to.
+    /// Returns the class and method id to report in connection.close for an undecodable payload.
+    /// RabbitMQ detects invalid UTF-8 before it knows the method, and reports `(0, 0)`.
     // rabbitmq: connection.close
     pub(crate) fn method_of(&self, payload: &[u8]) -> (u16, u16) {
         match self {

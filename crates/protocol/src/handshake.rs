@@ -1,5 +1,8 @@
-//! From the protocol header to connection.open-ok: what is offered, what is accepted, who logs in.
-//! Its errors are mostly silent, as RabbitMQ's: the socket is closed after three seconds.
+//! The connection handshake, from the protocol header to connection.open-ok: authentication, tuning
+//! and opening the vhost.
+//!
+//! As in RabbitMQ, most handshake errors are not reported; the socket is closed after three
+//! seconds.
 
 mod sasl;
 mod start;
@@ -20,10 +23,10 @@ use crate::limits::FRAME_MIN;
 pub(crate) use sasl::{SaslLogin, credentials};
 pub(crate) use start::start;
 
-/// Ids of connection.open, which its refusals name.
+/// The class and method id of connection.open, reported when it is refused.
 const CONNECTION_OPEN: (u16, u16) = (10, 40);
 
-/// Who the client says it is.
+/// The mechanism and client properties from connection.start-ok.
 #[derive(Debug, Default)]
 pub(crate) struct Login {
     pub(crate) mechanism: Option<Mechanism>,
@@ -31,7 +34,7 @@ pub(crate) struct Login {
 }
 
 impl Login {
-    /// `connection_name` of the client properties.
+    /// Returns the `connection_name` client property.
     pub(crate) fn connection_name(&self) -> Option<String> {
         let name = self.client_properties.get("connection_name")?.as_bytes()?;
         Some(String::from_utf8_lossy(name).into_owned())
@@ -39,7 +42,7 @@ impl Login {
 }
 
 impl Connection {
-    /// Takes the first bytes; returns how many were used.
+    /// Handles the protocol header and returns the number of bytes consumed.
     // spec: 4.2.2 protocol header
     pub(crate) fn protocol_header(&mut self, input: &[u8], out: &mut Output) -> usize {
         match ProtocolHeader::recognise(input) {
@@ -104,7 +107,7 @@ impl Connection {
         let peer = &self.shared.client.peer;
         let login = match (&login.password, &peer.known) {
             (Some(password), _) => peer.log_in(&login.user, password),
-            // The process itself knows who it is.
+            // A connection from within the process is already authenticated.
             (None, Some(user)) => return Ok(Arc::clone(user)),
             (None, None) => {
                 let proof = Credentials::Certificate;
@@ -114,7 +117,8 @@ impl Connection {
         broker.log_in(&login, now).map_err(|error| error.to_string())
     }
 
-    /// Clients that asked for it are told; others see the socket close.
+    /// Ends a failed login. Only clients with the `authentication_failure_close` capability get
+    /// connection.close; for others the socket closes silently.
     fn login_refused(
         &mut self,
         user: &str,
@@ -145,7 +149,7 @@ impl Connection {
         self.phase = Phase::Tuning;
     }
 
-    /// What is out of range gets no answer: RabbitMQ is silent here.
+    /// Handles connection.tune-ok. As in RabbitMQ, a value out of range closes the socket silently.
     // rabbitmq: tune-ok
     pub(crate) fn tune_ok(&mut self, method: &connection::TuneOk, now: Timestamp) {
         let config = &self.shared.config;
@@ -187,7 +191,8 @@ impl Connection {
         }
     }
 
-    /// The limits allow it; the permission is looked at after them, as RabbitMQ does.
+    /// Completes connection.open. As in RabbitMQ, vhost access is checked after the connection
+    /// limits.
     pub(crate) fn on_open_answer<B: Broker>(
         &mut self,
         answer: Answer,
@@ -211,7 +216,7 @@ impl Connection {
     }
 }
 
-/// What the client said it can do.
+/// Extracts the capabilities from the client properties.
 fn capabilities(properties: &Table) -> Capabilities {
     let table = properties.get("capabilities").and_then(leveret_codec::Value::as_table);
     let has = |name: &str| {
@@ -225,7 +230,8 @@ fn capabilities(properties: &Table) -> Capabilities {
     }
 }
 
-/// RabbitMQ takes no minimum of both sides: a client value out of range is refused.
+/// Checks a tuning value from the client. RabbitMQ refuses a value out of range instead of taking
+/// the minimum of both sides.
 fn check_negotiated(name: &str, value: u32, min: u32, server: u32) -> Result<(), String> {
     if value != 0 && value < min {
         return Err(format!(

@@ -1,18 +1,20 @@
-//! AMQP 0-9-1 connections and channels as state machines: bytes and events in, bytes and calls out.
+//! The AMQP 0-9-1 connection and channel state machines.
 //!
-//! Nothing here reads a socket or a clock, draws a random number or starts a task. A server drives a
-//! [`Connection`] with what its socket brought and what its node says, and writes its [`Output`].
-//! Everything a connection needs from the rest of the broker it asks through [`Broker`].
+//! This crate does no IO, reads no clock, draws no random numbers and starts no tasks. The node
+//! drives a [`Connection`] through [`leveret_frontend::Protocol`] with socket input and events, and
+//! the server writes its [`Output`]. The connection reaches the rest of the broker through
+//! [`Broker`]. Permission checks, routing and confirm tracking are shared with other protocols, in
+//! [`leveret_frontend`].
 //!
 //! ```text
-//!                    ┌ handshake ┐                    ┌ publish → routes ┐
-//! bytes → Connection ┤  frames   ├→ Channel (methods) ┤ acks → unacked   ├→ Broker
-//!                    └ heartbeat ┘                    └ consume, get, …  ┘
+//!                    ┌ handshake ┐                    ┌ publish → Publisher ┐
+//! bytes → Connection ┤  frames   ├→ Channel (methods) ┤ acks → Unacked      ├→ Broker
+//!                    └ heartbeat ┘                    └ consume, get, …     ┘
 //! Broker → Event / Delivery → Channel → confirms, deliver → Output → bytes
 //! ```
 //!
-//! Start reading at `connection.rs`, then `channel.rs`; `channel/publish.rs`, `channel/deliver.rs`
-//! and `channel/acks.rs` are the hot path.
+//! Start reading at `connection.rs`, then `channel.rs`. The hot path is in `channel/publish.rs`,
+//! `channel/deliver.rs` and `channel/acks.rs`.
 
 #![forbid(unsafe_code)]
 

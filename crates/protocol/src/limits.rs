@@ -1,48 +1,51 @@
-//! Every limit of a connection and its channels, with its default and the reason for it. What a
-//! person may change is in [`crate::ConnectionConfig`]; the rest is fixed by cost. Unacked deliveries
-//! have no limit of their own beyond prefetch: they cost less than the messages that their queues
-//! keep for them.
+//! Fixed limits of AMQP connections and channels, each with its reason.
+//!
+//! The limits of all protocols are in [`leveret_frontend::limits`], and the configurable ones in
+//! [`crate::ConnectionConfig`]. Unacknowledged deliveries have no limit beyond the prefetch:
+//! tracking them costs less than the messages that their queues retain.
 
 pub use crate::renamed::limits::*;
 
-/// Bytes of frames kept for channels whose call is unanswered, for one connection. Beyond it the
-/// connection is not read: a pipelining client waits instead of filling the memory. Four of the
-/// largest default frames fit.
+/// The bytes of frames that a connection buffers for channels with a pending call. Beyond it the
+/// connection is not read, so a pipelining client waits instead of exhausting memory. It fits four
+/// frames of the default maximum size.
 pub const BUFFERED_BYTES_MAX: usize = 512 * 1024;
 
-/// Bytes of output beyond which the connection is not read: a client that asks without reading the
-/// answers waits. Answers are small, so this is far above what a client has in flight.
+/// The output size in bytes beyond which the connection is not read, so a client that sends
+/// requests without reading the responses waits. Responses are small, so this is far above what a
+/// client has in flight.
 pub const OUTPUT_BYTES_MAX: usize = 1024 * 1024;
 
-/// Bytes of output beyond which a client loses its connection when more replies come to its direct reply-to consumer.
-/// They are in no queue where they could wait, and others make them, so to read the client no more does not help.
+/// The output size in bytes beyond which a further direct reply closes the connection. Replies have
+/// no queue to wait in and come from other clients, so backpressure on this client would not help.
 pub const UNREAD_REPLIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// How often a client that has no heartbeats is sent one while it is not read, in milliseconds: a client that died is
-/// found by that within a minute, and with it goes what it holds.
+/// The interval in milliseconds of the heartbeats sent to a client that disabled heartbeats, while
+/// its socket is not read. They detect a dead client, and release its resources, within a minute.
 pub const PAUSED_HEARTBEAT_MS: u64 = 15_000;
 
-/// The frame size before tuning, as RabbitMQ 4.1 and later: credentials and client properties fit,
-/// and a stranger cannot make the broker buffer more.
+/// The maximum frame size before tuning, as in RabbitMQ 4.1 and later. It fits credentials and
+/// client properties, and bounds the memory that an unauthenticated peer can use.
 pub const INITIAL_FRAME_MAX: u32 = 8192;
 
-/// The smallest frame size that may be negotiated. RabbitMQ 4.1 raised it to 8192, which shut out
-/// clients that work; this is the specification's.
+/// The smallest frame size that may be negotiated, as in the specification. RabbitMQ 4.1 raised it
+/// to 8192, which locks out working clients.
 pub const FRAME_MIN: u32 = 4096;
 
-/// Bytes of uncommitted publishes of one channel; RabbitMQ has no such limit. Beyond it the channel
-/// is closed with 406.
+/// The maximum bytes of uncommitted publishes per channel. Beyond it the commit closes the channel
+/// with 406. RabbitMQ has no such limit.
 pub const TRANSACTION_BYTES_MAX: usize = 128 * 1024 * 1024;
 
-/// Uncommitted acks and returns of one channel, in runs of consecutive tags.
+/// The maximum number of uncommitted settlements per channel, counted in runs of consecutive tags.
 pub const TRANSACTION_ACKS_MAX: usize = 1_000_000;
 
-/// Milliseconds between an error before the connection is open and the closing of the socket, which
-/// slows down guessing of passwords. RabbitMQ's value.
+/// The delay in milliseconds between a handshake error and closing the socket. It slows down
+/// password guessing. The value is RabbitMQ's.
 pub const SILENT_CLOSE_MS: u64 = 3_000;
 
-/// The longest time the server waits for close-ok.
+/// The maximum time in milliseconds that the server waits for close-ok.
 pub const CLOSE_WAIT_MS_MAX: u64 = 30_000;
 
-/// How often delivery acknowledgement timeouts are looked at, as RabbitMQ.
+/// The interval in milliseconds between checks for delivery acknowledgement timeouts, as in
+/// RabbitMQ.
 pub const CONSUMER_TIMEOUT_TICK_MS: u64 = 60_000;

@@ -1,5 +1,5 @@
-//! A world for tests: connections around a node of one thread, with virtual time. What is real is
-//! everything but the node's wiring: the protocol, the topology and the queues.
+//! A test harness: connections around a [`FakeNode`], with virtual time. The protocol, the topology
+//! and the queues are real; only the node's wiring is fake.
 
 mod fuzz;
 
@@ -13,7 +13,7 @@ use crate::{Connection, ConnectionConfig, Event, Output, Peer};
 pub use crate::renamed::testing::*;
 pub use fuzz::fuzz_connection;
 
-/// What a client sends to log in as `guest`, without heartbeats, in the parts that wait for an answer.
+/// Returns the four client messages of a handshake as `guest` without heartbeats.
 #[must_use]
 pub fn login(vhost: &str) -> [Vec<u8>; 4] {
     let method = |class: u16, id: u16, arguments: &[u8]| {
@@ -32,29 +32,29 @@ pub fn login(vhost: &str) -> [Vec<u8>; 4] {
     ]
 }
 
-/// Bytes of one write to a fake socket.
+/// The maximum size of one write to a fake socket.
 const SOCKET_BYTES: usize = 64 * 1024;
 
-/// A connection and both directions of its socket.
+/// A connection with the buffers of its fake socket.
 #[derive(Debug)]
 pub struct Client {
-    /// The machine under test.
+    /// The connection under test.
     pub connection: Connection,
     out: Output,
-    /// Bytes that the connection has not taken yet.
+    /// Input that the connection has not consumed yet.
     unread: Vec<u8>,
-    /// Bytes that arrived at the client and nobody looked at yet.
+    /// Output that the client has received and the test has not taken yet.
     pub received: Vec<u8>,
     /// Whether the server has closed the socket.
     pub closed: bool,
 }
 
-/// Connections, their node, and the time.
+/// A fake node, its connections and a virtual clock.
 #[derive(Debug)]
 pub struct World {
     /// The node.
     pub node: FakeNode,
-    /// The time.
+    /// The current virtual time.
     pub now: Timestamp,
     config: Arc<ConnectionConfig>,
     clients: BTreeMap<ConnectionId, Client>,
@@ -68,10 +68,10 @@ impl Default for World {
 }
 
 impl World {
-    /// A node with the vhost `/` and the user `guest`, no connections.
+    /// Creates a node with the vhost `/`, the user `guest` and no connections.
     #[must_use]
     pub fn new(config: ConnectionConfig) -> Self {
-        // An hour past a round number of days, so that nothing is 0 by chance.
+        // An arbitrary large time, so that no value is 0 by accident.
         let now = Timestamp(1_700_003_600_000);
         Self {
             node: FakeNode::new(now),
@@ -82,12 +82,12 @@ impl World {
         }
     }
 
-    /// Accepts a socket from this machine.
+    /// Accepts a connection over loopback.
     pub fn connect(&mut self) -> ConnectionId {
         self.connect_from(Peer { address: "127.0.0.1:1".into(), loopback: true, ..Peer::default() })
     }
 
-    /// Accepts a socket.
+    /// Accepts a connection from `peer`.
     pub fn connect_from(&mut self, peer: Peer) -> ConnectionId {
         self.next += 1;
         let id = ConnectionId(self.next);
@@ -103,12 +103,12 @@ impl World {
         id
     }
 
-    /// The connection of an id.
+    /// Returns the client with this id.
     pub fn client(&mut self, id: ConnectionId) -> Option<&mut Client> {
         self.clients.get_mut(&id)
     }
 
-    /// Sends bytes to a connection and lets everything that follows happen.
+    /// Sends bytes to a connection and runs until idle.
     pub fn send(&mut self, id: ConnectionId, bytes: &[u8]) {
         if let Some(client) = self.clients.get_mut(&id) {
             client.unread.extend_from_slice(bytes);
@@ -116,7 +116,7 @@ impl World {
         self.settle();
     }
 
-    /// Lets `ms` pass, stopping wherever anything has a deadline.
+    /// Advances the clock by `ms` milliseconds, stopping at every deadline.
     pub fn pass(&mut self, ms: u64) {
         let end = self.now.plus(ms);
         loop {
@@ -129,12 +129,12 @@ impl World {
             if before == end {
                 return;
             }
-            // A deadline that stays where it is would stop the time.
+            // Always advance, so that a deadline that does not move cannot stall the clock.
             self.now = self.now.plus(1).min(end);
         }
     }
 
-    /// The client's end of a socket goes.
+    /// Closes the client's end of a socket.
     pub fn drop_socket(&mut self, id: ConnectionId) {
         if let Some(mut client) = self.clients.remove(&id) {
             client.connection.closed(self.now, &mut self.node);
@@ -143,7 +143,7 @@ impl World {
         self.settle();
     }
 
-    /// Something the node says to every connection.
+    /// Sends an event to every connection and runs until idle.
     pub fn tell_all(&mut self, event: impl Fn() -> Event) {
         for id in self.clients.keys().copied().collect::<Vec<_>>() {
             self.node.post(id, event());
@@ -151,7 +151,7 @@ impl World {
         self.settle();
     }
 
-    /// Lets everything happen that can happen now.
+    /// Runs the connections and the node until idle, without advancing the clock.
     pub fn settle(&mut self) {
         self.node.now = self.now;
         while self.step() {}
@@ -167,7 +167,7 @@ impl World {
         self.settle();
     }
 
-    /// One turn of every connection; false when nothing happened.
+    /// Runs one turn of every connection. Returns whether anything happened.
     fn step(&mut self) -> bool {
         let mut active = false;
         for client in self.clients.values_mut().filter(|client| !client.closed) {

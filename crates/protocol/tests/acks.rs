@@ -1,10 +1,10 @@
-//! ack, nack, reject and recover.
+//! Tests of basic.ack, basic.nack, basic.reject and basic.recover.
 
 use crate::script::check;
 
-/// Three messages got from `q`, then `lines`.
+/// Fetches three messages from `q`, then runs `lines`.
 #[track_caller]
-fn three(lines: &str) {
+fn check_after_three_gets(lines: &str) {
     check(&format!(
         "C1: queue.declare queue=q
 S1: queue.declare-ok queue=q
@@ -21,7 +21,7 @@ S1: basic.get-ok delivery=3 key=q | | 3
     ));
 }
 
-/// The close for an unknown tag.
+/// Returns the expected channel.close for an unknown delivery tag.
 fn unknown(tag: u64, method: u16) -> String {
     format!(
         "S1: channel.close code=406 text='PRECONDITION_FAILED - unknown delivery tag {tag}' class=60 method={method}"
@@ -30,26 +30,31 @@ fn unknown(tag: u64, method: u16) -> String {
 
 #[test]
 fn acks_are_accepted_in_any_order() {
-    three(
+    check_after_three_gets(
         "C1: basic.ack delivery=2\nC1: basic.ack delivery=1\nC1: basic.ack delivery=3\nholds\n# q: 0 ready, 0 unacked",
     );
-    three(
+    check_after_three_gets(
         "C1: basic.ack delivery=1\nC1: basic.ack delivery=3 multiple\nholds\n# q: 0 ready, 0 unacked",
     );
-    three("C1: basic.ack multiple\nC1: basic.ack multiple\nholds\n# q: 0 ready, 0 unacked");
+    check_after_three_gets(
+        "C1: basic.ack multiple\nC1: basic.ack multiple\nholds\n# q: 0 ready, 0 unacked",
+    );
 }
 
 #[test]
 fn unknown_delivery_tag_closes_the_channel() {
-    three(&format!("C1: basic.ack delivery=2\nC1: basic.ack delivery=2\n{}", unknown(2, 80)));
-    three(&format!(
+    check_after_three_gets(&format!(
+        "C1: basic.ack delivery=2\nC1: basic.ack delivery=2\n{}",
+        unknown(2, 80)
+    ));
+    check_after_three_gets(&format!(
         "C1: basic.ack delivery=9 multiple\n{}\nholds\n# q: 3 ready, 0 unacked",
         unknown(9, 80)
     ));
-    three(&format!("C1: basic.ack\n{}", unknown(0, 80)));
-    three(&format!("C1: basic.nack delivery=4 requeue\n{}", unknown(4, 120)));
-    three(&format!("C1: basic.reject delivery=4\n{}", unknown(4, 90)));
-    three(&format!(
+    check_after_three_gets(&format!("C1: basic.ack\n{}", unknown(0, 80)));
+    check_after_three_gets(&format!("C1: basic.nack delivery=4 requeue\n{}", unknown(4, 120)));
+    check_after_three_gets(&format!("C1: basic.reject delivery=4\n{}", unknown(4, 90)));
+    check_after_three_gets(&format!(
         "C1: basic.ack delivery=1\nC1: basic.ack delivery=2 multiple\nC1: basic.ack delivery=1 multiple\n{}",
         unknown(1, 80)
     ));
@@ -72,7 +77,7 @@ C1: basic.ack delivery=1
 
 #[test]
 fn requeued_messages_keep_their_position() {
-    three(
+    check_after_three_gets(
         "C1: basic.nack delivery=2 requeue
 C1: publish key=q body=4
 C1: basic.reject delivery=1 requeue
@@ -145,7 +150,7 @@ fn recover_without_requeue_is_not_implemented() {
 
 #[test]
 fn acks_for_a_deleted_queue_are_accepted() {
-    three(
+    check_after_three_gets(
         "C2: queue.delete queue=q
 S2: queue.delete-ok
 C1: basic.ack delivery=1

@@ -1,13 +1,14 @@
-//! Any sequence of methods, cut anywhere: no panic, and everything the server says parses.
+//! Property tests: for any sequence of methods, split anywhere, the server does not panic and its
+//! output parses.
 
-#![expect(clippy::expect_used, reason = "a script that cannot be played is a broken test")]
+#![expect(clippy::expect_used, reason = "an invalid script is a bug in the test")]
 
 use leveret_protocol::testing::{World, fuzz_connection, login};
 use proptest::prelude::*;
 
 use crate::script::wire;
 
-/// Lines of clients that mean something together.
+/// Client methods that refer to the same queues, exchanges and tags.
 const LINES: &[&str] = &[
     "channel.open",
     "channel.close code=200",
@@ -48,7 +49,7 @@ const LINES: &[&str] = &[
     "access.request realm=r",
 ];
 
-/// Publishes: method words and body length.
+/// Publishes, as method arguments and body length.
 const PUBLISHES: &[(&str, usize)] = &[
     ("key=q", 0),
     ("key=q mandatory", 5),
@@ -81,7 +82,8 @@ fn step() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![6 => line, 4 => publish, 1 => open]
 }
 
-/// How a session is played: the steps, the pieces they are cut into, and when the node is slow.
+/// A generated session: its steps, the read size, and when the node defers calls or raises an
+/// alarm.
 #[derive(Clone, Debug)]
 struct Session {
     steps: Vec<Vec<u8>>,
@@ -122,7 +124,7 @@ fn play(session: &Session, piece: usize) -> (Vec<u8>, Vec<(String, u64, u64)>) {
     (received, world.node.contents())
 }
 
-/// Plays with a node that is slow at times and alarms that come and go.
+/// Plays a session while the node intermittently defers calls and raises alarms.
 fn play_with_delays_and_alarms(session: &Session) -> Vec<u8> {
     let mut world = World::default();
     let id = world.connect();
@@ -168,7 +170,7 @@ fn frames(bytes: &[u8]) -> usize {
         rest = &rest[len..];
         n += 1;
     }
-    assert!(rest.is_empty(), "{} bytes are no frame", rest.len());
+    assert!(rest.is_empty(), "{} trailing bytes are not a frame", rest.len());
     n
 }
 

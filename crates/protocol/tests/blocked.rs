@@ -1,4 +1,4 @@
-//! Resource alarms: who is told, who is blocked, and what a blocked connection is deaf to.
+//! Tests of resource alarms: which connections are blocked and notified, and when.
 
 use crate::script::check;
 

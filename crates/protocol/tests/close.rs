@@ -1,4 +1,4 @@
-//! Closing channels and connections, from either side.
+//! Tests of closing channels and connections from either side.
 
 use crate::script::check;
 

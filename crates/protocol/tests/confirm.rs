@@ -1,4 +1,4 @@
-//! Publisher confirms.
+//! Tests of publisher confirms.
 
 use crate::script::check;
 

@@ -1,4 +1,4 @@
-//! Consumers: starting, being served, ending; and basic.get.
+//! Tests of basic.consume, deliveries, cancellation and basic.get.
 
 use leveret_protocol::ConnectionConfig;
 

@@ -1,4 +1,4 @@
-//! Conversations between clients and the protocol, one module for each topic.
+//! Scripted conversations between clients and the server, with one module per topic.
 
 mod script;
 

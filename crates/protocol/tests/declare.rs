@@ -1,8 +1,8 @@
-//! Queues, exchanges and bindings: declaring, deleting, and the ways in which they are refused.
+//! Tests of declaring and deleting queues, exchanges and bindings, including their errors.
 
 use crate::script::check;
 
-/// One line on a fresh channel after `before`; the channel must be closed with this.
+/// Runs `before`, then sends `line` on a new channel and expects `close`.
 #[track_caller]
 fn refused(before: &str, line: &str, close: &str) {
     check(&format!("{before}\nC9: {line}\nS9: channel.close {close}"));

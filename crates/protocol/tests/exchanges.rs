@@ -1,4 +1,4 @@
-//! Exchange types beyond the four of the specification.
+//! Tests of the exchange types beyond the four in the specification.
 
 use crate::script::check;
 

@@ -1,12 +1,12 @@
-//! Frames that are wrong, and content that is cut oddly.
+//! Tests of invalid frames, and of content that is split in unusual ways.
 
 use crate::script::check;
 
-/// Sends lines to an open channel; the connection must end with this close.
+/// Sends `lines` on an open channel and expects the connection to end with `close`.
 #[track_caller]
 fn ends(lines: &str, close: &str) {
     let tail = if close.contains("FRAME_ERROR - type") && !close.contains("unknown_frame") {
-        // Nothing of what follows is read, not even close-ok.
+        // No further input is read, not even close-ok.
         "C: connection.close-ok\n+ 2900ms\n+ 100ms\nS: closed"
     } else {
         "C: connection.close-ok\nS: closed"

@@ -1,4 +1,4 @@
-//! From the protocol header to open-ok, and every way not to get there.
+//! Tests of the handshake, from the protocol header to open-ok, and of its failures.
 
 use leveret_protocol::{ConnectionConfig, Mechanism};
 
@@ -23,7 +23,7 @@ fn start_ok(mechanism: &str, response: &str, capabilities: &str) -> String {
     )
 }
 
-/// A login with `response`, and what comes of it.
+/// Logs in with `response` and expects `outcome`.
 #[track_caller]
 fn login(mechanism: &str, response: &str, capabilities: &str, outcome: &str) {
     let start_ok = start_ok(mechanism, response, capabilities);

@@ -1,4 +1,4 @@
-//! Heartbeats in both directions.
+//! Tests of heartbeats in both directions.
 
 use crate::script::{check, check_ignoring_heartbeats};
 
@@ -7,7 +7,7 @@ fn idle_server_sends_heartbeats() {
     check(
         "
         C: log in heartbeat=10
-        # What was said when it opened counts for the first half interval.
+        # The handshake's output counts as traffic for the first half interval.
         + 6s
         C: heartbeat
         + 5s

@@ -1,4 +1,4 @@
-//! Answers that come later: what is held back behind them, and what is not.
+//! Tests of calls that the node answers asynchronously, and of the frames buffered meanwhile.
 
 use crate::script::check;
 

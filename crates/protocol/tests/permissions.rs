@@ -1,8 +1,9 @@
-//! What a user without permissions is refused, and which check comes first.
+//! Tests of permission checks and their order.
 
 use crate::script::check;
 
-/// The user `u` sends a line on a vhost with queue `q` and topic exchanges `x` and `y`.
+/// Sends `line` as the user `u`, in a vhost with the queue `q` and the topic exchanges `x` and `y`,
+/// and expects a 403.
 #[track_caller]
 fn refused(permissions: &str, line: &str, close: &str) {
     check(&format!(

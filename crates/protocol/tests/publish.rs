@@ -1,10 +1,10 @@
-//! basic.publish: routing, returns, and what is wrong with a message.
+//! Tests of basic.publish: routing, returns and invalid messages.
 
 use leveret_protocol::ConnectionConfig;
 
 use crate::script::{check, check_with};
 
-/// A publish on a fresh channel; the channel must be closed with this 406.
+/// Publishes on a new channel and expects a 406 with `text`.
 #[track_caller]
 fn refused(line: &str, text: &str) {
     check(&format!(

@@ -1,4 +1,4 @@
-//! basic.qos: prefetch of one consumer and of all.
+//! Tests of basic.qos: the per-consumer and the global prefetch.
 
 use crate::script::check;
 

@@ -1,4 +1,4 @@
-//! Direct reply-to.
+//! Tests of direct reply-to.
 
 use crate::script::check;
 

@@ -1,21 +1,22 @@
-//! Conversations as text. A script is a list of lines; the lines of the server are compared with
-//! what it really says.
+//! A text format for conversations. The client's lines are played, and the server's lines are
+//! compared with its actual output.
 //!
 //! ```text
 //! C1: queue.declare queue=q durable      the client on channel 1 of connection C
-//! S1: queue.declare-ok queue=q           what came back
-//! D2: ...  T2: ...                       a second connection, D, and its server's side, T
-//! C1: publish key=q body=hello           method, header and body; properties by their names
+//! S1: queue.declare-ok queue=q           the server's response
+//! D2: ...  T2: ...                       a second connection, D, and its server side, T
+//! C1: publish key=q body=hello           method, header and body; properties by name
 //! S1: basic.get-ok ... | content_type=x | hello
 //! C1: a \                                sent together with the next line
-//! + 3s                                   time passes
+//! + 3s                                   advances the clock
 //! S: closed                              the server closed the socket
 //! ```
-//! Also: `C: connect`, `C: log in …`, `C: header`, `C: raw …`, `C: octet N`, `C1: frame …`, `C: gone`,
-//! `node …`, `user …`, `permit …`, `limit …`, `alarm …`, `force …`, and `holds`, which is followed by
-//! what every queue holds (`# q: 1 ready, 0 unacked`).
+//!
+//! Further commands: `C: connect`, `C: log in …`, `C: header`, `C: raw …`, `C: octet N`, `C1: frame
+//! …`, `C: gone`, `node …`, `user …`, `permit …`, `limit …`, `alarm …` and `force …`. `holds`
+//! prints the counts of every queue (`# q: 1 ready, 0 unacked`).
 
-#![expect(clippy::expect_used, reason = "a script that cannot be played is a broken test")]
+#![expect(clippy::expect_used, reason = "an invalid script is a bug in the test")]
 
 pub(crate) mod wire;
 
@@ -32,14 +33,14 @@ use leveret_engine::{Command, ConnectionId};
 use leveret_protocol::testing::World;
 use leveret_protocol::{ConnectionConfig, Event, Peer};
 
-/// Names of connections and of their servers' sides.
+/// The script names of each connection's client and server side.
 const SIDES: &[(&str, &str)] = &[("C", "S"), ("D", "T"), ("E", "U")];
 
 /// Capabilities that most clients declare.
 const CAPABILITIES: &str = "{authentication_failure_close=t:true, consumer_cancel_notify=t:true, \
                             connection.blocked=t:true}";
 
-/// Plays a script without looking at the server's heartbeats.
+/// Like [`check`], but ignores the server's heartbeats.
 #[track_caller]
 pub(crate) fn check_ignoring_heartbeats(script: &str) {
     compare(script, &play(ConnectionConfig::default(), script).replace("S: heartbeat\n", ""));
@@ -52,13 +53,14 @@ struct Player {
     transcript: String,
 }
 
-/// Plays a script between logged-in clients; connections are made when they are first named.
+/// Plays a script and compares the output. A connection is opened and logged in when it is first
+/// named.
 #[track_caller]
 pub(crate) fn check(script: &str) {
     check_with(ConnectionConfig::default(), script);
 }
 
-/// The same with other settings.
+/// Like [`check`], with the given settings.
 #[track_caller]
 pub(crate) fn check_with(config: ConnectionConfig, script: &str) {
     compare(script, &play(config, script));
@@ -74,7 +76,7 @@ fn compare(script: &str, actual: &str) {
     assert!(actual == expected, "\n--- expected\n{expected}\n--- actual\n{actual}\n");
 }
 
-/// Plays the client's lines; returns them with what the server said.
+/// Plays the client's lines, and returns a transcript that includes the server's output.
 fn play(config: ConnectionConfig, script: &str) -> String {
     let mut play = Player {
         world: World::new(config),
@@ -122,9 +124,9 @@ impl Player {
     }
 
     fn client_line(&mut self, words: &[String], more: bool) {
-        let who = words[0].strip_suffix(':').expect("a colon behind the speaker");
-        let (side, number) = who.split_at(1);
-        let side = SIDES.iter().find(|(name, _)| *name == side).expect("a known speaker").0;
+        let label = words[0].strip_suffix(':').expect("a colon after the connection name");
+        let (side, number) = label.split_at(1);
+        let side = SIDES.iter().find(|(name, _)| *name == side).expect("a known connection name").0;
         let channel = number.parse().unwrap_or(0);
         let rest = &words[1..];
         match rest[0].as_str() {
@@ -145,7 +147,7 @@ impl Player {
         }
     }
 
-    /// A connection that is logged in and has the channel open, without a word in the transcript.
+    /// Logs in and opens the channel if needed, without adding to the transcript.
     fn ensure_channel(&mut self, side: &'static str, channel: u16) {
         if !self.connections.contains_key(side) {
             self.log_in(side, &[]);
@@ -171,7 +173,7 @@ impl Player {
         }
     }
 
-    /// Whether the line in hand is itself about opening, or not to be helped.
+    /// Returns whether the current line opens the channel itself, or needs it to stay unopened.
     fn line_opens_channel(&self, side: &str, channel: u16) -> bool {
         let line = self.transcript.lines().last().unwrap_or_default();
         let command = line.strip_prefix(&format!("{side}{channel}: ")).unwrap_or_default();
@@ -190,7 +192,7 @@ impl Player {
         self.connections.insert(side, id);
     }
 
-    /// The whole handshake; what the server says to it is not shown.
+    /// Performs the handshake. The server's responses are omitted if it succeeds.
     fn log_in(&mut self, side: &'static str, words: &[String]) {
         if !self.connections.contains_key(side) {
             self.connect(side, words);
@@ -239,7 +241,7 @@ impl Player {
         std::mem::take(&mut self.world.client(id).expect("a connection").received)
     }
 
-    /// What the servers have said, in the order of the connections.
+    /// Appends the server's output to the transcript, in the order of the connections.
     fn show(&mut self) {
         for (client, server) in SIDES {
             let Some(id) = self.connections.get(client).copied() else { continue };
@@ -283,7 +285,7 @@ impl Player {
         self.world.node.apply(command).expect("a command that applies");
     }
 
-    /// A user whose password is its name, with all permissions.
+    /// Creates a user with all permissions, whose password is its name.
     fn user(&mut self, name: &str) {
         let password = Some(PasswordHash::new(HashAlgorithm::Sha256, name.as_bytes(), [2; 4]));
         self.apply(&Command::PutUser(UserSpec { name: name.into(), password, tags: Vec::new() }));
@@ -337,7 +339,7 @@ impl Player {
         });
     }
 
-    /// What the queues hold.
+    /// Appends the counts of every queue to the transcript.
     fn holds(&mut self) {
         for (name, ready, unacked) in self.world.node.contents() {
             let _ = writeln!(self.transcript, "# {name}: {ready} ready, {unacked} unacked");
@@ -345,7 +347,7 @@ impl Player {
     }
 }
 
-/// The frames of a client's line.
+/// Encodes a client line as frames.
 fn frames(channel: u16, words: &[String]) -> Vec<u8> {
     let get = |name: &str| {
         words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('=').map(str::to_owned))
@@ -387,8 +389,8 @@ fn frames(channel: u16, words: &[String]) -> Vec<u8> {
     }
 }
 
-/// Received bytes as lines, each starting with its channel's number and a colon; content is one line
-/// with its method.
+/// Formats received bytes as lines that start with the channel number and a colon. Content shares a
+/// line with its method.
 fn format_frames(bytes: &[u8]) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     let mut rest = bytes;
@@ -428,7 +430,7 @@ fn format_frames(bytes: &[u8]) -> Vec<String> {
             open.remove(&channel);
         }
     }
-    assert!(rest.is_empty(), "{} bytes are no frame", rest.len());
-    assert!(open.is_empty(), "content without its end");
+    assert!(rest.is_empty(), "{} trailing bytes are not a frame", rest.len());
+    assert!(open.is_empty(), "incomplete content");
     lines
 }

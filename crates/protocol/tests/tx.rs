@@ -1,4 +1,4 @@
-//! Transactions.
+//! Tests of transactions.
 
 use crate::script::check;
 

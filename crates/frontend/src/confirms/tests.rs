@@ -1,4 +1,4 @@
-//! What a publisher is told, and in which frames.
+//! Tests of the confirms that a publisher receives, and of their order.
 
 use super::*;
 use leveret_engine::ChannelKey;
@@ -7,7 +7,7 @@ fn confirm(first_tag: u64, n: u32, outcome: ConfirmOutcome) -> Confirm {
     Confirm { channel: ChannelKey::default(), first_tag, n, outcome }
 }
 
-/// The frames of a flush: `a5*` is an ack of 5 with multiple, `n7` a nack of 7.
+/// Flushes and formats the result: `a5*` is an ack of 5 with `multiple`, and `n7` a nack of 7.
 fn flush(confirms: &mut ConfirmTracker) -> String {
     let mut words = Vec::new();
     confirms.flush(|confirmation| {

@@ -1,13 +1,13 @@
-//! Bytes as Erlang's `~p` prints a binary, which RabbitMQ's frame errors show.
+//! Formats bytes as Erlang's `~p` prints a binary, for the texts of RabbitMQ's frame errors.
 
 use std::fmt::Write as _;
 
 use leveret_codec::SHORT_STRING_MAX;
 
-/// RabbitMQ shows at most this many octets of a strange frame.
+/// The number of payload bytes that RabbitMQ shows of an invalid frame.
 const SHOWN_MAX: usize = 16;
 
-/// `all octets = <<...>>`, or the first 16 of them.
+/// Formats a payload as `all octets = <<...>>`, or as `first 16 octets = <<...>>` if it is longer.
 #[must_use]
 pub fn format_octets(payload: &[u8]) -> String {
     match payload.get(..SHOWN_MAX) {
@@ -18,8 +18,8 @@ pub fn format_octets(payload: &[u8]) -> String {
     }
 }
 
-/// `<<"text">>` where every byte is printable, otherwise `<<1,2,3>>`. What no reply text has room for is
-/// not printed.
+/// Formats bytes as `<<"text">>` if all are printable, and otherwise as `<<1,2,3>>`. Omits the
+/// bytes that cannot fit in a reply text.
 pub(super) fn format_binary(bytes: &[u8]) -> String {
     let mut text = String::from("<<");
     let printable = !bytes.is_empty() && bytes.iter().all(|byte| is_printable(*byte));

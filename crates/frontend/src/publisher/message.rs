@@ -1,5 +1,5 @@
-//! One whole publish, borrowed from wherever it is, and what its properties ask of the broker.
-//! Hot path.
+//! A published message, and the validation and rewriting of the properties that the broker
+//! interprets. This is on the hot path.
 
 use leveret_codec::{
     ArrayView, Change, DecodeError, Properties, PropertyChanges, SHORT_STRING_MAX, Summary,
@@ -16,7 +16,7 @@ pub const REPLY_PREFIX: &str = "amq.rabbitmq.reply-to.";
 /// The encoding of an empty property list.
 pub(crate) const NO_PROPERTIES: &[u8] = &[0, 0];
 
-/// Ten years, RabbitMQ's bound.
+/// The maximum per-message TTL: ten years, as in RabbitMQ.
 const EXPIRATION_MS_MAX: u64 = leveret_engine::limits::TTL_MS_MAX;
 
 /// A complete published message in AMQP 0-9-1 encoding, borrowed from the protocol's buffers.
@@ -28,7 +28,8 @@ pub struct Message<'a> {
     pub mandatory: bool,
     /// The encoded property flags and values, as received.
     pub properties: &'a [u8],
-    /// The payload. From [`leveret_engine::BODY_BY_REFERENCE`] bytes on it is [`Body::Shared`].
+    /// The payload. A body of [`leveret_engine::BODY_BY_REFERENCE`] bytes or more must be
+    /// [`Body::Shared`].
     pub body: Body<'a>,
 }
 
@@ -111,7 +112,7 @@ pub fn encode_address(exchange: &[u8], routing_key: &[u8]) -> Vec<u8> {
     address
 }
 
-/// Exchange and routing key of an address; empty where it is damaged.
+/// Splits an address into exchange and routing key. Both are empty if the address is malformed.
 #[inline]
 pub(crate) fn split_address(address: &[u8]) -> (&[u8], &[u8]) {
     let Some((len, rest)) = address.split_first() else { return (&[], &[]) };
@@ -121,7 +122,8 @@ pub(crate) fn split_address(address: &[u8]) -> (&[u8], &[u8]) {
     (exchange, rest.get(1..).unwrap_or_default())
 }
 
-/// Memory that every publish of a connection may use and nobody keeps anything in.
+/// Buffers that a connection reuses for routing and rewriting. They carry no message data from one
+/// publish to the next.
 #[derive(Debug)]
 pub(crate) struct Scratch {
     pub(crate) routed: Routed,
@@ -131,7 +133,7 @@ pub(crate) struct Scratch {
 }
 
 impl Scratch {
-    /// Empty; exchanges that choose at random do so by what follows from `random`.
+    /// Creates empty buffers. `random` seeds the exchanges that route at random.
     pub(crate) fn new(random: [u8; 16]) -> Self {
         let seed = random.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
         let (properties, headers, address) = (Vec::new(), Vec::new(), Vec::new());
@@ -139,7 +141,7 @@ impl Scratch {
     }
 }
 
-/// The properties of a publish, checked.
+/// Decodes and validates the properties of a publish.
 #[inline]
 pub(crate) fn summary<'a>(properties: &'a [u8]) -> Result<Summary<'a>, Box<PublishError>> {
     Properties::new(properties).summary().map_err(|error| malformed(error, properties))
@@ -156,7 +158,7 @@ pub fn message_ttl(properties: &[u8]) -> Option<u64> {
     parse_expiration(Properties::new(properties).expiration()?).ok()
 }
 
-/// When the message expires by its own expiration.
+/// Returns the expiry time that follows from the `expiration` property.
 // rabbitmq: basic.publish, expiration
 #[inline]
 pub(crate) fn expires_at(
@@ -171,7 +173,8 @@ pub(crate) fn expires_at(
     Ok(Some(now.plus(ms)))
 }
 
-/// Erlang's `string:to_integer`, whose words RabbitMQ repeats.
+/// Parses an expiration like Erlang's `string:to_integer`. The error is the Erlang term that
+/// RabbitMQ reports.
 fn parse_expiration(text: &[u8]) -> Result<u64, String> {
     let (sign, digits) = match text {
         [b'-', rest @ ..] => ("-", rest),
@@ -197,7 +200,7 @@ fn parse_expiration(text: &[u8]) -> Result<u64, String> {
     }
 }
 
-/// Whether the headers name further routing keys. A walk over the keys of the table.
+/// Returns whether the headers contain `CC` or `BCC`. Scans the keys of the table.
 #[inline]
 pub(crate) fn has_cc_or_bcc(headers: Option<TableView<'_>>) -> bool {
     headers.is_some_and(|table| {
@@ -205,7 +208,7 @@ pub(crate) fn has_cc_or_bcc(headers: Option<TableView<'_>>) -> bool {
     })
 }
 
-/// The arrays of CC and BCC.
+/// Returns the `CC` and `BCC` arrays; a missing header gives an empty array.
 // rabbitmq: sender-selected distribution
 pub(crate) fn cc_and_bcc<'a>(
     headers: Option<TableView<'a>>,
@@ -220,19 +223,20 @@ pub(crate) fn cc_and_bcc<'a>(
     Ok([array("CC")?, array("BCC")?])
 }
 
-/// The strings of an array; what is no string is passed over.
+/// Iterates over the strings of an array, skipping elements of other types.
 // rabbitmq: CC and BCC elements
 pub(crate) fn strings<'a>(array: ArrayView<'a>) -> impl Iterator<Item = &'a [u8]> {
     array.iter().map_while(Result::ok).filter_map(ValueView::as_bytes)
 }
 
-/// Whether the publisher asks for replies on its own channel.
+/// Returns whether `reply-to` names the direct reply-to pseudo-queue.
 #[inline]
 pub(crate) fn wants_direct_reply(summary: &Summary<'_>) -> bool {
     summary.reply_to == Some(names::REPLY_TO.as_bytes())
 }
 
-/// The address with the keys of BCC behind it, which a queue keeps and shows nobody.
+/// Appends the `BCC` keys to an address, using `out` as the buffer. Queues store these keys but
+/// never deliver them.
 pub(crate) fn address_with_bcc<'a>(
     address: &'a [u8],
     bcc: ArrayView<'_>,
@@ -250,7 +254,8 @@ pub(crate) fn address_with_bcc<'a>(
     out
 }
 
-/// The properties as they are stored, into `out`: without BCC, with the full reply address.
+/// Writes the properties to store into `out`: without `BCC`, and with `reply_to` if given.
+/// `headers` is a temporary buffer.
 pub(crate) fn rewrite_properties(
     properties: &[u8],
     summary: &Summary<'_>,

@@ -1,4 +1,4 @@
-//! Runs against a plain set of tags.
+//! Model-based tests of [`TagRuns`] against a plain map.
 
 use super::*;
 use proptest::prelude::*;

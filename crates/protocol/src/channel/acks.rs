@@ -1,5 +1,7 @@
-//! basic.ack, nack, reject and recover: delivery tags to positions in queues.
-//! Hot path: acks in order trim the oldest run.
+//! basic.ack, basic.nack, basic.reject and basic.recover: maps delivery tags to sequence numbers in
+//! queues.
+//!
+//! This is on the hot path. Acks that arrive in order only trim the oldest run.
 
 use leveret_engine::Settlement;
 use leveret_frontend::{Broker, Delivered, ErrorReply, Run};
@@ -9,7 +11,8 @@ use crate::connection::shared::Context;
 use crate::error::{ChannelError, ConnectionError, Fault};
 
 impl Channel {
-    /// Acks, returns or rejects one delivery or all up to it. On an error nothing is settled.
+    /// Acknowledges, requeues or rejects the delivery `tag`, or with `multiple` all deliveries up
+    /// to it. Settles nothing if it fails.
     // rabbitmq: ack, nack, reject
     #[inline]
     pub(crate) fn settle<B: Broker>(
@@ -72,8 +75,8 @@ impl Channel {
         context.settle(&run, how);
     }
 
-    /// Returns everything that is unacked and not part of an open transaction to its queues, consumer by consumer: a quorum
-    /// queue hands out in the order in which messages came back.
+    /// Requeues all unacknowledged deliveries that are not settled in an open transaction. They are
+    /// grouped by consumer, which is observable because a quorum queue redelivers in requeue order.
     // rabbitmq: seen with 4.3
     pub(crate) fn requeue_all<B: Broker>(&mut self, how: Settlement, context: &mut Context<'_, B>) {
         self.credit_changed |= self.credit.is_some();
@@ -81,7 +84,7 @@ impl Channel {
         self.unacked.take_all(|run| runs.push(run));
         match how {
             Settlement::Requeue => sort_by_queue_and_tag(&mut runs, context),
-            // The channel closes, and its consumers are gone.
+            // The channel is closing, so the consumer tags are no longer known.
             _ => runs.sort_by_key(|run| run.value.consumer),
         }
         for run in runs {
@@ -89,7 +92,7 @@ impl Channel {
         }
     }
 
-    /// basic.recover and basic.recover-async.
+    /// Handles basic.recover and basic.recover-async.
     // rabbitmq: recover
     pub(crate) fn recover<B: Broker>(
         &mut self,
@@ -103,7 +106,7 @@ impl Channel {
         Ok(())
     }
 
-    /// The oldest delivery that has waited too long for its ack.
+    /// Fails if the oldest unacknowledged delivery has exceeded its timeout.
     // rabbitmq: consumer timeout
     pub(crate) fn check_ack_timeout(&self, minute: u32) -> Result<(), ChannelError> {
         let Some(run) = self.unacked.front() else { return Ok(()) };
@@ -116,8 +119,8 @@ impl Channel {
     }
 }
 
-/// Puts what is rejected or returned together in the order in which its queues hear of it: by the name of the queue, then
-/// what basic.get gave, then by consumer tag.
+/// Sorts deliveries that are rejected or requeued together into RabbitMQ's order: by queue name,
+/// then basic.get results first, then by consumer tag.
 // rabbitmq: seen with 4.3 and 3.10
 fn sort_by_queue_and_tag<B: Broker>(runs: &mut [Run<Delivered>], context: &Context<'_, B>) {
     let source = |run: &Run<Delivered>| (run.value.queue, run.value.consumer);

@@ -1,19 +1,19 @@
-//! Frames of a channel that arrive while one of its calls is unanswered: copies, in order, within
-//! the connection's limit.
+//! Buffers the frames that arrive on a channel while a call is pending. The connection limits their
+//! total size.
 
 use leveret_codec::{FRAME_OVERHEAD, Frame, FrameKind};
 
-/// The frames of one channel, in one buffer.
+/// The buffered frames of one channel, in arrival order.
 #[derive(Debug, Default)]
 pub(crate) struct BufferedFrames {
     bytes: Vec<u8>,
 }
 
-/// Kind octet and length before each payload.
+/// The size of the prefix of each payload: the frame type and the length.
 const HEAD: usize = 5;
 
 impl BufferedFrames {
-    /// Keeps a frame; returns the bytes it counts for.
+    /// Appends a frame, and returns its size for the connection's limit.
     pub(crate) fn push(&mut self, frame: &Frame<'_>) -> usize {
         self.bytes.push(frame.kind.0);
         self.bytes.extend_from_slice(&(frame.payload.len() as u32).to_le_bytes());
@@ -21,13 +21,13 @@ impl BufferedFrames {
         frame.payload.len() + FRAME_OVERHEAD
     }
 
-    /// Takes all frames out, to be read by [`first_frame`].
+    /// Takes all frames; read them with [`first_frame`].
     pub(crate) fn take(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.bytes)
     }
 }
 
-/// The first frame of `bytes` that [`BufferedFrames::take`] gave, and what follows it.
+/// Splits the result of [`BufferedFrames::take`] into its first frame and the remainder.
 pub(crate) fn first_frame(bytes: &[u8], channel: u16) -> Option<(Frame<'_>, &[u8])> {
     let (head, rest) = bytes.split_first_chunk::<HEAD>()?;
     let [kind, l0, l1, l2, l3] = *head;

@@ -1,4 +1,5 @@
-//! Calls to the node and what their answers lead to, whether they come at once or later.
+//! Sends calls to the node, and completes them when their answers arrive, immediately or
+//! asynchronously.
 
 use leveret_codec::amqp::{AMQPClass, channel};
 use leveret_engine::{BrokerError, ResourceName};
@@ -9,8 +10,8 @@ use crate::connection::shared::Context;
 use crate::error::Fault;
 
 impl Channel {
-    /// Asks the node. An answer at once is acted on at once; otherwise the frames that follow are
-    /// held.
+    /// Calls the node. An immediate answer is handled at once; otherwise incoming frames are
+    /// buffered until it arrives.
     pub(super) fn call<B: Broker>(
         &mut self,
         call: Call,
@@ -26,7 +27,7 @@ impl Channel {
         }
     }
 
-    /// The answer to the call that the channel waits for.
+    /// Handles the asynchronous answer to the pending call.
     pub(crate) fn on_answer<B: Broker>(
         &mut self,
         answer: Answer,
@@ -107,8 +108,9 @@ impl Channel {
     }
 }
 
-/// The node broke its contract; the connection pays, not the node.
+/// Returns the error for an answer of the wrong kind. The node has broken the `Broker` contract;
+/// this closes the connection rather than panicking.
 #[cold]
 fn mismatch(waiting: &PendingCall, answer: &Answer) -> BrokerError {
-    BrokerError::Internal(format!("{answer:?} is no answer to {waiting:?}").into())
+    BrokerError::Internal(format!("unexpected answer {answer:?} to {waiting:?}").into())
 }

@@ -1,4 +1,4 @@
-//! The end of a channel: what it holds is given back to the queues, in RabbitMQ's order.
+//! Closes a channel: cancels its consumers and requeues its deliveries, in RabbitMQ's order.
 
 use leveret_codec::amqp::{AMQPClass, channel};
 use leveret_codec::short_string;
@@ -11,7 +11,7 @@ use crate::connection::shared::Context;
 use crate::error::ChannelError;
 
 impl Channel {
-    /// The client closes. close-ok follows when every queue has let the consumers go.
+    /// Handles channel.close. close-ok is sent once all consumers are cancelled.
     // rabbitmq: channel.close
     pub(crate) fn close_by_client<B: Broker>(&mut self, context: &mut Context<'_, B>) {
         self.flush_confirms_before_close(context);
@@ -20,7 +20,7 @@ impl Channel {
         self.finish_close(context);
     }
 
-    /// The server closes, because of an error. Everything but close-ok is dropped from now on.
+    /// Closes the channel because of an error. Further frames are dropped until close-ok.
     // rabbitmq: error classes
     pub(crate) fn close_by_server<B: Broker>(
         &mut self,
@@ -52,10 +52,11 @@ impl Channel {
         }
     }
 
-    /// Cancels the consumers, then returns what is unacked, so that nothing returned comes back to
-    /// this channel.
+    /// Releases the channel's resources. Consumers are cancelled before deliveries are requeued, so
+    /// that no requeued message is delivered to this channel again.
     pub(crate) fn release<B: Broker>(&mut self, context: &mut Context<'_, B>) {
-        // A channel that was refused was never counted in; one that is still asked for will be.
+        // The node never counted a refused channel, but it will count one whose open is still
+        // pending.
         let counted = self.state == State::Open || matches!(self.waiting, Some(PendingCall::Open));
         context.shared.buffered_bytes -= std::mem::take(&mut self.buffered_bytes);
         self.buffered = crate::channel::buffered_frames::BufferedFrames::default();
@@ -85,18 +86,18 @@ impl Channel {
         }
     }
 
-    /// A call that is unanswered: what its answer will bring is not wanted any more.
+    /// Abandons the pending call, and undoes the effects that it will have.
     fn abandon_call<B: Broker>(&mut self, context: &mut Context<'_, B>) {
         match self.waiting.take() {
             Some(PendingCall::Consume { consumer, .. }) => {
-                // What has come for it goes back: nobody would settle it.
+                // Cancel the new consumer, so that the messages assigned to it are requeued.
                 let (queue, hand_over) = (consumer.queue, HandOver::WhenSettled);
                 let call = Call::Cancel { queue, consumer: consumer.id, hand_over };
                 self.cancel_call(call, context);
             }
             Some(PendingCall::Cancel { consumer, .. }) => {
                 if let Some(consumer) = context.shared.consumers.remove(&consumer) {
-                    // Not to wait for its last messages any more.
+                    // Cancel again without waiting for the consumer's remaining deliveries.
                     let (queue, hand_over) = (consumer.queue, HandOver::WhenSettled);
                     let call = Call::Cancel { queue, consumer: consumer.id, hand_over };
                     self.cancel_call(call, context);
@@ -115,14 +116,14 @@ impl Channel {
         }
     }
 
-    /// The same when the whole connection ends; a channel that is closed has nothing left.
+    /// Releases the channel when its connection ends. A closed channel has already been released.
     pub(crate) fn release_unless_closed<B: Broker>(&mut self, context: &mut Context<'_, B>) {
         if matches!(self.state, State::Open | State::Opening) {
             self.release(context);
         }
     }
 
-    /// An answer for a channel that is closed.
+    /// Handles an answer that arrives after the channel closed.
     pub(crate) fn on_answer_after_close<B: Broker>(
         &mut self,
         answer: &Answer,

@@ -1,4 +1,5 @@
-//! confirm.select and the telling of confirms: the channel's side of [`leveret_frontend::Publisher`].
+//! confirm.select, and the encoding of the publisher confirms that [`leveret_frontend::Publisher`]
+//! produces.
 
 use leveret_codec::amqp::{AMQPClass, confirm};
 use leveret_codec::{put_ack, put_nack};
@@ -28,7 +29,7 @@ impl Channel {
         Ok(())
     }
 
-    /// A queue has answered for publishes.
+    /// Handles a queue's response to a run of publishes.
     pub(crate) fn on_confirm<B: Broker>(
         &mut self,
         response: &Confirm,
@@ -43,7 +44,7 @@ impl Channel {
         Ok(())
     }
 
-    /// Puts the channel on the connection's list, if there is something to tell.
+    /// Schedules a flush at the end of the batch if there are confirms to send.
     #[inline]
     pub(super) fn mark_confirms<B>(&mut self, context: &mut Context<'_, B>) {
         if self.publisher.has_confirms_to_send() && !self.dirty {
@@ -52,7 +53,7 @@ impl Channel {
         }
     }
 
-    /// Tells the publisher what is known by now.
+    /// Sends the confirms that are ready.
     pub(crate) fn flush_confirms(&mut self, shared: &mut Shared, out: &mut Output) {
         self.dirty = false;
         let number = self.key.number;
@@ -66,7 +67,7 @@ impl Channel {
         );
     }
 
-    /// The same before the channel closes.
+    /// Sends the confirms that are ready, so that they precede the channel's close.
     pub(super) fn flush_confirms_before_close<B>(&mut self, context: &mut Context<'_, B>) {
         if self.dirty {
             self.flush_confirms(context.shared, context.out);

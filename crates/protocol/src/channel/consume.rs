@@ -17,7 +17,7 @@ use crate::connection::shared::Context;
 use crate::error::{ChannelError, ConnectionError, Fault};
 use crate::limits::CONSUMER_TIMEOUT_TICK_MS;
 
-/// A consumer as its connection knows it.
+/// The connection's record of a consumer.
 #[derive(Clone, Debug)]
 pub(crate) struct Consumer {
     pub(crate) id: ConsumerId,
@@ -30,7 +30,7 @@ pub(crate) struct Consumer {
     pub(crate) exclusive: bool,
     pub(crate) prefetch: u16,
     pub(crate) arguments: Table,
-    /// Minutes a delivery may stay unacked; 0 is for ever.
+    /// The acknowledgement timeout in minutes; 0 means none.
     pub(crate) ack_minutes_max: u32,
 }
 
@@ -66,7 +66,7 @@ impl Channel {
         self.call(Call::Consume { queue: queue.id, spec }, waiting, context)
     }
 
-    /// What queues of some types do not do.
+    /// Rejects the consumer options that quorum queues and streams do not support.
     fn check_queue_kind(&self, queue: &QueueMeta, no_ack: bool) -> Result<(), Fault> {
         if queue.kind == QueueKind::Classic {
             return Ok(());
@@ -134,7 +134,7 @@ impl Channel {
         })
     }
 
-    /// The tag as the client gave it, or one of the server's.
+    /// Returns the client's consumer tag, or generates one if it is empty.
     pub(super) fn new_tag<B: Broker>(&self, tag: &str, context: &mut Context<'_, B>) -> Arc<str> {
         if tag.is_empty() {
             return Arc::from(names::consumer_tag(context.broker.random()));
@@ -142,7 +142,7 @@ impl Channel {
         Arc::from(tag)
     }
 
-    /// The queue has taken the consumer.
+    /// Registers a consumer that its queue has accepted, and sends consume-ok.
     pub(super) fn on_consume_accepted<B: Broker>(
         &mut self,
         consumer: Consumer,
@@ -183,7 +183,8 @@ impl Channel {
         self.call(Call::Cancel { queue, consumer: id, hand_over }, waiting, context)
     }
 
-    /// The last messages for a consumer, and for others what came before them; then cancel-ok.
+    /// Sends the cancelled consumer's remaining deliveries, along with earlier ones for other
+    /// consumers, and then cancel-ok.
     pub(super) fn on_cancel_completed<B: Broker>(
         &mut self,
         id: ConsumerId,
@@ -214,7 +215,8 @@ impl Channel {
         self.reply_unless(nowait, AMQPClass::Basic(basic::AMQPMethod::CancelOk(ok)), context);
     }
 
-    /// The queue is gone: its consumer is told if its client wants to know.
+    /// Removes a consumer whose queue is gone. Sends basic.cancel if the client has the
+    /// `consumer_cancel_notify` capability.
     // rabbitmq: consumer cancel notification
     pub(crate) fn on_consumer_cancelled<B: Broker>(
         &mut self,
@@ -222,7 +224,7 @@ impl Channel {
         context: &mut Context<'_, B>,
     ) {
         if self.is_waiting() {
-            // rabbitmq: a channel that waits for an answer takes notice of nothing else
+            // rabbitmq: a channel handles no other event while it waits for an answer
             self.deferred_cancels.push(id);
             return;
         }
@@ -234,7 +236,7 @@ impl Channel {
         }
     }
 
-    /// Tells the client what has become of its consumers while it waited for an answer.
+    /// Handles the cancellations that were deferred during a pending call.
     pub(super) fn send_deferred_cancels<B: Broker>(&mut self, context: &mut Context<'_, B>) {
         for id in std::mem::take(&mut self.deferred_cancels) {
             self.on_consumer_cancelled(id, context);
@@ -254,7 +256,7 @@ impl Channel {
         self.call(Call::Get { queue, no_ack }, PendingCall::Get { queue, no_ack }, context)
     }
 
-    /// basic.get-ok or basic.get-empty.
+    /// Sends basic.get-ok or basic.get-empty.
     pub(super) fn on_get_result<B: Broker>(
         &mut self,
         queue: QueueId,
@@ -278,7 +280,7 @@ impl Channel {
     }
 }
 
-/// `x-priority` of a consumer.
+/// Returns the consumer's `x-priority` argument, or 0.
 fn priority(arguments: &Table, queue: &QueueMeta) -> Result<i32, BrokerError> {
     let Some(value) = arguments.get("x-priority") else { return Ok(0) };
     if let Some(number) = value.as_i64() {

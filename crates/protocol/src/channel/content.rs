@@ -1,4 +1,4 @@
-//! A message that arrives in several frames: what has come so far and what must come next.
+//! Assembles a published message from its method, header and body frames.
 
 use bytes::{Bytes, BytesMut};
 use leveret_codec::{BASIC_CLASS, ContentHeader, Frame, FrameKind, Publish, decode_content_header};
@@ -6,22 +6,22 @@ use leveret_frontend::check_body_size;
 
 use crate::error::{ConnectionError, Fault};
 
-/// What is due on the channel.
+/// The next frame that the channel expects.
 #[derive(Debug, Default)]
 pub(crate) enum Content {
     /// A method.
     #[default]
     Method,
-    /// The content header of this publish.
+    /// The content header of this message.
     Header(PartialMessage),
-    /// This many more bytes of its body.
+    /// A body frame; the number is the count of missing bytes.
     Body(PartialMessage, u64),
 }
 
-/// The parts of a publish that have come, owned.
+/// The parts of a message received so far.
 #[derive(Debug, Default)]
 pub(crate) struct PartialMessage {
-    /// Exchange and routing key with their length bytes.
+    /// The exchange and routing key, each prefixed with a length byte.
     pub(crate) address: Vec<u8>,
     pub(crate) mandatory: bool,
     pub(crate) immediate: bool,
@@ -40,7 +40,7 @@ impl PartialMessage {
     }
 }
 
-/// The header that a publish needs, or what is wrong with the frame.
+/// Decodes and validates the content header that must follow basic.publish.
 // spec: 4.2.6 content framing; rabbitmq: framing errors
 pub(crate) fn expect_header<'a>(
     frame: &Frame<'a>,
@@ -62,13 +62,13 @@ pub(crate) fn expect_header<'a>(
 }
 
 impl PartialMessage {
-    /// Notes the header; the body follows.
+    /// Stores the properties of the content header.
     pub(crate) fn add_header(&mut self, header: &ContentHeader<'_>) {
-        // Room for the body is made as it comes: an announcement alone must cost nothing.
+        // The body buffer grows as data arrives, so that announcing a large body allocates nothing.
         self.properties = header.properties.to_vec();
     }
 
-    /// Adds a piece of the body; returns how much is still to come.
+    /// Appends a body frame and returns the number of bytes still missing.
     pub(crate) fn add_body(&mut self, frame: &Frame<'_>, missing: u64) -> Result<u64, Fault> {
         if frame.kind != FrameKind::BODY {
             return Err(ConnectionError::ExpectedBody.into());
@@ -80,7 +80,7 @@ impl PartialMessage {
         Ok(missing)
     }
 
-    /// The whole body.
+    /// Takes the complete body.
     pub(crate) fn take_body(&mut self) -> Bytes {
         std::mem::take(&mut self.body).freeze()
     }

@@ -1,5 +1,7 @@
-//! Messages to the client: basic.deliver and the content of get-ok and return.
-//! Hot path: a record is copied once, from its block into the output; large bodies go by reference.
+//! Encodes messages for the client: basic.deliver, basic.get-ok and basic.return.
+//!
+//! This is on the hot path. A record is copied once, from its block into the output. Large bodies
+//! are passed by reference.
 
 use bytes::Bytes;
 use leveret_codec::{
@@ -15,7 +17,7 @@ use crate::channel::stream_offset::OffsetProperties;
 use crate::channel::{Channel, Consumer};
 use crate::connection::shared::Shared;
 
-/// Where a delivery goes on the wire.
+/// The channel and consumer that a delivery is encoded for.
 struct DeliveryTarget<'a> {
     channel: u16,
     frame_max: u32,
@@ -23,8 +25,8 @@ struct DeliveryTarget<'a> {
 }
 
 impl Channel {
-    /// Encodes a run of messages for one consumer and notes what waits for an ack. Returns what was
-    /// counted.
+    /// Encodes a run of messages for one consumer and records those that need an ack. Returns the
+    /// counts to add to the connection's counters.
     pub(crate) fn deliver(
         &mut self,
         consumer: &Consumer,
@@ -90,7 +92,7 @@ impl Channel {
         counted
     }
 
-    /// Messages that say how often they came back.
+    /// Encodes messages with their delivery count headers.
     fn put_with_return_counts(
         &mut self,
         target: &DeliveryTarget<'_>,
@@ -110,7 +112,7 @@ impl Channel {
         counted
     }
 
-    /// Messages of a stream, which say where they are in it.
+    /// Encodes stream messages with their `x-stream-offset` header.
     fn put_with_stream_offsets(
         &mut self,
         target: &DeliveryTarget<'_>,
@@ -137,7 +139,7 @@ impl Channel {
         counted
     }
 
-    /// Messages for the direct reply-to consumer: without ack, from no queue.
+    /// Encodes messages for the direct reply-to consumer. They come from no queue and need no ack.
     // rabbitmq: direct reply-to
     pub(crate) fn deliver_replies(&mut self, block: &Block, shared: &mut Shared, out: &mut Output) {
         let Some(reply) = &self.reply else { return };
@@ -154,7 +156,7 @@ impl Channel {
         shared.client.counters.replies += n;
     }
 
-    /// basic.get-ok with its content.
+    /// Encodes basic.get-ok with its content.
     pub(crate) fn put_get_result(
         &mut self,
         result: &GetResult<'_>,
@@ -178,18 +180,18 @@ impl Channel {
     }
 }
 
-/// Messages in a row that differ in tag and body only: what they share is encoded once.
+/// Caches the encoded frames of consecutive messages that differ only in delivery tag and body.
 #[derive(Default)]
 struct FrameCache<'b> {
-    /// The message before.
+    /// The previous message.
     previous: Option<Record<'b>>,
-    /// Frames for these, once a second message had the same.
+    /// The frame template, built once a second message has the same metadata.
     frames: Option<DeliveryFrames>,
 }
 
 impl<'b> FrameCache<'b> {
-    /// Frames for a message and its body, if it is like the one before and small. `properties` are those that the client
-    /// is shown: the message's own, and whatever follows from them.
+    /// Returns the frame template and the body, if the message is small and has the same metadata
+    /// as the previous one. `properties` are the properties as delivered, including added headers.
     #[inline]
     fn frames(
         &mut self,
@@ -210,11 +212,11 @@ impl<'b> FrameCache<'b> {
     }
 }
 
-/// A message that basic.get found.
+/// A message fetched by basic.get.
 pub(crate) struct GetResult<'a> {
     pub(crate) queue: QueueId,
     pub(crate) delivery: &'a Delivery,
-    /// Ready messages behind it.
+    /// The number of ready messages left in the queue.
     pub(crate) remaining: u64,
     pub(crate) no_ack: bool,
 }
@@ -263,7 +265,7 @@ pub(crate) fn put_unroutable(
     put_content(channel, frame_max, record.properties, record.body, out);
 }
 
-/// A content header and its body.
+/// Encodes a content header and its body frames.
 fn put_content(channel: u16, frame_max: u32, properties: &[u8], body: Body<'_>, out: &mut Output) {
     put_content_header(out.buf(), channel, body.len() as u64, properties);
     match body {
@@ -272,7 +274,7 @@ fn put_content(channel: u16, frame_max: u32, properties: &[u8], body: Body<'_>, 
     }
 }
 
-/// A large body in frames, its bytes by reference.
+/// Encodes the frames of a large body without copying it.
 fn put_shared_body(channel: u16, frame_max: u32, body: &Bytes, out: &mut Output) {
     let max = match frame_max {
         0 => u32::MAX as usize,

@@ -1,5 +1,5 @@
-//! exchange.declare, delete, bind and unbind, and the bindings of queues: checks in RabbitMQ's
-//! order, then one command.
+//! exchange.declare, exchange.delete, exchange.bind and exchange.unbind, and the part of binding
+//! that queues share. Each method runs its checks in RabbitMQ's order, then proposes one command.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::channel::{Channel, PendingCall};
 use crate::connection::shared::Context;
 use crate::error::Fault;
 
-/// Which way a binding method goes.
+/// Whether a method adds or removes a binding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BindAction {
     Add,
@@ -129,7 +129,7 @@ impl Channel {
         self.bind(spec, BindAction::Remove, method.nowait, reply, context)
     }
 
-    /// The checks that all four binding methods share, then the command.
+    /// Runs the checks that all four binding methods share, then proposes the command.
     // rabbitmq: bind and unbind
     pub(super) fn bind<B: Broker>(
         &mut self,
@@ -150,7 +150,9 @@ impl Channel {
         self.command(command, nowait, reply, context)
     }
 
-    /// True if a binding that is wanted exists already and is durable. Other nodes may not know a non-durable one yet.
+    /// Checks a binding change. Returns `true` if no command is needed because the binding to add
+    /// exists and is durable. A transient binding is proposed again, since other nodes may not have
+    /// it yet.
     fn check_binding<B: Broker>(
         &self,
         spec: &BindingSpec,
@@ -164,7 +166,8 @@ impl Channel {
             BindAction::Add => topology.examine_bind(spec)? && topology.has_durable_ends(spec),
             BindAction::Remove => false,
         };
-        // What is not bound is no matter of the queue's owner.
+        // Removing a binding that does not exist is allowed even on another connection's exclusive
+        // queue.
         if action == BindAction::Remove && !topology.is_bound(spec) {
             return Ok(false);
         }

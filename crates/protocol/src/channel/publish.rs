@@ -49,8 +49,9 @@ impl PublishHooks for AmqpHooks<'_> {
 }
 
 impl Channel {
-    /// Takes a basic.publish, `method` before it was decoded. When its header and body lie whole in
-    /// `rest` they are taken along, with the messages like it that follow; their length is returned.
+    /// Handles basic.publish; `method` is its undecoded payload. If `rest` starts with the complete
+    /// content, consumes it along with any run of similar messages. Returns the number of bytes of
+    /// `rest` consumed.
     #[inline]
     pub(crate) fn publish<B: Broker>(
         &mut self,
@@ -107,7 +108,7 @@ impl Channel {
         used
     }
 
-    /// Takes a frame while content is due.
+    /// Handles a frame while a content header or body is expected.
     pub(crate) fn content_frame<B: Broker>(
         &mut self,
         frame: &Frame<'_>,
@@ -152,8 +153,8 @@ impl Channel {
         self.publish_message(&message, partial.immediate, context)
     }
 
-    /// A body that came in one frame is copied out of the read buffer once: by the queue if it is
-    /// small, here if it is large.
+    /// Publishes a message whose body arrived in one frame. The body is copied out of the read
+    /// buffer once: by the queue if it is small, and here if it is large.
     #[inline]
     fn publish_whole<B: Broker>(
         &mut self,
@@ -216,8 +217,9 @@ impl Channel {
     }
 }
 
-/// Properties, body and length of the content frames at the start of `rest`, when they are whole and
-/// sound: a header, and a body in one frame. Everything else takes the way frame by frame.
+/// Returns the properties, the body and the total length of the content at the start of `rest`, if
+/// it is a valid header followed by the whole body in one frame. Any other content is handled frame
+/// by frame.
 #[inline]
 fn whole_content<'a>(
     splitter: &Splitter,
@@ -246,20 +248,21 @@ fn whole_content<'a>(
     whole.then_some((header.properties, body.payload, head_len + body_len))
 }
 
-/// What the messages of a run have in common.
+/// Parses a run of messages that have the same basic.publish method.
 struct RunParser<'a> {
-    /// Their method, undecoded.
+    /// The undecoded method payload.
     method: &'a [u8],
     channel: u16,
     splitter: &'a Splitter,
     body_max: u64,
-    /// The bytes of the message before up to its body, and what they said.
+    /// The previous message's bytes up to its body, and its parsed form.
     previous: Option<(&'a [u8], PlainMessage<'a>)>,
 }
 
 impl<'a> RunParser<'a> {
-    /// The next message of the run and its length, if it is whole and plain. Most differ from the one before in the bytes
-    /// of their body only: what was found out of that one is not found out again.
+    /// Returns the next message of the run and its length, if it is complete and plain. Most
+    /// messages differ from the previous one only in the body's content, and then only a prefix is
+    /// compared.
     #[inline]
     fn next(&mut self, rest: &'a [u8]) -> Option<(PlainMessage<'a>, usize)> {
         if let Some((head, mut previous)) = self.previous
@@ -271,13 +274,14 @@ impl<'a> RunParser<'a> {
         }
         let (properties, body, len) = self.parse(rest)?;
         let plain = PlainMessage::new(properties, body)?;
-        // Without a body there is no frame of it, and nothing to tell where its end octet is.
+        // An empty message has no body frame, so the prefix shortcut does not apply.
         let head = len.checked_sub(body.len() + 1).filter(|_| !body.is_empty());
         self.previous = head.and_then(|head| Some((rest.get(..head)?, plain)));
         Some((plain, len))
     }
 
-    /// Properties, body and length of the message at the start of `rest`, if it is one of the run and whole.
+    /// Returns the properties, the body and the length of the message at the start of `rest`, if it
+    /// is complete and belongs to the run.
     fn parse(&self, rest: &'a [u8]) -> Option<(&'a [u8], &'a [u8], usize)> {
         let (frame, len) = self.splitter.split(rest).ok()??;
         let same = frame.channel == self.channel

@@ -1,4 +1,5 @@
-//! basic.qos: the prefetch of consumers to come, and the credit that all consumers share.
+//! basic.qos: the per-consumer prefetch, and the global prefetch, whose credit all consumers of a
+//! channel share.
 
 use std::sync::Arc;
 
@@ -11,8 +12,8 @@ use crate::connection::shared::{Context, Shared};
 use crate::error::{ConnectionError, Fault};
 
 impl Channel {
-    /// A limit for each consumer ends that of the channel.
-    /// `prefetch_size` is read from the frame, since the catalogue leaves it out.
+    /// Handles basic.qos. Setting a per-consumer prefetch removes the global one. `prefetch_size`
+    /// is read from the payload, because `amq-protocol` omits it.
     // rabbitmq: basic.qos
     pub(crate) fn qos<B: Broker>(
         &mut self,
@@ -46,7 +47,7 @@ impl Channel {
         Ok(())
     }
 
-    /// The first limit for the whole channel holds for the consumers that it has as well.
+    /// Creates the shared credit, and applies it to the channel's existing consumers too.
     fn enable_shared_credit<B: Broker>(
         &mut self,
         credit: Arc<ChannelCredit>,
@@ -62,13 +63,15 @@ impl Channel {
         self.credit = Some(credit);
     }
 
-    /// Whether a limit for the whole channel is in force.
+    /// Returns whether a global prefetch is in effect.
     pub(crate) fn has_global_limit(&self) -> bool {
         self.credit.as_ref().is_some_and(|credit| credit.limit() > 0)
     }
 
-    /// Messages of a queue are about to be settled. The shared credit that they free is offered to each consumer first in turn.
-    // rabbitmq: queues that wait for a global limit get it by chance, seen with 3.10
+    /// Prepares for the settlement of messages from `queue`. The freed shared credit is reserved
+    /// for the consumers in round-robin order.
+    // rabbitmq: queues that wait for a global limit get the credit in arbitrary order, seen with
+    // 3.10
     #[inline]
     pub(super) fn free_credit(&mut self, queue: QueueId, shared: &Shared) {
         let Some(credit) = &self.credit else { return };
@@ -78,12 +81,12 @@ impl Channel {
         self.credit_turn = self.credit_turn.wrapping_add(1);
         let turn = self.credit_turn as usize % self.consumers.len().max(1);
         let next = self.consumers.values().nth(turn).and_then(|id| shared.consumers.get(id));
-        // Among its own consumers a queue decides.
+        // If the next consumer is on the same queue, that queue chooses among its consumers.
         credit.reserve_for(next.filter(|next| next.queue != queue).map(|next| next.id));
     }
 
-    /// Tells the queues of the channel's consumers that its credit may have room again. Done for
-    /// all of them, since only they know whether they were refused.
+    /// Notifies the queues of all the channel's consumers that shared credit may be available. Only
+    /// the queues know whether they were waiting for it.
     pub(crate) fn announce_credit<B: Broker>(&mut self, context: &mut Context<'_, B>) {
         self.credit_changed = false;
         let Some(credit) = &self.credit else { return };

@@ -1,4 +1,4 @@
-//! queue.declare, bind, unbind, purge and delete.
+//! queue.declare, queue.bind, queue.unbind, queue.purge and queue.delete.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use crate::connection::shared::Context;
 use crate::error::{ChannelError, Fault};
 
 impl Channel {
-    /// The arguments are read from the frame: of several that are wrong the first is told of.
+    /// Handles queue.declare. The arguments are read from the payload to preserve their order,
+    /// because the first invalid one is reported.
     // rabbitmq: queue.declare
     pub(crate) fn queue_declare<B: Broker>(
         &mut self,
@@ -68,7 +69,7 @@ impl Channel {
         Ok(())
     }
 
-    /// Needs no permission, as RabbitMQ up to 4.2.
+    /// Handles a passive declare. It needs no permission, as in RabbitMQ up to 4.2.
     fn queue_declare_passive<B: Broker>(
         &mut self,
         name: &str,
@@ -80,7 +81,7 @@ impl Channel {
         self.call(call, PendingCall::Passive { name: queue.name.clone(), nowait }, context)
     }
 
-    /// queue.declare-ok; the queue is the channel's last from now on.
+    /// Sends queue.declare-ok, and records the queue as the channel's last declared queue.
     pub(super) fn declare_ok<B: Broker>(
         &mut self,
         name: &Arc<str>,
@@ -134,7 +135,8 @@ impl Channel {
         self.bind(spec, BindAction::Remove, false, reply, context)
     }
 
-    /// Queue and key of a binding: with both empty the key is the last queue's name too.
+    /// Resolves the queue and key of a binding. If both are empty, both default to the name of the
+    /// last declared queue.
     // spec: queue.bind
     fn bound_queue(&self, queue: &str, key: &str) -> Result<(Arc<str>, Arc<[u8]>), ChannelError> {
         let name = self.queue_name(&names::strip(queue))?;
@@ -143,9 +145,10 @@ impl Channel {
         Ok((name, key))
     }
 
-    /// The name that a method means: an empty one is the channel's last queue.
+    /// Resolves a queue name; an empty name means the channel's last declared queue.
     // spec: queue names
-    // rabbitmq: line ends are taken out where a queue is declared, bound or deleted, not where it is read
+    // rabbitmq: line breaks are stripped on declare, bind and delete, but not on consume, get or
+    // purge
     pub(super) fn queue_name(&self, name: &str) -> Result<Arc<str>, ChannelError> {
         if name.is_empty() {
             return self.last_queue.clone().ok_or(ChannelError::NoPreviousQueue);
@@ -194,7 +197,7 @@ impl Channel {
         self.call(Call::DeleteQueue { queue, if_unused, if_empty }, waiting, context)
     }
 
-    /// queue.delete-ok.
+    /// Sends queue.delete-ok.
     pub(super) fn delete_ok<B: Broker>(
         &self,
         messages: u64,
@@ -206,7 +209,7 @@ impl Channel {
         self.reply_unless(nowait, AMQPClass::Queue(queue::AMQPMethod::DeleteOk(ok)), context);
     }
 
-    /// queue.purge-ok.
+    /// Sends queue.purge-ok.
     pub(super) fn purge_ok<B: Broker>(
         &self,
         messages: u64,

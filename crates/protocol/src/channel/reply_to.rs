@@ -1,4 +1,5 @@
-//! Direct reply-to: the pseudo queue whose one consumer receives replies without a queue.
+//! Direct reply-to: a channel's one consumer on the pseudo-queue receives replies without a real
+//! queue.
 // rabbitmq: direct reply-to
 
 use std::sync::Arc;
@@ -11,10 +12,10 @@ use crate::channel::Channel;
 use crate::connection::shared::Context;
 use crate::error::{ChannelError, ConnectionError, Fault};
 
-/// The pseudo queue.
+/// The name of the pseudo-queue.
 pub(crate) const REPLY_QUEUE: &str = names::REPLY_TO;
 
-/// The reply consumer of a channel.
+/// A channel's direct reply-to consumer.
 #[derive(Debug)]
 pub(crate) struct ReplyConsumer {
     pub(crate) tag: Arc<str>,
@@ -22,7 +23,7 @@ pub(crate) struct ReplyConsumer {
 }
 
 impl Channel {
-    /// basic.consume of the pseudo queue.
+    /// Handles basic.consume on the pseudo-queue.
     pub(crate) fn consume_replies<B: Broker>(
         &mut self,
         method: &basic::Consume,
@@ -44,7 +45,7 @@ impl Channel {
         Ok(())
     }
 
-    /// Removes the reply consumer if `tag` is its.
+    /// Removes the reply consumer if it has this tag, and returns whether it did.
     pub(crate) fn cancel_replies<B: Broker>(
         &mut self,
         tag: &str,
@@ -64,8 +65,8 @@ impl Channel {
     }
 }
 
-/// Whether a name probed by queue.declare is the pseudo queue or a living reply address; `None`
-/// if it is an ordinary name.
+/// Checks a name for queue.declare. Returns `Some(true)` for the pseudo-queue or a live reply
+/// address, `Some(false)` for a dead reply address, and `None` for an ordinary name.
 pub(crate) fn probe<B: Broker>(name: &str, broker: &B) -> Option<bool> {
     if name == REPLY_QUEUE {
         return Some(true);

@@ -1,38 +1,40 @@
-//! The properties of a message that is read from a stream: with a header that tells where in it the message is.
-//! Hot path: of messages in a row with the same properties only the number differs.
+//! Adds the `x-stream-offset` header to the properties of messages read from a stream.
+//!
+//! This is on the hot path. For consecutive messages with equal properties, only the offset is
+//! rewritten.
 
 use leveret_codec::{Change, Properties, PropertyChanges, TableWriter, rewrite};
 
-/// The header; a publisher's own is replaced.
+/// The header's name. It replaces a header of that name from the publisher.
 // rabbitmq: streams
 const OFFSET: &str = "x-stream-offset";
 
-/// The delivery mode of a message whose publisher gave none.
+/// The delivery mode added to a message that has none.
 // rabbitmq: seen with 4.3
 const TRANSIENT: &[u8] = &[1];
 
-/// Bytes of the number, which is at the end of the headers.
+/// The size of the offset value, which ends the header table.
 const OFFSET_BYTES: usize = 8;
 
-/// Properties with the header.
+/// A reusable buffer for properties with the offset header.
 #[derive(Default)]
 pub(crate) struct OffsetProperties<'b> {
-    /// The properties of the message before, as they are stored.
+    /// The stored properties of the previous message.
     previous: Option<&'b [u8]>,
-    /// The same with the header.
+    /// `previous` with the header added.
     bytes: Vec<u8>,
-    /// Where the number is in them.
+    /// The position of the offset value in `bytes`.
     at: usize,
-    /// Memory for the headers.
+    /// A buffer for the header table.
     table: Vec<u8>,
 }
 
 impl<'b> OffsetProperties<'b> {
-    /// The properties of a message at `offset`.
+    /// Returns the properties to deliver for the message at `offset`.
     pub(crate) fn put(&mut self, properties: &'b [u8], offset: u64) -> &[u8] {
         if self.previous != Some(properties) {
             if !self.rewrite(properties) {
-                // They were checked when the message was published.
+                // Not expected: the properties were validated when they were published.
                 self.previous = None;
                 return properties;
             }
@@ -44,7 +46,7 @@ impl<'b> OffsetProperties<'b> {
         &self.bytes
     }
 
-    /// Makes the properties anew, with a number to be filled in.
+    /// Rebuilds `bytes` with a placeholder offset. Returns `false` if the properties are malformed.
     fn rewrite(&mut self, properties: &[u8]) -> bool {
         let sent = Properties::new(properties);
         let headers = sent.headers().unwrap_or_default();

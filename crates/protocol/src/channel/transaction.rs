@@ -1,6 +1,8 @@
-//! tx: publishes and acks kept until commit. Routing happens at publish time, returns at commit.
-//! A message for a deduplication or recent-history exchange is routed again at the commit, since a
-//! transaction that rolls back must leave no trace in the exchange.
+//! Transactions: publishes and acks are buffered until tx.commit.
+//!
+//! A message is routed when it is published, and returned, if unroutable, at the commit. A message
+//! for a deduplication or recent-history exchange is routed again at the commit, because a
+//! rolled-back transaction must not change the exchange's state.
 
 use leveret_codec::amqp::{AMQPClass, tx};
 use leveret_engine::{
@@ -17,18 +19,18 @@ use crate::connection::shared::Context;
 use crate::error::{ChannelError, Fault};
 use crate::limits::{TRANSACTION_ACKS_MAX, TRANSACTION_BYTES_MAX};
 
-/// What a transactional channel has not committed.
+/// The uncommitted work of a transactional channel.
 #[derive(Debug, Default)]
 pub(crate) struct Transaction {
-    /// Full blocks and the one that is being filled.
+    /// The staged messages. Only the last block may have room.
     blocks: Vec<Block>,
-    /// For each record of the blocks, in order.
+    /// The routing result of each record in `blocks`, in order.
     published: Vec<StagedMessage>,
     settles: Vec<(Run<Delivered>, Settlement)>,
     bytes: usize,
-    /// Set when the limit was passed; the commit fails.
+    /// Whether the size limit was exceeded, which makes the commit fail.
     too_large: bool,
-    /// The publishes of a commit that wait for their queues.
+    /// The publishes of a commit in progress that wait for their queues.
     committing: Option<ConfirmTracker>,
     refused: bool,
 }
@@ -37,11 +39,12 @@ pub(crate) struct Transaction {
 struct StagedMessage {
     targets: SmallVec<[QueueId; 2]>,
     mandatory: bool,
-    /// Whether it only waits in its exchange: to its publisher it has reached no queue.
+    /// Whether the only targets are the internal queues of delayed-message exchanges. The publisher
+    /// sees such a message as unroutable.
     only_delayed: bool,
-    /// The direct reply-to consumer it goes to instead.
+    /// The token of the direct reply-to consumer, if the message is a reply.
     reply: Option<Box<str>>,
-    /// Whether it is routed again at the commit.
+    /// Whether the message is routed again at the commit.
     is_deferred: bool,
 }
 
@@ -58,7 +61,8 @@ impl StagedMessage {
         })
     }
 
-    /// Whether the message is to come back: also when its queues were deleted before the commit.
+    /// Returns whether the message goes back to the publisher. That includes a mandatory message
+    /// whose queues were all deleted before the commit.
     // rabbitmq: seen with 3.10
     fn is_returned<B: Broker>(&self, broker: &B) -> bool {
         if !self.mandatory || self.only_delayed {
@@ -102,7 +106,7 @@ impl Transaction {
         self.published.push(pending);
     }
 
-    /// Whether another ack may be kept.
+    /// Fails if the transaction cannot buffer another settlement.
     pub(crate) fn check_settle_limit(&self) -> Result<(), ChannelError> {
         if self.settles.len() >= TRANSACTION_ACKS_MAX {
             return Err(ChannelError::TransactionTooLarge);
@@ -110,18 +114,18 @@ impl Transaction {
         Ok(())
     }
 
-    /// Keeps an ack, return or rejection.
+    /// Buffers an ack, requeue or rejection.
     pub(crate) fn settle(&mut self, run: Run<Delivered>, how: Settlement) {
         self.settles.push((run, how));
     }
 
-    /// How many publishes and settled deliveries are not committed.
+    /// Returns the numbers of uncommitted publishes and of uncommitted settled deliveries.
     pub(crate) fn uncommitted(&self) -> (u64, u64) {
         let settles = self.settles.iter().map(|(run, _)| u64::from(run.n)).sum();
         (self.published.len() as u64, settles)
     }
 
-    /// Drops the publishes and makes the settled deliveries unacked again.
+    /// Discards the publishes and makes the settled deliveries unacknowledged again.
     pub(crate) fn rollback(&mut self, unacked: &mut Unacked) {
         for (run, _) in std::mem::take(&mut self.settles) {
             unacked.restore(run);
@@ -129,7 +133,8 @@ impl Transaction {
         *self = Self::default();
     }
 
-    /// A queue has answered for publishes of the commit. True when none is left.
+    /// Applies a queue's response to the commit's publishes. Returns whether all queues have
+    /// responded.
     pub(crate) fn on_confirm(&mut self, confirm: &Confirm) -> bool {
         self.refused |= confirm.outcome == ConfirmOutcome::Rejected;
         let Some(confirms) = &mut self.committing else { return false };
@@ -157,7 +162,8 @@ impl Channel {
         Ok(())
     }
 
-    /// tx.commit: messages first, then acks; commit-ok when every queue has answered.
+    /// Handles tx.commit: publishes first, then settlements. commit-ok is sent once every queue has
+    /// responded.
     // rabbitmq: tx
     pub(crate) fn tx_commit<B: Broker>(
         &mut self,
@@ -218,7 +224,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Settles what was kept. What was settled in the same way one after another is in the order of its deliveries.
+    /// Applies the buffered settlements. Consecutive settlements of the same kind are applied in
+    /// delivery order.
     // rabbitmq: seen with 4.3 and 3.10
     fn commit_settles<B: Broker>(
         &mut self,
@@ -237,7 +244,7 @@ impl Channel {
         }
     }
 
-    /// Every queue of the commit has answered.
+    /// Completes a commit after every queue has responded.
     pub(crate) fn finish_commit<B: Broker>(
         &mut self,
         context: &mut Context<'_, B>,
@@ -271,7 +278,7 @@ impl Channel {
     }
 }
 
-/// A kept message as it is published now: its time to live begins with the commit.
+/// Returns the record to publish for a staged message. Its TTL starts at the commit.
 // rabbitmq: seen with 4.3 and 3.10
 fn record_at_commit<'a>(record: &Record<'a>, now: Timestamp) -> NewRecord<'a> {
     NewRecord {

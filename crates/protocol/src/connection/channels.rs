@@ -1,5 +1,5 @@
-//! The open channels of a connection, by number. Hot path: the channel of the last frame is found
-//! without a search.
+//! The channels of a connection, by number. The most recently used channel is found without a
+//! lookup, because this is on the hot path.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,7 @@ impl Channels {
         self.last = 0;
     }
 
-    /// All channels by number.
+    /// Returns the channel numbers in ascending order.
     pub(crate) fn numbers(&self) -> Vec<u16> {
         self.by_number.keys().copied().collect()
     }

@@ -1,4 +1,4 @@
-//! The ways a connection ends from this side: with connection.close, in silence, or at once.
+//! Server-initiated closes: with connection.close, or silently after a delay.
 
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{put_method, short_string};
@@ -11,7 +11,8 @@ use crate::error::ConnectionError;
 use crate::limits::{CLOSE_WAIT_MS_MAX, SILENT_CLOSE_MS};
 
 impl Connection {
-    /// Closes because of an error. Before connection.tune-ok the peer is told nothing.
+    /// Closes the connection because of an error. Before connection.tune-ok, no error is sent to
+    /// the peer.
     // rabbitmq: error classes
     pub(super) fn fail<B: Broker>(
         &mut self,
@@ -31,7 +32,8 @@ impl Connection {
                 self.release_channels(now, broker, out);
             }
             Phase::AwaitingClose { .. } => {
-                // Input that cannot be read any more: only the deadline is left.
+                // After a framing error close-ok cannot be parsed, so only the deadline ends the
+                // connection.
                 if let Phase::AwaitingClose { expects, .. } = &mut self.phase
                     && error.is_fatal()
                 {
@@ -42,7 +44,7 @@ impl Connection {
         }
     }
 
-    /// Sends connection.close and waits for its answer, if an answer can still be read.
+    /// Sends connection.close and waits for close-ok, unless the input can no longer be parsed.
     pub(crate) fn put_close(
         &mut self,
         error: &ConnectionError,
@@ -69,21 +71,22 @@ impl Connection {
         self.phase = Phase::AwaitingClose { until, expects };
     }
 
-    /// Says nothing and closes the socket after a while.
+    /// Closes the socket after [`SILENT_CLOSE_MS`] without sending anything.
     pub(crate) fn silent_close(&mut self, reason: String, now: Timestamp) {
         self.set_end(ConnectionEnd::Handshake(reason));
         let until = now.plus(SILENT_CLOSE_MS);
         self.phase = Phase::AwaitingClose { until, expects: Expects::Nothing };
     }
 
-    /// How long the client has to close: one heartbeat, at most half a minute.
+    /// Returns the deadline for the client to close: one heartbeat interval, and at most 30
+    /// seconds.
     // rabbitmq: error classes
     pub(super) fn close_deadline(&self, now: Timestamp) -> Timestamp {
         let heartbeat = u64::from(self.heartbeat.seconds()) * 1000;
         now.plus(if heartbeat == 0 { CLOSE_WAIT_MS_MAX } else { heartbeat.min(CLOSE_WAIT_MS_MAX) })
     }
 
-    /// Gives back everything that the channels hold.
+    /// Releases and removes all channels.
     pub(super) fn release_channels<B: Broker>(
         &mut self,
         now: Timestamp,

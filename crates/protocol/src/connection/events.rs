@@ -1,4 +1,5 @@
-//! What the node tells a connection: late answers, confirms, cancelled consumers, replies, alarms.
+//! Handles events from the node: asynchronous answers, confirms, consumer cancellations, direct
+//! replies, alarms and forced closes.
 
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{ReplyCode, put_method, short_string};
@@ -12,7 +13,7 @@ use crate::error::{ConnectionError, Fault};
 use crate::limits::UNREAD_REPLIES_BYTES_MAX;
 
 impl Connection {
-    /// Acts on something that happened elsewhere. Events for channels that are gone are dropped.
+    /// Handles an event from the node. Events for closed channels are dropped.
     pub fn event<B: Broker>(
         &mut self,
         event: Event,
@@ -62,8 +63,8 @@ impl Connection {
         self.finish_turn(now, broker, out);
     }
 
-    /// Puts a message into a queue, past every exchange, on an open channel; nothing happens on one that is not open.
-    /// For what the process itself moves.
+    /// Publishes a message directly to a queue, bypassing exchanges and permission checks. Does
+    /// nothing if channel `number` is not open. For messages that the broker itself moves.
     pub fn put<B: Broker>(
         &mut self,
         number: u16,
@@ -78,8 +79,8 @@ impl Connection {
         self.finish_turn(now, broker, out);
     }
 
-    /// Does something with a channel, if it is still the one that was meant, then lets it go on
-    /// with what it held.
+    /// Runs `work` on the channel if `key` still identifies it. If that completes a pending call,
+    /// replays the buffered frames.
     fn on_channel<B: Broker>(
         &mut self,
         key: ChannelKey,
@@ -116,7 +117,7 @@ impl Connection {
         }
     }
 
-    /// Content has come: under an alarm the connection is not read any more.
+    /// Handles a content frame during an alarm: blocks the connection and sends connection.blocked.
     // rabbitmq: connection.blocked
     pub(super) fn on_content(&mut self, out: &mut Output) {
         let Some(reason) = self.alarm.on_publish() else { return };
@@ -139,7 +140,7 @@ impl Connection {
         }
     }
 
-    /// The node closes the connection; one that is not open yet is told nothing.
+    /// Closes the connection for the node. Before connection.open, no close method is sent.
     // rabbitmq: forced closes
     fn force_close<B: Broker>(
         &mut self,

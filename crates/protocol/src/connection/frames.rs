@@ -1,4 +1,5 @@
-//! The frames of a connection, cut from its input and handed to where they belong. Hot path.
+//! Splits the input into frames and dispatches them to the connection or its channels. This is on
+//! the hot path.
 
 use leveret_codec::amqp::{AMQPClass, channel, connection};
 use leveret_codec::{Frame, FrameKind, Method, decode_method, method_id};
@@ -10,13 +11,14 @@ use crate::connection::shared::Context;
 use crate::connection::{Connection, Expects, Phase};
 use crate::error::{ConnectionError, Fault, Scope};
 
-/// Class and method of a method, and the fixed fields of a content header. Less than that is a frame of no
-/// known kind to RabbitMQ.
+/// The minimum payload sizes: the class and method id of a method, and the fixed fields of a
+/// content header. RabbitMQ reports a shorter frame as unknown.
 const METHOD_MIN: usize = 4;
 const HEADER_MIN: usize = 12;
 
 impl Connection {
-    /// Takes the whole frames at the start of `input`, as many as a turn allows; returns how many bytes that was.
+    /// Handles the complete frames at the start of `input`, up to the turn's budget. Returns the
+    /// number of bytes consumed.
     pub(super) fn frames<B: Broker>(
         &mut self,
         input: &[u8],
@@ -49,16 +51,16 @@ impl Connection {
                 }
             }
         }
-        // What comes after the end means nothing and is not kept.
+        // Input after the close is discarded.
         if matches!(self.phase, Phase::Closed) { input.len() } else { used }
     }
 
-    /// Whether everything that comes is thrown away unread.
+    /// Returns whether all input is discarded without parsing.
     fn discards_input(&self) -> bool {
         matches!(self.phase, Phase::AwaitingClose { expects: Expects::Nothing, .. })
     }
 
-    /// Returns how much of `rest` was taken along.
+    /// Handles one frame, and returns how many bytes of `rest` were consumed as well.
     #[inline]
     fn frame<B: Broker>(
         &mut self,
@@ -92,7 +94,8 @@ impl Connection {
             self.fail_on_frame_kind(frame, now, broker, out);
             return 0;
         }
-        // While an alarm waits for content, content is taken frame by frame.
+        // During an alarm, content is handled frame by frame so that its first frame blocks the
+        // connection.
         let rest = if self.alarm.is_clear() { rest } else { &[] };
         let Self { shared, channels, splitter, .. } = self;
         let Some(channel) = channels.get_mut(frame.channel) else {
@@ -114,7 +117,8 @@ impl Connection {
         }
     }
 
-    /// What a frame may bring about beyond its channel; returns what it took along.
+    /// Handles the connection-level consequences of a channel's frame: an error, an alarm or a
+    /// closed channel. Returns the number of further bytes consumed.
     #[cold]
     fn after_frame<B: Broker>(
         &mut self,
@@ -135,7 +139,7 @@ impl Connection {
         taken
     }
 
-    /// Frames of a kind that AMQP does not know, and heartbeats on a channel.
+    /// Fails on a frame of an unknown type, or on a heartbeat outside channel 0.
     #[cold]
     fn fail_on_frame_kind<B: Broker>(
         &mut self,
@@ -154,7 +158,7 @@ impl Connection {
         self.fail(error, (0, 0), now, broker, out);
     }
 
-    /// The first frame of a channel number: channel.open, within the limit.
+    /// Handles the first frame on a channel number. It must be channel.open, within `channel_max`.
     // rabbitmq: channels
     fn open_channel<B: Broker>(
         &mut self,
@@ -191,7 +195,7 @@ impl Connection {
         }
     }
 
-    /// Frames of a channel that is opening or closing.
+    /// Handles a frame on a channel that is opening or closing.
     // rabbitmq: channel.close
     fn closed_channel_frame<B: Broker>(
         &mut self,
@@ -231,7 +235,7 @@ impl Connection {
         }
     }
 
-    /// Acts on what a channel failed with.
+    /// Closes the channel or the connection, depending on the error's scope.
     pub(super) fn fault<B: Broker>(
         &mut self,
         number: u16,
@@ -243,7 +247,7 @@ impl Connection {
         let Self { shared, channels, .. } = self;
         let Some(channel) = channels.get_mut(number) else { return };
         let error = match fault.scope() {
-            // A channel that never opened has nothing that could be closed.
+            // A channel that never opened cannot be closed, so the connection is.
             Scope::Channel(error) if channel.state() == State::Opening => error.escalate(),
             Scope::Channel(error) => {
                 channel.close_by_server(&error, &mut Context { shared, broker, out, now });
@@ -255,7 +259,7 @@ impl Connection {
         self.fail(error, method, now, broker, out);
     }
 
-    /// Frames of the connection itself, and all frames before it runs.
+    /// Handles a frame on channel 0, or any frame while the connection is not running.
     fn connection_frame<B: Broker>(
         &mut self,
         frame: &Frame<'_>,
@@ -305,7 +309,8 @@ impl Connection {
         }
     }
 
-    /// After connection.close only its answer and a close that crossed it mean anything.
+    /// Handles a frame after the server sent connection.close. Only close-ok and a simultaneous
+    /// close are processed.
     // rabbitmq: error classes
     fn frame_after_close(&mut self, frame: &Frame<'_>, expects: Expects, out: &mut Output) {
         if frame.channel != 0 || frame.kind != FrameKind::METHOD || expects == Expects::Nothing {
@@ -321,7 +326,8 @@ impl Connection {
         }
     }
 
-    /// Hands the frames that a channel held to it, until it waits again.
+    /// Replays a channel's buffered frames. Those that follow another pending call are buffered
+    /// again.
     pub(super) fn replay<B: Broker>(
         &mut self,
         number: u16,

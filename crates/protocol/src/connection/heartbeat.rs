@@ -1,22 +1,24 @@
-//! Heartbeats in both directions. Sending looks each half interval whether anything was sent;
-//! watching looks each interval whether anything came, and gives up when twice nothing did.
-//! A client without heartbeats is sent some while it is not read: only a write tells that it is gone.
+//! Heartbeat timers for both directions.
+//!
+//! A heartbeat is sent after half an interval without output. Input is checked once per interval,
+//! and the peer times out after two checks without any. A client that disabled heartbeats is still
+//! sent some while its socket is not read, because only a write can then detect that it is gone.
 // rabbitmq: heartbeats
 
 use leveret_engine::Timestamp;
 
 use crate::limits::PAUSED_HEARTBEAT_MS;
 
-/// What a tick has to do.
+/// The result of a heartbeat tick.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HeartbeatAction {
-    /// Send a heartbeat.
+    /// A heartbeat must be sent.
     pub(crate) send: bool,
-    /// The peer is silent for too long.
+    /// The peer has been silent for too long.
     pub(crate) timed_out: bool,
 }
 
-/// The heartbeats of a connection. Off before tuning and with an interval of 0.
+/// The heartbeat state of a connection. Disabled before tuning and with an interval of 0.
 #[derive(Debug, Default)]
 pub(crate) struct Heartbeat {
     interval_ms: u64,
@@ -39,7 +41,8 @@ impl Heartbeat {
         (self.interval_ms / 1000) as u16
     }
 
-    /// While the socket is not read the peer's silence means nothing.
+    /// Suspends or resumes the timeout. The peer's silence cannot be measured while the socket is
+    /// not read.
     pub(crate) fn pause(&mut self, paused: bool, now: Timestamp) {
         if !self.paused && paused && self.interval_ms == 0 {
             self.next_send = now.plus(PAUSED_HEARTBEAT_MS);
@@ -51,7 +54,7 @@ impl Heartbeat {
         self.paused = paused;
     }
 
-    /// How often it looks whether something is to be sent, in milliseconds.
+    /// Returns the interval between checks for idle output, in milliseconds.
     fn send_interval(&self) -> Option<u64> {
         match (self.interval_ms, self.paused) {
             (0, false) => None,
@@ -65,7 +68,7 @@ impl Heartbeat {
         Some(if self.paused { self.next_send } else { self.next_send.min(self.next_check) })
     }
 
-    /// `sent` and `received` count bytes since the connection began.
+    /// Runs the timers. `sent` and `received` are the connection's total byte counts.
     pub(crate) fn tick(&mut self, now: Timestamp, sent: u64, received: u64) -> HeartbeatAction {
         let mut due = HeartbeatAction::default();
         let Some(send_interval) = self.send_interval() else { return due };
@@ -83,7 +86,7 @@ impl Heartbeat {
         due
     }
 
-    /// A heartbeat was sent: it does not count as traffic.
+    /// Records that a heartbeat was sent, so that it does not count as traffic.
     pub(crate) fn note_sent(&mut self, sent: u64) {
         self.sent = sent;
     }
@@ -132,7 +135,7 @@ mod tests {
         heartbeat.pause(true, Timestamp(1000));
         let first = Timestamp(1000).plus(PAUSED_HEARTBEAT_MS);
         assert_eq!(heartbeat.next_deadline(), Some(first));
-        assert!(!heartbeat.tick(first, 100, 1).send, "something was sent before");
+        assert!(!heartbeat.tick(first, 100, 1).send, "earlier output counts as traffic");
         let second = first.plus(PAUSED_HEARTBEAT_MS);
         assert_eq!(
             heartbeat.tick(second, 100, 1),

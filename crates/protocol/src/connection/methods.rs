@@ -1,4 +1,4 @@
-//! The methods of channel 0.
+//! Dispatches the methods of the connection class, on channel 0.
 
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::put_method;
@@ -56,7 +56,7 @@ impl Connection {
         self.fail(ConnectionError::UnexpectedMethod(state), ids, now, broker, out);
     }
 
-    /// The client leaves: close-ok follows when its exclusive queues are gone.
+    /// Handles connection.close. close-ok is sent once the client's exclusive queues are deleted.
     // rabbitmq: connection.close
     fn close_by_client<B: Broker>(
         &mut self,
@@ -78,7 +78,7 @@ impl Connection {
         }
     }
 
-    /// Nothing of the connection is left; the client closes the socket.
+    /// Sends connection.close-ok, then waits for the client to close the socket.
     pub(super) fn send_close_ok(&mut self, now: Timestamp, out: &mut Output) {
         let ok = connection::AMQPMethod::CloseOk(connection::CloseOk {});
         put_method(out.buf(), 0, &AMQPClass::Connection(ok));

@@ -1,5 +1,5 @@
-//! What the channels of a connection share, and the context in which they work: the node, the
-//! output and the time.
+//! The state that a connection shares with its channels, and the context that their handlers
+//! receive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use leveret_frontend::{
 
 use crate::channel::Consumer;
 
-/// What the client said it can do.
+/// The capabilities that the client declared.
 // rabbitmq: client capabilities
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Capabilities {
@@ -20,25 +20,25 @@ pub(crate) struct Capabilities {
     pub(crate) connection_blocked: bool,
 }
 
-/// The state that belongs to the connection and that its channels read.
+/// The connection-level state that channels read and update.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) client: ClientState,
     pub(crate) config: Arc<ConnectionConfig>,
     pub(crate) capabilities: Capabilities,
-    /// As negotiated; 0 is unlimited.
+    /// The negotiated frame size limit; 0 means unlimited.
     pub(crate) frame_max: u32,
-    /// As negotiated; 0 is unlimited.
+    /// The negotiated channel limit; 0 means unlimited.
     pub(crate) channel_max: u16,
-    /// Every consumer of every channel.
+    /// The consumers of all channels.
     pub(crate) consumers: BTreeMap<ConsumerId, Consumer>,
-    /// Bytes of frames held on all channels.
+    /// The size of the buffered frames of all channels.
     pub(crate) buffered_bytes: usize,
-    /// Whether any consumer had a timeout for its acks.
+    /// Whether any consumer has ever had an acknowledgement timeout.
     pub(crate) ack_timeouts: bool,
-    /// Channels with confirms to tell at the end of the batch.
+    /// The channels with confirms to send at the end of the batch.
     pub(crate) dirty: Vec<u16>,
-    /// When the connection last did something; the time of deliveries.
+    /// The time of the connection's last activity, used as the time of deliveries.
     pub(crate) now: Timestamp,
 }
 
@@ -63,13 +63,15 @@ impl Shared {
         }
     }
 
-    /// Whole minutes since the epoch, rounded up so that a timeout is never early.
+    /// Returns the current time in whole minutes since the epoch, rounded up so that a timeout
+    /// never fires early.
     pub(crate) fn minute(&self) -> u32 {
         self.now.0.div_ceil(crate::limits::CONSUMER_TIMEOUT_TICK_MS) as u32
     }
 }
 
-/// What a channel works with.
+/// The environment of a channel's handler: the connection's state, the node, the output and the
+/// time.
 pub(crate) struct Context<'a, B> {
     pub(crate) shared: &'a mut Shared,
     pub(crate) broker: &'a mut B,
@@ -78,7 +80,7 @@ pub(crate) struct Context<'a, B> {
 }
 
 impl<B: Broker> Context<'_, B> {
-    /// Asks the node, after everything settled so far.
+    /// Calls the node, after flushing the pending settlement.
     pub(crate) fn call(&mut self, channel: ChannelKey, call: Call) -> Option<Answer> {
         self.shared.client.call(channel, call, self.broker)
     }

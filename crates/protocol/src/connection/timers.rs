@@ -1,5 +1,5 @@
-//! Everything that happens because time passes: heartbeats, the handshake's deadline, the wait for
-//! close-ok, deliveries that are not acked.
+//! The connection's timers: heartbeats, token expiry, and the timeouts of the handshake, close-ok
+//! and delivery acknowledgements.
 
 use leveret_codec::put_heartbeat;
 use leveret_engine::Timestamp;
@@ -9,8 +9,8 @@ use crate::connection::{Connection, Phase};
 use crate::limits::CONSUMER_TIMEOUT_TICK_MS;
 
 impl Connection {
-    /// Acts on the time. Needed when [`next_deadline`](Self::next_deadline) has come; harmless
-    /// otherwise.
+    /// Runs the timers. Required once [`next_deadline`](Self::next_deadline) is reached, and
+    /// harmless at any other time.
     pub fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
         self.shared.now = now;
         match self.phase {
@@ -29,7 +29,7 @@ impl Connection {
         }
     }
 
-    /// When [`tick`](Self::tick) is needed next.
+    /// Returns the time at which [`tick`](Self::tick) must be called next.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let heartbeat = self.heartbeat.next_deadline();
@@ -52,7 +52,7 @@ impl Connection {
     }
 
     fn tick_heartbeat(&mut self, now: Timestamp, out: &mut Output) {
-        // A connection that is not read for reasons of its own is not the peer's fault.
+        // The peer must not time out while the server applies backpressure.
         let paused = !self.wants_read() || Self::output_is_full(out);
         self.heartbeat.pause(paused, now);
         let due = self.heartbeat.tick(now, out.total(), self.shared.client.counters.bytes_received);
@@ -76,7 +76,7 @@ impl Connection {
             return;
         }
         self.next_ack_check = now.plus(CONSUMER_TIMEOUT_TICK_MS);
-        // Rounded down, where deliveries are noted rounded up: never early.
+        // Rounded down, while delivery times are rounded up, so that a timeout never fires early.
         let minute = (now.0 / CONSUMER_TIMEOUT_TICK_MS) as u32;
         for number in self.channels.numbers() {
             let Some(channel) = self.channels.get_mut(number) else { continue };

@@ -1,4 +1,4 @@
-//! A user who logged in with a token: it is renewed, or its time is over.
+//! Refresh and expiry of the OAuth 2 token that a client logged in with.
 // rabbitmq: connection.update-secret, credential expired
 
 use leveret_codec::ReplyCode;
@@ -10,7 +10,8 @@ use super::Connection;
 use crate::error::ConnectionError;
 
 impl Connection {
-    /// Takes a new token of the same user. Other users have no secret that expires.
+    /// Handles connection.update-secret. The new token must be for the same user. Does nothing for
+    /// a user without a token.
     pub(super) fn update_secret<B: Broker>(
         &mut self,
         secret: &[u8],
@@ -40,7 +41,7 @@ impl Connection {
         }
     }
 
-    /// Closes the connection when the token's time is over.
+    /// Closes the connection if its token has expired.
     pub(super) fn check_token<B: Broker>(
         &mut self,
         now: Timestamp,

@@ -1,18 +1,18 @@
-//! What a SASL response says: a user and, unless a certificate stands for it, a password.
+//! Parses SASL responses.
 // rabbitmq: authentication
 
 use leveret_codec::TableView;
 use leveret_frontend::{Mechanism, Peer};
 
-/// Who wants to log in and with what.
+/// The user name and password from a SASL response.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SaslLogin {
     pub(crate) user: String,
-    /// `None`: the name is proved by the TLS certificate.
+    /// `None` if the TLS certificate authenticates the user.
     pub(crate) password: Option<Vec<u8>>,
 }
 
-/// Reads a response; `None` if it is malformed.
+/// Parses a response, or returns `None` if it is malformed.
 pub(crate) fn credentials(mechanism: Mechanism, response: &[u8], peer: &Peer) -> Option<SaslLogin> {
     match mechanism {
         Mechanism::Plain => plain(response),
@@ -24,7 +24,7 @@ pub(crate) fn credentials(mechanism: Mechanism, response: &[u8], peer: &Peer) ->
     }
 }
 
-/// `\0user\0password`; an authorization identity in front, or a further NUL, is refused.
+/// Parses `\0user\0password`. An authorization identity or a further NUL is refused.
 fn plain(response: &[u8]) -> Option<SaslLogin> {
     let mut parts = response.split(|byte| *byte == 0);
     let (authorization, user, password) = (parts.next()?, parts.next()?, parts.next()?);
@@ -34,7 +34,7 @@ fn plain(response: &[u8]) -> Option<SaslLogin> {
     new(user, password)
 }
 
-/// The inside of a table with LOGIN and PASSWORD.
+/// Parses table fields, without a length prefix, that include `LOGIN` and `PASSWORD`.
 fn amqplain(response: &[u8]) -> Option<SaslLogin> {
     let table = TableView::new(response);
     table.check().ok()?;

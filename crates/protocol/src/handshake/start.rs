@@ -1,4 +1,4 @@
-//! connection.start: what the server says of itself. Clients switch features by it.
+//! Builds connection.start. Clients enable features based on its server properties.
 // rabbitmq: connection.start
 
 use leveret_codec::amqp::{AMQPClass, connection};
@@ -6,7 +6,7 @@ use leveret_codec::amqp_types::{FieldTable, LongString};
 use leveret_codec::{Table, Value};
 use leveret_frontend::{ConnectionConfig, Mechanism, Peer};
 
-/// What RabbitMQ offers beyond AMQP 0-9-1, all of it offered here.
+/// RabbitMQ's extensions to AMQP 0-9-1. All are supported.
 const CAPABILITIES: [&str; 9] = [
     "publisher_confirms",
     "exchange_exchange_bindings",
@@ -19,7 +19,7 @@ const CAPABILITIES: [&str; 9] = [
     "direct_reply_to",
 ];
 
-/// The method for one peer: EXTERNAL is offered only to those with a certificate.
+/// Builds the method for one peer. EXTERNAL is offered only to a peer with a certificate.
 pub(crate) fn start(config: &ConnectionConfig, peer: &Peer) -> AMQPClass {
     let offered = |mechanism: &&Mechanism| {
         **mechanism != Mechanism::External || peer.certificate_name.is_some()

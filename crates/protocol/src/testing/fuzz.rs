@@ -1,14 +1,15 @@
-//! The fuzzer's way in: any bytes, before and after the login.
+//! The fuzzing entry point: feeds arbitrary bytes to a connection, before or after the handshake.
 
 use leveret_codec::{DecodeError, Splitter, decode_method};
 
 use super::World;
 
-/// Feeds a connection: the first byte says whether it is logged in before, and how the rest is cut.
+/// Feeds `data` to a connection. The first byte selects whether the handshake is completed first,
+/// and how the rest is split into reads.
 ///
 /// # Panics
-/// Where an invariant does not hold: the output does not parse, or the connection takes more bytes
-/// than there are.
+/// An invariant is violated: the output does not parse, or the connection consumes more bytes than
+/// it was given.
 pub fn fuzz_connection(data: &[u8]) {
     let [choice, input @ ..] = data else { return };
     let mut world = World::default();
@@ -32,18 +33,18 @@ pub fn fuzz_connection(data: &[u8]) {
     world.drop_socket(id);
 }
 
-/// Everything a client receives is whole frames, and every method among them decodes.
+/// Asserts that the output consists of complete frames and that every method decodes.
 pub(super) fn check_output(bytes: &[u8]) {
     let mut rest = bytes.strip_prefix(&leveret_codec::REFUSAL).unwrap_or(bytes);
     let splitter = Splitter::new(0);
     while let Ok(Some((frame, len))) = splitter.split(rest) {
         if frame.kind == leveret_codec::FrameKind::METHOD {
             let decoded = decode_method(frame.payload);
-            // The keys of messages are any bytes; they come back in deliver, get-ok and return.
-            let sound = decoded.is_ok() || decoded == Err(DecodeError::BadShortString);
-            assert!(sound, "{decoded:?} of {:?}", frame.payload);
+            // Routing keys may be any bytes, and are echoed in deliver, get-ok and return.
+            let is_valid = decoded.is_ok() || decoded == Err(DecodeError::BadShortString);
+            assert!(is_valid, "{decoded:?} of {:?}", frame.payload);
         }
         rest = rest.get(len..).unwrap_or_default();
     }
-    assert!(rest.is_empty(), "{} bytes of output are no frame", rest.len());
+    assert!(rest.is_empty(), "{} trailing output bytes are not a frame", rest.len());
 }

@@ -1,16 +1,18 @@
-//! Methods, properties and tables as text and back, from one table of fields.
+//! Converts methods, properties and tables between text and wire format, driven by one table of
+//! fields.
 //!
-//! `queue.declare queue=q durable arguments={x-max-length=I:1}`: fields that are zero, empty or
-//! false are left out.
+//! In the text form, such as `queue.declare queue=q durable arguments={x-max-length=I:1}`, fields
+//! that are zero, empty or false are omitted.
 
-#![expect(clippy::expect_used, reason = "a script that cannot be played is a broken test")]
+#![expect(clippy::expect_used, reason = "an invalid script is a bug in the test")]
 
 use std::fmt::Write as _;
 
 use leveret_codec::{TableView, ValueView};
 
-/// Name, class, method, fields. `w l q o` are integers of 2, 4, 8 and 1 bytes, `s S` strings, `t`
-/// a table, `b:` the bits that share an octet.
+/// Each method's name, class id, method id and fields. `w l q o` are integers of 2, 4, 8 and 1
+/// bytes, `s S` are short and long strings, `t` is a table, and `b:` lists the bits that share an
+/// octet.
 const METHODS: &[(&str, u16, u16, &str)] = &[
     ("connection.start", 10, 10, "major:o minor:o properties:t mechanisms:S locales:S"),
     ("connection.start-ok", 10, 11, "properties:t mechanism:s response:S locale:s"),
@@ -111,7 +113,7 @@ const PROPERTIES: &[(&str, char)] = &[
     ("cluster_id", 's'),
 ];
 
-/// Words of a line: separated by spaces outside braces, brackets and quotes.
+/// Splits a line at the spaces outside braces, brackets and quotes.
 pub(crate) fn words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut depth, mut quoted) = (Vec::new(), String::new(), 0, false);
     for c in line.chars() {
@@ -135,7 +137,7 @@ pub(crate) fn words(line: &str) -> Vec<String> {
     words
 }
 
-/// `'text'`, `9*x` or a bare word; `\0` is a zero byte.
+/// Parses `'text'`, a repetition such as `9*x`, or a bare word. `\0` is a zero byte.
 pub(crate) fn bytes(text: &str) -> Vec<u8> {
     if let Some((count, one)) = text.split_once('*')
         && let Ok(count) = count.parse::<usize>()
@@ -173,7 +175,7 @@ fn put_long(data: &[u8], out: &mut Vec<u8>) {
     out.extend(data);
 }
 
-/// The fields of `{a=I:1, b=S:x, c=t:true, d=A[S:x, S:y], e=F{..}}`.
+/// Encodes the fields of a table such as `{a=I:1, b=S:x, c=t:true, d=A[S:x, S:y], e=F{..}}`.
 fn table(text: &str) -> Vec<u8> {
     let inside = text.strip_prefix('{').and_then(|text| text.strip_suffix('}')).expect("braces");
     let mut out = Vec::new();
@@ -232,7 +234,7 @@ fn put_value(text: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// The payload of a method: the first word is its name.
+/// Encodes a method payload. The first word is the method's name.
 pub(crate) fn method(words: &[String]) -> Vec<u8> {
     let name = &words[0];
     let (_, class, id, fields) =
@@ -251,7 +253,7 @@ pub(crate) fn method(words: &[String]) -> Vec<u8> {
     out
 }
 
-/// Property flags and values from the words that name properties.
+/// Encodes the words that name properties as property flags and values.
 pub(crate) fn properties(words: &[String]) -> Vec<u8> {
     let (mut flags, mut values) = (0_u16, Vec::new());
     for (at, (name, kind)) in PROPERTIES.iter().enumerate() {
@@ -317,7 +319,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Bytes as text, quoted where a word would end.
+/// Formats bytes as text, quoted unless they form a single word.
 pub(crate) fn format_bytes(bytes: &[u8]) -> String {
     if bytes.len() > 300 {
         return format!("<{} bytes>", bytes.len());
@@ -329,7 +331,7 @@ pub(crate) fn format_bytes(bytes: &[u8]) -> String {
 fn format_table(table: TableView<'_>) -> String {
     let fields: Vec<String> = table
         .iter()
-        .map(|field| field.expect("a sound table"))
+        .map(|field| field.expect("a valid table"))
         .map(|(key, value)| format!("{}={}", String::from_utf8_lossy(key), format_value(value)))
         .collect();
     format!("{{{}}}", fields.join(", "))
@@ -356,7 +358,7 @@ fn format_value(value: ValueView<'_>) -> String {
     }
 }
 
-/// A method frame's payload as a line.
+/// Formats a method payload as a line.
 pub(crate) fn format_method(payload: &[u8]) -> String {
     let mut reader = Reader(payload);
     let (class, id) = (reader.number(2) as u16, reader.number(2) as u16);
@@ -376,11 +378,11 @@ pub(crate) fn format_method(payload: &[u8]) -> String {
             let _ = write!(line, " {name}={value}");
         }
     }
-    assert!(reader.0.is_empty(), "{} bytes behind {name}", reader.0.len());
+    assert!(reader.0.is_empty(), "{} trailing bytes after {name}", reader.0.len());
     line
 }
 
-/// Property bytes as ` name=value ...`.
+/// Formats encoded properties as ` name=value ...`.
 pub(crate) fn format_properties(bytes: &[u8]) -> String {
     let mut reader = Reader(bytes);
     let flags = reader.number(2);
@@ -394,7 +396,7 @@ pub(crate) fn format_properties(bytes: &[u8]) -> String {
     line
 }
 
-/// Whether content follows the method.
+/// Returns whether content follows the method.
 pub(crate) fn has_content(payload: &[u8]) -> bool {
     matches!(payload, [0, 60, 0, 40 | 50 | 60 | 71, ..])
 }
