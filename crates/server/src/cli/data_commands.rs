@@ -98,8 +98,8 @@ fn repair_metadata(dir: &DataDir) -> anyhow::Result<()> {
              `leveret cluster forget` on one of them, then rejoin with an empty data directory"
         );
     }
-    let damaged = RocksMeta::repair(&dir.path().join(META));
-    let damaged = damaged.context("the metadata is beyond repair; nothing was modified")?;
+    let originals = RocksMeta::repair(&dir.path().join(META));
+    let originals = originals.context("the metadata is beyond repair; nothing was modified")?;
     let kept = read_topology(dir.path())?;
     show(&format_args!(
         "kept: {} vhosts, {} users, {} queues\n\
@@ -108,7 +108,7 @@ fn repair_metadata(dir: &DataDir) -> anyhow::Result<()> {
         kept.vhosts().count(),
         kept.users().count(),
         kept.n_queues(),
-        damaged.display()
+        originals.display()
     ))?;
     Ok(())
 }
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn repair_keeps_metadata_written_before_the_corruption() {
-        let data_dir = std::env::temp_dir().join(format!("leveret-mend-{}", std::process::id()));
+        let data_dir = std::env::temp_dir().join(format!("leveret-repair-{}", std::process::id()));
         let (messages, meta) = (data_dir.join(MESSAGES), data_dir.join(META));
         std::fs::create_dir_all(&data_dir).unwrap();
         drop(RocksStore::open(&messages, &RocksOptions::new(StoreId(1))).unwrap());

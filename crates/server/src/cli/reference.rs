@@ -59,7 +59,9 @@ fn section(page: &mut String, command: &Command, parent: &Command, ancestors: &[
         writeln!(page, "Aliases: {}.", aliases.join(", ")).unwrap();
     }
     let rows: String = own_arguments(command, parent).filter_map(row).collect();
-    if !rows.is_empty() {
+    if path[0] == "config" && !rows.is_empty() && page.contains(&rows) {
+        page.push_str("The options are those of [`leveret serve`](#leveret-serve).\n");
+    } else if !rows.is_empty() {
         write!(page, "\n| Option | Description |\n|---|---|\n{rows}").unwrap();
     }
     for subcommand in subcommands(command) {
@@ -101,14 +103,17 @@ fn row(arg: &Arg) -> Option<String> {
 /// Converts help text to one line of Markdown that ends with a full stop.
 fn paragraph(help: Option<&StyledStr>) -> String {
     let help = help.map(ToString::to_string).unwrap_or_default();
-    let line = help.split_whitespace().collect::<Vec<_>>().join(" ");
+    // clap strips the full stop from the first paragraph.
+    let paragraphs = help.split("\n\n").map(str::trim).filter(|text| !text.is_empty());
+    let sentences: Vec<_> =
+        paragraphs.map(|text| format!("{}.", text.strip_suffix('.').unwrap_or(text))).collect();
+    let line = sentences.join(" ").split_whitespace().collect::<Vec<_>>().join(" ");
     // Even parts are outside code spans.
     let parts = line.split('`').enumerate().map(|(index, part)| match index % 2 {
         0 => part.replace('*', "\\*").replace('<', "\\<"),
         _ => part.to_owned(),
     });
-    let line = parts.collect::<Vec<_>>().join("`");
-    if line.is_empty() || line.ends_with('.') { line } else { line + "." }
+    parts.collect::<Vec<_>>().join("`")
 }
 
 fn cell(help: Option<&StyledStr>) -> String {

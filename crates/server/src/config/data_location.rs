@@ -1,8 +1,10 @@
-//! Chooses the data directory in the container image, and finds it again for commands such as `leveret ctl`.
+//! Chooses the data directory in the container image, and finds it again for commands such as
+//! `leveret ctl`.
 //!
-//! The image names its volume in [`VOLUME`]. Unless one of leveret's own settings names a directory, data goes to `leveret`
-//! below RabbitMQ's `mnesia` directory: both customary mounts cover that path, it does not depend on the host name, and it is
-//! not a node directory of RabbitMQ. A volume with data in `data`, the directory of version 0.1.0, keeps using it.
+//! The image names its volume in [`VOLUME`]. Unless one of leveret's own settings names a
+//! directory, data goes to `leveret` below RabbitMQ's `mnesia` directory: both customary mounts
+//! cover that path, it does not depend on the host name, and it is not a RabbitMQ node directory. A
+//! volume with data in `data`, the directory of version 0.1.0, keeps using it.
 
 use super::environment::Environment;
 use super::load::{ConfigError, host_name};
@@ -18,7 +20,8 @@ const LEGACY: &str = "data";
 /// The default of `RABBITMQ_MNESIA_BASE`, relative to the volume.
 const MNESIA: &str = "mnesia";
 
-/// The data directory, relative to `RABBITMQ_MNESIA_BASE`. RabbitMQ's node directories have an `@` in their names.
+/// The data directory, relative to `RABBITMQ_MNESIA_BASE`. It cannot clash with RabbitMQ's node
+/// directories, whose names contain `@`.
 const OWN: &str = "leveret";
 
 /// A directory holds a broker's data if it has one of these.
@@ -89,7 +92,8 @@ impl Container {
                 }
                 &self.legacy
             }
-            // An empty `data` is left over from the old image, unless a volume was mounted there to receive the data.
+            // An empty `data` is left over from the old image, unless a volume was mounted there to
+            // receive the data.
             (false, false) if self.is_mounted(&self.legacy) && !self.current_is_provided() => {
                 &self.legacy
             }

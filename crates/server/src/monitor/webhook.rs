@@ -59,11 +59,11 @@ impl WebhookClient {
     }
 
     /// Posts an event with retries, unless another node has delivered it.
-    async fn deliver(&self, notice: &PendingClusterEvent, node: &Node) {
-        let body = body(notice);
+    async fn deliver(&self, event: &PendingClusterEvent, node: &Node) {
+        let body = body(event);
         let mut pause = PAUSE_MIN;
         for attempt in 1..=ATTEMPTS_MAX {
-            if !node.is_event_pending(notice) {
+            if !node.is_event_pending(event) {
                 return;
             }
             let posted = tokio::time::timeout(ATTEMPT_TIMEOUT, self.post(&body)).await;
@@ -71,7 +71,7 @@ impl WebhookClient {
                 if attempt > 1 {
                     info!(url = %self.address.uri, "event webhook recovered");
                 }
-                return node.mark_event_sent(notice);
+                return node.mark_event_sent(event);
             };
             if attempt == 1 {
                 warn!(url = %self.address.uri, %reason, "event webhook failed; retrying");
@@ -80,7 +80,7 @@ impl WebhookClient {
             pause = (pause * 2).min(PAUSE_MAX);
         }
         warn!(url = %self.address.uri, notice = %body, "event webhook kept failing; dropping the event");
-        node.mark_event_sent(notice);
+        node.mark_event_sent(event);
     }
 }
 
@@ -95,21 +95,21 @@ pub(crate) async fn run(webhook: WebhookClient, node: Arc<Node>) {
         if dropped > 0 {
             warn!(dropped, "event buffer overflowed; some events are not posted to the webhook");
         }
-        for notice in notices {
-            webhook.deliver(&notice, &node).await;
+        for event in notices {
+            webhook.deliver(&event, &node).await;
         }
     }
 }
 
 fn body(pending: &PendingClusterEvent) -> Value {
-    let notice = &pending.notice;
-    let (vhost, queue) = notice.queue.as_ref().map(|(vhost, name)| (&**vhost, &**name)).unzip();
+    let event = &pending.notice;
+    let (vhost, queue) = event.queue.as_ref().map(|(vhost, name)| (&**vhost, &**name)).unzip();
     json!({
-        "event": notice.event.name(),
-        "node": &*notice.node,
+        "event": event.event.name(),
+        "node": &*event.node,
         "vhost": vhost,
         "queue": queue,
         "timestamp": pending.at().0,
-        "detail": notice.detail,
+        "detail": event.detail,
     })
 }

@@ -19,6 +19,7 @@ use tokio::io::{
     AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, ReadBuf, duplex,
 };
 use tracing::instrument::WithSubscriber as _;
+use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, warn};
 
 /// A name that would start a new, coloured line if it were not escaped.
@@ -78,6 +79,9 @@ impl AsyncWrite for Pipe {
 struct Fixture {
     context: Arc<Context>,
     server: Server,
+    /// With only one dispatcher alive, tracing lets whichever thread first reaches a log statement
+    /// decide whether it is enabled, and another test's thread would disable it.
+    _second_dispatcher: Dispatch,
 }
 
 /// A subscriber with the production layers that writes to memory.
@@ -111,7 +115,11 @@ impl Fixture {
         config.prometheus.listen.clear();
         let server = Server::start(config).await.unwrap();
         let clock = Arc::new(crate::clock::Clock::start());
-        Self { context: Arc::new(Context { node: Arc::clone(server.node()), clock }), server }
+        Self {
+            context: Arc::new(Context { node: Arc::clone(server.node()), clock }),
+            server,
+            _second_dispatcher: Dispatch::new(NoSubscriber::new()),
+        }
     }
 
     /// Logs in as `guest`, opens `vhost`, hangs up, and returns the logged lines.

@@ -1,5 +1,5 @@
-//! The client accept loop: spawns a connection task for each stream, after the TLS handshake if there
-//! is one. A client's error never ends the loop, and descriptor exhaustion only slows it down.
+//! The client accept loop: spawns a connection task for each stream, after the TLS handshake if
+//! there is one. A client's error never ends the loop, and descriptor exhaustion only slows it.
 
 use crate::net::connection_log;
 use crate::net::connection_task::{self, Context, Peer};
@@ -50,8 +50,8 @@ impl ConnectionSlots {
         let _all = self.free.acquire_many(self.n).await;
     }
 
-    /// Waits for a free slot for `listener`. `last_warning` is the time of the last warning that none was
-    /// free.
+    /// Waits for a free slot for `listener`. `last_warning` is the time of the last warning that
+    /// none was free.
     pub(crate) async fn acquire(
         &self,
         listener: &TcpListener,
