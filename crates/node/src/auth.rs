@@ -228,7 +228,6 @@ fn is_token(password: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]

@@ -699,7 +699,6 @@ impl Registry for Node {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     /// The parts that no entry point calls directly.

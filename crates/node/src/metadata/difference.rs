@@ -148,7 +148,6 @@ fn inverse(command: &Command) -> Option<Command> {
 
 #[cfg(test)]
 mod tests {
-
     use leveret_engine::command::{ApplyTo, BindingSpec, Destination, PolicySpec, QueueDeclare};
     use leveret_engine::{Table, TopologyConfig};
 

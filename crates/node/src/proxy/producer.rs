@@ -243,7 +243,6 @@ impl Producer {
 
 #[cfg(test)]
 mod tests {
-
     use leveret_cluster::ids::Incarnation;
     use leveret_engine::{Body, ChannelKey, ConnectionId, NewRecord};
 

@@ -349,7 +349,6 @@ impl RemoteConsumers {
 
 #[cfg(test)]
 mod tests {
-
     use leveret_cluster::wire::proxy::SettleAction;
     use leveret_engine::Seq;
 

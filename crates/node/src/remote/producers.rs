@@ -223,7 +223,6 @@ impl ProducerTable {
 
 #[cfg(test)]
 mod tests {
-
     use leveret_cluster::ids::Incarnation;
 
     use super::*;

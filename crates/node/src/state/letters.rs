@@ -106,7 +106,6 @@ impl LetterTracker {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     fn answer(ticket: u64, outcome: ConfirmOutcome) -> Confirm {

@@ -79,7 +79,6 @@ impl ExchangeStats {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]

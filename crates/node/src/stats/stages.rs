@@ -51,7 +51,6 @@ pub fn distribution(values: &Histogram, bounds: &[u64], parts: u32) -> Distribut
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]

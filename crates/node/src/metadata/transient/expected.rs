@@ -73,7 +73,6 @@ impl Expected {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]

@@ -363,7 +363,6 @@ fn ends_bindings(command: &Command, removed: &Exchange) -> bool {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]

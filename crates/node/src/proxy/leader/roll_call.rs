@@ -236,7 +236,6 @@ pub(super) enum SingleActive {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     const QUEUE: QueueId = QueueId(1);

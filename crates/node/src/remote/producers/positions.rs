@@ -172,7 +172,6 @@ fn of_queue(
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]

@@ -106,7 +106,6 @@ impl SnapshotThrottle {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     /// Bytes that the disk takes in a millisecond.

@@ -63,7 +63,7 @@ enum WaitingGet {
     /// Of a client of this node.
     Client { handle: Arc<ConnectionHandle>, channel: ChannelKey, no_ack: bool, asked_at: OpIndex },
     /// Of another node, with the number of its question.
-    Peer { question: (NodeId, u64), asked_at: OpIndex },
+    Peer { request: (NodeId, u64), asked_at: OpIndex },
 }
 
 impl LoadQueue {
@@ -86,7 +86,7 @@ impl LoadQueue {
         request: (NodeId, u64),
         asked_at: OpIndex,
     ) {
-        let get = WaitingGet::Peer { question: request, asked_at };
+        let get = WaitingGet::Peer { request, asked_at };
         self.inner.lock().gets.entry(cell.id).or_default().push(get);
     }
 
@@ -94,7 +94,7 @@ impl LoadQueue {
     pub(crate) fn forget_gets_of(&self, node: NodeId) {
         self.inner.lock().gets.retain(|_, gets| {
             gets.retain(
-                |get| !matches!(get, WaitingGet::Peer { question: request, .. } if request.0 == node),
+                |get| !matches!(get, WaitingGet::Peer { request, .. } if request.0 == node),
             );
             !gets.is_empty()
         });
@@ -110,9 +110,7 @@ impl LoadQueue {
                     let (queue, asked_at) = (Arc::clone(cell), Some(asked_at));
                     handle.mailbox.retry(Retry::Get { queue, channel, no_ack, asked_at });
                 }
-                WaitingGet::Peer { question: request, asked_at } => {
-                    of_nodes.push((request, asked_at))
-                }
+                WaitingGet::Peer { request, asked_at } => of_nodes.push((request, asked_at)),
             }
         }
         of_nodes

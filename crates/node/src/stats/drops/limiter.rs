@@ -79,7 +79,6 @@ impl Limiter {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     fn place(number: usize) -> Place {
