@@ -1,5 +1,4 @@
-//! A leveret broker for the length of one command: free ports, a data folder of its own,
-//! ended when the value is dropped.
+//! A temporary leveret broker with free ports and its own data directory, killed on drop.
 
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -12,27 +11,32 @@ use anyhow::{Context, bail};
 use crate::checkout::Checkout;
 use crate::process;
 
-/// How long a broker may take from its start to the first accepted connection.
+/// Timeout from process start to the first accepted connection.
 const START_LIMIT: Duration = Duration::from_secs(20);
 
-/// Where a broker under test listens.
+/// The address of a broker under test.
 #[derive(Clone, Debug)]
 pub(crate) struct Address {
     pub(crate) host: String,
     pub(crate) amqp: u16,
     pub(crate) management: u16,
-    /// The binary, for tests that start brokers of their own; none if it is somebody else's broker.
+    /// The binary, for tests that start their own brokers; `None` for an external broker.
     pub(crate) program: Option<PathBuf>,
 }
 
 impl Address {
-    /// Reads `HOST:PORT` of the AMQP listener.
+    /// Parses the `HOST:PORT` of the AMQP listener.
     pub(crate) fn parse(amqp: &str, management: u16) -> anyhow::Result<Self> {
         let Some((host, port)) = amqp.rsplit_once(':') else {
             bail!("`{amqp}` is not HOST:PORT");
         };
         let amqp = port.parse().with_context(|| format!("`{port}` is not a port"))?;
         Ok(Self { host: host.to_owned(), amqp, management, program: None })
+    }
+
+    /// Returns the AMQP URI for `guest` in the default vhost.
+    pub(crate) fn uri(&self) -> String {
+        format!("amqp://guest:guest@{}:{}/%2f", self.host, self.amqp)
     }
 }
 
@@ -44,19 +48,19 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
-    /// Builds `leveret` with the development profile and starts it under `scratch`.
+    /// Builds `leveret` with the dev profile and starts it with its data under `scratch`.
     ///
     /// # Errors
-    /// When it does not build, ends by itself, or does not listen within `START_LIMIT`.
+    /// Fails if the build fails, or the broker exits or does not listen within `START_LIMIT`.
     pub(crate) fn start(checkout: &Checkout, scratch: &Path) -> anyhow::Result<Self> {
         process::build(checkout.root(), "leveret")?;
         Self::start_program(&checkout.dev_program("leveret"), scratch)
     }
 
-    /// Starts a `leveret` that is built under `scratch`.
+    /// Starts an existing `leveret` binary with its data under `scratch`.
     ///
     /// # Errors
-    /// When it ends by itself, or does not listen within `START_LIMIT`.
+    /// Fails if the broker exits or does not listen within `START_LIMIT`.
     pub(crate) fn start_program(program: &Path, scratch: &Path) -> anyhow::Result<Self> {
         let [amqp, management, prometheus] = free_ports()?;
         let log = scratch.join("broker.log");
@@ -90,56 +94,66 @@ impl Broker {
         Ok(broker)
     }
 
-    /// Where it listens.
+    /// Returns the listener addresses.
     pub(crate) fn address(&self) -> &Address {
         &self.address
     }
 
-    /// Its process.
+    /// Returns the process id.
     pub(crate) fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// Tells whether it is still running: a test that ended it has failed, whatever it printed.
+    /// Returns a memory field of `/proc/PID/status`, such as `VmRSS`, in bytes.
+    pub(crate) fn memory(&self, field: &str) -> anyhow::Result<f64> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.id()))
+            .context("measuring memory requires Linux's /proc")?;
+        let value = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+        let value = value.with_context(|| format!("/proc lacks the field {field}"))?;
+        Ok(value.trim_end_matches("kB").trim().parse::<f64>()? * 1024.0)
+    }
+
+    /// Checks that the broker is still running. A test that crashed it has failed, whatever it
+    /// printed.
     ///
     /// # Errors
-    /// When it has ended.
+    /// Fails if the process has exited.
     pub(crate) fn check_alive(&mut self) -> anyhow::Result<()> {
         match self.child.try_wait()? {
             None => Ok(()),
-            Some(status) => bail!("leveret ended ({status}); see {}", self.log.display()),
+            Some(status) => bail!("leveret exited ({status}); see {}", self.log.display()),
         }
     }
 }
 
 impl Drop for Broker {
     fn drop(&mut self) {
-        // Both fail only when it has already ended.
+        // Both calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Loopback addresses that nothing listens on. They are let go before the broker takes them, so
-/// another program could come first; the broker then ends and says so.
+/// Returns three free loopback addresses. They are released before the broker binds them, so
+/// another program can take one first; the broker then exits with an error.
 pub(crate) fn free_ports() -> anyhow::Result<[SocketAddr; 3]> {
     let held = [bind_any()?, bind_any()?, bind_any()?];
     Ok([held[0].local_addr()?, held[1].local_addr()?, held[2].local_addr()?])
 }
 
-/// Waits until somebody accepts connections at `address`, for as long as `goes_on`.
+/// Waits until `address` accepts connections, calling `check` between attempts.
 ///
 /// # Errors
-/// When nobody does within `START_LIMIT`, and what `goes_on` says.
+/// Fails after `START_LIMIT`, or with the error of `check`.
 pub(crate) fn wait_until_accepting(
     address: SocketAddr,
-    mut goes_on: impl FnMut() -> anyhow::Result<()>,
+    mut check: impl FnMut() -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let end = Instant::now() + START_LIMIT;
     while TcpStream::connect_timeout(&address, Duration::from_secs(1)).is_err() {
-        goes_on()?;
+        check()?;
         if Instant::now() >= end {
-            bail!("nobody listens on {address} after {} s", START_LIMIT.as_secs());
+            bail!("{address} accepts no connections after {} s", START_LIMIT.as_secs());
         }
         std::thread::sleep(Duration::from_millis(50));
     }

@@ -1,6 +1,8 @@
-//! `cargo xtask differential`: plays the scenarios of `tests/differential` against a broker and compares every
-//! answered frame with what RabbitMQ answered when it was recorded. The work is done by the program
-//! `leveret-differential`; this file starts the broker and calls it.
+//! `cargo xtask differential`: replays the scenarios of `tests/differential` against a broker and
+//! compares each response frame with RabbitMQ's recorded one.
+//!
+//! The `leveret-differential` binary does the comparison; this module starts the broker and calls
+//! it.
 
 use std::path::Path;
 
@@ -11,16 +13,16 @@ use crate::broker::{Address, Broker};
 use crate::checkout::Checkout;
 use crate::process;
 
-/// The program that plays the scenarios.
+/// The binary that replays the scenarios.
 const PLAYER: &str = "leveret-differential";
 
-/// RabbitMQs whose answers are recorded: the name of each version, and the variable that says where it is.
+/// The recorded RabbitMQ versions, each with the environment variable that holds its address.
 const ORACLES: [(&str, &str); 2] =
     [("4.3", "LEVERET_RABBITMQ_4_3"), ("3.10", "LEVERET_RABBITMQ_3_10")];
 
 #[derive(Args, Default)]
 pub(crate) struct Options {
-    /// Scenarios to play: names, or the start of names with a star, such as `2.03-queues/*`. All by default.
+    /// Scenario names, or prefixes with a trailing star such as `2.03-queues/*`. Default: all.
     patterns: Vec<String>,
     /// Use the broker whose AMQP listener is at HOST:PORT instead of starting one.
     #[arg(long, value_name = "HOST:PORT")]
@@ -28,14 +30,14 @@ pub(crate) struct Options {
     /// The port of that broker's management API.
     #[arg(long, value_name = "PORT", default_value_t = 15672, requires = "against")]
     management_port: u16,
-    /// Record the answers of RabbitMQ anew. `LEVERET_RABBITMQ_4_3` and `LEVERET_RABBITMQ_3_10` say where they
-    /// are: HOST:PORT of AMQP, a comma, the port of the management API. A version that is not there is left.
+    /// Record RabbitMQ's responses again. `LEVERET_RABBITMQ_4_3` and `LEVERET_RABBITMQ_3_10` hold
+    /// the addresses as `HOST:AMQP_PORT,MANAGEMENT_PORT`; a version without one is skipped.
     #[arg(long, conflicts_with = "against")]
     record: bool,
-    /// Record leveret's answers where a scenario says that it differs.
+    /// Record leveret's responses for scenarios that are marked as differing.
     #[arg(long, conflicts_with = "record")]
     record_own: bool,
-    /// Write `docs/conformance.md` and play nothing.
+    /// Regenerate `docs/reference/conformance.md` without replaying anything.
     #[arg(long, conflicts_with_all = ["record", "record_own", "against"])]
     doc: bool,
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask fmt`: the code's format, checked or applied.
+//! `cargo xtask fmt`: checks or applies rustfmt.
 
 use clap::Args;
 

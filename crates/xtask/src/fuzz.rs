@@ -1,17 +1,16 @@
-//! `cargo xtask fuzz`: a short run of mutated bytes through every parser, on the stable toolchain.
+//! `cargo xtask fuzz`: a short mutation fuzzing run of every parser, on the stable toolchain.
 
 use clap::Args;
 
 use crate::checkout::Checkout;
 use crate::process;
 
-/// The programs, each an example of the crate whose parsers it feeds. Their one argument is the
-/// number of seconds.
+/// The fuzzers, each an example of the crate under test. Their argument is a duration in seconds.
 const PROGRAMS: [&str; 3] = ["fuzz_smoke", "fuzz_connections", "fuzz_frames"];
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// How long each program runs.
+    /// Duration of each fuzzer's run, in seconds.
     #[arg(long, default_value_t = 20)]
     seconds: u32,
 }

@@ -1,6 +1,8 @@
-//! `cargo xtask installed`: the Debian package and the Docker image as whoever installs them finds them: made of the
-//! development binary, installed into a fresh Debian, started, used by foreign clients and stopped.
-//! It takes root on Debian, and a Docker daemon that can start there; elsewhere it says that it was left out, and why.
+//! `cargo xtask installed`: tests the Debian package and the Docker image end to end.
+//!
+//! Both are built from the dev binary, installed into a fresh Debian, used by third-party clients
+//! and stopped. The step needs root on Debian and a working Docker daemon; otherwise it reports why
+//! it was left out.
 
 mod daemon;
 mod image;
@@ -20,52 +22,52 @@ use crate::checkout::Checkout;
 use crate::test::leave_out;
 use crate::{process, setup};
 
-/// How long a broker, a daemon or a cluster may take until it is as expected.
-const PATIENCE: Duration = Duration::from_mins(2);
+/// Timeout for a broker, daemon or cluster to reach an expected state.
+const WAIT_LIMIT: Duration = Duration::from_mins(2);
 
-/// How long one command may take. The longest fetches a Debian, once.
+/// Timeout for one command. The slowest one downloads Debian, once.
 const COMMAND_LIMIT: Duration = Duration::from_mins(10);
 
 pub(crate) fn run(checkout: &Checkout) -> anyhow::Result<()> {
-    let none = |why: &str| {
+    let skip = |why: &str| {
         leave_out(format!("the Debian package and the Docker image: {why}"));
         Ok(())
     };
     if !setup::is_root_on_debian() {
-        return none("only root on Debian can install a fresh one to try them in");
+        return skip("the test requires root on Debian");
     }
     if let Err(missing) = setup::run(setup::Scope::Installed) {
-        return none(&format!("{missing:#}"));
+        return skip(&format!("{missing:#}"));
     }
-    // Runs that share their build output take turns.
-    let turn = File::create(checkout.target().join("installed.lock"))?;
-    turn.lock()?;
+    // Serialises runs that share a target directory.
+    let lock = File::create(checkout.target().join("installed.lock"))?;
+    lock.lock()?;
     let scratch = checkout.scratch("installed")?;
     let daemon = match Daemon::start(&scratch)? {
         Ok(daemon) => daemon,
-        Err(why) => return none(&format!("no Docker daemon starts here: {why}")),
+        Err(why) => return skip(&format!("cannot start a Docker daemon: {why}")),
     };
     process::build(checkout.root(), "leveret")?;
-    said(daemon.docker(&["import"]).arg(fresh_debian(checkout)?).arg("debian"))?;
+    capture(daemon.docker(&["import"]).arg(fresh_debian(checkout)?).arg("debian"))?;
     let mut passed = 1;
     match package::check(checkout, &daemon, &scratch).context("the Debian package")? {
         Ok(()) => {
             passed += 1;
-            println!("installed: the Debian package does what it should");
+            println!("installed: the Debian package passed");
         }
         Err(why) => {
-            leave_out(format!("the Debian package: no systemd starts in a container here: {why:#}"))
+            leave_out(format!("the Debian package: cannot start systemd in a container: {why:#}"))
         }
     }
     image::check(checkout, &daemon, &scratch).context("the Docker image")?;
-    println!("installed: the Docker image does as well, alone and as a cluster");
+    println!("installed: the Docker image passed, standalone and as a cluster");
     drop(daemon);
     fs::remove_dir_all(&scratch)?;
     println!("{passed} passed, 0 failed");
     Ok(())
 }
 
-/// A minimal Debian of this machine's release, with systemd, as an archive. It is made once.
+/// Returns a cached archive of a minimal Debian with systemd, of this machine's release.
 fn fresh_debian(checkout: &Checkout) -> anyhow::Result<PathBuf> {
     let release = fs::read_to_string("/etc/os-release")?;
     let release = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
@@ -76,31 +78,31 @@ fn fresh_debian(checkout: &Checkout) -> anyhow::Result<PathBuf> {
     }
     println!("installed: fetching a minimal Debian, once");
     let folder = checkout.scratch("debootstrap")?;
-    // What it mounts and starts is gone when it ends, however it ends.
+    // The namespaces remove debootstrap's mounts and processes however it exits.
     let mut unshare = process::command("unshare");
     unshare.args(["--mount-proc", "--pid", "--fork", "--kill-child", "debootstrap"]);
     unshare.args(["--variant=minbase", "--include=systemd-sysv", release]).arg(&folder);
-    said(&mut unshare)?;
+    capture(&mut unshare)?;
     let draft = archive.with_extension("draft");
-    said(process::command("tar").arg("-C").arg(&folder).arg("-cf").arg(&draft).arg("."))?;
+    capture(process::command("tar").arg("-C").arg(&folder).arg("-cf").arg(&draft).arg("."))?;
     fs::remove_dir_all(&folder)?;
     fs::rename(&draft, &archive)?;
     Ok(archive)
 }
 
-/// Runs a command and returns what it printed.
+/// Runs a command and returns its standard output.
 ///
 /// # Errors
-/// When it ends with a status other than zero, or is killed after `COMMAND_LIMIT`; all that it said is in the error.
-fn said(command: &mut Command) -> anyhow::Result<String> {
+/// Fails, with the command's output, on a non-zero exit status or after `COMMAND_LIMIT`.
+fn capture(command: &mut Command) -> anyhow::Result<String> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = command.spawn().with_context(|| format!("{command:?} cannot be started"))?;
     let id = child.id().to_string();
     let (ended, hangs) = sync_channel::<()>(0);
     std::thread::spawn(move || {
         if hangs.recv_timeout(COMMAND_LIMIT) == Err(RecvTimeoutError::Timeout) {
-            println!("installed: a command is not done after {} s", COMMAND_LIMIT.as_secs());
-            // It fails only when the command has just ended.
+            println!("installed: a command timed out after {} s", COMMAND_LIMIT.as_secs());
+            // Fails only if the command has just exited.
             let _ = Command::new("kill").args(["-KILL", &id]).status();
         }
     });
@@ -114,26 +116,28 @@ fn said(command: &mut Command) -> anyhow::Result<String> {
     Ok(text)
 }
 
-/// Waits until something is there, and says what was missing if it never is.
+/// Retries `found` until it succeeds, or returns its last error after `WAIT_LIMIT`.
 fn eventually<T>(what: &str, mut found: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + WAIT_LIMIT;
     loop {
         match found() {
             Ok(found) => return Ok(found),
             Err(error) if Instant::now() >= end => {
-                return Err(error.context(format!("{what}: not after {} s", PATIENCE.as_secs())));
+                return Err(
+                    error.context(format!("{what}: timed out after {} s", WAIT_LIMIT.as_secs()))
+                );
             }
             Err(_) => std::thread::sleep(Duration::from_millis(100)),
         }
     }
 }
 
-/// A message goes into a queue by one address and comes out by another. `amqp-tools` is a client that knows nothing of us.
+/// Publishes a message through one URL and gets it through the other, using `amqp-tools`.
 fn deliver(tool: impl Fn(&str) -> Command, queue: &str, by: [&str; 2]) -> anyhow::Result<()> {
-    said(tool("amqp-declare-queue").args(["-u", by[0], "-d", "-q", queue]))?;
-    said(tool("amqp-publish").args(["-u", by[0], "-p", "-r", queue, "-b", "hello"]))?;
+    capture(tool("amqp-declare-queue").args(["-u", by[0], "-d", "-q", queue]))?;
+    capture(tool("amqp-publish").args(["-u", by[0], "-p", "-r", queue, "-b", "hello"]))?;
     let body =
-        eventually("the message", || said(tool("amqp-get").args(["-u", by[1], "-q", queue])))?;
+        eventually("the message", || capture(tool("amqp-get").args(["-u", by[1], "-q", queue])))?;
     if body != "hello" {
         bail!("{queue}: got {body:?}");
     }

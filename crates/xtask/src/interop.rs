@@ -1,5 +1,6 @@
-//! `cargo xtask interop`: other people's clients, each a folder of `interop-tests/` with a program
-//! `run`, against a broker that is started for it or named by the caller.
+//! `cargo xtask interop`: runs third-party client tests against a temporary or external broker.
+//!
+//! Each suite is a directory of `interop-tests/` with an executable `run`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,18 +14,18 @@ use crate::checkout::Checkout;
 use crate::process::{self, Ended};
 use crate::tally::Tally;
 
-/// How long `run prepare` may take: it downloads packages or compiles once.
+/// Timeout for `run prepare`, which downloads or compiles dependencies once.
 const PREPARE_LIMIT: Duration = Duration::from_mins(20);
 
-/// How long one folder's tests may take. The slowest needs under a minute on an idle machine.
+/// Timeout for one suite's tests.
 const RUN_LIMIT: Duration = Duration::from_mins(4);
 
-/// How many lines of a failed program's log are shown.
+/// Number of log lines shown for a failed suite.
 const LOG_LINES: usize = 80;
 
 #[derive(Args, Default)]
 pub(crate) struct Options {
-    /// Folders of `interop-tests/`; all of them when none is named.
+    /// Directories of `interop-tests/`. Default: all.
     names: Vec<String>,
     /// Use the broker whose AMQP listener is at HOST:PORT instead of starting one.
     #[arg(long, value_name = "HOST:PORT")]
@@ -58,13 +59,13 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// One folder of `interop-tests/`.
-struct Program {
+/// One suite of `interop-tests/`.
+struct Suite {
     name: String,
     run: PathBuf,
 }
 
-fn choose(folder: &Path, names: &[String]) -> anyhow::Result<Vec<Program>> {
+fn choose(folder: &Path, names: &[String]) -> anyhow::Result<Vec<Suite>> {
     let mut programs = Vec::new();
     let entries = std::fs::read_dir(folder)
         .with_context(|| format!("{} cannot be read", folder.display()))?;
@@ -72,7 +73,7 @@ fn choose(folder: &Path, names: &[String]) -> anyhow::Result<Vec<Program>> {
         let path = entry?.path();
         let run = path.join("run");
         if let (true, Some(name)) = (run.is_file(), path.file_name()) {
-            programs.push(Program { name: name.to_string_lossy().into_owned(), run });
+            programs.push(Suite { name: name.to_string_lossy().into_owned(), run });
         }
     }
     programs.sort_by(|a, b| a.name.cmp(&b.name));
@@ -87,15 +88,15 @@ fn choose(folder: &Path, names: &[String]) -> anyhow::Result<Vec<Program>> {
     Ok(programs)
 }
 
-/// Lets every program fetch what it needs, so that its own time limit covers its tests alone.
-fn prepare(programs: &[Program], scratch: &Path) -> anyhow::Result<()> {
+/// Installs each suite's dependencies first, so that `RUN_LIMIT` covers only the tests.
+fn prepare(programs: &[Suite], scratch: &Path) -> anyhow::Result<()> {
     for program in programs {
         println!("preparing {}", program.name);
         let log = scratch.join(format!("{}.prepare.log", program.name));
         let ended =
             process::logged(process::command(&program.run).arg("prepare"), &log, PREPARE_LIMIT)?;
         if !matches!(ended, Ended::Exited(status) if status.success()) {
-            show_end_of(&log);
+            print_log_tail(&log);
             bail!("{} could not be prepared; its log is {}", program.name, log.display());
         }
     }
@@ -103,7 +104,7 @@ fn prepare(programs: &[Program], scratch: &Path) -> anyhow::Result<()> {
 }
 
 fn run_all(
-    programs: &[Program],
+    programs: &[Suite],
     address: &Address,
     scratch: &Path,
 ) -> anyhow::Result<(Tally, Vec<String>)> {
@@ -123,16 +124,16 @@ fn run_all(
             problem.as_deref().map(|text| format!(" - {text}")).unwrap_or_default()
         );
         if problem.is_some() {
-            show_end_of(&log);
+            print_log_tail(&log);
             failed.push(program.name.clone());
         }
     }
     Ok((sum, failed))
 }
 
-/// Runs one program; the second value says what is wrong with it, if anything.
+/// Runs one suite. Returns its counts and, if it failed, the reason.
 fn run_one(
-    program: &Program,
+    program: &Suite,
     address: &Address,
     log: &Path,
 ) -> anyhow::Result<(Tally, Option<String>)> {
@@ -141,15 +142,15 @@ fn run_one(
     let read = Tally::read(&String::from_utf8_lossy(&output));
     let mut tally = read.unwrap_or_default();
     let problem = match ended {
-        Ended::OutOfTime => Some(format!("not done after {} s", RUN_LIMIT.as_secs())),
+        Ended::TimedOut => Some(format!("timed out after {} s", RUN_LIMIT.as_secs())),
         Ended::Exited(status) if !status.success() => Some(status.to_string()),
-        Ended::Exited(_) if read.is_none() => Some("it printed no count".to_owned()),
+        Ended::Exited(_) if read.is_none() => Some("no test counts in its output".to_owned()),
         Ended::Exited(_) if tally.passed == 0 => Some("no test passed".to_owned()),
         Ended::Exited(_) if tally.failed > 0 => Some("tests failed".to_owned()),
         Ended::Exited(_) => None,
     };
     if problem.is_some() && tally.failed == 0 {
-        // A program that died or hung counts as one failure, so that the sum never hides it.
+        // A suite that crashed or hung counts as one failure, so that the total shows it.
         tally.failed = 1;
     }
     Ok((tally, problem))
@@ -169,7 +170,7 @@ fn command(run: &Path, address: &Address) -> Command {
     command
 }
 
-pub(crate) fn show_end_of(log: &Path) {
+pub(crate) fn print_log_tail(log: &Path) {
     let text = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<&str> = text.lines().collect();

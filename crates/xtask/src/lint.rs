@@ -11,7 +11,7 @@ pub(crate) fn run(checkout: &Checkout) -> anyhow::Result<()> {
         checkout.root(),
         &["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"],
     ))?;
-    // Tests that need a broker are not among "all targets", so that `cargo test` leaves them out.
+    // The lapin tests need a broker and have `test = false`, so `--all-targets` skips them.
     process::show(&mut process::cargo(
         checkout.root(),
         &["clippy", "--workspace", "--test", "interop_lapin", "--", "-D", "warnings"],

@@ -1,7 +1,8 @@
-//! `cargo xtask`: every development command of leveret, one file per command.
-//! What CI checks is `cargo xtask test`; each of its steps can be run alone.
+//! `cargo xtask`: leveret's development commands, one module per command.
+//!
+//! CI runs `cargo xtask test`; each of its steps is also a command of its own.
 #![forbid(unsafe_code)]
-#![allow(clippy::print_stdout, reason = "a development command talks to the person who ran it")]
+#![allow(clippy::print_stdout, reason = "development commands print their progress")]
 #![allow(
     clippy::disallowed_methods,
     reason = "development commands wait for processes and measure how long they take"
@@ -42,37 +43,37 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Check what the tests need and install it, or name the command that does.
+    /// Install the tools that the tests need, or print the command that installs them.
     Setup,
-    /// Compile RocksDB, once for all profiles, if that has not been done.
+    /// Compile RocksDB once for all profiles.
     Rocksdb,
     /// Build the release binary and run a broker with the default settings.
     Run(run::Options),
-    /// Every check, in order: what CI runs.
+    /// Run every check, as CI does.
     Test,
     /// Check that the code is formatted.
     Fmt(fmt::Options),
-    /// Clippy over every crate and test, ruff and mypy over Python, ESLint over JavaScript; warnings are errors.
+    /// Run clippy, ruff, mypy and ESLint; warnings are errors.
     Lint,
-    /// Check the rules that no compiler checks: layers, headers, sizes, paths named in docs.
+    /// Check crate layering, the node's import order, file headers and sizes, and links in docs.
     Tidy,
-    /// Check the licences and origins of all dependencies.
+    /// Check the licences and sources of all dependencies.
     Deny,
-    /// The Rust tests: unit, property, simulation and black-box, then the documentation's examples.
+    /// Run the Rust tests: unit, property, simulation, black-box and doc tests.
     Unit(unit::Options),
-    /// Feed every parser mutated bytes for a short while.
+    /// Fuzz every parser for a short time.
     Fuzz(fuzz::Options),
-    /// Run other people's clients against a broker.
+    /// Run third-party client tests against a broker.
     Interop(interop::Options),
-    /// Compare every answered frame with what RabbitMQ answered.
+    /// Compare every response frame with RabbitMQ's recorded one.
     Differential(differential::Options),
-    /// Open the last release's data, and upgrade and roll back a cluster of it under load.
+    /// Open the last release's data, and upgrade and roll back a cluster under load.
     Upgrade(upgrade::Options),
-    /// Make a Debian package of the release binary.
+    /// Build a Debian package of the release binary.
     Package(package::Options),
-    /// Install the Debian package and the Docker image into a fresh Debian and use them.
+    /// Test the Debian package and the Docker image in a fresh Debian.
     Installed,
-    /// Measure the release binary beside its ceilings and print the table of figures.
+    /// Run benchmarks on the release binary.
     Bench(bench::Options),
 }
 

@@ -1,5 +1,5 @@
-//! `cargo xtask package`: a Debian package of the broker, with a service for systemd, an account and a configuration.
-//! What is in it besides the binary is in `crates/xtask/debian`, as it is installed.
+//! `cargo xtask package`: builds a Debian package with a systemd service, a system user and a
+//! configuration file. The packaged files other than the binary are in `crates/xtask/debian`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,17 +13,16 @@ use crate::{process, rocksdb, setup};
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Take this binary instead of building one for release.
+    /// Package this binary instead of building a release binary.
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
 }
 
-/// What administrators read on the machine.
-const PAGES: [&str; 4] =
-    ["cluster.md", "configuration.md", "moving-from-rabbitmq.md", "security.md"];
+/// The directories of `docs` that are installed as the manual.
+const MANUAL: [&str; 2] = ["operating", "reference"];
 
-/// RabbitMQ's commands for scripts that call them, and the script of `docker` behind each. They are in a folder of their own,
-/// so that RabbitMQ may be installed beside.
+/// RabbitMQ's command names, each with the script in `docker` that implements it. They are
+/// installed in a separate directory so that RabbitMQ can be installed alongside.
 const COMMANDS: [(&str, &str); 7] = [
     ("rabbitmq-diagnostics", "rabbitmqctl"),
     ("rabbitmq-plugins", "rabbitmq-plugins"),
@@ -34,7 +33,7 @@ const COMMANDS: [(&str, &str); 7] = [
     ("rabbitmqctl", "rabbitmqctl"),
 ];
 
-/// What dpkg runs, under the names it knows.
+/// The maintainer scripts that dpkg runs.
 const SCRIPTS: [&str; 3] = ["postinst", "postrm", "prerm"];
 
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> {
@@ -51,10 +50,10 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Makes the package of a binary in a folder and returns its path.
+/// Builds the package of `binary` in `scratch` and returns its path.
 ///
 /// # Errors
-/// When a file cannot be written, or Debian's tools say no.
+/// Fails if a file cannot be written or a Debian tool fails.
 pub(crate) fn make(checkout: &Checkout, scratch: &Path, binary: &Path) -> anyhow::Result<PathBuf> {
     let tree = Tree { root: scratch.join("root") };
     fill(checkout, &tree, binary)?;
@@ -68,14 +67,14 @@ pub(crate) fn make(checkout: &Checkout, scratch: &Path, binary: &Path) -> anyhow
     Ok(package)
 }
 
-/// Puts everything but the control file where it will be on the machine.
+/// Writes everything except the control file into the package tree.
 fn fill(checkout: &Checkout, tree: &Tree, binary: &Path) -> anyhow::Result<()> {
     let texts = checkout.root().join("crates/xtask/debian");
     let program = tree.path("usr/bin/leveret")?;
     process::show(process::command("strip").arg(binary).arg("-o").arg(&program))?;
     tree.copy(&texts.join("leveret.service"), "usr/lib/systemd/system/leveret.service")?;
     tree.copy(&texts.join("leveret.toml"), "etc/leveret/leveret.toml")?;
-    // What dpkg must not overwrite when somebody has changed it.
+    // dpkg does not overwrite a conffile that the administrator has changed.
     tree.write("DEBIAN/conffiles", b"/etc/leveret/leveret.toml\n")?;
     for script in SCRIPTS {
         tree.copy_program(&texts.join(script), &format!("DEBIAN/{script}"))?;
@@ -84,9 +83,12 @@ fn fill(checkout: &Checkout, tree: &Tree, binary: &Path) -> anyhow::Result<()> {
         let script = checkout.root().join("docker").join(script);
         tree.copy_program(&script, &format!("usr/lib/leveret/bin/{command}"))?;
     }
-    for page in PAGES {
-        let from = checkout.root().join("docs").join(page);
-        tree.copy(&from, &format!("usr/share/doc/leveret/{page}"))?;
+    for section in MANUAL {
+        for page in fs::read_dir(checkout.root().join("docs").join(section))? {
+            let page = page?;
+            let name = format!("usr/share/doc/leveret/{section}/{}", page.file_name().display());
+            tree.copy(&page.path(), &name)?;
+        }
     }
     tree.copy(&checkout.root().join("LICENSE"), "usr/share/doc/leveret/copyright")?;
     let completion = process::command(&program).args(["completion", "bash"]).output()?;
@@ -96,13 +98,13 @@ fn fill(checkout: &Checkout, tree: &Tree, binary: &Path) -> anyhow::Result<()> {
     tree.write("usr/share/bash-completion/completions/leveret", &completion.stdout)
 }
 
-/// A folder that becomes the machine's root.
+/// The directory tree that the package installs at `/`.
 struct Tree {
     root: PathBuf,
 }
 
 impl Tree {
-    /// Where a file will be; its folder is there.
+    /// Returns the path of a file in the tree, creating its parent directory.
     fn path(&self, name: &str) -> anyhow::Result<PathBuf> {
         let path = self.root.join(name);
         if let Some(folder) = path.parent() {
@@ -120,19 +122,19 @@ impl Tree {
         self.write(name, &bytes)
     }
 
-    /// Copies what can be run.
+    /// Copies a file and makes it executable.
     fn copy_program(&self, from: &Path, name: &str) -> anyhow::Result<()> {
         self.copy(from, name)?;
         let executable = fs::Permissions::from_mode(0o755);
         fs::set_permissions(self.path(name)?, executable).map_err(Into::into)
     }
 
-    /// Kilobytes of what is installed.
+    /// Returns the installed size in kilobytes.
     fn kilobytes(&self) -> anyhow::Result<String> {
         let root = self.root.display().to_string();
         let used = process::output_of("du", &["-sk", "--exclude=DEBIAN", &root]);
         let used = used.as_deref().and_then(|line| line.split_whitespace().next());
-        used.map(str::to_owned).context("`du` does not say how large the package is")
+        used.map(str::to_owned).context("`du` did not report the package size")
     }
 }
 
@@ -146,9 +148,9 @@ fn control(tree: &Tree, libraries: &str) -> anyhow::Result<String> {
          Section: net\n\
          Priority: optional\n\
          Depends: adduser, init-system-helpers, {libraries}\n\
-         Description: message broker for AMQP 0-9-1 that takes RabbitMQ's place\n \
-         RabbitMQ's clients, tools, policies and definitions work with it unchanged. It keeps\n \
-         messages on disk, mirrors queues over several machines, and is one program.\n",
+         Description: RabbitMQ-compatible AMQP 0-9-1 message broker\n \
+         RabbitMQ's clients, tools, policies and definitions work with it unchanged. It stores\n \
+         messages on disk, replicates queues across a cluster, and is a single binary.\n",
         env!("CARGO_PKG_VERSION"),
         architecture()?,
         tree.kilobytes()?,
@@ -156,12 +158,12 @@ fn control(tree: &Tree, libraries: &str) -> anyhow::Result<String> {
 }
 
 fn architecture() -> anyhow::Result<String> {
-    process::output_of("dpkg", &["--print-architecture"]).context("there is no dpkg")
+    process::output_of("dpkg", &["--print-architecture"]).context("dpkg is not installed")
 }
 
-/// The packages whose libraries the binary is linked with, and since which version.
+/// Returns the versioned dependencies on the shared libraries that the binary links.
 fn libraries(scratch: &Path, program: &Path) -> anyhow::Result<String> {
-    // The tool wants to stand in the sources of a package.
+    // dpkg-shlibdeps must run in a source package directory.
     fs::create_dir_all(scratch.join("debian"))?;
     fs::write(
         scratch.join("debian/control"),
@@ -169,7 +171,7 @@ fn libraries(scratch: &Path, program: &Path) -> anyhow::Result<String> {
     )?;
     let mut tool = process::command("dpkg-shlibdeps");
     let output = tool.current_dir(scratch).arg("-O").arg(program).output();
-    let output = output.context("there is no dpkg-shlibdeps: apt-get install dpkg-dev")?;
+    let output = output.context("dpkg-shlibdeps is not installed: apt-get install dpkg-dev")?;
     let text = String::from_utf8_lossy(&output.stdout);
     let found = text.trim().strip_prefix("shlibs:Depends=").map(str::to_owned);
     found.with_context(|| format!("dpkg-shlibdeps: {}", String::from_utf8_lossy(&output.stderr)))

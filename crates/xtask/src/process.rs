@@ -1,4 +1,4 @@
-//! Starting other programs: shown to the person, or logged to a file with a time limit.
+//! Runs child processes, either on the terminal or into a log file with a timeout.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -11,11 +11,11 @@ use anyhow::{Context, bail};
 
 use crate::rocksdb;
 
-/// How often a running program is asked whether it has ended.
+/// Interval at which a child is polled for its exit.
 const POLL: Duration = Duration::from_millis(20);
 
-/// A command without the variables that `cargo run` gave to this process: build scripts that
-/// watch them would otherwise be rebuilt on every change between `cargo` and `cargo xtask`.
+/// Returns a command without the variables that `cargo run` set for this process. Build scripts
+/// that watch them would otherwise rerun on every switch between `cargo` and `cargo xtask`.
 pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
@@ -30,7 +30,7 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Cargo itself, started in the checkout's root.
+/// Returns a cargo command that runs in `root` and links the prebuilt RocksDB.
 pub(crate) fn cargo(root: &Path, args: &[&str]) -> Command {
     let mut cargo = command(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.current_dir(root).args(args);
@@ -38,21 +38,21 @@ pub(crate) fn cargo(root: &Path, args: &[&str]) -> Command {
     cargo
 }
 
-/// Builds a program of the workspace with the development profile, from what the tests are made of.
+/// Builds a workspace binary with the dev profile and the same dependency features as the tests.
 ///
-/// Tests turn on more features of some dependencies, and for a program without them cargo would compile all that depends on
-/// these a second time. It takes an example for a test, so the smallest one is built along.
+/// Tests enable more features of some dependencies, and a build without them would compile their
+/// dependents twice. Cargo resolves examples like tests, so the smallest example is built too.
 ///
 /// # Errors
-/// When it does not build.
+/// Fails if the build fails.
 pub(crate) fn build(root: &Path, program: &str) -> anyhow::Result<()> {
     show(&mut cargo(root, &["build", "--workspace", "--bin", program, "--example", "fuzz_smoke"]))
 }
 
-/// Runs a command with this terminal's output, after a line that shows it.
+/// Prints a command line and runs it with inherited output.
 ///
 /// # Errors
-/// When it cannot be started or ends with a status other than zero.
+/// Fails if the command cannot start or exits with a non-zero status.
 pub(crate) fn show(command: &mut Command) -> anyhow::Result<()> {
     let line = command_line(command);
     println!("$ {line}");
@@ -63,16 +63,16 @@ pub(crate) fn show(command: &mut Command) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What became of a command that had a time limit.
+/// The outcome of a command with a timeout.
 pub(crate) enum Ended {
     Exited(ExitStatus),
-    OutOfTime,
+    TimedOut,
 }
 
-/// Runs a command with its output in `log`, and ends it and its children after `limit`.
+/// Runs a command with its output in `log`, and kills its process group after `limit`.
 ///
 /// # Errors
-/// When the log cannot be written or the command cannot be started.
+/// Fails if the log cannot be written or the command cannot start.
 pub(crate) fn logged(command: &mut Command, log: &Path, limit: Duration) -> anyhow::Result<Ended> {
     let file = File::options()
         .create(true)
@@ -93,24 +93,24 @@ pub(crate) fn logged(command: &mut Command, log: &Path, limit: Duration) -> anyh
             return Ok(Ended::Exited(status));
         }
         if Instant::now() >= end {
-            end_group(child.id());
+            kill_group(child.id());
             child.wait()?;
-            return Ok(Ended::OutOfTime);
+            return Ok(Ended::TimedOut);
         }
         std::thread::sleep(POLL);
     }
 }
 
-/// Ends a program that `logged` started, with all that it started itself.
-fn end_group(leader: u32) {
-    // The leader has not been waited for, so the group's id cannot belong to anybody else yet.
+/// Kills the process group that `logged` started.
+fn kill_group(leader: u32) {
+    // The leader has not been reaped, so its group id cannot have been reused.
     let kill = Command::new("kill").arg("-KILL").arg("--").arg(format!("-{leader}")).status();
     if let Err(error) = kill {
         println!("cannot start `kill`: {error}");
     }
 }
 
-/// The standard output of a short command, or nothing when it is missing or fails.
+/// Returns the standard output of a short command, or `None` if it is missing or fails.
 pub(crate) fn output_of(program: &str, args: &[&str]) -> Option<String> {
     let output = Command::new(program).args(args).stdin(Stdio::null()).output().ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())

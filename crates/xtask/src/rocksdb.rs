@@ -1,6 +1,8 @@
-//! RocksDB, compiled once for all profiles. The crate compiles some 340 files one by one and spends most of the time on
-//! headers that they share, twice over for two profiles: an hour of processor time. The same files in a few large
-//! pieces take a quarter of an hour, once. Where this does not know the system, the crate's own way is taken.
+//! Compiles RocksDB once for all profiles, as a unity build.
+//!
+//! `librocksdb-sys` compiles about 340 files separately and for each profile, mostly parsing shared
+//! headers: an hour of CPU time. A few large translation units take a quarter of an hour, once.
+//! Platforms other than x86-64 Linux use the crate's own build.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,10 +13,11 @@ use anyhow::{Context, bail};
 use crate::checkout::Checkout;
 use crate::process;
 
-/// Pieces: small enough that two of them compile in 4 GB, large enough that headers are read seldom.
+/// Number of translation units: two must compile within 4 GB, and fewer parse the headers less
+/// often.
 const PIECES: usize = 16;
 
-/// How the crate compiles them on Linux, with lz4 and the processor's own checksum instruction.
+/// The crate's compiler flags for Linux, with lz4 and hardware CRC32C.
 const FLAGS: &[&str] = &[
     "-std=c++20",
     "-O2",
@@ -40,23 +43,23 @@ const FLAGS: &[&str] = &[
     "-DHAVE_UINT128_EXTENSION",
 ];
 
-/// Where the library is, once [`prepare`] has found or made it.
+/// The library's directory, once [`prepare`] has found or built it.
 static FOLDER: OnceLock<PathBuf> = OnceLock::new();
 
-/// Makes cargo link a library that is there already.
+/// Makes cargo link the prebuilt library.
 pub(crate) fn link(cargo: &mut Command) {
     if let Some(folder) = FOLDER.get() {
         cargo.env("ROCKSDB_LIB_DIR", folder).env("ROCKSDB_STATIC", "1");
     }
 }
 
-/// Compiles RocksDB if that has not been done, for every cargo that is started from now on.
+/// Compiles RocksDB if necessary; every later cargo command links it.
 ///
 /// # Errors
-/// When its sources cannot be fetched or do not compile.
+/// Fails if the sources cannot be fetched or compiled.
 pub(crate) fn prepare(checkout: &Checkout) -> anyhow::Result<()> {
     let known = cfg!(all(target_os = "linux", target_arch = "x86_64"));
-    // Whoever names a library of his own, or cargo's own way, has his reasons.
+    // Respects a library or build method that the user has chosen.
     let named =
         ["ROCKSDB_LIB_DIR", "ROCKSDB_COMPILE"].iter().any(|n| std::env::var_os(n).is_some());
     if !known || named || FOLDER.get().is_some() {
@@ -101,7 +104,7 @@ fn compile(sources: &Path, lz4: &Path, folder: &Path) -> anyhow::Result<()> {
     archive(folder)
 }
 
-/// Each piece includes a part of the files, in the order of the list.
+/// Splits the source list into translation units of `#include` lines.
 fn pieces(list: &str, sources: &Path) -> Vec<String> {
     let mut files: Vec<_> = list
         .lines()
@@ -109,7 +112,7 @@ fn pieces(list: &str, sources: &Path) -> Vec<String> {
         .filter(|file| !file.is_empty() && *file != "util/build_version.cc")
         .map(|file| sources.join("rocksdb").join(file))
         .collect();
-    // The crate has one of its own.
+    // The crate supplies its own `build_version.cc`.
     files.push(sources.join("build_version.cc"));
     files
         .chunks(files.len().div_ceil(PIECES))
@@ -138,16 +141,16 @@ fn compile_piece(
         .arg("-o")
         .arg(source.with_extension("o"))
         .status()
-        .context("there is no C++ compiler; `cargo xtask setup` names the package")?;
+        .context("cannot start the C++ compiler; `cargo xtask setup` names the package")?;
     if !status.success() {
         bail!(
-            "RocksDB does not compile ({status}); ROCKSDB_COMPILE=1 in the environment leaves it to the crate"
+            "RocksDB does not compile ({status}); set ROCKSDB_COMPILE=1 to use the crate's own build"
         );
     }
     Ok(())
 }
 
-/// Puts the pieces into the library, whose name says that it is complete.
+/// Archives the objects. The final rename marks the library as complete.
 fn archive(folder: &Path) -> anyhow::Result<()> {
     let draft = folder.join("draft.a");
     let objects = (0..PIECES).map(|n| folder.join(format!("piece-{n:02}.o")));
@@ -160,7 +163,7 @@ fn archive(folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The version of a package in Cargo.lock.
+/// Returns a package's version in Cargo.lock.
 pub(crate) fn locked_version(root: &Path, name: &str) -> anyhow::Result<String> {
     let lock: toml::Table = std::fs::read_to_string(root.join("Cargo.lock"))?.parse()?;
     let packages = lock.get("package").and_then(|packages| packages.as_array());
@@ -171,7 +174,7 @@ pub(crate) fn locked_version(root: &Path, name: &str) -> anyhow::Result<String> 
     version.map(str::to_owned).with_context(|| format!("{name} is not in Cargo.lock"))
 }
 
-/// Where cargo keeps the sources of a package.
+/// Returns the directory of a package's sources in cargo's registry cache.
 fn package(folder: &str) -> anyhow::Result<PathBuf> {
     let home = std::env::var_os("CARGO_HOME")
         .map(PathBuf::from)

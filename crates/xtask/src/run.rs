@@ -1,4 +1,4 @@
-//! `cargo xtask run`: a broker from this checkout, with one command.
+//! `cargo xtask run`: builds the release binary and runs a broker.
 
 use std::os::unix::process::CommandExt;
 
@@ -10,12 +10,12 @@ use crate::{process, rocksdb, setup};
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Passed on to `leveret serve`.
+    /// Arguments for `leveret serve`.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<String>,
 }
 
-const WHAT_NEXT: &str = "
+const INSTRUCTIONS: &str = "
 leveret is starting. Unless options or a configuration file say otherwise:
   AMQP 0-9-1        amqp://guest:guest@localhost:5672
   management        http://localhost:15672 (guest / guest)
@@ -30,8 +30,8 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
         checkout.root(),
         &["build", "--release", "--package", "leveret-server", "--bin", "leveret"],
     ))?;
-    println!("{WHAT_NEXT}");
-    // The broker takes this process's place, so that a signal reaches it and nothing else.
+    println!("{INSTRUCTIONS}");
+    // The broker replaces this process, so that signals reach it directly.
     let error = process::command(checkout.release_program("leveret"))
         .arg("serve")
         .args(&options.args)

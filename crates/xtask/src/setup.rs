@@ -1,5 +1,7 @@
-//! `cargo xtask setup`: what the commands need besides Rust, and how to get it.
-//! Installs only as root on Debian and its relatives; elsewhere it names the command.
+//! `cargo xtask setup`: checks for the system tools that the commands need.
+//!
+//! Missing tools are installed only as root on Debian-based systems; elsewhere the install command
+//! is printed.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,18 +11,18 @@ use anyhow::bail;
 use crate::process;
 use crate::test::leave_out;
 
-/// What is going to be done, which decides what is needed: each takes what those before it take.
+/// The task that tools are needed for. Each scope includes the earlier ones.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Scope {
     /// Building and running the broker.
     Run,
-    /// All checks of `cargo xtask test` but those of what is installed.
+    /// `cargo xtask test`, except for its `installed` step.
     Test,
     /// Installing the Debian package and the Docker image into a fresh Debian.
     Installed,
 }
 
-/// One program that has to be there.
+/// A required system tool.
 struct Need {
     name: &'static str,
     why: &'static str,
@@ -127,7 +129,7 @@ const NEEDS: [Need; 13] = [
         why: "the test of the image",
         scope: Scope::Installed,
         present: has_docker,
-        // From Debian 13 on the client and what builds images are packages of their own.
+        // From Debian 13 on, the client and buildx are separate packages.
         apt: "docker.io docker-cli docker-buildx docker-compose iproute2",
         dnf: "moby-engine docker-compose",
         brew: "docker docker-compose",
@@ -152,10 +154,10 @@ const NEEDS: [Need; 13] = [
     },
 ];
 
-/// Installs or names what is missing.
+/// Installs missing tools where possible.
 ///
 /// # Errors
-/// When something is missing and could not be installed.
+/// Fails, with the install command, if a tool is still missing.
 pub(crate) fn run(scope: Scope) -> anyhow::Result<()> {
     let missing = missing(scope);
     if !missing.is_empty() && is_root_on_debian() {
@@ -166,13 +168,13 @@ pub(crate) fn run(scope: Scope) -> anyhow::Result<()> {
         bail!("{}", advice(&missing));
     }
     if scope != Scope::Run {
-        println!("setup: everything is there");
+        println!("setup: all tools are installed");
         if process::output_of("cargo", &["nextest", "--version"]).is_none() {
-            println!("setup: cargo-nextest would run the tests in parallel; `cargo test` will do");
+            println!("setup: cargo-nextest would run the tests in parallel; using `cargo test`");
         }
         if process::output_of("unshare", &["--map-root-user", "--net", "true"]).is_none() {
             leave_out(
-                "tests/tests/faults.rs and full_disk.rs: there are no network namespaces here"
+                "tests/tests/faults.rs and full_disk.rs: network namespaces are not available"
                     .to_owned(),
             );
         }
@@ -189,7 +191,7 @@ fn install(missing: &[&Need]) -> anyhow::Result<()> {
         println!("setup: installing {} ({}): {}", need.apt, need.name, need.why);
     }
     process::show(Command::new("apt-get").args(["update", "-qq"]))?;
-    // Releases differ in how they divide some of it.
+    // Some package names exist only in some releases.
     let packages = missing.iter().flat_map(|need| need.apt.split(' ')).filter(|name| has_apt(name));
     process::show(
         Command::new("apt-get")
@@ -200,27 +202,27 @@ fn install(missing: &[&Need]) -> anyhow::Result<()> {
 }
 
 fn advice(missing: &[&Need]) -> String {
-    let mut text = String::from("something is missing on this machine:\n");
+    let mut text = String::from("required tools are missing:\n");
     for need in missing {
         text += &format!("  {}: {}\n", need.name, need.why);
     }
     let join = |package: fn(&Need) -> &'static str| {
         missing.iter().map(|need| package(need)).collect::<Vec<_>>().join(" ")
     };
-    text += "install it, then run the same command again:\n";
+    text += "install them, then run the same command again:\n";
     text += &format!("  Debian, Ubuntu: sudo apt-get install {}\n", join(|need| need.apt));
     text += &format!("  Fedora:         sudo dnf install {}\n", join(|need| need.dnf));
     text += &format!("  macOS:          brew install {}", join(|need| need.brew));
     text
 }
 
-/// Whether packages can be installed here without asking anybody.
+/// Whether packages can be installed without a prompt.
 pub(crate) fn is_root_on_debian() -> bool {
     Path::new("/etc/debian_version").exists()
         && process::output_of("id", &["-u"]).as_deref() == Some("0")
 }
 
-/// Whether there is a libclang where the bindings' generator looks for it.
+/// Whether libclang is in a directory that bindgen searches.
 fn has_libclang() -> bool {
     let named = std::env::var_os("LIBCLANG_PATH").map(PathBuf::from);
     let llvm = process::output_of("llvm-config", &["--libdir"]).map(PathBuf::from);
@@ -243,7 +245,7 @@ fn name_of(path: &Path) -> String {
     path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
 }
 
-/// The library itself, not `libclang-cpp`, which is another one.
+/// Matches libclang itself, but not `libclang-cpp`.
 fn is_libclang(file: &Path) -> bool {
     let name = name_of(file);
     let rest = name.strip_prefix("libclang");
@@ -258,13 +260,13 @@ fn has_python() -> bool {
     process::output_of("python3", &["-c", program]).is_some()
 }
 
-/// Other systems have no such networks, and the tests say so.
+/// Only Linux has network namespaces; elsewhere those tests report that they did not run.
 fn has_network_tools() -> bool {
     let there = |program| process::output_of(program, &["-V"]).is_some();
     !cfg!(target_os = "linux") || ["unshare", "ip", "nft"].into_iter().all(there)
 }
 
-/// The names that `interop-tests/web/run` looks for.
+/// Looks for the same browser names as `interop-tests/web/run`.
 fn has_browser() -> bool {
     let named = std::env::var("CHROMIUM").ok();
     let usual = ["chromium", "chromium-browser", "google-chrome"];
@@ -277,17 +279,17 @@ fn has_docker() -> bool {
     let client = process::output_of("/usr/bin/docker", &["--version"]);
     ["dockerd", "docker-compose"].into_iter().all(there)
         && client.is_some_and(|client| {
-            builds_by_itself(&client)
+            builds_without_buildx(&client)
                 || process::output_of("/usr/bin/docker", &["buildx", "version"]).is_some()
         })
 }
 
-/// Whether Docker's client, which says `Docker version 20.10.24, build 297e128`, needs no plugin to build images.
-fn builds_by_itself(client: &str) -> bool {
+/// Whether a Docker client (`Docker version 20.10.24, build 297e128`) builds images without buildx.
+fn builds_without_buildx(client: &str) -> bool {
     client.split(' ').nth(2).and_then(major_version).is_some_and(|major| major < 23)
 }
 
-/// Whether this release has such a package.
+/// Whether this Debian release has the package.
 fn has_apt(name: &str) -> bool {
     process::output_of("apt-cache", &["show", "--no-all-versions", name]).is_some()
 }
@@ -298,7 +300,7 @@ fn has_node() -> bool {
         && process::output_of("npm", &["--version"]).is_some()
 }
 
-/// The first number of a version such as `v20.20.2`.
+/// Parses the major number of a version such as `v20.20.2`.
 fn major_version(version: &str) -> Option<u32> {
     version.trim_start_matches('v').split('.').next()?.parse().ok()
 }
@@ -324,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn libclang_is_told_from_its_neighbours() {
+    fn similar_libraries_are_not_libclang() {
         let is = |name: &str| is_libclang(&Path::new("/usr/lib").join(name));
         assert!(is("libclang.so") && is("libclang.so.1") && is("libclang-14.so.1"));
         assert!(!is("libclang-cpp.so") && !is("libclang-common.a") && !is("libclangAST.a"));
@@ -332,9 +334,9 @@ mod tests {
 
     #[test]
     fn newer_clients_of_docker_build_with_a_plugin() {
-        assert!(builds_by_itself("Docker version 20.10.24+dfsg1, build 297e128"));
-        assert!(!builds_by_itself("Docker version 26.1.5+dfsg1, build a72d7cd"));
-        assert!(!builds_by_itself("something else"));
+        assert!(builds_without_buildx("Docker version 20.10.24+dfsg1, build 297e128"));
+        assert!(!builds_without_buildx("Docker version 26.1.5+dfsg1, build a72d7cd"));
+        assert!(!builds_without_buildx("something else"));
     }
 
     #[test]

@@ -1,8 +1,8 @@
-//! Counts of passed and failed tests, read from what test runners print.
+//! Parses counts of passed and failed tests from the output of test runners.
 
 use std::fmt;
 
-/// How many tests passed and failed.
+/// The numbers of passed and failed tests.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Tally {
     pub(crate) passed: u32,
@@ -10,12 +10,12 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// Adds up the closing lines of pytest, `cargo test`, node's runner and the plain form
-    /// `N passed, N failed`; nothing when there is no such line.
+    /// Sums the summary lines of pytest, `cargo test`, node's runner and the plain form `N passed,
+    /// N failed`. Returns `None` if there is no such line.
     pub(crate) fn read(output: &str) -> Option<Self> {
         let mut sum = Self::default();
         let mut seen = false;
-        for line in output.lines().filter(|line| is_closing_line(line)) {
+        for line in output.lines().filter(|line| is_summary_line(line)) {
             let words: Vec<&str> = words(line).collect();
             for pair in words.windows(2) {
                 match *pair {
@@ -50,9 +50,9 @@ fn words(line: &str) -> impl Iterator<Item = &str> {
     line.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty())
 }
 
-/// Closing lines begin with a number (behind rulers or one word with a colon), with
-/// `test result`, or are node's `# pass N`; prose that mentions counts is none of them.
-fn is_closing_line(line: &str) -> bool {
+/// A summary line starts with a number (after a ruler or a `label:`) or `test result`, or is node's
+/// `# pass N`. Prose that mentions counts does not match.
+fn is_summary_line(line: &str) -> bool {
     if line.starts_with("test result: ") {
         return true;
     }

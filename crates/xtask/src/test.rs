@@ -1,5 +1,6 @@
-//! `cargo xtask test`: every check, in order, with progress and a table at the end.
-//! It stops at the first step that fails and names the command that repeats it.
+//! `cargo xtask test`: runs every check in order and prints a summary table.
+//!
+//! The run stops at the first failing step and prints the command that repeats it.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -11,24 +12,24 @@ use crate::{
     deny, differential, fmt, fuzz, installed, interop, lint, rocksdb, setup, tidy, unit, upgrade,
 };
 
-/// One step: the command that runs it alone is `cargo xtask` and its name.
+/// One check. `cargo xtask NAME` runs it alone.
 struct Step {
     name: &'static str,
     what: &'static str,
     run: fn(&Checkout) -> anyhow::Result<()>,
 }
 
-/// Cheap steps come first, so that most mistakes are known within seconds.
+/// Cheap steps come first, so that most mistakes are reported within seconds.
 const STEPS: [Step; 12] = [
-    Step { name: "setup", what: "what the tests need", run: |_| setup::run(setup::Scope::Test) },
+    Step { name: "setup", what: "system tools", run: |_| setup::run(setup::Scope::Test) },
     Step {
         name: "fmt",
-        what: "the code's format",
+        what: "rustfmt",
         run: |checkout| fmt::run(checkout, &fmt::Options::default()),
     },
-    Step { name: "tidy", what: "layers, headers, sizes, paths in docs", run: tidy::run },
-    Step { name: "deny", what: "licences and origins of dependencies", run: deny::run },
-    Step { name: "rocksdb", what: "the message store's database", run: rocksdb::prepare },
+    Step { name: "tidy", what: "layering, import order, headers, links", run: tidy::run },
+    Step { name: "deny", what: "licences and sources of dependencies", run: deny::run },
+    Step { name: "rocksdb", what: "the RocksDB library", run: rocksdb::prepare },
     Step { name: "lint", what: "clippy, ruff, mypy, ESLint", run: lint::run },
     Step {
         name: "unit",
@@ -37,12 +38,12 @@ const STEPS: [Step; 12] = [
     },
     Step {
         name: "fuzz",
-        what: "mutated bytes through every parser",
+        what: "parser fuzzing",
         run: |checkout| fuzz::run(checkout, &fuzz::Options::default()),
     },
     Step {
         name: "interop",
-        what: "other people's clients",
+        what: "third-party clients",
         run: |checkout| interop::run(checkout, &interop::Options::default()),
     },
     Step {
@@ -62,10 +63,10 @@ const STEPS: [Step; 12] = [
     },
 ];
 
-/// What was not checked.
+/// The checks that could not run on this machine.
 static LEFT_OUT: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Says what cannot be checked on this machine, and why; `run` says it again at the end, where it is read.
+/// Reports a check that cannot run on this machine; `run` repeats the list in its summary.
 pub(crate) fn leave_out(what: String) {
     println!("LEFT OUT: {what}");
     if let Ok(mut all) = LEFT_OUT.lock()

@@ -1,10 +1,13 @@
-//! `cargo xtask tidy`: the rules of the house that no compiler checks. This file finds the files
-//! and prints what is wrong; each kind of rule has a module. Function length is clippy's
-//! `too_many_lines`.
+//! `cargo xtask tidy`: project rules that the compiler does not check.
+//!
+//! This module lists the files and prints the findings; each kind of rule has a submodule. Function
+//! length is checked by clippy's `too_many_lines`.
 
 mod docs;
 mod layers;
+mod links;
 mod manifest;
+mod node;
 mod source;
 mod words;
 
@@ -14,10 +17,10 @@ use anyhow::{Context, bail};
 
 use crate::checkout::Checkout;
 
-/// Folders that hold build output or downloaded packages.
-const NOT_OURS: [&str; 6] = [".git", ".venv", "__pycache__", "data", "node_modules", "target"];
+/// Directories that hold build output or downloaded packages.
+const IGNORED: [&str; 6] = [".git", ".venv", "__pycache__", "data", "node_modules", "target"];
 
-/// One broken rule: the file, the line where there is one, and what is wrong.
+/// One rule violation, with its file and, if it has one, its line.
 #[derive(Debug, Eq, PartialEq)]
 struct Finding {
     path: String,
@@ -37,12 +40,14 @@ pub(crate) fn run(checkout: &Checkout) -> anyhow::Result<()> {
     list_files(root, root, &mut paths)?;
     paths.sort();
     let mut findings = Vec::new();
+    let node = node::Rules::parse(&std::fs::read_to_string(root.join(node::LIB))?)?;
     for path in &paths {
         let bytes =
             std::fs::read(root.join(path)).with_context(|| format!("{path}: unreadable"))?;
-        // Pictures and the like have no lines to check.
+        // Binary files have no lines to check.
         let Ok(text) = String::from_utf8(bytes) else { continue };
         findings.extend(check_file(root, path, &text)?);
+        findings.extend(node.check(path, &text));
     }
     for Finding { path, line, what } in &findings {
         match line {
@@ -51,9 +56,9 @@ pub(crate) fn run(checkout: &Checkout) -> anyhow::Result<()> {
         }
     }
     if !findings.is_empty() {
-        bail!("tidy found {} broken rules", findings.len());
+        bail!("tidy found {} violations", findings.len());
     }
-    println!("tidy: {} files are in order", paths.len());
+    println!("tidy: {} files passed", paths.len());
     Ok(())
 }
 
@@ -61,18 +66,22 @@ fn check_file(root: &Path, path: &str, text: &str) -> anyhow::Result<Vec<Finding
     let mut findings = words::check(path, text);
     if path.ends_with(".rs") {
         findings.extend(source::check(path, text));
+        findings.extend(docs::check_comments(path, text, |named| root.join(named).exists()));
     } else if path == "Cargo.toml" {
         findings.extend(manifest::check_workspace(path, text));
-    } else if path.ends_with("/Cargo.toml") && !manifest::stands_alone(text) {
+    } else if path.ends_with("/Cargo.toml") && !manifest::is_own_workspace(text) {
         findings.extend(manifest::check_member(path, text)?);
         findings.extend(layers::check(path, text)?);
     } else if docs::is_checked(path) {
         findings.extend(docs::check(path, text, |named| root.join(named).exists()));
     }
+    if path.ends_with(".md") {
+        findings.extend(links::check(root, path, text));
+    }
     Ok(findings)
 }
 
-/// Adds the checkout's own files below `folder`, named from `root`.
+/// Appends the project's files below `folder` to `paths`, relative to `root`.
 pub(crate) fn list_files(
     root: &Path,
     folder: &Path,
@@ -84,7 +93,7 @@ pub(crate) fn list_files(
         let entry = entry?;
         let path: PathBuf = entry.path();
         if entry.file_type()?.is_dir() {
-            if !NOT_OURS.iter().any(|name| entry.file_name() == *name) {
+            if !IGNORED.iter().any(|name| entry.file_name() == *name) {
                 list_files(root, &path, paths)?;
             }
         } else if let Ok(path) = path.strip_prefix(root) {

@@ -1,4 +1,4 @@
-//! `cargo xtask unit`: the Rust tests, with cargo-nextest where it is installed.
+//! `cargo xtask unit`: runs the Rust tests, with cargo-nextest if it is installed.
 
 use clap::Args;
 
@@ -7,7 +7,7 @@ use crate::process;
 
 #[derive(Args, Default)]
 pub(crate) struct Options {
-    /// Passed on to the test runner, for example a part of a test's name.
+    /// Arguments for the test runner, such as part of a test name.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<String>,
 }
@@ -16,10 +16,10 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
     let runner: &[&str] = if process::output_of("cargo", &["nextest", "--version"]).is_some() {
         &["nextest", "run", "--workspace", "--no-fail-fast"]
     } else {
-        // Documentation examples are left to the second command in both cases.
+        // Doc tests run separately with either runner.
         &["test", "--workspace", "--lib", "--bins", "--tests", "--no-fail-fast"]
     };
-    // The black-box tests run the binary and preload the library, which no test runner builds for them.
+    // The black-box tests need the binary and the preload library, which no test runner builds.
     process::build(checkout.root(), "leveret")?;
     let preloaded = ["build", "--package", "leveret-power-loss"];
     process::show(&mut process::cargo(checkout.root(), &preloaded))?;

@@ -1,5 +1,7 @@
-//! `cargo xtask upgrade`: this build opens the data directories that the last release wrote, and a cluster of that release
-//! is upgraded and rolled back under load. The tests are in `tests/upgrade`; this file provides both binaries and runs them.
+//! `cargo xtask upgrade`: opens data directories written by the last release, and upgrades and
+//! rolls back a cluster of that release under load.
+//!
+//! The tests are in `tests/upgrade`; this module provides both binaries and runs them.
 
 mod release;
 
@@ -15,7 +17,8 @@ use crate::process::{self, Ended};
 use crate::{interop, test};
 use release::{COMMIT, VERSION};
 
-/// Time limit for one file of tests, several times its normal duration. Reaching it kills the tests and their brokers.
+/// Timeout for one test file, several times its normal duration. Reaching it kills the tests and
+/// their brokers.
 const RUN_LIMIT: Duration = Duration::from_mins(8);
 
 #[derive(Args, Default)]
@@ -64,11 +67,11 @@ fn run_tests(runner: &mut Command, name: &str, scratch: &Path) -> anyhow::Result
     println!("upgrade: {name}");
     let log = scratch.join(format!("{name}.log"));
     let ended = process::logged(runner.arg("-s").arg(format!("{name}.py")), &log, RUN_LIMIT)?;
-    interop::show_end_of(&log);
+    interop::print_log_tail(&log);
     match ended {
         Ended::Exited(status) if status.success() => Ok(()),
         Ended::Exited(status) => bail!("{name} failed ({status}); its log is {}", log.display()),
-        Ended::OutOfTime => {
+        Ended::TimedOut => {
             bail!("{name} took over {} s; its log is {}", RUN_LIMIT.as_secs(), log.display())
         }
     }

@@ -1,4 +1,4 @@
-//! A Docker daemon for the length of one command, with a network of its own: it takes nothing of this machine's.
+//! A temporary Docker daemon in its own network namespace, isolated from the machine's ports.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -7,21 +7,21 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::Context;
 
-use super::{eventually, said};
+use super::{capture, eventually};
 use crate::process;
 
-/// A Docker daemon that ends with its value.
+/// A Docker daemon that is stopped on drop.
 pub(super) struct Daemon {
     process: Child,
     socket: PathBuf,
 }
 
 impl Daemon {
-    /// Starts one, or says why none starts here.
+    /// Starts the daemon. The inner error says why it cannot run on this machine.
     pub(super) fn start(scratch: &Path) -> anyhow::Result<Result<Self, String>> {
         let (log, socket) = (scratch.join("dockerd.log"), scratch.join("docker.sock"));
         let output = File::create(&log)?;
-        // It is told to end as well when this process is killed.
+        // The daemon also gets SIGTERM if this process is killed.
         let mut unshare = process::command("setpriv");
         unshare.args(["--pdeathsig", "TERM", "unshare"]);
         unshare.args(["--net", "--mount", "--propagation", "private", "sh", "-c"]);
@@ -38,32 +38,33 @@ impl Daemon {
             if let Some(status) = daemon.process.try_wait()? {
                 return Ok(Err(status));
             }
-            said(&mut daemon.docker(&["version"])).map(Ok)
+            capture(&mut daemon.docker(&["version"])).map(Ok)
         });
         if matches!(answers, Ok(Ok(_))) {
             return Ok(Ok(daemon));
         }
         let log = fs::read_to_string(&log)?;
-        Ok(Err(log.lines().last().unwrap_or("it says nothing").to_owned()))
+        Ok(Err(log.lines().last().unwrap_or("its log is empty").to_owned()))
     }
 
     pub(super) fn host(&self) -> String {
         format!("unix://{}", self.socket.display())
     }
 
-    /// Debian's client; a newer one that is found first may lack the plugin that builds.
+    /// Returns a command for Debian's Docker client; a newer one on `PATH` may lack the buildx
+    /// plugin.
     pub(super) fn docker(&self, words: &[&str]) -> Command {
         let mut docker = process::command("/usr/bin/docker");
         docker.env("DOCKER_HOST", self.host()).env("DOCKER_BUILDKIT", "1").args(words);
         docker
     }
 
-    /// Runs a command of Docker's and returns what it printed.
-    pub(super) fn does(&self, words: &[&str]) -> anyhow::Result<String> {
-        said(&mut self.docker(words))
+    /// Runs a Docker command and returns its standard output.
+    pub(super) fn output(&self, words: &[&str]) -> anyhow::Result<String> {
+        capture(&mut self.docker(words))
     }
 
-    /// A program of this machine in the daemon's network: outside the containers, beside the daemon.
+    /// Returns a command that runs a host program in the daemon's network namespace.
     pub(super) fn outside(&self, program: impl AsRef<OsStr>) -> Command {
         let mut nsenter = process::command("nsenter");
         nsenter.arg(format!("--net=/proc/{}/ns/net", self.process.id())).arg("--").arg(program);
@@ -71,15 +72,15 @@ impl Daemon {
     }
 
     fn stop(&mut self) -> anyhow::Result<()> {
-        said(process::command("kill").arg(self.process.id().to_string()))?;
-        eventually("the daemon's end", || self.process.try_wait()?.context("it still runs"))?;
+        capture(process::command("kill").arg(self.process.id().to_string()))?;
+        eventually("daemon shutdown", || self.process.try_wait()?.context("still running"))?;
         Ok(())
     }
 }
 
 impl Drop for Daemon {
     fn drop(&mut self) {
-        // It ends its containers when it is asked; both fail only when it has already ended.
+        // SIGTERM lets the daemon stop its containers; the other calls fail only if it has exited.
         let _ = self.stop();
         let _ = self.process.kill();
         let _ = self.process.wait();

@@ -1,6 +1,6 @@
-//! The Docker image: built from `docker/Dockerfile` with the binary that is there, on a base that comes from no
-//! registry; used by pika from outside, stopped and started again; then three of them as `docker/compose.cluster.yaml`
-//! has them.
+//! Tests the Docker image: builds `docker/Dockerfile` from the dev binary and a local base image,
+//! runs pika against it, restarts and replaces it, and forms the cluster of
+//! `docker/compose.cluster.yaml`.
 
 use std::fs;
 use std::path::Path;
@@ -9,14 +9,14 @@ use std::process::Command;
 use anyhow::{Context, bail};
 
 use super::daemon::Daemon;
-use super::{deliver, eventually, said};
+use super::{capture, deliver, eventually};
 use crate::checkout::Checkout;
 use crate::process;
 
-/// Bytes that the image may have above its base.
+/// Maximum size of the image above its base, in bytes.
 const SIZE_MAX: u64 = 60_000_000;
 
-/// Where clients outside the container find the broker.
+/// The broker's URL for clients outside the container.
 const URL: &str = "amqp://guest:guest@127.0.0.1:5672/%2f";
 
 pub(super) fn check(checkout: &Checkout, daemon: &Daemon, scratch: &Path) -> anyhow::Result<()> {
@@ -30,87 +30,89 @@ fn build(checkout: &Checkout, daemon: &Daemon, scratch: &Path) -> anyhow::Result
     let compiled = scratch.join("compiled");
     fs::create_dir(&compiled)?;
     let mut strip = process::command("strip");
-    said(strip.arg(checkout.dev_program("leveret")).arg("-o").arg(compiled.join("leveret")))?;
+    capture(strip.arg(checkout.dev_program("leveret")).arg("-o").arg(compiled.join("leveret")))?;
     fs::write(compiled.join("Dockerfile"), "FROM scratch\nCOPY leveret /leveret\n")?;
-    said(daemon.docker(&["build", "-t", "compiled"]).arg(&compiled))?;
+    capture(daemon.docker(&["build", "-t", "compiled"]).arg(&compiled))?;
     let arguments = ["--build-arg", "BINARY=compiled", "--build-arg", "BASE_IMAGE=debian"];
     let mut build = daemon.docker(&["build", "-t", "leveret", "-f", "docker/Dockerfile"]);
-    said(build.args(arguments).arg(".").current_dir(checkout.root()))?;
+    capture(build.args(arguments).arg(".").current_dir(checkout.root()))?;
     let size = |image| -> anyhow::Result<u64> {
-        let size = daemon.does(&["image", "inspect", "-f", "{{.Size}}", image])?;
-        size.trim().parse().context("the size of an image is no number")
+        let size = daemon.output(&["image", "inspect", "-f", "{{.Size}}", image])?;
+        size.trim().parse().context("the image size is not a number")
     };
     let above = size("leveret")? - size("debian")?;
     println!("installed: the image has {} MB above its base", above / 1_000_000);
     if above > SIZE_MAX {
-        bail!("that is more than {} MB", SIZE_MAX / 1_000_000);
+        bail!("the image exceeds the limit of {} MB", SIZE_MAX / 1_000_000);
     }
     Ok(())
 }
 
-/// What runs a folder of `interop-tests` from outside the containers.
+/// Returns a command that runs one suite of `interop-tests` from outside the containers.
 fn suite(checkout: &Checkout, daemon: &Daemon, name: &str) -> anyhow::Result<Command> {
     let run = checkout.root().join("interop-tests").join(name).join("run");
-    said(process::command(&run).arg("prepare"))?;
+    capture(process::command(&run).arg("prepare"))?;
     let mut tests = daemon.outside(run);
     tests.env("AMQP_HOST", "127.0.0.1").env("AMQP_PORT", "5672").env("AMQP_URL", URL);
     tests.env("MGMT_PORT", "15672");
     Ok(tests)
 }
 
-/// pika's tests from outside the container; then what is stored outlives it.
+/// Runs pika's tests, then checks that a persistent message survives a restart.
 fn serve_pika(checkout: &Checkout, daemon: &Daemon) -> anyhow::Result<()> {
     let ports = ["-p", "5672:5672", "-p", "15672:15672"];
     let mut run = daemon.docker(&["run", "-d", "--name", "broker", "--health-interval", "1s"]);
-    said(run.args(ports).arg("leveret"))?;
+    capture(run.args(ports).arg("leveret"))?;
     let health = || {
         let status = ["inspect", "-f", "{{.State.Health.Status}}", "broker"];
-        let status = daemon.does(&status)?;
+        let status = daemon.output(&status)?;
         if status.trim() == "healthy" { Ok(()) } else { bail!("it is {status}") }
     };
     eventually("a healthy container", health)?;
-    said(&mut suite(checkout, daemon, "pika")?)?;
-    said(daemon.outside("amqp-declare-queue").args(["-u", URL, "-d", "-q", "kept"]))?;
-    said(daemon.outside("amqp-publish").args(["-u", URL, "-p", "-r", "kept", "-b", "kept"]))?;
-    daemon.does(&["stop", "broker"])?;
-    let code = daemon.does(&["inspect", "-f", "{{.State.ExitCode}}", "broker"])?;
+    capture(&mut suite(checkout, daemon, "pika")?)?;
+    capture(daemon.outside("amqp-declare-queue").args(["-u", URL, "-d", "-q", "kept"]))?;
+    capture(daemon.outside("amqp-publish").args(["-u", URL, "-p", "-r", "kept", "-b", "kept"]))?;
+    daemon.output(&["stop", "broker"])?;
+    let code = daemon.output(&["inspect", "-f", "{{.State.ExitCode}}", "broker"])?;
     if code.trim() != "0" {
-        bail!("`docker stop` ended the broker with {code}");
+        bail!("after `docker stop` the broker exited with {code}");
     }
-    daemon.does(&["start", "broker"])?;
+    daemon.output(&["start", "broker"])?;
     let kept = eventually("the message after a restart", || {
-        said(daemon.outside("amqp-get").args(["-u", URL, "-q", "kept"]))
+        capture(daemon.outside("amqp-get").args(["-u", URL, "-q", "kept"]))
     })?;
     if kept != "kept" {
-        bail!("after a restart there is {kept:?}");
+        bail!("unexpected message after a restart: {kept:?}");
     }
-    daemon.does(&["rm", "-f", "-v", "broker"]).map(drop)
+    daemon.output(&["rm", "-f", "-v", "broker"]).map(drop)
 }
 
-/// With a volume on `mnesia` alone, a message outlives its container and the container's host name.
+/// Checks that a volume on `mnesia` alone keeps a message when the container and its host name
+/// change.
 fn replace_the_container(daemon: &Daemon) -> anyhow::Result<()> {
     let start = |name: &str| {
         let mut run = daemon.docker(&["run", "-d", "--name", name, "--hostname", name]);
-        said(run.args(["-p", "5672:5672", "-v", "mnesia:/var/lib/rabbitmq/mnesia", "leveret"]))?;
-        eventually("a broker", || daemon.does(&["exec", name, "rabbitmqctl", "list_queues"]))
+        capture(run.args(["-p", "5672:5672", "-v", "mnesia:/var/lib/rabbitmq/mnesia", "leveret"]))?;
+        eventually("a broker", || daemon.output(&["exec", name, "rabbitmqctl", "list_queues"]))
     };
     start("first")?;
-    said(daemon.outside("amqp-declare-queue").args(["-u", URL, "-d", "-q", "kept"]))?;
-    said(daemon.outside("amqp-publish").args(["-u", URL, "-p", "-r", "kept", "-b", "kept"]))?;
-    daemon.does(&["stop", "first"])?;
-    daemon.does(&["rm", "-v", "first"])?;
+    capture(daemon.outside("amqp-declare-queue").args(["-u", URL, "-d", "-q", "kept"]))?;
+    capture(daemon.outside("amqp-publish").args(["-u", URL, "-p", "-r", "kept", "-b", "kept"]))?;
+    daemon.output(&["stop", "first"])?;
+    daemon.output(&["rm", "-v", "first"])?;
     start("second")?;
-    let kept = said(daemon.outside("amqp-get").args(["-u", URL, "-q", "kept"]))?;
+    let kept = capture(daemon.outside("amqp-get").args(["-u", URL, "-q", "kept"]))?;
     if kept != "kept" {
         bail!("the second container has {kept:?}");
     }
-    daemon.does(&["rm", "-f", "-v", "second"])?;
-    daemon.does(&["volume", "rm", "mnesia"]).map(drop)
+    daemon.output(&["rm", "-f", "-v", "second"])?;
+    daemon.output(&["volume", "rm", "mnesia"]).map(drop)
 }
 
-/// Three containers find each other, a message goes through two of them, and nothing confirmed is lost when leaders are killed.
+/// Checks that three containers form a cluster, route between nodes, and lose no confirmed message
+/// when leaders are killed.
 fn form_a_cluster(checkout: &Checkout, daemon: &Daemon, scratch: &Path) -> anyhow::Result<()> {
-    // The compose of Debian 12 does not know that a file may name its project.
+    // Debian 12's docker-compose does not support the top-level `name` key.
     let text = fs::read_to_string(checkout.root().join("docker/compose.cluster.yaml"))?;
     let lines = text.lines().filter(|line| !line.starts_with("name:"));
     let file = scratch.join("compose.yaml");
@@ -119,7 +121,7 @@ fn form_a_cluster(checkout: &Checkout, daemon: &Daemon, scratch: &Path) -> anyho
         let mut compose = process::command("docker-compose");
         compose.env("DOCKER_HOST", daemon.host()).args(["-p", "leveret-cluster", "-f"]).arg(&file);
         compose.arg("--project-directory").arg(checkout.root().join("docker")).args(words);
-        said(&mut compose)
+        capture(&mut compose)
     };
     compose(&["up", "-d", "--no-build"])?;
     let port = |port: u16| format!("amqp://guest:guest@127.0.0.1:{port}/%2f");
@@ -130,6 +132,6 @@ fn form_a_cluster(checkout: &Checkout, daemon: &Daemon, scratch: &Path) -> anyho
     })?;
     deliver(client, "by-two-nodes", [&port(5673), &port(5674)])?;
     let mut tests = suite(checkout, daemon, "failover")?;
-    said(tests.env("DOCKER_HOST", daemon.host()).env("PYTEST_ADDOPTS", "containers.py"))?;
+    capture(tests.env("DOCKER_HOST", daemon.host()).env("PYTEST_ADDOPTS", "containers.py"))?;
     compose(&["down", "-v"]).map(drop)
 }

@@ -1,16 +1,16 @@
-//! The Debian package on a Debian with systemd: installed by dpkg, run by its service with all that the service forbids
-//! it, used by a client from outside, and purged without a trace.
+//! Tests the Debian package under systemd: installation with dpkg, the sandboxed service, an
+//! external client, and a purge that leaves no files.
 
 use std::path::Path;
 
 use anyhow::bail;
 
 use super::daemon::Daemon;
-use super::{deliver, eventually, said};
+use super::{capture, deliver, eventually};
 use crate::checkout::Checkout;
 use crate::{package, process};
 
-/// What must be in it, and how: the beginning of a line of `dpkg-deb --contents`, and its end.
+/// Required files, as the prefix and suffix of a line of `dpkg-deb --contents`.
 const CONTENTS: [(&str, &str); 5] = [
     ("-rwxr-xr-x root/root", "./usr/bin/leveret"),
     ("-rw-r--r-- root/root", "./usr/lib/systemd/system/leveret.service"),
@@ -19,7 +19,7 @@ const CONTENTS: [(&str, &str); 5] = [
     ("-rw-r--r-- root/root", "./usr/share/doc/leveret/copyright"),
 ];
 
-/// What systemd needs to run in a container.
+/// Docker options that systemd needs to run in a container.
 const WITH_SYSTEMD: [&str; 15] = [
     "--cap-add",
     "SYS_ADMIN",
@@ -38,17 +38,18 @@ const WITH_SYSTEMD: [&str; 15] = [
     "container=docker",
 ];
 
-/// Succeeds once systemd has started what it should. A machine is "degraded" when any unit failed, as some do in containers.
+/// Succeeds once systemd has booted. "degraded" means that a unit failed, which is usual in
+/// containers.
 const STARTED: &str = "systemctl is-system-running | grep -qxE 'running|degraded'";
 
-/// Says as well why the package cannot be tried here.
+/// Tests the package. The inner error says why the test cannot run on this machine.
 pub(super) fn check(
     checkout: &Checkout,
     daemon: &Daemon,
     scratch: &Path,
 ) -> anyhow::Result<anyhow::Result<()>> {
     let package = package::make(checkout, scratch, &checkout.dev_program("leveret"))?;
-    let contents = said(process::command("dpkg-deb").arg("--contents").arg(&package))?;
+    let contents = capture(process::command("dpkg-deb").arg("--contents").arg(&package))?;
     for (begin, end) in CONTENTS {
         if !contents.lines().any(|line| line.starts_with(begin) && line.ends_with(end)) {
             bail!("{end} is not in the package as `{begin}`:\n{contents}");
@@ -56,13 +57,13 @@ pub(super) fn check(
     }
     let mut run = daemon.docker(&["run", "-d", "--name", "machine", "-p", "5672:5672"]);
     run.args(WITH_SYSTEMD).arg("--volume").arg(format!("{}:/leveret.deb:ro", package.display()));
-    said(run.args(["debian", "/sbin/init"]))?;
-    let inside = |words: &[&str]| daemon.does(&[&["exec", "machine"], words].concat());
+    capture(run.args(["debian", "/sbin/init"]))?;
+    let inside = |words: &[&str]| daemon.output(&[&["exec", "machine"], words].concat());
     if let Err(why) = eventually("systemd", || inside(&["sh", "-c", STARTED])) {
-        daemon.does(&["rm", "--force", "machine"])?;
+        daemon.output(&["rm", "--force", "machine"])?;
         return Ok(Err(why));
     }
-    // It fails if a library that the binary needs is not among its dependencies, or if the broker does not get ready.
+    // Fails if the package lacks a library dependency or the broker does not become ready.
     inside(&["dpkg", "--install", "/leveret.deb"])?;
     use_service(daemon, &inside)?;
     inside(&["dpkg", "--purge", "leveret"])?;
@@ -71,7 +72,7 @@ pub(super) fn check(
             bail!("{left} is still there after a purge");
         }
     }
-    daemon.does(&["rm", "--force", "machine"])?;
+    daemon.output(&["rm", "--force", "machine"])?;
     Ok(Ok(()))
 }
 
@@ -81,7 +82,7 @@ fn use_service(
 ) -> anyhow::Result<()> {
     inside(&["systemctl", "is-active", "leveret"])?;
     inside(&["systemd-analyze", "verify", "--man=no", "leveret.service"])?;
-    // guest may come from the same machine only, so a client from outside needs a user of its own.
+    // `guest` is restricted to loopback, so an external client needs its own user.
     inside(&["leveret", "ctl", "add_user", "anna", "secret"])?;
     inside(&["leveret", "ctl", "set_permissions", "anna", ".*", ".*", ".*"])?;
     let url = "amqp://anna:secret@127.0.0.1:5672/%2f";
@@ -90,7 +91,7 @@ fn use_service(
     inside(&["systemctl", "stop", "leveret"])?;
     let result = inside(&["systemctl", "show", "--property=Result", "leveret"])?;
     if result.trim() != "Result=success" {
-        bail!("the service did not end well: {result}");
+        bail!("the service did not stop cleanly: {result}");
     }
     inside(&["systemctl", "start", "leveret"]).map(drop)
 }

@@ -1,5 +1,6 @@
-//! Lints the Python and JavaScript files of the checkout: ruff on all Python, mypy on Python other than tests, and ESLint on
-//! JavaScript. Files in the exemption list are skipped. The linters' pinned versions and settings are in [`FOLDER`].
+//! Runs ruff on Python, mypy on Python other than tests, and ESLint on JavaScript.
+//!
+//! Files in the exemption list are skipped. Pinned versions and settings are in [`FOLDER`].
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -47,7 +48,7 @@ fn plan<'a>(
     Ok(runs)
 }
 
-/// Whether pytest takes the file for a test or for its configuration.
+/// Whether pytest treats the file as a test or as test configuration.
 fn is_test(path: &str) -> bool {
     let name = Path::new(path).file_name().unwrap_or_default().to_string_lossy();
     name.starts_with("test_") || name.ends_with("_test.py") || name == "conftest.py"

@@ -1,8 +1,8 @@
-//! Paths that the documentation names must exist, so that it does not outlive what it describes.
+//! Checks that the repository paths quoted in docs and Rust comments exist.
 
 use super::Finding;
 
-/// Folders whose name at the start of a quoted word makes it a path of this repository.
+/// Prefixes that mark a quoted word as a path in this repository.
 const FOLDERS: [&str; 9] = [
     ".cargo/",
     ".ci/",
@@ -31,7 +31,7 @@ pub(super) fn check(path: &str, text: &str, exists: impl Fn(&str) -> bool) -> Ve
         if in_block {
             continue;
         }
-        // Every second piece between backticks is quoted.
+        // Every second piece of a split at backticks is quoted text.
         for quoted in line.split('`').skip(1).step_by(2) {
             if let Some(named) = as_path(quoted)
                 && !exists(named)
@@ -43,7 +43,24 @@ pub(super) fn check(path: &str, text: &str, exists: impl Fn(&str) -> bool) -> Ve
     findings
 }
 
-/// The path that a quoted word names, without a line number; none for commands and patterns.
+/// Checks the pages that the comments of a Rust file refer to.
+pub(super) fn check_comments(
+    path: &str,
+    text: &str,
+    exists: impl Fn(&str) -> bool,
+) -> Vec<Finding> {
+    let comments = (1..).zip(text.lines()).filter(|(_, line)| line.trim_start().starts_with("//"));
+    let words = comments.flat_map(|(number, line)| {
+        line.split([' ', '`', '(', ')', '#', ',', ';', ':'])
+            .map(move |word| (number, word.trim_end_matches('.')))
+    });
+    words
+        .filter(|(_, word)| word.starts_with("docs/") && !exists(word))
+        .map(|(number, word)| Finding::new(path, number, format!("`{word}` does not exist")))
+        .collect()
+}
+
+/// Returns the path in a quoted word, without its line number; `None` for commands and patterns.
 fn as_path(quoted: &str) -> Option<&str> {
     let pattern = |c: char| " *<>{}$:|".contains(c);
     let path = match quoted.split_once(':') {
@@ -78,6 +95,13 @@ mod tests {
             check_line("`cargo run crates/x`, `crates/*/src`, `basic/ack`, crates/x").is_empty()
         );
         assert!(check_line("```\n`crates/gone.rs`\n```").is_empty());
+    }
+
+    #[test]
+    fn missing_page_in_a_comment_is_found() {
+        let text = "let a = \"docs/x.md\";\n// See docs/gone.md and `docs/here.md#part`.";
+        let findings = check_comments("a.rs", text, |path| path == "docs/here.md");
+        assert_eq!(findings, [Finding::new("a.rs", 2, "`docs/gone.md` does not exist")]);
     }
 
     #[test]

@@ -1,11 +1,11 @@
-//! Which crate may use which: the one table, with reasons. An arrow that is not here does not
-//! exist; to add one, argue for it in `docs/decisions` and add it here.
+//! The allowed dependencies between crates. A new dependency needs a row here and a decision
+//! record.
 
 use anyhow::Context;
 
 use super::Finding;
 
-/// A package, what it may use of ours, and why it may use no more.
+/// A package, the workspace crates that it may use, and the reason for the restriction.
 struct Layer {
     package: &'static str,
     may_use: &'static [&'static str],
@@ -26,7 +26,7 @@ const SERVER: &str = "leveret-server";
 const STORE: &str = "leveret-store";
 
 const LAYERS: [Layer; 16] = [
-    Layer { package: CODEC, may_use: &[], reason: "bytes and frames know no queue" },
+    Layer { package: CODEC, may_use: &[], reason: "the codec is independent of broker state" },
     Layer { package: STORE, may_use: &[], reason: "the store sees slots and bytes, not AMQP" },
     Layer {
         package: ENGINE,
@@ -62,7 +62,7 @@ const LAYERS: [Layer; 16] = [
     Layer {
         package: NODE,
         may_use: &[FRONTEND, ENGINE, PROTOCOL, CLUSTER, STORE],
-        reason: "a node wires the pure parts; what the wire looks like is the protocol's",
+        reason: "the node combines the pure crates; the wire format belongs to a protocol crate",
     },
     Layer {
         package: MANAGEMENT,
@@ -89,16 +89,16 @@ const LAYERS: [Layer; 16] = [
     Layer {
         package: "leveret-power-loss",
         may_use: &[],
-        reason: "what stands between a process and the system knows files and nothing else",
+        reason: "the preloaded library only intercepts file operations",
     },
     Layer {
         package: "leveret-interop-lapin",
         may_use: &[],
-        reason: "a foreign client's test knows only the wire",
+        reason: "a third-party client's test uses only the wire protocol",
     },
 ];
 
-/// Checks the arrows of one member's manifest.
+/// Checks the workspace dependencies of one member's manifest.
 pub(super) fn check(path: &str, text: &str) -> anyhow::Result<Vec<Finding>> {
     let manifest: toml::Table =
         text.parse().with_context(|| format!("{path} is not a manifest"))?;
@@ -133,14 +133,14 @@ mod tests {
     }
 
     #[test]
-    fn an_arrow_of_the_table_passes() {
+    fn allowed_dependency_passes() {
         let text = "[package]\nname = 'leveret-engine'\n\
             [dependencies]\nleveret-codec.workspace = true\nbytes.workspace = true\n";
         assert!(check_lines(text).is_empty());
     }
 
     #[test]
-    fn another_arrow_is_named_with_the_reason() {
+    fn forbidden_dependency_is_reported_with_its_reason() {
         let text = "[package]\nname = 'leveret-engine'\n\
             [dependencies]\nleveret-store.workspace = true\n";
         let findings = check_lines(text);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_has_no_circle() {
+    fn table_has_no_cycle() {
         for layer in &LAYERS {
             for below in layer.may_use {
                 let below = LAYERS.iter().find(|other| other.package == *below).unwrap();

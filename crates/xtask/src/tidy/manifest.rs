@@ -1,11 +1,11 @@
-//! Dependencies are declared once, in the workspace's manifest, each with the reason it is there.
+//! Checks that each dependency is declared once, in the workspace manifest, with its reason.
 
 use anyhow::Context;
 use toml::{Table, Value};
 
 use super::Finding;
 
-/// Every dependency of a member's manifest, whichever of its tables names it.
+/// Returns the dependencies in all tables of a member's manifest.
 pub(super) fn dependencies(manifest: &Table) -> impl Iterator<Item = (&str, &Value)> {
     let per_target = manifest
         .get("target")
@@ -22,13 +22,13 @@ pub(super) fn dependencies(manifest: &Table) -> impl Iterator<Item = (&str, &Val
         .flat_map(|table| table.iter().map(|(name, value)| (name.as_str(), value)))
 }
 
-/// Whether a manifest below the root is a workspace of its own, as cargo-fuzz needs it: it cannot
-/// take anything from ours, and nothing that ships depends on it.
-pub(super) fn stands_alone(text: &str) -> bool {
+/// Whether a nested manifest is its own workspace, as cargo-fuzz requires. It cannot inherit
+/// dependencies, and no shipped crate depends on it.
+pub(super) fn is_own_workspace(text: &str) -> bool {
     text.lines().any(|line| line == "[workspace]")
 }
 
-/// Members take every dependency from the workspace, so that there is one version of each.
+/// Checks that a member inherits every dependency from the workspace, so that each has one version.
 pub(super) fn check_member(path: &str, text: &str) -> anyhow::Result<Vec<Finding>> {
     let manifest: Table = text.parse().with_context(|| format!("{path} is not a manifest"))?;
     Ok(dependencies(&manifest)
@@ -40,8 +40,8 @@ pub(super) fn check_member(path: &str, text: &str) -> anyhow::Result<Vec<Finding
         .collect())
 }
 
-/// A dependency of the workspace has a comment above it, or stands below one that it extends
-/// (`serde_json` below `serde`). Our own crates are explained where they are members.
+/// Checks that each workspace dependency has a comment, or follows one that it extends
+/// (`serde_json` after `serde`). The workspace's own crates are described in `members`.
 pub(super) fn check_workspace(path: &str, text: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut inside = false;

@@ -1,16 +1,15 @@
-//! Words that must not be in any file: promises to do something later, and traces of the machine
-//! that somebody worked on.
+//! Words that no file may contain: markers of deferred work, and paths of a developer's machine.
 
 use super::Finding;
 
-/// A word, spelt in two halves so that this file does not contain it, and why it is refused.
+/// A forbidden word, split in two so that this file does not contain it, and the reason.
 struct Refused {
     halves: [&'static str; 2],
     why: &'static str,
 }
 
-const LATER: &str = "do it, or say in prose what does not work";
-const MACHINE: &str = "a path of one machine means nothing to others";
+const LATER: &str = "do the work, or document the limitation";
+const MACHINE: &str = "the path exists only on one machine";
 
 const REFUSED: [Refused; 6] = [
     Refused { halves: ["TO", "DO"], why: LATER },
@@ -18,11 +17,11 @@ const REFUSED: [Refused; 6] = [
     Refused { halves: ["/wo", "rk/"], why: MACHINE },
     Refused { halves: ["/ro", "ot/"], why: MACHINE },
     Refused { halves: ["/tmp/", "brief"], why: MACHINE },
-    Refused { halves: ["shar", "ed/"], why: "what lies beside the checkout is not part of it" },
+    Refused { halves: ["shar", "ed/"], why: "the path is outside the repository" },
 ];
 
 pub(super) fn check(path: &str, text: &str) -> Vec<Finding> {
-    // Lock files are generated; the licence is not our text.
+    // Lock files are generated, and the licence text is fixed.
     if path.ends_with(".lock") || path.ends_with("-lock.json") || path == "LICENSE" {
         return Vec::new();
     }
@@ -38,7 +37,7 @@ pub(super) fn check(path: &str, text: &str) -> Vec<Finding> {
     findings
 }
 
-/// Whether `word` is in the line and is not the tail or head of a longer word.
+/// Whether the line contains `word` other than as part of a longer word.
 fn contains_word(line: &str, word: &str) -> bool {
     line.match_indices(word).any(|(start, _)| {
         let part_of_word = |c: char| c.is_alphanumeric() || c == '_';
@@ -73,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_beside_the_checkout_is_not_named() {
+    fn paths_outside_the_repository_are_found() {
         let line = ["../shar", "ed/x"].concat();
         assert_eq!(check_line("docs/a.md", &line), 1);
         assert_eq!(check_line("docs/a.md", "an un\u{73}hared/x path"), 0);

@@ -1,4 +1,4 @@
-//! Runs one row: programs are started for it and ended after it, on ports of their own.
+//! Runs one row on a fresh broker with free ports, and stops every process afterwards.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -10,107 +10,121 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use serde_json::Value;
 
-use super::figures::{Latency, Memory, Rate, Round};
-use super::rows::{Ceiling, Load, Row, SENT, Work};
+use super::report::{Latency, Memory, Rate, Round};
+use super::rows::{Baseline, Load, Row, SENT, Work};
 use crate::broker::{self, Broker};
 use crate::process;
 
-/// What idle connections are given to settle before memory is looked at.
+/// Time for idle connections to be established before memory is read.
 const SETTLE: Duration = Duration::from_secs(4);
 
-/// How long a queue may take to be filled or emptied.
+/// Timeout for filling or draining a queue.
 const DRAIN_LIMIT: &str = "300s";
 
-/// Where and how long runs take place.
-pub(super) struct Stage {
+/// The binary, directory and timing of all runs.
+pub(super) struct Runner {
     pub(super) program: PathBuf,
     pub(super) dir: PathBuf,
     pub(super) duration: Duration,
     pub(super) rest: Duration,
+    /// The AMQP URI of the broker that the `compare` rows are measured against.
+    pub(super) against: Option<String>,
 }
 
-/// A program that ends with the value.
-struct Ending(Child);
+/// A child process that is killed on drop.
+struct KillOnDrop(Child);
 
-impl Drop for Ending {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        // Both fail only when it has already ended.
+        // Both calls fail only if the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// A folder of our own in a folder that somebody named.
-pub(super) fn folder_in(dir: &Path) -> anyhow::Result<PathBuf> {
+/// Creates a private subdirectory in a directory that the user named.
+pub(super) fn private_dir(dir: &Path) -> anyhow::Result<PathBuf> {
     let dir = dir.join(format!("leveret-bench-{}", std::process::id()));
     fs::create_dir_all(&dir).with_context(|| format!("{} cannot be created", dir.display()))?;
     Ok(dir)
 }
 
-impl Stage {
-    /// Runs a row once, and what it stands beside.
-    pub(super) fn play(&self, row: &Row) -> anyhow::Result<Round> {
-        let data = self.dir.join("data");
-        if data.exists() {
-            fs::remove_dir_all(&data)?;
-        }
+impl Runner {
+    /// Runs a row and its baseline once.
+    pub(super) fn run(&self, row: &Row) -> anyhow::Result<Round> {
         if row.is_stored() {
             thread::sleep(self.rest);
         }
-        let broker = Broker::start_program(&self.program, &self.dir)?;
-        let uri = format!("amqp://guest:guest@127.0.0.1:{}/%2f", broker.address().amqp);
-        let figures = self.measure(row, &broker, &uri)?;
+        let broker = self.fresh_broker()?;
+        let uri = broker.address().uri();
+        let report = self.measure(row, &broker, &uri)?;
         drop(broker);
-        fs::remove_dir_all(&data)?;
-        Ok(figures)
+        fs::remove_dir_all(self.data_dir())?;
+        Ok(report)
+    }
+
+    /// Starts a broker with an empty data directory.
+    pub(super) fn fresh_broker(&self) -> anyhow::Result<Broker> {
+        if self.data_dir().exists() {
+            fs::remove_dir_all(self.data_dir())?;
+        }
+        Broker::start_program(&self.program, &self.dir)
+    }
+
+    /// Returns the data directory of the brokers that this runner starts.
+    pub(super) fn data_dir(&self) -> PathBuf {
+        self.dir.join("data")
     }
 
     fn measure(&self, row: &Row, broker: &Broker, uri: &str) -> anyhow::Result<Round> {
         Ok(match &row.work {
-            Work::Rate { load, per_second, ceiling } => {
-                let (beside, field) = self.beside(row, load, per_second, ceiling, uri)?;
+            Work::Rate { load, per_second, baseline } => {
+                let (reference, field) = self.reference(row, load, per_second, baseline, uri)?;
                 let run = self.timed(load, uri)?;
                 Round::Rate(Rate {
                     broker: number(&run, &[per_second])?,
-                    ceiling: number(&beside, &[field])?,
+                    baseline: number(&reference, &[field])?,
                 })
             }
-            Work::Latency { load, field, ceiling } => {
-                let (beside, at) = self.beside(row, load, field, ceiling, uri)?;
+            Work::Latency { load, field, baseline } => {
+                let (reference, at) = self.reference(row, load, field, baseline, uri)?;
                 let run = self.timed(load, uri)?;
                 Round::Latency(Latency {
                     p50: number(&run, &[field, "p50"])?,
                     p99: number(&run, &[field, "p99"])?,
-                    ceiling_p50: number(&beside, &[at, "p50"])?,
-                    ceiling_p99: number(&beside, &[at, "p99"])?,
+                    baseline_p50: number(&reference, &[at, "p50"])?,
+                    baseline_p99: number(&reference, &[at, "p99"])?,
                 })
             }
-            Work::Drain { fill, ceiling, messages } => {
-                let beside = self.drain(ceiling, *messages, uri)?;
+            Work::Drain { fill, baseline, messages } => {
+                let reference = self.drain(baseline, *messages, uri)?;
                 thread::sleep(self.rest);
-                Round::Rate(Rate { broker: self.drain(fill, *messages, uri)?, ceiling: beside })
+                Round::Rate(Rate { broker: self.drain(fill, *messages, uri)?, baseline: reference })
             }
             Work::Idle { connections } => self.idle(*connections, broker, uri)?,
         })
     }
 
-    /// Runs what a row stands beside: its figures, and where in them the one is that counts.
-    fn beside<'a>(
+    /// Runs a row's baseline. Returns its JSON report and the field to compare with.
+    fn reference<'a>(
         &self,
         row: &Row,
         load: Load,
         field: &'a str,
-        ceiling: &Ceiling,
+        baseline: &Baseline,
         uri: &str,
     ) -> anyhow::Result<(Value, &'a str)> {
-        let figures = match ceiling {
-            Ceiling::Relay => {
+        let report = match baseline {
+            Baseline::Relay => {
                 let [address, ..] = broker::free_ports()?;
                 let _relay = self.relay(address)?;
                 self.timed(load, &format!("amqp://guest:guest@{address}/%2f"))?
             }
-            Ceiling::Broker(load) => self.timed(load, uri)?,
-            Ceiling::RawLog(load) => {
+            Baseline::Broker(load) => self.timed(load, uri)?,
+            Baseline::OtherBroker => {
+                self.timed(load, self.against.as_deref().context("this row needs --against")?)?
+            }
+            Baseline::RawLog(load) => {
                 let (dir, load) =
                     (self.dir.display().to_string(), load.split(' ').collect::<Vec<_>>());
                 self.perf(&load, &["--raw-log", &dir, "--duration", &self.seconds()])?
@@ -119,15 +133,15 @@ impl Stage {
         if row.is_stored() {
             thread::sleep(self.rest);
         }
-        let at = match (ceiling, &row.work) {
-            (Ceiling::RawLog(_), Work::Latency { .. }) => "sync_us",
-            (Ceiling::RawLog(_), _) => "messages_per_second",
+        let at = match (baseline, &row.work) {
+            (Baseline::RawLog(_), Work::Latency { .. }) => "sync_us",
+            (Baseline::RawLog(_), _) => "messages_per_second",
             _ => field,
         };
-        Ok((figures, at))
+        Ok((report, at))
     }
 
-    fn relay(&self, address: SocketAddr) -> anyhow::Result<Ending> {
+    fn relay(&self, address: SocketAddr) -> anyhow::Result<KillOnDrop> {
         let child = process::command(&self.program)
             .args(["perf", "--null-relay", &address.to_string()])
             .stdin(Stdio::null())
@@ -135,7 +149,7 @@ impl Stage {
             .stderr(Stdio::null())
             .spawn()
             .context("cannot start the null relay")?;
-        let relay = Ending(child);
+        let relay = KillOnDrop(child);
         broker::wait_until_accepting(address, || Ok(()))?;
         Ok(relay)
     }
@@ -149,7 +163,7 @@ impl Stage {
         self.perf(&args, &["--uri", uri, "--duration", &self.seconds()])
     }
 
-    /// Fills a queue and empties it: messages per second of the second.
+    /// Fills a queue, then drains it. Returns the drain rate in messages per second.
     fn drain(&self, load: Load, messages: u64, uri: &str) -> anyhow::Result<f64> {
         let (n, queue) = (messages.to_string(), "leveret-bench-drain");
         let load: Vec<&str> = load.split(' ').collect();
@@ -159,7 +173,7 @@ impl Stage {
         thread::sleep(self.rest);
         let drained = self.perf(&[&load[..], &["--producers", "0"]].concat(), &both)?;
         if number(&drained, &["received"])? < messages as f64 {
-            bail!("of {messages} messages not all came back: {drained}");
+            bail!("fewer than {messages} messages were drained: {drained}");
         }
         number(&drained, &["received_per_second"])
     }
@@ -173,20 +187,15 @@ impl Stage {
             .stderr(Stdio::null())
             .spawn()
             .context("cannot start leveret perf")?;
-        let load = Ending(child);
+        let load = KillOnDrop(child);
         thread::sleep(SETTLE);
-        let status = fs::read_to_string(format!("/proc/{}/status", broker.id()))
-            .context("how much memory the broker takes is only known on Linux")?;
+        let (resident, file_backed) = (broker.memory("VmRSS")?, broker.memory("RssFile")?);
         drop(load);
-        let kib = |key: &str| -> Option<f64> {
-            let rest = status.lines().find_map(|line| line.strip_prefix(key))?;
-            rest.trim_start_matches(':').trim_end_matches("kB").trim().parse().ok()
-        };
-        let bytes = |key: &str| kib(key).map(|kib| kib * 1024.0).context("no memory in /proc");
-        Ok(Round::Memory(Memory { resident: bytes("VmRSS")?, of_files: bytes("RssFile")? }))
+        Ok(Round::Memory(Memory { resident, file_backed }))
     }
 
-    fn perf(&self, load: &[&str], more: &[&str]) -> anyhow::Result<Value> {
+    /// Runs `leveret perf` and returns its JSON report.
+    pub(super) fn perf(&self, load: &[&str], more: &[&str]) -> anyhow::Result<Value> {
         let output = process::command(&self.program)
             .arg("perf")
             .args(load)
@@ -203,7 +212,8 @@ impl Stage {
     }
 }
 
-fn number(figures: &Value, path: &[&str]) -> anyhow::Result<f64> {
-    let found = path.iter().try_fold(figures, |value, key| value.get(key));
-    found.and_then(Value::as_f64).with_context(|| format!("no {} in {figures}", path.join(".")))
+/// Returns the number at `path` in a JSON report.
+pub(super) fn number(report: &Value, path: &[&str]) -> anyhow::Result<f64> {
+    let found = path.iter().try_fold(report, |value, key| value.get(key));
+    found.and_then(Value::as_f64).with_context(|| format!("no {} in {report}", path.join(".")))
 }

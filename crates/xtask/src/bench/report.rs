@@ -1,10 +1,10 @@
-//! What came of the runs, and how a person reads it.
+//! Benchmark results and their Markdown table.
 
 use std::fmt::{self, Display, Write as _};
 
 use super::rows::Row;
 
-/// What one round of a row came to.
+/// The result of one round of a row.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Round {
     Rate(Rate),
@@ -12,27 +12,27 @@ pub(super) enum Round {
     Memory(Memory),
 }
 
-/// Messages per second, and those of what it stands beside.
+/// Messages per second of the broker and of the baseline.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rate {
     pub(super) broker: f64,
-    pub(super) ceiling: f64,
+    pub(super) baseline: f64,
 }
 
-/// Microseconds.
+/// Latency percentiles in microseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Latency {
     pub(super) p50: f64,
     pub(super) p99: f64,
-    pub(super) ceiling_p50: f64,
-    pub(super) ceiling_p99: f64,
+    pub(super) baseline_p50: f64,
+    pub(super) baseline_p99: f64,
 }
 
-/// Bytes that are resident, and those of them that are pages of files: the program.
+/// Resident memory in bytes, and the part of it that is mapped from files (the binary).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Memory {
     pub(super) resident: f64,
-    pub(super) of_files: f64,
+    pub(super) file_backed: f64,
 }
 
 impl Round {
@@ -52,24 +52,24 @@ impl Round {
 impl Display for Round {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Rate(Rate { broker, ceiling }) => {
-                write!(f, "{broker:.0}/s beside {ceiling:.0}/s: {:.2}", broker / ceiling)
+            Self::Rate(Rate { broker, baseline }) => {
+                write!(f, "{broker:.0}/s, baseline {baseline:.0}/s: {:.2}", broker / baseline)
             }
-            Self::Latency(Latency { p50, p99, ceiling_p50, ceiling_p99 }) => write!(
+            Self::Latency(Latency { p50, p99, baseline_p50, baseline_p99 }) => write!(
                 f,
-                "p50 {p50:.0} µs beside {ceiling_p50:.0} µs, p99 {p99:.0} µs beside {ceiling_p99:.0} µs"
+                "p50 {p50:.0} µs (baseline {baseline_p50:.0}), p99 {p99:.0} µs (baseline {baseline_p99:.0})"
             ),
-            Self::Memory(Memory { resident, of_files }) => write!(
+            Self::Memory(Memory { resident, file_backed }) => write!(
                 f,
-                "{:.1} MB resident, {:.1} MB of them the program's pages",
+                "{:.1} MB resident, {:.1} MB of it file-backed",
                 resident / 1e6,
-                of_files / 1e6
+                file_backed / 1e6
             ),
         }
     }
 }
 
-/// The median and the extremes.
+/// Sorted samples, displayed as median and range.
 struct Spread(Vec<f64>);
 
 impl Spread {
@@ -93,31 +93,31 @@ impl Display for Spread {
     }
 }
 
-/// A table in Markdown: medians, with the extremes in brackets.
+/// Formats the results as a Markdown table of medians, with ranges in brackets.
 pub(super) fn table(measured: &[(&Row, Vec<Round>)]) -> String {
     let mut out =
-        String::from("| work | of what it stands beside | itself | wanted |\n|---|---|---|---|\n");
+        String::from("| workload | result | baseline | ratio to baseline |\n|---|---|---|---|\n");
     for (row, rounds) in measured {
-        let (share, itself) = columns(rounds);
+        let (ratio, absolute) = columns(rounds);
         // Writing to a String cannot fail.
-        let _ = writeln!(out, "| {} | {share} | {itself} | {} |", row.name, row.wanted);
+        let _ = writeln!(out, "| {} | {absolute} | {} | {ratio} |", row.name, row.baseline);
     }
     out
 }
 
-/// What a row stands beside, and what it is itself. The rounds of a row are of one kind.
+/// Returns the relative and the absolute result of a row. All its rounds are of one kind.
 fn columns(rounds: &[Round]) -> (String, String) {
-    let median = |figures: Vec<f64>| Spread::of(figures).median();
+    let median = |samples: Vec<f64>| Spread::of(samples).median();
     let rates: Vec<_> = rounds.iter().filter_map(Round::rate).collect();
     if !rates.is_empty() {
-        let share = Spread::of(rates.iter().map(|rate| rate.broker / rate.ceiling).collect());
-        let itself = median(rates.iter().map(|rate| rate.broker).collect());
-        return (share.to_string(), format!("{itself:.0}/s"));
+        let ratio = Spread::of(rates.iter().map(|rate| rate.broker / rate.baseline).collect());
+        let absolute = median(rates.iter().map(|rate| rate.broker).collect());
+        return (ratio.to_string(), format!("{absolute:.0}/s"));
     }
     let latencies: Vec<_> = rounds.iter().filter_map(Round::latency).collect();
     if !latencies.is_empty() {
-        let times50 = Spread::of(latencies.iter().map(|of| of.p50 / of.ceiling_p50).collect());
-        let times99 = Spread::of(latencies.iter().map(|of| of.p99 / of.ceiling_p99).collect());
+        let times50 = Spread::of(latencies.iter().map(|of| of.p50 / of.baseline_p50).collect());
+        let times99 = Spread::of(latencies.iter().map(|of| of.p99 / of.baseline_p99).collect());
         let p50 = median(latencies.iter().map(|of| of.p50).collect());
         let p99 = median(latencies.iter().map(|of| of.p99).collect());
         return (format!("p50 {times50}, p99 {times99}"), format!("{p50:.0} µs, {p99:.0} µs"));
@@ -125,9 +125,9 @@ fn columns(rounds: &[Round]) -> (String, String) {
     let memory: Vec<_> = rounds.iter().filter_map(Round::memory).collect();
     if !memory.is_empty() {
         let resident = median(memory.iter().map(|of| of.resident / 1e6).collect());
-        let files = median(memory.iter().map(|of| of.of_files / 1e6).collect());
-        let itself = format!("{resident:.1} MB, {files:.1} of them the program's");
-        return (String::from("-"), itself);
+        let files = median(memory.iter().map(|of| of.file_backed / 1e6).collect());
+        let absolute = format!("{resident:.1} MB, {files:.1} MB of it file-backed");
+        return (String::from("-"), absolute);
     }
     (String::new(), String::new())
 }
@@ -137,9 +137,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_stands_before_the_extremes() {
+    fn ratio_shows_median_then_range() {
         let rounds: Vec<_> =
-            [3.0, 1.0, 2.0, 8.0].map(|broker| Round::Rate(Rate { broker, ceiling: 4.0 })).into();
+            [3.0, 1.0, 2.0, 8.0].map(|broker| Round::Rate(Rate { broker, baseline: 4.0 })).into();
         assert_eq!(columns(&rounds).0, "0.62 (0.25 to 2.00)");
     }
 }
