@@ -1,15 +1,15 @@
-# leveret as an image that takes the place of RabbitMQ's: its variables, ports, files and commands.
+# A drop-in replacement for RabbitMQ's image, with the same variables, ports, paths and commands.
 #
 #   docker build -f docker/Dockerfile -t leveret .
 #
-# BUILD_IMAGE compiles, BASE_IMAGE is what runs; another Debian does as well, or one that has libstdc++ and glibc.
-# BINARY names an image that has the program at /leveret, and nothing is compiled.
+# BUILD_IMAGE compiles the binary. BASE_IMAGE runs it and needs glibc and libstdc++.
+# BINARY names an image with a prebuilt binary at /leveret, which skips compilation.
 ARG BUILD_IMAGE=rust:1.95-bookworm
 ARG BASE_IMAGE=debian:bookworm-slim
 ARG BINARY=build
 
 FROM ${BUILD_IMAGE} AS build
-# The bindings to RocksDB are made from its headers.
+# bindgen needs libclang to generate the RocksDB bindings.
 RUN apt-get update \
  && apt-get install -y --no-install-recommends g++ libclang-dev \
  && rm -rf /var/lib/apt/lists/*
@@ -34,18 +34,18 @@ COPY docker/rabbitmqctl /usr/local/bin/rabbitmq-streams
 COPY docker/rabbitmqctl /usr/local/bin/rabbitmq-upgrade
 COPY docker/rabbitmq.conf /etc/rabbitmq/rabbitmq.conf
 COPY docker/conf.d /etc/rabbitmq/conf.d
-# Where RabbitMQ's image has them. Data goes to /var/lib/rabbitmq/mnesia/leveret, so a mount on either parent keeps it. The
+# RabbitMQ's paths. Data goes to /var/lib/rabbitmq/mnesia/leveret, so a mount on either parent keeps it. The
 # program chooses the directory, not the entrypoint, because `docker exec` and the health check bypass the entrypoint.
 ENV LEVERET_CONTAINER_VOLUME=/var/lib/rabbitmq \
     RABBITMQ_CONFIG_FILE=/etc/rabbitmq/rabbitmq.conf \
     RABBITMQ_CONFIG_FILES=/etc/rabbitmq/conf.d
 VOLUME /var/lib/rabbitmq
-# AMQP with and without TLS, management, metrics, other nodes.
+# AMQP with and without TLS, management, metrics, cluster peers.
 EXPOSE 5671 5672 15671 15672 15691 15692 25672
 USER rabbitmq
-# Over the socket in the data directory, which takes no password and no port.
+# Uses the control socket in the data directory, which needs no password or port.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 CMD ["leveret", "ctl", "--quiet", "ping"]
-# Clients are told to go, and what they sent is handled; that takes five seconds at most.
+# A clean shutdown closes client connections and stores their messages within five seconds.
 STOPSIGNAL SIGTERM
 # `docker run IMAGE rabbitmq-server` works as with RabbitMQ's image, `docker run IMAGE config check` as with leveret.
 ENTRYPOINT ["docker-entrypoint.sh"]

@@ -1,6 +1,6 @@
-# Three brokers that form a cluster by themselves: `docker compose -f docker/compose.cluster.yaml up --build`, then
+# A three-node cluster: `docker compose -f docker/compose.cluster.yaml up --build`, then
 # http://localhost:15672 for all of them. Any of the three may be killed: `docker kill leveret-cluster-n2-1`.
-# Everything listens on this machine only; between the nodes there is a network of their own.
+# Ports are published on localhost only, and the nodes share a private network.
 name: leveret-cluster
 
 x-node: &node
@@ -14,7 +14,7 @@ x-node: &node
     LEVERET_CLUSTER_NAME: leveret-cluster
     LEVERET_CLUSTER_LISTEN: 0.0.0.0:25672
     LEVERET_CLUSTER_SEEDS: n1:25672,n2:25672,n3:25672
-    # What all nodes know and nobody else. Give it one of your own before anybody else can reach the network.
+    # The cluster's shared secret. Change it before untrusted machines can reach the network.
     LEVERET_CLUSTER_SECRET: ${LEVERET_CLUSTER_SECRET:-change this secret}
   stop_grace_period: 15s
   restart: unless-stopped

@@ -1,5 +1,5 @@
 #!/bin/sh
-# What a container runs: RabbitMQ's commands, shells and paths as they are, anything else as a command of leveret.
+# Runs RabbitMQ's commands, shells and paths unchanged, and anything else as a leveret subcommand.
 case "${1:-}" in
     leveret | rabbitmq* | bash | sh | */*) exec "$@" ;;
     *) exec leveret "$@" ;;

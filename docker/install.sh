@@ -1,6 +1,6 @@
 #!/bin/sh
-# What the image needs besides the binary: the user of RabbitMQ's image, with its number, and the directories.
-# Runs as root while the image is built; ROOT is for trying it elsewhere.
+# Creates the user of RabbitMQ's image, with the same uid, and the directories.
+# Runs as root while the image is built; tests set ROOT to run it elsewhere.
 set -eu
 ROOT=${ROOT:-}
 id=999
@@ -15,5 +15,5 @@ for directory in /var/lib/rabbitmq /var/lib/rabbitmq/mnesia /etc/rabbitmq /etc/r
     mkdir -p "$ROOT$directory"
     chown "$id:$id" "$ROOT$directory"
 done
-# Nobody else reads the messages.
+# Only the broker's user may read the messages.
 chmod 700 "$ROOT/var/lib/rabbitmq/mnesia"

@@ -7,5 +7,5 @@ scrape_configs:
     static_configs:
       - targets: ["leveret:15692"]
         labels:
-          # RabbitMQ's dashboards choose by it.
+          # RabbitMQ's dashboards filter by this label.
           namespace: local
