@@ -312,7 +312,7 @@ const EMFILE: i32 = 24;
 fn start_ok(uri: &Uri, name: &str) -> AMQPClass {
     let mut properties = FieldTable::default();
     let text = |value: &str| AMQPValue::LongString(value.into());
-    properties.insert("product".into(), text("leveret perf"));
+    properties.insert("product".into(), text("leveret"));
     properties.insert("version".into(), text(env!("CARGO_PKG_VERSION")));
     properties.insert("platform".into(), text("Rust"));
     properties.insert("connection_name".into(), text(name));

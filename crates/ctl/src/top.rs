@@ -30,7 +30,7 @@ pub struct TopArgs {
     #[arg(short = 'p', long, value_name = "VHOST")]
     vhost: Option<String>,
     /// Refresh interval in seconds, from 0.2 to 3600.
-    #[arg(long, value_name = "SECONDS", default_value_t = 2.0)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 2.0, value_parser = parse_interval)]
     interval: f64,
     /// The sort order at startup.
     #[arg(long, value_enum, default_value = "messages")]
@@ -61,6 +61,11 @@ pub fn run(mut args: TopArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
         Snapshot::fetch(args, (args.list, args.sort), 1).await?;
         watch(args).await
     })
+}
+
+/// Rejects NaN, which `clamp` would pass on to a panicking `Duration` constructor.
+fn parse_interval(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|seconds: &f64| !seconds.is_nan()).ok_or("not a number of seconds")
 }
 
 async fn watch(args: &TopArgs) -> anyhow::Result<ExitCode> {
@@ -198,5 +203,11 @@ mod tests {
             assert!(text.contains(part), "{part} is not in\n{text}");
         }
         assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
+    }
+
+    #[test]
+    fn interval_must_be_a_number() {
+        assert_eq!(parse_interval("0.5"), Ok(0.5));
+        assert!(parse_interval("nan").is_err());
     }
 }
