@@ -1,7 +1,7 @@
 //! The names and paths of release 0.1.0 that have changed since. Do not use them in new code.
 //!
-//! Structs, type aliases, constants and methods get a deprecated alias. Enums, traits, tuple structs
-//! and moved items are re-exported, because a type alias cannot be glob-imported or called.
+//! Structs, type aliases, constants and methods get a deprecated alias. Enums, traits, tuple
+//! structs and moved items are re-exported, because a type alias cannot be glob-imported or called.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -210,9 +210,6 @@ pub(crate) mod replication {
             pub type Transient = TransientUpdate;
         }
     }
-
-    // Unreleased
-    pub use crate::metadata::FeatureLevel;
 }
 
 impl RaftConsensus {

@@ -692,29 +692,3 @@ impl RedriveView {
         Self::new(id, wanted, started)
     }
 }
-
-// Unreleased
-
-impl Queue {
-    #[deprecated(note = "renamed to `forget_commit_records`")]
-    pub fn forget_records(&mut self) {
-        self.forget_commit_records()
-    }
-
-    #[deprecated(note = "renamed to `flush_dead_letters`")]
-    pub fn flush_letters(&self, fx: &mut Effects) -> u64 {
-        self.flush_dead_letters(fx)
-    }
-}
-
-impl Topology {
-    #[deprecated(note = "renamed to `mark_queue_deleting`")]
-    pub fn doom_queue(&mut self, queue: QueueId, deletion: Command) -> bool {
-        self.mark_queue_deleting(queue, deletion)
-    }
-
-    #[deprecated(note = "renamed to `unmark_deleting_queues`")]
-    pub fn spare_queues(&mut self, is_void: impl Fn(QueueId, &Command) -> bool) -> Vec<QueueId> {
-        self.unmark_deleting_queues(is_void)
-    }
-}

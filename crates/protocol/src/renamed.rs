@@ -32,6 +32,3 @@ pub(crate) mod limits {
 pub(crate) mod testing {
     pub use leveret_frontend::testing::{Deliveries, FakeNode};
 }
-
-// Unreleased
-pub use leveret_frontend::Screening;
