@@ -50,7 +50,7 @@ fn rabbitmq_conf_and_image_variables_configure_the_broker() {
     assert_eq!(String::from_utf8_lossy(&output.stdout), "anna\t.*\t.*\t^only\n");
     assert!(!ctl_as("file:guest", &broker, &["list_vhosts"]).status.success());
     assert!(ctl(&folder, &["status"]).contains("Cluster name: hares"));
-    assert!(broker.log().contains("mean nothing here: mqtt.vhost"), "{}", broker.log());
+    assert!(broker.log().contains("have no effect in leveret: mqtt.vhost"), "{}", broker.log());
 }
 
 #[test]

@@ -143,8 +143,8 @@ fn entrypoint_runs_leveret_and_rabbitmq_commands() {
     let plugins =
         ["rabbitmq-plugins", "enable", "--offline", "rabbitmq_management", "rabbitmq_mqtt"];
     let plugins = entrypoint(&plugins);
-    assert!(plugins.contains("rabbitmq_management: in the box"), "{plugins}");
-    assert!(plugins.contains("rabbitmq_mqtt: leveret does not have it"), "{plugins}");
+    assert!(plugins.contains("rabbitmq_management: built in"), "{plugins}");
+    assert!(plugins.contains("rabbitmq_mqtt: not supported by leveret"), "{plugins}");
     assert_eq!(entrypoint(&["sh", "-c", "echo shell"]), "shell\n");
 }
 
@@ -187,7 +187,7 @@ fn image_configuration_allows_remote_guest_and_passes_the_health_check() {
     eventually("the banner", TIMEOUT, || {
         broker.log().contains("may log in from everywhere").then_some(())
     });
-    assert!(!broker.log().contains("mean nothing"), "{}", broker.log());
+    assert!(!broker.log().contains("have no effect"), "{}", broker.log());
     // Runs the HEALTHCHECK and the commands that scripts use in RabbitMQ's image.
     let check: Vec<String> = serde_json::from_str(
         read("Dockerfile").split("CMD ").nth(1).unwrap().lines().next().unwrap(),

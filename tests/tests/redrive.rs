@@ -94,12 +94,12 @@ fn dead_letters_return_to_their_source_queue_with_original_routing() {
     fixture.dead_letter("amq.default", "mails", "mails", 2);
     let data = fixture.folder.data();
     let dry = ctl(&data, &["redrive", "dead", "--dry-run"]);
-    assert!(dry.contains("302 of 302 looked at, 302 would be moved"), "{dry}");
+    assert!(dry.contains("302 of 302 examined, 302 would be moved"), "{dry}");
     assert_eq!(fixture.ready("dead"), 302);
     let done = ctl(&data, &["redrive", "dead", "--died-in", "jobs", "--reason", "rejected"]);
     assert!(
         done.starts_with(
-            "done: 302 of 302 looked at, 300 moved, 2 do not fit, 0 failed\n  to jobs: 300\n"
+            "done: 302 of 302 examined, 300 moved, 2 skipped, 0 failed\n  to jobs: 300\n"
         ),
         "{done}"
     );
@@ -114,7 +114,7 @@ fn dead_letters_return_to_their_source_queue_with_original_routing() {
     assert_eq!(numbers, expected, "the order must be preserved");
     // No message is that old.
     let old = ctl(&data, &["redrive", "dead", "--older-than", "3600"]);
-    assert!(old.contains("0 moved, 2 do not fit"), "{old}");
+    assert!(old.contains("0 moved, 2 skipped"), "{old}");
     let rest = ctl(&data, &["redrive", "dead", "--rate", "1000"]);
     assert!(rest.contains("to mails: 2"), "{rest}");
     assert_eq!(fixture.ready("dead"), 0);
@@ -130,16 +130,16 @@ fn unmovable_messages_stay_in_place_and_are_reported() {
     let output = run(&fixture.folder.data(), &["redrive", "dead"]);
     assert!(!output.status.success());
     let stdout = String::from_utf8(output.stdout).unwrap();
-    assert!(stdout.contains("0 moved, 0 do not fit, 3 failed"), "{stdout}");
-    assert!(stdout.contains("message 1 (dead-0): it is no dead letter"), "{stdout}");
+    assert!(stdout.contains("0 moved, 0 skipped, 3 failed"), "{stdout}");
+    assert!(stdout.contains("message 1 (dead-0): not a dead letter"), "{stdout}");
     assert!(stdout.contains("message 2 (job.a-0): no queue 'jobs' in vhost '/'"), "{stdout}");
     assert_eq!(fixture.ready("dead"), 3);
     // A full target queue rejects messages.
     fixture.declare("jobs", json!({"x-max-length": 1, "x-overflow": "reject-publish"}));
     let output = run(&fixture.folder.data(), &["redrive", "dead"]);
     let stdout = String::from_utf8(output.stdout).unwrap();
-    assert!(stdout.contains("1 moved, 0 do not fit, 2 failed"), "{stdout}");
-    assert!(stdout.contains("queue 'jobs' refuses messages: it is full"), "{stdout}");
+    assert!(stdout.contains("1 moved, 0 skipped, 2 failed"), "{stdout}");
+    assert!(stdout.contains("queue 'jobs' is full and rejects publishes"), "{stdout}");
     assert_eq!((fixture.ready("dead"), fixture.ready("jobs")), (2, 1));
 }
 

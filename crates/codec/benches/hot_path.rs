@@ -2,7 +2,7 @@
 //! basic.publish with a cursor and with nom.
 //!
 //! Run `cargo bench -p leveret-codec`. Each line is the best of several rounds, which approximates
-//! the cost on an idle CPU. Results: `docs/decisions/002-codec-hot-path.md`.
+//! the cost on an idle CPU. Results: `docs/internals/decisions/002-codec-hot-path.md`.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]

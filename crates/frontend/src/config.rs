@@ -4,7 +4,7 @@ use leveret_engine::auth::{Credentials, LoginProtocol, LoginRequest, User};
 use std::sync::Arc;
 
 /// The RabbitMQ version that is advertised by default; see
-/// `docs/decisions/003-advertised-version.md`.
+/// `docs/internals/decisions/003-advertised-version.md`.
 pub const PRODUCT_VERSION: &str = "3.13.7";
 
 /// Settings shared by all connections of a listener.

@@ -1,4 +1,5 @@
-//! `cargo xtask lint`: ruff, mypy and ESLint over the scripts, then clippy over every target of the workspace.
+//! `cargo xtask lint`: ruff, mypy and ESLint over the scripts, then clippy over every target of the
+//! workspace.
 
 mod scripts;
 

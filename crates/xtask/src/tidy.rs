@@ -17,7 +17,7 @@ use anyhow::{Context, bail};
 
 use crate::checkout::Checkout;
 
-/// Directories that hold build output or downloaded packages.
+/// Names of version control data, build output and downloaded packages.
 const IGNORED: [&str; 6] = [".git", ".venv", "__pycache__", "data", "node_modules", "target"];
 
 /// One rule violation, with its file and, if it has one, its line.
@@ -92,10 +92,11 @@ pub(crate) fn list_files(
     for entry in entries {
         let entry = entry?;
         let path: PathBuf = entry.path();
+        if IGNORED.iter().any(|name| entry.file_name() == *name) {
+            continue;
+        }
         if entry.file_type()?.is_dir() {
-            if !IGNORED.iter().any(|name| entry.file_name() == *name) {
-                list_files(root, &path, paths)?;
-            }
+            list_files(root, &path, paths)?;
         } else if let Ok(path) = path.strip_prefix(root) {
             paths.push(path.to_string_lossy().into_owned());
         }

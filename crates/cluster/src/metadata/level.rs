@@ -1,6 +1,6 @@
 //! The cluster feature level: which formats and apply rules the members of a cluster may use.
 //!
-//! `docs/upgrading.md` describes the levels and the rules for changing a format.
+//! `docs/operating/upgrading.md` describes the levels and the rules for changing a format.
 
 use std::fmt;
 

@@ -1,8 +1,10 @@
-//! The binary of the last release, built from the git history once and cached in the target directory.
+//! The binary of the last release, built from the git history once and cached in the target
+//! directory.
 //!
-//! It must not be built in the current target directory: cargo gives the workspace's crates the same artifact names in both
-//! source trees, and could then take the release's for current ones. The build gets a directory of its own, which starts with
-//! copies of the compiled third-party dependencies. Cargo checks their fingerprints and rebuilds those that differ.
+//! It must not be built in the current target directory: cargo gives the workspace's crates the
+//! same artifact names in both source trees, and could then take the release's for current ones.
+//! The build gets a directory of its own, which starts with copies of the compiled third-party
+//! dependencies. Cargo checks their fingerprints and rebuilds those that differ.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,13 +19,15 @@ use crate::{process, rocksdb};
 pub(super) const VERSION: &str = "0.1.0";
 pub(super) const COMMIT: &str = "3b39bb3d37ce5957f5785f91ec3af45daebe6f7a";
 
-/// The release's large crates. The test's load is light, and optimising them takes most of the build's time.
+/// The release's large crates. The test's load is light, and optimising them takes most of the
+/// build's time.
 const UNOPTIMISED: [&str; 6] = ["cluster", "engine", "management", "node", "protocol", "server"];
 
 /// Paths per `cp` command, far below the system's limit on the length of arguments.
 const PATHS_PER_COPY: usize = 200;
 
-/// The cached binary, built first if necessary; `None` if the checkout's history does not have the commit.
+/// The cached binary, built first if necessary; `None` if the checkout's history does not have the
+/// commit.
 ///
 /// # Errors
 /// When the sources cannot be exported or do not build.
@@ -64,8 +68,9 @@ fn export(root: &Path, source: &Path) -> anyhow::Result<()> {
     process::show(process::command("tar").arg("-xf").arg(&archive).arg("-C").arg(source))
 }
 
-/// Copies the artifacts of third-party packages between profile directories, with their modification times, which are part
-/// of cargo's fingerprints. Hard links would not be safe: cargo rewrites some of these files in place.
+/// Copies the artifacts of third-party packages between profile directories, with their
+/// modification times, which are part of cargo's fingerprints. Hard links would not be safe: cargo
+/// rewrites some of these files in place.
 fn copy_dependencies(from: &Path, to: &Path) -> anyhow::Result<()> {
     let units = list(&from.join(".fingerprint"))?;
     let third_party = units.iter().filter(|unit| !file_name(unit).starts_with("leveret"));
@@ -100,7 +105,8 @@ fn file_name(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
-/// The hash by which cargo names a compilation unit: `HASH` in `serde-HASH` and in `libserde-HASH.rlib`.
+/// The hash by which cargo names a compilation unit: `HASH` in `serde-HASH` and in
+/// `libserde-HASH.rlib`.
 fn unit_hash(path: &Path) -> Option<&str> {
     let (_, hash) = file_name(path).split('.').next()?.rsplit_once('-')?;
     Some(hash)

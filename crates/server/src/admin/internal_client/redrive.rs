@@ -270,7 +270,7 @@ impl<'a> Worker<'a> {
             self.session.submit(Request::Settle { tag: delivery_tag, how: Settlement::Ack });
             return self.record_move(queue);
         }
-        let reason = format!("queue '{queue}' refuses messages: it is full");
+        let reason = format!("queue '{queue}' is full and rejects publishes");
         self.record_failure(RedriveFailure { position, message_id, queue: Some(queue), reason });
     }
 
@@ -313,6 +313,6 @@ fn choose_action(request: &Redrive, record: &Record<'_>) -> Action {
             queue: death.queue.into(),
             address: encode_address(death.exchange, death.routing_key),
         },
-        (None, None) => Action::Fail("it is no dead letter: it has no x-death".to_owned()),
+        (None, None) => Action::Fail("not a dead letter: no x-death header".to_owned()),
     }
 }

@@ -33,7 +33,8 @@ impl Volume {
         load(file.as_deref(), environment, &Flags::default(), None)
     }
 
-    /// Asserts that the broker and the commands choose `expected`, and returns the broker's warnings.
+    /// Asserts that the broker and the commands choose `expected`, and returns the broker's
+    /// warnings.
     #[track_caller]
     fn expect(&self, paths: &[(&str, &str)], expected: &str) -> String {
         let loaded = self.load(paths).unwrap();
