@@ -1,4 +1,7 @@
-//! Client connections: the session that drives a protocol, and its way into the node.
+//! Client connections, where a publish enters the node and deliveries and confirms leave it.
+//!
+//! A [`ClientSession`] drives the protocol state machine, which calls the node through a
+//! `NodeBroker`.
 
 mod batch;
 mod broker;
@@ -110,14 +113,15 @@ impl ClientServices {
         ClientSession::new(Arc::clone(self), connection, handle)
     }
 
-    /// The socket of a connection is gone and its session has given back what it held.
+    /// Unregisters a closed connection after its session has released its messages and consumers,
+    /// and deletes its exclusive queues.
     pub(crate) fn disconnected(&self, handle: &ConnectionHandle, now: Timestamp) {
         self.state.connections().remove(handle.id);
         self.origin.publishes().end_producers_of(handle, now);
         self.auth.admission().release(handle.id);
         self.stats.connections().add(handle);
         let command = Command::DeleteOwned { connection: handle.id };
-        // Nobody waits for this any more.
+        // No client is left to receive the result.
         let _ = self.proposer.propose(command, now, Box::new(|_| {}));
     }
 

@@ -1,6 +1,8 @@
 //! Group commit: turns the journal's open group into a store batch, and confirms it once synced.
 //!
-//! The submodules write checkpoints, retire commit records, and read queues back from the store.
+//! The store's writer calls [`GroupCommit::seal`], writes the batch, calls
+//! [`GroupCommit::written`], fsyncs, and calls [`GroupCommit::synced`]. The submodules encode
+//! batches, write checkpoints, retire commit records, and read queues back from the store.
 
 mod checkpoints;
 mod encode;
@@ -45,7 +47,7 @@ pub use self::rebuild::ReplicaError;
 pub use self::recovery::{Delivered, Recovered};
 pub use self::scan::RecoveryError;
 
-/// Bytes of chunks from which a group is divided: what less takes is little beside a sync.
+/// The chunk bytes from which checkpoints get their own batch. Less adds little to an fsync.
 const SPLIT_BYTES: usize = 1024 * 1024;
 
 /// Turns the journal's groups into store batches, and confirms their ops after the fsync.
@@ -117,15 +119,16 @@ impl GroupCommit {
         &self.recovery
     }
 
-    /// Closes the open group and says what is to be written of it, with checkpoints where it is time for them. `None` if
-    /// there is nothing to do; then `waker` is woken when there is. `slot` gives slots to queues that had nothing on
-    /// disk yet.
+    /// Closes the oldest group and encodes it as a batch, with any due checkpoints. If there is no
+    /// work, returns `None` and wakes `waker` when there is. `slot` allocates a slot for a queue's
+    /// first write.
     ///
-    /// Whoever calls saves [`SealedGroup::quarantined_replicas`], writes [`SealedGroup::batch`], calls [`Self::written`], syncs, and calls
-    /// [`Self::synced`]. Groups are written in the order in which they were sealed.
+    /// The caller saves [`SealedGroup::quarantined_replicas`], writes [`SealedGroup::batch`], calls
+    /// [`Self::written`], fsyncs, and calls [`Self::synced`]. Groups must be written in the order
+    /// in which they were sealed.
     ///
     /// # Errors
-    /// Those of `slot`.
+    /// Returns the errors of `slot`.
     pub(crate) fn seal(
         &self,
         waker: &Waker,
@@ -141,24 +144,24 @@ impl GroupCommit {
             slot()
         };
         let mut batch = Batch::default();
-        // Checkpoints first: the ops that they include are in this group at the latest.
+        // Checkpoint before closing, so that every op they cover is in this group or an earlier
+        // one.
         let checkpoints = if journal.is_writing_checkpoints() {
             Vec::new()
         } else {
             self.checkpoints.add_due_checkpoints(&mut batch, slot)?
         };
-        let (
-            ClosedGroup { number, entries, bytes },
-            DroppedSlots { dropped, quarantined: set_aside },
-        ) = journal.close();
-        // At once: growing step by step copies it several times. What is over already leaves some of it untouched.
+        let (ClosedGroup { number, entries, bytes }, DroppedSlots { dropped, quarantined }) =
+            journal.close();
+        // Allocate once; growing would copy the record several times. Elided ops leave part of the
+        // reservation untouched.
         batch.record.reserve(bytes);
         let mut sealed = SealedGroup {
             batch,
             queues: Vec::with_capacity(entries.len()),
             number,
             checkpoints,
-            quarantined: set_aside,
+            quarantined,
             record_bytes: 0,
             gcn: Gcn(0),
             is_splittable: false,
@@ -167,19 +170,21 @@ impl GroupCommit {
         for entry in entries {
             sealed.add(entry, &mut bodies, slot)?;
         }
-        // What a new slot is for has to be there with its first ops, and copies of queues write more than ops.
+        // A new slot's checkpoint must be written with its first ops, and replicas write more than
+        // ops.
         sealed.is_splittable = n_slots == 0 && self.peers.membership().is_none();
         sealed.batch.dropped_slots.extend(dropped);
         sealed.record_bytes = sealed.batch.record.len() as u64;
-        if self.checkpoints.window().leaves_none {
+        if self.checkpoints.window().skips_record_parts {
             sealed.batch.record_parts.clear();
         }
         Ok(Some(sealed))
     }
 
-    /// Takes the checkpoints out of a group if they bring much to write, so that its publishers need not wait for that. What
-    /// is returned is to be written like a group when this one has been, and further ones may be written meanwhile: none of
-    /// them has checkpoints until [`Self::checkpoints_synced`] is called.
+    /// Moves large checkpoints out of a group, so that its confirms do not wait for them.
+    ///
+    /// The caller writes the result like a group, after `group`. Later groups may be written
+    /// meanwhile; they have no checkpoints until [`Self::checkpoints_synced`] is called.
     pub(crate) fn split_checkpoints(&self, group: &mut SealedGroup) -> Option<SealedGroup> {
         let bytes: usize = group.batch.chunks.iter().map(|chunk| chunk.data.len()).sum();
         if !group.is_splittable || bytes < SPLIT_BYTES {
@@ -199,49 +204,46 @@ impl GroupCommit {
         })
     }
 
-    /// What [`Self::split_checkpoints`] gave has been written and synced.
+    /// Records that the result of [`Self::split_checkpoints`] is written and fsynced.
     pub(crate) fn checkpoints_synced(&self) {
         self.state.journal().end_checkpoints();
     }
 
-    /// Says whether a group that was written is being synced now. Meanwhile [`Self::seal`] closes no small one, since each costs a
-    /// sync. Whoever has one writer only need not say so.
+    /// Records whether an fsync is in progress. Meanwhile [`Self::seal`] skips small groups, since
+    /// each would cost an fsync. A caller with only one writer need not call this.
     pub(crate) fn set_syncing(&self, syncing: bool) {
         self.state.journal().set_syncing(syncing);
     }
 
-    /// Whether a group should be written during the sync of the one before, because there is much of it. Otherwise `waker` is woken
-    /// when that is so.
+    /// Returns whether a group is large enough to write during the previous group's fsync. If not,
+    /// `waker` is woken when one is.
     pub(crate) fn wants_second_writer(&self, waker: &Waker) -> bool {
         self.state.journal().wants_second_writer(waker)
     }
 
-    /// The batch of a group has been written as number `gcn`.
+    /// Records that a group was written as `gcn`: tells its queues where their chunks and
+    /// checkpoints are, and adds the record to the window.
     pub(crate) fn written(&self, sealed: &mut SealedGroup, gcn: Gcn) {
         sealed.gcn = gcn;
         let mut relocated = HashSet::default();
-        for GroupMember {
-            cell,
-            generation: life,
-            chunks: whole,
-            replica_chunks: copied,
-            has_whole_log,
-            ..
-        } in &mut sealed.queues
+        for GroupMember { cell, generation, chunks, replica_chunks, has_whole_log, .. } in
+            &mut sealed.queues
         {
-            if *has_whole_log && self.relocator.refer_to_relocated(cell, *life, copied, gcn) {
+            if *has_whole_log
+                && self.relocator.refer_to_relocated(cell, *generation, replica_chunks, gcn)
+            {
                 relocated.insert(cell.id);
             }
-            if whole.is_empty() && copied.is_empty() {
+            if chunks.is_empty() && replica_chunks.is_empty() {
                 continue;
             }
             let mut queue = cell.queue.lock();
             match cell.replica.lock().as_mut() {
-                None => whole.iter().for_each(|block| queue.note_logged_chunk(block, gcn.0)),
-                Some(driver) if cell.journal.generation() == *life => {
-                    driver.note_logged_chunks(&mut queue, std::mem::take(copied), gcn.0);
+                None => chunks.iter().for_each(|block| queue.note_logged_chunk(block, gcn.0)),
+                Some(driver) if cell.journal.generation() == *generation => {
+                    driver.note_logged_chunks(&mut queue, std::mem::take(replica_chunks), gcn.0);
                 }
-                // It was replaced meanwhile.
+                // The replica was replaced after the group was sealed.
                 Some(_) => {}
             }
         }
@@ -258,7 +260,8 @@ impl GroupCommit {
         }
     }
 
-    /// A group is on disk, or nothing of it had to be: publishers get their confirms.
+    /// Completes a group that is fsynced or had nothing to write. Unreplicated queues confirm their
+    /// publishes, and replicas report the write to their log.
     pub(crate) fn synced(&self, sealed: SealedGroup, now: Timestamp) {
         let mut turn = Turn::new(now);
         for GroupMember { cell, last, ticket, .. } in sealed.queues {

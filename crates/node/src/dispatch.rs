@@ -41,13 +41,14 @@ impl Dispatcher {
         })
     }
 
-    /// Ends a turn: dead letters reach their queues, queues that are to go are deleted.
+    /// Ends a turn by draining its work list, including work that this creates. The hold on the
+    /// open group is released once the dead letters are routed, and deletions are proposed last.
     pub(crate) fn finish(&self, turn: &mut Turn<'_>) {
         loop {
             while let Some(work) = turn.proxy_work.pop_front() {
                 self.run_proxy_work(work, turn);
             }
-            // First, so that the dead letter of a refused publish does not meet its own claim.
+            // Do this first, or the dead letter of a rejected publish would count as its duplicate.
             if !turn.tracked.is_empty() {
                 self.dedup.confirm_tracked(turn);
             }
@@ -63,8 +64,8 @@ impl Dispatcher {
                 continue;
             }
             turn.hold = None;
-            if let Some(answered) = turn.letter_outcomes.pop() {
-                self.dead_letters.complete_letter(answered, turn);
+            if let Some(outcome) = turn.letter_outcomes.pop() {
+                self.dead_letters.complete_letter(outcome, turn);
                 continue;
             }
             if !turn.tracked.is_empty() || !turn.proxy_work.is_empty() {
@@ -81,7 +82,7 @@ impl Dispatcher {
     fn run_proxy_work(&self, work: ProxyWork, turn: &mut Turn<'_>) {
         match work {
             ProxyWork::RetryGet { cell, node, request, asked_at } => {
-                // Otherwise that node asks the next leader.
+                // If leadership has moved, the origin node resends to the new leader.
                 if self.peers.leads(cell.id) {
                     self.leader.consumers().handle_get(
                         node,
@@ -94,8 +95,8 @@ impl Dispatcher {
             ProxyWork::AdmitConsumers(queue) => {
                 self.origin.requests().admit_consumers(queue, turn);
             }
-            ProxyWork::EndProducer(queue, session) => {
-                self.origin.publishes().end_producer_at_leader(queue, session, turn);
+            ProxyWork::EndProducer(queue, producer) => {
+                self.origin.publishes().end_producer_at_leader(queue, producer, turn);
             }
         }
     }

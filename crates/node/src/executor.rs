@@ -85,7 +85,8 @@ impl QueueExecutor {
         &self.replica_log
     }
 
-    /// Runs `work` on a queue under its lock, then carries out its effects with the lock released.
+    /// Runs `work` on a queue under its lock, and logs the ops that it emits. Then releases the
+    /// lock and applies the other effects.
     pub(crate) fn with_queue<R>(
         &self,
         cell: &Arc<QueueCell>,
@@ -142,7 +143,7 @@ impl QueueExecutor {
                 }
                 self.state
                     .letters()
-                    .confirm(&confirm, |answered| turn.letter_outcomes.push(answered));
+                    .confirm(&confirm, |outcome| turn.letter_outcomes.push(outcome));
             } else if is_deduplicated(&confirm) {
                 if confirm.outcome == ConfirmOutcome::Rejected && !self.peers.leads(cell.id) {
                     self.dedup.mark_retryable(&confirm);
@@ -184,14 +185,14 @@ impl QueueExecutor {
         }
     }
 
-    /// Tries calls of `basic.get` again that have waited for a queue.
+    /// Retries the `basic.get` calls that are parked on a queue.
     pub(crate) fn retry_gets(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
         for ((node, request), asked_at) in self.state.journal().loads().retry_gets(cell) {
             turn.defer(ProxyWork::RetryGet { cell: Arc::clone(cell), node, request, asked_at });
         }
     }
 
-    /// A queue has cancelled a consumer of another node.
+    /// Notifies the origin node that a queue has cancelled one of its consumers.
     fn cancel_remote_consumer(&self, queue: QueueId, consumer: ConsumerId) {
         if self.remote.consumers().remove(consumer) {
             self.peers
@@ -199,7 +200,7 @@ impl QueueExecutor {
         }
     }
 
-    /// Lets the copy of a queue work, if it is here, and does what it wants done.
+    /// Runs `work` on a queue's replica, if it has a live one, and applies the replication effects.
     pub(crate) fn with_replica(
         &self,
         cell: &Arc<QueueCell>,
@@ -213,7 +214,7 @@ impl QueueExecutor {
         });
     }
 
-    /// The same with all that belongs to the copy, once it knows what is agreed on.
+    /// Like [`Self::with_replica`], but passes the whole driver.
     pub(crate) fn with_driver(
         &self,
         cell: &Arc<QueueCell>,
@@ -224,7 +225,7 @@ impl QueueExecutor {
             return;
         }
         let now = turn.now;
-        let turned = self.with_queue(cell, turn, |queue, fx| {
+        let should_retry = self.with_queue(cell, turn, |queue, fx| {
             let mut guard = cell.replica.lock();
             let Some(driver) = guard.as_mut().filter(|driver| driver.is_live()) else {
                 return false;
@@ -232,18 +233,18 @@ impl QueueExecutor {
             let mut effects = replication::Effects::default();
             work(driver, now, &mut effects);
             self.replica_log.apply_replica_effects(cell, driver, queue, effects, now, fx);
-            let turned = std::mem::take(&mut driver.delivery_changed);
+            let should_retry = std::mem::take(&mut driver.delivery_changed);
             if fx.ops.is_empty() && driver.is_log_unneeded() {
                 self.replica_log.end_replica(cell, &mut guard, queue, now, fx);
             }
-            turned || guard.is_none()
+            should_retry || guard.is_none()
         });
-        if turned {
+        if should_retry {
             self.retry_gets(cell, turn);
         }
     }
 
-    /// A queue may have waited until something was settled.
+    /// Polls a replica, since a settled message may complete a handover and enable delivery.
     pub(super) fn poll_replica(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
         self.with_replica(cell, turn, |_, _, _| {});
     }

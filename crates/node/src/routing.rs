@@ -24,11 +24,11 @@ use crate::state::{ExchangeCell, NodeState, Peers, QueueCell, Turn};
 pub(crate) use self::dead_letters::DeadLetterRouter;
 pub(crate) use self::history::Replay;
 
-/// Unconfirmed bytes that the node itself may have for one queue before messages that no queue
-/// holds are slowed down (dead letters of refused publishes) or dropped (traces and events).
+/// The limit on the node's own unconfirmed bytes for one queue. Above it, dead letters of rejected
+/// publishes throttle their publisher, and traces and events are dropped.
 pub(crate) const OWN_BACKLOG_BYTES_MAX: usize = 64 << 20;
 
-/// How long a connection is not read when its dead letters exceed that, in milliseconds.
+/// How long to pause a connection whose dead letters exceed that limit, in milliseconds.
 const BACKLOG_THROTTLE_MS: u64 = 1_000;
 
 /// Routes messages that originate in the node: dead letters, delayed messages, replays, traces and
@@ -40,19 +40,19 @@ pub(crate) struct Router {
     origin: Arc<OriginProxy>,
 }
 
-/// The queues that an [`InternalMessage`] message goes to.
+/// The queues that an [`InternalMessage`] is routed to.
 struct Targets {
     cells: SmallVec<[Arc<QueueCell>; 2]>,
-    /// Why a dead letter is dropped if there are none.
+    /// The drop cause to record for a dead letter if `cells` is empty.
     if_none: DropCause,
     screening: Screening,
 }
 
-/// A message that no client sent: a dead letter, a delayed message, a copy for the firehose.
+/// A message that the node publishes itself, such as a dead letter or a firehose trace.
 pub(crate) struct InternalMessage<'a> {
     pub(crate) exchange: &'a str,
     pub(crate) keys: &'a [&'a [u8]],
-    /// Its one record.
+    /// A block with the message as its only record.
     pub(crate) block: &'a Block,
 }
 
@@ -70,7 +70,8 @@ impl Router {
         })
     }
 
-    /// The confirm to hand a message in with: `confirm`, unless a deduplication exchange tracks it.
+    /// Returns the confirm to publish with: `confirm`, or the deduplicator's if it tracks the
+    /// message.
     fn tracked_confirm(
         &self,
         screening: Screening,
@@ -84,8 +85,8 @@ impl Router {
         Some(ConfirmRun { first_record: 0, n: 1, channel, first_tag })
     }
 
-    /// Publishes a message that no client sent to the queues that it reaches and that are `wanted`: to none when its
-    /// exchange is missing or leads nowhere. In that case it returns the cause to record for a dead letter.
+    /// Routes a message and publishes it to the queues that match `wanted`. If there are none,
+    /// returns the drop cause to record for a dead letter.
     pub(crate) fn send(
         &self,
         vhost: &str,
@@ -106,8 +107,8 @@ impl Router {
         dropped
     }
 
-    /// Publishes a trace or an event. Watching the broker must not block its clients, so the
-    /// message is dropped for a queue whose leader has fallen too far behind.
+    /// Publishes a trace or an event. Monitoring must not block clients, so the message is dropped
+    /// for a queue whose backlog is at the limit.
     pub(crate) fn send_diagnostic(
         &self,
         vhost: &str,
@@ -165,8 +166,9 @@ impl Router {
         targets
     }
 
-    /// Asks an exchange whether a message goes on; `keep` makes the message's one record. If
-    /// `screening` has a ticket after routing, the caller must call [`Deduplicator::track_publish`].
+    /// Passes a message through a stateful exchange; `keep` builds its block if the exchange
+    /// retains it. If `screening` has a ticket after routing, the caller must call
+    /// [`Deduplicator::track_publish`].
     pub(crate) fn screen(
         &self,
         exchange: &Exchange,
@@ -189,7 +191,8 @@ impl Router {
         }
     }
 
-    /// Like [`Self::screen`] for a caller that cannot report the outcome: a key is safe at once.
+    /// Like [`Self::screen`], for a caller that cannot report the outcome. A deduplication key
+    /// takes effect at once, without waiting for a confirm.
     pub(crate) fn pass(
         &self,
         exchange: &Exchange,
@@ -212,9 +215,10 @@ impl Router {
     ) -> RouteDecision {
         let mut state = cell.state.lock();
         match state.admit(properties, now, keep) {
-            // In a cluster every node has in memory what came its way: its publishers wait for no other.
+            // In a cluster each node retains its own messages in memory only, so that publishers
+            // never wait for another node.
             RouteDecision::Kept if self.peers.membership().is_some() => RouteDecision::Route,
-            passage => passage,
+            decision => decision,
         }
     }
 }

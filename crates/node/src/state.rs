@@ -210,7 +210,7 @@ impl NodeState {
         }
     }
 
-    /// Like [`Turn::record_drop`] for a queue that is known by its id and may be deleted by now.
+    /// Like [`Turn::record_drop`], for a queue that is given by id and may have been deleted.
     pub(crate) fn record_drop_in(
         &self,
         queue: QueueId,
@@ -227,10 +227,11 @@ impl NodeState {
         }
     }
 
-    /// Tells a publisher what became of its messages: a client of this node, or letters.
+    /// Passes a confirm to its local publisher: the dead letter tracker, the deduplicator or a
+    /// client.
     pub(crate) fn confirm_publisher(&self, confirm: Confirm, turn: &mut Turn<'_>) {
         if LetterTracker::owns(&confirm) {
-            self.letters.confirm(&confirm, |answered| turn.letter_outcomes.push(answered));
+            self.letters.confirm(&confirm, |outcome| turn.letter_outcomes.push(outcome));
             return;
         }
         if is_deduplicated(&confirm) {
@@ -240,7 +241,7 @@ impl NodeState {
         post(&self.connections, &mut turn.local, connection, Event::Settled(confirm));
     }
 
-    /// How long a delivery may stay unacknowledged where neither queue nor policy says, in milliseconds.
+    /// Returns the default ack timeout in milliseconds. Queue arguments and policies override it.
     pub(crate) fn consumer_timeout_ms(&self) -> Option<u64> {
         self.connection_config.lock().consumer_timeout_ms
     }
@@ -256,7 +257,7 @@ impl NodeState {
         bytes
     }
 
-    /// A number to start a generator with.
+    /// Returns a seed for a random number generator.
     pub(crate) fn random_seed(&self) -> u64 {
         self.random.lock().next_u64()
     }
@@ -265,32 +266,36 @@ impl NodeState {
         self.topology.read().queue_by_id(id).cloned()
     }
 
-    /// Whether a queue that was known here is gone. It is so before those are answered who wait for it: whoever asks this after
-    /// beginning to wait is either among them or hears it here.
+    /// Returns whether a queue has been removed from the table.
+    ///
+    /// Removal precedes the responses to the queue's waiters. A caller that registers as a waiter
+    /// and then checks this therefore cannot miss the deletion.
     pub(crate) fn is_deleted(&self, id: QueueId) -> bool {
         self.queues.get(id).is_none()
     }
 
-    /// Whether this node knows what the others have, and what is agreed on but for the time of a lease. One that is alone does.
+    /// Returns whether this node may serve clients: it has a lease (R14) and its transient topology
+    /// is in sync with its peers. Always true on a standalone node.
     #[inline]
     pub(crate) fn is_current(&self, now: Timestamp) -> bool {
         self.peers.membership().is_none() || now < self.lease_until() && self.is_synced_with_peers()
     }
 
-    /// Clients may not have been read until now, since this node was not [current](Self::is_current).
+    /// Wakes all connections, which stop reading while the node is not [current](Self::is_current).
     pub(crate) fn resume_clients(&self) {
         for handle in self.connections.all() {
             handle.mailbox.resume_reading();
         }
     }
 
-    /// Whether this node and the others have told each other what they have, since it started or was fenced.
+    /// Returns whether this node has exchanged transient topology with its peers since it started
+    /// or was fenced.
     #[inline]
     pub(crate) fn is_synced_with_peers(&self) -> bool {
         self.is_synced.load(Ordering::Acquire)
     }
 
-    /// Tells clients of this node, and letters, what became of their publishes.
+    /// Calls [`Self::confirm_publisher`] for each confirm.
     pub(super) fn confirm_publishers(&self, confirms: Vec<Confirm>, turn: &mut Turn<'_>) {
         for confirm in confirms {
             self.confirm_publisher(confirm, turn);

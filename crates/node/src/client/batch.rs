@@ -1,4 +1,5 @@
-//! What one connection has published and settled in the current batch, by queue, before any lock is taken. Hot path.
+//! Collects a connection's publishes and settles per queue, so that each queue is locked once per
+//! batch and not once per message. Hot path.
 
 use std::sync::Arc;
 
@@ -7,18 +8,18 @@ use smallvec::SmallVec;
 
 use crate::state::{IdMap, QueueCell};
 
-/// How large the next block of a batch is made at once, at most: what a full read buffer of small publishes needs.
+/// The most bytes to preallocate for a block: enough for a full read buffer of small publishes.
 const CAPACITY_HINT_MAX: usize = leveret_engine::BLOCK_TARGET;
 
-/// The part of a batch that goes to one queue.
+/// The pending publishes and settles for one queue.
 pub(crate) struct QueueBatch {
     pub(crate) cell: Arc<QueueCell>,
     pub(crate) block: Block,
     pub(crate) confirms: SmallVec<[ConfirmRun; 2]>,
     pub(crate) settles: Vec<Settle>,
-    /// How many of the settles came before anything was published, to whatever queue: they go first.
+    /// The number of settles that preceded every publish to any queue. They are applied first.
     pub(crate) early: usize,
-    /// What the last block held: bytes and records.
+    /// The previous block's size in bytes. With `records`, it sizes the next block.
     hint: usize,
     records: usize,
 }
@@ -61,14 +62,14 @@ impl QueueBatch {
         self.confirms.push(ConfirmRun { first_record: at, n: 1, channel, first_tag: tag });
     }
 
-    /// Memory that the queue has no use for serves the next block.
+    /// Uses an empty block that the queue returned as the next block.
     pub(super) fn reuse(&mut self, spare: Option<Block>) {
         if let Some(block) = spare {
             self.block = block;
         }
     }
 
-    /// Hands out what has been published, leaving room for as much again.
+    /// Takes the publishes, and remembers their size for the next block.
     pub(crate) fn take_incoming(&mut self) -> PublishBatch {
         self.hint = self.block.byte_len().min(CAPACITY_HINT_MAX);
         self.records = self.block.len() as usize;
@@ -79,29 +80,30 @@ impl QueueBatch {
     }
 }
 
-/// What became of a message that was added to its batch.
+/// The result of adding a message to a batch.
 pub(crate) enum Push<'a> {
-    /// It waits there for the end of the batch.
+    /// The message is buffered until the next flush.
     Room,
-    /// It waits there, and its block is full: hand it over before more is added.
+    /// The message filled its block, which must be flushed before more is added.
     Full(&'a mut QueueBatch),
-    /// Its queue is gone.
+    /// The queue no longer exists.
     Gone,
 }
 
-/// The batches of a connection. Those of earlier turns are kept a while, so that a steady publisher finds its queue at once.
+/// A connection's batches. Empty ones are kept between turns, so that a steady publisher needs no
+/// queue lookup.
 #[derive(Default)]
 pub(crate) struct Batches {
     batches: Vec<QueueBatch>,
     by_queue: IdMap<QueueId, usize>,
     last: usize,
-    /// The batches with settles, in the order in which the connection came to them.
+    /// The indexes of the batches with settles, in the order of their first settle.
     settled: Vec<usize>,
-    /// Whether anything was published since all was handed over.
+    /// Whether anything was published since the last flush.
     published: bool,
 }
 
-/// Batches kept from turn to turn; a connection that touches more queues than this in one turn starts afresh.
+/// The most batches kept between turns. With more, all are dropped.
 const BATCHES_KEPT: usize = 64;
 
 impl Batches {
@@ -168,33 +170,33 @@ impl Batches {
         Some(self.batches.len() - 1)
     }
 
-    /// The batches, so that the caller can hand them over one by one.
+    /// Returns the batches, for flushing.
     pub(crate) fn batches(&mut self) -> &mut [QueueBatch] {
         &mut self.batches
     }
 
-    /// Hands over what was settled.
-    pub(super) fn flush_settled(&mut self, mut hand_over: impl FnMut(&mut QueueBatch)) {
+    /// Calls `flush` on each batch with settles, in order.
+    pub(super) fn flush_settled(&mut self, mut flush: impl FnMut(&mut QueueBatch)) {
         for at in self.settled.drain(..) {
             if let Some(batch) = self.batches.get_mut(at) {
-                hand_over(batch);
+                flush(batch);
             }
         }
     }
 
-    /// Everything was handed over.
+    /// Records that all batches are flushed.
     pub(super) fn mark_flushed(&mut self) {
         self.published = false;
     }
 
-    /// Ends the turn: everything has been handed over.
+    /// Ends the turn, after the last flush.
     pub(crate) fn end(&mut self) {
         if self.batches.len() > BATCHES_KEPT {
             self.forget();
         }
     }
 
-    /// Lets go of all queues (they may have been deleted).
+    /// Drops all batches, and thus the references to queues that may have been deleted.
     pub(crate) fn forget(&mut self) {
         self.batches.clear();
         self.by_queue.clear();

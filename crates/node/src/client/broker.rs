@@ -1,4 +1,8 @@
-//! What a connection asks of its node: the [`Broker`] of the protocol layer, for the length of one turn. Hot path.
+//! The node's implementation of [`Broker`], which the protocol calls during one turn. Hot path.
+//!
+//! Publishes and settles are batched per queue. A [`Call`] first flushes the batches, and then runs
+//! on the local queue or is forwarded to its leader. A result of `None` means that the response
+//! arrives later, through the mailbox.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -23,12 +27,11 @@ use super::commands::ClientCommands;
 use crate::proxy::{PendingRequest, RequestKind};
 use crate::state::{ConnectionHandle, QueueCell, Retry, Turn, declare_counts};
 
-/// How long a publisher is not read when the consumers of its queue cannot keep up, in milliseconds. They drain faster
-/// than new memory could be filled; a consumer that does not read cannot hold a publisher back for longer than this
-/// per batch.
+/// How long to pause a publisher whose queue's consumers are falling behind, in milliseconds. A
+/// consumer that does not read therefore delays a publisher by at most this much per batch.
 const THROTTLE_MS: u64 = 1;
 
-/// One connection's way into the node during one turn.
+/// One connection's access to the node during one turn.
 pub(crate) struct NodeBroker<'n, 's> {
     services: &'n ClientServices,
     handle: &'n Arc<ConnectionHandle>,
@@ -40,15 +43,17 @@ impl<'n, 's> NodeBroker<'n, 's> {
     pub(crate) fn new(
         services: &'n ClientServices,
         handle: &'n Arc<ConnectionHandle>,
-        pending: &'n mut Batches,
+        batches: &'n mut Batches,
         turn: &'n mut Turn<'s>,
     ) -> Self {
-        Self { services, handle, batches: pending, turn }
+        Self { services, handle, batches, turn }
     }
 
-    /// Hands everything pending to its queues: one lock per queue, or two. Publishes go first, so that a message that was
-    /// passed on before its original was acked is never in no queue; only what was settled before all of them goes with
-    /// those to its queue, so that whoever acks and publishes is ready for the next message.
+    /// Applies all batches to their queues, with one or two locks per queue.
+    ///
+    /// Publishes go before settles, so a message that a client republishes before acking the
+    /// original is always in some queue. Settles that preceded all publishes go first within their
+    /// queue, so a client that acks and then publishes has credit for the next message.
     pub(crate) fn flush(&mut self) {
         for batch in self.batches.batches() {
             flush_publishes(self.services, self.handle, self.turn, batch);
@@ -57,7 +62,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
         self.batches.mark_flushed();
     }
 
-    /// Runs `work` on a queue, if it is still there.
+    /// Runs `work` on a queue if it still exists.
     fn with<R>(
         &mut self,
         queue: QueueId,
@@ -67,7 +72,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
         Some(self.services.executor.with_queue(&cell, self.turn, work))
     }
 
-    /// Proposes `command`. The client is answered with its outcome, now or later.
+    /// Proposes `command` and responds with its outcome, now or later.
     fn propose(&mut self, channel: ChannelKey, command: Command) -> Option<Answer> {
         let reply = |_: &ClientCommands, proposed, _| Some(Answer::Applied(proposed));
         self.services.commands.propose_for_client(
@@ -79,7 +84,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
         )
     }
 
-    /// Declares a queue. What is in one that exists is asked of its leader.
+    /// Declares a queue. The counts of an existing queue come from its leader.
     fn declare(&mut self, channel: ChannelKey, declare: QueueDeclare) -> Option<Answer> {
         let (command, handle) = (Command::DeclareQueue(declare.clone()), Arc::clone(self.handle));
         let (declare, now) = (Arc::new(declare), self.turn.now);
@@ -107,11 +112,17 @@ impl<'n, 's> NodeBroker<'n, 's> {
         } else {
             match self.services.origin.requests().no_leader_error(meta.id) {
                 Some(error) if if_unused || if_empty => return Some(Answer::Deleted(Err(error))),
-                // rabbitmq: a queue whose node is down is deleted all the same
+                // rabbitmq: a queue can be deleted while its node is down
                 Some(_) => Counts::default(),
                 None => {
-                    let (only, now) = ((if_unused, if_empty), self.turn.now);
-                    self.services.commands.delete_remote(self.handle, channel, meta, only, now);
+                    let (conditions, now) = ((if_unused, if_empty), self.turn.now);
+                    self.services.commands.delete_remote(
+                        self.handle,
+                        channel,
+                        meta,
+                        conditions,
+                        now,
+                    );
                     return None;
                 }
             }
@@ -126,7 +137,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
         )
     }
 
-    /// Runs `work` on a queue that is still there, or refuses the client if its deletion is decided.
+    /// Runs `work` on a queue if it still exists. Refuses the client if its deletion is decided.
     fn with_live_queue<R>(
         &mut self,
         queue: QueueId,
@@ -139,17 +150,18 @@ impl<'n, 's> NodeBroker<'n, 's> {
         }))
     }
 
-    /// Asks the leader of a queue, which is another node.
+    /// Sends a request to the queue's leader. Always returns `None`, as the response comes later.
     fn request(&self, queue: QueueId, kind: RequestKind) -> Option<Answer> {
         let handle = Arc::clone(self.handle);
         self.services.origin.requests().send(PendingRequest { queue, handle, kind }, self.turn.now);
         None
     }
 
-    /// Starts a consumer on the local queue or through the proxy; `None` if the answer comes later.
+    /// Starts a consumer on the local queue or through the proxy; `None` if the response comes
+    /// later.
     fn consume_anywhere(&mut self, queue: QueueId, spec: ConsumerSpec) -> Option<Answer> {
         let ClientServices { proxies, peers, leader, origin, .. } = self.services;
-        let _held = proxies.lock_consumers();
+        let _guard = proxies.lock_consumers();
         if peers.leads(queue) && !leader.roll_call().defers_consumers(queue) {
             return Some(Answer::Consuming(self.consume(queue, spec)));
         }
@@ -162,29 +174,29 @@ impl<'n, 's> NodeBroker<'n, 's> {
 
     fn consume(&mut self, queue: QueueId, spec: ConsumerSpec) -> Result<(), BrokerError> {
         let (now, channel, consumer) = (self.turn.now, spec.channel, spec.id);
-        let told = self.services.events.queue_if_listened(queue).map(|meta| (meta, spec.clone()));
+        let event = self.services.events.queue_if_listened(queue).map(|meta| (meta, spec.clone()));
         let taken = self.with_live_queue(queue, |queue, fx| queue.consume(spec, now, fx));
-        if let (Some((meta, spec)), Some(Ok(()))) = (told, &taken) {
+        if let (Some((meta, spec)), Some(Ok(()))) = (event, &taken) {
             self.services.events.publish_client_event(self.handle, self.turn, |client| {
                 client.consumer_created(&meta.name, &spec)
             });
         }
         if self.services.state.is_deleted(queue) {
-            // Since it was looked up: to the client that was a moment later.
+            // The queue was deleted after the lookup; present that as a cancel after the consume.
             self.handle.mailbox.post(Event::Cancelled { channel, consumer });
         }
         taken.unwrap_or(Ok(()))
     }
 
-    /// Cancels a consumer and returns what its client is handed before it is told; `None` while more of that may be on its way
-    /// from another node.
+    /// Cancels a consumer, and returns the deliveries to send before `basic.cancel-ok`. Returns
+    /// `None` while a remote leader may still have deliveries in flight.
     fn cancel(
         &mut self,
         queue: QueueId,
         consumer: ConsumerId,
         hand_over: HandOver,
     ) -> Option<Vec<Delivery>> {
-        let _held = self.services.proxies.lock_consumers();
+        let _guard = self.services.proxies.lock_consumers();
         let channel_stays = hand_over == HandOver::AtOnce;
         if let Some(consumer) = self.services.proxies.consumer(queue, consumer) {
             if channel_stays && self.services.origin.consumers().is_served(&consumer) {
@@ -198,20 +210,21 @@ impl<'n, 's> NodeBroker<'n, 's> {
         let mut last = Vec::new();
         let now = self.turn.now;
         let listened = self.services.events.is_listened();
-        let gone = self.with(queue, |queue, fx| {
-            let gone = if listened { queue.consumer(consumer) } else { None };
-            let gone = gone.map(|view| view.spec.clone());
+        let cancelled = self.with(queue, |queue, fx| {
+            let cancelled = if listened { queue.consumer(consumer) } else { None };
+            let cancelled = cancelled.map(|view| view.spec.clone());
             if channel_stays {
                 queue.take_remaining(consumer, now, &mut last, fx);
             }
             queue.cancel(consumer, hand_over, now, fx);
-            gone
+            cancelled
         });
-        // The deletion is proposed at the end of the turn, and the client's next frame may be part of this one.
+        // Mark it now: the deletion is proposed at the end of the turn, which may include the
+        // client's next frame.
         if let Some(deletion) = self.turn.deletes.last().filter(|it| it.queue == queue) {
             self.services.deletions.mark_deleting(*deletion);
         }
-        if let Some(spec) = gone.flatten() {
+        if let Some(spec) = cancelled.flatten() {
             self.services.events.consumer_cancelled(
                 self.handle,
                 (queue, &spec),
@@ -222,7 +235,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
         Some(last)
     }
 
-    /// Does again what a client waits for; `None` if it goes on waiting, or does no more.
+    /// Retries a call. Returns `None` if it must wait again.
     pub(crate) fn retry(&mut self, retry: Retry) -> Option<Answer> {
         match retry {
             Retry::Get { queue, channel, no_ack, asked_at } => {
@@ -232,7 +245,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
                 self.declare(channel, Arc::unwrap_or_clone(declare))
             }
             Retry::Cancel(consumer) => {
-                let _held = self.services.proxies.lock_consumers();
+                let _guard = self.services.proxies.lock_consumers();
                 let (queue, id) = (consumer.queue, consumer.spec.id);
                 let last = match self.services.proxies.consumer(queue, id) {
                     _ if consumer.is_cancelled() => Vec::new(),
@@ -241,7 +254,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
                         HandOver::AtOnce,
                         self.turn,
                     ),
-                    // Its queue is led here now.
+                    // This node has become the queue's leader meanwhile.
                     None => self.cancel(queue, id, HandOver::AtOnce)?,
                 };
                 Some(Answer::Cancelled(last))
@@ -249,8 +262,8 @@ impl<'n, 's> NodeBroker<'n, 's> {
         }
     }
 
-    /// The next message, or that there is none; `None` while the queue reads it from disk: then the connection is told to
-    /// try again. `asked_at` is the op of the queue that was the last one at the first try.
+    /// Runs a `basic.get`. Returns `None` if it is forwarded to the leader or parked for a retry.
+    /// `asked_at` is the queue's last op at the first attempt.
     fn get_or_wait(
         &mut self,
         cell: &Arc<QueueCell>,
@@ -276,7 +289,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
                 if no_ack { queue.get_no_ack(now, fx) } else { queue.get(now, fx) }
             };
             let Poll::Ready(found) = cell.get(queue, upto, get) else {
-                // Under the queue's lock: it cannot be there before this is noted.
+                // Park under the queue's lock, so that the wake-up cannot be missed.
                 services.state.journal().loads().wait_for_client(
                     cell,
                     handle,
@@ -535,7 +548,7 @@ fn flush_publishes(
     }
     let incoming = batch.take_incoming();
     let settled = batch.settles.get(..early).unwrap_or_default();
-    let pressed = services.executor.with_queue(&batch.cell, turn, |queue, fx| {
+    let needs_backpressure = services.executor.with_queue(&batch.cell, turn, |queue, fx| {
         if !settled.is_empty() {
             queue.settle(settled, now, fx);
         }
@@ -543,7 +556,7 @@ fn flush_publishes(
         queue.needs_backpressure(now)
     });
     batch.settles.drain(..early);
-    if pressed {
+    if needs_backpressure {
         turn.throttle_ms = turn.throttle_ms.max(THROTTLE_MS);
     }
     turn.throttle_ms = turn.throttle_ms.max(services.state.journal().throttle(publisher));

@@ -1,5 +1,8 @@
-//! What clients are answered when they have declared, deleted or otherwise changed something: at once, or later by whoever
-//! knows.
+//! Proposes the declares, deletes and other topology commands of clients, and builds their
+//! responses.
+//!
+//! A response is returned directly if the result is known at once. Otherwise it is posted to the
+//! connection's mailbox when Raft, the queue's leader or the peers have responded.
 
 use std::sync::{Arc, Weak};
 
@@ -54,8 +57,8 @@ impl ClientCommands {
         })
     }
 
-    /// Proposes `command` for a client; `reply` makes the answer of what it came to, now or later, unless somebody else
-    /// answers.
+    /// Proposes `command` for a client. `reply` converts the result to the response, now or later;
+    /// it returns `None` if it has arranged for another response.
     pub(super) fn propose_for_client(
         &self,
         handle: &Arc<ConnectionHandle>,
@@ -82,7 +85,7 @@ impl ClientCommands {
             return None;
         }
         let reply_later = reply.clone();
-        // It is applied later if it has to wait for a deletion.
+        // A transient exchange's declare is applied later if it has to wait for a deletion.
         let is_transient = matches!(command.inner(), Command::DeclareExchange(it) if !it.durable);
         let (last_sent, client) = (self.acks.last_sent(), handle);
         let (me, handle) = (self.me.clone(), Arc::clone(handle));
@@ -102,7 +105,7 @@ impl ClientCommands {
         self.acks.answer_once_acked(last_sent, (client, channel), answer)
     }
 
-    /// Deletes a queue for a client, unless there is more in it than the client allows.
+    /// Deletes a queue for a client, unless `counts` violates `if_unused` or `if_empty`.
     pub(super) fn delete_with_counts(
         &self,
         handle: &Arc<ConnectionHandle>,
@@ -115,7 +118,7 @@ impl ClientCommands {
         if let Err(error) = check_delete(counts, DeleteConditions { if_unused, if_empty }) {
             return Some(Answer::Deleted(Err(error(meta.resource()))));
         }
-        // rabbitmq: who deletes a stream is not told how much was in it
+        // rabbitmq: deleting a stream reports 0 messages
         let n = if meta.kind == QueueKind::Stream { 0 } else { counts.ready };
         let (command, id) = (delete_command(meta), meta.id);
         let is_marked = (if_unused || if_empty) && self.peers.leads(id);
@@ -127,7 +130,8 @@ impl ClientCommands {
         })
     }
 
-    /// What a `queue.declare` is answered with; `None` if other nodes have to be heard first.
+    /// Builds the response to a `queue.declare`. Returns `None` if it must wait for other nodes or
+    /// be retried.
     pub(super) fn answer_declare(
         &self,
         (handle, channel): (&Arc<ConnectionHandle>, ChannelKey),
@@ -147,7 +151,8 @@ impl ClientCommands {
                 Some(cell) => self.touch_declared(queue, cell, now),
                 None => empty(queue),
             };
-            // Checked after the declare has restarted `x-expires`. A new queue may expire each time before it gets here.
+            // Check after the declare has restarted `x-expires`. A new queue is not retried,
+            // because it could expire every time.
             if !created && cell.is_none_or(|cell| cell.is_deleting()) {
                 handle.mailbox.retry(Retry::Declare { channel, declare: Arc::clone(declare) });
                 return None;

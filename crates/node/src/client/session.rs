@@ -1,7 +1,9 @@
-//! One client connection on the node: its protocol machine, what it has pending, and what is ready for it. Hot path.
+//! One client connection: its protocol state machine, pending batches and ready consumers. Hot
+//! path.
 //!
-//! The task that owns the socket calls [`ClientSession::receive`] with what it read, [`ClientSession::run`] when it is woken, and
-//! writes [`ClientSession::output`]. Nothing here waits.
+//! The task that owns the socket passes input to [`ClientSession::receive`], calls
+//! [`ClientSession::run`] when it is woken, and writes [`ClientSession::output`]. No method waits
+//! for IO.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,14 +19,14 @@ use super::batch::Batches;
 use super::broker::NodeBroker;
 use crate::state::{ConnectionHandle, LocalMail, Mail, Ready, Retry, Source, Turn};
 
-/// Encoded bytes beyond which a connection takes no more deliveries until its socket has taken some. As large as a
-/// socket takes in one call on loopback; larger only adds latency and memory.
+/// The output size at which a connection stops taking deliveries until the socket drains. It is
+/// about one loopback write; more would only add latency and memory.
 const OUTPUT_HIGH: usize = 256 * 1024;
 
-/// What one queue may add to the output before the next ready queue has its turn.
+/// The bytes that one consumer may add to the output before the next ready one is served.
 const SHARE_BYTES: usize = 128 * 1024;
 
-/// Records that one take may hand out: bounds the time a queue's lock is held.
+/// The most records per take, which bounds how long a queue's lock is held.
 const SHARE_RECORDS: u32 = 8192;
 
 /// A client connection, without its socket.
@@ -37,11 +39,11 @@ pub struct ClientSession<P> {
     ready: VecDeque<Ready>,
     mail: Mail,
     deliveries: Vec<Delivery>,
-    /// Whether the vhost's messages are copied to its firehose, at this version of routes.
+    /// A routing version, and whether the vhost's firehose was enabled at that version.
     traced: (u64, bool),
-    /// When this session last did something.
+    /// The time of the session's last activity.
     now: Timestamp,
-    /// Until when the client is not read, so that consumers catch up.
+    /// The end of the current pause in reading, for backpressure.
     throttled_until: Timestamp,
     out: Output,
     /// Whether the client has ever opened its vhost.
@@ -71,7 +73,8 @@ impl<P: Protocol> ClientSession<P> {
         }
     }
 
-    /// Takes what the socket brought; returns how many bytes were used. The rest is to be passed again, with more behind it.
+    /// Processes input from the socket, and returns the number of bytes consumed. Pass the rest
+    /// again once more has arrived.
     pub fn receive(&mut self, input: &[u8], now: Timestamp) -> usize {
         let used =
             self.turn(now, |connection, broker, out| connection.receive(input, now, broker, out));
@@ -79,8 +82,8 @@ impl<P: Protocol> ClientSession<P> {
         used
     }
 
-    /// Takes what the rest of the node has left for this connection, and its share of every ready queue. `waker` is woken when
-    /// there is more.
+    /// Handles the mailbox and due timeouts, then encodes deliveries for the ready consumers.
+    /// `waker` is woken when more mail arrives.
     pub fn run(&mut self, now: Timestamp, waker: &Waker) {
         self.now = now;
         self.handle.mailbox.drain(&mut self.mail, waker);
@@ -101,7 +104,8 @@ impl<P: Protocol> ClientSession<P> {
         self.deliver(now);
     }
 
-    /// Puts a message into a queue, past every exchange. For what the process itself moves.
+    /// Publishes a message directly to a queue, bypassing exchanges. It is for clients within the
+    /// process.
     pub fn put(&mut self, channel: u16, put: &Put<'_>, now: Timestamp) {
         self.turn(now, |connection, broker, out| connection.put(channel, put, now, broker, out));
     }
@@ -116,13 +120,16 @@ impl<P: Protocol> ClientSession<P> {
         &mut self.connection
     }
 
-    /// What is to be written to the socket.
+    /// Returns the bytes to write to the socket.
     pub fn output(&mut self) -> &mut Output {
         &mut self.out
     }
 
-    /// Whether the socket should be read: not while the client is blocked, nor while it does not take what it is sent, nor
-    /// while this node may not know what is agreed on, or what the others have.
+    /// Returns whether the socket should be read.
+    ///
+    /// Reading stops while the client is throttled or blocked, while its output or unconfirmed
+    /// publishes are at their limit, and while this node has no lease or is out of sync with its
+    /// peers.
     pub fn wants_read(&self, now: Timestamp) -> bool {
         now >= self.throttled_until
             && self.out.len() < OUTPUT_HIGH
@@ -131,29 +138,29 @@ impl<P: Protocol> ClientSession<P> {
             && (self.services.state.is_current(now) || !self.is_open())
     }
 
-    /// Whether [`ClientSession::run`] has deliveries to encode at once.
+    /// Returns whether [`ClientSession::run`] can encode deliveries now.
     pub fn has_work(&self) -> bool {
         !self.ready.is_empty() && self.out.len() < OUTPUT_HIGH
     }
 
-    /// How many messages the client has acknowledged.
+    /// Returns the number of messages that the client has acknowledged.
     pub fn acked(&self) -> u64 {
         self.connection.counters().messages.ack
     }
 
-    /// Whether the socket is to be closed, once the output is written.
+    /// Returns whether the socket should be closed once the output is written.
     pub fn is_closed(&self) -> bool {
         self.connection.is_closed()
     }
 
-    /// When [`ClientSession::run`] is to be called even if nothing happens.
+    /// Returns when [`ClientSession::run`] must be called even without a wake-up.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let refresh = self.handle.refresh_due();
-        let rest = (self.throttled_until > self.now).then_some(self.throttled_until);
-        self.connection.next_deadline().into_iter().chain(refresh).chain(rest).min()
+        let throttle_end = (self.throttled_until > self.now).then_some(self.throttled_until);
+        self.connection.next_deadline().into_iter().chain(refresh).chain(throttle_end).min()
     }
 
-    /// Whether the client has logged in and opened its vhost, and is not on its way out.
+    /// Returns whether the client has opened its vhost and is not closing.
     pub fn is_open(&self) -> bool {
         matches!(
             self.connection.state(),
@@ -161,26 +168,27 @@ impl<P: Protocol> ClientSession<P> {
         )
     }
 
-    /// Who the client is, for the log.
+    /// Returns the connection's details, for logging.
     pub fn info(&self) -> ConnectionInfo {
         self.connection.info()
     }
 
-    /// How the connection ended, for the log.
+    /// Returns how the connection ended, for logging.
     pub fn end(&self) -> ConnectionEnd {
         self.connection.end()
     }
 
-    /// The socket is gone: everything unacked goes back, everything exclusive is deleted.
+    /// Cleans up after the socket has closed: requeues unacked messages and deletes exclusive
+    /// queues.
     pub fn disconnect(&mut self, now: Timestamp) {
         let was_open = self.was_open;
-        // What the client has sent may wait for an answer that is there by now.
+        // Buffered input may be waiting for a response that has arrived meanwhile.
         self.handle.mailbox.drain(&mut self.mail, Waker::noop());
         let events = std::mem::take(&mut self.mail.events);
         self.handle_events(events, now);
         self.turn(now, |connection, broker, _| connection.closed(now, broker));
         self.services.origin.requests().forget_requests_of(&self.handle);
-        // Messages that have come meanwhile go back with the others.
+        // Requeue the messages of `basic.get` responses that arrived meanwhile.
         let mut events = self.handle.mailbox.close();
         events.retain(|event| matches!(event, Event::Answer { answer: Answer::Got(_), .. }));
         self.handle_events(events, now);
@@ -252,7 +260,8 @@ impl<P: Protocol> ClientSession<P> {
         let watched = !watchers.is_none();
         let mut tapped = Vec::new();
         let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
-        // Each once: what is written now is worked on by the client while more is encoded.
+        // Serve each consumer once, so that the client can process this output while more is
+        // encoded.
         let share = if self.ready.len() == 1 { OUTPUT_HIGH } else { SHARE_BYTES };
         for _ in 0..self.ready.len() {
             let room = OUTPUT_HIGH.saturating_sub(self.out.len());
@@ -287,7 +296,8 @@ impl<P: Protocol> ClientSession<P> {
             match entry.source {
                 _ if !more => {}
                 Source::Queue(_) => self.ready.push_back(entry),
-                // What comes next may be for another consumer on its channel.
+                // Stay at the front: the next delivery may be for another consumer on the same
+                // channel.
                 Source::Proxy(_) => self.ready.push_front(entry),
             }
         }
@@ -301,7 +311,7 @@ impl<P: Protocol> ClientSession<P> {
         self.handle.refresh(&mut self.connection, self.out.total(), now);
     }
 
-    /// Whether what is delivered is copied to the firehose. Looked up again only when something was changed.
+    /// Returns whether deliveries are traced to the firehose. Cached per routing version.
     fn is_traced(&mut self) -> bool {
         let version = self.services.state.routing_version();
         if self.traced.0 != version {

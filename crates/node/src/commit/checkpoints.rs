@@ -21,14 +21,15 @@ use super::window::Window;
 use crate::executor::QueueExecutor;
 use crate::state::{NodeState, QueueCell};
 
-/// Looks at memory after which chunks that nothing needs are removed: seconds, since removing them one by one costs a
-/// checkpoint each time.
+/// The number of memory checks between sweeps of obsolete chunks, about 5 s. Sweeps are batched
+/// because each costs a checkpoint.
 const SWEEP_EVERY_CHECKS: usize = 50;
 
-/// Bodies from this size count once however many queues have them. To look for smaller ones takes too long.
+/// The size from which a body shared by several queues counts once. Tracking smaller ones is too
+/// slow.
 const SHARED_BODY_MIN: usize = 64 * 1024;
 
-/// Queues smaller than this are not worth a chunk.
+/// Queues that use less memory than this are not paged out.
 const PAGED_MIN: usize = 256 * 1024;
 
 /// Adds checkpoints to group commits and retires the commit records that they cover.
@@ -63,23 +64,25 @@ impl Checkpointer {
         })
     }
 
-    /// Keeps records in the log until they have so many bytes together, instead of 64 MiB. A smaller window makes a
-    /// start after a crash quicker and writes more messages twice.
+    /// Sets the size of the window; the default is 64 MiB. A smaller window speeds up recovery, but
+    /// more messages are written twice.
     pub(crate) fn set_window(&self, bytes: u64) {
         self.window.lock().limit = bytes;
     }
 
-    /// To be called about ten times a second: looks at what the queues hold in memory. Beyond `limit` bytes the next group frees what is too much, and while
-    /// that goes on and is not enough, publishers rest.
+    /// Checks the memory of all queues; call it about ten times per second.
+    ///
+    /// Above `limit` bytes it requests paging, and it throttles publishers while paging makes
+    /// progress but falls behind. It also schedules sweeps of obsolete chunks.
     pub(crate) fn limit_memory(&self, limit: usize) {
         let (mut used, mut garbage) = (0, 0);
-        // By their addresses: what several queues have takes memory once.
+        // Shared bodies are identified by address, so that each counts once.
         let mut bodies = HashSet::default();
         for cell in self.state.queues().all() {
             let queue = cell.queue.lock();
             let large = queue.shared_bodies().filter(|body| body.len() >= SHARED_BODY_MIN);
-            let again = large.filter(|body| !bodies.insert(body.as_ptr())).map(Bytes::len);
-            used += queue.memory() - again.sum::<usize>();
+            let duplicates = large.filter(|body| !bodies.insert(body.as_ptr())).map(Bytes::len);
+            used += queue.memory() - duplicates.sum::<usize>();
             garbage += queue.n_obsolete_chunks();
         }
         if garbage > 0 && self.n_checks.fetch_add(1, Ordering::Relaxed) >= SWEEP_EVERY_CHECKS {
@@ -88,16 +91,16 @@ impl Checkpointer {
         }
         let excess = used.saturating_sub(limit);
         let freed = self.freed.swap(0, Ordering::Relaxed);
-        // What is being written beside the groups is going to free some, however long it takes.
-        let goes_on = freed > 0 || self.state.journal().is_writing_checkpoints();
-        self.state.journal().set_memory_pressure(goes_on && excess > limit / 2);
+        // A checkpoint batch in flight counts as progress, however long it takes.
+        let is_paging = freed > 0 || self.state.journal().is_writing_checkpoints();
+        self.state.journal().set_memory_pressure(is_paging && excess > limit / 2);
         if excess > 0 {
-            // A little more than needed, so that the next message does not ask again.
+            // Free a little extra, so that the next message does not trigger paging again.
             self.state.journal().request_paging(excess + limit / 8);
         }
     }
 
-    /// Adds the checkpoints that it is time for, and retires what they make superfluous.
+    /// Adds the due checkpoints to a batch, and retires the records that they make obsolete.
     pub(super) fn add_due_checkpoints(
         &self,
         batch: &mut Batch,
@@ -124,13 +127,14 @@ impl Checkpointer {
         batch.retire_upto = window.retire();
         self.relocator.relocate_pinned(&mut window);
         if !written.is_empty() {
-            let stays = |chunk: &ChunkPut| matches!(chunk.data, ChunkData::InRecord(_));
-            window.leaves_none = !batch.chunks.iter().any(stays);
+            let is_in_record = |chunk: &ChunkPut| matches!(chunk.data, ChunkData::InRecord(_));
+            window.skips_record_parts = !batch.chunks.iter().any(is_in_record);
         }
         Ok(written)
     }
 
-    /// Removes the chunks that queues do not need any more, although nothing else is written of them.
+    /// Checkpoints the queues with obsolete chunks, so that idle queues also release their disk
+    /// space.
     fn remove_garbage(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
         for cell in self.state.queues().all() {
             self.pending.add_checkpoint(batch, written, &cell, |queue| {
@@ -139,7 +143,7 @@ impl Checkpointer {
         }
     }
 
-    /// Frees memory, if it was asked for: the queues that hold the most are written out first.
+    /// Serves a paging request, starting with the queues that use the most memory.
     fn page_out(
         &self,
         batch: &mut Batch,
@@ -161,10 +165,10 @@ impl Checkpointer {
                 break;
             }
             if cell.journal.slot().is_none() {
-                let own = slot()?;
-                cell.journal.set_slot(own);
-                // Even if nothing can leave: what is written of the queue later is found by this.
-                batch.checkpoints.push((own, head(cell.id)));
+                let new_slot = slot()?;
+                cell.journal.set_slot(new_slot);
+                // Even if nothing is paged out, recovery needs this to map the slot to its queue.
+                batch.checkpoints.push((new_slot, head(cell.id)));
             }
             let mut freed = 0;
             self.pending.add_checkpoint(batch, written, &cell, |queue| {
@@ -178,12 +182,12 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Makes the checkpoints that are wanted for copies.
+    /// Creates the checkpoints that incoming and outgoing snapshots wait for.
     fn take_snapshots(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
         for cell in self.executor.store_tasks().snapshot_queues() {
             self.pending.add_checkpoint(batch, written, &cell, |queue| {
-                let mut place = cell.replica.lock();
-                let driver = place.as_mut().filter(|driver| driver.wants_snapshot())?;
+                let mut guard = cell.replica.lock();
+                let driver = guard.as_mut().filter(|driver| driver.wants_snapshot())?;
                 let checkpoint = queue.checkpoint(OpIndex(u64::MAX));
                 driver.snapshot_made(checkpoint.number, queue);
                 Some(checkpoint)

@@ -14,100 +14,101 @@ use super::format::{
 };
 use crate::state::{ChunkDestination, JournalState, QueueCell, ReplicaWrite, chunk_key};
 
-/// A checkpoint that is in a batch.
+/// A checkpoint that was added to a batch.
 pub(crate) struct WrittenCheckpoint {
     pub(super) cell: Arc<QueueCell>,
     pub(super) number: u64,
 }
 
-/// Whether it says something that is in no entry.
-pub(super) fn is_note(kept: &LogWrite) -> bool {
-    matches!(kept, LogWrite::Begins { .. } | LogWrite::Life(_) | LogWrite::Ends)
+/// Returns whether a write is a note: log metadata without an op index.
+pub(super) fn is_note(write: &LogWrite) -> bool {
+    matches!(write, LogWrite::Begins { .. } | LogWrite::Life(_) | LogWrite::Ends)
 }
 
-/// Adds what a copy keeps to a batch. Says which blocks are chunks in the record, and of which entries.
+/// Adds a replica's writes to a batch. Returns the blocks that the record holds in chunk form, with
+/// the positions of their entries.
 pub(super) fn encode_replica_writes(
     batch: &mut Batch,
     cell: &QueueCell,
     writes: Vec<ReplicaWrite>,
     slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
 ) -> Result<Vec<(Position, LoggedChunk)>, StoreError> {
-    let place = &cell.journal;
-    let mut kept = Vec::new();
+    let journal = &cell.journal;
+    let mut log_writes = Vec::new();
     for write in writes {
         match write {
-            ReplicaWrite::Log(more) => kept.push(more),
+            ReplicaWrite::Log(more) => log_writes.push(more),
             ReplicaWrite::Chunk { chunk, to } => {
-                let own = match (to, place.slot()) {
-                    (ChunkDestination::SameSlot, Some(own)) => own,
+                let target = match (to, journal.slot()) {
+                    (ChunkDestination::SameSlot, Some(target)) => target,
                     (to, _) => {
                         let first = to == ChunkDestination::NewSlot { first: true };
-                        incoming_slot(batch, place, first, slot)?
+                        incoming_slot(batch, journal, first, slot)?
                     }
                 };
-                batch.chunks.push(chunk_put(own, chunk));
+                batch.chunks.push(chunk_put(target, chunk));
             }
             ReplicaWrite::Relocated => {}
-            ReplicaWrite::Abandon => batch.dropped_slots.extend(place.take_incoming()),
+            ReplicaWrite::Abandon => batch.dropped_slots.extend(journal.take_incoming()),
             ReplicaWrite::Replace { head, state, from } => {
-                let own = match (from, place.slot()) {
-                    (ChunkDestination::SameSlot, Some(own)) => {
-                        // Whatever stands in older records, the log goes on from here.
-                        kept.push(LogWrite::Begins { life: head.life, base: head.base });
-                        own
+                let target = match (from, journal.slot()) {
+                    (ChunkDestination::SameSlot, Some(target)) => {
+                        // The log restarts at this base, whatever older records contain.
+                        log_writes.push(LogWrite::Begins { life: head.life, base: head.base });
+                        target
                     }
                     (from, before) => {
-                        // It was for a copy that goes.
-                        kept.clear();
+                        // The earlier writes belong to the replica that is being replaced.
+                        log_writes.clear();
                         batch.dropped_slots.extend(before);
-                        replacement_slot(batch, place, from, slot)?
+                        replacement_slot(batch, journal, from, slot)?
                     }
                 };
                 let mut bytes = replica_head(cell.id, &head);
                 bytes.extend_from_slice(&state);
-                batch.checkpoints.push((own, bytes));
-                place.reset(Some(own));
+                batch.checkpoints.push((target, bytes));
+                journal.reset(Some(target));
             }
         }
     }
-    if kept.is_empty() {
+    if log_writes.is_empty() {
         return Ok(Vec::new());
     }
-    if kept.iter().any(is_note) {
-        place.count_note();
+    if log_writes.iter().any(is_note) {
+        journal.count_note();
     }
-    let own = slot_of(batch, cell, slot)?;
+    let target = slot_of(batch, cell, slot)?;
     let record = &mut batch.record;
     let start = record.len();
     record.extend_from_slice(&[0; ENTRY_HEAD]);
     record.push(REPLICA_ENTRY);
-    let ops = encode_writes(&kept, record);
+    let ops = encode_writes(&log_writes, record);
     let chunk = |(position, op): (Position, Range<usize>)| {
         let mut chunks = find_chunk(record.get(op.clone())?)?;
         chunks.bytes = op.start + chunks.bytes.start..op.start + chunks.bytes.end;
         Some((position, chunks))
     };
     let chunks = ops.into_iter().filter_map(chunk).collect();
-    end_entry(record, start, own);
+    end_entry(record, start, target);
     Ok(chunks)
 }
 
-/// The slot of the copy that has come; a new one if it has no chunks.
+/// Returns the slot of a completed snapshot, and allocates one if the snapshot had no chunks.
 fn replacement_slot(
     batch: &mut Batch,
     state: &JournalState,
     from: ChunkDestination,
     slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
 ) -> Result<Slot, StoreError> {
-    let own = state.take_incoming();
-    if let (ChunkDestination::NewSlot { first: false }, Some(own)) = (from, own) {
-        return Ok(own);
+    let target = state.take_incoming();
+    if let (ChunkDestination::NewSlot { first: false }, Some(target)) = (from, target) {
+        return Ok(target);
     }
-    batch.dropped_slots.extend(own);
+    batch.dropped_slots.extend(target);
     slot()
 }
 
-/// The slot of the copy that is on its way; one that was begun before goes.
+/// Returns the slot of the incoming snapshot. The `first` chunk drops any earlier unfinished one.
 fn incoming_slot(
     batch: &mut Batch,
     state: &JournalState,
@@ -117,13 +118,13 @@ fn incoming_slot(
     if first {
         batch.dropped_slots.extend(state.take_incoming());
     }
-    if let Some(own) = state.incoming() {
-        return Ok(own);
+    if let Some(target) = state.incoming() {
+        return Ok(target);
     }
-    let own = slot()?;
-    state.set_incoming(own);
-    batch.checkpoints.push((own, incoming_head()));
-    Ok(own)
+    let target = slot()?;
+    state.set_incoming(target);
+    batch.checkpoints.push((target, incoming_head()));
+    Ok(target)
 }
 
 fn chunk_put(slot: Slot, chunk: SnapshotChunk) -> ChunkPut {
@@ -139,18 +140,18 @@ pub(super) fn encode_producers(
     update: &Producers,
     slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
 ) -> Result<(), StoreError> {
-    let own = slot_of(batch, cell, slot)?;
+    let target = slot_of(batch, cell, slot)?;
     let start = batch.record.len();
     batch.record.extend_from_slice(&[0; ENTRY_HEAD]);
     batch.record.push(PRODUCERS_ENTRY);
     update.write(&mut batch.record);
-    end_entry(&mut batch.record, start, own);
+    end_entry(&mut batch.record, start, target);
     // The record must stay until a checkpoint has the positions.
     cell.journal.count_note();
     Ok(())
 }
 
-/// Adds a checkpoint to a batch, with `state` before what it says.
+/// Adds a checkpoint and its chunks to a batch. `state` initially holds the checkpoint's header.
 pub(super) fn put_checkpoint(
     batch: &mut Batch,
     slot: Slot,
@@ -174,7 +175,7 @@ pub(super) fn put_checkpoint(
         },
         data: match chunk.data {
             ChunkBytes::New(data) => data.into(),
-            ChunkBytes::InRecord(place) => in_record(place),
+            ChunkBytes::InRecord(location) => in_record(location),
         },
     }));
     batch.dropped_chunks.extend(checkpoint.dropped.into_iter().map(|id| chunk_key(slot, id)));
@@ -190,17 +191,18 @@ fn in_record(ChunkLocation { gcn, at, len, bodies }: ChunkLocation) -> ChunkData
     }
 }
 
-/// The slot of a queue. A queue without one gets it in this batch, with a checkpoint that names the queue.
+/// Returns a queue's slot. A queue without one gets it in this batch, with a checkpoint that names
+/// the queue.
 pub(super) fn slot_of(
     batch: &mut Batch,
     cell: &QueueCell,
     allocate: &mut dyn FnMut() -> Result<Slot, StoreError>,
 ) -> Result<Slot, StoreError> {
-    if let Some(own) = cell.journal.slot() {
-        return Ok(own);
+    if let Some(target) = cell.journal.slot() {
+        return Ok(target);
     }
-    let own = allocate()?;
-    cell.journal.set_slot(own);
-    batch.checkpoints.push((own, head(cell.id)));
-    Ok(own)
+    let target = allocate()?;
+    cell.journal.set_slot(target);
+    batch.checkpoints.push((target, head(cell.id)));
+    Ok(target)
 }

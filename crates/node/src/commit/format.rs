@@ -7,32 +7,34 @@ use leveret_store::Slot;
 /// The first byte of a record entry that holds producer positions. 0.1.0 cannot read it.
 pub(super) const PRODUCERS_ENTRY: u8 = 0xc1;
 
-/// What stands before a queue's state in its checkpoint: a version and the queue.
+/// The size of a checkpoint header: a version byte and the queue id.
 const HEAD: usize = 9;
 
 const VERSION: u8 = 1;
 
-/// The queue has other copies: what its log needs comes before its state.
+/// A replica, whose `CheckpointHead` comes before the queue state.
 pub(super) const VERSION_REPLICA: u8 = 2;
 
-/// A copy that is on its way here; after a crash it is sent again.
+/// An unfinished incoming snapshot. Recovery drops it, and the leader sends it again.
 pub(super) const VERSION_INCOMING: u8 = 3;
 
 /// An unreplicated queue whose producer positions come before its state. 0.1.0 cannot read it.
 pub(super) const VERSION_PRODUCERS: u8 = 4;
 
-/// Bytes before the ops of a queue in a record: its slot and their length.
+/// The size of a record entry's header: the slot (u64) and the length (u32), little-endian.
 pub(super) const ENTRY_HEAD: usize = 12;
 
-/// The first byte of an entry that is a copy's; ops begin with their version, which is lower.
+/// The first byte of a record entry with replication log writes. Plain ops start with their
+/// version, which is lower.
 pub(super) const REPLICA_ENTRY: u8 = 0xc0;
 
-/// The start of a checkpoint: whose it is.
+/// Returns the checkpoint header of an unreplicated queue.
 pub(super) fn head(queue: QueueId) -> Vec<u8> {
     head_of(VERSION, queue)
 }
 
-/// The start of the checkpoint of an unreplicated queue; that of 0.1.0 if no producer position is stored.
+/// Returns the checkpoint header of an unreplicated queue with its producer positions. Without
+/// positions it has the format of 0.1.0.
 pub(super) fn head_with(queue: QueueId, producers: &Producers) -> Vec<u8> {
     if producers.0.is_empty() {
         return head(queue);
@@ -42,14 +44,14 @@ pub(super) fn head_with(queue: QueueId, producers: &Producers) -> Vec<u8> {
     head
 }
 
-/// The start of the checkpoint of a copy.
-pub(super) fn replica_head(queue: QueueId, driver: &CheckpointHead) -> Vec<u8> {
+/// Returns the checkpoint header of a replica.
+pub(super) fn replica_head(queue: QueueId, replica: &CheckpointHead) -> Vec<u8> {
     let mut head = head_of(VERSION_REPLICA, queue);
-    driver.write(&mut head);
+    replica.write(&mut head);
     head
 }
 
-/// All there is of the checkpoint of a copy that is on its way.
+/// Returns the placeholder checkpoint of an incoming snapshot's slot.
 pub(super) fn incoming_head() -> Vec<u8> {
     head_of(VERSION_INCOMING, QueueId(0))
 }
@@ -61,8 +63,8 @@ fn head_of(version: u8, queue: QueueId) -> Vec<u8> {
     head
 }
 
-/// Splits a checkpoint into its version, its queue and the rest. An unknown version is an error, since even the queue is then
-/// uncertain.
+/// Splits a checkpoint into its version, its queue and the rest. An unknown version is an error,
+/// since even the queue id is then uncertain.
 pub(super) fn split_head(bytes: &[u8]) -> Result<(u8, QueueId, &[u8]), String> {
     let (&[version, id @ ..], rest) =
         bytes.split_first_chunk::<HEAD>().ok_or("its header is cut short")?;
@@ -74,7 +76,7 @@ pub(super) fn split_head(bytes: &[u8]) -> Result<(u8, QueueId, &[u8]), String> {
     }
 }
 
-/// The first entry of a record: slot, ops, and what comes after.
+/// Splits off the first entry of a record. Returns its slot, its content and the remaining bytes.
 pub(super) fn split_entry(record: &[u8]) -> Option<(Slot, &[u8], &[u8])> {
     let (head, rest) = record.split_first_chunk::<ENTRY_HEAD>()?;
     let slot = u64::from_le_bytes(*head.first_chunk()?);
@@ -83,7 +85,7 @@ pub(super) fn split_entry(record: &[u8]) -> Option<(Slot, &[u8], &[u8])> {
     Some((Slot(slot), ops, rest))
 }
 
-/// Fills in the head of the entry that began at `start` and is complete.
+/// Fills in the header of the entry that extends from `start` to the end of the record.
 pub(super) fn end_entry(record: &mut [u8], start: usize, slot: Slot) {
     let len = record.len() - start - ENTRY_HEAD;
     if let Some(head) = record.get_mut(start..start + ENTRY_HEAD) {

@@ -1,4 +1,5 @@
-//! A closed group of ops, encoded as one batch for the store.
+//! Encodes the entries of a closed group into one commit record, and lists the queues to notify
+//! after the write and the fsync.
 
 use std::sync::Arc;
 
@@ -13,38 +14,38 @@ use super::format::{ENTRY_HEAD, end_entry};
 use super::window::{Ops, Relocation};
 use crate::state::{Content, Entry, IdMap, QueueCell, ReplicaWrite};
 
-/// A group that is closed, on its way to the disk.
+/// A group commit that is encoded and ready to be written.
 pub struct SealedGroup {
-    /// What is to be written. Empty if the disk need not hear of anything in the group.
+    /// The batch to write. It is empty if nothing in the group needs to be stored.
     pub batch: Batch,
     /// The queues in the group.
     pub(super) queues: Vec<GroupMember>,
-    /// Which group it is.
+    /// The group's sequence number in the journal.
     pub(super) number: u64,
     /// Checkpoints in the batch.
     pub(super) checkpoints: Vec<WrittenCheckpoint>,
-    /// Slots that are to be read out before it is written.
+    /// Slots whose messages must be exported before the batch is written.
     pub(super) quarantined: IdMap<Slot, Arc<QueueCell>>,
     pub(super) record_bytes: u64,
     pub(super) gcn: Gcn,
-    /// Whether the ops may be written before the rest.
+    /// Whether the commit record may be written before the rest of the batch.
     pub(super) is_splittable: bool,
 }
 
-/// A queue in a group.
+/// One queue's part of a sealed group.
 pub(super) struct GroupMember {
     pub(super) cell: Arc<QueueCell>,
-    /// Which life of its place it is in.
+    /// The queue's journal generation when the group was sealed.
     pub(super) generation: u64,
-    /// The last of its ops.
+    /// The queue's last op in the group.
     pub(super) last: OpIndex,
-    /// What was written that is no op.
+    /// The queue's note count, including this group.
     pub(super) notes: u64,
-    /// Of what a copy keeps.
+    /// The newest write ticket, if the queue is replicated.
     pub(super) ticket: Option<WriteTicket>,
-    /// The blocks that the record has as chunks.
+    /// The blocks that the record holds in chunk form.
     pub(super) chunks: Vec<LoggedChunk>,
-    /// The same of a copy, with the entries that they are in.
+    /// The same for a replica, with the positions of their log entries.
     pub(super) replica_chunks: Vec<(Position, LoggedChunk)>,
     relocation: Relocation,
     /// Whether the group repeats the queue's whole replication log.
@@ -71,22 +72,22 @@ impl SealedGroup {
         bodies: &mut WrittenBodies,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
     ) -> Result<(), StoreError> {
-        let Entry { cell, n_discarded: given_up, content, producers } = entry;
-        if cell.journal.n_discarded() != given_up {
+        let Entry { cell, n_discarded, content, producers } = entry;
+        if cell.journal.n_discarded() != n_discarded {
             return Ok(());
         }
-        let (mut copied, mut relocation, mut has_whole_log) =
+        let (mut replica_chunks, mut relocation, mut has_whole_log) =
             (Vec::new(), Relocation::Impossible, false);
-        let (last, ticket, whole) = match content {
+        let (last, ticket, op_chunks) = match content {
             Content::Ops(ops) => {
                 let last = ops.last().map(|logged| logged.index).unwrap_or_default();
-                let is_gone = cell.journal.is_deleted();
-                if !is_gone && !producers.0.is_empty() {
+                let is_deleted = cell.journal.is_deleted();
+                if !is_deleted && !producers.0.is_empty() {
                     encode_producers(&mut self.batch, &cell, &producers, slot)?;
                 }
-                let whole =
-                    if is_gone { Vec::new() } else { self.encode(&cell, &ops, bodies, slot)? };
-                (last, None, whole)
+                let op_chunks =
+                    if is_deleted { Vec::new() } else { self.encode(&cell, &ops, bodies, slot)? };
+                (last, None, op_chunks)
             }
             Content::Replica { writes, last, ticket } => {
                 if cell.journal.is_deleted() {
@@ -94,29 +95,29 @@ impl SealedGroup {
                 }
                 relocation = Relocation::of(writes.iter().filter_map(ReplicaWrite::as_log));
                 has_whole_log = writes.iter().any(|write| matches!(write, ReplicaWrite::Relocated));
-                copied = encode_replica_writes(&mut self.batch, &cell, writes, slot)?;
+                replica_chunks = encode_replica_writes(&mut self.batch, &cell, writes, slot)?;
                 (last, Some(ticket), Vec::new())
             }
         };
-        let alone = whole.iter().filter(|block| block.bodies.is_none());
-        let chunks = alone.chain(copied.iter().map(|(_, block)| block));
+        let unshared = op_chunks.iter().filter(|block| block.bodies.is_none());
+        let chunks = unshared.chain(replica_chunks.iter().map(|(_, block)| block));
         self.batch.record_parts.extend(chunks.map(|block| block.bytes.clone()));
-        let (life, notes) = (cell.journal.generation(), cell.journal.notes());
+        let (generation, notes) = (cell.journal.generation(), cell.journal.notes());
         self.queues.push(GroupMember {
             cell,
-            generation: life,
+            generation,
             last,
             notes,
             ticket,
-            chunks: whole,
-            replica_chunks: copied,
+            chunks: op_chunks,
+            replica_chunks,
             relocation,
             has_whole_log,
         });
         Ok(())
     }
 
-    /// Appends to the record: slot, length, ops. Says which blocks are chunks there.
+    /// Appends a queue's ops to the record as one entry. Returns the blocks stored in chunk form.
     fn encode(
         &mut self,
         cell: &Arc<QueueCell>,
@@ -133,8 +134,8 @@ impl SealedGroup {
             record.truncate(start);
             return Ok(chunks);
         }
-        let own = slot_of(&mut self.batch, cell, slot)?;
-        end_entry(&mut self.batch.record, start, own);
+        let queue_slot = slot_of(&mut self.batch, cell, slot)?;
+        end_entry(&mut self.batch.record, start, queue_slot);
         Ok(chunks)
     }
 }

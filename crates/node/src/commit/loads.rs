@@ -34,13 +34,15 @@ impl ChunkLoader {
         })
     }
 
-    /// The next chunk to be read; `None` if there is none: then `waker` is woken when there is.
+    /// Takes the next chunk to read. If there is none, `waker` is woken when there is.
     pub(crate) fn next_load(&self, waker: &Waker) -> Option<ChunkLoad> {
         self.state.journal().loads().next(waker)
     }
 
-    /// A chunk has been read; `None` if its bytes are damaged or gone. Says whether its messages are in memory now or
-    /// nobody wanted them any more; otherwise those that the queue still had are lost.
+    /// Passes a chunk to its queue; `bytes` is `None` if it is corrupt or missing.
+    ///
+    /// Returns false if the queue lost messages. Returns true if they were loaded, are no longer
+    /// needed, or another replica takes over.
     pub(crate) fn loaded(&self, load: ChunkLoad, bytes: Option<&Bytes>, now: Timestamp) -> bool {
         if !load.is_wanted() {
             return true;
@@ -56,11 +58,11 @@ impl ChunkLoader {
             return true;
         };
         let mut turn = Turn::new(now);
-        let sound = self
+        let is_intact = self
             .executor
             .with_queue(&cell, &mut turn, |queue, fx| queue.chunk_loaded(id, bytes, now, fx));
         self.executor.retry_gets(&cell, &mut turn);
         self.dispatcher.finish(&mut turn);
-        sound
+        is_intact
     }
 }

@@ -1,5 +1,7 @@
-//! Checkpoints of queues with other copies. What a leader has done is final only once it is committed, and a copy must not
-//! have on disk what may be undone in more than its log: so a checkpoint is held back until everything that it says is.
+//! Holds checkpoints back until it is safe to write them.
+//!
+//! A leader's queue includes uncommitted ops, which a later leader may truncate. Only the log can
+//! be truncated, so a replica's checkpoint is written once all its ops are committed.
 
 use std::sync::Arc;
 
@@ -25,51 +27,52 @@ pub(crate) struct PendingCheckpoints {
 struct PendingCheckpoint {
     cell: Arc<QueueCell>,
     checkpoint: Checkpoint,
-    /// The last op that it says something of.
+    /// The last op that the checkpoint reflects.
     last: OpIndex,
-    /// Which making of the queue it is of.
+    /// The queue's rebuild count at creation. A later rebuild invalidates the checkpoint.
     n_rebuilds: u64,
 }
 
-/// What is to happen to what is held.
+/// The decision on a pending checkpoint.
 enum Verdict {
-    /// With this before its state; the ops up to there are not needed any more.
+    /// Write it with this header, and retire the ops up to this index.
     Write(Vec<u8>, OpIndex),
     Wait,
     Forget,
 }
 
-/// Adds it to the batch if it is time; gives it back if it is not.
+/// Adds a checkpoint to the batch if it may be written. Returns it if it must wait.
 fn release(
     owner: &PendingCheckpoints,
-    it: PendingCheckpoint,
+    held: PendingCheckpoint,
     batch: &mut Batch,
     written: &mut Vec<WrittenCheckpoint>,
 ) -> Option<PendingCheckpoint> {
-    match it.verdict(owner) {
+    match held.verdict(owner) {
         Verdict::Write(state, retires) => {
-            let PendingCheckpoint { cell, mut checkpoint, .. } = it;
+            let PendingCheckpoint { cell, mut checkpoint, .. } = held;
             checkpoint.retires = retires;
             let slot = cell.journal.slot()?;
             written.push(put_checkpoint(batch, slot, &cell, state, checkpoint));
             None
         }
-        Verdict::Wait => Some(it),
+        Verdict::Wait => Some(held),
         Verdict::Forget => None,
     }
 }
 
 impl PendingCheckpoint {
     fn verdict(&self, owner: &PendingCheckpoints) -> Verdict {
-        let Self { cell, checkpoint, last, n_rebuilds: made } = self;
+        let Self { cell, checkpoint, last, n_rebuilds } = self;
         let _queue = cell.queue.lock();
-        if cell.journal.is_deleted() || cell.replica.n_rebuilds() != *made {
+        if cell.journal.is_deleted() || cell.replica.n_rebuilds() != *n_rebuilds {
             return Verdict::Forget;
         }
         let guard = cell.replica.lock();
         let Some(driver) = guard.as_ref() else {
             let producers = owner.remote.positions().stored_positions(cell.id);
-            // The positions are those of now, and must not reach the disk before their publishes.
+            // These are the current positions, which must not reach the disk before their
+            // publishes.
             if !producers.0.is_empty() && owner.state.journal().has_later_ops(&cell.journal) {
                 return Verdict::Wait;
             }
@@ -79,7 +82,7 @@ impl PendingCheckpoint {
             return Verdict::Wait;
         }
         let Some(head) = driver.head(checkpoint.retires) else { return Verdict::Wait };
-        // Where the log begins later, records from before it still hold messages.
+        // Never retire beyond the checkpoint's ops or the log's base; recovery needs later records.
         Verdict::Write(replica_head(cell.id, &head), checkpoint.retires.min(head.base.index))
     }
 }
@@ -93,7 +96,7 @@ impl PendingCheckpoints {
         })
     }
 
-    /// Changes the checkpoint that is held back for a queue, if there is one.
+    /// Runs `change` on the queue's pending checkpoint, or on `None` if it has none.
     pub(super) fn change<R>(
         &self,
         cell: &QueueCell,
@@ -108,8 +111,9 @@ impl PendingCheckpoints {
         )
     }
 
-    /// Makes a checkpoint of a queue, if there is one to make, and adds it to the batch, now or when it is committed. One
-    /// that has none on disk yet, of which one is held, or that goes on in a later group, is left.
+    /// Creates a checkpoint with `make`, and adds it to the batch or holds it until it is
+    /// committed. Skips a queue that has no slot, has a pending checkpoint, or has ops in a later
+    /// group.
     pub(super) fn add_checkpoint(
         &self,
         batch: &mut Batch,
@@ -122,23 +126,23 @@ impl PendingCheckpoints {
         {
             return;
         }
-        let (checkpoint, last, made) = {
+        let (checkpoint, last, n_rebuilds) = {
             let mut queue = cell.queue.lock();
-            // What it says of later ops would be on disk before what these did to other queues.
+            // The checkpoint would store later ops before their effects on other queues.
             if !cell.replica.may_checkpoint() || self.state.journal().has_later_ops(&cell.journal) {
                 return;
             }
             let Some(checkpoint) = make(&mut queue) else { return };
             (checkpoint, queue.last_op().unwrap_or_default(), cell.replica.n_rebuilds())
         };
-        let it = PendingCheckpoint { cell: Arc::clone(cell), checkpoint, last, n_rebuilds: made };
-        pending.extend(release(self, it, batch, written));
+        let held = PendingCheckpoint { cell: Arc::clone(cell), checkpoint, last, n_rebuilds };
+        pending.extend(release(self, held, batch, written));
     }
 
-    /// Adds what was held back and is committed by now.
+    /// Adds the pending checkpoints that may now be written to the batch.
     pub(super) fn release_pending(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
         let mut pending = self.pending.lock();
         let before = std::mem::take(&mut *pending);
-        pending.extend(before.into_iter().filter_map(|it| release(self, it, batch, written)));
+        pending.extend(before.into_iter().filter_map(|held| release(self, held, batch, written)));
     }
 }

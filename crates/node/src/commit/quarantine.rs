@@ -1,5 +1,7 @@
-//! Copies of a history that was given up (rule R13). A mirror that lacked messages leads their queue, so they may hold the
-//! last of what was confirmed: whoever owns the store reads them out before it writes the group with which they go.
+//! Reads the messages of quarantined replicas, so that the store's writer can export them.
+//!
+//! An unclean promotion (R13) discards the other replicas, which may be the only ones with some
+//! confirmed messages. The writer saves them before it writes the group that deletes their slots.
 
 use std::sync::Arc;
 
@@ -14,9 +16,10 @@ use super::scan::{RecoveryError, StoredQueue, scan_store};
 use crate::state::{BEFORE_ALL, chunk_key};
 use crate::views::admin_message;
 
-/// The messages of a copy that is given up, in the order of their queue. Takes memory for a few chunks, however many there are.
+/// An iterator over the messages of a quarantined replica, in queue order. It holds only a few
+/// chunks in memory at a time.
 pub struct QuarantinedReplica<'a> {
-    /// Where the store has it. No other copy ever has this slot.
+    /// The replica's slot in the store. Slots are never reused.
     pub slot: Slot,
     store: &'a dyn MessageStore,
     queue: Queue,
@@ -24,10 +27,11 @@ pub struct QuarantinedReplica<'a> {
 }
 
 impl SealedGroup {
-    /// The copies with messages that are to be put in a safe place before this group is written; as a rule none.
+    /// Returns the non-empty replicas to export before this group is written. Usually there are
+    /// none.
     ///
     /// # Errors
-    /// When the store cannot be read.
+    /// Fails if the store cannot be read.
     pub fn quarantined_replicas<'a>(
         &self,
         store: &'a dyn MessageStore,
@@ -37,10 +41,10 @@ impl SealedGroup {
         }
         let find = |slot, _| self.quarantined.get(&slot).cloned();
         let found = scan_store(store, &find, &mut |_, _, _| {})?.queues.into_iter();
-        let copies = found.map(|(slot, found)| QuarantinedReplica::new(store, slot, found));
-        let mut copies = copies.collect::<Result<Vec<_>, _>>()?;
-        copies.retain(|driver| driver.queue.counts().ready > 0);
-        Ok(copies)
+        let replicas = found.map(|(slot, found)| QuarantinedReplica::new(store, slot, found));
+        let mut replicas = replicas.collect::<Result<Vec<_>, _>>()?;
+        replicas.retain(|replica| replica.queue.counts().ready > 0);
+        Ok(replicas)
     }
 }
 
@@ -62,14 +66,14 @@ impl<'a> QuarantinedReplica<'a> {
         Ok(Self { slot, store, queue, fx })
     }
 
-    /// The vhost and the name of its queue.
+    /// Returns the queue's vhost and name.
     #[must_use]
     pub fn names(&self) -> (Arc<str>, Arc<str>) {
         (Arc::clone(self.queue.vhost()), Arc::clone(self.queue.name()))
     }
 }
 
-/// What is damaged is left out.
+/// Skips corrupt chunks.
 impl Iterator for QuarantinedReplica<'_> {
     type Item = Result<AdminMessage, StoreError>;
 

@@ -23,13 +23,13 @@ pub(crate) struct ReplicaRebuilder {
     dispatcher: Arc<Dispatcher>,
 }
 
-/// Why the node has to end.
+/// A replication failure after which the process must exit.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
     /// The store could not be read.
     #[error(transparent)]
     Store(#[from] RecoveryError),
-    /// Going on would lose what was confirmed.
+    /// Continuing would lose confirmed messages.
     #[error(transparent)]
     Fatal(#[from] FatalError),
 }
@@ -57,11 +57,11 @@ impl ReplicaRebuilder {
         })
     }
 
-    /// Does what copies need of the store. To be called by its owner between two groups, whenever `GroupCommit::seal` is; it
-    /// costs nothing while there is nothing to do.
+    /// Runs the pending store tasks. The store's writer calls it between groups, as often as
+    /// `GroupCommit::seal`. Without tasks it costs one atomic operation.
     ///
     /// # Errors
-    /// [`ReplicaError`]; the process has to end.
+    /// The process must exit after any [`ReplicaError`].
     pub(crate) fn serve_replicas(
         &self,
         store: &dyn MessageStore,
@@ -94,9 +94,9 @@ impl ReplicaRebuilder {
             let mut turn = Turn::new(now);
             let leads = self.executor.with_queue(&cell, &mut turn, |queue, fx| {
                 let mut guard = cell.replica.lock();
-                // It may have changed once more.
-                let again = self.executor.store_tasks().awaits_rebuild(cell.id);
-                let Some(driver) = guard.as_mut().filter(|_| !again) else { return false };
+                // Skip the result if another rebuild was requested during the scan.
+                let is_stale = self.executor.store_tasks().awaits_rebuild(cell.id);
+                let Some(driver) = guard.as_mut().filter(|_| !is_stale) else { return false };
                 queue.reset(log_mode(cell.persistence, OpIndex(1)), now, fx);
                 refill(&cell, queue, recovery, applied, now, fx);
                 driver.rebuilt(queue, applied, now, fx);
@@ -113,7 +113,7 @@ impl ReplicaRebuilder {
             });
             self.dispatcher.finish(&mut turn);
             if leads {
-                // What came while it could not be taken in.
+                // Resume the requests that the queue could not serve during the rebuild.
                 self.origin.failover().resume_queue(cell.id, now);
             }
         }

@@ -1,4 +1,7 @@
 //! Restores the queues from the store at startup, before the first client connects.
+//!
+//! Each queue is rebuilt from its checkpoint, its chunk index and the commit records in the window.
+//! Slots that belong to no queue are deleted or quarantined.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -34,19 +37,20 @@ pub(crate) struct QueueRecovery {
     loader: Arc<ChunkLoader>,
 }
 
-/// What was delivered before of the messages in queues that are kept. Queues that are not named have none such.
+/// The messages of each durable queue that were delivered before a clean shutdown. Queues without
+/// such messages are omitted.
 pub type Delivered = Vec<(QueueId, Vec<SeqRange>)>;
 
-/// What a recovery found.
+/// A summary of a recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Queues with something on disk.
+    /// The number of queues with stored data.
     pub queues: usize,
-    /// Messages in them.
+    /// The number of messages in those queues.
     pub messages: u64,
-    /// Group commits that were replayed.
+    /// The number of commit records replayed.
     pub records: u64,
-    /// Queues on disk that no longer exist: what is left of them goes.
+    /// The number of stored queues that no longer exist. Their data is deleted.
     pub forgotten: usize,
     /// Always empty: data that cannot be decoded ends the recovery with a [`RecoveryError`].
     pub unreadable: Vec<String>,
@@ -77,8 +81,8 @@ impl QueueRecovery {
         })
     }
 
-    /// Gives exchanges the recent messages back that they have in queues of their own. To be called once, when those have
-    /// come back.
+    /// Restores recent-history exchanges from their backing queues. Call it once, after those
+    /// queues are recovered.
     fn restore_histories(&self, store: &dyn MessageStore, now: Timestamp) {
         if self.peers.membership().is_some() {
             return;
@@ -92,7 +96,7 @@ impl QueueRecovery {
         }
     }
 
-    /// The exchanges that store their recent messages, and where.
+    /// Returns the recent-history exchanges that have a backing queue, each with that queue.
     fn stored_histories(&self) -> Vec<(Arc<ExchangeCell>, Arc<QueueCell>)> {
         let topology = self.state.topology().read();
         let exchanges = self.state.exchanges().all();
@@ -105,7 +109,8 @@ impl QueueRecovery {
         stored.collect()
     }
 
-    /// Brings all of a queue into memory. What cannot be read is left to whoever reads the store later on, and says so.
+    /// Loads a queue's ready messages into memory. It stops at an unreadable chunk, which the
+    /// store's reader later retries and reports.
     fn load_ready(&self, queue: &Arc<QueueCell>, store: &dyn MessageStore, now: Timestamp) {
         let mut turn = Turn::new(now);
         self.executor.with_queue(queue, &mut turn, |queue, fx| queue.load_ready(fx));
@@ -118,8 +123,8 @@ impl QueueRecovery {
         }
     }
 
-    /// What was delivered before, for [`Self::recover`] after a start that follows. To be called when all clients were told to
-    /// go and all is on disk. `None` if some still consume.
+    /// Returns the delivered messages, for [`Self::recover`] at the next start, or `None` if
+    /// consumers remain. Call it after all clients are closed and all writes are fsynced.
     #[must_use]
     pub(crate) fn delivered_before(&self) -> Option<Delivered> {
         let mut all = Delivered::new();
@@ -133,11 +138,11 @@ impl QueueRecovery {
         Some(all)
     }
 
-    /// Fills the queues of the topology with what `store` holds of them. To be called once, before anything else
-    /// happens to the queues. Unless it is known what was `delivered` before, all is taken for that.
+    /// Fills the topology's queues from `store`. Call it once, before the queues are used. Without
+    /// `delivered`, every message is marked as redelivered.
     ///
     /// # Errors
-    /// When the store cannot be read, or is not of this version.
+    /// Fails if the store cannot be read or has an unknown format.
     pub(crate) fn recover(
         &self,
         store: &dyn MessageStore,
@@ -171,14 +176,15 @@ impl QueueRecovery {
             report.messages += self.recover_queue(found, of_queue, &mut turn)?;
             self.remote.positions().restore_positions(&cell, producers);
         }
-        // Only now: what has expired may be dead-lettered into any of the others.
+        // Only after all queues are recovered, because expired messages can be dead-lettered to
+        // any.
         self.dispatcher.finish(&mut turn);
         self.restore_histories(store, now);
-        self.follow_all(now);
+        self.apply_assignments(now);
         Ok(report)
     }
 
-    /// Makes a queue again; says how many messages are in it.
+    /// Recovers one queue and returns its message count.
     fn recover_queue(
         &self,
         mut found: StoredQueue,
@@ -186,18 +192,18 @@ impl QueueRecovery {
         turn: &mut Turn<'_>,
     ) -> Result<u64, RecoveryError> {
         let (cell, now) = (Arc::clone(&found.cell), turn.now);
-        let was_copy = found.replica.is_some();
+        let was_replica = found.replica.is_some();
         let logged = std::mem::take(&mut found.logged);
         let (mut recovery, driver) = found.finish(self.peers.membership().is_none())?;
         if let Some(driver) = driver {
-            // Another node may have led the queue since, and delivered.
+            // `delivered` does not apply, because another leader may have delivered since.
             return Ok(self.replicas.assignments().restore_replica(&cell, recovery, driver, turn));
         }
         if let Some(delivered) = delivered {
             recovery.set_delivered(delivered);
         }
         let log = log_mode(cell.persistence, recovery.next_op());
-        if was_copy {
+        if was_replica {
             let end = (OpIndex(recovery.next_op().0 - 1), WriteTicket::default());
             self.state.journal().append_replica(
                 &cell,
@@ -207,15 +213,15 @@ impl QueueRecovery {
         }
         Ok(self.executor.with_queue(&cell, turn, |queue, fx| {
             queue.recover(recovery, log, now, fx);
-            if !was_copy {
+            if !was_replica {
                 logged.iter().for_each(|(block, gcn)| queue.note_logged_chunk(block, gcn.0));
             }
             queue.counts().ready
         }))
     }
 
-    /// The queues are as they were found on disk: what is agreed on of them is acted on.
-    fn follow_all(&self, now: Timestamp) {
+    /// Applies the current assignments to the recovered queues.
+    fn apply_assignments(&self, now: Timestamp) {
         if self.peers.membership().is_none() {
             return;
         }

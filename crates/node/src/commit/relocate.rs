@@ -1,11 +1,13 @@
-//! Moves replication logs that pin the oldest commit log records to the newest record.
+//! Moves replication logs that pin the oldest commit records to the newest record.
 //!
-//! Records retire in order, once checkpoints cover them. No checkpoint covers uncommitted entries, so a replica that cannot
-//! commit (a leader without a majority, a follower without a leader) would keep every later record on disk. Its in-memory log
-//! is therefore written again as `Begins`, `Life`, `Truncate` and `Append`, which replay to the same log whichever of the older
-//! records remain. 0.1.0 reads these too.
+//! Records retire in order, once checkpoints cover them. No checkpoint covers uncommitted entries,
+//! so a replica that cannot commit (a leader without a majority, a follower without a leader) would
+//! keep every later record on disk. Its in-memory log is therefore written again as `Begins`,
+//! `Life`, `Truncate` and `Append`, which replay to the same log whichever of the older records
+//! remain. 0.1.0 reads these too.
 //!
-//! *Invariant:* the in-memory log starts at or before the base of the newest checkpoint, so it has every entry that recovery needs.
+//! *Invariant:* the in-memory log starts at or before the base of the newest checkpoint, so it has
+//! every entry that recovery needs.
 
 use std::sync::Arc;
 
@@ -21,8 +23,8 @@ use super::pending::PendingCheckpoints;
 use super::window::{STEP, Window};
 use crate::state::{IdMap, NodeState, QueueCell, ReplicaWrite};
 
-/// The largest log that is relocated, in bytes: it goes into one record, and the store takes none of 4 GiB. A larger one stays
-/// where it is and pins the window until its queue commits again.
+/// The largest log that is relocated, in bytes. It must fit one record, which the store limits to 4
+/// GiB. A larger log pins the window until its queue commits again.
 const RELOCATED_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 1 << 30 };
 
 /// Rewrites the replication logs that keep old commit records from being retired.
@@ -36,8 +38,9 @@ impl LogRelocator {
         Arc::new(Self { state: Arc::clone(state), pending: Arc::clone(pending) })
     }
 
-    /// Adds the logs that pin the window to the open group, if that frees at least twice their size. The window thus stays
-    /// within about its limit plus twice those logs, and relocation at most doubles what is written.
+    /// Adds the logs that pin the window to the open group, if that frees at least twice their
+    /// size. The window thus stays within about its limit plus twice those logs, and relocation at
+    /// most doubles the bytes written.
     pub(super) fn relocate_pinned(&self, window: &mut Window) {
         let step = window.limit / STEP;
         if window.bytes <= window.limit.max(window.searched_at) + step {
@@ -61,16 +64,16 @@ impl LogRelocator {
         else {
             return;
         };
-        let (generation, log) = (driver.identity(), replica.log());
+        let (identity, log) = (driver.identity(), replica.log());
         let (base, first) = (log.base(), OpIndex(log.base().index.0 + 1));
         let entries: Vec<_> = log.entries().map(|(_, entry)| entry.clone()).collect();
         let append = (!entries.is_empty()).then_some(LogWrite::Append { first, entries });
-        let kept = [
-            LogWrite::Begins { life: generation, base },
-            LogWrite::Life(generation),
+        let preamble = [
+            LogWrite::Begins { life: identity, base },
+            LogWrite::Life(identity),
             LogWrite::Truncate { first },
         ];
-        let writes = kept.into_iter().chain(append).map(ReplicaWrite::Log);
+        let writes = preamble.into_iter().chain(append).map(ReplicaWrite::Log);
         self.state.journal().append_replica(
             cell,
             writes.chain([ReplicaWrite::Relocated]).collect(),
@@ -78,8 +81,8 @@ impl LogRelocator {
         );
     }
 
-    /// Record `gcn` has a queue's whole log, with the large `blocks` stored as chunks. Removes every reference of the queue to
-    /// chunks in older records; false if that is not possible, and those records must stay.
+    /// Removes a queue's references to chunks in older records, after record `gcn` has stored its
+    /// whole log with `blocks` in chunk form. Returns false if the older records must stay.
     pub(super) fn refer_to_relocated(
         &self,
         cell: &QueueCell,
@@ -101,14 +104,15 @@ impl LogRelocator {
     }
 }
 
-/// The size of a queue's log; `None` if it cannot be relocated.
+/// Returns the size of a queue's log, or `None` if it cannot be relocated.
 fn relocated_bytes(cell: &QueueCell) -> Option<u64> {
     let _queue = cell.queue.lock();
     let bytes = cell.replica.lock().as_ref()?.replica()?.log().byte_len();
     (bytes <= RELOCATED_BYTES_MAX).then_some(bytes as u64)
 }
 
-/// Points the chunks of a pending checkpoint that are parts of records at record `gcn`; false if it lacks one of them.
+/// Points a pending checkpoint's in-record chunks at record `gcn`. Returns false if that record
+/// lacks one of them.
 fn refer_to_record(
     checkpoint: &mut Checkpoint,
     log: &OpLog,
@@ -118,12 +122,12 @@ fn refer_to_record(
     let current = blocks.iter().filter(|(position, _)| log.has(*position));
     let by_first: IdMap<_, _> = current.map(|(_, block)| (block.first, &block.bytes)).collect();
     checkpoint.chunks.iter_mut().all(|chunk| {
-        let ChunkBytes::InRecord(guard) = &mut chunk.data else { return true };
-        let bytes = by_first.get(&chunk.first).filter(|bytes| bytes.len() == guard.len as usize);
+        let ChunkBytes::InRecord(location) = &mut chunk.data else { return true };
+        let bytes = by_first.get(&chunk.first).filter(|bytes| bytes.len() == location.len as usize);
         let Some(at) = bytes.and_then(|bytes| u32::try_from(bytes.start).ok()) else {
             return false;
         };
-        (guard.gcn, guard.at) = (gcn.0, at);
+        (location.gcn, location.at) = (gcn.0, at);
         true
     })
 }

@@ -1,4 +1,5 @@
-//! Reads the checkpoints, chunk indexes and commit records of queues from the store.
+//! Reads the checkpoints, chunk indexes and commit records of queues from the store. Startup
+//! recovery, replica rebuilds and quarantine all use this scan.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,18 +25,18 @@ use super::format::{
 use super::window::{Ops, Relocation};
 use crate::state::{IdMap, QueueCell, decode_entry_ops};
 
-/// Why a recovery did not come to its end.
+/// The reason why a recovery failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// The store could not be read.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// A record has a form that this version does not know.
+    /// A commit record has a format that this version does not know.
     #[error("group commit {gcn} cannot be read by this version of leveret: {what}. {ADVICE}")]
     Record {
-        /// Which.
+        /// The record's group commit number.
         gcn: Gcn,
-        /// What is wrong with it.
+        /// The decoding error.
         what: String,
     },
     /// A checkpoint has a format that this version does not know.
@@ -45,7 +46,7 @@ pub enum RecoveryError {
     Checkpoint {
         /// The slot that it belongs to.
         slot: Slot,
-        /// What is wrong with it.
+        /// The decoding error.
         what: String,
     },
     /// An entry of a replication log has a format that this version does not know.
@@ -55,42 +56,42 @@ pub enum RecoveryError {
     Entry {
         /// The queue that it belongs to.
         queue: QueueId,
-        /// What is wrong with it.
+        /// The decoding error.
         what: String,
     },
 }
 
-/// What an operator can do about data that this version cannot decode.
+/// Advice for the operator about data that this version cannot decode.
 const ADVICE: &str =
     "No message was removed; start the version that wrote this data directory, or a later one";
 
-/// A queue as the store has it.
+/// A queue's data, as read from the store.
 pub(crate) struct StoredQueue {
     pub(crate) cell: Arc<QueueCell>,
     recovery: Recovery,
     pub(super) replica: Option<ReplicaRecovery>,
-    /// All entries that the records have of the log so far. If that ends, the checkpoint may be of a later time, know nothing
-    /// of it, and need it all the same.
+    /// All log entries in the records so far. They are replayed if the log ends, because the
+    /// checkpoint of the then unreplicated queue has no log header but may still need them.
     entries: BTreeMap<OpIndex, Entry>,
-    /// The op at which its copy began.
+    /// The op after which the queue's replication log began.
     began: OpIndex,
-    /// What records have as chunks of it, and which.
+    /// The blocks that commit records hold in chunk form, each with its record.
     pub(super) logged: Vec<(LoggedChunk, Gcn)>,
-    /// Producer positions from the time in which it had no replication log.
+    /// Producer positions from the time in which the queue had no replication log.
     pub(super) producers: Producers,
 }
 
-/// A copy as the store has it, and the op up to which its queue has been made again.
+/// A replica's recovered log and the last op applied to its queue; `None` if it is unreplicated.
 pub(crate) type StoredReplica = Option<(ReplicaRecovery, OpIndex)>;
 
 impl StoredQueue {
     /// Decodes a checkpoint, given the `version` of its header and the `bytes` after the queue id.
     fn from_checkpoint(cell: Arc<QueueCell>, version: u8, bytes: &[u8]) -> Result<Self, String> {
-        let (mut recovery, mut driver, mut state) = (Recovery::default(), None, bytes);
+        let (mut recovery, mut replica, mut state) = (Recovery::default(), None, bytes);
         if version == VERSION_REPLICA {
             let (head, rest) = CheckpointHead::read(bytes).map_err(|error| error.to_string())?;
             recovery.keep_transient();
-            (driver, state) = (Some(ReplicaRecovery::with_head(head)), rest);
+            (replica, state) = (Some(ReplicaRecovery::with_head(head)), rest);
         }
         let mut producers = Producers::default();
         if version == VERSION_PRODUCERS {
@@ -100,29 +101,31 @@ impl StoredQueue {
             recovery.add_checkpoint(state).map_err(|error| error.to_string())?;
         }
         let (entries, began, logged) = Default::default();
-        Ok(Self { cell, recovery, replica: driver, entries, began, logged, producers })
+        Ok(Self { cell, recovery, replica, entries, began, logged, producers })
     }
 
-    /// What makes the queue again. Of a copy only what is known to be committed is in that, what its checkpoint includes; if
-    /// this node is `alone`, all of its log.
+    /// Returns the data to rebuild the queue from.
+    ///
+    /// A replica's queue gets only the entries known to be committed, which are those that its
+    /// checkpoint reflects. With `standalone` it gets the whole log, and no replica is returned.
     pub(crate) fn finish(
         mut self,
-        alone: bool,
+        standalone: bool,
     ) -> Result<(Recovery, StoredReplica), RecoveryError> {
-        let Some(driver) = self.replica.take() else { return Ok((self.recovery, None)) };
-        let applied = match alone {
+        let Some(replica) = self.replica.take() else { return Ok((self.recovery, None)) };
+        let applied = match standalone {
             true => OpIndex(u64::MAX),
-            false => self.recovery.checkpoint_op().max(driver.base().index).max(self.began),
+            false => self.recovery.checkpoint_op().max(replica.base().index).max(self.began),
         };
-        for (index, entry) in driver.entries() {
-            // Later entries are decoded too: the replica would acknowledge them, and apply them once it is promoted.
+        for (index, entry) in replica.entries() {
+            // Validate later entries too: the replica would ack them, and apply them once promoted.
             let read = match index <= applied {
                 true => self.replay_entry(index, entry),
                 false => decode_entry(index, entry).map(drop),
             };
             read.map_err(|what| RecoveryError::Entry { queue: self.cell.id, what })?;
         }
-        Ok((self.recovery, (!alone).then_some((driver, applied))))
+        Ok((self.recovery, (!standalone).then_some((replica, applied))))
     }
 
     fn replay_entry(&mut self, index: OpIndex, entry: &Entry) -> Result<(), String> {
@@ -133,8 +136,8 @@ impl StoredQueue {
         Ok(())
     }
 
-    fn take(&mut self, kept: LogWrite) -> Result<(), String> {
-        match &kept {
+    fn replay_write(&mut self, write: LogWrite) -> Result<(), String> {
+        match &write {
             LogWrite::Begins { .. } => self.entries.clear(),
             LogWrite::Append { first, entries } => {
                 self.entries.extend((first.0..).map(OpIndex).zip(entries.iter().cloned()))
@@ -142,7 +145,7 @@ impl StoredQueue {
             LogWrite::Truncate { first } => _ = self.entries.split_off(first),
             LogWrite::Life(_) | LogWrite::Ends => {}
         }
-        match kept {
+        match write {
             LogWrite::Begins { life, base } if self.replica.is_none() => {
                 self.began = base.index;
                 let producers = std::mem::take(&mut self.producers).0;
@@ -157,16 +160,17 @@ impl StoredQueue {
                     self.replay_entry(index, &entry)?;
                 }
             }
-            kept => {
-                if let Some(driver) = &mut self.replica {
-                    driver.replay(kept);
+            write => {
+                if let Some(replica) = &mut self.replica {
+                    replica.replay(write);
                 }
             }
         }
         Ok(())
     }
 
-    /// Takes in an entry of a record, whose bytes begin `at` that place; says up to which op it goes.
+    /// Replays a record entry that starts at offset `at`. Returns its last op and whether it can be
+    /// relocated.
     fn replay(
         &mut self,
         record: &mut CommitRecordReader<'_>,
@@ -182,7 +186,7 @@ impl StoredQueue {
             self.cell.journal.count_note();
             return Ok((last, Relocation::Impossible));
         }
-        let Some(kept) = bytes.strip_prefix(&[REPLICA_ENTRY]) else {
+        let Some(encoded) = bytes.strip_prefix(&[REPLICA_ENTRY]) else {
             for op in decode_ops_from(record, at..at + bytes.len()) {
                 let (index, op) = op.map_err(|error| error.to_string())?;
                 last = index;
@@ -190,16 +194,16 @@ impl StoredQueue {
             }
             return Ok((last, Relocation::Impossible));
         };
-        let kept = decode_writes(kept).map_err(|error| error.to_string())?;
-        let relocation = Relocation::of(kept.iter());
-        for kept in kept {
-            if let LogWrite::Append { first, entries } = &kept {
+        let writes = decode_writes(encoded).map_err(|error| error.to_string())?;
+        let relocation = Relocation::of(writes.iter());
+        for write in writes {
+            if let LogWrite::Append { first, entries } = &write {
                 last = last.max(OpIndex(first.0 + entries.len() as u64 - 1));
             }
-            if is_note(&kept) {
+            if is_note(&write) {
                 self.cell.journal.count_note();
             }
-            self.take(kept)?;
+            self.replay_write(write)?;
         }
         Ok((last, relocation))
     }
@@ -214,11 +218,12 @@ fn decode_entry(
         .map_err(|error| format!("entry {}: {error}", index.0))
 }
 
-/// The queues that a store has.
+/// The result of [`scan_store`].
 #[derive(Default)]
 pub(crate) struct StoreScan {
     pub(crate) queues: IdMap<Slot, StoredQueue>,
-    /// Slots that no queue claims, with the queue that their checkpoint names; none for an unfinished snapshot.
+    /// Slots that no queue claims, with the queue id in their checkpoint; `None` for an unfinished
+    /// snapshot.
     pub(super) unclaimed: Vec<(Slot, Option<QueueId>)>,
 }
 
@@ -241,7 +246,8 @@ impl StoreScan {
     }
 }
 
-/// Reads what a store has of the queues that `find` knows. Each record is told, with what it has of them.
+/// Reads the queues for which `find` returns a cell. Calls `each_record` with every commit record's
+/// number, size and ops of those queues.
 pub(super) fn scan_store(
     store: &dyn MessageStore,
     find: &dyn Fn(Slot, QueueId) -> Option<Arc<QueueCell>>,
@@ -256,10 +262,10 @@ pub(super) fn scan_store(
     if let Some(failed) = failed {
         return Err(failed);
     }
-    for (slot, one) in &mut scan.queues {
+    for (slot, stored) in &mut scan.queues {
         store.chunk_indexes(*slot, &mut |key, index| {
             let (id, meta) = chunk(key, index);
-            one.recovery.add_chunk(id, &meta);
+            stored.recovery.add_chunk(id, &meta);
         })?;
     }
     store.records(&mut |gcn, record| match replay_record(gcn, record, &mut scan.queues) {
@@ -271,7 +277,7 @@ pub(super) fn scan_store(
     failed.map_or(Ok(scan), Err)
 }
 
-/// Replays what a record has of each queue; says what that is.
+/// Replays a record into its queues, and returns each queue's entry for the window.
 fn replay_record(
     gcn: Gcn,
     record: &[u8],
@@ -281,19 +287,19 @@ fn replay_record(
     while !left.is_empty() {
         let (slot, ops, rest) = split_entry(left).ok_or("an entry is cut short")?;
         left = rest;
-        // The queue was deleted since.
+        // The queue is deleted, or not part of this scan.
         let Some(found) = queues.get_mut(&slot) else { continue };
         let last = found.replay(&mut read, record.len() - rest.len() - ops.len(), ops);
         let (last, relocation) = last.map_err(|error| format!("slot {slot}: {error}"))?;
         found.logged.extend(read.take_chunks().into_iter().map(|block| (block, gcn)));
-        let place = &found.cell.journal;
-        let (life, notes) = (place.generation(), place.notes());
-        all.push(Ops { cell: Arc::clone(&found.cell), generation: life, last, notes, relocation });
+        let journal = &found.cell.journal;
+        let (generation, notes) = (journal.generation(), journal.notes());
+        all.push(Ops { cell: Arc::clone(&found.cell), generation, last, notes, relocation });
     }
     Ok(all)
 }
 
-/// A descriptor as the engine sees it.
+/// Converts a chunk index entry to the engine's types.
 fn chunk(key: ChunkKey, index: ChunkIndex) -> (ChunkId, ChunkMeta) {
     let id = ChunkId { first: Seq::new(key.priority, key.first_seq), gcn: key.gcn.0 };
     let ChunkIndex { n, end_seq: end, bytes, min_expiry, first_at, flags } = index;

@@ -1,4 +1,4 @@
-//! The journal between a node and a store that can crash.
+//! Tests of group commit, checkpoints and recovery, on an in-memory store that simulates crashes.
 
 mod pinned;
 mod released;
@@ -31,7 +31,7 @@ use crate::state::{Endpoints, GROUP_BYTES, Mail, QueueCell, Turn};
 
 const NOW: Timestamp = Timestamp(1_000_000);
 
-/// A node whose queues `main` and `dead` are durable; what `main` rejects goes to `dead`.
+/// A node with the durable queues `main` and `dead`. `main` dead-letters to `dead`.
 struct Bench {
     node: Arc<Node>,
     store: MemoryStore,
@@ -44,7 +44,7 @@ impl Bench {
         Self::with(MemoryStore::new(StoreId(1)))
     }
 
-    /// A node that starts on what is in `store`.
+    /// Starts a node that recovers from `store`.
     fn with(store: MemoryStore) -> Self {
         Self::try_with(store).unwrap()
     }
@@ -89,7 +89,7 @@ impl Bench {
         Ok(Self { node, store, main, dead })
     }
 
-    /// A new node on what a crash leaves of the store.
+    /// Returns a new node that has recovered from a crash of this one.
     fn crash(&self) -> Self {
         Self::with(self.store.crash(0))
     }
@@ -99,10 +99,10 @@ impl Bench {
         for body in bodies {
             block.push(&record(&body, persistent));
         }
-        self.take_in(PublishBatch { block, ..PublishBatch::default() });
+        self.publish_batch(PublishBatch { block, ..PublishBatch::default() });
     }
 
-    fn take_in(&self, incoming: PublishBatch) {
+    fn publish_batch(&self, incoming: PublishBatch) {
         let mut turn = Turn::new(NOW);
         self.node
             .executor()
@@ -123,7 +123,7 @@ impl Bench {
         self.node.dispatcher().finish(&mut turn);
     }
 
-    /// Gets a message and settles it; its body.
+    /// Gets and settles a message, and returns its body.
     fn get(&self, how: Settlement) -> Option<Vec<u8>> {
         self.get_from(&self.main, how)
     }
@@ -141,7 +141,7 @@ impl Bench {
         body
     }
 
-    /// Writes and syncs until nothing is left; says how many batches that took.
+    /// Runs group commits until none is due, and returns the number of batches written.
     fn commit(&self) -> usize {
         let mut batches = 0;
         while let Some(mut group) =
@@ -227,7 +227,7 @@ fn drained(bench: &Bench) -> Vec<u32> {
 }
 
 #[test]
-fn what_was_synced_comes_back_in_order_and_what_was_acked_does_not() {
+fn recovery_restores_synced_unacked_messages_in_order() {
     let bench = Bench::new();
     bench.publish(numbers(0..100), true);
     bench.commit();
@@ -244,7 +244,7 @@ fn what_was_synced_comes_back_in_order_and_what_was_acked_does_not() {
 }
 
 #[test]
-fn transient_messages_and_those_that_are_acked_at_once_touch_no_disk() {
+fn transient_and_immediately_acked_messages_are_not_written() {
     let bench = Bench::new();
     bench.publish(numbers(0..100), false);
     assert_eq!(bench.commit(), 0);
@@ -260,7 +260,7 @@ fn transient_messages_and_those_that_are_acked_at_once_touch_no_disk() {
 }
 
 #[test]
-fn a_dead_letter_is_in_one_place_whatever_the_disk_kept() {
+fn dead_letter_is_in_exactly_one_queue_after_a_crash() {
     let bench = Bench::new();
     bench.publish(numbers(0..10), true);
     bench.commit();
@@ -274,7 +274,7 @@ fn a_dead_letter_is_in_one_place_whatever_the_disk_kept() {
 }
 
 #[test]
-fn what_is_too_much_for_one_group_is_written_with_the_next_ones_in_order() {
+fn oversized_backlog_is_split_into_ordered_groups() {
     let bench = Bench::new();
     for number in 0..5_u32 {
         let mut body = vec![0; GROUP_BYTES / 2];
@@ -282,7 +282,7 @@ fn what_is_too_much_for_one_group_is_written_with_the_next_ones_in_order() {
         bench.publish([body], true);
     }
     for written in [2, 4, 5] {
-        let group = bench.seal().expect("there is more");
+        let group = bench.seal().expect("another group is due");
         assert!(group.batch.record.len() < GROUP_BYTES + 1000);
         bench.write(group);
         assert_eq!(drained(&bench.crash()), (0..written).collect::<Vec<_>>());
@@ -291,7 +291,7 @@ fn what_is_too_much_for_one_group_is_written_with_the_next_ones_in_order() {
 }
 
 #[test]
-fn a_full_group_takes_dead_letters_that_are_on_their_way() {
+fn full_group_accepts_dead_letters_in_flight() {
     let bench = Bench::new();
     bench.publish(numbers(0..1), true);
     bench.commit();
@@ -300,32 +300,32 @@ fn a_full_group_takes_dead_letters_that_are_on_their_way() {
     bench.get(Settlement::Reject);
     drop(hold);
     bench.publish(numbers(0..1), true);
-    bench.write(bench.seal().expect("something was published"));
+    bench.write(bench.seal().expect("the publish needs a group commit"));
     assert_eq!(bench.crash().ready(), (1, 1));
     bench.commit();
     assert_eq!(bench.crash().ready(), (2, 1));
 }
 
 #[test]
-fn a_turn_that_is_cut_short_with_a_dead_letter_on_its_way_holds_up_nobody() {
+fn dropped_turn_releases_its_hold_on_the_group() {
     let bench = Bench::new();
     bench.publish(numbers(0..1), true);
     bench.commit();
     let mut turn = Turn::new(NOW);
     bench.node.executor().with_queue(&bench.main, &mut turn, |queue, fx| {
-        let (delivery, _) = queue.get(NOW, fx).expect("it is there");
+        let (delivery, _) = queue.get(NOW, fx).expect("the queue has a message");
         let range = SeqRange { first: delivery.first_seq, n: 1 };
         queue.settle(&[Settle { consumer: None, range, how: Settlement::Reject }], NOW, fx);
     });
     assert_eq!(bench.node.state().journal().n_holds(), 1);
-    // As a panic does.
+    // Drop the turn without draining it, as a panic does.
     drop(turn);
     assert_eq!(bench.node.state().journal().n_holds(), 0);
     assert_eq!(bench.commit(), 1);
 }
 
 #[test]
-fn dead_letters_that_never_end_do_not_keep_a_group_from_the_disk() {
+fn overlapping_holds_do_not_starve_the_writer() {
     let bench = Bench::new();
     bench.publish(numbers(0..2), true);
     bench.commit();
@@ -337,7 +337,7 @@ fn dead_letters_that_never_end_do_not_keep_a_group_from_the_disk() {
         while !journal.is_closing() {
             std::thread::yield_now();
         }
-        // A turn that would hold the group as well comes after it, unless that takes too long.
+        // A new turn waits for the group to close, up to a timeout.
         let next = threads.spawn(|| bench.get(Settlement::Reject));
         drop(hold);
         bench.write(sealed.join().unwrap());
@@ -349,7 +349,7 @@ fn dead_letters_that_never_end_do_not_keep_a_group_from_the_disk() {
 }
 
 #[test]
-fn confirms_of_persistent_messages_wait_for_the_disk_and_others_do_not() {
+fn only_persistent_messages_wait_for_fsync_before_confirm() {
     let bench = Bench::new();
     let peer = Peer { address: "test".into(), loopback: true, ..Peer::default() };
     let _session = bench.node.open_session::<Connection>(
@@ -373,7 +373,7 @@ fn confirms_of_persistent_messages_wait_for_the_disk_and_others_do_not() {
         incoming.block.push(&record(b"body", persistent));
         let run = ConfirmRun { first_record: 0, n: 1, channel, first_tag: 1 };
         incoming.confirms.push(run);
-        bench.take_in(incoming);
+        bench.publish_batch(incoming);
         assert_eq!(confirmed(), u32::from(!persistent));
         let group = bench.node.seal(Waker::noop(), &mut || bench.store.allocate_slot()).unwrap();
         assert_eq!(group.is_some(), persistent);
@@ -386,7 +386,7 @@ fn confirms_of_persistent_messages_wait_for_the_disk_and_others_do_not() {
 }
 
 #[test]
-fn the_window_stays_bounded_and_what_outlives_it_is_kept() {
+fn window_stays_bounded_and_older_messages_move_to_chunks() {
     let bench = Bench::new();
     bench.node.set_window(16 << 20);
     for round in 0..100_u32 {
@@ -402,7 +402,7 @@ fn the_window_stays_bounded_and_what_outlives_it_is_kept() {
         }
     }
     let figures = bench.store.figures();
-    // With so much before them the newest are not going to be consumed soon.
+    // Behind such a backlog, new messages are moved to chunks early.
     assert!(figures.window_bytes < 4 << 20, "{figures:?}");
     assert!(figures.chunks > 0, "{figures:?}");
     let after = bench.crash();
@@ -415,7 +415,7 @@ fn the_window_stays_bounded_and_what_outlives_it_is_kept() {
 }
 
 #[test]
-fn chunks_that_are_written_beside_later_groups_lose_nothing() {
+fn split_checkpoints_lose_no_messages_in_a_crash() {
     let bench = Bench::new();
     bench.node.set_window(1 << 20);
     let publish = |number: u32| {
@@ -427,38 +427,38 @@ fn chunks_that_are_written_beside_later_groups_lose_nothing() {
     let chunks = loop {
         (next..next + 8).for_each(&publish);
         next += 8;
-        let mut group = bench.seal().expect("something was published");
+        let mut group = bench.seal().expect("the publish needs a group commit");
         let chunks = bench.node.split_checkpoints(&mut group);
         bench.write(group);
         if let Some(chunks) = chunks {
             break chunks;
         }
-        assert!(next < 100, "nothing leaves the window");
+        assert!(next < 100, "no checkpoints were split off");
     };
     assert!(!chunks.batch.chunks.is_empty() && chunks.batch.record.is_empty());
-    // Groups go on, with ops and nothing else, whatever else there is to do.
+    // Later groups contain only ops, even when paging is requested.
     for _ in 0..20 {
         publish(next);
         next += 1;
         assert_eq!(bench.get(Settlement::Ack).map(|body| body.len()), Some(256 * 1024));
         bench.node.limit_memory(1 << 20);
-        assert!(bench.node.state().journal().has_memory_pressure(), "publishers rest");
-        let group = bench.seal().expect("something was published");
+        assert!(bench.node.state().journal().has_memory_pressure(), "publishers are throttled");
+        let group = bench.seal().expect("the publish needs a group commit");
         assert!(group.batch.is_record_only());
         bench.write(group);
     }
-    assert!(bench.seal().is_none(), "checkpoints wait for those before");
+    assert!(bench.seal().is_none(), "new checkpoints wait for the split batch");
     let expected: Vec<u32> = (20..next).collect();
-    assert_eq!(drained(&bench.crash()), expected, "without them");
+    assert_eq!(drained(&bench.crash()), expected, "before the split batch is written");
     bench.write(chunks);
-    assert_eq!(drained(&bench.crash()), expected, "with them");
+    assert_eq!(drained(&bench.crash()), expected, "after the split batch is written");
     bench.node.checkpoints_synced();
-    assert!(bench.commit() > 0, "what had to wait");
+    assert!(bench.commit() > 0, "deferred checkpoints are written");
     assert_eq!(drained(&bench.crash()), expected);
 }
 
 #[test]
-fn what_is_consumed_soon_is_retired_soon_and_never_written_again() {
+fn consumed_records_retire_early_without_chunks() {
     let bench = Bench::new();
     for round in 0..30_u32 {
         let mut body = vec![0; 64 * 1024];
@@ -479,7 +479,7 @@ fn what_is_consumed_soon_is_retired_soon_and_never_written_again() {
 }
 
 #[test]
-fn memory_is_freed_and_messages_come_back_from_disk() {
+fn paging_frees_memory_and_messages_load_again() {
     for persistent in [true, false] {
         let bench = Bench::new();
         for round in 0..64_u32 {
@@ -495,12 +495,12 @@ fn memory_is_freed_and_messages_come_back_from_disk() {
         assert!(after < before / 4, "{before} bytes before, {after} after");
         assert_eq!(bench.ready(), (1024, 0));
         let numbers = drained(&bench);
-        assert!(numbers.is_sorted() && numbers.len() == 1024, "{} came back", numbers.len());
+        assert!(numbers.is_sorted() && numbers.len() == 1024, "{} were loaded", numbers.len());
     }
 }
 
 #[test]
-fn a_large_body_that_two_queues_have_is_written_once_and_each_can_lose_it() {
+fn shared_large_body_is_written_once_and_acked_per_queue() {
     let bench = Bench::new();
     let bodies = [7, 8].map(|byte| Bytes::from(vec![byte; 1 << 20]));
     bodies.iter().for_each(|body| bench.publish_to_both(body));
@@ -508,13 +508,13 @@ fn a_large_body_that_two_queues_have_is_written_once_and_each_can_lose_it() {
     let written = bench.store.figures().written_bytes;
     assert!((2 << 20..3 << 20).contains(&written), "{written} bytes");
     bench.node.limit_memory(3 << 20);
-    assert_eq!(bench.commit(), 0, "in memory they are once, too");
+    assert_eq!(bench.commit(), 0, "shared bodies count once in memory");
     let both = [&bench.main, &bench.dead];
     bench.node.state().journal().request_paging(8 << 20);
     bench.commit();
     assert_eq!(both.map(|cell| cell.queue.lock().paged_out().0), [2, 2]);
-    // The queue that has them in its own ops is done with the first.
-    assert_eq!(bench.get(Settlement::Ack), None, "it is on its way");
+    // Ack the first message in the queue whose ops hold the shared bodies.
+    assert_eq!(bench.get(Settlement::Ack), None, "the message is paged out");
     bench.read_all();
     assert_eq!(bench.get(Settlement::Ack).as_deref(), Some(&bodies[0][..]));
     bench.commit();
@@ -534,26 +534,26 @@ fn a_large_body_that_two_queues_have_is_written_once_and_each_can_lose_it() {
 }
 
 #[test]
-fn what_the_log_has_is_not_written_again_after_a_restart() {
+fn paging_after_restart_reuses_commit_records() {
     let bench = Bench::new();
     let body = Bytes::from(vec![7; 1 << 20]);
     bench.publish_to_both(&body);
     bench.commit();
     let after = bench.crash();
     after.node.state().journal().request_paging(8 << 20);
-    let group = after.seal().expect("memory is to be freed");
+    let group = after.seal().expect("paging needs a group commit");
     let (chunks, written) = (group.batch.chunks.len(), group.batch.bytes());
     assert!(chunks == 2 && written < 10_000, "{chunks} chunks, {written} bytes");
     after.write(group);
     for cell in [&after.main, &after.dead] {
-        assert_eq!(after.get_from(cell, Settlement::Ack), None, "it is on its way");
+        assert_eq!(after.get_from(cell, Settlement::Ack), None, "the message is paged out");
         after.read_all();
         assert_eq!(after.get_from(cell, Settlement::Ack).as_deref(), Some(&body[..]));
     }
 }
 
 #[test]
-fn a_queue_of_which_nothing_can_leave_memory_keeps_what_comes_later() {
+fn slot_allocated_by_empty_page_out_is_recovered() {
     let bench = Bench::new();
     bench.publish([vec![0; 512 * 1024]], false);
     let consumer = ConsumerSpec {
@@ -569,7 +569,7 @@ fn a_queue_of_which_nothing_can_leave_memory_keeps_what_comes_later() {
         arguments: Table::default(),
         user: "guest".into(),
     };
-    // It never takes what is assigned to it, so that has to stay.
+    // The consumer never takes its assigned message, which therefore stays in memory.
     bench.main.queue.lock().consume(consumer, NOW, &mut Effects::default()).unwrap();
     bench.node.state().journal().request_paging(1 << 20);
     bench.commit();
@@ -579,7 +579,7 @@ fn a_queue_of_which_nothing_can_leave_memory_keeps_what_comes_later() {
 }
 
 #[test]
-fn a_deleted_queue_leaves_nothing_behind() {
+fn deleting_a_queue_drops_its_slot() {
     let bench = Bench::new();
     bench.publish(numbers(0..100), true);
     bench.commit();
@@ -592,7 +592,7 @@ fn a_deleted_queue_leaves_nothing_behind() {
 }
 
 #[test]
-fn chunks_that_nothing_needs_are_removed_although_nothing_else_happens() {
+fn sweep_removes_obsolete_chunks_of_idle_queue() {
     let bench = Bench::new();
     for round in 0..64_u32 {
         let mut body = vec![0; 16 * 1024];

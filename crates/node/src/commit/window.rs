@@ -12,19 +12,21 @@ use leveret_store::Gcn;
 
 use crate::state::{IdMap, QueueCell};
 
-/// Bytes of records in the window. What is consumed before as much was published after it is written once and
-/// never again; a start after a crash reads it. Fits the store's write buffers.
+/// The default size of the window. A message that is consumed within it is written only once, and
+/// recovery reads all of it. It fits the store's write buffers.
 const WINDOW_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Which part of the window is retired in one group, 4 MiB: a group that rewrites more keeps its publishers waiting. After as
-/// many bytes it is looked whether the oldest records can go before the window is full, and at most twice as many are
-/// rewritten for that.
+/// The divisor of the window's limit that gives one step, 4 MiB by default.
+///
+/// A full window retires about one step per group, since rewriting more would delay confirms.
+/// Otherwise early retirement is checked after each step of growth, and rewrites at most two steps.
 pub(super) const STEP: u64 = 16;
 
 /// Whether a queue's part of a record can be replaced by writing its replication log again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Relocation {
-    /// It holds ops of an unreplicated queue or ends a log; only a checkpoint replaces it and the parts before it.
+    /// It holds ops of an unreplicated queue or ends a log. Only a checkpoint replaces it and the
+    /// parts before it.
     Impossible,
     /// It holds only writes of a replication log.
     Possible,
@@ -34,7 +36,7 @@ pub(super) enum Relocation {
 
 impl Relocation {
     pub(super) fn of<'a>(mut writes: impl Iterator<Item = &'a LogWrite>) -> Self {
-        if writes.any(|kept| matches!(kept, LogWrite::Ends)) {
+        if writes.any(|write| matches!(write, LogWrite::Ends)) {
             Self::Impossible
         } else {
             Self::Possible
@@ -43,7 +45,8 @@ impl Relocation {
 }
 
 impl Window {
-    /// The queues whose logs pin the records beyond the limit, and how many bytes of records relocating them frees.
+    /// Returns the queues whose logs pin the records beyond the limit, and the record bytes that
+    /// relocating them frees.
     pub(super) fn pinning_logs(&self) -> (Vec<Arc<QueueCell>>, u64) {
         let (mut cells, mut freed) = (IdMap::default(), 0);
         for record in &self.records {
@@ -61,7 +64,8 @@ impl Window {
         (cells, freed)
     }
 
-    /// The newest record has the whole logs of these queues: older records are no longer needed for them.
+    /// Marks the older log writes of `queues` as obsolete, because the newest record has their
+    /// whole logs.
     pub(super) fn supersede(&mut self, mut queues: HashSet<QueueId>) {
         for (age, record) in self.records.iter_mut().rev().enumerate() {
             if queues.is_empty() {
@@ -83,12 +87,13 @@ impl Window {
         self.records.push_back(Record { gcn, bytes, queues });
     }
 
-    /// How many bytes of records it has at most, about.
+    /// Returns the window's approximate size limit, in bytes.
     pub(super) fn bytes_max(&self) -> usize {
         usize::try_from(self.limit).unwrap_or(usize::MAX)
     }
 
-    /// What is to be checkpointed so that the oldest records can go: queues and the last of their ops there.
+    /// Selects the oldest records for retirement. Returns the queues to checkpoint, each with its
+    /// last op in those records.
     pub(super) fn oldest(&mut self) -> Vec<Ops> {
         let step = self.limit / STEP;
         let full = self.bytes > self.limit;
@@ -96,26 +101,26 @@ impl Window {
             return Vec::new();
         }
         self.checked_at = self.bytes;
-        let mut must = if full { (self.bytes - self.limit).max(step) } else { 0 };
-        let (mut left, mut may) = (self.bytes, 2 * step);
+        let mut required = if full { (self.bytes - self.limit).max(step) } else { 0 };
+        let (mut left, mut optional) = (self.bytes, 2 * step);
         last_ops(self.records.iter().take_while(|record| {
             left = left.saturating_sub(record.bytes);
-            if must > 0 {
-                must = must.saturating_sub(record.bytes);
+            if required > 0 {
+                required = required.saturating_sub(record.bytes);
                 true
             } else if left < step {
                 false
             } else if record.needs_no_chunks() {
                 true
             } else {
-                let long = may > 0 && record.is_waiting_behind(self.limit);
-                may = may.saturating_sub(record.bytes);
-                long
+                let has_backlog = optional > 0 && record.has_backlog_above(self.limit);
+                optional = optional.saturating_sub(record.bytes);
+                has_backlog
             }
         }))
     }
 
-    /// Forgets the oldest records as far as nobody needs them; the last one of these.
+    /// Removes the oldest records while they are obsolete, and returns the last one removed.
     pub(super) fn retire(&mut self) -> Option<Gcn> {
         let mut upto = None;
         while let Some(record) = self.records.front()
@@ -133,18 +138,19 @@ impl Window {
     }
 }
 
-/// The records that are not retired, oldest first.
+/// The commit records that are not retired, oldest first.
 pub(crate) struct Window {
     pub(super) records: VecDeque<Record>,
     pub(super) bytes: u64,
-    /// How many bytes it may have.
+    /// The size limit, in bytes.
     pub(super) limit: u64,
-    /// How many it had after the last look at what is left of the oldest.
+    /// The size at the last check for records to retire.
     checked_at: u64,
-    /// Its size at the last search for logs to relocate, plus the logs that were found.
+    /// The size at the last search for logs to relocate, plus the logs that were found.
     pub(super) searched_at: u64,
-    /// Whether the newest checkpoints left no chunk in a record: consumers keep up, or messages are too small for that.
-    pub(super) leaves_none: bool,
+    /// Whether the newest checkpoints left no chunk in a record, because consumers keep up or
+    /// messages are small. New batches then omit their `record_parts`.
+    pub(super) skips_record_parts: bool,
 }
 
 impl Default for Window {
@@ -155,7 +161,7 @@ impl Default for Window {
             limit: WINDOW_BYTES,
             checked_at: 0,
             searched_at: 0,
-            leaves_none: true,
+            skips_record_parts: true,
         }
     }
 }
@@ -167,40 +173,41 @@ pub(super) struct Record {
     pub(super) queues: Box<[Ops]>,
 }
 
-/// The ops of a queue in a record.
+/// A summary of one queue's ops in a record.
 #[derive(Clone)]
 pub(crate) struct Ops {
     pub(super) cell: Arc<QueueCell>,
-    /// Which life of the queue's place they belong to.
+    /// The queue's journal generation when they were written.
     pub(super) generation: u64,
-    /// The last one.
+    /// The last op.
     pub(super) last: OpIndex,
-    /// What was written until then that is no op.
+    /// The queue's note count, including this record.
     pub(super) notes: u64,
     pub(super) relocation: Relocation,
 }
 
 impl Ops {
-    /// Whether nothing needs them any more.
+    /// Returns whether recovery no longer needs these ops.
     pub(super) fn is_retired(&self) -> bool {
-        let place = &self.cell.journal;
-        // Without a slot nothing was written: its messages were consumed before their group was sealed.
-        place.slot().is_none()
+        let journal = &self.cell.journal;
+        // Without a slot nothing was written: the messages were consumed before the seal.
+        journal.slot().is_none()
             || self.relocation == Relocation::Done
-            || place.is_deleted()
-            || place.generation() != self.generation
-            || (place.retired() >= self.last && place.has_retired_notes(self.notes))
+            || journal.is_deleted()
+            || journal.generation() != self.generation
+            || (journal.retired() >= self.last && journal.has_retired_notes(self.notes))
     }
 }
 
 impl Record {
-    /// Whether nothing is left of what its ops put into their queues.
+    /// Returns whether the record can retire without writing chunks.
     fn needs_no_chunks(&self) -> bool {
         self.all(|queue, op| queue.needs_no_chunks(op))
     }
 
-    /// Whether each of its queues has more than `bytes` before what comes now: all of that is going to be written again.
-    fn is_waiting_behind(&self, bytes: u64) -> bool {
+    /// Returns whether each queue that needs chunks has a backlog above `bytes`. Its messages will
+    /// then outlive the window anyway.
+    fn has_backlog_above(&self, bytes: u64) -> bool {
         self.all(|queue, op| queue.counts().ready_bytes > bytes || queue.needs_no_chunks(op))
     }
 
@@ -210,7 +217,7 @@ impl Record {
     }
 }
 
-/// The queues of some records, oldest first, and the last of their ops there.
+/// Returns each queue's last ops in `records`, which are given oldest first.
 fn last_ops<'a>(records: impl Iterator<Item = &'a Record>) -> Vec<Ops> {
     let mut last: IdMap<QueueId, Ops> = IdMap::default();
     for ops in records.flat_map(|record| &record.queues) {

@@ -22,8 +22,8 @@ use crate::proposals::MetadataProposer;
 use crate::remote::RemoteClients;
 use crate::state::{Membership, NodeState, Peers, QueueCell, ReplicaDriver, ReplicaWrite};
 
-/// Bytes of what copies tell another node in one frame, at most, unless one message has more: a mirror that comes back may lack
-/// more than a frame can have.
+/// The most bytes of replication messages in one frame, unless a single message is larger. A
+/// returning follower can lack more than the transport's frame limit.
 pub(crate) const FRAME_BYTES_MAX: usize = 4 << 20;
 
 /// Connects the replication log of each queue to the journal, the peers and Raft.
@@ -54,7 +54,7 @@ impl ReplicaLog {
         })
     }
 
-    /// Takes the ops that a queue has emitted into its log. The caller holds the queue's lock.
+    /// Appends the ops that a queue has emitted to its log. The caller holds the queue's lock.
     pub(super) fn log_ops(
         &self,
         cell: &Arc<QueueCell>,
@@ -64,10 +64,10 @@ impl ReplicaLog {
     ) {
         let mut guard = cell.replica.lock();
         let Some(driver) = guard.as_mut() else {
-            // It has just been given up.
+            // The replica has just been discarded.
             return fx.ops.clear();
         };
-        // What becomes visible at once may let the queue emit more.
+        // Ops that become visible at once can make the queue emit more.
         while !fx.ops.is_empty() {
             let mut effects = replication::Effects::default();
             for logged in fx.ops.drain(..) {
@@ -80,7 +80,8 @@ impl ReplicaLog {
         }
     }
 
-    /// Does what a copy wants done.
+    /// Applies a replica's effects: journals its writes, passes its events to the queue, sends its
+    /// messages, and proposes its ISR changes.
     pub(crate) fn apply_replica_effects(
         &self,
         cell: &Arc<QueueCell>,
@@ -95,39 +96,40 @@ impl ReplicaLog {
             mut sends,
             alterations: changes,
             supplies: reads,
-            happened: event,
+            happened: events,
             fatal,
         } = effects;
         if let Some(fatal) = fatal {
             return self.store_tasks.stop_for(fatal);
         }
-        if event.iter().any(|it| matches!(it, ReplicaEvent::Quarantined { .. })) {
+        if events.iter().any(|it| matches!(it, ReplicaEvent::Quarantined { .. })) {
             self.state.journal().quarantine(cell);
         }
-        let log_writes = driver.journal_writes(writes, &event, cell.journal.slot().is_some());
-        let again = driver.needs_rebuild(&log_writes);
+        let log_writes = driver.journal_writes(writes, &events, cell.journal.slot().is_some());
+        let needs_rebuild = driver.needs_rebuild(&log_writes);
         if !log_writes.is_empty() {
             let group =
                 self.state.journal().append_replica(cell, log_writes, driver.written_upto());
-            if again {
+            if needs_rebuild {
                 cell.replica.count_rebuild();
                 self.store_tasks.request_rebuild(cell, group);
             }
         }
         driver.incoming.iter_mut().for_each(|incoming| incoming.answer(&mut sends));
-        if driver.awaits_checkpoint() && event.iter().any(begins_snapshot) {
+        if driver.awaits_checkpoint() && events.iter().any(begins_snapshot) {
             self.store_tasks.request_snapshot(cell);
         }
         let committed =
-            event.iter().any(|it| matches!(it, ReplicaEvent::Committed(_) | ReplicaEvent::Final));
-        for event in event {
+            events.iter().any(|it| matches!(it, ReplicaEvent::Committed(_) | ReplicaEvent::Final));
+        for event in events {
             if event == ReplicaEvent::Deposed {
-                let had = queue.unacked_ranges();
-                driver.note_stepped_down(had.clone(), now);
-                // Where the record says so, they have been led away.
+                let unacked = queue.unacked_ranges();
+                driver.note_stepped_down(unacked.clone(), now);
+                // If the assignment names another leader, the local consumers are proxied already.
                 if self.peers.leads(cell.id) {
-                    driver
-                        .note_local_unacked(self.remote.consumers().locally_unacked(cell.id, had));
+                    driver.note_local_unacked(
+                        self.remote.consumers().locally_unacked(cell.id, unacked),
+                    );
                 }
             }
             driver.apply_event(queue, event, now, fx);
@@ -141,7 +143,7 @@ impl ReplicaLog {
         }
         self.send_messages(cell.id, sends);
         for change in changes {
-            // The record tells whether it was done; until then it is asked for again.
+            // The result arrives as a new assignment; until then the replica proposes it again.
             self.proposer.propose_cluster_command(
                 ClusterCommand::Alter(change),
                 now,
@@ -178,7 +180,8 @@ impl ReplicaLog {
         Replica::new(queue, me.node, me.incarnation, recovered).with_tickets_after(last)
     }
 
-    /// Takes the copy of a queue away, if there is one.
+    /// Removes a queue's driver, if it has one. Later replicas continue after its last write
+    /// ticket.
     pub(crate) fn take_driver(
         &self,
         cell: &QueueCell,
@@ -191,7 +194,7 @@ impl ReplicaLog {
         Some(driver)
     }
 
-    /// No other node has a copy any more, and what the log says is done.
+    /// Ends the replication log of a sole replica, which continues as an unreplicated queue.
     pub(crate) fn end_replica(
         &self,
         cell: &Arc<QueueCell>,
@@ -201,8 +204,8 @@ impl ReplicaLog {
         fx: &mut Effects,
     ) {
         let Some(driver) = self.take_driver(cell, guard) else { return };
-        let (epoch, sessions) = driver.producer_states();
-        self.remote.producers().take_log_over(cell.id, epoch, sessions);
+        let (epoch, producers) = driver.producer_states();
+        self.remote.producers().take_log_over(cell.id, epoch, producers);
         self.remote.positions().store_all_positions(cell);
         self.state.journal().append_replica(
             cell,
@@ -212,18 +215,18 @@ impl ReplicaLog {
         queue.set_replicated(false, now, fx);
         match self.peers.leads(cell.id) {
             true => queue.set_delivery_enabled(true, now, fx),
-            // Nobody does, while its node is not heard of.
+            // The queue has no leader while this node is fenced.
             false => queue.pause(),
         }
     }
 }
 
-/// Whether a copy begins to come.
+/// Returns whether the event is the first part of a snapshot.
 fn begins_snapshot(event: &ReplicaEvent) -> bool {
     matches!(event, ReplicaEvent::Received(part) if part.part == 0)
 }
 
-/// Messages that go to a node together, in their order.
+/// Packs messages into frames per peer, preserving their order.
 pub(crate) fn frames_of(
     sends: Vec<(NodeId, ReplicaMessage)>,
 ) -> Vec<(NodeId, Vec<ReplicaMessage>)> {
@@ -231,9 +234,9 @@ pub(crate) fn frames_of(
     for (to, message) in sends {
         let bytes = message.byte_len();
         let last = frames.iter_mut().rfind(|(node, ..)| *node == to);
-        match last.filter(|(_, has, _)| *has + bytes <= FRAME_BYTES_MAX) {
-            Some((_, has, messages)) => {
-                *has += bytes;
+        match last.filter(|(_, size, _)| *size + bytes <= FRAME_BYTES_MAX) {
+            Some((_, size, messages)) => {
+                *size += bytes;
                 messages.push(message);
             }
             None => frames.push((to, bytes, vec![message])),

@@ -40,7 +40,7 @@ impl StoreTasks {
         self.state.journal().request_tasks();
     }
 
-    /// A checkpoint of a queue with all that it holds is wanted, for a copy that is sent or one that comes.
+    /// Requests a checkpoint of the whole queue, for an incoming or outgoing snapshot.
     pub(crate) fn request_snapshot(&self, cell: &Arc<QueueCell>) {
         self.add_snapshot(cell);
         self.state.journal().request_checkpoints();

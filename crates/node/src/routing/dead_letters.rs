@@ -1,4 +1,7 @@
-//! Routes dead letters and delayed messages to their target queues.
+//! Routes dead letters and delayed messages to their target queues, at the end of a turn.
+//!
+//! A message that is parked in its source queue is published with a confirm, and the source queue
+//! removes or retries it according to the outcome.
 
 use std::sync::Arc;
 
@@ -59,7 +62,7 @@ impl DeadLetterRouter {
         }
     }
 
-    /// How often the dead letters of a queue are tried, which stay there until then.
+    /// Returns the retry policy for the parked dead letters of a queue.
     fn retry_policy(&self, queue: QueueId) -> RetryPolicy {
         match self.state.queue_meta(queue).map(|meta| meta.settings.dead_letter_strategy) {
             Some(DeadLetterStrategy::AtMostOnce) => RetryPolicy::Once,
@@ -67,7 +70,7 @@ impl DeadLetterRouter {
         }
     }
 
-    /// Routes a message whose time has come. Without a target it is gone.
+    /// Routes a delayed message that is due. It is dropped if it is unroutable.
     pub(crate) fn release_delayed(&self, due: &DueMessage, turn: &mut Turn<'_>) {
         let (block, keys) = (due.released(turn.now), due.routing_keys());
         let message = InternalMessage { exchange: &due.exchange, keys: &keys, block: &block };
@@ -76,7 +79,8 @@ impl DeadLetterRouter {
         self.send_tracked(&due.vhost, &message, |_| true, letter, turn);
     }
 
-    /// Publishes a message whose queue keeps it until every target has it.
+    /// Publishes a message that stays parked in its source queue until every target has confirmed
+    /// it.
     fn send_tracked(
         &self,
         vhost: &str,
@@ -99,7 +103,7 @@ impl DeadLetterRouter {
         let waits = screening.is_duplicate && screening.ticket.is_some();
         if cells.is_empty() && !waits {
             self.router.tracked_confirm(screening, 0, None, turn);
-            let taken = letter.retry_policy != RetryPolicy::UntilTaken || screening.is_duplicate;
+            let is_done = letter.retry_policy != RetryPolicy::UntilTaken || screening.is_duplicate;
             let cause = match (if_none, letter.retry_policy) {
                 (DropCause::DeadLetterUnroutable, RetryPolicy::UntilNotRefused) => {
                     DropCause::DelayedUnroutable
@@ -108,8 +112,8 @@ impl DeadLetterRouter {
             };
             return turn.letter_outcomes.push(LetterOutcome {
                 letter,
-                is_done: taken,
-                dropped: taken.then_some(cause),
+                is_done,
+                dropped: is_done.then_some(cause),
             });
         }
         let confirm = self.state.letters().send(letter, screening.n_answers(cells.len()));
@@ -121,16 +125,16 @@ impl DeadLetterRouter {
         }
     }
 
-    pub(crate) fn complete_letter(&self, answered: LetterOutcome, turn: &mut Turn<'_>) {
-        let LetterOutcome { letter, is_done: taken, dropped } = answered;
+    pub(crate) fn complete_letter(&self, outcome: LetterOutcome, turn: &mut Turn<'_>) {
+        let LetterOutcome { letter, is_done, dropped } = outcome;
         let Some(cell) = self.state.queues().get(letter.queue) else { return };
         let now = turn.now;
         self.executor.with_queue(&cell, turn, |queue, fx| {
-            // After a failover the next leader sends the letter again and decides on it.
+            // After a failover, the next leader resends the letter and reports any drop.
             if let Some(cause) = dropped.filter(|_| queue.is_leader()) {
                 queue.report_drop(cause, 1, fx);
             }
-            queue.confirm_dead_letter(letter.position, taken, now, fx);
+            queue.confirm_dead_letter(letter.position, is_done, now, fx);
         });
     }
 }

@@ -1,4 +1,4 @@
-//! Publishes copies of messages to the firehose of their vhost.
+//! Publishes trace messages to the firehose exchange of a vhost.
 // rabbitmq: rabbit_trace
 
 use leveret_engine::firehose::{EXCHANGE, Event, Observation, TraceMessage};
@@ -8,16 +8,16 @@ use super::{InternalMessage, Router};
 use crate::state::Turn;
 
 impl Router {
-    /// Copies what a client has published or is about to get, over the broker's end `local` of its connection.
+    /// Traces a publish or a delivery. `local` is the broker's address on the client's connection.
     pub(crate) fn tap(&self, tap: &Tap<'_>, local: &str, turn: &mut Turn<'_>) {
         let connection = format!("{} -> {local}", tap.peer);
-        let Some(trace) = self.firehose_copy(tap, &connection) else { return };
+        let Some(trace) = self.trace_message(tap, &connection) else { return };
         let keys = [trace.routing_key.as_slice()];
         let message = InternalMessage { exchange: EXCHANGE, keys: &keys, block: &trace.block };
         self.send_diagnostic(tap.vhost, &message, turn);
     }
 
-    fn firehose_copy(&self, tap: &Tap<'_>, connection: &str) -> Option<TraceMessage> {
+    fn trace_message(&self, tap: &Tap<'_>, connection: &str) -> Option<TraceMessage> {
         let topology = self.state.topology().read();
         let name = |id| topology.queue_by_id(id).map(|queue| &*queue.name);
         let routed: Vec<&str>;
@@ -30,7 +30,7 @@ impl Router {
                 Event::Delivered { queue: name(queue)?, redelivered }
             }
         };
-        let seen = Observation {
+        let observation = Observation {
             node: self.state.name(),
             vhost: tap.vhost,
             connection,
@@ -38,6 +38,6 @@ impl Router {
             user: tap.user,
             event,
         };
-        TraceMessage::new(&tap.record, &seen)
+        TraceMessage::new(&tap.record, &observation)
     }
 }

@@ -23,8 +23,8 @@ enum ReplayTo {
 }
 
 impl Router {
-    /// What a new binding receives of the exchange's recent messages. The topology is locked for writing, so every
-    /// message is either among these or finds the binding.
+    /// Returns the recent messages to replay to a new binding. The caller holds the topology's
+    /// write lock, so every message is either replayed or routed through the binding.
     // rabbitmq: x-recent-history
     pub(crate) fn replay_of(&self, topology: &Topology, spec: &BindingSpec) -> Option<Replay> {
         let cell = self.state.exchanges().find(&spec.vhost, &spec.source)?;

@@ -1,4 +1,4 @@
-//! The client connections of this node, as everybody but their own task sees them.
+//! The table of client connections, and the part of each connection that other tasks can reach.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,29 +14,30 @@ use parking_lot::{Mutex, RwLock};
 use super::id_map::IdMap;
 use super::mailbox::Mailbox;
 
-/// How old what management shows of a busy connection may be, in milliseconds.
+/// The maximum age of a busy connection's details in the management API, in milliseconds.
 const INFO_AGE_MS: u64 = 1000;
 
-/// Bytes of messages that one connection may have under way to other nodes, or to queues with several copies. Beyond
-/// it the connection is not read until some are settled: as much as a fast network and a fast disk have under way.
+/// The limit on one connection's unconfirmed publishes to remote or replicated queues, in bytes. At
+/// the limit the connection is not read. It is large enough to keep a fast network and disk busy.
 const UNCONFIRMED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// What a connection shows to the rest of the node.
+/// The state that a connection shares with the rest of the node.
 pub(crate) struct ConnectionHandle {
     pub(crate) id: ConnectionId,
     pub(crate) mailbox: Mailbox,
     pub(crate) endpoints: Endpoints,
-    /// What it has published to other nodes, or to queues with several copies, and no answer has come for.
+    /// The size of its unconfirmed publishes to remote or replicated queues.
     pub(crate) unconfirmed: UnconfirmedBytes,
-    /// The queues that it works with by way of their leaders.
+    /// The queues that it uses through a proxy.
     proxied: Mutex<BTreeSet<QueueId>>,
     /// Whether it has used `basic.get` on a non-durable queue of this node.
     polls_transient: AtomicBool,
-    /// Written by the connection's own task at the end of a turn, read by whoever asks.
+    /// Written by the connection's task at the end of a turn, and read by other tasks.
     report: Mutex<Report>,
 }
 
-/// Bytes of messages under way. Written by whoever hands them over or settles them, read by the connection's own task.
+/// The size of a connection's unconfirmed publishes. Any task may update it; the connection's task
+/// reads it for backpressure.
 #[derive(Default)]
 pub(crate) struct UnconfirmedBytes(AtomicUsize);
 
@@ -45,30 +46,30 @@ impl UnconfirmedBytes {
         self.0.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Takes off what is settled; says whether the connection is to be read again.
+    /// Subtracts confirmed bytes. Returns true if that ends the backpressure.
     pub(crate) fn release(&self, bytes: usize) -> bool {
         let before = self.0.fetch_sub(bytes, Ordering::Relaxed);
         before >= UNCONFIRMED_BYTES_MAX && before - bytes < UNCONFIRMED_BYTES_MAX
     }
 
-    /// Whether nothing is under way.
+    /// Returns whether no publish is unconfirmed.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.0.load(Ordering::Relaxed) == 0
     }
 
-    /// Whether so much is under way that the connection is not to be read.
+    /// Returns whether the limit is reached, so that the connection must not be read.
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
         self.0.load(Ordering::Relaxed) >= UNCONFIRMED_BYTES_MAX
     }
 }
 
-/// What was sent to a client.
+/// Counters of the output to a client.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SentTotals {
     pub(crate) bytes: u64,
-    /// The turns in which something was.
+    /// The number of turns that produced output.
     pub(crate) packets: u64,
 }
 
@@ -78,12 +79,12 @@ struct Report {
     sent: SentTotals,
     details: Option<Arc<ConnectionDetails>>,
     state: Option<ConnectionState>,
-    /// Whether `shape` is behind, and since when it is as it is.
+    /// Whether `details`, which was captured at the time `at`, may be out of date.
     stale: bool,
     at: Timestamp,
 }
 
-/// What changes seldom.
+/// The rarely changing properties of a connection and its channels.
 pub(crate) struct ConnectionDetails {
     pub(crate) connection: ConnectionInfo,
     pub(crate) channels: Vec<ChannelInfo>,
@@ -102,7 +103,7 @@ impl ConnectionHandle {
         }
     }
 
-    /// Notes a `basic.get` on a queue that this node leads.
+    /// Records a `basic.get` on a queue that this node leads.
     pub(crate) fn note_get(&self, queue: QueueId) {
         if queue.is_transient() {
             self.polls_transient.store(true, Ordering::Relaxed);
@@ -113,62 +114,64 @@ impl ConnectionHandle {
         self.polls_transient.load(Ordering::Relaxed)
     }
 
-    /// Notes that it works with a queue by way of its leader.
+    /// Records that the connection uses a queue through a proxy.
     pub(crate) fn note_proxied(&self, queue: QueueId) {
         self.proxied.lock().insert(queue);
     }
 
-    /// One of these queues is gone: a server may reply to a new one each time.
+    /// Forgets a deleted queue. The set would otherwise grow without bound, for example for an RPC
+    /// server that replies to a new queue each time.
     pub(crate) fn forget_proxied(&self, queue: QueueId) {
         self.proxied.lock().remove(&queue);
     }
 
-    /// The queues that it has worked with by way of their leaders.
+    /// Takes the set of queues that the connection has used through a proxy.
     pub(crate) fn take_proxied(&self) -> BTreeSet<QueueId> {
         std::mem::take(&mut self.proxied.lock())
     }
 
-    /// Ends a turn: counters are copied, and what else management shows if that is due.
+    /// Updates the report at the end of a turn: the counters always, and the details if the state
+    /// has changed or they are too old.
     pub(crate) fn refresh(&self, connection: &mut impl Protocol, bytes_sent: u64, now: Timestamp) {
-        let mut shown = self.report.lock();
-        shown.counters = connection.counters();
-        if bytes_sent > shown.sent.bytes {
-            shown.sent = SentTotals { bytes: bytes_sent, packets: shown.sent.packets + 1 };
+        let mut report = self.report.lock();
+        report.counters = connection.counters();
+        if bytes_sent > report.sent.bytes {
+            report.sent = SentTotals { bytes: bytes_sent, packets: report.sent.packets + 1 };
         }
         let state = connection.state();
-        if shown.state == Some(state) && now.since(shown.at) < INFO_AGE_MS {
-            shown.stale = true;
+        if report.state == Some(state) && now.since(report.at) < INFO_AGE_MS {
+            report.stale = true;
             return;
         }
-        let shape = ConnectionDetails {
+        let details = ConnectionDetails {
             connection: connection.info(),
             channels: connection.channel_infos(),
         };
-        shown.details = Some(Arc::new(shape));
-        shown.state = Some(state);
-        shown.stale = false;
-        shown.at = now;
+        report.details = Some(Arc::new(details));
+        report.state = Some(state);
+        report.stale = false;
+        report.at = now;
     }
 
-    /// When [`ConnectionHandle::refresh`] is due although nothing happens: what is shown is behind.
+    /// Returns when an idle connection must call [`Self::refresh`] to replace stale details.
     pub(crate) fn refresh_due(&self) -> Option<Timestamp> {
-        let shown = self.report.lock();
-        shown.stale.then(|| shown.at.plus(INFO_AGE_MS))
+        let report = self.report.lock();
+        report.stale.then(|| report.at.plus(INFO_AGE_MS))
     }
 
-    /// What the connection has counted, and what was sent to it.
+    /// Returns the protocol's counters and the output totals.
     pub(crate) fn counters(&self) -> (ConnectionCounters, SentTotals) {
-        let shown = self.report.lock();
-        (shown.counters, shown.sent)
+        let report = self.report.lock();
+        (report.counters, report.sent)
     }
 
-    /// The vhost that the client is in; `None` before `connection.open`.
+    /// Returns the client's vhost, or `None` before `connection.open`.
     pub(crate) fn vhost(&self) -> Option<Arc<str>> {
         let vhost = Arc::clone(&self.details()?.connection.vhost);
         (!vhost.is_empty()).then_some(vhost)
     }
 
-    /// The connection and its channels, as of its last turns; `None` before the first.
+    /// Returns the most recently captured details, or `None` before the first turn.
     pub(crate) fn details(&self) -> Option<Arc<ConnectionDetails>> {
         self.report.lock().details.clone()
     }
@@ -189,7 +192,7 @@ impl ConnectionTable {
         self.handles.write().remove(&id);
     }
 
-    /// Runs `work` with the connection, if it is still there.
+    /// Runs `work` on the connection if it still exists.
     pub(crate) fn with<R>(
         &self,
         id: ConnectionId,
@@ -210,10 +213,10 @@ impl ConnectionTable {
         self.handles.read().len()
     }
 
-    /// Closes the connections that `chosen` names: 320 with `text`.
-    pub(crate) fn close_where(&self, text: &str, chosen: impl Fn(&ConnectionDetails) -> bool) {
+    /// Closes the connections that match `predicate` with reply code 320 and `text`.
+    pub(crate) fn close_where(&self, text: &str, predicate: impl Fn(&ConnectionDetails) -> bool) {
         for handle in self.all() {
-            if handle.details().is_some_and(|shape| chosen(&shape)) {
+            if handle.details().is_some_and(|details| predicate(&details)) {
                 handle.mailbox.post(Event::forced_close(text));
             }
         }
@@ -232,11 +235,11 @@ impl ConnectionTable {
     }
 }
 
-/// The two ends of a connection, as management shows them.
+/// The local address and TLS parameters of a connection, for the management API.
 #[derive(Clone, Debug, Default)]
 pub struct Endpoints {
     /// The broker's address and port.
     pub local: Arc<str>,
-    /// What TLS has settled; `None` without TLS.
+    /// The negotiated TLS parameters, or `None` without TLS.
     pub tls: Option<Arc<TlsView>>,
 }

@@ -1,4 +1,7 @@
-//! A consumer of this node whose queue is led by another: a mailbox of what its leader has sent.
+//! The origin node's state for a consumer whose queue leader is on another node.
+//!
+//! Deliveries from the leader wait in the consumer's inbox until the connection takes them. The
+//! inbox also tracks unacked messages, so that the consumer can resume after a failover.
 
 mod credit;
 
@@ -18,13 +21,13 @@ use self::credit::CreditShare;
 use super::connections::ConnectionHandle;
 use super::ranges::{ranges_of, row};
 
-/// Bytes that may be on their way to one consumer of another node: a few socket writes.
+/// The flow control window of one proxied consumer, in bytes. It covers a few socket writes.
 pub(crate) const ROOM_BYTES: u64 = 1024 * 1024;
 
-/// A consumer of a client of this node.
+/// A local client's consumer on a remote queue.
 pub(crate) struct ProxyConsumer {
     pub(crate) queue: QueueId,
-    /// The name of the queue, for events: the last one is told when the queue is gone.
+    /// The queue's name, retained because the last consumer event can follow the queue's deletion.
     pub(crate) queue_name: Arc<str>,
     pub(crate) spec: ConsumerSpec,
     pub(crate) handle: Arc<ConnectionHandle>,
@@ -33,64 +36,64 @@ pub(crate) struct ProxyConsumer {
 
 #[derive(Default)]
 struct Inbox {
-    /// What has come, each with the same message to the connection, but for those that are held up.
+    /// Deliveries not yet taken. Each has a `Ready` notification pending or counted in `held_up`.
     deliveries: VecDeque<Delivery>,
-    /// How many deliveries the connection has come for in vain, since the limit of the channel was reached.
+    /// The number of notifications that were used up while the channel had no credit.
     held_up: u32,
-    /// Bytes that the client was handed and the leader has not been told of.
+    /// Bytes passed to the client and not yet returned to the leader as window.
     passed: u64,
-    /// What the client has and has not settled, as positions.
+    /// The positions of the client's unacked messages.
     unacked: RangeSet,
-    /// Whose deliveries are taken: the node that the consumer has been made known to.
+    /// The node that the consumer is registered with. Deliveries from other nodes are refused.
     leader: Option<NodeId>,
-    /// Whether its client has been told that it consumes.
+    /// Whether the client has been sent `basic.consume-ok`.
     announced: bool,
-    /// Its part in the limit of its channel; none if its client does not acknowledge.
+    /// The share of the channel's prefetch limit; `None` without that limit or in no-ack mode.
     share: Option<CreditShare>,
-    /// The offset of a stream that the client is to be handed next, once that is known.
+    /// The next stream offset to deliver, once it is known.
     next: Option<u64>,
-    /// Whether it has been served, which only the single active consumer of such a queue is.
+    /// Whether the consumer has received a delivery. This identifies a single active consumer.
     was_active: bool,
     cancelled: bool,
 }
 
-/// What was taken from the mailbox.
+/// The follow-up work after [`ProxyConsumer::take`].
 #[derive(Default)]
 pub(crate) struct TakeOutcome {
-    /// Whether there is more of what came at the same time.
+    /// Whether the budget ended within a delivery, so that the caller must take again.
     pub(crate) more: bool,
-    /// Whether something waits for the limit of the channel from now on.
+    /// Whether the consumer has just become blocked by the channel's prefetch limit.
     pub(crate) is_held_up: bool,
-    /// What is to be acknowledged, since the client does not.
+    /// The messages to acknowledge on behalf of a no-ack client.
     pub(crate) ack: Option<SeqRange>,
-    /// For how many bytes the leader has room again, if it is to be told.
+    /// The bytes of window to return to the leader, if an update is due.
     pub(crate) room: Option<u64>,
-    /// The leader.
+    /// The node to send these updates to.
     pub(crate) leader: Option<NodeId>,
 }
 
-/// What came of messages that have arrived.
+/// The result of [`ProxyConsumer::arrived`].
 pub(crate) struct Arrival {
-    /// Whether there is something to take that was not there before: the connection is to be told.
+    /// Whether a delivery was queued, so that the connection must be notified.
     pub(crate) is_new: bool,
-    /// What is not for this consumer any more and goes back.
+    /// The messages that the consumer refused, to be returned to the leader.
     pub(crate) back: Option<SeqRange>,
 }
 
 impl Inbox {
-    /// Gives up what the client was not handed.
+    /// Discards the deliveries that the client has not taken, and returns their positions.
     fn clear(&mut self) -> Vec<SeqRange> {
         self.held_up = 0;
         self.share.iter_mut().for_each(CreditShare::give_unspent_back);
         self.deliveries.drain(..).map(|delivery| positions(&delivery)).collect()
     }
 
-    /// How many messages at the front of a delivery of a stream are here already, or were.
+    /// Returns how many messages at the start of a stream delivery were already received.
     fn n_duplicates(&self, delivery: &Delivery) -> u32 {
         let last = self.deliveries.back().map(|last| positions(last).end().index());
         let Some(next) = last.or(self.next).filter(|_| delivery.from_stream) else { return 0 };
-        let again = next.saturating_sub(delivery.first_seq.index());
-        u32::try_from(again).unwrap_or(u32::MAX).min(delivery.n)
+        let n_repeated = next.saturating_sub(delivery.first_seq.index());
+        u32::try_from(n_repeated).unwrap_or(u32::MAX).min(delivery.n)
     }
 }
 
@@ -110,7 +113,7 @@ impl ProxyConsumer {
         Self { queue, queue_name, spec, handle, inbox: Mutex::new(inbox) }
     }
 
-    /// One that consumed from this node's own queue until now.
+    /// Converts a consumer of the local queue after leadership has moved to another node.
     pub(crate) fn from_local(
         queue: (QueueId, Arc<str>),
         spec: ConsumerSpec,
@@ -123,13 +126,13 @@ impl ProxyConsumer {
         consumer
     }
 
-    /// Its leader has taken it, and says where in a stream it begins.
+    /// Records the stream offset at which the leader started the consumer, unless one is known.
     pub(crate) fn start_at(&self, offset: Option<u64>) {
         let mut inbox = self.inbox.lock();
         inbox.next = inbox.next.or(offset);
     }
 
-    /// What the leader has to know of it.
+    /// Returns the spec to register with a remote leader.
     pub(crate) fn remote_spec(&self) -> RemoteConsumerSpec {
         let spec = &self.spec;
         let next = self.inbox.lock().next;
@@ -148,7 +151,7 @@ impl ProxyConsumer {
         }
     }
 
-    /// What the queue here has to know of it, when this node begins to lead.
+    /// Returns the spec to register with the local queue when this node becomes the leader.
     pub(crate) fn local_spec(&self) -> ConsumerSpec {
         let inbox = self.inbox.lock();
         let channel_credit = inbox.share.as_ref().map(|share| Arc::clone(&share.credit));
@@ -159,8 +162,8 @@ impl ProxyConsumer {
         spec
     }
 
-    /// From now on deliveries of this node are taken. What another one has sent and the client has not been handed is
-    /// given up: it is delivered again.
+    /// Accepts deliveries only from `to`. Buffered deliveries are discarded and will be
+    /// redelivered.
     pub(crate) fn attach(&self, to: Option<NodeId>) {
         let mut inbox = self.inbox.lock();
         inbox.leader = to;
@@ -168,47 +171,47 @@ impl ProxyConsumer {
         inbox.passed = 0;
     }
 
-    /// The leader to which it has been made known.
+    /// Returns the node that the consumer is registered with.
     pub(crate) fn attached_to(&self) -> Option<NodeId> {
         self.inbox.lock().leader
     }
 
-    /// Notes that its client knows that it consumes; says whether it did so before.
+    /// Records that the client has been sent `basic.consume-ok`, and returns the previous value.
     pub(crate) fn mark_announced(&self) -> bool {
         std::mem::replace(&mut self.inbox.lock().announced, true)
     }
 
-    /// Whether its client knows that it consumes.
+    /// Returns whether the client has been sent `basic.consume-ok`.
     pub(crate) fn is_announced(&self) -> bool {
         self.inbox.lock().announced
     }
 
-    /// Whether it is to be cancelled when its queue has another leader.
+    /// Returns whether the consumer is cancelled when the queue's leader changes.
     // rabbitmq: x-cancel-on-ha-failover
     pub(crate) fn leaves_on_failover(&self) -> bool {
         self.spec.arguments.get("x-cancel-on-ha-failover").and_then(|v| v.as_bool()) == Some(true)
     }
 
-    /// Takes in what the leader `from` has sent.
+    /// Adds a delivery from the node `from` to the inbox.
     pub(crate) fn arrived(&self, from: NodeId, mut delivery: Delivery) -> Arrival {
         let mut inbox = self.inbox.lock();
         let all = positions(&delivery);
         if inbox.cancelled || inbox.leader != Some(from) {
             return Arrival { is_new: false, back: Some(all) };
         }
-        // A stream begins where it was when the leader was asked, and it may have been asked twice.
-        let again = inbox.n_duplicates(&delivery);
-        let back = (again > 0).then_some(SeqRange { n: again, ..all });
-        if again == delivery.n {
+        // A resent consume request restarts the stream at its original offset, so skip duplicates.
+        let n_repeated = inbox.n_duplicates(&delivery);
+        let back = (n_repeated > 0).then_some(SeqRange { n: n_repeated, ..all });
+        if n_repeated == delivery.n {
             return Arrival { is_new: false, back };
         }
-        delivery.skip(again);
+        delivery.skip(n_repeated);
         inbox.deliveries.push_back(delivery);
         inbox.was_active = true;
         Arrival { is_new: true, back }
     }
 
-    /// Takes the oldest of what has come for the client, as far as the budget and the channel's credit go.
+    /// Moves the oldest delivery to `out`, or as much of it as the budget and channel credit allow.
     pub(crate) fn take(&self, budget: Budget, out: &mut Vec<Delivery>) -> TakeOutcome {
         let mut inbox = self.inbox.lock();
         let inbox = &mut *inbox;
@@ -247,32 +250,34 @@ impl ProxyConsumer {
         taken
     }
 
-    /// The limit that it shares with the others of its channel, if it does; 0 is none.
+    /// Returns the channel's prefetch limit if the consumer shares it; 0 means unlimited.
     pub(crate) fn channel_limit(&self) -> Option<u32> {
         self.inbox.lock().share.as_ref().map(|share| share.credit.limit())
     }
 
-    /// Whether something waits for that limit.
+    /// Returns whether deliveries are blocked by the channel's prefetch limit.
     pub(crate) fn is_held_up(&self) -> bool {
         self.inbox.lock().held_up > 0
     }
 
-    /// The channel's credit may have grown, and is taken for what waits: how often the connection is to come and take.
+    /// Reserves newly available channel credit for blocked deliveries. Returns the number of
+    /// `Ready` notifications to post again.
     pub(crate) fn take_held_up(&self) -> u32 {
         let Inbox { deliveries, held_up, share, .. } = &mut *self.inbox.lock();
         let waiting = deliveries.iter().map(|delivery| delivery.n).sum();
-        let goes_on = share.as_mut().is_some_and(|share| share.reserve(waiting) > 0);
-        if goes_on { std::mem::take(held_up) } else { 0 }
+        let has_credit = share.as_mut().is_some_and(|share| share.reserve(waiting) > 0);
+        if has_credit { std::mem::take(held_up) } else { 0 }
     }
 
-    /// Gives up what `leader` has sent, if it waits for the channel's limit: which messages, and their [`weight`].
+    /// Discards the deliveries from `leader` if the channel's prefetch limit blocks them. Returns
+    /// their positions and total [`weight`].
     pub(crate) fn recall(&self, leader: NodeId) -> Option<(Vec<SeqRange>, u64)> {
         let mut inbox = self.inbox.lock();
         let bytes = inbox.deliveries.iter().map(weight).sum();
         (inbox.held_up > 0 && inbox.leader == Some(leader)).then(|| (inbox.clear(), bytes))
     }
 
-    /// Shares the credit of its channel from now on.
+    /// Subjects the consumer to the channel's prefetch limit, counting its unacked messages.
     pub(crate) fn share(&self, credit: Arc<ChannelCredit>) {
         let mut inbox = self.inbox.lock();
         if inbox.share.is_none() && !self.spec.no_ack {
@@ -281,42 +286,45 @@ impl ProxyConsumer {
         }
     }
 
-    /// Its client has settled messages. Says whether nothing of it is left.
+    /// Records that the client has settled `range`. Returns true if the consumer is cancelled and
+    /// has no unacked messages left.
     pub(crate) fn settled(&self, range: SeqRange) -> bool {
         let mut inbox = self.inbox.lock();
         inbox.unacked.remove(row(range));
-        // A client may have a message twice, of two leaders: `out` has it once.
+        // A message delivered by two leaders took credit twice, but is in `unacked` only once.
         let n = if inbox.unacked.is_empty() { u32::MAX } else { range.n };
         inbox.share.iter_mut().for_each(|share| share.give_back(n));
         inbox.cancelled && inbox.unacked.is_empty()
     }
 
-    /// What its client has and has not settled. It does not hear of these again, so they take none of the channel's credit.
+    /// Returns the unacked messages and releases their channel credit, because the proxy will not
+    /// see them being settled.
     pub(crate) fn release_unacked(&self) -> Vec<SeqRange> {
         let mut inbox = self.inbox.lock();
         inbox.share.iter_mut().for_each(|share| share.give_back(u32::MAX));
         ranges_of(&inbox.unacked)
     }
 
-    /// The messages that its client holds unacknowledged.
+    /// Returns the client's unacked messages.
     pub(crate) fn held(&self) -> Vec<SeqRange> {
         ranges_of(&self.inbox.lock().unacked)
     }
 
-    /// Whether a leader has served it.
+    /// Returns whether any leader has delivered to the consumer.
     pub(crate) fn was_active(&self) -> bool {
         self.inbox.lock().was_active
     }
 
-    /// Detaches it from any node but `leader`, and returns the messages of that node that never
-    /// reached the client.
+    /// Detaches the consumer from any node but `leader`, and returns that node's messages that
+    /// never reached the client.
     pub(crate) fn detach_unless(&self, leader: Option<NodeId>) -> Vec<SeqRange> {
         let mut inbox = self.inbox.lock();
         let at = inbox.leader.take_if(|at| Some(*at) != leader);
         at.map(|_| inbox.clear()).unwrap_or_default()
     }
 
-    /// It is cancelled. What never reached the client, and whether nothing of it is left.
+    /// Cancels the consumer. Returns the messages that never reached the client, and whether the
+    /// client has no unacked messages.
     pub(crate) fn cancel(&self) -> (Vec<SeqRange>, bool) {
         let mut inbox = self.inbox.lock();
         inbox.cancelled = true;
@@ -332,13 +340,13 @@ fn positions(delivery: &Delivery) -> SeqRange {
     SeqRange { first: delivery.first_seq, n: delivery.n }
 }
 
-/// What a delivery counts for while it is on its way.
+/// Returns the bytes that a delivery counts against the flow control window.
 pub(crate) fn weight(delivery: &Delivery) -> u64 {
     let Delivery { first, n, .. } = *delivery;
     delivery_weight(n, delivery.block.body_bytes(first..first + n))
 }
 
-/// The delivery that the leader has sent; `None` if it is no such thing.
+/// Decodes a delivery from the leader. Returns `None` if its block is corrupt.
 pub(crate) fn decode_delivery(
     to: leveret_engine::ConsumerId,
     messages: &DeliveryBatch,

@@ -1,4 +1,5 @@
-//! What exchanges of some types keep between messages, each behind its own lock: recent messages, headers that were seen.
+//! The state of recent-history and deduplication exchanges. Each exchange has its own lock, which
+//! is taken while a message is routed through it.
 
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use leveret_engine::exchange::deduplication::{Candidate, SeenKeys, Stamp, Stampe
 use leveret_engine::{Exchange, ExchangeState, Timestamp};
 use parking_lot::{Mutex, RwLock};
 
-/// What one exchange keeps.
+/// The state of one exchange.
 pub(crate) struct ExchangeCell {
     pub(crate) name: ExchangeName,
     pub(crate) state: Mutex<ExchangeState>,
@@ -18,7 +19,8 @@ pub(crate) struct ExchangeCell {
 }
 
 impl ExchangeCell {
-    /// The deduplication key that decides whether a message passes now, if there is one.
+    /// Returns the message's deduplication key, if the exchange deduplicates and the message has
+    /// one.
     pub(crate) fn candidate(&self, properties: &[u8], now: Timestamp) -> Option<Candidate> {
         self.deduplicates.then(|| self.state.lock().candidate(properties, now))?
     }
@@ -29,7 +31,7 @@ impl ExchangeCell {
     }
 }
 
-/// All exchanges that keep something. Written when one comes or goes, while the topology is locked for writing.
+/// All stateful exchanges. They are added and removed under the topology's write lock.
 #[derive(Default)]
 pub(crate) struct ExchangeTable {
     inner: RwLock<Inner>,
@@ -43,7 +45,7 @@ struct Inner {
 }
 
 impl ExchangeTable {
-    /// Notes an exchange, if it is of a type that keeps something.
+    /// Adds an exchange if its type is stateful.
     pub(crate) fn add(&self, exchange: &Exchange) {
         let Some(state) = ExchangeState::new(exchange) else { return };
         let (name, deduplicates) = (key(&exchange.vhost, &exchange.name), state.seen().is_some());
@@ -64,7 +66,7 @@ impl ExchangeTable {
         }
     }
 
-    /// The names of the exchanges that deduplicate.
+    /// Returns the names of the deduplication exchanges.
     pub(crate) fn deduplicating(&self) -> Vec<ExchangeName> {
         let inner = self.inner.read();
         let cells = inner.by_name.values().filter(|cell| cell.deduplicates);

@@ -1,4 +1,6 @@
-//! Maps whose keys are numbers that the node gives out itself. No client chooses these, so their hashes need no secret; and
-//! without one a map is walked in the same order in every run, which lets the simulator repeat a run byte for byte.
+//! A hash map for ids that the node allocates itself.
+//!
+//! Clients cannot choose the keys, so the hash needs no random seed. The fixed seed makes iteration
+//! order deterministic, which lets the simulator reproduce a run exactly.
 
 pub(crate) type IdMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::FixedState>;

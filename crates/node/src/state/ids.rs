@@ -10,13 +10,13 @@ use leveret_engine::{ChannelKey, ConnectionId, ConsumerId, QueueId};
 
 use super::peers::Membership;
 
-/// Where the number of a node begins in the ids of its connections and consumers.
+/// The bit position of the node id within connection and consumer ids.
 const NODE_SHIFT: u32 = 48;
 
-/// Numbers that are never used twice, on any node.
+/// Allocates connection and consumer ids that differ from those of every other node.
 #[derive(Default)]
 pub(crate) struct Ids {
-    /// What the numbers of this node begin behind.
+    /// This node's [`first_id`], which is added to both counters.
     base: u64,
     connections: AtomicU64,
     consumers: AtomicU64,
@@ -41,17 +41,18 @@ impl Ids {
     }
 }
 
-/// The first of a node's ids; those of a node that is alone begin with 0.
+/// Returns the start of a node's id range. A standalone node starts at 0.
 pub(crate) fn first_id(node: NodeId) -> u64 {
     node.0 << NODE_SHIFT
 }
 
-/// The node that an id belongs to.
+/// Returns the node that allocated an id.
 pub(crate) fn node_of_id(id: u64) -> NodeId {
     NodeId(id >> NODE_SHIFT)
 }
 
-/// How a queue names the publisher of a session when it answers. No channel of a client has the number 0.
+/// Returns the channel key that a producer's confirms are addressed to. It uses channel number 0,
+/// which clients cannot publish on.
 pub(crate) fn producer_channel(producer: ProducerId) -> ChannelKey {
     ChannelKey {
         connection: ConnectionId(producer.channel),
@@ -60,7 +61,7 @@ pub(crate) fn producer_channel(producer: ProducerId) -> ChannelKey {
     }
 }
 
-/// The session that a queue has named, if it is one.
+/// Returns the producer that a channel key stands for; the inverse of [`producer_channel`].
 pub(crate) fn producer_of(channel: ChannelKey) -> Option<ProducerId> {
     (channel.number == 0 && channel.incarnation > 0).then(|| ProducerId {
         incarnation: Incarnation(u64::from(channel.incarnation)),
@@ -68,7 +69,8 @@ pub(crate) fn producer_of(channel: ChannelKey) -> Option<ProducerId> {
     })
 }
 
-/// Whether a non-durable queue was created by this process. Its id has the lower 20 bits of the incarnation.
+/// Returns whether `incarnation` created this transient queue. The queue id contains the lower 20
+/// bits of the incarnation.
 pub(crate) fn is_created_by(queue: QueueId, incarnation: Incarnation) -> bool {
     queue.is_transient() && queue.boot() == incarnation.0 as u32 & 0xf_ffff
 }

@@ -1,19 +1,22 @@
-//! The open group: the ops of all queues that no group commit has written yet, in order. Hot path.
+//! The journal: buffers the ops of all queues until a group commit writes them. Hot path.
 //!
 //! ```text
 //!  queues, each under its lock ──append──▶ open group ──seal──▶ batch ──▶ written ──▶ synced
 //!                                               ▲                                       │
-//!                      what comes meanwhile ────┘              answers to publishers ◀──┘
+//!                  ops during the fsync ────────┘                 publisher confirms ◀──┘
 //! ```
 //!
-//! Whoever owns the store (a thread in the server, the loop of a simulator) calls `GroupCommit::seal`, writes the
-//! batch, says `GroupCommit::written`, syncs, and says `GroupCommit::synced`; then again. It never waits for company:
-//! what arrives while it writes is the next group, or several if it is very much. If it is much, somebody else may write it
-//! during the sync already; see `GroupCommit::wants_second_writer`.
+//! The store's writer (a thread in the server, the main loop in the simulator) calls
+//! `GroupCommit::seal`, writes the batch, calls `GroupCommit::written`, fsyncs, and calls
+//! `GroupCommit::synced`. There is no batching delay: ops that arrive meanwhile form the next
+//! group, or several if they exceed the size limit. A second writer can write a large group during
+//! the fsync; see `GroupCommit::wants_second_writer`.
 //!
-//! *Invariants:* the ops of a queue are appended in their order, since that happens under its lock. A message that
-//! was taken from one queue to be dead-lettered and the same message in its target are in one group:
-//! see [`Journal::hold`].
+//! # Invariants
+//!
+//! - A queue's ops are appended in order, because the caller holds the queue's lock.
+//! - A dead letter leaves its source and enters its target in the same group; see
+//!   [`Journal::hold`].
 
 mod cell;
 mod closing;
@@ -47,99 +50,101 @@ pub use self::loads::ChunkLoad;
 pub(crate) use self::loads::chunk_key;
 pub(crate) use self::replicas::{BEFORE_ALL, ChunkDestination, ReplicaWrite};
 
-/// Bytes that wait to be written beyond which publishers rest until less does: a disk that is slower than its
-/// publishers must not fill the memory. Some hundredths of a second of what a fast disk takes; several copies of it are on the way.
+/// The unwritten bytes above which publishers are throttled, so that a slow disk cannot exhaust
+/// memory. A fast disk writes this in tens of milliseconds. The write path holds several copies of
+/// it.
 const WAITING_BYTES_HIGH: usize = 8 * 1024 * 1024;
 
-/// Bytes with which a group is full, so that the next one begins: a message of 128 MiB for a hundred queues comes at once,
-/// however early publishers rest, and one record with all that would take 12 GiB of memory to write.
+/// The size at which a group is full and the next one starts. Throttling alone is not enough: a 128
+/// MiB message for 100 queues arrives at once, and one record for it would need 12 GiB of memory.
 pub(crate) const GROUP_BYTES: usize = if cfg!(test) { 32 << 20 } else { 256 << 20 };
 
-/// The same while dead letters are on their way, which are to be in one group with what took them from their queues: a crash
-/// between two groups could lose them. But the store takes no record of 4 GiB.
+/// The group size limit while dead letters are in flight. A crash between two groups could lose
+/// them, so the limit is higher, but it must stay below the store's 4 GiB record limit.
 const HELD_GROUP_BYTES: usize = 1 << 30;
 
-/// How long a publisher rests at most, in milliseconds, when it is ahead of the disk. As a rule it goes on when the next
-/// group is closed; this is for a disk that takes longer than anybody should wait without a look.
+/// The longest pause of a throttled publisher, in milliseconds. Normally the publisher resumes
+/// earlier, when the next group is closed.
 const THROTTLE_MAX_MS: u64 = 1000;
 
-/// Bytes of an open group from which it is written while another one is synced. For less it does not pay: more of it comes
-/// before that sync is over.
+/// The size from which the open group is written during the previous group's fsync. A smaller group
+/// is better left to grow until that fsync ends.
 const EARLY_BYTES: usize = 256 * 1024;
 
-/// How long a group waits for the dead letters that are on their way before turns that might begin others wait for it: on many
-/// cores there may always be some.
+/// How long the writer waits for holds to end before it blocks new turns. With many cores, holds
+/// could otherwise overlap forever.
 const HOLD_WAIT: Duration = Duration::from_millis(1);
 
-/// How long such a turn waits at most. What the dead letters still need may be locked by whoever waits.
+/// The longest that a turn is blocked for this. The timeout prevents a deadlock if the blocked turn
+/// has a lock that the holder needs.
 const YIELD_WAIT: Duration = Duration::from_millis(10);
 
-/// What of a group is spoken of by no byte count: ranges and lists.
+/// The assumed size of an op without its messages, in bytes.
 const OP_BYTES: usize = 48;
 
-/// The ops that wait to be written, and what is known of those that were.
+/// The ops that wait for a group commit, and other requests to the store's writer.
 #[derive(Default)]
 pub(crate) struct Journal {
     open: Mutex<OpenGroup>,
-    /// Told when the last hold on the open group ends.
+    /// Notified when the last hold on the open group ends.
     released: Condvar,
-    /// Whether the open group is to be closed before anybody else holds it, and told when it is.
+    /// Set while new turns must wait for the open group to close. `closed` is notified afterwards.
     closing: AtomicBool,
     closed: Condvar,
     loads: LoadQueue,
-    /// Whether the store's owner is wanted for something else than a group.
+    /// Whether store tasks are waiting for the writer.
     tasks_wanted: AtomicBool,
-    /// Whether checkpoints are being written beside the groups.
+    /// Whether a separate batch of checkpoints is being written concurrently with the groups.
     writing_checkpoints: AtomicBool,
-    /// Whether a group is wanted for the checkpoints in it.
+    /// Whether a group commit is requested in order to write checkpoints.
     checkpoints_wanted: AtomicBool,
-    /// Bytes of memory to be freed with the next group.
+    /// The bytes of memory that the next groups should free by paging.
     paging: AtomicUsize,
-    /// Whether freeing memory does not keep up with publishers.
+    /// Whether paging is falling behind the publishers.
     memory_pressure: AtomicBool,
-    /// Whether the next group removes what queues left on disk.
+    /// Whether the next group should remove obsolete chunks.
     sweep: AtomicBool,
-    /// Bytes of the open group and of the full ones. Changed under their lock, and read without.
+    /// The total size of the open and full groups. Written under the lock, and read without it.
     waiting_bytes: AtomicUsize,
 }
 
 #[derive(Default)]
 struct OpenGroup {
-    /// The groups before it that are full, oldest first.
+    /// Earlier groups that reached the size limit, oldest first.
     full: VecDeque<ClosedGroup>,
-    /// Which group it is, counted from the start of the process.
+    /// The group's sequence number since the process started. This is not the store's GCN.
     number: u64,
     entries: Vec<Entry>,
     bytes: usize,
     /// Producer positions whose ops are about to be appended.
     staged: Vec<(QueueId, ProducerId, PublishSet)>,
-    /// Slots of queues that are gone.
+    /// Slots to delete, of deleted queues and discarded replicas.
     dropped: Vec<Slot>,
-    /// Slots that are to be read out before they go.
+    /// Slots whose messages must be exported before they are deleted.
     quarantined: IdMap<Slot, Arc<QueueCell>>,
-    /// Turns that took messages from one queue and have not put them into the next yet.
+    /// The number of turns with dead letters that have not reached their targets yet.
     holds: u32,
-    /// Publishers that are not read until the group is closed.
+    /// Publishers to resume once the backlog has shrunk.
     throttled: Vec<Arc<ConnectionHandle>>,
-    /// Whether the group before is being synced.
+    /// Whether the previous group is being fsynced.
     syncing: bool,
     waker: Option<Waker>,
-    /// Whoever writes a large group during a sync.
+    /// Wakes the writer that handles a large group during an fsync.
     second_writer: Option<Waker>,
 }
 
-/// What was in a group.
+/// The contents of a group that accepts no more ops.
 pub(crate) struct ClosedGroup {
     pub(crate) number: u64,
     pub(crate) entries: Vec<Entry>,
-    /// About how much memory the ops take.
+    /// The approximate memory size of the ops.
     pub(crate) bytes: usize,
 }
 
-/// What one queue has in a group.
+/// One queue's part of a group.
 pub(crate) struct Entry {
     pub(crate) cell: Arc<QueueCell>,
-    /// How often its copy here had been given up before.
+    /// The queue's discard count at creation. The entry is skipped if the count has risen since.
     pub(crate) n_discarded: u64,
     pub(crate) content: Content,
     /// Changed producer positions; only beside [`Content::Ops`].
@@ -147,14 +152,15 @@ pub(crate) struct Entry {
 }
 
 pub(crate) enum Content {
-    /// The ops of a queue that has no other copy.
+    /// The ops of an unreplicated queue.
     Ops(Vec<LoggedOp>),
-    /// What a copy keeps: up to which entry and under which ticket.
+    /// The writes of a replica, with the last log index and the newest ticket that they cover.
     Replica { writes: Vec<ReplicaWrite>, last: OpIndex, ticket: WriteTicket },
 }
 
 impl Journal {
-    /// Takes the ops of a queue, whose lock the caller holds; not those that the disk need not hear of.
+    /// Moves a queue's ops to the open group, or discards them if none needs to be stored. The
+    /// caller holds the queue's lock.
     pub(crate) fn append(&self, cell: &Arc<QueueCell>, ops: &mut Vec<LoggedOp>) {
         let bytes: usize =
             ops.iter().filter(|it| it.trace != DiskFootprint::None).map(op_size).sum();
@@ -180,8 +186,8 @@ impl Journal {
         wake(waker);
     }
 
-    /// Keeps the open group from being closed: what the ops that come now take from a queue is on its way into another one, and
-    /// the disk is to learn of both at once.
+    /// Keeps the open group from closing until the guard is dropped, so that a dead letter's
+    /// removal from its source and its publish to the target are written atomically.
     pub(crate) fn hold(self: &Arc<Self>) -> GroupHold {
         let mut open = self.open.lock();
         open.make_room();
@@ -189,7 +195,8 @@ impl Journal {
         GroupHold(Arc::clone(self))
     }
 
-    /// Lets a group that waits to be closed go first. For turns that hold neither it nor the lock of a queue.
+    /// Waits briefly if the writer is trying to close the group. The caller must have neither a
+    /// hold nor a queue's lock.
     #[inline]
     pub(crate) fn yield_to_close(&self) {
         if self.closing.load(Ordering::Relaxed) {
@@ -198,7 +205,7 @@ impl Journal {
         }
     }
 
-    /// A queue is gone: what is on disk of it may go.
+    /// Marks a queue as deleted and schedules the deletion of its slots.
     pub(crate) fn forget(&self, cell: &QueueCell) {
         cell.journal.deleted.store(true, Ordering::Relaxed);
         let waker = {
@@ -210,21 +217,23 @@ impl Journal {
         wake(waker);
     }
 
-    /// Slots that no queue has any more.
+    /// Schedules the deletion of slots that belong to no queue.
     pub(crate) fn drop_slots(&self, slots: Vec<Slot>) {
         self.open.lock().dropped.extend(slots);
     }
 
-    /// How long a publisher has to rest, in milliseconds at most, so that the disk keeps up with it: 0 unless much waits to be
-    /// written or memory is crowded. Its mailbox is told when it may go on.
+    /// Applies disk backpressure: returns the longest time to pause the publisher, in milliseconds.
+    ///
+    /// The result is 0 unless the write backlog is large or paging is falling behind. The
+    /// publisher's mailbox is notified when it may resume.
     pub(crate) fn throttle(&self, publisher: &Arc<ConnectionHandle>) -> u64 {
-        let may_go_on = || !self.is_behind() && !self.memory_pressure.load(Ordering::Relaxed);
-        if may_go_on() {
+        let may_continue = || !self.is_behind() && !self.memory_pressure.load(Ordering::Relaxed);
+        if may_continue() {
             return 0;
         }
         let mut open = self.open.lock();
-        // The group may have been closed in the meantime.
-        if may_go_on() {
+        // The group may have been closed before the lock was taken.
+        if may_continue() {
             return 0;
         }
         if !open.throttled.last().is_some_and(|last| Arc::ptr_eq(last, publisher)) {
@@ -233,7 +242,7 @@ impl Journal {
         THROTTLE_MAX_MS
     }
 
-    /// Whether more waits to be written than publishers may add to.
+    /// Returns whether the write backlog is large enough to throttle publishers.
     fn is_behind(&self) -> bool {
         self.waiting_bytes.load(Ordering::Relaxed) > WAITING_BYTES_HIGH
     }
@@ -256,7 +265,7 @@ impl Journal {
     }
 }
 
-/// Holds the open group until it is dropped, whatever becomes of the turn that needs it.
+/// Keeps the open group from closing. It is released on drop, even if the turn panics.
 pub(crate) struct GroupHold(Arc<Journal>);
 
 impl Drop for GroupHold {
@@ -270,13 +279,14 @@ impl Drop for GroupHold {
 }
 
 impl OpenGroup {
-    /// Whether there is a group to be closed now.
+    /// Returns whether a group should be sealed now.
     fn is_due(&self) -> bool {
-        let is_worth_it = !self.syncing || self.bytes >= EARLY_BYTES;
-        !self.full.is_empty() || (!self.entries.is_empty() && is_worth_it)
+        let is_worth_writing = !self.syncing || self.bytes >= EARLY_BYTES;
+        !self.full.is_empty() || (!self.entries.is_empty() && is_worth_writing)
     }
 
-    /// Whoever is to write the group, if it is time for that: the second writer when the first one is at the sync.
+    /// Takes the waker of a writer if a group is due; during an fsync that can be the second
+    /// writer.
     fn waker_if_due(&mut self) -> Option<Waker> {
         if !self.is_due() {
             return None;
@@ -284,7 +294,7 @@ impl OpenGroup {
         self.waker.take().or_else(|| if self.syncing { self.second_writer.take() } else { None })
     }
 
-    /// Begins the next group if this one is full.
+    /// Starts the next group if this one is full.
     fn make_room(&mut self) {
         let limit = if self.holds == 0 { GROUP_BYTES } else { HELD_GROUP_BYTES };
         if self.bytes >= limit {
@@ -293,7 +303,7 @@ impl OpenGroup {
         }
     }
 
-    /// Takes what is in the group; the next one begins.
+    /// Takes the group's contents and starts the next group.
     fn close(&mut self) -> ClosedGroup {
         let number = self.number;
         self.number += 1;
@@ -301,21 +311,23 @@ impl OpenGroup {
         ClosedGroup { number, entries, bytes }
     }
 
-    /// The queue's entry, for its ops or for what a copy keeps; made if there is none.
-    fn entry(&mut self, cell: &Arc<QueueCell>, driver: bool) -> usize {
+    /// Returns the index of the queue's entry, and adds one unless its newest entry is of the right
+    /// kind.
+    fn entry(&mut self, cell: &Arc<QueueCell>, is_replica: bool) -> usize {
         self.make_room();
         let state = &cell.journal;
-        let given_up = state.n_discarded.load(Ordering::Relaxed);
+        let n_discarded = state.n_discarded.load(Ordering::Relaxed);
         if state.group.load(Ordering::Relaxed) == self.number + 1 {
             let at = state.entry.load(Ordering::Relaxed);
-            let known = self.entries.get(at).filter(|entry| entry.n_discarded == given_up);
-            if known.is_some_and(|entry| matches!(entry.content, Content::Replica { .. }) == driver)
+            let known = self.entries.get(at).filter(|entry| entry.n_discarded == n_discarded);
+            if known
+                .is_some_and(|entry| matches!(entry.content, Content::Replica { .. }) == is_replica)
             {
                 return at;
             }
         }
         let at = self.entries.len();
-        let content = if driver {
+        let content = if is_replica {
             let (writes, last, ticket) = Default::default();
             Content::Replica { writes, last, ticket }
         } else {
@@ -323,7 +335,7 @@ impl OpenGroup {
         };
         self.entries.push(Entry {
             cell: Arc::clone(cell),
-            n_discarded: given_up,
+            n_discarded,
             content,
             producers: Producers::default(),
         });
@@ -339,7 +351,7 @@ fn wake(waker: Option<Waker>) {
     }
 }
 
-/// About how much memory an op takes while it waits, and how many bytes it has.
+/// Estimates the size of an op, both in memory and encoded.
 pub(super) fn op_size(logged: &LoggedOp) -> usize {
     match &logged.op {
         Op::Publish { block, .. } => block.memory() + OP_BYTES,

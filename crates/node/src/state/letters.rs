@@ -1,4 +1,5 @@
-//! Dead letters on their way whose queues keep them until every target has confirmed them: who waits for which answers.
+//! Tracks the confirms of letters: dead letters and delayed messages that stay parked in their
+//! source queue until every target queue has confirmed them.
 // rabbitmq: quorum queues, at-least-once dead lettering
 
 use leveret_engine::drops::DropCause;
@@ -7,11 +8,11 @@ use parking_lot::Mutex;
 
 use super::id_map::IdMap;
 
-/// The connection that dead letters are published by: none of a client's has this id.
+/// The channel that the confirms of letters are addressed to. No client has connection 0.
 const LETTER_CHANNEL: ChannelKey =
     ChannelKey { connection: ConnectionId(0), number: 0, incarnation: 0 };
 
-/// A dead letter, as the queue that keeps it knows it.
+/// Identifies a parked message in its source queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Letter {
     pub(crate) queue: QueueId,
@@ -19,28 +20,28 @@ pub(crate) struct Letter {
     pub(crate) retry_policy: RetryPolicy,
 }
 
-/// When a letter that nobody has taken is tried again.
+/// When an undelivered letter is sent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryPolicy {
-    /// Until every target has it, and while there is none.
+    /// Retries until every target has accepted it, also while it is unroutable.
     UntilTaken,
-    /// While a target refuses it. Where there is none it is gone.
+    /// Retries while a target rejects it, but drops it if it is unroutable.
     UntilNotRefused,
-    /// Once: where there is no target, or one refuses it, it is gone. It waits for those that do not answer.
+    /// Drops it if it is unroutable or rejected. It still waits for outstanding confirms.
     Once,
 }
 
-/// What became of a dead letter.
+/// The result of one attempt to deliver a letter.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LetterOutcome {
     pub(crate) letter: Letter,
-    /// Every target has it.
+    /// Whether the source queue may remove the letter. Otherwise it retries later.
     pub(crate) is_done: bool,
-    /// Why it counts as taken although a target does not have it.
+    /// The cause to report if the letter is removed without having reached a target.
     pub(crate) dropped: Option<DropCause>,
 }
 
-/// The dead letters that wait for answers. Bounded by what each queue may have on its way.
+/// The letters that wait for confirms. Each queue limits how many it has in flight.
 #[derive(Default)]
 pub(crate) struct LetterTracker {
     inner: Mutex<Inner>,
@@ -54,13 +55,14 @@ pub(crate) struct Inner {
 
 struct Waiting {
     letter: Letter,
-    /// Answers to come.
+    /// The number of outstanding confirms.
     n: usize,
     refused: bool,
 }
 
 impl LetterTracker {
-    /// Notes a dead letter that goes to `n` queues, at least one; each is to be asked for this confirm.
+    /// Starts tracking a letter for `n` queues, at least one. Returns the confirm to request from
+    /// each.
     pub(crate) fn send(&self, letter: Letter, n: usize) -> ConfirmRun {
         let mut inner = self.inner.lock();
         inner.last += 1;
@@ -69,12 +71,12 @@ impl LetterTracker {
         ConfirmRun { first_record: 0, n: 1, channel: LETTER_CHANNEL, first_tag: ticket }
     }
 
-    /// Whether an answer is one for a dead letter.
+    /// Returns whether a confirm is for a letter.
     pub(crate) fn owns(confirm: &Confirm) -> bool {
         confirm.channel == LETTER_CHANNEL
     }
 
-    /// Marks letters whose target refused them only because its leader changed.
+    /// Makes letters retryable whose target rejected them only because its leader changed.
     pub(crate) fn retry_if_refused(&self, confirm: &Confirm) {
         let mut inner = self.inner.lock();
         for ticket in confirm.first_tag..confirm.first_tag + u64::from(confirm.n) {
@@ -86,7 +88,7 @@ impl LetterTracker {
         }
     }
 
-    /// Takes in answers; those that were the last of their letters are told.
+    /// Counts a confirm, and calls `done` for each letter that has no more outstanding confirms.
     pub(crate) fn confirm(&self, settled: &Confirm, mut done: impl FnMut(LetterOutcome)) {
         let mut inner = self.inner.lock();
         for ticket in settled.first_tag..settled.first_tag + u64::from(settled.n) {
@@ -96,9 +98,9 @@ impl LetterTracker {
             if waiting.n == 0
                 && let Some(Waiting { letter, refused, .. }) = inner.waiting.remove(&ticket)
             {
-                let taken = !refused || letter.retry_policy == RetryPolicy::Once;
-                let dropped = (refused && taken).then_some(DropCause::DeadLetterRefused);
-                done(LetterOutcome { letter, is_done: taken, dropped });
+                let is_done = !refused || letter.retry_policy == RetryPolicy::Once;
+                let dropped = (refused && is_done).then_some(DropCause::DeadLetterRefused);
+                done(LetterOutcome { letter, is_done, dropped });
             }
         }
     }
@@ -108,12 +110,12 @@ impl LetterTracker {
 mod tests {
     use super::*;
 
-    fn answer(ticket: u64, outcome: ConfirmOutcome) -> Confirm {
+    fn confirm_of(ticket: u64, outcome: ConfirmOutcome) -> Confirm {
         Confirm { channel: LETTER_CHANNEL, first_tag: ticket, n: 1, outcome }
     }
 
     #[test]
-    fn letter_is_answered_when_the_last_of_its_targets_is() {
+    fn letter_completes_after_its_last_confirm() {
         let letters = LetterTracker::default();
         let letter = |index| {
             let (queue, position) = (QueueId(1), Seq::new(0, index));
@@ -121,13 +123,13 @@ mod tests {
         };
         let runs = [letters.send(letter(0), 2), letters.send(letter(1), 1)];
         assert_ne!(runs[0].first_tag, runs[1].first_tag);
-        let mut told = Vec::new();
+        let mut outcomes = Vec::new();
         let mut settle = |ticket, outcome| {
-            let before = told.len();
-            letters.confirm(&answer(ticket, outcome), |answered| {
-                told.push((answered.letter.position.index(), answered.is_done));
+            let before = outcomes.len();
+            letters.confirm(&confirm_of(ticket, outcome), |result| {
+                outcomes.push((result.letter.position.index(), result.is_done));
             });
-            told.get(before).copied()
+            outcomes.get(before).copied()
         };
         assert_eq!(settle(runs[0].first_tag, ConfirmOutcome::Rejected), None);
         assert_eq!(settle(runs[1].first_tag, ConfirmOutcome::Accepted), Some((1, true)));

@@ -89,7 +89,7 @@ impl Link {
     }
 }
 
-/// The bytes of messages in a frame.
+/// Returns the size of the messages in a frame.
 fn payload_bytes(frame: &Frame) -> usize {
     match frame {
         Frame::Copies(messages) => messages.iter().map(ReplicaMessage::byte_len).sum(),
@@ -111,24 +111,24 @@ fn wake(mut inner: MutexGuard<'_, Inner>) {
 }
 
 impl Links {
-    /// A peer is connected.
+    /// Opens the link to a peer that has connected.
     pub(crate) fn open(&self, node: NodeId) {
         self.inner.lock().up.entry(node).or_default();
     }
 
-    /// A peer is disconnected. Its frames and waiting senders are forgotten.
+    /// Closes the link to a peer, and discards its frames and waiting senders.
     pub(crate) fn close(&self, node: NodeId) {
         let link = self.inner.lock().up.remove(&node);
-        // Outside the lock, since it may wake connections.
+        // Drop outside the lock, because releasing a `Charge` can wake a connection.
         drop(link);
     }
 
-    /// The connected peers.
+    /// Returns the connected peers.
     pub(crate) fn connected(&self) -> Vec<NodeId> {
         self.inner.lock().up.keys().copied().collect()
     }
 
-    /// Queues a frame whatever the budget says.
+    /// Queues a frame regardless of the budget.
     pub(crate) fn send(&self, to: NodeId, frame: Frame) {
         let mut inner = self.inner.lock();
         if let Some(link) = inner.up.get_mut(&to) {
@@ -137,7 +137,7 @@ impl Links {
         }
     }
 
-    /// Whether a bulk sender may go on. If not, [`Self::next_sender`] returns it later.
+    /// Returns whether a bulk sender may send. If not, [`Self::next_sender`] returns it later.
     pub(crate) fn admits(&self, to: NodeId, sender: Sender) -> bool {
         let mut inner = self.inner.lock();
         let Some(link) = inner.up.get_mut(&to).filter(|link| link.is_full()) else { return true };
@@ -168,14 +168,14 @@ impl Links {
         }
     }
 
-    /// The peers for which replication frames of a queue are parked.
+    /// Returns the peers for which replication frames of a queue are parked.
     pub(crate) fn parked_for(&self, queue: QueueId) -> Vec<NodeId> {
         let inner = self.inner.lock();
         let parked = inner.up.iter().filter(|(_, link)| link.parked.contains_key(&queue));
         parked.map(|(node, _)| *node).collect()
     }
 
-    /// How many replication frames are parked for a peer.
+    /// Returns the number of replication frames parked for a peer.
     #[cfg(test)]
     pub(crate) fn n_parked(&self, node: NodeId) -> usize {
         self.inner.lock().up[&node].parked.values().map(Vec::len).sum()
@@ -194,8 +194,8 @@ impl Links {
         wake(inner);
     }
 
-    /// Takes the frames of the peers that `has_room` names, in order per peer. `waker` is woken
-    /// when more are queued.
+    /// Takes the frames of the peers for which `has_room` is true, in order per peer. `waker` is
+    /// woken when more are queued.
     pub(crate) fn take(
         &self,
         waker: &Waker,
@@ -215,7 +215,8 @@ impl Links {
         taken
     }
 
-    /// Serves the waiters of links with room, up to the first that the caller has to resume.
+    /// Serves the waiters of links that have room, and stops at the first sender. The caller must
+    /// resume that sender.
     pub(crate) fn next_sender(&self) -> Option<Sender> {
         let (mut sender, mut unparked, mut charges) = (None, false, Vec::new());
         let mut inner = self.inner.lock();

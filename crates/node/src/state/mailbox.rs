@@ -1,8 +1,8 @@
-//! How the rest of the node reaches a connection: a mailbox of events and of queues that have something
-//! for one of its consumers. Only the task that owns the connection empties it.
+//! A connection's mailbox, through which other tasks send it confirms, responses and delivery
+//! notifications. Only the connection's task drains it.
 //!
-//! *Invariant (no lost wake-up):* what is posted and the waker are under one lock. [`Mailbox::drain`] either
-//! hands out what is there or leaves the waker behind; whoever posts next takes that waker and wakes it.
+//! *Invariant (no lost wake-up):* the contents and the waker share one lock. [`Mailbox::drain`]
+//! takes the contents and registers the waker atomically, and the next post wakes it.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -15,33 +15,35 @@ use parking_lot::Mutex;
 use super::consumer::ProxyConsumer;
 use super::queues::QueueCell;
 
-/// Something for a consumer of this connection. Connections take in this order what several consumers of a channel have.
+/// A notification that a consumer has deliveries. A connection serves these in order, which
+/// preserves the delivery order among the consumers of a channel.
 pub(crate) struct Ready {
     pub(crate) source: Source,
     pub(crate) consumer: ConsumerId,
 }
 
-/// Where it is.
+/// The place to take a consumer's deliveries from.
 pub(crate) enum Source {
-    /// A queue has assigned messages to the consumer.
+    /// A local queue that has assigned messages to the consumer.
     Queue(Arc<QueueCell>),
-    /// Another node has sent messages for it; once for each time that some have come.
+    /// The inbox of a proxied consumer. There is one notification per batch from the leader.
     Proxy(Arc<ProxyConsumer>),
 }
 
-/// What a client waits for, to be tried again.
+/// A client call that had to wait and is to be retried.
 pub(crate) enum Retry {
-    /// A `basic.get` whose queue was reading from disk.
+    /// A `basic.get` whose next message was paged out or not deliverable yet.
     Get {
         queue: Arc<QueueCell>,
         channel: ChannelKey,
         no_ack: bool,
-        /// The last op of the queue when it was first tried; `None` if it was not.
+        /// The queue's last op at the first attempt, or `None` if there was no attempt.
         asked_at: Option<OpIndex>,
     },
-    /// The end of a consumer for which nothing more comes from another node.
+    /// A `basic.cancel` of a proxied consumer whose last deliveries have arrived.
     Cancel(Arc<ProxyConsumer>),
-    /// A `queue.declare` whose queue went before it was answered: another node may have given the name away, too.
+    /// A `queue.declare` whose queue was deleted before the response, or lost its name to a queue
+    /// of another node.
     Declare { channel: ChannelKey, declare: Arc<QueueDeclare> },
 }
 
@@ -64,43 +66,43 @@ pub(crate) struct Inner {
     events: Vec<Event>,
     ready: Vec<Ready>,
     retries: Vec<Retry>,
-    rested: bool,
+    resumed: bool,
     waker: Option<Waker>,
     closed: bool,
 }
 
-/// What a connection finds in its mailbox.
+/// The contents drained from a mailbox.
 #[derive(Default)]
 pub(crate) struct Mail {
     pub(crate) events: Vec<Event>,
     pub(crate) ready: Vec<Ready>,
     pub(crate) retries: Vec<Retry>,
-    /// Whether what the client was not read for is over.
+    /// Whether backpressure has ended, so that the connection may read again.
     pub(crate) resumed: bool,
 }
 
 impl Mailbox {
-    /// Leaves an event for the connection.
+    /// Posts an event to the connection.
     pub(crate) fn post(&self, event: Event) {
         self.try_post(event);
     }
 
-    /// The same; false if the connection is gone and will not see it.
+    /// Posts an event, and returns false if the connection has closed.
     pub(crate) fn try_post(&self, event: Event) -> bool {
         self.push(|inner| inner.events.push(event))
     }
 
-    /// Tells the connection that there is something for one of its consumers.
+    /// Notifies the connection that one of its consumers has deliveries.
     pub(crate) fn ready(&self, ready: Ready) {
         self.push(|inner| inner.ready.push(ready));
     }
 
-    /// Tells the connection that the disk has caught up with what it published.
+    /// Notifies the connection that backpressure has ended.
     pub(crate) fn resume_reading(&self) {
-        self.push(|inner| inner.rested = true);
+        self.push(|inner| inner.resumed = true);
     }
 
-    /// Tells the connection that something is worth another try.
+    /// Asks the connection to retry a call.
     pub(crate) fn retry(&self, retry: Retry) {
         self.push(|inner| inner.retries.push(retry));
     }
@@ -120,13 +122,14 @@ impl Mailbox {
         true
     }
 
-    /// Takes nothing from now on, and gives the last events out. What else is left may refer to its connection, which would stay.
+    /// Rejects further posts and returns the remaining events. Everything else is dropped, because
+    /// it may form a reference cycle with the connection's handle.
     pub(crate) fn close(&self) -> Vec<Event> {
         let closed = Inner { closed: true, ..Inner::default() };
         std::mem::replace(&mut *self.inner.lock(), closed).events
     }
 
-    /// Moves everything out, and leaves `waker` for the next arrival.
+    /// Moves the contents to `mail`, and registers `waker` for the next post.
     pub(crate) fn drain(&self, mail: &mut Mail, waker: &Waker) {
         let mut inner = self.inner.lock();
         match &inner.waker {
@@ -136,6 +139,6 @@ impl Mailbox {
         mail.events.append(&mut inner.events);
         mail.ready.append(&mut inner.ready);
         mail.retries.append(&mut inner.retries);
-        mail.resumed |= std::mem::take(&mut inner.rested);
+        mail.resumed |= std::mem::take(&mut inner.resumed);
     }
 }

@@ -23,30 +23,30 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use super::ids::{is_created_by, node_of_id};
 use super::links::Links;
 
-/// That a node is in a cluster: its number, and the start of its process.
+/// The identity of a node's process within its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Membership {
-    /// The node.
+    /// The node's id.
     pub node: NodeId,
-    /// Its start.
+    /// The incarnation that this process registered with.
     pub incarnation: Incarnation,
 }
 
-/// Who leads a queue.
+/// The location of a queue's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leads {
-    /// This node.
+    /// This node is the leader.
     Here,
-    /// Another one.
+    /// Another node is the leader.
     There(NodeId),
-    /// Nobody, for now.
+    /// The queue currently has no leader.
     Nobody,
 }
 
-/// What this node knows of the others.
+/// This node's view of the cluster.
 pub(crate) struct Peers {
     membership: Option<Membership>,
-    /// Nodes and copies as they were agreed on. Written with the topology locked, read without.
+    /// The cluster metadata from Raft. Writers hold the topology's lock; readers need not.
     metadata: RwLock<Metadata>,
     /// The feature level of `metadata`, readable without its lock.
     feature_level: AtomicU8,
@@ -59,7 +59,8 @@ pub(crate) struct Peers {
 
 impl Peers {
     pub(crate) fn new(membership: Option<Membership>, metadata: Metadata) -> Self {
-        // A standalone broker whose data directory came from a cluster has that cluster's level in its metadata.
+        // A standalone broker's metadata has a higher level if its data directory came from a
+        // cluster.
         let level = membership.map_or(FeatureLevel::V0, |_| metadata.feature_level());
         let feature_level = AtomicU8::new(level.0);
         Self {
@@ -80,19 +81,19 @@ impl Peers {
         }
     }
 
-    /// Nodes and copies as they were agreed on.
+    /// Locks the cluster metadata for reading.
     pub(crate) fn metadata(&self) -> RwLockReadGuard<'_, Metadata> {
         self.metadata.read()
     }
 
-    /// Follows what a command of the topology changed, with the topology locked.
+    /// Updates the cluster metadata after a topology command. The caller holds the topology's lock.
     pub(crate) fn follow(&self, changed: &[Change], from: NodeId) -> MetadataChanges {
         let mut changes = MetadataChanges::default();
         self.metadata.write().apply_topology_changes(changed, from, &mut changes);
         changes
     }
 
-    /// Puts other nodes and copies in the place of these: all records count as changed.
+    /// Replaces the cluster metadata, and reports every old and new assignment as changed.
     pub(crate) fn replace(&self, by: &Metadata) -> MetadataChanges {
         let mut metadata = self.metadata.write();
         let both = metadata.queues().chain(by.queues()).map(|(queue, _)| queue);
@@ -104,7 +105,7 @@ impl Peers {
         MetadataChanges { touched, ..MetadataChanges::default() }
     }
 
-    /// Applies a change of nodes and copies, with the topology locked.
+    /// Applies a cluster command. The caller holds the topology's lock.
     pub(crate) fn decide(
         &self,
         command: &ClusterCommand,
@@ -117,31 +118,32 @@ impl Peers {
         (reply, changes)
     }
 
-    /// The cluster feature level that this node has applied; always `V0` on a standalone broker. It takes no lock.
+    /// Returns the feature level that this node has applied, without locking. It is always `V0` on
+    /// a standalone broker.
     ///
-    /// The level can rise while the node runs, and other nodes may learn of it earlier or later. It therefore limits what a
-    /// node writes and sends, never what it accepts.
+    /// The level can rise while the node runs, and other nodes may learn of it earlier or later. It
+    /// therefore limits what a node writes and sends, never what it accepts.
     #[inline]
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         FeatureLevel(self.feature_level.load(Ordering::Acquire))
     }
 
-    /// Shows nodes and copies as they were agreed on.
-    pub(crate) fn with_metadata<R>(&self, look: impl FnOnce(&Metadata) -> R) -> R {
-        look(&self.metadata())
+    /// Runs `read` on the cluster metadata.
+    pub(crate) fn with_metadata<R>(&self, read: impl FnOnce(&Metadata) -> R) -> R {
+        read(&self.metadata())
     }
 
-    /// The nodes that frames reach now.
+    /// Returns the peers with an open outgoing link.
     pub(crate) fn connected_nodes(&self) -> Vec<NodeId> {
         self.links.connected()
     }
 
-    /// Sends a frame, if the node is connected. It may be lost all the same.
+    /// Sends a frame if the peer is connected. Delivery is not guaranteed.
     pub(crate) fn send_frame(&self, to: NodeId, frame: Frame) {
         self.links.send(to, frame);
     }
 
-    /// Who leads a queue. Costs nothing on a node that is alone.
+    /// Returns the location of a queue's leader. Takes no lock on a standalone node.
     #[inline]
     pub(crate) fn leader_of(&self, queue: QueueId) -> Leads {
         let Some(me) = self.membership else { return Leads::Here };
@@ -149,28 +151,28 @@ impl Peers {
             return self.home_of_transient(queue);
         }
         let metadata = self.metadata();
-        match metadata.queue(queue).and_then(|record| record.leader) {
+        match metadata.queue(queue).and_then(|assignment| assignment.leader) {
             Some(leader) if leader.node != me.node => Leads::There(leader.node),
             Some(leader) if leader.incarnation == me.incarnation => Leads::Here,
             _ => Leads::Nobody,
         }
     }
 
-    /// Whether an id is one of another node.
+    /// Returns whether a connection or consumer id belongs to another node.
     pub(crate) fn is_foreign(&self, id: u64) -> bool {
         let home = node_of_id(id);
         home.0 != 0 && self.membership().is_none_or(|me| me.node != home)
     }
 
-    /// The name of the node that a queue is on, in the first place.
+    /// Returns the name of the node with the queue's first replica.
     pub(crate) fn home_node(&self, queue: QueueId) -> Arc<str> {
         let metadata = self.metadata();
-        let first = metadata.queue(queue).and_then(|record| record.replicas.first());
+        let first = metadata.queue(queue).and_then(|assignment| assignment.replicas.first());
         let home = first.and_then(|replica| metadata.node(replica.node));
         home.map_or_else(|| Arc::from("nobody"), |node| Arc::clone(&node.name))
     }
 
-    /// Whether this node leads a queue.
+    /// Returns whether this node leads a queue.
     #[inline]
     pub(crate) fn leads(&self, queue: QueueId) -> bool {
         self.membership().is_none() || self.leader_of(queue) == Leads::Here
@@ -184,20 +186,21 @@ impl Peers {
         self.send_frame(node, Frame::Tell(event));
     }
 
-    /// Whether all nodes understand [`ProxyRequest::Resume`], [`ProxyRequest::Roster`] and [`ProxyEvent::RollCall`].
+    /// Returns whether all nodes understand [`ProxyRequest::Resume`], [`ProxyRequest::Roster`] and
+    /// [`ProxyEvent::RollCall`].
     pub(crate) fn uses_rosters(&self) -> bool {
         self.feature_level() >= FeatureLevel::V1
     }
 
-    /// Who leads a queue, and in which epoch.
+    /// Returns a queue's leader and epoch.
     pub(crate) fn leader_and_epoch(&self, queue: QueueId) -> (Leads, Epoch) {
         let epoch = self.epoch_of(queue);
         (self.leader_of(queue), epoch)
     }
 
-    /// The epoch of a queue as it is agreed on; 0 for one that is not durable.
+    /// Returns a queue's epoch in the cluster metadata; 0 for a transient queue.
     pub(crate) fn epoch_of(&self, queue: QueueId) -> Epoch {
-        self.metadata().queue(queue).map(|record| record.epoch).unwrap_or_default()
+        self.metadata().queue(queue).map(|assignment| assignment.epoch).unwrap_or_default()
     }
 
     pub(crate) fn send_routing(&self, to: NodeId, body: Body) {
@@ -212,7 +215,7 @@ impl Peers {
         }
     }
 
-    /// The node that has a queue that is not durable.
+    /// Returns the node that hosts a transient queue.
     pub(crate) fn home_of_transient(&self, queue: QueueId) -> Leads {
         let Some(me) = self.membership() else { return Leads::Here };
         if is_created_by(queue, me.incarnation) {
@@ -223,7 +226,7 @@ impl Peers {
         home.map_or(Leads::Nobody, |(node, _)| Leads::There(node))
     }
 
-    /// Whether a queue is a non-durable one whose node is fenced, has restarted or is forgotten.
+    /// Returns whether a queue is transient and its node is fenced, restarted or forgotten.
     pub(crate) fn has_lost_home(&self, queue: &QueueMeta) -> bool {
         !queue.durable
             && match self.home_of_transient(queue.id) {
@@ -233,18 +236,18 @@ impl Peers {
             }
     }
 
-    /// Whether this node's frames reach another one.
+    /// Returns whether this node's frames reach `node`.
     pub(crate) fn reaches(&self, node: NodeId) -> bool {
         self.outbound.read().contains(&node)
     }
 
-    /// Whether a node can be asked: frames go there, and answers come back. Each node connects to the other when it comes to
-    /// it, so for a while they go one way only.
+    /// Returns whether frames flow in both directions, as requests require. Each node dials the
+    /// other independently, so a link can be one-way for a while.
     pub(crate) fn is_linked(&self, node: NodeId) -> bool {
         self.reaches(node) && self.inbound.read().contains(&node)
     }
 
-    /// Who this node is in its cluster; none if it is alone.
+    /// Returns this node's identity in its cluster, or `None` on a standalone node.
     pub(crate) fn membership(&self) -> Option<Membership> {
         self.membership
     }
@@ -286,7 +289,7 @@ impl Peers {
     }
 }
 
-/// The queue of which something is asked.
+/// Returns the queue that a request is for.
 pub(crate) fn queue_of(message: &ProxyRequest) -> QueueId {
     match message {
         ProxyRequest::Publish { queue, .. }

@@ -1,4 +1,4 @@
-//! The live queues of this node, each behind its own lock.
+//! The table of queues on this node. Each queue has its own lock, in a [`QueueCell`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,27 +18,29 @@ use super::journal::JournalState;
 use super::replica::ReplicaCell;
 use super::timers::Armed;
 
-/// One live queue. Its lock is taken once per batch, and no other queue's lock while it is held.
+/// A queue with its node-level state. Its lock is taken once per batch, and never together with
+/// another queue's lock.
 pub(crate) struct QueueCell {
     pub(crate) id: QueueId,
     pub(crate) queue: Mutex<Queue>,
     /// The deadline of its timer.
     pub(crate) armed: Armed,
-    /// Whether it has asked to be deleted, so that it neither asks again nor is looked at until it is.
+    /// Whether the queue's deletion is decided. It is then not proposed again, and no timer is
+    /// armed.
     pub(crate) deleting: AtomicBool,
-    /// Which of its messages are kept on disk, if any.
+    /// Which messages are stored on disk, if any.
     pub(crate) persistence: Option<Persistence>,
-    /// Where the journal has it.
+    /// The queue's slot and checkpoint progress.
     pub(crate) journal: JournalState,
-    /// Its copy on this node, if other nodes have copies as well.
+    /// The local replica, if the queue is replicated.
     pub(crate) replica: ReplicaCell,
 }
 
-// With the counts of its `Arc`. The allocator's next size is 640.
+// The 16 bytes are the `Arc`'s counters. The allocator's next size class is 640.
 const _: () = assert!(size_of::<QueueCell>() + 16 <= 512);
 
 impl QueueCell {
-    fn new(meta: &QueueMeta, keeps: bool, clustered: bool, now: Timestamp) -> Self {
+    fn new(meta: &QueueMeta, is_persistent: bool, clustered: bool, now: Timestamp) -> Self {
         let mut queue = Queue::new(
             meta.id,
             Arc::clone(&meta.vhost),
@@ -49,7 +51,7 @@ impl QueueCell {
         if clustered {
             queue.always_park_dead_letters();
         }
-        let persistence = persistence(meta).filter(|_| keeps);
+        let persistence = persistence(meta).filter(|_| is_persistent);
         queue.set_log(log_mode(persistence, OpIndex(1)), now, &mut Effects::default());
         Self {
             id: meta.id,
@@ -75,9 +77,12 @@ impl QueueCell {
         }
     }
 
-    /// What a `basic.get` finds in the queue, whose lock the caller holds, unless it is to be tried again. Not when the queue
-    /// was deleted: nothing comes any more. It waits for what was published before it: up to which op that was.
-    // rabbitmq: a message can be got as soon as it was published
+    /// Runs a `basic.get` on the locked queue.
+    ///
+    /// `upto` is the queue's last op when the call arrived. The result is `Pending` if the next
+    /// message is paged out, or if earlier publishes that affect the result are not visible yet. It
+    /// is never `Pending` for a deleted queue.
+    // rabbitmq: `basic.get` sees a message as soon as it is published
     pub(crate) fn get<T>(
         &self,
         queue: &mut Queue,
@@ -85,12 +90,12 @@ impl QueueCell {
         get: impl FnOnce(&mut Queue) -> Option<T>,
     ) -> Poll<Option<T>> {
         let found = if queue.may_hide_higher_priority(upto) { None } else { get(queue) };
-        let is_early =
+        let must_wait =
             found.is_none() && (queue.should_retry_get() || queue.has_hidden_messages(upto));
-        if is_early && !self.journal.is_deleted() { Poll::Pending } else { Poll::Ready(found) }
+        if must_wait && !self.journal.is_deleted() { Poll::Pending } else { Poll::Ready(found) }
     }
 
-    /// Whether the deletion of the queue is decided.
+    /// Returns whether the queue's deletion is decided.
     pub(crate) fn is_deleting(&self) -> bool {
         self.deleting.load(Ordering::Relaxed)
     }
@@ -105,7 +110,7 @@ impl QueueCell {
     }
 }
 
-/// How often queues came and went. Written as they do, read by whoever asks.
+/// Counters of queue declarations, creations and deletions.
 #[derive(Default)]
 pub(crate) struct Churn {
     declared: AtomicU64,
@@ -125,35 +130,35 @@ impl Churn {
     }
 }
 
-/// What queues delivered, by their type, in the order of [`QueueKind::ALL`].
+/// Delivery counters by queue type, in the order of [`QueueKind::ALL`].
 pub(crate) type DeliveredByKind = [MessageStats; QueueKind::ALL.len()];
 
-/// What deleted queues leave behind, so that sums over all queues never go down.
+/// The counters of deleted queues, retained so that totals over all queues never decrease.
 #[derive(Clone, Default)]
 pub(crate) struct DeletedQueues {
-    /// Those that are no longer in the table and still count.
+    /// Queues that are removed from the table but not closed yet. They still count individually.
     pub(crate) closing: Vec<Arc<QueueCell>>,
-    /// What the others delivered.
+    /// The summed counters of the closed queues.
     pub(crate) delivered: DeliveredByKind,
 }
 
-/// All live queues by id. Written when a queue comes or goes, while the topology is locked for writing, so that
-/// a route never names a queue that is not here yet.
+/// All queues by id. They are added and removed under the topology's write lock, so a route never
+/// names a queue that is not in the table yet.
 #[derive(Default)]
 pub(crate) struct QueueTable {
     cells: RwLock<IdMap<QueueId, Arc<QueueCell>>>,
-    /// Locked after `cells`, and before no queue.
+    /// Locked after `cells`. No queue is locked under it.
     deleted: Mutex<DeletedQueues>,
     churn: Churn,
-    /// Whether what is durable is kept on disk.
+    /// Whether durable queues are stored on disk.
     is_persistent: bool,
-    /// Whether there are other nodes.
+    /// Whether this node is a cluster member.
     clustered: bool,
 }
 
 impl QueueTable {
-    pub(crate) fn new(keeps: bool, clustered: bool) -> Self {
-        Self { is_persistent: keeps, clustered, ..Self::default() }
+    pub(crate) fn new(is_persistent: bool, clustered: bool) -> Self {
+        Self { is_persistent, clustered, ..Self::default() }
     }
 
     pub(crate) fn get(&self, id: QueueId) -> Option<Arc<QueueCell>> {
@@ -175,20 +180,20 @@ impl QueueTable {
         Some(cell)
     }
 
-    /// A queue that was removed is closed, and had delivered this.
+    /// Adds the final counters of a removed queue to the totals, once it is closed.
     pub(crate) fn closed(&self, cell: &Arc<QueueCell>, delivered: &DeliveredByKind) {
-        let mut gone = self.deleted.lock();
-        gone.closing.retain(|own| !Arc::ptr_eq(own, cell));
-        for (sum, of_queue) in gone.delivered.iter_mut().zip(delivered) {
+        let mut deleted = self.deleted.lock();
+        deleted.closing.retain(|own| !Arc::ptr_eq(own, cell));
+        for (sum, of_queue) in deleted.delivered.iter_mut().zip(delivered) {
             sum.add(of_queue);
         }
     }
 
-    /// All queues, and what those that are not among them leave behind.
+    /// Returns a consistent view of all queues and the counters of deleted ones.
     pub(crate) fn all_and_deleted(&self) -> (Vec<Arc<QueueCell>>, DeletedQueues) {
         let cells = self.cells.read();
-        let gone = self.deleted.lock().clone();
-        (cells.values().cloned().collect(), gone)
+        let deleted = self.deleted.lock().clone();
+        (cells.values().cloned().collect(), deleted)
     }
 
     pub(crate) fn churn(&self) -> &Churn {
@@ -204,21 +209,21 @@ impl QueueTable {
 #[derive(Clone, Copy)]
 pub(crate) struct Deletion {
     pub(crate) queue: QueueId,
-    /// The epoch in which it was taken. A later leader does not know of it, and may accept consumers.
+    /// The epoch of the decision. A later leader does not know of it, and may accept consumers.
     pub(crate) epoch: Epoch,
 }
 
-/// Which messages of a queue are kept on disk.
+/// Returns which messages of a queue are stored on disk.
 fn persistence(meta: &QueueMeta) -> Option<Persistence> {
     let which = match meta.kind {
-        // rabbitmq: what exchanges keep survives a restart whatever its delivery mode
+        // rabbitmq: messages that an exchange holds survive a restart in any delivery mode
         QueueKind::Classic if !meta.is_backing_queue() => Persistence::Persistent,
         _ => Persistence::All,
     };
     meta.settings.durable.then_some(which)
 }
 
-/// The log of a queue that keeps `persistence`.
+/// Returns the log mode of an unreplicated queue whose next op is `next`.
 pub(crate) fn log_mode(persistence: Option<Persistence>, next: OpIndex) -> LogMode {
     persistence.map_or(LogMode::Memory, |persistence| LogMode::Kept {
         next,
@@ -227,15 +232,15 @@ pub(crate) fn log_mode(persistence: Option<Persistence>, next: OpIndex) -> LogMo
     })
 }
 
-/// Adds what a queue delivered.
+/// Adds a queue's delivery counters to `sum`.
 pub(crate) fn add_delivered(sum: &mut DeliveredByKind, queue: &Queue) {
     sum[queue.settings().kind() as usize].add_delivered(queue.stats());
 }
 
-/// What is told of a queue by a declare.
+/// Returns the counts for `queue.declare-ok`.
 pub(crate) fn declare_counts(queue: &Queue) -> Counts {
     let counts = queue.counts();
-    // rabbitmq: nobody is told how many read a stream
+    // rabbitmq: a stream reports 0 consumers
     let consumers = if queue.is_stream() { 0 } else { counts.consumers };
     Counts { ready: counts.ready, consumers }
 }

@@ -3,12 +3,12 @@
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{Seq, SeqRange};
 
-/// Positions of a queue in one row.
+/// Converts a [`SeqRange`] to a plain range.
 pub(crate) fn row(range: SeqRange) -> std::ops::Range<u64> {
     range.first.0..range.end().0
 }
 
-/// The same the other way round.
+/// Converts a plain range to a [`SeqRange`].
 pub(crate) fn range_of(row: &std::ops::Range<u64>) -> SeqRange {
     SeqRange { first: Seq(row.start), n: u32::try_from(row.end - row.start).unwrap_or(u32::MAX) }
 }

@@ -1,4 +1,9 @@
-//! A queue's replica: applies the replication log to the queue, and appends the queue's ops to it.
+//! The [`ReplicaDriver`], which connects a queue to its replication log.
+//!
+//! On the leader it appends the queue's ops to the log, and marks them visible and durable as the
+//! ISR acknowledges them; that releases deliveries and confirms. On a follower it applies committed
+//! entries to the queue. It also decides when a leader may deliver (R14), and when the queue must
+//! be rebuilt from the store. All of this runs under the queue's lock.
 
 mod incoming;
 mod outgoing;
@@ -36,87 +41,92 @@ use super::ranges::row;
 
 pub(crate) use self::outgoing::{OutgoingSnapshot, SnapshotStage};
 
-/// Ranges of messages that clients have, of which the next leader is told, at most: with more it waits until the lease is over.
+/// The most unacked ranges that a deposed leader reports to its successor. With more it reports
+/// nothing, and the successor waits for the old lease to expire.
 const UNACKED_RANGES_MAX: usize = 4096;
 
-/// How long a copy is not looked after again, in milliseconds.
+/// The minimum interval between timer-driven polls of a replica, in milliseconds.
 const POLL_MIN_MS: u64 = 10;
 
-/// Where a queue's cell has its copy.
+/// The place in a [`QueueCell`] for the queue's replica.
 #[derive(Default)]
 pub(crate) struct ReplicaCell {
     present: AtomicBool,
-    /// How often the queue was made again.
+    /// The number of rebuilds so far. A rebuild invalidates pending checkpoints.
     n_rebuilds: AtomicU64,
     driver: Mutex<Option<Box<ReplicaDriver>>>,
 }
 
-/// A copy of a queue. What an idle one has no use for is in boxes: a node may have very many.
+/// Drives one replica of a queue. State that an idle replica does not need is boxed, because a node
+/// can have very many replicas.
 #[derive(Debug)]
 pub(crate) struct ReplicaDriver {
     log: Log,
-    /// The queue has done the ops up to here; `None` while it is being made again.
+    /// The last op applied to the queue, or `None` while the queue waits for a rebuild.
     applied: Option<OpIndex>,
-    /// It leads, and the queue begins with this op once it has been made again.
+    /// The first op of a new leader whose queue takes over once it is rebuilt.
     to_lead: Option<OpIndex>,
-    /// From when on it may deliver, if it leads, whatever is known of the last leader.
+    /// The time from which this leader may deliver even without a report from the previous leader.
     deliver_from: Timestamp,
-    /// What is known of that, until this one delivers.
+    /// The handover from the previous leader, until this replica starts delivering.
     previous_leader: Option<Box<PreviousLeader>>,
-    /// The last reign of this copy, and what clients had when it ended.
+    /// The last epoch in which this replica led. `deposed` has the unacked messages at its end.
     epoch: Epoch,
     deposed: Option<Box<Deposed>>,
-    /// Whether the queue delivers, and until when it may.
+    /// Whether delivery is enabled in the queue.
     delivers: bool,
-    /// Whether that has changed, so that calls of `basic.get` that wait are to be tried again.
+    /// Set when delivery or visibility changes, so that parked `basic.get` calls are retried.
     pub(crate) delivery_changed: bool,
-    /// Whether applying stopped at an entry that cannot be decoded. The node must then end.
+    /// Whether applying stopped at an entry that cannot be decoded. The process must then exit.
     pub(crate) has_unreadable_entry: bool,
     lease_until: Timestamp,
-    /// When that was last looked at.
+    /// The time of the last [`Self::update_delivery`].
     polled_at: Timestamp,
-    /// What the disk has been told of its life.
+    /// The identity that was last written to the journal.
     identity: ReplicaIdentity,
-    /// The last ticket that was given out.
+    /// The ticket of the newest write.
     ticket: WriteTicket,
-    /// The ops up to here are committed, though the leader may not have said so: a checkpoint has them.
+    /// The last op recovered from a checkpoint. It is committed even if no leader has said so yet.
     recovered_upto: OpIndex,
-    /// `None` while no copy is on its way here.
+    /// The snapshot that is being received, if any.
     pub(crate) incoming: Option<Box<IncomingSnapshot>>,
-    /// `None` while none is on its way from here.
+    /// The snapshots that are being sent, if any.
     pub(crate) outgoing: Option<Box<OutgoingSnapshots>>,
-    /// The oldest op that has a message in the queue, as it was after another.
+    /// The oldest op with a live message, and the queue's last op when that was sampled.
     oldest: Option<Box<(OpIndex, OpIndex)>>,
-    /// Blocks of entries that the queue has not done yet, which group commits have written whole.
+    /// Blocks that commit records hold in chunk form, for entries that are not applied yet.
     logged: VecDeque<(Position, LoggedChunk, u64)>,
-    /// Whose publishes are in ops that the queue has just emitted.
+    /// The producer and publish numbers of ops that are emitted but not appended yet.
     origins: VecDeque<(OpIndex, PublishRange)>,
 }
 
-// The allocator's next size is 640.
+// The allocator's next size class is 640.
 const _: () = assert!(size_of::<ReplicaDriver>() <= 512);
 
-/// What clients had when a copy was deposed.
+/// The messages that were unacked when this replica lost leadership.
 #[derive(Debug, Default)]
 struct Deposed {
-    /// All of them, until the next leader is told.
+    /// Those of all clients, until they are reported to the next leader.
     unacked: Option<Vec<SeqRange>>,
-    /// Those of this node, until they settle it.
+    /// Those of local clients, until they are settled.
     local_unacked: RangeSet,
 }
 
-/// A new leader waits for as long as the last one may have a lease. If that says that it delivers no more, what its clients
-/// have is waited for, since it would come twice.
+/// The state of a leadership handover.
+///
+/// A new leader does not deliver while the previous leader may still have a lease. If that leader
+/// reports that it has stopped, the wait ends once its unacked messages are accounted for; they
+/// would otherwise be delivered twice.
 #[derive(Debug, Default)]
 struct PreviousLeader {
-    /// Before which reign it was, and what its clients had.
+    /// The previous leader's report: its successor's epoch, and its unacked messages.
     unacked: Option<(Epoch, RangeSet)>,
-    /// What was settled of that, perhaps before it was known.
+    /// The messages that are accounted for, possibly since before the report arrived.
     accounted: RangeSet,
 }
 
 impl PreviousLeader {
-    /// Whether it delivers no more and all is settled.
+    /// Returns whether the report for `epoch` has arrived and all its messages are accounted for.
     fn is_done(&mut self, epoch: Option<Epoch>) -> bool {
         let Some((before, unacked)) = &mut self.unacked else { return false };
         self.accounted.iter().for_each(|range| _ = unacked.remove(range));
@@ -125,26 +135,26 @@ impl PreviousLeader {
 }
 
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "all are live soon after a start")]
+#[expect(clippy::large_enum_variant, reason = "every log is `Live` soon after startup")]
 enum Log {
-    /// As it was found on disk, before anything is known of the others.
+    /// Recovered from the store, and waiting for the queue's assignment.
     Recovered(Option<Box<ReplicaRecovery>>),
     Live(Replica),
 }
 
 impl ReplicaCell {
-    /// Whether there is a copy: the queue has others elsewhere.
+    /// Returns whether the queue has a local replica, without locking.
     #[inline]
     pub(crate) fn is_present(&self) -> bool {
         self.present.load(Ordering::Relaxed)
     }
 
-    /// Under the queue's lock.
+    /// Locks the driver. The caller holds the queue's lock.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Option<Box<ReplicaDriver>>> {
         self.driver.lock()
     }
 
-    /// How often the queue was made again.
+    /// Returns the number of rebuilds so far.
     pub(crate) fn n_rebuilds(&self) -> u64 {
         self.n_rebuilds.load(Ordering::Relaxed)
     }
@@ -153,16 +163,16 @@ impl ReplicaCell {
         self.n_rebuilds.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn set_present(&self, here: bool) {
-        self.present.store(here, Ordering::Relaxed);
+    pub(crate) fn set_present(&self, is_present: bool) {
+        self.present.store(is_present, Ordering::Relaxed);
     }
 
-    /// Whether the queue is as it should be.
+    /// Returns false while the replica waits for its assignment or for a rebuild.
     pub(crate) fn may_checkpoint(&self) -> bool {
         !self.is_present() || self.lock().as_ref().is_none_or(|driver| driver.may_checkpoint())
     }
 
-    /// When the copy is to be looked after, if that is before `deadline`.
+    /// Returns the earlier of `deadline` and the replica's own deadline.
     pub(crate) fn deadline(&self, deadline: Option<Timestamp>) -> Option<Timestamp> {
         let guard = self.lock();
         let own = guard.as_ref().and_then(|driver| driver.next_deadline());
@@ -171,8 +181,8 @@ impl ReplicaCell {
 }
 
 impl QueueCell {
-    /// A checkpoint of the queue is on disk: what of the log is in it need not stay in memory, nor for a copy that is sent
-    /// somewhere if that is more than `bytes_max`.
+    /// Compacts the in-memory log up to the newest checkpoint, once that is fsynced. Entries that
+    /// an outgoing snapshot needs are retained up to `bytes_max`.
     pub(crate) fn retire_log(&self, bytes_max: usize) {
         if !self.replica.is_present() {
             return;
@@ -186,19 +196,19 @@ impl QueueCell {
 }
 
 impl ReplicaDriver {
-    /// A copy as it was found on disk, whose queue has done the ops up to `applied`.
+    /// Creates the driver of a recovered replica whose queue has applied the ops up to `applied`.
     pub(crate) fn from_store(found: ReplicaRecovery, applied: OpIndex) -> Self {
         let identity = found.identity();
         Self::with(Log::Recovered(Some(Box::new(found))), identity, applied)
     }
 
-    /// A copy that begins with what the queue holds after `applied`.
+    /// Creates the driver of a new replica whose queue has applied the ops up to `applied`.
     pub(crate) fn new(replica: Replica, applied: OpIndex) -> Self {
         let identity = identity_of(&replica);
         Self::with(Log::Live(replica), identity, applied)
     }
 
-    fn with(log: Log, life: ReplicaIdentity, applied: OpIndex) -> Self {
+    fn with(log: Log, identity: ReplicaIdentity, applied: OpIndex) -> Self {
         Self {
             log,
             applied: Some(applied),
@@ -212,7 +222,7 @@ impl ReplicaDriver {
             has_unreadable_entry: false,
             lease_until: Timestamp(0),
             polled_at: Timestamp(0),
-            identity: life,
+            identity,
             ticket: WriteTicket::default(),
             recovered_upto: applied,
             incoming: None,
@@ -223,7 +233,7 @@ impl ReplicaDriver {
         }
     }
 
-    /// Makes the log that was found live.
+    /// Turns a recovered log into a live replica.
     pub(crate) fn open(&mut self, open: impl FnOnce(replication::RecoveredReplica) -> Replica) {
         if let Log::Recovered(found) = &mut self.log {
             let found = found.take().unwrap_or_default();
@@ -239,38 +249,38 @@ impl ReplicaDriver {
         if let Log::Live(replica) = &mut self.log { Some(replica) } else { None }
     }
 
-    /// Whether it knows what is agreed on.
+    /// Returns whether the replica is live, rather than recovered and waiting for its assignment.
     pub(crate) fn is_live(&self) -> bool {
         matches!(self.log, Log::Live(_))
     }
 
-    /// Counts what is on its way to mirrors; whether it is less than before.
+    /// Recounts the snapshot bytes in flight, and returns whether they have decreased.
     pub(crate) fn count_in_flight(&mut self) -> bool {
         let Self { log: Log::Live(replica), outgoing: Some(sending), .. } = self else {
             return false;
         };
-        let less = sending.count_in_flight(replica);
+        let has_decreased = sending.count_in_flight(replica);
         if !replica.is_sending_snapshot() {
             self.outgoing = None;
         }
-        less
+        has_decreased
     }
 
     pub(super) fn leader_epoch(&self) -> Option<Epoch> {
         self.replica().and_then(Replica::leader_epoch)
     }
 
-    /// Its life.
+    /// Returns the identity that was last written to the journal.
     pub(crate) fn identity(&self) -> ReplicaIdentity {
         self.identity
     }
 
-    /// How far it is known to be committed.
+    /// Returns the replica's commit index.
     pub(crate) fn commit(&self) -> OpIndex {
         self.replica().map(Replica::commit).unwrap_or_default()
     }
 
-    /// How far its checkpoints may go: what was final when this process found it, and since.
+    /// Returns the last op that a checkpoint may cover. Ops up to it can never be truncated.
     pub(crate) fn checkpoints_upto(&self) -> OpIndex {
         self.replica().map(Replica::final_upto).unwrap_or_default().max(self.recovered_upto)
     }
@@ -279,11 +289,12 @@ impl ReplicaDriver {
         self.applied.is_some() && self.is_live()
     }
 
-    /// What stands before the state of a checkpoint that needs no op up to `retires`; `None` if it cannot be written now.
+    /// Returns the header for a checkpoint that retires the ops up to `retires`, or `None` if it
+    /// cannot be written yet.
     pub(crate) fn head(&self, retires: OpIndex) -> Option<CheckpointHead> {
         let replica = self.replica()?;
         let log = replica.log();
-        // The sessions are those of what the leader has said to be committed.
+        // The producer positions are those at the commit index, so the base must not pass it.
         let index = retires.min(replica.commit()).max(log.base().index);
         let base = Position { epoch: log.epoch_at(index)?, index };
         Some(CheckpointHead {
@@ -293,20 +304,21 @@ impl ReplicaDriver {
         })
     }
 
-    /// What of a log's writes is to be kept, and what came of a copy on its way. `stored` is whether something is on disk.
+    /// Converts the log's writes and the received snapshot parts to journal writes. `stored` says
+    /// whether the queue has a slot in the store.
     pub(crate) fn journal_writes(
         &mut self,
         writes: Vec<Write>,
-        event: &[ReplicaEvent],
+        events: &[ReplicaEvent],
         stored: bool,
     ) -> Vec<ReplicaWrite> {
         let mut out = Vec::new();
-        for event in event {
+        for event in events {
             if let ReplicaEvent::Received(part) = event {
                 if part.part == 0 {
-                    let is_part = stored && self.is_prefix_of(part);
-                    self.incoming.get_or_insert_default().begin(is_part);
-                    // So that there is a group behind which the queue can be made again.
+                    let is_incremental = stored && self.is_prefix_of(part);
+                    self.incoming.get_or_insert_default().begin(is_incremental);
+                    // A rebuild waits for a group commit, so make sure that there is one.
                     out.push(ReplicaWrite::Log(LogWrite::Life(self.identity)));
                 }
                 out.extend(self.incoming.get_or_insert_default().receive(part));
@@ -343,16 +355,17 @@ impl ReplicaDriver {
         out
     }
 
-    /// Whether what this copy has is a part of the one that begins to come: nothing older is missing, and all that is not
-    /// committed comes before the state that is copied.
+    /// Returns whether an incoming snapshot can be incremental: this replica lacks no older
+    /// messages, and its log does not extend beyond the snapshot.
     fn is_prefix_of(&self, part: &SnapshotPart) -> bool {
-        let whole = |replica: &Replica| {
+        let is_prefix = |replica: &Replica| {
             replica.lacks_upto() == OpIndex(0) && replica.log().end().index <= part.at.index
         };
-        !part.last && self.replica().is_some_and(whole)
+        !part.last && self.replica().is_some_and(is_prefix)
     }
 
-    /// Whether what is to be written makes the queue another than it is, so that it has to be made again.
+    /// Returns whether these writes invalidate the in-memory queue. If so, stops applying entries
+    /// until the queue is rebuilt from the store.
     pub(crate) fn needs_rebuild(&mut self, out: &[ReplicaWrite]) -> bool {
         let has_strays = self.incoming.as_deref().is_some_and(IncomingSnapshot::has_strays);
         let strays = has_strays && changes_entries(out);
@@ -366,69 +379,71 @@ impl ReplicaDriver {
             | ReplicaWrite::Abandon
             | ReplicaWrite::Relocated => false,
         });
-        // What the queue has done and may be undone is no part of a copy.
-        let begins = self.awaits_checkpoint()
+        // The base of an incremental snapshot must not include ops that may still be truncated.
+        let needs_clean_base = self.awaits_checkpoint()
             && (has_strays || self.applied > Some(self.checkpoints_upto()));
-        if undone || strays || begins {
+        if undone || strays || needs_clean_base {
             self.applied = None;
             self.logged.clear();
             self.outgoing = None;
             self.incoming.iter_mut().for_each(|incoming| incoming.forget_strays());
         }
-        undone || strays || begins
+        undone || strays || needs_clean_base
     }
 
-    /// Whether a copy on its way here waits for a checkpoint of what this one has.
+    /// Returns whether an incremental snapshot waits for a checkpoint of this replica.
     pub(crate) fn awaits_checkpoint(&self) -> bool {
         self.incoming.as_deref().is_some_and(IncomingSnapshot::wants_checkpoint)
     }
 
-    /// The last entry of the log, and the ticket of the last write.
+    /// Returns the log's last index and the ticket of the newest write.
     pub(crate) fn written_upto(&self) -> (OpIndex, WriteTicket) {
         let end = self.replica().map(|replica| replica.log().end().index);
         (end.unwrap_or_default(), self.ticket)
     }
 
-    /// This copy is about to be deposed: what all clients have. Whoever may not deliver yet knows nothing of others.
+    /// Records the unacked messages of all clients just before stepping down. A leader that was
+    /// still waiting for its predecessor reports nothing, because its list may be incomplete.
     pub(crate) fn note_stepped_down(&mut self, unacked: Vec<SeqRange>, now: Timestamp) {
-        let alone = self.delivers || now >= self.deliver_from;
+        let is_complete = self.delivers || now >= self.deliver_from;
         self.deposed.get_or_insert_default().unacked =
-            (alone && unacked.len() <= UNACKED_RANGES_MAX).then_some(unacked);
+            (is_complete && unacked.len() <= UNACKED_RANGES_MAX).then_some(unacked);
     }
 
-    /// What clients had of this copy when `reign` took the place of its own.
+    /// Takes the unacked messages to report to the leader of `epoch`, if that is the direct
+    /// successor.
     pub(crate) fn take_stepped_down(&mut self, epoch: Epoch) -> Option<Vec<SeqRange>> {
         self.deposed.as_mut()?.unacked.take().filter(|_| self.epoch.next() == epoch)
     }
 
-    /// The leader before `reign` delivers no more, and its clients have this.
+    /// Records that the leader before `epoch` has stopped delivering, with these messages unacked.
     pub(crate) fn note_previous_leader(&mut self, epoch: Epoch, unacked: &[SeqRange]) {
         let mut set = RangeSet::new();
         unacked.iter().for_each(|range| set.insert(row(*range)));
         self.previous_leader.get_or_insert_default().unacked = Some((epoch, set));
     }
 
-    /// A client has settled what it had of an earlier leader.
+    /// Records that messages delivered by an earlier leader are accounted for.
     pub(crate) fn note_accounted(&mut self, settled: Range<u64>) {
         if !self.delivers {
             self.previous_leader.get_or_insert_default().accounted.insert(settled);
         }
     }
 
-    /// This copy is about to be deposed: what clients of this node have.
+    /// Records the unacked messages of local clients just before stepping down.
     pub(crate) fn note_local_unacked(&mut self, left: RangeSet) {
         left.iter()
             .for_each(|range| self.deposed.get_or_insert_default().local_unacked.insert(range));
     }
 
-    /// A client has settled some of what it had then.
+    /// Removes settled messages from those recorded by [`Self::note_local_unacked`].
     pub(crate) fn forget_local_unacked(&mut self, settled: Range<u64>) {
         if let Some(deposed) = &mut self.deposed {
             deposed.local_unacked.remove(settled);
         }
     }
 
-    /// What clients of this node had when it was deposed, and have not settled.
+    /// Takes the messages from before the step-down that local clients have not settled yet.
     pub(crate) fn take_local_unacked(&mut self) -> RangeSet {
         self.deposed
             .as_mut()
@@ -436,25 +451,25 @@ impl ReplicaDriver {
             .unwrap_or_default()
     }
 
-    /// In which reign this copy leads, and what its log has of a session.
+    /// Returns the leader's epoch and a producer's state in the log.
     pub(crate) fn producer_state(&self, producer: ProducerId) -> (Epoch, ProducerState) {
         let known = self.replica().map(|replica| replica.producer_state(producer));
         (self.leader_epoch().unwrap_or_default(), known.unwrap_or_default())
     }
 
-    /// In which reign this copy leads, and what its log has of every session.
+    /// Returns the leader's epoch and the state of every open producer in the log.
     pub(crate) fn producer_states(&self) -> (Epoch, Vec<(ProducerId, ProducerState)>) {
         let open = self.replica().into_iter().flat_map(Replica::open_producers);
         let known = open.map(|producer| (producer, self.producer_state(producer).1));
         (self.leader_epoch().unwrap_or_default(), known.collect())
     }
 
-    /// An op that the queue has just emitted has publishes of a session.
+    /// Attaches a producer's publish numbers to an op that the queue has just emitted.
     pub(crate) fn note_origin(&mut self, op: OpIndex, origin: PublishRange) {
         self.origins.push_back((op, origin));
     }
 
-    /// Puts an op of the queue into the log.
+    /// Encodes an op of the queue and appends it to the log.
     pub(crate) fn append(
         &mut self,
         logged: &LoggedOp,
@@ -462,23 +477,23 @@ impl ReplicaDriver {
         effects: &mut replication::Effects,
     ) {
         let Log::Live(replica) = &mut self.log else { return };
-        // A mirror that was promoted right after it had been sent a copy lacks entries that its queue has done. Others that say
-        // nothing take their places.
+        // The log of a follower promoted right after a snapshot can end before the queue's last op.
+        // Fill the gap with no-op entries.
         for _ in replica.log().end().index.0 + 1..logged.index.0 {
             _ = replica.end_producer(ProducerId::default(), now, effects);
         }
-        // At once: growing step by step copies it several times.
+        // Allocate once; growing the buffer would copy it several times.
         let mut bytes = Vec::with_capacity(op_size(logged));
         encode_op(logged, &mut bytes);
         let origin = self.origins.pop_front_if(|(op, _)| *op == logged.index);
         let origin = origin.map(|(_, origin)| origin);
         let op = OpBytes { origin, bytes: bytes.into() };
         let index = replica.append(op, now, effects);
-        debug_assert_eq!(index, Ok(logged.index), "the log and its queue count alike");
+        debug_assert_eq!(index, Ok(logged.index), "log index differs from the queue's op index");
         self.applied = Some(logged.index);
     }
 
-    /// Notes in the log that a session has ended, if it knows the session and this copy leads.
+    /// Appends the end of a producer, if this replica leads and the producer is open in the log.
     pub(crate) fn end_producer(
         &mut self,
         queue: &mut Queue,
@@ -497,14 +512,14 @@ impl ReplicaDriver {
         }
     }
 
-    /// The sessions in the log of which something is said, if this copy leads.
-    pub(crate) fn led_producers(&self, of: impl Fn(ProducerId) -> bool) -> Vec<ProducerId> {
+    /// Returns the open producers that match `filter`, or none unless this replica leads.
+    pub(crate) fn led_producers(&self, filter: impl Fn(ProducerId) -> bool) -> Vec<ProducerId> {
         let leading = self.replica().filter(|replica| replica.leader_epoch().is_some());
         let open = leading.into_iter().flat_map(Replica::open_producers);
-        open.filter(|producer| of(*producer)).collect()
+        open.filter(|producer| filter(*producer)).collect()
     }
 
-    /// Tells the queue what has happened to its log.
+    /// Applies an event of the replication log to the queue.
     pub(crate) fn apply_event(
         &mut self,
         queue: &mut Queue,
@@ -527,13 +542,14 @@ impl ReplicaDriver {
                 (self.outgoing, self.oldest) = (None, None);
                 let before = fx.settled.len();
                 queue.step_down(fx);
-                // Whoever published in a session does so again, to the next leader.
-                let told = fx.settled.split_off(before);
-                fx.settled.extend(told.into_iter().filter(|it| producer_of(it.channel).is_none()));
+                // Drop the nacks for producers, which resend to the next leader.
+                let confirms = fx.settled.split_off(before);
+                fx.settled
+                    .extend(confirms.into_iter().filter(|it| producer_of(it.channel).is_none()));
                 (self.delivers, self.delivery_changed) = (false, true);
             }
             ReplicaEvent::Visible(upto) => {
-                // A stream shows what is committed.
+                // A stream delivers only committed messages.
                 if self.to_lead.is_none() && !queue.is_stream() {
                     queue.mark_visible(upto, now, fx);
                     self.delivery_changed = true;
@@ -548,7 +564,7 @@ impl ReplicaDriver {
         }
     }
 
-    /// The queue has been made again with the ops up to `applied`: the others follow.
+    /// Resumes after the queue was rebuilt up to `applied`, and applies later committed entries.
     pub(crate) fn rebuilt(
         &mut self,
         queue: &mut Queue,
@@ -561,7 +577,8 @@ impl ReplicaDriver {
         self.lead_if_built(queue, now, fx);
     }
 
-    /// Begins to lead, if that is due and the queue is here: with all that is in the log, committed or not.
+    /// Makes the queue the leader if this replica is elected and no rebuild is pending. It first
+    /// applies the whole log, committed or not.
     fn lead_if_built(&mut self, queue: &mut Queue, now: Timestamp, fx: &mut Effects) {
         let Some(next) = self.to_lead.filter(|_| self.applied.is_some()) else { return };
         self.to_lead = None;
@@ -571,11 +588,12 @@ impl ReplicaDriver {
             return;
         }
         queue.become_leader(last, now, fx);
-        // Even a copy in sync may lack what was delivered: it had received that, and crashed before it was on its disk.
+        // Even an in-sync replica can lack delivered messages, if it crashed between receiving and
+        // fsyncing them. Their positions must not be reused.
         queue.skip_earlier_epochs(self.epoch.before());
     }
 
-    /// What is committed is done; by a leader it has been.
+    /// Marks the committed ops durable. A follower first applies them; a leader already has.
     fn committed(&mut self, queue: &mut Queue, now: Timestamp, fx: &mut Effects) {
         if self.applied.is_none() || self.to_lead.is_some() {
             return;
@@ -588,15 +606,16 @@ impl ReplicaDriver {
         queue.mark_durable(commit, now, fx);
     }
 
-    /// Group commit `gcn` has written blocks of these entries whole: a checkpoint need not write them again.
+    /// Records that commit record `gcn` holds these blocks in chunk form, so that a checkpoint can
+    /// refer to them instead of writing them again.
     pub(crate) fn note_logged_chunks(
         &mut self,
         queue: &mut Queue,
-        whole: Vec<(Position, LoggedChunk)>,
+        blocks: Vec<(Position, LoggedChunk)>,
         gcn: u64,
     ) {
         let (Log::Live(replica), Some(applied)) = (&self.log, self.applied) else { return };
-        for (position, block) in whole {
+        for (position, block) in blocks {
             if position.index > applied {
                 self.logged.push_back((position, block, gcn));
             } else if replica.log().has(position) {
@@ -605,7 +624,8 @@ impl ReplicaDriver {
         }
     }
 
-    /// Forgets which records hold blocks of the log whole, because those records are about to be retired.
+    /// Forgets which commit records hold blocks in chunk form, because they are about to be
+    /// retired.
     pub(crate) fn forget_records(&mut self, queue: &mut Queue) {
         self.logged.clear();
         queue.forget_commit_records();
@@ -628,7 +648,7 @@ impl ReplicaDriver {
             while let Some((position, block, gcn)) =
                 self.logged.pop_front_if(|(position, ..)| position.index <= index)
             {
-                // Another one may have been in its place.
+                // The entry with this block may have been truncated and replaced.
                 if position == (Position { epoch: entry.epoch, index }) {
                     queue.note_logged_chunk(&block, gcn);
                 }
@@ -636,18 +656,21 @@ impl ReplicaDriver {
         }
     }
 
-    /// Mirrors that take only what is new wait until what is older is gone; for sure, so not by what may be undone. Says what
-    /// the log of a leader wants done then.
+    /// Reports the oldest op with a live message to the leader's log, and returns the log's
+    /// effects.
+    ///
+    /// A follower with manual sync joins the ISR once all older messages are gone. A sample is
+    /// reported only after the ops before it are committed, since they could otherwise be undone.
     pub(crate) fn note_oldest(
         &mut self,
         queue: &Queue,
         now: Timestamp,
     ) -> Option<replication::Effects> {
-        let natural = |record: &Arc<QueueAssignment>| {
-            let natural = ReplicaRole::Learner(SyncMode::Natural);
-            record.replicas.iter().any(|replica| replica.role == natural)
+        let manual_sync = |assignment: &Arc<QueueAssignment>| {
+            let manual_sync = ReplicaRole::Learner(SyncMode::Natural);
+            assignment.replicas.iter().any(|replica| replica.role == manual_sync)
         };
-        if !queue.is_leader() || !self.assignment().is_some_and(natural) {
+        if !queue.is_leader() || !self.assignment().is_some_and(manual_sync) {
             return None;
         }
         let (commit, last) = (self.commit(), queue.last_op().unwrap_or_default());
@@ -662,7 +685,8 @@ impl ReplicaDriver {
         Some(effects)
     }
 
-    /// Sends the deduplication window through the log to followers with manual sync, once it is all that they lack.
+    /// Sends the deduplication window through the log to followers with manual sync, once they lack
+    /// nothing else.
     pub(crate) fn repeat_window(&self, queue: &mut Queue, fx: &mut Effects) {
         let (Some(complete_from), Some(replica)) = (queue.window_complete_from(), self.replica())
         else {
@@ -674,7 +698,8 @@ impl ReplicaDriver {
         }
     }
 
-    /// Lets the queue deliver, or forbids it. Rule R14.
+    /// Enables or disables delivery. A leader delivers only with a lease (R14), a quorum and a
+    /// completed handover.
     pub(crate) fn update_delivery(
         &mut self,
         queue: &mut Queue,
@@ -682,32 +707,33 @@ impl ReplicaDriver {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        // What was agreed on while this node was away comes with the time of then: a lease that is over stays over.
+        // Replayed Raft entries carry old timestamps, which must not revive an expired lease.
         let now = now.max(self.polled_at);
         let epoch = self.leader_epoch();
         if self.previous_leader.as_mut().is_some_and(|last| last.is_done(epoch)) {
             self.deliver_from = self.deliver_from.min(now);
         }
-        // The queue does not go on hiding what earlier leaders have left it once it has published behind that.
-        let is_followed = self.delivers || self.replica().is_some_and(Replica::is_epoch_visible);
-        let may = queue.is_leader()
+        // Wait until the ISR has the start of this epoch. The queue cannot keep inherited messages
+        // hidden once it has published after them.
+        let is_established = self.delivers || self.replica().is_some_and(Replica::is_epoch_visible);
+        let may_deliver = queue.is_leader()
             && self.leader_epoch().is_some()
-            && is_followed
+            && is_established
             && now >= self.deliver_from
             && (now < lease_until || Bug::DeliversWithoutLease.is_planted())
-            && self.assignment().is_some_and(|record| record.has_quorum());
-        if may != self.delivers {
-            (self.delivers, self.delivery_changed) = (may, true);
+            && self.assignment().is_some_and(|assignment| assignment.has_quorum());
+        if may_deliver != self.delivers {
+            (self.delivers, self.delivery_changed) = (may_deliver, true);
             self.previous_leader = None;
-            queue.set_delivery_enabled(may, now, fx);
-            if !may {
+            queue.set_delivery_enabled(may_deliver, now, fx);
+            if !may_deliver {
                 queue.unassign_all();
             }
         }
         (self.lease_until, self.polled_at) = (lease_until, now);
     }
 
-    /// The queue delivers already: it had no other copy until now.
+    /// Marks the driver as delivering, for a queue that was unreplicated until now.
     pub(crate) fn delivers_already(mut self) -> Self {
         self.delivers = true;
         self
@@ -717,26 +743,28 @@ impl ReplicaDriver {
         self.replica()?.assignment()
     }
 
-    /// Whether there is no other copy any more, and nothing that a log is needed for.
+    /// Returns whether the log can end: this leader is the only replica, and every entry is
+    /// written, committed and applied.
     pub(crate) fn is_log_unneeded(&self) -> bool {
         let Some(replica) = self.replica().filter(|replica| replica.leader_epoch().is_some())
         else {
             return false;
         };
-        let alone = self.assignment().is_some_and(|record| record.replicas.len() == 1);
+        let is_only_replica =
+            self.assignment().is_some_and(|assignment| assignment.replicas.len() == 1);
         let log = replica.log();
         let done = replica.commit() == log.end().index && !log.is_writing();
-        alone && done && self.applied == Some(log.end().index) && self.to_lead.is_none()
+        is_only_replica && done && self.applied == Some(log.end().index) && self.to_lead.is_none()
     }
 
-    /// When it is to be looked after.
+    /// Returns when the replica must be polled next.
     fn next_deadline(&self) -> Option<Timestamp> {
         let replica = self.replica()?;
         let at = if self.delivers { self.lease_until } else { self.deliver_from };
-        // What else it waits for is told.
+        // The other conditions for delivery change through events and need no timer.
         let delivery = replica.leader_epoch().map(|_| at).filter(|at| *at > self.polled_at);
         let next = replica.next_deadline().into_iter().chain(delivery).min();
-        // What cannot be helped now is not looked at without a pause.
+        // Avoid a busy loop on a deadline that polling cannot clear.
         next.map(|at| at.max(self.polled_at.plus(POLL_MIN_MS)))
     }
 }

@@ -1,4 +1,5 @@
-//! Direct reply-to: which channel a reply address leads to. Addresses are unguessable and live as long as their consumer.
+//! Maps direct reply-to addresses to channels. An address is unguessable and lives as long as its
+//! consumer.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use leveret_cluster::ids::NodeId;
 use leveret_engine::ChannelKey;
 use parking_lot::RwLock;
 
-/// What ends the number of the node in an address; in no secret.
+/// Separates the node id from the secret in an address. Base64 never contains it.
 const NODE_END: char = '.';
 
 #[derive(Default)]
@@ -24,7 +25,7 @@ pub(crate) struct Inner {
 }
 
 impl Replies {
-    /// Opens an address for `channel`, made of `secret`; in a cluster it says on which node it is.
+    /// Creates the address of `channel` from `secret`. In a cluster it starts with the node id.
     pub(crate) fn open(
         &self,
         channel: ChannelKey,
@@ -51,7 +52,7 @@ impl Replies {
         }
     }
 
-    /// The node on which an address is, if it says so.
+    /// Returns the node id in an address, if it has one.
     pub(crate) fn node_of(token: &str) -> Option<NodeId> {
         token.split_once(NODE_END)?.0.parse().ok().map(NodeId)
     }

@@ -38,7 +38,7 @@ impl Default for Armed {
 }
 
 impl Armed {
-    /// The timer has fired. To be called before the owner computes its next deadline.
+    /// Records that the timer has fired. Call it before computing the owner's next deadline.
     pub(crate) fn reset(&self) {
         self.0.store(u64::MAX, Ordering::Relaxed);
     }
@@ -95,7 +95,7 @@ impl Timers {
         armed.0.store(0, Ordering::Relaxed);
     }
 
-    /// The earliest deadline. `waker` is woken when it moves earlier.
+    /// Returns the earliest deadline. `waker` is woken when it moves earlier.
     pub(crate) fn next(&self, waker: &Waker) -> Option<Timestamp> {
         let mut inner = self.inner.lock();
         inner.waker = Some(waker.clone());

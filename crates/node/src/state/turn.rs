@@ -28,27 +28,28 @@ use super::queues::{Deletion, QueueCell};
 pub(crate) const DEDUP_CHANNEL: ChannelKey =
     ChannelKey { connection: ConnectionId(0), number: 1, incarnation: 0 };
 
-/// What one turn of a connection (or of the timers) brings about beyond the queue it touches.
+/// The context and follow-up work of one call into the node, such as a connection's read or a
+/// timer.
 pub(crate) struct Turn<'a> {
     pub(crate) now: Timestamp,
-    /// The connection whose turn it is: what concerns itself needs no mailbox.
+    /// The connection that runs this turn, if any. Mail for it bypasses its mailbox.
     pub(crate) local: Option<(ConnectionId, &'a mut LocalMail)>,
-    /// How long whoever published is not to be read, in milliseconds, since others cannot keep up.
+    /// How long to stop reading from the publisher, in milliseconds, as backpressure.
     pub(crate) throttle_ms: u64,
     pub(crate) fx: Effects,
     pub(crate) dead_letters: VecDeque<DeadLetter>,
-    /// Messages whose time has come.
+    /// Delayed messages that are due.
     pub(crate) due: VecDeque<DueMessage>,
-    /// Dead letters whose queues are to be told what became of them.
+    /// Outcomes of dead letters and delayed messages, to be reported to their source queues.
     pub(crate) letter_outcomes: Vec<LetterOutcome>,
     /// Holds the journal's open group until the dead letters are in their queues.
     pub(crate) hold: Option<GroupHold>,
     pub(crate) deletes: SmallVec<[Deletion; 1]>,
-    /// Consumers of other nodes that have something to take.
+    /// Remote consumers that have deliveries to send.
     pub(crate) ready_remote: SmallVec<[ConsumerId; 2]>,
-    /// Answers to sessions, and who gives them.
+    /// Confirms for producers, each with the queue that issued it.
     pub(crate) producer_confirms: Vec<(QueueId, ProducerId, Confirm)>,
-    /// Answers for publishes through deduplication exchanges.
+    /// Confirms for publishes through deduplication exchanges.
     pub(crate) tracked: Vec<Confirm>,
     /// Work for the proxies, oldest first.
     pub(crate) proxy_work: VecDeque<ProxyWork>,
@@ -73,7 +74,7 @@ pub(crate) enum ProxyWork {
     EndProducer(QueueId, ProducerId),
 }
 
-/// What a turn brings about for the connection whose turn it is.
+/// The mail for the connection that runs the turn.
 #[derive(Default)]
 pub(crate) struct LocalMail {
     pub(crate) events: Vec<Event>,
@@ -109,7 +110,7 @@ impl<'a> Turn<'a> {
 }
 
 impl Turn<'_> {
-    /// Tells a connection that there is something for one of its consumers.
+    /// Notifies a connection that one of its consumers has deliveries.
     pub(crate) fn ready(&mut self, to: &ConnectionHandle, ready: Ready) {
         match &mut self.local {
             Some((local, out)) if *local == to.id => out.ready.push(ready),
@@ -135,17 +136,18 @@ impl Turn<'_> {
         self.proxy_work.push_back(work);
     }
 
-    /// The messages dropped in this turn; they are counted and logged when it ends.
+    /// Returns the messages dropped in this turn. They are counted and logged when it ends.
     pub(crate) fn dropped(&mut self) -> &mut Vec<Dropped> {
         &mut self.fx.dropped
     }
 
-    /// A block that the queue handed back empty.
+    /// Takes the empty block that a queue returned for reuse, if any.
     pub(crate) fn take_spare(&mut self) -> Option<Block> {
         self.fx.spare.take()
     }
 
-    /// Confirms a message whose queue was deleted meanwhile: that is how a deletion answers what was outstanding.
+    /// Confirms a message whose queue was deleted after routing, just as a deletion confirms
+    /// outstanding publishes.
     // rabbitmq: publisher confirms
     pub(crate) fn confirm_at_once(&mut self, channel: ChannelKey, tag: u64) {
         let confirm = Confirm { channel, first_tag: tag, n: 1, outcome: ConfirmOutcome::Accepted };
@@ -156,7 +158,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Records that `n` messages of a queue are dropped for good. Cheap enough to call per message.
+    /// Records that `n` messages of a queue are dropped. Cheap enough to call per message.
     pub(crate) fn record_drop(
         &mut self,
         vhost: &Arc<str>,

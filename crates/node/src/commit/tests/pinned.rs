@@ -1,4 +1,4 @@
-//! A queue that writes nothing does not pin the commit log window.
+//! Tests that a queue without stored data does not pin the window.
 
 use leveret_engine::{PublishBatch, Settlement};
 use leveret_store::MessageStore;
@@ -7,7 +7,7 @@ use super::{Bench, NOW, numbers, record};
 use crate::state::Turn;
 
 #[test]
-fn a_queue_whose_messages_never_reach_the_disk_does_not_pin_the_window() {
+fn queue_with_only_elided_ops_does_not_pin_the_window() {
     let bench = Bench::new();
     bench.node.set_window(64 << 10);
     let mut incoming = PublishBatch::default();

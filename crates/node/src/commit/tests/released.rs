@@ -1,4 +1,5 @@
-//! The framing that 0.1.0 puts around checkpoints and ops. The contents have golden files in the engine and cluster crates.
+//! Pins the 0.1.0 framing of checkpoints and record entries. Their contents have golden files in
+//! the engine and cluster crates.
 
 use leveret_cluster::replication::stored::CheckpointHead;
 use leveret_engine::QueueId;

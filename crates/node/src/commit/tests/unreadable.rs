@@ -1,4 +1,4 @@
-//! Stored data that this build cannot decode stops the start and is never deleted.
+//! Tests that stored data which this build cannot decode fails startup and is never deleted.
 
 use leveret_cluster::ids::Epoch;
 use leveret_cluster::replication::stored::{CheckpointHead, LogWrite, encode_writes};
@@ -13,7 +13,7 @@ use crate::commit::format::{
 };
 use crate::commit::scan::{RecoveryError, scan_store};
 
-/// Ten stored messages, and the slot of their queue.
+/// Returns a node with ten stored messages, and the slot of their queue.
 fn stored() -> (Bench, Slot) {
     let bench = Bench::new();
     bench.publish(numbers(0..10), true);
@@ -39,12 +39,12 @@ fn record(slot: Slot, entry: &[u8]) -> Vec<u8> {
     record
 }
 
-fn refusal(store: MemoryStore) -> String {
-    Bench::try_with(store).err().expect("the start is refused").to_string()
+fn recovery_error(store: MemoryStore) -> String {
+    Bench::try_with(store).err().expect("recovery fails").to_string()
 }
 
 #[test]
-fn an_unreadable_checkpoint_stops_the_start() {
+fn unreadable_checkpoint_fails_recovery() {
     let (bench, slot) = stored();
     let plain = head(bench.main.id);
     let replica = replica_head(bench.main.id, &CheckpointHead::default());
@@ -56,7 +56,7 @@ fn an_unreadable_checkpoint_stops_the_start() {
         ("damaged at offset", [&replica[..], &[99, 0, 0]].concat()),
     ];
     for (reason, bytes) in cases {
-        let text = refusal(with_batch(&bench, checkpoint(slot, bytes)));
+        let text = recovery_error(with_batch(&bench, checkpoint(slot, bytes)));
         assert!(text.contains(&format!("checkpoint of slot {slot}")), "{text}");
         assert!(text.contains(reason), "{text}");
     }
@@ -64,7 +64,7 @@ fn an_unreadable_checkpoint_stops_the_start() {
 
 const UNKNOWN_OP: [u8; 3] = [1, 200, 1];
 
-/// A record entry of a replication log whose only op is unknown.
+/// Returns a record entry with a replication log whose only op is unknown.
 fn log_with_unknown_op() -> Vec<u8> {
     let op = OpBytes { origin: None, bytes: UNKNOWN_OP.into() };
     let entries = vec![Entry { epoch: Epoch(1), payload: Payload::Op(op) }];
@@ -74,7 +74,7 @@ fn log_with_unknown_op() -> Vec<u8> {
 }
 
 #[test]
-fn an_unreadable_entry_that_is_not_committed_yet_stops_the_start() {
+fn unreadable_uncommitted_entry_fails_recovery() {
     let (bench, slot) = stored();
     let head = checkpoint(slot, replica_head(bench.main.id, &CheckpointHead::default()));
     let store = with_batch(&bench, Batch { record: record(slot, &log_with_unknown_op()), ..head });
@@ -84,18 +84,18 @@ fn an_unreadable_entry_that_is_not_committed_yet_stops_the_start() {
 }
 
 #[test]
-fn an_unreadable_op_or_log_write_stops_the_start() {
+fn unreadable_op_or_log_write_fails_recovery() {
     let (bench, slot) = stored();
     let replica = replica_head(bench.main.id, &CheckpointHead::default());
     for entry in [&UNKNOWN_OP[..], &[REPLICA_ENTRY, 1, 99], &log_with_unknown_op()] {
         let batch = Batch { record: record(slot, entry), ..checkpoint(slot, replica.clone()) };
-        let text = refusal(with_batch(&bench, batch));
+        let text = recovery_error(with_batch(&bench, batch));
         assert!(text.contains("cannot be read by this version"), "{text}");
     }
 }
 
 #[test]
-fn messages_of_a_queue_that_was_never_declared_are_set_aside() {
+fn messages_of_undeclared_queue_are_quarantined() {
     let (bench, slot) = stored();
     let after = Bench::with(with_batch(&bench, checkpoint(slot, head(QueueId(77)))));
     let group = after.seal().expect("the slot is dropped");
@@ -106,7 +106,7 @@ fn messages_of_a_queue_that_was_never_declared_are_set_aside() {
 }
 
 #[test]
-fn an_unfinished_snapshot_is_dropped_and_does_not_stop_the_start() {
+fn recovery_drops_unfinished_snapshot() {
     let (bench, _) = stored();
     let slot = bench.store.allocate_slot().unwrap();
     let after = Bench::with(with_batch(&bench, checkpoint(slot, incoming_head())));

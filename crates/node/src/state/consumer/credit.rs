@@ -4,30 +4,30 @@ use std::sync::Arc;
 
 use leveret_engine::{ChannelCredit, ConsumerId};
 
-/// What one consumer has taken of its channel's credit, in messages.
+/// The channel credit that one consumer holds, in messages.
 pub(super) struct CreditShare {
     pub(super) credit: Arc<ChannelCredit>,
     consumer: ConsumerId,
-    /// For what its client has.
+    /// Credit for the client's unacked messages.
     spent: u32,
-    /// For what it is about to be handed.
+    /// Credit reserved for messages that are about to be delivered.
     unspent: u32,
 }
 
 impl CreditShare {
-    /// That of a consumer whose client has `spent` messages already.
+    /// Creates the share of a consumer that already has `spent` unacked messages.
     pub(super) fn new(credit: Arc<ChannelCredit>, consumer: ConsumerId, spent: u32) -> Self {
         credit.force_take(spent);
         Self { credit, consumer, spent, unspent: 0 }
     }
 
-    /// Sees to credit for `n` messages; for how many there is some.
+    /// Tries to reserve credit for `n` messages, and returns how many are covered.
     pub(super) fn reserve(&mut self, n: u32) -> u32 {
         self.unspent += self.credit.try_take(self.consumer, n.saturating_sub(self.unspent));
         self.unspent.min(n)
     }
 
-    /// How many of `n` messages the client is handed.
+    /// Spends credit on up to `n` messages, and returns how many may be delivered.
     pub(super) fn spend(&mut self, n: u32) -> u32 {
         let n = self.reserve(n);
         self.unspent -= n;
@@ -35,7 +35,7 @@ impl CreditShare {
         n
     }
 
-    /// Gives back what was spent on `n` messages, or all if that is less.
+    /// Releases the credit spent on up to `n` messages.
     pub(super) fn give_back(&mut self, n: u32) {
         let n = n.min(self.spent);
         self.spent -= n;

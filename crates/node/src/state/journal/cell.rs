@@ -5,26 +5,30 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_store::Slot;
 
-/// What a queue's cell remembers for the journal.
+/// The journal's state in a [`QueueCell`](crate::state::QueueCell).
 #[derive(Debug, Default)]
 pub(crate) struct JournalState {
-    /// The slot plus 1, once the first group of the queue was sealed; 0 before.
+    /// The slot plus 1, or 0 until the queue's first write is sealed.
     slot: AtomicU64,
-    /// The open group that the queue is in, plus 1, and its entry there. Written under the journal's lock.
+    /// The number plus 1 of the newest group with an entry for the queue; `entry` is its index
+    /// there. Both are written under the journal's lock.
     pub(super) group: AtomicU64,
     pub(super) entry: AtomicUsize,
-    /// The ops up to this number are in the queue's newest checkpoint.
+    /// The last op that the newest checkpoint covers.
     retired: AtomicU64,
-    /// Whether the queue was deleted: nothing of it is written any more.
+    /// Whether the queue is deleted, so that its remaining ops are not written.
     pub(super) deleted: AtomicBool,
-    /// The slot plus 1 of a copy that is on its way here.
+    /// The slot plus 1 of the snapshot that is being received, or 0.
     incoming: AtomicU64,
-    /// How often the copy here was given up or replaced: what was written before does not count.
+    /// Incremented when the replica is discarded or replaced. Records of older generations are
+    /// obsolete.
     generation: AtomicU64,
-    /// How often the copy here was given up: what waits to be written of it is not.
+    /// Incremented when the replica is discarded. Journal entries with a lower count are not
+    /// written.
     pub(super) n_discarded: AtomicU64,
-    /// How often something was written that is in no entry of the log and that the next checkpoint makes superfluous, and
-    /// how often that was when the newest checkpoint was written.
+    /// The number of notes written. A note is a write without an op index, such as a replica
+    /// identity or producer positions, which the next checkpoint supersedes. `notes_retired` is the
+    /// count at the newest checkpoint.
     notes: AtomicU64,
     notes_retired: AtomicU64,
 }
@@ -38,7 +42,7 @@ impl JournalState {
         self.slot.store(slot.0 + 1, Ordering::Relaxed);
     }
 
-    /// Whether the queue was deleted.
+    /// Returns whether the queue is deleted.
     pub(crate) fn is_deleted(&self) -> bool {
         self.deleted.load(Ordering::Relaxed)
     }
@@ -55,12 +59,12 @@ impl JournalState {
         self.notes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The ops up to this one are in the newest checkpoint.
+    /// Returns the last op that the newest checkpoint covers.
     pub(crate) fn retired(&self) -> OpIndex {
         OpIndex(self.retired.load(Ordering::Relaxed))
     }
 
-    /// Another copy is here from now on, in `slot`, or none.
+    /// Starts a new generation in `slot`, after the replica was replaced or discarded.
     pub(crate) fn reset(&self, slot: Option<Slot>) {
         self.generation.fetch_add(1, Ordering::Relaxed);
         self.slot.store(slot.map_or(0, |slot| slot.0 + 1), Ordering::Relaxed);
@@ -75,7 +79,7 @@ impl JournalState {
         self.incoming.load(Ordering::Relaxed).checked_sub(1).map(Slot)
     }
 
-    /// Notes that a checkpoint has everything up to an op.
+    /// Records that a checkpoint covers the ops up to `upto` and all notes so far.
     pub(crate) fn note_retired(&self, upto: OpIndex) {
         self.retired.fetch_max(upto.0, Ordering::Relaxed);
         self.notes_retired.store(self.notes(), Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Closes the open group for the store's writer.
+//! The writer's side of the journal: decides when a group commit is due and closes the open group.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,34 +11,36 @@ use super::{ClosedGroup, HOLD_WAIT, Journal, OpenGroup, wake};
 use crate::state::id_map::IdMap;
 use crate::state::queues::QueueCell;
 
-/// The slots that go with a group, and those of them that are read out first.
+/// The slots that a group commit deletes, and those among them that must be exported first.
 pub(crate) struct DroppedSlots {
     pub(crate) dropped: Vec<Slot>,
     pub(crate) quarantined: IdMap<Slot, Arc<QueueCell>>,
 }
 
 impl Journal {
-    /// Whether there is something to seal; otherwise `waker` is left.
+    /// Returns whether a group commit is due. If not, `waker` is woken when there is work.
     pub(crate) fn is_sealable(&self, waker: &Waker) -> bool {
         let mut open = self.open.lock();
-        let any = open.is_due()
+        let is_due = open.is_due()
             || (!self.is_writing_checkpoints() && (!open.dropped.is_empty() || self.wants_group()));
-        if !any && self.has_task_request() {
-            // For something else than a group.
+        if !is_due && self.has_task_request() {
+            // The writer has store tasks to run.
             waker.wake_by_ref();
-        } else if !any && !open.waker.as_ref().is_some_and(|known| known.will_wake(waker)) {
+        } else if !is_due && !open.waker.as_ref().is_some_and(|known| known.will_wake(waker)) {
             open.waker = Some(waker.clone());
         }
-        any
+        is_due
     }
 
-    /// Whether checkpoints are being written beside the groups.
+    /// Returns whether a separate batch of checkpoints is being written.
     pub(crate) fn is_writing_checkpoints(&self) -> bool {
         self.writing_checkpoints.load(Ordering::Acquire)
     }
 
-    /// Takes the oldest group, and the slots that are to be dropped with it. The open one is taken once nothing is on its way from
-    /// queue to queue: that is a matter of the microseconds in which another thread puts dead letters into their queues.
+    /// Takes the oldest group and the slots to delete with it.
+    ///
+    /// Closing the open group blocks until its holds end. That normally takes microseconds, while
+    /// another thread moves dead letters to their targets.
     pub(crate) fn close(&self) -> (ClosedGroup, DroppedSlots) {
         let mut open = self.open.lock();
         let is_held = |open: &mut OpenGroup| open.full.is_empty() && open.holds > 0;
@@ -55,7 +57,7 @@ impl Journal {
                 publisher.mailbox.resume_reading();
             }
         }
-        // After the checkpoints that may be on their way.
+        // Checkpoints in flight may still write to these slots, so delete them afterwards.
         let dropped = if self.is_writing_checkpoints() {
             Vec::new()
         } else {
@@ -64,14 +66,14 @@ impl Journal {
         (closed, DroppedSlots { dropped, quarantined: std::mem::take(&mut open.quarantined) })
     }
 
-    /// Whether a queue has ops in a later group than the one that is sealed next.
+    /// Returns whether a queue has ops in a group after the one that is sealed next.
     pub(crate) fn has_later_ops(&self, state: &JournalState) -> bool {
         let open = self.open.lock();
         let next = open.full.front().map_or(open.number, |full| full.number);
         state.group.load(Ordering::Relaxed) > next + 1
     }
 
-    /// Records that checkpoints are being written beside the groups.
+    /// Records that a separate batch of checkpoints is being written.
     pub(crate) fn begin_checkpoints(&self) {
         self.writing_checkpoints.store(true, Ordering::Release);
     }

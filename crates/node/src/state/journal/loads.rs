@@ -17,9 +17,9 @@ use crate::state::id_map::IdMap;
 use crate::state::mailbox::Retry;
 use crate::state::queues::QueueCell;
 
-/// A chunk to be read.
+/// A request to read a paged-out chunk from the store.
 pub struct ChunkLoad {
-    /// Its name in the store.
+    /// The chunk's key in the store.
     pub key: ChunkKey,
     pub(crate) cell: Arc<QueueCell>,
     pub(crate) id: ChunkId,
@@ -30,20 +30,21 @@ impl ChunkLoad {
         self.cell.id
     }
 
-    /// Whether a replicated queue needs the chunk and it is missing or cannot be decoded. Other replicas may still have it.
+    /// Returns whether a replicated queue needs the chunk and it is missing or corrupt. Another
+    /// replica may still have it.
     pub(crate) fn is_unusable(&self, bytes: Option<&Bytes>) -> bool {
         self.cell.replica.is_present()
             && bytes.is_none_or(|bytes| check_chunk(bytes).is_err())
             && self.cell.queue.lock().awaits_chunk(self.id)
     }
 
-    /// Whether it belongs to the copy that is here now.
+    /// Returns whether the chunk belongs to the current replica, which may have been replaced.
     pub(crate) fn is_wanted(&self) -> bool {
         self.cell.journal.slot() == Some(self.key.slot)
     }
 }
 
-/// What has been asked for and not been handed out. Bounded by the read-ahead of the queues.
+/// The chunk reads that wait for the store's reader. The queues' read-ahead bounds their number.
 #[derive(Default)]
 pub(crate) struct LoadQueue {
     inner: Mutex<Inner>,
@@ -52,22 +53,22 @@ pub(crate) struct LoadQueue {
 #[derive(Default)]
 struct Inner {
     wanted: VecDeque<ChunkLoad>,
-    /// Damaged ones of which nothing could be agreed on.
+    /// Corrupt chunks whose repair could not be committed to Raft, to be read again later.
     postponed: Vec<ChunkLoad>,
     wakers: Vec<Waker>,
-    /// Calls of `basic.get` that wait for their queue to have its head in memory, or to be allowed to hand it out.
+    /// `basic.get` calls that wait until the queue's head is in memory and may be delivered.
     gets: IdMap<QueueId, Vec<WaitingGet>>,
 }
 
 enum WaitingGet {
-    /// Of a client of this node.
+    /// A call by a local client.
     Client { handle: Arc<ConnectionHandle>, channel: ChannelKey, no_ack: bool, asked_at: OpIndex },
-    /// Of another node, with the number of its question.
+    /// A call forwarded by a peer, identified by the node and its request id.
     Peer { request: (NodeId, u64), asked_at: OpIndex },
 }
 
 impl LoadQueue {
-    /// Notes a `basic.get` that found the head of its queue on disk. The caller holds the queue's lock.
+    /// Parks a local client's `basic.get`. The caller holds the queue's lock.
     pub(crate) fn wait_for_client(
         &self,
         cell: &QueueCell,
@@ -79,7 +80,7 @@ impl LoadQueue {
         self.inner.lock().gets.entry(cell.id).or_default().push(get);
     }
 
-    /// The same for another node.
+    /// Parks a peer's `basic.get`. The caller holds the queue's lock.
     pub(crate) fn wait_for_node(
         &self,
         cell: &QueueCell,
@@ -90,7 +91,8 @@ impl LoadQueue {
         self.inner.lock().gets.entry(cell.id).or_default().push(get);
     }
 
-    /// Forgets those of a node. It asks again; or it is another process by then, whose questions have the same numbers.
+    /// Forgets a peer's parked calls. The peer resends them, or has restarted and reuses the
+    /// request ids.
     pub(crate) fn forget_gets_of(&self, node: NodeId) {
         self.inner.lock().gets.retain(|_, gets| {
             gets.retain(
@@ -100,41 +102,42 @@ impl LoadQueue {
         });
     }
 
-    /// Has the calls of `basic.get` tried again that waited for a queue; those of other nodes are given back.
+    /// Retries a queue's parked calls through their mailboxes. Returns those of peers, which the
+    /// caller must retry.
     pub(crate) fn retry_gets(&self, cell: &Arc<QueueCell>) -> Vec<((NodeId, u64), OpIndex)> {
         let gets = self.inner.lock().gets.remove(&cell.id);
-        let mut of_nodes = Vec::new();
+        let mut from_peers = Vec::new();
         for get in gets.into_iter().flatten() {
             match get {
                 WaitingGet::Client { handle, channel, no_ack, asked_at } => {
                     let (queue, asked_at) = (Arc::clone(cell), Some(asked_at));
                     handle.mailbox.retry(Retry::Get { queue, channel, no_ack, asked_at });
                 }
-                WaitingGet::Peer { request, asked_at } => of_nodes.push((request, asked_at)),
+                WaitingGet::Peer { request, asked_at } => from_peers.push((request, asked_at)),
             }
         }
-        of_nodes
+        from_peers
     }
 
-    /// Takes a chunk back that was not read.
+    /// Returns a chunk that was not read to the front of the queue.
     pub(crate) fn put_back(&self, load: ChunkLoad) {
         self.inner.lock().wanted.push_front(load);
     }
 
-    /// Keeps a chunk until [`Self::retry_postponed`].
+    /// Postpones a chunk until [`Self::retry_postponed`].
     pub(crate) fn postpone(&self, load: ChunkLoad) {
         self.inner.lock().postponed.push(load);
     }
 
-    /// Asks for what was put off.
+    /// Requests the postponed chunks again.
     pub(crate) fn retry_postponed(&self) {
-        let put_off = std::mem::take(&mut self.inner.lock().postponed);
-        for ChunkLoad { cell, id, .. } in put_off.into_iter().filter(ChunkLoad::is_wanted) {
+        let postponed = std::mem::take(&mut self.inner.lock().postponed);
+        for ChunkLoad { cell, id, .. } in postponed.into_iter().filter(ChunkLoad::is_wanted) {
             self.request(&cell, &mut vec![id]);
         }
     }
 
-    /// Asks for chunks of a queue.
+    /// Requests chunks of a queue and wakes the readers.
     pub(crate) fn request(&self, cell: &Arc<QueueCell>, ids: &mut Vec<ChunkId>) {
         let Some(slot) = cell.journal.slot() else { return ids.clear() };
         let wakers = {
@@ -157,7 +160,7 @@ impl LoadQueue {
     }
 }
 
-/// A chunk as the store names it.
+/// Converts the engine's chunk id to the store's key.
 pub(crate) fn chunk_key(slot: Slot, id: ChunkId) -> ChunkKey {
     ChunkKey { slot, priority: id.first.level(), first_seq: id.first.index(), gcn: Gcn(id.gcn) }
 }

@@ -1,7 +1,9 @@
-//! Producer positions in the commit log, so that an unreplicated queue recognises resent publishes after a restart.
+//! Writes producer positions to the commit log, so that an unreplicated queue recognises resent
+//! publishes after a restart.
 //!
-//! *Invariant:* a position is in the same record as the publishes that it covers. Ahead of them it would confirm messages that a
-//! crash has lost; behind them it would let duplicates in.
+//! *Invariant:* a position is in the same record as the publishes that it covers. In an earlier
+//! record it would confirm messages that a crash has lost; in a later one it would admit
+//! duplicates.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +17,8 @@ use super::{Journal, OP_BYTES, OpenGroup, wake};
 use crate::state::queues::QueueCell;
 
 impl Journal {
-    /// Stores a position together with the queue's next ops. The caller holds the queue's lock until it has appended them.
+    /// Stages a position to be written with the queue's next ops. The caller holds the queue's lock
+    /// until it has appended them.
     pub(crate) fn stage_position(
         &self,
         queue: QueueId,
@@ -25,7 +28,8 @@ impl Journal {
         self.open.lock().staged.push((queue, producer, position));
     }
 
-    /// Stores an update that covers no publish which is not in the journal yet. The caller holds the queue's lock.
+    /// Appends positions whose publishes are all in the journal already. The caller holds the
+    /// queue's lock.
     pub(crate) fn store_positions(&self, cell: &Arc<QueueCell>, mut update: Producers) {
         if update.0.is_empty() {
             return;

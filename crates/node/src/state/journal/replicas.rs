@@ -16,35 +16,35 @@ use leveret_store::Slot;
 use super::{Content, Journal, OP_BYTES, wake};
 use crate::state::queues::QueueCell;
 
-/// The time at which they are read, so that nothing has expired.
+/// The time at which quarantined messages are read, so that none of them has expired.
 pub(crate) const BEFORE_ALL: Timestamp = Timestamp(0);
 
-/// What a copy wants kept.
+/// A write that a replica adds to a group commit.
 pub(crate) enum ReplicaWrite {
-    /// What belongs into the log.
+    /// A change to the replication log.
     Log(LogWrite),
-    /// A chunk of a copy that is on its way here.
+    /// A chunk of an incoming snapshot.
     Chunk { chunk: SnapshotChunk, to: ChunkDestination },
-    /// The copy that has come takes the place of the one before: its head, and the state of its queue.
+    /// Replaces the replica with a complete snapshot, given its checkpoint header and queue state.
     Replace { head: CheckpointHead, state: Arc<[u8]>, from: ChunkDestination },
-    /// No more comes of the copy that was on its way: its chunks go.
+    /// Deletes the chunks of an aborted snapshot.
     Abandon,
     /// The preceding writes repeat the whole log, so older records are no longer needed for it.
     Relocated,
 }
 
-/// Where the chunks of a copy that is on its way here are.
+/// The slot that receives the chunks of an incoming snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChunkDestination {
-    /// In a slot of their own, which the `first` one opens.
+    /// A new slot, which the write with `first` set allocates.
     NewSlot { first: bool },
-    /// Beside those that the queue has.
+    /// The queue's current slot, for an incremental snapshot.
     SameSlot,
 }
 
 impl ReplicaWrite {
     pub(crate) fn as_log(&self) -> Option<&LogWrite> {
-        if let Self::Log(new_writes) = self { Some(new_writes) } else { None }
+        if let Self::Log(write) = self { Some(write) } else { None }
     }
 
     fn size(&self) -> usize {
@@ -60,8 +60,10 @@ impl ReplicaWrite {
 }
 
 impl Journal {
-    /// Takes what a copy wants kept; the caller holds the queue's lock. `last` is the last entry of its log, `ticket` of
-    /// its writes. Says in which group it is.
+    /// Appends a replica's writes, and returns the number of their group.
+    ///
+    /// `last` is the log's last index and `ticket` is the newest write ticket. The caller holds the
+    /// queue's lock.
     pub(crate) fn append_replica(
         &self,
         cell: &Arc<QueueCell>,
@@ -77,7 +79,7 @@ impl Journal {
                 open.entries.get_mut(at).map(|entry| &mut entry.content)
             {
                 writes.extend(new_writes);
-                // What was cut off was in it all the same; what was replaced is in another place.
+                // The record still holds truncated entries, but a replacement starts a new log.
                 *upto = if replaced { last } else { last.max(*upto) };
                 *newest = ticket.max(*newest);
             }
@@ -89,7 +91,7 @@ impl Journal {
         number
     }
 
-    /// The copy of a queue on this node is given up: what is on disk of it may go.
+    /// Discards a queue's local replica: skips its pending writes and deletes its slots.
     pub(crate) fn discard_replica(&self, cell: &QueueCell) {
         let state = &cell.journal;
         let waker = {
@@ -103,21 +105,21 @@ impl Journal {
         wake(waker);
     }
 
-    /// The store's owner is wanted: copies have to be read.
+    /// Wakes the store's writer to run store tasks.
     pub(crate) fn request_tasks(&self) {
         self.tasks_wanted.store(true, Ordering::Release);
         let waker = self.open.lock().waker.take();
         wake(waker);
     }
 
-    /// A group is wanted: a checkpoint that a mirror waits for can be made, or written.
+    /// Requests a group commit, to create or release a checkpoint that a snapshot waits for.
     pub(crate) fn request_checkpoints(&self) {
         self.checkpoints_wanted.store(true, Ordering::Release);
         let waker = self.open.lock().waker.take();
         wake(waker);
     }
 
-    /// Whether the store's owner was wanted.
+    /// Returns and clears the request for store tasks.
     pub(crate) fn take_task_request(&self) -> bool {
         self.tasks_wanted.swap(false, Ordering::Acquire)
     }
@@ -126,7 +128,8 @@ impl Journal {
         self.tasks_wanted.load(Ordering::Acquire)
     }
 
-    /// What is on disk of a queue is about to go, and is to be read out before. The caller holds the queue's lock.
+    /// Has the messages in a queue's slot exported before the slot is deleted. The caller holds the
+    /// queue's lock.
     pub(crate) fn quarantine(&self, cell: &Arc<QueueCell>) {
         self.open
             .lock()
@@ -134,8 +137,9 @@ impl Journal {
             .extend(cell.journal.slot().map(|slot| (slot, Arc::clone(cell))));
     }
 
-    /// Sets aside the messages of a queue that the topology has never declared, before their slot is dropped. The topology is
-    /// then older than the message store, as after a repair or a restore, and will give the id to another queue.
+    /// Quarantines the messages of a queue that the topology has never declared, before their slot
+    /// is deleted. The topology is then older than the message store, as after a repair or a
+    /// restore, and will assign the id to another queue.
     pub(crate) fn quarantine_undeclared(&self, slot: Slot, id: QueueId) {
         tracing::warn!(queue = %id, %slot, "the message store has a queue that the metadata does not know; its messages are set aside");
         let name = format!("unknown-queue-{id}").into();

@@ -4,32 +4,32 @@ use std::sync::atomic::Ordering;
 
 use super::{Journal, wake};
 
-/// Bytes that one group frees at most: it is written as a whole, and publishers wait for it.
+/// The most bytes that one group pages out. Publishers wait until the whole group is written.
 const PAGED_MAX: usize = 16 * 1024 * 1024;
 
 impl Journal {
-    /// Asks for so many bytes of memory to be freed with the next group.
+    /// Requests that the next groups free `bytes` of memory.
     pub(crate) fn request_paging(&self, bytes: usize) {
         self.paging.store(bytes, Ordering::Relaxed);
         let waker = self.open.lock().waker.take();
         wake(waker);
     }
 
-    /// Asks for what nothing needs to be removed with the next group.
+    /// Requests that the next group removes obsolete chunks.
     pub(crate) fn request_sweep(&self) {
         self.sweep.store(true, Ordering::Relaxed);
         let waker = self.open.lock().waker.take();
         wake(waker);
     }
 
-    /// Whether a group is wanted although no queue has anything to write.
+    /// Returns whether a group commit is requested even without ops.
     pub(super) fn wants_group(&self) -> bool {
         self.paging.load(Ordering::Relaxed) > 0
             || self.sweep.load(Ordering::Relaxed)
             || self.checkpoints_wanted.load(Ordering::Acquire)
     }
 
-    /// What this group is to free; the groups behind it free the rest.
+    /// Takes this group's share of the paging request, in bytes. Later groups free the rest.
     pub(crate) fn take_paging(&self) -> usize {
         let less = |wanted: usize| Some(wanted.saturating_sub(PAGED_MAX));
         let wanted = self.paging.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);

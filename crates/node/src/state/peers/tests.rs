@@ -1,4 +1,4 @@
-//! A node among others: what it sends, and whom it takes for the leader of a queue.
+//! Tests of leader lookup, frame sending and the feature level.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -14,16 +14,16 @@ use crate::node::{Node, NodeConfig};
 
 const NOW: Timestamp = Timestamp(1_000);
 
-/// Node 1 of a cluster of which node 2 has registered as well.
+/// Returns node 1 of a cluster with two registered nodes.
 fn node() -> Arc<Node> {
     let mut metadata = Metadata::default();
     let mut changes = MetadataChanges::default();
-    let mut decide = |command| metadata.apply(&command, &mut changes).unwrap();
+    let mut apply = |command| metadata.apply(&command, &mut changes).unwrap();
     for n in 1..=2 {
         let (name, addresses) = (format!("rabbit@{n}").into(), Vec::new());
-        decide(ClusterCommand::AddNode { name, addresses, role: NodeRole::Data });
+        apply(ClusterCommand::AddNode { name, addresses, role: NodeRole::Data });
         let (node, store) = (NodeId(n), DataDirId(n.into()));
-        let registered = decide(ClusterCommand::Register { node, store, durable: 0 });
+        let registered = apply(ClusterCommand::Register { node, store, durable: 0 });
         assert_eq!(registered, ClusterReply::Registered(Incarnation(n)));
     }
     let config = NodeConfig {
@@ -62,27 +62,27 @@ fn declare(node: &Node, durable: bool) -> QueueId {
     }
 }
 
-fn heard(number: u64) -> Frame {
+fn heartbeat_ack(number: u64) -> Frame {
     Frame::Heard { number }
 }
 
 #[test]
-fn a_new_queue_is_led_where_it_was_declared_until_its_node_starts_again() {
+fn declaring_node_leads_new_queue_until_it_restarts() {
     let node = node();
     let queue = declare(&node, true);
     assert_eq!(node.leader_of(queue), Leads::Here);
-    let again = ClusterCommand::Register { node: NodeId(1), store: DataDirId(1), durable: 0 };
-    node.propose_cluster_command(again, NOW, Box::new(|decided| assert!(decided.is_ok())));
-    // What is led by a later start of this node is not led by this one.
+    let register = ClusterCommand::Register { node: NodeId(1), store: DataDirId(1), durable: 0 };
+    node.propose_cluster_command(register, NOW, Box::new(|result| assert!(result.is_ok())));
+    // The leader is now a later incarnation of this node, not this process.
     assert_eq!(node.leader_of(queue), Leads::Nobody);
     let fence =
         ClusterCommand::Fence { node: NodeId(1), incarnation: Incarnation(3), lease_over: true };
-    node.propose_cluster_command(fence, NOW, Box::new(|decided| assert!(decided.is_ok())));
+    node.propose_cluster_command(fence, NOW, Box::new(|result| assert!(result.is_ok())));
     let elsewhere = declare_elsewhere(&node);
     assert_eq!(node.leader_of(elsewhere), Leads::There(NodeId(2)));
 }
 
-/// While node 1 is fenced, new queues are led by node 2.
+/// Redeclares the queue. Node 2 becomes its leader while node 1 is fenced.
 fn declare_elsewhere(node: &Node) -> QueueId {
     let delete = Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None };
     assert!(node.propose(delete, NOW, Box::new(|_| {})).unwrap().is_ok());
@@ -90,7 +90,7 @@ fn declare_elsewhere(node: &Node) -> QueueId {
 }
 
 #[test]
-fn a_transient_queue_is_led_here() {
+fn declaring_node_leads_transient_queue() {
     let node = node();
     assert_eq!(node.leader_of(declare(&node, false)), Leads::Here);
 }
@@ -99,18 +99,18 @@ fn a_transient_queue_is_led_here() {
 fn frames_for_nodes_that_are_not_connected_are_dropped() {
     let node = node();
     let waker = Waker::noop();
-    node.state().peers().send_frame(NodeId(2), heard(1));
+    node.state().peers().send_frame(NodeId(2), heartbeat_ack(1));
     assert!(node.take_frames(waker).is_empty());
     node.peer_up(NodeId(2), Incarnation(2), NOW);
     node.peer_up(NodeId(3), Incarnation(3), NOW);
-    // What every node is told first.
+    // Each new peer first gets one initial frame.
     assert_eq!(node.take_frames(waker).len(), 2);
-    node.state().peers().send_frame(NodeId(2), heard(2));
-    node.state().peers().send_frame(NodeId(3), heard(3));
-    node.state().peers().send_frame(NodeId(2), heard(4));
+    node.state().peers().send_frame(NodeId(2), heartbeat_ack(2));
+    node.state().peers().send_frame(NodeId(3), heartbeat_ack(3));
+    node.state().peers().send_frame(NodeId(2), heartbeat_ack(4));
     node.peer_down(NodeId(3), NOW);
     let frames = node.take_frames(waker);
-    assert_eq!(frames, [(NodeId(2), heard(2)), (NodeId(2), heard(4))]);
+    assert_eq!(frames, [(NodeId(2), heartbeat_ack(2)), (NodeId(2), heartbeat_ack(4))]);
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn every_node_follows_the_feature_level_and_keeps_it_over_a_restart() {
     world.run_for(50);
     world.crash(1, 0);
     world.start(1);
-    for of in 0..2 {
-        assert_eq!(world.node(of).unwrap().feature_level(), FeatureLevel::V1);
+    for index in 0..2 {
+        assert_eq!(world.node(index).unwrap().feature_level(), FeatureLevel::V1);
     }
 }

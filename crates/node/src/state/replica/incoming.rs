@@ -1,14 +1,16 @@
-//! A copy of a queue on its way here, part by part, from the node that leads it.
+//! A follower's progress in receiving a snapshot from the queue leader.
 //!
-//! As a rule only what the queue lacks comes: this node writes down what it has, tells the leader how far that goes, and
-//! lays what comes beside it. The state comes last, and makes one queue of both.
+//! Snapshots are usually incremental. The follower checkpoints its queue, reports which messages it
+//! has, and stores the missing chunks in the same slot. The queue state arrives last and joins
+//! both.
 //!
 //! ```text
-//!  first part ──▶ checkpoint of what is here ──▶ answer: it has ... ──▶ chunks ──▶ state ──▶ made again
+//!  first part ──▶ local checkpoint ──▶ ack with retained positions ──▶ chunks ──▶ state ──▶ rebuild
 //! ```
 //!
-//! *Invariant:* until the state has come no checkpoint speaks of those chunks, which begin behind all that the queue has.
-//! So whoever makes the queue again from the store leaves them out, and that is done before anything else is written of it.
+//! *Invariant:* until the state arrives, the new chunks are strays: no checkpoint covers them, and
+//! they start after all of the queue's messages. A rebuild from the store ignores them, and must
+//! happen before the log changes again.
 
 use std::sync::Arc;
 
@@ -18,66 +20,67 @@ use leveret_cluster::replication::{ReplicaMessage, RetainedPositions, SnapshotAc
 
 use crate::state::journal::{ChunkDestination, ReplicaWrite};
 
-/// What is known of a copy that is on its way here.
+/// The state of a snapshot that is being received.
 #[derive(Debug, Default)]
 pub(crate) struct IncomingSnapshot {
     target: ChunkTarget,
-    /// The state, once it has come.
+    /// The queue state from the last part, once it has arrived.
     state: Option<Arc<[u8]>>,
-    /// Whether chunks lie beside the queue's of which no checkpoint speaks.
+    /// Whether the queue's slot has chunks that no checkpoint covers.
     strays: bool,
-    /// Whether a chunk is being written, and the answer that waits for that: a leader sends no more than this disk takes.
+    /// Whether a chunk is being written. The ack waits in `delayed_ack` meanwhile, so that the
+    /// leader sends no faster than this disk writes.
     writing: bool,
     delayed_ack: Option<Box<(NodeId, SnapshotAck)>>,
 }
 
-/// Where its chunks go.
+/// The destination of a snapshot's chunks.
 #[derive(Debug)]
 enum ChunkTarget {
-    /// To a place of their own; whether none has come yet.
-    NewSlot { bare: bool },
-    /// Beside those of the queue, once a checkpoint has all that it holds. Until then the first part is not answered.
+    /// A new slot, for a full snapshot.
+    NewSlot { is_empty: bool },
+    /// The queue's slot, once a checkpoint covers the queue. The first part is acked after that.
     AwaitingCheckpoint {
         checkpoint: Option<(u64, RetainedPositions)>,
         answer: Option<Box<(NodeId, SnapshotAck)>>,
     },
-    /// Beside those of the queue, which has this.
+    /// The queue's slot, which already has the messages in `has`.
     SameSlot { has: RetainedPositions },
 }
 
 impl Default for ChunkTarget {
     fn default() -> Self {
-        Self::NewSlot { bare: true }
+        Self::NewSlot { is_empty: true }
     }
 }
 
 impl IncomingSnapshot {
-    /// A copy begins to come. The queue keeps what it has if that is a part of it.
-    pub(super) fn begin(&mut self, is_part: bool) {
+    /// Starts a new snapshot. An incremental one keeps the queue's messages.
+    pub(super) fn begin(&mut self, is_incremental: bool) {
         (self.state, self.delayed_ack) = (None, None);
-        self.target = match is_part {
+        self.target = match is_incremental {
             true => ChunkTarget::AwaitingCheckpoint { checkpoint: None, answer: None },
             false => ChunkTarget::default(),
         };
     }
 
-    /// Whether there are chunks that have to go before anything else is written of the queue.
+    /// Returns whether stray chunks require a rebuild before the log changes.
     pub(super) fn has_strays(&self) -> bool {
         self.strays
     }
 
-    /// The queue has been made again from what its checkpoint speaks of, or is about to be.
+    /// Clears the stray flag, because a rebuild is scheduled.
     pub(super) fn forget_strays(&mut self) {
         self.strays = false;
     }
 
-    /// Takes a part in; what is to be written.
+    /// Handles a part, and returns the write for it if it is a chunk.
     pub(super) fn receive(&mut self, part: &SnapshotPart) -> Option<ReplicaWrite> {
         match SnapshotPayload::read(&part.state) {
             Ok(SnapshotPayload::Chunk(chunk)) => {
                 let to = match &mut self.target {
-                    ChunkTarget::NewSlot { bare } => {
-                        ChunkDestination::NewSlot { first: std::mem::take(bare) }
+                    ChunkTarget::NewSlot { is_empty } => {
+                        ChunkDestination::NewSlot { first: std::mem::take(is_empty) }
                     }
                     ChunkTarget::AwaitingCheckpoint { .. } | ChunkTarget::SameSlot { .. } => {
                         self.strays = true;
@@ -91,7 +94,7 @@ impl IncomingSnapshot {
                 self.state = Some(state);
                 None
             }
-            // All of it is done, or the mirror begins without what is older.
+            // The chunk's messages are all settled, or the follower starts without old messages.
             Ok(SnapshotPayload::Gone | SnapshotPayload::Begins) => None,
             Err(_) => {
                 debug_assert!(part.natural, "unreadable parts are refused on arrival");
@@ -100,30 +103,31 @@ impl IncomingSnapshot {
         }
     }
 
-    /// The copy is complete, or the queue begins again with nothing: its state, and where its chunks are.
+    /// Finishes the snapshot. Returns the queue state, which is empty if the queue starts over, and
+    /// the location of the chunks.
     pub(super) fn complete(self) -> (Arc<[u8]>, ChunkDestination) {
         match (self.state, self.target) {
             (Some(state), ChunkTarget::SameSlot { .. }) => (state, ChunkDestination::SameSlot),
-            (Some(state), ChunkTarget::NewSlot { bare }) => {
-                (state, ChunkDestination::NewSlot { first: bare })
+            (Some(state), ChunkTarget::NewSlot { is_empty }) => {
+                (state, ChunkDestination::NewSlot { first: is_empty })
             }
             (state, _) => (state.unwrap_or_default(), ChunkDestination::NewSlot { first: true }),
         }
     }
 
-    /// No more of the copy comes: this one may even lead by now. What is to be written, if chunks of it take room in a place of
-    /// their own.
+    /// Aborts the snapshot, for example because this replica has become the leader. Returns the
+    /// write that deletes its slot, if it has one.
     pub(super) fn abandon(&mut self) -> Option<ReplicaWrite> {
         let before = std::mem::take(&mut self.target);
-        matches!(before, ChunkTarget::NewSlot { bare: false }).then_some(ReplicaWrite::Abandon)
+        matches!(before, ChunkTarget::NewSlot { is_empty: false }).then_some(ReplicaWrite::Abandon)
     }
 
-    /// Whether a checkpoint is to be made of what the queue has.
+    /// Returns whether the local checkpoint still has to be created.
     pub(super) fn wants_checkpoint(&self) -> bool {
         matches!(self.target, ChunkTarget::AwaitingCheckpoint { checkpoint: None, .. })
     }
 
-    /// It has been made, and has this.
+    /// Records the local checkpoint's number and the messages that it covers.
     pub(super) fn checkpoint_made(&mut self, number: u64, has: RetainedPositions) {
         if let ChunkTarget::AwaitingCheckpoint { checkpoint: checkpoint @ None, .. } =
             &mut self.target
@@ -132,12 +136,12 @@ impl IncomingSnapshot {
         }
     }
 
-    /// A checkpoint has been written. If it was that one, the leader is answered.
+    /// Handles a written checkpoint. If it is the awaited one, returns the ack of the first part.
     pub(super) fn checkpoint_stored(&mut self, number: u64) -> Option<(NodeId, ReplicaMessage)> {
         let ChunkTarget::AwaitingCheckpoint { checkpoint, answer } = &mut self.target else {
             return None;
         };
-        let (_, has) = checkpoint.take_if(|(n_rebuilds, _)| *n_rebuilds == number)?;
+        let (_, has) = checkpoint.take_if(|(awaited, _)| *awaited == number)?;
         let answer = answer.take().map(|answer| {
             let (leader, ack) = *answer;
             (leader, ReplicaMessage::PartAck(SnapshotAck { has: has.clone(), ..ack }))
@@ -146,15 +150,15 @@ impl IncomingSnapshot {
         answer
     }
 
-    /// What had come is on disk: the answer that waited for it.
+    /// Records that the received chunks are on disk, and returns the delayed ack.
     pub(crate) fn written(&mut self) -> Option<(NodeId, ReplicaMessage)> {
         self.writing = false;
         let (leader, ack) = *self.delayed_ack.take()?;
         Some((leader, ReplicaMessage::PartAck(ack)))
     }
 
-    /// Puts what the queue has into the answer to the first part, or keeps the answer until that is known. Keeps those to later
-    /// parts until they are written.
+    /// Filters the outgoing snapshot acks. The first part's ack waits for the local checkpoint and
+    /// reports its messages; later acks wait until their chunks are written.
     pub(crate) fn answer(&mut self, sends: &mut Vec<(NodeId, ReplicaMessage)>) {
         sends.retain_mut(|(leader, message)| {
             let ReplicaMessage::PartAck(ack) = message else { return true };
@@ -168,7 +172,7 @@ impl IncomingSnapshot {
                     true
                 }
                 _ if self.writing => {
-                    // It speaks of all before it.
+                    // Acks are cumulative, so only the newest is needed.
                     self.delayed_ack = Some(Box::new((*leader, ack.clone())));
                     false
                 }
@@ -178,7 +182,7 @@ impl IncomingSnapshot {
     }
 }
 
-/// Whether something is written of a queue that has to stand behind what its checkpoint speaks of.
+/// Returns whether the writes append to or truncate the log.
 pub(super) fn changes_entries(out: &[ReplicaWrite]) -> bool {
     let entries = |write: &ReplicaWrite| {
         matches!(write, ReplicaWrite::Log(LogWrite::Append { .. } | LogWrite::Truncate { .. }))

@@ -10,25 +10,25 @@ use leveret_store::{ChunkIndex, ChunkKey};
 
 use super::ReplicaDriver;
 
-/// The copies of a queue that are on their way to mirrors, and the parts that these wait for.
+/// A queue's outgoing snapshots, and the parts that are requested for them.
 #[derive(Debug, Default)]
 pub(crate) struct OutgoingSnapshots {
     outgoing: Vec<OutgoingSnapshot>,
     pub(crate) reads: Vec<SnapshotRead>,
 }
 
-/// A copy on its way to a mirror.
+/// A snapshot that is being sent to one follower.
 #[derive(Debug)]
 pub(crate) struct OutgoingSnapshot {
     pub(crate) node: NodeId,
     pub(crate) at: Position,
     pub(crate) stage: SnapshotStage,
     in_flight: InFlightBytes,
-    /// Messages that were sent since the last batch has ended.
+    /// The number of messages sent in the current batch.
     in_batch: u64,
 }
 
-/// Bytes that count in a sum for as long as they are known here.
+/// One snapshot's share of the node's bytes in flight. Dropping it releases the share.
 #[derive(Debug)]
 struct InFlightBytes {
     own: usize,
@@ -36,10 +36,10 @@ struct InFlightBytes {
 }
 
 impl InFlightBytes {
-    /// Says whether there are fewer than before.
+    /// Sets the share, and returns whether it has decreased.
     fn set(&mut self, bytes: usize) -> bool {
         let before = std::mem::replace(&mut self.own, bytes);
-        // Wraps where there are fewer, and so does the sum.
+        // For a decrease, the difference and the addition both wrap.
         self.all.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
         bytes < before
     }
@@ -53,18 +53,19 @@ impl Drop for InFlightBytes {
 
 #[derive(Debug)]
 pub(crate) enum SnapshotStage {
-    /// A checkpoint is to be made.
+    /// A checkpoint must be created.
     Wanted,
-    /// It is made and waits until what it says is committed.
+    /// The checkpoint is created, and waits until its ops are committed.
     Made { number: u64, state: Arc<[u8]> },
-    /// It has been written.
+    /// The checkpoint is written to the store.
     Stored { state: Arc<[u8]> },
-    /// It can be sent.
+    /// The chunks are listed, so parts can be sent.
     Listed { state: Arc<[u8]>, chunks: Vec<(ChunkKey, ChunkIndex)> },
 }
 
 impl OutgoingSnapshot {
-    /// Counts a part with `n` messages.
+    /// Counts a part with `n` messages. Returns whether the next part follows at once or, at the
+    /// end of a batch, after this one is acked.
     pub(crate) fn follows(&mut self, n: u32, batch_size: Option<u64>) -> NextPart {
         self.in_batch += u64::from(n);
         if batch_size.is_none_or(|size| self.in_batch < size) {
@@ -82,7 +83,8 @@ impl OutgoingSnapshot {
 }
 
 impl OutgoingSnapshots {
-    /// Mirrors want parts. Only the last one counts that each has asked for: what it said that it has may be gone since.
+    /// Queues requests for parts. A follower's new request replaces its earlier one, whose retained
+    /// positions may be out of date.
     pub(crate) fn request(&mut self, reads: Vec<SnapshotRead>) {
         for read in reads {
             self.reads.retain(|earlier| earlier.node != read.node);
@@ -90,43 +92,40 @@ impl OutgoingSnapshots {
         }
     }
 
-    /// Counts what is on its way; whether it is less than before.
+    /// Recounts the bytes in flight, and returns whether any snapshot has fewer than before.
     pub(super) fn count_in_flight(&mut self, replica: &Replica) -> bool {
-        let mut less = false;
-        for it in &mut self.outgoing {
-            less |= it.in_flight.set(replica.snapshot_bytes_in_flight(it.node));
+        let mut has_decreased = false;
+        for snapshot in &mut self.outgoing {
+            has_decreased |=
+                snapshot.in_flight.set(replica.snapshot_bytes_in_flight(snapshot.node));
         }
-        less
+        has_decreased
     }
 
-    /// Whether something waits for more to be committed.
+    /// Returns whether a snapshot waits for the commit index to advance.
     pub(crate) fn waits_for_commit(&self) -> bool {
-        self.outgoing
-            .iter()
-            .any(|it| matches!(it.stage, SnapshotStage::Wanted | SnapshotStage::Made { .. }))
+        self.outgoing.iter().any(|snapshot| {
+            matches!(snapshot.stage, SnapshotStage::Wanted | SnapshotStage::Made { .. })
+        })
     }
 
-    /// Forgets copies that no mirror asks for any more, and begins those that it asks for now; whether there are any.
-    pub(crate) fn begin_outgoing(&mut self, under_way: &Arc<AtomicUsize>) -> bool {
-        let Self { outgoing, reads: supplies } = self;
+    /// Starts the newly requested snapshots, each replacing the follower's previous one. Returns
+    /// whether any was started.
+    pub(crate) fn begin_outgoing(&mut self, total_in_flight: &Arc<AtomicUsize>) -> bool {
+        let Self { outgoing, reads } = self;
         let mut any = false;
-        for SnapshotRead { node, at, part, .. } in supplies {
-            match outgoing.iter_mut().find(|it| it.node == *node && it.at == *at) {
+        for SnapshotRead { node, at, part, .. } in reads {
+            match outgoing.iter_mut().find(|snapshot| snapshot.node == *node && snapshot.at == *at)
+            {
                 None => {
-                    outgoing.retain(|it| it.node != *node);
-                    let under_way = InFlightBytes { own: 0, all: Arc::clone(under_way) };
-                    let (node, at, snapshot) = (*node, *at, SnapshotStage::Wanted);
-                    outgoing.push(OutgoingSnapshot {
-                        node,
-                        at,
-                        stage: snapshot,
-                        in_flight: under_way,
-                        in_batch: 0,
-                    });
+                    outgoing.retain(|snapshot| snapshot.node != *node);
+                    let in_flight = InFlightBytes { own: 0, all: Arc::clone(total_in_flight) };
+                    let (node, at, stage) = (*node, *at, SnapshotStage::Wanted);
+                    outgoing.push(OutgoingSnapshot { node, at, stage, in_flight, in_batch: 0 });
                     any = true;
                 }
-                // It begins again, and may have something else by now.
-                Some(it) if *part == 0 => it.restart(),
+                // The follower restarts, possibly with other messages, so list the chunks again.
+                Some(snapshot) if *part == 0 => snapshot.restart(),
                 Some(_) => {}
             }
         }
@@ -139,34 +138,37 @@ impl ReplicaDriver {
         self.outgoing.iter_mut().flat_map(|sending| &mut sending.outgoing)
     }
 
-    /// Whether a checkpoint is to be made for a copy.
+    /// Returns whether an incoming or outgoing snapshot needs a checkpoint.
     pub(crate) fn wants_snapshot(&self) -> bool {
         let mut outgoing = self.outgoing.iter().flat_map(|sending| &sending.outgoing);
-        self.awaits_checkpoint() || outgoing.any(|it| matches!(it.stage, SnapshotStage::Wanted))
+        self.awaits_checkpoint()
+            || outgoing.any(|snapshot| matches!(snapshot.stage, SnapshotStage::Wanted))
     }
 
-    /// The checkpoint has been made.
+    /// Records that checkpoint `number` was created for the waiting snapshots.
     pub(crate) fn snapshot_made(&mut self, number: u64, queue: &Queue) {
         if let Some(incoming) = &mut self.incoming {
             incoming.checkpoint_made(number, queue.next_positions());
         }
-        let mut effects =
-            self.outgoing_snapshots().filter(|it| matches!(it.stage, SnapshotStage::Wanted));
-        if let Some(first) = effects.next() {
+        let mut waiting = self
+            .outgoing_snapshots()
+            .filter(|snapshot| matches!(snapshot.stage, SnapshotStage::Wanted));
+        if let Some(first) = waiting.next() {
             let state: Arc<[u8]> = queue.snapshot_state().into();
-            for it in std::iter::once(first).chain(effects) {
-                it.stage = SnapshotStage::Made { number, state: Arc::clone(&state) };
+            for snapshot in std::iter::once(first).chain(waiting) {
+                snapshot.stage = SnapshotStage::Made { number, state: Arc::clone(&state) };
             }
         }
     }
 
-    /// A checkpoint has been written. What a leader is to be answered that waits for it.
+    /// Records that a checkpoint was written. Returns the ack to the leader that waited for it, if
+    /// any.
     pub(crate) fn snapshot_stored(&mut self, written: u64) -> Option<(NodeId, ReplicaMessage)> {
-        for it in self.outgoing_snapshots() {
-            if let SnapshotStage::Made { number, state } = &it.stage
+        for snapshot in self.outgoing_snapshots() {
+            if let SnapshotStage::Made { number, state } = &snapshot.stage
                 && *number == written
             {
-                it.stage = SnapshotStage::Stored { state: Arc::clone(state) };
+                snapshot.stage = SnapshotStage::Stored { state: Arc::clone(state) };
             }
         }
         self.incoming.as_mut()?.checkpoint_stored(written)

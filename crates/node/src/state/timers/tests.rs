@@ -1,4 +1,4 @@
-//! Each queue has at most one timer, whatever happens to its deadline.
+//! Tests that each queue has at most one timer, however its deadline changes.
 
 use leveret_engine::{Command, ParameterValue, Value};
 
@@ -40,9 +40,9 @@ fn trickle_of_messages_does_not_multiply_the_timers_of_a_mirrored_queue() {
         world.run_for(1200);
     }
     assert_eq!(publisher.answers().len(), 50);
-    for of in 0..3 {
-        let inner = world.node(of).unwrap().state().timers().inner.lock();
+    for index in 0..3 {
+        let inner = world.node(index).unwrap().state().timers().inner.lock();
         let n = inner.by_time.iter().filter(|(_, timer)| *timer == Timer::Queue(queue)).count();
-        assert!(n <= 1, "node {of} has {n} timers for one queue");
+        assert!(n <= 1, "node {index} has {n} timers for one queue");
     }
 }
