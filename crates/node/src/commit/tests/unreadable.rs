@@ -52,8 +52,8 @@ fn unreadable_checkpoint_fails_recovery() {
         ("unknown version 99", [&[99], &plain[1..]].concat()),
         ("cut short", plain[..5].to_vec()),
         ("unknown format", replica[..plain.len() + 1].to_vec()),
-        ("damaged at offset", [&plain[..], &[99, 0, 0]].concat()),
-        ("damaged at offset", [&replica[..], &[99, 0, 0]].concat()),
+        ("corrupt at offset", [&plain[..], &[99, 0, 0]].concat()),
+        ("corrupt at offset", [&replica[..], &[99, 0, 0]].concat()),
     ];
     for (reason, bytes) in cases {
         let text = recovery_error(with_batch(&bench, checkpoint(slot, bytes)));
