@@ -1,7 +1,7 @@
 //! Runs work on a queue under its lock and applies the effects. Hot path.
 //!
-//! Ops go to the journal or the replication log before the lock is released. Consumers are woken and
-//! confirms are sent afterwards. Effects on other queues go on the [`Turn`].
+//! Ops go to the journal or the replication log before the lock is released. Consumers are woken
+//! and confirms are sent afterwards. Effects on other queues go on the [`Turn`].
 
 mod replica_log;
 mod store_tasks;

@@ -5,7 +5,7 @@
 //! both.
 //!
 //! ```text
-//!  first part ──▶ local checkpoint ──▶ ack with retained positions ──▶ chunks ──▶ state ──▶ rebuild
+//!  first part ──▶ local checkpoint ──▶ ack with positions ──▶ chunks ──▶ state ──▶ rebuild
 //! ```
 //!
 //! *Invariant:* until the state arrives, the new chunks are strays: no checkpoint covers them, and
