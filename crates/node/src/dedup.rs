@@ -5,9 +5,10 @@
 //!                         └─▶ a queue refuses, or there is none ──▶ key released
 //! ```
 //!
-//! The queues answer to this module instead of the publisher, so the outcome is known even without
-//! publisher confirms or after the connection is gone. A duplicate of a claimed key is not routed,
-//! and shares the outcome of the publish that holds the claim.
+//! The queues confirm to this module instead of the publisher, so the outcome is known even without
+//! publisher confirms or after the connection has closed. A *ticket* identifies each tracked
+//! publish. A duplicate of a claimed key is not routed, and shares the outcome of the publish that
+//! holds the claim.
 
 mod sharing;
 #[cfg(test)]
@@ -56,9 +57,9 @@ impl Deduplicator {
         screening: &mut Screening,
         now: Timestamp,
     ) -> RouteDecision {
-        let passage = self.tracker.lock().screen(exchange, candidate, &mut screening.ticket, now);
-        screening.is_duplicate |= passage == RouteDecision::Duplicate;
-        passage
+        let decision = self.tracker.lock().screen(exchange, candidate, &mut screening.ticket, now);
+        screening.is_duplicate |= decision == RouteDecision::Duplicate;
+        decision
     }
 
     /// Takes over the confirm of a routed message that has a ticket, and returns the confirm to
@@ -71,13 +72,13 @@ impl Deduplicator {
         turn: &mut Turn<'_>,
     ) -> (ChannelKey, u64) {
         self.tracker.lock().routed(ticket, n_queues, confirm);
-        // Routing counts as one answer, so that a publish without queues finishes too.
+        // Routing counts as one confirm, so that a publish without queues finishes too.
         let outcome = ConfirmOutcome::Accepted;
         turn.tracked.push(Confirm { channel: DEDUP_CHANNEL, first_tag: ticket, n: 1, outcome });
         (DEDUP_CHANNEL, ticket)
     }
 
-    /// Applies the answers that a turn has collected for tracked publishes.
+    /// Applies the queue confirms that a turn has collected for tracked publishes.
     pub(crate) fn confirm_tracked(&self, turn: &mut Turn<'_>) {
         let mut finished = Finished::default();
         {

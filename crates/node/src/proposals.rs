@@ -30,7 +30,8 @@ impl MetadataProposer {
         Arc::new_cyclic(|me| Self { state: Arc::clone(state), meta, me: Weak::clone(me) })
     }
 
-    /// Proposes a change of the topology. `Some` is the outcome; with `None` it is told to `done`, later.
+    /// Proposes a topology change. Returns the outcome if it is immediate; otherwise returns `None`
+    /// and calls `done` later.
     pub(crate) fn propose(
         &self,
         command: Command,
@@ -45,7 +46,7 @@ impl MetadataProposer {
         self.meta.propose(command, now, done)
     }
 
-    /// Proposes a change of nodes and copies; what came of it is told to `done`.
+    /// Proposes a change to the members or queue assignments, and calls `done` with the outcome.
     pub(crate) fn propose_cluster_command(
         &self,
         command: ClusterCommand,
@@ -55,7 +56,8 @@ impl MetadataProposer {
         self.meta.decide(command, now, done);
     }
 
-    /// Proposes `declare` once `deletion` is complete. Proposing a deletion twice is harmless, so this needs no list of waiters.
+    /// Proposes `declare` once `deletion` is complete. Proposing a deletion twice is harmless, so
+    /// this needs no list of waiters.
     fn declare_after(
         &self,
         deletion: Command,
@@ -86,7 +88,7 @@ impl MetadataProposer {
         }
     }
 
-    /// Names the state machine to which Raft applies commands.
+    /// Sets the state machine to which Raft applies commands.
     pub(crate) fn attach_machine(&self, machine: Weak<dyn StateMachine>) {
         self.meta.attach(machine);
     }

@@ -35,7 +35,7 @@ pub(crate) struct KeySharing {
     armed: Armed,
 }
 
-/// The key traffic with peers that is under way.
+/// The batches and fetches that are in flight.
 #[derive(Default)]
 pub(super) struct Sharing {
     last_batch: u64,
@@ -79,7 +79,13 @@ impl Sharing {
     }
 
     /// Moves past a page, unless it answers a repeated or outdated request.
-    fn paged(&mut self, peer: NodeId, exchange: ExchangeName, before: Stamp, next: Option<Stamp>) {
+    fn advance_cursor(
+        &mut self,
+        peer: NodeId,
+        exchange: ExchangeName,
+        before: Stamp,
+        next: Option<Stamp>,
+    ) {
         let fetch = self.fetches.get_mut(&peer);
         if let Some(fetch) = fetch.filter(|it| it.cursors.get(&exchange) == Some(&before)) {
             fetch.cursors.remove(&exchange);
@@ -148,13 +154,14 @@ impl KeySharing {
             }
             DedupMessage::Page { exchange, before, keys, next } => {
                 self.state.exchanges().merge_keys(&exchange, &keys, now);
-                self.sharing.lock().paged(from, exchange, before, next);
+                self.sharing.lock().advance_cursor(from, exchange, before, next);
             }
         }
         self.advance_sharing(now);
     }
 
-    /// A link to `peer` is up. Keys may have been missed in both directions.
+    /// Starts a resync in both directions when the link to `peer` comes up, since either side may
+    /// have missed keys.
     pub(crate) fn peer_up(&self, peer: NodeId, now: Timestamp) {
         let exchanges = self.state.exchanges().deduplicating();
         if exchanges.is_empty() {
@@ -167,13 +174,14 @@ impl KeySharing {
         self.advance_sharing(now);
     }
 
-    /// The link to `peer` is down, so no confirm waits for it.
+    /// Stops confirms from waiting for `peer`, whose link is down.
     pub(crate) fn peer_down(&self, peer: NodeId, now: Timestamp) {
         self.sharing.lock().answered(peer, u64::MAX);
         self.advance_sharing(now);
     }
 
-    /// Schedules a fetch of exchanges from every connected peer. Takes no lock of the topology.
+    /// Schedules a fetch of the exchanges' keys from every connected peer. Does not lock the
+    /// topology.
     pub(super) fn fetch_keys(&self, exchanges: &[ExchangeName]) {
         let mut sharing = self.sharing.lock();
         self.peers.connected_nodes().into_iter().for_each(|peer| sharing.fetch(peer, exchanges));
@@ -213,12 +221,13 @@ impl KeySharing {
         self.state.finish(&mut turn);
     }
 
-    /// Returns when the next request is due. Below level 1 requests wait for the level to rise.
+    /// Sends the fetch requests that are due, and returns when the next one is. Below feature level
+    /// 1, requests wait for the level to rise.
     fn send_fetches(&self, sharing: &mut Sharing, now: Timestamp) -> Option<Timestamp> {
         if sharing.fetches.is_empty() {
             return None;
         }
-        // A peer that connects again is fetched from the start.
+        // After a reconnect, `peer_up` restarts the fetch from the beginning.
         let connected = self.peers.connected_nodes();
         sharing.fetches.retain(|peer, _| connected.contains(peer));
         for (peer, fetch) in sharing.fetches.iter_mut().filter(|(_, it)| it.due <= now) {
@@ -233,8 +242,8 @@ impl KeySharing {
         sharing.fetches.values().map(|fetch| fetch.due).min()
     }
 
-    /// Answers a fetch. A node that is not current may hold the keys of a deleted exchange, and
-    /// leaves the request to be repeated.
+    /// Responds to a fetch. A node whose topology may be stale could hold the keys of a deleted
+    /// exchange, so it stays silent and the peer retries.
     fn send_page(&self, to: NodeId, exchange: ExchangeName, before: Stamp, now: Timestamp) {
         if !self.state.is_current(now) {
             return;

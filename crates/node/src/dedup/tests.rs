@@ -1,4 +1,4 @@
-//! A deduplication exchange suppresses a message only if another one with its key is safe.
+//! Tests that a deduplication exchange drops a message only if another with its key was accepted.
 
 use leveret_engine::{Command, ParameterValue, QueueId, Value};
 
@@ -36,7 +36,7 @@ fn full() -> (Standalone, QueueId) {
 }
 
 /// `dx` routes to `q`, which has no limit.
-fn roomy() -> (Standalone, QueueId) {
+fn unlimited() -> (Standalone, QueueId) {
     let broker = Standalone::new();
     let queue = broker.queue("q", &[]);
     broker.apply(dx(i32::MAX));
@@ -75,7 +75,7 @@ fn retry_of_a_returned_publish_is_routed() {
 
 #[test]
 fn duplicate_is_confirmed_only_when_the_first_is_durable_even_if_its_publisher_is_gone() {
-    let (broker, queue) = roomy();
+    let (broker, queue) = unlimited();
     let (mut first, mut second) = (broker.connect().confirming(), broker.connect().confirming());
     first.publish("dx", "", &key(1)).flush(broker.now);
     first.disconnect(broker.now);
@@ -87,7 +87,7 @@ fn duplicate_is_confirmed_only_when_the_first_is_durable_even_if_its_publisher_i
 
 #[test]
 fn transaction_claims_its_keys_at_the_commit() {
-    let (broker, queue) = roomy();
+    let (broker, queue) = unlimited();
     let mut client = broker.connect();
     client.call(Amqp::TX_SELECT).publish("dx", "", &key(1)).call(Amqp::TX_ROLLBACK);
     client.publish("dx", "", &key(1)).publish("dx", "", &key(1)).publish("dx", "", &key(2));
@@ -153,7 +153,7 @@ fn at_least_once_dead_letter_is_retried_when_refused_and_done_when_it_is_a_dupli
 
 #[test]
 fn duplicates_beyond_the_tracking_limit_are_routed() {
-    let (broker, _) = roomy();
+    let (broker, _) = unlimited();
     let cell = broker.node.state().exchanges().find(&"/".into(), &"dx".into()).unwrap();
     let headers = crate::testing::amqp::table(&key(1)).to_bytes();
     let properties = [&[0x20, 0, 0, 0, 0, headers.len() as u8][..], &headers].concat();
@@ -251,14 +251,14 @@ fn keys_survive_the_restart_of_every_node_in_turn() {
     let (mut world, queue) = cluster(World::new(3, 2));
     let n = PAGE_KEYS + 10;
     publish(&mut world, 0, 0..n);
-    for of in 0..3 {
-        world.crash(of, 0);
+    for node in 0..3 {
+        world.crash(node, 0);
         world.run_for(5000);
-        publish(&mut world, (of + 1) % 3, 0..n + of + 1);
-        world.start(of);
+        publish(&mut world, (node + 1) % 3, 0..n + node + 1);
+        world.start(node);
         world.run_until("all are in sync", |world| world.in_sync(queue).len() == 3);
         world.run_for(1000);
-        publish(&mut world, of, 0..n + of + 1);
+        publish(&mut world, node, 0..n + node + 1);
     }
     assert_eq!(n_queued(&mut world, queue), n as u64 + 3);
 }

@@ -1,4 +1,4 @@
-//! Follows each publish that claimed a key, or duplicates a claimed one, until its outcome is known.
+//! Tracks each publish that claimed a key, or duplicates a claimed one, until its outcome is known.
 
 use std::sync::Arc;
 
@@ -25,13 +25,14 @@ struct Tracked {
     /// The first deduplication exchange on its route.
     exchange: Arc<ExchangeCell>,
     claims: SmallVec<[(Arc<ExchangeCell>, Claim); 1]>,
-    /// Answers to come: one for routing, one per queue, and one per publish that it duplicates.
+    /// Outstanding confirms: one for routing, one per queue, and one per publish that it
+    /// duplicates.
     n_open: usize,
     has_queues: bool,
     /// Whether a queue refused it.
     is_refused: bool,
-    /// Whether it failed through no fault of its own: the publish that it duplicates failed, or a
-    /// queue changed its leader. A dead letter is then tried again, whatever its strategy.
+    /// Whether the failure is temporary: the publish that it duplicates failed, or a queue changed
+    /// its leader. A dead letter is then retried, regardless of its strategy.
     is_retryable: bool,
     confirm: Option<(ChannelKey, u64)>,
     /// The tickets of the duplicates that share its outcome.
@@ -60,7 +61,7 @@ impl Tracker {
         ticket: &mut Option<u64>,
         now: Timestamp,
     ) -> RouteDecision {
-        let passage = exchange.with_keys(|keys| {
+        let decision = exchange.with_keys(|keys| {
             let state = keys.state_of(candidate, now);
             if state == KeyState::Safe {
                 return RouteDecision::Duplicate;
@@ -82,11 +83,11 @@ impl Tracker {
             self.get(own).n_open += 1;
             RouteDecision::Duplicate
         });
-        passage.unwrap_or(RouteDecision::Route)
+        decision.unwrap_or(RouteDecision::Route)
     }
 
-    /// Notes where a message goes. Without a queue its keys are released at once, so that the next
-    /// message of the same batch is not taken for a duplicate.
+    /// Records how many queues a message was routed to. With none, its keys are released
+    /// immediately, so that the next message of the batch does not count as a duplicate.
     pub(super) fn routed(
         &mut self,
         ticket: u64,
@@ -109,11 +110,11 @@ impl Tracker {
         }
     }
 
-    /// Takes an answer for a run of tickets.
+    /// Applies a queue's confirm for a run of tickets.
     pub(super) fn confirm(&mut self, settled: &Confirm, finished: &mut Finished) {
         for ticket in settled.first_tag..settled.first_tag + u64::from(settled.n) {
             let Some(tracked) = self.publishes.get_mut(&ticket) else {
-                debug_assert!(false, "ticket {ticket} is answered more often than it has queues");
+                debug_assert!(false, "ticket {ticket} has more confirms than queues");
                 continue;
             };
             tracked.is_refused |= settled.outcome != ConfirmOutcome::Accepted;
@@ -121,7 +122,7 @@ impl Tracker {
         }
     }
 
-    /// Counts one answer, and finishes the publish and its duplicates if it was the last.
+    /// Counts one confirm, and finishes the publish and its duplicates if it was the last.
     fn count_down(&mut self, ticket: u64, finished: &mut Finished) {
         let mut answered = SmallVec::<[u64; 2]>::from_slice(&[ticket]);
         while let Some(ticket) = answered.pop() {
@@ -155,9 +156,12 @@ impl Tracker {
         self.last_ticket
     }
 
-    #[expect(clippy::expect_used, reason = "claims and answers end before their ticket is removed")]
+    #[expect(
+        clippy::expect_used,
+        reason = "claims and confirms end before their ticket is removed"
+    )]
     fn get(&mut self, ticket: u64) -> &mut Tracked {
-        self.publishes.get_mut(&ticket).expect("a ticket with open answers is tracked")
+        self.publishes.get_mut(&ticket).expect("a ticket with outstanding confirms is tracked")
     }
 
     #[cfg(test)]

@@ -1,8 +1,9 @@
-//! That the other nodes know what is not durable before the client is told that it is there: whoever the client tells of it may
-//! use it by way of any node.
+//! Delays the reply to a transient topology change until all peers have applied it, so that the
+//! client can then use the change through any node.
 //!
-//! What a node tells the others of it is numbered, and they say how far they know it. A node that starts, or is taken back, serves
-//! no client until it has *met* the others: each has told the other all that it has.
+//! Each node numbers the changes that it sends, and peers acknowledge them cumulatively. A node
+//! that starts or is unfenced serves no clients until it has exchanged its full transient topology
+//! with every expected peer.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -31,20 +32,21 @@ pub(crate) struct PeerAcks {
 
 #[derive(Default)]
 pub(crate) struct Inner {
-    /// The number of what this node has told last.
+    /// The number of the last change that this node sent.
     last: u64,
-    /// How far others know it, as they have said.
+    /// The highest number that each peer has acknowledged.
     acked_by: BTreeMap<NodeId, u64>,
-    /// How far this node knows what others have told it.
+    /// The highest number received from each peer, at feature level 0.
     received: BTreeMap<NodeId, u64>,
-    /// The nodes to wait for (see `metadata::transient::expected`). `None` while this node is fenced: the others ignore its queues then.
+    /// The nodes to wait for (see `metadata::transient::expected`). `None` while this node is
+    /// fenced, because its peers then ignore its queues.
     expected: Option<Vec<NodeId>>,
     /// Whether acknowledgements need no direct connection, as from feature level 1 on.
     is_relayed: bool,
     waiters: Vec<Waiter>,
 }
 
-/// An answer that waits for others to know.
+/// A reply that waits until all peers have acknowledged change `upto`.
 struct Waiter {
     upto: u64,
     answer: Reply,
@@ -56,17 +58,17 @@ enum Reply {
         channel: ChannelKey,
         answer: Answer,
     },
-    /// It holds only if the queue has kept its name.
+    /// A declare's reply, which is valid only if the queue has not lost a name conflict.
     Declared {
         handle: Arc<ConnectionHandle>,
         channel: ChannelKey,
         declare: Arc<QueueDeclare>,
         declared: Declared,
     },
-    /// For a client of another node, which has asked this one.
+    /// A response to a request that another node proxied.
     Peer {
         node: NodeId,
-        tell: ProxyEvent,
+        event: ProxyEvent,
     },
     /// For a caller of [`PeerAcks::propose_acked`].
     Outcome(ProposalCallback, ProposalResult),
@@ -83,32 +85,34 @@ impl PeerAcks {
         })
     }
 
-    /// The number of what the others were told last.
+    /// Returns the number of the last change sent.
     pub(crate) fn last_sent(&self) -> u64 {
         self.inner.lock().last
     }
 
-    /// The number of what they are told next.
+    /// Allocates the number of the next change.
     pub(crate) fn next_number(&self) -> u64 {
         let mut inner = self.inner.lock();
         inner.last += 1;
         inner.last
     }
 
-    /// What others have to know of what they were told after `before`, if they do not.
+    /// Returns the change number to wait for, or `None` if all changes after `before` are
+    /// acknowledged.
     fn unacked_since(&self, inner: &Inner, before: u64) -> Option<u64> {
         (inner.last > before && !self.is_acked(inner, inner.last)).then_some(inner.last)
     }
 
-    /// Whether every node knows it that may be serving clients.
+    /// Returns whether every node that may serve clients has acknowledged change `upto`.
     fn is_acked(&self, inner: &Inner, upto: u64) -> bool {
         let Some(expected) = &inner.expected else { return false };
-        let knows = |node: &NodeId| inner.acked_by.get(node).is_some_and(|has| *has >= upto);
+        let has_acked =
+            |node: &NodeId| inner.acked_by.get(node).is_some_and(|acked| *acked >= upto);
         if inner.is_relayed {
-            return expected.iter().all(knows);
+            return expected.iter().all(has_acked);
         }
         let linked = self.peers.linked_nodes();
-        expected.iter().all(|node| linked.contains(node)) && linked.iter().all(knows)
+        expected.iter().all(|node| linked.contains(node)) && linked.iter().all(has_acked)
     }
 
     /// Sets the nodes to wait for; `None` while this node is fenced.
@@ -120,14 +124,15 @@ impl PeerAcks {
         inner.expected = nodes;
     }
 
-    /// This node serves no client until every peer has acknowledged it anew.
+    /// Discards all acknowledgements. This node serves no clients until every peer has acknowledged
+    /// again.
     pub(crate) fn forget_acks(&self) {
         let mut inner = self.inner.lock();
         self.state.set_synced_with_peers(false);
         inner.acked_by.clear();
     }
 
-    /// From now on only the acknowledgements of feature level 1 count.
+    /// Switches to the acknowledgements of feature level 1, and discards the earlier ones.
     pub(crate) fn begin_relayed_acks(&self) {
         let mut inner = self.inner.lock();
         inner.is_relayed = true;
@@ -135,7 +140,8 @@ impl PeerAcks {
         inner.received.clear();
     }
 
-    /// Gives an answer back if all nodes know what they were told after `before`; otherwise the client has it once they do.
+    /// Returns `answer` if all changes after `before` are acknowledged. Otherwise posts it to the
+    /// client once they are.
     pub(crate) fn answer_once_acked(
         &self,
         before: u64,
@@ -149,8 +155,9 @@ impl PeerAcks {
         None
     }
 
-    /// The same for a declare of a queue that is led here. Another node may have given the name of one that is not durable away at
-    /// the same time; it tells of that before it says that it knows this one, so then it is clear who has it.
+    /// Like [`Self::answer_once_acked`], for the declare of a queue led here. A peer may have
+    /// declared a transient queue of the same name concurrently. It sends its declare before its
+    /// acknowledgement, so the conflict is resolved by then.
     pub(crate) fn answer_once_named(
         &self,
         (handle, channel): (&Arc<ConnectionHandle>, ChannelKey),
@@ -168,18 +175,18 @@ impl PeerAcks {
         None
     }
 
-    /// Tells a node something once all nodes know what they were told after `before`.
+    /// Sends an event to a node once all changes after `before` are acknowledged.
     pub(crate) fn send_once_acked(&self, before: u64, node: NodeId, event: ProxyEvent) {
         let mut inner = self.inner.lock();
         if let Some(upto) = self.unacked_since(&inner, before) {
-            return inner.waiters.push(Waiter { upto, answer: Reply::Peer { node, tell: event } });
+            return inner.waiters.push(Waiter { upto, answer: Reply::Peer { node, event } });
         }
         drop(inner);
         self.peers.send_event(node, event);
     }
 
-    /// Like [`MetadataProposer::propose`], but a change that is not durable is reported only once every node that serves clients knows it.
-    /// `done` is called exactly once, possibly before this returns.
+    /// Like [`MetadataProposer::propose`], but reports a transient change only once every node that
+    /// serves clients has applied it. `done` is called exactly once, possibly before this returns.
     pub(crate) fn propose_acked(&self, command: Command, now: Timestamp, done: ProposalCallback) {
         let (me, before) = (self.me.clone(), self.last_sent());
         let waits = !self.state.topology().read().is_durable_change(&command);
@@ -199,37 +206,38 @@ impl PeerAcks {
         done(outcome);
     }
 
-    /// A node at feature level 0 says how far it knows what this one has told.
+    /// Handles a peer's acknowledgement at feature level 0.
     pub(crate) fn receive_legacy_ack(&self, node: NodeId, upto: u64) {
         if !self.inner.lock().is_relayed {
             self.acknowledged(node, upto);
         }
     }
 
-    /// A node routes by the changes of this one up to a number.
+    /// Records that a peer has applied this node's changes up to `upto`.
     pub(crate) fn acknowledged(&self, node: NodeId, upto: u64) {
         {
             let mut inner = self.inner.lock();
-            let has = inner.acked_by.entry(node).or_default();
-            *has = upto.max(*has);
+            let acked = inner.acked_by.entry(node).or_default();
+            *acked = upto.max(*acked);
         }
         self.release_waiters();
     }
 
-    /// Answers those who need not wait any more.
+    /// Sends the replies whose changes are acknowledged, and resumes clients once this node has
+    /// synchronized with its peers.
     pub(crate) fn release_waiters(&self) {
         let mut inner = self.inner.lock();
-        let held = std::mem::take(&mut inner.waiters);
+        let waiting = std::mem::take(&mut inner.waiters);
         let (ready, rest): (Vec<_>, Vec<_>) =
-            held.into_iter().partition(|held| self.is_acked(&inner, held.upto));
+            waiting.into_iter().partition(|waiting| self.is_acked(&inner, waiting.upto));
         inner.waiters = rest;
-        let meets = self.is_acked(&inner, 0) && !self.state.set_synced_with_peers(true);
+        let became_synced = self.is_acked(&inner, 0) && !self.state.set_synced_with_peers(true);
         drop(inner);
-        if meets {
+        if became_synced {
             self.state.resume_clients();
         }
-        for held in ready {
-            match held.answer {
+        for waiting in ready {
+            match waiting.answer {
                 Reply::Client { handle, channel, answer } => {
                     handle.mailbox.post(Event::Answer { channel, answer });
                 }
@@ -241,19 +249,20 @@ impl PeerAcks {
                         handle.mailbox.post(Event::Answer { channel, answer });
                     }
                 }
-                Reply::Peer { node, tell: event } => self.peers.send_event(node, event),
+                Reply::Peer { node, event } => self.peers.send_event(node, event),
                 Reply::Outcome(done, outcome) => done(outcome),
             }
         }
     }
 
-    /// This node knows what another one has told, and says so.
-    pub(crate) fn send_legacy_ack(&self, of: NodeId, upto: u64) {
-        self.inner.lock().received.insert(of, upto);
-        self.peers.send_frame(of, Frame::Knows { upto });
+    /// Acknowledges a peer's changes up to `upto`, at feature level 0.
+    pub(crate) fn send_legacy_ack(&self, peer: NodeId, upto: u64) {
+        self.inner.lock().received.insert(peer, upto);
+        self.peers.send_frame(peer, Frame::Knows { upto });
     }
 
-    /// Frames reach a node from now on, perhaps another start of it: it has not said anything, and may not have heard anything.
+    /// Handles a new outbound link. The peer may have restarted or missed frames, so this discards
+    /// its acknowledgement and repeats this node's.
     pub(crate) fn reset_peer(&self, node: NodeId) {
         let mut inner = self.inner.lock();
         inner.acked_by.remove(&node);
@@ -262,14 +271,15 @@ impl PeerAcks {
         }
     }
 
-    /// Nothing comes from a node any more, and its next start counts anew.
+    /// Handles the loss of an inbound link. The peer's numbers start over if it restarts.
     pub(crate) fn forget_peer(&self, node: NodeId) {
         self.inner.lock().received.remove(&node);
         self.release_waiters();
     }
 
-    /// Whether a queue may have lost its name to another one, which may be gone by now as well. One that expires might do so each
-    /// time before its client is answered.
+    /// Returns whether a queue may have lost its name to another, which may itself be gone. A
+    /// missing queue with `x-expires` does not count: it could expire before every answer, and the
+    /// declare would retry forever.
     fn has_lost_name(&self, queue: &QueueMeta) -> bool {
         match self.state.topology().read().queue(&queue.vhost, &queue.name) {
             Some(named) => named.id != queue.id,

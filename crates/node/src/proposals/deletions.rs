@@ -1,8 +1,10 @@
-//! Deletions that are decided now and complete later: auto-delete, `x-expires`, and `queue.delete` with a condition.
+//! Handles deletions that are decided first and complete later: auto-delete, `x-expires`, and
+//! conditional `queue.delete`.
 //!
-//! The leader decides under the queue's lock by setting `QueueCell::leaving`. From then on the queue accepts no consumer and
-//! answers no declare. The topology marks it as doomed, so that nothing is routed or bound to it, and a declare of its name
-//! completes the deletion first and then creates a new queue.
+//! The leader decides under the queue's lock by setting `QueueCell::deleting`. From then on the
+//! queue accepts no consumer and answers no declare. The topology marks it as deleting, so that
+//! nothing is routed or bound to it. A declare of its name completes the deletion first, and then
+//! creates a new queue.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,7 +41,8 @@ impl Deletions {
         })
     }
 
-    /// Decides to delete a queue that has asked for it, unless that is decided already. The caller holds the queue's lock.
+    /// Decides to delete a queue whose effects request it, unless that is already decided. The
+    /// caller holds the queue's lock.
     #[cold]
     pub(crate) fn decide_deletion(&self, cell: &QueueCell) -> Option<Deletion> {
         let epoch = self.peers.with_metadata(|all| all.queue(cell.id).map(|record| record.epoch));
@@ -48,7 +51,8 @@ impl Deletions {
         decided.then_some(deletion).inspect(|deletion| self.announce_deletion(*deletion))
     }
 
-    /// Marks the queue as doomed and returns the command that deletes it; `None` if it is gone or has a new leader.
+    /// Marks the queue as deleting and returns the command that deletes it, or `None` if it is gone
+    /// or has a new leader.
     pub(crate) fn mark_deleting(&self, deletion: Deletion) -> Option<Command> {
         let mut topology = self.state.topology().write();
         let meta = topology.queue_by_id(deletion.queue)?;
@@ -64,7 +68,7 @@ impl Deletions {
         topology.mark_queue_deleting(deletion.queue, command.clone()).then_some(command)
     }
 
-    /// Carries out a decision to delete.
+    /// Proposes a decided deletion, and records it for a retry if that fails.
     pub(crate) fn propose_deletion(&self, deletion: Deletion, now: Timestamp) {
         let Some(command) = self.mark_deleting(deletion) else { return };
         let failed = Arc::clone(&self.failed);
@@ -76,28 +80,34 @@ impl Deletions {
         self.proposer.propose_then(command, now, Box::new(done));
     }
 
-    /// Proposes failed deletions again. Called with each lease, which shows that there is a majority.
+    /// Retries failed deletions. Called on each lease renewal, which proves that a majority exists.
     pub(crate) fn retry_deletions(&self, now: Timestamp) {
         let failed = std::mem::take(&mut *self.failed.lock());
         failed.into_iter().for_each(|deletion| self.propose_deletion(deletion, now));
     }
 
-    /// Returns the queues to service whose leader changed before their deletion was committed.
+    /// Returns queues to service if their leader changed before their deletion was committed.
     pub(crate) fn abort_superseded(&self, topology: &mut Topology) {
-        let spared = {
+        let restored = {
             let metadata = self.peers.metadata();
             topology.unmark_deleting_queues(|_, deletion| metadata.supersedes(deletion))
         };
-        spared.into_iter().for_each(|queue| self.clear_deleting(queue));
+        restored.into_iter().for_each(|queue| self.clear_deleting(queue));
     }
 
-    /// Returns the counts of a queue that this node leads. If they meet the conditions of a delete, the queue takes no more
-    /// messages or consumers; the caller then proposes the deletion, and calls [`Self::abort`] if that fails.
-    pub(crate) fn decide_delete_if(&self, meta: &QueueMeta, only: DeleteConditions) -> Counts {
+    /// Returns the counts of a queue that this node leads. If they meet the conditions of a delete,
+    /// the queue takes no more messages or consumers; the caller then proposes the deletion, and
+    /// calls [`Self::abort`] if that fails.
+    pub(crate) fn decide_delete_if(
+        &self,
+        meta: &QueueMeta,
+        conditions: DeleteConditions,
+    ) -> Counts {
         let Some(cell) = self.state.queues().get(meta.id) else { return Counts::default() };
         let (counts, is_decided) = {
             let queue = cell.queue.lock();
-            let is_decided = only != DeleteConditions::default() && may_delete(&queue, only);
+            let is_decided =
+                conditions != DeleteConditions::default() && may_delete(&queue, conditions);
             cell.deleting.fetch_or(is_decided, Ordering::Relaxed);
             (queue.counts(), is_decided)
         };
@@ -107,9 +117,9 @@ impl Deletions {
         Counts { ready: counts.ready, consumers: counts.consumers }
     }
 
-    /// Returns a queue to service whose deletion by a client has failed.
+    /// Returns a queue to service after a client's delete has failed.
     pub(crate) fn abort(&self, queue: QueueId) {
-        self.state.topology().write().unmark_deleting_queues(|doomed, _| doomed == queue);
+        self.state.topology().write().unmark_deleting_queues(|id, _| id == queue);
         self.clear_deleting(queue);
     }
 
@@ -119,7 +129,8 @@ impl Deletions {
         }
     }
 
-    /// Tells the peers that a durable queue is about to be deleted. This precedes the answer to the cancel that caused it.
+    /// Notifies the peers that a durable queue is about to be deleted. This precedes the answer to
+    /// the cancel that caused it.
     fn announce_deletion(&self, Deletion { queue, epoch }: Deletion) {
         if !queue.is_transient() && self.peers.feature_level() >= FeatureLevel::V1 {
             for node in self.peers.connected_nodes() {
@@ -135,11 +146,11 @@ impl Deletions {
 /// The constructor of the error for the first condition that `counts` violates.
 pub(crate) fn check_delete(
     counts: Counts,
-    only: DeleteConditions,
+    conditions: DeleteConditions,
 ) -> Result<(), fn(ResourceName) -> BrokerError> {
-    if only.if_empty && counts.ready > 0 {
+    if conditions.if_empty && counts.ready > 0 {
         Err(BrokerError::NotEmpty)
-    } else if only.if_unused && counts.consumers > 0 {
+    } else if conditions.if_unused && counts.consumers > 0 {
         Err(BrokerError::InUse)
     } else {
         Ok(())
@@ -147,9 +158,9 @@ pub(crate) fn check_delete(
 }
 
 /// Whether a queue meets the conditions of a delete.
-pub(crate) fn may_delete(queue: &Queue, only: DeleteConditions) -> bool {
+pub(crate) fn may_delete(queue: &Queue, conditions: DeleteConditions) -> bool {
     let counts = queue.counts();
-    check_delete(Counts { ready: counts.ready, consumers: counts.consumers }, only).is_ok()
+    check_delete(Counts { ready: counts.ready, consumers: counts.consumers }, conditions).is_ok()
 }
 
 /// Returns the command that deletes exactly this queue, and no later one of the same name.

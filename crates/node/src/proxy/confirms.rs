@@ -34,7 +34,7 @@ impl ConfirmRelay {
         })
     }
 
-    /// A queue that this node leads has answered publishes of a session.
+    /// Forwards the confirms that a queue led here has issued for a producer's publishes.
     fn queue_confirmed(
         &self,
         queue: QueueId,
@@ -46,7 +46,7 @@ impl ConfirmRelay {
         let key = (queue, producer);
         let fresh = self.remote.producers().confirm(key, (first_tag, n), outcome);
         if !self.peers.leads(queue) {
-            // What it says is for its next leader to say.
+            // This node has stepped down. The next leader confirms the resent publishes.
             return;
         }
         for numbers in fresh {
@@ -54,7 +54,7 @@ impl ConfirmRelay {
         }
     }
 
-    /// Tells the node of a session what became of its publishes.
+    /// Sends a confirm or nack to the producer's origin node, which may be this one.
     pub(super) fn send_confirm(
         &self,
         (queue, producer): (QueueId, ProducerId),
@@ -62,16 +62,16 @@ impl ConfirmRelay {
         outcome: ConfirmOutcome,
         turn: &mut Turn<'_>,
     ) {
-        let home = node_of_id(producer.channel);
-        if self.peers.membership().is_some_and(|me| me.node == home) {
+        let origin = node_of_id(producer.channel);
+        if self.peers.membership().is_some_and(|me| me.node == origin) {
             return self.receive_confirm(queue, producer, (first, n), outcome, turn);
         }
         let taken = outcome == ConfirmOutcome::Accepted;
         self.peers
-            .send_event(home, ProxyEvent::Settled { queue, session: producer, first, n, taken });
+            .send_event(origin, ProxyEvent::Settled { queue, session: producer, first, n, taken });
     }
 
-    /// The leader has answered publishes of a client of this node.
+    /// Applies the leader's confirm on the origin node, and passes it to the publisher.
     pub(super) fn receive_confirm(
         &self,
         queue: QueueId,

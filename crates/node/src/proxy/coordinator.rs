@@ -52,8 +52,8 @@ impl ProxyCoordinator {
         })
     }
 
-    /// Records of queues have changed, and the copies here do not know yet: of a queue that is led elsewhere from now on
-    /// the consumers are led away.
+    /// Handles changed assignments before the local replicas apply them. Starts the roll call of a
+    /// queue that is led here, and moves the local consumers of any other queue to its proxy.
     pub(crate) fn before_leader_change(&self, changes: &MetadataChanges, now: Timestamp) {
         for queue in &changes.touched {
             if self.peers.leads(*queue) {
@@ -63,7 +63,7 @@ impl ProxyCoordinator {
             let mut turn = Turn::new(now);
             self.origin.consumers().move_consumers(*queue, &mut turn);
             // These nodes may already have sent requests for this node's next epoch as the leader.
-            // They are told to resend when that epoch begins.
+            // They are notified to resend when that epoch begins.
             for node in self.remote.producers().origins(*queue) {
                 self.leader.waiting().add(*queue, node);
             }
@@ -77,7 +77,7 @@ impl ProxyCoordinator {
         }
     }
 
-    /// Whether everything of a queue is here, and only here: nobody else can lead it.
+    /// Returns whether this node has the queue's only replica, so that no other node can lead it.
     fn has_only_replica(&self, queue: QueueId) -> bool {
         let Some(me) = self.peers.membership() else { return true };
         self.state.queues().get(queue).is_some_and(|cell| !cell.replica.is_present())
@@ -87,15 +87,16 @@ impl ProxyCoordinator {
             })
     }
 
-    /// Records of queues have changed, and the copies here know: whoever works with them goes on with their present
-    /// leaders.
+    /// Handles changed assignments after the local replicas have applied them: each proxy
+    /// resynchronizes with its queue's current leader.
     pub(crate) fn after_leader_change(&self, changes: &MetadataChanges, now: Timestamp) {
         for queue in &changes.touched {
             self.origin.failover().follow_leader(*queue, now);
         }
     }
 
-    /// A queue was deleted.
+    /// Drops the leader's state of a deleted queue, and completes everything that waits in its
+    /// proxy.
     pub(crate) fn queue_deleted(&self, queue: QueueId, turn: &mut Turn<'_>) {
         if self.peers.membership().is_none() {
             return;
@@ -108,7 +109,7 @@ impl ProxyCoordinator {
         }
     }
 
-    /// A node is connected, as this start of it.
+    /// Handles a new outbound link to this incarnation of a node.
     ///
     /// `sync_topology` sends the transient topology. It runs once frames reach the node, and before
     /// the proxies resend their requests.
@@ -135,17 +136,17 @@ impl ProxyCoordinator {
         self.state.finish(&mut turn);
     }
 
-    /// A node does not come back: its sessions will not publish any more.
+    /// Ends the producers of a node that has left the cluster permanently.
     pub(crate) fn forget_producers_of(&self, node: NodeId, now: Timestamp) {
         let mut turn = Turn::new(now);
-        let its = |producer: ProducerId| node_of_id(producer.channel) == node;
-        self.remote.producers().end_producers(its);
-        self.replicas.end_logged_producers(its, &mut turn);
+        let is_from_node = |producer: ProducerId| node_of_id(producer.channel) == node;
+        self.remote.producers().end_producers(is_from_node);
+        self.replicas.end_logged_producers(is_from_node, &mut turn);
         self.state.finish(&mut turn);
     }
 
-    /// A node has connected with this one: what it has told before may be lost, and it may have given back what clients here
-    /// had of its queues.
+    /// Handles a new inbound link. The node's earlier frames may be lost, and it may have requeued
+    /// messages that local clients hold, so the proxies of its queues resynchronize.
     pub(crate) fn link_heard(&self, node: NodeId, now: Timestamp) {
         self.peers.note_inbound(node);
         self.acks.release_waiters();
@@ -154,8 +155,8 @@ impl ProxyCoordinator {
         self.state.finish(&mut turn);
     }
 
-    /// Nothing comes from a node any more. It may have cancelled and settled what is not known here: its consumers are
-    /// suspended until it resumes them.
+    /// Handles the loss of an inbound link. The node's cancels and acks may be lost, so its
+    /// consumers are suspended until it resumes them.
     pub(crate) fn link_silent(&self, node: NodeId, now: Timestamp) {
         self.peers.forget_inbound(node);
         self.acks.forget_peer(node);
@@ -164,7 +165,7 @@ impl ProxyCoordinator {
         self.state.finish(&mut turn);
     }
 
-    /// Whoever works with queues that a node leads goes on, if it can be asked.
+    /// Resynchronizes the proxies of the queues that `node` leads, if both links to it are up.
     fn resync_with(&self, node: NodeId, turn: &mut Turn<'_>) {
         if !self.peers.is_linked(node) {
             return;
@@ -177,7 +178,8 @@ impl ProxyCoordinator {
         self.leader.roll_call().review_roll_calls(turn.now);
     }
 
-    /// The connection to a node has ended.
+    /// Handles the loss of an outbound link: suspends the node's consumers, and detaches the local
+    /// consumers that it served.
     pub(crate) fn link_down(&self, node: NodeId, now: Timestamp) {
         self.peers.forget_outbound(node);
         self.acks.release_waiters();

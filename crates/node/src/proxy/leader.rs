@@ -1,4 +1,7 @@
-//! The leader side of the proxy: serves the requests of other nodes for queues that this node leads.
+//! The leader side of the proxy: dispatches the requests of origin nodes to the queues led here.
+//!
+//! A request for a queue that this node cannot serve yet is dropped. Its origin is recorded in
+//! [`waiting`], and resends when it is notified.
 
 mod consumers;
 mod deliveries;
@@ -103,7 +106,7 @@ impl LeaderProxy {
         &self.consumers
     }
 
-    /// Takes what a node asks of the leader of a queue, which it knows in this epoch.
+    /// Handles a request from an origin node. `epoch` is the queue's epoch as that node knows it.
     pub(crate) fn handle_request(
         &self,
         from: NodeId,
@@ -112,26 +115,29 @@ impl LeaderProxy {
         now: Timestamp,
     ) {
         let queue = queue_of(&message);
-        if is_answered(&message) && epoch < self.peers.epoch_of(queue) {
-            // It asks again in each new epoch, and another leader may have done this long ago.
+        if expects_response(&message) && epoch < self.peers.epoch_of(queue) {
+            // The origin resends in each new epoch, and another leader may have executed this
+            // request already.
             return;
         }
         let may_be_early = matches!(message, ProxyRequest::StoodDown { .. });
-        // Other nodes may have applied more of what was agreed on than this one.
-        let is_not_here = match self.state.queues().get(queue) {
+        // The origin may have applied more of the Raft log than this node.
+        let is_not_leader = match self.state.queues().get(queue) {
             Some(_) => !self.peers.leads(queue),
             None => self.state.topology().read().is_future_queue_id(queue),
         };
-        if is_not_here && !may_be_early {
+        if is_not_leader && !may_be_early {
             if let ProxyRequest::Settle { settles, .. } = message {
                 self.proxies.settle_elsewhere(from, queue, settles);
             }
-            // It knows more than this node does, or less. In the first case it is told when this one knows, too; that may be now.
+            // The origin's metadata is newer or older than this node's. If newer, it is notified
+            // once this node leads the queue, which may have happened since the check above.
             self.waiting.add(queue, from);
             return self.waiting.notify(queue);
         }
-        if is_answered(&message) && !self.peers.reaches(from) {
-            // Its frames come here already, those of this node do not go there yet. It asks again when they do.
+        if expects_response(&message) && !self.peers.reaches(from) {
+            // Only the inbound link is up, so a response would be lost. The origin resends once the
+            // outbound link is up too.
             return;
         }
         let mut turn = Turn::new(now);
@@ -217,7 +223,8 @@ impl LeaderProxy {
                 });
                 answer(request, queue, ProxyResponse::Purged(n));
             }
-            // Its name may be another queue's by now. The node hears that it is gone, which is its answer.
+            // The name may belong to a new queue. The origin completes the request when it learns
+            // of the deletion.
             ProxyRequest::Apply { queue, .. } if self.state.is_deleted(queue) => {}
             ProxyRequest::Apply { request, queue, command } => {
                 self.handle_apply(from, (request, queue), *command, turn.now);
@@ -253,10 +260,10 @@ impl LeaderProxy {
         command: Command,
         now: Timestamp,
     ) {
-        // It concerns this node alone, and so is done at once.
+        // A change to a local transient queue bypasses Raft, so it applies immediately.
         let (Command::DeleteQueue { .. } | Command::Bind(_) | Command::Unbind(_)) = command.inner()
         else {
-            return tracing::error!(node = %from, "a change that is not one of a queue");
+            return tracing::error!(node = %from, "ignoring unsupported proxied command");
         };
         let before = self.acks.last_sent();
         let outcome = self.proposer.propose(command, now, Box::new(|_| {}));
@@ -271,7 +278,8 @@ impl LeaderProxy {
 
     fn handle_counts(&self, from: NodeId, (request, queue): (u64, QueueId), turn: &mut Turn<'_>) {
         let now = turn.now;
-        // It may answer a declare. For a deleted queue the node hears nothing: it learns of the deletion, and declares a new one.
+        // A deleted queue gets no response, because this may be a declare: the origin learns of the
+        // deletion and declares a new queue.
         let Some(cell) = self.state.queues().get(queue) else { return };
         let counts = self.executor.with_queue(&cell, turn, |queue, _| {
             queue.touch(now);
@@ -283,13 +291,15 @@ impl LeaderProxy {
         let counts = Some((counts.ready, counts.consumers));
         let event = ProxyEvent::Answer { request, queue, told: ProxyResponse::Counts(counts) };
         if queue.is_transient() {
-            // It may answer a declare, and until then the queue may lose its name.
+            // This may answer a declare, and a transient queue can lose a name conflict until all
+            // peers have acknowledged it.
             return self.acks.send_once_acked(0, from, event);
         }
         self.peers.send_event(from, event);
     }
 
-    /// Decides a conditional delete under the queue's lock, and completes it even if the asking node fails.
+    /// Decides a conditional delete under the queue's lock, and completes it even if the origin
+    /// node fails.
     fn handle_delete_if(
         &self,
         from: NodeId,
@@ -297,7 +307,7 @@ impl LeaderProxy {
         only: DeleteConditions,
         turn: &mut Turn<'_>,
     ) {
-        // The node learns that the queue is deleted, which is its answer.
+        // The origin completes the request when it learns of the deletion.
         let Some(cell) = self.state.queues().get(queue) else { return };
         if cell.is_deleting() {
             return self.waiting.add(queue, from);
@@ -313,8 +323,9 @@ impl LeaderProxy {
     }
 }
 
-/// Whether a node is told what becomes of what it asks.
-fn is_answered(message: &ProxyRequest) -> bool {
+/// Returns whether the leader responds to a request. The origin resends such a request until it
+/// does.
+fn expects_response(message: &ProxyRequest) -> bool {
     match message {
         ProxyRequest::Publish { .. }
         | ProxyRequest::Consume { .. }

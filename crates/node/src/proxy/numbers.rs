@@ -1,7 +1,9 @@
-//! Keeps the publish numbers of a session growing when a non-durable queue disappears from this node and comes back.
+//! Keeps a producer's publish numbers increasing when a transient queue disappears from this node
+//! and reappears.
 //!
-//! That happens when the queue's node is fenced and taken back. That node still has the session: if the numbers began at 1
-//! again, it would take new publishes for resends, and confirm and discard them.
+//! That happens when the queue's node is fenced and then unfenced. That node still has the
+//! producer's state: if numbers restarted at 1, it would mistake new publishes for resends, and
+//! confirm and discard them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,23 +11,23 @@ use leveret_engine::QueueId;
 
 use super::producer::Producer;
 
-/// A number above all that dropped sessions with non-durable queues have used.
+/// A number above all those used by dropped producers of transient queues.
 #[derive(Default)]
 pub(super) struct PublishNumbers(AtomicU64);
 
 impl PublishNumbers {
-    /// A session is dropped without its leader being told.
-    pub(super) fn retire(&self, queue: QueueId, publisher: &Producer) {
+    /// Records a producer that is dropped without notifying its leader.
+    pub(super) fn retire(&self, queue: QueueId, producer: &Producer) {
         if queue.is_transient() {
-            self.0.fetch_max(publisher.next, Ordering::Relaxed);
+            self.0.fetch_max(producer.next, Ordering::Relaxed);
         }
     }
 
-    /// Sets the first number of a new session.
-    pub(super) fn begin(&self, queue: QueueId, mut publisher: Producer) -> Producer {
+    /// Sets the first publish number of a new producer.
+    pub(super) fn begin(&self, queue: QueueId, mut producer: Producer) -> Producer {
         if queue.is_transient() {
-            publisher.next = publisher.next.max(self.0.load(Ordering::Relaxed));
+            producer.next = producer.next.max(self.0.load(Ordering::Relaxed));
         }
-        publisher
+        producer
     }
 }

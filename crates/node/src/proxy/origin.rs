@@ -1,4 +1,5 @@
-//! The origin side of the proxy: acts for local clients towards the leaders of their queues.
+//! The origin side of the proxy: forwards the operations of local clients to queue leaders, and
+//! dispatches the leaders' events.
 
 mod consumers;
 mod credit;
@@ -130,7 +131,7 @@ impl OriginProxy {
         &self.failover
     }
 
-    /// Takes what a node tells as the leader of a queue.
+    /// Handles an event from a queue's leader.
     pub(crate) fn handle_event(&self, from: NodeId, event: ProxyEvent, now: Timestamp) {
         let mut turn = Turn::new(now);
         match event {
@@ -152,7 +153,9 @@ impl OriginProxy {
                     Some(delivery) => {
                         self.consumers.receive_delivery(from, queue, consumer, delivery)
                     }
-                    None => tracing::error!(node = %from, "a delivery with damaged messages"),
+                    None => {
+                        tracing::error!(node = %from, "dropping corrupt proxied delivery")
+                    }
                 }
             }
             ProxyEvent::Cancelled { queue, consumer } => {
@@ -172,7 +175,8 @@ impl OriginProxy {
         self.state.finish(&mut turn);
     }
 
-    /// Publishes to a queue, wherever it is led; `publisher` is none for what no client sent.
+    /// Publishes to a queue, directly or through its proxy. `publisher` is `None` for messages that
+    /// the node publishes itself, such as dead letters.
     pub(crate) fn publish(
         &self,
         cell: &Arc<QueueCell>,

@@ -1,5 +1,5 @@
-//! What one client of this node has published to one queue and no answer has come for: numbered, and kept until it is
-//! settled, so that it can be sent again to whoever leads the queue next.
+//! Numbers one connection's publishes to one queue, and retains them until they are confirmed, so
+//! that they can be resent to the next leader.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,24 +12,25 @@ use smallvec::SmallVec;
 
 use crate::state::ConnectionHandle;
 
-/// What an entry takes besides its messages.
+/// The estimated overhead of one retained block, in bytes.
 const ENTRY_BYTES: usize = 128;
 
-/// The publishes of one session to one queue.
+/// The unconfirmed publishes of one connection to one queue.
 pub(crate) struct Producer {
     pub(crate) id: ProducerId,
-    /// The connection; `None` is the node itself.
+    /// The client's connection, or `None` for messages that the node publishes itself.
     handle: Option<Arc<ConnectionHandle>>,
-    /// The number of the next.
+    /// The number of the next publish.
     pub(super) next: u64,
-    /// The numbers that are not settled.
+    /// The numbers that are neither confirmed nor nacked.
     open: RangeSet,
-    /// Oldest first; each has something that is not settled, or one before it has.
+    /// The retained blocks, oldest first. A block is freed once it and all older ones are
+    /// confirmed.
     sent: VecDeque<PendingBlock>,
     bytes: usize,
-    /// How many of them were handed to the present leader.
+    /// How many of the retained blocks were sent to the current leader.
     n_sent: usize,
-    /// Whether there will be no more.
+    /// Whether the connection has closed.
     pub(crate) ended: bool,
     /// Refused messages without a confirm, until [`Self::take_dropped`] collects them.
     n_dropped: u64,
@@ -48,16 +49,16 @@ impl PendingBlock {
     }
 }
 
-/// Messages for the leader.
+/// Consecutive publishes to send to the leader.
 #[derive(Clone)]
 pub(crate) struct PublishRun {
     pub(crate) producer: ProducerId,
-    /// All behind this one and before `first` are settled.
+    /// The last unconfirmed number before `first`, or 0. The leader detects a gap by it.
     pub(crate) after: u64,
-    /// The number of the first.
+    /// The number of the first publish.
     pub(crate) first: u64,
     pub(crate) block: Arc<Block>,
-    /// Which records of the block.
+    /// The records of `block` that belong to this run.
     pub(crate) records: std::ops::Range<u32>,
 }
 
@@ -76,7 +77,7 @@ impl Producer {
         }
     }
 
-    /// Takes messages. It never refuses: each sender stops at a limit of its own.
+    /// Numbers and retains a batch. It never fails, because each publisher stops at its own limit.
     pub(crate) fn push(&mut self, incoming: PublishBatch) {
         let n = incoming.block.len();
         let bytes = incoming.block.memory() + ENTRY_BYTES;
@@ -91,12 +92,13 @@ impl Producer {
         self.sent.push_back(PendingBlock { first, block: Arc::new(block), confirms, bytes });
     }
 
-    /// The bytes of the messages that are not settled.
+    /// Returns the size of the retained blocks, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The next messages that the leader has not been sent: one run, or several where some between them are settled.
+    /// Returns the unconfirmed publishes of the next unsent block: one run, or several if some in
+    /// between are confirmed.
     pub(super) fn take_unsent(&mut self) -> SmallVec<[PublishRun; 1]> {
         let mut runs = SmallVec::new();
         while runs.is_empty() {
@@ -121,24 +123,24 @@ impl Producer {
         runs
     }
 
-    /// The last number before this one that is not settled; 0 if there is none.
+    /// Returns the last unconfirmed number before `number`, or 0 if there is none.
     fn open_before(&self, number: u64) -> u64 {
         let before = self.open.iter().take_while(|range| range.start < number).last();
         before.map_or(0, |range| range.end.min(number) - 1)
     }
 
-    /// Whether the leader has not been sent everything.
+    /// Returns whether any block has yet to be sent to the leader.
     pub(super) fn has_more(&self) -> bool {
         self.n_sent < self.sent.len()
     }
 
-    /// Somebody else leads, or something was lost on the way: everything that is not settled goes out again.
+    /// Marks all unconfirmed publishes for resending, after a failover or a lost frame.
     pub(super) fn rewind(&mut self) {
         self.n_sent = 0;
     }
 
-    /// Takes an answer; what clients and letters are to know of it goes to `told`. What is settled already is not told
-    /// again.
+    /// Applies the leader's outcome for `n` publishes, and appends their publisher confirms to
+    /// `confirms`. Each publish is reported only once.
     pub(crate) fn confirm(
         &mut self,
         first: u64,
@@ -176,12 +178,12 @@ impl Producer {
         }
     }
 
-    /// How many messages were refused since the last call without their publisher being told.
+    /// Returns how many messages without a confirm were rejected since the last call.
     pub(super) fn take_dropped(&mut self) -> u64 {
         std::mem::take(&mut self.n_dropped)
     }
 
-    /// How many unsettled messages have not been handed to the present leader.
+    /// Returns how many unconfirmed messages have not been sent to the current leader.
     pub(super) fn n_unsent(&self) -> u64 {
         let first = self.sent.get(self.n_sent).map_or(self.next, |sent| sent.first);
         self.open.iter().map(|range| range.end.saturating_sub(range.start.max(first))).sum()
@@ -206,24 +208,25 @@ impl Producer {
         }
     }
 
-    /// Whether everything is settled.
+    /// Returns whether every publish is confirmed or nacked.
     pub(crate) fn is_done(&self) -> bool {
         self.sent.is_empty()
     }
 
-    /// Whether everything is settled, and there will be no more.
+    /// Returns whether the connection has closed and every publish is confirmed or nacked.
     pub(super) fn is_over(&self) -> bool {
         self.ended && self.is_done()
     }
 
-    /// Nobody takes what a client has published. What the node itself has under way is limited, and waits.
+    /// Nacks a client's publishes after a timeout. The node's own publishes are bounded, and keep
+    /// waiting.
     pub(super) fn nack_all(&mut self, confirms: &mut Vec<Confirm>) {
         if self.handle.is_some() {
             self.answer_all(ConfirmOutcome::Rejected, confirms);
         }
     }
 
-    /// The queue is gone: that is how its deletion answers what was outstanding.
+    /// Confirms all outstanding publishes, as the deletion of their queue does.
     // rabbitmq: publisher confirms
     pub(super) fn confirm_all(&mut self, queue: QueueId, confirms: &mut Vec<Confirm>) {
         if let Some(handle) = &self.handle {
@@ -253,7 +256,7 @@ mod tests {
     const CHANNEL: ChannelKey =
         ChannelKey { connection: ConnectionId(9), number: 1, incarnation: 1 };
 
-    fn incoming(n: u32, first_tag: u64) -> PublishBatch {
+    fn batch(n: u32, first_tag: u64) -> PublishBatch {
         let mut block = Block::new();
         for _ in 0..n {
             block.push(&NewRecord {
@@ -270,10 +273,10 @@ mod tests {
     }
 
     fn push(publisher: &mut Producer, n: u32, first_tag: u64) {
-        publisher.push(incoming(n, first_tag));
+        publisher.push(batch(n, first_tag));
     }
 
-    fn handed(publisher: &mut Producer) -> Vec<(u64, u64, u32)> {
+    fn drain_unsent(publisher: &mut Producer) -> Vec<(u64, u64, u32)> {
         let mut all = Vec::new();
         while publisher.has_more() {
             let runs = publisher.take_unsent();
@@ -285,39 +288,40 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_settled_goes_to_the_next_leader_in_order_and_is_answered_once() {
+    fn unconfirmed_publishes_are_resent_in_order_and_confirmed_once() {
         let mut publisher = Producer::new(PRODUCER, None);
         push(&mut publisher, 3, 11);
         push(&mut publisher, 4, 14);
-        assert_eq!(handed(&mut publisher), [(0, 1, 3), (3, 4, 4)]);
+        assert_eq!(drain_unsent(&mut publisher), [(0, 1, 3), (3, 4, 4)]);
         assert!(!publisher.has_more());
-        let mut told = Vec::new();
-        publisher.confirm(2, 4, ConfirmOutcome::Accepted, &mut told);
-        publisher.confirm(3, 1, ConfirmOutcome::Accepted, &mut told);
-        let tags =
-            |told: &[Confirm]| told.iter().map(|told| (told.first_tag, told.n)).collect::<Vec<_>>();
-        assert_eq!(tags(&told), [(12, 2), (14, 2)]);
+        let mut confirms = Vec::new();
+        publisher.confirm(2, 4, ConfirmOutcome::Accepted, &mut confirms);
+        publisher.confirm(3, 1, ConfirmOutcome::Accepted, &mut confirms);
+        let tags = |confirms: &[Confirm]| {
+            confirms.iter().map(|it| (it.first_tag, it.n)).collect::<Vec<_>>()
+        };
+        assert_eq!(tags(&confirms), [(12, 2), (14, 2)]);
         publisher.rewind();
-        assert_eq!(handed(&mut publisher), [(0, 1, 1), (1, 6, 2)]);
-        told.clear();
-        publisher.confirm(1, 7, ConfirmOutcome::Accepted, &mut told);
-        assert_eq!(tags(&told), [(11, 1), (16, 2)]);
+        assert_eq!(drain_unsent(&mut publisher), [(0, 1, 1), (1, 6, 2)]);
+        confirms.clear();
+        publisher.confirm(1, 7, ConfirmOutcome::Accepted, &mut confirms);
+        assert_eq!(tags(&confirms), [(11, 1), (16, 2)]);
         assert!(publisher.is_done() && publisher.bytes == 0);
     }
 
     #[test]
-    fn what_was_settled_before_is_left_out_at_the_front() {
+    fn resend_skips_confirmed_prefix() {
         let mut publisher = Producer::new(PRODUCER, None);
         push(&mut publisher, 2, 1);
-        assert_eq!(handed(&mut publisher).len(), 1);
+        assert_eq!(drain_unsent(&mut publisher).len(), 1);
         publisher.confirm(1, 2, ConfirmOutcome::Rejected, &mut Vec::new());
         push(&mut publisher, 1, 3);
         publisher.rewind();
-        assert_eq!(handed(&mut publisher), [(0, 3, 1)]);
+        assert_eq!(drain_unsent(&mut publisher), [(0, 3, 1)]);
     }
 
     #[test]
-    fn the_name_of_a_session_is_read_back() {
+    fn producer_id_round_trips_through_channel_key() {
         assert_eq!(producer_of(producer_channel(PRODUCER)), Some(PRODUCER));
         assert_eq!(producer_of(CHANNEL), None);
     }

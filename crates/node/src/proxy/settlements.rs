@@ -1,4 +1,5 @@
-//! Acks, requeues and rejections as they travel between nodes, for both sides of the proxy.
+//! Converts settlements (acks, requeues and rejections) to and from their wire form, and applies
+//! those for an earlier leader's deliveries.
 
 use leveret_cluster::wire::proxy::{SettleAction, SettledRange};
 use leveret_engine::{ConsumerId, Effects, Queue, SeqRange, Settle, Settlement};
@@ -15,24 +16,24 @@ pub(super) fn settle_action(settlement: Settlement) -> SettleAction {
     }
 }
 
-pub(super) fn settle_of(done: &SettledRange) -> Settle {
-    let how = match done.how {
+pub(super) fn settle_of(settled: &SettledRange) -> Settle {
+    let how = match settled.how {
         SettleAction::Ack => Settlement::Ack,
         SettleAction::Requeue => Settlement::Requeue,
         SettleAction::RequeueFailed => Settlement::RequeueFailed,
         SettleAction::Reject => Settlement::Reject,
         SettleAction::RejectFailed => Settlement::RejectFailed,
     };
-    Settle { consumer: done.consumer, range: done.range, how }
+    Settle { consumer: settled.consumer, range: settled.range, how }
 }
 
-/// What a node says of messages that never reached a consumer's client.
+/// Returns the settlements that requeue deliveries which never reached the consumer's client.
 pub(super) fn requeued(consumer: ConsumerId, untaken: &[SeqRange]) -> Vec<SettledRange> {
     let (consumer, how) = (Some(consumer), SettleAction::Requeue);
     untaken.iter().map(|range| SettledRange { consumer, range: *range, how }).collect()
 }
 
-/// Settles what earlier leaders have delivered.
+/// Settles messages that an earlier leader delivered.
 pub(super) fn settle_earlier(
     queue: &mut Queue,
     cell: &QueueCell,

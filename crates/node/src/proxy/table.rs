@@ -1,4 +1,7 @@
-//! The proxies of this node: one for each queue that its clients use through the queue's leader.
+//! Holds the origin node's proxies: one for each queue that its clients use through the leader.
+//!
+//! A proxy has the state that must survive a failover: unconfirmed publishes, consumers, unacked
+//! deliveries and buffered settlements.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,18 +18,19 @@ use super::numbers::PublishNumbers;
 use super::producer::Producer;
 use crate::state::{IdMap, Leads, NodeState, Peers, ProxyConsumer, range_of, ranges_of, row};
 
-/// Sessions that have ended and whose leader could not be told, at most: what a leader remembers of the others goes when
-/// this node starts again.
+/// The maximum number of ended producers buffered while no leader is reachable. The leader keeps
+/// the state of any others until this node restarts.
 const ENDED_MAX: usize = 4096;
 
-/// Ranges that clients have settled of one queue and nobody could be told of, at most: what is beyond is forgotten, and
-/// delivered again.
+/// The maximum number of settled ranges buffered per queue while no leader is reachable. Further
+/// ones are dropped, and their messages are redelivered.
 const LATE_MAX: usize = 4096;
 
-/// Messages of one queue that its next leader is told to be acknowledged although the last one was: what may be on its way.
+/// The maximum number of recent acks per queue that are repeated on a resync, because they may have
+/// been lost in flight.
 const ACKED_MAX: u64 = 4096;
 
-/// How long they wait, in milliseconds.
+/// How long publishes, requests and consumers wait for a reachable leader, in milliseconds.
 pub(super) const WAIT_MS: u64 = 60_000;
 
 /// The proxies of this node, by queue.
@@ -34,11 +38,11 @@ pub(crate) struct ProxyTable {
     peers: Arc<Peers>,
     by_queue: RwLock<IdMap<QueueId, Arc<QueueProxy>>>,
     /// See [`Self::lock_consumers`].
-    moving: ReentrantMutex<()>,
+    consumer_lock: ReentrantMutex<()>,
     numbers: PublishNumbers,
 }
 
-/// A queue as clients of this node use it by way of its leader.
+/// The origin node's state for one queue that its clients use through the leader.
 pub(crate) struct QueueProxy {
     pub(crate) id: QueueId,
     pub(super) state: Mutex<ProxyState>,
@@ -46,44 +50,45 @@ pub(crate) struct QueueProxy {
 
 #[derive(Default)]
 pub(super) struct ProxyState {
-    /// Who leads, as consumers know.
+    /// The leader that the consumers were last attached to.
     pub(super) leader: Option<Leads>,
-    /// Who leads in which epoch, as was last acted on.
+    /// The leader and epoch that the proxy last synchronized with.
     pub(super) followed: Option<(Leads, Epoch)>,
-    /// Whether the queue here has not taken in what it was handed, since it did not lead yet.
+    /// Whether the local queue turned down publishes or settlements because it was not the leader
+    /// yet.
     pub(super) awaits_leader: bool,
     pub(super) producers: IdMap<ConnectionId, Producer>,
-    /// Those with something that the leader has not been sent.
+    /// The connections with unsent publishes, in sending order.
     pub(super) waiting: VecDeque<ConnectionId>,
-    /// Whether somebody is handing it over.
+    /// Whether a thread is passing publishes to the local queue.
     pub(super) sending: bool,
-    /// Since when nobody takes it.
+    /// When work began to wait for an unreachable leader.
     stuck_since: Option<Timestamp>,
     pub(super) consumers: IdMap<ConsumerId, Arc<ProxyConsumer>>,
-    /// What clients of this node have from earlier leaders, or from this node when it led before, and have not settled;
-    /// but for what is with `consumers`.
+    /// Unacked messages that local clients hold and no entry of `consumers` tracks: from
+    /// `basic.get`, dropped consumers and earlier leaders, including this node.
     pub(super) earlier: RangeSet,
-    /// What clients have acknowledged last: a leader that dies may not have heard of it.
+    /// The most recent acks, which a failing leader may not have received.
     acked: RangeSet,
-    /// What clients have settled while nobody could be told.
+    /// Settlements buffered while no leader was reachable.
     pub(super) late: Vec<SettledRange>,
-    /// Sessions that have ended while nobody could be told.
+    /// Producers that ended while no leader was reachable.
     pub(super) ended: Vec<ProducerId>,
-    /// Whether a client cancelled a consumer while no leader could be told.
+    /// Whether a client cancelled a consumer while no leader was reachable.
     pub(super) consumer_left: bool,
 }
 
 impl ProxyState {
-    /// A client has got a message of the queue's leader.
+    /// Records an unacked message that a client fetched with `basic.get`.
     pub(super) fn note_got(&mut self, position: Seq) {
         self.earlier.insert(position.0..position.0 + 1);
     }
 
-    /// Forgets a consumer. What its client has of it stays with its channel.
+    /// Removes a consumer. Its unacked messages stay with its channel.
     pub(super) fn drop_consumer(&mut self, id: ConsumerId) {
         if let Some(consumer) = self.consumers.remove(&id) {
-            let has = consumer.release_unacked();
-            has.into_iter().for_each(|range| self.earlier.insert(row(range)));
+            let unacked = consumer.release_unacked();
+            unacked.into_iter().for_each(|range| self.earlier.insert(row(range)));
         }
     }
 
@@ -115,20 +120,20 @@ impl ProxyState {
     pub(super) fn still_held(&self, ranges: &[SeqRange]) -> Vec<SeqRange> {
         let mut held = RangeSet::new();
         ranges.iter().for_each(|range| held.insert(row(*range)));
-        let mut confirm = held.clone();
-        self.earlier.iter().for_each(|range| _ = confirm.remove(range));
-        confirm.iter().for_each(|range| _ = held.remove(range));
+        let mut settled = held.clone();
+        self.earlier.iter().for_each(|range| _ = settled.remove(range));
+        settled.iter().for_each(|range| _ = held.remove(range));
         ranges_of(&held)
     }
 
-    /// A session has ended, and the leader cannot be told now.
+    /// Buffers the end of a producer until a leader is reachable.
     pub(super) fn note_ended(&mut self, producer: ProducerId) {
         if self.ended.len() < ENDED_MAX {
             self.ended.push(producer);
         }
     }
 
-    /// Notes that a client has settled a range.
+    /// Records a settlement, and removes a cancelled consumer that has no unacked messages left.
     pub(super) fn note_settled(&mut self, settle: &Settle) {
         let Some(id) = settle.consumer else { return };
         if self.consumers.get(&id).is_some_and(|consumer| consumer.settled(settle.range)) {
@@ -136,7 +141,7 @@ impl ProxyState {
         }
     }
 
-    /// Notes what the leader is told to be acknowledged.
+    /// Records acks that were sent to the leader, keeping the newest [`ACKED_MAX`].
     pub(super) fn note_acked(&mut self, acked: impl IntoIterator<Item = SeqRange>) {
         acked.into_iter().for_each(|range| self.acked.insert(row(range)));
         while self.acked.len() > ACKED_MAX
@@ -147,23 +152,24 @@ impl ProxyState {
         }
     }
 
-    /// Keeps what clients have settled until somebody can be told.
+    /// Buffers settlements until a leader is reachable, up to [`LATE_MAX`].
     pub(super) fn buffer_settles(&mut self, settles: impl IntoIterator<Item = SettledRange>) {
         let room = LATE_MAX.saturating_sub(self.late.len());
         self.late.extend(settles.into_iter().take(room));
     }
 
-    /// What the next leader is to hear first.
+    /// Takes the buffered settlements and the recent acks, which a resync sends first.
     pub(super) fn take_late(&mut self) -> Vec<SettledRange> {
         let (mut late, acked) = (std::mem::take(&mut self.late), std::mem::take(&mut self.acked));
-        // No consumer that it knows: it may have delivered them again.
+        // Name no real consumer, because the leader may have redelivered these messages.
         let consumer = Some(ConsumerId::GET);
-        let done = |row| SettledRange { consumer, range: range_of(&row), how: SettleAction::Ack };
-        late.extend(acked.iter().map(done));
+        let to_ack = |row| SettledRange { consumer, range: range_of(&row), how: SettleAction::Ack };
+        late.extend(acked.iter().map(to_ack));
         late
     }
 
-    /// Takes out of some settlements what was delivered by another leader than this node.
+    /// Splits settlements into those for the local leader's deliveries and those for an earlier
+    /// leader's, and forgets the latter messages.
     pub(super) fn split_earlier(&mut self, settles: &[Settle]) -> (Vec<Settle>, Vec<Settle>) {
         let (mut present, mut earlier) = (Vec::new(), Vec::new());
         for settle in settles {
@@ -184,10 +190,16 @@ impl ProxyState {
         (present, earlier)
     }
 
-    /// Whether something has waited for too long.
-    pub(super) fn is_stuck(&mut self, is_reached: bool, is_asked: bool, now: Timestamp) -> bool {
+    /// Returns whether work has waited [`WAIT_MS`] for a reachable leader. Starts or resets that
+    /// timer.
+    pub(super) fn is_stuck(
+        &mut self,
+        is_reachable: bool,
+        has_requests: bool,
+        now: Timestamp,
+    ) -> bool {
         let consumes = || self.consumers.values().any(|consumer| !consumer.is_cancelled());
-        if is_reached || self.waiting.is_empty() && !is_asked && !consumes() {
+        if is_reachable || self.waiting.is_empty() && !has_requests && !consumes() {
             self.stuck_since = None;
             return false;
         }
@@ -205,7 +217,8 @@ impl ProxyState {
         running
     }
 
-    /// Returns the nacks, and the number of messages that have no confirm to carry one.
+    /// Nacks the publishes of all clients. Returns the nacks, and the number of dropped messages
+    /// that requested no confirm.
     pub(super) fn refuse_publishes(&mut self) -> (Vec<Confirm>, u64) {
         let mut confirms = Vec::new();
         self.producers.values_mut().for_each(|publisher| publisher.nack_all(&mut confirms));
@@ -222,7 +235,7 @@ impl ProxyTable {
         Arc::new(Self {
             peers: Arc::clone(state.peers()),
             by_queue: RwLock::default(),
-            moving: ReentrantMutex::default(),
+            consumer_lock: ReentrantMutex::default(),
             numbers: PublishNumbers::default(),
         })
     }
@@ -254,26 +267,28 @@ impl ProxyTable {
         &self.numbers
     }
 
-    /// A queue for somebody who is about to ask its leader: when another one leads, he begins again.
+    /// Returns the proxy for a new publish or request. Records the current leader if none is
+    /// recorded, so that a later change triggers a resync.
     pub(super) fn get_for_request(&self, queue: QueueId) -> Arc<QueueProxy> {
         let proxy = self.get_or_create(queue);
         proxy.state.lock().followed.get_or_insert_with(|| self.peers.leader_and_epoch(queue));
         proxy
     }
 
-    /// Keeps consumers where they are, with their queue here or on the way to its leader. Whoever moves them holds this, and so
-    /// does whoever begins or ends one: between the two places it would be missed.
+    /// Takes the consumer lock, which stops consumers from moving between a local queue and its
+    /// proxy. Hold it to move, start or cancel a consumer; otherwise a moving consumer is found in
+    /// neither place. A standalone node needs no lock.
     pub(crate) fn lock_consumers(&self) -> Option<impl Sized + '_> {
-        self.peers.membership().map(|_| self.moving.lock())
+        self.peers.membership().map(|_| self.consumer_lock.lock())
     }
 
-    /// The consumer of a client of this node, if its queue is led elsewhere.
+    /// Returns a local client's proxied consumer.
     pub(crate) fn consumer(&self, queue: QueueId, id: ConsumerId) -> Option<Arc<ProxyConsumer>> {
         self.peers.membership()?;
         self.get(queue)?.state.lock().consumers.get(&id).cloned()
     }
 
-    /// A node has settled messages with this one, which does not lead their queue any more, or not yet.
+    /// Forwards or buffers another node's settlements for a queue that this node does not lead.
     pub(super) fn settle_elsewhere(
         &self,
         from: NodeId,
@@ -281,7 +296,7 @@ impl ProxyTable {
         settles: Vec<SettledRange>,
     ) {
         match self.peers.leader_of(queue) {
-            // Not back to where it may have come from.
+            // Never send them back to their sender, which could loop.
             Leads::There(leader) if leader != from && self.peers.is_linked(leader) => {
                 self.peers.send_request(leader, ProxyRequest::Settle { queue, settles });
             }
@@ -289,8 +304,8 @@ impl ProxyTable {
         }
     }
 
-    /// The queue here is about to lead: it hears of this when it does. Under the queue's lock, so that it cannot begin before
-    /// this is noted.
+    /// Buffers settlements until the local replica becomes the leader. The caller holds the queue's
+    /// lock, so that cannot happen first.
     pub(super) fn settle_when_led(&self, queue: QueueId, settles: Vec<SettledRange>) {
         let proxy = self.get_or_create(queue);
         let mut state = proxy.state.lock();

@@ -1,4 +1,4 @@
-//! Clients on one node that work with queues of another.
+//! Tests clients that use queues led by another node.
 
 mod backpressure;
 mod credit;
@@ -27,7 +27,7 @@ fn counts(client: &mut Client, cluster: &Cluster, queue: leveret_engine::QueueId
 }
 
 #[test]
-fn what_is_published_on_one_node_is_confirmed_and_consumed_on_others() {
+fn publish_and_consume_work_through_other_nodes() {
     let cluster = Cluster::new(3);
     let queue = cluster.declare(1, "q");
     let (mut publisher, mut consumer) = (cluster.client(2), cluster.client(3));
@@ -55,7 +55,7 @@ fn what_is_published_on_one_node_is_confirmed_and_consumed_on_others() {
 }
 
 #[test]
-fn a_prefetch_limit_holds_on_another_node_and_what_is_not_acked_goes_back() {
+fn remote_consumer_respects_prefetch_and_requeues() {
     let cluster = Cluster::new(2);
     let queue = cluster.declare(1, "q");
     let mut client = cluster.client(2);
@@ -77,7 +77,7 @@ fn a_prefetch_limit_holds_on_another_node_and_what_is_not_acked_goes_back() {
 }
 
 #[test]
-fn consumers_on_one_channel_are_handed_in_order_what_another_node_has_for_them() {
+fn remote_consumers_on_one_channel_receive_in_queue_order() {
     let cluster = Cluster::new(2);
     let queue = cluster.declare(1, "q");
     let (mut client, mut publisher) = (cluster.client(2), cluster.client(1));
@@ -96,7 +96,7 @@ fn consumers_on_one_channel_are_handed_in_order_what_another_node_has_for_them()
 }
 
 #[test]
-fn what_comes_before_a_consumer_on_another_node_is_cancelled_is_for_that_one() {
+fn remote_consumer_receives_assigned_messages_before_cancel_ok() {
     let cluster = Cluster::new(2);
     let queue = cluster.declare(1, "q");
     let (mut client, mut publisher) = (cluster.client(2), cluster.client(1));
@@ -116,7 +116,7 @@ fn what_comes_before_a_consumer_on_another_node_is_cancelled_is_for_that_one() {
 }
 
 #[test]
-fn the_next_single_active_consumer_does_not_wait_for_what_one_that_cancels_on_another_node_has() {
+fn next_single_active_consumer_does_not_wait_for_remote_acks() {
     let cluster = Cluster::new(2);
     let mut declare = durable("q");
     declare.arguments.insert("x-single-active-consumer", true);
@@ -145,12 +145,16 @@ fn get_purge_and_delete_reach_the_leader() {
     client.publish(queue, &["a", "b", "c"]);
     client.call(Call::Get { queue, no_ack: false });
     cluster.flow();
-    let Answer::Got(Ok(Some((delivery, 2)))) = client.answer() else { panic!("nothing was got") };
+    let Answer::Got(Ok(Some((delivery, 2)))) = client.answer() else {
+        panic!("expected a message")
+    };
     assert_eq!(bodies(std::slice::from_ref(&delivery)), ["a"]);
     client.settle(queue, &delivery, Settlement::Requeue);
     client.call(Call::Get { queue, no_ack: true });
     cluster.flow();
-    let Answer::Got(Ok(Some((delivery, 2)))) = client.answer() else { panic!("nothing was got") };
+    let Answer::Got(Ok(Some((delivery, 2)))) = client.answer() else {
+        panic!("expected a message")
+    };
     assert!(delivery.redelivered);
     client.call(Call::Purge { queue });
     cluster.flow();
@@ -169,7 +173,7 @@ fn get_purge_and_delete_reach_the_leader() {
 }
 
 #[test]
-fn declaring_a_queue_of_another_node_again_tells_what_is_in_it() {
+fn redeclare_of_remote_queue_returns_its_counts() {
     let cluster = Cluster::new(2);
     let queue = cluster.declare(1, "q");
     let mut client = cluster.client(2);
@@ -181,11 +185,11 @@ fn declaring_a_queue_of_another_node_again_tells_what_is_in_it() {
 }
 
 #[test]
-fn a_leader_that_does_not_know_its_queue_yet_is_asked_again_when_it_does() {
+fn requests_are_resent_once_the_leader_applies_the_declare() {
     let cluster = Cluster::new(2);
     let declare = MetadataEntry::Topology(Command::DeclareQueue(durable("q")));
     let applies = |n| cluster.node(n).apply(&declare, NodeId(1), support::NOW);
-    let Applied::Topology(settled) = applies(2) else { panic!("something else was applied") };
+    let Applied::Topology(settled) = applies(2) else { panic!("expected a topology result") };
     let Ok(Outcome::QueueDeclared { queue, .. }) = settled.outcome else { panic!("not declared") };
     let mut client = cluster.client(2);
     let spec = client.spec(0);
@@ -202,7 +206,7 @@ fn a_leader_that_does_not_know_its_queue_yet_is_asked_again_when_it_does() {
 }
 
 #[test]
-fn publishes_that_were_lost_with_a_connection_are_sent_again_and_come_once() {
+fn publishes_lost_with_a_link_are_resent_and_enqueued_once() {
     let cluster = Cluster::new(2);
     let queue = cluster.declare(1, "q");
     let mut client = cluster.client(2);
@@ -214,7 +218,7 @@ fn publishes_that_were_lost_with_a_connection_are_sent_again_and_come_once() {
     cluster.mend(1, 2);
     client.publish(queue, &["d"]);
     cluster.flow();
-    // The answer is lost.
+    // The confirm is lost.
     client.publish(queue, &["e"]);
     for (to, frame) in cluster.node(2).take_frames(std::task::Waker::noop()) {
         cluster.node(to.0).receive_frame(NodeId(2), frame, support::NOW);
@@ -231,7 +235,7 @@ fn publishes_that_were_lost_with_a_connection_are_sent_again_and_come_once() {
 }
 
 #[test]
-fn what_a_lost_node_had_comes_again_and_a_connection_that_comes_back_consumes_on() {
+fn consumer_resumes_after_link_reset_with_buffered_ack() {
     let cluster = Cluster::new(2);
     let queue = cluster.declare(1, "q");
     let mut client = cluster.client(2);
@@ -245,14 +249,14 @@ fn what_a_lost_node_had_comes_again_and_a_connection_that_comes_back_consumes_on
     client.settle(queue, &first[0], Settlement::Ack);
     cluster.mend(1, 2);
     cluster.flow();
-    // The ack came in time; what follows is a first delivery.
+    // The ack arrived before the requeue timeout, so the next message is a first delivery.
     let taken = client.take();
     assert_eq!(bodies(&taken), ["b"]);
     assert!(!taken[0].redelivered && client.cancelled.is_empty());
 }
 
 #[test]
-fn a_client_that_goes_leaves_nothing_behind() {
+fn disconnect_leaves_the_proxy_idle() {
     let cluster = Cluster::new(2);
     let queue = cluster.declare(1, "q");
     let (mut one, mut other) = (cluster.client(2), cluster.client(2));
@@ -262,12 +266,12 @@ fn a_client_that_goes_leaves_nothing_behind() {
     one.leave();
     cluster.flow();
     assert_eq!(counts(&mut other, &cluster, queue), Counts { ready: 1, consumers: 0 });
-    let far = cluster.node(2).proxies().get(queue).unwrap();
-    assert!(far.state.lock().is_idle());
+    let proxy = cluster.node(2).proxies().get(queue).unwrap();
+    assert!(proxy.state.lock().is_idle());
 }
 
 #[test]
-fn a_queue_that_nobody_leads_is_said_to_be_down_and_keeps_publishes() {
+fn leaderless_queue_fails_requests_and_retains_publishes() {
     let cluster = Cluster::new(3);
     let queue = cluster.declare(1, "q");
     let mut client = cluster.client(2);
@@ -277,7 +281,7 @@ fn a_queue_that_nobody_leads_is_said_to_be_down_and_keeps_publishes() {
     cluster.lose(1);
     assert_eq!(cluster.node(2).leader_of(queue), Leads::Nobody);
     client.publish(queue, &["a"]);
-    let Answer::Got(Err(error)) = client.answer() else { panic!("something was got") };
+    let Answer::Got(Err(error)) = client.answer() else { panic!("expected an error") };
     assert_eq!(
         error.explain(),
         "home node 'rabbit@1' of durable queue 'q' in vhost '/' is down or inaccessible"
@@ -289,7 +293,7 @@ fn a_queue_that_nobody_leads_is_said_to_be_down_and_keeps_publishes() {
 }
 
 #[test]
-fn a_question_to_a_leader_that_is_not_reached_is_refused_after_a_minute() {
+fn request_to_unreachable_leader_fails_after_a_minute() {
     let cluster = Cluster::new(2);
     let queue = cluster.declare(1, "q");
     let (mut client, node) = (cluster.client(2), cluster.node(2));
@@ -304,7 +308,7 @@ fn a_question_to_a_leader_that_is_not_reached_is_refused_after_a_minute() {
 }
 
 #[test]
-fn a_node_that_is_low_on_something_holds_publishers_of_all_nodes_back() {
+fn resource_alarm_propagates_to_connected_nodes() {
     let cluster = Cluster::new(2);
     let reason = |n| cluster.node(n).alarms().reason();
     cluster.node(1).set_alarm(Some("low on disk".into()));
@@ -321,7 +325,7 @@ fn a_node_that_is_low_on_something_holds_publishers_of_all_nodes_back() {
 }
 
 #[test]
-fn another_leader_gets_what_was_not_settled_and_the_consumers() {
+fn failover_moves_unconfirmed_publishes_and_consumers() {
     let cluster = Cluster::new(3);
     cluster.mirror_all();
     let queue = cluster.declare(1, "q");
@@ -332,12 +336,12 @@ fn another_leader_gets_what_was_not_settled_and_the_consumers() {
     assert!(client.has_answer());
     client.answer();
     client.publish(queue, &["a", "b"]);
-    // Lost with the leader.
+    // The publishes are lost with the leader.
     cluster.lose(1);
     let leader = match cluster.node(2).leader_of(queue) {
         Leads::Here => 2,
         Leads::There(node) => node.0,
-        Leads::Nobody => panic!("nobody leads"),
+        Leads::Nobody => panic!("queue has no leader"),
     };
     client.publish(queue, &["c"]);
     cluster.flow();
@@ -349,8 +353,9 @@ fn another_leader_gets_what_was_not_settled_and_the_consumers() {
     assert_eq!(counts(&mut other, &cluster, queue), Counts { ready: 0, consumers: 1 });
 }
 
-/// A client of node 2 whose `basic.get` waits: that node leads the queue `q` from now on, and the one before may still deliver.
-fn client_that_waits(cluster: &Cluster) -> Client {
+/// Returns a client of node 2 with a blocked `basic.get`: that node is the new leader of `q`, and
+/// the old leader's lease has not expired.
+fn client_with_blocked_get(cluster: &Cluster) -> Client {
     cluster.mirror_all();
     let queue = cluster.declare(1, "q");
     let mut client = cluster.client(2);
@@ -373,9 +378,9 @@ fn client_that_waits(cluster: &Cluster) -> Client {
 }
 
 #[test]
-fn a_get_waits_until_the_next_leader_may_hand_something_out() {
+fn get_waits_until_the_new_leader_may_deliver() {
     let cluster = Cluster::new(3);
-    let mut client = client_that_waits(&cluster);
+    let mut client = client_with_blocked_get(&cluster);
     for node in [2, 3] {
         cluster.node(node).tick(support::NOW.plus(2 * LEASE_MS));
     }
@@ -384,15 +389,15 @@ fn a_get_waits_until_the_next_leader_may_hand_something_out() {
 }
 
 #[test]
-fn a_get_that_waits_is_answered_when_its_queue_is_deleted() {
+fn blocked_get_completes_when_its_queue_is_deleted() {
     let cluster = Cluster::new(3);
-    let mut client = client_that_waits(&cluster);
+    let mut client = client_with_blocked_get(&cluster);
     cluster.propose(2, Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None });
     assert!(matches!(client.answer(), Answer::Got(Ok(None))));
 }
 
 #[test]
-fn nobody_waits_for_a_queue_that_was_deleted_after_it_was_looked_up() {
+fn requests_complete_for_a_queue_deleted_after_lookup() {
     let cluster = Cluster::new(2);
     let queue = cluster.declare(1, "q");
     let mut client = cluster.client(2);
@@ -407,7 +412,7 @@ fn nobody_waits_for_a_queue_that_was_deleted_after_it_was_looked_up() {
 }
 
 #[test]
-fn a_consumer_that_asked_for_it_is_cancelled_when_the_leader_changes() {
+fn cancel_on_ha_failover_cancels_the_consumer() {
     let cluster = Cluster::new(3);
     cluster.mirror_all();
     let queue = cluster.declare(1, "q");

@@ -32,13 +32,13 @@ struct Subscription {
     cell: Arc<QueueCell>,
     /// The queue's epoch as the consumer's node knew it when it subscribed.
     epoch: Epoch,
-    /// How many more bytes may be on their way.
+    /// The flow control window: how many more bytes may be sent.
     room: u64,
     /// Messages that were sent and are not settled.
     unacked: RangeSet,
     /// Whether messages wait for `room`.
     waiting: bool,
-    /// Cancelled, and kept until `out` is settled.
+    /// Whether it is cancelled. The entry stays until `unacked` is empty.
     cancelled: bool,
     /// Frames to or from its node may have been lost since it subscribed.
     suspended: bool,
@@ -77,17 +77,17 @@ fn claim(
     rest: &mut Vec<SettledRange>,
     present: &mut Vec<SettledRange>,
 ) {
-    for done in std::mem::take(rest) {
-        let all = row(done.range);
+    for settled in std::mem::take(rest) {
+        let all = row(settled.range);
         let mut at = all.start;
         while at < all.end {
             let (end, is_out) = out.leading_run(at..all.end);
             let range = range_of(&(at..end));
             if is_out {
                 out.remove(at..end);
-                present.push(SettledRange { consumer: owner, range, ..done });
+                present.push(SettledRange { consumer: owner, range, ..settled });
             } else {
-                rest.push(SettledRange { range, ..done });
+                rest.push(SettledRange { range, ..settled });
             }
             at = end;
         }
@@ -176,7 +176,7 @@ impl RemoteConsumers {
         self.inner.lock().remove(id).is_some()
     }
 
-    /// Forgets everything of a queue, and returns the nodes that had consumers.
+    /// Forgets a queue's consumers and gets, and returns the nodes that had consumers.
     pub(crate) fn forget_queue(&self, queue: QueueId) -> BTreeSet<NodeId> {
         let mut inner = self.inner.lock();
         inner.gets.extract_if(gets_of(queue), |_, _| true).for_each(drop);
@@ -217,7 +217,8 @@ impl RemoteConsumers {
         own
     }
 
-    /// How many more bytes may be sent to a consumer. With `None` it is served when that changes.
+    /// Returns how many more bytes may be sent to a consumer, or `None` if it cannot be served. A
+    /// consumer with an empty window is marked as waiting.
     pub(crate) fn room(&self, id: ConsumerId) -> Option<u64> {
         let mut inner = self.inner.lock();
         let it = inner.by_id.get_mut(&id).filter(|it| !it.cancelled && !it.suspended)?;
@@ -237,7 +238,7 @@ impl RemoteConsumers {
         Some(range.n.saturating_sub(new as u32))
     }
 
-    /// Returns credit to a consumer; says whether messages wait for it.
+    /// Adds to a consumer's flow control window. Returns whether deliveries were waiting for that.
     pub(crate) fn add_room(&self, node: NodeId, id: ConsumerId, bytes: u64) -> bool {
         let mut inner = self.inner.lock();
         let Some(it) = inner.get_mut(node, id) else { return false };
@@ -260,13 +261,13 @@ impl RemoteConsumers {
         let mut split = SplitSettles::default();
         let mut inner = self.inner.lock();
         let (mut rest, mut suspended) = (Vec::new(), None);
-        for done in settles {
-            rest.push(*done);
+        for settled in settles {
+            rest.push(*settled);
             // After a reconnect a node repeats its last acks without naming their consumers.
-            let is_repeated = done.consumer == Some(ConsumerId::GET);
+            let is_repeated = settled.consumer == Some(ConsumerId::GET);
             let owners = match is_repeated {
                 true => suspended.get_or_insert_with(|| inner.suspended(queue, node)).as_slice(),
-                false => done.consumer.as_slice(),
+                false => settled.consumer.as_slice(),
             };
             for &id in owners {
                 if let Some(it) = inner.get_mut(node, id) {
@@ -274,7 +275,7 @@ impl RemoteConsumers {
                     inner.forget_if_done(id);
                 }
             }
-            if (is_repeated || done.consumer.is_none())
+            if (is_repeated || settled.consumer.is_none())
                 && let Some(gets) = inner.gets.get_mut(&(queue, node))
             {
                 claim(&mut gets.suspended, None, &mut rest, &mut split.present);
@@ -362,24 +363,24 @@ mod tests {
     }
 
     #[test]
-    fn messages_delivered_by_another_leader_are_told_apart() {
-        let subscribers = RemoteConsumers::default();
-        subscribers.note_get(NODE, QUEUE, range(3, 2));
-        let done = SettledRange { consumer: None, range: range(2, 3), how: SettleAction::Ack };
-        let split = subscribers.split_settles(NODE, QUEUE, &[done]);
-        assert_eq!(split.present, [SettledRange { range: range(3, 2), ..done }]);
-        assert_eq!(split.earlier, [SettledRange { range: range(2, 1), ..done }]);
-        let again = subscribers.split_settles(NODE, QUEUE, &[done]);
-        assert_eq!(again.earlier, [done]);
+    fn settlements_for_an_earlier_leader_are_split_off() {
+        let consumers = RemoteConsumers::default();
+        consumers.note_get(NODE, QUEUE, range(3, 2));
+        let settled = SettledRange { consumer: None, range: range(2, 3), how: SettleAction::Ack };
+        let split = consumers.split_settles(NODE, QUEUE, &[settled]);
+        assert_eq!(split.present, [SettledRange { range: range(3, 2), ..settled }]);
+        assert_eq!(split.earlier, [SettledRange { range: range(2, 1), ..settled }]);
+        let again = consumers.split_settles(NODE, QUEUE, &[settled]);
+        assert_eq!(again.earlier, [settled]);
     }
 
     #[test]
     fn only_gets_from_before_the_link_was_lost_are_released() {
-        let subscribers = RemoteConsumers::default();
-        subscribers.note_get(NODE, QUEUE, range(0, 3));
-        subscribers.suspend(QUEUE, NODE, Epoch(1));
-        subscribers.note_get(NODE, QUEUE, range(3, 1));
-        let released = subscribers.release((QUEUE, NODE), &[range(0, 1)], |_| false);
+        let consumers = RemoteConsumers::default();
+        consumers.note_get(NODE, QUEUE, range(0, 3));
+        consumers.suspend(QUEUE, NODE, Epoch(1));
+        consumers.note_get(NODE, QUEUE, range(3, 1));
+        let released = consumers.release((QUEUE, NODE), &[range(0, 1)], |_| false);
         assert_eq!(released, [(None, vec![range(1, 2)])]);
     }
 }

@@ -1,5 +1,8 @@
-//! What this node, as the leader of a queue, knows of publishers of other nodes, and of its own publishers
-//! to queues with several copies.
+//! Deduplicates resent publishes on a queue's leader.
+//!
+//! The table tracks each producer's publish numbers, for remote producers and for local ones of
+//! replicated queues. A new leader rebuilds it from the replication log, and [`positions`] persists
+//! it for unreplicated queues.
 
 mod positions;
 
@@ -17,74 +20,77 @@ use crate::state::node_of_id;
 
 pub(crate) use self::positions::ProducerPositions;
 
-/// What this node does for others.
+/// The deduplication state of all producers of the queues led here.
 #[derive(Default)]
 pub(crate) struct ProducerTable {
     progress: Mutex<BTreeMap<(QueueId, ProducerId), ProducerProgress>>,
 }
 
-/// The publishes of a session to one queue, since this node leads it.
+/// The leader's state for one producer and queue.
 #[derive(Default)]
 struct ProducerProgress {
-    /// The reign in which this was noted.
+    /// The epoch in which this state was loaded from the log; the default if the queue has no log.
     epoch: Epoch,
-    /// The last one that was taken in.
+    /// The highest publish number admitted.
     last: u64,
-    /// Those before it that are not here: an earlier leader refused them, or they were settled long ago.
+    /// Numbers below `last` that the queue lacks: an earlier leader rejected them, or they were
+    /// settled long ago.
     missing: RangeSet,
-    /// Those that the queue has not answered.
+    /// Numbers that the queue has not confirmed or rejected yet.
     open: RangeSet,
-    /// Those that it has refused and that the publisher may not know of.
+    /// Rejected numbers whose nack the origin may not have received.
     refused: RangeSet,
-    /// Whether the journal has its position.
+    /// Whether the journal has stored this producer's position.
     is_stored: bool,
 }
 
-/// What to do with publishes that may have come before.
+/// The classification of a range of publishes that may contain resends.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Admitted {
-    /// Those that are new.
+    /// The numbers to enqueue.
     pub(crate) fresh: SmallVec<[Range<u64>; 1]>,
-    /// What became of the others: the first, how many, and what. Those that the queue has not answered yet are not
-    /// among them.
+    /// The outcomes of resent publishes, as (first number, count, outcome). Pending ones are
+    /// omitted.
     pub(crate) answers: Vec<(u64, u32, ConfirmOutcome)>,
 }
 
-/// What is known of a publish.
+/// The leader's state for one publish number.
 enum PublishState {
-    /// It is new.
+    /// Not in the queue.
     Fresh,
-    /// The queue has it and has not answered.
+    /// Enqueued, and not confirmed yet.
     Open,
-    /// The queue has it for good.
-    Taken,
-    /// The queue has refused it.
+    /// Enqueued and confirmed.
+    Accepted,
+    /// Rejected by the queue.
     Refused,
 }
 
 impl ProducerProgress {
-    /// This node has begun to lead once more, or leads a queue with several copies from now on: what the log has counts.
-    fn follow(&mut self, log: Option<(Epoch, ProducerState)>) {
-        let Some((reign, ProducerState { logged, committed })) = log else { return };
-        let before = std::mem::replace(&mut self.epoch, reign);
-        if before == reign || (before == Epoch::default() && self.last > 0) {
+    /// Reloads the state from the replication log when a new epoch begins. If the queue has only
+    /// just become replicated, the existing state is kept.
+    fn load_from_log(&mut self, log: Option<(Epoch, ProducerState)>) {
+        let Some((epoch, ProducerState { logged, committed })) = log else { return };
+        let before = std::mem::replace(&mut self.epoch, epoch);
+        if before == epoch || (before == Epoch::default() && self.last > 0) {
             return;
         }
         let mut open = RangeSet::new();
         let mut at = 1;
         while at <= logged.last() {
-            let (end, here) = logged.leading_run(at..logged.last() + 1);
-            let (final_until, is_final) = committed.leading_run(at..end);
-            if here && !is_final {
-                open.insert(at..final_until);
+            let (end, is_logged) = logged.leading_run(at..logged.last() + 1);
+            let (committed_until, is_committed) = committed.leading_run(at..end);
+            if is_logged && !is_committed {
+                open.insert(at..committed_until);
             }
-            at = final_until;
+            at = committed_until;
         }
         let (last, missing) = (logged.last(), logged.missing().clone());
-        *self = Self { epoch: reign, last, missing, open, ..Self::default() };
+        *self = Self { epoch, last, missing, open, ..Self::default() };
     }
 
-    /// The longest stretch from the start of a range of which the same is known.
+    /// Returns the end and the state of the longest prefix of `range` whose publishes share a
+    /// state.
     fn leading_run(&self, range: Range<u64>) -> (u64, PublishState) {
         if range.start > self.last {
             return (range.end, PublishState::Fresh);
@@ -97,20 +103,22 @@ impl ProducerProgress {
             (true, ..) => PublishState::Fresh,
             (_, true, _) => PublishState::Open,
             (.., true) => PublishState::Refused,
-            _ => PublishState::Taken,
+            _ => PublishState::Accepted,
         };
         (missing_until.min(open_until).min(refused_until), state)
     }
 }
 
-/// Publishes before these were lost on the way.
+/// The error for publishes whose predecessors were lost in transit.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Gap;
 
 impl ProducerTable {
-    /// Takes in `n` publishes from number `first` on; all behind `after` and before `first` are settled. `log` is in which
-    /// reign that is and what the log of the queue's copies has of the session; none while there is no other copy. The
-    /// caller holds the queue's lock.
+    /// Admits `n` publishes from number `first`. The origin has the outcomes of all numbers between
+    /// `after` and `first`.
+    ///
+    /// `log` is the current epoch and the producer's state in the replication log, or `None` for an
+    /// unreplicated queue. The caller holds the queue's lock.
     pub(crate) fn admit(
         &self,
         (queue, producer): (QueueId, ProducerId),
@@ -119,7 +127,7 @@ impl ProducerTable {
     ) -> Result<Admitted, Gap> {
         let mut table = self.progress.lock();
         let progress = table.entry((queue, producer)).or_default();
-        progress.follow(log);
+        progress.load_from_log(log);
         if after > progress.last {
             return Err(Gap);
         }
@@ -133,7 +141,7 @@ impl ProducerTable {
             match state {
                 PublishState::Fresh => admitted.fresh.push(at..until),
                 PublishState::Open => {}
-                PublishState::Taken => {
+                PublishState::Accepted => {
                     admitted.answers.push((at, (until - at) as u32, ConfirmOutcome::Accepted));
                 }
                 PublishState::Refused => {
@@ -150,7 +158,8 @@ impl ProducerTable {
         Ok(admitted)
     }
 
-    /// What is known of the publishes to a queue, as a log that begins has to know it.
+    /// Returns the state of a queue's producers in the flat form that a new replication log starts
+    /// with.
     pub(crate) fn written_producers(&self, queue: QueueId) -> Vec<(ProducerId, u64)> {
         let table = self.progress.lock();
         let mut all: Vec<_> = table.iter().filter(|((of, _), _)| *of == queue).collect();
@@ -163,7 +172,7 @@ impl ProducerTable {
         written.collect()
     }
 
-    /// A queue has no other copies any more, and so no log: what that has of publishes is known here from now on.
+    /// Takes over the producer state from the log of a queue that is no longer replicated.
     pub(crate) fn take_log_over(
         &self,
         queue: QueueId,
@@ -172,13 +181,14 @@ impl ProducerTable {
     ) {
         let mut table = self.progress.lock();
         for (producer, progress) in log {
-            table.entry((queue, producer)).or_default().follow(Some((epoch, progress)));
+            table.entry((queue, producer)).or_default().load_from_log(Some((epoch, progress)));
         }
         let of_queue = table.iter_mut().filter(|((of, _), _)| *of == queue);
         of_queue.for_each(|(_, progress)| progress.epoch = Epoch::default());
     }
 
-    /// The queue has answered. Gives back what it had not answered before: the first of each run, and how many.
+    /// Records the queue's outcome for `n` publishes. Returns the runs that were still pending, as
+    /// (first number, count).
     pub(crate) fn confirm(
         &self,
         key: (QueueId, ProducerId),
@@ -203,12 +213,13 @@ impl ProducerTable {
         fresh
     }
 
-    /// Another copy of a queue may lead: its log says what it knows of publishes.
+    /// Forgets the producers of a queue that is deleted or may be led by another replica, whose log
+    /// then has their state.
     pub(crate) fn forget_producers(&self, queue: QueueId) {
         self.progress.lock().retain(|(of, _), _| *of != queue);
     }
 
-    /// The sessions of a node's earlier starts will not publish any more.
+    /// Forgets the producers that `ended` selects, such as those of a node's earlier incarnations.
     pub(crate) fn end_producers(&self, ended: impl Fn(ProducerId) -> bool) {
         self.progress.lock().retain(|(_, producer), _| !ended(*producer));
     }
@@ -235,23 +246,23 @@ mod tests {
     }
 
     #[test]
-    fn publishes_that_come_again_are_known_and_told_what_became_of_them() {
-        let serving = ProducerTable::default();
-        let admit = |after, first, n| serving.admit(KEY, (after, first, n), None);
+    fn resent_publishes_get_their_original_outcome() {
+        let table = ProducerTable::default();
+        let admit = |after, first, n| table.admit(KEY, (after, first, n), None);
         assert_eq!(admit(0, 1, 5), Ok(fresh(1..6)));
-        let settled = |first, n, outcome| serving.confirm(KEY, (first, n), outcome).to_vec();
+        let settled = |first, n, outcome| table.confirm(KEY, (first, n), outcome).to_vec();
         assert_eq!(settled(1, 2, ConfirmOutcome::Accepted), [(1, 2)]);
         assert_eq!(settled(2, 2, ConfirmOutcome::Rejected), [(3, 1)]);
         let again = admit(0, 1, 6).unwrap();
         assert_eq!(again.fresh, fresh(6..7).fresh);
-        let (taken, refused) = (ConfirmOutcome::Accepted, ConfirmOutcome::Rejected);
-        assert_eq!(again.answers, [(1, 2, taken), (3, 1, refused)]);
+        let (accepted, rejected) = (ConfirmOutcome::Accepted, ConfirmOutcome::Rejected);
+        assert_eq!(again.answers, [(1, 2, accepted), (3, 1, rejected)]);
         assert_eq!(admit(7, 8, 1), Err(Gap));
-        assert_eq!(admit(4, 9, 1), Ok(fresh(9..10)), "5 to 8 are settled");
+        assert_eq!(admit(4, 9, 1), Ok(fresh(9..10)), "the origin has the outcomes of 5 to 8");
         assert_eq!(admit(9, 10, 1), Ok(fresh(10..11)));
     }
 
-    /// The publishes of a log: all up to the last but those that are missing.
+    /// Returns the set of all numbers up to `last`, except `missing`.
     fn numbers(last: u64, missing: Range<u64>) -> PublishSet {
         let mut set = RangeSet::new();
         set.insert(missing);
@@ -259,37 +270,37 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_begins_with_what_the_log_knows() {
-        let serving = ProducerTable::default();
-        let log = |reign| {
+    fn new_leader_loads_producer_state_from_log() {
+        let table = ProducerTable::default();
+        let log = |epoch| {
             Some((
-                Epoch(reign),
+                Epoch(epoch),
                 ProducerState { logged: numbers(6, 2..3), committed: numbers(4, 2..3) },
             ))
         };
-        let again = serving.admit(KEY, (0, 1, 8), log(1)).unwrap();
+        let again = table.admit(KEY, (0, 1, 8), log(1)).unwrap();
         assert_eq!(again.fresh.to_vec(), vec![2..3, 7..9]);
-        let taken = ConfirmOutcome::Accepted;
-        assert_eq!(again.answers, [(1, 1, taken), (3, 2, taken)]);
-        assert_eq!(serving.confirm(KEY, (5, 2), taken).to_vec(), [(5, 2)], "they were open");
-        // What was taken in and lost in the meantime is new.
-        let again = serving.admit(KEY, (0, 1, 8), log(2)).unwrap();
+        let accepted = ConfirmOutcome::Accepted;
+        assert_eq!(again.answers, [(1, 1, accepted), (3, 2, accepted)]);
+        assert_eq!(table.confirm(KEY, (5, 2), accepted).to_vec(), [(5, 2)], "5 and 6 were pending");
+        // In a new epoch, publishes that were admitted but are not in the log count as new.
+        let again = table.admit(KEY, (0, 1, 8), log(2)).unwrap();
         assert_eq!(again.fresh.to_vec(), vec![2..3, 7..9]);
     }
 
     #[test]
-    fn a_queue_that_gets_other_copies_knows_what_it_took_before() {
-        let serving = ProducerTable::default();
-        serving.admit(KEY, (0, 1, 3), None).unwrap();
-        serving.confirm(KEY, (2, 1), ConfirmOutcome::Rejected);
-        let session = KEY.1;
-        let written = serving.written_producers(KEY.0);
-        assert_eq!(written, [(session, 2), (session, 3), (session, 3)]);
+    fn producer_state_survives_adding_replicas() {
+        let table = ProducerTable::default();
+        table.admit(KEY, (0, 1, 3), None).unwrap();
+        table.confirm(KEY, (2, 1), ConfirmOutcome::Rejected);
+        let producer = KEY.1;
+        let written = table.written_producers(KEY.0);
+        assert_eq!(written, [(producer, 2), (producer, 3), (producer, 3)]);
         let log = Some((
             Epoch(1),
             ProducerState { logged: numbers(3, 2..3), committed: numbers(3, 2..3) },
         ));
-        let again = serving.admit(KEY, (0, 1, 4), log).unwrap();
+        let again = table.admit(KEY, (0, 1, 4), log).unwrap();
         assert_eq!(
             again,
             Admitted { fresh: fresh(4..5).fresh, answers: vec![(2, 1, ConfirmOutcome::Rejected)] }
@@ -297,18 +308,18 @@ mod tests {
     }
 
     #[test]
-    fn what_a_log_knew_is_known_when_it_ends_and_when_another_begins() {
-        let (serving, taken) = (ProducerTable::default(), ConfirmOutcome::Accepted);
+    fn producer_state_survives_ending_and_restarting_the_log() {
+        let (table, accepted) = (ProducerTable::default(), ConfirmOutcome::Accepted);
         let known = ProducerState { logged: numbers(3, 2..3), committed: numbers(3, 2..3) };
-        serving.take_log_over(KEY.0, Epoch(4), vec![(KEY.1, known)]);
-        let again = serving.admit(KEY, (0, 1, 4), None).unwrap();
+        table.take_log_over(KEY.0, Epoch(4), vec![(KEY.1, known)]);
+        let again = table.admit(KEY, (0, 1, 4), None).unwrap();
         assert_eq!(again.fresh.to_vec(), vec![2..3, 4..5]);
-        assert_eq!(again.answers, [(1, 1, taken), (3, 1, taken)]);
-        // What is not durable yet is not taken for that, whatever the next log began with.
+        assert_eq!(again.answers, [(1, 1, accepted), (3, 1, accepted)]);
+        // A pending publish stays unconfirmed, even if the new log starts with it as committed.
         let log = Some((
             Epoch(5),
             ProducerState { logged: numbers(4, 0..0), committed: numbers(4, 0..0) },
         ));
-        assert_eq!(serving.admit(KEY, (3, 4, 1), log), Ok(Admitted::default()));
+        assert_eq!(table.admit(KEY, (3, 4, 1), log), Ok(Admitted::default()));
     }
 }

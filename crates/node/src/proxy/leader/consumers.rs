@@ -65,12 +65,12 @@ impl ConsumerHandler {
                 self.proxies.settle_when_led(cell.id, settles);
                 return false;
             }
-            let sorted = self.remote.consumers().split_settles(from, cell.id, &settles);
-            let present: Vec<_> = sorted.present.iter().map(settle_of).collect();
+            let split = self.remote.consumers().split_settles(from, cell.id, &settles);
+            let present: Vec<_> = split.present.iter().map(settle_of).collect();
             if !present.is_empty() {
                 queue.settle(&present, now, fx);
             }
-            let earlier: Vec<_> = sorted.earlier.iter().map(settle_of).collect();
+            let earlier: Vec<_> = split.earlier.iter().map(settle_of).collect();
             settle_earlier(queue, &cell, &earlier, fx);
             !earlier.is_empty()
         });
@@ -87,8 +87,8 @@ impl ConsumerHandler {
         resumed: Option<Resumed<'_>>,
         turn: &mut Turn<'_>,
     ) {
-        let answer = |taken| {
-            let response = ProxyResponse::Consuming(taken);
+        let answer = |result| {
+            let response = ProxyResponse::Consuming(result);
             self.peers.send_event(from, ProxyEvent::Answer { request, queue, told: response });
         };
         let Some(cell) = self.state.queues().get(queue) else { return answer(Ok(None)) };
@@ -97,80 +97,84 @@ impl ConsumerHandler {
             Ok(None) => return answer(Ok(None)),
             Err(error) => return answer(Err(error)),
         };
-        let (id, now, subscribers) = (spec.id, turn.now, self.remote.consumers());
+        let (id, now, consumers) = (spec.id, turn.now, self.remote.consumers());
         // The frame may have overtaken the thread that applies the election.
         self.roll_call.call_roll_if_elected(queue, now);
         self.executor.with_queue(&cell, turn, |queue, fx| {
             if let Err(error) = cell.check_not_deleting(queue) {
                 return answer(Err(error));
             }
-            let is_new = resumed.is_none() && subscribers.queue_of(id).is_none();
+            let is_new = resumed.is_none() && consumers.queue_of(id).is_none();
             if is_new && self.roll_call.defers_consumers(cell.id) {
-                // Its node is called back when the existing consumers have resumed.
+                // The origin is notified once the existing consumers have resumed.
                 return self.waiting.add(cell.id, from);
             }
             let resumed = resumed.unwrap_or_default();
             let held = if queue.is_stream() { &[] } else { resumed.held };
-            let lost = subscribers.subscribe(id, &cell, epoch, held).unwrap_or_default();
+            let lost = consumers.subscribe(id, &cell, epoch, held).unwrap_or_default();
             if queue.is_stream() {
-                // A reader starts again at the offset that its node names.
+                // A stream consumer restarts at the offset that its origin sends.
                 queue.release_taken(Some(id), &lost, now, fx);
                 queue.cancel(id, HandOver::AtOnce, now, fx);
             }
             let channel_credit =
                 consumer.channel_limit.map(|n| queue.remote_credit(spec.channel, n));
             let spec = ConsumerSpec { channel_credit, ..spec };
-            let taken = match is_new || queue.is_stream() {
+            let result = match is_new || queue.is_stream() {
                 true => queue.consume(spec, now, fx),
                 false => {
                     let adopted = queue.resume(spec, Resumed { lost: &lost, ..resumed }, now, fx);
                     adopted.map(|adopted| {
-                        adopted.iter().for_each(|range| _ = subscribers.note_sent(id, *range, 0));
+                        adopted.iter().for_each(|range| _ = consumers.note_sent(id, *range, 0));
                         self.roll_call.note_resumed(&cell, &adopted, resumed.was_active);
                     })
                 }
             };
-            if taken.is_err() {
-                subscribers.remove(id);
+            if result.is_err() {
+                consumers.remove(id);
             }
-            // Under the queue's lock: what others publish meanwhile is sent to the consumer after the answer.
-            answer(taken.map(|()| queue.next_offset_of(id)));
+            // Respond under the queue's lock, so that the response precedes the first delivery.
+            answer(result.map(|()| queue.next_offset_of(id)));
         });
         if resumed.is_some() {
             self.roll_call.after_resume(&cell, turn);
         }
     }
 
-    /// What the queue here has to know of a consumer of another node; `None` if the queue is about to be gone.
+    /// Converts a remote consumer's spec for the local queue. Returns `None` if the queue is being
+    /// deleted.
     fn local_spec(
         &self,
         from: NodeId,
         cell: &QueueCell,
-        subscriber: &RemoteConsumerSpec,
+        remote_spec: &RemoteConsumerSpec,
     ) -> Result<Option<ConsumerSpec>, BrokerError> {
-        let id = subscriber.id;
-        if node_of_id(id.0) != from || node_of_id(subscriber.channel.connection.0) != from {
-            return Err(BrokerError::Internal("a consumer that is none of the node's".into()));
+        let id = remote_spec.id;
+        if node_of_id(id.0) != from || node_of_id(remote_spec.channel.connection.0) != from {
+            return Err(BrokerError::Internal(
+                "consumer does not belong to the requesting node".into(),
+            ));
         }
         let Some(meta) = self.state.queue_meta(cell.id) else { return Ok(None) };
-        let arguments = &subscriber.arguments;
+        let arguments = &remote_spec.arguments;
         let mut read = StreamRead::from_arguments(arguments, meta.kind, &meta.resource())?;
-        if let Some(offset) = subscriber.from {
+        if let Some(offset) = remote_spec.from {
             read.from = StreamOffset::At(offset);
         }
         Ok(Some(ConsumerSpec {
             id,
-            channel: subscriber.channel,
-            tag: Arc::clone(&subscriber.tag),
-            // Its node acknowledges what its client is handed, so that nothing is lost on the way there.
+            channel: remote_spec.channel,
+            tag: Arc::clone(&remote_spec.tag),
+            // The origin acks a no-ack delivery when it passes it to the client, so a message lost
+            // in transit is redelivered.
             no_ack: false,
-            exclusive: subscriber.exclusive,
-            prefetch: subscriber.prefetch,
-            priority: subscriber.priority,
+            exclusive: remote_spec.exclusive,
+            prefetch: remote_spec.prefetch,
+            priority: remote_spec.priority,
             channel_credit: None,
             read,
             arguments: arguments.clone(),
-            user: Arc::clone(&subscriber.user),
+            user: Arc::clone(&remote_spec.user),
         }))
     }
 
@@ -182,20 +186,21 @@ impl ConsumerHandler {
         hand_over: HandOver,
         turn: &mut Turn<'_>,
     ) {
-        // Not sorted after it has left: then it may be forgotten.
-        let sorted =
+        // Split before the cancel, which may remove the consumer's entry.
+        let split =
             self.remote.consumers().split_settles(from, queue, &requeued(consumer, untaken));
         self.remote.consumers().mark_cancelled(from, consumer);
         let Some(cell) = self.state.queues().get(queue) else { return };
-        let back: Vec<_> = sorted.present.iter().map(settle_of).collect();
+        let requeues: Vec<_> = split.present.iter().map(settle_of).collect();
         let now = turn.now;
         self.executor.with_queue(&cell, turn, |queue, fx| {
-            queue.settle(&back, now, fx);
+            queue.settle(&requeues, now, fx);
             queue.cancel(consumer, hand_over, now, fx);
         });
     }
 
-    /// Answers a `basic.get` of another node; later if the message has to be read from disk.
+    /// Answers a `basic.get` from another node. The response is deferred while the queue is not
+    /// ready, for example while the message is read from disk.
     pub(crate) fn handle_get(
         &self,
         from: NodeId,
@@ -207,7 +212,7 @@ impl ConsumerHandler {
         let found = self.executor.with_queue(cell, turn, |queue, fx| {
             let upto = asked_at.or_else(|| queue.last_op()).unwrap_or_default();
             let Poll::Ready(found) = cell.get(queue, upto, |queue| queue.get(now, fx)) else {
-                // Under the queue's lock: it cannot be there before this is noted.
+                // Register under the queue's lock, so that the wake-up cannot be missed.
                 self.state.journal().loads().wait_for_node(cell, (from, request), upto);
                 return None;
             };
@@ -224,7 +229,7 @@ impl ConsumerHandler {
             (encode_delivery(&delivery), left)
         });
         if found.is_some() && !self.peers.reaches(from) {
-            // It went meanwhile, and would not give it back.
+            // The link went down meanwhile, so the origin would never settle this message.
             self.roll_call.suspend_node(from, turn);
         }
         self.peers.send_event(

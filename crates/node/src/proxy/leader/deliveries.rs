@@ -14,11 +14,11 @@ use crate::proxy::settlements::requeued;
 use crate::remote::RemoteClients;
 use crate::state::{NodeState, Peers, Sender, Turn, node_of_id, weight};
 
-/// Records that are taken at once for a consumer of another node: bounds the time a queue's lock is held.
-const TURN_RECORDS: u32 = 4096;
+/// The maximum number of records taken in one pass. It bounds how long the queue's lock is held.
+const PASS_RECORDS_MAX: u32 = 4096;
 
-/// Bytes of bodies that go into one frame for a consumer, about.
-const TURN_BYTES: u32 = 256 * 1024;
+/// The approximate maximum of body bytes taken in one pass, and so in one frame.
+const PASS_BYTES_MAX: u32 = 256 * 1024;
 
 /// Takes messages for remote consumers and sends them to their nodes.
 pub(crate) struct DeliverySender {
@@ -61,7 +61,8 @@ impl DeliverySender {
         }
     }
 
-    /// Takes for a consumer of another node what its queue has for it, and in between what there is for others on its channel.
+    /// Sends a remote consumer its assigned messages, interleaved in queue order with those of the
+    /// other consumers on its channel.
     pub(crate) fn serve_consumer(&self, consumer: ConsumerId, turn: &mut Turn<'_>) {
         let Some(cell) = self.remote.consumers().queue_of(consumer) else { return };
         let node = node_of_id(consumer.0);
@@ -72,8 +73,8 @@ impl DeliverySender {
                 if !self.peers.links().admits(node, Sender::Deliveries(consumer)) {
                     return false;
                 }
-                let bytes = u32::try_from(room).unwrap_or(u32::MAX).min(TURN_BYTES);
-                let budget = Budget { records: TURN_RECORDS, bytes };
+                let bytes = u32::try_from(room).unwrap_or(u32::MAX).min(PASS_BYTES_MAX);
+                let budget = Budget { records: PASS_RECORDS_MAX, bytes };
                 let more = queue.take_in_order(consumer, budget, now, &mut taken, fx);
                 self.send_taken(node, queue, &taken, now, fx);
                 taken.clear();
@@ -82,8 +83,8 @@ impl DeliverySender {
         }
     }
 
-    /// Sends what was taken for consumers of another node. Under the queue's lock: it arrives in the order in which it was taken,
-    /// and whoever ends a consumer gives back all that it has.
+    /// Sends deliveries to their origin node. The caller holds the queue's lock, so they arrive in
+    /// order and a concurrent cancel sees all of them.
     fn send_taken(
         &self,
         node: NodeId,
@@ -101,7 +102,7 @@ impl DeliverySender {
         }
     }
 
-    /// Notes that a consumer of another node has something; false if it is gone, and then that is back.
+    /// Records a delivery as unacked. If its consumer is gone, requeues it and returns `false`.
     fn note_sending(
         &self,
         queue: &mut Queue,
@@ -118,8 +119,9 @@ impl DeliverySender {
                 return false;
             }
             Some(0) => {}
-            // Whoever had it of an earlier leader has given it back meanwhile.
-            Some(again) => queue.discount_duplicates(consumer, again, now, fx),
+            // The consumer held these messages from an earlier leader, and they were requeued
+            // meanwhile. They must not use its prefetch twice.
+            Some(n_duplicates) => queue.discount_duplicates(consumer, n_duplicates, now, fx),
         }
         true
     }
@@ -149,9 +151,9 @@ impl DeliverySender {
         let Some(cell) = self.remote.consumers().queue_of(consumer) else { return };
         let now = turn.now;
         self.executor.with_queue(&cell, turn, |queue, fx| {
-            let sorted =
+            let split =
                 self.remote.consumers().split_settles(from, cell.id, &requeued(consumer, untaken));
-            let ranges: Vec<_> = sorted.present.iter().map(|done| done.range).collect();
+            let ranges: Vec<_> = split.present.iter().map(|settled| settled.range).collect();
             queue.return_undelivered(consumer, &ranges, now, fx);
         });
     }

@@ -1,4 +1,7 @@
-//! Keeps consumers intact across link resets and leader changes.
+//! Keeps remote consumers intact across link resets and leader changes.
+//!
+//! The leader runs a *roll call*: it asks each origin node for its *roster*, the list of its
+//! consumers on the queue.
 //!
 //! ```text
 //!  consumer's node                     leader
@@ -8,7 +11,7 @@
 //!                  ─── Roster ───▶     consumers that are not listed have left
 //! ```
 //!
-//! Only a client leaving, or its node being given up, cancels a consumer.
+//! A consumer is cancelled only if its client leaves or the leader gives up on its node.
 //! [`super::roll_call`] has the timeouts.
 
 use std::collections::BTreeSet;
@@ -28,7 +31,7 @@ use crate::proxy::settlements::note_accounted;
 use crate::remote::{Released, RemoteClients};
 use crate::state::{Leads, NodeState, Peers, ProxyWork, QueueCell, Turn};
 
-/// Later than every epoch: selects consumers whenever they subscribed.
+/// An epoch above all others, which selects consumers regardless of when they subscribed.
 const ANY_EPOCH: Epoch = Epoch(u64::MAX);
 
 /// Suspends, resumes and cancels remote consumers after a failover or a lost link.
@@ -74,7 +77,8 @@ impl RollCaller {
         }
         let Some(cell) = self.state.queues().get(queue) else { return };
         let mut turn = Turn::new(now);
-        // There are some if this node skipped another leader's epoch by installing a snapshot.
+        // Such consumers exist if this node skipped another leader's epoch by installing a
+        // snapshot.
         for node in self.remote.consumers().nodes_before(queue, epoch) {
             self.suspend_consumers(&cell, node, epoch, &mut turn);
         }
@@ -138,7 +142,7 @@ impl RollCaller {
         self.executor.with_queue(cell, turn, |queue, fx| {
             let suspended = self.remote.consumers().suspend(cell.id, node, epoch);
             if queue.is_stream() {
-                // A reader owns no messages, and resumes by its offset.
+                // A stream consumer holds no messages, and resumes by its offset.
                 self.drop_unlisted(queue, node, &Roster::default(), now, fx);
                 return;
             }
@@ -158,24 +162,24 @@ impl RollCaller {
         now: Timestamp,
         fx: &mut Effects,
     ) -> Vec<ConsumerId> {
-        let subscribers = self.remote.consumers();
+        let consumers = self.remote.consumers();
         let is_listed = |id| roster.running.contains(&id) || roster.starting.contains(&id);
         requeue_released(
             queue,
-            subscribers.release((queue.id(), node), &roster.held, is_listed),
+            consumers.release((queue.id(), node), &roster.held, is_listed),
             now,
             fx,
         );
-        let mut left = subscribers.suspended(queue.id(), node);
+        let mut left = consumers.suspended(queue.id(), node);
         left.retain(|id| !is_listed(*id));
         for &consumer in &left {
-            subscribers.mark_cancelled(node, consumer);
+            consumers.mark_cancelled(node, consumer);
             queue.cancel(consumer, HandOver::AtOnce, now, fx);
         }
         left
     }
 
-    /// Takes the roster that a node sent in `epoch`.
+    /// Applies the roster that a node sent in `epoch`.
     pub(super) fn handle_roster(
         &self,
         (from, epoch): (NodeId, Epoch),
@@ -183,21 +187,21 @@ impl RollCaller {
         roster: &Roster,
         turn: &mut Turn<'_>,
     ) {
-        // A roster of another epoch says nothing of this one; the roll call is repeated.
+        // Ignore a roster from another epoch; the roll call is repeated.
         let cell = self.state.queues().get(queue).filter(|_| epoch == self.peers.epoch_of(queue));
         let (Some(cell), now) = (cell, turn.now) else { return };
         // The frame may have overtaken the thread that applies the election.
         self.call_roll_if_elected(queue, now);
         self.executor.with_queue(&cell, turn, |queue, fx| {
             self.drop_unlisted(queue, from, roster, now, fx);
-            let subscribers = self.remote.consumers();
-            if roster.running.iter().all(|id| subscribers.is_attached(*id))
-                && subscribers.suspended(cell.id, from).is_empty()
+            let consumers = self.remote.consumers();
+            if roster.running.iter().all(|id| consumers.is_attached(*id))
+                && consumers.suspended(cell.id, from).is_empty()
             {
                 self.roll_calls.lock().answered(cell.id, from);
             } else {
-                // If its consumers are still missing when their messages are released, it is
-                // asked to resume them.
+                // If the node's consumers are still missing when their messages are released, it is
+                // notified to resume them.
                 self.waiting.add(cell.id, from);
             }
             if roster.consumer_left {
@@ -207,11 +211,12 @@ impl RollCaller {
         self.advance_roll_call(&cell, turn);
     }
 
-    /// Acts on a Raft command that says that a node's process has ended.
+    /// Applies a committed `Fence` command to the roll calls. Ignores other commands.
     pub(crate) fn note_fenced(&self, command: &ClusterCommand, now: Timestamp) {
         let ClusterCommand::Fence { node, lease_over, .. } = *command else { return };
         let is_other = self.peers.membership().is_some_and(|me| me.node != node);
-        // A fence does not wait for the lease only if the node's host refuses connections.
+        // A fence precedes the lease's expiry only if the node's host refuses connections, so treat
+        // its process as stopped.
         if is_other && !lease_over && !self.peers.metadata().is_live(node) {
             self.roll_calls.lock().observe(node, PeerState::Stopped, now);
         }
@@ -280,7 +285,8 @@ impl RollCaller {
         self.advance_roll_call(cell, turn);
     }
 
-    /// Brings the queue in line with its roll call, and admits the consumers that had to wait.
+    /// Updates whether the queue holds back deliveries for its roll call, and admits deferred
+    /// consumers once the gathering phase ends.
     fn advance_roll_call(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
         let now = turn.now;
         let has_gathered = self.executor.with_queue(cell, turn, |queue, fx| {
@@ -303,7 +309,8 @@ impl RollCaller {
         self.executor.poll_replica(cell, turn);
     }
 
-    /// A consumer has resumed, so a new leader need not wait for its messages to be settled.
+    /// Records a resumed consumer, so that a new leader does not wait for its messages to be
+    /// settled.
     pub(crate) fn note_resumed(&self, cell: &QueueCell, adopted: &[SeqRange], was_active: bool) {
         note_accounted(cell, adopted.iter().copied());
         if was_active {

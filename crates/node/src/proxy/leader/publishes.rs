@@ -1,4 +1,7 @@
-//! Takes numbered publishes into a queue that this node leads, and skips those that are resent.
+//! Enqueues numbered publishes on the queue's leader, and skips resends that it already has.
+//!
+//! Each op is tagged with its producer and publish numbers, so the next leader can recognize
+//! resends from the log.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -33,13 +36,14 @@ pub(crate) struct PublishReceiver {
     waiting: Arc<WaitingOrigins>,
 }
 
-/// What became of publishes that reached this node.
+/// The result of offering publishes to the local queue.
 enum Receipt {
-    /// Its queue has them. What became of those that it knows: the first, how many, and what.
+    /// The new publishes are enqueued. Holds the known outcomes of the resent ones, as (first
+    /// number, count, outcome).
     Accepted(Vec<(u64, u32, ConfirmOutcome)>),
-    /// Some before them were lost on the way.
+    /// Earlier publishes were lost in transit.
     Gap,
-    /// Its copy of the queue does not lead, or not yet: they come again when that is settled.
+    /// The local replica is not the leader. The origin resends once there is one.
     NotLeader,
 }
 
@@ -75,17 +79,17 @@ impl PublishReceiver {
         turn: &mut Turn<'_>,
     ) {
         let Ok(block) = Block::unpack(block) else {
-            tracing::error!(node = %from, "publishes with damaged messages");
+            tracing::error!(node = %from, "dropping proxied publish with a corrupt message block");
             return;
         };
         if node_of_id(producer.channel) != from || numbers.0 >= numbers.1 {
-            tracing::error!(node = %from, "publishes of a session that is none of the node's");
+            tracing::error!(node = %from, "proxied publish has an invalid producer or range");
             return;
         }
         self.receive_publishes(Some(from), queue, producer, numbers, block, turn);
     }
 
-    /// Takes in publishes as the leader: from a node, or `None` from this one.
+    /// Enqueues publishes as the leader. `from` is the origin node, or `None` for this node.
     pub(crate) fn receive_publishes(
         &self,
         from: Option<NodeId>,
@@ -101,9 +105,10 @@ impl PublishReceiver {
             return self.confirms.send_confirm((queue, producer), (first, n), outcome, turn);
         };
         let key = (queue, producer);
-        let taken = self.executor.with_queue(&cell, turn, |queue, fx| {
+        let receipt = self.executor.with_queue(&cell, turn, |queue, fx| {
             if !queue.is_leader() {
-                // Under the queue's lock: it cannot begin to lead before this is noted.
+                // Record this under the queue's lock, so that the replica cannot become the leader
+                // first.
                 self.note_not_leader(from, queue.id());
                 return Receipt::NotLeader;
             }
@@ -120,7 +125,7 @@ impl PublishReceiver {
                 Err(Gap) => Receipt::Gap,
             }
         });
-        match (taken, from) {
+        match (receipt, from) {
             (Receipt::Accepted(answers), _) => {
                 for (first, n, outcome) in answers {
                     self.confirms.send_confirm(key, (first, n), outcome, turn);
@@ -133,7 +138,7 @@ impl PublishReceiver {
         }
     }
 
-    /// Whoever publishes is to begin again when the queue here leads.
+    /// Arranges for the origin to resend once the local replica leads.
     fn note_not_leader(&self, from: Option<NodeId>, queue: QueueId) {
         match (from, self.proxies.get(queue)) {
             (Some(node), _) => self.waiting.add(queue, node),
@@ -142,7 +147,8 @@ impl PublishReceiver {
         }
     }
 
-    /// A session will not publish to a queue any more that this node leads: nothing of it is remembered.
+    /// Removes the deduplication state of a producer that has finished publishing to a queue led
+    /// here.
     pub(crate) fn end_producer(&self, queue: QueueId, producer: ProducerId, turn: &mut Turn<'_>) {
         self.remote.positions().forget_position(queue, producer);
         if let Some(cell) = self.state.queues().get(queue) {
@@ -151,7 +157,7 @@ impl PublishReceiver {
     }
 }
 
-/// Those of a block whose publishes are numbered from `first` on that have some `numbers`.
+/// Returns the records with these publish `numbers` from a block that starts at number `first`.
 fn part_of(block: &mut Block, first: u64, numbers: &Range<u64>) -> Block {
     let records = (numbers.start - first) as u32..(numbers.end - first) as u32;
     if records == (0..block.len()) {
@@ -162,8 +168,8 @@ fn part_of(block: &mut Block, first: u64, numbers: &Range<u64>) -> Block {
     part
 }
 
-/// Publishes what a session has numbered from `first` on, so that the log of the queue's copies says whose each of them is:
-/// one op has publishes with successive numbers.
+/// Publishes a block whose numbers start at `first`. Splits it so that each op holds consecutive
+/// numbers, because the log records one range per op.
 fn publish_numbered(
     queue: &mut Queue,
     cell: &QueueCell,
@@ -185,8 +191,8 @@ fn publish_numbered(
     }
 }
 
-/// How many records from `at` on surely become ops with successive records: a queue with priorities sorts them, and one
-/// that leaves out duplicates does not say which it took.
+/// Returns how many records from `at` are certain to stay consecutive in their ops. A priority
+/// queue reorders records, and a deduplicating queue does not report which ones it dropped.
 fn contiguous_len(settings: &QueueSettings, block: &Block, at: u32) -> u32 {
     let (low, high) = block.priorities();
     if settings.deduplication.is_some() {
@@ -214,7 +220,7 @@ fn publish_run(
     queue.publish(incoming, now, fx);
     let mut driver = cell.replica.lock();
     let Some(driver) = driver.as_mut() else { return };
-    let refused = |number: u64| {
+    let is_rejected = |number: u64| {
         let mut answers = fx.settled[settled..].iter();
         answers.any(|it| {
             it.channel == channel
@@ -225,7 +231,7 @@ fn publish_run(
     let mut number = first;
     for logged in &fx.ops[ops..] {
         if let Op::Publish { block, .. } = &logged.op {
-            while refused(number) {
+            while is_rejected(number) {
                 number += 1;
             }
             driver.note_origin(

@@ -16,7 +16,8 @@ pub(crate) struct Purges {
 }
 
 impl Purges {
-    /// Runs `purge` unless this request or a later one of the node has, and returns the count.
+    /// Runs `purge` unless this request or a later one from the same node has run. Returns the
+    /// number of purged messages.
     pub(super) fn once(
         &self,
         key: (QueueId, NodeId),
@@ -35,12 +36,12 @@ impl Purges {
         }
     }
 
-    /// A node has restarted, and numbers its requests from the start.
+    /// Forgets a restarted node, whose request numbers start over.
     pub(super) fn forget_node(&self, node: NodeId) {
         self.last.lock().retain(|(_, of), _| *of != node);
     }
 
-    /// A queue is deleted or led elsewhere.
+    /// Forgets a queue that is deleted or led elsewhere.
     pub(crate) fn forget_queue(&self, queue: QueueId) {
         let of_queue = (queue, NodeId(0))..=(queue, NodeId(u64::MAX));
         self.last.lock().extract_if(of_queue, |_, _| true).for_each(drop);

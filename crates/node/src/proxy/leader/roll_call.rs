@@ -23,7 +23,8 @@ const RELEASE_MS: u64 = 5_000;
 /// seconds without a lease, so none of them is connected by then.
 const FENCED_MS: u64 = 12_000;
 
-/// How long a live but unreachable node keeps its consumers. It has cancelled them by then.
+/// How long a live but unreachable node keeps its consumers. That node has cancelled them itself by
+/// then.
 const UNREACHABLE_MS: u64 = WAIT_MS + 10_000;
 
 /// How long a connected node has to subscribe again at feature level 0, which has no rosters.
@@ -117,7 +118,7 @@ impl RollCalls {
         peer.incarnation.replace(incarnation) != Some(incarnation)
     }
 
-    /// Whether this node has not called the roll for an epoch of a queue yet.
+    /// Returns whether `epoch` follows an earlier one and has had no roll call on this node yet.
     pub(super) fn is_new_epoch(&self, queue: QueueId, epoch: Epoch) -> bool {
         epoch.before() > 0 && self.epochs.get(&queue) != Some(&epoch)
     }
@@ -143,19 +144,19 @@ impl RollCalls {
         missing.entry(node).or_insert(Missing { since: now, released: false }).released = false;
     }
 
-    /// A node has reported all its consumers.
+    /// Records that a node has reported all its consumers.
     pub(super) fn answered(&mut self, queue: QueueId, node: NodeId) {
         self.open.get_mut(&queue).and_then(|call| call.missing.remove(&node));
     }
 
-    /// The single active consumer of a queue has resumed.
+    /// Records that the single active consumer of a queue has resumed.
     pub(super) fn active_resumed(&mut self, queue: QueueId) {
         if let Some(takeover) = self.open.get_mut(&queue).and_then(|it| it.takeover.as_mut()) {
             takeover.awaits_active = false;
         }
     }
 
-    /// This node does not lead a queue any more.
+    /// Forgets a queue that this node no longer leads.
     pub(crate) fn forget(&mut self, queue: QueueId) {
         self.open.remove(&queue);
         self.epochs.remove(&queue);
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_node_loses_its_messages_before_its_consumers() {
+    fn missing_node_loses_its_messages_before_its_consumers() {
         assert_eq!(due(PeerState::Unlinked, true, Step::Release), RELEASE_MS);
         assert_eq!(due(PeerState::Unlinked, true, Step::GiveUp), UNREACHABLE_MS);
         assert_eq!(due(PeerState::Fenced, true, Step::Release), 0);
@@ -267,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_holds_deliveries_briefly_unless_the_active_consumer_is_missing() {
+    fn new_leader_holds_deliveries_briefly_unless_active_consumer_is_missing() {
         for (single_active, later) in [
             (SingleActive::No, ConsumerWait::KeepQueue),
             (SingleActive::Yes, ConsumerWait::HoldDeliveries),

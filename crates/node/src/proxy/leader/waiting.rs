@@ -1,4 +1,4 @@
-//! The nodes whose requests a queue's leader could not serve yet. They resend when notified.
+//! Tracks the origin nodes whose requests this node could not serve yet. They resend when notified.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ impl WaitingOrigins {
         Arc::new(Self { peers: Arc::clone(state.peers()), nodes: Mutex::default() })
     }
 
-    /// Tells those who asked for a queue too early that this node leads it, if it does.
+    /// Notifies the waiting origins of a queue, if this node leads it.
     pub(crate) fn notify(&self, queue: QueueId) {
         if self.peers.leads(queue) {
             let nodes = self.nodes.lock().remove(&queue).unwrap_or_default();

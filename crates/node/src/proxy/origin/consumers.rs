@@ -1,4 +1,7 @@
-//! Consumers of this node whose queues are led elsewhere: they come, take, and go.
+//! Manages local consumers of queues that another node leads.
+//!
+//! Deliveries from the leader wait in the consumer's inbox until its connection takes them. On a
+//! leader change, consumers move between the local queue and its proxy.
 
 use std::sync::Arc;
 
@@ -50,7 +53,8 @@ impl ProxyConsumers {
         })
     }
 
-    /// The queue of a consumer is deleted. One that has not been answered yet is cancelled after that.
+    /// Cancels a consumer whose queue was deleted. A consumer that awaits `basic.consume-ok` is
+    /// cancelled after that response instead.
     pub(super) fn cancel_with_queue(&self, consumer: &ProxyConsumer, turn: &mut Turn<'_>) {
         consumer.release_unacked();
         if consumer.is_announced() && !consumer.is_cancelled() {
@@ -59,7 +63,8 @@ impl ProxyConsumers {
         }
     }
 
-    /// Tells a client, and whoever listens, that the broker has cancelled its consumer. No lock may be held.
+    /// Reports a broker-initiated cancel to the client and the event exchange. The caller must not
+    /// hold a queue or proxy lock.
     pub(super) fn notify_cancelled(&self, consumer: &ProxyConsumer, turn: &mut Turn<'_>) {
         let ProxyConsumer { queue_name, spec, handle, .. } = consumer;
         handle.mailbox.post(Event::Cancelled { channel: spec.channel, consumer: spec.id });
@@ -68,7 +73,8 @@ impl ProxyConsumers {
         });
     }
 
-    /// Takes what has come for a consumer at one time; says whether there is more of it.
+    /// Takes one batch from a consumer's inbox, and sends the leader the resulting no-ack
+    /// acknowledgement and flow control updates. Returns whether more of the batch remains.
     pub(crate) fn take_deliveries(
         &self,
         consumer: &ProxyConsumer,
@@ -82,9 +88,9 @@ impl ProxyConsumers {
                 if let Some(proxy) = self.proxies.get(queue) {
                     proxy.state.lock().note_acked([range]);
                 }
-                let done = SettledRange { consumer: Some(id), range, how: SettleAction::Ack };
+                let settled = SettledRange { consumer: Some(id), range, how: SettleAction::Ack };
                 self.peers
-                    .send_request(leader, ProxyRequest::Settle { queue, settles: vec![done] });
+                    .send_request(leader, ProxyRequest::Settle { queue, settles: vec![settled] });
             }
             if taken.is_held_up {
                 self.peers.send_request(leader, ProxyRequest::HeldUp { queue, consumer: id });
@@ -96,13 +102,14 @@ impl ProxyConsumers {
         taken.more
     }
 
-    /// Whether the leader of a consumer's queue can be asked for the last that it has for it.
+    /// Returns whether the consumer's leader is reachable, so that a cancel can fetch its final
+    /// deliveries.
     pub(crate) fn is_served(&self, consumer: &ProxyConsumer) -> bool {
         consumer.attached_to().is_some_and(|leader| self.peers.is_linked(leader))
     }
 
-    /// Cancels a consumer and returns what its client is handed before it is told: what has come for it, unless its channel ends,
-    /// too.
+    /// Cancels a consumer and returns the deliveries to send before `basic.cancel-ok`: the contents
+    /// of its inbox, or none if its channel is closing.
     pub(crate) fn end_consumer(
         &self,
         consumer: &ProxyConsumer,
@@ -130,7 +137,8 @@ impl ProxyConsumers {
         last
     }
 
-    /// Cancels a consumer. What its client did not take goes back.
+    /// Cancels a consumer at its leader, which requeues the deliveries that the client has not
+    /// taken.
     pub(super) fn cancel_consumer(&self, consumer: &ProxyConsumer, hand_over: HandOver) {
         let (queue, id) = (consumer.queue, consumer.spec.id);
         let leader = consumer.attached_to();
@@ -150,7 +158,7 @@ impl ProxyConsumers {
         }
     }
 
-    /// Takes what the leader has sent for a consumer.
+    /// Puts a delivery from the leader into its consumer's inbox.
     pub(super) fn receive_delivery(
         &self,
         from: NodeId,
@@ -167,7 +175,8 @@ impl ProxyConsumers {
                 // old one delete the queue. It drops its consumers when it learns of the change.
                 return;
             }
-            // It was cancelled while this was on its way, or before its leader knew that it leads.
+            // The consumer was cancelled while this delivery was in flight, or before its leader
+            // learned of its election.
             let (untaken, hand_over) = (vec![range], HandOver::AtOnce);
             return self.peers.send_request(
                 from,
@@ -180,8 +189,8 @@ impl ProxyConsumers {
             consumer.handle.mailbox.ready(Ready { source, consumer: id });
         }
         if let Some(range) = arrived.back {
-            let done = SettledRange { consumer: Some(id), range, how: SettleAction::Requeue };
-            self.peers.send_request(from, ProxyRequest::Settle { queue, settles: vec![done] });
+            let settled = SettledRange { consumer: Some(id), range, how: SettleAction::Requeue };
+            self.peers.send_request(from, ProxyRequest::Settle { queue, settles: vec![settled] });
         }
     }
 
@@ -209,17 +218,18 @@ impl ProxyConsumers {
         Ok(())
     }
 
-    /// Sends the roster of a queue to its leader, behind the requests that resume its consumers.
+    /// Sends a queue's roster to its leader. It must follow the requests that resume the consumers.
     pub(super) fn send_roster(&self, proxy: &QueueProxy, leader: NodeId, epoch: Epoch) {
-        // Locked while it is sent, so that no consumer starts or ends in between.
+        // Send under the lock, so that no consumer starts or ends in between.
         let mut state = proxy.state.lock();
         let message = ProxyRequest::Roster { queue: proxy.id, roster: state.roster() };
         self.peers.send_frame(leader, Frame::Ask(epoch, message));
     }
 
-    /// Answers a roll call. While consumers have yet to move to that leader, the move answers it.
+    /// Answers a roll call. If consumers have yet to move to that leader, the resync sends the
+    /// roster instead.
     pub(super) fn answer_roll_call(&self, from: NodeId, queue: QueueId, epoch: Epoch) {
-        let _held = self.proxies.lock_consumers();
+        let _guard = self.proxies.lock_consumers();
         let cell = self.state.queues().get(queue);
         if cell.is_some_and(|cell| cell.queue.lock().consumers().next().is_some()) {
             return;
@@ -228,17 +238,19 @@ impl ProxyConsumers {
             let message = ProxyRequest::Roster { queue, roster: Roster::default() };
             return self.peers.send_frame(from, Frame::Ask(epoch, message));
         };
-        // Otherwise acks that the leader has not seen may still wait here.
+        // Until the proxy has resynchronized with this leader, it may buffer acks that must precede
+        // the roster.
         let is_followed = proxy.state.lock().followed == Some((Leads::There(from), epoch));
         if is_followed || proxy.state.lock().followed.is_none() {
             self.send_roster(&proxy, from, epoch);
         }
     }
 
-    /// Consumers of this node's clients whose queue is led elsewhere from now on.
+    /// Moves the local consumers and their unacked messages from a queue to its proxy, because this
+    /// node no longer leads the queue.
     pub(crate) fn move_consumers(&self, queue: QueueId, turn: &mut Turn<'_>) {
         let Some(cell) = self.state.queues().get(queue) else { return };
-        let _held = self.proxies.lock_consumers();
+        let _guard = self.proxies.lock_consumers();
         let (name, active, specs, taken) = self.executor.with_queue(&cell, turn, |queue, _| {
             let mut taken =
                 self.remote.consumers().locally_unacked(queue.id(), queue.unacked_ranges());
@@ -247,9 +259,9 @@ impl ProxyConsumers {
             let active = queue.consumers().find(|view| view.active).map(|view| view.spec.id);
             (Arc::clone(queue.name()), active, queue.detach_consumers(), taken)
         });
-        let own =
+        let local =
             specs.into_iter().filter(|spec| !self.peers.is_foreign(spec.channel.connection.0));
-        let moved: Vec<_> = own
+        let moved: Vec<_> = local
             .filter_map(|spec| {
                 let handle = self.state.connections().get(spec.channel.connection)?;
                 handle.note_proxied(queue);
@@ -262,7 +274,8 @@ impl ProxyConsumers {
             let existing = moved.into_iter().map(|consumer| (consumer.spec.id, consumer));
             let mut state = proxy.state.lock();
             state.leader = Some(Leads::Here);
-            // Whoever comes meanwhile must not make it look as if they had followed.
+            // A concurrent request must not record the new leader here, or the resync would be
+            // skipped.
             state.followed = Some((Leads::Here, Epoch::default()));
             state.consumers.extend(existing);
             taken.iter().for_each(|range| state.earlier.insert(range));

@@ -1,14 +1,15 @@
-//! The limit that the consumers of a channel share (`basic.qos` with `global`), where other nodes lead their queues.
+//! Enforces a channel's shared prefetch limit (`basic.qos` with `global`) across queues that other
+//! nodes lead.
 //!
-//! The client's node keeps the limit. Each queue keeps one of the same size, so that it sends no more than the channel could
-//! take of it alone. What comes while other queues have used the limit up waits here, and has the next turn; but not while
-//! another consumer has nothing to do:
+//! The origin node enforces the limit. Each leader applies a limit of the same size, so one queue
+//! never sends more than the channel could take. A delivery that arrives while other queues have
+//! used up the limit is *held up* in the inbox and goes next, unless another consumer is idle:
 //!
 //! ```text
-//!  the client's node  ── HeldUp ──▶  the leader: does somebody else wait?
-//!                     ◀─ Recall ───
-//!                     ── PutBack ─▶  it goes to him
-//!                     ── Credit ──▶  after the next ack: the consumer is served again
+//!  origin  ── HeldUp ──▶  leader: is a consumer on another channel idle?
+//!          ◀─ Recall ───
+//!          ── PutBack ─▶  the message goes to that consumer
+//!          ── Credit ──▶  after the next ack: deliveries resume
 //! ```
 
 use std::sync::Arc;
@@ -31,13 +32,14 @@ impl CreditForwarder {
         Arc::new(Self { peers: Arc::clone(state.peers()), proxies: Arc::clone(proxies) })
     }
 
-    /// A consumer shares the credit of its channel from now on.
+    /// Puts a consumer under its channel's shared limit.
     pub(crate) fn share_credit(&self, consumer: &ProxyConsumer, credit: Arc<ChannelCredit>) {
         consumer.share(credit);
         self.send_credit(consumer);
     }
 
-    /// The limit that a consumer shares with others of its channel may have room.
+    /// Retries held-up deliveries and updates the leader, because the channel may have credit
+    /// again.
     pub(crate) fn credit_changed(&self, consumer: &Arc<ProxyConsumer>, turn: &mut Turn<'_>) {
         for _ in 0..consumer.take_held_up() {
             let source = Source::Proxy(Arc::clone(consumer));
@@ -48,7 +50,7 @@ impl CreditForwarder {
 
     fn send_credit(&self, consumer: &ProxyConsumer) {
         let Some(proxy) = self.proxies.get(consumer.queue) else { return };
-        // It must not overtake what is being put back, or the consumer would be left out for ever.
+        // `Credit` must not overtake a `PutBack`, or the consumer would never be served again.
         let _state = proxy.state.lock();
         if let Some((leader, limit)) = consumer.attached_to().zip(consumer.channel_limit()) {
             self.peers.send_request(
@@ -58,7 +60,8 @@ impl CreditForwarder {
         }
     }
 
-    /// Tells leaders again what is held up, since somebody else may wait by now. To be called now and then.
+    /// Repeats `HeldUp` for each blocked consumer, since another consumer may have become idle.
+    /// Called periodically.
     pub(crate) fn resend_held_up(&self) {
         for proxy in self.proxies.all() {
             for consumer in proxy.state.lock().consumers.values().filter(|it| it.is_held_up()) {
@@ -72,7 +75,7 @@ impl CreditForwarder {
         }
     }
 
-    /// The leader wants back what is held up for a consumer.
+    /// Returns a consumer's held-up deliveries to the leader that recalls them.
     pub(super) fn handle_recall(&self, leader: NodeId, queue: QueueId, consumer: ConsumerId) {
         let Some(proxy) = self.proxies.get(queue) else { return };
         let state = proxy.state.lock();

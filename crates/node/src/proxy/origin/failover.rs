@@ -59,8 +59,8 @@ impl OriginFailover {
         })
     }
 
-    /// The record of a queue has changed: if it is led in another reign than before, whoever works with it goes on with its
-    /// present leader.
+    /// Handles a changed assignment: resynchronizes the queue's proxy if the leader or epoch
+    /// changed, or if it waits for the local replica to lead.
     pub(crate) fn follow_leader(&self, queue: QueueId, now: Timestamp) {
         let epoch = Some(self.peers.leader_and_epoch(queue));
         let proxy = self.proxies.get(queue).filter(|proxy| {
@@ -70,7 +70,8 @@ impl OriginFailover {
         self.resume_with(proxy.as_deref(), queue, now);
     }
 
-    /// Whoever works with a queue goes on with its present leader.
+    /// Resynchronizes a queue's proxy unconditionally, and notifies the origins that wait for the
+    /// queue.
     pub(crate) fn resume_queue(&self, queue: QueueId, now: Timestamp) {
         self.resume_with(self.proxies.get(queue).as_deref(), queue, now);
     }
@@ -84,14 +85,15 @@ impl OriginFailover {
         self.state.finish(&mut turn);
     }
 
-    /// A queue has another leader, the same one in another reign, or the connection to it is new: publishes that are not
-    /// settled, consumers and questions go to it, in this order.
+    /// Resynchronizes a proxy after a change of leader or epoch, or a reconnect. Sends buffered
+    /// settlements, unconfirmed publishes, consumers, open requests and the roster, in this order.
     pub(crate) fn resync(&self, proxy: &QueueProxy, turn: &mut Turn<'_>) {
         if self.state.is_deleted(proxy.id) {
-            // Its leader may not know yet, and is to find its consumers when it does.
+            // Do not contact the leader: it may not have applied the deletion yet, and must still
+            // find its consumers when it does.
             return self.requests.end_if_deleted(proxy, turn);
         }
-        let _held = self.proxies.lock_consumers();
+        let _guard = self.proxies.lock_consumers();
         let (leads, epoch) = self.peers.leader_and_epoch(proxy.id);
         let mut cancelled = Vec::new();
         let (consumers, late, ended) = {
@@ -99,11 +101,11 @@ impl OriginFailover {
             let state = &mut *state;
             let before = state.leader.replace(leads);
             (state.followed, state.awaits_leader) = (Some((leads, epoch)), false);
-            let mut publishers: Vec<_> = state.producers.iter_mut().collect();
-            publishers.sort_by_key(|(connection, _)| **connection);
-            for (connection, publisher) in publishers {
-                publisher.rewind();
-                if publisher.has_more() && !state.waiting.contains(connection) {
+            let mut producers: Vec<_> = state.producers.iter_mut().collect();
+            producers.sort_by_key(|(connection, _)| **connection);
+            for (connection, producer) in producers {
+                producer.rewind();
+                if producer.has_more() && !state.waiting.contains(connection) {
                     state.waiting.push_back(*connection);
                 }
             }
@@ -114,19 +116,19 @@ impl OriginFailover {
             let moved = before.is_some_and(|before| before != leads);
             let leader = if let Leads::There(node) = leads { Some(node) } else { None };
             for consumer in state.consumers.values() {
-                // The old leader is not told: it would take that for a cancel.
-                // The next leader waits for all that clients have.
+                // Requeue untaken deliveries at the new leader, which waits for all outstanding
+                // ones. The old leader is not notified, because it would treat that as a cancel.
                 state.late.extend(requeued(consumer.spec.id, &consumer.detach_unless(leader)));
             }
             let mut consumers: Vec<_> = state.consumers.values().cloned().collect();
             consumers.sort_by_key(|consumer| consumer.spec.id);
             consumers.retain(|consumer| !consumer.is_cancelled());
-            // One that its client does not know of yet is answered as any question.
-            let leaves = |consumer: &Arc<ProxyConsumer>| {
+            // A consumer that awaits `basic.consume-ok` is handled as an open request instead.
+            let must_cancel = |consumer: &Arc<ProxyConsumer>| {
                 consumer.is_announced()
                     && (leads == Leads::Nobody || (moved && consumer.leaves_on_failover()))
             };
-            for consumer in consumers.extract_if(.., |consumer| leaves(consumer)) {
+            for consumer in consumers.extract_if(.., |consumer| must_cancel(consumer)) {
                 state.drop_consumer(consumer.spec.id);
                 consumer.cancel();
                 cancelled.push(consumer);
@@ -141,7 +143,7 @@ impl OriginFailover {
         self.settles.settle_late(proxy.id, leads, late, turn);
         self.publishes.send_waiting(proxy, turn);
         self.publishes.end_producers_late(proxy.id, ended, turn);
-        // Not those that are asked only now.
+        // List these first, so that the requests that `attach` opens are not sent twice.
         let open = self.open_requests.of_queue(proxy.id);
         self.attach(proxy.id, leads, consumers, turn);
         self.requests.send_open(proxy.id, open, turn);
@@ -151,7 +153,8 @@ impl OriginFailover {
         }
     }
 
-    /// Tells the leader of a queue that all consumers of this node have been announced.
+    /// Reports the local consumers to the leader: a roster for a remote leader, or a missed cancel
+    /// for the local queue.
     fn report_consumers(
         &self,
         proxy: &QueueProxy,
@@ -173,7 +176,7 @@ impl OriginFailover {
         }
     }
 
-    /// Makes consumers known to the leader of their queue.
+    /// Subscribes consumers at the queue's current leader.
     fn attach(
         &self,
         queue: QueueId,
@@ -181,11 +184,11 @@ impl OriginFailover {
         consumers: Vec<Arc<ProxyConsumer>>,
         turn: &mut Turn<'_>,
     ) {
-        let asked = self.open_requests.consumers(queue);
+        let requested = self.open_requests.consumers(queue);
         for consumer in consumers {
             consumer.attach(None);
-            if asked.contains(&consumer.spec.id) {
-                // It is about to be asked again.
+            if requested.contains(&consumer.spec.id) {
+                // Its open request is about to be resent.
                 continue;
             }
             match leader {
@@ -196,14 +199,14 @@ impl OriginFailover {
                 }
                 Leads::Here => {
                     let now = turn.now;
-                    let is_taken = self.state.queues().get(queue).is_some_and(|cell| {
-                        let taken = self.executor.with_queue(&cell, turn, |queue, fx| {
+                    let is_accepted = self.state.queues().get(queue).is_some_and(|cell| {
+                        let result = self.executor.with_queue(&cell, turn, |queue, fx| {
                             self.consumers.consume_locally((&cell, queue), &consumer, now, fx)
                         });
                         self.leader.roll_call().after_resume(&cell, turn);
-                        taken.is_ok()
+                        result.is_ok()
                     });
-                    if !is_taken || self.state.is_deleted(queue) {
+                    if !is_accepted || self.state.is_deleted(queue) {
                         self.consumers.notify_cancelled(&consumer, turn);
                     }
                 }

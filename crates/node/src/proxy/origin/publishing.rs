@@ -23,13 +23,13 @@ pub(crate) struct PublishForwarder {
     leader: Arc<LeaderProxy>,
 }
 
-/// What is to be done with publishes that wait.
+/// The result of one step of sending a proxy's waiting publishes.
 enum NextSend {
-    /// Nothing now.
+    /// Nothing can be sent now.
     Done,
-    /// To another node; they are sent already.
+    /// The step is complete, and more publishes may be waiting.
     Sent,
-    /// To the queue here.
+    /// The caller must pass these runs to the local queue, outside the proxy's lock.
     Here(SmallVec<[PublishRun; 1]>),
 }
 
@@ -47,8 +47,8 @@ impl PublishForwarder {
         })
     }
 
-    /// Hands publishes to the leader of a queue, now or when there is one.
-    /// Returns the queue's proxy; a standalone node has none.
+    /// Numbers and retains a batch, and sends it as soon as the queue has a reachable leader.
+    /// Returns the queue's proxy, or `None` on a standalone node.
     pub(super) fn forward(
         &self,
         queue: QueueId,
@@ -78,22 +78,22 @@ impl PublishForwarder {
         Some(proxy)
     }
 
-    /// The bytes that this node itself has published to a queue and its leader has not confirmed.
+    /// Returns the unconfirmed bytes that this node itself has published to a queue.
     pub(crate) fn own_backlog(&self, queue: QueueId) -> usize {
         let found = self.peers.membership().and_then(|me| Some((me, self.proxies.get(queue)?)));
         let Some((me, proxy)) = found else { return 0 };
         proxy.state.lock().producers.get(&producer_connection(me, None)).map_or(0, Producer::bytes)
     }
 
-    /// Hands over what waits for the leader of a queue, in its order.
+    /// Sends a proxy's waiting publishes to the leader, in order.
     pub(super) fn send_waiting(&self, proxy: &QueueProxy, turn: &mut Turn<'_>) {
-        let mut mine = false;
+        let mut is_sender = false;
         loop {
-            match self.next_step(proxy, mine) {
+            match self.next_step(proxy, is_sender) {
                 NextSend::Done => return,
                 NextSend::Sent => {}
                 NextSend::Here(runs) => {
-                    mine = true;
+                    is_sender = true;
                     for run in runs {
                         let mut block = Block::new();
                         block.append_from(&run.block, run.records);
@@ -112,16 +112,17 @@ impl PublishForwarder {
         }
     }
 
-    /// `mine`: the caller is the one who hands over to the queue here.
-    fn next_step(&self, proxy: &QueueProxy, mine: bool) -> NextSend {
+    /// Sends or returns the next waiting block. `is_sender` means that the caller has set
+    /// `sending`, and so is the one thread that may publish to the local queue.
+    fn next_step(&self, proxy: &QueueProxy, is_sender: bool) -> NextSend {
         let mut state = proxy.state.lock();
         let state = &mut *state;
-        if state.sending && !mine {
+        if state.sending && !is_sender {
             return NextSend::Done;
         }
         state.sending = false;
         let leader = self.peers.leader_of(proxy.id);
-        let there = match leader {
+        let remote_leader = match leader {
             Leads::Here => None,
             Leads::There(node) if self.peers.is_linked(node) => Some(node),
             _ => return NextSend::Done,
@@ -131,7 +132,9 @@ impl PublishForwarder {
             state.waiting.pop_front();
             return NextSend::Sent;
         };
-        if there.is_some_and(|node| !self.peers.links().admits(node, Sender::Publishes(proxy.id))) {
+        if remote_leader
+            .is_some_and(|node| !self.peers.links().admits(node, Sender::Publishes(proxy.id)))
+        {
             // Another connection goes first when the link has room.
             state.waiting.rotate_left(1);
             return NextSend::Done;
@@ -140,7 +143,7 @@ impl PublishForwarder {
         if !publisher.has_more() {
             state.waiting.pop_front();
         }
-        let Some(node) = there else {
+        let Some(node) = remote_leader else {
             state.sending = true;
             return NextSend::Here(runs);
         };
@@ -158,7 +161,7 @@ impl PublishForwarder {
         }
     }
 
-    /// The link to the leader of a queue has room again.
+    /// Resumes sending after backpressure on the link to the queue's leader.
     pub(crate) fn resume_publishes(&self, queue: QueueId, turn: &mut Turn<'_>) {
         if let Some(proxy) = self.proxies.get(queue) {
             self.send_waiting(&proxy, turn);
@@ -186,7 +189,8 @@ impl PublishForwarder {
         turn.record_drop(&queue.vhost, &queue.name, DropCause::QueueDeleted, n);
     }
 
-    /// Everything that a session has published to a queue is settled, and there will be no more.
+    /// Notifies the leader that a producer has ended and has no unconfirmed publishes. Buffers that
+    /// while no leader is reachable.
     pub(crate) fn end_producer_at_leader(
         &self,
         queue: QueueId,
@@ -205,7 +209,7 @@ impl PublishForwarder {
         }
     }
 
-    /// Tells the present leader of a queue which sessions have ended.
+    /// Notifies the current leader of the producers that ended while no leader was reachable.
     pub(super) fn end_producers_late(
         &self,
         queue: QueueId,
@@ -217,7 +221,7 @@ impl PublishForwarder {
         }
     }
 
-    /// A connection of this node is gone: what it has published is still to arrive, and then its sessions end.
+    /// Ends the producers of a closed connection, each once its publishes are confirmed.
     pub(crate) fn end_producers_of(&self, handle: &ConnectionHandle, now: Timestamp) {
         if self.peers.membership().is_none() {
             return;
@@ -242,8 +246,9 @@ impl PublishForwarder {
         self.state.finish(&mut turn);
     }
 
-    /// Whether what somebody publishes to a queue is handed to its leader by session: if another node leads it, and if it has
-    /// several copies or still has their log. So it is as long as anything of his is under way like that: nothing overtakes it.
+    /// Returns whether a publish must go through the proxy: if another node leads the queue, or the
+    /// queue has several replicas or still has their log. It also must while the publisher has
+    /// unconfirmed proxied publishes, so that it does not overtake them.
     #[inline]
     pub(crate) fn uses_proxy(
         &self,
@@ -261,16 +266,17 @@ impl PublishForwarder {
         me: Membership,
         publisher: Option<&Arc<ConnectionHandle>>,
     ) -> bool {
-        let has_mirrors = || {
+        let is_replicated = || {
             let metadata = self.peers.metadata();
             metadata.queue(queue).is_some_and(|record| record.replicas.len() > 1)
         };
         self.peers.leader_of(queue) != Leads::Here
-            || has_mirrors()
+            || is_replicated()
             || self.has_unconfirmed(queue, me, publisher)
     }
 
-    /// Whether something that was published by session is not settled: it may not be where it has to go.
+    /// Returns whether the publisher has unconfirmed proxied publishes, which may not have reached
+    /// the queue yet.
     fn has_unconfirmed(
         &self,
         queue: QueueId,
@@ -286,7 +292,7 @@ impl PublishForwarder {
         existing.is_some_and(|existing| !existing.is_done())
     }
 
-    /// Publishes of a connection were lost on the way.
+    /// Resends a connection's unconfirmed publishes after the leader has reported a gap.
     pub(super) fn resend_publishes(
         &self,
         queue: QueueId,
@@ -308,7 +314,7 @@ impl PublishForwarder {
     }
 }
 
-/// The connection that a session is named after: the client's, or one of the node itself.
+/// Returns the connection id of a producer: the client's, or a reserved id for the node itself.
 fn producer_connection(me: Membership, publisher: Option<&Arc<ConnectionHandle>>) -> ConnectionId {
     publisher.map_or_else(|| ConnectionId(first_id(me.node)), |handle| handle.id)
 }

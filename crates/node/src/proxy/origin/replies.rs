@@ -1,4 +1,4 @@
-//! Direct replies to clients of other nodes.
+//! Routes direct reply-to messages to the requester's channel, on this node or another.
 
 use std::sync::Arc;
 
@@ -21,20 +21,21 @@ impl ReplyForwarder {
         Arc::new(Self { state: Arc::clone(state), peers: Arc::clone(state.peers()) })
     }
 
-    /// Hands a reply to the channel that waits for it; false if it is gone.
+    /// Posts a reply to a local channel. Returns `false` if its connection is gone.
     pub(crate) fn reply_to(&self, channel: ChannelKey, block: Block) -> bool {
         let event = Event::Reply { channel, block };
         self.state.connections().with(channel.connection, |to| to.mailbox.post(event)).is_some()
     }
 
-    /// The node on which a reply address is, if that is another one that this node reaches. Whether the address is still there,
-    /// it knows alone.
+    /// Returns the node that owns a reply address, if it is a reachable peer. Only that node knows
+    /// whether the address still exists.
     pub(crate) fn remote_reply_node(&self, token: &str) -> Option<NodeId> {
         let me = self.peers.membership()?;
         Replies::node_of(token).filter(|node| *node != me.node && self.peers.reaches(*node))
     }
 
-    /// Sends a reply to the node of its address; false if there is none.
+    /// Sends a reply to the peer that owns its address. Returns `false` if there is no such
+    /// reachable peer.
     pub(crate) fn reply_remote(
         &self,
         token: &str,
@@ -48,14 +49,16 @@ impl ReplyForwarder {
         true
     }
 
-    /// A reply has come from another node.
+    /// Delivers a reply from another node.
     pub(super) fn receive_reply(&self, from: NodeId, token: &str, block: &[u8]) {
         let Some(channel) = self.state.replies().find(token) else { return };
         match Block::unpack(block) {
             Ok(block) => {
                 self.reply_to(channel, block);
             }
-            Err(error) => tracing::error!(node = %from, %error, "a reply that is damaged"),
+            Err(error) => {
+                tracing::error!(node = %from, %error, "dropping corrupt direct reply")
+            }
         }
     }
 }

@@ -1,4 +1,7 @@
-//! Questions to the leaders of queues, until they are answered: asked again when the connection or the leader was lost.
+//! Sends client requests, such as consume, get, purge and delete, to queue leaders.
+//!
+//! A request stays open until it is answered, and is resent after a link reset or a failover. If
+//! this node becomes the leader meanwhile, it executes the request locally.
 
 mod table;
 
@@ -69,19 +72,19 @@ impl Requester {
         })
     }
 
-    /// Asks the leader of a queue, now or when there is a connection to it.
+    /// Opens a request, and sends it as soon as the queue's leader is reachable.
     pub(crate) fn send(&self, request: PendingRequest, now: Timestamp) {
         let queue = request.queue;
         let proxy = self.proxies.get_for_request(queue);
         let number = self.open_requests.open(request);
         let mut turn = Turn::new(now);
-        // It may be this node by now.
+        // This node may have become the leader meanwhile.
         self.send_open(queue, vec![number], &mut turn);
         self.end_if_deleted(&proxy, &mut turn);
         self.state.finish(&mut turn);
     }
 
-    /// Nobody answers for a queue: what a client is told.
+    /// Returns the client's error if the queue has no leader.
     pub(crate) fn no_leader_error(&self, queue: QueueId) -> Option<BrokerError> {
         if self.peers.leader_of(queue) != Leads::Nobody {
             return None;
@@ -89,14 +92,14 @@ impl Requester {
         self.home_down_error(queue)
     }
 
-    /// What a client is told of a queue whose leader is not there, unless the queue is gone as well.
+    /// Returns the "home node is down" error for a queue, or `None` if the queue is deleted.
     fn home_down_error(&self, queue: QueueId) -> Option<BrokerError> {
         let meta = self.state.queue_meta(queue)?;
         let queue = ResourceName::queue(&meta.vhost, Arc::clone(&meta.name));
         Some(BrokerError::HomeNodeDown { queue, node: self.peers.home_node(meta.id) })
     }
 
-    /// Puts open questions to whoever leads their queue now.
+    /// Sends open requests to the queue's current leader, or fails them if it has none.
     pub(super) fn send_open(&self, queue: QueueId, open: Vec<u64>, turn: &mut Turn<'_>) {
         let leader = self.peers.leader_of(queue);
         for number in open {
@@ -136,7 +139,7 @@ impl Requester {
         }
     }
 
-    /// The leader of a queue was not reached for too long.
+    /// Fails open requests after the leader has been unreachable for too long.
     pub(super) fn refuse_requests(&self, queue: QueueId, open: Vec<u64>, turn: &mut Turn<'_>) {
         for number in open {
             let Some(error) = self.home_down_error(queue) else { return };
@@ -161,7 +164,7 @@ impl Requester {
         });
     }
 
-    /// This node leads the queue of a question itself.
+    /// Executes a request on a queue that this node leads.
     fn answer_locally(&self, request: PendingRequest, turn: &mut Turn<'_>) {
         let Some(cell) = self.state.queues().get(request.queue) else {
             return self.answer_deleted(&request, turn);
@@ -172,10 +175,10 @@ impl Requester {
                 if let Some(proxy) = self.proxies.get(request.queue) {
                     proxy.state.lock().consumers.remove(&consumer.spec.id);
                 }
-                // The answer has to be there before what the consumer is handed.
+                // Answer under the queue's lock, so that the answer precedes the first delivery.
                 let change = self.executor.with_queue(&cell, turn, |queue, fx| {
-                    let taken = self.consumers.consume_locally((&cell, queue), consumer, now, fx);
-                    request.answer_consumer(consumer, taken)
+                    let result = self.consumers.consume_locally((&cell, queue), consumer, now, fx);
+                    request.answer_consumer(consumer, result)
                 });
                 self.leader.roll_call().after_resume(&cell, turn);
                 self.report_consumer_change(consumer, change, turn);
@@ -189,7 +192,7 @@ impl Requester {
                 let n = self.executor.with_queue(&cell, turn, |queue, fx| queue.purge(fx));
                 request.answer(Answer::Purged(Ok(n)));
             }
-            // What is not durable does not move to another node.
+            // A transient queue never moves to another node, so it must have been deleted.
             RequestKind::Apply { .. } => self.answer_deleted(&request, turn),
             &RequestKind::Delete { ref queue, if_unused, if_empty, .. } => {
                 let counts = self
@@ -207,7 +210,7 @@ impl Requester {
         }
     }
 
-    /// The queue of a question was deleted.
+    /// Completes a request whose queue was deleted.
     fn answer_deleted(&self, request: &PendingRequest, turn: &mut Turn<'_>) {
         if let RequestKind::Apply { reply, command, .. } = &request.kind {
             let outcome = match command.inner() {
@@ -215,7 +218,7 @@ impl Requester {
                     let name = Arc::clone(it.destination.name());
                     Err(BrokerError::NotFound(ResourceName::queue(&it.vhost, name)))
                 }
-                // rabbitmq: to delete or unbind what is not there is no error
+                // rabbitmq: deleting or unbinding a missing queue is not an error
                 _ => Ok(Outcome::Deleted { existed: false }),
             };
             if let Some(answer) = reply(outcome, turn.now) {
@@ -239,7 +242,7 @@ impl Requester {
         });
     }
 
-    /// Answers all questions of a queue that was deleted.
+    /// Completes all open requests of a deleted queue.
     fn answer_all_deleted(&self, queue: QueueId, turn: &mut Turn<'_>) {
         for number in self.open_requests.of_queue(queue) {
             if let Some(request) = self.open_requests.take(number) {
@@ -248,7 +251,7 @@ impl Requester {
         }
     }
 
-    /// The leader has answered.
+    /// Completes a request with the leader's response.
     pub(super) fn receive_response(
         &self,
         from: NodeId,
@@ -257,15 +260,15 @@ impl Requester {
         turn: &mut Turn<'_>,
     ) {
         let Some(request) = self.open_requests.take_answered(number, from) else {
-            // Whoever asked is gone, or has been answered otherwise.
+            // The client is gone, or the request was completed in another way.
             if let ProxyResponse::Got(Some((messages, _))) = response {
-                self.give_back_got(from, queue, messages.first);
+                self.requeue_fetched(from, queue, messages.first);
             }
             return;
         };
         match (&request.kind, response) {
-            (RequestKind::Consume { consumer, .. }, ProxyResponse::Consuming(taken)) => {
-                self.complete_consume(&request, consumer, taken, turn);
+            (RequestKind::Consume { consumer, .. }, ProxyResponse::Consuming(result)) => {
+                self.complete_consume(&request, consumer, result, turn);
             }
             (RequestKind::Finish { consumer }, ProxyResponse::Finished) => finish_cancel(consumer),
             (RequestKind::Get { channel, no_ack }, ProxyResponse::Got(found)) => {
@@ -274,8 +277,8 @@ impl Requester {
             (RequestKind::Purge { .. }, ProxyResponse::Purged(n)) => {
                 request.answer(Answer::Purged(Ok(n)))
             }
-            (RequestKind::Apply { reply, .. }, ProxyResponse::Applied(came)) => {
-                if let Some(answer) = reply(came, turn.now) {
+            (RequestKind::Apply { reply, .. }, ProxyResponse::Applied(outcome)) => {
+                if let Some(answer) = reply(outcome, turn.now) {
                     request.answer(answer);
                 }
             }
@@ -283,7 +286,7 @@ impl Requester {
                 let counts = counts.map(|(ready, consumers)| Counts { ready, consumers });
                 self.complete_counts(request, counts, turn);
             }
-            _ => tracing::error!(node = %from, "an answer that is none to what was asked"),
+            _ => tracing::error!(node = %from, "proxy response does not match its request"),
         }
     }
 
@@ -291,16 +294,16 @@ impl Requester {
         &self,
         request: &PendingRequest,
         consumer: &ProxyConsumer,
-        taken: Result<Option<u64>, BrokerError>,
+        result: Result<Option<u64>, BrokerError>,
         turn: &mut Turn<'_>,
     ) {
-        if taken.is_err()
+        if result.is_err()
             && let Some(proxy) = self.proxies.get(request.queue)
         {
             proxy.state.lock().drop_consumer(consumer.spec.id);
         }
         let change =
-            request.answer_consumer(consumer, taken.map(|offset| consumer.start_at(offset)));
+            request.answer_consumer(consumer, result.map(|offset| consumer.start_at(offset)));
         self.report_consumer_change(consumer, change, turn);
     }
 
@@ -340,30 +343,31 @@ impl Requester {
             return request.answer(Answer::Got(Ok(None)));
         };
         let proxy = self.proxies.get_or_create(queue);
-        // Locked, so that the client does not settle it before it is noted.
+        // Hold the lock, so that the client cannot settle the message before it is recorded.
         let mut state = proxy.state.lock();
         let answer = Answer::Got(Ok(found));
         if !request.handle.mailbox.try_post(Event::Answer { channel, answer }) {
-            self.give_back_got(from, queue, position);
+            self.requeue_fetched(from, queue, position);
         } else if no_ack {
-            self.settle_got(from, queue, position, SettleAction::Ack);
+            self.settle_fetched(from, queue, position, SettleAction::Ack);
         } else {
             state.note_got(position);
         }
     }
 
-    fn give_back_got(&self, leader: NodeId, queue: QueueId, position: Seq) {
-        self.settle_got(leader, queue, position, SettleAction::Requeue);
+    fn requeue_fetched(&self, leader: NodeId, queue: QueueId, position: Seq) {
+        self.settle_fetched(leader, queue, position, SettleAction::Requeue);
     }
 
-    fn settle_got(&self, leader: NodeId, queue: QueueId, position: Seq, how: SettleAction) {
-        let done = SettledRange { consumer: None, range: SeqRange { first: position, n: 1 }, how };
-        self.peers.send_request(leader, ProxyRequest::Settle { queue, settles: vec![done] });
+    fn settle_fetched(&self, leader: NodeId, queue: QueueId, position: Seq, how: SettleAction) {
+        let settled =
+            SettledRange { consumer: None, range: SeqRange { first: position, n: 1 }, how };
+        self.peers.send_request(leader, ProxyRequest::Settle { queue, settles: vec![settled] });
     }
 
-    /// A connection is gone, and wants no answer any more.
+    /// Drops the open requests of a closed connection.
     pub(crate) fn forget_requests_of(&self, handle: &ConnectionHandle) {
-        let _held = self.proxies.lock_consumers();
+        let _guard = self.proxies.lock_consumers();
         for request in self.open_requests.of_connection(handle.id) {
             if let RequestKind::Consume { consumer, .. } = &request.kind {
                 self.consumers.cancel_consumer(consumer, HandOver::WhenSettled);
@@ -393,7 +397,7 @@ impl Requester {
         }
     }
 
-    /// Asks the leader of a queue to take a consumer.
+    /// Creates a proxied consumer and subscribes it at the queue's leader.
     pub(crate) fn consume_remote(
         &self,
         queue: QueueId,
@@ -417,32 +421,33 @@ impl Requester {
 
     /// Admits the new consumers of a queue that waited for its roll call: local ones first.
     pub(crate) fn admit_consumers(&self, queue: QueueId, turn: &mut Turn<'_>) {
-        let _held = self.proxies.lock_consumers();
+        let _guard = self.proxies.lock_consumers();
         self.send_open(queue, self.open_requests.new_consumers(queue), turn);
         self.leader.waiting().notify(queue);
     }
 
-    /// Answers, confirms and cancels whatever waits for a queue, if that is deleted. Also for whoever has added to what waits:
-    /// the queue may have gone since it was looked up.
+    /// If the queue is deleted, removes its proxy, completes its requests, confirms its publishes
+    /// and cancels its consumers. Call this after adding work to a proxy too, because the queue may
+    /// have been deleted since the lookup.
     pub(crate) fn end_if_deleted(&self, proxy: &QueueProxy, turn: &mut Turn<'_>) {
         if !self.state.is_deleted(proxy.id) {
             return;
         }
         self.answer_all_deleted(proxy.id, turn);
         self.proxies.remove(proxy.id);
-        let mut response = Vec::new();
+        let mut confirms = Vec::new();
         let consumers = {
             let mut state = proxy.state.lock();
-            state.producers.values_mut().for_each(|it| it.confirm_all(proxy.id, &mut response));
+            state.producers.values_mut().for_each(|it| it.confirm_all(proxy.id, &mut confirms));
             state.producers.values().for_each(|it| self.proxies.numbers().retire(proxy.id, it));
             std::mem::take(&mut state.consumers)
         };
-        self.state.confirm_publishers(response, turn);
+        self.state.confirm_publishers(confirms, turn);
         consumers.values().for_each(|consumer| self.consumers.cancel_with_queue(consumer, turn));
     }
 }
 
-/// Lets the connection of a consumer cancel it: nothing more comes for it.
+/// Has the consumer's connection complete the cancel, since no more deliveries will arrive.
 fn finish_cancel(consumer: &Arc<ProxyConsumer>) {
     consumer.handle.mailbox.retry(Retry::Cancel(Arc::clone(consumer)));
 }

@@ -1,4 +1,7 @@
-//! Forwards the acks, requeues and rejections of local clients to the queue's present leader.
+//! Forwards the acks, requeues and rejections of local clients to the queue's current leader.
+//!
+//! A client may settle a message that an earlier leader delivered. The new leader applies such a
+//! settlement by the message's sequence number.
 
 use std::sync::Arc;
 
@@ -32,8 +35,8 @@ impl SettleForwarder {
         })
     }
 
-    /// Settles messages of a queue that this node does not lead, or did not until now. False: nothing of that kind is
-    /// known, and the queue here has to be told.
+    /// Settles messages that another node, or an earlier leader, delivered. Returns `false` if the
+    /// proxy is not involved; the caller then settles them on the local queue.
     pub(crate) fn settle_proxied(
         &self,
         queue: QueueId,
@@ -62,7 +65,7 @@ impl SettleForwarder {
     }
 
     fn settle_at(&self, leads: Leads, proxy: &QueueProxy, settles: &[Settle]) {
-        let done = |settle: &Settle| {
+        let to_wire = |settle: &Settle| {
             let Settle { consumer, range, how: settlement } = *settle;
             SettledRange { consumer, range, how: settle_action(settlement) }
         };
@@ -75,10 +78,10 @@ impl SettleForwarder {
             Leads::There(leader) if self.peers.is_linked(leader) => {
                 let acks = settles.iter().filter(|settle| settle.how == Settlement::Ack);
                 state.note_acked(acks.map(|settle| settle.range));
-                let settles = settles.iter().map(done).collect();
+                let settles = settles.iter().map(to_wire).collect();
                 self.peers.send_request(leader, ProxyRequest::Settle { queue: proxy.id, settles });
             }
-            _ => state.buffer_settles(settles.iter().map(done)),
+            _ => state.buffer_settles(settles.iter().map(to_wire)),
         }
     }
 
@@ -100,7 +103,7 @@ impl SettleForwarder {
             if queue.is_leader() {
                 note_accounted(&cell, earlier.iter().map(|settle| settle.range));
             }
-            settle_led(queue, &cell, &present, now, fx)
+            settle_if_leader(queue, &cell, &present, now, fx)
         });
         self.executor.poll_replica(&cell, turn);
         if !present {
@@ -109,7 +112,8 @@ impl SettleForwarder {
         true
     }
 
-    /// Settles messages of a queue that this node leads, as far as it knows.
+    /// Settles messages on the local queue, or buffers the settlements if its replica has stepped
+    /// down.
     pub(crate) fn settle_local(
         &self,
         cell: &Arc<QueueCell>,
@@ -119,19 +123,21 @@ impl SettleForwarder {
         let now = turn.now;
         if !self
             .executor
-            .with_queue(cell, turn, |queue, fx| settle_led(queue, cell, settles, now, fx))
+            .with_queue(cell, turn, |queue, fx| settle_if_leader(queue, cell, settles, now, fx))
         {
             self.settle_later(&self.proxies.get_or_create(cell.id), settles);
         }
     }
 
-    /// A copy here has heard that it leads no more, and the node does not know who does: its leader is told.
+    /// Buffers settlements for the next leader: the local replica has stepped down, and the
+    /// metadata does not name its successor yet.
     fn settle_later(&self, proxy: &QueueProxy, settles: &[Settle]) {
         self.settle_at(Leads::Nobody, proxy, settles);
     }
 
-    /// Messages were taken for a consumer that its connection does not know: its queue is being deleted, or has begun to be led
-    /// here and has taken it, and that answer is still in the mailbox.
+    /// Requeues a delivery for a consumer that its connection does not know. Either the queue is
+    /// being deleted, or this node has just become the leader and the consume answer is still in
+    /// the mailbox.
     #[cold]
     pub(crate) fn requeue_undelivered(
         &self,
@@ -180,8 +186,8 @@ impl SettleForwarder {
     }
 }
 
-/// Settles messages, if this copy of the queue leads; whether it does.
-fn settle_led(
+/// Settles messages if the local replica is the leader, and returns whether it is.
+fn settle_if_leader(
     queue: &mut Queue,
     cell: &QueueCell,
     settles: &[Settle],

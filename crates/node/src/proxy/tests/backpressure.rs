@@ -1,4 +1,4 @@
-//! A full buffer makes its sender wait: dead letters, and everything that shares a link.
+//! Tests backpressure on dead letters and on all traffic that shares a link.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -83,8 +83,8 @@ fn a_burst_of_dead_letters_reaches_a_queue_on_another_node() {
             reject_all(&mut client, queue);
         }
         assert_eq!(counts(&cluster, 1, queue), (0, 70));
-        let under_way = cluster.node(1).origin().publishes().own_backlog(dead) as u64;
-        assert!(under_way < DEAD_LETTERS_SENT_BYTES_MAX + MIB as u64, "{under_way}");
+        let in_flight = cluster.node(1).origin().publishes().own_backlog(dead) as u64;
+        assert!(in_flight < DEAD_LETTERS_SENT_BYTES_MAX + MIB as u64, "{in_flight}");
         cluster.flow();
         assert_eq!((counts(&cluster, 1, queue), counts(&cluster, 2, dead)), ((0, 0), (70, 0)));
     }
@@ -110,13 +110,13 @@ fn waiting_dead_letters_survive_the_deletion_of_their_queue() {
 }
 
 #[test]
-fn a_node_without_a_lease_does_not_take_a_dead_letter_for_unroutable() {
+fn node_without_lease_does_not_drop_dead_letter_as_unroutable() {
     let cluster = Cluster::new(2);
     let queue = source(&cluster, true, Some(0));
     let mut client = cluster.client(1);
     client.now = NOW.plus(100_000);
     publish(&mut client, queue, 1, 1);
-    // Declared while node 1 was away.
+    // The target is declared while node 1 has no lease.
     let dead = cluster.declare(2, "dead");
     cluster.lease(1, 100_000);
     cluster.node(1).tick(client.now.plus(DEAD_LETTER_RETRY_MS));
@@ -150,7 +150,7 @@ fn publishes_to_many_queues_wait_for_their_link_and_keep_their_order() {
     queues.iter().for_each(|queue| publish(&mut client, *queue, 1, MIB));
     client.publish(queues[23], &["last"]);
     assert!(flow_once(&cluster, 1) < LINK_BYTES_MAX + 2 * MIB);
-    // It must not overtake the publishes that wait.
+    // The request must not overtake the waiting publishes.
     client.call(Call::Counts { queue: queues[23] });
     cluster.flow();
     assert!(matches!(client.answer(), Answer::Counts(Ok(Some(counts))) if counts.ready == 2));
@@ -194,7 +194,7 @@ fn replication_of_many_queues_waits_for_its_link_and_is_not_resent_meanwhile() {
 }
 
 #[test]
-fn direct_replies_on_a_full_link_hold_their_publisher_back() {
+fn direct_replies_on_a_full_link_block_their_publisher() {
     let cluster = Cluster::new(2);
     let (mut server, mut caller) = (cluster.client(1), cluster.client(2));
     cluster.flow();

@@ -1,4 +1,4 @@
-//! Link resets, leader moves and pauses are invisible to consumers.
+//! Tests that link resets, leader moves and pauses are invisible to consumers.
 
 use leveret_engine::command::QueueDeclare;
 use leveret_engine::parameter::ParameterValue;
@@ -9,7 +9,7 @@ use super::support::{Cluster, NOW, durable};
 use crate::testing::{Client, World, bodies};
 
 /// Three nodes with one replicated queue, which node 0 leads.
-struct Scene {
+struct Fixture {
     world: World,
     queue: QueueId,
 }
@@ -23,7 +23,7 @@ fn single_active(declare: &mut QueueDeclare) {
     declare.arguments.insert("x-single-active-consumer", true);
 }
 
-impl Scene {
+impl Fixture {
     fn new(seed: u64, with: impl FnOnce(&mut QueueDeclare)) -> Self {
         let mut world = World::new(3, seed);
         world.set_policy("q", &[("ha-mode", ParameterValue::String("all".into()))]);
@@ -98,7 +98,7 @@ impl Scene {
         (counts.ready, counts.unacked)
     }
 
-    fn disturb(&mut self, fault: Fault, consumer_on: usize) {
+    fn inject(&mut self, fault: Fault, consumer_on: usize) {
         let leader = self.world.leader(self.queue).unwrap();
         let third = (0..3).find(|node| ![leader, consumer_on].contains(node)).unwrap();
         match fault {
@@ -113,7 +113,7 @@ impl Scene {
         self.run(20_000);
     }
 
-    /// Seven seconds without a sign of life, in which the node's links time out.
+    /// Pauses a node for seven seconds, during which its links time out.
     fn pause(&mut self, node: usize) {
         let others = (0..3).filter(|other| *other != node);
         self.world.hang(node, 7_000);
@@ -153,23 +153,23 @@ fn cases() -> impl Iterator<Item = (Fault, u64)> {
 #[test]
 fn an_auto_delete_queue_stays_until_its_client_cancels() {
     for (fault, seed) in cases() {
-        let mut scene = Scene::new(seed, auto_delete);
-        let (mut client, id) = scene.consume(1);
-        scene.disturb(fault, 1);
+        let mut fixture = Fixture::new(seed, auto_delete);
+        let (mut client, id) = fixture.consume(1);
+        fixture.inject(fault, 1);
         client.look();
-        assert!(scene.exists() && client.cancelled.is_empty(), "{fault:?} {seed}");
-        scene.cancel(&mut client, id);
-        assert!(!scene.exists(), "{fault:?} {seed}");
+        assert!(fixture.exists() && client.cancelled.is_empty(), "{fault:?} {seed}");
+        fixture.cancel(&mut client, id);
+        assert!(!fixture.exists(), "{fault:?} {seed}");
     }
 }
 
 #[test]
-fn a_queue_does_not_expire_under_a_consumer_that_is_cut_off() {
-    let mut scene = Scene::new(1, |declare| declare.arguments.insert("x-expires", 3_000));
-    let (_client, _) = scene.consume(1);
-    scene.world.cut(0, 1);
-    scene.run(8_000);
-    assert!(scene.exists());
+fn queue_does_not_expire_while_its_consumer_is_partitioned() {
+    let mut fixture = Fixture::new(1, |declare| declare.arguments.insert("x-expires", 3_000));
+    let (_client, _) = fixture.consume(1);
+    fixture.world.cut(0, 1);
+    fixture.run(8_000);
+    assert!(fixture.exists());
 }
 
 #[test]
@@ -178,103 +178,103 @@ fn the_expiry_of_an_unmirrored_queue_starts_again_when_its_node_is_back() {
     let mut arguments = Table::default();
     arguments.insert("x-expires", 3_000);
     let queue = world.declare_as(0, "single", arguments);
-    let mut scene = Scene { world, queue };
-    let (_client, _) = scene.consume(1);
-    scene.pause(0);
-    scene.world.run_until("it leads again", |world| world.leader(queue) == Some(0));
-    scene.run(2_000);
-    assert!(scene.exists());
-    scene.run(3_000);
-    assert!(!scene.exists());
+    let mut fixture = Fixture { world, queue };
+    let (_client, _) = fixture.consume(1);
+    fixture.pause(0);
+    fixture.world.run_until("node 0 leads again", |world| world.leader(queue) == Some(0));
+    fixture.run(2_000);
+    assert!(fixture.exists());
+    fixture.run(3_000);
+    assert!(!fixture.exists());
 }
 
 #[test]
-fn a_new_leader_does_not_take_the_first_consumer_that_leaves_for_the_last() {
-    let mut scene = Scene::new(2, auto_delete);
-    let ((mut leaves, id), (_stays, _)) = (scene.consume(1), scene.consume(2));
-    scene.world.cut(1, 2);
-    scene.world.move_leader(scene.queue, 1);
-    scene.run(500);
-    scene.cancel(&mut leaves, id);
-    scene.run(3_000);
-    scene.world.mend(1, 2);
-    scene.run(20_000);
-    assert!(scene.exists());
+fn new_leader_does_not_auto_delete_while_a_consumer_is_unreachable() {
+    let mut fixture = Fixture::new(2, auto_delete);
+    let ((mut leaves, id), (_stays, _)) = (fixture.consume(1), fixture.consume(2));
+    fixture.world.cut(1, 2);
+    fixture.world.move_leader(fixture.queue, 1);
+    fixture.run(500);
+    fixture.cancel(&mut leaves, id);
+    fixture.run(3_000);
+    fixture.world.mend(1, 2);
+    fixture.run(20_000);
+    assert!(fixture.exists());
 }
 
 #[test]
 fn a_cancel_during_an_outage_deletes_the_auto_delete_queue_afterwards() {
-    let mut scene = Scene::new(3, auto_delete);
-    let (mut client, id) = scene.consume(1);
-    scene.world.cut(0, 1);
-    scene.cancel(&mut client, id);
-    assert!(scene.exists());
-    scene.world.mend(0, 1);
-    scene.run(1_000);
-    assert!(!scene.exists());
+    let mut fixture = Fixture::new(3, auto_delete);
+    let (mut client, id) = fixture.consume(1);
+    fixture.world.cut(0, 1);
+    fixture.cancel(&mut client, id);
+    assert!(fixture.exists());
+    fixture.world.mend(0, 1);
+    fixture.run(1_000);
+    assert!(!fixture.exists());
 }
 
 #[test]
 fn the_consumers_of_a_crashed_node_end_with_it() {
-    let mut scene = Scene::new(4, auto_delete);
-    let (_client, _) = scene.consume(1);
-    scene.world.crash(1, 0);
-    scene.run(2_500);
-    assert!(!scene.exists());
+    let mut fixture = Fixture::new(4, auto_delete);
+    let (_client, _) = fixture.consume(1);
+    fixture.world.crash(1, 0);
+    fixture.run(2_500);
+    assert!(!fixture.exists());
 }
 
 #[test]
-fn a_consumer_that_stays_cut_off_is_told_before_the_leader_gives_it_up() {
-    let mut scene = Scene::new(5, auto_delete);
-    let (mut client, id) = scene.consume(1);
-    scene.world.cut(0, 1);
-    scene.run(65_000);
+fn partitioned_consumer_is_cancelled_before_the_leader_drops_it() {
+    let mut fixture = Fixture::new(5, auto_delete);
+    let (mut client, id) = fixture.consume(1);
+    fixture.world.cut(0, 1);
+    fixture.run(65_000);
     client.look();
-    assert!(scene.exists() && client.cancelled == [id]);
-    scene.run(10_000);
-    assert!(!scene.exists());
+    assert!(fixture.exists() && client.cancelled == [id]);
+    fixture.run(10_000);
+    assert!(!fixture.exists());
 }
 
 #[test]
 fn a_consumer_keeps_its_messages_and_no_delivery_counts_as_failed() {
     for (fault, seed) in cases() {
-        let mut scene = Scene::new(seed, |declare| {
+        let mut fixture = Fixture::new(seed, |declare| {
             declare.arguments.insert("x-queue-type", "quorum");
             declare.arguments.insert("x-delivery-limit", 0);
         });
-        let (mut client, _) = scene.consume(1);
-        scene.publish(2, &["a", "b", "c"]);
-        let held = scene.take(&mut client);
+        let (mut client, _) = fixture.consume(1);
+        fixture.publish(2, &["a", "b", "c"]);
+        let held = fixture.take(&mut client);
         assert_eq!(bodies(&held), ["a", "b"]);
-        scene.disturb(fault, 1);
-        assert!(scene.take(&mut client).is_empty(), "{fault:?} {seed}: beyond its prefetch");
-        assert_eq!(scene.counts(), (1, 2), "{fault:?} {seed}");
-        scene.settle(&mut client, &held, Settlement::Ack);
-        scene.run(100);
-        let last = scene.take(&mut client);
+        fixture.inject(fault, 1);
+        assert!(fixture.take(&mut client).is_empty(), "{fault:?} {seed}: beyond its prefetch");
+        assert_eq!(fixture.counts(), (1, 2), "{fault:?} {seed}");
+        fixture.settle(&mut client, &held, Settlement::Ack);
+        fixture.run(100);
+        let last = fixture.take(&mut client);
         assert_eq!(bodies(&last), ["c"], "{fault:?} {seed}");
-        assert_eq!((last[0].returns.all, scene.counts()), (0, (0, 1)), "{fault:?} {seed}");
+        assert_eq!((last[0].returns.all, fixture.counts()), (0, (0, 1)), "{fault:?} {seed}");
     }
 }
 
 #[test]
-fn deliveries_and_acks_lost_with_a_link_are_made_up_for() {
-    let mut scene = Scene::new(6, |_| {});
-    let (mut client, _) = scene.consume(1);
-    scene.publish(0, &["acked"]);
-    let acked = scene.take(&mut client);
-    scene.world.stall(0, 1, 10_000);
-    scene.world.stall(1, 0, 10_000);
-    scene.publish(0, &["lost"]);
-    scene.settle(&mut client, &acked, Settlement::Ack);
-    scene.run(3_000);
-    assert_eq!(scene.counts(), (0, 2));
-    scene.world.flap(0, 1);
-    scene.world.flap(1, 0);
-    scene.run(9_000);
-    let again = scene.take(&mut client);
+fn deliveries_and_acks_lost_with_a_link_are_resent() {
+    let mut fixture = Fixture::new(6, |_| {});
+    let (mut client, _) = fixture.consume(1);
+    fixture.publish(0, &["acked"]);
+    let acked = fixture.take(&mut client);
+    fixture.world.stall(0, 1, 10_000);
+    fixture.world.stall(1, 0, 10_000);
+    fixture.publish(0, &["lost"]);
+    fixture.settle(&mut client, &acked, Settlement::Ack);
+    fixture.run(3_000);
+    assert_eq!(fixture.counts(), (0, 2));
+    fixture.world.flap(0, 1);
+    fixture.world.flap(1, 0);
+    fixture.run(9_000);
+    let again = fixture.take(&mut client);
     assert_eq!((bodies(&again), again[0].redelivered), (vec!["lost".to_owned()], true));
-    assert_eq!(scene.counts(), (0, 1));
+    assert_eq!(fixture.counts(), (0, 1));
 }
 
 #[test]
@@ -283,31 +283,31 @@ fn the_single_active_consumer_stays_active() {
         if active_on == 0 && !matches!(fault, Fault::MoveToThird | Fault::PauseLeader) {
             continue;
         }
-        let mut scene = Scene::new(seed, single_active);
+        let mut fixture = Fixture::new(seed, single_active);
         let waiting_on = if active_on == 1 { 2 } else { 1 };
-        let (mut active, id) = scene.consume(active_on);
-        let (mut waiting, _) = scene.consume(waiting_on);
-        scene.publish(1, &["a", "b", "c"]);
-        let held = scene.take(&mut active);
+        let (mut active, id) = fixture.consume(active_on);
+        let (mut waiting, _) = fixture.consume(waiting_on);
+        fixture.publish(1, &["a", "b", "c"]);
+        let held = fixture.take(&mut active);
         assert_eq!(bodies(&held), ["a", "b"]);
-        scene.disturb(fault, active_on);
+        fixture.inject(fault, active_on);
         let case = format!("{fault:?} {seed} on {active_on}");
-        assert!(scene.take(&mut waiting).is_empty() && active.cancelled.is_empty(), "{case}");
-        scene.cancel(&mut active, id);
-        assert!(bodies(&scene.take(&mut waiting)).contains(&"c".to_owned()), "{case}");
+        assert!(fixture.take(&mut waiting).is_empty() && active.cancelled.is_empty(), "{case}");
+        fixture.cancel(&mut active, id);
+        assert!(bodies(&fixture.take(&mut waiting)).contains(&"c".to_owned()), "{case}");
     }
 }
 
 #[test]
 fn an_exclusive_consumer_is_not_displaced_while_it_moves() {
     for newcomer_on in [0, 2] {
-        let mut scene = Scene::new(7, |_| {});
-        let (mut owner, _) = scene.consume_as(1, |spec| spec.exclusive = true);
-        scene.world.stall(1, 2, 500);
-        scene.world.move_leader(scene.queue, 2);
-        scene.run(100);
-        let (mut newcomer, _) = scene.consume(newcomer_on);
-        scene.run(2_000);
+        let mut fixture = Fixture::new(7, |_| {});
+        let (mut owner, _) = fixture.consume_as(1, |spec| spec.exclusive = true);
+        fixture.world.stall(1, 2, 500);
+        fixture.world.move_leader(fixture.queue, 2);
+        fixture.run(100);
+        let (mut newcomer, _) = fixture.consume(newcomer_on);
+        fixture.run(2_000);
         assert!(matches!(newcomer.answer(), Answer::Consuming(Err(_))));
         owner.look();
         assert!(owner.cancelled.is_empty());

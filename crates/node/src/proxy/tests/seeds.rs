@@ -1,5 +1,5 @@
-//! Clients on three nodes, connections between these that come and go at random: nothing confirmed is lost, nothing comes
-//! twice unless it says so.
+//! Randomized test with clients on three nodes and link resets: no confirmed message is lost, and
+//! every repeated delivery is marked as redelivered.
 
 use std::collections::BTreeMap;
 
@@ -19,9 +19,9 @@ struct World {
     random: StdRng,
     publishers: Vec<(Client, u32)>,
     consumers: Vec<Client>,
-    /// What consumers have and have not acknowledged.
+    /// The unacked deliveries, with the index of their consumer.
     unacked: Vec<(usize, Delivery)>,
-    /// How often each message was delivered and how often that was said to be the first time.
+    /// For each message: its deliveries, and those without the redelivered flag.
     seen: BTreeMap<String, (u32, u32)>,
     acked: BTreeMap<String, u32>,
 }
@@ -123,13 +123,17 @@ impl World {
             client.look();
             let mut tags = client.accepted();
             tags.sort_unstable();
-            assert_eq!(tags, (1..=u64::from(*sent)).collect::<Vec<_>>(), "each confirm once");
+            assert_eq!(
+                tags,
+                (1..=u64::from(*sent)).collect::<Vec<_>>(),
+                "each publish is confirmed once"
+            );
             published += *sent as usize;
         }
         assert_eq!(self.seen.len(), published, "everything was delivered");
         assert_eq!(self.acked.len(), published, "everything was acknowledged");
         for (body, (times, firsts)) in &self.seen {
-            // What was lost on its way to a client is said to come again.
+            // A message that was lost in transit arrives with the flag set, so zero is valid.
             assert!(*firsts <= 1, "{body} was delivered {times} times");
         }
         let cell = self.cluster.node(1).state().queues().get(self.queue).unwrap();
@@ -139,7 +143,7 @@ impl World {
 }
 
 #[test]
-fn nothing_is_lost_or_comes_twice_unsaid_while_connections_come_and_go() {
+fn link_resets_cause_no_loss_or_unflagged_duplicates() {
     for seed in 0..SEEDS {
         let mut world = World::new(seed);
         for _ in 0..STEPS {

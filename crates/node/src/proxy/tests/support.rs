@@ -1,4 +1,4 @@
-//! Whole nodes that agree at once and reach each other through a pipe that a test lets flow.
+//! An in-memory test cluster: Raft commits immediately, and frames move only when a test says so.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::task::Waker;
@@ -24,24 +24,24 @@ pub(super) use crate::testing::{Client, bodies};
 
 pub(super) const NOW: Timestamp = Timestamp(1_000_000);
 
-/// Everybody applies what anybody proposes, at once.
+/// A fake Raft log that applies each proposal on all nodes immediately.
 #[derive(Default)]
-struct Agreement {
+struct FakeRaft {
     machines: Mutex<Vec<(NodeId, Weak<dyn StateMachine>)>>,
 }
 
-struct Seat {
-    agreement: Arc<Agreement>,
+struct FakeRaftNode {
+    log: Arc<FakeRaft>,
     node: NodeId,
 }
 
-impl Seat {
-    fn apply(&self, agreed: &MetadataEntry, now: Timestamp) -> Option<Applied> {
-        let machines = self.agreement.machines.lock().unwrap().clone();
+impl FakeRaftNode {
+    fn apply(&self, entry: &MetadataEntry, now: Timestamp) -> Option<Applied> {
+        let machines = self.log.machines.lock().unwrap().clone();
         let mut own = None;
         for (node, machine) in machines {
             let Some(machine) = machine.upgrade() else { continue };
-            let applied = machine.apply(agreed, self.node, now);
+            let applied = machine.apply(entry, self.node, now);
             if node == self.node {
                 own = Some(applied);
             }
@@ -50,9 +50,9 @@ impl Seat {
     }
 }
 
-impl MetaConsensus for Seat {
+impl MetaConsensus for FakeRaftNode {
     fn attach(&self, machine: Weak<dyn StateMachine>) {
-        self.agreement.machines.lock().unwrap().push((self.node, machine));
+        self.log.machines.lock().unwrap().push((self.node, machine));
     }
 
     fn propose(
@@ -61,7 +61,7 @@ impl MetaConsensus for Seat {
         now: Timestamp,
         _done: ProposalCallback,
     ) -> Option<ProposalResult> {
-        let machines = self.agreement.machines.lock().unwrap().clone();
+        let machines = self.log.machines.lock().unwrap().clone();
         let own = machines.iter().find(|(node, _)| *node == self.node)?.1.upgrade()?;
         let settled = own.offer(&command, now).or_else(|| {
             match self.apply(&MetadataEntry::Topology(command), now)? {
@@ -82,7 +82,7 @@ impl MetaConsensus for Seat {
     }
 }
 
-/// Nodes 1 to n.
+/// A cluster with the node ids 1 to n.
 pub(super) struct Cluster {
     pub(super) nodes: Vec<Arc<Node>>,
 }
@@ -99,11 +99,11 @@ impl Cluster {
             let register = ClusterCommand::Register { node, store, durable: 0 };
             metadata.apply(&register, &mut changes).unwrap();
         }
-        let agreement = Arc::new(Agreement::default());
+        let log = Arc::new(FakeRaft::default());
         let nodes = (1..=n).map(|n| {
-            let seat = Seat { agreement: Arc::clone(&agreement), node: NodeId(n) };
+            let raft = FakeRaftNode { log: Arc::clone(&log), node: NodeId(n) };
             let me = Membership { node: NodeId(n), incarnation: Incarnation(n) };
-            Node::new(config(me, metadata.clone(), seat), NOW)
+            Node::new(config(me, metadata.clone(), raft), NOW)
         });
         let cluster = Self { nodes: nodes.collect() };
         for a in 1..=n {
@@ -119,12 +119,12 @@ impl Cluster {
         &self.nodes[n as usize - 1]
     }
 
-    /// A node gets a long lease, so many milliseconds after the beginning.
+    /// Grants node `n` a 60 s lease, `after_ms` after [`NOW`].
     pub(super) fn lease(&self, n: u64, after_ms: u64) {
         self.node(n).set_lease(NOW.plus(after_ms + 60_000), NOW.plus(after_ms));
     }
 
-    /// Lets everything that is under way arrive, as bytes.
+    /// Delivers frames, through their wire encoding, until none are left.
     pub(super) fn flow(&self) {
         while self.flow_once() {}
     }
@@ -132,7 +132,8 @@ impl Cluster {
     fn flow_once(&self) -> bool {
         let mut any = false;
         for (at, node) in self.nodes.iter().enumerate() {
-            // The start of an epoch has to be written; nothing is read again.
+            // An epoch's first entry must be fsynced. The data is discarded, since nothing reads
+            // it.
             while let Some(sealed) = node.seal(Waker::noop(), &mut || Ok(Slot(0))).unwrap() {
                 node.synced(sealed, NOW);
             }
@@ -149,19 +150,19 @@ impl Cluster {
         any
     }
 
-    /// A client that is connected to a node.
+    /// Returns a new client of node `n`.
     pub(super) fn client(&self, n: u64) -> Client {
         Client::new(self.node(n), NOW)
     }
 
-    /// Lets what a node has sent arrive.
+    /// Delivers the frames that node `n` has ready.
     pub(super) fn flow_from(&self, n: u64) {
         for (to, frame) in self.node(n).take_frames(Waker::noop()) {
             self.node(to.0).receive_frame(NodeId(n), frame, NOW);
         }
     }
 
-    /// Loses the connection between two nodes with all that is on it.
+    /// Disconnects two nodes, and drops the frames in flight between them.
     pub(super) fn cut(&self, a: u64, b: u64) {
         for (of, to) in [(a, b), (b, a)] {
             self.node(of).peer_down(NodeId(to), NOW);
@@ -174,7 +175,7 @@ impl Cluster {
         self.node(b).peer_up(NodeId(a), Incarnation(a), NOW);
     }
 
-    /// A node is gone, for the others.
+    /// Disconnects node `n` from all others and fences it.
     pub(super) fn lose(&self, n: u64) {
         for other in (1..=self.nodes.len() as u64).filter(|other| *other != n) {
             self.cut(n, other);
@@ -191,7 +192,7 @@ impl Cluster {
         );
     }
 
-    /// A queue with copies on all nodes.
+    /// Sets a policy that mirrors every queue on all nodes.
     pub(super) fn mirror_all(&self) {
         let policy = PolicySpec {
             vhost: "/".into(),
@@ -206,10 +207,10 @@ impl Cluster {
 
     pub(super) fn propose(&self, n: u64, command: Command) -> Outcome {
         let proposed = self.node(n).propose(command, NOW, Box::new(|_| {}));
-        proposed.expect("agreed at once").unwrap()
+        proposed.expect("the fake Raft log commits immediately").unwrap()
     }
 
-    /// A durable queue that is declared on a node, and led there.
+    /// Declares a durable queue on node `n`, which becomes its leader.
     pub(super) fn declare(&self, n: u64, name: &str) -> QueueId {
         match self.propose(n, Command::DeclareQueue(durable(name))) {
             Outcome::QueueDeclared { queue, .. } => queue.id,
@@ -232,7 +233,7 @@ pub(super) fn durable(name: &str) -> QueueDeclare {
     }
 }
 
-fn config(me: Membership, metadata: Metadata, seat: Seat) -> NodeConfig {
+fn config(me: Membership, metadata: Metadata, raft: FakeRaftNode) -> NodeConfig {
     let limits = TopologyLimits::default();
     let config = TopologyConfig { limits, loopback_users: Vec::new(), boot: 1 };
     let mut topology = Topology::new(config);
@@ -249,7 +250,7 @@ fn config(me: Membership, metadata: Metadata, seat: Seat) -> NodeConfig {
         topology,
         metadata,
         membership: Some(me),
-        meta: Arc::new(seat),
+        meta: Arc::new(raft),
         keeps_messages: false,
     }
 }

@@ -1,4 +1,4 @@
-//! What is not durable, seen from other nodes.
+//! Tests transient queues and bindings as other nodes see them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
@@ -38,7 +38,7 @@ fn bind(name: &str) -> BindingSpec {
     }
 }
 
-fn knows(cluster: &Cluster, n: u64, queue: QueueId) -> bool {
+fn has_queue(cluster: &Cluster, n: u64, queue: QueueId) -> bool {
     cluster.node(n).state().queue_meta(queue).is_some()
 }
 
@@ -48,31 +48,31 @@ fn n_bindings(cluster: &Cluster, n: u64) -> usize {
 }
 
 #[test]
-fn a_queue_that_is_not_durable_is_used_from_every_node_and_goes_with_its_own() {
+fn transient_queue_is_usable_everywhere_and_is_lost_with_its_node() {
     let cluster = Cluster::new(3);
     let queue = declare(&cluster, 1, transient("q"));
     assert_eq!(cluster.node(2).leader_of(queue), Leads::There(NodeId(1)));
-    let (mut near, mut far) = (cluster.client(1), cluster.client(2));
-    far.publish(queue, &["a"]);
+    let (mut local, mut remote) = (cluster.client(1), cluster.client(2));
+    remote.publish(queue, &["a"]);
     cluster.flow();
-    far.look();
-    assert_eq!(far.accepted(), [1]);
-    let spec = near.spec(0);
-    near.consume(queue, spec);
-    assert_eq!(bodies(&near.take()), ["a"]);
+    remote.look();
+    assert_eq!(remote.accepted(), [1]);
+    let spec = local.spec(0);
+    local.consume(queue, spec);
+    assert_eq!(bodies(&local.take()), ["a"]);
 
-    let spec = far.spec(0);
-    let id = far.consume(queue, spec);
+    let spec = remote.spec(0);
+    let id = remote.consume(queue, spec);
     cluster.flow();
-    assert!(matches!(far.answer(), Answer::Consuming(Ok(()))));
+    assert!(matches!(remote.answer(), Answer::Consuming(Ok(()))));
     cluster.lose(1);
-    far.look();
-    assert_eq!(far.cancelled, [id]);
-    assert!(!knows(&cluster, 2, queue) && !knows(&cluster, 3, queue));
+    remote.look();
+    assert_eq!(remote.cancelled, [id]);
+    assert!(!has_queue(&cluster, 2, queue) && !has_queue(&cluster, 3, queue));
 }
 
 #[test]
-fn a_client_is_told_of_its_queue_once_all_nodes_know_it() {
+fn declare_ok_waits_for_all_nodes() {
     let cluster = Cluster::new(3);
     cluster.flow();
     let mut client = cluster.client(1);
@@ -86,11 +86,11 @@ fn a_client_is_told_of_its_queue_once_all_nodes_know_it() {
     cluster.mend(1, 3);
     cluster.flow();
     let Answer::Declared(Ok(declared)) = client.answer() else { panic!("not declared") };
-    assert!((1..=3).all(|n| knows(&cluster, n, declared.queue.id)));
+    assert!((1..=3).all(|n| has_queue(&cluster, n, declared.queue.id)));
 }
 
 #[test]
-fn a_node_that_is_not_connected_is_waited_for_until_it_is_fenced() {
+fn declare_waits_for_a_disconnected_node_until_it_is_fenced() {
     let cluster = Cluster::new(3);
     cluster.cut(1, 3);
     cluster.cut(2, 3);
@@ -107,24 +107,24 @@ fn a_node_that_is_not_connected_is_waited_for_until_it_is_fenced() {
 }
 
 #[test]
-fn a_node_that_starts_serves_clients_once_it_and_the_others_have_told_what_they_have() {
+fn starting_node_serves_clients_after_syncing_with_peers() {
     let cluster = Cluster::new(3);
     cluster.cut(2, 3);
     let queue = declare(&cluster, 2, transient("q"));
     assert_eq!([1, 2, 3].map(|n| cluster.node(n).state().is_current(NOW)), [true, false, false]);
     cluster.mend(2, 3);
     cluster.flow_from(2);
-    assert!(knows(&cluster, 3, queue) && !cluster.node(3).state().is_current(NOW));
+    assert!(has_queue(&cluster, 3, queue) && !cluster.node(3).state().is_current(NOW));
     cluster.flow();
     assert!((1..=3).all(|n| cluster.node(n).state().is_current(NOW)));
-    // Clients are served on while another node is missing.
+    // A synchronized node keeps serving clients while a peer is unreachable.
     cluster.cut(2, 3);
     cluster.lease(3, 1);
     assert!(cluster.node(3).state().is_current(NOW));
 }
 
 #[test]
-fn a_node_that_starts_and_lacks_the_state_of_a_serving_one_serves_no_client() {
+fn starting_node_serves_no_clients_without_a_live_peers_state() {
     let cluster = Cluster::new(3);
     cluster.cut(2, 3);
     cluster.flow();
@@ -133,7 +133,7 @@ fn a_node_that_starts_and_lacks_the_state_of_a_serving_one_serves_no_client() {
 }
 
 #[test]
-fn a_node_that_was_cut_off_serves_clients_when_it_is_taken_back_and_has_met_the_others() {
+fn fenced_node_serves_clients_after_unfence_and_sync() {
     let cluster = Cluster::new(3);
     cluster.flow();
     cluster.lose(3);
@@ -153,68 +153,68 @@ fn a_node_that_was_cut_off_serves_clients_when_it_is_taken_back_and_has_met_the_
 }
 
 #[test]
-fn a_client_is_told_of_a_binding_that_another_node_makes_once_all_nodes_know_it() {
+fn proxied_bind_ok_waits_for_all_nodes() {
     let cluster = Cluster::new(3);
     cluster.flow();
     declare(&cluster, 1, transient("q"));
-    let mut far = cluster.client(2);
-    far.call(Call::Command(Command::Bind(bind("q"))));
+    let mut remote = cluster.client(2);
+    remote.call(Call::Command(Command::Bind(bind("q"))));
     [2, 1, 2].into_iter().for_each(|n| cluster.flow_from(n));
-    assert!(!far.has_answer());
+    assert!(!remote.has_answer());
     cluster.flow();
-    assert!(matches!(far.answer(), Answer::Applied(Ok(Outcome::Bound { created: true }))));
+    assert!(matches!(remote.answer(), Answer::Applied(Ok(Outcome::Bound { created: true }))));
     assert_eq!(n_bindings(&cluster, 3), 1);
 }
 
 #[test]
-fn bindings_come_with_their_queue_and_an_auto_delete_queue_goes_everywhere() {
+fn auto_delete_removes_queue_and_bindings_on_all_nodes() {
     let cluster = Cluster::new(2);
     let queue = declare(&cluster, 1, QueueDeclare { auto_delete: true, ..transient("q") });
-    let mut far = cluster.client(2);
-    far.call(Call::Command(Command::Bind(bind("q"))));
+    let mut remote = cluster.client(2);
+    remote.call(Call::Command(Command::Bind(bind("q"))));
     cluster.flow();
-    assert!(matches!(far.answer(), Answer::Applied(Ok(Outcome::Bound { created: true }))));
+    assert!(matches!(remote.answer(), Answer::Applied(Ok(Outcome::Bound { created: true }))));
     assert_eq!((n_bindings(&cluster, 1), n_bindings(&cluster, 2)), (1, 1));
-    let spec = far.spec(0);
-    let id = far.consume(queue, spec);
+    let spec = remote.spec(0);
+    let id = remote.consume(queue, spec);
     cluster.flow();
-    far.answer();
-    far.cancel(queue, id);
+    remote.answer();
+    remote.cancel(queue, id);
     cluster.flow();
-    assert!(!knows(&cluster, 1, queue) && !knows(&cluster, 2, queue));
+    assert!(!has_queue(&cluster, 1, queue) && !has_queue(&cluster, 2, queue));
     assert_eq!((n_bindings(&cluster, 1), n_bindings(&cluster, 2)), (0, 0));
 }
 
 #[test]
-fn a_queue_of_another_node_is_deleted_there() {
+fn delete_of_remote_queue_runs_on_its_node() {
     let cluster = Cluster::new(3);
     let queue = declare(&cluster, 1, transient("q"));
-    let mut far = cluster.client(3);
-    far.publish(queue, &["a"]);
+    let mut remote = cluster.client(3);
+    remote.publish(queue, &["a"]);
     let meta = cluster.node(3).state().queue_meta(queue).unwrap();
-    far.call(Call::DeleteQueue { queue: meta, if_unused: false, if_empty: false });
+    remote.call(Call::DeleteQueue { queue: meta, if_unused: false, if_empty: false });
     cluster.flow();
-    let answer = far.answer();
+    let answer = remote.answer();
     assert!(matches!(answer, Answer::Deleted(Ok(1))), "{answer:?}");
-    assert!((1..=3).all(|n| !knows(&cluster, n, queue)));
+    assert!((1..=3).all(|n| !has_queue(&cluster, n, queue)));
 }
 
 #[test]
-fn whoever_publishes_to_a_queue_that_is_gone_is_not_reminded_of_it() {
+fn deleted_queue_is_removed_from_its_publishers() {
     let cluster = Cluster::new(2);
     let queue = declare(&cluster, 1, transient("q"));
-    let mut far = cluster.client(2);
-    far.publish(queue, &["a"]);
+    let mut remote = cluster.client(2);
+    remote.publish(queue, &["a"]);
     cluster.flow();
     let delete = Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None };
     cluster.propose(1, delete);
     cluster.flow();
-    let handle = cluster.node(2).state().connections().get(far.channel.connection).unwrap();
+    let handle = cluster.node(2).state().connections().get(remote.channel.connection).unwrap();
     assert!(handle.take_proxied().is_empty());
 }
 
 #[test]
-fn an_exclusive_queue_is_its_connections_on_every_node_and_goes_with_it() {
+fn exclusive_queue_is_locked_on_all_nodes_and_deleted_with_its_owner() {
     let cluster = Cluster::new(2);
     let owner = cluster.client(1);
     let exclusive_owner = Some(owner.channel.connection);
@@ -230,11 +230,11 @@ fn an_exclusive_queue_is_its_connections_on_every_node_and_goes_with_it() {
     assert!(refused.unwrap().is_err());
     owner.leave();
     cluster.flow();
-    assert!(!knows(&cluster, 2, queue));
+    assert!(!has_queue(&cluster, 2, queue));
 }
 
 #[test]
-fn a_connection_that_comes_back_brings_what_has_changed() {
+fn reconnect_syncs_missed_changes() {
     let cluster = Cluster::new(2);
     let (old, kept) =
         (declare(&cluster, 1, transient("old")), declare(&cluster, 1, transient("kept")));
@@ -248,26 +248,26 @@ fn a_connection_that_comes_back_brings_what_has_changed() {
     let new = declare(&cluster, 1, transient("new"));
     cluster.mend(1, 2);
     cluster.flow();
-    let known = [old, kept, new].map(|queue| knows(&cluster, 2, queue));
+    let known = [old, kept, new].map(|queue| has_queue(&cluster, 2, queue));
     assert_eq!(known, [false, true, true]);
     assert_eq!(n_bindings(&cluster, 2), 0);
 }
 
 #[test]
-fn a_node_that_hung_and_is_taken_back_still_has_its_queues_for_the_others() {
+fn queues_of_an_unfenced_node_reappear() {
     let cluster = Cluster::new(3);
     let queue = declare(&cluster, 1, transient("q"));
     let (node, incarnation) = (NodeId(1), Incarnation(1));
     cluster.decide(ClusterCommand::Fence { node, incarnation, lease_over: true });
-    assert!(!knows(&cluster, 2, queue));
-    // Its connections have lasted.
+    assert!(!has_queue(&cluster, 2, queue));
+    // Its links stayed up.
     cluster.decide(ClusterCommand::Unfence { node, incarnation });
     cluster.flow();
-    assert!((1..=3).all(|n| knows(&cluster, n, queue)));
+    assert!((1..=3).all(|n| has_queue(&cluster, n, queue)));
 }
 
 #[test]
-fn a_name_that_two_nodes_give_at_once_is_the_first_nodes() {
+fn lowest_node_wins_concurrent_declares() {
     let cluster = Cluster::new(3);
     let declared = |n, name| match cluster.propose(n, Command::DeclareQueue(transient(name))) {
         Outcome::QueueDeclared { queue, .. } => queue.id,
@@ -275,15 +275,15 @@ fn a_name_that_two_nodes_give_at_once_is_the_first_nodes() {
     };
     let (second, first) = (declared(2, "q"), declared(1, "q"));
     cluster.flow();
-    assert!((1..=3).all(|n| knows(&cluster, n, first) && !knows(&cluster, n, second)));
+    assert!((1..=3).all(|n| has_queue(&cluster, n, first) && !has_queue(&cluster, n, second)));
 }
 
 #[test]
-fn a_request_on_one_node_is_replied_to_from_another() {
+fn direct_reply_crosses_nodes() {
     let cluster = Cluster::new(2);
-    let (mut asker, mut server) = (cluster.client(1), cluster.client(2));
-    let channel = asker.channel;
-    let token = asker.broker(|broker| broker.open_reply(channel));
+    let (mut requester, mut server) = (cluster.client(1), cluster.client(2));
+    let channel = requester.channel;
+    let token = requester.broker(|broker| broker.open_reply(channel));
     assert!(server.broker(|broker| broker.reply_alive(&token)));
     let record = NewRecord {
         address: b"\x00\x01q",
@@ -295,13 +295,13 @@ fn a_request_on_one_node_is_replied_to_from_another() {
     };
     assert!(server.broker(|broker| broker.reply(&token, &record)));
     cluster.flow();
-    assert_eq!(asker.replies(), ["answer"]);
+    assert_eq!(requester.replies(), ["answer"]);
     cluster.cut(1, 2);
     assert!(!server.broker(|broker| broker.reply(&token, &record)));
 }
 
 #[test]
-fn a_dead_letter_leaves_its_queue_when_the_other_node_has_it() {
+fn dead_letter_is_retained_until_remote_target_confirms() {
     let cluster = Cluster::new(2);
     let dead = cluster.declare(2, "dead");
     let mut source = durable("source");
@@ -311,7 +311,9 @@ fn a_dead_letter_leaves_its_queue_when_the_other_node_has_it() {
     let mut client = cluster.client(1);
     client.publish(source, &["a"]);
     client.call(Call::Get { queue: source, no_ack: false });
-    let Answer::Got(Ok(Some((delivery, _)))) = client.answer() else { panic!("nothing was got") };
+    let Answer::Got(Ok(Some((delivery, _)))) = client.answer() else {
+        panic!("expected a message")
+    };
     client.settle(source, &delivery, Settlement::Reject);
     let held = |cluster: &Cluster| {
         cluster.node(1).state().queues().get(source).unwrap().queue.lock().counts().dead
@@ -321,12 +323,12 @@ fn a_dead_letter_leaves_its_queue_when_the_other_node_has_it() {
     assert_eq!(held(&cluster), 0);
     let mut other = cluster.client(2);
     other.call(Call::Get { queue: dead, no_ack: true });
-    let Answer::Got(Ok(Some((delivery, _)))) = other.answer() else { panic!("nothing was got") };
+    let Answer::Got(Ok(Some((delivery, _)))) = other.answer() else { panic!("expected a message") };
     assert_eq!(bodies(&[delivery]), ["a"]);
 }
 
 #[test]
-fn of_clients_that_declare_one_exclusive_queue_at_once_one_has_it() {
+fn one_concurrent_exclusive_declare_wins() {
     for is_connected in [true, false] {
         let cluster = Cluster::new(3);
         cluster.flow();
@@ -348,19 +350,19 @@ fn of_clients_that_declare_one_exclusive_queue_at_once_one_has_it() {
     }
 }
 
-/// Nodes declare one name and change the queue that is theirs, while each connection takes its own time.
+/// Nodes declare the same name and change their own queue, while each link has random delays.
 #[test]
-fn nodes_agree_on_a_name_in_whatever_order_they_hear_of_each_other() {
+fn name_conflicts_converge_in_any_frame_order() {
     for seed in 0..500 {
         let (cluster, mut random) = (Cluster::new(3), StdRng::seed_from_u64(seed));
         let known =
             |n| cluster.node(n).state().topology().read().queue("/", "q").map(|queue| queue.id);
-        let mut under_way: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
+        let mut in_flight: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
         cluster.flow();
         for _ in 0..40 {
             let (n, from) = (random.random_range(1..=3), random.random_range(1..=3));
             let (node, id) = (cluster.node(n), known(n));
-            if let Some(frame) = under_way.entry((from, n)).or_default().pop_front() {
+            if let Some(frame) = in_flight.entry((from, n)).or_default().pop_front() {
                 node.receive_frame(NodeId(from), frame, NOW);
             } else if id.is_none_or(|id| node.state().peers().leads(id)) {
                 cluster.propose(
@@ -374,10 +376,10 @@ fn nodes_agree_on_a_name_in_whatever_order_they_hear_of_each_other() {
                 );
             }
             for (to, frame) in node.take_frames(Waker::noop()) {
-                under_way.entry((n, to.0)).or_default().push_back(frame);
+                in_flight.entry((n, to.0)).or_default().push_back(frame);
             }
         }
-        for ((from, to), frames) in under_way {
+        for ((from, to), frames) in in_flight {
             frames
                 .into_iter()
                 .for_each(|frame| cluster.node(to).receive_frame(NodeId(from), frame, NOW));

@@ -1,7 +1,8 @@
-//! Persists which publishes of other nodes' producers an unreplicated durable queue has, and restores that at a start.
+//! Persists the *position* of each remote producer of an unreplicated durable queue: the set of
+//! publish numbers that the queue has accepted. The leader can then skip resends after a restart.
 //!
-//! A replicated queue has this in its log. Producers on this node end with the process, so theirs is not stored. Nothing is
-//! written below feature level 1.
+//! A replicated queue has this state in its log. Local producers end with the process, so their
+//! positions are not stored. Nothing is written below feature level 1.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,12 +18,13 @@ use leveret_engine::{ConfirmOutcome, Effects, QueueId};
 use super::{ProducerProgress, ProducerTable};
 use crate::state::{NodeState, Peers, QueueCell, node_of_id, producer_channel};
 
-/// Producers in one checkpoint of a queue. Beyond that the oldest are left out, and what they resend after a restart is
-/// enqueued again.
+/// The maximum number of producers in a queue's checkpoint. Beyond it the oldest are omitted, and
+/// their resends after a restart are enqueued again.
 const PRODUCERS_MAX: usize = if cfg!(test) { 8 } else { 65_536 };
 
-/// Ranges of refused publishes in one stored position. Older ones are stored as one range, so an accepted publish between them
-/// that is resent after a restart is enqueued again. A refused one is never confirmed by mistake.
+/// The maximum number of missing ranges in a stored position. Older ones are merged into one range,
+/// so an accepted publish between them is enqueued again if it is resent after a restart. A
+/// rejected publish is never confirmed by mistake.
 const MISSING_RANGES_MAX: usize = 256;
 
 /// Stores and restores the positions of remote producers for unreplicated durable queues.
@@ -35,7 +37,7 @@ pub(crate) struct ProducerPositions {
 type ProgressMap = BTreeMap<(QueueId, ProducerId), ProducerProgress>;
 
 impl ProducerProgress {
-    /// The publishes that the queue has taken.
+    /// Returns the publish numbers that the queue has accepted.
     fn position(&self) -> PublishSet {
         let mut missing = RangeSet::new();
         for set in [&self.missing, &self.refused] {
@@ -61,26 +63,27 @@ impl ProducerPositions {
         })
     }
 
-    /// A producer has just published to a queue, with the effects `fx`: its new position goes into the record of those ops. The
+    /// Stages a producer's new position in the same commit record as the publish ops in `fx`. The
     /// caller holds the queue's lock.
     pub(crate) fn store_position(&self, cell: &QueueCell, producer: ProducerId, fx: &Effects) {
         if cell.replica.is_present() || cell.persistence.is_none() {
             return;
         }
         let mut table = self.producers.progress.lock();
-        let Some(session) = table.get_mut(&(cell.id, producer)) else { return };
-        // Noted before the queue is unlocked, or a checkpoint could store them as taken.
+        let Some(progress) = table.get_mut(&(cell.id, producer)) else { return };
+        // Record rejections before the queue is unlocked, or a checkpoint could store them as
+        // accepted.
         let answers = fx.settled.iter().filter(|it| it.channel == producer_channel(producer));
         for refused in answers.filter(|it| it.outcome == ConfirmOutcome::Rejected) {
-            session.refused.insert(refused.first_tag..refused.first_tag + u64::from(refused.n));
+            progress.refused.insert(refused.first_tag..refused.first_tag + u64::from(refused.n));
         }
         let is_persistent = fx
             .ops
             .iter()
             .any(|it| matches!(it.op, Op::Publish { .. }) && it.trace != DiskFootprint::None);
         if is_persistent && self.stores_position_of(producer) {
-            session.is_stored = true;
-            let position = session.position();
+            progress.is_stored = true;
+            let position = progress.position();
             drop(table);
             self.state.journal().stage_position(cell.id, producer, position);
         }
@@ -90,13 +93,14 @@ impl ProducerPositions {
         self.peers.feature_level() >= FeatureLevel::V1 && self.peers.is_foreign(producer.channel)
     }
 
-    /// The replication log of a queue ends: the positions that it had are stored separately. The caller holds the queue's lock.
+    /// Stores all positions of a queue whose replication log ends. The caller holds the queue's
+    /// lock.
     pub(crate) fn store_all_positions(&self, cell: &Arc<QueueCell>) {
         let mut update = Producers::default();
-        for (producer, session) in of_queue(&mut self.producers.progress.lock(), cell.id) {
-            session.is_stored = self.stores_position_of(producer);
-            if session.is_stored {
-                update.0.insert(producer, session.position());
+        for (producer, progress) in of_queue(&mut self.producers.progress.lock(), cell.id) {
+            progress.is_stored = self.stores_position_of(producer);
+            if progress.is_stored {
+                update.0.insert(producer, progress.position());
             }
         }
         self.state.journal().store_positions(cell, update);
@@ -105,16 +109,16 @@ impl ProducerPositions {
     /// The positions for a checkpoint of an unreplicated queue. The caller holds the queue's lock.
     pub(crate) fn stored_positions(&self, queue: QueueId) -> Producers {
         let mut table = self.producers.progress.lock();
-        let stored = of_queue(&mut table, queue).rev().filter(|(_, session)| session.is_stored);
+        let stored = of_queue(&mut table, queue).rev().filter(|(_, progress)| progress.is_stored);
         let newest = stored.take(PRODUCERS_MAX);
-        Producers(newest.map(|(producer, session)| (producer, session.position())).collect())
+        Producers(newest.map(|(producer, progress)| (producer, progress.position())).collect())
     }
 
-    /// A producer has ended: its position is removed from memory and from the disk.
+    /// Removes an ended producer's position from memory and from disk.
     pub(crate) fn forget_position(&self, queue: QueueId, producer: ProducerId) {
-        let session = self.producers.progress.lock().remove(&(queue, producer));
+        let progress = self.producers.progress.lock().remove(&(queue, producer));
         let Some(cell) =
-            session.filter(|it| it.is_stored).and_then(|_| self.state.queues().get(queue))
+            progress.filter(|it| it.is_stored).and_then(|_| self.state.queues().get(queue))
         else {
             return;
         };
@@ -126,14 +130,14 @@ impl ProducerPositions {
         }
     }
 
-    /// Takes over the positions that recovery found. Those that no longer apply are removed from the disk, because a cluster
-    /// that is founded anew with this data directory uses the same producer ids again.
+    /// Restores the positions that recovery found. Obsolete ones are removed from disk, because a
+    /// new cluster created from this data directory reuses the same producer ids.
     pub(crate) fn restore_positions(&self, cell: &Arc<QueueCell>, found: Producers) {
         let Some(me) = self.peers.membership() else { return };
         let applies = |producer: ProducerId| {
             self.peers.with_metadata(|metadata| {
-                let home = metadata.node(node_of_id(producer.channel));
-                home.is_some_and(|home| home.incarnation == producer.incarnation)
+                let origin = metadata.node(node_of_id(producer.channel));
+                origin.is_some_and(|origin| origin.incarnation == producer.incarnation)
                     && metadata.queue(cell.id).is_some_and(|record| record.is_in_sync(me.node))
             })
         };
@@ -144,13 +148,13 @@ impl ProducerPositions {
                 && !cell.replica.is_present()
             {
                 let (last, missing) = (position.last(), position.missing().clone());
-                let session = ProducerProgress {
+                let progress = ProducerProgress {
                     last,
                     missing,
                     is_stored: true,
                     ..ProducerProgress::default()
                 };
-                self.producers.progress.lock().insert((cell.id, producer), session);
+                self.producers.progress.lock().insert((cell.id, producer), progress);
             } else {
                 ended.0.insert(producer, PublishSet::default());
             }
@@ -160,14 +164,14 @@ impl ProducerPositions {
     }
 }
 
-/// The sessions of a queue, oldest first.
+/// Returns the producers of a queue, oldest first.
 fn of_queue(
     table: &mut ProgressMap,
     queue: QueueId,
 ) -> impl DoubleEndedIterator<Item = (ProducerId, &mut ProducerProgress)> {
     let last = ProducerId { incarnation: Incarnation(u64::MAX), channel: u64::MAX };
     let all = table.range_mut((queue, ProducerId::default())..=(queue, last));
-    all.map(|((_, producer), session)| (*producer, session))
+    all.map(|((_, producer), progress)| (*producer, progress))
 }
 
 #[cfg(test)]
@@ -175,10 +179,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_position_with_too_many_refusals_is_bounded_and_takes_none_of_them_for_accepted() {
-        let mut session = ProducerProgress { last: 2_000, ..ProducerProgress::default() };
-        (0..1_000).for_each(|n| session.refused.insert(2 * n + 1..2 * n + 2));
-        let position = session.position();
+    fn position_is_bounded_and_never_marks_a_rejected_publish_accepted() {
+        let mut progress = ProducerProgress { last: 2_000, ..ProducerProgress::default() };
+        (0..1_000).for_each(|n| progress.refused.insert(2 * n + 1..2 * n + 2));
+        let position = progress.position();
         assert!(position.missing().n_ranges() <= MISSING_RANGES_MAX);
         assert!((0..1_000).all(|n| position.missing().contains(2 * n + 1)));
         assert!(!position.missing().contains(1_900));

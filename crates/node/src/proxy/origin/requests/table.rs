@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::state::{ConnectionHandle, ProxyConsumer};
 
-/// The questions that are open.
+/// The open requests of this node, by request number.
 #[derive(Default)]
 pub(crate) struct RequestTable {
     inner: Mutex<Inner>,
@@ -28,15 +28,15 @@ pub(crate) struct Inner {
 }
 
 struct OpenRequest {
-    /// Who was asked, if anybody has been.
+    /// The node that the request was last sent to.
     sent_to: Option<NodeId>,
     request: PendingRequest,
 }
 
-/// A question, and who wants to know.
+/// A request to a queue's leader, and the client that awaits the answer.
 pub(crate) struct PendingRequest {
     pub(crate) queue: QueueId,
-    /// The client.
+    /// The client's connection.
     pub(crate) handle: Arc<ConnectionHandle>,
     pub(crate) kind: RequestKind,
 }
@@ -45,27 +45,28 @@ pub(crate) struct PendingRequest {
 /// answer, or `None` if that follows later.
 pub(crate) type DeleteContinuation = Box<dyn Fn(Counts, Timestamp) -> Option<Answer> + Send + Sync>;
 
-/// What a client is answered, given what a proposal came to; `None` if somebody else answers.
+/// Builds the client's answer from a proposal's result. Returns `None` if the answer is sent
+/// elsewhere.
 pub(crate) type ReplyBuilder =
     Arc<dyn Fn(ProposalResult, Timestamp) -> Option<Answer> + Send + Sync>;
 
-/// What is wanted.
+/// The operation of a request.
 pub(crate) enum RequestKind {
-    /// To consume.
+    /// Starts or resumes a consumer.
     Consume { consumer: Arc<ProxyConsumer>, channel: ChannelKey },
-    /// To cancel a consumer, once the last messages for it have come. The client's connection does that.
+    /// Fetches a consumer's final deliveries. The client's connection then completes the cancel.
     Finish { consumer: Arc<ProxyConsumer> },
-    /// A message.
+    /// Fetches one message (`basic.get`).
     Get { channel: ChannelKey, no_ack: bool },
-    /// To purge.
+    /// Purges the queue.
     Purge { channel: ChannelKey },
-    /// What is in the queue, for a passive declare.
+    /// Reads the message and consumer counts for a passive declare.
     Counts { channel: ChannelKey },
-    /// A change that the queue's node makes; and what the client is answered.
+    /// Applies a command on a transient queue's node; `reply` builds the client's answer.
     Apply { channel: ChannelKey, command: Box<Command>, reply: ReplyBuilder },
-    /// The same for a declare.
+    /// Reads the counts for a declare of an existing queue.
     Declare { channel: ChannelKey, queue: Arc<QueueMeta>, declare: Arc<QueueDeclare> },
-    /// The same, to delete the queue then.
+    /// Reads the counts for a delete, which `then` continues.
     Delete {
         channel: ChannelKey,
         queue: Arc<QueueMeta>,
@@ -76,8 +77,9 @@ pub(crate) enum RequestKind {
 }
 
 impl RequestKind {
-    /// Whether it is for a consumer that was cancelled before a leader had taken it.
-    fn is_void(&self) -> bool {
+    /// Returns whether the request is for a consumer that was cancelled before a leader accepted
+    /// it.
+    fn is_abandoned(&self) -> bool {
         matches!(self, Self::Consume { consumer, .. } if consumer.is_cancelled())
     }
 
@@ -101,26 +103,30 @@ impl RequestKind {
 }
 
 impl RequestTable {
-    pub(super) fn open(&self, question: PendingRequest) -> u64 {
+    pub(super) fn open(&self, request: PendingRequest) -> u64 {
         let mut inner = self.inner.lock();
         inner.last += 1;
         let number = inner.last;
-        inner.open.insert(number, OpenRequest { sent_to: None, request: question });
+        inner.open.insert(number, OpenRequest { sent_to: None, request });
         number
     }
 
-    /// The question that `from` answers.
+    /// Removes and returns a request, if it was last sent to `from`.
     pub(super) fn take_answered(&self, number: u64, from: NodeId) -> Option<PendingRequest> {
         let mut inner = self.inner.lock();
-        let asked = inner.open.get(&number)?.sent_to;
-        (asked == Some(from)).then(|| inner.open.remove(&number)).flatten().map(|open| open.request)
+        let sent_to = inner.open.get(&number)?.sent_to;
+        (sent_to == Some(from))
+            .then(|| inner.open.remove(&number))
+            .flatten()
+            .map(|open| open.request)
     }
 
     pub(super) fn take(&self, number: u64) -> Option<PendingRequest> {
         self.inner.lock().open.remove(&number).map(|open| open.request)
     }
 
-    /// Notes who is asked; the asking connection and the request, if the question is open.
+    /// Records that a request is sent to `node`. Returns its connection and wire message, or `None`
+    /// if it is no longer open.
     pub(super) fn prepare(
         &self,
         number: u64,
@@ -164,15 +170,16 @@ impl RequestTable {
         Some((open.request.handle.id, message))
     }
 
-    /// Takes out what a connection asked.
+    /// Removes and returns the requests of a connection.
     pub(super) fn of_connection(&self, id: ConnectionId) -> Vec<PendingRequest> {
         let mut inner = self.inner.lock();
-        let its = |open: &OpenRequest| open.request.handle.id == id;
-        let taken: Vec<_> = inner.open.extract_if(.., |_, open| its(open)).collect();
-        taken.into_iter().map(|(_, open)| open.request).collect()
+        let is_from_connection = |open: &OpenRequest| open.request.handle.id == id;
+        let removed: Vec<_> =
+            inner.open.extract_if(.., |_, open| is_from_connection(open)).collect();
+        removed.into_iter().map(|(_, open)| open.request).collect()
     }
 
-    /// The consumers of a queue that are asked to be taken.
+    /// Returns the consumers of a queue that have an open consume request.
     pub(crate) fn consumers(&self, queue: QueueId) -> Vec<ConsumerId> {
         let inner = self.inner.lock();
         let of_queue = inner.open.values().filter(|open| open.request.queue == queue);
@@ -195,7 +202,7 @@ impl RequestTable {
         inner.open.get(&number).is_some_and(|open| open.request.kind.is_new_consumer())
     }
 
-    /// The open questions for which clients wait, by their queues.
+    /// Returns the numbers of all open requests, by queue.
     pub(crate) fn of_clients(&self) -> BTreeMap<QueueId, Vec<u64>> {
         let mut of_queues: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let inner = self.inner.lock();
@@ -205,16 +212,18 @@ impl RequestTable {
         of_queues
     }
 
-    /// The open questions of a queue. Those whose answer nobody wants any more are forgotten.
+    /// Returns the numbers of a queue's open requests, after dropping those of cancelled consumers.
     pub(crate) fn of_queue(&self, queue: QueueId) -> Vec<u64> {
         let mut inner = self.inner.lock();
-        inner.open.retain(|_, open| open.request.queue != queue || !open.request.kind.is_void());
+        inner
+            .open
+            .retain(|_, open| open.request.queue != queue || !open.request.kind.is_abandoned());
         let of_queue = inner.open.iter().filter(|(_, open)| open.request.queue == queue);
         of_queue.map(|(number, _)| *number).collect()
     }
 }
 
-/// What the answer of a leader has made of a consumer.
+/// The effect of a leader's response on a consumer.
 #[derive(Clone, Copy)]
 pub(super) enum ConsumerChange {
     Started,
@@ -222,18 +231,19 @@ pub(super) enum ConsumerChange {
 }
 
 impl PendingRequest {
-    /// The client of a consumer that is moved to another leader waits for no answer, and hears only if that does not take it.
+    /// Answers a consume request. The client of a resumed consumer awaits no answer, and is
+    /// notified only if the leader rejects the consumer.
     pub(super) fn answer_consumer(
         &self,
         consumer: &ProxyConsumer,
-        taken: Result<(), BrokerError>,
+        result: Result<(), BrokerError>,
     ) -> Option<ConsumerChange> {
-        let is_taken = taken.is_ok();
+        let is_accepted = result.is_ok();
         if consumer.mark_announced() {
-            return (!is_taken && !consumer.is_cancelled()).then_some(ConsumerChange::Cancelled);
+            return (!is_accepted && !consumer.is_cancelled()).then_some(ConsumerChange::Cancelled);
         }
-        self.answer(Answer::Consuming(taken));
-        (is_taken && !consumer.is_cancelled()).then_some(ConsumerChange::Started)
+        self.answer(Answer::Consuming(result));
+        (is_accepted && !consumer.is_cancelled()).then_some(ConsumerChange::Started)
     }
 
     pub(super) fn answer(&self, answer: Answer) {
