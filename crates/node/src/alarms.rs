@@ -39,7 +39,7 @@ pub(crate) struct Alarms {
 struct Raised {
     own: Option<Arc<str>>,
     peers: BTreeMap<NodeId, Reported>,
-    /// The process of each peer that this node last connected to.
+    /// The incarnation of each peer that this node last connected to.
     incarnations: BTreeMap<NodeId, Incarnation>,
 }
 
@@ -77,7 +77,8 @@ impl Alarms {
         })
     }
 
-    /// Tells a client that has just come, if there is an alarm. Locked meanwhile: otherwise it could hear of the end first.
+    /// Notifies a new client of the current alarm, if any. Posts under the lock, so that the end of
+    /// the alarm cannot overtake its start.
     pub(crate) fn notify_client(&self, client: &ConnectionHandle) {
         let raised = self.raised.lock();
         if let Some(reason) = raised.reason() {
@@ -85,14 +86,14 @@ impl Alarms {
         }
     }
 
-    /// What publishers are told, if there is an alarm.
+    /// Returns the reason that blocked publishers are given, if there is an alarm.
     #[cfg(test)]
     pub(crate) fn reason(&self) -> Option<Arc<str>> {
         self.raised.lock().reason()
     }
 
-    /// Raises or clears the resource alarm of this node: publishers of all nodes are blocked while there is a reason, such as
-    /// `low on memory`.
+    /// Raises or clears this node's alarm. While there is a reason, such as `low on memory`, the
+    /// publishers of all nodes are blocked.
     pub(crate) fn set_alarm(&self, reason: Option<Arc<str>>) {
         self.change_alarms(|raised| {
             if raised.own == reason {
@@ -125,7 +126,8 @@ impl Alarms {
         alarms
     }
 
-    /// A peer has raised, repeated or cleared its alarm, or its connection to this node has ended.
+    /// Handles a peer's alarm report. `None` means that the peer has cleared its alarm, or that its
+    /// connection to this node has ended.
     pub(crate) fn receive_alarm(&self, node: NodeId, reason: Option<Arc<str>>, now: Timestamp) {
         self.change_alarms(|raised| {
             let applies = raised.peers.remove(&node).is_some_and(|before| before.applies);
@@ -136,7 +138,8 @@ impl Alarms {
         });
     }
 
-    /// Tells a node that is newly connected, and forgets the alarm of its previous process.
+    /// Sends this node's alarm to a newly connected peer, and forgets the alarm of that peer's
+    /// previous incarnation.
     pub(crate) fn send_alarm_to(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
         self.change_alarms(|raised| {
             if raised.own.is_some() {

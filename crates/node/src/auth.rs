@@ -1,4 +1,5 @@
-//! Logins: who is let in, how many there were, and who has failed so often that a while nobody is let in from there.
+//! Authentication: verifies logins, counts them, and temporarily blocks addresses with too many
+//! failures.
 
 mod admission;
 mod passwords;
@@ -20,10 +21,11 @@ use crate::state::NodeState;
 
 pub use self::passwords::BlockingRunner;
 
-/// How long failed logins of an address count, in milliseconds.
-const FAILURES_COUNT_MS: u64 = 60_000;
+/// The window in which the failed logins of an address are counted, in milliseconds.
+const FAILURE_WINDOW_MS: u64 = 60_000;
 
-/// Addresses whose failures are remembered at once; each costs about a hundred bytes. Those beyond it are not held back.
+/// The maximum number of tracked addresses, about 100 bytes each. Further addresses are not
+/// blocked.
 const ADDRESSES_MAX: usize = 10_000;
 
 /// Authenticates users and enforces the limits on connections, channels and failed logins.
@@ -37,7 +39,7 @@ pub(crate) struct Authenticator {
 
 /// The login counters and the recent failures of each address.
 struct Logins {
-    /// Failed logins of an address within the time they count, after which it is held back.
+    /// The number of failures within the window at which an address is blocked.
     failures_max: Option<u32>,
     amqp: Counts,
     http: Counts,
@@ -50,7 +52,7 @@ struct Counts {
     failed: u64,
 }
 
-/// What an address has failed.
+/// The failed logins of one address in its current window.
 struct Failures {
     since: Timestamp,
     n: u32,
@@ -72,20 +74,20 @@ impl Logins {
     fn is_blocked(&self, address: &str, now: Timestamp) -> bool {
         let Some(max) = self.failures_max else { return false };
         let failed = self.failures.get(address);
-        failed.is_some_and(|failed| failed.n >= max && now.since(failed.since) < FAILURES_COUNT_MS)
+        failed.is_some_and(|failed| failed.n >= max && now.since(failed.since) < FAILURE_WINDOW_MS)
     }
 
-    /// Counts a failure; says whether the address is held back from now on.
+    /// Counts a failure. Returns whether this failure is the one that blocks the address.
     fn note_failure(&mut self, address: &str, now: Timestamp) -> bool {
         let Some(max) = self.failures_max else { return false };
         if self.failures.len() >= ADDRESSES_MAX {
-            self.failures.retain(|_, failed| now.since(failed.since) < FAILURES_COUNT_MS);
+            self.failures.retain(|_, failed| now.since(failed.since) < FAILURE_WINDOW_MS);
         }
         if self.failures.len() >= ADDRESSES_MAX && !self.failures.contains_key(address) {
             return false;
         }
         let failed = self.failures.entry(address.into()).or_insert(Failures { since: now, n: 0 });
-        if now.since(failed.since) >= FAILURES_COUNT_MS {
+        if now.since(failed.since) >= FAILURE_WINDOW_MS {
             *failed = Failures { since: now, n: 0 };
         }
         failed.n = failed.n.saturating_add(1);
@@ -108,22 +110,22 @@ impl Authenticator {
         })
     }
 
-    /// Lets somebody in, or says why not.
+    /// Authenticates a user.
     ///
     /// # Errors
-    /// [`AuthError`]; clients are not told which.
+    /// The reason for the refusal, which must not be sent to the client.
     pub(crate) fn log_in(
         &self,
         login: &LoginRequest<'_>,
         now: Timestamp,
     ) -> Result<Arc<User>, AuthError> {
-        // Everybody on this machine has the same address, and so have all who come through a proxy on it.
+        // Loopback is never blocked: all local clients share it, as do those behind a local proxy.
         if !login.loopback && self.logins.lock().is_blocked(login.address, now) {
             self.logins.lock().counts(login.protocol).failed += 1;
             return Err(AuthError::TooManyFailures);
         }
         let peer = PeerAddress { loopback: login.loopback };
-        let user = self.by_token(login, now).unwrap_or_else(|| match login.proof {
+        let user = self.check_token(login, now).unwrap_or_else(|| match login.proof {
             Credentials::Password(password) => self.check_password(login.user, password, peer),
             Credentials::Certificate => {
                 self.state.topology().read().authenticate_external(login.user, peer)
@@ -135,8 +137,8 @@ impl Authenticator {
             if !login.loopback && logins.note_failure(login.address, now) {
                 warn!(
                     address = login.address,
-                    "too many failed logins from this address: for a minute all others from it are refused \
-                     (auth.login_failures_max)"
+                    "too many failed logins from this address; refusing its logins for up to a \
+                     minute (auth.login_failures_max)"
                 );
             }
             return user;
@@ -145,13 +147,12 @@ impl Authenticator {
         user
     }
 
-    /// From now on passwords that are bearer tokens are read by `tokens`, once and for all.
+    /// Sets the validator for passwords that are bearer tokens. Only the first call has an effect.
     pub(crate) fn set_tokens(&self, tokens: Arc<dyn TokenValidator>) {
-        // Only the server does it, when it starts.
         let _ = self.tokens.set(tokens);
     }
 
-    /// How many logins there were by each protocol.
+    /// Returns the number of logins for each protocol.
     #[must_use]
     pub(crate) fn login_counts(&self) -> Vec<LoginCounts> {
         let logins = self.logins.lock();
@@ -163,24 +164,23 @@ impl Authenticator {
         vec![of(LoginProtocol::Amqp, logins.amqp), of(LoginProtocol::Http, logins.http)]
     }
 
-    /// Begins to count logins anew.
+    /// Resets the login counters to zero.
     pub(crate) fn reset_login_counts(&self) {
         let mut logins = self.logins.lock();
         (logins.amqp, logins.http) = (Counts::default(), Counts::default());
     }
 
-    /// Changes how many logins of an address may fail within a minute; `None` is without limit.
+    /// Sets the maximum number of failed logins per address and minute; `None` is unlimited.
     pub(crate) fn set_login_failures_max(&self, max: Option<u32>) {
         self.logins.lock().failures_max = max;
     }
 
-    /// From now on `aside` checks passwords with slow hashes, once and for all.
-    pub(crate) fn set_blocking_runner(&self, aside: BlockingRunner) {
-        // Only the server does it, when it starts.
-        self.passwords.set_blocking_runner(aside);
+    /// Sets the function that runs slow password hashes. Only the first call has an effect.
+    pub(crate) fn set_blocking_runner(&self, runner: BlockingRunner) {
+        self.passwords.set_blocking_runner(runner);
     }
 
-    /// The user of a name and password.
+    /// Authenticates by name and password. A slow hash is verified with the topology unlocked.
     fn check_password(
         &self,
         name: &str,
@@ -196,15 +196,16 @@ impl Authenticator {
             if !self.passwords.verify(hash, password) {
                 return Err(AuthError::InvalidCredentials);
             }
-            let quick =
+            let fast =
                 PasswordHash::new(HashAlgorithm::Sha256, password, self.state.random_bytes());
-            self.passwords.remember(user, hash, quick);
+            self.passwords.remember(user, hash, fast);
         }
         self.state.topology().read().authenticate_external(name, peer)
     }
 
-    /// The user of a token, if the login shows one and tokens are read here.
-    fn by_token(
+    /// Authenticates by bearer token. Returns `None` if no validator is set or the password is not
+    /// a token.
+    fn check_token(
         &self,
         login: &LoginRequest<'_>,
         now: Timestamp,
@@ -231,31 +232,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_that_fails_too_often_is_held_back_for_a_while_and_others_are_not() {
-        let mut inner = Logins::new(Some(3));
+    fn repeated_failures_block_only_that_address_until_the_window_ends() {
+        let mut logins = Logins::new(Some(3));
         let at = |ms: u64| Timestamp(1_000_000 + ms);
-        assert!(!inner.note_failure("a", at(0)));
-        assert!(!inner.note_failure("a", at(1)));
-        assert!(!inner.is_blocked("a", at(2)));
-        assert!(inner.note_failure("a", at(2)), "told once");
-        assert!(!inner.note_failure("a", at(3)));
-        assert!(inner.is_blocked("a", at(59_999)));
-        assert!(!inner.is_blocked("b", at(10)));
-        assert!(!inner.is_blocked("a", at(60_000)));
-        assert!(!inner.note_failure("a", at(60_001)), "counting begins anew");
-        assert!(!inner.is_blocked("a", at(60_002)));
-        inner.failures_max = None;
-        assert!(!inner.note_failure("a", at(60_003)));
+        assert!(!logins.note_failure("a", at(0)));
+        assert!(!logins.note_failure("a", at(1)));
+        assert!(!logins.is_blocked("a", at(2)));
+        assert!(logins.note_failure("a", at(2)), "only the blocking failure is reported");
+        assert!(!logins.note_failure("a", at(3)));
+        assert!(logins.is_blocked("a", at(59_999)));
+        assert!(!logins.is_blocked("b", at(10)));
+        assert!(!logins.is_blocked("a", at(60_000)));
+        assert!(!logins.note_failure("a", at(60_001)), "a new window starts");
+        assert!(!logins.is_blocked("a", at(60_002)));
+        logins.failures_max = None;
+        assert!(!logins.note_failure("a", at(60_003)));
     }
 
     #[test]
-    fn no_more_addresses_are_remembered_than_there_is_room_for() {
-        let mut inner = Logins::new(Some(1));
+    fn number_of_tracked_addresses_is_bounded() {
+        let mut logins = Logins::new(Some(1));
         for n in 0..ADDRESSES_MAX {
-            assert!(inner.note_failure(&n.to_string(), Timestamp(5)));
+            assert!(logins.note_failure(&n.to_string(), Timestamp(5)));
         }
-        assert!(!inner.note_failure("more", Timestamp(6)));
-        assert!(inner.note_failure("more", Timestamp(70_000)), "the others no longer count");
-        assert_eq!(inner.failures.len(), 1);
+        assert!(!logins.note_failure("more", Timestamp(6)));
+        assert!(logins.note_failure("more", Timestamp(70_000)), "expired entries are evicted");
+        assert_eq!(logins.failures.len(), 1);
     }
 }

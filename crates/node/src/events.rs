@@ -1,5 +1,5 @@
-//! The event exchange: whether anything is bound to it, and what is published there then. While nothing is, an event
-//! costs one look at a flag.
+//! Publishes events on the event exchange. While nothing is bound to that exchange, an event costs
+//! one atomic load.
 
 mod cluster;
 
@@ -46,32 +46,32 @@ impl Events {
         })
     }
 
-    /// Looks at what the topology says.
+    /// Rechecks whether the event exchange has bindings. Call it after each topology change.
     pub(crate) fn update(&self, topology: &Topology) {
         let vhost = topology.vhost(EVENT_VHOST);
         let bound = vhost.is_some_and(|vhost| vhost.bindings_from(EVENT_EXCHANGE).next().is_some());
         self.listened.store(bound, Ordering::Relaxed);
     }
 
-    /// Whether anybody wants to hear of events.
+    /// Returns whether anything is bound to the event exchange.
     #[inline]
     pub(crate) fn is_listened(&self) -> bool {
         self.listened.load(Ordering::Relaxed)
     }
 
-    fn publish_message(&self, vhost: &str, notice: Option<EventMessage>, turn: &mut Turn<'_>) {
-        if let Some((message, sink)) = notice.zip(self.sink.get().and_then(Weak::upgrade)) {
+    fn publish_message(&self, vhost: &str, message: Option<EventMessage>, turn: &mut Turn<'_>) {
+        if let Some((message, sink)) = message.zip(self.sink.get().and_then(Weak::upgrade)) {
             sink.publish_event(vhost, &message, turn);
         }
     }
 
-    /// Tells whoever listens what happened.
+    /// Publishes an event on the event exchange.
     pub(crate) fn publish_event(&self, event: Event, turn: &mut Turn<'_>) {
-        let notice = event.into_message(turn.now);
-        self.publish_message(EVENT_VHOST, notice, turn);
+        let message = event.into_message(turn.now);
+        self.publish_message(EVENT_VHOST, message, turn);
     }
 
-    /// Tells what a client does, if anybody listens.
+    /// Publishes an event about a client, if the event exchange has bindings.
     pub(crate) fn publish_client_event(
         &self,
         handle: &ConnectionHandle,
@@ -79,13 +79,14 @@ impl Events {
         event: impl FnOnce(&ClientInfo<'_>) -> Event,
     ) {
         if self.is_listened()
-            && let Some(shape) = handle.details()
+            && let Some(details) = handle.details()
         {
-            self.publish_event(event(&self.client_info(&shape, handle)), turn);
+            self.publish_event(event(&self.client_info(&details, handle)), turn);
         }
     }
 
-    /// A client has ended a consumer. Its own node tells that, whichever leads the queue.
+    /// Reports that a client cancelled a consumer. The client's node reports this, not the queue's
+    /// leader.
     pub(crate) fn consumer_cancelled(
         &self,
         handle: &ConnectionHandle,
@@ -100,12 +101,14 @@ impl Events {
         }
     }
 
-    /// A queue, if anybody wants to hear of it.
+    /// Returns a queue's metadata, if the event exchange has bindings.
     pub(crate) fn queue_if_listened(&self, queue: QueueId) -> Option<Arc<QueueMeta>> {
         if self.is_listened() { self.state.queue_meta(queue) } else { None }
     }
 
-    /// A consumer goes with its queue, which was led here. What its channel tells is told by the node of that.
+    /// Reports a consumer that ended because its queue, led by this node, was deleted. The
+    /// channel's own event is published only if the client is connected here; otherwise its origin
+    /// node publishes it.
     pub(crate) fn consumer_lost_queue(
         &self,
         (meta, spec): (&QueueMeta, &ConsumerSpec),
@@ -125,7 +128,8 @@ impl Events {
         }
     }
 
-    /// The node that the events of changes name: the leader of a queue that is new, or this one.
+    /// Returns the node name for the events of `changes`: the leader of a new queue, or else this
+    /// node.
     pub(crate) fn node_of_events(&self, changes: &[Change]) -> Arc<str> {
         self.name_or_own(changes.iter().find_map(|change| match change {
             Change::QueueAdded(queue) => Some(self.peers.metadata().queue(queue.id)?.leader?.node),
@@ -135,16 +139,16 @@ impl Events {
 
     fn name_or_own(&self, node: Option<NodeId>) -> Arc<str> {
         let metadata = self.peers.metadata();
-        let known = self.peers.membership().and(node).and_then(|node| metadata.node(node));
-        Arc::clone(known.map_or_else(|| self.state.name(), |node| &node.name))
+        let member = self.peers.membership().and(node).and_then(|node| metadata.node(node));
+        Arc::clone(member.map_or_else(|| self.state.name(), |node| &node.name))
     }
 
     fn client_info<'a>(
         &'a self,
-        shape: &'a ConnectionDetails,
+        details: &'a ConnectionDetails,
         handle: &'a ConnectionHandle,
     ) -> ClientInfo<'a> {
-        let info = &shape.connection;
+        let info = &details.connection;
         ClientInfo {
             id: handle.id,
             peer: &info.peer,
@@ -162,7 +166,7 @@ impl Events {
         }
     }
 
-    /// A client has logged in and opened its vhost.
+    /// Reports that a client has logged in and opened its vhost.
     pub(crate) fn connection_opened(
         &self,
         handle: &ConnectionHandle,
@@ -178,7 +182,7 @@ impl Events {
         });
     }
 
-    /// A client is gone, or was not let in.
+    /// Reports that a client has disconnected or that its login was refused.
     pub(crate) fn connection_ended(
         &self,
         handle: &ConnectionHandle,

@@ -1,4 +1,5 @@
-//! The topology on this node: commands are applied, and what they changed is acted on before anyone can see it.
+//! The Raft state machine: applies topology and cluster commands, and updates the node's queues,
+//! replicas and connections to match.
 
 mod changes;
 mod difference;
@@ -50,12 +51,12 @@ pub(crate) struct MetadataApplier {
     transient: Arc<TransientSync>,
 }
 
-/// Where a command comes from.
+/// The source of a topology command.
 #[derive(Clone, Copy)]
 enum CommandSource {
-    /// From this node, which it concerns alone.
+    /// A command that is applied on this node without Raft, such as a transient declare.
     Local,
-    /// It is agreed on, and was proposed on this node.
+    /// A committed Raft entry, with the node that proposed it.
     Committed(NodeId),
 }
 
@@ -76,21 +77,21 @@ impl StateMachine for MetadataApplier {
                 ApplyResult::Topology(TopologyOutcome::skipped())
             }
             MetadataEntry::Topology(command) => {
-                let mut collected = None;
-                let settled =
+                let mut auto_deleted = None;
+                let outcome =
                     self.change(command, CommandSource::Committed(from), now, |topology| {
                         let applied = topology.apply_committed(command, now);
-                        collected = applied
+                        auto_deleted = applied
                             .as_ref()
                             .ok()
                             .and_then(|it| it.prematurely_deleted_exchange(command));
                         Some(applied)
                     });
-                if let Some((declare, bindings)) = collected {
-                    self.keep_exchange(declare, bindings, now);
+                if let Some((declare, bindings)) = auto_deleted {
+                    self.redeclare_exchange(declare, bindings, now);
                 }
-                let gone = || Err(BrokerError::ShuttingDown).into();
-                ApplyResult::Topology(settled.unwrap_or_else(gone))
+                let shutting_down = || Err(BrokerError::ShuttingDown).into();
+                ApplyResult::Topology(outcome.unwrap_or_else(shutting_down))
             }
             MetadataEntry::Cluster(command) => {
                 let forgotten = forgotten(command, &self.peers.metadata());
@@ -131,20 +132,20 @@ impl StateMachine for MetadataApplier {
     }
 
     fn try_restore(&self, state: &StateSnapshot, now: Timestamp) -> Result<(), String> {
-        let mut records = MetadataChanges::default();
-        let mut verdict = Ok(());
+        let mut metadata_changes = MetadataChanges::default();
+        let mut verified = Ok(());
         self.changes.change_quietly(now, |topology| {
-            records = self.peers.replace(&state.metadata);
+            metadata_changes = self.peers.replace(&state.metadata);
             let steps = install_snapshot(topology, &state.commands, now);
-            verdict = verify_snapshot(topology, &state.commands);
+            verified = verify_snapshot(topology, &state.commands);
             self.deletions.abort_superseded(topology);
             let repairs =
                 self.transient.with_transients(topology, now, |update| update.restored(&steps));
             steps.into_iter().flat_map(|(_, applied)| applied.changes).chain(repairs).collect()
         });
-        verdict?;
+        verified?;
         self.dedup.sharing().refetch_keys();
-        self.apply_assignments(&records, now);
+        self.apply_assignments(&metadata_changes, now);
         self.disconnect_subscribers();
         Ok(())
     }
@@ -153,8 +154,8 @@ impl StateMachine for MetadataApplier {
         self.transient.change_transients(now, |update| update.entry_applied(index));
     }
 
-    fn with_metadata(&self, look: &mut dyn FnMut(&Metadata)) {
-        look(&self.peers.metadata());
+    fn with_metadata(&self, read: &mut dyn FnMut(&Metadata)) {
+        read(&self.peers.metadata());
     }
 }
 
@@ -214,17 +215,19 @@ impl MetadataApplier {
         &self.transient
     }
 
-    /// Declares a durable auto-delete exchange again that another node took for unused while this one bound something
-    /// non-durable to it. The bindings wait in the registry of every node meanwhile.
-    fn keep_exchange(&self, declare: Command, bindings: Vec<BindingSpec>, now: Timestamp) {
+    /// Redeclares a durable auto-delete exchange that another node deleted as unused while this
+    /// node added a transient binding to it. Meanwhile the bindings wait in every node's registry.
+    fn redeclare_exchange(&self, declare: Command, bindings: Vec<BindingSpec>, now: Timestamp) {
         let is_own = |spec| self.transient.remote_transient_queue(&Command::Bind(spec)).is_none();
         if self.peers.membership().is_some() && bindings.into_iter().any(is_own) {
-            // Nobody waits for the outcome.
+            // The outcome is ignored.
             let _ = self.proposer.propose(declare, now, Box::new(|_| {}));
         }
     }
 
-    /// Changes the topology and acts on it: before anyone can see it what must be, the rest at once afterwards.
+    /// Runs `change` under the topology's write lock, together with the updates that must precede
+    /// its visibility. The follow-ups run right after the lock is released. Returns `None` if
+    /// `change` does.
     fn change(
         &self,
         command: &Command,
@@ -232,10 +235,10 @@ impl MetadataApplier {
         now: Timestamp,
         change: impl FnOnce(&mut Topology) -> Option<Result<Applied, BrokerError>>,
     ) -> Option<TopologyOutcome> {
-        let (settled, follow_ups, records) = {
+        let (outcome, follow_ups, metadata_changes) = {
             let mut topology = self.state.topology().write();
             let applied = change(&mut topology)?;
-            let records = match (source, &applied) {
+            let metadata_changes = match (source, &applied) {
                 (CommandSource::Committed(from), Ok(applied)) => {
                     self.peers.follow(&applied.changes, from)
                 }
@@ -250,7 +253,7 @@ impl MetadataApplier {
                     (CommandSource::Local, Err(_)) => {}
                 }
             });
-            // What follows of it on one node alone.
+            // Only the proposing node logs warnings, publishes events and replays history.
             let is_own = match source {
                 CommandSource::Local => true,
                 CommandSource::Committed(from) => {
@@ -285,18 +288,18 @@ impl MetadataApplier {
             if bound && let Command::Bind(spec) = command.inner() {
                 follow_ups.extend(self.router.replay_of(&topology, spec).map(FollowUp::Replay));
             }
-            (TopologyOutcome::from(applied), follow_ups, records)
+            (TopologyOutcome::from(applied), follow_ups, metadata_changes)
         };
-        self.apply_assignments(&records, now);
-        self.cluster_events.record_cluster_events(&records.notices, None, now);
-        for rest in follow_ups {
-            self.changes.follow_up(rest, now);
+        self.apply_assignments(&metadata_changes, now);
+        self.cluster_events.record_cluster_events(&metadata_changes.notices, None, now);
+        for follow_up in follow_ups {
+            self.changes.follow_up(follow_up, now);
         }
-        Some(settled)
+        Some(outcome)
     }
 
-    /// Records of queues have changed: whoever has a copy learns its record, whoever works with one led elsewhere finds
-    /// its leader.
+    /// Passes changed queue assignments to the local replicas, and points the proxies at the new
+    /// leaders.
     fn apply_assignments(&self, changes: &MetadataChanges, now: Timestamp) {
         if self.peers.membership().is_none() || changes.touched.is_empty() {
             return;

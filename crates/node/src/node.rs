@@ -486,9 +486,9 @@ impl Node {
         self.state.peers().feature_level()
     }
 
-    /// Calls `look` with the committed nodes and queue assignments.
-    pub fn with_metadata<R>(&self, look: impl FnOnce(&Metadata) -> R) -> R {
-        self.state.peers().with_metadata(look)
+    /// Calls `read` with the committed nodes and queue assignments.
+    pub fn with_metadata<R>(&self, read: impl FnOnce(&Metadata) -> R) -> R {
+        self.state.peers().with_metadata(read)
     }
 
     /// Returns the leader of a queue.
@@ -672,7 +672,7 @@ impl StateMachine for Node {
         fn restore(state: &StateSnapshot, now: Timestamp);
         fn try_restore(state: &StateSnapshot, now: Timestamp) -> Result<(), String>;
         fn entry_applied(index: u64, now: Timestamp);
-        fn with_metadata(look: &mut dyn FnMut(&Metadata));
+        fn with_metadata(read: &mut dyn FnMut(&Metadata));
     }
 }
 

@@ -80,7 +80,7 @@ impl ReplicaManager {
         &self.snapshots
     }
 
-    /// The queues with a copy here, in one order.
+    /// Returns the queues with a replica on this node, sorted by id for determinism.
     fn replicated_queues(&self) -> Vec<Arc<QueueCell>> {
         let mut cells = self.state.queues().all();
         cells.retain(|cell| cell.replica.is_present());
@@ -88,7 +88,7 @@ impl ReplicaManager {
         cells
     }
 
-    /// What copies on another node tell those on this one.
+    /// Passes replication messages from a peer to the local replicas.
     pub(crate) fn receive_messages(
         &self,
         from: NodeId,
@@ -97,7 +97,7 @@ impl ReplicaManager {
     ) {
         let mut turn = Turn::new(now);
         for message in messages {
-            // One that is not here, or not any more: its leader asks again.
+            // A message for an unknown queue is dropped; the leader resends if necessary.
             if let Some(cell) = self.state.queues().get(message.queue())
                 && self.suspended.admits(&cell, from, &message, now)
             {
@@ -109,7 +109,7 @@ impl ReplicaManager {
         self.state.finish(&mut turn);
     }
 
-    /// The connection to a node is new: what was sent over the one before may be lost.
+    /// Notifies the replicas of a new connection to `node`; frames on the old one may be lost.
     pub(crate) fn peer_reconnected(&self, node: NodeId, now: Timestamp) {
         let mut turn = Turn::new(now);
         for cell in self.replicated_queues() {
@@ -120,7 +120,7 @@ impl ReplicaManager {
         self.state.finish(&mut turn);
     }
 
-    /// What a copy has written is on disk.
+    /// Reports that a replica's writes up to `upto` are fsynced.
     pub(crate) fn replica_written(
         &self,
         cell: &Arc<QueueCell>,
@@ -135,21 +135,21 @@ impl ReplicaManager {
         });
     }
 
-    /// In which reign this node leads a queue, and what the log of its copies has of a session; none while there is no other
-    /// copy. The caller holds the queue's lock.
+    /// Returns the epoch in which this node leads a queue, and a producer's state in the
+    /// replication log; `None` if the queue is unreplicated. The caller holds the queue's lock.
     pub(crate) fn logged_producer_state(
         &self,
         cell: &QueueCell,
         producer: ProducerId,
     ) -> Option<(Epoch, ProducerState)> {
-        let known = cell.replica.lock().as_ref().map(|driver| driver.producer_state(producer));
+        let state = cell.replica.lock().as_ref().map(|driver| driver.producer_state(producer));
         if Bug::AppendsResentPublishes.is_planted() {
-            return known.map(|(epoch, _)| (epoch, ProducerState::default()));
+            return state.map(|(epoch, _)| (epoch, ProducerState::default()));
         }
-        known
+        state
     }
 
-    /// A session has ended: the log of a queue need not know its publishes any more.
+    /// Logs the end of a producer, so that the queue's replicas drop its deduplication state.
     pub(crate) fn end_logged_producer(
         &self,
         cell: &Arc<QueueCell>,
@@ -171,21 +171,21 @@ impl ReplicaManager {
         });
     }
 
-    /// The same for all sessions of which something is said, of all queues that this node leads.
+    /// Logs the end of every producer that matches `ended`, in all queues that this node leads.
     pub(crate) fn end_logged_producers(
         &self,
         ended: impl Fn(ProducerId) -> bool,
         turn: &mut Turn<'_>,
     ) {
         for cell in self.replicated_queues() {
-            let sessions = cell.replica.lock().as_ref().map(|driver| driver.led_producers(&ended));
-            for producer in sessions.unwrap_or_default() {
+            let producers = cell.replica.lock().as_ref().map(|driver| driver.led_producers(&ended));
+            for producer in producers.unwrap_or_default() {
                 self.end_logged_producer(&cell, producer, turn);
             }
         }
     }
 
-    /// Looks after a copy whose time has come.
+    /// Runs a replica's timers. Resends are postponed for peers whose link applies backpressure.
     fn tick_replica(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
         self.executor.with_replica(cell, turn, |replica, now, fx| {
             for node in self.peers.links().parked_for(cell.id) {

@@ -1,10 +1,11 @@
-//! Several whole nodes in one process, for tests: memory stores that can crash, an agreement that is one list, a network
-//! that delays and cuts, and virtual time. All of it follows from one seed.
+//! A simulated cluster for tests: whole nodes in one process, with in-memory stores that can crash,
+//! a shared log in place of Raft, a network with delays and partitions, and virtual time. One seed
+//! determines a whole run.
 
-mod agreement;
 pub(crate) mod amqp;
 mod client;
 mod clients;
+mod consensus;
 mod network;
 mod world;
 

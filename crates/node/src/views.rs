@@ -1,4 +1,5 @@
-//! What management sees of this node: copies, made when somebody asks.
+//! Implements [`Registry`] for the management API. Each view is copied from the live state on
+//! request.
 
 mod admin;
 
@@ -103,8 +104,8 @@ impl Registry for NodeViews {
     fn channels(&self) -> Vec<ChannelView> {
         let mut channels = Vec::new();
         for handle in self.state.connections().all() {
-            if let Some(shape) = handle.details() {
-                channels.extend(shape.channels.iter().map(channel_view));
+            if let Some(details) = handle.details() {
+                channels.extend(details.channels.iter().map(channel_view));
             }
         }
         channels
@@ -138,29 +139,29 @@ impl Registry for NodeViews {
     }
 
     fn totals(&self) -> Totals {
-        let tally = self.stats.connections().connection_counters();
-        let (cells, gone) = self.state.queues().all_and_deleted();
+        let counters = self.stats.connections().connection_counters();
+        let (cells, deleted) = self.state.queues().all_and_deleted();
         let mut totals = Totals {
             connections: self.state.connections().len() as u64,
             connections_opened: self.state.ids().connections_made(),
-            connections_closed: tally.connections_closed,
-            channels: tally.channels_opened.saturating_sub(tally.channels_closed),
-            channels_opened: tally.channels_opened,
-            channels_closed: tally.channels_closed,
-            received_bytes: tally.bytes_received,
-            sent_bytes: tally.sent.bytes,
-            received_frames: tally.frames_received,
-            sent_packets: tally.sent.packets,
-            messages: message_stats(&tally.messages),
-            routed: tally.routed,
-            delivered: gone.delivered,
-            replies: tally.replies,
-            published_bytes: tally.messages.publish_bytes,
-            published_sizes: tally.messages.publish_sizes,
+            connections_closed: counters.connections_closed,
+            channels: counters.channels_opened.saturating_sub(counters.channels_closed),
+            channels_opened: counters.channels_opened,
+            channels_closed: counters.channels_closed,
+            received_bytes: counters.bytes_received,
+            sent_bytes: counters.sent.bytes,
+            received_frames: counters.frames_received,
+            sent_packets: counters.sent.packets,
+            messages: message_stats(&counters.messages),
+            routed: counters.routed,
+            delivered: deleted.delivered,
+            replies: counters.replies,
+            published_bytes: counters.messages.publish_bytes,
+            published_sizes: counters.messages.publish_sizes,
             ..Totals::default()
         };
         self.state.queues().churn().add_to(&mut totals);
-        for cell in gone.closing {
+        for cell in deleted.closing {
             add_delivered(&mut totals.delivered, &cell.queue.lock());
         }
         for cell in cells {
@@ -197,13 +198,13 @@ impl Registry for NodeViews {
     }
 
     fn flows(&self) -> Vec<ChannelFlows> {
-        let shapes =
+        let all_details =
             self.state.connections().all().into_iter().filter_map(|handle| handle.details());
-        let shapes: Vec<_> = shapes.collect();
+        let all_details: Vec<_> = all_details.collect();
         let topology = self.state.topology().read();
-        let channels = shapes.iter().flat_map(|shape| {
-            let vhost = &shape.connection.vhost;
-            shape.channels.iter().map(|channel| flows(channel, vhost, &topology))
+        let channels = all_details.iter().flat_map(|details| {
+            let vhost = &details.connection.vhost;
+            details.channels.iter().map(|channel| flows(channel, vhost, &topology))
         });
         channels.collect()
     }
@@ -217,20 +218,20 @@ impl Registry for NodeViews {
     }
 
     fn vhost_totals(&self) -> HashMap<Arc<str>, VhostTotals> {
-        let tallies = self.stats.connections().vhost_counters().into_iter();
-        let show = |tally: Counters| VhostTotals {
-            received_bytes: tally.bytes_received,
-            sent_bytes: tally.sent.bytes,
-            messages: message_stats(&tally.messages),
+        let by_vhost = self.stats.connections().vhost_counters().into_iter();
+        let show = |counters: Counters| VhostTotals {
+            received_bytes: counters.bytes_received,
+            sent_bytes: counters.sent.bytes,
+            messages: message_stats(&counters.messages),
         };
-        tallies.map(|(vhost, tally)| (vhost, show(tally))).collect()
+        by_vhost.map(|(vhost, counters)| (vhost, show(counters))).collect()
     }
 }
 
 fn connection_view(handle: &ConnectionHandle) -> Option<ConnectionView> {
-    let shape = handle.details()?;
+    let details = handle.details()?;
     let (counters, sent) = handle.counters();
-    let info = &shape.connection;
+    let info = &details.connection;
     Some(ConnectionView {
         id: info.id,
         peer: Arc::clone(&info.peer),
@@ -270,7 +271,7 @@ fn channel_view(info: &ChannelInfo) -> ChannelView {
     }
 }
 
-/// What a channel has counted by exchanges and queues that are there.
+/// Returns a channel's counters per exchange and queue, omitting deleted ones.
 fn flows(channel: &ChannelInfo, vhost: &Arc<str>, topology: &Topology) -> ChannelFlows {
     let FlowsInfo { exchanges, queues, routed } = &channel.flows;
     let exchange = |name: &Arc<str>| topology.exchange(vhost, name).map(|_| Arc::clone(name));

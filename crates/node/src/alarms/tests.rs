@@ -16,8 +16,9 @@ fn alarmed(level: FeatureLevel) -> World {
 fn is_blocked(world: &World, of: usize) -> bool {
     let node = world.node(of).unwrap();
     let is_blocked = node.alarms().reason().is_some();
-    let culprit = is_blocked.then(|| PeerAlarm { node: "rabbit@2".into(), alarm: Alarm::Memory });
-    assert_eq!(node.peer_alarms(), Vec::from_iter(culprit));
+    let peer_alarm =
+        is_blocked.then(|| PeerAlarm { node: "rabbit@2".into(), alarm: Alarm::Memory });
+    assert_eq!(node.peer_alarms(), Vec::from_iter(peer_alarm));
     is_blocked
 }
 

@@ -1,4 +1,5 @@
-//! Who may connect and open channels: connections are counted by node, vhost and user, channels by user.
+//! Connection and channel limits. Connections are counted per node, vhost and user; channels per
+//! user.
 
 use std::sync::Arc;
 
@@ -6,7 +7,8 @@ use foldhash::HashMap;
 use leveret_engine::{BrokerError, ConnectionId, ConnectionLimit, Topology};
 use parking_lot::Mutex;
 
-/// The counts, and what each connection was admitted as, so that all of it is given back when the connection ends.
+/// Counts open connections and channels. Each connection's vhost, user and channels are recorded,
+/// so that all its counts are released when it ends.
 pub(crate) struct Admission {
     connection_max: Option<u64>,
     counts: Mutex<Counts>,
@@ -36,7 +38,8 @@ impl Admission {
         Self { connection_max, counts: Mutex::default() }
     }
 
-    /// Counts a connection in, or names the limit that is reached: node, then vhost, then user.
+    /// Admits a connection, or returns the first limit that is reached: node, then vhost, then
+    /// user.
     // rabbitmq: connection.open
     pub(crate) fn connection(
         &self,
@@ -73,7 +76,7 @@ impl Admission {
         Ok(())
     }
 
-    /// Counts a channel in, or names the user's limit.
+    /// Admits a channel, or returns an error if the user's channel limit is reached.
     pub(crate) fn channel(
         &self,
         topology: &Topology,
@@ -96,7 +99,7 @@ impl Admission {
         Ok(())
     }
 
-    /// Counts a channel out.
+    /// Releases the count of a closed channel.
     pub(crate) fn release_channel(&self, id: ConnectionId) {
         let mut counts = self.counts.lock();
         let counts = &mut *counts;
@@ -110,7 +113,7 @@ impl Admission {
         }
     }
 
-    /// Counts a connection and its channels out.
+    /// Releases the counts of a closed connection and its channels.
     pub(crate) fn release(&self, id: ConnectionId) {
         let mut counts = self.counts.lock();
         let Some(admitted) = counts.admitted.remove(&id) else { return };

@@ -1,5 +1,6 @@
-//! Checks passwords. One with a slow hash is checked with no lock held, and remembered in memory by a quick hash, since
-//! clients that come back and every request of the HTTP API show it again.
+//! Verifies passwords that have a slow hash, without holding a lock. A verified password is cached
+//! in memory under a fast hash, because reconnecting clients and every HTTP API request present it
+//! again.
 
 use std::sync::{Arc, OnceLock};
 
@@ -8,20 +9,21 @@ use leveret_engine::User;
 use leveret_engine::auth::PasswordHash;
 use parking_lot::Mutex;
 
-/// Users whose passwords are remembered, at most; some two hundred bytes each. With more, all are checked anew.
+/// The maximum number of cached passwords, about 200 bytes each. A full cache is cleared.
 const CACHED_MAX: usize = 10_000;
 
-/// Does work that takes long, so that nothing else has to wait for it.
+/// Runs blocking work in a way that does not stall other tasks.
 pub type BlockingRunner = fn(&mut dyn FnMut());
 
-/// The last right password of each user with a slow hash, and how such a hash is made.
+/// The last verified password of each user with a slow hash, and the runner for slow hashes.
 #[derive(Default)]
 pub(crate) struct Passwords(Mutex<HashMap<Arc<str>, Verified>>, OnceLock<BlockingRunner>);
 
 struct Verified {
-    /// What it was checked with: another password has another.
+    /// The stored hash that the password was verified against. A password change replaces that
+    /// hash, which invalidates this entry.
     slow: PasswordHash,
-    quick: PasswordHash,
+    fast: PasswordHash,
 }
 
 impl Passwords {
@@ -31,28 +33,28 @@ impl Passwords {
     }
 
     pub(super) fn is_cached(&self, user: &User, password: &[u8]) -> bool {
-        let remembered = self.0.lock();
-        let right = remembered.get(&user.name);
-        right.is_some_and(|r| user.password.as_ref() == Some(&r.slow) && r.quick.verify(password))
+        let cache = self.0.lock();
+        let verified = cache.get(&user.name);
+        verified.is_some_and(|r| user.password.as_ref() == Some(&r.slow) && r.fast.verify(password))
     }
 
     /// Checks a password with a slow hash.
     pub(super) fn verify(&self, hash: &PasswordHash, password: &[u8]) -> bool {
-        let mut fits = false;
-        let mut check = || fits = hash.verify(password);
+        let mut is_valid = false;
+        let mut check = || is_valid = hash.verify(password);
         match self.1.get() {
-            Some(aside) => aside(&mut check),
+            Some(runner) => runner(&mut check),
             None => check(),
         }
-        fits
+        is_valid
     }
 
-    pub(super) fn remember(&self, user: &User, slow: &PasswordHash, quick: PasswordHash) {
-        let mut remembered = self.0.lock();
-        if remembered.len() >= CACHED_MAX {
-            remembered.clear();
+    pub(super) fn remember(&self, user: &User, slow: &PasswordHash, fast: PasswordHash) {
+        let mut cache = self.0.lock();
+        if cache.len() >= CACHED_MAX {
+            cache.clear();
         }
-        remembered.insert(Arc::clone(&user.name), Verified { slow: slow.clone(), quick });
+        cache.insert(Arc::clone(&user.name), Verified { slow: slow.clone(), fast });
     }
 }
 
@@ -65,21 +67,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_hash_is_made_aside() {
-        static ASIDE: AtomicBool = AtomicBool::new(false);
-        fn aside(work: &mut dyn FnMut()) {
+    fn slow_hash_runs_on_the_blocking_runner() {
+        static RUNNER_CALLED: AtomicBool = AtomicBool::new(false);
+        fn runner(work: &mut dyn FnMut()) {
             work();
-            ASIDE.store(true, Ordering::Relaxed);
+            RUNNER_CALLED.store(true, Ordering::Relaxed);
         }
         let passwords = Passwords::default();
-        assert!(passwords.1.set(aside).is_ok());
+        assert!(passwords.1.set(runner).is_ok());
         let hash = PasswordHash::new(HashAlgorithm::Sha256, b"old", [1; 4]);
         assert!(passwords.verify(&hash, b"old") && !passwords.verify(&hash, b"new"));
-        assert!(ASIDE.load(Ordering::Relaxed));
+        assert!(RUNNER_CALLED.load(Ordering::Relaxed));
     }
 
     #[test]
-    fn a_password_is_remembered_until_the_user_has_another() {
+    fn password_is_cached_until_it_changes() {
         let hash =
             |password: &[u8], salt| PasswordHash::new(HashAlgorithm::Sha256, password, [salt; 4]);
         let (old, new) = (hash(b"old", 1), hash(b"new", 1));

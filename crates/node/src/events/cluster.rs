@@ -1,7 +1,7 @@
-//! What operators are to know of the cluster: told by a line in the log of every node, a message on the event exchange, a
-//! count, and to whoever takes notices to send them elsewhere.
+//! Reports cluster events, such as a node failure or a queue failover, to operators.
 //!
-//! Every node learns of everything. Which one tells what must not be told by all of them is in [`outbox`].
+//! Every node derives every event from the Raft log, and logs and counts it. Only one node should
+//! publish it on the event exchange and send it to the webhook; [`outbox`] decides which.
 
 mod outbox;
 #[cfg(test)]
@@ -27,7 +27,8 @@ use crate::stats::Stats;
 
 pub use self::outbox::PendingClusterEvent;
 
-/// Lines in the log of one change, at most: with a node thousands of queues may change their leader.
+/// The maximum number of events logged per metadata change. One node failure can fail over
+/// thousands of queues.
 const LINES_MAX: usize = 50;
 
 /// Reports cluster events to operators: in the log, as counters, on the event exchange and through
@@ -43,22 +44,22 @@ pub(crate) struct ClusterEvents {
     warned_of_no_mirrors: AtomicBool,
 }
 
-/// Whether there is somebody who sends notices elsewhere.
+/// The state of the task that sends events to an external system, such as a webhook.
 #[derive(Default)]
 enum Sender {
     #[default]
     None,
-    /// It has not asked yet.
+    /// A sender is configured but has not polled yet.
     Expected,
-    Waits(Waker),
+    Waiting(Waker),
 }
 
-/// Notices for whoever sends them elsewhere.
+/// Cluster events for the task that sends them to an external system.
 #[derive(Debug, Default)]
 pub struct ClusterEventBatch {
-    /// The oldest first.
+    /// The events, oldest first.
     pub notices: Vec<PendingClusterEvent>,
-    /// How many there were before them and are not kept.
+    /// The number of events that were dropped since the last batch because the outbox overflowed.
     pub dropped: u64,
 }
 
@@ -80,38 +81,40 @@ impl ClusterEvents {
         })
     }
 
-    /// Somebody will take notices to send them elsewhere. Without it they are told by being on the event exchange.
+    /// Announces an external sender. Without one, an event counts as sent once it is on the event
+    /// exchange.
     pub(crate) fn expect_event_sender(&self) {
         *self.sender.lock() = Sender::Expected;
     }
 
-    /// What this node has to send elsewhere; `waker` is woken when there is more.
+    /// Takes the events that this node must send. `waker` is woken when there are more.
     pub(crate) fn take_cluster_events(&self, waker: &Waker) -> ClusterEventBatch {
-        *self.sender.lock() = Sender::Waits(waker.clone());
+        *self.sender.lock() = Sender::Waiting(waker.clone());
         let mut outbox = self.outbox.lock();
         let notices = outbox.take();
         let dropped = if notices.is_empty() { 0 } else { std::mem::take(&mut outbox.dropped) };
         ClusterEventBatch { notices, dropped }
     }
 
-    /// Whether a notice that was taken is still to be sent: another node may have done so.
+    /// Returns whether a taken event must still be sent; another node may have sent it.
     pub(crate) fn is_event_pending(&self, notice: &PendingClusterEvent) -> bool {
-        self.outbox.lock().is_taken(&notice.dated)
+        self.outbox.lock().is_taken(&notice.timed)
     }
 
-    /// A notice was sent.
+    /// Records that an event was sent, and notifies the peers.
     pub(crate) fn mark_event_sent(&self, notice: &PendingClusterEvent) {
-        self.mark_sent(vec![notice.dated]);
+        self.mark_sent(vec![notice.timed]);
     }
 
-    /// How often each thing has happened since this process began.
+    /// Returns how often each event has occurred since this process started.
     pub(crate) fn cluster_event_counts(&self) -> Vec<(ClusterEvent, u64)> {
         let counts = self.counts.iter().map(|count| count.load(Ordering::Relaxed));
         ClusterEvent::ALL.into_iter().zip(counts).collect()
     }
 
-    /// Takes up what a change has brought that was made at the time `at`. It is told when this node has a lease the next
-    /// time, so that it knows what the others do.
+    /// Counts, logs and queues the events of a metadata change made at `at`. They are published at
+    /// a later lease renewal, when this node's view of the live nodes is current. `forgotten` is
+    /// the name of the node that the change removed, if any.
     pub(crate) fn record_cluster_events(
         &self,
         notices: &[MetadataEvent],
@@ -122,12 +125,12 @@ impl ClusterEvents {
             return;
         }
         self.stats.drops().record_stale_promotions(notices, at);
-        let in_words = |notice: &MetadataEvent| {
-            let (dated, notice) =
+        let to_pending = |notice: &MetadataEvent| {
+            let (timed, notice) =
                 (TimedEvent { at, notice: *notice }, self.describe(notice, forgotten)?);
-            Some(PendingClusterEvent { dated, notice })
+            Some(PendingClusterEvent { timed, notice })
         };
-        let notices: Vec<_> = notices.iter().filter_map(in_words).collect();
+        let notices: Vec<_> = notices.iter().filter_map(to_pending).collect();
         for pending in &notices {
             if let Some(count) = self.counts.get(pending.notice.event as usize) {
                 count.fetch_add(1, Ordering::Relaxed);
@@ -140,13 +143,14 @@ impl ClusterEvents {
         self.outbox.lock().push(notices);
     }
 
-    /// Tells what is this node's to tell. It has a lease, and so knows who else is up.
+    /// Publishes the events that are due on this node. The node must hold a lease, so that it knows
+    /// which peers are live.
     pub(crate) fn publish_due_events(&self, now: Timestamp) {
         if self.outbox.lock().is_empty() {
             return;
         }
-        let Some(before) = self.n_older_nodes() else { return };
-        let publish = self.outbox.lock().advance(before, now);
+        let Some(n_older) = self.n_older_nodes() else { return };
+        let publish = self.outbox.lock().advance(n_older, now);
         if self.events.is_listened() {
             let mut turn = Turn::new(now);
             for pending in &publish {
@@ -158,21 +162,22 @@ impl ClusterEvents {
         match &*self.sender.lock() {
             Sender::None => {}
             Sender::Expected => return,
-            Sender::Waits(waker) => return waker.wake_by_ref(),
+            Sender::Waiting(waker) => return waker.wake_by_ref(),
         }
         let sent = self.outbox.lock().take();
-        self.mark_sent(sent.iter().map(|pending| pending.dated).collect());
+        self.mark_sent(sent.iter().map(|pending| pending.timed).collect());
     }
 
-    /// How many nodes are up that have been so for longer than this one; `None` if it does not count as up itself.
+    /// Returns the number of live nodes that started before this one; `None` if this node is not
+    /// live.
     fn n_older_nodes(&self) -> Option<u64> {
         let me = self.peers.membership()?;
         let metadata = self.peers.metadata();
         let own = metadata.node(me.node)?;
-        let longer =
+        let is_older =
             |(_, node): &(_, &NodeInfo)| node.is_live() && node.incarnation < me.incarnation;
         let is_up = own.is_live() && own.incarnation == me.incarnation;
-        is_up.then(|| metadata.nodes().filter(longer).count() as u64)
+        is_up.then(|| metadata.nodes().filter(is_older).count() as u64)
     }
 
     fn mark_sent(&self, sent: Vec<TimedEvent>) {
@@ -185,12 +190,12 @@ impl ClusterEvents {
         }
     }
 
-    /// Another node has told operators something.
+    /// Handles a peer's report of the events that it has sent.
     pub(crate) fn receive_sent_events(&self, sent: &[TimedEvent]) {
         self.outbox.lock().mark_sent_by_peer(sent);
     }
 
-    /// A node is connected again: it may not have heard what was told meanwhile.
+    /// Sends the list of sent events to a reconnected peer, which may have missed the reports.
     pub(crate) fn send_sent_events(&self, node: NodeId) {
         let sent = self.outbox.lock().sent();
         if !sent.is_empty() {
@@ -198,7 +203,7 @@ impl ClusterEvents {
         }
     }
 
-    /// Two copies have no majority without one of them, which may surprise whoever declares such a queue.
+    /// Warns of a new quorum queue or stream with two replicas, which cannot tolerate a failure.
     pub(crate) fn warn_of_two_replicas(&self, change: &Change) {
         let Change::QueueAdded(queue) = change else { return };
         let has_two = self.peers.with_metadata(|metadata| {
@@ -207,11 +212,12 @@ impl ClusterEvents {
         });
         if has_two {
             let (kind, queue) = (queue.kind.name(), queue.resource());
-            tracing::warn!(kind, "{queue} has two copies and stands still when one is down");
+            tracing::warn!(kind, "{queue} has two replicas and is unavailable if one is down");
         }
     }
 
-    /// RabbitMQ mirrors queues that are not durable as well. Said once: there may be one for each request.
+    /// Warns that an `ha-mode` policy has no effect on a non-durable queue, which RabbitMQ would
+    /// mirror. Warns once per process, because clients may declare such a queue for each request.
     pub(crate) fn warn_of_no_mirrors(&self, change: &Change) {
         let (Change::QueueAdded(queue) | Change::QueueChanged(queue)) = change else { return };
         let mut policies = queue.policy.iter().chain(&queue.operator_policy);
@@ -222,14 +228,14 @@ impl ClusterEvents {
             && !self.warned_of_no_mirrors.swap(true, Ordering::Relaxed)
         {
             tracing::warn!(
-                "{} is not durable, so it gets no mirrors and goes with its node: declare it as durable. \
-                 `leveret ctl list_queues name durable policy` shows others like it",
+                "{} is not durable, so it gets no mirrors and is lost with its node; declare it as \
+                 durable. `leveret ctl list_queues name durable policy` lists other such queues",
                 queue.resource()
             );
         }
     }
 
-    /// `None` for what is gone again.
+    /// Describes an event for operators. Returns `None` if its queue no longer exists.
     fn describe(
         &self,
         notice: &MetadataEvent,
@@ -241,9 +247,9 @@ impl ClusterEvents {
             let known = metadata.node(id).map(|node| Arc::clone(&node.name));
             known.or_else(|| forgotten.cloned()).unwrap_or_else(|| id.to_string().into())
         };
-        let of_node = |event, id: NodeId, what: &str| {
+        let of_node = |event, id: NodeId, text: &str| {
             let node = name(id);
-            let detail = format!("node {node} {what}");
+            let detail = format!("node {node} {text}");
             (event, node, None, detail)
         };
         let (event, node, queue, detail) = match notice {
@@ -251,28 +257,31 @@ impl ClusterEvents {
             MetadataEvent::NodeUp(id) => of_node(E::NodeUp, *id, "is up"),
             MetadataEvent::NodeDown(id) => of_node(E::NodeDown, *id, "is down"),
             MetadataEvent::NodeLostData(id) => {
-                of_node(E::NodeLostData, *id, "has come with an empty or an older disk than it had")
+                of_node(E::NodeLostData, *id, "has restarted with an empty or rolled-back disk")
             }
             MetadataEvent::NodeForgotten(id) => {
                 of_node(E::NodeForgotten, *id, "is no longer in the cluster")
             }
             MetadataEvent::LeaderChanged { queue, from, to } => {
                 let from_live = from.is_some_and(|from| metadata.is_live(from));
-                let was = from.map_or_else(|| "nobody".into(), name);
+                let previous = from.map_or_else(|| "an unknown node".into(), name);
                 let (event, node, detail) = match to {
                     Some(to) if from.is_none() => {
                         (E::QueueUp, name(*to), format!("is led by {} again", name(*to)))
                     }
-                    Some(to) if from_live => {
-                        (E::QueueMoved, name(*to), format!("is led by {} after {was}", name(*to)))
-                    }
+                    Some(to) if from_live => (
+                        E::QueueMoved,
+                        name(*to),
+                        format!("is led by {} after {previous}", name(*to)),
+                    ),
                     Some(to) => {
-                        let detail = format!("is led by its mirror on {} after {was}", name(*to));
+                        let detail =
+                            format!("is led by its mirror on {} after {previous}", name(*to));
                         (E::QueuePromoted, name(*to), detail)
                     }
                     None => {
-                        let detail = format!("has no copy that can lead: {was} is needed");
-                        (E::QueueDown, was, detail)
+                        let detail = format!("has no replica that can lead: {previous} is needed");
+                        (E::QueueDown, previous, detail)
                     }
                 };
                 (event, node, Some(*queue), detail)
@@ -294,12 +303,13 @@ impl ClusterEvents {
                 let mut detail = format!("has lost its mirror in sync on {node}");
                 let record = metadata.queue(*queue).filter(|record| record.leader.is_some());
                 if record.is_some_and(|record| !record.has_quorum()) {
-                    detail += ", and stands still until a majority of its copies is in sync";
+                    detail += ", and is unavailable until a majority of its replicas is in sync";
                 }
                 (E::QueueLostSync, node, Some(*queue), detail)
             }
             MetadataEvent::QueueLost(queue) => {
-                let detail = "has no copy left that has all messages: `leveret ctl promote_queue` lets another lead"
+                let detail = "has no replica left with all messages: `leveret ctl promote_queue` \
+                              promotes an out-of-sync replica"
                     .into();
                 (E::QueueLost, Arc::clone(self.state.name()), Some(*queue), detail)
             }
@@ -315,13 +325,14 @@ impl ClusterEvents {
     }
 }
 
-/// The name of the node that a command forgets: nobody knows it afterwards.
+/// Returns the name of the node that `command` forgets. Call it before applying the command, which
+/// removes the name from the metadata.
 pub(crate) fn forgotten(command: &ClusterCommand, metadata: &Metadata) -> Option<Arc<str>> {
     let ClusterCommand::Forget { node } = command else { return None };
     metadata.node(*node).map(|node| Arc::clone(&node.name))
 }
 
-/// One line in the log.
+/// Logs one event.
 fn log(notice: &ClusterEventInfo) {
     let (event, node) = (notice.event.name(), &*notice.node);
     let (vhost, queue) = notice.queue.as_ref().map(|(vhost, name)| (&**vhost, &**name)).unzip();

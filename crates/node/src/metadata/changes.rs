@@ -35,13 +35,13 @@ pub(crate) struct ChangeHandler {
     dispatcher: Arc<Dispatcher>,
 }
 
-/// What is left to do of a command's changes once the topology is unlocked.
+/// The work of a change that runs after the topology is unlocked.
 pub(super) enum FollowUp {
-    /// A queue is gone, deleted by somebody or by the broker.
+    /// Closes a deleted queue. The last field is the user who deleted it; `None` if the broker did.
     Close(Arc<QueueCell>, Arc<QueueMeta>, Option<Arc<str>>),
     Reconfigure(Arc<QueueMeta>),
     Disconnect {
-        who: Clients,
+        clients: Clients,
         text: String,
     },
     Replay(Replay),
@@ -92,12 +92,12 @@ impl ChangeHandler {
             self.events.update(&topology);
             changes.into_iter().filter_map(|change| self.apply_change(change, None, now)).collect()
         };
-        for rest in follow_ups {
-            self.follow_up(rest, now);
+        for follow_up in follow_ups {
+            self.follow_up(follow_up, now);
         }
     }
 
-    /// Makes the queues that the topology begins with, and watches their deadlines.
+    /// Creates the queues and exchanges of the initial topology, and arms the queues' timers.
     pub(crate) fn open_queues(&self, now: Timestamp) {
         let topology = self.state.topology().read();
         self.events.update(&topology);
@@ -111,7 +111,8 @@ impl ChangeHandler {
         }
     }
 
-    /// Does what must be done before anyone sees the change: the topology is locked.
+    /// Applies the part of a change that must happen under the topology lock, before clients can
+    /// see it. `by` is the user who made the change.
     pub(super) fn apply_change(
         &self,
         change: Change,
@@ -141,19 +142,19 @@ impl ChangeHandler {
             Change::VhostRemoved(name) => {
                 self.stats.exchanges().forget_vhost(&name);
                 let text = format!("vhost '{name}' is deleted");
-                Some(FollowUp::Disconnect { who: Clients::Vhost(name), text })
+                Some(FollowUp::Disconnect { clients: Clients::Vhost(name), text })
             }
             Change::UserRemoved(name) => {
                 let text = format!("user '{name}' is deleted");
-                Some(FollowUp::Disconnect { who: Clients::User(name), text })
+                Some(FollowUp::Disconnect { clients: Clients::User(name), text })
             }
             _ => None,
         }
     }
 
-    pub(super) fn follow_up(&self, rest: FollowUp, now: Timestamp) {
+    pub(super) fn follow_up(&self, follow_up: FollowUp, now: Timestamp) {
         let mut turn = Turn::new(now);
-        match rest {
+        match follow_up {
             FollowUp::Close(cell, meta, by) => {
                 self.state.timers().retire(Timer::Queue(cell.id), &cell.armed);
                 if self.peers.has_lost_home(&meta) {
@@ -186,10 +187,10 @@ impl ChangeHandler {
             }
             FollowUp::Publish(event) => self.events.publish_event(event, &mut turn),
             FollowUp::Replay(replay) => self.router.replay(&replay, &mut turn),
-            FollowUp::Disconnect { who, text } => {
-                self.state.connections().close_where(&text, |shape| match &who {
-                    Clients::Vhost(name) => shape.connection.vhost == *name,
-                    Clients::User(name) => shape.connection.user == *name,
+            FollowUp::Disconnect { clients, text } => {
+                self.state.connections().close_where(&text, |details| match &clients {
+                    Clients::Vhost(name) => details.connection.vhost == *name,
+                    Clients::User(name) => details.connection.user == *name,
                 });
             }
         }
@@ -197,8 +198,8 @@ impl ChangeHandler {
     }
 }
 
-/// Sends on the dead letters of a queue that is being deleted and reports its other messages, if
-/// this replica leads it.
+/// Forwards the dead letters of a queue that is being deleted, and reports its other messages as
+/// dropped. Only the leader does this.
 fn report_deletion(cell: &QueueCell, queue: &Queue, fx: &mut Effects) {
     if queue.is_leader() {
         let is_unused = cell.deleting.load(Ordering::Relaxed);

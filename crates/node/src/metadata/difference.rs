@@ -1,13 +1,13 @@
-//! From one durable state to another: for a node that was away for so long that it is given the state instead of the
-//! commands that made it.
+//! Installs a Raft snapshot on a running node, by applying the difference between its durable
+//! topology and the snapshot's.
 
 use std::collections::HashMap;
 
 use leveret_engine::command::VhostSpec;
 use leveret_engine::{Applied, Command, Timestamp, Topology};
 
-/// Turns the durable part of a topology into the one that `wanted` makes from nothing, and returns the steps that it took. A
-/// step that is refused is left to [`verify_snapshot`].
+/// Changes the durable topology into the one that the commands in `wanted` build, and returns the
+/// applied commands. A refused command is skipped; [`verify_snapshot`] detects the difference.
 pub(super) fn install_snapshot(
     topology: &mut Topology,
     wanted: &[Command],
@@ -27,10 +27,10 @@ pub(super) fn install_snapshot(
     steps
 }
 
-/// Checks that the durable part of a topology is the one that `wanted` makes.
+/// Checks that the durable topology equals the one that `wanted` builds.
 ///
 /// # Errors
-/// The first thing that differs.
+/// The subject of the first difference.
 pub(super) fn verify_snapshot(topology: &Topology, wanted: &[Command]) -> Result<(), String> {
     let present = topology.snapshot_commands();
     let (has, wants) = (by_subject(&present), by_subject(wanted));
@@ -38,7 +38,7 @@ pub(super) fn verify_snapshot(topology: &Topology, wanted: &[Command]) -> Result
     wanted.iter().chain(&present).map(subject).find(differs).map_or(Ok(()), Err)
 }
 
-/// The commands that remove whatever `wanted` lacks, dependents first.
+/// Returns the commands that remove everything absent from `wanted`, dependents first.
 fn removals(present: &[Command], wanted: &[Command]) -> Vec<Command> {
     let wanted = by_subject(wanted);
     let mut commands = Vec::new();
@@ -51,7 +51,7 @@ fn removals(present: &[Command], wanted: &[Command]) -> Vec<Command> {
     commands
 }
 
-/// The commands of `wanted` that add or change something, in their order.
+/// Returns the commands of `wanted` that add or change something, in order.
 fn additions(present: &[Command], wanted: &[Command]) -> Vec<Command> {
     let (before, after) = (by_subject(present), by_subject(wanted));
     let is_needed = |command: &&Command| {
@@ -69,7 +69,7 @@ fn are_same(a: Option<&Vec<&Command>>, b: Option<&Vec<&Command>>) -> bool {
     a == b || has_nan(a) && format!("{a:?}") == format!("{b:?}")
 }
 
-/// What is said of each thing.
+/// Groups commands by their [`subject`].
 fn by_subject(commands: &[Command]) -> HashMap<String, Vec<&Command>> {
     let mut by_subject: HashMap<String, Vec<&Command>> = HashMap::new();
     for command in commands {
@@ -78,8 +78,9 @@ fn by_subject(commands: &[Command]) -> HashMap<String, Vec<&Command>> {
     by_subject
 }
 
-/// What a command of a snapshot is about. What can be put in place of another keeps its subject; what has to go first, such
-/// as a queue, is a thing of its own with everything that is said of it.
+/// Returns the identity of the object that a snapshot command describes. An object that can be
+/// updated in place is identified by its name. One that must be deleted and recreated also includes
+/// its id (a queue) or its whole definition (an exchange or binding).
 fn subject(command: &Command) -> String {
     match command {
         Command::PutVhost(spec) => format!("vhost {:?}", spec.name),
@@ -105,7 +106,7 @@ fn subject(command: &Command) -> String {
     }
 }
 
-/// The command that takes away what a command of a snapshot makes.
+/// Returns the command that undoes a snapshot command.
 fn inverse(command: &Command) -> Option<Command> {
     Some(match command.clone() {
         Command::PutVhost(VhostSpec { name, .. }) => Command::DeleteVhost { name },
@@ -155,7 +156,7 @@ mod tests {
 
     const NOW: Timestamp = Timestamp(0);
 
-    fn made_by(commands: &[Command]) -> Topology {
+    fn topology_of(commands: &[Command]) -> Topology {
         let mut topology = Topology::new(TopologyConfig::default());
         for command in commands {
             topology.apply(command, NOW).unwrap();
@@ -203,9 +204,10 @@ mod tests {
         })
     }
 
-    /// What is done to get from one to the other, after which they are the same.
-    fn way(from: &[Command], to: &[Command]) -> Vec<Command> {
-        let (mut from, to) = (made_by(from), made_by(to));
+    /// Installs the snapshot of `to` on `from`, checks the result, and returns the applied commands
+    /// other than `PutVhost`.
+    fn steps_between(from: &[Command], to: &[Command]) -> Vec<Command> {
+        let (mut from, to) = (topology_of(from), topology_of(to));
         let steps = install_snapshot(&mut from, &to.snapshot_commands(), NOW);
         assert_eq!(from.snapshot_commands(), to.snapshot_commands());
         assert_eq!(verify_snapshot(&from, &to.snapshot_commands()), Ok(()));
@@ -214,26 +216,26 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_done_where_nothing_differs() {
+    fn equal_topologies_need_no_steps() {
         let both = [vhost("/", ""), queue("q"), bind("q", b"k"), policy("p", 1)];
-        assert!(way(&both, &both).is_empty());
+        assert!(steps_between(&both, &both).is_empty());
     }
 
     #[test]
-    fn what_is_too_much_goes_and_what_is_missing_comes() {
+    fn extra_objects_are_removed_and_missing_ones_added() {
         let from = [vhost("/", "a"), vhost("v", ""), queue("q"), bind("q", b"k"), policy("p", 1)];
         let to = [vhost("/", "b"), queue("q"), bind("q", b"l"), queue("r"), policy("o", 2)];
-        let done = way(&from, &to);
+        let done = steps_between(&from, &to);
         assert!(done.contains(&Command::DeleteVhost { name: "v".into() }));
-        // The vhost is changed, not made again with everything in it.
+        // The vhost is updated in place, not recreated with its contents.
         assert!(!done.iter().any(|c| matches!(c, Command::DeleteQueue { .. })), "{done:?}");
     }
 
     #[test]
-    fn a_queue_that_was_deleted_and_declared_again_is_another() {
-        let gone = Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None };
+    fn redeclared_queue_is_recreated() {
+        let delete = Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None };
         let from = [vhost("/", ""), queue("q")];
-        let done = way(&from, &[vhost("/", ""), queue("q"), gone, queue("q")]);
+        let done = steps_between(&from, &[vhost("/", ""), queue("q"), delete, queue("q")]);
         assert!(matches!(&done[..], [Command::DeleteQueue { .. }, ..]), "{done:?}");
     }
 }

@@ -1,7 +1,8 @@
-//! Disconnects the clients that read a non-durable queue of this node, once the node learns that it was fenced.
+//! Disconnects the clients that read a non-durable queue of this node, once the node learns that it
+//! was fenced.
 //!
-//! Peers do not route to the queues of a fenced node, and go on confirming publishes. A subscriber that stayed connected would
-//! miss those messages without knowing.
+//! Peers do not route to the queues of a fenced node, but keep confirming publishes. A subscriber
+//! that stayed connected would silently miss those messages.
 
 use std::collections::BTreeSet;
 
@@ -36,8 +37,8 @@ impl MetadataApplier {
         tracing::warn!(
             n_queues,
             n_connections = handles.len(),
-            "this node was unreachable for longer than cluster.node_timeout; its non-durable queues may have missed messages, \
-             and their clients are disconnected"
+            "this node was unreachable for longer than cluster.node_timeout; its non-durable \
+             queues may have missed messages, and their clients are disconnected"
         );
         for handle in handles {
             handle.mailbox.post(Event::forced_close(FENCED_TEXT));

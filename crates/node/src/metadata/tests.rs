@@ -1,4 +1,4 @@
-//! Routing tables of whole nodes in virtual time, and the helpers that these tests share.
+//! Tests of the routing tables of simulated nodes, and their shared helpers.
 
 mod convergence;
 mod deletions;
@@ -16,10 +16,11 @@ use leveret_frontend::{Answer, Call};
 
 use crate::testing::{Client, World};
 
-/// How long it takes at most until the other nodes of a world have applied a Raft entry. Real Raft answers only then.
+/// The maximum delay until the other simulated nodes have applied a Raft entry. Real Raft responds
+/// only after they have.
 const APPLIED_WITHIN_MS: u64 = 20;
 
-/// A world at feature level 1 and one at level 0, with three nodes that serve clients.
+/// Returns a world at feature level 1 and one at level 0, each with three serving nodes.
 fn both_levels(seed: u64) -> [World; 2] {
     [World::new(3, seed), World::at_v0(3, seed)].map(ready)
 }
@@ -41,7 +42,7 @@ fn client(world: &World, on: usize) -> Client {
     Client::new(world.node(on).unwrap(), world.time())
 }
 
-/// Makes a call without waiting for its answer.
+/// Sends a call without waiting for the response.
 fn send(world: &mut World, client: &mut Client, call: Call) {
     client.now = world.time();
     client.call(call);
@@ -61,23 +62,23 @@ fn answer(world: &mut World, client: &mut Client) -> Answer {
     panic!("no answer\n{}", world.history.join("\n"));
 }
 
-fn ask(world: &mut World, client: &mut Client, call: Call) -> Answer {
+fn request(world: &mut World, client: &mut Client, call: Call) -> Answer {
     send(world, client, call);
     answer(world, client)
 }
 
-/// Lets a new client of a node make a change that succeeds.
+/// Applies a command through a new client of node `on`, and asserts that it succeeds.
 fn apply(world: &mut World, on: usize, command: Command) {
     let mut client = client(world, on);
     let is_durable = world.node(on).unwrap().state().topology().read().is_durable_change(&command);
-    let answer = ask(world, &mut client, Call::Command(command));
+    let answer = request(world, &mut client, Call::Command(command));
     assert!(matches!(answer, Answer::Applied(Ok(_))), "{answer:?}");
     world.run_for(if is_durable { APPLIED_WITHIN_MS } else { 0 });
 }
 
 fn declare(world: &mut World, on: usize, declare: QueueDeclare) -> QueueId {
     let mut client = client(world, on);
-    let answer = ask(world, &mut client, Call::DeclareQueue(declare));
+    let answer = request(world, &mut client, Call::DeclareQueue(declare));
     let Answer::Declared(Ok(declared)) = answer else { panic!("{answer:?}") };
     world.run_for(if declared.queue.durable { APPLIED_WITHIN_MS } else { 0 });
     declared.queue.id
@@ -86,7 +87,7 @@ fn declare(world: &mut World, on: usize, declare: QueueDeclare) -> QueueId {
 fn subscribe(world: &mut World, client: &mut Client, queue: QueueId) -> ConsumerId {
     let spec = client.spec(0);
     let id = spec.id;
-    let answer = ask(world, client, Call::Consume { queue, spec });
+    let answer = request(world, client, Call::Consume { queue, spec });
     assert!(matches!(answer, Answer::Consuming(Ok(()))), "{answer:?}");
     id
 }
@@ -144,7 +145,7 @@ fn delete_exchange(name: &str) -> Command {
     Command::DeleteExchange { vhost: "/".into(), name: name.into(), if_unused: false }
 }
 
-/// The queues that a node routes a publish to.
+/// Returns the queues that a node routes a publish to.
 fn route(world: &World, on: usize, exchange: &str, key: &str) -> Vec<QueueId> {
     let topology = world.node(on).unwrap().state().topology().read();
     let (keys, mut routed) = ([key.as_bytes()], Routed::new(0));
@@ -153,7 +154,7 @@ fn route(world: &World, on: usize, exchange: &str, key: &str) -> Vec<QueueId> {
     routed.queues().to_vec()
 }
 
-/// The queues, exchanges and bindings of a node.
+/// Returns the queues, exchanges and bindings of a node, one per line.
 fn table(world: &World, of: usize) -> BTreeSet<String> {
     let topology = world.node(of).unwrap().state().topology().read();
     let mut lines = BTreeSet::new();

@@ -1,8 +1,10 @@
-//! Keeps the non-durable topology of this node in step with its clients, the Raft log and its peers.
+//! Keeps this node's transient (non-durable) topology consistent with its clients' commands, the
+//! Raft log and its peers.
 //!
-//! Queues go with their node; exchanges and bindings stay as long as any node does. Every change passes through the
-//! [`Registry`], under the topology's write lock, so a publisher never sees half of one. Peers are told by
-//! [`gossip`], or at feature level 0 by plain commands.
+//! A transient queue is lost with its node; exchanges and bindings last as long as any node runs.
+//! Every change passes through the [`Registry`] under the topology's write lock, so a publisher
+//! never sees a partial change. Changes reach the peers by [`gossip`], or as plain commands at
+//! feature level 0.
 
 mod expected;
 mod gossip;
@@ -42,7 +44,7 @@ pub(crate) struct TransientSync {
     transients: Mutex<Transients>,
 }
 
-/// The non-durable topology of the cluster as this node has it, and the state of its exchange with peers.
+/// This node's replica of the transient topology, and the state of its synchronization with peers.
 #[derive(Default)]
 pub(crate) struct Transients {
     registry: Registry,
@@ -66,7 +68,8 @@ pub(crate) struct RegistryUpdate<'a> {
 }
 
 impl RegistryUpdate<'_> {
-    /// Brings the routing table in line with the registry, and tells the peers of this node's own changes.
+    /// Reconciles the routing table with the registry, and sends this node's own changes to the
+    /// peers.
     fn reconcile(&mut self) {
         let changes = self.state.registry.reconcile(self.topology, self.now);
         if let Some(delta) = self.state.registry.close_batch() {
@@ -78,7 +81,7 @@ impl RegistryUpdate<'_> {
         self.changes.extend(changes);
     }
 
-    /// A client of this node has changed the routing table.
+    /// Records a command that a client of this node has applied to the routing table.
     pub(crate) fn local(&mut self, command: &Command, applied: &Applied) {
         self.state.registry.record_local(self.topology, command, applied);
         if !self.state.registry.is_replicated() {
@@ -96,7 +99,8 @@ impl RegistryUpdate<'_> {
         }
     }
 
-    /// A Raft command of the topology, proposed on `from`, was applied or refused.
+    /// Records a committed topology command that was proposed on `from`. `applied` is `None` if it
+    /// was refused or skipped.
     pub(crate) fn committed(&mut self, command: &Command, from: NodeId, applied: Option<&Applied>) {
         self.advance(Registry::count_command);
         if let Some(applied) = applied {
@@ -106,7 +110,7 @@ impl RegistryUpdate<'_> {
         }
     }
 
-    /// A Raft command about nodes or replicas was applied. Returns whether it has fenced this node.
+    /// Records a committed cluster command. Returns whether it fenced this node.
     pub(super) fn cluster_changed(&mut self, command: &ClusterCommand) -> bool {
         self.advance(Registry::count_command);
         if let ClusterCommand::Fence { node, incarnation, lease_over: false } = *command
@@ -125,7 +129,8 @@ impl RegistryUpdate<'_> {
         is_newly_fenced
     }
 
-    /// A snapshot was installed by these commands. This node may have been fenced in the part of the log that it replaces.
+    /// Records the `steps` that installed a Raft snapshot. Resynchronizes with the peers, because
+    /// the skipped entries may have fenced this node.
     pub(super) fn restored(&mut self, steps: &[(Command, Applied)]) {
         self.advance(Registry::count_command);
         for (command, applied) in steps {
@@ -138,7 +143,7 @@ impl RegistryUpdate<'_> {
         self.resend_all();
     }
 
-    /// The Raft log is applied up to the end of an entry.
+    /// Records that the Raft log is applied up to the end of entry `index`.
     pub(crate) fn entry_applied(&mut self, index: u64) {
         self.advance(|registry| registry.advance(LogPosition { entry: index + 1, commands: 0 }));
         if std::mem::take(&mut self.state.is_restored) {
@@ -152,7 +157,7 @@ impl RegistryUpdate<'_> {
         self.state.gossip.owes_acks |= was_blocked && !self.state.registry.is_any_blocked();
     }
 
-    /// Follows the nodes and the feature level of the Raft state.
+    /// Updates the members and the feature level from the cluster metadata.
     fn follow_metadata(&mut self) {
         let (members, is_fenced) =
             self.sync.peers.with_metadata(|all| (members(all), is_fenced(all, self.me.node)));
@@ -172,13 +177,15 @@ impl RegistryUpdate<'_> {
         }
     }
 
-    /// Peers have answered changes without waiting for this node: it serves no client until it has their state again.
+    /// Stops serving clients until every peer has sent its state again, because peers may have
+    /// confirmed changes without waiting for this node.
     fn resync(&mut self) {
         self.state.gossip.since = self.state.registry.position();
         self.sync.acks.forget_acks();
     }
 
-    /// At feature level 0, peers forget the queues of a fenced node.
+    /// Resends the whole transient topology at feature level 0, where peers forget the queues of a
+    /// fenced node.
     fn resend_all(&mut self) {
         if !self.state.registry.is_replicated() {
             self.reconcile();
@@ -194,19 +201,20 @@ impl RegistryUpdate<'_> {
             .send_frame(node, Frame::Transient(TransientUpdate { all: true, number, commands }));
     }
 
-    /// At feature level 0, tells the peers of queues of this node that came or went without a command of a client.
+    /// At feature level 0, notifies the peers of this node's queues that were added or removed
+    /// without a client command.
     fn send_own_queues(&self, changes: &[Change]) {
         if self.state.registry.is_replicated() || changes.is_empty() {
             return;
         }
-        let received = changes.iter().filter_map(|change| match change {
+        let commands = changes.iter().filter_map(|change| match change {
             Change::QueueAdded(queue) if self.owns(queue) => {
                 Some(Command::DeclareQueue(queue.declaration()))
             }
             Change::QueueRemoved(queue) if self.owns(queue) => Some(delete_command(queue)),
             _ => None,
         });
-        self.sync.send_legacy_commands(&received.collect::<Vec<_>>());
+        self.sync.send_legacy_commands(&commands.collect::<Vec<_>>());
     }
 
     fn owns(&self, queue: &QueueMeta) -> bool {
@@ -233,7 +241,7 @@ impl TransientSync {
         })
     }
 
-    /// Sets up the registry of a node that starts.
+    /// Initializes the registry at startup.
     pub(crate) fn open_transients(&self, now: Timestamp) {
         let Some(me) = self.peers.membership() else { return };
         self.transients.lock().registry = Registry::new(me.incarnation, Vec::new());
@@ -260,8 +268,8 @@ impl TransientSync {
         update.changes
     }
 
-    /// The queue whose node has to make a change, if that is another one: it is not durable, and itself or its bindings
-    /// change.
+    /// Returns the transient queue that `command` deletes, binds or unbinds, if it lives on another
+    /// node. That node must then execute the command.
     pub(crate) fn remote_transient_queue(&self, command: &Command) -> Option<QueueId> {
         self.peers.membership()?;
         let (vhost, name) = changed_queue(command)?;
@@ -270,7 +278,8 @@ impl TransientSync {
         (self.peers.home_of_transient(queue) != Leads::Here).then_some(queue)
     }
 
-    /// This node is about to hold a lease until `until`, and so has applied the Raft log as it was a moment ago.
+    /// Runs the periodic work before a lease until `until` takes effect. The lease implies that the
+    /// applied Raft log is current.
     pub(crate) fn renew_transients(&self, until: Timestamp, now: Timestamp) {
         if self.transients.lock().registry.has_provisional() && now < until {
             self.change_transients(now, |update| {
@@ -289,14 +298,15 @@ impl TransientSync {
         self.acks.release_waiters();
     }
 
-    /// Makes answers wait for the nodes that may be serving clients now.
+    /// Updates the set of nodes whose acknowledgements a change must wait for: those that may be
+    /// serving clients.
     fn update_expected(&self, state: &Transients) {
         let Some(me) = self.peers.membership() else { return };
         let nodes = || state.expected.nodes(state.registry.members(), me.node);
         self.acks.set_expected((!state.is_fenced).then(nodes));
     }
 
-    /// Tells a node that is newly connected of everything here that is not durable.
+    /// Sends the whole transient topology to a newly connected peer.
     pub(crate) fn send_all_to(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
         self.change_transients(now, |update| {
             update.state.expected.note_heard(incarnation);
@@ -309,7 +319,8 @@ impl TransientSync {
         });
     }
 
-    /// Sends commands to the peers, at feature level 0. The topology is locked, so that they hear of changes in their order.
+    /// Sends commands to the peers at feature level 0. The caller holds the topology lock, which
+    /// keeps the changes in order.
     fn send_legacy_commands(&self, commands: &[Command]) {
         if commands.is_empty() {
             return;
@@ -324,7 +335,7 @@ impl TransientSync {
         }
     }
 
-    /// Takes the commands of a peer at feature level 0.
+    /// Applies the commands of a peer at feature level 0.
     pub(crate) fn receive_legacy_commands(
         &self,
         from: NodeId,
@@ -334,7 +345,8 @@ impl TransientSync {
         let TransientUpdate { all, number, commands } = received;
         let mut is_adopted = false;
         self.change_transients(now, |update| {
-            // Otherwise the peer is about to apply the feature level too, and sends its full set then.
+            // If this node is already at level 1, the peer soon will be, and then sends its full
+            // set.
             is_adopted = !update.state.registry.is_replicated();
             if !is_adopted {
                 return;
@@ -353,13 +365,14 @@ impl TransientSync {
         if all {
             self.coordinator.link_heard(from, now);
         }
-        // Last: it may serve clients when it hears this, and has to be waited for from then on.
+        // Acknowledge last: the peer may then serve clients, so changes must already wait for it.
         if is_adopted {
             self.acks.send_legacy_ack(from, number);
         }
     }
 
-    /// Runs `work` on the registry of non-durable topology, and acts on the changes of the routing table that follow.
+    /// Locks the topology, runs `work` on the registry, and applies the resulting changes to queues
+    /// and exchanges.
     pub(super) fn change_transients(
         &self,
         now: Timestamp,
@@ -383,7 +396,7 @@ fn is_fenced(metadata: &Metadata, node: NodeId) -> bool {
     metadata.node(node).is_none_or(|record| record.state == Liveness::Fenced)
 }
 
-/// Vhost and name of the queue that a command deletes, binds or unbinds.
+/// Returns the vhost and name of the queue that a command deletes, binds or unbinds.
 fn changed_queue(command: &Command) -> Option<(&str, &str)> {
     match command.inner() {
         Command::DeleteQueue { vhost, name, .. } => Some((vhost, name)),

@@ -1,4 +1,5 @@
-//! What is agreed on of queues, as their copies on this node act on it: a copy begins, is given up, or is the only one again.
+//! Applies queue assignments from Raft to this node's replicas: starts a replica, discards it, or
+//! makes its queue unreplicated again.
 
 use std::sync::Arc;
 
@@ -29,22 +30,24 @@ pub(crate) struct AssignmentApplier {
     executor: Arc<QueueExecutor>,
 }
 
-/// What is agreed on of one queue, as this node sees it.
+/// The assignment of one queue, as seen from this node.
 struct Assignment {
     me: Membership,
     record: Arc<QueueAssignment>,
     local_replica: Option<ReplicaAssignment>,
-    /// The start of this node that is agreed on.
+    /// This node's incarnation according to Raft.
     registered: Incarnation,
 }
 
 impl Assignment {
-    /// Whether what this node has of the queue may belong to a history that was given up, and no log of it is going to say so.
-    fn leaves_behind(&self, driver: Option<&ReplicaDriver>) -> bool {
-        let Self { record, local_replica: mine, me, .. } = self;
+    /// Returns whether the local data may belong to a history that an unclean promotion abandoned,
+    /// and no replication log will detect that.
+    fn needs_quarantine(&self, driver: Option<&ReplicaDriver>) -> bool {
+        let Self { record, local_replica: local, me, .. } = self;
         match driver {
-            Some(driver) => mine.is_none() && driver.identity().lineage < record.lineage,
-            // It had the queue alone, and never heard of the mirror that took over.
+            Some(driver) => local.is_none() && driver.identity().lineage < record.lineage,
+            // The queue was unreplicated here, and this node missed the addition of the follower
+            // that was then promoted.
             None => record.lineage > 0 && !record.is_in_sync(me.node) && !record.is_lost(),
         }
     }
@@ -64,7 +67,7 @@ impl AssignmentApplier {
         })
     }
 
-    /// Records of queues have changed.
+    /// Applies the assignments that a metadata change has touched.
     pub(crate) fn follow_changes(&self, changes: &MetadataChanges, now: Timestamp) {
         for queue in &changes.touched {
             self.follow_queue(*queue, now);
@@ -89,9 +92,9 @@ impl AssignmentApplier {
         let me = self.peers.membership()?;
         self.peers.with_metadata(|metadata| {
             let record = metadata.queue(queue)?;
-            let mine = record.replica(me.node).copied();
+            let local = record.replica(me.node).copied();
             let registered = metadata.node(me.node).map(|node| node.incarnation)?;
-            Some(Assignment { me, record: Arc::clone(record), local_replica: mine, registered })
+            Some(Assignment { me, record: Arc::clone(record), local_replica: local, registered })
         })
     }
 
@@ -104,31 +107,32 @@ impl AssignmentApplier {
         fx: &mut Effects,
     ) {
         let mut guard = cell.replica.lock();
-        if assignment.leaves_behind(guard.as_deref()) {
+        if assignment.needs_quarantine(guard.as_deref()) {
             self.state.journal().quarantine(cell);
             self.discard_replica(cell, &mut guard, queue, now, fx);
         }
-        let Some(mine) = assignment.local_replica else {
+        let Some(local) = assignment.local_replica else {
             return self.discard_replica(cell, &mut guard, queue, now, fx);
         };
         if guard.is_none() && assignment.record.replicas.len() == 1 {
-            // Nobody else has it: there is nothing that others would have to agree on.
-            match mine.is_in_sync() {
+            // The queue is unreplicated and needs no replication log.
+            match local.is_in_sync() {
                 true if self.peers.leads(cell.id) => {
                     lead_unreplicated(queue, assignment.record.epoch, now, fx)
                 }
-                // Its consumers have been led away.
+                // Its consumers have moved to the proxy.
                 true => queue.pause(),
                 false => queue.step_down(fx),
             }
             return;
         }
         if guard.is_none() {
-            *guard = Some(Box::new(self.begin_replica(cell, queue, assignment, mine, now, fx)));
+            *guard = Some(Box::new(self.begin_replica(cell, queue, assignment, local, now, fx)));
             cell.replica.set_present(true);
         }
         let Some(driver) = guard.as_mut() else { return };
-        driver.open(|found| self.executor.replica_log().new_replica(cell.id, assignment.me, found));
+        driver
+            .open(|stored| self.executor.replica_log().new_replica(cell.id, assignment.me, stored));
         let Some(replica) = driver.replica_mut() else { return };
         let mut effects = replication::Effects::default();
         replica.apply_assignment(&assignment.record, assignment.registered, now, &mut effects);
@@ -137,28 +141,28 @@ impl AssignmentApplier {
         if let Some(leader) = leader.filter(|leader| leader.node != assignment.me.node)
             && let Some(had) = driver.take_stepped_down(epoch)
         {
-            let told = ProxyRequest::StoodDown { queue: cell.id, reign: epoch, had };
-            self.peers.send_frame(leader.node, Frame::Ask(epoch, told));
+            let request = ProxyRequest::StoodDown { queue: cell.id, reign: epoch, had };
+            self.peers.send_frame(leader.node, Frame::Ask(epoch, request));
         }
         if fx.ops.is_empty() && driver.is_log_unneeded() {
             self.executor.replica_log().end_replica(cell, &mut guard, queue, now, fx);
         }
     }
 
-    /// The queue has other copies from now on: the log goes on behind what the queue has done so far, if this node had it,
-    /// and begins if not.
+    /// Starts the replication log of a queue that has become replicated. The log continues after
+    /// the queue's last op, or starts empty if the queue is new on this node.
     fn begin_replica(
         &self,
         cell: &Arc<QueueCell>,
         queue: &mut Queue,
         assignment: &Assignment,
-        mine: ReplicaAssignment,
+        local: ReplicaAssignment,
         now: Timestamp,
         fx: &mut Effects,
     ) -> ReplicaDriver {
         let last = queue.last_op().unwrap_or_default();
         let base = Position { index: last, ..Position::default() };
-        let (rid, lineage) = (mine.rid, assignment.record.lineage);
+        let (rid, lineage) = (local.rid, assignment.record.lineage);
         let sessions = self.remote.producers().written_producers(cell.id);
         let recovered =
             RecoveredReplica { rid, lineage, base, sessions, ..RecoveredReplica::default() };
@@ -174,14 +178,15 @@ impl AssignmentApplier {
         );
         queue.set_replicated(true, now, fx);
         if assignment.record.is_led_by(assignment.me.node) && queue.is_leader() {
-            // If it has rested until now, it goes on behind the start of its epoch.
+            // A paused queue resumes delivery only once the first entry of its epoch is visible.
             return if queue.is_delivery_enabled() { driver.delivers_already() } else { driver };
         }
         queue.step_down(fx);
         driver
     }
 
-    /// This node has no copy of the queue any more, or never had: what is here goes.
+    /// Discards the local data of a queue that has no replica assigned to this node, and resets the
+    /// queue.
     fn discard_replica(
         &self,
         cell: &Arc<QueueCell>,
@@ -200,17 +205,17 @@ impl AssignmentApplier {
         }
     }
 
-    /// A copy as it was found on disk. Says how many messages its queue has.
+    /// Restores a replica from the store at startup. Returns the number of ready messages.
     pub(crate) fn restore_replica(
         &self,
         cell: &Arc<QueueCell>,
         recovery: Recovery,
-        (found, applied): (ReplicaRecovery, OpIndex),
+        (stored, applied): (ReplicaRecovery, OpIndex),
         turn: &mut Turn<'_>,
     ) -> u64 {
         let now = turn.now;
         self.executor.with_queue(cell, turn, |queue, fx| {
-            *cell.replica.lock() = Some(Box::new(ReplicaDriver::from_store(found, applied)));
+            *cell.replica.lock() = Some(Box::new(ReplicaDriver::from_store(stored, applied)));
             cell.replica.set_present(true);
             queue.step_down(fx);
             refill(cell, queue, recovery, applied, now, fx);
@@ -219,7 +224,7 @@ impl AssignmentApplier {
     }
 }
 
-/// Fills an empty queue that does not lead with what the store has of it.
+/// Fills an empty follower queue with its messages from the store.
 pub(crate) fn refill(
     cell: &QueueCell,
     queue: &mut Queue,

@@ -1,5 +1,6 @@
-//! A chunk that cannot be read costs no message while another copy is in sync: that one leads, and the copy here is made
-//! anew. Only a queue's last copy drops what it cannot read.
+//! Repairs a replica with a corrupt chunk. If another replica is in sync, that one leads and the
+//! local replica is rebuilt, so no message is lost. Only a queue's last in-sync replica drops the
+//! unreadable messages.
 
 use std::sync::Arc;
 
@@ -26,13 +27,14 @@ impl ReplicaRepair {
         })
     }
 
-    /// The checksum of a chunk is wrong. Gives the chunk back if no other copy can stand in: then its messages are lost, which
-    /// `ChunkLoader::loaded` is to be told.
+    /// Reports a chunk with a wrong checksum to Raft; the load is postponed if the proposal fails.
+    /// Returns the load if no other replica can take over: its messages are lost, and the caller
+    /// must report that to `ChunkLoader::loaded`.
     pub(crate) fn repair_replica(&self, load: ChunkLoad, now: Timestamp) -> Option<ChunkLoad> {
         let Some(command) = self.repair_command(load.queue()) else { return Some(load) };
         let journal = Arc::clone(self.state.journal());
-        let done: ClusterCallback = Box::new(move |decided| {
-            if decided.is_err() {
+        let done: ClusterCallback = Box::new(move |result| {
+            if result.is_err() {
                 journal.loads().postpone(load);
             }
         });
@@ -40,12 +42,13 @@ impl ReplicaRepair {
         None
     }
 
-    /// What is to be agreed on if the copy of a queue here is damaged; `None` if it is the last one.
+    /// Returns the command that marks the local replica as corrupt; `None` if no other replica can
+    /// take over.
     pub(super) fn repair_command(&self, queue: QueueId) -> Option<ClusterCommand> {
         let node = self.peers.membership()?.node;
         let rid = self.peers.with_metadata(|metadata| {
-            let mine = metadata.queue(queue)?.replica(node)?;
-            metadata.can_spare(queue, node).then_some(mine.rid)
+            let local = metadata.queue(queue)?.replica(node)?;
+            metadata.can_spare(queue, node).then_some(local.rid)
         })?;
         Some(ClusterCommand::Damaged { queue, node, rid })
     }

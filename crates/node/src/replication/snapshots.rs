@@ -1,9 +1,10 @@
-//! What copies need of the store, done by its owner between two groups: queues are made again, and copies are sent to
-//! mirrors part by part.
+//! Sends queue snapshots to followers, part by part. The store's writer runs this between two group
+//! commits.
 //!
-//! A copy that is sent is a checkpoint of the leader's queue with all that it holds in chunks, written here first. The
-//! chunks that the mirror lacks are read between two groups, at a [pace](throttle) that spares publishers. One that is gone by then
-//! holds nothing that is not done, and the mirror is told of that by the entries that follow the copy.
+//! A snapshot is a checkpoint of the leader's queue with all messages flushed to chunks; it is
+//! written to the leader's store first. The chunks that the follower lacks are then read and sent,
+//! [throttled](throttle) in favour of publishers. A chunk that has been deleted by then held no
+//! live messages, and the follower learns that from the log entries after the snapshot.
 
 mod throttle;
 
@@ -25,14 +26,15 @@ use crate::executor::QueueExecutor;
 use crate::proposals::MetadataProposer;
 use crate::state::{NodeState, OutgoingSnapshot, Peers, QueueCell, SnapshotStage, Turn};
 
-/// Bytes of parts that are read between two groups at most, about: publishers wait meanwhile.
-const PARTS_BYTES: isize = 1 << 20;
+/// The approximate maximum of snapshot bytes read between two group commits. Publishers wait
+/// meanwhile.
+const ROUND_BYTES_MAX: isize = 1 << 20;
 
-/// As what a smaller part counts of these.
+/// The minimum that one part is charged against that budget.
 const PART_BYTES_MIN: usize = 4 << 10;
 
-/// Bytes of parts that are on their way from this node, about, after which none follows: what waits for a slow network, or for
-/// the disk behind it, takes memory here and there.
+/// No further part is sent while this many bytes are unacknowledged. Parts that wait for a slow
+/// network or follower disk use memory on both nodes.
 pub(super) const IN_FLIGHT_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 64 << 20 };
 
 /// Reads snapshot parts from the store and sends them to followers.
@@ -65,7 +67,7 @@ impl SnapshotSender {
         })
     }
 
-    /// A checkpoint of a queue has been written: it may be one for a copy.
+    /// Reports that checkpoint `number` of a queue is written; a snapshot may be waiting for it.
     pub(crate) fn snapshot_stored(&self, cell: &QueueCell, number: u64) {
         if !cell.replica.is_present() {
             return;
@@ -87,56 +89,56 @@ impl SnapshotSender {
         if !self.throttle.lock().allows(now) {
             return Ok(());
         }
-        let (mut room, mut waiting) = (PARTS_BYTES, Vec::new());
+        let (mut budget, mut waiting) = (ROUND_BYTES_MAX, Vec::new());
         let in_flight = &self.in_flight;
         let next = || {
-            let may = in_flight.load(Ordering::Relaxed) < IN_FLIGHT_BYTES_MAX;
-            if may { self.executor.store_tasks().pop_snapshot() } else { None }
+            let has_room = in_flight.load(Ordering::Relaxed) < IN_FLIGHT_BYTES_MAX;
+            if has_room { self.executor.store_tasks().pop_snapshot() } else { None }
         };
-        // A queue comes back at once if what was sent is to be followed by another part.
-        while room > 0
+        // A queue is requeued at once if another part may follow the one just sent.
+        while budget > 0
             && let Some(cell) = next()
         {
             let reads = {
                 let _queue = cell.queue.lock();
                 let mut guard = cell.replica.lock();
-                let sending = guard.as_mut().and_then(|driver| driver.outgoing.as_mut());
-                sending.map_or_else(Vec::new, |sending| {
-                    if sending.begin_outgoing(in_flight) {
+                let outgoing = guard.as_mut().and_then(|driver| driver.outgoing.as_mut());
+                outgoing.map_or_else(Vec::new, |outgoing| {
+                    if outgoing.begin_outgoing(in_flight) {
                         self.state.journal().request_checkpoints();
                     }
-                    std::mem::take(&mut sending.reads)
+                    std::mem::take(&mut outgoing.reads)
                 })
             };
-            let mut left = Vec::new();
+            let mut deferred = Vec::new();
             for read in reads {
-                if room <= 0 || !self.serve_part(store, &cell, &read, &mut room, now)? {
-                    left.push(read);
+                if budget <= 0 || !self.serve_part(store, &cell, &read, &mut budget, now)? {
+                    deferred.push(read);
                 }
             }
             let _queue = cell.queue.lock();
             if let Some(driver) = cell.replica.lock().as_mut()
-                && (!left.is_empty() || driver.wants_snapshot())
+                && (!deferred.is_empty() || driver.wants_snapshot())
             {
-                if let Some(sending) = &mut driver.outgoing {
-                    let newer = std::mem::replace(&mut sending.reads, left);
-                    sending.request(newer);
+                if let Some(outgoing) = &mut driver.outgoing {
+                    let newer = std::mem::replace(&mut outgoing.reads, deferred);
+                    outgoing.request(newer);
                 }
                 waiting.push(Arc::clone(&cell));
             }
         }
         waiting.iter().for_each(|cell| self.executor.store_tasks().add_snapshot(cell));
-        if room < PARTS_BYTES {
+        if budget < ROUND_BYTES_MAX {
             self.throttle.lock().sent(now);
         }
-        // Otherwise it goes on when a group has been synced, or a part is asked for again.
-        if room <= 0 {
+        // If budget is left, sending resumes when a group is synced or a part is requested again.
+        if budget <= 0 {
             self.state.journal().request_tasks();
         }
         Ok(())
     }
 
-    /// So many bytes of ops are on disk: parts that gave way to them may go on.
+    /// Reports `written` bytes of synced ops to the throttle, and resumes paused snapshots.
     pub(crate) fn note_synced(&self, written: u64, now: Timestamp) {
         self.throttle.lock().written(written, now);
         if self.executor.store_tasks().has_snapshots() {
@@ -144,17 +146,18 @@ impl SnapshotSender {
         }
     }
 
-    /// Serves a part; false if it has to wait.
+    /// Serves one part request. Returns `false` if the request must be retried later.
     fn serve_part(
         &self,
         store: &dyn MessageStore,
         cell: &Arc<QueueCell>,
         read: &SnapshotRead,
-        room: &mut isize,
+        budget: &mut isize,
         now: Timestamp,
     ) -> Result<bool, StoreError> {
         if !self.peers.with_metadata(|metadata| metadata.is_live(read.node)) {
-            // It would be on its way for ever, and keep others waiting. It is asked for again.
+            // The part would stay in flight forever and block other snapshots. It is requested
+            // again later.
             return Ok(true);
         }
         let Some(slot) = cell.journal.slot() else { return Ok(false) };
@@ -188,23 +191,27 @@ impl SnapshotSender {
             Ok((key, index)) => {
                 match read_part(store, &key, index, retained_upto(read, key.priority))? {
                     Ok(state) => state,
-                    Err(damage) if let Some(command) = self.repair.repair_command(cell.id) => {
-                        tracing::error!(%damage, "a part of a queue cannot be copied; a mirror takes over. Look at the disk");
-                        // The part is asked for again for as long as this node leads.
+                    Err(error) if let Some(command) = self.repair.repair_command(cell.id) => {
+                        tracing::error!(
+                        damage = %error,
+                        "cannot read a chunk for a snapshot; failing over. Check the disk"
+                        );
+                        // The part is requested again for as long as this node leads.
                         self.proposer.propose_cluster_command(command, now, Box::new(|_| {}));
                         return Ok(true);
                     }
-                    // What is damaged is lost here too, and the queue says so when it comes to it.
+                    // The messages are lost on the leader too; the queue reports that when it loads
+                    // them.
                     Err(_) => SnapshotPayload::Gone,
                 }
             }
             Err(state) => SnapshotPayload::State(state),
         };
-        *room -= self.send_part(cell, read, &state, follows, now).max(PART_BYTES_MIN) as isize;
+        *budget -= self.send_part(cell, read, &state, follows, now).max(PART_BYTES_MIN) as isize;
         Ok(true)
     }
 
-    /// Sends a part; how many bytes that are.
+    /// Sends a part and returns its size in bytes.
     fn send_part(
         &self,
         cell: &Arc<QueueCell>,
@@ -229,7 +236,7 @@ impl SnapshotSender {
     }
 }
 
-/// Up to which position of a priority a mirror has all that is left.
+/// Returns the position up to which the follower already has all live messages of a priority.
 fn retained_upto(read: &SnapshotRead, priority: u8) -> u64 {
     read.has.iter().find(|(own, _)| *own == priority).map_or(0, |(_, end)| *end)
 }
@@ -244,12 +251,12 @@ fn read_part(
     Ok(match store.read_chunk(key) {
         Ok(data) => part_from(&data, key, index, from).map_err(|error| format!("{key}: {error}")),
         Err(ReadError::Missing { .. }) => Ok(SnapshotPayload::Gone),
-        Err(damage @ ReadError::Damaged { .. }) => Err(damage.to_string()),
+        Err(error @ ReadError::Damaged { .. }) => Err(error.to_string()),
         Err(ReadError::Store(error)) => return Err(error),
     })
 }
 
-/// What a chunk has from a position on.
+/// Builds a part from the messages of a chunk at or after position `from`.
 fn part_from(
     data: &Bytes,
     key: &ChunkKey,
@@ -268,7 +275,7 @@ fn part_from(
 
 fn part(priority: u8, first: u64, meta: ChunkMeta, data: &[u8]) -> SnapshotPayload {
     let ChunkMeta { n, end, bytes, min_expiry, first_at, flags } = meta;
-    // All messages of a copy last.
+    // A replicated queue stores transient messages like persistent ones.
     let flags = flags & !ChunkMeta::TRANSIENT;
     let data = Arc::from(data);
     SnapshotPayload::Chunk(SnapshotChunk {

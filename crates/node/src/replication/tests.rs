@@ -1,4 +1,5 @@
-//! Queues with copies on several nodes: what was confirmed is there whatever happens to the node that confirmed it.
+//! Tests of replicated queues on simulated nodes: confirmed messages survive the failure of any
+//! node.
 
 mod clients;
 mod deduplication;
@@ -26,30 +27,30 @@ fn text(value: &str) -> ParameterValue {
     ParameterValue::String(value.into())
 }
 
-/// Three nodes, and a queue that is mirrored on all of them.
+/// Returns three nodes and a queue that is mirrored on all of them.
 fn mirrored(seed: u64) -> (World, QueueId) {
     let mut world = World::new(3, seed);
     world.set_policy("main", &[("ha-mode", text("all"))]);
     let queue = world.declare(0, "main");
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
     (world, queue)
 }
 
-/// Waits until a queue has a leader and all its copies are in sync.
-fn whole(world: &mut World, queue: QueueId) {
-    world.run_until("all copies in sync", |world| {
+/// Waits until a queue has a leader and three in-sync replicas.
+fn wait_in_sync(world: &mut World, queue: QueueId) {
+    world.run_until("all replicas in sync", |world| {
         world.leader(queue).is_some() && world.in_sync(queue).len() == 3
     });
 }
 
-fn led_again(world: &mut World, queue: QueueId) -> usize {
+fn wait_for_leader(world: &mut World, queue: QueueId) -> usize {
     world.run_until("a leader", |world| world.leader(queue).is_some());
-    // Its lease, and that of the one before.
+    // Wait for the new leader's lease, and for the old leader's to expire.
     world.run_for(6_000);
     world.leader(queue).unwrap()
 }
 
-/// Publishes and waits until all is answered; what was taken.
+/// Publishes on the leader, waits for all confirms, and returns the acked numbers.
 fn publish(world: &mut World, queue: QueueId, numbers: std::ops::Range<u32>) -> Vec<u32> {
     let leader = world.leader(queue).unwrap();
     let mut publisher = Publisher::connect(world, leader, queue);
@@ -58,15 +59,15 @@ fn publish(world: &mut World, queue: QueueId, numbers: std::ops::Range<u32>) -> 
         publisher.publish(world, [number]);
         world.run_for(2);
     }
-    world.run_until("all answered", |_| {
+    world.run_until("all publishes confirmed", |_| {
         answers.extend(publisher.answers());
         answers.len() == numbers.len()
     });
-    answers.into_iter().filter(|(_, taken)| *taken).map(|(number, _)| number).collect()
+    answers.into_iter().filter(|(_, is_acked)| *is_acked).map(|(number, _)| number).collect()
 }
 
 #[test]
-fn what_a_mirror_lacks_comes_in_several_frames_if_it_is_much() {
+fn large_replication_messages_are_split_across_frames() {
     let part = |part, bytes: usize| {
         let state = vec![0; bytes].into();
         ReplicaMessage::Part(SnapshotPart {
@@ -97,25 +98,25 @@ fn what_a_mirror_lacks_comes_in_several_frames_if_it_is_much() {
 }
 
 #[test]
-fn what_was_confirmed_is_there_when_its_leader_is_gone() {
+fn confirmed_messages_survive_leader_crash() {
     let (mut world, queue) = mirrored(1);
     assert_eq!(publish(&mut world, queue, 0..100).len(), 100);
     let first = world.leader(queue).unwrap();
     world.crash(first, 0);
-    let second = led_again(&mut world, queue);
+    let second = wait_for_leader(&mut world, queue);
     assert_ne!(first, second);
     assert_eq!(get(&mut world, second, queue, Some(Settlement::Requeue)), Some((0, true)));
     assert_eq!(publish(&mut world, queue, 100..150).len(), 50);
     world.start(first);
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
     let second = world.leader(queue).unwrap();
     world.crash(second, 0);
-    led_again(&mut world, queue);
+    wait_for_leader(&mut world, queue);
     assert_eq!(drain(&mut world, queue), (0..150).collect::<Vec<_>>());
 }
 
 #[test]
-fn confirms_wait_for_a_mirror_that_does_not_answer_until_it_is_out_of_sync() {
+fn confirms_wait_for_a_silent_follower_until_it_leaves_the_isr() {
     let (mut world, queue) = mirrored(2);
     let leader = world.leader(queue).unwrap();
     let other = (leader + 1) % 3;
@@ -129,12 +130,12 @@ fn confirms_wait_for_a_mirror_that_does_not_answer_until_it_is_out_of_sync() {
     world.run_for(100);
     assert_eq!(publisher.answers(), [(1, true), (2, true), (3, true)]);
     world.mend(leader, other);
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
     assert_eq!(drain(&mut world, queue), [1, 2, 3]);
 }
 
 #[test]
-fn an_idle_queue_leaves_the_agreement_alone_while_a_mirror_is_down() {
+fn idle_queue_proposes_no_isr_change_while_a_follower_is_down() {
     let (mut world, queue) = mirrored(66);
     world.run_for(1_000);
     world.crash(1, 0);
@@ -142,11 +143,11 @@ fn an_idle_queue_leaves_the_agreement_alone_while_a_mirror_is_down() {
     assert_eq!(world.in_sync(queue), [0, 2]);
     assert!(!world.history.iter().any(|line| line.contains("Alter")), "{:?}", world.history);
     world.start(1);
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
 }
 
 #[test]
-fn a_message_of_a_mirrored_queue_can_be_got_right_after_its_publish_on_every_node() {
+fn get_sees_a_preceding_publish_on_every_node() {
     let (mut world, queue) = mirrored(4);
     for on in 0..3 {
         let mut client = Client::new(world.node(on).unwrap(), world.time());
@@ -165,7 +166,7 @@ fn a_message_of_a_mirrored_queue_can_be_got_right_after_its_publish_on_every_nod
 }
 
 #[test]
-fn the_first_publish_to_a_new_queue_does_not_wait_for_mirrors_that_hear_of_it_late() {
+fn first_publish_is_not_delayed_by_followers_that_apply_the_declare_late() {
     for seed in 0..8 {
         let (mut world, queue) = mirrored(seed);
         let leader = world.leader(queue).unwrap();
@@ -177,18 +178,18 @@ fn the_first_publish_to_a_new_queue_does_not_wait_for_mirrors_that_hear_of_it_la
 }
 
 #[test]
-fn a_leader_that_was_away_delivers_nothing_by_a_lease_that_is_over() {
+fn leader_does_not_deliver_under_an_expired_lease() {
     let (mut world, queue) = mirrored(4);
     let leader = world.leader(queue).unwrap();
     publish(&mut world, queue, 0..1);
     world.set_away(leader, true);
     world.change_policy("main", &[("ha-mode", text("all")), ("ha-sync-mode", text("manual"))]);
-    // Until its lease is over, and just behind the time of a heartbeat.
+    // Wait until its lease has expired and a heartbeat has just passed.
     world.run_for(2_600);
     world.run_for(501 - world.now % 500);
     assert_eq!(get(&mut world, leader, queue, None), None);
     world.set_away(leader, false);
-    // It learns of the change, whose time is within that lease, and has no other yet.
+    // It applies the change, whose timestamp is within the old lease, but has no new lease yet.
     for _ in 0..150 {
         world.run_for(1);
         assert_eq!(get(&mut world, leader, queue, None), None);
@@ -198,7 +199,7 @@ fn a_leader_that_was_away_delivers_nothing_by_a_lease_that_is_over() {
 }
 
 #[test]
-fn a_queue_with_one_copy_gets_others_while_it_runs_and_loses_them_again() {
+fn running_queue_gains_and_loses_followers() {
     let mut world = World::new(3, 3);
     let queue = world.declare(1, "main");
     assert_eq!(world.leader(queue), Some(1));
@@ -208,24 +209,26 @@ fn a_queue_with_one_copy_gets_others_while_it_runs_and_loses_them_again() {
     }
     world.set_policy("main", &[("ha-mode", text("all"))]);
     publish(&mut world, queue, 200..250);
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
     world.crash(1, 0);
-    let leader = led_again(&mut world, queue);
+    let leader = wait_for_leader(&mut world, queue);
     world.start(1);
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
     world.set_policy("main", &[("max-length", ParameterValue::Integer(1_000))]);
-    world.run_until("one copy", |world| world.metadata().queue(queue).unwrap().replicas.len() == 1);
+    world.run_until("one replica", |world| {
+        world.metadata().queue(queue).unwrap().replicas.len() == 1
+    });
     publish(&mut world, queue, 250..300);
     let cell = world.node(leader).unwrap().state().queues().get(queue).unwrap();
-    assert!(!cell.replica.is_present(), "a log that nobody needs");
+    assert!(!cell.replica.is_present(), "an unreplicated queue needs no log");
     world.crash(leader, 0);
     world.start(leader);
-    led_again(&mut world, queue);
+    wait_for_leader(&mut world, queue);
     assert_eq!(drain(&mut world, queue), (50..300).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_queue_that_loses_its_mirrors_and_gets_others_at_once_confirms_only_what_is_on_its_disk() {
+fn confirm_waits_for_fsync_after_the_replication_log_restarts() {
     let (mut world, queue) = mirrored(65);
     publish(&mut world, queue, 0..10);
     world.run_for(100);
@@ -234,7 +237,7 @@ fn a_queue_that_loses_its_mirrors_and_gets_others_at_once_confirms_only_what_is_
     world.run_for(50);
     world.change_policy("main", &[("ha-mode", text("all"))]);
     world.run_for(50);
-    // The sync that tells of the end of the first log ends before this one.
+    // The fsync of the first log's end completes before the fsync of this publish.
     world.slow_disk(0, 1_000);
     let mut publisher = Publisher::connect(&world, 0, queue);
     publisher.publish(&mut world, [10]);
@@ -245,7 +248,7 @@ fn a_queue_that_loses_its_mirrors_and_gets_others_at_once_confirms_only_what_is_
 }
 
 #[test]
-fn a_leader_that_is_cut_off_confirms_nothing_and_takes_back_what_it_had() {
+fn partitioned_leader_confirms_nothing_and_rolls_back_uncommitted_ops() {
     let (mut world, queue) = mirrored(4);
     publish(&mut world, queue, 0..20);
     let old = world.leader(queue).unwrap();
@@ -256,26 +259,26 @@ fn a_leader_that_is_cut_off_confirms_nothing_and_takes_back_what_it_had() {
     let mut publisher = Publisher::connect(&world, old, queue);
     publisher.publish(&mut world, 100..110);
     assert_eq!(get(&mut world, old, queue, Some(Settlement::Ack)), Some((0, false)));
-    led_again(&mut world, queue);
-    assert_eq!(get(&mut world, old, queue, None), None, "it has no lease");
+    wait_for_leader(&mut world, queue);
+    assert_eq!(get(&mut world, old, queue, None), None, "the old leader has no lease");
     assert_eq!(publisher.answers(), []);
     publish(&mut world, queue, 20..30);
     for other in (0..3).filter(|other| *other != old) {
         world.mend(old, other);
     }
     world.set_away(old, false);
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
     world.run_for(100);
-    // Its client is still there: what it published goes to the new leader.
+    // The old leader's client is still connected; its publishes are resent to the new leader.
     assert_eq!(publisher.answers(), (100..110).map(|number| (number, true)).collect::<Vec<_>>());
     let leader = world.leader(queue).unwrap();
     world.crash(leader, 0);
-    led_again(&mut world, queue);
+    wait_for_leader(&mut world, queue);
     assert_eq!(drain(&mut world, queue), (0..30).chain(100..110).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_dead_letter_is_in_its_queue_or_in_the_next_whoever_leads_them() {
+fn dead_letter_is_in_source_or_target_after_failover() {
     for seed in 20..30 {
         let mut world = World::new(3, seed);
         let mirrored = [("ha-mode", text("all"))];
@@ -285,7 +288,7 @@ fn a_dead_letter_is_in_its_queue_or_in_the_next_whoever_leads_them() {
         world.set_policy("main", &dead_lettered);
         world.set_policy("dead", &mirrored);
         let queues = ["main", "dead"].map(|name| world.declare(0, name));
-        queues.iter().for_each(|queue| whole(&mut world, *queue));
+        queues.iter().for_each(|queue| wait_in_sync(&mut world, *queue));
         publish(&mut world, queues[0], 0..20);
         for number in 0..10 {
             let rejected = get(&mut world, 0, queues[0], Some(Settlement::Reject));
@@ -293,47 +296,47 @@ fn a_dead_letter_is_in_its_queue_or_in_the_next_whoever_leads_them() {
             world.run_for(seed % 5);
         }
         world.crash(0, 0);
-        queues.iter().for_each(|queue| _ = led_again(&mut world, *queue));
+        queues.iter().for_each(|queue| _ = wait_for_leader(&mut world, *queue));
         let both: Vec<_> = queues.iter().flat_map(|queue| drain(&mut world, *queue)).collect();
         let missing = (0..20).filter(|number| !both.contains(number)).count() as u64;
-        // Those whose target another node leads now stay where they are; some may be in both queues.
+        // Dead letters whose target has another leader stay parked; some may be in both queues.
         let leader = world.leader(queues[0]).unwrap();
         let cell = world.node(leader).unwrap().state().queues().get(queues[0]).unwrap();
-        let held = cell.queue.lock().counts().dead;
-        assert!(missing <= held, "seed {seed}: {missing} are nowhere, {held} wait");
+        let parked = cell.queue.lock().counts().dead;
+        assert!(missing <= parked, "seed {seed}: {missing} missing, {parked} parked");
     }
 }
 
 #[test]
-fn a_quorum_queue_has_three_copies_and_stops_without_a_majority() {
+fn quorum_queue_has_three_replicas_and_stops_without_a_majority() {
     let mut world = World::new(3, 6);
     let arguments = vec![("x-queue-type".into(), Value::LongString("quorum".into()))];
     let queue = world.declare_as(1, "main", Table(arguments));
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
     publish(&mut world, queue, 0..20);
     world.crash(1, 0);
-    let leader = led_again(&mut world, queue);
+    let leader = wait_for_leader(&mut world, queue);
     publish(&mut world, queue, 20..30);
     world.crash(2 - leader, 0);
     world.run_for(10_000);
     let mut publisher = Publisher::connect(&world, leader, queue);
     publisher.publish(&mut world, [30]);
     world.run_for(10_000);
-    assert_eq!(publisher.answers(), [], "one of three");
-    assert_eq!(get(&mut world, leader, queue, None), None, "one of three");
+    assert_eq!(publisher.answers(), [], "one replica of three is no majority");
+    assert_eq!(get(&mut world, leader, queue, None), None, "one replica of three is no majority");
     world.start(1);
     world.start(2 - leader);
-    whole(&mut world, queue);
-    led_again(&mut world, queue);
+    wait_in_sync(&mut world, queue);
+    wait_for_leader(&mut world, queue);
     assert_eq!(drain(&mut world, queue), (0..31).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_mirror_that_was_away_is_copied_only_what_it_lacks() {
+fn snapshot_contains_only_messages_that_the_follower_lacks() {
     for seed in 0..6 {
         let (mut world, queue) = mirrored(seed);
-        let narrow = |world: &World, on| world.node(on).unwrap().set_window(2_048);
-        (0..3).for_each(|on| narrow(&world, on));
+        let shrink_window = |world: &World, on| world.node(on).unwrap().set_window(2_048);
+        (0..3).for_each(|on| shrink_window(&world, on));
         publish(&mut world, queue, 0..1_000);
         let leader = world.leader(queue).unwrap();
         let take = |world: &mut World, numbers: std::ops::Range<u32>| {
@@ -346,28 +349,28 @@ fn a_mirror_that_was_away_is_copied_only_what_it_lacks() {
         take(&mut world, 0..100);
         let away = (leader + 1) % 3;
         world.crash(away, 0);
-        world.run_until("it is out of sync", |world| world.in_sync(queue).len() == 2);
+        world.run_until("the follower is out of sync", |world| world.in_sync(queue).len() == 2);
         take(&mut world, 100..200);
         publish(&mut world, queue, 1_000..1_150);
         world.copied = 0;
         world.start(away);
-        narrow(&world, away);
+        shrink_window(&world, away);
         if seed % 2 == 1 {
-            // What has come until then comes again.
-            world.run_until("a part has come", |world| world.copied > 2_000);
+            // The parts received before the crash are sent again.
+            world.run_until("a snapshot part was sent", |world| world.copied > 2_000);
             world.crash(away, 0);
             world.start(away);
         }
-        whole(&mut world, queue);
+        wait_in_sync(&mut world, queue);
         assert!((1..25_000).contains(&world.copied), "{} bytes of about 45,000", world.copied);
         world.move_leader(queue, away);
-        assert_eq!(led_again(&mut world, queue), away);
+        assert_eq!(wait_for_leader(&mut world, queue), away);
         assert_eq!(drain(&mut world, queue), (200..1_150).collect::<Vec<_>>(), "seed {seed}");
     }
 }
 
 #[test]
-fn a_mirror_is_sent_the_next_batch_when_it_has_the_last_one() {
+fn sync_batch_size_limits_data_sent_to_a_slow_follower() {
     let sent_to_a_slow_disk = |batch_size| {
         let (mut world, queue) = mirrored(62);
         world.set_window(256);
@@ -381,7 +384,7 @@ fn a_mirror_is_sent_the_next_batch_when_it_has_the_last_one() {
         world.slow_disk(1, 400);
         world.run_for(300);
         let sent = world.copied;
-        whole(&mut world, queue);
+        wait_in_sync(&mut world, queue);
         sent
     };
     let sent = [1, 40, 4096].map(sent_to_a_slow_disk);
@@ -389,9 +392,9 @@ fn a_mirror_is_sent_the_next_batch_when_it_has_the_last_one() {
 }
 
 #[test]
-fn a_sync_that_is_cancelled_leaves_nothing_on_the_disk_and_can_begin_again() {
+fn cancelled_sync_leaves_nothing_on_disk_and_can_restart() {
     let mut world = World::new(3, 63);
-    // Enough for several parts.
+    // Large enough for several snapshot parts.
     world.body_bytes = 2_048;
     world.set_window(256);
     let queue = world.declare(0, "main");
@@ -400,49 +403,49 @@ fn a_sync_that_is_cancelled_leaves_nothing_on_the_disk_and_can_begin_again() {
     world.set_policy("main", &[("ha-mode", text("all")), ("ha-sync-mode", text("manual")), size]);
     world.run_for(1_000);
     world.command(ClusterCommand::SetSync { queue, mode: SyncMode::Copy });
-    world.run_until("a part has come", |world| world.n_slots(1) == 2);
+    world.run_until("a snapshot part was sent", |world| world.n_slots(1) == 2);
     // Otherwise the sync may end before the nodes learn that it is cancelled.
     world.stall(1, 0, 100);
     world.command(ClusterCommand::SetSync { queue, mode: SyncMode::Natural });
     world.run_for(1_000);
     assert_eq!((world.n_slots(1), world.in_sync(queue).contains(&1)), (1, false));
     world.command(ClusterCommand::SetSync { queue, mode: SyncMode::Copy });
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
     world.move_leader(queue, 1);
-    assert_eq!(led_again(&mut world, queue), 1);
+    assert_eq!(wait_for_leader(&mut world, queue), 1);
     assert_eq!(drain(&mut world, queue), Vec::from_iter(0..200));
 }
 
 #[test]
-fn copies_of_many_queues_wait_for_each_other() {
+fn snapshots_of_all_queues_share_one_in_flight_limit() {
     let mut world = World::new(3, 9);
     world.set_policy("q", &[("ha-mode", text("all"))]);
     let queues: Vec<_> = (0..6).map(|n| world.declare(0, &format!("q{n}"))).collect();
     world.crash(2, 0);
     for queue in &queues {
-        world.run_until("it is out of sync", |world| world.in_sync(*queue).len() == 2);
+        world.run_until("the follower is out of sync", |world| world.in_sync(*queue).len() == 2);
         publish(&mut world, *queue, 0..400);
     }
     (0..2).for_each(|on| world.node(on).unwrap().set_window(2_048));
     queues.iter().for_each(|queue| _ = publish(&mut world, *queue, 400..500));
     world.start(2);
-    let mut most = 0;
+    let mut peak = 0;
     for queue in &queues {
-        world.run_until("all copies in sync", |world| {
+        world.run_until("all replicas in sync", |world| {
             let nodes = (0..2).filter_map(|on| world.node(on));
-            let under_way = |node: &Node| node.replicas().snapshots().bytes_in_flight();
-            most = nodes.map(|node| under_way(node)).chain([most]).max().unwrap();
+            let in_flight = |node: &Node| node.replicas().snapshots().bytes_in_flight();
+            peak = nodes.map(|node| in_flight(node)).chain([peak]).max().unwrap();
             world.in_sync(*queue).len() == 3
         });
     }
-    // Each queue is one part, which may be the one too many.
+    // Each queue's snapshot is one part, and the limit may be exceeded by one part.
     let part = 20_000;
-    assert!((1..IN_FLIGHT_BYTES_MAX + part).contains(&most), "{most} bytes at once");
+    assert!((1..IN_FLIGHT_BYTES_MAX + part).contains(&peak), "{peak} bytes at once");
     assert!(world.copied > 4 * part, "{} bytes in all", world.copied);
 }
 
 #[test]
-fn what_stays_in_a_mirrored_queue_is_written_once_on_every_node() {
+fn backlog_is_written_once_on_every_replica() {
     let (mut world, queue) = mirrored(6);
     (0..3).for_each(|on| world.node(on).unwrap().set_window(1_000_000));
     world.body_bytes = 6_000;
@@ -457,14 +460,14 @@ fn what_stays_in_a_mirrored_queue_is_written_once_on_every_node() {
         let written = world.written_bytes(on) - before;
         assert!((3_000_000..4_000_000).contains(&written), "{written} bytes on {on}");
     }
-    let leader = led_again(&mut world, queue);
+    let leader = wait_for_leader(&mut world, queue);
     world.crash(leader, 0);
-    led_again(&mut world, queue);
+    wait_for_leader(&mut world, queue);
     assert_eq!(drain(&mut world, queue), (0..500).collect::<Vec<_>>());
 }
 
 #[test]
-fn checkpoints_and_retired_records_are_enough_to_come_back() {
+fn replicas_recover_from_checkpoints_after_records_are_retired() {
     let (mut world, queue) = mirrored(5);
     for machine in 0..3 {
         world.node(machine).unwrap().set_window(4_096);
@@ -482,8 +485,8 @@ fn checkpoints_and_retired_records_are_enough_to_come_back() {
     for machine in 0..3 {
         world.start(machine);
     }
-    led_again(&mut world, queue);
+    wait_for_leader(&mut world, queue);
     let left = drain(&mut world, queue);
-    // An ack that was not committed may be undone.
+    // An uncommitted ack may be undone.
     assert!(left.ends_with(&(150..600).collect::<Vec<_>>()), "{left:?}");
 }

@@ -1,7 +1,8 @@
 //! Keeps data that this build cannot decode out of a follower's log.
 //!
-//! Entries and snapshot parts are decoded on arrival. An unreadable one is neither stored nor acknowledged, so the leader sees a
-//! follower that makes no progress and removes it from the in-sync set. The follower rejoins only through data that it can read.
+//! Entries and snapshot parts are decoded on arrival. An unreadable one is neither stored nor
+//! acknowledged, so the leader sees a follower that makes no progress and removes it from the ISR.
+//! The follower rejoins only through data that it can read.
 
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::replication::stored::SnapshotPayload;
@@ -44,7 +45,8 @@ impl SuspendedFollowers {
         let queue = cell.queue.lock();
         tracing::error!(
             vhost = %queue.vhost(), queue = %queue.name(), leader = %from, %error,
-            "cannot decode replication data, so this replica stays out of sync; check that the nodes run compatible versions"
+            "cannot decode replication data, so this replica stays out of sync; check that the \
+             nodes run compatible versions"
         );
         false
     }

@@ -1,4 +1,4 @@
-//! Node-wide counts: what the connections that are gone have counted, so that totals never go down.
+//! Connection totals per node and vhost. They include closed connections, so they never decrease.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::state::{ConnectionHandle, NodeState, SentTotals};
 
-/// What ended connections leave behind.
+/// The summed counters of connections.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) connections_closed: u64,
@@ -57,33 +57,33 @@ impl ConnectionTotals {
         if let Some(vhost) = handle.vhost() {
             self.vhosts.lock().entry(vhost).or_default().add(counted);
         }
-        let mut tally = self.node.lock();
-        tally.connections_closed += 1;
-        tally.add(counted);
+        let mut totals = self.node.lock();
+        totals.connections_closed += 1;
+        totals.add(counted);
     }
 
-    /// Everything counted since the start, by connections gone and present.
+    /// Returns the totals since startup, over closed and open connections.
     pub(crate) fn connection_counters(&self) -> Counters {
-        let mut tally = *self.node.lock();
+        let mut totals = *self.node.lock();
         for handle in self.state.connections().all() {
-            tally.add(handle.counters());
+            totals.add(handle.counters());
         }
-        tally
+        totals
     }
 
-    /// The same of each vhost that there is and that clients were in.
+    /// Returns the totals of each existing vhost that has had a connection.
     pub(crate) fn vhost_counters(&self) -> HashMap<Arc<str>, Counters> {
-        let mut retired = self.vhosts.lock();
+        let mut closed = self.vhosts.lock();
         let topology = self.state.topology().read();
-        retired.retain(|vhost, _| topology.vhost(vhost).is_some());
+        closed.retain(|vhost, _| topology.vhost(vhost).is_some());
         drop(topology);
-        let mut tallies = retired.clone();
-        drop(retired);
+        let mut totals = closed.clone();
+        drop(closed);
         for handle in self.state.connections().all() {
             if let Some(vhost) = handle.vhost() {
-                tallies.entry(vhost).or_default().add(handle.counters());
+                totals.entry(vhost).or_default().add(handle.counters());
             }
         }
-        tallies
+        totals
     }
 }

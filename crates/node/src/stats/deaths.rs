@@ -1,11 +1,12 @@
-//! How many messages died in the queues of this node, and how many dead letters have arrived. Counters that are read.
+//! Counts the messages that died in this node's queues, and the dead letters that their targets
+//! confirmed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_engine::settings::{DeadLetterStrategy, QueueKind};
 use leveret_engine::{DeathCount, DeathReason};
 
-/// Every case that there can be, and how many there were.
+/// One counter for each combination of queue type, reason and dead-letter strategy.
 pub(crate) struct DeathCounters(Vec<(DeathCount, AtomicU64)>);
 
 impl Default for DeathCounters {
@@ -32,12 +33,12 @@ impl DeathCounters {
         }
     }
 
-    /// All of them.
+    /// Returns all counters.
     pub(crate) fn all(&self) -> Vec<DeathCount> {
-        let told = |(case, n): &(DeathCount, AtomicU64)| DeathCount {
+        let read = |(case, n): &(DeathCount, AtomicU64)| DeathCount {
             n: n.load(Ordering::Relaxed),
             ..*case
         };
-        self.0.iter().map(told).collect()
+        self.0.iter().map(read).collect()
     }
 }

@@ -1,9 +1,9 @@
-//! Counts and logs messages that are dropped for good.
+//! Counts and logs messages that are permanently dropped.
 //!
-//! Code that has a `Turn` calls `Turn::record_drop`; queues report through their effects.
-//! Both are collected per turn and reach the counters and the log in `Dispatcher::finish`, when no
-//! queue is locked. Code without a turn calls [`DropLog::record`].
-//! Only the node that decides on a drop records it, never a follower or a replay.
+//! Code that has a `Turn` calls `Turn::record_drop`; queues report through their effects. Both are
+//! collected per turn and reach the counters and the log in `Dispatcher::finish`, when no queue is
+//! locked. Code without a turn calls [`DropLog::record`]. Only the node that decides on a drop
+//! records it, never a follower or a replay.
 
 mod limiter;
 #[cfg(test)]
@@ -97,11 +97,11 @@ impl DropLog {
         self.record(Dropped { vhost, site, cause, n: 0 }, now);
     }
 
-    /// Records the stale promotions that make this node a leader. A promotion that is replayed
+    /// Records the unclean promotions that make this node a leader. A promotion that is replayed
     /// from the log names an earlier incarnation as the leader, so it is not counted again.
-    pub(crate) fn record_stale_promotions(&self, notices: &[MetadataEvent], now: Timestamp) {
-        for notice in notices {
-            if let MetadataEvent::UncleanPromotion { queue, .. } = notice
+    pub(crate) fn record_stale_promotions(&self, events: &[MetadataEvent], now: Timestamp) {
+        for event in events {
+            if let MetadataEvent::UncleanPromotion { queue, .. } = event
                 && self.peers.leads(*queue)
                 && let Some(meta) = self.state.queue_meta(*queue)
             {

@@ -1,4 +1,4 @@
-//! What clients have published to each exchange by way of this node.
+//! Per-exchange counters of the messages that clients published through this node.
 
 use std::sync::Arc;
 
@@ -8,14 +8,15 @@ use leveret_engine::topology::Topology;
 use leveret_engine::view::{ExchangeTotals, RoutedTotals};
 use parking_lot::Mutex;
 
-/// The counters of the exchanges that something was published to: taken by channels when they look an exchange up.
+/// The counters of each exchange, by vhost and name. A channel takes a reference to them when it
+/// looks up the exchange.
 #[derive(Default)]
 pub(crate) struct ExchangeStats(Mutex<HashMap<Arc<str>, Exchanges>>);
 
 type Exchanges = HashMap<Arc<str>, Arc<ExchangeCounters>>;
 
 impl ExchangeStats {
-    /// The counters of an exchange, which begin with the first publish.
+    /// Returns the counters of an exchange, creating them on first use.
     pub(crate) fn counters(&self, vhost: &Arc<str>, exchange: &Arc<str>) -> Arc<ExchangeCounters> {
         let mut vhosts = self.0.lock();
         let exchanges = vhosts.entry(Arc::clone(vhost)).or_default();
@@ -23,43 +24,43 @@ impl ExchangeStats {
         Arc::clone(exchanges.entry(Arc::clone(exchange)).or_insert_with(new))
     }
 
-    /// An exchange is gone: the next one of its name begins anew.
+    /// Drops the counters of a deleted exchange, so that a new one with its name starts at zero.
     pub(crate) fn forget(&self, vhost: &str, exchange: &str) {
         if let Some(exchanges) = self.0.lock().get_mut(vhost) {
             exchanges.remove(exchange);
         }
     }
 
-    /// A vhost is gone.
+    /// Drops the counters of a deleted vhost.
     pub(crate) fn forget_vhost(&self, vhost: &str) {
         self.0.lock().remove(vhost);
     }
 
-    /// What went through them into queues that are there.
+    /// Returns the number of messages routed from each exchange to each existing queue.
     pub(crate) fn routed(&self, topology: &Topology) -> Vec<RoutedTotals> {
         let mut all = Vec::new();
         for (vhost, exchanges) in &*self.0.lock() {
             for (exchange, counters) in exchanges {
-                let known = counters.routed_by_queue().into_iter();
-                let known = known.filter_map(|(queue, messages)| {
+                let routed = counters.routed_by_queue().into_iter();
+                let routed = routed.filter_map(|(queue, messages)| {
                     let queue = Arc::clone(&topology.queue_by_id(queue)?.name);
                     let (vhost, exchange) = (Arc::clone(vhost), Arc::clone(exchange));
                     Some(RoutedTotals { vhost, exchange, queue, messages })
                 });
-                all.extend(known);
+                all.extend(routed);
             }
         }
         all
     }
 
-    /// Forgets queues that are gone.
+    /// Drops the per-queue counters of deleted queues.
     pub(crate) fn forget_queues(&self, topology: &Topology) {
         for counters in self.0.lock().values().flat_map(HashMap::values) {
             counters.forget_queues(|queue| topology.queue_by_id(queue).is_some());
         }
     }
 
-    /// All of them.
+    /// Returns the totals of every exchange that has had a publish.
     pub(crate) fn totals(&self) -> Vec<ExchangeTotals> {
         let vhosts = self.0.lock();
         let all = vhosts.iter().flat_map(|(vhost, exchanges)| {
@@ -82,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_exchange_that_is_declared_again_begins_anew() {
+    fn redeclared_exchange_starts_at_zero() {
         let published = ExchangeStats::default();
         let (vhost, exchange) = ("/".into(), "x".into());
         published.counters(&vhost, &exchange);

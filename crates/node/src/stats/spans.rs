@@ -1,5 +1,5 @@
-//! What happens here to messages that are part of a followed trace, kept until somebody takes it to where traces are
-//! looked at. Nothing is kept, and no message is looked into, before somebody follows traces.
+//! Records spans for the messages of sampled traces, and buffers them for the exporter. Until a
+//! sampler is set, no message is inspected and nothing is recorded.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,52 +9,52 @@ use parking_lot::Mutex;
 
 use crate::state::NodeState;
 
-/// Spans that wait to be taken, at most: a few megabytes. They are taken every second, so this bounds as well what
-/// following traces costs a busy node.
+/// The maximum number of buffered spans, a few megabytes. The exporter takes them every second, so
+/// this also bounds the cost of tracing on a busy node.
 const WAITING_MAX: usize = 10_000;
 
-/// One thing that happened to a message of a trace.
+/// A publish or delivery of a traced message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// The trace, and the span that it belongs under.
+    /// The trace and the parent span.
     pub context: TraceContext,
-    /// When it happened.
+    /// The time of the event.
     pub at: Timestamp,
-    /// What happened.
+    /// The kind of event.
     pub step: Step,
     /// The vhost.
     pub vhost: String,
     /// The exchange that the message was published to.
     pub exchange: String,
-    /// Its routing key.
+    /// The message's routing key.
     pub routing_key: String,
-    /// Bytes of its body.
+    /// The size of the body, in bytes.
     pub body_bytes: usize,
 }
 
-/// What happens to a message.
+/// The kind of event that a [`Span`] records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It was published.
+    /// The message was published.
     Published {
-        /// How many queues it was routed to.
+        /// The number of queues that it was routed to.
         queues: usize,
     },
-    /// It was handed to a client.
+    /// The message was delivered to a client.
     Delivered {
-        /// From this queue.
+        /// The queue that delivered it.
         queue: Arc<str>,
         /// Whether it was delivered before.
         redelivered: bool,
     },
 }
 
-/// Spans for whoever takes them to where they are looked at.
+/// A batch of spans for the exporter.
 #[derive(Debug, Default)]
 pub struct Spans {
-    /// In the order in which things happened.
+    /// The spans, in the order of their events.
     pub spans: Vec<Span>,
-    /// How many more there were than are kept.
+    /// The number of spans that were dropped because the buffer was full.
     pub dropped: u64,
 }
 
@@ -79,7 +79,7 @@ impl SpanTable {
         self.sampler.get().copied().unwrap_or_default()
     }
 
-    /// Whether one more can be kept; counts it if not.
+    /// Returns whether the buffer has room for a span; if not, counts the span as dropped.
     fn has_room(&self) -> bool {
         let mut waiting = self.waiting.lock();
         let room = waiting.spans.len() < WAITING_MAX;
@@ -87,13 +87,12 @@ impl SpanTable {
         room
     }
 
-    /// From now on keeps what happens to messages of these traces, once and for all.
-    pub(crate) fn follow_traces(&self, share: TraceSampler) {
-        // Whoever comes first counts.
-        let _ = self.sampler.set(share);
+    /// Starts to record spans for the sampled traces. Only the first call has an effect.
+    pub(crate) fn follow_traces(&self, sampler: TraceSampler) {
+        let _ = self.sampler.set(sampler);
     }
 
-    /// What has happened since it was asked last.
+    /// Takes the spans that were recorded since the last call.
     pub(crate) fn take_spans(&self) -> Spans {
         std::mem::take(&mut *self.waiting.lock())
     }

@@ -1,10 +1,11 @@
-//! How long messages took for the stages of their way, over all queues of this node. Counters that are read.
+//! Histograms of the time that messages spend in a queue and with a consumer, over all queues of
+//! this node.
 
 use leveret_engine::view::Distribution;
 use leveret_engine::{LatencySample, Stage};
 use leveret_store::{BUCKETS, Histogram, Recorder};
 
-/// Bounds of the classes in milliseconds: what clients notice, and what operators do.
+/// The upper bounds of the buckets in milliseconds, from delivery latencies to long backlogs.
 const BOUNDS: [u64; BUCKETS - 1] =
     [1, 5, 10, 25, 50, 100, 250, 500, 1_000, 5_000, 10_000, 60_000, 600_000, 3_600_000];
 
@@ -20,11 +21,11 @@ impl Default for StageTimes {
 }
 
 impl StageTimes {
-    pub(crate) fn add(&self, timed: LatencySample) {
-        self.of(timed.stage).add_many(timed.ms, timed.n);
+    pub(crate) fn add(&self, sample: LatencySample) {
+        self.of(sample.stage).add_many(sample.ms, sample.n);
     }
 
-    /// In seconds.
+    /// Returns the histogram of a stage, in seconds.
     pub(crate) fn distribution(&self, stage: Stage) -> Distribution {
         distribution(&self.of(stage).get(), &BOUNDS, 1000)
     }
@@ -37,16 +38,17 @@ impl StageTimes {
     }
 }
 
-/// Counts as Prometheus has them: summed up, in units of which each has `parts` of what was counted.
+/// Converts a histogram to Prometheus's cumulative buckets. Bounds and sum are divided by `parts`,
+/// such as 1000 to convert milliseconds to seconds.
 #[must_use]
 pub fn distribution(values: &Histogram, bounds: &[u64], parts: u32) -> Distribution {
-    let whole = |value: u64| value as f64 / f64::from(parts);
+    let scale = |value: u64| value as f64 / f64::from(parts);
     let mut below = 0;
     let buckets = bounds.iter().zip(values.counts).map(|(bound, count)| {
         below += count;
-        (whole(*bound), below)
+        (scale(*bound), below)
     });
-    Distribution { buckets: buckets.collect(), count: values.count(), sum: whole(values.sum) }
+    Distribution { buckets: buckets.collect(), count: values.count(), sum: scale(values.sum) }
 }
 
 #[cfg(test)]
@@ -54,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_counted_in_the_class_that_holds_them() {
+    fn samples_are_counted_in_their_buckets() {
         let stages = StageTimes::default();
         for (ms, n) in [(0, 3), (1, 1), (2, 1), (10_000_000, 2)] {
             stages.add(LatencySample { stage: Stage::Queue, ms, n });

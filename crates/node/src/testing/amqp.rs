@@ -16,12 +16,12 @@ use leveret_frontend::Peer;
 use leveret_protocol::Connection;
 use leveret_store::{MemoryStore, MessageStore, StoreId};
 
-use super::agreement::topology;
+use super::consensus::topology;
 use crate::client::ClientSession;
 use crate::node::{Node, NodeConfig};
 use crate::state::Endpoints;
 
-/// A standalone node with virtual time, whose disk syncs only when the test says so.
+/// A standalone node in virtual time, whose disk syncs only on request.
 pub(crate) struct Standalone {
     pub(crate) node: Arc<Node>,
     pub(crate) now: Timestamp,
@@ -79,7 +79,7 @@ impl Standalone {
         }
     }
 
-    /// Lets time pass, and returns how often a timer fired.
+    /// Advances time, and returns how often a timer fired.
     pub(crate) fn pass(&mut self, ms: u64) -> usize {
         let (end, mut n_ticks) = (self.now.plus(ms), 0);
         while let Some(at) = self.node.next_deadline(Waker::noop()).filter(|at| *at <= end) {
@@ -145,7 +145,7 @@ pub(crate) struct Amqp {
     pub(crate) mandatory: bool,
     /// The confirm of each publish so far: `true` is an ack.
     confirms: Vec<Option<bool>>,
-    /// How many messages came back.
+    /// The number of returned messages.
     pub(crate) n_returned: usize,
 }
 
@@ -209,7 +209,7 @@ impl Amqp {
         self
     }
 
-    /// Sends the batch and reads what the node has to say.
+    /// Sends the batch and reads the node's output.
     pub(crate) fn flush(&mut self, now: Timestamp) {
         while !self.unsent.is_empty() {
             let used = self.session.receive(&self.unsent, now);

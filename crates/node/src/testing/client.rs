@@ -1,4 +1,4 @@
-//! A client of one node, past the protocol.
+//! A test client that calls the [`Broker`] interface directly, without a wire protocol.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -13,15 +13,15 @@ use crate::client::{Batches, NodeBroker};
 use crate::node::Node;
 use crate::state::{ConnectionHandle, Endpoints, LocalMail, Mail, Source, Turn};
 
-/// A client on a node, past the protocol: what a channel asks of it.
+/// A connection with one channel on one node.
 pub(crate) struct Client {
     node: Arc<Node>,
-    /// The time of what it does next.
+    /// The time of the client's next action.
     pub(crate) now: Timestamp,
-    /// Whether what it publishes is persistent.
+    /// Whether published messages are persistent.
     pub(crate) persistent: bool,
     pub(crate) priority: u8,
-    /// The limit that its consumers share, and those that do.
+    /// The channel's global prefetch, and the consumers that share it.
     credit: Option<Arc<ChannelCredit>>,
     sharing: Vec<(QueueId, ConsumerId)>,
     handle: Arc<ConnectionHandle>,
@@ -30,10 +30,10 @@ pub(crate) struct Client {
     mail: Mail,
     pub(crate) channel: ChannelKey,
     next_tag: u64,
-    /// What was settled, and how.
+    /// The received publisher confirms: delivery tag and outcome.
     pub(crate) settled: Vec<(u64, ConfirmOutcome)>,
     pub(crate) cancelled: Vec<ConsumerId>,
-    /// Why the node has closed the connection, if it has.
+    /// The reason, if the node has closed the connection.
     pub(crate) closed: Option<String>,
     answers: Vec<Answer>,
     replies: Vec<String>,
@@ -68,17 +68,17 @@ impl Client {
         }
     }
 
-    /// The same with a limit for all its consumers together.
+    /// Sets a global prefetch limit that all consumers of the client share.
     pub(crate) fn with_channel_limit(self, limit: u32) -> Self {
         Self { credit: Some(Arc::new(ChannelCredit::new(limit))), ..self }
     }
 
-    /// Asks the node as a channel does.
+    /// Runs `work` on the broker interface, in one turn.
     pub(crate) fn broker<R>(&mut self, work: impl FnOnce(&mut NodeBroker<'_, '_>) -> R) -> R {
         self.turn(work)
     }
 
-    /// The replies that have come.
+    /// Takes the received direct replies.
     pub(crate) fn replies(&mut self) -> Vec<String> {
         self.look();
         std::mem::take(&mut self.replies)
@@ -94,7 +94,7 @@ impl Client {
         result
     }
 
-    /// Publishes, and asks for confirms.
+    /// Publishes with confirms.
     pub(crate) fn publish(&mut self, queue: QueueId, bodies: &[&str]) {
         let (channel, persistent, priority) = (self.channel, self.persistent, self.priority);
         let mut tag = self.next_tag;
@@ -121,7 +121,7 @@ impl Client {
         self.answers.extend(answer);
     }
 
-    /// The answer to the last call.
+    /// Takes the response to the last call.
     pub(crate) fn answer(&mut self) -> Answer {
         self.look();
         self.answers.pop().expect("an answer")
@@ -132,7 +132,7 @@ impl Client {
         !self.answers.is_empty()
     }
 
-    /// Reads its mailbox.
+    /// Drains the mailbox and retries the calls that are due.
     pub(crate) fn look(&mut self) {
         self.handle.mailbox.drain(&mut self.mail, Waker::noop());
         let mut events = std::mem::take(&mut self.mail.events);
@@ -174,7 +174,7 @@ impl Client {
         }
     }
 
-    /// Consumes; the answer comes with [`Client::answer`].
+    /// Starts a consumer; [`Client::answer`] returns the response.
     pub(crate) fn consume(&mut self, queue: QueueId, spec: ConsumerSpec) -> ConsumerId {
         let id = spec.id;
         self.sharing.extend(self.credit.as_ref().map(|_| (queue, id)));
@@ -182,12 +182,12 @@ impl Client {
         id
     }
 
-    /// Whether there is something for its consumers, perhaps.
+    /// Returns whether a consumer may have deliveries to take.
     pub(crate) fn has_ready(&self) -> bool {
         !self.mail.ready.is_empty() || !self.own.ready.is_empty()
     }
 
-    /// Takes what is there for its consumers.
+    /// Takes all deliveries for the client's consumers.
     pub(crate) fn take(&mut self) -> Vec<Delivery> {
         self.look();
         let mut taken = Vec::new();
@@ -229,12 +229,12 @@ impl Client {
         }
     }
 
-    /// Cancels a consumer; what it is handed before comes with [`Client::answer`].
+    /// Cancels a consumer; [`Client::answer`] returns its last deliveries.
     pub(crate) fn cancel(&mut self, queue: QueueId, consumer: ConsumerId) {
         self.call(Call::Cancel { queue, consumer, hand_over: HandOver::AtOnce });
     }
 
-    /// Its connection is lost.
+    /// Drops the connection without a close handshake.
     pub(crate) fn leave(self) {
         self.node.origin().requests().forget_requests_of(&self.handle);
         self.node.clients().disconnected(&self.handle, self.now);

@@ -1,4 +1,4 @@
-//! Clients of one queue: a publisher on any node, and what takes from the node that leads it.
+//! Test clients for numbered messages: a publisher on any node, and gets on the queue's leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::client::ClientSession;
 use crate::node::Node;
 use crate::state::{ConnectionHandle, Endpoints, Mail, Turn};
 
-/// A client that publishes numbers with confirms to a queue of the node it is connected to.
+/// A client that publishes numbers to one queue, with confirms.
 pub(crate) struct Publisher {
     node: Arc<Node>,
     _session: ClientSession<Connection>,
@@ -30,7 +30,7 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
-    /// One on a machine that is up.
+    /// Connects to machine `to`, which must be up.
     pub(crate) fn connect(world: &World, to: usize, queue: QueueId) -> Self {
         let node = Arc::clone(world.node(to).unwrap());
         let peer = Peer { address: "test".into(), loopback: true, ..Peer::default() };
@@ -52,13 +52,13 @@ impl Publisher {
         }
     }
 
-    /// The same publisher, whose messages have their numbers as deduplication headers.
+    /// Gives each message its number as its deduplication header.
     pub(crate) fn deduplicated(mut self) -> Self {
         self.deduplicated = true;
         self
     }
 
-    /// Publishes some numbers as one batch.
+    /// Publishes persistent messages as one batch.
     pub(crate) fn publish(&mut self, world: &mut World, numbers: impl IntoIterator<Item = u32>) {
         self.publish_as(world, numbers, true);
     }
@@ -93,23 +93,24 @@ impl Publisher {
         world.pump();
     }
 
-    /// What was answered since: the numbers, and whether they were taken. None is answered twice.
+    /// Takes the new confirms, as message numbers with `true` for an ack. Panics on a second
+    /// confirm of a message.
     pub(crate) fn answers(&mut self) -> Vec<(u32, bool)> {
         let mut mail = Mail::default();
         self.handle.mailbox.drain(&mut mail, Waker::noop());
         let mut answers = Vec::new();
         for event in mail.events {
             let Event::Settled(settled) = event else { continue };
-            let taken = settled.outcome == ConfirmOutcome::Accepted;
+            let is_acked = settled.outcome == ConfirmOutcome::Accepted;
             for tag in settled.first_tag..settled.first_tag + u64::from(settled.n) {
-                let number = self.waiting.remove(&tag).expect("answered once");
-                answers.push((number, taken));
+                let number = self.waiting.remove(&tag).expect("each publish is confirmed once");
+                answers.push((number, is_acked));
             }
         }
         answers
     }
 
-    /// How many are not answered.
+    /// Returns the number of unconfirmed publishes.
     pub(crate) fn n_waiting(&self) -> usize {
         self.waiting.len()
     }
@@ -122,14 +123,15 @@ fn properties(header: Option<u32>) -> Vec<u8> {
     [&[0x20, 0][..], &(field.len() as u32).to_be_bytes(), field.as_bytes()].concat()
 }
 
-/// A number, and zeros behind it.
+/// Returns a body with `number`, padded with zeros to `bytes`.
 fn body(number: u32, bytes: usize) -> Vec<u8> {
     let mut body = number.to_be_bytes().to_vec();
     body.resize(bytes.max(body.len()), 0);
     body
 }
 
-/// Gets a number from the queue of a machine that leads it, and settles it; whether it was delivered before, too.
+/// Gets a message from the queue on machine `on`, and settles it if `how` is given. Returns its
+/// number and its `redelivered` flag.
 pub(crate) fn get(
     world: &mut World,
     on: usize,
@@ -155,7 +157,7 @@ pub(crate) fn get(
     got
 }
 
-/// Takes everything that a queue has, from whichever machine leads it.
+/// Gets and acks all messages of a queue from its current leader.
 pub(crate) fn drain(world: &mut World, queue: QueueId) -> Vec<u32> {
     let mut all = Vec::new();
     let mut idle = 0;

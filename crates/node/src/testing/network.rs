@@ -1,8 +1,9 @@
-//! Connections between nodes: frames of one come in order, after a delay; what is under way when it is cut is lost.
+//! The simulated network. Frames on a connection arrive in order after a delay; frames in flight
+//! are lost when it is cut.
 
 use std::collections::BTreeMap;
 
-/// The connections, each in both directions.
+/// One link for each ordered pair of machines.
 #[derive(Default)]
 pub(super) struct Network {
     links: BTreeMap<(usize, usize), Link>,
@@ -11,9 +12,9 @@ pub(super) struct Network {
 #[derive(Clone, Copy, Default)]
 struct Link {
     cut: bool,
-    /// The how-manieth connection it is: frames of one before are lost.
+    /// Counts the connections on this link; frames of an earlier one are lost.
     number: u32,
-    /// When the last frame arrives.
+    /// The arrival time of the last frame sent.
     last: u64,
 }
 
@@ -26,29 +27,30 @@ impl Network {
         self.link(a, b).cut
     }
 
-    /// Cuts or mends one direction.
+    /// Cuts or restores one direction.
     pub(super) fn set(&mut self, from: usize, to: usize, cut: bool) {
         self.link(from, to).cut = cut;
         self.renew(from, to);
     }
 
-    /// New connections take the place of those before.
+    /// Replaces the connections in both directions.
     pub(super) fn reset(&mut self, a: usize, b: usize) {
         self.renew(a, b);
         self.renew(b, a);
     }
 
-    /// Which connection it is now.
+    /// Returns the number of the current connection.
     pub(super) fn number(&mut self, from: usize, to: usize) -> u32 {
         self.link(from, to).number
     }
 
-    /// A new connection takes the place of the one before, in one direction.
+    /// Replaces the connection in one direction.
     pub(super) fn renew(&mut self, from: usize, to: usize) {
         self.link(from, to).number += 1;
     }
 
-    /// When a frame that is sent now arrives, and on which connection; `None` if it is lost.
+    /// Returns the arrival time and connection number of a frame sent now; `None` if the link is
+    /// cut.
     pub(super) fn send(
         &mut self,
         from: usize,
@@ -64,7 +66,7 @@ impl Network {
         Some((link.last, link.number))
     }
 
-    /// Whether a connection is still the one that a frame was sent on.
+    /// Returns whether a frame sent on connection `number` arrives.
     pub(super) fn arrives(&mut self, from: usize, to: usize, number: u32) -> bool {
         let link = self.link(from, to);
         !link.cut && link.number == number

@@ -1,4 +1,4 @@
-//! The nodes, and the one loop that moves them.
+//! [`World`]: the simulated machines and the event loop that drives them.
 
 mod faults;
 mod snapshots;
@@ -22,42 +22,42 @@ use leveret_store::{MemoryStore, MessageStore, ReadError, StoreId};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::agreement::{Door, List, Proposal};
+use super::consensus::{Proposal, SimConsensus, SimLog};
 use super::network::Network;
 use crate::commit::SealedGroup;
 use crate::node::{Node, NodeConfig};
 use crate::state::Membership;
 
-/// How often nodes send heartbeats, in milliseconds.
-const BEAT_MS: u64 = 500;
+/// The heartbeat interval, in milliseconds.
+const HEARTBEAT_MS: u64 = 500;
 
-/// How long it takes at most until a machine is connected to another one, in milliseconds.
+/// The maximum time to establish a connection, in milliseconds.
 pub(crate) const CONNECT_MS: u64 = 300;
 
 /// Changes a replication message in transit.
 pub(crate) type Rewrite = fn(&mut ReplicaMessage);
 
-/// A world of nodes. They are numbered from 0.
+/// A simulated cluster. Machines are numbered from 0.
 pub(crate) struct World {
     pub(crate) now: u64,
     pub(crate) random: StdRng,
-    list: List,
+    log: SimLog,
     controller: Controller,
     network: Network,
     machines: Vec<Machine>,
     events: BinaryHeap<Reverse<Scheduled>>,
     scheduled: u64,
-    /// What happened, to be compared with what the same seed does again.
+    /// A trace of the run, for failure messages and the determinism check.
     pub(crate) history: Vec<String>,
-    /// The same for every byte that was sent or written.
+    /// A hash of all frames and commit records, for the determinism check.
     pub(crate) digest: DefaultHasher,
-    /// The bodies of messages that were set aside.
+    /// The bodies of quarantined messages.
     pub(crate) set_aside: Vec<Vec<u8>>,
-    /// Bytes of records that nodes keep, if not as many as usual.
+    /// The commit log window of each node in bytes; `None` is the default.
     window: Option<u64>,
-    /// Bytes that were sent as parts of copies.
+    /// The bytes sent as snapshot parts.
     pub(crate) copied: usize,
-    /// How long the messages of publishers are, at least.
+    /// The minimum body size of a `Publisher`'s messages.
     pub(crate) body_bytes: usize,
     /// Rewrites the replication messages that are sent to one machine.
     pub(crate) rewrite: Option<(usize, Rewrite)>,
@@ -66,27 +66,27 @@ pub(crate) struct World {
 struct Machine {
     id: NodeId,
     store: MemoryStore,
-    mark: DataDirId,
-    /// Counts the processes it has had.
-    life: u32,
+    data_dir: DataDirId,
+    /// Counts the machine's processes, so that events for an earlier process are ignored.
+    generation: u32,
     process: Option<Process>,
-    /// Whether it reaches the agreement.
+    /// Whether the machine is cut off from Raft: no proposals, entries or leases.
     away: bool,
-    /// Until when no sync ends.
+    /// No fsync completes before this time.
     slow_until: u64,
-    /// Its disk as it was once.
+    /// An earlier state of the disk, for a rollback.
     backup: Option<MemoryStore>,
 }
 
 struct Process {
     incarnation: Incarnation,
     node: Arc<Node>,
-    door: Arc<Door>,
-    /// Up to which item it has learnt.
-    learnt: usize,
+    consensus: Arc<SimConsensus>,
+    /// The number of Raft entries that the process has applied.
+    n_applied: usize,
     syncing: Option<SealedGroup>,
     tick_at: u64,
-    /// While it hangs, what it is going to find.
+    /// While the process hangs, the events that it handles when it wakes.
     missed: Option<Vec<Event>>,
 }
 
@@ -103,54 +103,54 @@ enum Event {
         link: u32,
         frame: Box<Frame>,
     },
-    /// Frames of a machine reach another one from now on.
+    /// The connection from `of` to `to` is established.
     Up {
         of: usize,
         to: usize,
         link: u32,
     },
-    Agree(Box<Proposal>),
-    Learn {
+    Commit(Box<Proposal>),
+    Apply {
         of: usize,
-        life: u32,
+        generation: u32,
         upto: usize,
     },
     Synced {
         of: usize,
-        life: u32,
+        generation: u32,
     },
     Tick {
         of: usize,
-        life: u32,
+        generation: u32,
     },
-    Beat,
-    /// Frames of a machine reach another one no more.
+    Heartbeat,
+    /// The connection from `of` to `to` ends, as seen by the sender.
     Down {
         of: usize,
         to: usize,
     },
-    /// The other one notices that.
+    /// The connection from `from` to `to` ends, as seen by the receiver.
     Silent {
         from: usize,
         to: usize,
     },
     Wakes {
         of: usize,
-        life: u32,
+        generation: u32,
     },
 }
 
 impl Event {
-    /// The machine whose process it happens to.
+    /// Returns the machine whose process handles the event.
     fn machine(&self) -> Option<usize> {
         match *self {
             Self::Frame { to, .. } | Self::Silent { to, .. } => Some(to),
             Self::Up { of, .. }
             | Self::Down { of, .. }
-            | Self::Learn { of, .. }
+            | Self::Apply { of, .. }
             | Self::Synced { of, .. }
             | Self::Tick { of, .. } => Some(of),
-            Self::Agree(_) | Self::Beat | Self::Wakes { .. } => None,
+            Self::Commit(_) | Self::Heartbeat | Self::Wakes { .. } => None,
         }
     }
 }
@@ -166,7 +166,7 @@ fn policy(prefix: &str, definition: &[(&str, ParameterValue)]) -> Command {
     })
 }
 
-fn copied_bytes(frame: &Frame) -> usize {
+fn snapshot_part_bytes(frame: &Frame) -> usize {
     let Frame::Copies(messages) = frame else { return 0 };
     let part = |message: &ReplicaMessage| match message {
         ReplicaMessage::Part(part) => part.state.len(),
@@ -196,20 +196,20 @@ impl Ord for Scheduled {
 }
 
 impl World {
-    /// The time at first, in milliseconds.
+    /// The start time, in milliseconds.
     pub(crate) const BEGINS: u64 = 1_000_000;
 
-    /// `n` nodes that are up.
+    /// Creates `n` running data nodes.
     pub(crate) fn new(n: usize, seed: u64) -> Self {
         Self::of(&vec![NodeRole::Data; n], seed)
     }
 
-    /// The same with a role for each.
+    /// Creates one running node for each role.
     pub(crate) fn of(roles: &[NodeRole], seed: u64) -> Self {
         Self::at_level(roles, seed, FeatureLevel::SUPPORTED)
     }
 
-    /// `n` nodes at feature level 0, as during a rolling upgrade from 0.1.0.
+    /// Creates `n` nodes at feature level 0, as during a rolling upgrade from 0.1.0.
     pub(crate) fn at_v0(n: usize, seed: u64) -> Self {
         Self::at_level(&vec![NodeRole::Data; n], seed, FeatureLevel::V0)
     }
@@ -224,7 +224,7 @@ impl World {
         let mut world = Self {
             now: Self::BEGINS,
             random: StdRng::seed_from_u64(seed),
-            list: List::new(),
+            log: SimLog::new(),
             controller: Controller::new(),
             network: Network::default(),
             machines: Vec::new(),
@@ -241,14 +241,14 @@ impl World {
         for (at, &role) in roles.iter().enumerate() {
             let name = format!("rabbit@{at}").into();
             let add = ClusterCommand::AddNode { name, addresses: Vec::new(), role };
-            let Ok(ClusterReply::Added(id)) = world.list.decide(add, world.time()) else {
+            let Ok(ClusterReply::Added(id)) = world.log.decide(add, world.time()) else {
                 panic!("not added")
             };
             world.machines.push(Machine {
                 id,
                 store: MemoryStore::new(StoreId(at as u128)),
-                mark: DataDirId(at as u128 + 1),
-                life: 0,
+                data_dir: DataDirId(at as u128 + 1),
+                generation: 0,
                 process: None,
                 away: false,
                 slow_until: 0,
@@ -258,12 +258,12 @@ impl World {
         if level > FeatureLevel::V0 {
             let members = world.metadata().incarnations();
             let raise = ClusterCommand::RaiseFeatureLevel { level, members };
-            world.list.decide(raise, world.time()).unwrap();
+            world.log.decide(raise, world.time()).unwrap();
         }
         for at in 0..roles.len() {
             world.start(at);
         }
-        world.at(0, Event::Beat);
+        world.at(0, Event::Heartbeat);
         world.run_for(CONNECT_MS);
         world
     }
@@ -272,23 +272,24 @@ impl World {
         Timestamp(self.now)
     }
 
-    /// The node of a machine that is up.
+    /// Returns the node of a machine, if its process exists.
     pub(crate) fn node(&self, of: usize) -> Option<&Arc<Node>> {
         self.machines[of].process.as_ref().map(|process| &process.node)
     }
 
-    /// The same unless it hangs.
+    /// Like [`World::node`], but `None` while the process hangs.
     pub(crate) fn running(&self, of: usize) -> Option<&Arc<Node>> {
         let process = self.machines[of].process.as_ref()?;
         process.missed.is_none().then_some(&process.node)
     }
 
-    /// What the others call a machine.
+    /// Returns the node id of a machine.
     pub(crate) fn id(&self, of: usize) -> NodeId {
         self.machines[of].id
     }
 
-    /// Nodes keep so many bytes of records from now on: with few, checkpoints and whole copies are made all the time.
+    /// Sets the commit log window of current and future nodes. A small window forces frequent
+    /// checkpoints and snapshots.
     pub(crate) fn set_window(&mut self, bytes: u64) {
         self.window = Some(bytes);
         (0..self.len()).filter_map(|of| self.node(of)).for_each(|node| node.set_window(bytes));
@@ -304,29 +305,29 @@ impl World {
         &self.machines[of].store
     }
 
-    /// How many slots the store of a machine has: one for each copy, and for each that is on its way.
+    /// Returns the number of slots in a machine's store: one per replica and per incoming snapshot.
     pub(crate) fn n_slots(&self, of: usize) -> usize {
         let mut n = 0;
         self.machines[of].store.checkpoints(&mut |_, _| n += 1).unwrap();
         n
     }
 
-    /// How many machines there are.
+    /// Returns the number of machines.
     pub(crate) fn len(&self) -> usize {
         self.machines.len()
     }
 
-    /// How many of them are up.
+    /// Returns the number of machines that are up.
     pub(crate) fn n_up(&self) -> usize {
         self.machines.iter().filter(|machine| machine.process.is_some()).count()
     }
 
-    /// What is agreed on.
+    /// Returns the committed cluster metadata.
     pub(crate) fn metadata(&self) -> &Metadata {
-        &self.list.state.metadata
+        &self.log.state.metadata
     }
 
-    /// The machine that leads a queue, if it is up.
+    /// Returns the machine that leads a queue, if it is up.
     pub(crate) fn leader(&self, queue: QueueId) -> Option<usize> {
         let leader = self.metadata().queue(queue)?.leader?;
         self.machines.iter().position(|machine| {
@@ -335,32 +336,32 @@ impl World {
         })
     }
 
-    /// The machines whose copies of a queue are in sync.
+    /// Returns the machines in a queue's ISR.
     pub(crate) fn in_sync(&self, queue: QueueId) -> Vec<usize> {
         let Some(record) = self.metadata().queue(queue) else { return Vec::new() };
         let of = |id| self.machines.iter().position(|machine| machine.id == id);
         record.in_sync().filter_map(of).collect()
     }
 
-    /// A policy for queues whose names begin with a text; mirrored as it says.
+    /// Sets a policy through node 0 for the queues whose names start with `prefix`.
     pub(crate) fn set_policy(&mut self, prefix: &str, definition: &[(&str, ParameterValue)]) {
         self.agree(0, policy(prefix, definition));
     }
 
-    /// The same while anything may be down: it is agreed on at once.
+    /// Like [`World::set_policy`], but commits directly, so it works while nodes are down.
     pub(crate) fn change_policy(&mut self, prefix: &str, definition: &[(&str, ParameterValue)]) {
         self.note(format!("policy {definition:?}"));
         let (from, now) = (self.machines[0].id, self.time());
-        self.list.add(MetadataEntry::Topology(policy(prefix, definition)), from, now);
-        self.spread();
+        self.log.add(MetadataEntry::Topology(policy(prefix, definition)), from, now);
+        self.broadcast_entries();
     }
 
-    /// Declares a durable queue on a node; its id.
+    /// Declares a durable queue on a node and returns its id.
     pub(crate) fn declare(&mut self, on: usize, name: &str) -> QueueId {
         self.declare_as(on, name, Table::default())
     }
 
-    /// The same with arguments.
+    /// Like [`World::declare`], with queue arguments.
     pub(crate) fn declare_as(&mut self, on: usize, name: &str, arguments: Table) -> QueueId {
         let declare = QueueDeclare {
             vhost: "/".into(),
@@ -374,41 +375,41 @@ impl World {
             id: None,
         };
         self.agree(on, Command::DeclareQueue(declare));
-        let vhost = self.list.state.topology.vhost("/").unwrap();
+        let vhost = self.log.state.topology.vhost("/").unwrap();
         vhost.queues().find(|queue| &*queue.name == name).unwrap().id
     }
 
-    /// Proposes a change on a node and waits until all that are up know of it.
+    /// Proposes a durable change on a node, and waits until the connected nodes have applied it.
     pub(crate) fn agree(&mut self, on: usize, command: Command) {
-        let before = self.list.items.len();
+        let before = self.log.entries.len();
         let now = self.time();
         let done = Box::new(|outcome: leveret_cluster::ProposalResult| {
-            outcome.expect("a change that is possible");
+            outcome.expect("the command is valid");
         });
         let node = Arc::clone(self.node(on).unwrap());
-        assert!(node.propose(command, now, done).is_none(), "it has to be agreed on");
+        assert!(node.propose(command, now, done).is_none(), "the command must go through Raft");
         self.pump();
-        while self.list.items.len() == before {
+        while self.log.entries.len() == before {
             self.run_for(1);
         }
         self.run_for(50);
     }
 
-    /// A process starts on what its machine's disk holds.
+    /// Starts a process that recovers from the machine's disk. Does nothing if one exists.
     pub(crate) fn start(&mut self, of: usize) {
         if self.machines[of].process.is_some() {
             return;
         }
-        let (id, mark) = (self.machines[of].id, self.machines[of].mark);
+        let (id, data_dir) = (self.machines[of].id, self.machines[of].data_dir);
         let durable = self.machines[of].store.figures().durable.0;
-        let register = ClusterCommand::Register { node: id, store: mark, durable };
+        let register = ClusterCommand::Register { node: id, store: data_dir, durable };
         let now = self.time();
-        let Ok(ClusterReply::Registered(incarnation)) = self.list.decide(register, now) else {
+        let Ok(ClusterReply::Registered(incarnation)) = self.log.decide(register, now) else {
             panic!("not registered")
         };
-        self.spread();
-        let (topology, metadata) = self.list.copy();
-        let door = Door::new(id);
+        self.broadcast_entries();
+        let (topology, metadata) = self.log.copy_state();
+        let consensus = SimConsensus::new(id);
         let config = NodeConfig {
             name: format!("rabbit@{of}").into(),
             connection: leveret_frontend::ConnectionConfig::default(),
@@ -418,21 +419,21 @@ impl World {
             topology,
             metadata,
             membership: Some(Membership { node: id, incarnation }),
-            meta: Arc::clone(&door) as _,
+            meta: Arc::clone(&consensus) as _,
             keeps_messages: true,
         };
         let node = Node::new(config, now);
         self.window.inspect(|bytes| node.set_window(*bytes));
         node.recover(&self.machines[of].store, None, now).unwrap();
-        let learnt = self.list.items.len();
-        leveret_cluster::StateMachine::entry_applied(&*node, learnt as u64 - 1, now);
+        let n_applied = self.log.entries.len();
+        leveret_cluster::StateMachine::entry_applied(&*node, n_applied as u64 - 1, now);
         let machine = &mut self.machines[of];
-        machine.life += 1;
+        machine.generation += 1;
         machine.process = Some(Process {
             incarnation,
             node,
-            door,
-            learnt,
+            consensus,
+            n_applied,
             syncing: None,
             tick_at: u64::MAX,
             missed: None,
@@ -447,7 +448,7 @@ impl World {
         self.pump();
     }
 
-    /// Each machine connects to the other when it comes to it: for a while frames go one way only.
+    /// Connects both directions, each after its own delay, so frames may flow one way for a while.
     fn connect(&mut self, a: usize, b: usize) {
         self.connect_one(a, b);
         self.connect_one(b, a);
@@ -475,11 +476,11 @@ impl World {
     }
 
     fn disconnect_one(&mut self, of: usize, to: usize) {
-        self.happens(Event::Down { of, to });
-        self.happens(Event::Silent { from: of, to });
+        self.handle_event(Event::Down { of, to });
+        self.handle_event(Event::Silent { from: of, to });
     }
 
-    /// Lets some time pass.
+    /// Advances time by `ms` milliseconds.
     pub(crate) fn run_for(&mut self, ms: u64) {
         let until = self.now + ms;
         while let Some(Reverse(next)) = self.events.peek()
@@ -487,22 +488,22 @@ impl World {
         {
             let Some(Reverse(Scheduled { at, event, .. })) = self.events.pop() else { break };
             self.now = self.now.max(at);
-            self.happens(event);
+            self.handle_event(event);
             self.pump();
         }
         self.now = until;
     }
 
-    /// Lets time pass until something holds, for two minutes at most.
+    /// Advances time until `holds` is true. Panics after two minutes, naming `what` it waited for.
     pub(crate) fn run_until(&mut self, what: &str, mut holds: impl FnMut(&mut Self) -> bool) {
         let until = self.now + 120_000;
         while !holds(self) {
-            assert!(self.now < until, "L1: never {what}\n{}", self.copies());
+            assert!(self.now < until, "L1: timed out waiting for: {what}\n{}", self.copies());
             self.run_for(10);
         }
     }
 
-    /// The copies of all queues, for whoever has to find out what is wrong with them.
+    /// Describes the metadata and all replicas, for failure messages.
     pub(crate) fn copies(&self) -> String {
         let mut all = format!("{:?}\n", self.metadata());
         for (at, machine) in self.machines.iter().enumerate() {
@@ -517,7 +518,7 @@ impl World {
         all
     }
 
-    fn happens(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         let now = self.time();
         let process = event.machine().and_then(|of| self.machines[of].process.as_mut());
         if let Some(missed) = process.and_then(|process| process.missed.as_mut()) {
@@ -530,12 +531,12 @@ impl World {
             Event::Silent { from, to } => {
                 _ = self.node(to).inspect(|node| node.peer_silent(self.id(from), now))
             }
-            Event::Wakes { of, life } => {
+            Event::Wakes { of, generation } => {
                 let machine = &mut self.machines[of];
-                let process = machine.process.as_mut().filter(|_| machine.life == life);
+                let process = machine.process.as_mut().filter(|_| machine.generation == generation);
                 for missed in process.and_then(|process| process.missed.take()).unwrap_or_default()
                 {
-                    self.happens(missed);
+                    self.handle_event(missed);
                 }
             }
             Event::Frame { from, to, link, frame } => {
@@ -551,70 +552,73 @@ impl World {
                     self.up(of, to);
                 }
             }
-            Event::Agree(proposal) => self.agreed(*proposal),
-            Event::Learn { of, life, upto } => self.learn(of, life, upto),
-            Event::Synced { of, life } => self.synced(of, life),
-            Event::Tick { of, life } => {
+            Event::Commit(proposal) => self.commit_proposal(*proposal),
+            Event::Apply { of, generation, upto } => self.apply_entries(of, generation, upto),
+            Event::Synced { of, generation } => self.synced(of, generation),
+            Event::Tick { of, generation } => {
                 let machine = &mut self.machines[of];
-                if let Some(process) = machine.process.as_mut().filter(|_| machine.life == life) {
+                if let Some(process) =
+                    machine.process.as_mut().filter(|_| machine.generation == generation)
+                {
                     process.tick_at = u64::MAX;
                     process.node.tick(now);
                 }
             }
-            Event::Beat => self.beat(),
+            Event::Heartbeat => self.heartbeat(),
         }
     }
 
-    fn agreed(&mut self, proposal: Proposal) {
-        let Proposal { agreed, from, at, waiting } = proposal;
+    fn commit_proposal(&mut self, proposal: Proposal) {
+        let Proposal { entry, from, at, waiting } = proposal;
         let Some(of) = self.machines.iter().position(|machine| machine.id == from) else { return };
         if self.machines[of].away {
-            // It is asked again until it is heard.
-            let again = Proposal { agreed, from, at, waiting };
-            return self.at(100, Event::Agree(Box::new(again)));
+            // Retry until the machine reaches Raft again.
+            let again = Proposal { entry, from, at, waiting };
+            return self.at(100, Event::Commit(Box::new(again)));
         }
-        let number = self.list.items.len();
+        let number = self.log.entries.len();
         if let (Some(waiting), Some(process)) = (waiting, &self.machines[of].process) {
-            process.door.waiting.lock().insert(number, waiting);
+            process.consensus.waiting.lock().insert(number, waiting);
         }
-        if let MetadataEntry::Cluster(command) = &agreed {
+        if let MetadataEntry::Cluster(command) = &entry {
             self.note(format!("{command:?}"));
         }
-        self.list.add(agreed, from, at);
-        self.spread();
+        self.log.add(entry, from, at);
+        self.broadcast_entries();
     }
 
-    /// Everybody learns what was agreed on.
-    fn spread(&mut self) {
-        let upto = self.list.items.len();
+    /// Schedules every machine to apply the committed entries, each after a random delay.
+    fn broadcast_entries(&mut self) {
+        let upto = self.log.entries.len();
         for of in 0..self.machines.len() {
-            let life = self.machines[of].life;
+            let generation = self.machines[of].generation;
             let delay = self.random.random_range(1..20);
-            self.at(delay, Event::Learn { of, life, upto });
+            self.at(delay, Event::Apply { of, generation, upto });
         }
     }
 
-    fn learn(&mut self, of: usize, life: u32, upto: usize) {
+    fn apply_entries(&mut self, of: usize, generation: u32, upto: usize) {
         let machine = &mut self.machines[of];
         let Some(process) =
-            machine.process.as_mut().filter(|_| machine.life == life && !machine.away)
+            machine.process.as_mut().filter(|_| machine.generation == generation && !machine.away)
         else {
             return;
         };
-        while process.learnt < upto {
-            let number = process.learnt;
-            process.learnt += 1;
-            let (door, item) = (Arc::clone(&process.door), self.list.items[number].clone());
-            door.apply(number, &item);
+        while process.n_applied < upto {
+            let number = process.n_applied;
+            process.n_applied += 1;
+            let (consensus, committed) =
+                (Arc::clone(&process.consensus), self.log.entries[number].clone());
+            consensus.apply(number, &committed);
         }
     }
 
-    fn beat(&mut self) {
+    fn heartbeat(&mut self) {
         let now = self.time();
         for of in 0..self.len() {
-            // Only who knows what is agreed on is given a lease.
-            let (life, upto) = (self.machines[of].life, self.list.items.len());
-            self.happens(Event::Learn { of, life, upto });
+            // A node gets a lease only after it has applied the committed log.
+            let (generation, upto) = (self.machines[of].generation, self.log.entries.len());
+            self.handle_event(Event::Apply { of, generation, upto });
         }
         for machine in self.machines.iter().filter(|machine| !machine.away) {
             if let Some(process) = machine.process.as_ref().filter(|it| it.missed.is_none()) {
@@ -626,16 +630,17 @@ impl World {
         let is_gone = |node| {
             self.machines.iter().any(|machine| machine.id == node && machine.process.is_none())
         };
-        for command in self.controller.tick(&self.list.state.metadata, is_gone, now) {
+        for command in self.controller.tick(&self.log.state.metadata, is_gone, now) {
             self.command(command);
         }
-        self.at(BEAT_MS, Event::Beat);
+        self.at(HEARTBEAT_MS, Event::Heartbeat);
     }
 
-    fn synced(&mut self, of: usize, life: u32) {
+    fn synced(&mut self, of: usize, generation: u32) {
         let now = self.time();
         let machine = &mut self.machines[of];
-        let Some(process) = machine.process.as_mut().filter(|_| machine.life == life) else {
+        let Some(process) = machine.process.as_mut().filter(|_| machine.generation == generation)
+        else {
             return;
         };
         machine.store.sync().unwrap();
@@ -644,7 +649,7 @@ impl World {
         }
     }
 
-    /// Does what every node wants done now.
+    /// Performs the pending IO of every running node: writes, reads, frames, proposals and timers.
     pub(crate) fn pump(&mut self) {
         for of in 0..self.machines.len() {
             if self.running(of).is_none() {
@@ -661,7 +666,7 @@ impl World {
     fn write(&mut self, of: usize) {
         let now = self.time();
         let machine = &mut self.machines[of];
-        let (life, store) = (machine.life, &machine.store);
+        let (generation, store) = (machine.generation, &machine.store);
         let Some(process) = &mut machine.process else { return };
         while process.syncing.is_none() {
             process.node.serve_replicas(store, now).unwrap();
@@ -679,7 +684,7 @@ impl World {
             process.syncing = Some(sealed);
             let takes =
                 self.random.random_range(1..9) + machine.slow_until.saturating_sub(self.now);
-            self.at(takes, Event::Synced { of, life });
+            self.at(takes, Event::Synced { of, generation });
             return;
         }
     }
@@ -689,11 +694,11 @@ impl World {
         let machine = &self.machines[of];
         let Some(process) = &machine.process else { return };
         while let Some(load) = process.node.next_load(Waker::noop()) {
-            let is_sound = match machine.store.read_chunk(&load.key) {
+            let is_intact = match machine.store.read_chunk(&load.key) {
                 Err(ReadError::Damaged { .. }) => process.node.repair_replica(load, now).is_none(),
                 read => process.node.loaded(load, read.ok().as_ref(), now),
             };
-            assert!(is_sound, "D1: a chunk is lost");
+            assert!(is_intact, "D1: a chunk is lost");
         }
     }
 
@@ -714,7 +719,7 @@ impl World {
             let version = self.metadata().feature_level().protocol_version();
             frame.encode_as(version, 0, &mut bytes).expect("a frame that the feature level allows");
             self.digest.write(&bytes);
-            self.copied += copied_bytes(&frame);
+            self.copied += snapshot_part_bytes(&frame);
             let delay = self.random.random_range(1..6);
             if let Some((at, link)) = self.network.send(of, to, self.now, delay) {
                 let frame = Box::new(frame);
@@ -725,22 +730,22 @@ impl World {
 
     fn propose(&mut self, of: usize) {
         let Some(process) = &self.machines[of].process else { return };
-        let proposals = std::mem::take(&mut *process.door.proposals.lock());
+        let proposals = std::mem::take(&mut *process.consensus.proposals.lock());
         for proposal in proposals {
             let delay = self.random.random_range(1..20);
-            self.at(delay, Event::Agree(Box::new(proposal)));
+            self.at(delay, Event::Commit(Box::new(proposal)));
         }
     }
 
     fn set_tick(&mut self, of: usize) {
         let machine = &mut self.machines[of];
-        let life = machine.life;
+        let generation = machine.generation;
         let Some(process) = &mut machine.process else { return };
         let Some(Timestamp(due)) = process.node.next_deadline(Waker::noop()) else { return };
         if due < process.tick_at {
             process.tick_at = due;
             let delay = due.saturating_sub(self.now).max(1);
-            self.at(delay, Event::Tick { of, life });
+            self.at(delay, Event::Tick { of, generation });
         }
     }
 

@@ -12,8 +12,8 @@ use crate::dispatch::Dispatcher;
 use crate::executor::QueueExecutor;
 use crate::state::{NodeState, Peers, Turn};
 
-/// What is looked at with the queue held, at most; more takes more calls.
-const AT_ONCE: Budget = Budget { records: 256, bytes: 1 << 20 };
+/// The maximum that one peek reads under the queue's lock; the caller repeats the call for more.
+const PEEK_BUDGET: Budget = Budget { records: 256, bytes: 1 << 20 };
 
 /// Performs the management API's operations on queues.
 pub(crate) struct QueueAdmin {
@@ -23,14 +23,15 @@ pub(crate) struct QueueAdmin {
     dispatcher: Arc<Dispatcher>,
 }
 
-/// Some messages of a queue.
+/// One page of peeked messages.
 #[derive(Debug, Default)]
 pub struct Peeked {
-    /// They are as they were.
+    /// The messages; they remain in the queue unchanged.
     pub messages: Vec<AdminMessage>,
-    /// How many are ready in the queue.
+    /// The number of ready messages in the queue.
     pub ready: u64,
-    /// Where to look on, if there may be more. Nothing may have come yet: what is on disk is being read.
+    /// The position to continue from, if there may be more. `messages` can be empty while a chunk
+    /// is being loaded from disk.
     pub next: Option<Seq>,
 }
 
@@ -48,7 +49,8 @@ impl QueueAdmin {
         })
     }
 
-    /// Looks at ready messages of a queue that this node leads, at most `n`, from a position on or from the first.
+    /// Returns up to `n` ready messages of a queue that this node leads, starting at `from` or at
+    /// the head. Bodies are truncated to `keep_bytes`.
     #[must_use]
     pub(crate) fn peek(
         &self,
@@ -62,7 +64,7 @@ impl QueueAdmin {
         };
         let mut turn = Turn::new(now);
         let mut found = Vec::new();
-        let budget = Budget { records: n.min(AT_ONCE.records), ..AT_ONCE };
+        let budget = Budget { records: n.min(PEEK_BUDGET.records), ..PEEK_BUDGET };
         let (next, ready) = self.executor.with_queue(&cell, &mut turn, |queue, fx| {
             (queue.peek(from, budget, &mut found, fx), queue.counts().ready)
         });
@@ -71,10 +73,10 @@ impl QueueAdmin {
         Peeked { messages, ready, next }
     }
 
-    /// Removes what is ready in a queue, and says how much that was.
+    /// Removes the ready messages of a queue and returns their number.
     ///
     /// # Errors
-    /// When there is no such queue, or it is a stream.
+    /// If the queue does not exist or is a stream.
     pub(crate) fn purge_queue(
         &self,
         vhost: &str,
@@ -93,7 +95,7 @@ impl QueueAdmin {
         Ok(purged)
     }
 
-    /// Takes a delayed message out of its queue; `false` if it does not wait there any more.
+    /// Removes a delayed message from its queue. Returns whether it was still waiting there.
     pub(crate) fn cancel_delayed(&self, queue: QueueId, id: u64, now: Timestamp) -> bool {
         let Some(cell) = self.state.queues().get(queue).filter(|_| self.peers.leads(queue)) else {
             return false;
@@ -106,10 +108,10 @@ impl QueueAdmin {
         cancelled
     }
 
-    /// A queue by its name.
+    /// Looks up a queue by name.
     ///
     /// # Errors
-    /// When there is none.
+    /// If the queue does not exist.
     pub(crate) fn find_queue(
         &self,
         vhost: &str,
@@ -120,7 +122,8 @@ impl QueueAdmin {
     }
 }
 
-/// A message as `basic.get` would show it; how many are behind it, whoever puts them together knows.
+/// Converts a delivery to the form that `basic.get` would show. The caller fills in
+/// `message_count`.
 pub(crate) fn admin_message(found: &Delivery, keep_bytes: usize) -> AdminMessage {
     let record = found.block.record(found.first);
     let body = record.body().bytes();

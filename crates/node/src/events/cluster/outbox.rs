@@ -1,6 +1,8 @@
-//! What is to be told and by which node. Every node keeps what has happened until it hears that it was told. The one that
-//! has been up for the longest tells it at once; the next one does if it has heard nothing after a while, and so on. So a
-//! notice is told as long as any node lives that knows of it, and mostly once.
+//! Decides which node sends a cluster event.
+//!
+//! Every node retains an event until it learns that the event was sent. The longest-running live
+//! node sends it at once; each further node waits [`TAKEOVER_DELAY_MS`] longer than the one before it. An
+//! event is therefore sent as long as any node that has it is alive, and usually only once.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -8,31 +10,33 @@ use leveret_cluster::metadata::TimedEvent;
 use leveret_engine::Timestamp;
 use leveret_engine::event::cluster::ClusterEventInfo;
 
-/// How much longer each further node waits for those before it, in milliseconds: a webhook has been tried a few times by
-/// then.
-const TURN_MS: u64 = 10_000;
+/// How much longer each node waits than the next older one, in milliseconds. It allows for several
+/// webhook attempts.
+const TAKEOVER_DELAY_MS: u64 = 10_000;
 
-/// Notices that wait to be told, at most; beyond it the oldest go and are counted.
+/// The maximum number of unsent events. Beyond it, the oldest are dropped and counted.
 const WAITING_MAX: usize = 1_000;
 
-/// Notices of one change that are kept, at most: a node that fails says more than the thousands of queues it led.
-const OF_CHANGE_MAX: usize = 500;
+/// The maximum number of events retained per metadata change, so that thousands of queue events
+/// cannot evict the event of the node failure that caused them.
+const PER_CHANGE_MAX: usize = 500;
 
-/// Notices that are known to be told, at most. A node that was away learns of them before it learns what happened.
+/// The maximum number of events remembered as sent. A node that was disconnected can learn that an
+/// event was sent before it applies the Raft entry of that event.
 const SENT_MAX: usize = 1_000;
 
-/// What happened and has not been told.
+/// A cluster event that has not been sent yet.
 #[derive(Clone, Debug)]
 pub struct PendingClusterEvent {
-    pub(super) dated: TimedEvent,
-    /// In words.
+    pub(super) timed: TimedEvent,
+    /// The description of the event.
     pub notice: ClusterEventInfo,
 }
 
 impl PendingClusterEvent {
-    /// When it happened. It is the same whichever node tells it.
+    /// Returns when the event happened. The time is the same on every node.
     pub fn at(&self) -> Timestamp {
-        self.dated.at
+        self.timed.at
     }
 }
 
@@ -45,21 +49,21 @@ pub(super) struct Outbox {
 
 #[derive(Debug)]
 struct Waiting {
-    untold: PendingClusterEvent,
-    /// Whether it is on the event exchange.
+    pending: PendingClusterEvent,
+    /// Whether this node has published the event on the event exchange.
     published: bool,
     stage: Stage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Others may tell it.
+    /// Left to older nodes; the wait has not started yet.
     New,
-    /// The same, since this time.
+    /// Left to older nodes; the wait started at this time.
     Since(Timestamp),
-    /// It is for this node to tell.
+    /// This node must send the event.
     Due,
-    /// Somebody has taken it to do so.
+    /// The sender has taken the event.
     Taken,
 }
 
@@ -68,78 +72,76 @@ impl Outbox {
         self.waiting.is_empty()
     }
 
-    /// Keeps what one change has brought.
-    pub(super) fn push(&mut self, notices: Vec<PendingClusterEvent>) {
-        self.dropped += notices.len().saturating_sub(OF_CHANGE_MAX) as u64;
-        for pending in notices.into_iter().take(OF_CHANGE_MAX) {
-            if self.sent.contains(&pending.dated) {
+    /// Adds the events of one metadata change, except those that were already sent.
+    pub(super) fn push(&mut self, events: Vec<PendingClusterEvent>) {
+        self.dropped += events.len().saturating_sub(PER_CHANGE_MAX) as u64;
+        for pending in events.into_iter().take(PER_CHANGE_MAX) {
+            if self.sent.contains(&pending.timed) {
                 continue;
             }
             if self.waiting.len() >= WAITING_MAX {
                 self.waiting.pop_front();
                 self.dropped += 1;
             }
-            self.waiting.push_back(Waiting {
-                untold: pending,
-                published: false,
-                stage: Stage::New,
-            });
+            self.waiting.push_back(Waiting { pending, published: false, stage: Stage::New });
         }
     }
 
-    /// Finds what this node is to tell now that `before` others would tell before it. Answers with what is to be published,
-    /// which is said once.
-    pub(super) fn advance(&mut self, before: u64, now: Timestamp) -> Vec<PendingClusterEvent> {
+    /// Marks events as due whose wait is over, given `n_older` nodes that take precedence. Returns
+    /// the events to publish on the event exchange; each is returned only once.
+    pub(super) fn advance(&mut self, n_older: u64, now: Timestamp) -> Vec<PendingClusterEvent> {
         let mut publish = Vec::new();
-        for one in &mut self.waiting {
-            if one.stage == Stage::New {
-                one.stage = Stage::Since(now);
+        for entry in &mut self.waiting {
+            if entry.stage == Stage::New {
+                entry.stage = Stage::Since(now);
             }
-            if matches!(one.stage, Stage::Since(since) if now.since(since) >= before * TURN_MS) {
-                one.stage = Stage::Due;
-                if !std::mem::replace(&mut one.published, true) {
-                    publish.push(one.untold.clone());
+            if matches!(entry.stage, Stage::Since(since) if now.since(since) >= n_older * TAKEOVER_DELAY_MS)
+            {
+                entry.stage = Stage::Due;
+                if !std::mem::replace(&mut entry.published, true) {
+                    publish.push(entry.pending.clone());
                 }
             }
         }
         publish
     }
 
-    /// What this node is to tell, for whoever does that.
+    /// Takes the due events for the sender.
     pub(super) fn take(&mut self) -> Vec<PendingClusterEvent> {
-        let due = self.waiting.iter_mut().filter(|one| one.stage == Stage::Due);
-        due.map(|one| {
-            one.stage = Stage::Taken;
-            one.untold.clone()
+        let due = self.waiting.iter_mut().filter(|entry| entry.stage == Stage::Due);
+        due.map(|entry| {
+            entry.stage = Stage::Taken;
+            entry.pending.clone()
         })
         .collect()
     }
 
-    /// Whether what was taken is still this node's to tell.
-    pub(super) fn is_taken(&self, dated: &TimedEvent) -> bool {
-        let is_it = |one: &&Waiting| one.untold.dated == *dated;
-        self.waiting.iter().find(is_it).is_some_and(|one| one.stage == Stage::Taken)
+    /// Returns whether a taken event is still this node's to send.
+    pub(super) fn is_taken(&self, timed: &TimedEvent) -> bool {
+        let is_match = |entry: &&Waiting| entry.pending.timed == *timed;
+        self.waiting.iter().find(is_match).is_some_and(|entry| entry.stage == Stage::Taken)
     }
 
-    /// This node has told something.
+    /// Records events as sent and removes them from the outbox.
     pub(super) fn mark_sent(&mut self, sent: &[TimedEvent]) {
         self.sent.extend(sent);
         while self.sent.len() > SENT_MAX {
             self.sent.pop_first();
         }
-        self.waiting.retain(|one| !sent.contains(&one.untold.dated));
+        self.waiting.retain(|entry| !sent.contains(&entry.pending.timed));
     }
 
-    /// Another node has. If it was before this one, the rest is left to it for as long as if it had happened now.
+    /// Records events that a peer has sent. If any were waiting here, the peer is making progress,
+    /// so the wait for the remaining events restarts.
     pub(super) fn mark_sent_by_peer(&mut self, sent: &[TimedEvent]) {
-        let waited = self.waiting.len();
+        let n_waiting = self.waiting.len();
         self.mark_sent(sent);
-        if self.waiting.len() < waited {
-            self.waiting.iter_mut().for_each(|one| one.stage = Stage::New);
+        if self.waiting.len() < n_waiting {
+            self.waiting.iter_mut().for_each(|entry| entry.stage = Stage::New);
         }
     }
 
-    /// What is known to be told.
+    /// Returns the events that are known to be sent.
     pub(super) fn sent(&self) -> Vec<TimedEvent> {
         self.sent.iter().copied().collect()
     }

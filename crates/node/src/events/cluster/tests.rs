@@ -1,4 +1,4 @@
-//! Who tells operators, when nodes fail that were to.
+//! Tests of which node sends a cluster event when nodes fail.
 
 use std::collections::BTreeSet;
 use std::task::Waker;
@@ -13,79 +13,81 @@ use crate::testing::World;
 
 /// A webhook that all nodes post to.
 #[derive(Default)]
-struct Hook {
-    /// The node that does not reach it.
-    unreached_by: Option<usize>,
-    /// What it was told, and by which node.
-    told: Vec<(usize, ClusterEvent, Timestamp, String)>,
+struct Webhook {
+    /// The node that cannot reach the webhook.
+    unreachable_from: Option<usize>,
+    /// The received events, each with the node that posted it.
+    received: Vec<(usize, ClusterEvent, Timestamp, String)>,
 }
 
-impl Hook {
-    /// Lets time pass in which nodes post. A node that ends may have posted and not have said so.
+impl Webhook {
+    /// Advances time while nodes post their events. A node may crash between posting an event and
+    /// notifying its peers.
     fn run_for(&mut self, world: &mut World, ms: u64) {
         for _ in 0..ms / 50 {
             world.run_for(50);
             for of in 0..world.len() {
                 let Some(node) = world.node(of) else { continue };
                 let taken = node.take_cluster_events(Waker::noop()).notices;
-                for untold in taken.iter().filter(|one| node.is_event_pending(one)) {
-                    self.post(of, untold, || node.mark_event_sent(untold));
+                for pending in taken.iter().filter(|one| node.is_event_pending(one)) {
+                    self.post(of, pending, || node.mark_event_sent(pending));
                 }
             }
             world.pump();
         }
     }
 
-    fn post(&mut self, by: usize, untold: &PendingClusterEvent, taken: impl FnOnce()) {
-        if self.unreached_by != Some(by) {
-            let notice = &untold.notice;
-            self.told.push((by, notice.event, untold.at(), notice.detail.clone()));
+    fn post(&mut self, by: usize, pending: &PendingClusterEvent, taken: impl FnOnce()) {
+        if self.unreachable_from != Some(by) {
+            let notice = &pending.notice;
+            self.received.push((by, notice.event, pending.at(), notice.detail.clone()));
             taken();
         }
     }
 
-    /// Who told that something has happened.
-    fn tellers(&self, event: ClusterEvent) -> Vec<usize> {
-        self.told.iter().filter(|(_, told, ..)| *told == event).map(|(by, ..)| *by).collect()
+    /// Returns the nodes that posted events of this kind, in order.
+    fn senders(&self, event: ClusterEvent) -> Vec<usize> {
+        self.received.iter().filter(|(_, kind, ..)| *kind == event).map(|(by, ..)| *by).collect()
     }
 }
 
-/// Nodes, a queue that is mirrored on all of them and led by the first, and a webhook that was told of all that.
-fn cluster(n: usize, seed: u64) -> (World, QueueId, Hook) {
-    let (mut world, mut hook) = (World::new(n, seed), Hook::default());
+/// Returns `n` nodes, a queue that is mirrored on all of them and led by node 0, and a webhook with
+/// the setup events cleared.
+fn cluster(n: usize, seed: u64) -> (World, QueueId, Webhook) {
+    let (mut world, mut hook) = (World::new(n, seed), Webhook::default());
     (0..n).for_each(|of| world.node(of).unwrap().expect_event_sender());
     world.set_policy("main", &[("ha-mode", ParameterValue::String("all".into()))]);
     let queue = world.declare(0, "main");
     world.run_until("in sync", |world| world.in_sync(queue).len() == n);
     hook.run_for(&mut world, 2_000);
-    hook.told.clear();
+    hook.received.clear();
     (world, queue, hook)
 }
 
 #[test]
-fn one_node_tells_and_when_it_dies_the_next_tells_that_and_what_was_left() {
+fn oldest_node_sends_events_and_the_next_takes_over_when_it_crashes() {
     let (mut world, queue, mut hook) = cluster(5, 1);
     world.crash(4, 0);
     hook.run_for(&mut world, 30_000);
-    assert_eq!(hook.tellers(ClusterEvent::NodeDown), [0]);
-    // The one that tells ends with another one, right after both have learnt of something.
+    assert_eq!(hook.senders(ClusterEvent::NodeDown), [0]);
+    // The sending node and the next oldest crash right after they learn of an event.
     world.move_leader(queue, 1);
     world.run_for(30);
     world.crash(0, 0);
     world.crash(1, 0);
     hook.run_for(&mut world, 30_000);
-    assert_eq!(hook.tellers(ClusterEvent::QueueMoved), [2]);
-    assert_eq!(hook.tellers(ClusterEvent::NodeDown), [0, 2, 2]);
-    assert_eq!(hook.tellers(ClusterEvent::QueuePromoted), [2]);
-    // Who comes back is told of by those who were there.
+    assert_eq!(hook.senders(ClusterEvent::QueueMoved), [2]);
+    assert_eq!(hook.senders(ClusterEvent::NodeDown), [0, 2, 2]);
+    assert_eq!(hook.senders(ClusterEvent::QueuePromoted), [2]);
+    // A node's return is reported by the oldest node that stayed up.
     world.start(0);
     hook.run_for(&mut world, 30_000);
-    assert_eq!(hook.tellers(ClusterEvent::NodeUp), [2]);
+    assert_eq!(hook.senders(ClusterEvent::NodeUp), [2]);
 }
 
 #[test]
-fn it_is_told_that_a_queue_has_no_majority_any_more() {
-    let (mut world, mut hook) = (World::new(2, 3), Hook::default());
+fn event_reports_that_a_queue_lost_its_majority() {
+    let (mut world, mut hook) = (World::new(2, 3), Webhook::default());
     (0..2).for_each(|of| world.node(of).unwrap().expect_event_sender());
     let mut arguments = Table::new();
     arguments.insert("x-queue-type", "quorum");
@@ -93,26 +95,26 @@ fn it_is_told_that_a_queue_has_no_majority_any_more() {
     world.run_until("in sync", |world| world.in_sync(queue).len() == 2);
     world.crash(1, 0);
     hook.run_for(&mut world, 10_000);
-    let lost = hook.told.iter().find(|(_, event, ..)| *event == ClusterEvent::QueueLostSync);
-    assert!(lost.is_some_and(|(.., detail)| detail.contains("majority")), "{:?}", hook.told);
+    let lost = hook.received.iter().find(|(_, event, ..)| *event == ClusterEvent::QueueLostSync);
+    assert!(lost.is_some_and(|(.., detail)| detail.contains("majority")), "{:?}", hook.received);
 }
 
 #[test]
-fn a_node_that_does_not_reach_the_webhook_is_helped_out() {
+fn next_node_sends_event_if_the_oldest_cannot_reach_the_webhook() {
     let (mut world, queue, mut hook) = cluster(3, 2);
-    hook.unreached_by = Some(0);
+    hook.unreachable_from = Some(0);
     world.move_leader(queue, 1);
     hook.run_for(&mut world, 5_000);
-    assert_eq!(hook.told, []);
+    assert_eq!(hook.received, []);
     hook.run_for(&mut world, 10_000);
-    assert_eq!(hook.tellers(ClusterEvent::QueueMoved), [1]);
-    hook.unreached_by = None;
+    assert_eq!(hook.senders(ClusterEvent::QueueMoved), [1]);
+    hook.unreachable_from = None;
     hook.run_for(&mut world, 30_000);
-    assert_eq!(hook.tellers(ClusterEvent::QueueMoved), [1]);
+    assert_eq!(hook.senders(ClusterEvent::QueueMoved), [1]);
 }
 
 #[test]
-fn everything_is_told_that_a_node_knows_which_stays_up() {
+fn every_event_known_to_a_surviving_node_is_sent() {
     for seed in 100..130 {
         let (mut world, queue, mut hook) = cluster(5, seed);
         let before = world.node(4).unwrap().cluster_event_counts();
@@ -136,13 +138,19 @@ fn everything_is_told_that_a_node_knows_which_stays_up() {
         }
         hook.run_for(&mut world, 60_000);
         let after = world.node(4).unwrap().cluster_event_counts();
-        let told: BTreeSet<_> =
-            hook.told.iter().map(|(_, event, at, detail)| (event.name(), *at, detail)).collect();
+        let received: BTreeSet<_> = hook
+            .received
+            .iter()
+            .map(|(_, event, at, detail)| (event.name(), *at, detail))
+            .collect();
         for ((event, before), (_, after)) in before.into_iter().zip(after) {
-            let n = told.iter().filter(|(name, ..)| *name == event.name()).count() as u64;
+            let n = received.iter().filter(|(name, ..)| *name == event.name()).count() as u64;
             assert_eq!(n, after - before, "seed {seed}: {event:?}\n{:?}", world.history);
         }
-        let again = hook.told.len() - told.len();
-        assert!(again <= crashes, "seed {seed}: {again} were told again after {crashes} crashes");
+        let again = hook.received.len() - received.len();
+        assert!(
+            again <= crashes,
+            "seed {seed}: {again} events were resent after {crashes} crashes"
+        );
     }
 }

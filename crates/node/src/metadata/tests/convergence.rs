@@ -1,6 +1,8 @@
-//! Random changes of the topology on all nodes, under delays, pauses, cuts, link resets, restarts and snapshots.
+//! Random topology changes on all nodes, under delays, pauses, network partitions, link resets,
+//! restarts and snapshots.
 //!
-//! At every step a node that serves clients has every binding that a client was told of. At the end all tables are equal.
+//! After every step, each serving node must have every binding that was confirmed to a client. At
+//! the end all routing tables must be equal.
 
 use rand::Rng;
 
@@ -12,7 +14,7 @@ const STEPS: usize = 250;
 const QUEUES: [&str; 3] = ["q0", "q1", "q2"];
 const EXCHANGES: [&str; 3] = ["x0", "x1", "x2"];
 
-/// How many seeds are run; `LEVERET_SEEDS` asks for another number.
+/// Returns the number of seeds to run; `LEVERET_SEEDS` overrides it.
 fn seeds() -> u64 {
     std::env::var("LEVERET_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(40)
 }
@@ -20,17 +22,17 @@ fn seeds() -> u64 {
 struct Run {
     world: World,
     seed: u64,
-    /// Bindings of `stable` to `kept` that wait for their answer, with the node of the client.
-    asked: Vec<(usize, Client, String)>,
-    /// The keys of those that were answered. Nothing removes them.
-    promised: Vec<String>,
+    /// Unconfirmed binds from `stable` to `kept`: the client's node, the client and the key.
+    pending: Vec<(usize, Client, String)>,
+    /// The keys of the confirmed binds. Nothing removes them.
+    confirmed: Vec<String>,
 }
 
 impl Run {
     fn new(mut world: World, seed: u64) -> Self {
         apply(&mut world, 0, Command::DeclareExchange(transient_exchange("stable")));
         declare(&mut world, 0, durable_queue("kept"));
-        Self { world, seed, asked: Vec::new(), promised: Vec::new() }
+        Self { world, seed, pending: Vec::new(), confirmed: Vec::new() }
     }
 
     fn below(&mut self, n: usize) -> usize {
@@ -47,7 +49,7 @@ impl Run {
                 let (mut client, key) = (client(&self.world, on), format!("key-{step}"));
                 let bind = Command::Bind(binding("stable", "kept", &key));
                 send(&mut self.world, &mut client, Call::Command(bind));
-                self.asked.push((on, client, key));
+                self.pending.push((on, client, key));
             }
             _ => {
                 let (mut client, command) = (client(&self.world, on), self.change());
@@ -57,7 +59,7 @@ impl Run {
         }
         let pause = [0, 0, 1, 3, 10, 40, 700][self.below(7)];
         self.world.run_for(pause);
-        self.check_promises();
+        self.check_confirmed_binds();
     }
 
     fn change(&mut self) -> Command {
@@ -97,7 +99,7 @@ impl Run {
             5 if may_fail => self.world.hang(of, ms),
             6 if may_fail => self.world.set_away(of, true),
             7 if may_fail => {
-                self.asked.retain(|(on, ..)| *on != of);
+                self.pending.retain(|(on, ..)| *on != of);
                 self.world.crash(of, 0);
             }
             _ => {}
@@ -112,16 +114,17 @@ impl Run {
         }
     }
 
-    fn check_promises(&mut self) {
-        for (_, mut client, key) in self.asked.extract_if(.., |(_, client, _)| client.has_answer())
+    fn check_confirmed_binds(&mut self) {
+        for (_, mut client, key) in
+            self.pending.extract_if(.., |(_, client, _)| client.has_answer())
         {
             let answer = client.answer();
             assert!(matches!(answer, Answer::Applied(Ok(_))), "seed {}: {answer:?}", self.seed);
-            self.promised.push(key);
+            self.confirmed.push(key);
         }
         for of in (0..self.world.len()).filter(|of| serves(&self.world, *of)) {
             let lacks = |key: &&String| route(&self.world, of, "stable", key).is_empty();
-            let missing = self.promised.iter().find(lacks);
+            let missing = self.confirmed.iter().find(lacks);
             assert_eq!(missing, None, "seed {}: node {of} serves without a binding", self.seed);
         }
     }
@@ -129,22 +132,22 @@ impl Run {
     fn end(mut self) -> usize {
         self.heal();
         self.world.run_for(20_000);
-        self.check_promises();
-        assert!(all_serve(&self.world) && self.asked.is_empty(), "seed {}: stuck", self.seed);
+        self.check_confirmed_binds();
+        assert!(all_serve(&self.world) && self.pending.is_empty(), "seed {}: stuck", self.seed);
         assert_converged(&self.world, &format!("seed {}", self.seed));
-        self.promised.len()
+        self.confirmed.len()
     }
 }
 
 #[test]
 fn routing_tables_converge_under_faults() {
-    let mut n_promised = 0;
+    let mut n_confirmed = 0;
     for seed in 0..seeds() {
         let mut run = Run::new(ready(World::new(3 + seed as usize % 2 * 2, seed)), seed);
         (0..STEPS).for_each(|step| run.step(step, true));
-        n_promised += run.end();
+        n_confirmed += run.end();
     }
-    assert!(n_promised as u64 > seeds(), "only {n_promised} bindings were answered");
+    assert!(n_confirmed as u64 > seeds(), "only {n_confirmed} bindings were answered");
 }
 
 #[test]

@@ -9,28 +9,26 @@ fn auto_delete(name: &str) -> QueueDeclare {
     QueueDeclare { auto_delete: true, ..durable_queue(name) }
 }
 
-/// A single node; and a cluster whose clients are on another node than the leader of the queue, which is node 0.
+/// Returns worlds, each with the node for clients: a single node, and two clusters whose clients
+/// are not on the queue's leader, node 0.
 fn worlds() -> [(World, usize); 3] {
     let [v1, v0] = both_levels(1);
     [(ready(World::new(1, 1)), 0), (v1, 1), (v0, 1)]
 }
 
-/// Consumes from a queue of node 0 and cancels. Node 0 cannot commit anything until the test lets it.
+/// Consumes from a queue of node 0 and cancels. Node 0 is cut off from Raft until the test
+/// reconnects it.
 fn last_consumer_leaves(world: &mut World, on: usize, queue: QueueId) -> Client {
     let mut client = client(world, on);
     let consumer = subscribe(world, &mut client, queue);
     world.set_away(0, true);
-    ask(world, &mut client, Call::Cancel { queue, consumer, hand_over: HandOver::AtOnce });
+    request(world, &mut client, Call::Cancel { queue, consumer, hand_over: HandOver::AtOnce });
     client
 }
 
-/// Declares a queue whose deletion node 0 has decided on, and checks that the client gets a new one that stays.
-fn assert_declared_anew(
-    world: &mut World,
-    client: &mut Client,
-    declare: QueueDeclare,
-    old: QueueId,
-) {
+/// Declares a queue that node 0 has decided to delete, and checks that the client gets a new queue
+/// that survives the deletion.
+fn assert_redeclared(world: &mut World, client: &mut Client, declare: QueueDeclare, old: QueueId) {
     let name = declare.name.clone();
     send(world, client, Call::DeclareQueue(declare));
     world.run_for(100);
@@ -46,7 +44,7 @@ fn a_declare_after_the_last_cancel_creates_a_new_queue() {
     for (mut world, on) in worlds() {
         let old = declare(&mut world, 0, auto_delete("q"));
         let mut client = last_consumer_leaves(&mut world, on, old);
-        assert_declared_anew(&mut world, &mut client, auto_delete("q"), old);
+        assert_redeclared(&mut world, &mut client, auto_delete("q"), old);
     }
 }
 
@@ -60,7 +58,7 @@ fn a_declare_after_expiry_creates_a_new_queue() {
         world.set_away(0, true);
         world.run_for(200);
         let mut client = client(&world, on);
-        assert_declared_anew(&mut world, &mut client, queue, old);
+        assert_redeclared(&mut world, &mut client, queue, old);
     }
 }
 
@@ -72,7 +70,7 @@ fn a_declare_after_a_conditional_delete_creates_a_new_queue() {
     let [mut deleter, mut other] = [(); 2].map(|()| client(&world, 0));
     send(&mut world, &mut deleter, Call::DeleteQueue { queue, if_unused: false, if_empty: true });
     assert_eq!(route(&world, 0, "", "q"), []);
-    assert_declared_anew(&mut world, &mut other, durable_queue("q"), old);
+    assert_redeclared(&mut world, &mut other, durable_queue("q"), old);
 }
 
 #[test]
@@ -81,7 +79,7 @@ fn a_conditional_delete_through_another_node_is_decided_by_the_leader() {
     let id = declare(&mut world, 0, durable_queue("q"));
     let queue = world.node(1).unwrap().state().queue_meta(id).unwrap();
     let mut deleter = client(&world, 1);
-    // No deletion is committed for now.
+    // Keep the deletion from being committed.
     (0..2).for_each(|node| world.set_away(node, true));
     send(&mut world, &mut deleter, Call::DeleteQueue { queue, if_unused: false, if_empty: true });
     world.run_for(100);
@@ -106,17 +104,20 @@ fn a_declare_in_the_same_turn_as_the_last_cancel_creates_a_new_non_durable_queue
 }
 
 #[test]
-fn nothing_is_routed_bound_or_subscribed_to_a_queue_after_its_last_cancel() {
+fn queue_refuses_routes_binds_and_consumers_after_its_last_cancel() {
     for (mut world, on) in worlds().into_iter().take(2) {
         let queue = declare(&mut world, 0, auto_delete("q"));
         let mut client = last_consumer_leaves(&mut world, on, queue);
         assert_eq!(route(&world, on, "", "q"), []);
         let bind = Call::Command(Command::Bind(binding("amq.direct", "q", "k")));
-        let bound = ask(&mut world, &mut client, bind);
+        let bound = request(&mut world, &mut client, bind);
         assert!(matches!(bound, Answer::Applied(Err(BrokerError::NotFound(_)))), "{bound:?}");
         let spec = client.spec(0);
-        let taken = ask(&mut world, &mut client, Call::Consume { queue, spec });
-        assert!(matches!(taken, Answer::Consuming(Err(BrokerError::NotFound(_)))), "{taken:?}");
+        let consumed = request(&mut world, &mut client, Call::Consume { queue, spec });
+        assert!(
+            matches!(consumed, Answer::Consuming(Err(BrokerError::NotFound(_)))),
+            "{consumed:?}"
+        );
         send(&mut world, &mut client, Call::Counts { queue });
         world.set_away(0, false);
         assert!(matches!(answer(&mut world, &mut client), Answer::Counts(Ok(None))));
@@ -124,7 +125,7 @@ fn nothing_is_routed_bound_or_subscribed_to_a_queue_after_its_last_cancel() {
 }
 
 #[test]
-fn an_auto_delete_exchange_that_is_declared_while_its_last_queue_goes_is_a_new_one() {
+fn auto_delete_exchange_redeclared_during_deletion_of_its_last_queue_survives() {
     for durable in [false, true] {
         let mut world = ready(World::new(1, 4));
         let exchange = ExchangeDeclare { durable, auto_delete: true, ..durable_exchange("x") };
@@ -141,7 +142,7 @@ fn an_auto_delete_exchange_that_is_declared_while_its_last_queue_goes_is_a_new_o
 }
 
 #[test]
-fn an_auto_delete_exchange_that_is_declared_after_its_exclusive_queue_went_is_a_new_one() {
+fn auto_delete_exchange_redeclared_after_deletion_of_its_exclusive_queue_survives() {
     let mut world = ready(World::new(1, 5));
     let exchange = ExchangeDeclare { auto_delete: true, ..durable_exchange("x") };
     apply(&mut world, 0, Command::DeclareExchange(exchange.clone()));
@@ -159,16 +160,16 @@ fn an_auto_delete_exchange_that_is_declared_after_its_exclusive_queue_went_is_a_
 fn a_bind_to_a_non_durable_queue_that_its_node_has_deleted_is_refused() {
     for mut world in both_levels(6) {
         declare(&mut world, 0, transient_queue("q"));
-        let [mut near, mut far] = [0, 1].map(|on| client(&world, on));
-        send(&mut world, &mut near, Call::Command(delete_queue("q")));
+        let [mut local, mut remote] = [0, 1].map(|on| client(&world, on));
+        send(&mut world, &mut local, Call::Command(delete_queue("q")));
         let bind = Call::Command(Command::Bind(binding("amq.direct", "q", "k")));
-        let bound = ask(&mut world, &mut far, bind);
+        let bound = request(&mut world, &mut remote, bind);
         assert!(matches!(bound, Answer::Applied(Err(BrokerError::NotFound(_)))), "{bound:?}");
     }
 }
 
 #[test]
-fn the_deletion_that_a_cut_off_leader_decided_on_does_not_hit_the_queue_under_its_successor() {
+fn deletion_by_a_partitioned_leader_is_ignored_after_failover() {
     let mut world = ready(World::new(3, 7));
     world.set_policy("q", &[("ha-mode", "all".into())]);
     let queue = declare(&mut world, 0, auto_delete("q"));

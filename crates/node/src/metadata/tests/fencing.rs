@@ -1,10 +1,10 @@
-//! Subscribers of non-durable queues on a node that is paused.
+//! Tests of subscribers to non-durable queues on a paused node.
 
 use super::*;
 use crate::testing::bodies;
 
 #[test]
-fn a_subscriber_gets_everything_after_a_pause_below_the_node_timeout() {
+fn subscriber_misses_nothing_after_a_pause_below_the_node_timeout() {
     for mut world in both_levels(1) {
         let queue = declare(&mut world, 2, transient_queue("mine"));
         let (mut publisher, mut subscriber) = (client(&world, 0), client(&world, 2));
@@ -27,7 +27,7 @@ fn the_readers_of_non_durable_queues_are_disconnected_when_their_node_was_fenced
             declare(&mut world, 2, QueueDeclare { exclusive_owner, ..transient_queue("own") });
             let queue = declare(&mut world, 2, transient_queue("shared"));
             subscribe(&mut world, consumer, queue);
-            ask(&mut world, poller, Call::Get { queue, no_ack: true });
+            request(&mut world, poller, Call::Get { queue, no_ack: true });
             let durable = declare(&mut world, 2, durable_queue("durable"));
             subscribe(&mut world, other, durable);
             if by_snapshot {
@@ -39,11 +39,11 @@ fn the_readers_of_non_durable_queues_are_disconnected_when_their_node_was_fenced
                 world.hang(2, 6_000);
             }
             world.run_for(12_000);
-            let told = clients.map(|mut client| {
+            let is_disconnected = clients.map(|mut client| {
                 client.look();
                 client.closed.is_some_and(|text| text.contains("missed messages"))
             });
-            assert_eq!(told, [true, true, true, false]);
+            assert_eq!(is_disconnected, [true, true, true, false]);
         }
     }
 }

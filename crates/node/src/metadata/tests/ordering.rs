@@ -1,11 +1,12 @@
-//! Non-durable changes that reach a node out of order, late, or not from their origin.
+//! Tests of transient topology changes that reach a node out of order, late, or through another
+//! node.
 
 use leveret_cluster::metadata::ClusterCommand;
 use leveret_engine::command::VhostSpec;
 
 use super::*;
 
-/// The non-durable exchange `shop`, bound to the durable queue `orders`.
+/// Declares `exchange` (named `shop`) and the durable queue `orders`, and binds them.
 fn shop(world: &mut World, exchange: ExchangeDeclare) -> QueueId {
     apply(world, 0, Command::DeclareExchange(exchange));
     let queue = declare(world, 0, durable_queue("orders"));
@@ -13,7 +14,7 @@ fn shop(world: &mut World, exchange: ExchangeDeclare) -> QueueId {
     queue
 }
 
-/// Node 2 stops applying the Raft log, and its lease runs out. It still receives frames.
+/// Stops node 2 from applying the Raft log until its lease expires. It still receives frames.
 fn fall_behind(world: &mut World) {
     world.set_away(2, true);
     world.run_for(6_000);
@@ -77,7 +78,7 @@ fn a_binding_that_arrives_after_its_ends_were_replaced_is_not_resurrected() {
 }
 
 #[test]
-fn an_exchange_does_not_outlive_its_vhost_on_a_node_that_hears_of_it_late() {
+fn late_exchange_does_not_outlive_its_vhost() {
     let mut world = ready(World::new(3, 4));
     let vhost = Command::PutVhost(VhostSpec { name: "v".into(), ..VhostSpec::default() });
     world.agree(1, vhost.clone());
@@ -124,7 +125,7 @@ fn a_binding_that_reached_one_peer_before_its_node_died_reaches_all() {
 }
 
 #[test]
-fn a_node_that_is_cut_from_one_peer_learns_its_changes_through_another() {
+fn changes_of_a_partitioned_peer_are_relayed_by_another() {
     let mut world = ready(World::new(3, 7));
     world.cut(0, 2);
     world.run_for(10_000);
@@ -135,7 +136,7 @@ fn a_node_that_is_cut_from_one_peer_learns_its_changes_through_another() {
     assert_eq!(route(&world, 2, "shop", "k"), [mine]);
     assert!(all_serve(&world));
 
-    // A publish for the queue behind the cut waits, and arrives later.
+    // A publish to the queue across the partition waits, and arrives once it heals.
     let mut publisher = client(&world, 2);
     publisher.publish(mine, &["a"]);
     world.run_for(5_000);
@@ -148,7 +149,7 @@ fn a_node_that_is_cut_from_one_peer_learns_its_changes_through_another() {
 }
 
 #[test]
-fn a_node_that_restarts_while_cut_from_one_peer_serves_only_with_its_bindings() {
+fn restarted_node_serves_only_once_it_has_the_bindings_of_a_partitioned_peer() {
     let mut world = ready(World::new(3, 8));
     let mine = declare(&mut world, 0, transient_queue("mine"));
     apply(&mut world, 0, Command::Bind(binding("amq.direct", "mine", "k")));
@@ -219,12 +220,12 @@ fn a_repeated_bind_and_one_by_http_wait_for_the_peers_like_the_first() {
         let [mut first, mut second] = [(); 2].map(|()| client(&world, 0));
         send(&mut world, &mut first, Call::Command(bind.clone()));
         send(&mut world, &mut second, Call::Command(bind.clone()));
-        let (tell, told) = std::sync::mpsc::sync_channel(1);
-        let done = Box::new(move |outcome| tell.send(outcome).unwrap());
+        let (sender, receiver) = std::sync::mpsc::sync_channel(1);
+        let done = Box::new(move |outcome| sender.send(outcome).unwrap());
         world.node(0).unwrap().propose_acked(bind, world.time(), done);
         world.run_for(400);
-        assert!(!second.has_answer() && told.try_recv().is_err());
+        assert!(!second.has_answer() && receiver.try_recv().is_err());
         world.run_for(1_000);
-        assert!(second.has_answer() && told.try_recv().unwrap().is_ok());
+        assert!(second.has_answer() && receiver.try_recv().unwrap().is_ok());
     }
 }

@@ -1,4 +1,4 @@
-//! A running node that catches up by Raft snapshot.
+//! Tests of a running node that catches up by Raft snapshot.
 
 use leveret_cluster::StateMachine as _;
 use leveret_engine::QueueKind;
@@ -28,7 +28,7 @@ fn vhost(name: &str) -> VhostSpec {
 #[test]
 fn a_queue_that_was_declared_again_has_its_new_bindings_and_no_old_ones() {
     for world in both_levels(1) {
-        let made = |old: &str| {
+        let declarations = |old: &str| {
             vec![
                 Command::DeclareExchange(transient_exchange("shop")),
                 Command::DeclareQueue(durable_queue("orders")),
@@ -37,8 +37,8 @@ fn a_queue_that_was_declared_again_has_its_new_bindings_and_no_old_ones() {
                 Command::Bind(binding("shop", "orders", old)),
             ]
         };
-        let meanwhile = [vec![delete_queue("orders")], made("new")].concat();
-        let world = catch_up(world, &made("old"), &meanwhile);
+        let meanwhile = [vec![delete_queue("orders")], declarations("new")].concat();
+        let world = catch_up(world, &declarations("old"), &meanwhile);
         let counts = [("amq.direct", "k"), ("shop", "k"), ("shop", "new"), ("shop", "old")]
             .map(|(exchange, key)| route(&world, 2, exchange, key).len());
         assert_eq!(counts, [1, 1, 1, 0]);
@@ -48,16 +48,19 @@ fn a_queue_that_was_declared_again_has_its_new_bindings_and_no_old_ones() {
 #[test]
 fn an_exchange_that_was_declared_again_has_its_bindings() {
     for kind in ["direct", "topic"] {
-        let made = |kind: &str| {
+        let declarations = |kind: &str| {
             let exchange = ExchangeDeclare { kind: kind.into(), ..durable_exchange("x") };
             vec![Command::DeclareExchange(exchange), Command::Bind(binding("x", "orders", "k"))]
         };
         let queues = [durable_queue("orders"), transient_queue("mine")].map(Command::DeclareQueue);
-        let before =
-            [queues.to_vec(), made("direct"), vec![Command::Bind(binding("x", "mine", "old"))]];
+        let before = [
+            queues.to_vec(),
+            declarations("direct"),
+            vec![Command::Bind(binding("x", "mine", "old"))],
+        ];
         let meanwhile = [
             vec![delete_exchange("x")],
-            made(kind),
+            declarations(kind),
             vec![Command::Bind(binding("x", "mine", "k"))],
         ];
         let world = catch_up(ready(World::new(3, 2)), &before.concat(), &meanwhile.concat());
@@ -66,7 +69,7 @@ fn an_exchange_that_was_declared_again_has_its_bindings() {
 }
 
 #[test]
-fn vhosts_and_users_become_those_of_the_snapshot() {
+fn snapshot_replaces_vhosts_and_users() {
     let password = |text| Some(PasswordHash::new(HashAlgorithm::default(), text, [0; 4]));
     let user = |text| {
         Command::PutUser(UserSpec { name: "u".into(), password: password(text), tags: Vec::new() })

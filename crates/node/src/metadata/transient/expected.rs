@@ -1,8 +1,10 @@
-//! The nodes that may be serving clients. This node answers a change of the non-durable topology only when they all know it,
-//! and serves no client before it has heard from them all.
+//! Tracks which nodes may be serving clients. This node confirms a transient topology change only
+//! after all of them have acknowledged it, and serves no client before it has heard from all of
+//! them.
 //!
-//! A live node that has ever exchanged frames is waited for without a time limit: it would confirm publishes that it routes past
-//! a binding it lacks. The wait ends when it answers, directly or through another node, or when it is fenced.
+//! A live node that has ever exchanged frames is waited for without a timeout, because it would
+//! confirm publishes that it routes without the missing binding. The wait ends when the node
+//! acknowledges, directly or through another node, or when it is fenced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +14,8 @@ use leveret_engine::Timestamp;
 
 use super::registry::Member;
 
-/// How long a live process is waited for that no node has heard from, in milliseconds. It is still starting, and serves no
-/// client before the others have heard from it.
+/// How long to wait for a live process that no node has heard from, in milliseconds. Such a process
+/// is still starting, and serves no client until its peers have heard from it.
 pub(crate) const EXPECTED_MS: u64 = LEASE_OVER_MS;
 
 /// How long the lease of a node can last after it was fenced for refusing connections, in milliseconds.
@@ -21,13 +23,14 @@ const LEASE_LEFT_MS: u64 = LEASE_OVER_MS - GONE_AFTER_MS;
 
 #[derive(Default)]
 pub(crate) struct Expected {
-    /// The time of the last lease. Time passes here only with leases, so a node that is cut off gives up on no other.
+    /// The time of the last lease renewal. Timeouts advance only with leases, so a partitioned node
+    /// never stops waiting for a peer.
     now: Timestamp,
     /// Processes that this node or one of its peers has exchanged frames with.
     heard: BTreeSet<Incarnation>,
-    /// The first lease at which each live process was not among those.
+    /// For each live process not in `heard`, the first lease renewal at which it was missing.
     unheard_since: BTreeMap<Incarnation, Timestamp>,
-    /// Fenced processes, and when their lease is surely over.
+    /// Fenced processes, with the time by which their lease has certainly expired.
     leased_until: BTreeMap<Incarnation, Timestamp>,
 }
 
@@ -40,12 +43,12 @@ impl Expected {
         self.heard.contains(&process)
     }
 
-    /// A process was fenced at about `now`, while its lease may still have been valid.
+    /// Records that a process was fenced at about `now`, while its lease may still have been valid.
     pub(super) fn note_early_fence(&mut self, process: Incarnation, now: Timestamp) {
         self.leased_until.insert(process, now.max(self.now).plus(LEASE_LEFT_MS));
     }
 
-    /// This node has got a lease.
+    /// Advances the timeouts at a lease renewal.
     pub(super) fn tick(&mut self, members: &[Member], now: Timestamp) {
         self.now = now;
         self.leased_until.retain(|_, until| now < *until);
@@ -56,7 +59,8 @@ impl Expected {
 
     /// The nodes to wait for, besides `me`.
     pub(super) fn nodes(&self, members: &[Member], me: NodeId) -> Vec<NodeId> {
-        // Only the peers that this node has heard from can tell it who else is known to have started.
+        // Require a majority: this node learns which processes have started only from the peers
+        // that it has heard from.
         let live = || members.iter().filter(|it| it.is_live);
         let n_heard = live().filter(|it| it.node == me || self.has_heard(it.incarnation)).count();
         let has_majority = 2 * n_heard > live().count();
@@ -76,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_no_node_has_heard_from_is_given_up_once_a_majority_is_heard() {
+    fn unheard_process_times_out_only_once_a_majority_is_heard() {
         let member = |n| Member { node: NodeId(n), incarnation: Incarnation(n), is_live: true };
         let (members, mut expected) = ([1, 2, 3].map(member), Expected::default());
         expected.tick(&members, Timestamp(0));

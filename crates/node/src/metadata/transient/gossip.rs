@@ -1,8 +1,9 @@
 //! Exchanges the [`Registry`](super::registry::Registry) with peers, from feature level 1 on.
 //!
-//! A node sends each batch of its changes to every peer, and its version vector with each lease. A peer that lacks something is
-//! sent the whole set, which includes the entries of third nodes, dead ones too. A message for a node that this one has no
-//! connection to goes through every other peer.
+//! A node sends each batch of its changes to every peer, and its version vector at each lease
+//! renewal. A peer that has missed a batch gets the full set, which includes the entries of other
+//! nodes, even dead ones. A message for a node without a direct connection is relayed through every
+//! other peer.
 
 use std::collections::BTreeMap;
 
@@ -15,30 +16,33 @@ use super::registry::Member;
 use super::{TransientSync, Transients};
 use crate::state::Deletion;
 
-/// Least time between two full sets that a peer gets on request, in milliseconds. The earlier one may still be on its way.
+/// The minimum interval between full sets sent to a peer on request, in milliseconds. The previous
+/// set may still be in flight.
 const STATE_EVERY_MS: u64 = 1_000;
 
 /// The progress of the exchange with each peer.
 #[derive(Default)]
 pub(crate) struct Gossip {
     peers: BTreeMap<Incarnation, Peer>,
-    /// The version vector at the last lease and at the one before. A peer that lacks part of the latter has missed a batch.
+    /// The version vectors at the last two lease renewals, newest first. A peer that lacks part of
+    /// the older one has missed a batch.
     seen: [VersionVector; 2],
-    /// The full set of a peer counts only from this log position on: this node was fenced before it, or may have been.
+    /// A peer's full set is valid only from this log position on, because this node may have been
+    /// fenced before it.
     pub(super) since: LogPosition,
-    /// Whether acknowledgements were withheld that are due now.
+    /// Whether withheld acknowledgements have become due.
     pub(super) owes_acks: bool,
 }
 
 #[derive(Default)]
 struct Peer {
-    /// The log position of its last full set that said that it waits for this node.
+    /// The log position of the peer's last full set that promised to wait for this node.
     state_at: Option<LogPosition>,
-    /// Whether it was sent such a set since it became live.
+    /// Whether the peer was sent such a set since it became live.
     is_introduced: bool,
     state_sent_at: Timestamp,
-    /// Whether it was asked for its set since the last lease.
-    is_asked: bool,
+    /// Whether the peer's full set was requested since the last lease renewal.
+    is_state_requested: bool,
 }
 
 impl Transients {
@@ -46,13 +50,14 @@ impl Transients {
         self.gossip.peers.entry(process).or_default()
     }
 
-    /// Whether this node has the full set of a peer that includes it in every later change.
+    /// Returns whether this node has a valid full set from a peer, which waits for this node on
+    /// every later change.
     fn has_state_of(&self, process: Incarnation) -> bool {
         let at = self.gossip.peers.get(&process).and_then(|peer| peer.state_at);
         at.is_some_and(|at| at >= self.gossip.since)
     }
 
-    /// Whether that set is in effect, too.
+    /// Returns whether that set is also installed, not blocked on unapplied Raft entries.
     fn is_synced_with(&self, process: Incarnation) -> bool {
         let at = self.gossip.peers.get(&process).and_then(|peer| peer.state_at);
         self.has_state_of(process)
@@ -61,7 +66,7 @@ impl Transients {
 }
 
 impl TransientSync {
-    /// Handles a message that came over the connection of `via`.
+    /// Handles or relays a message that arrived on the connection from `via`.
     pub(crate) fn receive_routing(&self, via: NodeId, message: Routing, now: Timestamp) {
         let Some(me) = self.peers.membership() else { return };
         if message.to != me.node {
@@ -72,7 +77,7 @@ impl TransientSync {
         }
         let Routing { from, incarnation, body, .. } = message;
         let opens_link = matches!(body, Body::State { opens_link: true, .. }) && from == via;
-        // A node that has yet to apply the feature level asks for the full set when it has.
+        // A node still at feature level 0 ignores the message, and later requests the full set.
         if self.transients.lock().registry.is_replicated() {
             self.handle_routing((from, incarnation), body, now);
         }
@@ -85,8 +90,8 @@ impl TransientSync {
         match body {
             Body::Delta(delta) => self.merge_delta(peer, delta, now),
             Body::State { set, position, awaits, .. } => {
-                let counts = awaits == self.peers.membership().map(|me| me.incarnation);
-                self.merge_state(peer, set, counts.then_some(position), now);
+                let is_valid = awaits == self.peers.membership().map(|me| me.incarnation);
+                self.merge_state(peer, set, is_valid.then_some(position), now);
             }
             Body::Status { seen, wants_state } => {
                 let mut state = self.transients.lock();
@@ -99,14 +104,14 @@ impl TransientSync {
                 }
             }
             Body::Ack { origin, batch, own } => {
-                let counts = {
+                let is_valid = {
                     let state = self.transients.lock();
                     self.peers.membership().is_some_and(|me| me.incarnation == origin)
                         && state.is_synced_with(peer.1)
                         && state.registry.last_batch(peer.1) >= own
                 };
-                // One that does not count yet is repeated with the peer's next lease.
-                if counts {
+                // An ack that is not valid yet is repeated at the peer's next lease renewal.
+                if is_valid {
                     self.acks.acknowledged(peer.0, batch);
                 }
             }
@@ -121,7 +126,7 @@ impl TransientSync {
     fn merge_delta(&self, peer: (NodeId, Incarnation), delta: Delta, now: Timestamp) {
         self.change_transients(now, |update| {
             let Some(new) = update.state.registry.merge_delta(peer.1, delta) else {
-                if !std::mem::replace(&mut update.state.peer(peer.1).is_asked, true) {
+                if !std::mem::replace(&mut update.state.peer(peer.1).is_state_requested, true) {
                     self.send_status(update.state, peer.0, true);
                 }
                 return;
@@ -136,7 +141,7 @@ impl TransientSync {
         &self,
         peer: (NodeId, Incarnation),
         set: FullSet,
-        counts_at: Option<LogPosition>,
+        valid_at: Option<LogPosition>,
         now: Timestamp,
     ) {
         self.change_transients(now, |update| {
@@ -144,15 +149,16 @@ impl TransientSync {
             let new = update.state.registry.merge_full(set);
             update.reconcile();
             update.state.registry.note_merged(update.topology, &new);
-            let known = update.state.peer(peer.1);
-            known.state_at = known.state_at.max(counts_at);
+            let progress = update.state.peer(peer.1);
+            progress.state_at = progress.state_at.max(valid_at);
             self.update_expected(update.state);
             self.introduce(update.state);
             self.send_ack(update.state, peer);
         });
     }
 
-    /// Sends the full set to every peer that has become live, or was first heard of, since it last got it.
+    /// Sends the full set to every live peer that has been heard from and has not received the set
+    /// since it became live.
     pub(super) fn introduce(&self, state: &mut Transients) {
         let members = state.registry.members().to_vec();
         let newest = members.iter().map(|member| member.incarnation).max().unwrap_or_default();
@@ -168,13 +174,14 @@ impl TransientSync {
         }
     }
 
-    /// Sends the version vector and an acknowledgement to every peer. Called with each lease.
+    /// Sends the version vector and an acknowledgement to every live peer. Called at each lease
+    /// renewal.
     pub(super) fn gossip(&self, state: &mut Transients) {
         state.gossip.seen.swap(0, 1);
         state.gossip.seen[0].clone_from(state.registry.seen());
         for Member { node, incarnation, is_live } in self.other_members(state) {
             if is_live {
-                state.peer(incarnation).is_asked = false;
+                state.peer(incarnation).is_state_requested = false;
                 self.send_status(state, node, !state.has_state_of(incarnation));
                 self.send_ack(state, (node, incarnation));
             }

@@ -1,10 +1,12 @@
-//! The non-durable queues, exchanges and bindings of the cluster, as a replicated set beside the routing table.
+//! The transient queues, exchanges and bindings of the cluster, as a replicated set beside the
+//! routing table.
 //!
-//! The non-durable part of the routing table is a function of this set and of the Raft state. A change of either marks keys as
-//! dirty, and [`Registry::reconcile`] brings the table in line. An entry that does not fit the table stays in the set until it
-//! does, or until it is certain that it never will. Tables therefore converge whatever the order of Raft entries and messages.
+//! The transient part of the routing table is a function of this set and the Raft state. A change
+//! to either marks keys as dirty, and [`Registry::reconcile`] updates the table. An entry that
+//! cannot be installed stays in the set until it can, or until it is certain that it never will be.
+//! The tables therefore converge for any order of Raft entries and peer messages.
 //!
-//! This file records changes; it sends nothing. A standalone broker has no registry.
+//! This module records changes and sends nothing. A standalone broker has no registry.
 
 mod key;
 mod legacy;
@@ -28,11 +30,12 @@ use self::reconcile::is_installed;
 use self::set::EntrySet;
 use crate::state::is_created_by;
 
-/// Deleted durable exchanges, and deleted vhosts, whose log position is remembered. Beyond this the older half is forgotten.
-/// A late entry that refers to one of those stays until its origin applies the deletion and retracts it.
+/// The maximum number of remembered deletions, for durable exchanges and for vhosts. At the limit
+/// the older half is forgotten. A late entry that refers to a forgotten one stays until its origin
+/// applies the deletion and retracts it.
 const DELETIONS_MAX: usize = 4096;
 
-/// A node of the cluster, as the Raft state has it.
+/// A cluster member according to the Raft state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Member {
     pub(crate) node: NodeId,
@@ -49,11 +52,12 @@ pub(crate) struct Registry {
     position: LogPosition,
     /// Entries whose origin had applied more of the log. They are checked again when this node gets there.
     ahead: BTreeSet<(LogPosition, Tag)>,
-    /// For each origin with such an entry that does not fit yet: the position up to which its batches are not acknowledged.
+    /// For each origin with such an entry that cannot be installed yet, the log position that this
+    /// node must reach before it acknowledges the origin's batches.
     blocked: BTreeMap<Incarnation, LogPosition>,
     deleted_exchanges: Deletions<Key>,
     deleted_vhosts: Deletions<Arc<str>>,
-    /// Entries received at feature level 0 whose log position is still open, and when they arrived.
+    /// Entries received at feature level 0 that have no log position yet, with their arrival times.
     provisional: BTreeMap<Tag, Timestamp>,
 }
 
@@ -108,7 +112,7 @@ impl Registry {
         self.set.seen()
     }
 
-    /// The last batch of a process that is merged; 0 if none is.
+    /// Returns the number of the last merged batch of a process; 0 if there is none.
     pub(crate) fn last_batch(&self, origin: Incarnation) -> u64 {
         self.set.last_batch(origin)
     }
@@ -127,7 +131,7 @@ impl Registry {
         self.blocked.contains_key(&origin)
     }
 
-    /// The same for any process.
+    /// Like [`Registry::is_blocked`], for any process.
     pub(super) fn is_any_blocked(&self) -> bool {
         !self.blocked.is_empty()
     }
@@ -171,7 +175,7 @@ impl Registry {
         self.advance(LogPosition { entry, commands: commands + 1 });
     }
 
-    /// This node has applied the log up to `position`.
+    /// Records that this node has applied the log up to `position`.
     pub(crate) fn advance(&mut self, position: LogPosition) {
         self.position = self.position.max(position);
         while let Some(&(made_at, tag)) = self.ahead.first()
@@ -184,7 +188,7 @@ impl Registry {
         self.blocked.retain(|_, until| *until > self.position);
     }
 
-    /// Takes over the nodes of the Raft state; returns whether they have changed.
+    /// Sets the cluster members. Returns whether they changed.
     pub(super) fn set_members(&mut self, members: Vec<Member>) -> bool {
         if self.members == members {
             return false;
@@ -195,9 +199,14 @@ impl Registry {
     }
 
     /// Records a command of a client of this node, which was applied to the routing table at once.
-    pub(super) fn record_local(&mut self, topology: &Topology, command: &Command, done: &Applied) {
+    pub(super) fn record_local(
+        &mut self,
+        topology: &Topology,
+        command: &Command,
+        applied: &Applied,
+    ) {
         let command = command.inner();
-        for change in &done.changes {
+        for change in &applied.changes {
             match change {
                 Change::QueueAdded(queue) => {
                     // The name may belong to a queue of a fenced node, which must not take it back.
@@ -215,7 +224,7 @@ impl Registry {
                 _ => {}
             }
         }
-        match (command, &done.outcome) {
+        match (command, &applied.outcome) {
             // A repeated bind is a new entry too, so that its answer waits for the peers as well.
             (Command::Bind(spec), Outcome::Bound { .. }) if !topology.has_durable_ends(spec) => {
                 self.retract_current(tags(self.set.at(&Key::binding(spec))));
@@ -224,11 +233,11 @@ impl Registry {
             (Command::Unbind(spec), _) => self.retract_key(&Key::binding(spec)),
             _ => {}
         }
-        for change in &done.changes {
+        for change in &applied.changes {
             let Change::ExchangeRemoved(exchange) = change else { continue };
-            let is_meant =
+            let is_explicit =
                 matches!(command, Command::DeleteExchange { name, .. } if *name == exchange.name);
-            self.retract_exchange(Key::exchange(&exchange.vhost, &exchange.name), !is_meant);
+            self.retract_exchange(Key::exchange(&exchange.vhost, &exchange.name), !is_explicit);
         }
     }
 
@@ -237,10 +246,10 @@ impl Registry {
         &mut self,
         topology: &Topology,
         (command, is_own): (&Command, bool),
-        done: &Applied,
+        applied: &Applied,
     ) {
         let command = command.inner();
-        for change in &done.changes {
+        for change in &applied.changes {
             match change {
                 Change::ExchangeRemoved(exchange) if ends_bindings(command, exchange) => {
                     let key = Key::exchange(&exchange.vhost, &exchange.name);
@@ -258,14 +267,14 @@ impl Registry {
             && !topology.has_durable_ends(spec)
         {
             self.set.dirty.insert(Key::binding(spec));
-            if is_own && matches!(done.outcome, Outcome::Bound { .. }) {
+            if is_own && matches!(applied.outcome, Outcome::Bound { .. }) {
                 self.add_binding(topology, spec);
             }
         }
-        self.note_effects(&done.changes);
+        self.note_effects(&applied.changes);
     }
 
-    /// Notes changes of the routing table that no client of this node asked for.
+    /// Records routing table changes that no client of this node requested.
     fn note_effects(&mut self, changes: &[Change]) {
         for change in changes {
             match change {
@@ -303,8 +312,9 @@ impl Registry {
         self.set.add(Item::Binding { spec: spec.clone(), queue }, self.position);
     }
 
-    /// The entry replaces earlier ones, but not those that stand for the bindings of another node: a third node may see this
-    /// entry before those bindings, and auto-delete the exchange.
+    /// Adds an exchange entry that replaces earlier ones, except those that accompany another
+    /// node's bindings. A third node could otherwise see this entry before those bindings, and
+    /// auto-delete the exchange.
     fn add_exchange(&mut self, exchange: &Exchange, bound: bool) {
         let earlier = self.set.at(&Key::exchange(&exchange.vhost, &exchange.name));
         let replaced = tags(earlier.filter(|entry| {
@@ -316,11 +326,12 @@ impl Registry {
 
     fn retract_queue(&mut self, queue: &QueueMeta) {
         let key = Key::queue(&queue.vhost, &queue.name);
-        let its = tags(self.set.at(&key).filter(|entry| queue_id(entry) == Some(queue.id)));
-        self.set.retract(its);
+        let matching = tags(self.set.at(&key).filter(|entry| queue_id(entry) == Some(queue.id)));
+        self.set.retract(matching);
     }
 
-    /// Removes an exchange with its bindings. With `if_unused`, a binding from it keeps it, even one that is not installed.
+    /// Retracts an exchange and its bindings. With `if_unused`, any binding from the exchange
+    /// prevents that, even one that is not installed.
     fn retract_exchange(&mut self, key: Key, if_unused: bool) {
         if !if_unused || self.set.bindings_from(&key).next().is_none() {
             self.set.retract(self.bindings_of(&key));
@@ -350,8 +361,8 @@ impl Registry {
     }
 }
 
-/// Whether a Raft command that removed an exchange ends its non-durable bindings for good. A binding outlives a concurrent
-/// auto-delete.
+/// Returns whether a Raft command that removed an exchange also ends its transient bindings
+/// permanently. An auto-delete does not, so a concurrent binding survives it.
 fn ends_bindings(command: &Command, removed: &Exchange) -> bool {
     match command {
         Command::DeleteExchange { name, .. } => removed.durable && *name == removed.name,
@@ -366,7 +377,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_older_half_of_the_deletions_is_forgotten_at_the_limit() {
+    fn older_half_of_deletions_is_forgotten_at_the_limit() {
         let at = |entry| LogPosition { entry, commands: 0 };
         let (mut deletions, last) = (Deletions::default(), DELETIONS_MAX as u64 + 1);
         (1..=last).for_each(|n| deletions.note(n, at(n)));

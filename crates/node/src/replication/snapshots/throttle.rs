@@ -1,45 +1,47 @@
-//! When parts of copies may be sent: for as long as publishers keep most of their rate.
+//! Throttles snapshot parts so that publishers keep most of their throughput.
 //!
-//! A disk does not tell whether it has time, since group commits keep it busy under any load. So parts pause now and then, and
-//! what is written meanwhile is what publishers want. They pause, too, whenever publishers have fallen behind that.
+//! Disk utilization does not show spare capacity, because group commits keep the disk busy under
+//! any load. Sending therefore pauses periodically, and the write rate during a pause is taken as
+//! the publishers' demand. Sending also pauses whenever publishers fall behind that rate.
 //!
 //! ```text
-//!  at a rate of their own:  │ pause │ parts parts parts parts parts parts parts │ pause │ parts ...
-//!  as fast as they can:     │ pause │ parts │ pause │ parts │ pause │ parts │ pause │ parts ...
+//!  publishers at a fixed rate:  │ pause │ parts parts parts parts parts parts │ pause │ parts ...
+//!  publishers at full speed:    │ pause │ parts │ pause │ parts │ pause │ parts │ pause │ ...
 //! ```
 
 use leveret_engine::Timestamp;
 
-/// How long a pause lasts, in milliseconds: enough to tell a rate.
+/// The length of a pause, in milliseconds; long enough to measure a rate.
 const PAUSE_MS: u64 = 100;
 
-/// How long that rate is believed, in milliseconds.
+/// How long a measured rate stays valid, in milliseconds.
 const RATE_VALID_MS: u64 = 1_000;
 
-/// What publishers have to keep of it, in percent.
+/// The share of the measured rate that publishers must keep, in percent.
 const RETAINED_PERCENT: u64 = 90;
 
-/// By how many milliseconds they may be late with that: a sync or two. Those that would take the whole disk lose as much for
-/// each pause.
+/// How far publishers may lag behind that share, in milliseconds: one or two fsyncs. Publishers
+/// that saturate the disk lose about this much per pause.
 const LATE_MS: u64 = 3;
 
-/// Bytes in a millisecond below which nobody is waiting for the disk, and parts need no pause.
+/// The write rate, in bytes per millisecond, below which the disk counts as idle and sending never
+/// pauses.
 const RATE_MIN: u64 = 128;
 
-/// What a node writes, and has written when no parts were sent.
+/// Compares the current write rate with the rate measured while no parts were sent.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotThrottle {
     phase: Phase,
-    /// When that began, and the bytes of ops since then.
+    /// The start of the current phase, and the bytes of ops synced since then.
     since: Timestamp,
     bytes: u64,
-    /// Bytes in a millisecond without parts.
+    /// The write rate without snapshot traffic, in bytes per millisecond.
     publish_rate: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
-    /// Parts may be sent, and none were for long.
+    /// Parts may be sent, but none have been since this phase began.
     #[default]
     Idle,
     Sending,
@@ -47,11 +49,11 @@ enum Phase {
 }
 
 impl SnapshotThrottle {
-    /// So many bytes of ops are on disk.
+    /// Records that `bytes` of ops were synced.
     pub(super) fn written(&mut self, bytes: u64, now: Timestamp) {
         self.bytes += bytes;
         self.advance(now);
-        // Only now: publishers that rest between two batches are not behind.
+        // Checked only after a write: publishers that are idle between batches are not behind.
         let due =
             self.publish_rate * self.age(now).saturating_sub(LATE_MS) * RETAINED_PERCENT / 100;
         if self.phase == Phase::Sending && bytes > 0 && self.bytes < due {
@@ -59,7 +61,7 @@ impl SnapshotThrottle {
         }
     }
 
-    /// Parts were sent.
+    /// Records that parts were sent.
     pub(super) fn sent(&mut self, now: Timestamp) {
         if self.phase == Phase::Idle {
             self.begin(Phase::Sending, now);
@@ -81,13 +83,13 @@ impl SnapshotThrottle {
                 self.begin(Phase::Idle, now);
             }
             (Phase::Sending, _) => {
-                let have_come = rate.is_some_and(|rate| rate > 2 * self.publish_rate);
-                if have_come || age >= RATE_VALID_MS {
+                let has_demand_risen = rate.is_some_and(|rate| rate > 2 * self.publish_rate);
+                if has_demand_risen || age >= RATE_VALID_MS {
                     self.begin(Phase::Pausing, now);
                 }
             }
             (_, Some(rate)) => {
-                // One slow sync is no reason to think that publishers want much less.
+                // Smooth a decrease: one slow fsync does not mean that demand has fallen.
                 self.publish_rate = rate.max(rate.midpoint(self.publish_rate));
                 self.begin(Phase::Idle, now);
             }
@@ -108,28 +110,29 @@ impl SnapshotThrottle {
 mod tests {
     use super::*;
 
-    /// Bytes that the disk takes in a millisecond.
+    /// The disk's throughput, in bytes per millisecond.
     const DISK: u64 = 100_000;
 
-    /// Twenty seconds in which parts take half of the disk whenever they may, and publishers what they want of the rest: in
-    /// percent, how much of that they have got, and for how much of the time parts were sent.
+    /// Simulates 20 seconds in which parts use half of the disk whenever allowed, and publishers
+    /// use the rest. Returns two percentages: the publishers' demand that was met, and the time in
+    /// which parts were sent.
     fn shares(wanted_at: impl Fn(u64) -> u64) -> (u64, u64) {
-        let (mut pace, mut wanted, mut got, mut parts) = (SnapshotThrottle::default(), 1, 1, 0);
+        let (mut throttle, mut wanted, mut got, mut parts) = (SnapshotThrottle::default(), 1, 1, 0);
         for ms in 0..20_000 {
             let (now, mut room) = (Timestamp(1_000_000 + ms), DISK);
-            if pace.allows(now) {
-                pace.sent(now);
+            if throttle.allows(now) {
+                throttle.sent(now);
                 (parts, room) = (parts + 1, DISK / 2);
             }
             let bytes = wanted_at(ms).min(room);
-            pace.written(bytes, now);
+            throttle.written(bytes, now);
             (wanted, got) = (wanted + wanted_at(ms), got + bytes);
         }
         (got * 100 / wanted, parts / 200)
     }
 
     #[test]
-    fn parts_take_what_publishers_leave() {
+    fn snapshots_use_spare_disk_bandwidth() {
         assert_eq!(shares(|_| 0), (100, 100));
         assert_eq!(shares(|_| RATE_MIN / 2), (100, 100));
         for every_ms in [1, 50] {
@@ -139,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn publishers_that_want_the_whole_disk_keep_most_of_it_whenever_they_come_and_go() {
+    fn saturating_publishers_keep_most_of_their_throughput() {
         let (kept, parts) = shares(|_| DISK);
         assert!(kept >= 90 && parts >= 5, "{kept} and {parts} percent");
         for begins in [true, false] {

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use leveret_engine::{QueueId, Table, Value};
 
-use super::{led_again, text, whole};
+use super::{text, wait_for_leader, wait_in_sync};
 use crate::testing::{Publisher, World, drain};
 
 fn declare(world: &mut World) -> QueueId {
@@ -19,7 +19,7 @@ fn publish(world: &mut World, on: usize, queue: QueueId, numbers: Range<u32>) {
     let mut publisher = Publisher::connect(world, on, queue).deduplicated();
     publisher.publish(world, numbers);
     world.run_until("all confirmed", |_| {
-        assert!(publisher.answers().iter().all(|(_, taken)| *taken));
+        assert!(publisher.answers().iter().all(|(_, is_acked)| *is_acked));
         publisher.n_waiting() == 0
     });
 }
@@ -35,9 +35,9 @@ fn a_new_follower_that_is_in_sync_has_the_window() {
             world.run_for(1_000);
             consumed.extend(drain(&mut world, queue));
             assert_eq!(consumed.len(), 20);
-            whole(&mut world, queue);
+            wait_in_sync(&mut world, queue);
             world.crash(0, 0);
-            led_again(&mut world, queue);
+            wait_for_leader(&mut world, queue);
             publish(&mut world, 1, queue, 0..21);
             assert_eq!(drain(&mut world, queue), [20], "{mode}");
         }
@@ -45,7 +45,7 @@ fn a_new_follower_that_is_in_sync_has_the_window() {
 }
 
 #[test]
-fn the_header_of_a_publish_that_was_never_committed_does_not_swallow_the_retry() {
+fn retry_of_an_uncommitted_publish_is_not_a_duplicate() {
     let mut world = World::new(3, 92);
     world.set_policy("main", &[("ha-mode", text("all"))]);
     let queue = declare(&mut world);
@@ -55,13 +55,13 @@ fn the_header_of_a_publish_that_was_never_committed_does_not_swallow_the_retry()
     Publisher::connect(&world, 0, queue).deduplicated().publish(&mut world, [1]);
     world.run_for(100);
     world.crash(0, 0);
-    led_again(&mut world, queue);
+    wait_for_leader(&mut world, queue);
     world.set_away(0, false);
     (1..3).for_each(|other| world.mend(0, other));
     world.start(0);
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
     world.move_leader(queue, 0);
-    assert_eq!(led_again(&mut world, queue), 0);
+    assert_eq!(wait_for_leader(&mut world, queue), 0);
     publish(&mut world, 0, queue, 1..2);
     assert_eq!(drain(&mut world, queue), [1]);
 }

@@ -4,7 +4,7 @@ use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{QueueId, Settlement, Table};
 use leveret_store::MessageStore;
 
-use super::{led_again, publish, text, whole};
+use super::{publish, text, wait_for_leader, wait_in_sync};
 use crate::testing::{Client, Publisher, World, drain, get};
 
 /// A queue on machine 0, and a publisher on machine 1.
@@ -13,19 +13,23 @@ fn single(world: &mut World, arguments: Table) -> (QueueId, Publisher) {
     (queue, Publisher::connect(world, 1, queue))
 }
 
-/// Publishes while no answer of machine 0 reaches the publisher.
-fn publish_unanswered(world: &mut World, publisher: &mut Publisher, numbers: std::ops::Range<u32>) {
+/// Publishes while no confirm from machine 0 reaches the publisher.
+fn publish_unconfirmed(
+    world: &mut World,
+    publisher: &mut Publisher,
+    numbers: std::ops::Range<u32>,
+) {
     world.stall(0, 1, 3_000);
     publisher.publish(world, numbers);
     world.run_for(50);
     assert_eq!(publisher.answers(), []);
 }
 
-/// Restarts machine 0, and returns the answers that the publisher was waiting for.
+/// Restarts machine 0, and returns the confirms that the publisher was waiting for.
 fn restart(world: &mut World, queue: QueueId, publisher: &mut Publisher) -> Vec<(u32, bool)> {
     world.crash(0, 0);
     world.start(0);
-    led_again(world, queue);
+    wait_for_leader(world, queue);
     let mut answers = publisher.answers();
     answers.sort_unstable();
     answers
@@ -53,7 +57,7 @@ fn a_resent_publish_is_enqueued_once_with_or_without_a_checkpoint() {
         let mut world = World::new(3, 110);
         let other = world.declare(0, "other");
         let (queue, mut publisher) = single(&mut world, Table::default());
-        publish_unanswered(&mut world, &mut publisher, 0..5);
+        publish_unconfirmed(&mut world, &mut publisher, 0..5);
         assert_eq!(get(&mut world, 0, queue, Some(Settlement::Ack)), Some((0, false)));
         world.run_for(50);
         if checkpoints {
@@ -65,12 +69,12 @@ fn a_resent_publish_is_enqueued_once_with_or_without_a_checkpoint() {
 }
 
 #[test]
-fn a_publish_that_the_crash_lost_is_not_taken_for_stored() {
+fn publish_lost_in_the_crash_is_not_a_duplicate() {
     let mut world = World::new(3, 111);
     let (queue, mut publisher) = single(&mut world, Table::default());
-    publish_unanswered(&mut world, &mut publisher, 0..3);
+    publish_unconfirmed(&mut world, &mut publisher, 0..3);
     world.slow_disk(0, 1_000);
-    publish_unanswered(&mut world, &mut publisher, 3..6);
+    publish_unconfirmed(&mut world, &mut publisher, 3..6);
     assert_eq!(restart(&mut world, queue, &mut publisher), accepted(0..6));
     assert_eq!(drain(&mut world, queue), Vec::from_iter(0..6));
 }
@@ -81,7 +85,7 @@ fn a_refused_publish_is_not_confirmed_after_the_restart() {
     let limit =
         vec![("x-max-length".into(), 2.into()), ("x-overflow".into(), "reject-publish".into())];
     let (queue, mut publisher) = single(&mut world, Table(limit));
-    publish_unanswered(&mut world, &mut publisher, 0..3);
+    publish_unconfirmed(&mut world, &mut publisher, 0..3);
     assert_eq!(restart(&mut world, queue, &mut publisher), [(0, true), (1, true), (2, false)]);
     assert_eq!(drain(&mut world, queue), [0, 1]);
 }
@@ -95,11 +99,11 @@ fn positions_survive_when_a_queue_gains_or_loses_its_mirrors() {
         let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
         if !gains {
             world.set_policy("main", &[("ha-mode", text("all"))]);
-            whole(&mut world, queue);
+            wait_in_sync(&mut world, queue);
             world.set_policy("main", &mirrored);
             world.run_for(500);
         }
-        publish_unanswered(&mut world, &mut publisher, 0..3);
+        publish_unconfirmed(&mut world, &mut publisher, 0..3);
         match gains {
             true => {
                 world.cut(0, 2);
@@ -130,7 +134,7 @@ fn client(world: &mut World, queue: QueueId) -> Client {
 }
 
 #[test]
-fn positions_of_ended_producers_do_not_come_back() {
+fn positions_of_ended_producers_are_not_recovered() {
     let mut world = World::new(3, 114);
     let (queue, mut idle) = single(&mut world, Table::default());
     let (leaves, _stays) = (client(&mut world, queue), client(&mut world, queue));
@@ -170,7 +174,7 @@ fn no_position_is_written_until_the_feature_level_rises() {
     world.store(0).checkpoints(&mut |_, bytes| assert_eq!(bytes[0], 1)).unwrap();
     world.raise_feature_level();
     world.run_for(50);
-    publish_unanswered(&mut world, &mut publisher, 3..6);
+    publish_unconfirmed(&mut world, &mut publisher, 3..6);
     assert_eq!(restart(&mut world, queue, &mut publisher), accepted(3..6));
     assert_eq!(drain(&mut world, queue), Vec::from_iter(0..6));
 }

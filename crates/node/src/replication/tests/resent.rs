@@ -1,4 +1,5 @@
-//! Publishes that come again since their answer was lost: each is in the queue once, and answered once.
+//! Tests of publishes that are resent after a lost confirm: each is enqueued once and confirmed
+//! once.
 
 use std::collections::BTreeMap;
 
@@ -7,20 +8,21 @@ use leveret_engine::parameter::ParameterValue;
 use leveret_frontend::{Answer, Call};
 use rand::Rng;
 
-use super::{led_again, mirrored, publish, whole};
+use super::{mirrored, publish, wait_for_leader, wait_in_sync};
 use crate::testing::{Client, Publisher, World, drain, get};
 
-/// Publishes of one run.
+/// The number of publishes per run.
 const N: u32 = 12;
 
-/// A run: numbers are published on a node that does not lead, and the leader goes at some moment.
-fn run(seed: u64, forgetful: bool) -> Result<(), String> {
-    Bug::plant(forgetful.then_some(Bug::AppendsResentPublishes));
+/// Publishes through a follower's node while the leader fails at a random moment. `plant_bug`
+/// disables producer deduplication.
+fn run(seed: u64, plant_bug: bool) -> Result<(), String> {
+    Bug::plant(plant_bug.then_some(Bug::AppendsResentPublishes));
     let (mut world, queue) = mirrored(seed);
     let leader = world.leader(queue).unwrap();
     let to = (leader + 1 + seed as usize % 2) % 3;
     let mut publisher = Publisher::connect(&world, to, queue);
-    let gone_at = world.random.random_range(0..N);
+    let fails_at = world.random.random_range(0..N);
     let mut next = 0;
     while next < N {
         let n = world.random.random_range(1..4).min(N - next);
@@ -28,14 +30,14 @@ fn run(seed: u64, forgetful: bool) -> Result<(), String> {
         next += n;
         let pause = world.random.random_range(0..12);
         world.run_for(pause);
-        if (next - n..next).contains(&gone_at) {
-            go(&mut world, leader);
+        if (next - n..next).contains(&fails_at) {
+            fail_leader(&mut world, leader);
         }
     }
     let mut answers: BTreeMap<u32, u32> = BTreeMap::new();
-    world.run_until("all answered", |_| {
-        for (number, taken) in publisher.answers() {
-            assert!(taken, "{number} was refused");
+    world.run_until("all publishes confirmed", |_| {
+        for (number, is_acked) in publisher.answers() {
+            assert!(is_acked, "{number} was refused");
             *answers.entry(number).or_default() += 1;
         }
         publisher.n_waiting() == 0
@@ -46,8 +48,8 @@ fn run(seed: u64, forgetful: bool) -> Result<(), String> {
     (0..3).for_each(|other| world.mend(other, (other + 1) % 3));
     world.set_away(leader, false);
     world.start(leader);
-    whole(&mut world, queue);
-    led_again(&mut world, queue);
+    wait_in_sync(&mut world, queue);
+    wait_for_leader(&mut world, queue);
     let left = drain(&mut world, queue);
     if left != (0..N).collect::<Vec<_>>() {
         return Err(format!("seed {seed}: {left:?}\n{}", world.history.join("\n")));
@@ -55,8 +57,8 @@ fn run(seed: u64, forgetful: bool) -> Result<(), String> {
     Ok(())
 }
 
-/// The leader crashes, or is cut off from everybody.
-fn go(world: &mut World, leader: usize) {
+/// Crashes the leader, or partitions it from all other nodes.
+fn fail_leader(world: &mut World, leader: usize) {
     if world.random.random_bool(0.7) {
         let kept = world.random.random_range(0..3);
         return world.crash(leader, kept);
@@ -66,38 +68,38 @@ fn go(world: &mut World, leader: usize) {
 }
 
 #[test]
-fn a_publish_that_comes_again_is_there_once_and_answered_once() {
+fn resent_publish_is_enqueued_once_and_confirmed_once() {
     let seeds = std::env::var("LEVERET_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(40);
     let first = std::env::var("LEVERET_SEED").ok().and_then(|n| n.parse().ok()).unwrap_or(0);
     for seed in first..first + seeds {
-        if let Err(wrong) = run(seed, false) {
-            panic!("{wrong}");
+        if let Err(error) = run(seed, false) {
+            panic!("{error}");
         }
     }
 }
 
 #[test]
-fn a_publish_that_comes_again_is_known_when_the_mirrors_are_gone_by_then() {
+fn resent_publish_is_deduplicated_after_the_queue_loses_its_followers() {
     let (mut world, queue) = mirrored(3);
     let old = world.leader(queue).unwrap();
-    let (next, home) = ((old + 1) % 3, (old + 2) % 3);
-    let mut publisher = Publisher::connect(&world, home, queue);
+    let (next, origin) = ((old + 1) % 3, (old + 2) % 3);
+    let mut publisher = Publisher::connect(&world, origin, queue);
     publisher.publish(&mut world, [1]);
     let cell =
         |world: &World, at: usize| world.node(at).unwrap().state().queues().get(queue).unwrap();
     world.run_until("published", |world| cell(world, old).queue.lock().counts().ready == 1);
-    // Its node hears no answer, nor what is agreed on.
-    world.cut(old, home);
-    world.set_away(home, true);
+    // The origin node receives neither the confirm nor new Raft entries.
+    world.cut(old, origin);
+    world.set_away(origin, true);
     world.run_for(20);
     world.move_leader(queue, next);
     world.run_for(100);
     world.change_policy("main", &[("max-length", ParameterValue::Integer(1_000))]);
     world.run_until("no log", |world| !cell(world, next).replica.is_present());
     assert_eq!(publisher.answers(), []);
-    world.set_away(home, false);
+    world.set_away(origin, false);
     let mut answers = Vec::new();
-    world.run_until("answered", |_| {
+    world.run_until("confirmed", |_| {
         answers.extend(publisher.answers());
         publisher.n_waiting() == 0
     });
@@ -106,7 +108,7 @@ fn a_publish_that_comes_again_is_known_when_the_mirrors_are_gone_by_then() {
 }
 
 #[test]
-fn a_publish_to_a_queue_whose_node_does_not_come_back_is_refused() {
+fn publish_is_nacked_if_the_queue_stays_without_a_leader() {
     let mut world = World::new(3, 4);
     let queue = world.declare(0, "main");
     let mut publisher = Publisher::connect(&world, 1, queue);
@@ -119,38 +121,38 @@ fn a_publish_to_a_queue_whose_node_does_not_come_back_is_refused() {
     world.start(0);
     world.run_for(5_000);
     publisher.publish(&mut world, [2]);
-    world.run_until("answered", |_| !publisher.answers().is_empty());
+    world.run_until("confirmed", |_| !publisher.answers().is_empty());
     assert_eq!(drain(&mut world, queue), [2]);
 }
 
 #[test]
-fn nothing_is_remembered_of_publishers_whose_node_is_forgotten() {
+fn producer_state_is_dropped_when_its_node_is_forgotten() {
     let (mut world, queue) = mirrored(5);
     let leader = world.leader(queue).unwrap();
-    let home = (leader + 1) % 3;
-    let mut publisher = Publisher::connect(&world, home, queue);
+    let origin = (leader + 1) % 3;
+    let mut publisher = Publisher::connect(&world, origin, queue);
     publisher.publish(&mut world, [1]);
-    world.run_until("answered", |_| !publisher.answers().is_empty());
-    let sessions = |world: &World| {
+    world.run_until("confirmed", |_| !publisher.answers().is_empty());
+    let n_producers = |world: &World| {
         let cell = world.node(leader).unwrap().state().queues().get(queue).unwrap();
-        let copy = cell.replica.lock();
-        copy.as_ref().unwrap().led_producers(|_| true).len()
+        let driver = cell.replica.lock();
+        driver.as_ref().unwrap().led_producers(|_| true).len()
     };
-    assert_eq!(sessions(&world), 1);
-    world.crash(home, 0);
+    assert_eq!(n_producers(&world), 1);
+    world.crash(origin, 0);
     world.run_for(6_000);
-    assert_eq!(sessions(&world), 1);
-    world.forget(home);
-    world.run_until("none is remembered", |world| sessions(world) == 0);
+    assert_eq!(n_producers(&world), 1);
+    world.forget(origin);
+    world.run_until("no producer state left", |world| n_producers(world) == 0);
 }
 
 #[test]
-fn publishes_that_are_not_recognised_are_found_out() {
-    assert!((0..40).any(|seed| run(seed, true).is_err()), "no publish was there twice");
+fn disabled_producer_deduplication_is_detected() {
+    assert!((0..40).any(|seed| run(seed, true).is_err()), "the planted bug caused no duplicate");
 }
 
 #[test]
-fn a_purge_that_was_held_up_on_its_way_is_not_done_again_when_its_node_leads_once_more() {
+fn delayed_purge_is_not_repeated_when_its_target_node_leads_again() {
     let (mut world, queue) = mirrored(70);
     let mut client = Client::new(world.node(1).unwrap(), world.time());
     world.stall(1, 0, 1_500);
@@ -161,12 +163,12 @@ fn a_purge_that_was_held_up_on_its_way_is_not_done_again_when_its_node_leads_onc
     assert!(matches!(client.answer(), Answer::Purged(Ok(0))));
     assert_eq!(publish(&mut world, queue, 0..5).len(), 5);
     world.move_leader(queue, 0);
-    assert_eq!(led_again(&mut world, queue), 0);
+    assert_eq!(wait_for_leader(&mut world, queue), 0);
     assert_eq!(drain(&mut world, queue), Vec::from_iter(0..5));
 }
 
 #[test]
-fn a_new_leader_delivers_nothing_that_the_next_one_might_be_sent_again() {
+fn new_leader_does_not_deliver_a_message_that_may_still_be_resent() {
     let (mut world, queue) = mirrored(71);
     world.run_for(1_000);
     world.stall(0, 1, 1_000);
@@ -179,6 +181,6 @@ fn a_new_leader_delivers_nothing_that_the_next_one_might_be_sent_again() {
     publishers[1].publish(&mut world, [1]);
     world.run_for(100);
     assert_eq!(get(&mut world, 2, queue, None), None, "machine 1 does not have it");
-    led_again(&mut world, queue);
+    wait_for_leader(&mut world, queue);
     assert_eq!(drain(&mut world, queue), [0, 1]);
 }

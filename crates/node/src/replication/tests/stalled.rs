@@ -3,7 +3,7 @@
 use leveret_engine::{QueueId, Settlement, Table, Value};
 use leveret_store::MessageStore;
 
-use super::{led_again, mirrored, publish, whole};
+use super::{mirrored, publish, wait_for_leader, wait_in_sync};
 use crate::testing::{Publisher, World, drain, get};
 
 const WINDOW: u64 = 64 << 10;
@@ -35,7 +35,7 @@ fn without_majority(mut world: World) -> (World, QueueId, QueueId) {
     world.body_bytes = BODY_BYTES;
     let arguments = vec![("x-queue-type".into(), Value::LongString("quorum".into()))];
     let (queue, other) = (world.declare_as(0, "main", Table(arguments)), world.declare(0, "other"));
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
     publish(&mut world, queue, 0..2);
     (1..3).for_each(|at| world.crash(at, 0));
     world.run_until("no majority", |world| world.in_sync(queue) == [0]);
@@ -51,12 +51,12 @@ fn a_leader_without_a_majority_does_not_pin_the_window() {
         if restarts {
             world.crash(0, 0);
             world.start(0);
-            led_again(&mut world, other);
+            wait_for_leader(&mut world, other);
             assert_bounded(&mut world, 0, other);
         }
         (1..3).for_each(|at| world.start(at));
-        whole(&mut world, queue);
-        led_again(&mut world, queue);
+        wait_in_sync(&mut world, queue);
+        wait_for_leader(&mut world, queue);
         assert_eq!(drain(&mut world, queue), [0, 1, 2]);
     }
 }
@@ -67,14 +67,14 @@ fn a_log_beyond_the_relocation_limit_pins_the_window_until_it_commits() {
     Publisher::connect(&world, 0, queue).publish(&mut world, 2..60);
     assert!(largest_window(&mut world, 0, other) > 4_000_000);
     (1..3).for_each(|at| world.start(at));
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
     largest_window(&mut world, 0, other);
     assert_bounded(&mut world, 0, other);
     assert_eq!(drain(&mut world, queue), Vec::from_iter(0..60));
 }
 
 #[test]
-fn a_restarted_follower_that_hears_no_leader_does_not_pin_the_window() {
+fn a_restarted_follower_without_a_leader_does_not_pin_the_window() {
     let (mut world, queue) = mirrored(103);
     world.set_window(WINDOW);
     world.body_bytes = BODY_BYTES;
@@ -84,13 +84,13 @@ fn a_restarted_follower_that_hears_no_leader_does_not_pin_the_window() {
     for _ in 0..2 {
         world.crash(1, 0);
         world.start(1);
-        led_again(&mut world, other);
+        wait_for_leader(&mut world, other);
         assert_bounded(&mut world, 1, other);
     }
     world.mend(0, 1);
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
     world.move_leader(queue, 1);
-    assert_eq!(led_again(&mut world, queue), 1);
+    assert_eq!(wait_for_leader(&mut world, queue), 1);
     assert_eq!(drain(&mut world, queue), [0, 1]);
     assert_eq!(world.copied, 0, "its own log was enough");
 }
@@ -110,12 +110,12 @@ fn a_deposed_leader_with_a_pending_checkpoint_does_not_pin_the_window() {
     world.move_leader(queue, 1);
     assert_bounded(&mut world, 0, other);
     (1..3).for_each(|at| world.mend(0, at));
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
     assert_bounded(&mut world, 0, other);
     world.crash(0, 0);
     world.start(0);
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
     world.move_leader(queue, 0);
-    assert_eq!(led_again(&mut world, queue), 0);
+    assert_eq!(wait_for_leader(&mut world, queue), 0);
     assert_eq!(drain(&mut world, queue), [0, 1, 2]);
 }

@@ -1,5 +1,5 @@
-//! Streams with copies: whoever reads finds the same message at the same offset on every node, whatever happens to the
-//! nodes, and goes on where it was; all that was confirmed is there.
+//! Tests of replicated streams. Under faults, every node has the same message at each offset,
+//! readers resume where they were, and no confirmed message is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,27 +7,27 @@ use leveret_engine::{Delivery, QueueId, Settlement, StreamOffset, Table, Value};
 use leveret_frontend::Answer;
 use rand::Rng;
 
-use super::{led_again, publish, whole};
+use super::{publish, wait_for_leader, wait_in_sync};
 use crate::testing::{Client, Publisher, World};
 
-/// How often something happens in one run.
+/// The number of steps per run.
 const STEPS: usize = 150;
 
-/// What a reader may have unacknowledged.
+/// The prefetch count of a reader.
 const PREFETCH: u16 = 20;
 
-/// Three nodes, and a stream with a copy on each.
+/// Returns three nodes and a stream with a replica on each.
 fn stream(seed: u64, arguments: &[(&str, Value)]) -> (World, QueueId) {
     let mut world = World::new(3, seed);
     let mut all = Table::default();
     all.insert("x-queue-type", "stream");
     arguments.iter().for_each(|(key, value)| all.insert(*key, value.clone()));
     let queue = world.declare_as(0, "main", all);
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
     (world, queue)
 }
 
-/// Offsets and numbers of what was delivered.
+/// Returns the offset and number of each delivered message.
 fn messages(deliveries: &[Delivery]) -> Vec<(u64, u32)> {
     let each = |delivery: &Delivery| {
         let offsets = delivery.first_seq.index()..;
@@ -39,34 +39,34 @@ fn messages(deliveries: &[Delivery]) -> Vec<(u64, u32)> {
     deliveries.iter().flat_map(each).collect()
 }
 
-/// A client that reads the stream by way of its node.
+/// A client that reads the stream through one node, and resubscribes when it is cancelled.
 struct Reader {
     client: Client,
     from: StreamOffset,
-    asked: bool,
-    consumes: bool,
+    is_subscribing: bool,
+    is_subscribed: bool,
 }
 
 impl Reader {
     fn new(world: &World, on: usize, from: StreamOffset) -> Self {
         let client = Client::new(world.node(on).unwrap(), world.time());
-        Self { client, from, asked: false, consumes: false }
+        Self { client, from, is_subscribing: false, is_subscribed: false }
     }
 
-    /// What has come since; it is acknowledged at once.
+    /// Returns and acks the new deliveries.
     fn read(&mut self, world: &mut World, queue: QueueId) -> Vec<(u64, u32)> {
         let client = &mut self.client;
         client.now = world.time();
         let taken = client.take();
         if client.has_answer() {
-            self.asked = false;
-            self.consumes = matches!(client.answer(), Answer::Consuming(Ok(())));
+            self.is_subscribing = false;
+            self.is_subscribed = matches!(client.answer(), Answer::Consuming(Ok(())));
         }
         if client.cancelled.pop().is_some() {
-            self.consumes = false;
+            self.is_subscribed = false;
         }
-        if !self.asked && !self.consumes {
-            self.asked = true;
+        if !self.is_subscribing && !self.is_subscribed {
+            self.is_subscribing = true;
             let mut spec = client.spec(PREFETCH);
             spec.read.from = self.from;
             client.consume(queue, spec);
@@ -80,19 +80,19 @@ impl Reader {
         read
     }
 
-    /// Waits until it consumes.
+    /// Waits until the reader is subscribed.
     fn begin(mut self, world: &mut World, queue: QueueId) -> Self {
-        world.run_until("it consumes", |world| {
+        world.run_until("the reader is subscribed", |world| {
             assert_eq!(self.read(world, queue), []);
-            self.consumes
+            self.is_subscribed
         });
         self
     }
 
-    /// Reads until there are so many.
+    /// Reads at least `n` messages.
     fn read_n(&mut self, world: &mut World, queue: QueueId, n: usize) -> Vec<(u64, u32)> {
         let mut all = Vec::new();
-        world.run_until("all is read", |world| {
+        world.run_until("all messages read", |world| {
             all.extend(self.read(world, queue));
             all.len() >= n
         });
@@ -105,7 +105,7 @@ fn same(numbers: std::ops::Range<u32>) -> Vec<(u64, u32)> {
 }
 
 #[test]
-fn a_reader_that_waits_for_what_comes_misses_nothing_when_another_node_leads() {
+fn reader_at_the_tail_misses_nothing_during_failover() {
     for seed in 0..6 {
         let (mut world, queue) = stream(seed, &[]);
         publish(&mut world, queue, 0..10);
@@ -113,7 +113,7 @@ fn a_reader_that_waits_for_what_comes_misses_nothing_when_another_node_leads() {
         let others = [(old + 1) % 3, (old + 2) % 3];
         let mut readers =
             others.map(|on| Reader::new(&world, on, StreamOffset::Next).begin(&mut world, queue));
-        // Published to the new leader before the readers are known there, perhaps.
+        // These may reach the new leader before the readers have resubscribed there.
         let mut publisher = Publisher::connect(&world, others[0], queue);
         world.crash(old, 0);
         publisher.publish(&mut world, 10..15);
@@ -124,7 +124,7 @@ fn a_reader_that_waits_for_what_comes_misses_nothing_when_another_node_leads() {
 }
 
 #[test]
-fn a_reader_of_the_leader_s_node_goes_on_where_it_was_when_the_lead_is_handed_over() {
+fn local_reader_resumes_at_its_offset_after_a_leader_transfer() {
     let (mut world, queue) = stream(10, &[]);
     publish(&mut world, queue, 0..10);
     let old = world.leader(queue).unwrap();
@@ -146,7 +146,7 @@ fn a_reader_of_the_leader_s_node_goes_on_where_it_was_when_the_lead_is_handed_ov
 }
 
 #[test]
-fn all_copies_of_a_stream_forget_the_same() {
+fn retention_is_identical_on_all_replicas() {
     let arguments = [
         ("x-max-length-bytes", Value::Long(4_000)),
         ("x-stream-max-segment-size-bytes", Value::Long(500)),
@@ -165,9 +165,9 @@ fn all_copies_of_a_stream_forget_the_same() {
         assert!(all[0].0 > 0 && all.iter().all(|other| *other == all[0]), "{all:?}");
         let leader = world.leader(queue).unwrap();
         world.crash(leader, 0);
-        led_again(&mut world, queue);
+        wait_for_leader(&mut world, queue);
         world.start(leader);
-        whole(&mut world, queue);
+        wait_in_sync(&mut world, queue);
         world.run_for(1_000);
         assert_eq!(offsets(&world), all);
     }
@@ -179,17 +179,17 @@ struct Run {
     publisher: Option<(usize, Publisher)>,
     next: u32,
     confirmed: BTreeSet<u32>,
-    /// One of each node, and the offset that it has to see next.
+    /// The reader of each node, and the next offset that it must see.
     readers: [(Option<Reader>, u64); 3],
-    /// What was read, by offset.
+    /// The messages read so far, by offset.
     seen: BTreeMap<u64, u32>,
 }
 
-/// What is left of a run. Messages are numbers.
-struct Ended {
-    /// What each copy has, with offsets, as its readers see it when it leads.
-    copies: Vec<Vec<(u64, u32)>>,
-    /// What readers saw on the way, by offset.
+/// The outcome of a run. Messages are numbers.
+struct Outcome {
+    /// The offsets and messages of each replica, as read while it leads.
+    replicas: Vec<Vec<(u64, u32)>>,
+    /// The messages read during the run, by offset.
     seen: BTreeMap<u64, u32>,
     confirmed: BTreeSet<u32>,
 }
@@ -200,18 +200,18 @@ impl Run {
         let readers = [(None, 0), (None, 0), (None, 0)];
         let (confirmed, seen) = Default::default();
         let run = Self { world, queue, publisher: None, next: 0, confirmed, readers, seen };
-        (0..3).for_each(|machine| run.narrow(machine));
+        (0..3).for_each(|machine| run.shrink_window(machine));
         run
     }
 
-    /// Few records are kept, so that checkpoints are made all the time.
-    fn narrow(&self, machine: usize) {
+    /// Shrinks a node's commit log window, which forces frequent checkpoints.
+    fn shrink_window(&self, machine: usize) {
         if let Some(node) = self.world.node(machine) {
             node.set_window(2_048);
         }
     }
 
-    fn listen(&mut self) {
+    fn collect_confirms(&mut self) {
         if let Some((_, publisher)) = &mut self.publisher {
             let taken = publisher.answers().into_iter().filter(|(_, taken)| *taken);
             self.confirmed.extend(taken.map(|(number, _)| number));
@@ -227,7 +227,7 @@ impl Run {
         let from = StreamOffset::At(*next);
         let reader = reader.get_or_insert_with(|| Reader::new(&self.world, on, from));
         for (offset, number) in reader.read(&mut self.world, self.queue) {
-            assert_eq!(offset, *next, "the reader of node {on} missed something, or has it twice");
+            assert_eq!(offset, *next, "the reader of node {on} skipped or repeated an offset");
             *next += 1;
             let known = *self.seen.entry(offset).or_insert(number);
             assert_eq!(known, number, "offset {offset} has two messages");
@@ -235,12 +235,13 @@ impl Run {
     }
 
     fn step(&mut self) {
-        self.listen();
+        self.collect_confirms();
         (0..3).for_each(|on| self.read(on));
-        let some = self.world.random.random_range(0..3);
-        let next = (some + 1) % 3;
-        if self.publisher.is_none() && self.world.node(some).is_some() {
-            self.publisher = Some((some, Publisher::connect(&self.world, some, self.queue)));
+        let at_random = self.world.random.random_range(0..3);
+        let next = (at_random + 1) % 3;
+        if self.publisher.is_none() && self.world.node(at_random).is_some() {
+            self.publisher =
+                Some((at_random, Publisher::connect(&self.world, at_random, self.queue)));
         }
         match self.world.random.random_range(0..100) {
             0..65 => {
@@ -253,21 +254,21 @@ impl Run {
             65..71 => {
                 if (0..3).all(|of| self.world.node(of).is_some()) {
                     let kept = self.world.random.random_range(0..3);
-                    self.world.crash(some, kept);
-                    self.publisher = self.publisher.take().filter(|(to, _)| *to != some);
+                    self.world.crash(at_random, kept);
+                    self.publisher = self.publisher.take().filter(|(to, _)| *to != at_random);
                 }
             }
             71..81 => {
-                self.world.start(some);
-                self.narrow(some);
+                self.world.start(at_random);
+                self.shrink_window(at_random);
             }
-            81..85 => self.world.cut(some, next),
-            85..86 => self.world.flap(some, next),
-            86..93 => self.world.mend(some, next),
-            93..96 => self.world.move_leader(self.queue, some),
+            81..85 => self.world.cut(at_random, next),
+            85..86 => self.world.flap(at_random, next),
+            86..93 => self.world.mend(at_random, next),
+            93..96 => self.world.move_leader(self.queue, at_random),
             _ => {
                 let away = self.world.random.random_bool(0.5);
-                self.world.set_away(some, away);
+                self.world.set_away(at_random, away);
             }
         }
         let long = self.world.random.random_ratio(1, 12);
@@ -275,46 +276,49 @@ impl Run {
         self.world.run_for(if long { 4_000 } else { pause });
     }
 
-    /// Everything is mended, and each copy leads once and is read.
-    fn end(mut self) -> Ended {
+    /// Heals all faults, then makes each replica the leader in turn and reads it.
+    fn end(mut self) -> Outcome {
         for machine in 0..3 {
             self.world.mend(machine, (machine + 1) % 3);
             self.world.set_away(machine, false);
             self.world.start(machine);
         }
-        whole(&mut self.world, self.queue);
-        led_again(&mut self.world, self.queue);
-        self.listen();
-        let mut copies = Vec::new();
+        wait_in_sync(&mut self.world, self.queue);
+        wait_for_leader(&mut self.world, self.queue);
+        self.collect_confirms();
+        let mut replicas = Vec::new();
         for on in 0..3 {
             self.world.move_leader(self.queue, on);
-            led_again(&mut self.world, self.queue);
+            wait_for_leader(&mut self.world, self.queue);
             let cell = self.world.node(on).unwrap().state().queues().get(self.queue).unwrap();
             let n = cell.queue.lock().counts().ready as usize;
             let mut reader = Reader::new(&self.world, (on + 1) % 3, StreamOffset::At(0));
-            copies.push(reader.read_n(&mut self.world, self.queue, n));
+            replicas.push(reader.read_n(&mut self.world, self.queue, n));
         }
-        Ended { copies, seen: self.seen, confirmed: self.confirmed }
+        Outcome { replicas, seen: self.seen, confirmed: self.confirmed }
     }
 }
 
 #[test]
-fn an_offset_never_has_two_messages_and_nothing_confirmed_is_gone() {
+fn offsets_are_stable_and_confirmed_messages_survive_faults() {
     let seeds = std::env::var("LEVERET_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(10);
     let first = std::env::var("LEVERET_SEED").ok().and_then(|n| n.parse().ok()).unwrap_or(0);
-    let (mut read, mut answered) = (0, 0);
+    let (mut read, mut n_confirmed) = (0, 0);
     for seed in first..first + seeds {
         let mut run = Run::new(seed);
         (0..STEPS).for_each(|_| run.step());
-        let Ended { copies, seen, confirmed } = run.end();
-        assert!(copies.iter().all(|copy| *copy == copies[0]), "seed {seed}: the copies differ");
-        let here: BTreeMap<_, _> = copies[0].iter().copied().collect();
+        let Outcome { replicas, seen, confirmed } = run.end();
+        assert!(
+            replicas.iter().all(|replica| *replica == replicas[0]),
+            "seed {seed}: the replicas differ"
+        );
+        let here: BTreeMap<_, _> = replicas[0].iter().copied().collect();
         assert!(seen.iter().all(|(at, number)| here.get(at) == Some(number)), "seed {seed}");
         let numbers: BTreeSet<_> = here.values().copied().collect();
         assert_eq!(numbers.len(), here.len(), "seed {seed}: a message has two offsets");
         let lost: Vec<_> = confirmed.difference(&numbers).collect();
         assert!(lost.is_empty(), "seed {seed} lost {lost:?}");
-        (read, answered) = (read + seen.len() as u64, answered + confirmed.len() as u64);
+        (read, n_confirmed) = (read + seen.len() as u64, n_confirmed + confirmed.len() as u64);
     }
-    assert!(read > 20 * seeds && answered > 20 * seeds, "{read} read, {answered} confirmed");
+    assert!(read > 20 * seeds && n_confirmed > 20 * seeds, "{read} read, {n_confirmed} confirmed");
 }

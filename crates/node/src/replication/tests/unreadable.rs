@@ -7,7 +7,7 @@ use bytes::Bytes;
 use leveret_cluster::replication::stored::SnapshotPayload;
 use leveret_cluster::replication::{Payload, ReplicaMessage};
 
-use super::{led_again, mirrored, publish, whole};
+use super::{mirrored, publish, wait_for_leader, wait_in_sync};
 use crate::state::Turn;
 use crate::testing::{World, drain};
 
@@ -55,12 +55,12 @@ fn a_follower_that_cannot_decode_an_op_leaves_the_in_sync_set_and_is_not_promote
     world.run_for(20_000);
     assert_eq!(world.in_sync(queue), [0, 2]);
     world.crash(0, 0);
-    assert_eq!(led_again(&mut world, queue), 2);
+    assert_eq!(wait_for_leader(&mut world, queue), 2);
     world.rewrite = None;
     world.start(0);
-    whole(&mut world, queue);
+    wait_in_sync(&mut world, queue);
     world.move_leader(queue, 1);
-    assert_eq!(led_again(&mut world, queue), 1);
+    assert_eq!(wait_for_leader(&mut world, queue), 1);
     assert_eq!(drain(&mut world, queue), Vec::from_iter(0..10));
 }
 
@@ -76,9 +76,9 @@ fn a_follower_that_cannot_decode_a_snapshot_does_not_become_in_sync() {
         assert!(world.copied > 0);
         assert_eq!(world.in_sync(queue), [0, 2]);
         world.rewrite = None;
-        whole(&mut world, queue);
+        wait_in_sync(&mut world, queue);
         world.move_leader(queue, 1);
-        assert_eq!(led_again(&mut world, queue), 1);
+        assert_eq!(wait_for_leader(&mut world, queue), 1);
         assert_eq!(drain(&mut world, queue), Vec::from_iter(0..50));
     }
 }
@@ -91,12 +91,12 @@ fn a_leader_that_cannot_decode_a_chunk_hands_over_and_drops_nothing() {
         publish(&mut world, queue, 0..50);
         world.crash(0, 0);
         world.start(0);
-        whole(&mut world, queue);
+        wait_in_sync(&mut world, queue);
         world.move_leader(queue, 0);
-        assert_eq!(led_again(&mut world, queue), 0);
+        assert_eq!(wait_for_leader(&mut world, queue), 0);
         load_as(&mut world, queue, bytes.as_ref());
         world.run_for(100);
-        assert_ne!(led_again(&mut world, queue), 0);
+        assert_ne!(wait_for_leader(&mut world, queue), 0);
         assert_eq!(drain(&mut world, queue), Vec::from_iter(0..50));
     }
 }

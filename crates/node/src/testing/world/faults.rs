@@ -1,4 +1,4 @@
-//! What can happen to machines, their disks and the network between them, and what operators do.
+//! Faults of processes, disks and the network, and operator commands.
 
 use leveret_cluster::ids::DataDirId;
 use leveret_cluster::metadata::ClusterCommand;
@@ -8,7 +8,7 @@ use leveret_store::{MemoryStore, MessageStore, Place};
 use super::World;
 
 impl World {
-    /// A process ends; of what was not synced its disk keeps the first `kept` group commits.
+    /// Crashes a process. Its disk retains the first `kept` of the unsynced group commits.
     pub(crate) fn crash(&mut self, of: usize, kept: usize) {
         let machine = &mut self.machines[of];
         if machine.process.take().is_none() {
@@ -22,27 +22,27 @@ impl World {
         }
     }
 
-    /// A machine that is down does not come back.
+    /// Removes a stopped machine from the cluster permanently.
     pub(crate) fn forget(&mut self, of: usize) {
         let (node, now) = (self.machines[of].id, self.time());
-        assert!(self.list.decide(ClusterCommand::Forget { node }, now).is_ok());
-        self.spread();
+        assert!(self.log.decide(ClusterCommand::Forget { node }, now).is_ok());
+        self.broadcast_entries();
     }
 
-    /// Moves the lead of a queue to another machine, if its copy is in sync.
+    /// Transfers a queue's leadership to another machine, if that replica is in sync.
     pub(crate) fn move_leader(&mut self, queue: QueueId, to: usize) {
         let Some(epoch) = self.metadata().queue(queue).map(|record| record.epoch) else { return };
         let to = self.machines[to].id;
         self.command(ClusterCommand::Transfer { queue, to, epoch, stopped: false });
     }
 
-    /// Cuts two machines off from each other.
+    /// Partitions two machines from each other.
     pub(crate) fn cut(&mut self, a: usize, b: usize) {
         self.cut_one_way(a, b);
         self.cut_one_way(b, a);
     }
 
-    /// Mends what was cut between two machines.
+    /// Heals the partition between two machines.
     pub(crate) fn mend(&mut self, a: usize, b: usize) {
         for (of, to) in [(a, b), (b, a)] {
             if self.network.is_cut(of, to) {
@@ -53,7 +53,7 @@ impl World {
         }
     }
 
-    /// The connection from one machine to another ends and begins again; the one back stays.
+    /// Resets the connection from `of` to `to`; the reverse direction is unaffected.
     pub(crate) fn flap(&mut self, of: usize, to: usize) {
         if self.network.is_cut(of, to) {
             return;
@@ -65,14 +65,14 @@ impl World {
         self.connect_one(of, to);
     }
 
-    /// Cuts a machine off from the agreement, or lets it back.
+    /// Cuts a machine off from Raft, or reconnects it. Frames between peers still flow.
     pub(crate) fn set_away(&mut self, of: usize, away: bool) {
         self.machines[of].away = away;
         self.note(format!("away {of} {away}"));
-        self.spread();
+        self.broadcast_entries();
     }
 
-    /// Cuts the way from one machine to another; the way back stays.
+    /// Cuts the connection from `of` to `to`; the reverse direction is unaffected.
     pub(crate) fn cut_one_way(&mut self, of: usize, to: usize) {
         if !self.network.is_cut(of, to) {
             self.note(format!("cut {of} {to}"));
@@ -82,38 +82,39 @@ impl World {
         }
     }
 
-    /// For a while nothing arrives on a connection, and nobody knows.
+    /// Delays all frames from `of` to `to` for `ms` milliseconds, without a disconnect.
     pub(crate) fn stall(&mut self, of: usize, to: usize, ms: u64) {
         self.note(format!("stall {of} {to} for {ms}"));
         self.network.send(of, to, self.now, ms);
     }
 
-    /// For a while a process does nothing, as after SIGSTOP.
+    /// Pauses a process for `ms` milliseconds, as with SIGSTOP.
     pub(crate) fn hang(&mut self, of: usize, ms: u64) {
         if let Some(process) = self.machines[of].process.as_mut().filter(|it| it.missed.is_none()) {
             process.missed = Some(Vec::new());
             self.note(format!("hang {of} for {ms}"));
-            self.at(ms, super::Event::Wakes { of, life: self.machines[of].life });
+            self.at(ms, super::Event::Wakes { of, generation: self.machines[of].generation });
         }
     }
 
-    /// For a while no sync of a disk comes to its end.
+    /// Delays the fsyncs that start within the next `ms` milliseconds until that time.
     pub(crate) fn slow_disk(&mut self, of: usize, ms: u64) {
         self.note(format!("slow disk {of} for {ms}"));
         self.machines[of].slow_until = self.now + ms;
     }
 
-    /// A machine starts again with an empty disk.
+    /// Restarts a machine with an empty disk.
     pub(crate) fn wipe(&mut self, of: usize) {
         self.crash(of, 0);
         self.note(format!("wipe {of}"));
         let machine = &mut self.machines[of];
         machine.store = MemoryStore::new(machine.store.id());
-        (machine.mark, machine.backup) = (DataDirId(machine.mark.0 + 100), None);
+        (machine.data_dir, machine.backup) = (DataDirId(machine.data_dir.0 + 100), None);
         self.start(of);
     }
 
-    /// A machine starts again with its disk as it was when this was last called, if the others know that it had more.
+    /// Backs up a machine's disk, or restarts the machine from an earlier backup if Raft has
+    /// recorded later progress and can thus detect the rollback.
     pub(crate) fn set_back(&mut self, of: usize) {
         let known = self.metadata().node(self.id(of)).map_or(0, |node| node.durable);
         let machine = &mut self.machines[of];
@@ -126,7 +127,7 @@ impl World {
         }
     }
 
-    /// A bit flips in every chunk that a machine has of a queue; how many these are.
+    /// Flips a bit in every chunk of a queue on one machine. Returns the number of chunks.
     pub(crate) fn rot(&mut self, of: usize, queue: QueueId) -> usize {
         let slot =
             self.node(of).unwrap().state().queues().get(queue).unwrap().journal.slot().unwrap();
@@ -135,10 +136,10 @@ impl World {
         keys.into_iter().filter(|key| store.corrupt(Place::Chunk(*key))).count()
     }
 
-    /// Something is agreed on at once, if it is possible.
+    /// Commits a cluster command directly, and ignores a refusal.
     pub(crate) fn command(&mut self, command: ClusterCommand) {
         self.note(format!("{command:?}"));
-        let _ = self.list.decide(command, self.time());
-        self.spread();
+        let _ = self.log.decide(command, self.time());
+        self.broadcast_entries();
     }
 }

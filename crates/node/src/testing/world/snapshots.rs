@@ -6,15 +6,16 @@ use leveret_engine::Topology;
 use super::World;
 
 impl World {
-    /// A running machine is sent a snapshot in place of the entries that it has not applied.
+    /// Installs a Raft snapshot on a running machine, in place of the entries that it has not
+    /// applied.
     pub(crate) fn install_snapshot(&mut self, of: usize) {
-        let (state, upto, now) = (self.list.state.snapshot(), self.list.items.len(), self.time());
+        let (state, upto, now) = (self.log.state.snapshot(), self.log.entries.len(), self.time());
         let process = self.machines[of].process.as_mut();
-        let Some(process) = process.filter(|it| it.missed.is_none() && it.learnt < upto) else {
+        let Some(process) = process.filter(|it| it.missed.is_none() && it.n_applied < upto) else {
             return;
         };
-        process.learnt = upto;
-        process.door.waiting.lock().clear();
+        process.n_applied = upto;
+        process.consensus.waiting.lock().clear();
         process.node.try_restore(&state, now).unwrap();
         process.node.entry_applied(upto as u64 - 1, now);
         self.note(format!("snapshot {of}"));
@@ -23,6 +24,6 @@ impl World {
 
     /// The durable topology after the whole log.
     pub(crate) fn committed_topology(&self) -> &Topology {
-        &self.list.state.topology
+        &self.log.state.topology
     }
 }

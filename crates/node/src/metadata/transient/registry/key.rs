@@ -1,4 +1,5 @@
-//! Names the place that an entry takes in the routing table. Several entries can have the same key.
+//! The key that identifies a queue, exchange or binding in the routing table. Several entries can
+//! have the same key.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ pub(super) enum Key {
     Binding(Arc<BindingKey>),
 }
 
-/// A binding, compared as the topology does: the order of its arguments does not count.
+/// A binding, compared as in the topology: the order of its arguments is ignored.
 #[derive(Debug)]
 pub(super) struct BindingKey {
     pub(super) spec: BindingSpec,

@@ -1,7 +1,9 @@
-//! Feature level 0, where peers send plain commands without tags or log positions. This node adopts them as entries of its own.
+//! Feature level 0, where peers send plain commands without tags or log positions. This node adopts
+//! them as its own entries.
 //!
-//! An adopted entry is *provisional* until it fits the routing table of a node that holds a lease: until then the Raft entries
-//! that this node applies may be older than it, and must not remove it. An unbind that a node misses is not repaired at this level.
+//! An adopted entry is *provisional* until it is installed in the routing table while this node
+//! holds a lease. Until then, the Raft entries that this node applies may predate the entry, and
+//! must not remove it. A missed unbind is not repaired at this level.
 
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::liveness::LEASE_OVER_MS;
@@ -13,14 +15,14 @@ use super::reconcile::is_installed;
 use super::{Registry, queue_id, tags};
 
 impl Registry {
-    /// Forgets the queues of a node, with their bindings, before it lists all that it has. Those that it lists again stay in the
-    /// routing table.
+    /// Forgets a node's queues and their bindings, before its full list is adopted. Queues that it
+    /// lists again stay in the routing table.
     pub(crate) fn forget_queues_of(&mut self, node: NodeId) {
-        let its = tags(self.set.all().filter(|entry| {
+        let matching = tags(self.set.all().filter(|entry| {
             let queue = queue_id(entry).or_else(|| bound_queue(entry));
             queue.and_then(|id| self.home(id)).is_some_and(|home| home.node == node)
         }));
-        self.set.retract(its);
+        self.set.retract(matching);
     }
 
     /// Adopts a command of a peer, and returns the entry that it adds.
@@ -32,7 +34,7 @@ impl Registry {
             }
             Command::DeclareExchange(declare) => {
                 let key = Key::exchange(&declare.vhost, &declare.name);
-                // As in 0.1.0, the first definition holds.
+                // As in 0.1.0, the first definition wins.
                 let declare = match self.set.at(&key).next().map(|entry| &entry.item) {
                     Some(Item::Exchange { declare, .. }) => declare.clone(),
                     _ => declare,
@@ -62,8 +64,8 @@ impl Registry {
             Command::DeleteQueue { vhost, name, id } => {
                 let key = Key::queue(vhost, name);
                 self.forget_queue(&key, *id);
-                let its = tags(self.set.bindings_to(&key).filter(|it| bound_queue(it) == *id));
-                self.set.retract(its);
+                let matching = tags(self.set.bindings_to(&key).filter(|it| bound_queue(it) == *id));
+                self.set.retract(matching);
             }
             Command::DeleteExchange { vhost, name, if_unused } => {
                 self.retract_exchange(Key::exchange(vhost, name), *if_unused);
@@ -78,7 +80,7 @@ impl Registry {
         !self.provisional.is_empty()
     }
 
-    /// Settles those of the entries that fit. This node holds a lease.
+    /// Settles those of `tags` that are installed. This node must hold a lease.
     pub(crate) fn settle_installed(&mut self, topology: &Topology, tags: &[Tag]) {
         for tag in tags {
             if self.set.get(*tag).is_none_or(|entry| is_installed(topology, &entry.item)) {
@@ -87,7 +89,8 @@ impl Registry {
         }
     }
 
-    /// Settles the entries that fit, and those whose Raft entries would have arrived by now. This node has just got a lease.
+    /// Settles the installed entries, and those old enough that any Raft entry they depend on has
+    /// been applied. Called at a lease renewal.
     pub(crate) fn settle_due(&mut self, topology: &Topology, now: Timestamp) {
         for (tag, arrived) in self.provisional.clone() {
             if now.since(arrived) >= LEASE_OVER_MS {
@@ -98,7 +101,8 @@ impl Registry {
         }
     }
 
-    /// Begins to exchange the set with peers. Everything adopted so far is this node's first batch, number `batch`.
+    /// Starts to replicate the set. All entries adopted so far form this node's first batch,
+    /// numbered `batch`.
     pub(crate) fn begin_replication(&mut self, topology: &Topology, batch: u64) {
         for tag in self.provisional.clone().into_keys() {
             self.settle(topology, tag);
@@ -106,7 +110,8 @@ impl Registry {
         self.set.close_first_batch(batch);
     }
 
-    /// Dates an entry to the present log position, and ties a binding to the queue that has the name now.
+    /// Ends an entry's provisional state: assigns the current log position, and ties a binding to
+    /// the queue that currently has its destination name.
     fn settle(&mut self, topology: &Topology, tag: Tag) {
         self.provisional.remove(&tag);
         let Some(mut item) = self.set.get(tag).map(|entry| entry.item.clone()) else { return };
@@ -119,22 +124,23 @@ impl Registry {
         self.set.add(item, self.position);
     }
 
-    /// The sender's own queue of the name that a binding leads to. It need not be the one that has the name here.
+    /// Returns the sender's own queue with the binding's destination name. On this node another
+    /// queue may have that name.
     fn queue_of_sender(&self, from: NodeId, spec: &BindingSpec) -> Option<QueueId> {
         let mut queues = self.set.at(&Key::destination(spec)).filter_map(queue_id);
         queues.find(|id| self.home(*id).is_none_or(|home| home.node == from))
     }
 
     fn forget_queue(&mut self, key: &Key, id: Option<QueueId>) {
-        let its = tags(self.set.at(key).filter(|entry| queue_id(entry) == id));
-        self.set.retract(its);
+        let matching = tags(self.set.at(key).filter(|entry| queue_id(entry) == id));
+        self.set.retract(matching);
     }
 
     /// Removes a binding; with `queue`, only the one to that queue.
     fn forget_binding(&mut self, spec: &BindingSpec, queue: Option<QueueId>) {
         let entries = self.set.at(&Key::binding(spec));
-        let its = tags(entries.filter(|entry| queue.is_none() || bound_queue(entry) == queue));
-        self.set.retract(its);
+        let matching = tags(entries.filter(|entry| queue.is_none() || bound_queue(entry) == queue));
+        self.set.retract(matching);
     }
 
     /// Notes that the source of a binding is in use, so that auto-delete applies to it.

@@ -1,6 +1,6 @@
-//! Brings the non-durable part of the routing table in line with the registry, one dirty key at a time.
+//! Reconciles the transient part of the routing table with the registry, one dirty key at a time.
 //!
-//! It never changes a durable queue, exchange or binding: those follow the Raft log alone.
+//! Durable queues, exchanges and bindings are never changed here; they follow only the Raft log.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ impl Registry {
         changes
     }
 
-    /// Whether it is certain that an entry never fits again.
+    /// Returns whether an entry can certainly never be installed again.
     fn is_obsolete(&self, topology: &Topology, key: &Key, entry: &Entry) -> bool {
         // Only a node that has applied as much as the origin can conclude anything from its own state.
         let is_current = entry.made_at <= self.position;
@@ -88,7 +88,8 @@ impl Registry {
             && !self.set.at(&Key::destination(spec)).any(|entry| queue_id(entry) == Some(id))
     }
 
-    /// Of the queues that claim a name, the one with the lowest id has it. Those of fenced nodes do not count.
+    /// Returns the command that reconciles a queue name. Of the queues that claim the name, the
+    /// lowest id wins; queues of fenced nodes are ignored.
     fn queue_step(
         &self,
         topology: &Topology,
@@ -133,7 +134,8 @@ impl Registry {
         }
     }
 
-    /// Of conflicting definitions of an exchange, the one with the lowest tag holds.
+    /// Returns the command that reconciles an exchange. Of conflicting definitions, the lowest tag
+    /// wins.
     fn exchange_step(
         &self,
         topology: &Topology,
@@ -179,7 +181,8 @@ pub(super) fn is_installed(topology: &Topology, item: &Item) -> bool {
     }
 }
 
-/// False for a binding that was made for another queue than the one that has the name here.
+/// Returns `false` for a binding whose queue is not in the routing table, even if another queue has
+/// the same name.
 fn reaches_its_queue(topology: &Topology, item: &Item) -> bool {
     match item {
         Item::Binding { queue: Some(id), .. } => topology.queue_by_id(*id).is_some(),

@@ -1,7 +1,8 @@
-//! An observed-remove set of entries: replicas that have merged the same batches are equal, in whatever order they did so.
+//! An observed-remove set of entries: replicas that have merged the same batches are equal,
+//! regardless of the order.
 //!
-//! It keeps no tombstones, except for removals that overtake their addition. It does not know the routing table, and only
-//! collects the keys whose entries have changed.
+//! The set has no tombstones, except for removals that overtake their addition. It does not access
+//! the routing table, and only collects the keys whose entries have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +28,7 @@ pub(super) struct EntrySet {
     /// The local changes since the last batch.
     added: Vec<Entry>,
     removed: Vec<Tag>,
-    /// Keys whose place in the routing table has to be checked.
+    /// The keys that must be reconciled with the routing table.
     pub(super) dirty: BTreeSet<Key>,
 }
 
@@ -77,7 +78,7 @@ impl EntrySet {
         &self.seen
     }
 
-    /// The last batch of a process that is merged; 0 if none is.
+    /// Returns the number of the last merged batch of a process; 0 if there is none.
     pub(super) fn last_batch(&self, origin: Incarnation) -> u64 {
         self.seen.get(&origin).copied().unwrap_or(0)
     }
@@ -182,10 +183,10 @@ impl EntrySet {
         self.dirty.insert(key);
     }
 
-    /// Marks the keys as dirty that `chosen` names.
-    pub(super) fn touch_where(&mut self, chosen: impl Fn(&Key) -> bool) {
+    /// Marks the keys that match `predicate` as dirty.
+    pub(super) fn touch_where(&mut self, predicate: impl Fn(&Key) -> bool) {
         let keys = self.by_key.0.iter().map(|(key, _)| key);
-        self.dirty.extend(keys.filter(|key| chosen(key)).cloned());
+        self.dirty.extend(keys.filter(|key| predicate(key)).cloned());
     }
 
     fn insert(&mut self, entry: Entry) {

@@ -1,27 +1,27 @@
-//! What goes wrong in a run, and how it is healed. No disk is lost that has the last copy of anything.
+//! Fault injection and healing. A disk is never lost if it has a queue's last in-sync replica.
 
 use leveret_cluster::metadata::{ClusterCommand, SyncMode};
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
 use super::plan::{Kind, MACHINES};
-use super::{GOES_ON_MS, Run};
+use super::{RECOVERY_MS, Run};
 use crate::testing::World;
 
-/// How long a fault lasts that ends by itself, in milliseconds at most: longer than it takes to fence a node.
-pub(super) const LASTS_MS: u64 = 6_000;
+/// The maximum duration of a self-healing fault, in milliseconds; longer than the fencing timeout.
+pub(super) const FAULT_MS_MAX: u64 = 6_000;
 
-/// Faults have the numbers below this one; those that are to be more frequent have several.
+/// Faults are numbered below this value. More frequent faults have several numbers.
 const FAULTS: u32 = 23;
 
 impl Run {
-    /// Something happens to a machine, or stops happening.
+    /// Injects a random fault on a machine, or heals it.
     pub(super) fn fail(&mut self, at: usize) {
         let world = &mut self.world;
         let other = (at + world.random.random_range(1..MACHINES)) % MACHINES;
-        let ms = LASTS_MS >> world.random.random_range(0..6);
-        let happens = |fault: &u32| self.plan.faults >> fault & 1 == 1;
-        let fault = (0..FAULTS).filter(happens).choose(&mut world.random);
+        let ms = FAULT_MS_MAX >> world.random.random_range(0..6);
+        let is_enabled = |fault: &u32| self.plan.faults >> fault & 1 == 1;
+        let fault = (0..FAULTS).filter(is_enabled).choose(&mut world.random);
         match fault.filter(|_| world.random.random_ratio(3, 4)).unwrap_or(FAULTS) {
             0..2 => self.crash(at),
             2 => self.restart(at),
@@ -54,7 +54,8 @@ impl Run {
         }
     }
 
-    /// A process ends. Of a write that was under way the disk has all, or what its checksum makes nothing.
+    /// Crashes a process. A write in progress survives whole or not at all, because a torn write
+    /// fails its checksum.
     pub(super) fn crash(&mut self, at: usize) {
         let kept = self.world.random.random_range(0..2);
         if let Some(mut user) = self.users[at].take() {
@@ -75,14 +76,14 @@ impl Run {
     }
 
     fn lose_disk(&mut self, at: usize, lose: fn(&mut World, usize)) {
-        let spares = |queue| self.world.metadata().can_spare(queue, self.world.id(at));
-        if spares(self.main) && spares(self.dead) && !self.plan.promotes_always {
+        let can_lose = |queue| self.world.metadata().can_spare(queue, self.world.id(at));
+        if can_lose(self.main) && can_lose(self.dead) && !self.plan.promotes_always {
             self.crash(at);
             lose(&mut self.world, at);
         }
     }
 
-    /// Some machines run, and reach each other and the agreement.
+    /// Starts the machines, and connects them to each other and to Raft.
     pub(super) fn heal(&mut self, machines: impl Iterator<Item = usize> + Clone) {
         for at in machines.clone() {
             machines.clone().for_each(|other| self.world.mend(at, other));
@@ -91,15 +92,17 @@ impl Run {
         }
     }
 
-    /// Waits until all copies are in sync and have heard what is committed, also those that an operator has to ask for.
+    /// Waits until all replicas, including those with manual sync, are in sync and have the commit
+    /// index.
     pub(super) fn sync_all(&mut self) {
-        self.wait_until("L1: a mirror does not get in sync", 2 * GOES_ON_MS, |run| {
+        self.wait_until("L1: a follower does not catch up", 2 * RECOVERY_MS, |run| {
             run.world.command(ClusterCommand::SetSync { queue: run.main, mode: SyncMode::Copy });
-            run.pass(LASTS_MS);
-            let mut copies = run.world.metadata().queues().flat_map(|(_, record)| &record.replicas);
-            copies.all(|copy| copy.is_in_sync())
+            run.pass(FAULT_MS_MAX);
+            let mut replicas =
+                run.world.metadata().queues().flat_map(|(_, record)| &record.replicas);
+            replicas.all(|replica| replica.is_in_sync())
         });
-        // Also what expires has done so.
-        self.pass(LASTS_MS);
+        // Also let message TTLs expire.
+        self.pass(FAULT_MS_MAX);
     }
 }

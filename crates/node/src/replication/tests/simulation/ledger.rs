@@ -1,4 +1,5 @@
-//! What clients have seen: the checker that knows nothing of nodes. Messages are numbered in the order of their publishes.
+//! Checks the invariants that clients can observe, without access to the nodes. Messages are
+//! numbered in publish order.
 
 use std::collections::BTreeMap;
 
@@ -6,36 +7,37 @@ use leveret_engine::{ChannelKey, ConfirmOutcome, Seq, Settlement};
 
 use super::plan::{Extra, Kind, Plan};
 
-/// After how long a publish may be refused since no leader is reached, in milliseconds.
+/// The time after which a publish may be nacked for lack of a leader, in milliseconds.
 const REFUSED_AFTER_MS: u64 = 60_000;
 
-/// Digits of a message's number at the start of its body.
+/// The number of digits of the message number at the start of a body.
 const DIGITS: usize = 6;
 
-/// A client: its channel, and when it has connected.
-pub(super) type Who = (ChannelKey, u64);
+/// Identifies a client by its channel and connection time.
+pub(super) type ClientId = (ChannelKey, u64);
 
 pub(super) struct Ledger {
     pub(super) plan: Plan,
     messages: Vec<Message>,
-    /// By consumer and publisher, the last message that came for the first time.
-    last: BTreeMap<(Who, Who), usize>,
-    /// Whether a mirror has led that lacked something: it does not know what was published or delivered.
+    /// The last first-time delivery for each pair of consumer and publisher.
+    last: BTreeMap<(ClientId, ClientId), usize>,
+    /// Whether an out-of-sync replica was promoted, which loses publishes and delivery state.
     is_unclean: bool,
 }
 
 struct Message {
-    publisher: Who,
-    lasts: bool,
-    answer: Option<ConfirmOutcome>,
-    /// Whether a process ended before it was confirmed. It may have been delivered, lost and published again.
+    publisher: ClientId,
+    is_durable: bool,
+    confirm: Option<ConfirmOutcome>,
+    /// Whether a process crashed before the confirm. The message may then have been delivered, lost
+    /// and resent.
     is_in_doubt: bool,
-    /// Whether it may therefore come from a second position.
+    /// Whether the message may therefore be delivered from a second queue position.
     may_move: bool,
-    came_first: bool,
-    /// Where its queue had it when it came.
+    first_delivery: bool,
+    /// The queue position of its last delivery.
     position: Option<Seq>,
-    /// The last word of a client.
+    /// The last settlement by a client; an ack is final.
     settled: Option<Settlement>,
 }
 
@@ -44,17 +46,18 @@ impl Ledger {
         Self { plan, messages: Vec::new(), last: BTreeMap::new(), is_unclean: false }
     }
 
-    /// The number of a new message.
-    pub(super) fn publish(&mut self, publisher: Who, is_persistent: bool) -> usize {
-        let lasts = is_persistent || self.plan.keeps_transient();
-        let (answer, is_in_doubt, may_move, came_first, position, settled) = Default::default();
+    /// Records a publish and returns the message's number.
+    pub(super) fn publish(&mut self, publisher: ClientId, is_persistent: bool) -> usize {
+        let is_durable = is_persistent || self.plan.keeps_transient();
+        let (confirm, is_in_doubt, may_move, first_delivery, position, settled) =
+            Default::default();
         let message = Message {
             publisher,
-            lasts,
-            answer,
+            is_durable,
+            confirm,
             is_in_doubt,
             may_move,
-            came_first,
+            first_delivery,
             position,
             settled,
         };
@@ -69,26 +72,26 @@ impl Ledger {
     fn number(&self, body: &str) -> usize {
         let number = body.get(..DIGITS).and_then(|digits| digits.parse().ok());
         let known = number.filter(|n| *n < self.messages.len() && self.body(*n) == body);
-        known.expect("D2: a message that nobody has published")
+        known.expect("D2: a delivered message was never published")
     }
 
-    /// A publish is answered, so long after the run has begun.
-    pub(super) fn answered(&mut self, number: usize, how: ConfirmOutcome, after_ms: u64) {
-        let before = self.messages[number].answer.replace(how);
-        assert!(before.is_none(), "O4: {number} is answered twice");
-        let may = how == ConfirmOutcome::Accepted
+    /// Records a confirm that arrived `after_ms` after the start of the run.
+    pub(super) fn record_confirm(&mut self, number: usize, how: ConfirmOutcome, after_ms: u64) {
+        let before = self.messages[number].confirm.replace(how);
+        assert!(before.is_none(), "O4: {number} is confirmed twice");
+        let is_allowed = how == ConfirmOutcome::Accepted
             || after_ms >= REFUSED_AFTER_MS
             || self.plan.extra == Extra::Refuses
             || self.is_unclean;
-        assert!(may, "L1: {number} is refused");
+        assert!(is_allowed, "L1: {number} is refused");
     }
 
-    pub(super) fn is_answered(&self, number: usize) -> bool {
-        self.messages[number].answer.is_some()
+    pub(super) fn has_confirm(&self, number: usize) -> bool {
+        self.messages[number].confirm.is_some()
     }
 
-    /// A message comes from a position of its queue. A publish that was sent again has no second one.
-    pub(super) fn came_from(&mut self, body: &str, position: Seq) {
+    /// Records a delivery's queue position, and checks that a resent publish has no second one.
+    pub(super) fn record_position(&mut self, body: &str, position: Seq) {
         let number = self.number(body);
         let message = &mut self.messages[number];
         let is_sure = !message.may_move && !self.is_unclean;
@@ -96,19 +99,20 @@ impl Ledger {
         assert!(before.is_none_or(|it| it == position), "D2: {number} is in its queue twice");
     }
 
-    /// A message comes without `redelivered`; to a consumer, unless it is got.
-    pub(super) fn came_first(&mut self, body: &str, consumer: Option<Who>) {
+    /// Records a delivery without `redelivered`, and checks its order. `consumer` is `None` for a
+    /// `basic.get`.
+    pub(super) fn first_delivery(&mut self, body: &str, consumer: Option<ClientId>) {
         let number = self.number(body);
         let message = &mut self.messages[number];
         if message.is_in_doubt || self.is_unclean || self.plan.kind == Kind::Stream {
             return;
         }
-        let before = std::mem::replace(&mut message.came_first, true);
-        assert!(!before, "D4: {number} comes for the first time again");
+        let before = std::mem::replace(&mut message.first_delivery, true);
+        assert!(!before, "D4: {number} is redelivered without the flag");
         let last = consumer.and_then(|to| self.last.insert((to, message.publisher), number));
         assert!(
             last < Some(number) || self.plan.extra == Extra::Priorities,
-            "O1: {number} comes after {last:?}"
+            "O1: {number} is delivered after {last:?}"
         );
     }
 
@@ -120,14 +124,14 @@ impl Ledger {
         }
     }
 
-    /// Nobody has settled anything: a stream is read once more.
+    /// Forgets all settlements, before a stream is read again.
     pub(super) fn forget_settled(&mut self) {
         self.messages.iter_mut().for_each(|message| message.settled = None);
     }
 
-    /// Whatever was published until now may be gone.
+    /// Records a purge: any message published so far may be gone.
     pub(super) fn purged(&mut self) {
-        self.messages.iter_mut().for_each(|message| message.lasts = false);
+        self.messages.iter_mut().for_each(|message| message.is_durable = false);
     }
 
     pub(super) fn crashed(&mut self) {
@@ -136,15 +140,16 @@ impl Ledger {
         }
     }
 
-    /// Every publish is answered and every delivery from before the last crash has arrived. A crash excuses a second position
-    /// only if it lost the first, so from now on each message has one.
-    pub(super) fn came_to_rest(&mut self) {
+    /// Records that every publish is confirmed and every delivery from before the last crash has
+    /// arrived. A crash excuses a second position only if it lost the first, so from now on each
+    /// message has one position.
+    pub(super) fn mark_converged(&mut self) {
         for message in self.messages.iter_mut().filter(|message| message.may_move) {
             (message.may_move, message.position) = (false, None);
         }
     }
 
-    pub(super) fn history_was_given_up(&mut self) {
+    pub(super) fn record_unclean_promotion(&mut self) {
         self.is_unclean = true;
     }
 
@@ -152,9 +157,12 @@ impl Ledger {
         self.messages.iter().filter(|message| message.is_confirmed()).count()
     }
 
-    /// With all queues empty: whatever was confirmed, somebody has acknowledged, or finds among what was set aside.
+    /// Checks that every confirmed message was acked or quarantined. All queues must be empty.
     pub(super) fn check_nothing_is_lost(&mut self, set_aside: &[Vec<u8>]) {
-        assert!(self.is_unclean || set_aside.is_empty(), "D1: a copy was set aside without need");
+        assert!(
+            self.is_unclean || set_aside.is_empty(),
+            "D1: a replica was quarantined needlessly"
+        );
         for body in set_aside {
             self.settled(&String::from_utf8_lossy(body), Settlement::Ack);
         }
@@ -163,7 +171,9 @@ impl Ledger {
         {
             match message.settled {
                 Some(Settlement::Ack) => {}
-                Some(Settlement::Reject) => panic!("D8: {number} was rejected and is nowhere"),
+                Some(Settlement::Reject) => {
+                    panic!("D8: {number} was rejected and is in neither queue")
+                }
                 _ => panic!("D1: {number} was confirmed and is lost"),
             }
         }
@@ -171,8 +181,8 @@ impl Ledger {
 }
 
 impl Message {
-    /// Whether it must survive.
+    /// Returns whether the message must survive: it is durable and was acked to its publisher.
     fn is_confirmed(&self) -> bool {
-        self.lasts && self.answer == Some(ConfirmOutcome::Accepted)
+        self.is_durable && self.confirm == Some(ConfirmOutcome::Accepted)
     }
 }

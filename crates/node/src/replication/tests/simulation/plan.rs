@@ -1,4 +1,4 @@
-//! What a seed decides before its run begins: the kind of cluster and of queue, and how hard life is.
+//! The configuration that a seed selects for its run: cluster, queue type and fault rates.
 
 use leveret_cluster::metadata::NodeRole;
 use leveret_engine::parameter::ParameterValue;
@@ -12,20 +12,20 @@ use crate::testing::World;
 
 pub(super) const MACHINES: usize = 3;
 
-/// Which copies the queue has.
+/// The queue's type and replication.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Kind {
     All,
     Two,
-    /// On both data nodes.
+    /// Mirrored on both data nodes; the third node is a witness.
     WithWitness,
     Quorum,
     Stream,
-    /// As a policy says that changes all the time.
+    /// The mirroring policy changes during the run.
     Changing,
 }
 
-/// What else there is about the queue or its messages.
+/// An additional feature of the queue or its messages.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Extra {
     Nothing,
@@ -43,21 +43,22 @@ pub(super) struct Plan {
     pub(super) kind: Kind,
     pub(super) extra: Extra,
     sync_mode: &'static str,
-    /// Whether a mirror may lead that lacks messages.
+    /// Whether an out-of-sync follower may be promoted.
     pub(super) promotes_always: bool,
-    /// Whether faults may last for minutes: then publishes are refused, and nodes replaced.
+    /// Whether faults may last for minutes, so that publishes time out and replicas are replaced.
     pub(super) is_long: bool,
-    /// Bytes of records that nodes keep.
+    /// The commit log window of each node, in bytes.
     window: u64,
-    /// A few large bodies are worth a chunk as they are in their record.
+    /// With large bodies, a few messages are stored as a chunk inside their commit record.
     pub(super) body_bytes: usize,
-    /// Whether clients purge the queue now and then.
+    /// Whether clients occasionally purge the queue.
     pub(super) purges: bool,
     pub(super) steps_per_fault: u32,
-    /// A bit for each fault that happens. What takes several of a few kinds is rare where all kinds get in between.
+    /// One bit per enabled fault. Enabling a subset makes sequences of a few fault kinds more
+    /// likely.
     pub(super) faults: u32,
-    /// How likely a client settles something when it could: lazy ones leave a backlog.
-    pub(super) diligence: f64,
+    /// The probability that a client settles a delivery when it can; a low one builds a backlog.
+    pub(super) settle_probability: f64,
 }
 
 impl Plan {
@@ -76,7 +77,8 @@ impl Plan {
         ];
         let kind = *kinds.choose(random).unwrap();
         let extra = match (kind, *extras.choose(random).unwrap()) {
-            // A queue with one copy does not wait until what its limit drops has arrived.
+            // An unreplicated queue does not wait until messages dropped by its limit reach the
+            // dead-letter queue.
             (Kind::Stream, _) | (Kind::Changing, Extra::DropsHead) => Extra::Nothing,
             _ if random.random_ratio(1, 3) => Extra::Nothing,
             (_, extra) => extra,
@@ -91,17 +93,18 @@ impl Plan {
             body_bytes: *[0, 0, 6_000].choose(random).unwrap(),
             purges: kind != Kind::Stream && random.random_ratio(1, 4),
             steps_per_fault: random.random_range(3..12),
-            diligence: random.random_range(0.1..1.0),
+            settle_probability: random.random_range(0.1..1.0),
             faults: (0..random.random_range(0..3)).fold(!0, |all, _| all & random.random::<u32>()),
         }
     }
 
-    /// For how long there are faults, in milliseconds at most. As a rule no publish waits so long that it is refused.
-    pub(super) fn lasts_ms(&self) -> u64 {
+    /// Returns the maximum length of the fault phase, in milliseconds. It is usually too short for
+    /// a publish to time out.
+    pub(super) fn fault_phase_ms(&self) -> u64 {
         if self.is_long { 300_000 } else { 35_000 }
     }
 
-    /// The nodes, the queue, and that of its dead letters.
+    /// Builds the nodes, the main queue and its dead-letter queue.
     pub(super) fn world(&self, seed: u64) -> (World, QueueId, QueueId) {
         let third = if self.kind == Kind::WithWitness { NodeRole::Witness } else { NodeRole::Data };
         let mut world = World::of(&[NodeRole::Data, NodeRole::Data, third], seed);
@@ -117,10 +120,12 @@ impl Plan {
         !matches!(self.kind, Kind::Quorum | Kind::Stream)
     }
 
-    /// Whether no transient message is lost: a queue loses them while it has one copy.
+    /// Returns whether transient messages must survive. They may be lost while the queue is
+    /// unreplicated.
     pub(super) fn keeps_transient(&self) -> bool {
-        let may_be_alone = self.kind == Kind::Changing || self.kind == Kind::Two && self.is_long;
-        self.extra != Extra::Transient || !may_be_alone
+        let may_be_unreplicated =
+            self.kind == Kind::Changing || self.kind == Kind::Two && self.is_long;
+        self.extra != Extra::Transient || !may_be_unreplicated
     }
 
     fn arguments(&self) -> Table {
@@ -145,14 +150,14 @@ impl Plan {
         Table(all.into_iter().map(|(key, value)| (key.into(), value)).collect())
     }
 
-    /// The policy of the queue with so many copies.
-    pub(super) fn policy(&self, copies: usize) -> Vec<(&'static str, ParameterValue)> {
+    /// Returns the main queue's policy for `n_replicas` replicas.
+    pub(super) fn policy(&self, n_replicas: usize) -> Vec<(&'static str, ParameterValue)> {
         let mut policy =
             vec![("dead-letter-exchange", text("")), ("dead-letter-routing-key", text("dead"))];
         if self.is_long {
             policy.push(("dead-letter-strategy", text("at-least-once")));
         }
-        match copies {
+        match n_replicas {
             _ if !self.is_classic() => return policy,
             1 => return policy,
             2 => policy

@@ -1,36 +1,37 @@
-//! The client of each machine, and what it does.
+//! The simulated client on each machine, and its random actions.
 
 use leveret_engine::{ConsumerId, Delivery, HandOver, QueueId, Seq, Settlement, StreamOffset};
 use leveret_frontend::{Answer, Call};
 use rand::Rng;
 
 use super::Run;
-use super::ledger::{Ledger, Who};
+use super::ledger::{ClientId, Ledger};
 use super::plan::{Extra, Kind};
 use crate::testing::{Client, World, bodies};
 
-/// What a consumer may have unacknowledged.
+/// The prefetch count of a consumer.
 const PREFETCH: u16 = 3;
 
 pub(super) struct User {
     client: Client,
-    who: Who,
-    /// The queue that it takes from.
+    id: ClientId,
+    /// The queue that the client uses.
     queue: QueueId,
     prefetch: u16,
-    /// The numbers of its messages, in the order of their tags.
+    /// The numbers of the published messages, in the order of their delivery tags.
     published: Vec<usize>,
     unacked: Vec<Delivery>,
     consumer: Option<ConsumerId>,
-    /// Whether it waits for an answer, and so asks nothing else.
-    has_asked: bool,
-    /// Whether that is the answer to a purge.
+    /// Whether a call is pending; the client makes one at a time.
+    is_calling: bool,
+    /// Whether the pending call is a purge.
     is_purging: bool,
 }
 
 impl Run {
-    /// Lets the client of a machine do something, if its node reads from clients now. One connects if there is none.
-    fn with(&mut self, at: usize, work: impl FnOnce(&mut User, &mut Ledger, &mut World)) {
+    /// Runs `work` on a machine's client, if the node is serving clients. Connects a client if
+    /// there is none.
+    fn with_user(&mut self, at: usize, work: impl FnOnce(&mut User, &mut Ledger, &mut World)) {
         let (now, world) = (self.world.time(), &mut self.world);
         let Some(node) = world.running(at).filter(|node| node.state().is_current(now)).cloned()
         else {
@@ -48,51 +49,52 @@ impl Run {
         world.pump();
     }
 
-    /// It does whatever comes to its mind.
+    /// Performs a random client action.
     pub(super) fn act(&mut self, at: usize) {
-        self.listen(at);
-        let is_diligent = self.world.random.random_bool(self.plan.diligence);
+        self.poll_client(at);
+        let settles = self.world.random.random_bool(self.plan.settle_probability);
         let is_stream = self.plan.kind == Kind::Stream;
         let how = match self.world.random.random_range(0..100) {
-            0..3 if self.plan.purges => return self.with(at, |user, _, _| user.purge()),
-            0..45 => return self.with(at, User::publish),
-            45..55 => return self.with(at, |user, _, _| user.consume()),
-            55..58 if !is_stream => return self.with(at, |user, _, _| user.get()),
-            58..60 => return self.with(at, |user, _, _| user.cancel()),
+            0..3 if self.plan.purges => return self.with_user(at, |user, _, _| user.purge()),
+            0..45 => return self.with_user(at, User::publish),
+            45..55 => return self.with_user(at, |user, _, _| user.consume()),
+            55..58 if !is_stream => return self.with_user(at, |user, _, _| user.get()),
+            58..60 => return self.with_user(at, |user, _, _| user.cancel()),
             60..62 => return self.leave(at),
             62..67 if !is_stream => Settlement::Requeue,
             67..75 if !is_stream => Settlement::Reject,
             _ => Settlement::Ack,
         };
-        if is_diligent {
-            self.with(at, |user, ledger, world| user.settle(how, ledger, world));
+        if settles {
+            self.with_user(at, |user, ledger, world| user.settle(how, ledger, world));
         }
     }
 
-    /// It reads what has come.
-    pub(super) fn listen(&mut self, at: usize) {
+    /// Processes the client's deliveries, confirms and responses.
+    pub(super) fn poll_client(&mut self, at: usize) {
         if let Some(user) = self.users[at].as_mut().filter(|_| self.world.running(at).is_some()) {
             user.client.now = self.world.time();
-            user.listen(self.main, &mut self.ledger, &mut self.world);
+            user.poll_client(self.main, &mut self.ledger, &mut self.world);
             self.world.pump();
         }
     }
 
-    /// Whether all that it has published is answered; it publishes if that is nothing.
-    pub(super) fn is_answered(&mut self, at: usize) -> bool {
-        let mut is = false;
-        self.with(at, |user, ledger, world| {
+    /// Returns whether all of the client's publishes are confirmed. Publishes first if there are
+    /// none.
+    pub(super) fn has_confirm(&mut self, at: usize) -> bool {
+        let mut is_confirmed = false;
+        self.with_user(at, |user, ledger, world| {
             if user.published.is_empty() {
                 user.publish(ledger, world);
             }
-            is = user.published.iter().all(|number| ledger.is_answered(*number));
+            is_confirmed = user.published.iter().all(|number| ledger.has_confirm(*number));
         });
-        is
+        is_confirmed
     }
 
-    /// It consumes from a queue and acknowledges all.
-    pub(super) fn work_off(&mut self, at: usize, queue: QueueId) {
-        self.with(at, |user, ledger, world| {
+    /// Consumes from a queue and acks all deliveries.
+    pub(super) fn consume_and_ack(&mut self, at: usize, queue: QueueId) {
+        self.with_user(at, |user, ledger, world| {
             while !user.unacked.is_empty() {
                 user.settle(Settlement::Ack, ledger, world);
             }
@@ -103,10 +105,11 @@ impl Run {
         });
     }
 
-    /// It closes its connection.
+    /// Closes the client's connection, unless a call is pending.
     fn leave(&mut self, at: usize) {
-        let may = |user: &mut User| !user.has_asked && self.world.running(at).is_some();
-        let Some(User { mut client, queue, unacked, consumer, .. }) = self.users[at].take_if(may)
+        let can_leave = |user: &mut User| !user.is_calling && self.world.running(at).is_some();
+        let Some(User { mut client, queue, unacked, consumer, .. }) =
+            self.users[at].take_if(can_leave)
         else {
             return;
         };
@@ -122,9 +125,9 @@ impl Run {
 
 impl User {
     fn new(client: Client, queue: QueueId, prefetch: u16) -> Self {
-        let who = (client.channel, client.now.0);
-        let (published, unacked, consumer, has_asked, is_purging) = Default::default();
-        Self { client, who, queue, prefetch, published, unacked, consumer, has_asked, is_purging }
+        let id = (client.channel, client.now.0);
+        let (published, unacked, consumer, is_calling, is_purging) = Default::default();
+        Self { client, id, queue, prefetch, published, unacked, consumer, is_calling, is_purging }
     }
 
     fn publish(&mut self, ledger: &mut Ledger, world: &mut World) {
@@ -134,36 +137,36 @@ impl User {
             if extra == Extra::Priorities { world.random.random_range(0..4) } else { 0 };
         let numbers = Vec::from_iter(
             (0..world.random.random_range(1..5))
-                .map(|_| ledger.publish(self.who, self.client.persistent)),
+                .map(|_| ledger.publish(self.id, self.client.persistent)),
         );
-        world.note(format!("{:x} publishes {numbers:?}", self.who.0.connection.0));
+        world.note(format!("{:x} publishes {numbers:?}", self.id.0.connection.0));
         let bodies = Vec::from_iter(numbers.iter().map(|number| ledger.body(*number)));
         self.client.publish(self.queue, &Vec::from_iter(bodies.iter().map(String::as_str)));
         self.published.extend(numbers);
     }
 
     fn consume(&mut self) {
-        if !self.has_asked && self.consumer.is_none() {
+        if !self.is_calling && self.consumer.is_none() {
             let mut spec = self.client.spec(self.prefetch);
             spec.read.from = StreamOffset::At(0);
-            (self.consumer, self.has_asked) = (Some(self.client.consume(self.queue, spec)), true);
+            (self.consumer, self.is_calling) = (Some(self.client.consume(self.queue, spec)), true);
         }
     }
 
     fn get(&mut self) {
-        if !std::mem::replace(&mut self.has_asked, true) {
+        if !std::mem::replace(&mut self.is_calling, true) {
             self.client.call(Call::Get { queue: self.queue, no_ack: false });
         }
     }
 
     fn purge(&mut self) {
-        if !std::mem::replace(&mut self.has_asked, true) {
+        if !std::mem::replace(&mut self.is_calling, true) {
             self.is_purging = true;
             self.client.call(Call::Purge { queue: self.queue });
         }
     }
 
-    /// A purge that it has asked for is done by now, or never.
+    /// Ends a pending purge: it has taken effect by now or never will.
     pub(super) fn end_purge(&mut self, ledger: &mut Ledger) {
         if std::mem::take(&mut self.is_purging) {
             ledger.purged();
@@ -171,8 +174,8 @@ impl User {
     }
 
     fn cancel(&mut self) {
-        if let Some(consumer) = self.consumer.take_if(|_| !self.has_asked) {
-            self.has_asked = true;
+        if let Some(consumer) = self.consumer.take_if(|_| !self.is_calling) {
+            self.is_calling = true;
             self.client.cancel(self.queue, consumer);
         }
     }
@@ -184,20 +187,20 @@ impl User {
         let delivery = self.unacked.remove(world.random.random_range(0..self.unacked.len()));
         self.client.settle(self.queue, &delivery, how);
         for body in bodies(&[delivery]) {
-            world.note(format!("{:x} says {how:?} of {body:.6}", self.who.0.connection.0));
+            world.note(format!("{:x} settles {body:.6} with {how:?}", self.id.0.connection.0));
             ledger.settled(&body, how);
         }
     }
 
-    fn listen(&mut self, main: QueueId, ledger: &mut Ledger, world: &mut World) {
-        let mut came = self.client.take();
+    fn poll_client(&mut self, main: QueueId, ledger: &mut Ledger, world: &mut World) {
+        let mut deliveries = self.client.take();
         while self.client.has_answer() {
-            assert!(std::mem::take(&mut self.has_asked), "O4: an answer to nothing");
+            assert!(std::mem::take(&mut self.is_calling), "O4: a response without a call");
             self.end_purge(ledger);
             match self.client.answer() {
                 Answer::Consuming(Err(_)) => self.consumer = None,
-                Answer::Got(Ok(Some((delivery, _)))) => came.push(delivery),
-                Answer::Cancelled(last) => came.extend(last),
+                Answer::Got(Ok(Some((delivery, _)))) => deliveries.push(delivery),
+                Answer::Cancelled(last) => deliveries.extend(last),
                 _ => {}
             }
         }
@@ -205,23 +208,23 @@ impl User {
         for (tag, how) in self.client.settled.drain(..) {
             let number = self.published[tag as usize - 1];
             world.note(format!("{number} is {how:?}"));
-            ledger.answered(number, how, world.now - World::BEGINS);
+            ledger.record_confirm(number, how, world.now - World::BEGINS);
         }
-        for delivery in came {
+        for delivery in deliveries {
             let Delivery { consumer, redelivered, first_seq, .. } = delivery;
             for (position, body) in (first_seq.0..).zip(bodies(std::slice::from_ref(&delivery))) {
-                let to = self.who.0.connection.0;
+                let to = self.id.0.connection.0;
                 world.note(format!(
-                    "{to:x} is handed {body:.6} of {position} as {:x}, again: {redelivered}",
+                    "{to:x} receives {body:.6} at {position} as {:x}, redelivered: {redelivered}",
                     consumer.0
                 ));
-                // Dead letters may be there twice.
+                // Dead letters may be duplicated.
                 if self.queue != main {
                     continue;
                 }
-                ledger.came_from(&body, Seq(position));
+                ledger.record_position(&body, Seq(position));
                 if !redelivered {
-                    ledger.came_first(&body, (consumer != ConsumerId::GET).then_some(self.who));
+                    ledger.first_delivery(&body, (consumer != ConsumerId::GET).then_some(self.id));
                 }
             }
             self.unacked.push(delivery);

@@ -1,4 +1,4 @@
-//! Agreement as one list that everybody learns in its order, each with its own delay.
+//! A stand-in for Raft: one shared log, which each node applies in order after its own delay.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -15,31 +15,31 @@ use leveret_engine::topology::{Topology, TopologyConfig, default_commands};
 use leveret_engine::{BrokerError, Command, Timestamp};
 use parking_lot::Mutex;
 
-/// Who is told of the outcome.
+/// The callback that receives a proposal's outcome.
 pub(super) enum Waiting {
     Topology(ProposalCallback),
     Cluster(ClusterCallback),
 }
 
-/// A change that somebody wants agreed on.
+/// An entry that a node has proposed.
 pub(super) struct Proposal {
-    pub(super) agreed: MetadataEntry,
+    pub(super) entry: MetadataEntry,
     pub(super) from: NodeId,
     pub(super) at: Timestamp,
     pub(super) waiting: Option<Waiting>,
 }
 
-/// One agreed change.
+/// A committed entry.
 #[derive(Clone)]
-pub(super) struct Item {
-    pub(super) agreed: MetadataEntry,
+pub(super) struct LogEntry {
+    pub(super) entry: MetadataEntry,
     pub(super) from: NodeId,
     pub(super) at: Timestamp,
 }
 
-/// The list, and the state after all of it.
-pub(super) struct List {
-    pub(super) items: Vec<Item>,
+/// The committed log, and the state after its last entry.
+pub(super) struct SimLog {
+    pub(super) entries: Vec<LogEntry>,
     pub(super) state: RaftState,
 }
 
@@ -48,18 +48,18 @@ pub(super) fn topology() -> Topology {
     Topology::new(TopologyConfig { limits, loopback_users: Vec::new(), boot: 1 })
 }
 
-impl List {
+impl SimLog {
     pub(super) fn new() -> Self {
         let state = RaftState { topology: topology(), metadata: Metadata::default() };
-        let mut list = Self { items: Vec::new(), state };
+        let mut log = Self { entries: Vec::new(), state };
         let password = PasswordHash::new(HashAlgorithm::default(), b"guest", [0; 4]);
         for command in default_commands(&"/".into(), &"guest".into(), password, Vec::new()) {
-            list.add(MetadataEntry::Topology(command), NodeId(0), Timestamp(0));
+            log.add(MetadataEntry::Topology(command), NodeId(0), Timestamp(0));
         }
-        list
+        log
     }
 
-    /// Agrees on a change of nodes and copies; what came of it.
+    /// Commits a cluster command and returns its outcome.
     pub(super) fn decide(
         &mut self,
         command: ClusterCommand,
@@ -67,23 +67,18 @@ impl List {
     ) -> Result<ClusterReply, MetadataError> {
         match self.add(MetadataEntry::Cluster(command), NodeId(0), at) {
             ApplyResult::Cluster(reply) => reply,
-            ApplyResult::Topology(_) => unreachable!("it was another change"),
+            ApplyResult::Topology(_) => unreachable!("a cluster command has a cluster result"),
         }
     }
 
-    pub(super) fn add(
-        &mut self,
-        agreed: MetadataEntry,
-        from: NodeId,
-        at: Timestamp,
-    ) -> ApplyResult {
-        let answer = self.state.apply(&agreed, from, at);
-        self.items.push(Item { agreed, from, at });
-        answer
+    pub(super) fn add(&mut self, entry: MetadataEntry, from: NodeId, at: Timestamp) -> ApplyResult {
+        let result = self.state.apply(&entry, from, at);
+        self.entries.push(LogEntry { entry, from, at });
+        result
     }
 
-    /// The state, for a process that begins with it.
-    pub(super) fn copy(&self) -> (Topology, Metadata) {
+    /// Returns a copy of the committed state, for a starting process.
+    pub(super) fn copy_state(&self) -> (Topology, Metadata) {
         let state = self.state.snapshot();
         let mut topology = topology();
         for command in &state.commands {
@@ -93,40 +88,40 @@ impl List {
     }
 }
 
-/// A node's door to it.
-pub(super) struct Door {
+/// One node's [`MetaConsensus`], backed by the shared log.
+pub(super) struct SimConsensus {
     node: NodeId,
     machine: OnceLock<Weak<dyn StateMachine>>,
     pub(super) proposals: Mutex<Vec<Proposal>>,
-    /// Who waits for which item.
+    /// The callbacks of this node's committed proposals, by log index.
     pub(super) waiting: Mutex<BTreeMap<usize, Waiting>>,
 }
 
-impl Door {
+impl SimConsensus {
     pub(super) fn new(node: NodeId) -> Arc<Self> {
         let (machine, proposals, waiting) = Default::default();
         Arc::new(Self { node, machine, proposals, waiting })
     }
 
-    fn want(&self, agreed: MetadataEntry, at: Timestamp, waiting: Option<Waiting>) {
-        self.proposals.lock().push(Proposal { agreed, from: self.node, at, waiting });
+    fn enqueue(&self, entry: MetadataEntry, at: Timestamp, waiting: Option<Waiting>) {
+        self.proposals.lock().push(Proposal { entry, from: self.node, at, waiting });
     }
 
-    /// Applies the next item.
-    pub(super) fn apply(&self, number: usize, item: &Item) {
+    /// Applies the next entry, whose log index is `index`, and completes its callback.
+    pub(super) fn apply(&self, index: usize, committed: &LogEntry) {
         let Some(machine) = self.machine.get().and_then(Weak::upgrade) else { return };
-        let answer = machine.apply(&item.agreed, item.from, item.at);
-        machine.entry_applied(number as u64, item.at);
-        let waiting = self.waiting.lock().remove(&number);
-        match (answer, waiting) {
-            (ApplyResult::Topology(settled), waiting) => {
-                if item.from == self.node {
-                    for command in settled.next {
-                        self.want(MetadataEntry::Topology(command), item.at, None);
+        let result = machine.apply(&committed.entry, committed.from, committed.at);
+        machine.entry_applied(index as u64, committed.at);
+        let waiting = self.waiting.lock().remove(&index);
+        match (result, waiting) {
+            (ApplyResult::Topology(applied), waiting) => {
+                if committed.from == self.node {
+                    for command in applied.next {
+                        self.enqueue(MetadataEntry::Topology(command), committed.at, None);
                     }
                 }
                 if let Some(Waiting::Topology(done)) = waiting {
-                    done(settled.outcome);
+                    done(applied.outcome);
                 }
             }
             (ApplyResult::Cluster(reply), Some(Waiting::Cluster(done))) => {
@@ -137,7 +132,7 @@ impl Door {
     }
 }
 
-impl MetaConsensus for Door {
+impl MetaConsensus for SimConsensus {
     fn attach(&self, machine: Weak<dyn StateMachine>) {
         let _ = self.machine.set(machine);
     }
@@ -151,17 +146,17 @@ impl MetaConsensus for Door {
         let Some(machine) = self.machine.get().and_then(Weak::upgrade) else {
             return Some(Err(BrokerError::ShuttingDown));
         };
-        let Some(settled) = machine.offer(&command, now) else {
-            self.want(MetadataEntry::Topology(command), now, Some(Waiting::Topology(done)));
+        let Some(applied) = machine.offer(&command, now) else {
+            self.enqueue(MetadataEntry::Topology(command), now, Some(Waiting::Topology(done)));
             return None;
         };
-        for command in settled.next {
+        for command in applied.next {
             let _ = self.propose(command, now, Box::new(|_| {}));
         }
-        Some(settled.outcome)
+        Some(applied.outcome)
     }
 
     fn decide(&self, command: ClusterCommand, now: Timestamp, done: ClusterCallback) {
-        self.want(MetadataEntry::Cluster(command), now, Some(Waiting::Cluster(done)));
+        self.enqueue(MetadataEntry::Cluster(command), now, Some(Waiting::Cluster(done)));
     }
 }

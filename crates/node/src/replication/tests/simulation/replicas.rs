@@ -1,4 +1,4 @@
-//! What no client sees at once: the checker that looks at the copies themselves.
+//! Invariant checks on the replicas' internal state, which clients cannot observe directly.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::Run;
 use super::plan::MACHINES;
 use crate::state::QueueCell;
 
-/// The last entry that a leader has committed, and in which history.
+/// The last entry that a leader has committed, and its history (lineage).
 #[derive(Default)]
 pub(super) struct Committed {
     lineage: u32,
@@ -21,24 +21,27 @@ impl Run {
         self.world.running(at)?.state().queues().get(queue)
     }
 
-    /// How many messages the leader of a queue has, in whatever state.
+    /// Returns the number of messages on a queue's leader, in any state.
     pub(super) fn n_messages(&self, queue: QueueId) -> Option<u64> {
         let counts = self.cell(self.world.leader(queue)?, queue)?.queue.lock().counts();
         Some(counts.ready + counts.unacked + counts.dead + counts.delayed)
     }
 
-    /// What has to hold at every moment.
-    pub(super) fn check_copies(&mut self) {
+    /// Checks the invariants that always hold: every in-sync replica has fsynced all committed
+    /// entries (D1), and at most one node delivers (O3).
+    pub(super) fn check_replicas(&mut self) {
         let lineage = self.world.metadata().queue(self.main).unwrap().lineage;
         if lineage > self.committed.lineage {
             self.committed = Committed { lineage, ..Committed::default() };
-            self.ledger.history_was_given_up();
+            self.ledger.record_unclean_promotion();
         }
         let (in_sync, mut delivering) = (self.world.in_sync(self.main), 0);
         for at in 0..MACHINES {
             let Some(cell) = self.cell(at, self.main) else { continue };
-            let (queue, copy) = (cell.queue.lock(), cell.replica.lock());
-            let Some(replica) = copy.as_ref().and_then(|copy| copy.replica()) else { continue };
+            let (queue, driver) = (cell.queue.lock(), cell.replica.lock());
+            let Some(replica) = driver.as_ref().and_then(|driver| driver.replica()) else {
+                continue;
+            };
             delivering += usize::from(queue.is_delivery_enabled());
             let (log, upto) = (replica.log(), &mut self.committed.upto);
             if replica.lineage() != lineage {
@@ -61,14 +64,15 @@ impl Run {
         assert!(delivering <= 1, "O3: two nodes deliver at a time");
     }
 
-    /// What has to hold at rest.
-    pub(super) fn check_copies_are_alike(&self) {
+    /// Checks that all in-sync replicas have the leader's messages. The cluster must be idle.
+    pub(super) fn check_replicas_are_equal(&self) {
         for queue in [self.main, self.dead] {
             let messages = |at| {
                 let cell = self.cell(at, queue).unwrap();
                 Vec::from_iter(cell.queue.lock().live_ranges().flat_map(|(_, ranges, _)| ranges))
             };
-            let of_leader = messages(self.world.leader(queue).expect("L1: nobody leads"));
+            let of_leader =
+                messages(self.world.leader(queue).expect("L1: the queue has no leader"));
             for at in self.world.in_sync(queue) {
                 assert_eq!(
                     messages(at),
