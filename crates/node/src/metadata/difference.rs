@@ -22,7 +22,7 @@ pub(super) fn install_snapshot(
         }
     };
     run(topology, removals(&topology.snapshot_commands(), wanted));
-    // Compared again, since a removal takes bindings, permissions and an exchange's own queue with it.
+    // Compare again: a removal also removes bindings, permissions and an exchange's own queue.
     run(topology, additions(&topology.snapshot_commands(), wanted));
     steps
 }

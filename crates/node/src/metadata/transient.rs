@@ -248,8 +248,9 @@ impl TransientSync {
         self.change_transients(now, |update| update.follow_metadata());
     }
 
-    /// Runs `work` on the registry and reconciles the routing table, which the caller has locked. Returns the changes of the
-    /// table, for the caller to act on. Does nothing on a standalone broker.
+    /// Runs `work` on the registry and reconciles the routing table, which the caller has locked.
+    /// Returns the table's changes, which the caller must apply. Does nothing on a standalone
+    /// broker.
     pub(super) fn with_transients(
         &self,
         topology: &mut Topology,

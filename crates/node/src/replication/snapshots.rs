@@ -241,7 +241,8 @@ fn retained_upto(read: &SnapshotRead, priority: u8) -> u64 {
     read.has.iter().find(|(own, _)| *own == priority).map_or(0, |(_, end)| *end)
 }
 
-/// Reads a chunk from position `from` on. The inner error describes a chunk that is corrupt or cannot be decoded.
+/// Reads a chunk from position `from` on. The inner error describes a chunk that is corrupt or
+/// cannot be decoded.
 fn read_part(
     store: &dyn MessageStore,
     key: &ChunkKey,

@@ -13,8 +13,9 @@ use parking_lot::Mutex;
 
 use crate::state::{IdMap, QueueCell, decode_entry_ops};
 
-/// How long a follower ignores its leader after an unreadable message, in milliseconds. Answering the messages behind it would
-/// make the leader resend at once, in a loop. It also limits the rate of the log line.
+/// How long a follower ignores its leader after an unreadable message, in milliseconds. Responding
+/// to the later messages would make the leader resend at once, in a loop. The pause also limits the
+/// rate of the log line.
 const SUSPENDED_MS: u64 = 5_000;
 
 /// The followers on this node that ignore their leaders, and until when.
@@ -22,7 +23,8 @@ const SUSPENDED_MS: u64 = 5_000;
 pub(super) struct SuspendedFollowers(Mutex<IdMap<QueueId, Timestamp>>);
 
 impl SuspendedFollowers {
-    /// Whether the replica of `cell` may process a message. The caller must not hold the queue's lock.
+    /// Returns whether the replica of `cell` may process a message. The caller must not hold the
+    /// queue's lock.
     pub(super) fn admits(
         &self,
         cell: &QueueCell,

@@ -1,4 +1,5 @@
-//! A client that publishes over AMQP through a real [`ClientSession`], and a standalone node for it.
+//! A client that publishes over AMQP through a real [`ClientSession`], and a standalone node for
+//! it.
 
 use std::io::IoSlice;
 use std::sync::Arc;

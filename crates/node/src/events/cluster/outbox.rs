@@ -1,8 +1,8 @@
 //! Decides which node sends a cluster event.
 //!
 //! Every node retains an event until it learns that the event was sent. The longest-running live
-//! node sends it at once; each further node waits [`TAKEOVER_DELAY_MS`] longer than the one before it. An
-//! event is therefore sent as long as any node that has it is alive, and usually only once.
+//! node sends it at once; each further node waits [`TAKEOVER_DELAY_MS`] longer than the one before
+//! it. An event is therefore sent as long as any node that has it is alive, and usually only once.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -95,7 +95,8 @@ impl Outbox {
             if entry.stage == Stage::New {
                 entry.stage = Stage::Since(now);
             }
-            if matches!(entry.stage, Stage::Since(since) if now.since(since) >= n_older * TAKEOVER_DELAY_MS)
+            if let Stage::Since(since) = entry.stage
+                && now.since(since) >= n_older * TAKEOVER_DELAY_MS
             {
                 entry.stage = Stage::Due;
                 if !std::mem::replace(&mut entry.published, true) {

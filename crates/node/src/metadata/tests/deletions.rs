@@ -1,4 +1,5 @@
-//! Clients that use a queue or an exchange between the decision to delete it and the commit of the deletion.
+//! Tests of clients that use a queue or exchange after the decision to delete it, but before the
+//! deletion is committed.
 
 use leveret_engine::{BrokerError, HandOver};
 use leveret_frontend::Broker as _;

@@ -18,7 +18,7 @@ use super::registry::Member;
 /// is still starting, and serves no client until its peers have heard from it.
 pub(crate) const EXPECTED_MS: u64 = LEASE_OVER_MS;
 
-/// How long the lease of a node can last after it was fenced for refusing connections, in milliseconds.
+/// The maximum remaining lease of a node that was fenced for refusing connections, in milliseconds.
 const LEASE_LEFT_MS: u64 = LEASE_OVER_MS - GONE_AFTER_MS;
 
 #[derive(Default)]

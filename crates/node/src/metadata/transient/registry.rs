@@ -50,7 +50,8 @@ pub(crate) struct Registry {
     members: Vec<Member>,
     /// How far this node has applied the Raft log.
     position: LogPosition,
-    /// Entries whose origin had applied more of the log. They are checked again when this node gets there.
+    /// Entries whose origin had applied more of the Raft log than this node. They are rechecked
+    /// when this node reaches their position.
     ahead: BTreeSet<(LogPosition, Tag)>,
     /// For each origin with such an entry that cannot be installed yet, the log position that this
     /// node must reach before it acknowledges the origin's batches.
@@ -126,7 +127,8 @@ impl Registry {
         self.last_batch(self.me) > 0
     }
 
-    /// Whether an entry of this process is missing from the routing table only because this node is behind in the Raft log.
+    /// Returns whether an entry from `origin` is missing from the routing table only because this
+    /// node is behind in the Raft log.
     pub(super) fn is_blocked(&self, origin: Incarnation) -> bool {
         self.blocked.contains_key(&origin)
     }
@@ -155,7 +157,8 @@ impl Registry {
         self.set.merge_full(set)
     }
 
-    /// Notes which of the newly merged entries are ahead of this node. Called after [`Registry::reconcile`].
+    /// Records which newly merged entries are ahead of this node's log position. Call it after
+    /// [`Registry::reconcile`].
     pub(super) fn note_merged(&mut self, topology: &Topology, new: &[Tag]) {
         for entry in new.iter().filter_map(|tag| self.set.get(*tag)) {
             if entry.made_at <= self.position {
@@ -241,7 +244,8 @@ impl Registry {
         }
     }
 
-    /// Records a Raft command that was applied to the routing table. `is_own`: this node proposed it.
+    /// Records a Raft command that was applied to the routing table. `is_own` is true if this node
+    /// proposed it.
     pub(super) fn record_committed(
         &mut self,
         topology: &Topology,
@@ -297,7 +301,8 @@ impl Registry {
         self.set.add(Item::Queue(queue.declaration()), self.position);
     }
 
-    /// Adds a binding together with new entries for its non-durable exchanges, so that it outlives a concurrent auto-delete.
+    /// Adds a binding together with new entries for its transient exchanges, so that it survives a
+    /// concurrent auto-delete.
     fn add_binding(&mut self, topology: &Topology, spec: &BindingSpec) {
         let exchange = |name| topology.exchange(&spec.vhost, name).filter(|it| !it.durable);
         let queue = match &spec.destination {

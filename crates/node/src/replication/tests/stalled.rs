@@ -1,4 +1,5 @@
-//! A replica that cannot commit does not pin the commit log window, and loses nothing by being relocated.
+//! Tests that a replica which cannot commit does not pin the commit log window, and loses nothing
+//! when its entries are relocated.
 
 use leveret_engine::{QueueId, Settlement, Table, Value};
 use leveret_store::MessageStore;
@@ -11,7 +12,7 @@ const WINDOW: u64 = 64 << 10;
 /// Large enough to be stored as a chunk inside its record.
 const BODY_BYTES: usize = 20_000;
 
-/// Passes 4 MB through an unreplicated queue of a machine, and returns the largest size of its window.
+/// Passes 4 MB through a machine's unreplicated queue, and returns the peak size of its window.
 fn largest_window(world: &mut World, on: usize, other: QueueId) -> u64 {
     let mut publisher = Publisher::connect(world, on, other);
     let mut largest = 0;
@@ -29,7 +30,8 @@ fn assert_bounded(world: &mut World, on: usize, other: QueueId) {
     assert!(largest < 8 * WINDOW, "a window of {largest} bytes");
 }
 
-/// A quorum queue with messages 0 and 1, whose followers are down, and an unreplicated queue beside its leader.
+/// Returns a quorum queue with messages 0 and 1 whose followers are down, and an unreplicated queue
+/// on its leader's node.
 fn without_majority(mut world: World) -> (World, QueueId, QueueId) {
     world.set_window(WINDOW);
     world.body_bytes = BODY_BYTES;

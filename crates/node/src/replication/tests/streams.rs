@@ -237,11 +237,10 @@ impl Run {
     fn step(&mut self) {
         self.collect_confirms();
         (0..3).for_each(|on| self.read(on));
-        let at_random = self.world.random.random_range(0..3);
-        let next = (at_random + 1) % 3;
-        if self.publisher.is_none() && self.world.node(at_random).is_some() {
-            self.publisher =
-                Some((at_random, Publisher::connect(&self.world, at_random, self.queue)));
+        let target = self.world.random.random_range(0..3);
+        let next = (target + 1) % 3;
+        if self.publisher.is_none() && self.world.node(target).is_some() {
+            self.publisher = Some((target, Publisher::connect(&self.world, target, self.queue)));
         }
         match self.world.random.random_range(0..100) {
             0..65 => {
@@ -254,21 +253,21 @@ impl Run {
             65..71 => {
                 if (0..3).all(|of| self.world.node(of).is_some()) {
                     let kept = self.world.random.random_range(0..3);
-                    self.world.crash(at_random, kept);
-                    self.publisher = self.publisher.take().filter(|(to, _)| *to != at_random);
+                    self.world.crash(target, kept);
+                    self.publisher = self.publisher.take().filter(|(to, _)| *to != target);
                 }
             }
             71..81 => {
-                self.world.start(at_random);
-                self.shrink_window(at_random);
+                self.world.start(target);
+                self.shrink_window(target);
             }
-            81..85 => self.world.cut(at_random, next),
-            85..86 => self.world.flap(at_random, next),
-            86..93 => self.world.mend(at_random, next),
-            93..96 => self.world.move_leader(self.queue, at_random),
+            81..85 => self.world.cut(target, next),
+            85..86 => self.world.flap(target, next),
+            86..93 => self.world.mend(target, next),
+            93..96 => self.world.move_leader(self.queue, target),
             _ => {
                 let away = self.world.random.random_bool(0.5);
-                self.world.set_away(at_random, away);
+                self.world.set_away(target, away);
             }
         }
         let long = self.world.random.random_ratio(1, 12);

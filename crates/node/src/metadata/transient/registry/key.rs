@@ -7,7 +7,8 @@ use std::sync::Arc;
 use leveret_cluster::wire::routing::Item;
 use leveret_engine::{BindingSpec, Destination};
 
-/// The order of the variants is the order of installation: an exchange may own a queue, and a binding needs both ends.
+/// The variants are in installation order: an exchange may own a queue, and a binding needs both of
+/// its ends.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Key {
     /// By vhost and name.

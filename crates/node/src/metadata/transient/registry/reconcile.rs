@@ -15,7 +15,8 @@ use super::{Registry, queue_id, tags};
 use crate::state::is_created_by;
 
 impl Registry {
-    /// Installs and removes queues, exchanges and bindings until no key is dirty. Returns the changes of the routing table.
+    /// Installs and removes queues, exchanges and bindings until no key is dirty. Returns the
+    /// changes to the routing table.
     pub(crate) fn reconcile(&mut self, topology: &mut Topology, now: Timestamp) -> Vec<Change> {
         let mut changes = Vec::new();
         while let Some(key) = self.set.dirty.pop_first() {
@@ -30,7 +31,8 @@ impl Registry {
                 }
                 Key::Binding(binding) => self.binding_step(topology, &key, &binding.spec),
             };
-            // A step is refused if, for example, the vhost is not here yet. Its key is dirty again when that changes.
+            // A step can be refused, for example if its vhost does not exist yet. The key becomes
+            // dirty again when that changes.
             if let Some(Ok(applied)) = step.map(|command| topology.apply_from_peer(&command, now)) {
                 self.note_effects(&applied.changes);
                 changes.extend(applied.changes);
@@ -41,7 +43,8 @@ impl Registry {
 
     /// Returns whether an entry can certainly never be installed again.
     fn is_obsolete(&self, topology: &Topology, key: &Key, entry: &Entry) -> bool {
-        // Only a node that has applied as much as the origin can conclude anything from its own state.
+        // The local state is conclusive only if this node has applied as much of the log as the
+        // entry's origin had.
         let is_current = entry.made_at <= self.position;
         let was_deleted = |key: &Key| self.deleted_exchanges.is_after(key, entry.made_at);
         if self.deleted_vhosts.is_after(key.vhost(), entry.made_at) {
@@ -82,7 +85,7 @@ impl Registry {
         if !id.is_transient() {
             return topology.queue_by_id(id).is_none();
         }
-        // A binding from a third node may overtake its queue. The queue's own node decides on that one.
+        // A binding from a third node may overtake its queue; the queue's own node decides then.
         let follows_queue = is_created_by(id, binding.tag.origin) || !self.is_replicated();
         (follows_queue || is_created_by(id, self.me) || self.home(id).is_none())
             && !self.set.at(&Key::destination(spec)).any(|entry| queue_id(entry) == Some(id))
@@ -111,7 +114,10 @@ impl Registry {
             }
             Some(queue) => {
                 if is_created_by(queue.id, self.me) {
-                    tracing::info!(%vhost, queue = %name, "deleting a non-durable queue: another node has taken or deleted its name");
+                    tracing::info!(
+                        %vhost, queue = %name,
+                        "deleting a non-durable queue: another node has taken or deleted its name"
+                    );
                 }
                 let (vhost, name) = (Arc::clone(vhost), Arc::clone(name));
                 Some(Command::DeleteQueue { vhost, name, id: Some(queue.id) })
@@ -119,7 +125,8 @@ impl Registry {
         }
     }
 
-    /// Retracts an auto-delete exchange that has lost its last binding. A later declare has an entry of its own, which stays.
+    /// Retracts an auto-delete exchange that has lost its last binding. A later declare has its own
+    /// entry, which stays.
     fn auto_delete(&mut self, key: &Key) {
         if self.set.bindings_from(key).next().is_some() {
             return;

@@ -114,7 +114,8 @@ impl EntrySet {
         Some(Delta { batch, added, removed })
     }
 
-    /// Forgets which changes are new, and leaves the first batch open. For feature level 0, which has no batches.
+    /// Clears the list of local changes and leaves the first batch open. Used at feature level 0,
+    /// which has no batches.
     pub(super) fn discard_changes(&mut self) {
         self.added.clear();
         self.removed.clear();
@@ -136,7 +137,8 @@ impl EntrySet {
         }
     }
 
-    /// Merges a batch and returns the new entries; `None` if an earlier batch of its origin is missing.
+    /// Merges a batch and returns the new entries; `None` if an earlier batch of its origin is
+    /// missing.
     pub(super) fn merge_delta(&mut self, origin: Incarnation, delta: Delta) -> Option<Vec<Tag>> {
         let last = self.last_batch(origin);
         if delta.batch <= last {
