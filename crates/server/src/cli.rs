@@ -103,7 +103,7 @@ pub(crate) struct Serve {
     /// Listen address for other cluster nodes; requires cluster.secret [default: none].
     #[arg(long, value_name = "ADDR")]
     pub(crate) cluster_listen: Option<String>,
-    /// Node name [default: rabbit@HOSTNAME].
+    /// Node name; defaults to rabbit@HOSTNAME.
     #[arg(long, value_name = "NAME")]
     pub(crate) node_name: Option<String>,
     /// Log level: error, warn, info, debug, trace, or a filter by module [default: info].
