@@ -73,8 +73,8 @@ impl ConnectionTotals {
 
     /// Returns the totals of each existing vhost that has had a connection.
     pub(crate) fn vhost_counters(&self) -> HashMap<Arc<str>, Counters> {
-        let mut closed = self.vhosts.lock();
         let topology = self.state.topology().read();
+        let mut closed = self.vhosts.lock();
         closed.retain(|vhost, _| topology.vhost(vhost).is_some());
         drop(topology);
         let mut totals = closed.clone();
