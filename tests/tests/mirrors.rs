@@ -73,7 +73,7 @@ fn operator_can_promote_an_unsynchronised_mirror() {
     let name = nodes[other].name();
     let promote = |nodes: &[Node]| nodes[other].ctl(&["promote_queue", QUEUE, &name]);
     let refused = String::from_utf8_lossy(&promote(&nodes).stderr).into_owned();
-    assert!(refused.contains("has a leader or a live in-sync replica"), "{refused}");
+    assert!(refused.contains("has an in-sync replica that leads"), "{refused}");
     nodes[leader].kill();
     eventually("the mirror is promoted", TIMEOUT, || {
         promote(&nodes).status.success().then_some(())

@@ -89,7 +89,7 @@ impl Deduplicator {
         for ((vhost, exchange), cause) in dropped {
             Dropped::at_exchange(turn.dropped(), &vhost, exchange.as_bytes(), cause);
         }
-        retries.iter().for_each(|confirm| self.state.letters().retry_if_refused(confirm));
+        retries.iter().for_each(|confirm| self.state.letters().retry_if_rejected(confirm));
         for confirm in self.sharing.share_keys(keys, acks, turn.now).into_iter().chain(nacks) {
             self.state.confirm_publisher(confirm, turn);
         }

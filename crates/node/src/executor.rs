@@ -139,7 +139,7 @@ impl QueueExecutor {
         for confirm in turn.fx.settled.drain(..) {
             if LetterTracker::owns(&confirm) {
                 if confirm.outcome == ConfirmOutcome::Rejected && !self.peers.leads(cell.id) {
-                    self.state.letters().retry_if_refused(&confirm);
+                    self.state.letters().retry_if_rejected(&confirm);
                 }
                 self.state
                     .letters()

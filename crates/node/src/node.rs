@@ -598,7 +598,7 @@ impl Node {
     /// Reports that the connection from a peer to this node has ended.
     pub fn peer_silent(&self, node: NodeId, now: Timestamp) {
         self.alarms.receive_alarm(node, None, now);
-        self.coordinator.link_silent(node, now);
+        self.coordinator.inbound_link_down(node, now);
     }
 }
 

@@ -183,24 +183,3 @@ impl SealedGroup {
         self.quarantined_replicas(store)
     }
 }
-
-// Unreleased
-
-impl Node {
-    /// The old name of [`Node::propose_acked`].
-    #[deprecated(note = "renamed to `propose_acked`")]
-    pub fn propose_known(
-        &self,
-        command: Command,
-        now: Timestamp,
-        done: leveret_cluster::ProposalCallback,
-    ) {
-        self.propose_acked(command, now, done);
-    }
-
-    /// The old name of [`Node::abort_deletion`].
-    #[deprecated(note = "renamed to `abort_deletion`")]
-    pub fn spare(&self, queue: QueueId, now: Timestamp) {
-        self.abort_deletion(queue, now);
-    }
-}

@@ -143,7 +143,7 @@ impl Registry for NodeViews {
         let (cells, deleted) = self.state.queues().all_and_deleted();
         let mut totals = Totals {
             connections: self.state.connections().len() as u64,
-            connections_opened: self.state.ids().connections_made(),
+            connections_opened: self.state.ids().n_connections_opened(),
             connections_closed: counters.connections_closed,
             channels: counters.channels_opened.saturating_sub(counters.channels_closed),
             channels_opened: counters.channels_opened,

@@ -37,10 +37,10 @@ fn alarm_of_a_hung_node_ends_and_applies_again_when_it_wakes() {
 #[test]
 fn alarm_of_a_fenced_node_does_not_apply_although_it_is_repeated() {
     let mut world = alarmed(FeatureLevel::V1);
-    world.set_away(2, true);
+    world.set_raft_partitioned(2, true);
     world.run_for(15_000);
     assert!(!is_blocked(&world, 0));
-    world.set_away(2, false);
+    world.set_raft_partitioned(2, false);
     world.run_for(5_000);
     assert!(is_blocked(&world, 0));
 }

@@ -157,7 +157,7 @@ impl ClientCommands {
                 handle.mailbox.retry(Retry::Declare { channel, declare: Arc::clone(declare) });
                 return None;
             }
-            return self.acks.answer_once_named((handle, channel), declare, declared);
+            return self.acks.answer_declare_once_acked((handle, channel), declare, declared);
         }
         if created {
             return Some(Answer::Declared(Ok(empty(queue))));

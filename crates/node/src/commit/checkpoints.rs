@@ -189,7 +189,7 @@ impl Checkpointer {
                 let mut guard = cell.replica.lock();
                 let driver = guard.as_mut().filter(|driver| driver.wants_snapshot())?;
                 let checkpoint = queue.checkpoint(OpIndex(u64::MAX));
-                driver.snapshot_made(checkpoint.number, queue);
+                driver.snapshot_created(checkpoint.number, queue);
                 Some(checkpoint)
             });
         }

@@ -13,7 +13,7 @@ use leveret_store::{MessageStore, ReadError, Slot, StoreError};
 
 use super::group::SealedGroup;
 use super::scan::{RecoveryError, StoredQueue, scan_store};
-use crate::state::{BEFORE_ALL, chunk_key};
+use crate::state::{BEFORE_ANY_EXPIRY, chunk_key};
 use crate::views::admin_message;
 
 /// An iterator over the messages of a quarantined replica, in queue order. It holds only a few
@@ -57,12 +57,12 @@ impl<'a> QuarantinedReplica<'a> {
         let mut queue = {
             let live = found.cell.queue.lock();
             let (vhost, name) = (Arc::clone(live.vhost()), Arc::clone(live.name()));
-            Queue::new(live.id(), vhost, name, QueueSettings::default(), BEFORE_ALL)
+            Queue::new(live.id(), vhost, name, QueueSettings::default(), BEFORE_ANY_EXPIRY)
         };
         let (mut recovery, _) = found.finish(true)?;
         recovery.unpark_all();
         let mut fx = Effects::default();
-        queue.recover(recovery, LogMode::Memory, BEFORE_ALL, &mut fx);
+        queue.recover(recovery, LogMode::Memory, BEFORE_ANY_EXPIRY, &mut fx);
         Ok(Self { slot, store, queue, fx })
     }
 
@@ -84,9 +84,9 @@ impl Iterator for QuarantinedReplica<'_> {
                     Err(ReadError::Store(failed)) => return Some(Err(failed)),
                     read => read.ok(),
                 };
-                self.queue.chunk_loaded(id, bytes.as_ref(), BEFORE_ALL, &mut self.fx);
+                self.queue.chunk_loaded(id, bytes.as_ref(), BEFORE_ANY_EXPIRY, &mut self.fx);
             }
-            match self.queue.get_no_ack(BEFORE_ALL, &mut self.fx) {
+            match self.queue.get_no_ack(BEFORE_ANY_EXPIRY, &mut self.fx) {
                 Some((got, message_count)) if !got.block.is_hole(got.first) => {
                     return Some(Ok(AdminMessage {
                         message_count,

@@ -228,7 +228,7 @@ impl QueueRecovery {
         let mut queues: Vec<_> = self.state.queues().all().iter().map(|cell| cell.id).collect();
         queues.sort_unstable();
         for queue in queues {
-            self.leader.roll_call().call_roll_if_elected(queue, now);
+            self.leader.roll_call().start_roll_call_if_elected(queue, now);
             self.replicas.assignments().follow_queue(queue, now);
         }
     }

@@ -169,8 +169,8 @@ fn duplicates_beyond_the_tracking_limit_are_routed() {
 fn cluster(mut world: World) -> (World, QueueId) {
     world.set_policy("main", &[("ha-mode", ParameterValue::String("all".into()))]);
     let queue = world.declare(0, "main");
-    world.agree(0, dx(100_000));
-    world.agree(0, bind("dx", "main"));
+    world.commit_topology(0, dx(100_000));
+    world.commit_topology(0, bind("dx", "main"));
     world.run_for(1000);
     (world, queue)
 }
@@ -199,8 +199,8 @@ fn n_queued(world: &mut World, queue: QueueId) -> u64 {
 fn retry_is_routed_after_a_nack_for_a_queue_whose_node_was_down() {
     let mut world = World::new(3, 1);
     let queue = world.declare(2, "q");
-    world.agree(0, dx(100));
-    world.agree(0, bind("dx", "q"));
+    world.commit_topology(0, dx(100));
+    world.commit_topology(0, bind("dx", "q"));
     world.crash(2, 0);
     assert_eq!(publish(&mut world, 0, 0..3), [NACK; 3]);
     world.start(2);
@@ -215,8 +215,8 @@ fn dead_letter_is_sent_again_if_the_publish_that_it_duplicates_fails() {
     let queue = world.declare(2, "q");
     let arguments = [("x-message-ttl", Value::Int(1000)), ("x-dead-letter-exchange", "dx".into())];
     world.declare_as(0, "source", crate::testing::amqp::table(&arguments));
-    world.agree(0, dx(100));
-    world.agree(0, bind("dx", "q"));
+    world.commit_topology(0, dx(100));
+    world.commit_topology(0, bind("dx", "q"));
     world.run_for(1000);
     world.crash(2, 0);
     Amqp::connect(world.node(0).unwrap(), world.time())
@@ -233,8 +233,8 @@ fn dead_letter_is_sent_again_if_the_publish_that_it_duplicates_fails() {
 fn confirm_waits_until_a_slow_peer_has_the_key() {
     let mut world = World::new(3, 1);
     let queue = world.declare(0, "q");
-    world.agree(0, dx(100));
-    world.agree(0, bind("dx", "q"));
+    world.commit_topology(0, dx(100));
+    world.commit_topology(0, bind("dx", "q"));
     world.stall(0, 1, PEER_WAIT_MS / 2);
     for on in [0, 1, 2] {
         assert_eq!(publish(&mut world, on, 0..3), [ACK; 3]);
@@ -279,14 +279,14 @@ fn keys_are_per_node_at_level_0_and_shared_once_it_rises() {
 fn redeclared_exchange_does_not_inherit_keys_from_a_lagging_node() {
     let (mut world, queue) = cluster(World::new(3, 4));
     publish(&mut world, 0, 0..2);
-    world.set_away(2, true);
-    world.agree(
+    world.set_raft_partitioned(2, true);
+    world.commit_topology(
         0,
         Command::DeleteExchange { vhost: "/".into(), name: "dx".into(), if_unused: false },
     );
-    world.agree(0, dx(100_000));
-    world.agree(0, bind("dx", "main"));
-    world.set_away(2, false);
+    world.commit_topology(0, dx(100_000));
+    world.commit_topology(0, bind("dx", "main"));
+    world.set_raft_partitioned(2, false);
     world.run_for(1000);
     publish(&mut world, 0, 0..2);
     assert_eq!(n_queued(&mut world, queue), 4);

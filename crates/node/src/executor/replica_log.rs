@@ -205,7 +205,7 @@ impl ReplicaLog {
     ) {
         let Some(driver) = self.take_driver(cell, guard) else { return };
         let (epoch, producers) = driver.producer_states();
-        self.remote.producers().take_log_over(cell.id, epoch, producers);
+        self.remote.producers().adopt_log_state(cell.id, epoch, producers);
         self.remote.positions().store_all_positions(cell);
         self.state.journal().append_replica(
             cell,

@@ -52,7 +52,7 @@ fn send(world: &mut World, client: &mut Client, call: Call) {
 fn answer(world: &mut World, client: &mut Client) -> Answer {
     for _ in 0..60_000 {
         client.now = world.time();
-        let is_answered = client.has_answer();
+        let is_answered = client.has_response();
         world.pump();
         if is_answered {
             return client.answer();

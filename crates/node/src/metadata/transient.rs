@@ -364,7 +364,7 @@ impl TransientSync {
             }
         });
         if all {
-            self.coordinator.link_heard(from, now);
+            self.coordinator.inbound_link_up(from, now);
         }
         // Acknowledge last: the peer may then serve clients, so changes must already wait for it.
         if is_adopted {

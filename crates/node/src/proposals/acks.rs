@@ -158,7 +158,7 @@ impl PeerAcks {
     /// Like [`Self::answer_once_acked`], for the declare of a queue led here. A peer may have
     /// declared a transient queue of the same name concurrently. It sends its declare before its
     /// acknowledgement, so the conflict is resolved by then.
-    pub(crate) fn answer_once_named(
+    pub(crate) fn answer_declare_once_acked(
         &self,
         (handle, channel): (&Arc<ConnectionHandle>, ChannelKey),
         declare: &Arc<QueueDeclare>,

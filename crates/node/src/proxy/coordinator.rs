@@ -57,7 +57,7 @@ impl ProxyCoordinator {
     pub(crate) fn before_leader_change(&self, changes: &MetadataChanges, now: Timestamp) {
         for queue in &changes.touched {
             if self.peers.leads(*queue) {
-                self.leader.roll_call().call_roll_if_elected(*queue, now);
+                self.leader.roll_call().start_roll_call_if_elected(*queue, now);
                 continue;
             }
             let mut turn = Turn::new(now);
@@ -147,7 +147,7 @@ impl ProxyCoordinator {
 
     /// Handles a new inbound link. The node's earlier frames may be lost, and it may have requeued
     /// messages that local clients hold, so the proxies of its queues resynchronize.
-    pub(crate) fn link_heard(&self, node: NodeId, now: Timestamp) {
+    pub(crate) fn inbound_link_up(&self, node: NodeId, now: Timestamp) {
         self.peers.note_inbound(node);
         self.acks.release_waiters();
         let mut turn = Turn::new(now);
@@ -157,7 +157,7 @@ impl ProxyCoordinator {
 
     /// Handles the loss of an inbound link. The node's cancels and acks may be lost, so its
     /// consumers are suspended until it resumes them.
-    pub(crate) fn link_silent(&self, node: NodeId, now: Timestamp) {
+    pub(crate) fn inbound_link_down(&self, node: NodeId, now: Timestamp) {
         self.peers.forget_inbound(node);
         self.acks.forget_peer(node);
         let mut turn = Turn::new(now);

@@ -20,7 +20,7 @@ use leveret_engine::{BrokerError, Command, DeleteCause, QueueId, Resumed, Timest
 
 use self::consumers::ConsumerHandler;
 use self::deliveries::DeliverySender;
-use self::failover::RollCaller;
+use self::failover::RollCallDriver;
 use self::publishes::PublishReceiver;
 use self::purges::Purges;
 use self::waiting::WaitingOrigins;
@@ -45,7 +45,7 @@ pub(crate) struct LeaderProxy {
     purges: Arc<Purges>,
     publishes: Arc<PublishReceiver>,
     deliveries: Arc<DeliverySender>,
-    roll_call: Arc<RollCaller>,
+    roll_call: Arc<RollCallDriver>,
     consumers: Arc<ConsumerHandler>,
 }
 
@@ -66,7 +66,7 @@ impl LeaderProxy {
         let publishes =
             PublishReceiver::new(state, remote, executor, replicas, proxies, confirms, &waiting);
         let deliveries = DeliverySender::new(state, remote, executor);
-        let roll_call = RollCaller::new(state, remote, executor, &waiting, &purges);
+        let roll_call = RollCallDriver::new(state, remote, executor, &waiting, &purges);
         let consumers =
             ConsumerHandler::new(state, remote, executor, proxies, &waiting, &roll_call);
         Arc::new(Self {
@@ -98,7 +98,7 @@ impl LeaderProxy {
         &self.deliveries
     }
 
-    pub(crate) fn roll_call(&self) -> &RollCaller {
+    pub(crate) fn roll_call(&self) -> &RollCallDriver {
         &self.roll_call
     }
 
@@ -128,7 +128,7 @@ impl LeaderProxy {
         };
         if is_not_leader && !may_be_early {
             if let ProxyRequest::Settle { settles, .. } = message {
-                self.proxies.settle_elsewhere(from, queue, settles);
+                self.proxies.forward_settles(from, queue, settles);
             }
             // The origin's metadata is newer or older than this node's. If newer, it is notified
             // once this node leads the queue, which may have happened since the check above.

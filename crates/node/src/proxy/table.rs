@@ -80,7 +80,7 @@ pub(super) struct ProxyState {
 
 impl ProxyState {
     /// Records an unacked message that a client fetched with `basic.get`.
-    pub(super) fn note_got(&mut self, position: Seq) {
+    pub(super) fn note_fetched(&mut self, position: Seq) {
         self.earlier.insert(position.0..position.0 + 1);
     }
 
@@ -159,7 +159,7 @@ impl ProxyState {
     }
 
     /// Takes the buffered settlements and the recent acks, which a resync sends first.
-    pub(super) fn take_late(&mut self) -> Vec<SettledRange> {
+    pub(super) fn take_buffered_settles(&mut self) -> Vec<SettledRange> {
         let (mut late, acked) = (std::mem::take(&mut self.late), std::mem::take(&mut self.acked));
         // Name no real consumer, because the leader may have redelivered these messages.
         let consumer = Some(ConsumerId::GET);
@@ -289,12 +289,7 @@ impl ProxyTable {
     }
 
     /// Forwards or buffers another node's settlements for a queue that this node does not lead.
-    pub(super) fn settle_elsewhere(
-        &self,
-        from: NodeId,
-        queue: QueueId,
-        settles: Vec<SettledRange>,
-    ) {
+    pub(super) fn forward_settles(&self, from: NodeId, queue: QueueId, settles: Vec<SettledRange>) {
         match self.peers.leader_of(queue) {
             // Never send them back to their sender, which could loop.
             Leads::There(leader) if leader != from && self.peers.is_linked(leader) => {
@@ -306,7 +301,7 @@ impl ProxyTable {
 
     /// Buffers settlements until the local replica becomes the leader. The caller holds the queue's
     /// lock, so that cannot happen first.
-    pub(super) fn settle_when_led(&self, queue: QueueId, settles: Vec<SettledRange>) {
+    pub(super) fn buffer_until_leader(&self, queue: QueueId, settles: Vec<SettledRange>) {
         let proxy = self.get_or_create(queue);
         let mut state = proxy.state.lock();
         state.awaits_leader = true;

@@ -106,7 +106,7 @@ fn remote_consumer_receives_assigned_messages_before_cancel_ok() {
     client.answer();
     publisher.publish(queue, &["a", "b"]);
     client.cancel(queue, id);
-    assert!(!client.has_answer());
+    assert!(!client.has_response());
     cluster.flow();
     let Answer::Cancelled(last) = client.answer() else { panic!("not cancelled") };
     assert_eq!(bodies(&last), ["a", "b"]);
@@ -197,7 +197,7 @@ fn requests_are_resent_once_the_leader_applies_the_declare() {
     client.publish(queue.id, &["a"]);
     cluster.flow();
     client.look();
-    assert!(client.settled.is_empty() && !client.has_answer());
+    assert!(client.settled.is_empty() && !client.has_response());
     applies(1);
     cluster.flow();
     client.look();
@@ -215,7 +215,7 @@ fn publishes_lost_with_a_link_are_resent_and_enqueued_once() {
     client.publish(queue, &["b"]);
     cluster.cut(1, 2);
     client.publish(queue, &["c"]);
-    cluster.mend(1, 2);
+    cluster.heal_link(1, 2);
     client.publish(queue, &["d"]);
     cluster.flow();
     // The confirm is lost.
@@ -224,7 +224,7 @@ fn publishes_lost_with_a_link_are_resent_and_enqueued_once() {
         cluster.node(to.0).receive_frame(NodeId(2), frame, support::NOW);
     }
     cluster.cut(1, 2);
-    cluster.mend(1, 2);
+    cluster.heal_link(1, 2);
     cluster.flow();
     client.look();
     assert_eq!(client.accepted(), [1, 2, 3, 4, 5]);
@@ -247,7 +247,7 @@ fn consumer_resumes_after_link_reset_with_buffered_ack() {
     assert_eq!(bodies(&first), ["a"]);
     cluster.cut(1, 2);
     client.settle(queue, &first[0], Settlement::Ack);
-    cluster.mend(1, 2);
+    cluster.heal_link(1, 2);
     cluster.flow();
     // The ack arrived before the requeue timeout, so the next message is a first delivery.
     let taken = client.take();
@@ -302,7 +302,7 @@ fn request_to_unreachable_leader_fails_after_a_minute() {
     for waited in [0, 59_999] {
         node.origin().failover().apply_timeouts(support::NOW.plus(waited));
     }
-    assert!(!client.has_answer());
+    assert!(!client.has_response());
     node.origin().failover().apply_timeouts(support::NOW.plus(60_000));
     assert!(matches!(client.answer(), Answer::Purged(Err(BrokerError::HomeNodeDown { .. }))));
 }
@@ -316,7 +316,7 @@ fn resource_alarm_propagates_to_connected_nodes() {
     assert_eq!(reason(2).as_deref(), Some("low on disk"));
     cluster.cut(1, 2);
     assert_eq!(reason(2), None);
-    cluster.mend(1, 2);
+    cluster.heal_link(1, 2);
     cluster.flow();
     assert!(reason(2).is_some());
     cluster.node(1).set_alarm(None);
@@ -333,7 +333,7 @@ fn failover_moves_unconfirmed_publishes_and_consumers() {
     let spec = client.spec(0);
     client.consume(queue, spec);
     cluster.flow();
-    assert!(client.has_answer());
+    assert!(client.has_response());
     client.answer();
     client.publish(queue, &["a", "b"]);
     // The publishes are lost with the leader.
@@ -373,7 +373,7 @@ fn client_with_blocked_get(cluster: &Cluster) -> Client {
     cluster.flow();
     client.call(Call::Get { queue, no_ack: true });
     cluster.flow();
-    assert!(!client.has_answer());
+    assert!(!client.has_response());
     client
 }
 

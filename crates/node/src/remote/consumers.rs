@@ -11,7 +11,9 @@ use leveret_engine::seq::RangeSet;
 use leveret_engine::{ConsumerId, QueueId, SeqRange};
 use parking_lot::Mutex;
 
-use crate::state::{IdMap, QueueCell, ROOM_BYTES, first_id, node_of_id, range_of, ranges_of, row};
+use crate::state::{
+    CONSUMER_WINDOW_BYTES, IdMap, QueueCell, first_id, node_of_id, range_of, ranges_of, row,
+};
 
 /// The remote consumers of all queues that this node leads.
 #[derive(Default)]
@@ -160,7 +162,7 @@ impl RemoteConsumers {
         let subscription = Subscription {
             cell: Arc::clone(cell),
             epoch,
-            room: ROOM_BYTES,
+            room: CONSUMER_WINDOW_BYTES,
             unacked: out,
             waiting: false,
             cancelled: false,
@@ -242,7 +244,7 @@ impl RemoteConsumers {
     pub(crate) fn add_room(&self, node: NodeId, id: ConsumerId, bytes: u64) -> bool {
         let mut inner = self.inner.lock();
         let Some(it) = inner.get_mut(node, id) else { return false };
-        it.room = it.room.saturating_add(bytes).min(ROOM_BYTES);
+        it.room = it.room.saturating_add(bytes).min(CONSUMER_WINDOW_BYTES);
         std::mem::take(&mut it.waiting)
     }
 

@@ -160,7 +160,7 @@ impl ProducerTable {
 
     /// Returns the state of a queue's producers in the flat form that a new replication log starts
     /// with.
-    pub(crate) fn written_producers(&self, queue: QueueId) -> Vec<(ProducerId, u64)> {
+    pub(crate) fn flattened_producers(&self, queue: QueueId) -> Vec<(ProducerId, u64)> {
         let table = self.progress.lock();
         let mut all: Vec<_> = table.iter().filter(|((of, _), _)| *of == queue).collect();
         all.sort_by_key(|(key, _)| **key);
@@ -173,7 +173,7 @@ impl ProducerTable {
     }
 
     /// Takes over the producer state from the log of a queue that is no longer replicated.
-    pub(crate) fn take_log_over(
+    pub(crate) fn adopt_log_state(
         &self,
         queue: QueueId,
         epoch: Epoch,
@@ -294,7 +294,7 @@ mod tests {
         table.admit(KEY, (0, 1, 3), None).unwrap();
         table.confirm(KEY, (2, 1), ConfirmOutcome::Rejected);
         let producer = KEY.1;
-        let written = table.written_producers(KEY.0);
+        let written = table.flattened_producers(KEY.0);
         assert_eq!(written, [(producer, 2), (producer, 3), (producer, 3)]);
         let log = Some((
             Epoch(1),
@@ -311,7 +311,7 @@ mod tests {
     fn producer_state_survives_ending_and_restarting_the_log() {
         let (table, accepted) = (ProducerTable::default(), ConfirmOutcome::Accepted);
         let known = ProducerState { logged: numbers(3, 2..3), committed: numbers(3, 2..3) };
-        table.take_log_over(KEY.0, Epoch(4), vec![(KEY.1, known)]);
+        table.adopt_log_state(KEY.0, Epoch(4), vec![(KEY.1, known)]);
         let again = table.admit(KEY, (0, 1, 4), None).unwrap();
         assert_eq!(again.fresh.to_vec(), vec![2..3, 4..5]);
         assert_eq!(again.answers, [(1, 1, accepted), (3, 1, accepted)]);

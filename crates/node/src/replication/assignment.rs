@@ -163,7 +163,7 @@ impl AssignmentApplier {
         let last = queue.last_op().unwrap_or_default();
         let base = Position { index: last, ..Position::default() };
         let (rid, lineage) = (local.rid, assignment.record.lineage);
-        let sessions = self.remote.producers().written_producers(cell.id);
+        let sessions = self.remote.producers().flattened_producers(cell.id);
         let recovered =
             RecoveredReplica { rid, lineage, base, sessions, ..RecoveredReplica::default() };
         let driver = ReplicaDriver::new(
@@ -179,7 +179,11 @@ impl AssignmentApplier {
         queue.set_replicated(true, now, fx);
         if assignment.record.is_led_by(assignment.me.node) && queue.is_leader() {
             // A paused queue resumes delivery only once the first entry of its epoch is visible.
-            return if queue.is_delivery_enabled() { driver.delivers_already() } else { driver };
+            return if queue.is_delivery_enabled() {
+                driver.with_delivery_enabled()
+            } else {
+                driver
+            };
         }
         queue.step_down(fx);
         driver

@@ -129,7 +129,7 @@ fn confirms_wait_for_a_silent_follower_until_it_leaves_the_isr() {
     world.run_until("out of sync", |world| world.in_sync(queue).len() == 2);
     world.run_for(100);
     assert_eq!(publisher.answers(), [(1, true), (2, true), (3, true)]);
-    world.mend(leader, other);
+    world.heal_link(leader, other);
     wait_in_sync(&mut world, queue);
     assert_eq!(drain(&mut world, queue), [1, 2, 3]);
 }
@@ -153,7 +153,7 @@ fn get_sees_a_preceding_publish_on_every_node() {
         let mut client = Client::new(world.node(on).unwrap(), world.time());
         client.publish(queue, &["a"]);
         client.call(Call::Get { queue, no_ack: true });
-        assert!(!client.has_answer(), "no mirror has it yet");
+        assert!(!client.has_response(), "no mirror has it yet");
         world.pump();
         world.run_for(100);
         let answer = client.answer();
@@ -182,13 +182,13 @@ fn leader_does_not_deliver_under_an_expired_lease() {
     let (mut world, queue) = mirrored(4);
     let leader = world.leader(queue).unwrap();
     publish(&mut world, queue, 0..1);
-    world.set_away(leader, true);
+    world.set_raft_partitioned(leader, true);
     world.change_policy("main", &[("ha-mode", text("all")), ("ha-sync-mode", text("manual"))]);
     // Wait until its lease has expired and a heartbeat has just passed.
     world.run_for(2_600);
     world.run_for(501 - world.now % 500);
     assert_eq!(get(&mut world, leader, queue, None), None);
-    world.set_away(leader, false);
+    world.set_raft_partitioned(leader, false);
     // It applies the change, whose timestamp is within the old lease, but has no new lease yet.
     for _ in 0..150 {
         world.run_for(1);
@@ -255,7 +255,7 @@ fn partitioned_leader_confirms_nothing_and_rolls_back_uncommitted_ops() {
     for other in (0..3).filter(|other| *other != old) {
         world.cut(old, other);
     }
-    world.set_away(old, true);
+    world.set_raft_partitioned(old, true);
     let mut publisher = Publisher::connect(&world, old, queue);
     publisher.publish(&mut world, 100..110);
     assert_eq!(get(&mut world, old, queue, Some(Settlement::Ack)), Some((0, false)));
@@ -264,9 +264,9 @@ fn partitioned_leader_confirms_nothing_and_rolls_back_uncommitted_ops() {
     assert_eq!(publisher.answers(), []);
     publish(&mut world, queue, 20..30);
     for other in (0..3).filter(|other| *other != old) {
-        world.mend(old, other);
+        world.heal_link(old, other);
     }
-    world.set_away(old, false);
+    world.set_raft_partitioned(old, false);
     wait_in_sync(&mut world, queue);
     world.run_for(100);
     // The old leader's client is still connected; its publishes are resent to the new leader.

@@ -66,7 +66,7 @@ impl DeadLetterRouter {
     fn retry_policy(&self, queue: QueueId) -> RetryPolicy {
         match self.state.queue_meta(queue).map(|meta| meta.settings.dead_letter_strategy) {
             Some(DeadLetterStrategy::AtMostOnce) => RetryPolicy::Once,
-            _ => RetryPolicy::UntilTaken,
+            _ => RetryPolicy::UntilAccepted,
         }
     }
 
@@ -75,7 +75,7 @@ impl DeadLetterRouter {
         let (block, keys) = (due.released(turn.now), due.routing_keys());
         let message = InternalMessage { exchange: &due.exchange, keys: &keys, block: &block };
         let (queue, position) = (due.source, due.position);
-        let letter = Letter { queue, position, retry_policy: RetryPolicy::UntilNotRefused };
+        let letter = Letter { queue, position, retry_policy: RetryPolicy::WhileRejected };
         self.send_tracked(&due.vhost, &message, |_| true, letter, turn);
     }
 
@@ -103,9 +103,10 @@ impl DeadLetterRouter {
         let waits = screening.is_duplicate && screening.ticket.is_some();
         if cells.is_empty() && !waits {
             self.router.tracked_confirm(screening, 0, None, turn);
-            let is_done = letter.retry_policy != RetryPolicy::UntilTaken || screening.is_duplicate;
+            let is_done =
+                letter.retry_policy != RetryPolicy::UntilAccepted || screening.is_duplicate;
             let cause = match (if_none, letter.retry_policy) {
-                (DropCause::DeadLetterUnroutable, RetryPolicy::UntilNotRefused) => {
+                (DropCause::DeadLetterUnroutable, RetryPolicy::WhileRejected) => {
                     DropCause::DelayedUnroutable
                 }
                 (cause, _) => cause,

@@ -22,7 +22,7 @@ use super::connections::ConnectionHandle;
 use super::ranges::{ranges_of, row};
 
 /// The flow control window of one proxied consumer, in bytes. It covers a few socket writes.
-pub(crate) const ROOM_BYTES: u64 = 1024 * 1024;
+pub(crate) const CONSUMER_WINDOW_BYTES: u64 = 1024 * 1024;
 
 /// A local client's consumer on a remote queue.
 pub(crate) struct ProxyConsumer {
@@ -188,7 +188,7 @@ impl ProxyConsumer {
 
     /// Returns whether the consumer is cancelled when the queue's leader changes.
     // rabbitmq: x-cancel-on-ha-failover
-    pub(crate) fn leaves_on_failover(&self) -> bool {
+    pub(crate) fn cancels_on_failover(&self) -> bool {
         self.spec.arguments.get("x-cancel-on-ha-failover").and_then(|v| v.as_bool()) == Some(true)
     }
 
@@ -244,7 +244,7 @@ impl ProxyConsumer {
             inbox.unacked.insert(row(range));
         }
         out.push(part);
-        if inbox.passed >= ROOM_BYTES / 2 {
+        if inbox.passed >= CONSUMER_WINDOW_BYTES / 2 {
             taken.room = Some(std::mem::take(&mut inbox.passed));
         }
         taken

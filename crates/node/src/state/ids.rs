@@ -32,7 +32,7 @@ impl Ids {
         ConnectionId(self.base + self.connections.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
-    pub(crate) fn connections_made(&self) -> u64 {
+    pub(crate) fn n_connections_opened(&self) -> u64 {
         self.connections.load(Ordering::Relaxed)
     }
 

@@ -48,7 +48,7 @@ pub(crate) use self::cell::JournalState;
 pub(crate) use self::closing::DroppedSlots;
 pub use self::loads::ChunkLoad;
 pub(crate) use self::loads::chunk_key;
-pub(crate) use self::replicas::{BEFORE_ALL, ChunkDestination, ReplicaWrite};
+pub(crate) use self::replicas::{BEFORE_ANY_EXPIRY, ChunkDestination, ReplicaWrite};
 
 /// The unwritten bytes above which publishers are throttled, so that a slow disk cannot exhaust
 /// memory. A fast disk writes this in tens of milliseconds. The write path holds several copies of

@@ -24,9 +24,9 @@ pub(crate) struct Letter {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryPolicy {
     /// Retries until every target has accepted it, also while it is unroutable.
-    UntilTaken,
+    UntilAccepted,
     /// Retries while a target rejects it, but drops it if it is unroutable.
-    UntilNotRefused,
+    WhileRejected,
     /// Drops it if it is unroutable or rejected. It still waits for outstanding confirms.
     Once,
 }
@@ -77,13 +77,13 @@ impl LetterTracker {
     }
 
     /// Makes letters retryable whose target rejected them only because its leader changed.
-    pub(crate) fn retry_if_refused(&self, confirm: &Confirm) {
+    pub(crate) fn retry_if_rejected(&self, confirm: &Confirm) {
         let mut inner = self.inner.lock();
         for ticket in confirm.first_tag..confirm.first_tag + u64::from(confirm.n) {
             let waiting = inner.waiting.get_mut(&ticket);
             if let Some(waiting) = waiting.filter(|it| it.letter.retry_policy == RetryPolicy::Once)
             {
-                waiting.letter.retry_policy = RetryPolicy::UntilNotRefused;
+                waiting.letter.retry_policy = RetryPolicy::WhileRejected;
             }
         }
     }
@@ -119,7 +119,7 @@ mod tests {
         let letters = LetterTracker::default();
         let letter = |index| {
             let (queue, position) = (QueueId(1), Seq::new(0, index));
-            Letter { queue, position, retry_policy: RetryPolicy::UntilTaken }
+            Letter { queue, position, retry_policy: RetryPolicy::UntilAccepted }
         };
         let runs = [letters.send(letter(0), 2), letters.send(letter(1), 1)];
         assert_ne!(runs[0].first_tag, runs[1].first_tag);

@@ -734,7 +734,7 @@ impl ReplicaDriver {
     }
 
     /// Marks the driver as delivering, for a queue that was unreplicated until now.
-    pub(crate) fn delivers_already(mut self) -> Self {
+    pub(crate) fn with_delivery_enabled(mut self) -> Self {
         self.delivers = true;
         self
     }

@@ -127,7 +127,7 @@ impl Client {
         self.answers.pop().expect("an answer")
     }
 
-    pub(crate) fn has_answer(&mut self) -> bool {
+    pub(crate) fn has_response(&mut self) -> bool {
         self.look();
         !self.answers.is_empty()
     }

@@ -345,7 +345,7 @@ impl World {
 
     /// Sets a policy through node 0 for the queues whose names start with `prefix`.
     pub(crate) fn set_policy(&mut self, prefix: &str, definition: &[(&str, ParameterValue)]) {
-        self.agree(0, policy(prefix, definition));
+        self.commit_topology(0, policy(prefix, definition));
     }
 
     /// Like [`World::set_policy`], but commits directly, so it works while nodes are down.
@@ -374,13 +374,13 @@ impl World {
             user: "guest".into(),
             id: None,
         };
-        self.agree(on, Command::DeclareQueue(declare));
+        self.commit_topology(on, Command::DeclareQueue(declare));
         let vhost = self.log.state.topology.vhost("/").unwrap();
         vhost.queues().find(|queue| &*queue.name == name).unwrap().id
     }
 
     /// Proposes a durable change on a node, and waits until the connected nodes have applied it.
-    pub(crate) fn agree(&mut self, on: usize, command: Command) {
+    pub(crate) fn commit_topology(&mut self, on: usize, command: Command) {
         let before = self.log.entries.len();
         let now = self.time();
         let done = Box::new(|outcome: leveret_cluster::ProposalResult| {

@@ -97,7 +97,7 @@ impl Run {
             3 => self.world.cut_one_way(of, other),
             4 => self.world.install_snapshot(of),
             5 if may_fail => self.world.hang(of, ms),
-            6 if may_fail => self.world.set_away(of, true),
+            6 if may_fail => self.world.set_raft_partitioned(of, true),
             7 if may_fail => {
                 self.pending.retain(|(on, ..)| *on != of);
                 self.world.crash(of, 0);
@@ -108,15 +108,15 @@ impl Run {
 
     fn heal(&mut self) {
         for of in 0..self.world.len() {
-            self.world.set_away(of, false);
+            self.world.set_raft_partitioned(of, false);
             self.world.start(of);
-            (0..of).for_each(|other| self.world.mend(of, other));
+            (0..of).for_each(|other| self.world.heal_link(of, other));
         }
     }
 
     fn check_confirmed_binds(&mut self) {
         for (_, mut client, key) in
-            self.pending.extract_if(.., |(_, client, _)| client.has_answer())
+            self.pending.extract_if(.., |(_, client, _)| client.has_response())
         {
             let answer = client.answer();
             assert!(matches!(answer, Answer::Applied(Ok(_))), "seed {}: {answer:?}", self.seed);

@@ -22,7 +22,7 @@ fn worlds() -> [(World, usize); 3] {
 fn last_consumer_leaves(world: &mut World, on: usize, queue: QueueId) -> Client {
     let mut client = client(world, on);
     let consumer = subscribe(world, &mut client, queue);
-    world.set_away(0, true);
+    world.set_raft_partitioned(0, true);
     request(world, &mut client, Call::Cancel { queue, consumer, hand_over: HandOver::AtOnce });
     client
 }
@@ -33,7 +33,7 @@ fn assert_redeclared(world: &mut World, client: &mut Client, declare: QueueDecla
     let name = declare.name.clone();
     send(world, client, Call::DeclareQueue(declare));
     world.run_for(100);
-    world.set_away(0, false);
+    world.set_raft_partitioned(0, false);
     let Answer::Declared(Ok(declared)) = answer(world, client) else { panic!("not declared") };
     assert_ne!(declared.queue.id, old);
     world.run_for(300);
@@ -56,7 +56,7 @@ fn a_declare_after_expiry_creates_a_new_queue() {
         queue.arguments.insert("x-expires", 1_000);
         let old = declare(&mut world, 0, queue.clone());
         world.run_for(900);
-        world.set_away(0, true);
+        world.set_raft_partitioned(0, true);
         world.run_for(200);
         let mut client = client(&world, on);
         assert_redeclared(&mut world, &mut client, queue, old);
@@ -81,11 +81,11 @@ fn a_conditional_delete_through_another_node_is_decided_by_the_leader() {
     let queue = world.node(1).unwrap().state().queue_meta(id).unwrap();
     let mut deleter = client(&world, 1);
     // Keep the deletion from being committed.
-    (0..2).for_each(|node| world.set_away(node, true));
+    (0..2).for_each(|node| world.set_raft_partitioned(node, true));
     send(&mut world, &mut deleter, Call::DeleteQueue { queue, if_unused: false, if_empty: true });
     world.run_for(100);
     assert!((0..2).all(|on| route(&world, on, "", "q").is_empty()));
-    (0..2).for_each(|node| world.set_away(node, false));
+    (0..2).for_each(|node| world.set_raft_partitioned(node, false));
     assert!(matches!(answer(&mut world, &mut deleter), Answer::Deleted(Ok(0))));
 }
 
@@ -120,7 +120,7 @@ fn queue_refuses_routes_binds_and_consumers_after_its_last_cancel() {
             "{consumed:?}"
         );
         send(&mut world, &mut client, Call::Counts { queue });
-        world.set_away(0, false);
+        world.set_raft_partitioned(0, false);
         assert!(matches!(answer(&mut world, &mut client), Answer::Counts(Ok(None))));
     }
 }
@@ -135,7 +135,7 @@ fn auto_delete_exchange_redeclared_during_deletion_of_its_last_queue_survives() 
         apply(&mut world, 0, Command::Bind(binding("x", "q", "k")));
         let mut client = last_consumer_leaves(&mut world, 0, queue);
         send(&mut world, &mut client, Call::Command(Command::DeclareExchange(exchange)));
-        world.set_away(0, false);
+        world.set_raft_partitioned(0, false);
         assert!(matches!(answer(&mut world, &mut client), Answer::Applied(Ok(_))));
         world.run_for(500);
         assert!(world.node(0).unwrap().state().topology().read().exchange("/", "x").is_some());
@@ -181,8 +181,8 @@ fn deletion_by_a_partitioned_leader_is_ignored_after_failover() {
     world.run_for(100);
     let mut client = client(&world, 1);
     subscribe(&mut world, &mut client, queue);
-    (1..3).for_each(|other| world.mend(0, other));
-    world.set_away(0, false);
+    (1..3).for_each(|other| world.heal_link(0, other));
+    world.set_raft_partitioned(0, false);
     world.run_for(6_000);
     assert_eq!([0, 1, 2].map(|on| route(&world, on, "", "q")), [[queue]; 3]);
 }

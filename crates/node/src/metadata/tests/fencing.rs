@@ -31,10 +31,10 @@ fn the_readers_of_non_durable_queues_are_disconnected_when_their_node_was_fenced
             let durable = declare(&mut world, 2, durable_queue("durable"));
             subscribe(&mut world, other, durable);
             if by_snapshot {
-                world.set_away(2, true);
+                world.set_raft_partitioned(2, true);
                 world.run_for(6_000);
                 world.install_snapshot(2);
-                world.set_away(2, false);
+                world.set_raft_partitioned(2, false);
             } else {
                 world.hang(2, 6_000);
             }

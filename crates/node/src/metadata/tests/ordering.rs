@@ -16,12 +16,12 @@ fn shop(world: &mut World, exchange: ExchangeDeclare) -> QueueId {
 
 /// Stops node 2 from applying the Raft log until its lease expires. It still receives frames.
 fn fall_behind(world: &mut World) {
-    world.set_away(2, true);
+    world.set_raft_partitioned(2, true);
     world.run_for(6_000);
 }
 
 fn catch_up(world: &mut World) {
-    world.set_away(2, false);
+    world.set_raft_partitioned(2, false);
     world.run_for(6_000);
     assert!(all_serve(world));
     assert_converged(world, "after catching up");
@@ -67,10 +67,10 @@ fn a_binding_that_arrives_after_its_ends_were_replaced_is_not_resurrected() {
         let mut client = client(&world, 0);
         send(&mut world, &mut client, Call::Command(Command::Bind(spec)));
     }
-    world.agree(1, delete_queue("orders"));
+    world.commit_topology(1, delete_queue("orders"));
     world.declare(1, "orders");
-    world.agree(1, delete_exchange("news"));
-    world.agree(1, Command::DeclareExchange(durable_exchange("news")));
+    world.commit_topology(1, delete_exchange("news"));
+    world.commit_topology(1, Command::DeclareExchange(durable_exchange("news")));
     world.run_for(3_000);
     assert_converged(&world, "late bindings");
     assert_eq!(route(&world, 2, "shop", "late"), []);
@@ -81,13 +81,13 @@ fn a_binding_that_arrives_after_its_ends_were_replaced_is_not_resurrected() {
 fn late_exchange_does_not_outlive_its_vhost() {
     let mut world = ready(World::new(3, 4));
     let vhost = Command::PutVhost(VhostSpec { name: "v".into(), ..VhostSpec::default() });
-    world.agree(1, vhost.clone());
+    world.commit_topology(1, vhost.clone());
     world.stall(0, 2, 400);
     let exchange = ExchangeDeclare { vhost: "v".into(), ..transient_exchange("x") };
     let mut client = client(&world, 0);
     send(&mut world, &mut client, Call::Command(Command::DeclareExchange(exchange)));
-    world.agree(1, Command::DeleteVhost { name: "v".into() });
-    world.agree(1, vhost);
+    world.commit_topology(1, Command::DeleteVhost { name: "v".into() });
+    world.commit_topology(1, vhost);
     world.run_for(3_000);
     assert_converged(&world, "late exchange");
     assert!(world.node(2).unwrap().state().topology().read().exchange("v", "x").is_none());
@@ -102,7 +102,7 @@ fn removals_that_a_node_has_missed_reach_it_and_are_not_undone() {
     fall_behind(&mut world);
     apply(&mut world, 1, Command::Unbind(binding("shop", "orders", "new")));
     apply(&mut world, 1, delete_exchange("old"));
-    (0..2).for_each(|other| world.mend(other, 2));
+    (0..2).for_each(|other| world.heal_link(other, 2));
     catch_up(&mut world);
     assert_eq!(route(&world, 0, "shop", "new"), []);
     assert!(world.node(0).unwrap().state().topology().read().exchange("/", "old").is_none());
@@ -142,7 +142,7 @@ fn changes_of_a_partitioned_peer_are_relayed_by_another() {
     world.run_for(5_000);
     publisher.look();
     assert_eq!(publisher.settled, []);
-    world.mend(0, 2);
+    world.heal_link(0, 2);
     world.run_for(1_000);
     publisher.look();
     assert_eq!(publisher.accepted(), [1]);
@@ -168,8 +168,8 @@ fn a_bind_is_not_answered_while_a_serving_node_cannot_learn_of_it() {
         let mut client = client(&world, 0);
         send(&mut world, &mut client, Call::Command(Command::Bind(binding("shop", "orders", "k"))));
         world.run_for(20_000);
-        assert!(serves(&world, 2) && !client.has_answer());
-        world.mend(0, 2);
+        assert!(serves(&world, 2) && !client.has_response());
+        world.heal_link(0, 2);
         assert!(matches!(answer(&mut world, &mut client), Answer::Applied(Ok(_))));
         assert_eq!(route(&world, 2, "shop", "k"), [queue]);
     }
@@ -180,7 +180,7 @@ fn a_bind_waits_for_the_lease_of_a_node_that_was_fenced_early() {
     let mut world = ready(World::new(3, 10));
     shop(&mut world, transient_exchange("shop"));
     (0..2).for_each(|other| world.cut(other, 2));
-    world.set_away(2, true);
+    world.set_raft_partitioned(2, true);
     world.run_for(1_000);
     let node = world.id(2);
     let incarnation = world.metadata().node(node).unwrap().incarnation;
@@ -224,8 +224,8 @@ fn a_repeated_bind_and_one_by_http_wait_for_the_peers_like_the_first() {
         let done = Box::new(move |outcome| sender.send(outcome).unwrap());
         world.node(0).unwrap().propose_acked(bind, world.time(), done);
         world.run_for(400);
-        assert!(!second.has_answer() && receiver.try_recv().is_err());
+        assert!(!second.has_response() && receiver.try_recv().is_err());
         world.run_for(1_000);
-        assert!(second.has_answer() && receiver.try_recv().unwrap().is_ok());
+        assert!(second.has_response() && receiver.try_recv().unwrap().is_ok());
     }
 }

@@ -10,11 +10,11 @@ use super::*;
 /// Applies `before` on all nodes and `meanwhile` without node 2, which then gets a snapshot.
 fn catch_up(mut world: World, before: &[Command], meanwhile: &[Command]) -> World {
     before.iter().for_each(|command| apply(&mut world, 0, command.clone()));
-    world.set_away(2, true);
+    world.set_raft_partitioned(2, true);
     world.run_for(6_000);
     meanwhile.iter().for_each(|command| apply(&mut world, 0, command.clone()));
     world.install_snapshot(2);
-    world.set_away(2, false);
+    world.set_raft_partitioned(2, false);
     world.run_for(6_000);
     assert!(all_serve(&world));
     assert_converged(&world, "after the snapshot");

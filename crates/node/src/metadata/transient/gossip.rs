@@ -82,7 +82,7 @@ impl TransientSync {
             self.handle_routing((from, incarnation), body, now);
         }
         if opens_link {
-            self.coordinator.link_heard(from, now);
+            self.coordinator.inbound_link_up(from, now);
         }
     }
 

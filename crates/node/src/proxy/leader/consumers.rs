@@ -12,7 +12,7 @@ use leveret_engine::{
 };
 
 use super::deliveries::encode_delivery;
-use super::failover::RollCaller;
+use super::failover::RollCallDriver;
 use super::waiting::WaitingOrigins;
 use crate::executor::QueueExecutor;
 use crate::proxy::settlements::{requeued, settle_earlier, settle_of};
@@ -28,7 +28,7 @@ pub(crate) struct ConsumerHandler {
     executor: Arc<QueueExecutor>,
     proxies: Arc<ProxyTable>,
     waiting: Arc<WaitingOrigins>,
-    roll_call: Arc<RollCaller>,
+    roll_call: Arc<RollCallDriver>,
 }
 
 impl ConsumerHandler {
@@ -38,7 +38,7 @@ impl ConsumerHandler {
         executor: &Arc<QueueExecutor>,
         proxies: &Arc<ProxyTable>,
         waiting: &Arc<WaitingOrigins>,
-        roll_call: &Arc<RollCaller>,
+        roll_call: &Arc<RollCallDriver>,
     ) -> Arc<Self> {
         Arc::new(Self {
             state: Arc::clone(state),
@@ -62,7 +62,7 @@ impl ConsumerHandler {
         let Some(cell) = self.state.queues().get(queue) else { return };
         let any_earlier = self.executor.with_queue(&cell, turn, |queue, fx| {
             if !queue.is_leader() {
-                self.proxies.settle_when_led(cell.id, settles);
+                self.proxies.buffer_until_leader(cell.id, settles);
                 return false;
             }
             let split = self.remote.consumers().split_settles(from, cell.id, &settles);
@@ -99,7 +99,7 @@ impl ConsumerHandler {
         };
         let (id, now, consumers) = (spec.id, turn.now, self.remote.consumers());
         // The frame may have overtaken the thread that applies the election.
-        self.roll_call.call_roll_if_elected(queue, now);
+        self.roll_call.start_roll_call_if_elected(queue, now);
         self.executor.with_queue(&cell, turn, |queue, fx| {
             if let Err(error) = cell.check_not_deleting(queue) {
                 return answer(Err(error));

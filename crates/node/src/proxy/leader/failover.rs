@@ -35,7 +35,7 @@ use crate::state::{Leads, NodeState, Peers, ProxyWork, QueueCell, Turn};
 const ANY_EPOCH: Epoch = Epoch(u64::MAX);
 
 /// Suspends, resumes and cancels remote consumers after a failover or a lost link.
-pub(crate) struct RollCaller {
+pub(crate) struct RollCallDriver {
     state: Arc<NodeState>,
     peers: Arc<Peers>,
     remote: Arc<RemoteClients>,
@@ -45,7 +45,7 @@ pub(crate) struct RollCaller {
     roll_calls: Mutex<RollCalls>,
 }
 
-impl RollCaller {
+impl RollCallDriver {
     pub(super) fn new(
         state: &Arc<NodeState>,
         remote: &Arc<RemoteClients>,
@@ -70,7 +70,7 @@ impl RollCaller {
     }
 
     /// Starts a roll call if this node has become the leader of a queue that had another before.
-    pub(crate) fn call_roll_if_elected(&self, queue: QueueId, now: Timestamp) {
+    pub(crate) fn start_roll_call_if_elected(&self, queue: QueueId, now: Timestamp) {
         let (leader, epoch) = self.peers.leader_and_epoch(queue);
         if leader != Leads::Here || !self.roll_calls.lock().is_new_epoch(queue, epoch) {
             return;
@@ -191,7 +191,7 @@ impl RollCaller {
         let cell = self.state.queues().get(queue).filter(|_| epoch == self.peers.epoch_of(queue));
         let (Some(cell), now) = (cell, turn.now) else { return };
         // The frame may have overtaken the thread that applies the election.
-        self.call_roll_if_elected(queue, now);
+        self.start_roll_call_if_elected(queue, now);
         self.executor.with_queue(&cell, turn, |queue, fx| {
             self.drop_unlisted(queue, from, roster, now, fx);
             let consumers = self.remote.consumers();

@@ -195,7 +195,7 @@ impl ProxyConsumers {
     }
 
     /// Adds a consumer of a local client to a queue that this node now leads. The caller holds the
-    /// queue's lock and calls `RollCaller::after_resume` afterwards.
+    /// queue's lock and calls `RollCallDriver::after_resume` afterwards.
     pub(super) fn consume_locally(
         &self,
         (cell, queue): (&QueueCell, &mut Queue),

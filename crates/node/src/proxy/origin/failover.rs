@@ -126,7 +126,7 @@ impl OriginFailover {
             // A consumer that awaits `basic.consume-ok` is handled as an open request instead.
             let must_cancel = |consumer: &Arc<ProxyConsumer>| {
                 consumer.is_announced()
-                    && (leads == Leads::Nobody || (moved && consumer.leaves_on_failover()))
+                    && (leads == Leads::Nobody || (moved && consumer.cancels_on_failover()))
             };
             for consumer in consumers.extract_if(.., |consumer| must_cancel(consumer)) {
                 state.drop_consumer(consumer.spec.id);
@@ -137,12 +137,13 @@ impl OriginFailover {
                 // A new consumer stays until its request is answered, which may be deferred.
                 state.consumers.retain(|_, consumer| !consumer.is_announced());
             }
-            let late = if leads == Leads::Nobody { Vec::new() } else { state.take_late() };
+            let late =
+                if leads == Leads::Nobody { Vec::new() } else { state.take_buffered_settles() };
             (consumers, late, std::mem::take(&mut state.ended))
         };
-        self.settles.settle_late(proxy.id, leads, late, turn);
+        self.settles.flush_buffered_settles(proxy.id, leads, late, turn);
         self.publishes.send_waiting(proxy, turn);
-        self.publishes.end_producers_late(proxy.id, ended, turn);
+        self.publishes.flush_ended_producers(proxy.id, ended, turn);
         // List these first, so that the requests that `attach` opens are not sent twice.
         let open = self.open_requests.of_queue(proxy.id);
         self.attach(proxy.id, leads, consumers, turn);

@@ -210,7 +210,7 @@ impl PublishForwarder {
     }
 
     /// Notifies the current leader of the producers that ended while no leader was reachable.
-    pub(super) fn end_producers_late(
+    pub(super) fn flush_ended_producers(
         &self,
         queue: QueueId,
         ended: Vec<ProducerId>,

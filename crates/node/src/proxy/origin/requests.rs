@@ -351,7 +351,7 @@ impl Requester {
         } else if no_ack {
             self.settle_fetched(from, queue, position, SettleAction::Ack);
         } else {
-            state.note_got(position);
+            state.note_fetched(position);
         }
     }
 

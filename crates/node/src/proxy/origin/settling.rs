@@ -153,7 +153,7 @@ impl SettleForwarder {
         }
     }
 
-    pub(super) fn settle_late(
+    pub(super) fn flush_buffered_settles(
         &self,
         queue: QueueId,
         leads: Leads,
@@ -170,7 +170,7 @@ impl SettleForwarder {
             (Leads::Here, Some(cell)) => {
                 self.executor.with_queue(&cell, turn, |queue, fx| {
                     if !queue.is_leader() {
-                        return self.proxies.settle_when_led(cell.id, late);
+                        return self.proxies.buffer_until_leader(cell.id, late);
                     }
                     let late: Vec<_> = late.iter().map(settle_of).collect();
                     settle_earlier(queue, &cell, &late, fx);

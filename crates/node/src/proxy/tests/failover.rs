@@ -29,7 +29,7 @@ impl Fixture {
         world.set_policy("q", &[("ha-mode", ParameterValue::String("all".into()))]);
         let mut declare = durable("q");
         with(&mut declare);
-        world.agree(0, Command::DeclareQueue(declare));
+        world.commit_topology(0, Command::DeclareQueue(declare));
         let queue = world.metadata().queues().next().unwrap().0;
         world.run_until("three replicas", |world| world.in_sync(queue).len() == 3);
         world.run_for(1_000);
@@ -120,7 +120,7 @@ impl Fixture {
         self.run(4_000);
         others.clone().for_each(|other| self.world.cut(node, other));
         self.run(3_000);
-        others.for_each(|other| self.world.mend(node, other));
+        others.for_each(|other| self.world.heal_link(node, other));
     }
 }
 
@@ -197,7 +197,7 @@ fn new_leader_does_not_auto_delete_while_a_consumer_is_unreachable() {
     fixture.run(500);
     fixture.cancel(&mut leaves, id);
     fixture.run(3_000);
-    fixture.world.mend(1, 2);
+    fixture.world.heal_link(1, 2);
     fixture.run(20_000);
     assert!(fixture.exists());
 }
@@ -209,7 +209,7 @@ fn a_cancel_during_an_outage_deletes_the_auto_delete_queue_afterwards() {
     fixture.world.cut(0, 1);
     fixture.cancel(&mut client, id);
     assert!(fixture.exists());
-    fixture.world.mend(0, 1);
+    fixture.world.heal_link(0, 1);
     fixture.run(1_000);
     assert!(!fixture.exists());
 }
@@ -325,7 +325,7 @@ fn a_purge_that_is_sent_again_does_not_remove_later_messages() {
     cluster.flow_from(2);
     cluster.cut(1, 2);
     publisher.publish(queue, &["new"]);
-    cluster.mend(1, 2);
+    cluster.heal_link(1, 2);
     cluster.flow();
     assert!(matches!(purger.answer(), Answer::Purged(Ok(1))));
     let mut getter = Client::new(cluster.node(1), NOW);

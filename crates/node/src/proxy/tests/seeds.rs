@@ -106,7 +106,7 @@ impl World {
             self.publish();
             self.settle();
         }
-        self.cluster.mend(1, other);
+        self.cluster.heal_link(1, other);
     }
 
     fn end(&mut self) {

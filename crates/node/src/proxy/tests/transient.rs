@@ -77,13 +77,13 @@ fn declare_ok_waits_for_all_nodes() {
     cluster.flow();
     let mut client = cluster.client(1);
     client.call(Call::DeclareQueue(transient("q")));
-    assert!(!client.has_answer());
+    assert!(!client.has_response());
     cluster.flow_from(1);
     cluster.flow_from(2);
-    assert!(!client.has_answer());
+    assert!(!client.has_response());
     cluster.cut(1, 3);
-    assert!(!client.has_answer());
-    cluster.mend(1, 3);
+    assert!(!client.has_response());
+    cluster.heal_link(1, 3);
     cluster.flow();
     let Answer::Declared(Ok(declared)) = client.answer() else { panic!("not declared") };
     assert!((1..=3).all(|n| has_queue(&cluster, n, declared.queue.id)));
@@ -98,7 +98,7 @@ fn declare_waits_for_a_disconnected_node_until_it_is_fenced() {
     client.call(Call::DeclareQueue(transient("q")));
     cluster.flow();
     cluster.lease(1, 10 * EXPECTED_MS);
-    assert!(!client.has_answer());
+    assert!(!client.has_response());
     cluster.lose(3);
     assert!(matches!(client.answer(), Answer::Declared(Ok(_))));
     client.call(Call::DeclareQueue(transient("next")));
@@ -112,7 +112,7 @@ fn starting_node_serves_clients_after_syncing_with_peers() {
     cluster.cut(2, 3);
     let queue = declare(&cluster, 2, transient("q"));
     assert_eq!([1, 2, 3].map(|n| cluster.node(n).state().is_current(NOW)), [true, false, false]);
-    cluster.mend(2, 3);
+    cluster.heal_link(2, 3);
     cluster.flow_from(2);
     assert!(has_queue(&cluster, 3, queue) && !cluster.node(3).state().is_current(NOW));
     cluster.flow();
@@ -137,7 +137,7 @@ fn fenced_node_serves_clients_after_unfence_and_sync() {
     let cluster = Cluster::new(3);
     cluster.flow();
     cluster.lose(3);
-    cluster.mend(1, 3);
+    cluster.heal_link(1, 3);
     cluster.flow();
     let serves_after = |ms| {
         cluster.lease(3, ms);
@@ -147,7 +147,7 @@ fn fenced_node_serves_clients_after_unfence_and_sync() {
     cluster.decide(ClusterCommand::Unfence { node: NodeId(3), incarnation: Incarnation(3) });
     cluster.flow();
     assert!(!serves_after(20_000));
-    cluster.mend(2, 3);
+    cluster.heal_link(2, 3);
     cluster.flow();
     assert!(cluster.node(3).state().is_current(NOW));
 }
@@ -160,7 +160,7 @@ fn proxied_bind_ok_waits_for_all_nodes() {
     let mut remote = cluster.client(2);
     remote.call(Call::Command(Command::Bind(bind("q"))));
     [2, 1, 2].into_iter().for_each(|n| cluster.flow_from(n));
-    assert!(!remote.has_answer());
+    assert!(!remote.has_response());
     cluster.flow();
     assert!(matches!(remote.answer(), Answer::Applied(Ok(Outcome::Bound { created: true }))));
     assert_eq!(n_bindings(&cluster, 3), 1);
@@ -246,7 +246,7 @@ fn reconnect_syncs_missed_changes() {
     cluster.propose(1, delete("old"));
     cluster.propose(1, Command::Unbind(bind("kept")));
     let new = declare(&cluster, 1, transient("new"));
-    cluster.mend(1, 2);
+    cluster.heal_link(1, 2);
     cluster.flow();
     let known = [old, kept, new].map(|queue| has_queue(&cluster, 2, queue));
     assert_eq!(known, [false, true, true]);
@@ -342,7 +342,7 @@ fn one_concurrent_exclusive_declare_wins() {
         }
         cluster.flow();
         if !is_connected {
-            cluster.mend(1, 2);
+            cluster.heal_link(1, 2);
             cluster.flow();
         }
         let has_it = clients.map(|mut client| matches!(client.answer(), Answer::Declared(Ok(_))));

@@ -22,7 +22,7 @@ fn get_one(world: &mut World, client: &mut Client, queue: QueueId) -> Delivery {
     client.now = world.time();
     client.call(Call::Get { queue, no_ack: false });
     world.pump();
-    world.run_until("an answer", |_| client.has_answer());
+    world.run_until("an answer", |_| client.has_response());
     let Answer::Got(Ok(Some((delivery, _)))) = client.answer() else {
         panic!("get returned no message")
     };

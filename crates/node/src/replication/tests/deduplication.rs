@@ -50,14 +50,14 @@ fn retry_of_an_uncommitted_publish_is_not_a_duplicate() {
     world.set_policy("main", &[("ha-mode", text("all"))]);
     let queue = declare(&mut world);
     world.run_for(1_000);
-    world.set_away(0, true);
+    world.set_raft_partitioned(0, true);
     (1..3).for_each(|other| world.cut(0, other));
     Publisher::connect(&world, 0, queue).deduplicated().publish(&mut world, [1]);
     world.run_for(100);
     world.crash(0, 0);
     wait_for_leader(&mut world, queue);
-    world.set_away(0, false);
-    (1..3).for_each(|other| world.mend(0, other));
+    world.set_raft_partitioned(0, false);
+    (1..3).for_each(|other| world.heal_link(0, other));
     world.start(0);
     wait_in_sync(&mut world, queue);
     world.move_leader(queue, 0);

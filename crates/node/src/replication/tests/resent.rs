@@ -45,8 +45,8 @@ fn run(seed: u64, plant_bug: bool) -> Result<(), String> {
     if answers.len() != N as usize || answers.values().any(|n| *n != 1) {
         return Err(format!("seed {seed}: answers {answers:?}"));
     }
-    (0..3).for_each(|other| world.mend(other, (other + 1) % 3));
-    world.set_away(leader, false);
+    (0..3).for_each(|other| world.heal_link(other, (other + 1) % 3));
+    world.set_raft_partitioned(leader, false);
     world.start(leader);
     wait_in_sync(&mut world, queue);
     wait_for_leader(&mut world, queue);
@@ -63,7 +63,7 @@ fn fail_leader(world: &mut World, leader: usize) {
         let kept = world.random.random_range(0..3);
         return world.crash(leader, kept);
     }
-    world.set_away(leader, true);
+    world.set_raft_partitioned(leader, true);
     (0..3).filter(|other| *other != leader).for_each(|other| world.cut(leader, other));
 }
 
@@ -90,14 +90,14 @@ fn resent_publish_is_deduplicated_after_the_queue_loses_its_followers() {
     world.run_until("published", |world| cell(world, old).queue.lock().counts().ready == 1);
     // The origin node receives neither the confirm nor new Raft entries.
     world.cut(old, origin);
-    world.set_away(origin, true);
+    world.set_raft_partitioned(origin, true);
     world.run_for(20);
     world.move_leader(queue, next);
     world.run_for(100);
     world.change_policy("main", &[("max-length", ParameterValue::Integer(1_000))]);
     world.run_until("no log", |world| !cell(world, next).replica.is_present());
     assert_eq!(publisher.answers(), []);
-    world.set_away(origin, false);
+    world.set_raft_partitioned(origin, false);
     let mut answers = Vec::new();
     world.run_until("confirmed", |_| {
         answers.extend(publisher.answers());
@@ -159,7 +159,7 @@ fn delayed_purge_is_not_repeated_when_its_target_node_leads_again() {
     client.call(Call::Purge { queue });
     world.pump();
     world.move_leader(queue, 2);
-    world.run_until("the next leader has purged", |_| client.has_answer());
+    world.run_until("the next leader has purged", |_| client.has_response());
     assert!(matches!(client.answer(), Answer::Purged(Ok(0))));
     assert_eq!(publish(&mut world, queue, 0..5).len(), 5);
     world.move_leader(queue, 0);

@@ -58,7 +58,7 @@ impl Reader {
         let client = &mut self.client;
         client.now = world.time();
         let taken = client.take();
-        if client.has_answer() {
+        if client.has_response() {
             self.is_subscribing = false;
             self.is_subscribed = matches!(client.answer(), Answer::Consuming(Ok(())));
         }
@@ -263,11 +263,11 @@ impl Run {
             }
             81..85 => self.world.cut(target, next),
             85..86 => self.world.flap(target, next),
-            86..93 => self.world.mend(target, next),
+            86..93 => self.world.heal_link(target, next),
             93..96 => self.world.move_leader(self.queue, target),
             _ => {
                 let away = self.world.random.random_bool(0.5);
-                self.world.set_away(target, away);
+                self.world.set_raft_partitioned(target, away);
             }
         }
         let long = self.world.random.random_ratio(1, 12);
@@ -278,8 +278,8 @@ impl Run {
     /// Heals all faults, then makes each replica the leader in turn and reads it.
     fn end(mut self) -> Outcome {
         for machine in 0..3 {
-            self.world.mend(machine, (machine + 1) % 3);
-            self.world.set_away(machine, false);
+            self.world.heal_link(machine, (machine + 1) % 3);
+            self.world.set_raft_partitioned(machine, false);
             self.world.start(machine);
         }
         wait_in_sync(&mut self.world, self.queue);

@@ -17,7 +17,7 @@ use super::{Content, Journal, OP_BYTES, wake};
 use crate::state::queues::QueueCell;
 
 /// The time at which quarantined messages are read, so that none of them has expired.
-pub(crate) const BEFORE_ALL: Timestamp = Timestamp(0);
+pub(crate) const BEFORE_ANY_EXPIRY: Timestamp = Timestamp(0);
 
 /// A write that a replica adds to a group commit.
 pub(crate) enum ReplicaWrite {
@@ -143,7 +143,7 @@ impl Journal {
     pub(crate) fn quarantine_undeclared(&self, slot: Slot, id: QueueId) {
         tracing::warn!(queue = %id, %slot, "the message store has a queue that the metadata does not know; its messages are set aside");
         let name = format!("unknown-queue-{id}").into();
-        let queue = Queue::new(id, "/".into(), name, QueueSettings::default(), BEFORE_ALL);
+        let queue = Queue::new(id, "/".into(), name, QueueSettings::default(), BEFORE_ANY_EXPIRY);
         self.open.lock().quarantined.insert(slot, Arc::new(QueueCell::detached(queue)));
     }
 }

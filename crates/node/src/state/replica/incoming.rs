@@ -128,7 +128,7 @@ impl IncomingSnapshot {
     }
 
     /// Records the local checkpoint's number and the messages that it covers.
-    pub(super) fn checkpoint_made(&mut self, number: u64, has: RetainedPositions) {
+    pub(super) fn checkpoint_created(&mut self, number: u64, has: RetainedPositions) {
         if let ChunkTarget::AwaitingCheckpoint { checkpoint: checkpoint @ None, .. } =
             &mut self.target
         {

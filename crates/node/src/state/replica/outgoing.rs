@@ -146,9 +146,9 @@ impl ReplicaDriver {
     }
 
     /// Records that checkpoint `number` was created for the waiting snapshots.
-    pub(crate) fn snapshot_made(&mut self, number: u64, queue: &Queue) {
+    pub(crate) fn snapshot_created(&mut self, number: u64, queue: &Queue) {
         if let Some(incoming) = &mut self.incoming {
-            incoming.checkpoint_made(number, queue.next_positions());
+            incoming.checkpoint_created(number, queue.next_positions());
         }
         let mut waiting = self
             .outgoing_snapshots()

@@ -211,7 +211,10 @@ fn followers_and_restarts_do_not_count_a_drop_again() {
     world.start(2);
     world.run_until("all are in sync", |world| world.in_sync(queue).len() == 3);
     world.run_for(1000);
-    world.agree(1, Command::DeleteQueue { vhost: "/".into(), name: "main".into(), id: None });
+    world.commit_topology(
+        1,
+        Command::DeleteQueue { vhost: "/".into(), name: "main".into(), id: None },
+    );
     let counts = in_cluster(&world, |it| it.n_messages);
     assert_eq!(counts, [("maxlen", 3), ("rejected", 1), ("queue_deleted", 4)]);
 }

@@ -3,7 +3,7 @@
 use leveret_cluster::ids::DataDirId;
 use leveret_cluster::metadata::ClusterCommand;
 use leveret_engine::QueueId;
-use leveret_store::{MemoryStore, MessageStore, Place};
+use leveret_store::{MemoryStore, MessageStore, StoredItem};
 
 use super::World;
 
@@ -43,7 +43,7 @@ impl World {
     }
 
     /// Heals the partition between two machines.
-    pub(crate) fn mend(&mut self, a: usize, b: usize) {
+    pub(crate) fn heal_link(&mut self, a: usize, b: usize) {
         for (of, to) in [(a, b), (b, a)] {
             if self.network.is_cut(of, to) {
                 self.note(format!("mend {of} {to}"));
@@ -66,7 +66,7 @@ impl World {
     }
 
     /// Cuts a machine off from Raft, or reconnects it. Frames between peers still flow.
-    pub(crate) fn set_away(&mut self, of: usize, away: bool) {
+    pub(crate) fn set_raft_partitioned(&mut self, of: usize, away: bool) {
         self.machines[of].away = away;
         self.note(format!("away {of} {away}"));
         self.broadcast_entries();
@@ -115,7 +115,7 @@ impl World {
 
     /// Backs up a machine's disk, or restarts the machine from an earlier backup if Raft has
     /// recorded later progress and can thus detect the rollback.
-    pub(crate) fn set_back(&mut self, of: usize) {
+    pub(crate) fn roll_back_disk(&mut self, of: usize) {
         let known = self.metadata().node(self.id(of)).map_or(0, |node| node.durable);
         let machine = &mut self.machines[of];
         machine.backup.get_or_insert_with(|| machine.store.crash(0));
@@ -128,12 +128,12 @@ impl World {
     }
 
     /// Flips a bit in every chunk of a queue on one machine. Returns the number of chunks.
-    pub(crate) fn rot(&mut self, of: usize, queue: QueueId) -> usize {
+    pub(crate) fn corrupt_chunks(&mut self, of: usize, queue: QueueId) -> usize {
         let slot =
             self.node(of).unwrap().state().queues().get(queue).unwrap().journal.slot().unwrap();
         let (store, mut keys) = (&self.machines[of].store, Vec::new());
         store.chunk_indexes(slot, &mut |key, _| keys.push(key)).unwrap();
-        keys.into_iter().filter(|key| store.corrupt(Place::Chunk(*key))).count()
+        keys.into_iter().filter(|key| store.corrupt(StoredItem::Chunk(*key))).count()
     }
 
     /// Commits a cluster command directly, and ignores a refusal.

@@ -15,7 +15,7 @@ impl OriginFailover {
     /// Called periodically.
     pub(crate) fn apply_timeouts(&self, now: Timestamp) {
         let mut turn = Turn::new(now);
-        let mut open_by_queue = self.open_requests.of_clients();
+        let mut open_by_queue = self.open_requests.numbers_by_queue();
         for proxy in self.proxies.all() {
             self.requests.end_if_deleted(&proxy, &mut turn);
             let is_reachable = match self.peers.leader_of(proxy.id) {

@@ -203,7 +203,7 @@ impl RequestTable {
     }
 
     /// Returns the numbers of all open requests, by queue.
-    pub(crate) fn of_clients(&self) -> BTreeMap<QueueId, Vec<u64>> {
+    pub(crate) fn numbers_by_queue(&self) -> BTreeMap<QueueId, Vec<u64>> {
         let mut of_queues: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let inner = self.inner.lock();
         for (number, open) in &inner.open {

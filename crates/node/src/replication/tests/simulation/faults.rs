@@ -27,16 +27,16 @@ impl Run {
             2 => self.restart(at),
             3 => self.power_cut(),
             4 => self.lose_disk(at, World::wipe),
-            5 => self.lose_disk(at, World::set_back),
+            5 => self.lose_disk(at, World::roll_back_disk),
             6..8 => world.slow_disk(at, ms),
             8 => world.hang(at, ms),
             9 => world.cut(at, other),
             10 => world.cut_one_way(at, other),
             11 => world.flap(at, other),
             12 => world.stall(at, other, ms),
-            13 => world.set_away(at, true),
+            13 => world.set_raft_partitioned(at, true),
             14 => {
-                world.set_away(at, true);
+                world.set_raft_partitioned(at, true);
                 (1..MACHINES).for_each(|n| world.cut(at, (at + n) % MACHINES));
             }
             15..17 => world.move_leader(self.main, at),
@@ -86,8 +86,8 @@ impl Run {
     /// Starts the machines, and connects them to each other and to Raft.
     pub(super) fn heal(&mut self, machines: impl Iterator<Item = usize> + Clone) {
         for at in machines.clone() {
-            machines.clone().for_each(|other| self.world.mend(at, other));
-            self.world.set_away(at, false);
+            machines.clone().for_each(|other| self.world.heal_link(at, other));
+            self.world.set_raft_partitioned(at, false);
             self.world.start(at);
         }
     }

@@ -194,7 +194,7 @@ impl User {
 
     fn poll_client(&mut self, main: QueueId, ledger: &mut Ledger, world: &mut World) {
         let mut deliveries = self.client.take();
-        while self.client.has_answer() {
+        while self.client.has_response() {
             assert!(std::mem::take(&mut self.is_calling), "O4: a response without a call");
             self.end_purge(ledger);
             match self.client.answer() {
