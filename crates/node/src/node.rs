@@ -452,6 +452,11 @@ impl Node {
         self.commit.loader().loaded(load, bytes, now)
     }
 
+    /// Returns the queue that a chunk is read for, unless it has been deleted.
+    pub fn queue_of_load(&self, load: &ChunkLoad) -> Option<Arc<QueueMeta>> {
+        self.state.queue_meta(load.queue())
+    }
+
     /// Reports a chunk with a wrong checksum, so that an in-sync replica takes over. Returns the
     /// load if there is none: its messages are lost, which the caller reports to [`Node::loaded`].
     pub fn repair_replica(&self, load: ChunkLoad, now: Timestamp) -> Option<ChunkLoad> {

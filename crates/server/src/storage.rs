@@ -307,21 +307,24 @@ impl Shared {
 
     fn read_chunk(&self, load: ChunkLoad) {
         let (chunk, read) = (load.key, self.store.read_chunk(&load.key));
+        let meta = self.node.queue_of_load(&load);
+        let (vhost, queue) = meta.as_ref().map(|meta| (&*meta.vhost, &*meta.name)).unzip();
         let load = match &read {
             Err(ReadError::Store(failed)) => exit_on_failure(failed),
             Err(ReadError::Damaged { .. }) => self.node.repair_replica(load, self.clock.now()),
             Ok(_) | Err(ReadError::Missing { .. }) => Some(load),
         };
         let Some(load) = load else {
-            return error!(%chunk, "cannot read chunk; an in-sync replica takes over. Check the disk");
+            error!(vhost, queue, %chunk, "cannot read chunk; an in-sync replica takes over");
+            return;
         };
         if self.node.loaded(load, read.as_ref().ok(), self.clock.now()) {
             return;
         }
         match read {
-            Ok(_) => error!(%chunk, "cannot decode chunk; its messages are lost"),
+            Ok(_) => error!(vhost, queue, %chunk, "cannot decode chunk; its messages are lost"),
             Err(damage) => {
-                error!(%damage, "cannot read chunk; its messages are lost")
+                error!(vhost, queue, %damage, "cannot read chunk; its messages are lost")
             }
         }
     }
