@@ -7,7 +7,7 @@ use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::ClusterCommand;
 use leveret_cluster::wire::Frame;
 use leveret_engine::event::cluster::ClusterEvent;
-use leveret_engine::{Command, QueueId, Timestamp};
+use leveret_engine::Timestamp;
 use leveret_store::MessageStore;
 
 use crate::{
