@@ -11,6 +11,7 @@
     reason = "only names the items"
 )]
 #![allow(clippy::too_many_lines, reason = "one statement per method")]
+#![allow(elided_lifetimes_in_paths, reason = "the lifetimes are inferred")]
 
 /// Names the given methods of a type.
 macro_rules! methods {
