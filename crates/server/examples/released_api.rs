@@ -637,7 +637,7 @@ mod server {
             sockets_max,
         };
     }
-    mod server {
+    mod daemon {
         use leveret_server::server::{DefinitionsError, Protocol, Server, ServerFacts, StartError};
     }
     mod signals {
