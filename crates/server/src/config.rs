@@ -454,7 +454,7 @@ pub struct Events {
 #[serde(deny_unknown_fields, default)]
 pub struct Webhook {
     /// Webhook URL, `http://HOST:PORT/PATH` or `https://...`. Empty disables the webhook. Set it on
-    /// all nodes, because the node that detects an event posts it.
+    /// all nodes, because any node may have to post an event.
     pub url: String,
     /// Token sent as `Authorization: Bearer SECRET`. Empty sends no such header.
     pub secret: Secret,

@@ -17,10 +17,15 @@
 //! Arguments are validated in row order. That order and the redeclare positions are RabbitMQ's, and
 //! decide which error is reported when several arguments are invalid or differ.
 //!
-//! Raft apply uses the table, so all nodes of a cluster must accept the same values.
-//! `QueueSettings` is serialized by position, so a new field changes its encoding. Replica
-//! placement (`ha-*`, group sizes, locators) is not part of `QueueSettings`: the cluster crate
-//! reads those arguments and keys itself.
+//! A new row must also respect `docs/internals/compatibility.md`:
+//!
+//! - Raft apply validates policy keys, so accept a new key only from the feature level that
+//!   introduces it.
+//! - Arguments are validated only on submission, so an existing queue may hold any value.
+//! - `QueueSettings` has a released encoding, so a new field must be `#[serde(skip)]`.
+//!
+//! Replica placement (`ha-*`, group sizes, locators) is not part of `QueueSettings`: the cluster
+//! crate reads those arguments and keys itself.
 // rabbitmq: queue.declare arguments, policy validators
 
 use super::row::{Argument, Merge, PolicyKey, Row};

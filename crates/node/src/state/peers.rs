@@ -169,7 +169,7 @@ impl Peers {
         let metadata = self.metadata();
         let first = metadata.queue(queue).and_then(|assignment| assignment.replicas.first());
         let home = first.and_then(|replica| metadata.node(replica.node));
-        home.map_or_else(|| Arc::from("nobody"), |node| Arc::clone(&node.name))
+        home.map_or_else(|| Arc::from("unknown"), |node| Arc::clone(&node.name))
     }
 
     /// Returns whether this node leads a queue.
