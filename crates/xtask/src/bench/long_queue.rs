@@ -1,5 +1,5 @@
 //! The `long-queue` benchmark: memory, recovery time and disk use of a queue far larger than the
-//! broker's message memory. It needs about 11 GB of free disk space.
+//! broker's message memory. It needs about 12 GB of free disk space.
 
 use std::time::{Duration, Instant};
 
