@@ -6,8 +6,8 @@ use leveret_cluster::ClusterCallback;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::ClusterCommand;
 use leveret_cluster::wire::Frame;
-use leveret_engine::event::cluster::ClusterEvent;
 use leveret_engine::Timestamp;
+use leveret_engine::event::cluster::ClusterEvent;
 use leveret_store::MessageStore;
 
 use crate::{
