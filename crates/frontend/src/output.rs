@@ -2,10 +2,17 @@
 //! held by reference, so that a vectored write sends both without copying.
 //!
 //! This is on the hot path. The socket's writer is the only reader, and decides when to write.
+//!
+//! The output distinguishes *pushed* messages from *responses*. Deliveries and direct replies are
+//! pushed: they do not result from the client's input, so they are no reason to stop reading it.
+//! Everything else, such as method replies, returns and confirms, counts as a response.
 
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::io::IoSlice;
+use std::ops::Range;
+
+use crate::limits::RESPONSE_BYTES_MAX;
 
 /// Bytes waiting to be written to one socket.
 ///
@@ -20,6 +27,40 @@ pub struct Output {
     shared: VecDeque<(u64, Bytes)>,
     shared_bytes: usize,
     total_shared: u64,
+    deliveries: Spans,
+    direct_replies: Spans,
+}
+
+/// The unwritten parts of the output that hold one kind of message.
+#[derive(Debug, Default)]
+struct Spans {
+    /// Ascending, disjoint ranges of [`Output::total`].
+    ranges: VecDeque<Range<u64>>,
+    /// The sum of their lengths.
+    len: usize,
+}
+
+impl Spans {
+    fn push(&mut self, range: Range<u64>) {
+        self.len += (range.end - range.start) as usize;
+        match self.ranges.back_mut() {
+            Some(last) if last.end == range.start => last.end = range.end,
+            _ if range.is_empty() => {}
+            _ => self.ranges.push_back(range),
+        }
+    }
+
+    /// Removes everything below `written`.
+    fn trim(&mut self, written: u64) {
+        while let Some(first) = self.ranges.front_mut().filter(|first| first.start < written) {
+            let end = first.end.min(written);
+            self.len -= (end - first.start) as usize;
+            first.start = end;
+            if first.is_empty() {
+                self.ranges.pop_front();
+            }
+        }
+    }
 }
 
 impl Output {
@@ -64,6 +105,25 @@ impl Output {
         self.position() + self.total_shared
     }
 
+    /// Marks the bytes appended since [`Output::total`] was `start` as deliveries. None of them may
+    /// have been written or marked yet.
+    pub fn mark_deliveries(&mut self, start: u64) {
+        self.deliveries.push(start..self.total());
+    }
+
+    /// Like [`Output::mark_deliveries`], for direct replies.
+    pub fn mark_direct_replies(&mut self, start: u64) {
+        self.direct_replies.push(start..self.total());
+    }
+
+    /// Returns whether the unwritten responses exceed [`RESPONSE_BYTES_MAX`]. No input may be
+    /// processed while they do.
+    #[inline]
+    #[must_use]
+    pub fn has_too_many_responses(&self) -> bool {
+        self.len() > RESPONSE_BYTES_MAX + self.deliveries.len + self.direct_replies.len
+    }
+
     /// Fills `slices` with the next bytes to write, in order, and returns how many slices it
     /// filled.
     pub fn chunks<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
@@ -91,6 +151,9 @@ impl Output {
 
     /// Removes `n` written bytes. `n` must not exceed [`Output::len`].
     pub fn advance(&mut self, mut n: usize) {
+        let written = self.total() - self.len().saturating_sub(n) as u64;
+        self.deliveries.trim(written);
+        self.direct_replies.trim(written);
         while n > 0 {
             let before = match self.shared.front() {
                 Some((position, _)) => (position - self.consumed) as usize,
@@ -163,6 +226,32 @@ mod tests {
             assert_eq!(drain(&mut out, step), b"k");
             assert_eq!(out.total(), 11);
         }
+    }
+
+    #[test]
+    fn only_unwritten_responses_count_towards_the_limit() {
+        let large = Bytes::from(vec![0; RESPONSE_BYTES_MAX]);
+        let mut out = Output::new();
+        out.buf().extend_from_slice(b"a");
+        for mark in [Output::mark_deliveries, Output::mark_direct_replies, Output::mark_deliveries]
+        {
+            let start = out.total();
+            out.buf().extend_from_slice(b"head");
+            out.push_shared(large.clone());
+            mark(&mut out, start);
+        }
+        assert!(!out.has_too_many_responses());
+        out.push_shared(large);
+        assert!(out.has_too_many_responses());
+        out.advance(1);
+        assert!(!out.has_too_many_responses());
+        out.buf().extend_from_slice(b"b");
+        for _ in 0..6 {
+            out.advance(RESPONSE_BYTES_MAX / 2 + 2);
+            assert!(out.has_too_many_responses(), "only pushed messages were written");
+        }
+        out.advance(1);
+        assert!(!out.has_too_many_responses());
     }
 
     #[test]

@@ -28,7 +28,7 @@ use leveret_frontend::{
 };
 
 use crate::handshake::Login;
-use crate::limits::{BUFFERED_BYTES_MAX, INITIAL_FRAME_MAX, OUTPUT_BYTES_MAX};
+use crate::limits::{BUFFERED_BYTES_MAX, INITIAL_FRAME_MAX};
 
 use channels::Channels;
 use heartbeat::Heartbeat;
@@ -120,8 +120,8 @@ impl Connection {
     /// Processes input and returns the number of bytes consumed.
     ///
     /// Input remains if a frame is incomplete or the connection applies backpressure
-    /// ([`wants_read`](Self::wants_read)). Pass it in again, with more input appended or after the
-    /// next turn.
+    /// ([`wants_read`](Self::wants_read), [`Output::has_too_many_responses`]). Pass it in again,
+    /// with more input appended or after the next turn.
     pub fn receive<B: Broker>(
         &mut self,
         input: &[u8],
@@ -282,11 +282,6 @@ impl Connection {
             Phase::ClosingByClient | Phase::AwaitingClose { .. } => ConnectionState::Closing,
             Phase::Closed => ConnectionState::Closed,
         }
-    }
-
-    /// Returns whether responses are accumulating because the client does not read them.
-    fn output_is_full(out: &Output) -> bool {
-        out.len() > OUTPUT_BYTES_MAX
     }
 
     /// Flushes the pending settlement, and notifies queues of freed shared credit.

@@ -11,11 +11,6 @@ pub use crate::renamed::limits::*;
 /// frames of the default maximum size.
 pub const BUFFERED_BYTES_MAX: usize = 512 * 1024;
 
-/// The output size in bytes beyond which the connection is not read, so a client that sends
-/// requests without reading the responses waits. Responses are small, so this is far above what a
-/// client has in flight.
-pub const OUTPUT_BYTES_MAX: usize = 1024 * 1024;
-
 /// The output size in bytes beyond which a further direct reply closes the connection. Replies have
 /// no queue to wait in and come from other clients, so backpressure on this client would not help.
 pub const UNREAD_REPLIES_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -18,6 +18,10 @@ pub(crate) mod limits {
     #[deprecated(note = "renamed to `BUFFERED_BYTES_MAX`")]
     pub const HELD_BYTES_MAX: usize = crate::limits::BUFFERED_BYTES_MAX;
 
+    /// The old name of [`leveret_frontend::limits::RESPONSE_BYTES_MAX`].
+    #[deprecated(note = "renamed to `leveret_frontend::limits::RESPONSE_BYTES_MAX`")]
+    pub const OUTPUT_BYTES_MAX: usize = leveret_frontend::limits::RESPONSE_BYTES_MAX;
+
     /// The old name of [`crate::limits::PAUSED_HEARTBEAT_MS`].
     #[deprecated(note = "renamed to `PAUSED_HEARTBEAT_MS`")]
     pub const UNREAD_SEND_MS: u64 = crate::limits::PAUSED_HEARTBEAT_MS;

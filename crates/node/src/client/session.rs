@@ -127,12 +127,13 @@ impl<P: Protocol> ClientSession<P> {
 
     /// Returns whether the socket should be read.
     ///
-    /// Reading stops while the client is throttled or blocked, while its output or unconfirmed
-    /// publishes are at their limit, and while this node has no lease or is out of sync with its
-    /// peers.
+    /// Reading stops while the client is throttled or blocked, while its unread responses or
+    /// unconfirmed publishes are at their limit, and while this node has no lease or is out of sync
+    /// with its peers. Unread deliveries never stop it: a client with blocking IO reads them only
+    /// after its own write has completed.
     pub fn wants_read(&self, now: Timestamp) -> bool {
         now >= self.throttled_until
-            && self.out.len() < OUTPUT_HIGH
+            && !self.out.has_too_many_responses()
             && !self.handle.unconfirmed.is_full()
             && self.connection.wants_read()
             && (self.services.state.is_current(now) || !self.is_open())
@@ -259,6 +260,7 @@ impl<P: Protocol> ClientSession<P> {
             Watchers { firehose: self.is_traced(), traces: self.services.stats.spans().sampler() };
         let watched = !watchers.is_none();
         let mut tapped = Vec::new();
+        let start = self.out.total();
         let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
         // Serve each consumer once, so that the client can process this output while more is
         // encoded.
@@ -301,6 +303,7 @@ impl<P: Protocol> ClientSession<P> {
                 Source::Proxy(_) => self.ready.push_front(entry),
             }
         }
+        self.out.mark_deliveries(start);
         self.services.dispatcher.finish(&mut turn);
         if !tapped.is_empty() {
             self.step(now, |connection, broker, _| {
@@ -321,3 +324,6 @@ impl<P: Protocol> ClientSession<P> {
         self.traced.1
     }
 }
+
+#[cfg(test)]
+mod tests;

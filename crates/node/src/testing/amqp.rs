@@ -139,7 +139,7 @@ pub(crate) fn bind(exchange: &str, queue: &str) -> Command {
 
 /// A connection with one open channel.
 pub(crate) struct Amqp {
-    session: ClientSession<Connection>,
+    pub(crate) session: ClientSession<Connection>,
     /// Frames that [`Amqp::flush`] sends as one batch.
     unsent: Vec<u8>,
     /// Whether publishes are mandatory.
@@ -148,6 +148,8 @@ pub(crate) struct Amqp {
     confirms: Vec<Option<bool>>,
     /// The number of returned messages.
     pub(crate) n_returned: usize,
+    /// The number of messages that were delivered or fetched.
+    pub(crate) n_received: usize,
 }
 
 impl Amqp {
@@ -156,6 +158,10 @@ impl Amqp {
     pub(crate) const TX_ROLLBACK: (u16, u16) = (90, 30);
 
     pub(crate) fn connect(node: &Arc<Node>, now: Timestamp) -> Self {
+        Self::connect_with_heartbeat(node, now, 0)
+    }
+
+    pub(crate) fn connect_with_heartbeat(node: &Arc<Node>, now: Timestamp, seconds: u8) -> Self {
         let peer = Peer { address: "test".into(), loopback: true, ..Peer::default() };
         let session = node.open_session::<Connection>(
             peer,
@@ -163,12 +169,18 @@ impl Amqp {
             now,
         );
         let unsent = b"AMQP\0\0\x09\x01".to_vec();
-        let mut client =
-            Self { session, unsent, mandatory: false, confirms: Vec::new(), n_returned: 0 };
+        let mut client = Self {
+            session,
+            unsent,
+            mandatory: false,
+            confirms: Vec::new(),
+            n_returned: 0,
+            n_received: 0,
+        };
         client.flush(now);
         for (channel, id, arguments) in [
             (0, (10, 11), &b"\0\0\0\0\x05PLAIN\0\0\0\x0c\0guest\0guest\x05en_US"[..]),
-            (0, (10, 31), b"\x07\xff\0\x02\0\0\0\0"),
+            (0, (10, 31), &[7, 255, 0, 2, 0, 0, 0, seconds]),
             (0, (10, 40), b"\x01/\0\0"),
             (1, (20, 10), b"\0"),
         ] {
@@ -210,6 +222,18 @@ impl Amqp {
         self
     }
 
+    /// Sends as much of the batch as the node accepts, and reads nothing. Returns whether all of it
+    /// was accepted.
+    pub(crate) fn send(&mut self, now: Timestamp) -> bool {
+        while !self.unsent.is_empty() && self.session.wants_read(now) {
+            let used = self.session.receive(&self.unsent, now);
+            assert!(used > 0, "the node wants input but does not process it");
+            self.unsent.drain(..used);
+        }
+        self.session.run(now, Waker::noop());
+        self.unsent.is_empty()
+    }
+
     /// Sends the batch and reads the node's output.
     pub(crate) fn flush(&mut self, now: Timestamp) {
         while !self.unsent.is_empty() {
@@ -218,6 +242,11 @@ impl Amqp {
             self.unsent.drain(..used);
         }
         self.session.run(now, Waker::noop());
+        self.read();
+    }
+
+    /// Reads the node's output.
+    pub(crate) fn read(&mut self) {
         let mut bytes = Vec::new();
         while !self.session.output().is_empty() {
             let mut slices = [IoSlice::new(&[])];
@@ -249,6 +278,7 @@ impl Amqp {
     fn read_method(&mut self, payload: &[u8]) {
         match payload {
             [0, 60, 0, 50, ..] => self.n_returned += 1,
+            [0, 60, 0, 60 | 71, ..] => self.n_received += 1,
             [0, 60, 0, id @ (80 | 120), tag @ .., flags] => {
                 let tag = u64::from_be_bytes(tag.try_into().unwrap()) as usize;
                 assert_eq!(self.confirms[tag - 1], None, "confirmed twice");
@@ -261,11 +291,13 @@ impl Amqp {
         }
     }
 
-    fn method(&mut self, channel: u8, (class, id): (u16, u16), arguments: &[u8]) {
+    /// Adds a method to the batch.
+    pub(crate) fn method(&mut self, channel: u8, (class, id): (u16, u16), arguments: &[u8]) {
         self.frame(1, channel, &[&class.to_be_bytes(), &id.to_be_bytes(), arguments].concat());
     }
 
-    fn frame(&mut self, kind: u8, channel: u8, payload: &[u8]) {
+    /// Adds a frame to the batch.
+    pub(crate) fn frame(&mut self, kind: u8, channel: u8, payload: &[u8]) {
         let len = (payload.len() as u32).to_be_bytes();
         self.unsent.extend([&[kind, 0, channel][..], &len, payload, &[0xce]].concat());
     }

@@ -52,7 +52,9 @@ impl Connection {
             }
             Event::Reply { channel, block } => {
                 self.on_channel(channel, now, broker, out, |channel, context| {
+                    let start = context.out.total();
                     channel.deliver_replies(&block, context.shared, context.out);
+                    context.out.mark_direct_replies(start);
                     Ok(())
                 });
             }

@@ -29,7 +29,7 @@ impl Connection {
         let mut used = 0;
         self.shared.client.budget.begin_turn();
         while self.wants_read()
-            && !Self::output_is_full(out)
+            && !out.has_too_many_responses()
             && self.shared.client.budget.remaining() > 0
         {
             if self.discards_input() {

@@ -287,7 +287,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
     /// Briefly spins for a busy client's next input. If the task slept whenever it was slightly
     /// ahead of the client, the two would soon alternate instead of running in parallel.
     fn spin_read(&mut self, room: &mut [u8], now: Timestamp) -> Option<usize> {
-        if !self.busy || self.session.has_work() {
+        if !self.busy || self.session.has_work() || !self.session.output().is_empty() {
             return None;
         }
         self.busy = false;

@@ -1,0 +1,108 @@
+//! Tests flow control between a session and a client that reads its output late or never.
+
+use leveret_engine::QueueId;
+
+use super::*;
+use crate::testing::amqp::{Amqp, Standalone};
+
+const KIB: usize = 1024;
+const MIB: usize = 1024 * KIB;
+
+/// Adds a transient message of `size` bytes for `queue` to the client's batch.
+fn publish(client: &mut Amqp, queue: u8, size: usize) {
+    client.method(1, (60, 40), &[0, 0, 0, 1, queue, u8::from(client.mandatory)]);
+    client.frame(2, 1, &[&[0, 60, 0, 0][..], &(size as u64).to_be_bytes(), &[0, 0]].concat());
+    vec![0; size].chunks(64 * KIB).for_each(|part| client.frame(3, 1, part));
+}
+
+fn consume(client: &mut Amqp) {
+    client.method(1, (60, 20), b"\0\0\x01q\x01c\0\0\0\0\0");
+}
+
+fn get_no_ack(client: &mut Amqp) {
+    client.method(1, (60, 70), b"\0\0\x01q\x01");
+}
+
+fn ack(client: &mut Amqp, tag: u64) {
+    client.method(1, (60, 80), &[&tag.to_be_bytes()[..], &[0]].concat());
+}
+
+/// Returns a node whose queue `q` has `n` messages of `size` bytes.
+fn with_backlog(n: usize, size: usize) -> (Standalone, QueueId) {
+    let node = Standalone::new();
+    let (queue, mut publisher) = (node.queue("q", &[]), node.connect());
+    for _ in 0..n {
+        publish(&mut publisher, b'q', size);
+        publisher.flush(node.now);
+    }
+    node.sync();
+    (node, queue)
+}
+
+/// Returns a consumer of `q` whose output is full.
+fn stalled_consumer(node: &Standalone, heartbeat: u8) -> Amqp {
+    let mut client = Amqp::connect_with_heartbeat(&node.node, node.now, heartbeat);
+    consume(&mut client);
+    while client.send(node.now) && client.session.has_work() {}
+    assert!(client.session.output().len() >= OUTPUT_HIGH);
+    client
+}
+
+fn n_ready(node: &Standalone, queue: QueueId) -> u64 {
+    let (cell, mut turn) = (node.node.state().queues().get(queue).unwrap(), Turn::new(node.now));
+    node.node.executor().with_queue(&cell, &mut turn, |queue, _| queue.counts().ready)
+}
+
+/// Lets `seconds` pass, and calls `each` and then runs the session every half second.
+fn pass(node: &mut Standalone, client: &mut Amqp, seconds: u64, each: impl Fn(&mut Amqp)) {
+    for _ in 0..2 * seconds {
+        node.pass(500);
+        each(client);
+        client.send(node.now);
+    }
+}
+
+#[test]
+fn publishes_and_acks_are_read_while_deliveries_wait() {
+    for (n, size) in [(1000, KIB), (3, 2 * MIB)] {
+        let (node, _) = with_backlog(n, size);
+        let (results, mut worker) = (node.queue("r", &[]), stalled_consumer(&node, 0));
+        let waiting = worker.session.output().len();
+        publish(&mut worker, b'r', size);
+        ack(&mut worker, 1);
+        assert!(worker.send(node.now));
+        assert_eq!((n_ready(&node, results), worker.session.acked()), (1, 1));
+        assert_eq!(worker.session.output().len(), waiting, "no further deliveries are encoded");
+    }
+}
+
+#[test]
+fn heartbeats_count_while_deliveries_wait() {
+    for (n, size) in [(1000, KIB), (3, 2 * MIB)] {
+        let (mut node, _) = with_backlog(n, size);
+        let mut client = stalled_consumer(&node, 1);
+        pass(&mut node, &mut client, 10, |client| client.frame(8, 0, &[]));
+        assert!(client.session.is_open());
+        pass(&mut node, &mut client, 3, |_| {});
+        assert_eq!(client.session.end(), ConnectionEnd::HeartbeatTimeout { seconds: 1 });
+    }
+}
+
+#[test]
+fn unread_responses_pause_the_input_and_the_heartbeat_timeout() {
+    let (mut node, _) = with_backlog(3, 2 * MIB);
+    let mut client = stalled_consumer(&node, 1);
+    let deliveries = client.session.output().len();
+    client.mandatory = true;
+    (0..2000).for_each(|_| publish(&mut client, b'-', KIB));
+    assert!(!client.send(node.now));
+    let responses = client.session.output().len() - deliveries;
+    assert!((MIB..MIB + 2 * KIB).contains(&responses), "{responses}");
+    pass(&mut node, &mut client, 10, |_| {});
+    assert!(client.session.is_open());
+    while client.n_returned < 2000 {
+        client.read();
+        assert!(client.session.wants_read(node.now));
+        client.send(node.now);
+    }
+}
