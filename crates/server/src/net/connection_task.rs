@@ -15,12 +15,12 @@ use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{self, Poll, ready};
+use std::task::{self, Poll};
 use std::thread;
 
 use leveret_engine::Timestamp;
 use leveret_engine::view::TlsView;
-use leveret_frontend::Protocol;
+use leveret_frontend::{ConnectionEnd, Protocol};
 use leveret_node::{ClientSession, Endpoints, Node};
 use leveret_protocol::Connection;
 use socket2::SockRef;
@@ -126,6 +126,7 @@ pub async fn serve_protocol<P: Protocol, S: Transport>(
         clock,
         pending: Vec::new(),
         has_pending_frames: false,
+        unflushed: false,
         timer: None,
         armed: None,
         lingers_until: None,
@@ -169,6 +170,8 @@ struct Task<P: Protocol, S> {
     pending: Vec<u8>,
     /// Whether `pending` may contain complete frames.
     has_pending_frames: bool,
+    /// Whether the transport may still hold written bytes in a buffer of its own, as TLS does.
+    unflushed: bool,
     timer: Option<Pin<Box<Sleep>>>,
     armed: Option<Timestamp>,
     /// The deadline for writing the remaining output once the session is closed.
@@ -199,11 +202,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
                 self.handshake = None;
                 log_open(peer, self.session.protocol());
             }
-            if self.session.is_closed()
-                && (self.session.output().is_empty() || self.linger_expired(now))
-            {
-                // The shutdown fails if the peer is already gone, which is harmless.
-                let _ = ready!(Pin::new(&mut self.stream).poll_shutdown(cx));
+            if self.session.is_closed() && self.poll_close(cx, now) {
                 return Poll::Ready(End::Closed);
             }
             // The node may have lifted backpressure without producing any output.
@@ -224,9 +223,16 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         }
     }
 
-    /// Returns whether a closed connection's linger time has expired. The first call starts it.
-    fn linger_expired(&mut self, now: Timestamp) -> bool {
-        now >= *self.lingers_until.get_or_insert_with(|| now.plus(LINGER_MS))
+    /// Shuts the transport of a closed session down once the output is written. Returns whether
+    /// that is done, or the client has run out of time. The first call starts the linger time.
+    fn poll_close(&mut self, cx: &mut task::Context<'_>, now: Timestamp) -> bool {
+        // The shutdown fails if the peer is already gone, which is harmless.
+        let is_shut_down = self.session.output().is_empty()
+            && Pin::new(&mut self.stream).poll_shutdown(cx).is_ready();
+        // Lingering for a dead client would only delay the requeue of its messages.
+        is_shut_down
+            || matches!(self.session.end(), ConnectionEnd::HeartbeatTimeout { .. })
+            || now >= *self.lingers_until.get_or_insert_with(|| now.plus(LINGER_MS))
     }
 
     /// Passes buffered input or one read to the session. Returns whether it made progress.
@@ -308,6 +314,9 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         loop {
             let out = self.session.output();
             if out.is_empty() {
+                if self.unflushed {
+                    self.unflushed = Pin::new(&mut self.stream).poll_flush(cx)?.is_pending();
+                }
                 return Ok(wrote);
             }
             let mut slices = [IoSlice::new(&[]); SLICES];
@@ -319,7 +328,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
                 Poll::Ready(Ok(n)) => out.advance(n),
                 Poll::Ready(Err(error)) => return Err(error),
             }
-            wrote = true;
+            (wrote, self.unflushed) = (true, true);
         }
     }
 
@@ -370,3 +379,6 @@ impl TlsInfo {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

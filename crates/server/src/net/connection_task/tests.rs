@@ -1,0 +1,109 @@
+//! Tests the connection task against an in-process broker, over pipes that fill up at once.
+
+use super::*;
+use crate::config::Config;
+use crate::startup::Server;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter, DuplexStream, duplex};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+/// The limit for something that must happen.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// The capacity of a pipe, which is less than connection.start needs.
+const PIPE_BYTES: usize = 128;
+
+const CHANNEL_OPEN_OK: &[u8] = &[1, 0, 1, 0, 0, 0, 8, 0, 20, 0, 11, 0, 0, 0, 0, 0xce];
+
+impl Transport for DuplexStream {}
+
+/// Like TLS, this transport accepts bytes that its socket has no room for.
+impl Transport for BufWriter<DuplexStream> {}
+
+fn frame(kind: u8, channel: u8, payload: &[u8]) -> Vec<u8> {
+    [&[kind, 0, channel, 0, 0, 0, payload.len() as u8], payload, &[0xce]].concat()
+}
+
+/// Returns the handshake and channel.open, pipelined.
+fn login(heartbeat: u8) -> Vec<u8> {
+    [
+        b"AMQP\0\0\x09\x01".to_vec(),
+        frame(1, 0, b"\0\x0a\0\x0b\0\0\0\0\x05PLAIN\0\0\0\x0c\0guest\0guest\x05en_US"),
+        frame(1, 0, &[0, 10, 0, 31, 0, 1, 0, 2, 0, 0, 0, heartbeat]),
+        frame(1, 0, b"\0\x0a\0\x28\x01/\0\0"),
+        frame(1, 1, &[0, 20, 0, 10, 0]),
+    ]
+    .concat()
+}
+
+struct Fixture(Server);
+
+impl Fixture {
+    async fn start(test: &str, configure: impl FnOnce(&mut Config)) -> Self {
+        let data_dir = std::env::temp_dir().join(format!("leveret-{test}-{}", std::process::id()));
+        let mut config = Config { data_dir, node_name: "rabbit@test".into(), ..Config::default() };
+        config.amqp.listen.clear();
+        config.management.listen.clear();
+        config.prometheus.listen.clear();
+        configure(&mut config);
+        Self(Server::start(config).await.unwrap())
+    }
+
+    /// Connects a client and sends `input`. Returns the client and the broker's task.
+    async fn connect<S: Transport>(
+        &self,
+        transport: impl FnOnce(DuplexStream) -> S,
+        input: &[u8],
+    ) -> (DuplexStream, JoinHandle<()>) {
+        let (mut client, stream) = duplex(PIPE_BYTES);
+        let address = SocketAddr::from(([127, 0, 0, 1], 5672));
+        let peer = Peer { remote: address, local: address, tls: None };
+        let context = Context { node: Arc::clone(self.0.node()), clock: Arc::new(Clock::start()) };
+        let task = tokio::spawn(serve(transport(stream), peer, Arc::new(context)));
+        client.write_all(input).await.unwrap();
+        (client, task)
+    }
+
+    async fn stop(self) {
+        let data_dir = self.0.info().data_dir;
+        self.0.shutdown().await;
+        std::fs::remove_dir_all(data_dir).unwrap();
+    }
+}
+
+/// Reads the broker's responses to [`login`].
+async fn read_login(client: &mut DuplexStream) {
+    let mut received = Vec::new();
+    while !received.ends_with(CHANNEL_OPEN_OK) {
+        let read = timeout(PATIENCE, client.read_buf(&mut received)).await;
+        assert_ne!(read.expect("the output is incomplete").unwrap(), 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn buffering_transport_is_flushed() {
+    let broker = Fixture::start("task-flush", |_| {}).await;
+    let (mut client, task) = broker.connect(BufWriter::new, &login(0)).await;
+    read_login(&mut client).await;
+    drop(client);
+    task.await.unwrap();
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn closed_connection_ends_although_its_output_is_stuck() {
+    let broker = Fixture::start("task-close", |_| {}).await;
+    let close_ok = frame(1, 0, &[0, 10, 0, 51]);
+    let unknown_frame = frame(9, 0, &[]);
+    let mut connections = Vec::new();
+    // One client misses its heartbeats, and the other is closed for an error.
+    for input in [login(1), [login(0), unknown_frame, close_ok].concat()] {
+        connections.push(broker.connect(BufWriter::new, &input).await);
+        connections.push(broker.connect(|pipe| pipe, &input).await);
+    }
+    for (_client, task) in connections {
+        timeout(PATIENCE, task).await.unwrap().unwrap();
+    }
+    broker.stop().await;
+}
