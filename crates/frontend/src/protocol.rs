@@ -78,6 +78,10 @@ pub trait Protocol: Sized {
     /// Returns whether the connection accepts input. `false` applies backpressure to the client.
     fn wants_read(&self) -> bool;
 
+    /// Tells the connection, before a [`tick`](Self::tick), whether the node has stopped reading
+    /// it. The client's silence must not count against it meanwhile.
+    fn set_input_paused(&mut self, _paused: bool) {}
+
     /// Returns whether the transport should be closed once the output is written.
     fn is_closed(&self) -> bool;
 

@@ -87,6 +87,8 @@ pub struct Connection {
     incarnation: u32,
     /// The number of input bytes that the last `receive` did not consume.
     unconsumed: usize,
+    /// Whether the node has stopped reading the socket.
+    input_paused: bool,
     /// The time of the next check for delivery acknowledgement timeouts.
     next_ack_check: Timestamp,
     end: ConnectionEnd,
@@ -112,6 +114,7 @@ impl Connection {
             connected_at: now,
             incarnation: 0,
             unconsumed: 0,
+            input_paused: false,
             next_ack_check: now.plus(crate::limits::CONSUMER_TIMEOUT_TICK_MS),
             end: ConnectionEnd::Open,
         }

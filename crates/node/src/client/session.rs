@@ -99,6 +99,7 @@ impl<P: Protocol> ClientSession<P> {
             self.handle_events(events, now);
         }
         if self.next_deadline().is_some_and(|at| at <= now) {
+            self.connection.set_input_paused(self.is_held_back(now));
             self.turn(now, |connection, broker, out| connection.tick(now, broker, out));
         }
         self.deliver(now);
@@ -132,11 +133,14 @@ impl<P: Protocol> ClientSession<P> {
     /// with its peers. Unread deliveries never stop it: a client with blocking IO reads them only
     /// after its own write has completed.
     pub fn wants_read(&self, now: Timestamp) -> bool {
-        now >= self.throttled_until
-            && !self.out.has_too_many_responses()
-            && !self.handle.unconfirmed.is_full()
-            && self.connection.wants_read()
-            && (self.services.state.is_current(now) || !self.is_open())
+        now >= self.throttled_until && !self.out.has_too_many_responses() && !self.is_held_back(now)
+    }
+
+    /// Returns whether reading has stopped until the broker is ready again, as during an alarm.
+    fn is_held_back(&self, now: Timestamp) -> bool {
+        self.handle.unconfirmed.is_full()
+            || !self.connection.wants_read()
+            || !self.services.state.is_current(now) && self.is_open()
     }
 
     /// Returns whether [`ClientSession::run`] can encode deliveries now.

@@ -78,6 +78,10 @@ impl Protocol for Connection {
         Self::wants_read(self)
     }
 
+    fn set_input_paused(&mut self, paused: bool) {
+        self.input_paused = paused;
+    }
+
     #[inline]
     fn is_closed(&self) -> bool {
         Self::is_closed(self)

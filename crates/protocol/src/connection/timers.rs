@@ -53,7 +53,7 @@ impl Connection {
 
     fn tick_heartbeat(&mut self, now: Timestamp, out: &mut Output) {
         // The peer must not time out while the server applies backpressure.
-        let paused = !self.wants_read() || out.has_too_many_responses();
+        let paused = self.input_paused || !self.wants_read() || out.has_too_many_responses();
         self.heartbeat.pause(paused, now);
         let due = self.heartbeat.tick(now, out.total(), self.shared.client.counters.bytes_received);
         if due.timed_out {

@@ -106,3 +106,15 @@ fn unread_responses_pause_the_input_and_the_heartbeat_timeout() {
         client.send(node.now);
     }
 }
+
+#[test]
+fn heartbeat_timeout_is_suspended_while_the_node_does_not_read() {
+    let mut node = Standalone::new();
+    let mut client = Amqp::connect_with_heartbeat(&node.node, node.now, 1);
+    client.session.handle.unconfirmed.add(64 * MIB);
+    pass(&mut node, &mut client, 10, |client| client.frame(8, 0, &[]));
+    assert!(client.session.is_open());
+    client.session.handle.unconfirmed.release(64 * MIB);
+    pass(&mut node, &mut client, 4, |_| {});
+    assert_eq!(client.session.end(), ConnectionEnd::HeartbeatTimeout { seconds: 1 });
+}
