@@ -28,6 +28,9 @@ pub struct ConnectionConfig {
     pub heartbeat: u16,
     /// The time allowed from connecting to connection.open, in milliseconds.
     pub handshake_timeout_ms: u64,
+    /// The time in milliseconds after which a client that neither takes waiting output nor settles
+    /// a delivery is disconnected; `None` disables the timeout.
+    pub send_timeout_ms: Option<u64>,
     /// The maximum body size in bytes; at most
     /// [`BODY_BYTES_CEILING`](crate::limits::BODY_BYTES_CEILING).
     pub max_message_size: u64,
@@ -53,6 +56,7 @@ impl Default for ConnectionConfig {
             frame_max: 131_072,
             heartbeat: 60,
             handshake_timeout_ms: 10_000,
+            send_timeout_ms: Some(30_000),
             max_message_size: 128 * 1024 * 1024,
             consumer_max_per_channel: None,
             default_consumer_prefetch: 0,

@@ -140,6 +140,11 @@ pub struct Amqp {
     /// Time in milliseconds to complete the AMQP handshake, after which the connection is closed.
     /// Lower it on untrusted networks.
     pub handshake_timeout: u64,
+    /// Time in milliseconds after which a client is disconnected if its socket is full and it
+    /// neither reads nor acknowledges anything. Time spent blocked by an alarm does not count. 0
+    /// disables the timeout. Raise it for consumers that do not read during long jobs and have no
+    /// prefetch limit.
+    pub send_timeout: u64,
     /// Heartbeat timeout in seconds proposed to clients; 0 proposes none. Lower values detect dead
     /// peers sooner and cost one small frame per interval and connection.
     pub heartbeat: u16,
@@ -523,6 +528,7 @@ impl Default for Amqp {
             tls_listen: Vec::new(),
             backlog: 1024,
             handshake_timeout: 10_000,
+            send_timeout: 30_000,
             heartbeat: 60,
             frame_max: 131_072,
             channel_max: 2047,

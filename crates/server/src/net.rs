@@ -5,4 +5,5 @@ pub mod connection_task;
 pub mod http;
 pub(crate) mod http_client;
 pub mod listener;
+mod send_timer;
 pub mod tls;

@@ -101,6 +101,8 @@ pub(crate) struct Batches {
     settled: Vec<usize>,
     /// Whether anything was published since the last flush.
     published: bool,
+    /// The number of settles ever added.
+    n_settles: u64,
 }
 
 /// The most batches kept between turns. With more, all are dropped.
@@ -129,6 +131,7 @@ impl Batches {
         settle: Settle,
         find: impl FnOnce(QueueId) -> Option<Arc<QueueCell>>,
     ) {
+        self.n_settles += 1;
         let published = self.published;
         let Some(batch) = self.batch(queue, find) else { return };
         batch.settles.push(settle);
@@ -168,6 +171,11 @@ impl Batches {
         self.batches.push(QueueBatch::new(cell));
         self.by_queue.insert(queue, self.batches.len() - 1);
         Some(self.batches.len() - 1)
+    }
+
+    /// Returns the number of settles ever added.
+    pub(super) fn n_settles(&self) -> u64 {
+        self.n_settles
     }
 
     /// Returns the batches, for flushing.

@@ -143,6 +143,22 @@ impl<P: Protocol> ClientSession<P> {
             || !self.services.state.is_current(now) && self.is_open()
     }
 
+    /// Returns whether the client has to wait for the broker, as during an alarm. A client with
+    /// blocking IO may then be stuck in a write, and cannot be expected to read.
+    pub fn waits_for_broker(&self, now: Timestamp) -> bool {
+        self.is_held_back(now) && !self.out.has_too_many_responses()
+    }
+
+    /// Returns a count that grows whenever the client acknowledges, requeues or rejects deliveries.
+    pub fn n_settles(&self) -> u64 {
+        self.batches.n_settles()
+    }
+
+    /// Returns the send timeout that is currently configured, in milliseconds.
+    pub fn send_timeout_ms(&self) -> Option<u64> {
+        self.services.state.connection_config().send_timeout_ms
+    }
+
     /// Returns whether [`ClientSession::run`] can encode deliveries now.
     pub fn has_work(&self) -> bool {
         !self.ready.is_empty() && self.out.len() < OUTPUT_HIGH

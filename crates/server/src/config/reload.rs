@@ -17,7 +17,7 @@ use tracing::{info, warn};
 
 /// The keys and sections that take effect without a restart. Connection settings apply to new
 /// connections.
-const RELOADABLE: [&str; 15] = [
+const RELOADABLE: [&str; 16] = [
     "log.level",
     "tls",
     "resources",
@@ -30,6 +30,7 @@ const RELOADABLE: [&str; 15] = [
     "amqp.handshake_timeout",
     "amqp.heartbeat",
     "amqp.max_message_size",
+    "amqp.send_timeout",
     "auth.login_failures_max",
     "cluster.feature_level_max",
     "cluster_name",

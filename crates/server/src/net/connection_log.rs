@@ -100,6 +100,9 @@ pub(super) fn log_end<P: Protocol>(peer: &Peer, protocol: &P, end: &End) {
         (_, ConnectionEnd::HeartbeatTimeout { seconds }) => {
             warn!(%client, "closed: missed heartbeats from client, timeout: {seconds}s");
         }
+        (End::SendTimeout, _) => {
+            warn!(%client, "closed: the client stopped reading (see amqp.send_timeout)");
+        }
         (End::Io(cause), _) => warn!(%client, %cause, "connection lost"),
         (End::Closed | End::Eof, _) => {
             warn!(%client, "client closed the socket without connection.close")

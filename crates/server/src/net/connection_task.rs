@@ -10,7 +10,7 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
-use std::io::{self, IoSlice, Read};
+use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
@@ -32,6 +32,7 @@ use tracing::{Span, error};
 
 use crate::clock::Clock;
 use crate::net::connection_log::{self, SpanFields, log_end, log_open};
+use crate::net::send_timer::SendTimer;
 use crate::net::tls::TlsInfo;
 
 /// The maximum bytes per read. A busy loopback socket has about this much ready, and a larger read
@@ -74,6 +75,13 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     fn look(&self, _room: &mut [u8]) -> Option<usize> {
         None
     }
+
+    /// Attempts a non-blocking write that bypasses the runtime's readiness state. Returns the bytes
+    /// taken from `slices`, which is 0 if only the transport's own buffer was written. Returns
+    /// `None` if nothing was written or the transport does not support it.
+    fn write_now(&mut self, _slices: &[IoSlice<'_>]) -> Option<usize> {
+        None
+    }
 }
 
 impl Transport for TcpStream {
@@ -82,9 +90,19 @@ impl Transport for TcpStream {
         // sees the end of the stream.
         (&*SockRef::from(self)).read(room).ok()
     }
+
+    fn write_now(&mut self, slices: &[IoSlice<'_>]) -> Option<usize> {
+        (&*SockRef::from(&*self)).write_vectored(slices).ok().filter(|n| *n > 0)
+    }
 }
 
-impl Transport for TlsStream<TcpStream> {}
+impl Transport for TlsStream<TcpStream> {
+    fn write_now(&mut self, _slices: &[IoSlice<'_>]) -> Option<usize> {
+        let (socket, tls) = self.get_mut();
+        let written = tls.write_tls(&mut &*SockRef::from(&*socket));
+        written.is_ok_and(|n| n > 0).then_some(0)
+    }
+}
 
 /// The endpoints of an accepted stream.
 #[derive(Clone, Debug)]
@@ -122,6 +140,7 @@ pub async fn serve_protocol<P: Protocol, S: Transport>(
     let session = span.in_scope(|| context.node.open_session::<P>(client, endpoints, clock.now()));
     let mut task = Task {
         stream,
+        send_timer: SendTimer::new(session.send_timeout_ms()),
         session,
         clock,
         pending: Vec::new(),
@@ -157,6 +176,8 @@ pub(super) enum End {
     Eof,
     /// A read or write failed.
     Io(io::Error),
+    /// The client made no progress within the send timeout.
+    SendTimeout,
     /// The session panicked.
     Panicked,
 }
@@ -172,6 +193,7 @@ struct Task<P: Protocol, S> {
     has_pending_frames: bool,
     /// Whether the transport may still hold written bytes in a buffer of its own, as TLS does.
     unflushed: bool,
+    send_timer: SendTimer,
     timer: Option<Pin<Box<Sleep>>>,
     armed: Option<Timestamp>,
     /// The deadline for writing the remaining output once the session is closed.
@@ -194,9 +216,9 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             self.update_span(span);
             self.session.run(now, cx.waker());
             self.update_span(span);
-            match self.write(cx) {
+            match self.send(cx, now) {
                 Ok(wrote) => progress |= wrote,
-                Err(error) => return Poll::Ready(End::Io(error)),
+                Err(end) => return Poll::Ready(end),
             }
             if self.handshake.is_some() && self.session.is_open() {
                 self.handshake = None;
@@ -308,12 +330,29 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         None
     }
 
-    /// Writes as much output as the socket accepts. Returns whether anything was written.
-    fn write(&mut self, cx: &mut task::Context<'_>) -> io::Result<bool> {
+    /// Writes output and checks the send timeout. Returns whether anything was written.
+    fn send(&mut self, cx: &mut task::Context<'_>, now: Timestamp) -> Result<bool, End> {
+        let probe = self.send_timer.deadline().is_some_and(|at| at <= now);
+        let wrote = self.write(cx, probe).map_err(End::Io)?;
+        if self.session.output().is_empty() && !self.unflushed {
+            self.send_timer.stop();
+            return Ok(wrote);
+        }
+        let restart = wrote || self.session.waits_for_broker(now);
+        if self.send_timer.on_full_socket(now, restart, self.session.n_settles()) {
+            return Err(End::SendTimeout);
+        }
+        Ok(wrote)
+    }
+
+    /// Writes as much output as the socket accepts; with `probe`, even if it is not reported as
+    /// writable. Returns whether anything was written.
+    fn write(&mut self, cx: &mut task::Context<'_>, probe: bool) -> io::Result<bool> {
         let mut wrote = false;
         loop {
             let out = self.session.output();
             if out.is_empty() {
+                wrote |= probe && self.unflushed && self.stream.write_now(&[]).is_some();
                 if self.unflushed {
                     self.unflushed = Pin::new(&mut self.stream).poll_flush(cx)?.is_pending();
                 }
@@ -322,20 +361,23 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             let mut slices = [IoSlice::new(&[]); SLICES];
             let count = out.chunks(&mut slices);
             let slices = slices.get(..count).unwrap_or_default();
-            match Pin::new(&mut self.stream).poll_write_vectored(cx, slices) {
-                Poll::Pending => return Ok(wrote),
-                Poll::Ready(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
-                Poll::Ready(Ok(n)) => out.advance(n),
-                Poll::Ready(Err(error)) => return Err(error),
-            }
+            let written = match Pin::new(&mut self.stream).poll_write_vectored(cx, slices)? {
+                Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Poll::Ready(n) => Some(n),
+                Poll::Pending if probe => self.stream.write_now(slices),
+                Poll::Pending => None,
+            };
+            let Some(n) = written else { return Ok(wrote) };
+            out.advance(n);
             (wrote, self.unflushed) = (true, true);
         }
     }
 
     /// Arms the timer for the next deadline. Returns whether the deadline has passed.
     fn poll_deadline(&mut self, cx: &mut task::Context<'_>) -> bool {
-        let deadlines = self.session.next_deadline().into_iter().chain(self.lingers_until);
-        let Some(deadline) = deadlines.min() else { return false };
+        let deadlines =
+            [self.session.next_deadline(), self.lingers_until, self.send_timer.deadline()];
+        let Some(deadline) = deadlines.into_iter().flatten().min() else { return false };
         let at = self.clock.instant(deadline);
         let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(at)));
         if self.armed != Some(deadline) {

@@ -38,6 +38,7 @@ pub(crate) fn connection_config(config: &Config) -> ConnectionConfig {
         frame_max: amqp.frame_max,
         heartbeat: amqp.heartbeat,
         handshake_timeout_ms: amqp.handshake_timeout,
+        send_timeout_ms: limit(amqp.send_timeout),
         max_message_size: amqp.max_message_size.0,
         consumer_max_per_channel: (amqp.consumer_max_per_channel > 0)
             .then_some(amqp.consumer_max_per_channel),

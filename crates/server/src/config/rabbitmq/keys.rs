@@ -7,7 +7,7 @@ use crate::config::load::{leaf, parse_variable, put};
 use toml::{Table, Value};
 
 /// RabbitMQ keys that map directly to a leveret key.
-const DIRECT: [(&str, &str); 46] = [
+const DIRECT: [(&str, &str); 47] = [
     ("auth_oauth2.https.cacertfile", "auth.oauth2.cacertfile"),
     ("auth_oauth2.issuer", "auth.oauth2.issuer"),
     ("auth_oauth2.jwks_uri", "auth.oauth2.jwks_url"),
@@ -51,6 +51,7 @@ const DIRECT: [(&str, &str); 46] = [
     ("ssl_options.keyfile", "tls.keyfile"),
     ("ssl_options.verify", "tls.verify"),
     ("tcp_listen_options.backlog", "amqp.backlog"),
+    ("tcp_listen_options.send_timeout", "amqp.send_timeout"),
     ("total_memory_available_override_value", "resources.total_memory_available_override_value"),
     ("vhost_max", "limits.vhost_max"),
     ("vm_memory_high_watermark.absolute", "resources.vm_memory_high_watermark"),

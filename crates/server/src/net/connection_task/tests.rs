@@ -107,3 +107,53 @@ async fn closed_connection_ends_although_its_output_is_stuck() {
     }
     broker.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_that_does_not_read_is_closed_by_the_send_timeout() {
+    let broker = Fixture::start("task-send", |config| config.amqp.send_timeout = 200).await;
+    let plain = broker.connect(|pipe| pipe, &login(0)).await;
+    let buffered = broker.connect(BufWriter::new, &login(0)).await;
+    for (_client, task) in [plain, buffered] {
+        timeout(PATIENCE, task).await.unwrap().unwrap();
+    }
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn send_timeout_is_suspended_while_an_alarm_blocks_the_client() {
+    let broker = Fixture::start("task-alarm", |config| {
+        config.amqp.send_timeout = 1000;
+        config.resources.disk_free_limit.0 = 1 << 60;
+    })
+    .await;
+    while !broker.0.node().has_alarm() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let publish = frame(1, 1, &[0, 60, 0, 40, 0, 0, 0, 0, 0]);
+    let header = frame(2, 1, &[0, 60, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0]);
+    let input = [login(0), publish, header].concat();
+    let (mut blocked, mut blocked_task) = broker.connect(|pipe| pipe, &input).await;
+    let (_idle, idle_task) = broker.connect(|pipe| pipe, &login(0)).await;
+    timeout(PATIENCE, idle_task).await.unwrap().unwrap();
+    assert!(timeout(Duration::from_millis(500), &mut blocked_task).await.is_err());
+    read_login(&mut blocked).await;
+    blocked_task.abort();
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn probe_writes_to_a_socket_that_is_not_reported_writable() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let (mut stream, _) = listener.accept().await.unwrap();
+    let mut chunk = vec![0; 16 * 1024];
+    let mut written = 0;
+    while let Some(n) = stream.write_now(&[IoSlice::new(&chunk)]) {
+        written += n;
+    }
+    // The runtime is never polled below, so it cannot learn that the socket has room.
+    while stream.write_now(&[IoSlice::new(&chunk)]).is_none() {
+        assert!(written > 0, "the drained socket takes no bytes");
+        written -= client.read(&mut chunk).unwrap();
+    }
+}
