@@ -363,7 +363,7 @@ fn caller_that_reads_no_replies_loses_its_connection() {
         for _ in 0..200 {
             server.publish_confirmed(1, &reply);
         }
-        let text = "RESOURCE_ERROR - more than 67108864 bytes of replies were not read";
+        let text = "RESOURCE_ERROR - more than 134217728 bytes of replies were not read";
         caller.expect_close(0, 506, text);
     });
 }

@@ -14,6 +14,10 @@ use std::ops::Range;
 
 use crate::limits::RESPONSE_BYTES_MAX;
 
+/// The largest content after which the frame buffer is still reused. Only a burst of direct replies
+/// exceeds it, and its memory must not stay with the connection.
+const REUSED_BYTES_MAX: usize = 4 * 1024 * 1024;
+
 /// Bytes waiting to be written to one socket.
 ///
 /// A position is an offset into all bytes ever appended to `tail`. Invariant: the positions in
@@ -21,6 +25,8 @@ use crate::limits::RESPONSE_BYTES_MAX;
 #[derive(Debug, Default)]
 pub struct Output {
     tail: BytesMut,
+    /// Whether `tail` has exceeded [`REUSED_BYTES_MAX`] since it was allocated.
+    is_oversized: bool,
     /// The position of the first byte of `tail`.
     consumed: u64,
     /// Large bodies, each with the position in `tail` at which it is inserted.
@@ -116,6 +122,12 @@ impl Output {
         self.direct_replies.push(start..self.total());
     }
 
+    /// Returns the number of unwritten bytes of direct replies.
+    #[must_use]
+    pub fn direct_replies_len(&self) -> usize {
+        self.direct_replies.len
+    }
+
     /// Returns whether the unwritten responses exceed [`RESPONSE_BYTES_MAX`]. No input may be
     /// processed while they do.
     #[inline]
@@ -181,11 +193,14 @@ impl Output {
 
     fn consume_tail(&mut self, n: usize) {
         self.consumed += n as u64;
-        if n == self.tail.len() {
+        self.is_oversized |= self.tail.len() > REUSED_BYTES_MAX;
+        if n < self.tail.len() {
+            self.tail.advance(n);
+        } else if std::mem::take(&mut self.is_oversized) {
+            self.tail = BytesMut::new();
+        } else {
             // Clearing keeps the capacity for the next batch; advancing would lose it.
             self.tail.clear();
-        } else {
-            self.tail.advance(n);
         }
     }
 
@@ -252,6 +267,17 @@ mod tests {
         }
         out.advance(1);
         assert!(!out.has_too_many_responses());
+    }
+
+    #[test]
+    fn oversized_buffer_is_freed_once_it_is_written() {
+        for (len, is_kept) in [(REUSED_BYTES_MAX, true), (REUSED_BYTES_MAX + 1, false)] {
+            let mut out = Output::new();
+            out.buf().resize(len, 0);
+            out.advance(len - 1);
+            out.advance(1);
+            assert_eq!(out.buf().try_reclaim(REUSED_BYTES_MAX), is_kept);
+        }
     }
 
     #[test]

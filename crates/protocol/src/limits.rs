@@ -11,9 +11,10 @@ pub use crate::renamed::limits::*;
 /// frames of the default maximum size.
 pub const BUFFERED_BYTES_MAX: usize = 512 * 1024;
 
-/// The output size in bytes beyond which a further direct reply closes the connection. Replies have
-/// no queue to wait in and come from other clients, so backpressure on this client would not help.
-pub const UNREAD_REPLIES_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The bytes of unwritten direct replies beyond which a further one closes the connection. Replies
+/// have no queue to wait in and come from other clients, so backpressure on this client would not
+/// help. It equals the default maximum message size.
+pub const UNREAD_REPLIES_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// The interval in milliseconds of the heartbeats sent to a client that disabled heartbeats, while
 /// its socket is not read. They detect a dead client, and release its resources, within a minute.

@@ -45,7 +45,7 @@ impl Connection {
                     Ok(())
                 });
             }
-            Event::Reply { .. } if out.len() > UNREAD_REPLIES_BYTES_MAX => {
+            Event::Reply { .. } if out.direct_replies_len() > UNREAD_REPLIES_BYTES_MAX => {
                 let text =
                     format!("more than {UNREAD_REPLIES_BYTES_MAX} bytes of replies were not read");
                 self.force_close(ReplyCode::RESOURCE_ERROR, text, now, broker, out);

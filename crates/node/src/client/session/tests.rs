@@ -1,6 +1,7 @@
 //! Tests flow control between a session and a client that reads its output late or never.
 
-use leveret_engine::QueueId;
+use bytes::Bytes;
+use leveret_engine::{Block, Body, ChannelKey, NewRecord, QueueId};
 
 use super::*;
 use crate::testing::amqp::{Amqp, Standalone};
@@ -117,4 +118,39 @@ fn heartbeat_timeout_is_suspended_while_the_node_does_not_read() {
     client.session.handle.unconfirmed.release(64 * MIB);
     pass(&mut node, &mut client, 4, |_| {});
     assert_eq!(client.session.end(), ConnectionEnd::HeartbeatTimeout { seconds: 1 });
+}
+
+/// Sends a direct reply to the client, which does not read it.
+fn reply(client: &mut Amqp, body: &Bytes, now: Timestamp) {
+    let mut block = Block::new();
+    block.push(&NewRecord {
+        address: b"\0\0",
+        properties: &[0, 0],
+        persistent: false,
+        priority: 0,
+        expires_at: None,
+        body: Body::Shared(body),
+    });
+    let handle = &client.session.handle;
+    let channel = ChannelKey { connection: handle.id, number: 1, incarnation: 1 };
+    handle.mailbox.post(Event::Reply { channel, block });
+    client.send(now);
+}
+
+#[test]
+fn unread_direct_replies_have_their_own_limit() {
+    let (node, body) = (Standalone::new(), Bytes::from(vec![0; 10 * MIB]));
+    let mut caller = node.connect();
+    caller.method(1, (60, 20), b"\0\0\x15amq.rabbitmq.reply-to\x01c\x02\0\0\0\0");
+    caller.flush(node.now);
+    (0..10).for_each(|_| reply(&mut caller, &body, node.now));
+    assert!(caller.session.is_open() && caller.session.wants_read(node.now));
+    let unread = caller.session.output().len();
+    assert!(unread > 100 * MIB);
+    caller.session.output().advance(unread);
+    (0..13).for_each(|_| reply(&mut caller, &body, node.now));
+    assert!(caller.session.is_open(), "replies that were read do not count");
+    reply(&mut caller, &body, node.now);
+    let end = caller.session.end();
+    assert!(matches!(end, ConnectionEnd::ByServer { code, .. } if code.0 == 506), "{end:?}");
 }
