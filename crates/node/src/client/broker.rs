@@ -27,9 +27,9 @@ use super::commands::ClientCommands;
 use crate::proxy::{PendingRequest, RequestKind};
 use crate::state::{ConnectionHandle, QueueCell, Retry, Turn, declare_counts};
 
-/// How long to pause a publisher whose queue's consumers are falling behind, in milliseconds. A
-/// consumer that does not read therefore delays a publisher by at most this much per batch.
-const THROTTLE_MS: u64 = 1;
+/// The bytes that a message adds to [`Turn::backlog_bytes`] besides its body: about the size of its
+/// frames.
+const MESSAGE_OVERHEAD: u64 = 64;
 
 /// One connection's access to the node during one turn.
 pub(crate) struct NodeBroker<'n, 's> {
@@ -546,6 +546,8 @@ fn flush_publishes(
         let (queue, incoming) = (batch.cell.id, batch.take_incoming());
         return services.origin.publish_proxied(queue, Some(publisher), incoming, turn);
     }
+    let n = batch.block.len();
+    let bytes = batch.block.body_bytes(0..n) + u64::from(n) * MESSAGE_OVERHEAD;
     let incoming = batch.take_incoming();
     let settled = batch.settles.get(..early).unwrap_or_default();
     let needs_backpressure = services.executor.with_queue(&batch.cell, turn, |queue, fx| {
@@ -557,7 +559,7 @@ fn flush_publishes(
     });
     batch.settles.drain(..early);
     if needs_backpressure {
-        turn.throttle_ms = turn.throttle_ms.max(THROTTLE_MS);
+        turn.backlog_bytes += bytes;
     }
     turn.throttle_ms = turn.throttle_ms.max(services.state.journal().throttle(publisher));
     batch.reuse(turn.take_spare());

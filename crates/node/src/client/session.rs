@@ -29,6 +29,14 @@ const SHARE_BYTES: usize = 128 * 1024;
 /// The most records per take, which bounds how long a queue's lock is held.
 const SHARE_RECORDS: u32 = 8192;
 
+/// The bytes that a connection may publish between two pauses to queues whose consumers are falling
+/// behind. It is half a socket read, so a publisher at full speed pauses after every read. See
+/// `docs/internals/decisions/005-publisher-throttling.md`.
+const BACKLOG_BYTES_PER_PAUSE: u64 = 128 * 1024;
+
+/// The length of that pause in milliseconds.
+const BACKLOG_PAUSE_MS: u64 = 1;
+
 /// A client connection, without its socket.
 pub struct ClientSession<P> {
     services: Arc<ClientServices>,
@@ -45,6 +53,8 @@ pub struct ClientSession<P> {
     now: Timestamp,
     /// The end of the current pause in reading, for backpressure.
     throttled_until: Timestamp,
+    /// The bytes counted towards [`BACKLOG_BYTES_PER_PAUSE`].
+    backlog_bytes: u64,
     out: Output,
     /// Whether the client has ever opened its vhost.
     was_open: bool,
@@ -68,6 +78,7 @@ impl<P: Protocol> ClientSession<P> {
             traced: (0, false),
             now: Timestamp(0),
             throttled_until: Timestamp(0),
+            backlog_bytes: 0,
             out: Output::default(),
             was_open: false,
         }
@@ -76,8 +87,18 @@ impl<P: Protocol> ClientSession<P> {
     /// Processes input from the socket, and returns the number of bytes consumed. Pass the rest
     /// again once more has arrived.
     pub fn receive(&mut self, input: &[u8], now: Timestamp) -> usize {
+        let (published, backlog_bytes) = (self.published(), self.backlog_bytes);
         let used =
             self.turn(now, |connection, broker, out| connection.receive(input, now, broker, out));
+        if self.backlog_bytes > backlog_bytes {
+            if used == input.len() && self.published() - published <= 1 {
+                // The client is not ahead of the broker, and may be waiting for a confirm.
+                self.backlog_bytes = backlog_bytes;
+            } else if self.backlog_bytes >= BACKLOG_BYTES_PER_PAUSE {
+                self.backlog_bytes = 0;
+                self.throttled_until = self.throttled_until.max(now.plus(BACKLOG_PAUSE_MS));
+            }
+        }
         self.deliver(now);
         used
     }
@@ -220,6 +241,10 @@ impl<P: Protocol> ClientSession<P> {
         self.services.disconnected(&self.handle, now);
     }
 
+    fn published(&self) -> u64 {
+        self.connection.counters().messages.publish
+    }
+
     fn turn<R>(
         &mut self,
         now: Timestamp,
@@ -265,6 +290,7 @@ impl<P: Protocol> ClientSession<P> {
         broker.flush();
         self.services.dispatcher.finish(&mut turn);
         self.now = now;
+        self.backlog_bytes += turn.backlog_bytes;
         if turn.throttle_ms > 0 {
             self.throttled_until = now.plus(turn.throttle_ms);
         }

@@ -36,6 +36,8 @@ pub(crate) struct Turn<'a> {
     pub(crate) local: Option<(ConnectionId, &'a mut LocalMail)>,
     /// How long to stop reading from the publisher, in milliseconds, as backpressure.
     pub(crate) throttle_ms: u64,
+    /// The bytes published to queues whose consumers are falling behind.
+    pub(crate) backlog_bytes: u64,
     pub(crate) fx: Effects,
     pub(crate) dead_letters: VecDeque<DeadLetter>,
     /// Delayed messages that are due.
@@ -87,6 +89,7 @@ impl<'a> Turn<'a> {
             now,
             local: None,
             throttle_ms: 0,
+            backlog_bytes: 0,
             fx: Effects::default(),
             dead_letters: VecDeque::new(),
             due: VecDeque::new(),

@@ -154,3 +154,38 @@ fn unread_direct_replies_have_their_own_limit() {
     let end = caller.session.end();
     assert!(matches!(end, ConnectionEnd::ByServer { code, .. } if code.0 == 506), "{end:?}");
 }
+
+/// Publishes `rounds` batches of `n` messages behind a long backlog that is being consumed, and
+/// returns how often the publisher is paused.
+fn count_pauses(rounds: usize, n: usize, size: usize) -> usize {
+    let (mut node, _) = with_backlog(0, 0);
+    node.pass(100);
+    let (mut publisher, mut worker) = (node.connect(), node.connect());
+    for _ in 0..67 {
+        (0..1000).for_each(|_| publish(&mut publisher, b'q', 0));
+        publisher.flush(node.now);
+    }
+    let mut pauses = 0;
+    for _ in 0..rounds {
+        node.pass(1);
+        get_no_ack(&mut worker);
+        worker.flush(node.now);
+        (0..n).for_each(|_| publish(&mut publisher, b'q', size));
+        assert!(publisher.send(node.now));
+        pauses += usize::from(!publisher.session.wants_read(node.now));
+    }
+    pauses
+}
+
+#[test]
+fn publisher_of_single_messages_is_not_throttled_by_a_backlog() {
+    assert_eq!(count_pauses(1000, 1, 100), 0);
+    assert_eq!(count_pauses(5, 1, 300 * KIB), 0);
+}
+
+#[test]
+fn pipelining_publisher_is_throttled_by_volume() {
+    assert_eq!(count_pauses(5, 4000, 16), 5, "each full read is followed by a pause");
+    assert_eq!(count_pauses(5, 3, 64 * KIB), 5);
+    assert_eq!(count_pauses(100, 10, 100), 1);
+}
