@@ -78,6 +78,13 @@ pub trait Protocol: Sized {
     /// Returns whether the connection accepts input. `false` applies backpressure to the client.
     fn wants_read(&self) -> bool;
 
+    /// Returns whether input that was already consumed waits for room in the output. It is
+    /// processed by the next [`tick`](Self::tick) or [`receive`](Self::receive) after
+    /// [`Output::has_too_many_responses`] has become false.
+    fn has_deferred_input(&self) -> bool {
+        false
+    }
+
     /// Tells the connection, before a [`tick`](Self::tick), whether the node has stopped reading
     /// it. The client's silence must not count against it meanwhile.
     fn set_input_paused(&mut self, _paused: bool) {}

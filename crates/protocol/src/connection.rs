@@ -89,6 +89,8 @@ pub struct Connection {
     unconsumed: usize,
     /// Whether the node has stopped reading the socket.
     input_paused: bool,
+    /// The channels whose buffered frames wait until the client has read its responses.
+    deferred: Vec<u16>,
     /// The time of the next check for delivery acknowledgement timeouts.
     next_ack_check: Timestamp,
     end: ConnectionEnd,
@@ -115,6 +117,7 @@ impl Connection {
             incarnation: 0,
             unconsumed: 0,
             input_paused: false,
+            deferred: Vec::new(),
             next_ack_check: now.plus(crate::limits::CONSUMER_TIMEOUT_TICK_MS),
             end: ConnectionEnd::Open,
         }

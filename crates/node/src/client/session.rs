@@ -119,7 +119,7 @@ impl<P: Protocol> ClientSession<P> {
             let events = std::mem::take(&mut self.mail.events);
             self.handle_events(events, now);
         }
-        if self.next_deadline().is_some_and(|at| at <= now) {
+        if self.can_resume_input() || self.next_deadline().is_some_and(|at| at <= now) {
             self.connection.set_input_paused(self.is_held_back(now));
             self.turn(now, |connection, broker, out| connection.tick(now, broker, out));
         }
@@ -180,9 +180,13 @@ impl<P: Protocol> ClientSession<P> {
         self.services.state.connection_config().send_timeout_ms
     }
 
-    /// Returns whether [`ClientSession::run`] can encode deliveries now.
+    /// Returns whether [`ClientSession::run`] can encode deliveries or process deferred input now.
     pub fn has_work(&self) -> bool {
-        !self.ready.is_empty() && self.out.len() < OUTPUT_HIGH
+        !self.ready.is_empty() && self.out.len() < OUTPUT_HIGH || self.can_resume_input()
+    }
+
+    fn can_resume_input(&self) -> bool {
+        self.connection.has_deferred_input() && !self.out.has_too_many_responses()
     }
 
     /// Returns the number of messages that the client has acknowledged.

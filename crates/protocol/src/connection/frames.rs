@@ -28,6 +28,7 @@ impl Connection {
     ) -> usize {
         let mut used = 0;
         self.shared.client.budget.begin_turn();
+        self.replay_deferred(now, broker, out);
         while self.wants_read()
             && !out.has_too_many_responses()
             && self.shared.client.budget.remaining() > 0
@@ -326,8 +327,8 @@ impl Connection {
         }
     }
 
-    /// Replays a channel's buffered frames. Those that follow another pending call are buffered
-    /// again.
+    /// Replays a channel's buffered frames. Those that follow another pending call, or that would
+    /// exceed the limit on unread responses, are buffered again.
     pub(super) fn replay<B: Broker>(
         &mut self,
         number: u16,
@@ -346,8 +347,38 @@ impl Connection {
             if self.phase != Phase::Running {
                 return;
             }
-            self.channel_frame(&frame, &[], now, broker, out);
+            if out.has_too_many_responses()
+                && let Some(channel) = self.channels.get_mut(number)
+                && channel.state() == State::Open
+            {
+                channel.buffer_frame(
+                    &frame,
+                    &mut Context { shared: &mut self.shared, broker, out, now },
+                );
+                if self.deferred.last() != Some(&number) {
+                    self.deferred.push(number);
+                }
+            } else {
+                self.channel_frame(&frame, &[], now, broker, out);
+            }
             rest = after;
         }
+    }
+
+    /// Continues the replays that stopped at the limit on unread responses. If any remains
+    /// afterwards, the limit is exceeded again, so new input cannot overtake its frames.
+    pub(super) fn replay_deferred<B: Broker>(
+        &mut self,
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+    ) {
+        if self.deferred.is_empty() || out.has_too_many_responses() {
+            return;
+        }
+        for number in std::mem::take(&mut self.deferred) {
+            self.replay(number, now, broker, out);
+        }
+        self.finish_turn(now, broker, out);
     }
 }

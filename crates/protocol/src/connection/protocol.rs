@@ -78,6 +78,11 @@ impl Protocol for Connection {
         Self::wants_read(self)
     }
 
+    #[inline]
+    fn has_deferred_input(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
     fn set_input_paused(&mut self, paused: bool) {
         self.input_paused = paused;
     }

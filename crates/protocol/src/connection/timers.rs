@@ -13,6 +13,7 @@ impl Connection {
     /// harmless at any other time.
     pub fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
         self.shared.now = now;
+        self.replay_deferred(now, broker, out);
         match self.phase {
             Phase::AwaitingClose { until, .. } if now >= until => self.phase = Phase::Closed,
             Phase::AwaitingClose { .. } | Phase::Closed | Phase::ClosingByClient => {}

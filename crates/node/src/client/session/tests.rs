@@ -189,3 +189,23 @@ fn pipelining_publisher_is_throttled_by_volume() {
     assert_eq!(count_pauses(5, 3, 64 * KIB), 5);
     assert_eq!(count_pauses(100, 10, 100), 1);
 }
+
+#[test]
+fn requests_buffered_behind_a_pending_call_respect_the_response_limit() {
+    let (node, queue) = with_backlog(100, 64 * KIB);
+    node.queue("r", &[]);
+    let mut client = node.connect();
+    client.call(Amqp::TX_SELECT).publish("", "r", &[]).call(Amqp::TX_COMMIT);
+    (0..100).for_each(|_| get_no_ack(&mut client));
+    assert!(client.send(node.now));
+    assert_eq!(n_ready(&node, queue), 100, "the commit waits for the disk");
+    node.sync();
+    client.send(node.now);
+    assert!(client.session.output().len() < MIB + 65 * KIB);
+    assert!(!client.session.has_work());
+    client.read();
+    while client.session.has_work() {
+        client.flush(node.now);
+    }
+    assert_eq!(client.n_received, 100);
+}
