@@ -420,13 +420,19 @@ impl Queue {
         self.replica.always_parks_dead_letters = true;
     }
 
-    /// Restarts the `x-expires` timer after a redeclare. For a quorum queue a redeclare does not
-    /// count as use.
+    /// Restarts the `x-expires` timer after a passive declare, which does not count as use of a
+    /// quorum queue.
     // rabbitmq: seen with 4.3 and 3.10
     pub fn touch(&mut self, now: Timestamp) {
         if !self.settings.quorum_consumers {
-            self.last_used = now;
+            self.renew(now);
         }
+    }
+
+    /// Restarts the `x-expires` timer after an active declare. Clients rely on this to keep a delay
+    /// queue alive until its last message has expired.
+    pub fn renew(&mut self, now: Timestamp) {
+        self.last_used = now;
     }
 
     /// Enables or disables delivery and expiry. Both must be disabled on a follower, and on a

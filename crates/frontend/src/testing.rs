@@ -363,6 +363,8 @@ impl FakeNode {
         let Outcome::QueueDeclared { queue, .. } = outcome else {
             return Err(BrokerError::Internal("unexpected outcome of a queue declaration".into()));
         };
+        let now = self.now;
+        self.with_queue(queue.id, |queue, _| queue.renew(now));
         let counts = self.counts(queue.id).unwrap_or_default();
         Ok(Declared { queue, ready: counts.ready, consumers: counts.consumers })
     }

@@ -188,6 +188,14 @@ pub enum ProxyRequest {
         /// Only without ready messages.
         if_empty: bool,
     },
+    /// [`ProxyRequest::Counts`] for a passive declare, which does not renew a quorum queue's
+    /// `x-expires`. Feature level 1.
+    PassiveCounts {
+        /// The request id, echoed in the response.
+        request: u64,
+        /// The queue.
+        queue: QueueId,
+    },
 }
 
 /// The consumers that one node has for one queue.

@@ -220,6 +220,7 @@ fn proxy_requests() -> Vec<ProxyRequest> {
         ProxyRequest::Purge { request, queue },
         ProxyRequest::DeleteIf { request, queue, if_unused: false, if_empty: true },
         ProxyRequest::Counts { request, queue },
+        ProxyRequest::PassiveCounts { request, queue },
         ProxyRequest::StoodDown { queue, reign: Epoch(7), had: vec![range] },
         ProxyRequest::Apply {
             request,

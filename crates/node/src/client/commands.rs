@@ -148,7 +148,7 @@ impl ClientCommands {
         if self.peers.leads(queue.id) {
             let cell = self.state.queues().get(queue.id);
             let declared = match &cell {
-                Some(cell) => self.touch_declared(queue, cell, now),
+                Some(cell) => self.renew_declared(queue, cell, now),
                 None => empty(queue),
             };
             // Check after the declare has restarted `x-expires`. A new queue is not retried,
@@ -171,7 +171,7 @@ impl ClientCommands {
         None
     }
 
-    fn touch_declared(
+    fn renew_declared(
         &self,
         queue: Arc<QueueMeta>,
         cell: &Arc<QueueCell>,
@@ -179,7 +179,7 @@ impl ClientCommands {
     ) -> Declared {
         let mut turn = Turn::new(now);
         let counts = self.executor.with_queue(cell, &mut turn, |live, _| {
-            live.touch(now);
+            live.renew(now);
             declare_counts(live)
         });
         Declared { queue, ready: counts.ready, consumers: counts.consumers }

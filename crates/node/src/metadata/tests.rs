@@ -2,6 +2,7 @@
 
 mod convergence;
 mod deletions;
+mod expiry;
 mod fencing;
 mod ordering;
 mod snapshots;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use leveret_cluster::ids::{Epoch, NodeId};
 use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest, ProxyResponse};
 use leveret_engine::view::DeleteConditions;
-use leveret_engine::{BrokerError, Command, DeleteCause, QueueId, Resumed, Timestamp};
+use leveret_engine::{BrokerError, Command, DeleteCause, Queue, QueueId, Resumed, Timestamp};
 
 use self::consumers::ConsumerHandler;
 use self::deliveries::DeliverySender;
@@ -247,7 +247,10 @@ impl LeaderProxy {
                 );
             }
             ProxyRequest::Counts { request, queue } => {
-                self.handle_counts(from, (request, queue), turn)
+                self.handle_counts(from, (request, queue), Queue::renew, turn)
+            }
+            ProxyRequest::PassiveCounts { request, queue } => {
+                self.handle_counts(from, (request, queue), Queue::touch, turn)
             }
         }
     }
@@ -276,13 +279,19 @@ impl LeaderProxy {
         );
     }
 
-    fn handle_counts(&self, from: NodeId, (request, queue): (u64, QueueId), turn: &mut Turn<'_>) {
+    fn handle_counts(
+        &self,
+        from: NodeId,
+        (request, queue): (u64, QueueId),
+        note_use: fn(&mut Queue, Timestamp),
+        turn: &mut Turn<'_>,
+    ) {
         let now = turn.now;
         // A deleted queue gets no response, because this may be a declare: the origin learns of the
         // deletion and declares a new queue.
         let Some(cell) = self.state.queues().get(queue) else { return };
         let counts = self.executor.with_queue(&cell, turn, |queue, _| {
-            queue.touch(now);
+            note_use(queue, now);
             declare_counts(queue)
         });
         if cell.is_deleting() {
@@ -335,7 +344,8 @@ fn expects_response(message: &ProxyRequest) -> bool {
         | ProxyRequest::Get { .. }
         | ProxyRequest::Purge { .. }
         | ProxyRequest::Apply { .. }
-        | ProxyRequest::Counts { .. } => true,
+        | ProxyRequest::Counts { .. }
+        | ProxyRequest::PassiveCounts { .. } => true,
         ProxyRequest::EndSession { .. }
         | ProxyRequest::Settle { .. }
         | ProxyRequest::Cancel { .. }

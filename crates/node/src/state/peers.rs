@@ -298,6 +298,7 @@ pub(crate) fn queue_of(message: &ProxyRequest) -> QueueId {
         | ProxyRequest::Consume { queue, .. }
         | ProxyRequest::Resume { queue, .. }
         | ProxyRequest::DeleteIf { queue, .. }
+        | ProxyRequest::PassiveCounts { queue, .. }
         | ProxyRequest::Roster { queue, .. }
         | ProxyRequest::Cancel { queue, .. }
         | ProxyRequest::Finish { queue, .. }

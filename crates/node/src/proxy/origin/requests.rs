@@ -202,7 +202,10 @@ impl Requester {
             }
             RequestKind::Counts { .. } | RequestKind::Declare { .. } => {
                 let counts = self.executor.with_queue(&cell, turn, |queue, _| {
-                    queue.touch(now);
+                    match request.kind {
+                        RequestKind::Declare { .. } => queue.renew(now),
+                        _ => queue.touch(now),
+                    }
                     declare_counts(queue)
                 });
                 self.complete_counts(request, Some(counts), turn);

@@ -163,6 +163,9 @@ impl RequestTable {
             {
                 ProxyRequest::DeleteIf { request: number, queue, if_unused, if_empty }
             }
+            RequestKind::Counts { .. } if is_v1 => {
+                ProxyRequest::PassiveCounts { request: number, queue }
+            }
             RequestKind::Counts { .. }
             | RequestKind::Declare { .. }
             | RequestKind::Delete { .. } => ProxyRequest::Counts { request: number, queue },
