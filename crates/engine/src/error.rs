@@ -151,7 +151,7 @@ pub enum BrokerError {
     NotEmpty(ResourceName),
     /// The name starts with the reserved prefix `amq.`.
     ReservedName(ResourceName),
-    /// A system exchange cannot be deleted.
+    /// A client tried to delete a predeclared exchange or the backing queue of an exchange.
     SystemExchange(ResourceName),
     /// The default exchange cannot be declared, deleted or bound.
     DefaultExchange,

@@ -68,9 +68,13 @@ impl QueueMeta {
     /// and a stream ignores them.
     ///
     /// # Errors
-    /// [`BrokerError::DeleteFlag`].
+    /// [`BrokerError::DeleteFlag`], or [`BrokerError::SystemExchange`] for a backing queue, which
+    /// is deleted only with its exchange.
     // rabbitmq: queue.delete
     pub fn check_delete(&self, only: DeleteConditions) -> Result<DeleteConditions, BrokerError> {
+        if self.is_backing_queue() {
+            return Err(BrokerError::SystemExchange(self.resource()));
+        }
         let refused = |flag: &str| {
             let (queue, kind) = (self.resource(), self.kind);
             Err(BrokerError::DeleteFlag { queue, flag: flag.into(), kind })

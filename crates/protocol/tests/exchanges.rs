@@ -242,3 +242,23 @@ fn a_delayed_message_with_cc_reaches_every_key_and_not_the_alternate_exchange() 
         ",
     );
 }
+
+#[test]
+fn backing_queues_are_deleted_only_with_their_exchange() {
+    check(
+        "
+        C1: exchange.declare exchange=d type=x-delayed-message arguments={x-delayed-type=S:fanout}
+        S1: exchange.declare-ok
+        C1: exchange.declare exchange=h type=x-recent-history durable
+        S1: exchange.declare-ok
+        C2: queue.delete queue=amq.delayed.d
+        S2: channel.close code=403 text='ACCESS_REFUSED - deletion of system queue 'amq.delayed.d' in vhost '/' not allowed' class=50 method=40
+        C3: queue.delete queue=amq.history.h if_empty
+        S3: channel.close code=403 text='ACCESS_REFUSED - deletion of system queue 'amq.history.h' in vhost '/' not allowed' class=50 method=40
+        C1: exchange.delete exchange=d
+        S1: exchange.delete-ok
+        C1: queue.declare queue=amq.delayed.d passive
+        S1: channel.close code=404 text='NOT_FOUND - no queue 'amq.delayed.d' in vhost '/'' class=50 method=10
+        ",
+    );
+}

@@ -82,8 +82,8 @@ impl BrokerError {
                 kind_name(resource.kind),
                 resource.name
             ),
-            Self::SystemExchange(exchange) => {
-                format!("deletion of system {exchange} not allowed")
+            Self::SystemExchange(resource) => {
+                format!("deletion of system {resource} not allowed")
             }
             Self::DefaultExchange => "operation not permitted on the default exchange".into(),
             Self::InternalExchange(exchange) => {
