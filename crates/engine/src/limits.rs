@@ -54,8 +54,8 @@ pub const SEEN_KEYS_MAX: usize = 10_000_000;
 /// bytes of memory, even if the message itself is on disk.
 pub const DELAYED_MESSAGES_MAX: u64 = 10_000_000;
 
-/// The maximum delay of a message, as in RabbitMQ: about 49 days.
-pub const DELAY_MS_MAX: u64 = 0xFFFF_FFFF;
+/// The maximum delay of a message: ten years, as for a TTL. A longer `x-delay` is shortened to it.
+pub const DELAY_MS_MAX: u64 = TTL_MS_MAX;
 
 /// The default first delay of delayed retry, in milliseconds.
 pub const DELAYED_RETRY_MIN_DEFAULT_MS: u64 = 1000;

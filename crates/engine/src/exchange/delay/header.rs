@@ -5,14 +5,15 @@ use crate::limits::DELAY_MS_MAX;
 use leveret_codec::{
     Change, Properties, PropertyChanges, TableView, TableWriter, ValueView, rewrite,
 };
+use std::num::IntErrorKind;
 
 const DELAY: &[u8] = b"x-delay";
 
-/// Returns the requested delay in milliseconds, or `None` if the header is missing, not a number,
-/// not positive or too large.
+/// Returns the requested delay in milliseconds, at most [`DELAY_MS_MAX`], or `None` if the header
+/// is missing, not a number or not positive.
 pub(crate) fn delay_of(headers: Option<TableView<'_>>) -> Option<u64> {
     let delay = u64::try_from(number(headers?.get(DELAY)?)?).ok()?;
-    (1..=DELAY_MS_MAX).contains(&delay).then_some(delay)
+    (delay > 0).then_some(delay.min(DELAY_MS_MAX))
 }
 
 /// Reads a number as the plugin does: fractions are truncated, and a string must hold an integer.
@@ -23,7 +24,10 @@ fn number(value: ValueView<'_>) -> Option<i64> {
         ValueView::Decimal { scale, value } => {
             Some(i64::from(value.checked_div(10_u32.checked_pow(scale.into())?)?))
         }
-        ValueView::LongString(text) => str::from_utf8(text).ok()?.parse().ok(),
+        ValueView::LongString(text) => match str::from_utf8(text).ok()?.parse::<i64>() {
+            Err(error) if *error.kind() == IntErrorKind::PosOverflow => Some(i64::MAX),
+            parsed => parsed.ok(),
+        },
         other => other.as_i64(),
     }
 }
@@ -84,7 +88,6 @@ mod tests {
         for value in [
             Value::Int(0),
             Value::Int(-1),
-            Value::Long(i64::from(u32::MAX) + 1),
             Value::Double(f64::NAN),
             Value::Double(0.5),
             Value::Decimal { scale: 255, value: 1 },
@@ -95,6 +98,15 @@ mod tests {
             assert_eq!(delay(value.clone()), None, "{value:?}");
         }
         assert_eq!(delay_of(None), None);
+    }
+
+    #[test]
+    fn long_delays_are_honoured_up_to_the_maximum() {
+        let sixty_days = 60 * 86_400_000;
+        assert_eq!(delay(Value::Long(sixty_days)), Some(sixty_days as u64));
+        for value in [Value::Long(i64::MAX), Value::Double(1e300), "99999999999999999999".into()] {
+            assert_eq!(delay(value.clone()), Some(DELAY_MS_MAX), "{value:?}");
+        }
     }
 
     #[test]
