@@ -44,8 +44,8 @@ pub use error::DecodeError;
 pub use frame::{FRAME_END, FRAME_OVERHEAD, Frame, FrameKind};
 pub use header::{BASIC_CLASS, ContentHeader, decode_content_header};
 pub use method::{
-    Deliver, Method, Publish, declare_arguments, decode_deliver, decode_method, method_id,
-    qos_prefetch_size,
+    Deliver, Method, Publish, binding_arguments, declare_arguments, decode_deliver, decode_method,
+    method_id, qos_prefetch_size,
 };
 pub use properties::rewrite::{Change, PropertyChanges, rewrite};
 pub use properties::writer::PropertiesWriter;

@@ -6,7 +6,7 @@ mod guard;
 
 use amq_protocol::protocol::{AMQPClass, parse_class};
 use nom::Parser;
-use nom::bytes::complete::tag;
+use nom::bytes::complete::{tag, take};
 use nom::number::complete::{be_u8, be_u16};
 use nom::sequence::preceded;
 
@@ -79,6 +79,25 @@ pub fn declare_arguments(payload: &[u8]) -> Table {
     let mut table = table.unwrap_or_default();
     let mut keys = HashSet::new();
     table.0.retain(|(key, _)| keys.insert(key.clone()));
+    table
+}
+
+/// Returns the arguments of a bind or unbind method, or an empty table for other methods. They are
+/// sorted by key, and for a duplicate key the first value wins. Nested tables keep their wire
+/// order, which amq-protocol loses and the headers exchange compares.
+#[must_use]
+pub fn binding_arguments(payload: &[u8]) -> Table {
+    let (rest, n_flag_bytes): (_, usize) = match payload {
+        [0, 50, 0, 20, rest @ ..] | [0, 40, 0, 30 | 40, rest @ ..] => (rest, 1),
+        [0, 50, 0, 50, rest @ ..] => (rest, 0),
+        _ => return Table::default(),
+    };
+    let before = (be_u16, short_bytes, short_bytes, short_bytes, take(n_flag_bytes));
+    let arguments = preceded(before, long_bytes).parse(rest).ok();
+    let table = arguments.and_then(|(_, bytes)| Table::try_from(TableView::new(bytes)).ok());
+    let mut table = table.unwrap_or_default();
+    table.0.sort_by(|(a, _), (b, _)| a.cmp(b));
+    table.0.dedup_by(|(a, _), (b, _)| a == b);
     table
 }
 

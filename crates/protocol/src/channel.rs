@@ -252,7 +252,7 @@ impl Channel {
         match class {
             AMQPClass::Basic(method) => self.basic(method, payload, context),
             AMQPClass::Queue(method) => self.queue(method, payload, context),
-            AMQPClass::Exchange(method) => self.exchange(method, context),
+            AMQPClass::Exchange(method) => self.exchange(method, payload, context),
             AMQPClass::Channel(method) => self.channel(method, context),
             AMQPClass::Confirm(method) => self.confirm_class(method, context),
             AMQPClass::Tx(tx::AMQPMethod::Select(_)) => self.tx_select(context),
@@ -296,8 +296,8 @@ impl Channel {
     ) -> Result<(), Fault> {
         match method {
             queue::AMQPMethod::Declare(method) => self.queue_declare(method, payload, context),
-            queue::AMQPMethod::Bind(method) => self.queue_bind(method, context),
-            queue::AMQPMethod::Unbind(method) => self.queue_unbind(method, context),
+            queue::AMQPMethod::Bind(method) => self.queue_bind(method, payload, context),
+            queue::AMQPMethod::Unbind(method) => self.queue_unbind(method, payload, context),
             queue::AMQPMethod::Purge(method) => self.queue_purge(method, context),
             queue::AMQPMethod::Delete(method) => self.queue_delete(method, context),
             _ => Err(ConnectionError::UnimplementedMethod.into()),
@@ -307,13 +307,14 @@ impl Channel {
     fn exchange<B: Broker>(
         &mut self,
         method: &exchange::AMQPMethod,
+        payload: &[u8],
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         match method {
             exchange::AMQPMethod::Declare(method) => self.exchange_declare(method, context),
             exchange::AMQPMethod::Delete(method) => self.exchange_delete(method, context),
-            exchange::AMQPMethod::Bind(method) => self.exchange_bind(method, context),
-            exchange::AMQPMethod::Unbind(method) => self.exchange_unbind(method, context),
+            exchange::AMQPMethod::Bind(method) => self.exchange_bind(method, payload, context),
+            exchange::AMQPMethod::Unbind(method) => self.exchange_unbind(method, payload, context),
             _ => Err(ConnectionError::UnimplementedMethod.into()),
         }
     }

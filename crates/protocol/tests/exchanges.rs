@@ -262,3 +262,24 @@ fn backing_queues_are_deleted_only_with_their_exchange() {
         ",
     );
 }
+
+#[test]
+fn nested_table_in_a_headers_binding_keeps_its_order() {
+    check(
+        "
+        C1: queue.declare queue=q
+        S1: queue.declare-ok queue=q
+        C1: queue.bind queue=q exchange=amq.match arguments={h=F{b=I:2, a=I:1}}
+        S1: queue.bind-ok
+        C1: publish exchange=amq.match headers={h=F{b=I:2, a=I:1}} body=1
+        holds
+        # q: 1 ready, 0 unacked
+        C1: publish exchange=amq.match headers={h=F{a=I:1, b=I:2}} body=2
+        C1: queue.unbind queue=q exchange=amq.match arguments={h=F{b=I:2, a=I:1}}
+        S1: queue.unbind-ok
+        C1: publish exchange=amq.match headers={h=F{b=I:2, a=I:1}} body=3
+        holds
+        # q: 1 ready, 0 unacked
+        ",
+    );
+}

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use leveret_codec::Table;
 use leveret_codec::amqp::{AMQPClass, exchange};
+use leveret_codec::{Table, Value, binding_arguments};
 use leveret_engine::{
     BindingSpec, BrokerError, Command, Destination, Examined, ExchangeDeclare, Permission,
-    ResourceName, names,
+    ResourceName, Topology, names,
 };
 use leveret_frontend::{Broker, Call};
 
@@ -20,6 +20,22 @@ use crate::error::Fault;
 pub(crate) enum BindAction {
     Add,
     Remove,
+}
+
+/// Restores the order of nested tables in a binding's arguments, which decoding has sorted. Release
+/// 0.1.0 stored them sorted, so an unbind that finds no exact match keeps the sorted form.
+fn with_wire_order(
+    sorted: BindingSpec,
+    payload: &[u8],
+    action: BindAction,
+    topology: &Topology,
+) -> BindingSpec {
+    let is_nested = |(_, value): (&str, &Value)| matches!(value, Value::Array(_) | Value::Table(_));
+    if !sorted.arguments.iter().any(is_nested) {
+        return sorted;
+    }
+    let exact = BindingSpec { arguments: binding_arguments(payload), ..sorted.clone() };
+    if action == BindAction::Add || topology.is_bound(&exact) { exact } else { sorted }
 }
 
 fn exchange_reply(method: exchange::AMQPMethod) -> AMQPClass {
@@ -100,6 +116,7 @@ impl Channel {
     pub(crate) fn exchange_bind<B: Broker>(
         &mut self,
         method: &exchange::Bind,
+        payload: &[u8],
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         let spec = BindingSpec {
@@ -110,12 +127,13 @@ impl Channel {
             arguments: Table::from(method.arguments.clone()),
         };
         let reply = exchange_reply(exchange::AMQPMethod::BindOk(exchange::BindOk {}));
-        self.bind(spec, BindAction::Add, method.nowait, reply, context)
+        self.bind(spec, payload, BindAction::Add, method.nowait, reply, context)
     }
 
     pub(crate) fn exchange_unbind<B: Broker>(
         &mut self,
         method: &exchange::Unbind,
+        payload: &[u8],
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         let spec = BindingSpec {
@@ -126,7 +144,7 @@ impl Channel {
             arguments: Table::from(method.arguments.clone()),
         };
         let reply = exchange_reply(exchange::AMQPMethod::UnbindOk(exchange::UnbindOk {}));
-        self.bind(spec, BindAction::Remove, method.nowait, reply, context)
+        self.bind(spec, payload, BindAction::Remove, method.nowait, reply, context)
     }
 
     /// Runs the checks that all four binding methods share, then proposes the command.
@@ -134,11 +152,13 @@ impl Channel {
     pub(super) fn bind<B: Broker>(
         &mut self,
         spec: BindingSpec,
+        payload: &[u8],
         action: BindAction,
         nowait: bool,
         reply: AMQPClass,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
+        let spec = with_wire_order(spec, payload, action, &context.broker.topology());
         if self.check_binding(&spec, action, context)? {
             self.reply_unless(nowait, reply, context);
             return Ok(());

@@ -102,6 +102,7 @@ impl Channel {
     pub(crate) fn queue_bind<B: Broker>(
         &mut self,
         method: &queue::Bind,
+        payload: &[u8],
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         let key = method.routing_key.as_str();
@@ -114,12 +115,13 @@ impl Channel {
             arguments: Table::from(method.arguments.clone()),
         };
         let reply = AMQPClass::Queue(queue::AMQPMethod::BindOk(queue::BindOk {}));
-        self.bind(spec, BindAction::Add, method.nowait, reply, context)
+        self.bind(spec, payload, BindAction::Add, method.nowait, reply, context)
     }
 
     pub(crate) fn queue_unbind<B: Broker>(
         &mut self,
         method: &queue::Unbind,
+        payload: &[u8],
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         let key = method.routing_key.as_str();
@@ -132,7 +134,7 @@ impl Channel {
             arguments: Table::from(method.arguments.clone()),
         };
         let reply = AMQPClass::Queue(queue::AMQPMethod::UnbindOk(queue::UnbindOk {}));
-        self.bind(spec, BindAction::Remove, false, reply, context)
+        self.bind(spec, payload, BindAction::Remove, false, reply, context)
     }
 
     /// Resolves the queue and key of a binding. If both are empty, both default to the name of the

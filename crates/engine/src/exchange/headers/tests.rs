@@ -162,6 +162,35 @@ fn nested_values_and_special_floats_match_themselves() {
 }
 
 #[test]
+fn type_tags_count_only_inside_arrays_and_tables() {
+    let bytes = || Value::ByteArray(b"v".to_vec());
+    let array = |value| Value::Array(vec![value]);
+    let nested = |fields: &[(&str, Value)]| Value::Table(table(fields));
+    let (a, b) = (("a", Value::Int(1)), ("b", Value::Int(2)));
+    for (bound, sent, matches) in [
+        (text("v"), bytes(), true),
+        (bytes(), text("v"), true),
+        (Value::Timestamp(7), Value::Short(7), true),
+        (Value::Timestamp(u64::MAX), Value::Long(-1), false),
+        (Value::Int(7), Value::Timestamp(7), false),
+        (Value::Array(Vec::new()), nested(&[]), true),
+        (nested(&[]), Value::Array(Vec::new()), true),
+        (nested(&[]), array(Value::Void), false),
+        (array(text("v")), array(bytes()), false),
+        (array(Value::Int(1)), array(Value::Long(1)), false),
+        (array(Value::Long(1)), array(Value::LongUpper(1)), true),
+        (array(Value::Float(0.5)), array(Value::Double(0.5)), false),
+        (array(Value::Void), array(Value::Int(1)), false),
+        (nested(&[("a", Value::Int(1))]), nested(&[("a", Value::Byte(1))]), false),
+        (nested(&[a.clone(), b.clone()]), nested(&[b, a]), false),
+    ] {
+        let (binding, message) = (table(&[("h", bound)]), table(&[("h", sent)]));
+        let routed = routed(&index(std::slice::from_ref(&binding)), &message);
+        assert_eq!(!routed.is_empty(), matches, "{binding:?} and {message:?}");
+    }
+}
+
+#[test]
 fn invalid_x_match_is_rejected() {
     let refused =
         |value: Value| check_arguments(&table(&[("x-match", value)])).unwrap_err().explain();
@@ -200,6 +229,7 @@ fn value() -> impl Strategy<Value = Value> {
         Just(Value::Timestamp(1)),
         Just(Value::Void),
         Just(Value::LongString(b"1".to_vec())),
+        Just(Value::ByteArray(b"1".to_vec())),
         Just(Value::Bool(true)),
     ]
 }
@@ -250,6 +280,11 @@ fn naive(arguments: &Table, message: &Table) -> bool {
         results.push(message.get(name).is_some_and(|found| match (wanted, found) {
             (Value::Void, _) => true,
             (Value::Timestamp(a), Value::Timestamp(b)) => a == b,
+            (Value::Timestamp(a), b) => b.as_i64() == Some(*a as i64),
+            (
+                Value::LongString(a) | Value::ByteArray(a),
+                Value::LongString(b) | Value::ByteArray(b),
+            ) => a == b,
             (a, b) => match (a.as_i64(), b.as_i64()) {
                 (Some(a), Some(b)) => a == b,
                 (None, None) => a == b,

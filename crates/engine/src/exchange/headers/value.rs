@@ -1,9 +1,13 @@
-//! Compares and hashes header values for the headers exchange. Types must match, but the width of
-//! an integer or float is ignored. A timestamp equals only the same timestamp. Hot path.
+//! Compares and hashes header values for the headers exchange. Hot path.
+//!
+//! A header's own type tag is ignored where RabbitMQ decodes two types alike: integers of any
+//! width, floats of any width, strings and byte arrays, and an empty array and an empty table. A
+//! timestamp in a binding matches that timestamp or the same integer. Inside an array or table,
+//! types and order must match exactly.
 // rabbitmq: 4.3 compares decoded values exactly; 3.x also took an integer for a float or a
 // timestamp
 
-use leveret_codec::{ArrayView, Table, TableView, Value, ValueView};
+use leveret_codec::{ArrayView, Table, TableView, Value, ValueKind, ValueView};
 use std::hash::{BuildHasher, Hasher};
 
 /// A value that a binding requires.
@@ -15,16 +19,16 @@ pub(super) enum MatchValue {
     Decimal { scale: u8, value: u32 },
     Text(Box<[u8]>),
     Timestamp(u64),
-    Bytes(Box<[u8]>),
     Array(Vec<Element>),
     Table(Vec<(String, Element)>),
 }
 
 /// An element of an array or table, where void is an ordinary value.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Element {
-    Void,
-    Value(MatchValue),
+pub(super) struct Element {
+    kind: ValueKind,
+    /// `None` for void.
+    value: Option<MatchValue>,
 }
 
 // Type tags that separate the hashes of different types.
@@ -34,10 +38,7 @@ const INTEGER: u8 = 2;
 const REAL: u8 = 3;
 const DECIMAL: u8 = 4;
 const TEXT: u8 = 5;
-const TIMESTAMP: u8 = 6;
-const BYTES: u8 = 7;
-const ARRAY: u8 = 8;
-const TABLE: u8 = 9;
+const NESTED: u8 = 6;
 
 impl MatchValue {
     /// Converts a binding argument. Returns `None` for void, which only requires the header to be
@@ -49,9 +50,8 @@ impl MatchValue {
             Value::Float(value) => Self::Real((*value).into()),
             Value::Double(value) => Self::Real(*value),
             Value::Decimal { scale, value } => Self::Decimal { scale: *scale, value: *value },
-            Value::LongString(text) => Self::Text(text.as_slice().into()),
+            Value::LongString(text) | Value::ByteArray(text) => Self::Text(text.as_slice().into()),
             Value::Timestamp(value) => Self::Timestamp(*value),
-            Value::ByteArray(bytes) => Self::Bytes(bytes.as_slice().into()),
             Value::Array(values) => Self::Array(values.iter().map(Element::new).collect()),
             Value::Table(table) => Self::Table(elements(table)),
             integer => Self::Integer(integer.as_i64()?),
@@ -66,10 +66,8 @@ impl MatchValue {
             Self::Real(value) => finish(hasher, name, REAL, &real_bits(*value).to_be_bytes()),
             Self::Decimal { value, .. } => finish(hasher, name, DECIMAL, &value.to_be_bytes()),
             Self::Text(text) => finish(hasher, name, TEXT, text),
-            Self::Timestamp(value) => finish(hasher, name, TIMESTAMP, &value.to_be_bytes()),
-            Self::Bytes(bytes) => finish(hasher, name, BYTES, bytes),
-            Self::Array(_) => finish(hasher, name, ARRAY, &[]),
-            Self::Table(_) => finish(hasher, name, TABLE, &[]),
+            Self::Timestamp(value) => finish(hasher, name, INTEGER, &value.to_be_bytes()),
+            Self::Array(_) | Self::Table(_) => finish(hasher, name, NESTED, &[]),
         }
     }
 
@@ -82,11 +80,15 @@ impl MatchValue {
             (Self::Decimal { scale, value }, ValueView::Decimal { scale: s, value: v }) => {
                 (*scale, *value) == (s, v)
             }
-            (Self::Text(a), ValueView::LongString(b))
-            | (Self::Bytes(a), ValueView::ByteArray(b)) => **a == *b,
+            (Self::Text(a), ValueView::LongString(b) | ValueView::ByteArray(b)) => **a == *b,
             (Self::Timestamp(a), ValueView::Timestamp(b)) => *a == b,
             (Self::Array(a), ValueView::Array(b)) => same_array(a, b),
             (Self::Table(a), ValueView::Table(b)) => same_table(a, b),
+            (Self::Array(a), ValueView::Table(b)) => a.is_empty() && b.iter().next().is_none(),
+            (Self::Table(a), ValueView::Array(b)) => a.is_empty() && b.iter().next().is_none(),
+            (Self::Timestamp(a), found) => {
+                found.as_i64().is_some_and(|b| u64::try_from(b) == Ok(*a))
+            }
             (Self::Integer(a), found) => found.as_i64() == Some(*a),
             _ => false,
         }
@@ -95,15 +97,18 @@ impl MatchValue {
 
 impl Element {
     fn new(value: &Value) -> Self {
-        MatchValue::new(value).map_or(Self::Void, Self::Value)
+        Self { kind: decoded_kind(value.kind()), value: MatchValue::new(value) }
     }
 
     fn equals(&self, found: ValueView<'_>) -> bool {
-        match self {
-            Self::Void => matches!(found, ValueView::Void),
-            Self::Value(value) => value.equals(found),
-        }
+        self.kind == decoded_kind(found.kind())
+            && self.value.as_ref().is_none_or(|value| value.equals(found))
     }
+}
+
+/// Returns the type as RabbitMQ decodes it, for which `L` and `l` are the same.
+fn decoded_kind(kind: ValueKind) -> ValueKind {
+    if kind == ValueKind::LongUpper { ValueKind::Long } else { kind }
 }
 
 /// Returns the bucket of a header with this value.
@@ -116,11 +121,11 @@ pub(super) fn hash(hasher: &impl BuildHasher, name: &[u8], value: ValueView<'_>)
         }
         ValueView::Double(value) => finish(hasher, name, REAL, &real_bits(value).to_be_bytes()),
         ValueView::Decimal { value, .. } => finish(hasher, name, DECIMAL, &value.to_be_bytes()),
-        ValueView::LongString(text) => finish(hasher, name, TEXT, text),
-        ValueView::Timestamp(value) => finish(hasher, name, TIMESTAMP, &value.to_be_bytes()),
-        ValueView::ByteArray(bytes) => finish(hasher, name, BYTES, bytes),
-        ValueView::Array(_) => finish(hasher, name, ARRAY, &[]),
-        ValueView::Table(_) => finish(hasher, name, TABLE, &[]),
+        ValueView::LongString(text) | ValueView::ByteArray(text) => {
+            finish(hasher, name, TEXT, text)
+        }
+        ValueView::Timestamp(value) => finish(hasher, name, INTEGER, &value.to_be_bytes()),
+        ValueView::Array(_) | ValueView::Table(_) => finish(hasher, name, NESTED, &[]),
         ValueView::Void => finish(hasher, name, PRESENCE, &[]),
         integer => finish(hasher, name, INTEGER, &integer.as_i64().unwrap_or(0).to_be_bytes()),
     }
