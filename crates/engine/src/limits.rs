@@ -19,6 +19,10 @@ pub const STREAM_SEGMENT_BYTES_MAX: u64 = 3_000_000_000;
 /// The default segment size of a stream, as in RabbitMQ.
 pub const STREAM_SEGMENT_BYTES_DEFAULT: u64 = 500_000_000;
 
+/// The maximum number of full segments that a stream's checkpoint lists. Beyond it, neighbours are
+/// stored as one, and retention removes them together after a restart.
+pub const STREAM_SEGMENTS_STORED_MAX: usize = 4096;
+
 /// The number of records that a filtering stream consumer scans per turn. It bounds the time for
 /// which a selective filter holds the queue's lock to a few tenths of a millisecond.
 pub const STREAM_SCAN_RECORDS: u32 = 4096;

@@ -22,7 +22,7 @@ use crate::time::Timestamp;
 use leveret_codec::Properties;
 use std::sync::Arc;
 
-pub(in crate::queue) use retention::Segments;
+pub(in crate::queue) use retention::{Batch, Segments};
 
 /// The header that holds a message's filter value.
 const FILTER_VALUE: &str = "x-stream-filter-value";

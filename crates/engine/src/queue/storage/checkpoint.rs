@@ -16,6 +16,8 @@
 //! Version 1 has a single return count, that of failed deliveries. A level ends after `returns` in
 //! versions 1 and 2, and after `delayed` in version 3.
 //!
+//! A stream stores its segments under `returns`.
+//!
 //! A chunk without an entry is fully live. An entry without live parts marks a chunk for deletion.
 //! The snapshot state for another replica, whose chunk boundaries differ, has no entries and lists
 //! all finished positions under `gone` instead.
@@ -258,7 +260,10 @@ impl Queue {
                 ChunkScope::Own => write_entries(level, out),
                 ChunkScope::AnyReplica => put_varint(out, 0),
             }
-            let counts: Vec<_> = level.marks.iter().flat_map(|marks| marks.all_returns()).collect();
+            let counts = match &self.stream {
+                Some(segments) => segments.entries(level.next()),
+                None => level.marks.iter().flat_map(|marks| marks.all_returns()).collect(),
+            };
             put_varint(out, counts.len() as u64);
             let mut before = 0;
             for (position, returns) in counts {

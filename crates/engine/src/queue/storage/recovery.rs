@@ -12,6 +12,7 @@ use super::slot::{Durability, Slot};
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::features::deduplication::SeenKey;
+use crate::queue::features::stream::Batch;
 use crate::queue::{Effects, Queue, positions, push_seq_ranges};
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
@@ -36,6 +37,8 @@ pub struct Recovery {
     seen: Vec<SeenKey>,
     /// The ranges that were delivered before, if known.
     delivered: Option<Vec<SeqRange>>,
+    /// The replayed publishes, if the queue is a stream.
+    batches: Vec<Batch>,
 }
 
 #[derive(Debug)]
@@ -173,6 +176,7 @@ impl Recovery {
     }
 
     fn publish(&mut self, index: OpIndex, first: Seq, at: Timestamp, block: &Arc<Block>) {
+        self.batches.extend(Batch::of(first, at, block));
         let recovered = self.level(first.level());
         let all = first.index()..first.index() + u64::from(block.len());
         recovered.next = recovered.next.max(all.end);
@@ -305,7 +309,7 @@ impl Queue {
         }
         self.recover_seen(&recovery.seen);
         self.rebuild_parked();
-        self.find_segments();
+        self.recover_segments(&recovery.batches, now);
         self.truncate(now, fx);
         self.send_dead_letters(fx);
         self.drop_excess(fx);

@@ -255,6 +255,63 @@ fn age_retention_keeps_the_open_segment() {
     assert_eq!(bench.queue.offsets(), (10, 20));
 }
 
+/// Publishes 12 batches of 2 messages, a second apart, to a stream with small segments. Makes a
+/// checkpoint after the given number of batches.
+fn slow_stream(checkpoint_after: u64) -> Bench {
+    let mut bench =
+        Bench::new(StreamSettings { max_age: Some(60_000), segment_bytes: 200, ..PLAIN });
+    for batch in 1..=12 {
+        bench.now = bench.now.plus(1000);
+        bench.publish(batch * 2 - 2..batch * 2);
+        bench.sync();
+        if batch == checkpoint_after {
+            bench.checkpoint();
+        }
+    }
+    bench
+}
+
+/// Runs retention to its end, and returns each deadline with the first offset after it.
+fn ageing(bench: &mut Bench) -> Vec<(Timestamp, u64)> {
+    let step = || {
+        let due = bench.queue.next_deadline()?;
+        bench.queue.tick(due, &mut bench.fx);
+        Some((due, bench.queue.offsets().0))
+    };
+    std::iter::from_fn(step).collect()
+}
+
+#[test]
+fn last_offset_and_ageing_are_the_same_after_restarts() {
+    let expected = ageing(&mut slow_stream(0));
+    assert!(expected.len() >= 2, "{expected:?}");
+    for checkpoint_after in 0..=12 {
+        let mut bench = slow_stream(checkpoint_after);
+        for id in [1, 2] {
+            bench.restart();
+            bench.consume(id, 100, StreamOffset::Last);
+            assert_eq!(bench.take(id), same(22..24), "checkpoint after {checkpoint_after}");
+            bench.checkpoint();
+        }
+        assert_eq!(ageing(&mut bench), expected, "checkpoint after {checkpoint_after}");
+    }
+}
+
+#[test]
+fn checkpoint_merges_segments_beyond_the_limit() {
+    let mut bench =
+        Bench::new(StreamSettings { max_age: Some(1 << 40), segment_bytes: 1, ..PLAIN });
+    let n_full = crate::limits::STREAM_SEGMENTS_STORED_MAX as u64 + 2;
+    for id in 0..=n_full {
+        bench.now = bench.now.plus(1000);
+        bench.publish(id..id + 1);
+    }
+    bench.checkpoint();
+    bench.restart();
+    let offsets: Vec<_> = ageing(&mut bench).into_iter().map(|(_, first)| first).collect();
+    assert_eq!(offsets, (2..=n_full).step_by(2).collect::<Vec<_>>());
+}
+
 #[test]
 fn paged_out_stream_is_read_a_few_chunks_at_a_time() {
     let mut bench = Bench::new(PLAIN);

@@ -1,15 +1,18 @@
 //! Stream retention: removes whole segments by size or age, oldest first, and never the open
 //! segment.
 //!
-//! Segments are not stored. They are derived from publishes, and rebuilt after a restart.
+//! Segments are derived from publishes. Checkpoints store them; see [`stored`].
 // rabbitmq: retention of streams
+
+mod stored;
 
 use super::LEVEL;
 use crate::queue::{DropReason, Effects, Op, Queue, push_seq_ranges};
-use crate::record;
 use crate::settings::StreamSettings;
 use crate::time::Timestamp;
 use std::collections::VecDeque;
+
+pub(in crate::queue) use stored::Batch;
 
 /// A range of a stream that is removed as a unit.
 #[derive(Clone, Copy, Debug, Default)]
@@ -117,20 +120,5 @@ impl Queue {
     /// Returns the next time at which [`Self::truncate`] has work.
     pub(in crate::queue) fn truncation_due(&self) -> Option<Timestamp> {
         self.stream.as_ref()?.deadline(self.settings.stream.as_ref()?)
-    }
-
-    /// Rebuilds the segments after recovery.
-    pub(in crate::queue) fn find_segments(&mut self) {
-        let Some(settings) = self.settings.stream.as_deref().copied() else { return };
-        let mut segments = Segments::default();
-        let level = self.level_index(LEVEL).and_then(|at| self.levels.get(at));
-        for slot in level.iter().flat_map(|level| level.slots()).filter(|slot| slot.is_live()) {
-            let amount = slot.amount(&slot.positions());
-            let bytes = amount.bytes + amount.n * record::HEAD as u64;
-            // The previous block's messages arrived no later than this block's first.
-            segments.open.last_at = slot.arrived_at();
-            segments.appended(slot.first_live(), bytes, slot.arrived_at(), settings.segment_bytes);
-        }
-        self.stream = Some(Box::new(segments));
     }
 }
