@@ -59,6 +59,9 @@ pub trait Protocol: Sized {
     /// Ends a turn and sends the publisher confirms that accumulated during it.
     fn batch_end(&mut self, out: &mut Output);
 
+    /// Sets the time of the deliveries that follow, for a protocol that times them.
+    fn set_delivery_time(&mut self, _now: Timestamp) {}
+
     /// Sends messages to a consumer. Returns `false` if the consumer is unknown; the caller must
     /// then requeue the messages.
     #[must_use]

@@ -95,10 +95,9 @@ impl<V: RunValue> TagRuns<V> {
         self.front.map(|run| run.first)
     }
 
-    /// Returns the run with the lowest tags.
-    #[must_use]
-    pub fn front(&self) -> Option<&Run<V>> {
-        self.front.as_ref()
+    /// Returns the runs in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = &Run<V>> {
+        self.front.iter().chain(self.rest.values()).chain(&self.back)
     }
 
     /// Appends a run whose tags are above all others.

@@ -13,11 +13,10 @@ pub struct Delivered {
     pub consumer: Option<ConsumerId>,
     /// The sequence number of the first message in its queue.
     pub seq: Seq,
-    /// The delivery time in whole minutes. Runs of different minutes do not merge, so the age of
-    /// the oldest delivery is known.
-    pub minute: u32,
-    /// The acknowledgement timeout in minutes; 0 means none.
-    pub minutes_max: u32,
+    /// When the acknowledgement times out, in seconds since the Unix epoch; 0 means never.
+    pub deadline: u32,
+    /// The acknowledgement timeout in milliseconds, for the error text.
+    pub timeout_ms: u32,
 }
 
 impl RunValue for Delivered {

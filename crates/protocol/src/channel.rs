@@ -5,6 +5,7 @@
 //!                  \----error, close-----> ClosedByServer --close-ok received-------------> Gone
 //! ```
 
+mod ack_timeout;
 mod acks;
 pub(crate) mod buffered_frames;
 mod calls;
@@ -37,6 +38,8 @@ use leveret_frontend::{
 use crate::connection::shared::{Context, Shared};
 use crate::error::{ConnectionError, Fault};
 
+pub(crate) use ack_timeout::AckTimer;
+use ack_timeout::TimedOut;
 use buffered_frames::BufferedFrames;
 pub(crate) use consume::Consumer;
 use content::Content;
@@ -88,6 +91,8 @@ pub(crate) struct Channel {
     /// `Some` in transactional mode, which excludes confirm mode.
     transaction: Option<Box<Transaction>>,
     unacked: Unacked,
+    /// `Some` once a delivery has been requeued because it timed out.
+    timed_out: Option<Box<TimedOut>>,
     next_delivery_tag: u64,
     consumers: BTreeMap<Arc<str>, ConsumerId>,
     prefetch: u16,
@@ -102,7 +107,7 @@ pub(crate) struct Channel {
     /// Consumers that the broker cancelled during a pending call. The client is notified after the
     /// call's reply.
     deferred_cancels: Vec<ConsumerId>,
-    /// The number of unanswered consumer cancellations of a closing channel.
+    /// The number of unanswered consumer cancellations of a closing channel or after a timeout.
     cancelling: u32,
     buffered: BufferedFrames,
     buffered_bytes: usize,
@@ -123,6 +128,7 @@ impl Channel {
             publisher: Publisher::new(key),
             transaction: None,
             unacked: Unacked::default(),
+            timed_out: None,
             next_delivery_tag: 1,
             consumers: BTreeMap::new(),
             prefetch,
@@ -276,6 +282,8 @@ impl Channel {
             basic::AMQPMethod::Qos(method) => self.qos(method, payload, context),
             basic::AMQPMethod::Consume(method) => self.consume(method, context),
             basic::AMQPMethod::Cancel(method) => self.cancel(method, context),
+            // rabbitmq: 4.3 accepts this reply to the basic.cancel of a consumer timeout
+            basic::AMQPMethod::CancelOk(_) if self.timed_out.is_some() => Ok(()),
             basic::AMQPMethod::Get(method) => self.get(method, context),
             basic::AMQPMethod::RecoverAsync(method) => self.recover(method.requeue, context),
             basic::AMQPMethod::Recover(method) => {

@@ -91,8 +91,6 @@ pub struct Connection {
     input_paused: bool,
     /// The channels whose buffered frames wait until the client has read its responses.
     deferred: Vec<u16>,
-    /// The time of the next check for delivery acknowledgement timeouts.
-    next_ack_check: Timestamp,
     end: ConnectionEnd,
 }
 
@@ -118,7 +116,6 @@ impl Connection {
             unconsumed: 0,
             input_paused: false,
             deferred: Vec::new(),
-            next_ack_check: now.plus(crate::limits::CONSUMER_TIMEOUT_TICK_MS),
             end: ConnectionEnd::Open,
         }
     }
@@ -155,11 +152,11 @@ impl Connection {
     /// then requeue the messages.
     #[must_use]
     pub fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {
-        let minute = self.shared.minute();
         let Self { shared, channels, .. } = self;
         let Some(consumer) = shared.consumers.get(&delivery.consumer) else { return false };
         let Some(channel) = channels.get_mut(consumer.channel) else { return false };
-        let counted = channel.deliver(consumer, delivery, minute, shared.frame_max, out);
+        let deadline = shared.ack_timer.start(consumer.ack_timeout_ms, shared.now);
+        let counted = channel.deliver(consumer, delivery, deadline, shared.frame_max, out);
         shared.client.counters.messages.add(&counted);
         true
     }

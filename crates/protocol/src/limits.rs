@@ -42,6 +42,10 @@ pub const SILENT_CLOSE_MS: u64 = 3_000;
 /// The maximum time in milliseconds that the server waits for close-ok.
 pub const CLOSE_WAIT_MS_MAX: u64 = 30_000;
 
-/// The interval in milliseconds between checks for delivery acknowledgement timeouts, as in
-/// RabbitMQ.
-pub const CONSUMER_TIMEOUT_TICK_MS: u64 = 60_000;
+/// The resolution of delivery acknowledgement timeouts, in milliseconds. A timeout fires at most
+/// this much late.
+pub const CONSUMER_TIMEOUT_TICK_MS: u64 = 1000;
+
+/// The maximum number of ranges of timed-out delivery tags for which a channel ignores a late
+/// settlement. Beyond it the oldest are forgotten, and settling one is an unknown delivery tag.
+pub const TIMED_OUT_RANGES_MAX: usize = 1024;

@@ -240,24 +240,3 @@ fn quorum_queues_with_a_single_active_consumer_refuse_get() {
         ",
     );
 }
-
-#[test]
-fn deliveries_that_stay_unacked_too_long_close_the_channel() {
-    check(
-        "
-        C1: queue.declare queue=q durable arguments={x-queue-type=S:quorum}
-        S1: queue.declare-ok queue=q
-        C1: basic.consume queue=q tag=c
-        S1: basic.consume-ok tag=c
-        C1: publish key=q body=1
-        S1: basic.deliver tag=c delivery=1 key=q | | 1
-        + 1799s
-        C1: basic.qos count=1
-        S1: basic.qos-ok
-        + 121s
-        S1: channel.close code=406 text='PRECONDITION_FAILED - delivery acknowledgement on channel 1 timed out. Timeout value used: 1800000 ms. This timeout value can be configured, see consumers doc guide to learn more'
-        holds
-        # q: 1 ready, 0 unacked
-        ",
-    );
-}

@@ -2,6 +2,7 @@
 
 mod script;
 
+mod ack_timeout;
 mod acks;
 mod any_session;
 mod blocked;

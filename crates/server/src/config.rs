@@ -167,8 +167,8 @@ pub struct Amqp {
     /// Prefetch count for consumers whose channel has not set one. 0 means unlimited, as in
     /// RabbitMQ.
     pub default_consumer_prefetch: u16,
-    /// Time in milliseconds that a delivery from a quorum queue may stay unacknowledged before its
-    /// channel is closed. 0 disables the timeout.
+    /// Time in milliseconds that a delivery from a quorum queue may stay unacknowledged before it
+    /// is requeued and its consumer cancelled. 0 disables the timeout.
     pub consumer_timeout: u64,
     /// RabbitMQ version reported to clients and by the HTTP API. With the default, clients enable
     /// every feature that leveret has. Change it if a tool rejects that version.

@@ -191,7 +191,7 @@ impl Channel {
         self.next_delivery_tag += 1;
         if !no_ack {
             let seq = delivery.first_seq;
-            let value = Delivered { queue, consumer: None, seq, minute: 0, minutes_max: 0 };
+            let value = Delivered { queue, consumer: None, seq, deadline: 0, timeout_ms: 0 };
             self.unacked.push(Run { first: tag, n: 1, value });
         }
         context.client.tap_if_watched(self.key.number, queue, &delivery, context.broker);

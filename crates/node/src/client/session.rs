@@ -306,6 +306,7 @@ impl<P: Protocol> ClientSession<P> {
         if self.ready.is_empty() {
             return;
         }
+        self.connection.set_delivery_time(now);
         let watchers =
             Watchers { firehose: self.is_traced(), traces: self.services.stats.spans().sampler() };
         let watched = !watchers.is_none();

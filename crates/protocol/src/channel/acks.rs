@@ -8,7 +8,7 @@ use leveret_frontend::{Broker, Delivered, ErrorReply, Run};
 
 use crate::channel::Channel;
 use crate::connection::shared::Context;
-use crate::error::{ChannelError, ConnectionError, Fault};
+use crate::error::{ConnectionError, Fault};
 
 impl Channel {
     /// Acknowledges, requeues or rejects the delivery `tag`, or with `multiple` all deliveries up
@@ -27,11 +27,16 @@ impl Channel {
         }
         let unknown = || ErrorReply::unknown_delivery_tag(tag);
         if !multiple {
-            let run = self.unacked.take(tag).ok_or_else(unknown)?;
-            self.settle_run(run, how, context);
+            match self.unacked.take(tag) {
+                Some(run) => self.settle_run(run, how, context),
+                None if self.forget_timed_out(tag..tag.saturating_add(1)) => {}
+                None => return Err(unknown().into()),
+            }
         } else if tag == 0 {
+            self.forget_timed_out(0..u64::MAX);
             self.settle_through(u64::MAX, how, context);
-        } else if self.unacked.contains(tag) {
+        } else if self.unacked.contains(tag) || self.has_timed_out(tag) {
+            self.forget_timed_out(0..tag + 1);
             self.settle_through(tag, how, context);
         } else {
             return Err(unknown().into());
@@ -104,18 +109,6 @@ impl Channel {
         }
         self.requeue_all(Settlement::Requeue, context);
         Ok(())
-    }
-
-    /// Fails if the oldest unacknowledged delivery has exceeded its timeout.
-    // rabbitmq: consumer timeout
-    pub(crate) fn check_ack_timeout(&self, minute: u32) -> Result<(), ChannelError> {
-        let Some(run) = self.unacked.front() else { return Ok(()) };
-        let allowed = run.value.minutes_max;
-        if allowed == 0 || minute < run.value.minute.saturating_add(allowed) {
-            return Ok(());
-        }
-        let timeout_ms = u64::from(allowed) * crate::limits::CONSUMER_TIMEOUT_TICK_MS;
-        Err(ChannelError::AckTimeout { channel: self.key.number, timeout_ms })
     }
 }
 

@@ -37,6 +37,10 @@ impl Channel {
             self.on_answer_after_close(&answer, context);
             return Ok(());
         }
+        if self.cancelling > 0 && matches!(answer, Answer::Cancelled(_)) {
+            self.cancelling -= 1;
+            return Ok(());
+        }
         match self.waiting.take() {
             Some(waiting) => {
                 self.complete_call(waiting, answer, context)?;

@@ -110,7 +110,7 @@ impl Channel {
         }
     }
 
-    fn cancel_call<B: Broker>(&mut self, call: Call, context: &mut Context<'_, B>) {
+    pub(super) fn cancel_call<B: Broker>(&mut self, call: Call, context: &mut Context<'_, B>) {
         if context.call(self.key, call).is_none() {
             self.cancelling += 1;
         }

@@ -15,7 +15,6 @@ use crate::channel::reply_to::REPLY_QUEUE;
 use crate::channel::{Channel, PendingCall};
 use crate::connection::shared::Context;
 use crate::error::{ChannelError, ConnectionError, Fault};
-use crate::limits::CONSUMER_TIMEOUT_TICK_MS;
 
 /// The connection's record of a consumer.
 #[derive(Clone, Debug)]
@@ -30,8 +29,8 @@ pub(crate) struct Consumer {
     pub(crate) exclusive: bool,
     pub(crate) prefetch: u16,
     pub(crate) arguments: Table,
-    /// The acknowledgement timeout in minutes; 0 means none.
-    pub(crate) ack_minutes_max: u32,
+    /// The acknowledgement timeout in milliseconds; 0 means none.
+    pub(crate) ack_timeout_ms: u64,
 }
 
 impl Channel {
@@ -93,11 +92,16 @@ impl Channel {
         queue: &QueueMeta,
         context: &mut Context<'_, B>,
     ) -> Consumer {
+        let arguments = Table::from(method.arguments.clone());
+        let of_queue = queue.settings.consumer_timeout;
         let timeout = match queue.kind {
-            QueueKind::Quorum => context.shared.config.consumer_timeout_ms,
-            QueueKind::Classic | QueueKind::Stream => None,
+            QueueKind::Quorum => {
+                let own = arguments.get("x-consumer-timeout");
+                let own = own.and_then(|value| u64::try_from(value.as_i64()?).ok());
+                own.or(of_queue).or(context.shared.config.consumer_timeout_ms)
+            }
+            QueueKind::Classic | QueueKind::Stream => of_queue,
         };
-        let timeout = queue.settings.consumer_timeout.or(timeout).unwrap_or(0);
         Consumer {
             id: context.broker.next_consumer_id(),
             channel: self.key.number,
@@ -107,8 +111,8 @@ impl Channel {
             no_ack: method.no_ack,
             exclusive: method.exclusive,
             prefetch: self.prefetch,
-            arguments: Table::from(method.arguments.clone()),
-            ack_minutes_max: timeout.div_ceil(CONSUMER_TIMEOUT_TICK_MS) as u32,
+            arguments,
+            ack_timeout_ms: timeout.unwrap_or(0),
         }
     }
 
@@ -151,7 +155,6 @@ impl Channel {
     ) {
         self.consumers.insert(consumer.tag.clone(), consumer.id);
         self.consume_ok(&consumer.tag, nowait, context);
-        context.shared.ack_timeouts |= consumer.ack_minutes_max > 0;
         context.shared.consumers.insert(consumer.id, consumer);
     }
 
@@ -192,11 +195,12 @@ impl Channel {
         nowait: bool,
         context: &mut Context<'_, B>,
     ) {
-        let (minute, frame_max) = (context.shared.minute(), context.shared.frame_max);
+        let frame_max = context.shared.frame_max;
         for delivery in last {
             let Some(consumer) = context.shared.consumers.get(&delivery.consumer) else { continue };
             let queue = consumer.queue;
-            let counted = self.deliver(consumer, delivery, minute, frame_max, context.out);
+            let deadline = context.shared.ack_timer.start(consumer.ack_timeout_ms, context.now);
+            let counted = self.deliver(consumer, delivery, deadline, frame_max, context.out);
             context.shared.client.counters.messages.add(&counted);
             context.shared.client.tap_if_watched(self.key.number, queue, delivery, context.broker);
         }

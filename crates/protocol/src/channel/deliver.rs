@@ -31,7 +31,7 @@ impl Channel {
         &mut self,
         consumer: &Consumer,
         delivery: &Delivery,
-        minute: u32,
+        deadline: u32,
         frame_max: u32,
         out: &mut Output,
     ) -> MessageCounters {
@@ -47,8 +47,8 @@ impl Channel {
                 queue: consumer.queue,
                 consumer: Some(consumer.id),
                 seq: delivery.first_seq,
-                minute,
-                minutes_max: consumer.ack_minutes_max,
+                deadline,
+                timeout_ms: u32::try_from(consumer.ack_timeout_ms).unwrap_or(u32::MAX),
             };
             self.unacked.push(Run { first: first_tag, n: delivery.n, value });
         }
@@ -172,9 +172,9 @@ impl Channel {
         let properties = with_returns(record.properties(), result.delivery.returns);
         put_content(number, shared.frame_max, &properties, record.body(), out);
         if !result.no_ack {
-            let (seq, minute) = (result.delivery.first_seq, shared.minute());
+            let seq = result.delivery.first_seq;
             let value =
-                Delivered { queue: result.queue, consumer: None, seq, minute, minutes_max: 0 };
+                Delivered { queue: result.queue, consumer: None, seq, deadline: 0, timeout_ms: 0 };
             self.unacked.push(Run { first: tag, n: 1, value });
         }
     }

@@ -272,6 +272,8 @@ impl Channel {
         let Some(transaction) = &mut self.transaction else {
             return Err(ChannelError::NotTransactional.into());
         };
+        let deadlines = transaction.settles.iter().map(|(run, _)| run.value.deadline);
+        deadlines.for_each(|deadline| context.shared.ack_timer.watch(deadline));
         transaction.rollback(&mut self.unacked);
         self.reply(AMQPClass::Tx(tx::AMQPMethod::RollbackOk(tx::RollbackOk {})), context);
         Ok(())

@@ -55,6 +55,11 @@ impl Protocol for Connection {
     }
 
     #[inline]
+    fn set_delivery_time(&mut self, now: Timestamp) {
+        self.shared.now = now;
+    }
+
+    #[inline]
     fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {
         Self::deliver(self, delivery, out)
     }

@@ -9,7 +9,7 @@ use leveret_frontend::{
     Access, Answer, Broker, Call, ClientState, ConnectionConfig, Delivered, Output, Peer, Run,
 };
 
-use crate::channel::Consumer;
+use crate::channel::{AckTimer, Consumer};
 
 /// The capabilities that the client declared.
 // rabbitmq: client capabilities
@@ -34,8 +34,8 @@ pub(crate) struct Shared {
     pub(crate) consumers: BTreeMap<ConsumerId, Consumer>,
     /// The size of the buffered frames of all channels.
     pub(crate) buffered_bytes: usize,
-    /// Whether any consumer has ever had an acknowledgement timeout.
-    pub(crate) ack_timeouts: bool,
+    /// The next check for deliveries that have timed out.
+    pub(crate) ack_timer: AckTimer,
     /// The channels with confirms to send at the end of the batch.
     pub(crate) dirty: Vec<u16>,
     /// The time of the connection's last activity, used as the time of deliveries.
@@ -57,16 +57,10 @@ impl Shared {
             channel_max: 0,
             consumers: BTreeMap::new(),
             buffered_bytes: 0,
-            ack_timeouts: false,
+            ack_timer: AckTimer::default(),
             dirty: Vec::new(),
             now,
         }
-    }
-
-    /// Returns the current time in whole minutes since the epoch, rounded up so that a timeout
-    /// never fires early.
-    pub(crate) fn minute(&self) -> u32 {
-        self.now.0.div_ceil(crate::limits::CONSUMER_TIMEOUT_TICK_MS) as u32
     }
 }
 

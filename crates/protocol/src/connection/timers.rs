@@ -5,8 +5,8 @@ use leveret_codec::put_heartbeat;
 use leveret_engine::Timestamp;
 use leveret_frontend::{Broker, ConnectionEnd, Output};
 
+use crate::connection::shared::Context;
 use crate::connection::{Connection, Phase};
-use crate::limits::CONSUMER_TIMEOUT_TICK_MS;
 
 impl Connection {
     /// Runs the timers. Required once [`next_deadline`](Self::next_deadline) is reached, and
@@ -38,7 +38,7 @@ impl Connection {
             Phase::AwaitingClose { until, .. } => Some(until),
             Phase::Closed | Phase::ClosingByClient => None,
             Phase::Running => {
-                let acks = self.has_ack_timeouts().then_some(self.next_ack_check);
+                let acks = self.shared.ack_timer.due();
                 [heartbeat, acks, self.shared.client.token_deadline()].into_iter().flatten().min()
             }
             _ => {
@@ -67,24 +67,21 @@ impl Connection {
         }
     }
 
-    fn has_ack_timeouts(&self) -> bool {
-        self.shared.ack_timeouts
-    }
-
     // rabbitmq: consumer timeout
     fn check_ack_timeouts<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
-        if !self.has_ack_timeouts() || now < self.next_ack_check {
+        if !self.shared.ack_timer.take_if_due(now) {
             return;
         }
-        self.next_ack_check = now.plus(CONSUMER_TIMEOUT_TICK_MS);
-        // Rounded down, while delivery times are rounded up, so that a timeout never fires early.
-        let minute = (now.0 / CONSUMER_TIMEOUT_TICK_MS) as u32;
         for number in self.channels.numbers() {
-            let Some(channel) = self.channels.get_mut(number) else { continue };
-            if let Err(error) = channel.check_ack_timeout(minute) {
+            let Self { shared, channels, .. } = self;
+            let Some(channel) = channels.get_mut(number) else { continue };
+            if let Err(error) =
+                channel.check_ack_timeouts(&mut Context { shared, broker, out, now })
+            {
                 channel.clear_method();
                 self.fault(number, error.into(), now, broker, out);
             }
         }
+        self.finish_turn(now, broker, out);
     }
 }
