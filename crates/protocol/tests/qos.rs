@@ -184,3 +184,60 @@ fn quorum_queues_refuse_a_global_prefetch() {
         ",
     );
 }
+
+#[test]
+fn no_ack_consumer_waits_while_the_global_prefetch_is_used_up() {
+    check(
+        "
+        C1: queue.declare queue=q
+        S1: queue.declare-ok queue=q
+        C1: queue.declare queue=r
+        S1: queue.declare-ok queue=r
+        C1: basic.qos count=1 global
+        S1: basic.qos-ok
+        C1: basic.consume queue=q tag=a
+        S1: basic.consume-ok tag=a
+        C1: basic.consume queue=r tag=b no_ack
+        S1: basic.consume-ok tag=b
+        C1: publish key=q body=1
+        S1: basic.deliver tag=a delivery=1 key=q | | 1
+        C1: publish key=r body=2
+        C1: publish key=r body=3
+        C1: basic.ack delivery=1
+        S1: basic.deliver tag=b delivery=2 key=r | | 2
+        S1: basic.deliver tag=b delivery=3 key=r | | 3
+        ",
+    );
+}
+
+#[test]
+fn consumers_of_one_queue_take_turns_under_a_global_prefetch() {
+    check(
+        "
+        C1: queue.declare queue=q
+        S1: queue.declare-ok queue=q
+        C1: basic.qos count=1 global
+        S1: basic.qos-ok
+        C1: basic.consume queue=q tag=a
+        S1: basic.consume-ok tag=a
+        C1: basic.consume queue=q tag=b
+        S1: basic.consume-ok tag=b
+        C1: basic.consume queue=q tag=c
+        S1: basic.consume-ok tag=c
+        C1: publish key=q body=1
+        S1: basic.deliver tag=a delivery=1 key=q | | 1
+        C1: publish key=q body=2
+        C1: publish key=q body=3
+        C1: publish key=q body=4
+        C1: publish key=q body=5
+        C1: basic.ack delivery=1
+        S1: basic.deliver tag=b delivery=2 key=q | | 2
+        C1: basic.ack delivery=2
+        S1: basic.deliver tag=c delivery=3 key=q | | 3
+        C1: basic.ack delivery=3
+        S1: basic.deliver tag=a delivery=4 key=q | | 4
+        C1: basic.ack delivery=4
+        S1: basic.deliver tag=b delivery=5 key=q | | 5
+        ",
+    );
+}

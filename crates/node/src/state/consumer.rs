@@ -48,7 +48,7 @@ struct Inbox {
     leader: Option<NodeId>,
     /// Whether the client has been sent `basic.consume-ok`.
     announced: bool,
-    /// The share of the channel's prefetch limit; `None` without that limit or in no-ack mode.
+    /// The share of the channel's prefetch limit; `None` without that limit.
     share: Option<CreditShare>,
     /// The next stream offset to deliver, once it is known.
     next: Option<u64>,
@@ -107,8 +107,7 @@ impl ProxyConsumer {
             StreamOffset::At(offset) => Some(offset),
             _ => None,
         };
-        let share = spec.channel_credit.clone().filter(|_| !spec.no_ack);
-        let share = share.map(|credit| CreditShare::new(credit, spec.id, 0));
+        let share = spec.channel_credit.clone().map(|credit| CreditShare::new(credit, &spec, 0));
         let inbox = Inbox { share, next, ..Inbox::default() };
         Self { queue, queue_name, spec, handle, inbox: Mutex::new(inbox) }
     }
@@ -225,7 +224,7 @@ impl ProxyConsumer {
         if front.n == 0 {
             inbox.deliveries.pop_front();
         } else if n < fits {
-            taken.is_held_up = inbox.held_up == 0;
+            taken.is_held_up = inbox.held_up == 0 && !self.spec.no_ack;
             inbox.held_up += 1;
         } else {
             taken.more = true;
@@ -250,14 +249,16 @@ impl ProxyConsumer {
         taken
     }
 
-    /// Returns the channel's prefetch limit if the consumer shares it; 0 means unlimited.
+    /// Returns the channel's prefetch limit if the consumer shares it; 0 means unlimited. The
+    /// leader knows no limit for a no-ack consumer, whose deliveries wait here and are not recalled.
     pub(crate) fn channel_limit(&self) -> Option<u32> {
-        self.inbox.lock().share.as_ref().map(|share| share.credit.limit())
+        let limit = self.inbox.lock().share.as_ref().map(|share| share.credit.limit());
+        limit.filter(|_| !self.spec.no_ack)
     }
 
     /// Returns whether deliveries are blocked by the channel's prefetch limit.
     pub(crate) fn is_held_up(&self) -> bool {
-        self.inbox.lock().held_up > 0
+        !self.spec.no_ack && self.inbox.lock().held_up > 0
     }
 
     /// Reserves newly available channel credit for blocked deliveries. Returns the number of
@@ -280,9 +281,9 @@ impl ProxyConsumer {
     /// Subjects the consumer to the channel's prefetch limit, counting its unacked messages.
     pub(crate) fn share(&self, credit: Arc<ChannelCredit>) {
         let mut inbox = self.inbox.lock();
-        if inbox.share.is_none() && !self.spec.no_ack {
+        if inbox.share.is_none() {
             let out = u32::try_from(inbox.unacked.len()).unwrap_or(u32::MAX);
-            inbox.share = Some(CreditShare::new(credit, self.spec.id, out));
+            inbox.share = Some(CreditShare::new(credit, &self.spec, out));
         }
     }
 

@@ -13,6 +13,7 @@ use crate::queue::effects::Effects;
 use crate::queue::features::stream::{Reader, StreamRead};
 use leveret_codec::Table;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -79,7 +80,8 @@ pub(in crate::queue) struct Consumer {
     pub(in crate::queue) assigned: VecDeque<Assigned>,
     assigned_n: u32,
     assigned_bytes: u64,
-    /// The number of its latest turn.
+    /// The number of the latest turn in which it got a message, or of the last turn before it
+    /// joined.
     turn: u64,
     /// Messages taken and not yet settled.
     unacked: u32,
@@ -151,6 +153,7 @@ impl Consumer {
     pub(in crate::queue) fn take_credit(&self, n: u32) -> u32 {
         match &self.spec.channel_credit {
             Some(credit) if !self.spec.no_ack => credit.try_take(self.spec.id, n),
+            Some(credit) if !credit.admits_no_ack() => 0,
             _ => n,
         }
     }
@@ -348,7 +351,7 @@ impl Consumers {
     /// Adds a consumer, and puts it in turn if it is eligible.
     pub(in crate::queue) fn add(&mut self, spec: ConsumerSpec, reader: Reader) {
         let (id, exclusive) = (spec.id, spec.exclusive);
-        let consumer = Consumer::new(spec, self.joined, reader);
+        let consumer = Consumer { turn: self.n_turns, ..Consumer::new(spec, self.joined, reader) };
         self.joined += 1;
         self.n += 1;
         self.exclusive |= exclusive;
@@ -493,6 +496,24 @@ impl Consumers {
         self.rings[at].turns.push_back(key);
     }
 
+    /// Puts the consumers that have waited longer for the shared credit of this consumer's channel
+    /// back in turn, before it settles messages. It would otherwise reuse all the credit it frees.
+    #[inline]
+    pub(super) fn readmit_longer_waiting(&mut self, key: u32) {
+        let Some(settling) = self.get(key).filter(|_| self.share_channels) else { return };
+        if settling.spec.channel_credit.as_ref().is_none_or(|credit| credit.limit() == 0) {
+            return;
+        }
+        let rank = |consumer: &Consumer| (consumer.turn, consumer.order);
+        let mut waiting: SmallVec<[_; 4]> = self
+            .on_channel(settling.spec.channel)
+            .filter(|other| !other.in_ring && rank(other) < rank(settling))
+            .filter_map(|other| Some((rank(other), self.key(other.spec.id)?)))
+            .collect();
+        waiting.sort_unstable();
+        waiting.into_iter().for_each(|(_, other)| self.add_to_ring(other));
+    }
+
     /// Removes a consumer from its ring.
     pub(super) fn remove_from_ring(&mut self, key: u32) {
         let Some(consumer) = self.get_mut(key).filter(|consumer| consumer.in_ring) else { return };
@@ -541,8 +562,12 @@ impl Consumers {
             return;
         };
         self.n_turns += 1;
+        let (last_turn, had) = (consumer.turn, consumer.assigned_n);
         consumer.turn = self.n_turns;
         let leaves_ring = consumer.room() == 0 || serve(consumer);
+        if consumer.assigned_n == had {
+            consumer.turn = last_turn;
+        }
         if leaves_ring || self.quorum && consumer.room() == 0 {
             consumer.in_ring = false;
         } else {

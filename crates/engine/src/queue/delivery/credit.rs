@@ -75,6 +75,20 @@ impl ChannelCredit {
         granted
     }
 
+    /// Returns whether the limit has room, for a no-ack consumer, which takes no credit but waits
+    /// while there is none. `false` is recorded as a refusal.
+    pub fn admits_no_ack(&self) -> bool {
+        let has_room = || {
+            let limit = self.limit();
+            limit == 0 || self.used() < limit
+        };
+        has_room() || {
+            // Retry after setting the flag, as `try_take` does.
+            self.refused.store(true, Ordering::SeqCst);
+            has_room()
+        }
+    }
+
     /// Takes credit for `n` messages that are already outstanding, even beyond the limit.
     pub fn force_take(&self, n: u32) {
         let more = |used: u32| Some(used.saturating_add(n));

@@ -183,6 +183,7 @@ impl Queue {
             if let (Some(consumers), Some(id)) = (&mut consumers, settle.consumer)
                 && let Some(key) = consumers.key(id)
             {
+                consumers.readmit_longer_waiting(key);
                 consumers.note_settled(key, settle.range.n);
             } else if settle.consumer.is_none() {
                 self.unsettled_gets = self.unsettled_gets.saturating_sub(settle.range.n);

@@ -161,7 +161,7 @@ impl Model {
             if !self.has_room(&consumer) {
                 continue;
             }
-            let limited = consumer.shares_credit && !consumer.no_ack && self.credit_limit > 0;
+            let limited = consumer.shares_credit && self.credit_limit > 0;
             if limited && self.credit_used() >= u64::from(self.credit_limit) {
                 continue;
             }

@@ -72,3 +72,18 @@ fn long_queue_does_not_starve_another_queue() {
         worker.settle(queue, &job[0], Settlement::Ack);
     }
 }
+
+#[test]
+fn no_ack_consumer_waits_while_the_shared_limit_is_used_up() {
+    let cluster = Cluster::new(2);
+    let (q, r) = (cluster.declare(1, "q"), cluster.declare(1, "r"));
+    let mut worker = worker(&cluster, 2, &[q]);
+    let spec = leveret_engine::ConsumerSpec { no_ack: true, ..worker.spec(0) };
+    worker.consume(r, spec);
+    worker.publish(q, &["job"]);
+    let job = expect_deliveries(&cluster, &mut worker, &["job"]);
+    worker.publish(r, &["a", "b"]);
+    expect_deliveries(&cluster, &mut worker, &[]);
+    worker.settle(q, &job[0], Settlement::Ack);
+    expect_deliveries(&cluster, &mut worker, &["a", "b"]);
+}
