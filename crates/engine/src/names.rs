@@ -3,7 +3,7 @@
 use crate::error::{BrokerError, ResourceKind, ResourceName};
 use crate::limits::NAME_BYTES_MAX;
 use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -40,11 +40,13 @@ pub fn consumer_tag(random: [u8; 16]) -> String {
 }
 
 /// Returns whether the text after [`REPLY_TO`] and a dot has the form of a generated reply address:
-/// a prefix and a dot if the broker is clustered, then the random part.
+/// its last part is 16 random bytes in padded base64, or in the unpadded URL-safe form of release
+/// 0.1.0.
 #[must_use]
 pub fn is_reply_token(token: &str) -> bool {
     let random = token.rsplit('.').next().unwrap_or_default();
-    URL_SAFE_NO_PAD.decode(random).is_ok_and(|random| random.len() == 16)
+    let alphabet = if random.ends_with('=') { &STANDARD } else { &URL_SAFE_NO_PAD };
+    alphabet.decode(random).is_ok_and(|random| random.len() == 16)
 }
 
 fn generated(prefix: &str, random: [u8; 16]) -> String {
@@ -96,7 +98,8 @@ mod tests {
     fn malformed_reply_tokens_are_rejected() {
         let random = URL_SAFE_NO_PAD.encode([7; 16]);
         assert!(is_reply_token(&random) && is_reply_token(&format!("3.{random}")));
-        for nonsense in ["", "x", "nonsense", &random[1..], "3."] {
+        assert!(is_reply_token(&format!("0.{}", STANDARD.encode([0xff; 16]))));
+        for nonsense in ["", "x", "0.eA==", "nonsense", &random[1..], "3."] {
             assert!(!is_reply_token(nonsense), "{nonsense}");
         }
     }

@@ -416,8 +416,9 @@ impl Broker for NodeBroker<'_, '_> {
 
     fn open_reply(&mut self, channel: ChannelKey) -> Arc<str> {
         let secret = self.services.state.random_bytes();
-        let node = self.services.peers.membership().map(|me| me.node);
-        self.services.state.replies().open(channel, secret, node)
+        let peers = &self.services.peers;
+        let member = peers.membership().map(|me| (me.node, peers.feature_level()));
+        self.services.state.replies().open(channel, secret, member)
     }
 
     fn close_reply(&mut self, channel: ChannelKey) {

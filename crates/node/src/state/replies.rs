@@ -4,9 +4,10 @@
 use std::sync::Arc;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use foldhash::HashMap;
 use leveret_cluster::ids::NodeId;
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::ChannelKey;
 use parking_lot::RwLock;
 
@@ -25,18 +26,19 @@ pub(crate) struct Inner {
 }
 
 impl Replies {
-    /// Creates the address of `channel` from `secret`. In a cluster it starts with the node id.
+    /// Creates the address of `channel`: the node id, which is 0 on a standalone broker, and
+    /// `secret`. Nodes of release 0.1.0 accept only an unpadded secret.
+    // rabbitmq: a reply address has two parts and ends in padded base64
     pub(crate) fn open(
         &self,
         channel: ChannelKey,
         secret: [u8; 16],
-        node: Option<NodeId>,
+        member: Option<(NodeId, FeatureLevel)>,
     ) -> Arc<str> {
-        let secret = URL_SAFE_NO_PAD.encode(secret);
-        let token: Arc<str> = match node {
-            Some(node) => format!("{node}{NODE_END}{secret}").into(),
-            None => secret.into(),
-        };
+        let has_old_peers = member.is_some_and(|(_, level)| level < FeatureLevel::V1);
+        let secret = if has_old_peers { &URL_SAFE_NO_PAD } else { &STANDARD }.encode(secret);
+        let node = member.map_or(NodeId(0), |(node, _)| node);
+        let token: Arc<str> = format!("{node}{NODE_END}{secret}").into();
         let mut inner = self.inner.write();
         inner.by_token.insert(Arc::clone(&token), channel);
         if let Some(old) = inner.by_channel.insert(channel, Arc::clone(&token)) {
@@ -59,5 +61,28 @@ impl Replies {
 
     pub(crate) fn find(&self, token: &str) -> Option<ChannelKey> {
         self.inner.read().by_token.get(token).copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_engine::{ConnectionId, names};
+
+    use super::*;
+
+    #[test]
+    fn address_has_rabbitmqs_shape_unless_peers_may_be_old() {
+        let channel = ChannelKey { connection: ConnectionId(1), number: 1, incarnation: 1 };
+        for (member, expected) in [
+            (None, "0./////////////////////w=="),
+            (Some((NodeId(3), FeatureLevel::V1)), "3./////////////////////w=="),
+            (Some((NodeId(3), FeatureLevel::V0)), "3._____________________w"),
+        ] {
+            let replies = Replies::default();
+            let token = replies.open(channel, [0xff; 16], member);
+            assert_eq!(&*token, expected);
+            assert!(names::is_reply_token(&token));
+            assert_eq!(replies.find(&token), Some(channel));
+        }
     }
 }
