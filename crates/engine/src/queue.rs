@@ -248,11 +248,12 @@ impl Queue {
         let consumers = self.consumers.get_or_insert_with(|| {
             Box::new(Consumers::new(single_active, self.settings.quorum_consumers))
         });
+        let id = spec.id;
         consumers.add(spec, reader);
         if n == 0 {
             self.wait_for_hidden();
         }
-        self.assign(now, fx);
+        self.serve_after_change_of(id, now, fx);
         Ok(())
     }
 
@@ -284,9 +285,15 @@ impl Queue {
             self.last_used = now;
             self.note_consumer_left(fx);
         }
-        self.assign(now, fx);
+        self.serve_after_change_of(consumer, now, fx);
         self.drop_excess(fx);
         self.expire(now, fx);
+    }
+
+    /// Assigns messages after a consumer has joined or left. In a stream that concerns no other
+    /// consumer, so they are not visited.
+    fn serve_after_change_of(&mut self, consumer: ConsumerId, now: Timestamp, fx: &mut Effects) {
+        if self.is_stream() { self.wake_one_reader(consumer, fx) } else { self.assign(now, fx) }
     }
 
     /// Removes all consumers without notifying them, and returns their specs so that they can
@@ -474,10 +481,10 @@ impl Queue {
         }
         if self.settings.single_active_consumer {
             return consumers.map_or(0, |consumers| {
-                consumers.all().count() as u32 - consumers.len().saturating_sub(1)
+                consumers.n_with_cancelled() - consumers.len().saturating_sub(1)
             });
         }
-        consumers.map_or(0, |consumers| consumers.all().count() as u32) + self.unsettled_gets
+        consumers.map_or(0, |consumers| consumers.n_with_cancelled()) + self.unsettled_gets
     }
 
     /// Returns the cumulative message counters.

@@ -14,7 +14,8 @@ use crate::queue::features::stream::{Reader, StreamRead};
 use leveret_codec::Table;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// The maximum number of messages assigned to a consumer and not yet taken. It plays the role of
@@ -87,6 +88,9 @@ pub(in crate::queue) struct Consumer {
     unacked: u32,
     /// Whether it is in the ring for its priority.
     in_ring: bool,
+    /// The keys of its neighbours in the ring, while it is in one.
+    previous: u32,
+    next: u32,
     /// Whether its connection has been notified that there are messages to take.
     awake: bool,
     /// A cancelled consumer is kept until its messages are settled, to return the channel's credit.
@@ -109,6 +113,8 @@ impl Consumer {
             turn: 0,
             unacked: 0,
             in_ring: false,
+            previous: 0,
+            next: 0,
             awake: false,
             cancelled: false,
             suspended: false,
@@ -266,21 +272,27 @@ impl From<Assigned> for SeqRange {
     }
 }
 
-/// The consumers in turn for one priority, longest waiting first.
+/// The consumers in turn for one priority: a circular list through [`Consumer::next`], never empty.
 #[derive(Debug)]
 struct Ring {
     priority: i32,
-    turns: VecDeque<u32>,
+    /// The key of the consumer that has waited longest.
+    front: u32,
 }
+
+/// A candidate for single active consumer, with its key last. The least is chosen: highest
+/// priority, then not suspended, then oldest.
+// rabbitmq: consumers/single active consumer
+type Candidate = (Reverse<i32>, bool, u64, u32);
 
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Consumers {
     entries: Vec<Option<Consumer>>,
     free: Vec<u32>,
-    /// Sorted by consumer id.
-    by_id: Vec<(ConsumerId, u32)>,
-    /// Sorted by channel.
-    by_channel: Vec<(ChannelKey, u32)>,
+    by_id: BTreeMap<ConsumerId, u32>,
+    by_channel: BTreeSet<(ChannelKey, u32)>,
+    /// The consumers that are not cancelled, if `single_active`.
+    candidates: BTreeSet<Candidate>,
     /// Highest priority first.
     rings: Vec<Ring>,
     /// The number of turns so far.
@@ -311,6 +323,11 @@ impl Consumers {
         self.n
     }
 
+    /// Returns the number of consumers, including cancelled ones.
+    pub(in crate::queue) fn n_with_cancelled(&self) -> u32 {
+        self.by_id.len() as u32
+    }
+
     /// Whether there are no consumers at all, not even cancelled ones.
     pub(in crate::queue) fn is_vacant(&self) -> bool {
         self.by_id.is_empty()
@@ -327,17 +344,12 @@ impl Consumers {
 
     /// Returns the consumers on a channel, including cancelled ones.
     pub(super) fn on_channel(&self, channel: ChannelKey) -> impl Iterator<Item = &Consumer> {
-        let from = self.by_channel.partition_point(|(other, _)| *other < channel);
-        let on_it = self.by_channel[from..].iter().take_while(move |(other, _)| *other == channel);
+        let on_it = self.by_channel.range((channel, 0)..=(channel, u32::MAX));
         on_it.filter_map(|(_, key)| self.get(*key))
     }
 
     pub(in crate::queue) fn key(&self, id: ConsumerId) -> Option<u32> {
-        if let [(only, key)] = self.by_id[..] {
-            return (only == id).then_some(key);
-        }
-        let at = self.by_id.binary_search_by_key(&id, |(id, _)| *id).ok()?;
-        Some(self.by_id[at].1)
+        self.by_id.get(&id).copied()
     }
 
     pub(in crate::queue) fn get(&self, key: u32) -> Option<&Consumer> {
@@ -359,11 +371,9 @@ impl Consumers {
         let shares = self.on_channel(channel).next().is_some();
         self.share_channels |= shares;
         let key = self.store(consumer);
-        let at = self.by_channel.partition_point(|other| *other < (channel, key));
-        self.by_channel.insert(at, (channel, key));
-        if let Err(at) = self.by_id.binary_search_by_key(&id, |(id, _)| *id) {
-            self.by_id.insert(at, (id, key));
-        }
+        self.by_channel.insert((channel, key));
+        self.by_id.entry(id).or_insert(key);
+        self.candidates.extend(self.candidate(key));
         match self.active {
             None if self.single_active => self.active = Some(key),
             Some(active) if self.quorum && self.ranks_above(key, active) => {
@@ -373,6 +383,19 @@ impl Consumers {
             _ => {}
         }
         self.add_to_ring(key);
+    }
+
+    /// Returns a consumer's entry in `candidates`, if it needs one.
+    fn candidate(&self, key: u32) -> Option<Candidate> {
+        let consumer =
+            self.get(key).filter(|consumer| self.single_active && !consumer.cancelled)?;
+        Some((Reverse(consumer.spec.priority), consumer.suspended, consumer.order, key))
+    }
+
+    fn remove_candidate(&mut self, key: u32) {
+        if let Some(candidate) = self.candidate(key) {
+            self.candidates.remove(&candidate);
+        }
     }
 
     fn ranks_above(&self, key: u32, other: u32) -> bool {
@@ -394,7 +417,7 @@ impl Consumers {
     /// unassign its messages.
     pub(in crate::queue) fn leave(&mut self, key: u32, hand_over: HandOver) -> bool {
         self.remove_from_ring(key);
-        self.rings.retain(|ring| !ring.turns.is_empty());
+        self.remove_candidate(key);
         let Some(consumer) = self.get_mut(key).filter(|consumer| !consumer.cancelled) else {
             return false;
         };
@@ -409,15 +432,9 @@ impl Consumers {
         true
     }
 
-    /// Selects the next single active consumer: highest priority, then not suspended, then oldest.
-    // rabbitmq: consumers/single active consumer
+    /// Selects the next single active consumer.
     fn activate_next(&mut self) {
-        let candidates = self.by_id.iter().filter_map(|(_, key)| {
-            let consumer = self.get(*key).filter(|consumer| !consumer.cancelled)?;
-            let priority = std::cmp::Reverse(consumer.spec.priority);
-            Some((priority, consumer.suspended, consumer.order, *key))
-        });
-        self.active = candidates.min().map(|(.., key)| key);
+        self.active = self.candidates.first().map(|(.., key)| *key);
         self.is_yielding = false;
         if let Some(key) = self.active {
             self.add_to_ring(key);
@@ -426,8 +443,10 @@ impl Consumers {
 
     /// Suspends or resumes a consumer. The caller must unassign its messages.
     pub(super) fn set_suspended(&mut self, key: u32, suspended: bool) {
+        self.remove_candidate(key);
         let Some(consumer) = self.get_mut(key) else { return };
         (consumer.suspended, consumer.awake) = (suspended, false);
+        self.candidates.extend(self.candidate(key));
         if suspended { self.remove_from_ring(key) } else { self.add_to_ring(key) }
     }
 
@@ -448,10 +467,8 @@ impl Consumers {
         };
         self.remove_from_ring(successor);
         self.active = Some(key);
-        let outranks = |(_, other): &(ConsumerId, u32)| {
-            self.get(*other).is_some_and(|it| !it.cancelled) && self.ranks_above(*other, key)
-        };
-        self.is_yielding = self.quorum && self.by_id.iter().any(outranks);
+        let is_outranked = |(.., best): &Candidate| self.ranks_above(*best, key);
+        self.is_yielding = self.quorum && self.candidates.first().is_some_and(is_outranked);
         self.add_to_ring(key);
     }
 
@@ -463,13 +480,9 @@ impl Consumers {
         }
         let (id, channel) = (consumer.spec.id, consumer.spec.channel);
         self.entries[key as usize] = None;
-        if let Ok(at) = self.by_channel.binary_search(&(channel, key)) {
-            self.by_channel.remove(at);
-        }
+        self.by_channel.remove(&(channel, key));
         self.free.push(key);
-        if let Ok(at) = self.by_id.binary_search_by_key(&id, |(id, _)| *id) {
-            self.by_id.remove(at);
-        }
+        self.by_id.remove(&id);
     }
 
     /// Appends a consumer to its ring if it is eligible and not yet in it.
@@ -490,10 +503,27 @@ impl Consumers {
         consumer.in_ring = true;
         let priority = consumer.spec.priority;
         let at = self.rings.partition_point(|ring| ring.priority > priority);
-        if self.rings.get(at).is_none_or(|ring| ring.priority != priority) {
-            self.rings.insert(at, Ring { priority, turns: VecDeque::new() });
+        match self.rings.get(at).filter(|ring| ring.priority == priority) {
+            Some(&Ring { front, .. }) => {
+                let back = self.get(front).map_or(front, |front| front.previous);
+                self.link(back, key);
+                self.link(key, front);
+            }
+            None => {
+                self.link(key, key);
+                self.rings.insert(at, Ring { priority, front: key });
+            }
         }
-        self.rings[at].turns.push_back(key);
+    }
+
+    /// Makes `next` follow `previous` in their ring.
+    fn link(&mut self, previous: u32, next: u32) {
+        if let Some(consumer) = self.get_mut(previous) {
+            consumer.next = next;
+        }
+        if let Some(consumer) = self.get_mut(next) {
+            consumer.previous = previous;
+        }
     }
 
     /// Puts the consumers that have waited longer for the shared credit of this consumer's channel
@@ -518,46 +548,51 @@ impl Consumers {
     pub(super) fn remove_from_ring(&mut self, key: u32) {
         let Some(consumer) = self.get_mut(key).filter(|consumer| consumer.in_ring) else { return };
         consumer.in_ring = false;
-        let priority = consumer.spec.priority;
-        let Some(ring) = self.rings.iter_mut().find(|ring| ring.priority == priority) else {
+        let (priority, previous, next) = (consumer.spec.priority, consumer.previous, consumer.next);
+        let at = self.rings.partition_point(|ring| ring.priority > priority);
+        if next == key {
+            self.rings.remove(at);
             return;
-        };
-        // Search from the front: a client's consumers usually leave in the order they joined.
-        if let Some(at) = ring.turns.iter().position(|turn| *turn == key) {
-            ring.turns.remove(at);
+        }
+        self.link(previous, next);
+        if self.rings[at].front == key {
+            self.rings[at].front = next;
         }
     }
 
-    /// Returns the consumer in turn, if it is the only one in the highest non-empty ring.
+    /// Returns the consumer in turn, if it is the only one in the highest ring.
     pub(in crate::queue) fn sole_in_turn(&mut self) -> Option<&mut Consumer> {
-        let ring = self.rings.iter().find(|ring| !ring.turns.is_empty())?;
-        let key = *ring.turns.front().filter(|_| ring.turns.len() == 1)?;
-        self.get_mut(key)
+        let key = self.rings.first()?.front;
+        self.get_mut(key).filter(|consumer| consumer.next == key)
     }
 
-    /// Whether the highest non-empty ring has more than one consumer.
+    /// Whether the highest ring has more than one consumer.
     pub(super) fn several_in_turn(&self) -> bool {
-        let ring = self.rings.iter().find(|ring| !ring.turns.is_empty());
-        ring.is_some_and(|ring| ring.turns.len() > 1)
+        let Some(&Ring { front, .. }) = self.rings.first() else { return false };
+        self.get(front).is_some_and(|consumer| consumer.next != front)
     }
 
     /// Whether any consumer is in turn.
     pub(super) fn any_in_turn(&self) -> bool {
-        self.rings.iter().any(|ring| !ring.turns.is_empty())
+        !self.rings.is_empty()
     }
 
     /// Returns the consumers that could accept a message now.
     pub(in crate::queue) fn eligible(&self) -> impl Iterator<Item = &Consumer> {
-        let in_turn = self.rings.iter().flat_map(|ring| &ring.turns);
-        in_turn.filter_map(|key| self.get(*key)).filter(|consumer| consumer.room() > 0)
+        let in_turn = self.rings.iter().flat_map(move |ring| {
+            std::iter::successors(self.get(ring.front), move |consumer| {
+                self.get(consumer.next).filter(|_| consumer.next != ring.front)
+            })
+        });
+        in_turn.filter(|consumer| consumer.room() > 0)
     }
 
     /// Calls `serve` for the next consumer in turn; `serve` returns whether the channel refused it
     /// credit. The consumer then moves to the back of its ring, or leaves the ring if it was
     /// refused or was already full.
     pub(in crate::queue) fn serve_next(&mut self, serve: impl FnOnce(&mut Consumer) -> bool) {
-        let Some(ring) = self.rings.iter_mut().find(|ring| !ring.turns.is_empty()) else { return };
-        let Some(key) = ring.turns.pop_front() else { return };
+        let Some(ring) = self.rings.first_mut() else { return };
+        let key = ring.front;
         let Some(consumer) = self.entries.get_mut(key as usize).and_then(Option::as_mut) else {
             return;
         };
@@ -569,9 +604,9 @@ impl Consumers {
             consumer.turn = last_turn;
         }
         if leaves_ring || self.quorum && consumer.room() == 0 {
-            consumer.in_ring = false;
+            self.remove_from_ring(key);
         } else {
-            ring.turns.push_back(key);
+            ring.front = consumer.next;
         }
     }
 
@@ -589,8 +624,8 @@ impl Consumers {
     pub(in crate::queue) fn iter(&self) -> impl Iterator<Item = (&Consumer, bool)> {
         let mut all: Vec<_> = self
             .by_id
-            .iter()
-            .filter_map(|(_, key)| Some((self.get(*key)?, *key)))
+            .values()
+            .filter_map(|key| Some((self.get(*key)?, *key)))
             .filter(|(consumer, _)| !consumer.cancelled)
             .collect();
         all.sort_by_key(|(consumer, _)| consumer.order);

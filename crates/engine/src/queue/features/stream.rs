@@ -152,8 +152,7 @@ impl Queue {
     #[must_use]
     pub fn next_offset_of(&self, consumer: ConsumerId) -> Option<u64> {
         let consumers = self.consumers.as_ref().filter(|_| self.is_stream())?;
-        let mut all = consumers.all();
-        all.find(|known| known.spec.id == consumer).map(|known| known.reader.next)
+        Some(consumers.get(consumers.key(consumer)?)?.reader.next)
     }
 
     /// Creates the reader for a new consumer.
@@ -189,6 +188,16 @@ impl Queue {
     pub(in crate::queue) fn wake_readers(&mut self, fx: &mut Effects) {
         let Some(mut consumers) = self.consumers.take() else { return };
         for consumer in consumers.all_mut() {
+            self.wake_reader(consumer, fx);
+        }
+        self.consumers = Some(consumers);
+    }
+
+    /// Like [`Self::wake_readers`], for one consumer.
+    pub(in crate::queue) fn wake_one_reader(&mut self, id: ConsumerId, fx: &mut Effects) {
+        let may_read = self.ready.n > 0 && !self.waits_for_hidden();
+        let Some(mut consumers) = self.consumers.take_if(|_| may_read) else { return };
+        if let Some(consumer) = consumers.key(id).and_then(|key| consumers.get_mut(key)) {
             self.wake_reader(consumer, fx);
         }
         self.consumers = Some(consumers);

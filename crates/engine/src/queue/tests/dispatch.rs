@@ -510,3 +510,14 @@ fn duplicate_delivery_counts_once_against_prefetch() {
     bench.settle(1, 0, 1, Settlement::Ack);
     assert_eq!(bench.take_numbers(1), [3]);
 }
+
+#[test]
+fn consumers_keep_their_turns_when_others_leave_from_any_place_in_the_ring() {
+    let mut bench = plain();
+    (1..=6).for_each(|id| consume(&mut bench, id, 0, 0));
+    bench.publish(1..3);
+    [3, 5, 2].into_iter().for_each(|id| bench.cancel(id));
+    bench.publish(3..7);
+    let taken = [4, 6, 1].map(|id| bench.take_numbers(id));
+    assert_eq!(taken, [vec![2, 5], vec![3, 6], vec![1, 4]]);
+}
