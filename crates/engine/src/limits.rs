@@ -76,6 +76,10 @@ pub const DEAD_LETTERS_SENT_BYTES_MAX: u64 = 16 << 20;
 /// The delay before dead letters that no target accepted are sent again, in milliseconds.
 pub const DEAD_LETTER_RETRY_MS: u64 = 1000;
 
+/// The number of a closed connection's exclusive queues that are deleted in one step. The topology
+/// is locked for a step, which takes a few milliseconds.
+pub const OWNED_QUEUES_PER_STEP: usize = 1024;
+
 /// The configurable limits of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopologyLimits {

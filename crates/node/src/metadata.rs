@@ -62,6 +62,11 @@ enum CommandSource {
 
 impl StateMachine for MetadataApplier {
     fn offer(&self, command: &Command, now: Timestamp) -> Option<TopologyOutcome> {
+        if let Command::DeleteOwned { connection } = *command.inner() {
+            // Other clients use the topology between the steps.
+            let step = |topology: &mut Topology| topology.delete_owned_step(connection).map(Ok);
+            while self.change(command, CommandSource::Local, now, step).is_some() {}
+        }
         self.change(command, CommandSource::Local, now, |topology| {
             topology.submit(command, now).transpose()
         })

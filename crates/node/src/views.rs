@@ -161,7 +161,7 @@ impl Registry for NodeViews {
             ..Totals::default()
         };
         self.state.queues().churn().add_to(&mut totals);
-        for cell in deleted.closing {
+        for cell in deleted.closing.values() {
             add_delivered(&mut totals.delivered, &cell.queue.lock());
         }
         for cell in cells {

@@ -5,10 +5,11 @@ use super::access::Examined;
 use super::vhost::{QueueEntry, Vhost};
 use super::{Changes, OwnedQueue, Topology};
 use crate::arguments::{self, QUEUE_TYPE, compare_flag, compare_queue_arguments, table};
-use crate::command::{Change, Outcome, QueueDeclare};
+use crate::command::{Applied, Change, Outcome, QueueDeclare};
 use crate::error::{ArgumentError, BrokerError, ResourceKind, ResourceName, term};
 use crate::exchange::{delay, history};
 use crate::ids::{ConnectionId, QueueId};
+use crate::limits::OWNED_QUEUES_PER_STEP;
 use crate::names;
 use crate::policy::merge;
 use crate::queue_meta::QueueMeta;
@@ -337,6 +338,22 @@ impl Topology {
     #[must_use]
     pub fn owns_queues(&self, connection: ConnectionId) -> bool {
         self.owned.contains_key(&connection)
+    }
+
+    /// Deletes [`OWNED_QUEUES_PER_STEP`] of a connection's exclusive queues, ahead of
+    /// [`crate::command::Command::DeleteOwned`]. Returns `None` once that command has no more than
+    /// one step's work left.
+    pub fn delete_owned_step(&mut self, connection: ConnectionId) -> Option<Applied> {
+        let owned = self.owned.get(&connection).filter(|all| all.len() > OWNED_QUEUES_PER_STEP)?;
+        let step = owned.iter().take(OWNED_QUEUES_PER_STEP);
+        let step: Vec<_> = step.map(|(id, queue)| (*id, queue.clone())).collect();
+        let (outcome, mut changes) = (Outcome::Deleted { existed: true }, Changes::default());
+        for (id, OwnedQueue { vhost, name }) in step {
+            // The vhost exists: deleting it would have disowned the queue.
+            let _ = self.delete_queue(&vhost, &name, Some(id), &mut changes);
+        }
+        self.note_changes(&outcome, &changes);
+        (!changes.0.is_empty()).then_some(Applied { outcome, changes: changes.0 })
     }
 
     pub(super) fn delete_owned(

@@ -137,7 +137,8 @@ pub(crate) type DeliveredByKind = [MessageStats; QueueKind::ALL.len()];
 #[derive(Clone, Default)]
 pub(crate) struct DeletedQueues {
     /// Queues that are removed from the table but not closed yet. They still count individually.
-    pub(crate) closing: Vec<Arc<QueueCell>>,
+    /// The key is the cell's address, because a transient queue can return under the same id.
+    pub(crate) closing: IdMap<usize, Arc<QueueCell>>,
     /// The summed counters of the closed queues.
     pub(crate) delivered: DeliveredByKind,
 }
@@ -176,14 +177,14 @@ impl QueueTable {
         self.churn.deleted.fetch_add(1, Ordering::Relaxed);
         let mut cells = self.cells.write();
         let cell = cells.remove(&id)?;
-        self.deleted.lock().closing.push(Arc::clone(&cell));
+        self.deleted.lock().closing.insert(Arc::as_ptr(&cell).addr(), Arc::clone(&cell));
         Some(cell)
     }
 
     /// Adds the final counters of a removed queue to the totals, once it is closed.
     pub(crate) fn closed(&self, cell: &Arc<QueueCell>, delivered: &DeliveredByKind) {
         let mut deleted = self.deleted.lock();
-        deleted.closing.retain(|own| !Arc::ptr_eq(own, cell));
+        deleted.closing.remove(&Arc::as_ptr(cell).addr());
         for (sum, of_queue) in deleted.delivered.iter_mut().zip(delivered) {
             sum.add(of_queue);
         }

@@ -248,3 +248,20 @@ fn dead_letter_exchange_must_be_a_string() {
 fn queue_metadata_stays_small() {
     assert!(size_of::<QueueMeta>() <= 360, "{}", size_of::<QueueMeta>());
 }
+
+#[test]
+fn many_exclusive_queues_are_deleted_in_steps() {
+    let (mut topology, connection) = (topology(), ConnectionId(1));
+    let step = crate::limits::OWNED_QUEUES_PER_STEP;
+    for n in 0..=2 * step {
+        let exclusive_owner = Some(connection);
+        topology.declare(QueueDeclare { exclusive_owner, ..queue(&format!("q{n}")) });
+    }
+    for left in [step + 1, 1] {
+        assert_eq!(topology.delete_owned_step(connection).unwrap().changes.len(), step);
+        assert_eq!(topology.n_queues(), left as u64);
+    }
+    assert!(topology.delete_owned_step(connection).is_none());
+    topology.apply_ok(Command::DeleteOwned { connection });
+    assert_eq!(topology.n_queues(), 0);
+}
