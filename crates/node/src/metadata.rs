@@ -65,7 +65,10 @@ impl StateMachine for MetadataApplier {
         if let Command::DeleteOwned { connection } = *command.inner() {
             // Other clients use the topology between the steps.
             let step = |topology: &mut Topology| topology.delete_owned_step(connection).map(Ok);
-            while self.change(command, CommandSource::Local, now, step).is_some() {}
+            let delete_some = || self.change(command, CommandSource::Local, now, step).is_some();
+            if delete_some() {
+                self.state.run_blocking(&mut || while delete_some() {});
+            }
         }
         self.change(command, CommandSource::Local, now, |topology| {
             topology.submit(command, now).transpose()

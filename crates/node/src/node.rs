@@ -256,8 +256,10 @@ impl Node {
         self.auth.set_tokens(tokens);
     }
 
-    /// Sets the function that runs slow password hashes. Only the first call has an effect.
+    /// Sets the function that runs slow password hashes and the cleanup after a large connection.
+    /// Only the first call has an effect.
     pub fn set_blocking_runner(&self, runner: BlockingRunner) {
+        self.state.set_blocking_runner(runner);
         self.auth.set_blocking_runner(runner);
     }
 

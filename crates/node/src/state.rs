@@ -91,6 +91,8 @@ pub(crate) struct NodeState {
     replies: Replies,
     timers: Timers,
     ids: Ids,
+    /// The runner for work that must not stall the other tasks of its thread.
+    blocking_runner: OnceLock<fn(&mut dyn FnMut())>,
     /// The topology's routing version, readable without its lock.
     routing_version: Arc<AtomicU64>,
     /// The end of the lease, in milliseconds.
@@ -111,6 +113,7 @@ impl NodeState {
         }
         Arc::new(Self {
             name,
+            blocking_runner: OnceLock::new(),
             routing_version: topology.routing_version(),
             topology: RwLock::new(topology),
             peers: Arc::new(peers),
@@ -176,6 +179,19 @@ impl NodeState {
     #[inline]
     pub(crate) fn connections(&self) -> &ConnectionTable {
         &self.connections
+    }
+
+    /// Sets the function behind [`Self::run_blocking`]. Only the first call has an effect.
+    pub(crate) fn set_blocking_runner(&self, runner: fn(&mut dyn FnMut())) {
+        let _ = self.blocking_runner.set(runner);
+    }
+
+    /// Runs long work without stalling other connections. The caller must hold no lock.
+    pub(crate) fn run_blocking(&self, work: &mut dyn FnMut()) {
+        match self.blocking_runner.get() {
+            Some(runner) => runner(work),
+            None => work(),
+        }
     }
 
     /// Returns the direct reply-to addresses.

@@ -37,6 +37,10 @@ const BACKLOG_BYTES_PER_PAUSE: u64 = 128 * 1024;
 /// The length of that pause in milliseconds.
 const BACKLOG_PAUSE_MS: u64 = 1;
 
+/// The most consumers that a lost connection cancels without moving off its thread. That takes a
+/// few milliseconds.
+const INLINE_CANCELS_MAX: usize = 1024;
+
 /// A client connection, without its socket.
 pub struct ClientSession<P> {
     services: Arc<ClientServices>,
@@ -227,6 +231,16 @@ impl<P: Protocol> ClientSession<P> {
     /// Cleans up after the socket has closed: requeues unacked messages and deletes exclusive
     /// queues.
     pub fn disconnect(&mut self, now: Timestamp) {
+        let details = self.handle.details();
+        let channels = details.iter().flat_map(|details| &details.channels);
+        if channels.map(|channel| channel.consumers.len()).sum::<usize>() > INLINE_CANCELS_MAX {
+            Arc::clone(&self.services.state).run_blocking(&mut || self.release(now));
+        } else {
+            self.release(now);
+        }
+    }
+
+    fn release(&mut self, now: Timestamp) {
         let was_open = self.was_open;
         // Buffered input may be waiting for a response that has arrived meanwhile.
         self.handle.mailbox.drain(&mut self.mail, Waker::noop());
