@@ -471,6 +471,12 @@ impl Node {
         self.commit.checkpoints().set_window(bytes);
     }
 
+    /// Sets how many bytes may wait for a group commit before publishers are throttled; the default
+    /// is 8 MiB. One group pages out at most twice as much.
+    pub fn set_write_backlog(&self, bytes: usize) {
+        self.state.journal().set_backlog_max(bytes);
+    }
+
     /// Checks the memory of the queues; call it about ten times a second. Above `limit` bytes the
     /// next group pages messages out, and publishers are throttled while that does not keep up.
     pub fn limit_memory(&self, limit: usize) {

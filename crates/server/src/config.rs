@@ -293,7 +293,8 @@ pub struct Resources {
     pub disk_free_limit: ByteSize,
     /// Memory budget in bytes for queued messages. Above it, the largest queues page out messages
     /// that are not near their head and read them back when needed. A larger budget saves reads
-    /// with long backlogs. Keep it well below `vm_memory_high_watermark`.
+    /// with long backlogs. 0 derives it from `vm_memory_high_watermark`: about an eighth of it,
+    /// between 4 MiB and 128 MiB. Keep an explicit value well below the watermark.
     pub message_memory: ByteSize,
     /// Maximum interval in milliseconds between memory and disk checks, at least 1. A nearly full
     /// disk is checked more often. A check takes microseconds.
@@ -576,7 +577,7 @@ impl Default for Resources {
             vm_memory_high_watermark: MemoryWatermark::Share(0.6),
             total_memory_available_override_value: ByteSize(0),
             disk_free_limit: ByteSize(50_000_000),
-            message_memory: ByteSize(128 * 1024 * 1024),
+            message_memory: ByteSize(0),
             monitor_interval: 1000,
         }
     }

@@ -13,6 +13,7 @@
 //! ```
 
 pub(crate) mod backup;
+pub(crate) mod budget;
 pub mod data_dir;
 pub(crate) mod reserve;
 mod set_aside;
@@ -31,8 +32,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tracing::error;
 
+use self::budget::MemoryBudget;
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::monitor::resources;
 
 /// The exit code after a disk failure: `EX_IOERR` from sysexits.h, which a supervisor can
 /// distinguish from a configuration error.
@@ -49,12 +52,8 @@ const READERS: usize = 2;
 const COLLECT_INTERVAL: Duration = Duration::from_secs(5);
 const COLLECT_BYTES: u64 = 64 * 1024 * 1024;
 
-/// How often the queues' memory use is checked. In this time, publishers can add at most about the
-/// default `message_memory`.
-const PAGING_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The pause between checks is at least this multiple of a check's duration, which bounds their
-/// cost with very many queues.
+/// The pause between checks of the queues' memory is at least this multiple of a check's duration,
+/// which bounds their cost with very many queues.
 const PAGING_PAUSE_FACTOR: u32 = 10;
 
 /// The storage threads. Dropping this stops them.
@@ -330,17 +329,22 @@ impl Shared {
     }
 }
 
-/// Keeps queued messages within `resources.message_memory`. Runs until it is dropped.
+/// Keeps queued messages within their memory budget. Runs until it is dropped.
 #[expect(
     clippy::disallowed_methods,
     reason = "the duration of a check determines the pause before the next"
 )]
-pub(crate) async fn paging(node: Arc<Node>, config: watch::Receiver<Arc<Config>>) {
+pub(crate) async fn paging(node: Arc<Node>, mut config: watch::Receiver<Arc<Config>>) {
+    let mut memory_total = resources::memory_total();
     loop {
+        if config.has_changed().unwrap_or(false) {
+            memory_total = resources::memory_total();
+        }
+        let budget = MemoryBudget::new(&config.borrow_and_update(), memory_total);
         let start = Instant::now();
-        let limit = config.borrow().resources.message_memory.0;
-        node.limit_memory(limit as usize);
-        tokio::time::sleep(PAGING_INTERVAL.max(start.elapsed() * PAGING_PAUSE_FACTOR)).await;
+        node.limit_memory(budget.messages as usize);
+        let pause = budget.check_interval().max(start.elapsed() * PAGING_PAUSE_FACTOR);
+        tokio::time::sleep(pause).await;
     }
 }
 

@@ -95,7 +95,7 @@ pub struct RocksOptions {
     /// segment entries are page-aligned.
     pub large_chunk_bytes: usize,
     /// The memtable size in bytes for chunks and for bodies. Up to three memtables of each are
-    /// held.
+    /// held. The memtables of indexes and checkpoints have a quarter of this size, at most 8 MiB.
     pub data_buffer_bytes: usize,
     /// The maximum size of the write-ahead log in bytes. Recovery replays it at 100 to 200 MB/s.
     pub wal_bytes: u64,

@@ -21,7 +21,7 @@ use super::window::Window;
 use crate::executor::QueueExecutor;
 use crate::state::{NodeState, QueueCell};
 
-/// The number of memory checks between sweeps of obsolete chunks, about 5 s. Sweeps are batched
+/// The number of memory checks between sweeps of obsolete chunks, at most 5 s. Sweeps are batched
 /// because each costs a checkpoint.
 const SWEEP_EVERY_CHECKS: usize = 50;
 
@@ -91,12 +91,14 @@ impl Checkpointer {
         }
         let excess = used.saturating_sub(limit);
         let freed = self.freed.swap(0, Ordering::Relaxed);
-        // A checkpoint batch in flight counts as progress, however long it takes.
-        let is_paging = freed > 0 || self.state.journal().is_writing_checkpoints();
-        self.state.journal().set_memory_pressure(is_paging && excess > limit / 2);
+        let journal = self.state.journal();
+        // Waiting for the store's writer counts as progress, however long it takes.
+        let is_paging =
+            freed > 0 || journal.is_writing_checkpoints() || journal.has_paging_request();
+        journal.set_memory_pressure(is_paging && excess > limit / 2);
         if excess > 0 {
             // Free a little extra, so that the next message does not trigger paging again.
-            self.state.journal().request_paging(excess + limit / 8);
+            journal.request_paging(excess + limit / 8);
         }
     }
 
@@ -178,6 +180,9 @@ impl Checkpointer {
             });
             wanted = wanted.saturating_sub(freed);
             self.freed.fetch_add(freed, Ordering::Relaxed);
+        }
+        if wanted > 0 {
+            self.state.journal().cancel_paging();
         }
         Ok(())
     }

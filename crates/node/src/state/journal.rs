@@ -50,10 +50,8 @@ pub use self::loads::ChunkLoad;
 pub(crate) use self::loads::chunk_key;
 pub(crate) use self::replicas::{BEFORE_ANY_EXPIRY, ChunkDestination, ReplicaWrite};
 
-/// The unwritten bytes above which publishers are throttled, so that a slow disk cannot exhaust
-/// memory. A fast disk writes this in tens of milliseconds. The write path holds several copies of
-/// it.
-const WAITING_BYTES_HIGH: usize = 8 * 1024 * 1024;
+/// The default of [`BacklogMax`]. A fast disk writes this in tens of milliseconds.
+const BACKLOG_BYTES_DEFAULT: usize = 8 * 1024 * 1024;
 
 /// The size at which a group is full and the next one starts. Throttling alone is not enough: a 128
 /// MiB message for 100 queues arrives at once, and one record for it would need 12 GiB of memory.
@@ -106,6 +104,17 @@ pub(crate) struct Journal {
     sweep: AtomicBool,
     /// The total size of the open and full groups. Written under the lock, and read without it.
     waiting_bytes: AtomicUsize,
+    backlog_max: BacklogMax,
+}
+
+/// The unwritten bytes above which publishers are throttled, so that a slow disk cannot exhaust
+/// memory. The write path holds several copies of them.
+struct BacklogMax(AtomicUsize);
+
+impl Default for BacklogMax {
+    fn default() -> Self {
+        Self(AtomicUsize::new(BACKLOG_BYTES_DEFAULT))
+    }
 }
 
 #[derive(Default)]
@@ -227,13 +236,12 @@ impl Journal {
     /// The result is 0 unless the write backlog is large or paging is falling behind. The
     /// publisher's mailbox is notified when it may resume.
     pub(crate) fn throttle(&self, publisher: &Arc<ConnectionHandle>) -> u64 {
-        let may_continue = || !self.is_behind() && !self.memory_pressure.load(Ordering::Relaxed);
-        if may_continue() {
+        if !self.is_congested() {
             return 0;
         }
         let mut open = self.open.lock();
         // The group may have been closed before the lock was taken.
-        if may_continue() {
+        if !self.is_congested() {
             return 0;
         }
         if !open.throttled.last().is_some_and(|last| Arc::ptr_eq(last, publisher)) {
@@ -242,9 +250,29 @@ impl Journal {
         THROTTLE_MAX_MS
     }
 
+    /// Returns whether publishers are throttled, because writing or paging falls behind.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.is_behind() || self.memory_pressure.load(Ordering::Relaxed)
+    }
+
     /// Returns whether the write backlog is large enough to throttle publishers.
     fn is_behind(&self) -> bool {
-        self.waiting_bytes.load(Ordering::Relaxed) > WAITING_BYTES_HIGH
+        self.waiting_bytes.load(Ordering::Relaxed) > self.backlog_max.0.load(Ordering::Relaxed)
+    }
+
+    /// Sets the unwritten bytes above which publishers are throttled.
+    pub(crate) fn set_backlog_max(&self, bytes: usize) {
+        self.backlog_max.0.store(bytes.max(EARLY_BYTES), Ordering::Relaxed);
+    }
+
+    /// Resumes the throttled publishers, unless the write backlog is still too large.
+    fn resume_throttled(&self, open: &mut OpenGroup) {
+        if self.is_behind() {
+            return;
+        }
+        for publisher in open.throttled.drain(..) {
+            publisher.mailbox.resume_reading();
+        }
     }
 
     /// Returns the queue of chunks to read.

@@ -4,6 +4,7 @@ use super::StartError;
 use super::delivered;
 use crate::clock::Clock;
 use crate::storage::Storage;
+use crate::storage::budget::MemoryBudget;
 use crate::storage::data_dir::DataDir;
 use leveret_node::{Node, Recovered};
 use leveret_store::{MessageStore as _, RocksOptions, RocksStore, StoreId, failpoint};
@@ -21,9 +22,12 @@ const SLOW: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// Fails if the store is unusable. The message says what to do.
-pub(super) fn open(data_dir: &DataDir) -> Result<Arc<RocksStore>, StartError> {
+pub(super) fn open(
+    data_dir: &DataDir,
+    budget: &MemoryBudget,
+) -> Result<Arc<RocksStore>, StartError> {
     let id = StoreId(u128::from_le_bytes(super::random()));
-    let store = RocksStore::open(&data_dir.path().join(FOLDER), &options(id))?;
+    let store = RocksStore::open(&data_dir.path().join(FOLDER), &options(id, budget))?;
     // The store's directory may be new, and `cluster.json` may just have been renamed.
     data_dir.sync()?;
     Ok(Arc::new(store))
@@ -53,11 +57,11 @@ pub(super) fn start(
     store: &Arc<RocksStore>,
     node: &Arc<Node>,
     clock: &Arc<Clock>,
+    budget: &MemoryBudget,
 ) -> Result<Storage, StartError> {
     let started = clock.now();
-    if let Some(bytes) = failpoint::setting("window") {
-        node.set_window(bytes);
-    }
+    node.set_window(failpoint::setting("window").unwrap_or(budget.window));
+    node.set_write_backlog(budget.write_backlog as usize);
     let delivered = delivered::take(data_dir.path(), store.sync()?);
     let recovered = node.recover(&**store, delivered, started)?;
     log_recovery(&recovered, Duration::from_millis(clock.now().since(started)));
@@ -66,8 +70,13 @@ pub(super) fn start(
 
 /// Returns the store options. Tests shrink the buffers with a failpoint, to trigger in a second the
 /// flushes that otherwise take hours.
-fn options(id: StoreId) -> RocksOptions {
-    let mut options = RocksOptions::new(id);
+fn options(id: StoreId, budget: &MemoryBudget) -> RocksOptions {
+    let mut options = RocksOptions {
+        log_buffer_bytes: budget.memtable as usize,
+        data_buffer_bytes: budget.memtable as usize,
+        cache_bytes: budget.cache as usize,
+        ..RocksOptions::new(id)
+    };
     if let Some(bytes) = failpoint::setting("buffers") {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         (options.log_buffer_bytes, options.data_buffer_bytes) = (bytes, bytes);

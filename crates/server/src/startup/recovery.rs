@@ -7,7 +7,9 @@ use crate::clock::Clock;
 use crate::cluster::start::ClusterEndpoint;
 use crate::cluster::{self, PeerHandler};
 use crate::config::Config;
+use crate::monitor::resources;
 use crate::storage::Storage;
+use crate::storage::budget::MemoryBudget;
 use crate::storage::data_dir::DataDir;
 use leveret_cluster::{MemberConfig, RaftState};
 use leveret_engine::Timestamp;
@@ -33,7 +35,8 @@ pub(super) async fn recover(
     clock: &Arc<Clock>,
 ) -> Result<RecoveredNode, StartError> {
     let cluster = cluster::start::open(config, data_dir.path(), clock).await?;
-    let store = messages::open(data_dir)?;
+    let budget = MemoryBudget::new(config, resources::memory_total());
+    let store = messages::open(data_dir, &budget)?;
     let member = cluster.as_ref().and_then(|cluster| cluster.member(&store));
     if member.is_none() {
         messages::require_metadata(data_dir, &store)?;
@@ -42,7 +45,7 @@ pub(super) async fn recover(
         open_metadata(config, data_dir, member, clock.now()).await?;
     let membership = cluster.as_ref().and_then(|cluster| cluster.membership(incarnation));
     let node = new_node(config, state, membership, &raft, clock.now());
-    let storage = messages::start(data_dir, &store, &node, clock)?;
+    let storage = messages::start(data_dir, &store, &node, clock, &budget)?;
     if let (Some(cluster), Some(incarnation)) = (&cluster, incarnation) {
         let handler = PeerHandler { node: Arc::clone(&node), clock: Arc::clone(clock) };
         cluster.transport.start_frames(incarnation, Arc::new(handler));

@@ -38,8 +38,9 @@ pub(super) const COLUMNS: [Column; 7] = [
 
 const MIB: u64 = 1 << 20;
 
-/// The memtable size for column families with small, often overwritten values.
-const SMALL_BUFFER: usize = 8 << 20;
+/// The bounds of the memtable size for column families with small, often overwritten values. Within
+/// them it is a quarter of [`RocksOptions::data_buffer_bytes`].
+const SMALL_BUFFER: (usize, usize) = (512 << 10, 8 << 20);
 
 /// Values of at least this size go to blob files. That includes every chunk of a useful size, so
 /// compaction moves only keys.
@@ -117,7 +118,9 @@ pub(super) fn descriptors(options: &RocksOptions) -> Vec<ColumnFamilyDescriptor>
         let mut column_options = match column {
             Column::Log => log(options),
             Column::Chunk | Column::Body => data(options),
-            Column::Default | Column::ChunkIndex | Column::Checkpoint | Column::BodyRef => small(),
+            Column::Default | Column::ChunkIndex | Column::Checkpoint | Column::BodyRef => {
+                small(options)
+            }
         };
         column_options.set_block_based_table_factory(&tables(&cache));
         ColumnFamilyDescriptor::new(column.name(), column_options)
@@ -162,9 +165,10 @@ fn data(options: &RocksOptions) -> Options {
     data
 }
 
-fn small() -> Options {
+fn small(options: &RocksOptions) -> Options {
     let mut small = Options::default();
-    small.set_write_buffer_size(SMALL_BUFFER);
+    let (min, max) = SMALL_BUFFER;
+    small.set_write_buffer_size((options.data_buffer_bytes / 4).clamp(min, max));
     small.set_max_write_buffer_number(3);
     small.set_compression_type(DBCompressionType::Lz4);
     small.add_compact_on_deletion_collector_factory(1000, 500, 0.5);

@@ -52,11 +52,7 @@ impl Journal {
         }
         let closed = open.full.pop_front().unwrap_or_else(|| open.close());
         self.waiting_bytes.fetch_sub(closed.bytes, Ordering::Relaxed);
-        if !self.is_behind() {
-            for publisher in open.throttled.drain(..) {
-                publisher.mailbox.resume_reading();
-            }
-        }
+        self.resume_throttled(&mut open);
         // Checkpoints in flight may still write to these slots, so delete them afterwards.
         let dropped = if self.is_writing_checkpoints() {
             Vec::new()

@@ -4,8 +4,9 @@ use std::sync::atomic::Ordering;
 
 use super::{Journal, wake};
 
-/// The most bytes that one group pages out. Publishers wait until the whole group is written.
-const PAGED_MAX: usize = 16 * 1024 * 1024;
+/// The most that one group pages out, as a multiple of the largest write backlog. Publishers wait
+/// until the whole group is written.
+const PAGED_MAX_BACKLOGS: usize = 2;
 
 impl Journal {
     /// Requests that the next groups free `bytes` of memory.
@@ -24,16 +25,27 @@ impl Journal {
 
     /// Returns whether a group commit is requested even without ops.
     pub(super) fn wants_group(&self) -> bool {
-        self.paging.load(Ordering::Relaxed) > 0
+        self.has_paging_request()
             || self.sweep.load(Ordering::Relaxed)
             || self.checkpoints_wanted.load(Ordering::Acquire)
     }
 
     /// Takes this group's share of the paging request, in bytes. Later groups free the rest.
     pub(crate) fn take_paging(&self) -> usize {
-        let less = |wanted: usize| Some(wanted.saturating_sub(PAGED_MAX));
+        let max = self.backlog_max.0.load(Ordering::Relaxed).saturating_mul(PAGED_MAX_BACKLOGS);
+        let less = |wanted: usize| Some(wanted.saturating_sub(max));
         let wanted = self.paging.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
-        wanted.unwrap_or_default().min(PAGED_MAX)
+        wanted.unwrap_or_default().min(max)
+    }
+
+    /// Returns whether a paging request still waits for the store's writer.
+    pub(crate) fn has_paging_request(&self) -> bool {
+        self.paging.load(Ordering::Relaxed) > 0
+    }
+
+    /// Withdraws the rest of the paging request, because nothing more can be paged out.
+    pub(crate) fn cancel_paging(&self) {
+        self.paging.store(0, Ordering::Relaxed);
     }
 
     /// Returns and clears the request for a sweep.
@@ -48,7 +60,10 @@ impl Journal {
 
     /// Records whether paging falls behind the publishers, which are then throttled.
     pub(crate) fn set_memory_pressure(&self, has_pressure: bool) {
-        self.memory_pressure.store(has_pressure, Ordering::Relaxed);
+        if self.memory_pressure.swap(has_pressure, Ordering::Relaxed) && !has_pressure {
+            // Transient messages cause no group commit that would resume their publishers.
+            self.resume_throttled(&mut self.open.lock());
+        }
     }
 
     #[cfg(test)]

@@ -1,0 +1,159 @@
+//! The memory budget: derives the sizes of the broker's large buffers from the memory watermark and
+//! the memory of the container or machine. This module does no IO.
+
+use std::time::Duration;
+
+use crate::config::{Config, Resources};
+use crate::monitor::alarms::Thresholds;
+
+const MIB: u64 = 1 << 20;
+
+/// The usable memory from which all buffers have their full size.
+const FULL_BYTES: u64 = 1024 * MIB;
+
+/// The memory that an idle broker needs, which is not available for buffers.
+const IDLE_BYTES: u64 = 32 * MIB;
+
+/// No buffer shrinks below this fraction of its full size.
+const SHRINK_MAX: u64 = 32;
+
+/// The smallest write backlog. A smaller one would throttle publishers during every fsync.
+const WRITE_BACKLOG_MIN: u64 = MIB;
+
+/// The highest expected publish rate, in bytes per millisecond.
+const PUBLISHED_PER_MS: u64 = 128 * MIB / 100;
+
+/// The bounds of the interval between checks of the queues' memory, in milliseconds.
+const CHECK_INTERVAL_MS: (u64, u64) = (20, 100);
+
+/// The sizes of the broker's large buffers, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MemoryBudget {
+    /// The queued messages above which queues page out.
+    pub(crate) messages: u64,
+    /// The window of commit records, which recovery and replication logs hold in memory.
+    pub(crate) window: u64,
+    /// The unwritten ops above which publishers are throttled.
+    pub(crate) write_backlog: u64,
+    /// One RocksDB memtable of commit records or chunks.
+    pub(crate) memtable: u64,
+    /// RocksDB's block cache.
+    pub(crate) cache: u64,
+}
+
+impl MemoryBudget {
+    /// Computes the budget. `memory_total` is the memory of the container or machine, if known.
+    pub(crate) fn new(config: &Config, memory_total: Option<u64>) -> Self {
+        let available = usable_memory(config, memory_total).min(FULL_BYTES);
+        let spare = available.saturating_sub(IDLE_BYTES);
+        let scale = |full: u64| (full * spare / (FULL_BYTES - IDLE_BYTES)).max(full / SHRINK_MAX);
+        Self {
+            messages: match config.resources.message_memory.0 {
+                0 => scale(128 * MIB),
+                explicit => explicit,
+            },
+            window: scale(64 * MIB),
+            write_backlog: scale(8 * MIB).max(WRITE_BACKLOG_MIN),
+            memtable: scale(32 * MIB),
+            cache: scale(32 * MIB),
+        }
+    }
+
+    /// Returns the interval between checks of the queues' memory: short enough that publishers add
+    /// at most about [`Self::messages`] in it.
+    pub(crate) fn check_interval(&self) -> Duration {
+        let (min, max) = CHECK_INTERVAL_MS;
+        Duration::from_millis((self.messages / PUBLISHED_PER_MS).clamp(min, max))
+    }
+}
+
+/// Returns the memory that the broker should stay below: the watermark, or less if the watermark is
+/// beyond the total memory.
+fn usable_memory(config: &Config, memory_total: Option<u64>) -> u64 {
+    let total = match config.resources.total_memory_available_override_value.0 {
+        0 => memory_total.unwrap_or(u64::MAX),
+        set => set.min(memory_total.unwrap_or(u64::MAX)),
+    };
+    match Thresholds::new(config, memory_total).memory {
+        // 0 only blocks publishers, and a watermark beyond the total is never reached.
+        watermark if watermark == 0 || watermark > total => {
+            Resources::default().vm_memory_high_watermark.bytes(total)
+        }
+        watermark => watermark,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_store::{RocksOptions, StoreId};
+
+    use super::*;
+    use crate::config::MemoryWatermark;
+
+    fn budget(total: u64, set: impl FnOnce(&mut Resources)) -> MemoryBudget {
+        let mut config = Config::default();
+        set(&mut config.resources);
+        MemoryBudget::new(&config, Some(total))
+    }
+
+    #[test]
+    fn large_or_unknown_memory_gets_the_full_sizes() {
+        let store = RocksOptions::new(StoreId(1));
+        let full = MemoryBudget {
+            messages: 128 * MIB,
+            window: 64 * MIB,
+            write_backlog: 8 * MIB,
+            memtable: store.log_buffer_bytes as u64,
+            cache: store.cache_bytes as u64,
+        };
+        assert_eq!(budget(2048 * MIB, |_| {}), full);
+        assert_eq!(budget(u64::MAX, |_| {}), full);
+        assert_eq!(MemoryBudget::new(&Config::default(), None), full);
+        assert_eq!(full.check_interval(), Duration::from_millis(100));
+    }
+
+    #[test]
+    fn full_buffers_fit_below_the_watermark_from_128_mib() {
+        for total in (128..4096).step_by(8).map(|mib| mib * MIB) {
+            let MemoryBudget { messages, window, write_backlog, memtable, cache } =
+                budget(total, |_| {});
+            // Publishers are throttled at 1.5 times the messages. The write path holds three copies
+            // of the backlog, and RocksDB six memtables of records and three of chunks.
+            let buffers = messages * 3 / 2 + window + 3 * write_backlog + 9 * memtable + cache;
+            assert!(IDLE_BYTES + buffers < total * 6 / 10, "{total}: {buffers}");
+        }
+    }
+
+    #[test]
+    fn watermark_override_and_container_limit_all_shrink_the_budget() {
+        let small = budget(250 * MIB, |_| {});
+        assert!(small.messages < 20 * MIB, "{small:?}");
+        assert_eq!(small.check_interval(), Duration::from_millis(20));
+        let watermark = |bytes| {
+            move |resources: &mut Resources| {
+                resources.vm_memory_high_watermark = MemoryWatermark::Bytes(bytes);
+            }
+        };
+        assert_eq!(budget(64 << 30, watermark(150 * MIB)), small);
+        assert_eq!(budget(250 * MIB, watermark(8 << 30)), small, "beyond the container's limit");
+        assert_eq!(budget(250 * MIB, watermark(0)), small, "0 only blocks publishers");
+        let overridden =
+            budget(64 << 30, |it| it.total_memory_available_override_value.0 = 250 * MIB);
+        assert_eq!(overridden, small);
+    }
+
+    #[test]
+    fn tiny_watermark_gets_the_minimum_sizes() {
+        let tiny = budget(1 << 30, |it| it.vm_memory_high_watermark = MemoryWatermark::Bytes(1));
+        assert_eq!((tiny.messages, tiny.window), (4 * MIB, 2 * MIB));
+        assert_eq!((tiny.write_backlog, tiny.memtable, tiny.cache), (MIB, MIB, MIB));
+    }
+
+    #[test]
+    fn explicit_message_memory_is_used_as_it_is() {
+        for total in [128 * MIB, 64 << 30] {
+            let explicit = budget(total, |it| it.message_memory.0 = 500 * MIB);
+            assert_eq!(explicit, MemoryBudget { messages: 500 * MIB, ..budget(total, |_| {}) });
+        }
+    }
+}
