@@ -29,8 +29,13 @@ const SWEEP_EVERY_CHECKS: usize = 50;
 /// slow.
 const SHARED_BODY_MIN: usize = 64 * 1024;
 
-/// Queues that use less memory than this are not paged out.
-const PAGED_MIN: usize = 256 * 1024;
+/// A queue with fewer bytes of resident blocks is short. Its chunks would be small, so short queues
+/// are paged out only while together they use more than half of the memory limit.
+const SHORT_BELOW: usize = 256 * 1024;
+
+/// A queue with fewer bytes of resident blocks is never paged out, because the chunk's index
+/// entries would take much of the memory that it frees.
+const PAGED_MIN: usize = 4 * 1024;
 
 /// Adds checkpoints to group commits and retires the commit records that they cover.
 pub(crate) struct Checkpointer {
@@ -40,6 +45,8 @@ pub(crate) struct Checkpointer {
     relocator: Arc<LogRelocator>,
     /// Only the store's writer locks it, once per group.
     window: Mutex<Window>,
+    /// The limit of the last memory check, in bytes.
+    limit: AtomicUsize,
     /// Bytes of memory that were freed, or are being freed, since the last memory check.
     freed: AtomicUsize,
     /// Memory checks since the last one that requested a sweep.
@@ -59,6 +66,7 @@ impl Checkpointer {
             pending: Arc::clone(pending),
             relocator: Arc::clone(relocator),
             window: Mutex::default(),
+            limit: AtomicUsize::default(),
             freed: AtomicUsize::default(),
             n_checks: AtomicUsize::default(),
         })
@@ -75,6 +83,7 @@ impl Checkpointer {
     /// Above `limit` bytes it requests paging, and it throttles publishers while paging makes
     /// progress but falls behind. It also schedules sweeps of obsolete chunks.
     pub(crate) fn limit_memory(&self, limit: usize) {
+        self.limit.store(limit, Ordering::Relaxed);
         let (mut used, mut garbage) = (0, 0);
         // Shared bodies are identified by address, so that each counts once.
         let mut bodies = HashSet::default();
@@ -157,13 +166,17 @@ impl Checkpointer {
             return Ok(());
         }
         let sized = |cell: Arc<QueueCell>| {
-            let memory = cell.queue.lock().memory();
-            (memory, cell)
+            let memory = cell.queue.lock().block_memory();
+            (memory >= PAGED_MIN).then_some((memory, cell))
         };
-        let mut cells: Vec<_> = self.state.queues().all().into_iter().map(sized).collect();
+        let mut cells: Vec<_> = self.state.queues().all().into_iter().filter_map(sized).collect();
+        let short = cells.iter().map(|(memory, _)| *memory).filter(|memory| *memory < SHORT_BELOW);
+        let mut short_excess =
+            short.sum::<usize>().saturating_sub(self.limit.load(Ordering::Relaxed) / 2);
         cells.sort_unstable_by_key(|(memory, _)| std::cmp::Reverse(*memory));
         for (memory, cell) in cells {
-            if wanted == 0 || memory < PAGED_MIN {
+            let is_short = memory < SHORT_BELOW;
+            if wanted == 0 || (is_short && short_excess == 0) {
                 break;
             }
             if cell.journal.slot().is_none() {
@@ -179,6 +192,9 @@ impl Checkpointer {
                 paged.checkpoint
             });
             wanted = wanted.saturating_sub(freed);
+            if is_short {
+                short_excess = short_excess.saturating_sub(freed);
+            }
             self.freed.fetch_add(freed, Ordering::Relaxed);
         }
         if wanted > 0 {

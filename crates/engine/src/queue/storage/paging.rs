@@ -233,6 +233,13 @@ impl Queue {
         slots.filter_map(|slot| slot.block.as_deref()).flat_map(|block| block.shared_bodies())
     }
 
+    /// Returns the memory of the resident blocks in bytes, which is the most that paging can free.
+    #[must_use]
+    pub fn block_memory(&self) -> usize {
+        let slots = self.levels.iter().flat_map(|level| level.slots());
+        slots.filter_map(|slot| slot.block.as_deref()).map(Block::memory).sum()
+    }
+
     /// Returns the number of paged-out messages and their estimated body bytes.
     #[must_use]
     pub fn paged_out(&self) -> (u64, u64) {

@@ -56,3 +56,34 @@ fn paging_request_that_cannot_be_served_costs_one_group() {
     assert!(bench.seal().is_some());
     assert!(bench.seal().is_none());
 }
+
+#[test]
+fn short_queue_pages_out_and_loses_nothing() {
+    for persistent in [true, false] {
+        let bench = Bench::new();
+        for round in 0..5 {
+            bodies(round * 20..round * 20 + 20, 1000)
+                .for_each(|it| bench.publish([it], persistent));
+            bench.commit();
+            bench.node.limit_memory(10_000);
+            bench.commit();
+            assert!(bench.main.queue.lock().block_memory() <= 10_000);
+        }
+        let all: Vec<_> = (0..100).collect();
+        assert_eq!(drained(&bench.crash()), if persistent { &all[..] } else { &[] });
+        assert_eq!(drained(&bench), all);
+    }
+}
+
+#[test]
+fn short_queues_keep_half_of_the_limit_and_tiny_ones_stay() {
+    for (n, limit) in [(20, 100_000), (2, 0)] {
+        let bench = Bench::new();
+        bench.fill(n, 1000, true);
+        bench.node.limit_memory(limit);
+        // As if another queue, which cannot page out, exceeded the limit.
+        bench.node.state().journal().request_paging(1 << 20);
+        bench.commit();
+        assert_eq!(bench.main.queue.lock().paged_out().0, 0);
+    }
+}
