@@ -73,6 +73,16 @@ pub const DEAD_LETTERS_SENT_MAX: u64 = 1024;
 /// their queue. The last one may exceed the limit, so a message of any size gets through.
 pub const DEAD_LETTERS_SENT_BYTES_MAX: u64 = 16 << 20;
 
+/// The number of dead letters after which a length limit or expiry pauses for one step. The last
+/// block may exceed it. Routing them takes about ten milliseconds.
+pub const DEAD_LETTER_STEP_MESSAGES: u64 = 8192;
+
+/// The same limit in body bytes.
+pub const DEAD_LETTER_STEP_BYTES: u64 = 4 << 20;
+
+/// The same limit in runs of consecutive messages, which keeps checking the other two cheap.
+pub const DEAD_LETTER_STEP_RUNS: usize = 512;
+
 /// The delay before dead letters that no target accepted are sent again, in milliseconds.
 pub const DEAD_LETTER_RETRY_MS: u64 = 1000;
 

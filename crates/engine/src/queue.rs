@@ -86,6 +86,8 @@ pub struct Queue {
     /// Quorum queues only: whether publishes are still rejected after the length limit was
     /// exceeded.
     is_rejecting: bool,
+    /// Whether messages beyond the length limit wait for the next step of dead-lettering.
+    has_excess: bool,
     stats: QueueStats,
     /// `None` until a message is discarded.
     discarded: Option<Box<Discarded>>,
@@ -157,6 +159,7 @@ impl Queue {
             unsettled_gets: 0,
             requeue_order: None,
             is_rejecting: false,
+            has_excess: false,
             stats: QueueStats::default(),
             discarded: None,
             latency: LatencySampler::default(),

@@ -29,6 +29,10 @@ use crate::stats::Stats;
 #[cfg(test)]
 pub(crate) use self::replica_log::{FRAME_BYTES_MAX, frames_of};
 
+/// How long a queue that has emitted dead letters waits for its next timer while publishers are
+/// throttled, in milliseconds. The timer starts the next step of mass dead-lettering.
+const STEP_PAUSE_MS: u64 = 100;
+
 /// Runs work on queues and their replicas. Every change of a queue that has effects goes through
 /// [`Self::with_queue`].
 pub(crate) struct QueueExecutor {
@@ -112,7 +116,10 @@ impl QueueExecutor {
             if turn.fx.delete.take().is_some() {
                 turn.deletes.extend(self.deletions.decide_deletion(cell));
             }
-            let deadline = queue.next_deadline();
+            let mut deadline = queue.next_deadline();
+            if !turn.fx.dead_letters.is_empty() && self.state.journal().is_congested() {
+                deadline = deadline.map(|at| at.max(turn.now.plus(STEP_PAUSE_MS)));
+            }
             (
                 result,
                 if cell.replica.is_present() { cell.replica.deadline(deadline) } else { deadline },
@@ -175,7 +182,11 @@ impl QueueExecutor {
         turn.dead_letters.extend(turn.fx.dead_letters.drain(..));
         turn.due.extend(turn.fx.due.drain(..));
         if !turn.fx.loads.is_empty() {
-            self.state.journal().loads().request(cell, &mut turn.fx.loads);
+            if turn.fx.deaths.is_empty() {
+                self.state.journal().loads().request(cell, &mut turn.fx.loads);
+            } else {
+                self.state.journal().request_throttled(cell, &mut turn.fx.loads);
+            }
         }
         if let Some(timed) = turn.fx.timed.take() {
             self.stats.stages().add(timed);

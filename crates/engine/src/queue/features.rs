@@ -5,4 +5,5 @@ pub mod deduplication;
 pub(super) mod expiry;
 mod limits;
 pub(super) mod parked;
+mod steps;
 pub mod stream;

@@ -13,6 +13,7 @@ mod peek;
 mod property;
 mod released;
 mod rules;
+mod steps;
 mod storage;
 mod stream;
 mod support;

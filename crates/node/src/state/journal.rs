@@ -35,6 +35,7 @@ use leveret_cluster::ids::ProducerId;
 use leveret_cluster::replication::stored::Producers;
 use leveret_cluster::replication::{PublishSet, WriteTicket};
 use leveret_engine::QueueId;
+use leveret_engine::queue::storage::checkpoint::ChunkId;
 use leveret_engine::queue::storage::ops::{DiskFootprint, LoggedOp, Op, OpIndex};
 use leveret_store::Slot;
 use parking_lot::{Condvar, Mutex};
@@ -135,6 +136,8 @@ struct OpenGroup {
     holds: u32,
     /// Publishers to resume once the backlog has shrunk.
     throttled: Vec<Arc<ConnectionHandle>>,
+    /// Chunks to read at the same time, for queues that dead-letter their backlog.
+    throttled_loads: Vec<ChunkLoad>,
     /// Whether the previous group is being fsynced.
     syncing: bool,
     waker: Option<Waker>,
@@ -250,6 +253,18 @@ impl Journal {
         THROTTLE_MAX_MS
     }
 
+    /// Requests chunks whose messages are likely to be dead-lettered. Such a queue publishes what
+    /// it reads, so its reads wait whenever a publisher would.
+    pub(crate) fn request_throttled(&self, cell: &Arc<QueueCell>, ids: &mut Vec<ChunkId>) {
+        let mut open = self.open.lock();
+        if self.is_congested() {
+            open.throttled_loads.extend(ChunkLoad::all_of(cell, ids));
+        } else {
+            drop(open);
+            self.loads.request(cell, ids);
+        }
+    }
+
     /// Returns whether publishers are throttled, because writing or paging falls behind.
     pub(crate) fn is_congested(&self) -> bool {
         self.is_behind() || self.memory_pressure.load(Ordering::Relaxed)
@@ -265,13 +280,16 @@ impl Journal {
         self.backlog_max.0.store(bytes.max(EARLY_BYTES), Ordering::Relaxed);
     }
 
-    /// Resumes the throttled publishers, unless the write backlog is still too large.
+    /// Resumes the throttled publishers and reads, unless the write backlog is still too large.
     fn resume_throttled(&self, open: &mut OpenGroup) {
         if self.is_behind() {
             return;
         }
         for publisher in open.throttled.drain(..) {
             publisher.mailbox.resume_reading();
+        }
+        if !open.throttled_loads.is_empty() {
+            self.loads.push(open.throttled_loads.drain(..));
         }
     }
 

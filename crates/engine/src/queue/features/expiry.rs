@@ -89,17 +89,20 @@ impl Queue {
             return None;
         }
         let n = count_leading(&piece, piece.n, |expires| expires <= now);
-        (n > 0).then_some(piece.start..piece.start + u64::from(n))
+        (n > 0 && !self.is_step_full(fx)).then_some(piece.start..piece.start + u64::from(n))
     }
 
-    /// Runs the timers that are due: stream retention, parked messages, message TTL and
-    /// `x-expires`.
+    /// Runs the timers that are due: stream retention, parked messages, the next step of a length
+    /// limit, message TTL and `x-expires`.
     pub fn tick(&mut self, now: Timestamp, fx: &mut Effects) {
         if !self.replica.is_leader {
             return;
         }
         self.truncate(now, fx);
         self.release_due(now, fx);
+        if self.has_excess {
+            self.drop_excess(fx);
+        }
         self.expire(now, fx);
         if self.unused_until().is_some_and(|until| now >= until) {
             fx.delete = Some(DeleteCause::Expired);
@@ -114,6 +117,10 @@ impl Queue {
         }
         if self.is_stream() {
             return self.truncation_due();
+        }
+        if self.has_excess {
+            // Any time in the past makes the next step due.
+            return Some(self.last_used);
         }
         let head = if self.replica.delivery_enabled { self.head_expiry() } else { None };
         head.into_iter().chain(self.unused_until()).chain(self.next_parked_deadline()).min()
@@ -143,5 +150,12 @@ impl Queue {
             self.replica.delivery_enabled && self.consumer_wait == ConsumerWait::None;
         (knows_consumers && self.counts().consumers == 0 && !self.has_pending_dead_letters())
             .then(|| self.last_used.plus(expires))
+            .filter(|until| !self.owes_dead_letters(*until))
+    }
+
+    /// Whether messages may have to be dead-lettered before the queue is deleted at `until`.
+    fn owes_dead_letters(&self, until: Timestamp) -> bool {
+        self.settings.dead_letter.is_some()
+            && (self.is_between_steps() || self.head_expiry().is_some_and(|at| at <= until))
     }
 }

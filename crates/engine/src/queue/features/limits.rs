@@ -20,6 +20,7 @@ impl Queue {
     }
 
     fn enforce_limits(&mut self, overflow: Overflow, fx: &mut Effects) {
+        self.has_excess = false;
         if !self.replica.is_leader {
             return;
         }
@@ -43,6 +44,11 @@ impl Queue {
                 && self.levels[at].needs_load(head.start)
             {
                 return self.load_from(at, head.start, fx);
+            }
+            // After a switch to rejecting, no later step would drop the rest.
+            if self.settings.overflow == Overflow::DropHead && self.is_step_full(fx) {
+                self.has_excess = true;
+                return;
             }
             let Some(slot) = self.levels[at].slot(head.start) else { return };
             let here = head.start..head.end.min(slot.end());

@@ -361,7 +361,7 @@ impl Queue {
     /// Whether dead letters are parked until their targets confirm them. Besides on request, a
     /// replicated queue always parks them, because the removal here could be replicated before the
     /// arrival at the target.
-    fn parks_dead_letters(&self) -> bool {
+    pub(in crate::queue) fn parks_dead_letters(&self) -> bool {
         self.replica.is_replicated
             || self.replica.always_parks_dead_letters
             || self.settings.dead_letter_strategy == DeadLetterStrategy::AtLeastOnce

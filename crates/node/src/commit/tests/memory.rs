@@ -1,6 +1,11 @@
 //! Tests of the limits on memory: backpressure and paging.
 
-use super::{Bench, drained};
+use std::task::Waker;
+
+use leveret_engine::settings::QueueSettings;
+
+use super::{Bench, NOW, drained};
+use crate::state::Turn;
 
 /// Returns numbered bodies of `len` bytes.
 fn bodies(numbers: std::ops::Range<u32>, len: usize) -> impl Iterator<Item = Vec<u8>> {
@@ -15,6 +20,16 @@ impl Bench {
     /// Publishes `n` batches of one message of `len` bytes.
     fn fill(&self, n: u32, len: usize, persistent: bool) {
         bodies(0..n, len).for_each(|body| self.publish([body], persistent));
+    }
+
+    /// Puts a length limit of 1 on `main`.
+    fn limit_length(&self) {
+        let mut turn = Turn::new(NOW);
+        self.node.executor().with_queue(&self.main, &mut turn, |queue, fx| {
+            let settings = QueueSettings { max_length: Some(1), ..queue.settings().clone() };
+            queue.set_settings(settings, NOW, fx);
+        });
+        self.node.dispatcher().finish(&mut turn);
     }
 
     fn is_congested(&self) -> bool {
@@ -86,4 +101,44 @@ fn short_queues_keep_half_of_the_limit_and_tiny_ones_stay() {
         bench.commit();
         assert_eq!(bench.main.queue.lock().paged_out().0, 0);
     }
+}
+
+#[test]
+fn dead_lettering_a_paged_out_backlog_waits_for_the_disk() {
+    let bench = Bench::new();
+    bench.node.set_write_backlog(1 << 20);
+    bench.fill(128, 64 << 10, true);
+    bench.node.limit_memory(0);
+    bench.commit();
+    bench.limit_length();
+    let mut moved = 0;
+    while moved < 127 {
+        bench.read_all();
+        let (main, dead) = bench.ready();
+        // The write backlog, and the read-ahead.
+        assert!((1..=16 + 4).contains(&(dead - moved)), "{} messages in one group", dead - moved);
+        assert_eq!(bench.crash().ready().1, moved);
+        moved = dead;
+        bench.commit();
+        assert_eq!(bench.crash().ready(), (main, dead));
+    }
+    assert_eq!(drained(&bench), [127]);
+}
+
+#[test]
+fn dead_lettering_a_resident_backlog_pauses_while_the_disk_is_behind() {
+    let bench = Bench::new();
+    bench.node.set_write_backlog(1 << 20);
+    bench.fill(160, 64 << 10, true);
+    bench.commit();
+    bench.limit_length();
+    assert_eq!(bench.ready(), (96, 64));
+    bench.node.tick(NOW);
+    assert_eq!(bench.ready(), (32, 128));
+    let next = bench.node.next_deadline(Waker::noop()).expect("a step is left");
+    assert!(next > NOW);
+    bench.commit();
+    bench.node.tick(next);
+    bench.commit();
+    assert_eq!((bench.ready(), bench.crash().ready()), ((1, 159), (1, 159)));
 }

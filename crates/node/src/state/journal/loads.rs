@@ -26,6 +26,16 @@ pub struct ChunkLoad {
 }
 
 impl ChunkLoad {
+    /// Drains `ids` and returns the reads for them. A queue without a slot has no chunks.
+    pub(super) fn all_of<'a>(
+        cell: &'a Arc<QueueCell>,
+        ids: &'a mut Vec<ChunkId>,
+    ) -> impl Iterator<Item = Self> + 'a {
+        let slot = cell.journal.slot();
+        let load = move |id| Some(Self { key: chunk_key(slot?, id), cell: Arc::clone(cell), id });
+        ids.drain(..).filter_map(load)
+    }
+
     pub(crate) fn queue(&self) -> QueueId {
         self.cell.id
     }
@@ -139,11 +149,14 @@ impl LoadQueue {
 
     /// Requests chunks of a queue and wakes the readers.
     pub(crate) fn request(&self, cell: &Arc<QueueCell>, ids: &mut Vec<ChunkId>) {
-        let Some(slot) = cell.journal.slot() else { return ids.clear() };
+        self.push(ChunkLoad::all_of(cell, ids));
+    }
+
+    /// Adds reads and wakes the readers.
+    pub(super) fn push(&self, loads: impl Iterator<Item = ChunkLoad>) {
         let wakers = {
             let mut inner = self.inner.lock();
-            let load = |id| ChunkLoad { key: chunk_key(slot, id), cell: Arc::clone(cell), id };
-            inner.wanted.extend(ids.drain(..).map(load));
+            inner.wanted.extend(loads);
             std::mem::take(&mut inner.wakers)
         };
         wakers.into_iter().for_each(Waker::wake);
