@@ -50,6 +50,13 @@ pub use self::scan::RecoveryError;
 /// The chunk bytes from which checkpoints get their own batch. Less adds little to an fsync.
 const SPLIT_BYTES: usize = 1024 * 1024;
 
+/// The size from which a commit record is huge. It is then split from any checkpoints, because the
+/// store holds several copies of a record that it must write atomically with them.
+const HUGE_BYTES: usize = 16 * 1024 * 1024;
+
+/// Spare capacity for the store's padding of a huge record, which would otherwise be reallocated.
+const PADDING_BYTES: usize = 8 * 1024;
+
 /// Turns the journal's groups into store batches, and confirms their ops after the fsync.
 pub(crate) struct GroupCommit {
     state: Arc<NodeState>,
@@ -138,11 +145,8 @@ impl GroupCommit {
         if !journal.is_sealable(waker) {
             return Ok(None);
         }
-        let mut n_slots = 0;
-        let slot = &mut || {
-            n_slots += 1;
-            slot()
-        };
+        let mut new_slots = Vec::new();
+        let slot = &mut || slot().inspect(|new| new_slots.push(*new));
         let mut batch = Batch::default();
         // Checkpoint before closing, so that every op they cover is in this group or an earlier
         // one.
@@ -155,7 +159,7 @@ impl GroupCommit {
             journal.close();
         // Allocate once; growing would copy the record several times. Elided ops leave part of the
         // reservation untouched.
-        batch.record.reserve(bytes);
+        batch.record.reserve(if bytes < HUGE_BYTES { bytes } else { bytes + PADDING_BYTES });
         let mut sealed = SealedGroup {
             batch,
             queues: Vec::with_capacity(entries.len()),
@@ -165,6 +169,7 @@ impl GroupCommit {
             record_bytes: 0,
             gcn: Gcn(0),
             is_splittable: false,
+            early_slots: Vec::new(),
         };
         let mut bodies = WrittenBodies::default();
         for entry in entries {
@@ -172,22 +177,29 @@ impl GroupCommit {
         }
         // A new slot's checkpoint must be written with its first ops, and replicas write more than
         // ops.
-        sealed.is_splittable = n_slots == 0 && self.peers.membership().is_none();
+        let is_standalone = self.peers.membership().is_none();
+        sealed.is_splittable = new_slots.is_empty() && is_standalone;
+        let is_huge = sealed.batch.record.len() >= HUGE_BYTES;
+        if is_huge && is_standalone {
+            sealed.early_slots = new_slots;
+        }
         sealed.batch.dropped_slots.extend(dropped);
         sealed.record_bytes = sealed.batch.record.len() as u64;
-        if self.checkpoints.window().skips_record_parts {
+        if !is_huge && self.checkpoints.window().skips_record_parts {
             sealed.batch.record_parts.clear();
         }
         Ok(Some(sealed))
     }
 
-    /// Moves large checkpoints out of a group, so that its confirms do not wait for them.
+    /// Moves large checkpoints out of a group, so that its confirms do not wait for them. A huge
+    /// record is split from checkpoints of any size.
     ///
     /// The caller writes the result like a group, after `group`. Later groups may be written
     /// meanwhile; they have no checkpoints until [`Self::checkpoints_synced`] is called.
     pub(crate) fn split_checkpoints(&self, group: &mut SealedGroup) -> Option<SealedGroup> {
         let bytes: usize = group.batch.chunks.iter().map(|chunk| chunk.data.len()).sum();
-        if !group.is_splittable || bytes < SPLIT_BYTES {
+        let is_huge = group.batch.record.len() >= HUGE_BYTES && !group.batch.is_record_only();
+        if !group.is_splittable || (bytes < SPLIT_BYTES && !is_huge) {
             return None;
         }
         self.state.journal().begin_checkpoints();
@@ -201,6 +213,7 @@ impl GroupCommit {
             record_bytes: 0,
             gcn: Gcn(0),
             is_splittable: false,
+            early_slots: Vec::new(),
         })
     }
 

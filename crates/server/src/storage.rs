@@ -218,6 +218,9 @@ impl Shared {
             set_aside::save(&self.data_dir, replica)
                 .unwrap_or_else(|failed| exit_on_failure(&failed));
         }
+        if let Some(slots) = group.split_new_slots() {
+            self.store.write(slots).unwrap_or_else(|failed| exit_on_failure(&failed));
+        }
         let chunks = self.node.split_checkpoints(&mut group);
         let is_written = self.write_group(&mut group);
         if let Some(chunks) = chunks {

@@ -49,8 +49,8 @@ impl CommitLog {
         read().map_err(|error| StoreError::from_io("reading the commit log", &error))
     }
 
-    /// Appends a record, which must fit in a segment, and remembers its `parts`. The record is
-    /// durable once the returned file is synced.
+    /// Appends a record and remembers its `parts`. The record is durable once the returned file is
+    /// synced.
     pub(crate) fn append(
         &mut self,
         gcn: Gcn,

@@ -89,7 +89,7 @@ pub struct RocksOptions {
     /// usually four. A record that is retired within four memtables never reaches a table.
     pub log_buffer_bytes: usize,
     /// The size of a commit log segment in bytes; chunk segments are four times as large. Data that
-    /// does not fit in a segment goes to the database.
+    /// does not fit in a segment gets a larger one to itself.
     pub segment_bytes: u64,
     /// Chunks of at least this size go to segments. Smaller ones go to the database, because
     /// segment entries are page-aligned.
@@ -442,7 +442,7 @@ impl MessageStore for RocksStore {
         if !batch.dropped_chunks.iter().all(|key| writer.chunks.contains(key)) {
             return Err(StoreError::Misuse("cannot drop a missing chunk"));
         }
-        let written = if batch.is_record_only() && writer.log.segments.fits(batch.record.len()) {
+        let written = if batch.is_record_only() {
             self.write_record(&mut writer, batch)
         } else {
             self.write_batch(&mut writer, batch, locations)

@@ -15,6 +15,9 @@
 //!
 //! A part of an entry may outlive the rest, and then retains the segment.
 //!
+//! An entry that exceeds the segment size gets an *oversized* segment to itself, which is deleted
+//! instead of recycled.
+//!
 //! *Invariants:* only the last segment has unsynced data. A segment is recycled only when nothing
 //! in memory refers to it, and only in [`Segments::append`]. The write that released the last
 //! reference must be durable by then.
@@ -40,7 +43,7 @@ pub(crate) use part::Part;
 pub(crate) use scan::OnCorruption;
 
 /// The alignment of entries. Overwriting a whole page avoids reading it first.
-const BLOCK: usize = 4096;
+pub(crate) const BLOCK: usize = 4096;
 
 /// A new file grows in steps of this size while records are small, so that few syncs pay for growth
 /// and none pays much.
@@ -152,7 +155,7 @@ impl Segments {
         self.retired = self.retired.max(upto);
     }
 
-    /// Returns whether an entry of this size fits in an empty segment.
+    /// Returns whether an entry of this size fits in an empty segment of the normal size.
     pub(crate) fn fits(&self, bytes: usize) -> bool {
         (BLOCK + padded_len(bytes)) as u64 <= self.segment_bytes
     }
@@ -163,8 +166,8 @@ impl Segments {
         self.tail.as_ref().is_none_or(|tail| end(tail) > self.segment_bytes)
     }
 
-    /// Appends an entry for which [`Segments::fits`] holds. It is durable once
-    /// [`Segments::last_file`] is synced. `content` may be padded with zeros.
+    /// Appends an entry of less than 4 GiB. It is durable once [`Segments::last_file`] is synced.
+    /// `content` may be padded with zeros.
     pub(crate) fn append(&mut self, gcn: Gcn, content: &mut Vec<u8>) -> io::Result<Span> {
         let (len, padded_len) = (content.len(), padded_len(content.len()));
         if self.needs_new_segment(len) {
@@ -227,13 +230,15 @@ impl Segments {
         self.tail.take().map_or(Ok(()), |last| last.file.sync_data())
     }
 
-    /// Takes a free segment for recycling, skipping files that are hard-linked into a backup.
+    /// Takes a free segment for recycling, skipping files that are oversized or hard-linked into a
+    /// backup.
     fn take_free(&mut self) -> io::Result<Option<Arc<Segment>>> {
         if self.is_pinned() {
             return Ok(None);
         }
         for at in (0..self.all.len()).filter(|at| self.is_free(*at)) {
-            if std::fs::metadata(&self.all[at].path)?.nlink() == 1 {
+            let file = std::fs::metadata(&self.all[at].path)?;
+            if file.nlink() == 1 && file.len() <= self.segment_bytes {
                 return Ok(Some(self.all.remove(at)));
             }
         }
@@ -250,14 +255,19 @@ impl Segments {
         Arc::strong_count(&self.all[at]) == 1 && (self.kind == Kind::Chunks || ends_none())
     }
 
-    /// Takes all but `spare` free segments and returns their paths for deletion. The writes that
-    /// freed them must be durable.
+    /// Takes the free segments, except `spare` of the normal size, and returns their paths for
+    /// deletion. The writes that freed them must be durable.
     pub(crate) fn take_surplus(&mut self, spare: usize) -> Vec<PathBuf> {
         if self.is_pinned() {
             return Vec::new();
         }
-        let free: Vec<usize> = (0..self.all.len()).filter(|at| self.is_free(*at)).collect();
-        let surplus = &free[..free.len().saturating_sub(spare)];
+        let is_oversized = |at: &usize| {
+            std::fs::metadata(&self.all[*at].path).is_ok_and(|file| file.len() > self.segment_bytes)
+        };
+        let free = (0..self.all.len()).filter(|at| self.is_free(*at));
+        let (mut surplus, normal): (Vec<_>, Vec<_>) = free.partition(is_oversized);
+        surplus.extend(&normal[..normal.len().saturating_sub(spare)]);
+        surplus.sort_unstable();
         // Remove in reverse order, so that the remaining indexes stay valid.
         surplus.iter().rev().map(|at| self.all.remove(*at).path.clone()).collect()
     }

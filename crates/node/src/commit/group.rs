@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use foldhash::HashSet;
 use leveret_cluster::ids::Position;
 use leveret_cluster::replication::WriteTicket;
 use leveret_engine::queue::storage::ops::encode::{LoggedChunk, WrittenBodies, encode_ops_to};
@@ -30,6 +31,8 @@ pub struct SealedGroup {
     pub(super) gcn: Gcn,
     /// Whether the commit record may be written before the rest of the batch.
     pub(super) is_splittable: bool,
+    /// The slots that this group allocates, if they may be written before its huge record.
+    pub(super) early_slots: Vec<Slot>,
 }
 
 /// One queue's part of a sealed group.
@@ -66,6 +69,22 @@ impl GroupMember {
 }
 
 impl SealedGroup {
+    /// Takes the first checkpoints of new slots out of a group with a huge record, which the store
+    /// writes with much less memory on its own. The caller writes the result first, and then calls
+    /// [`Node::split_checkpoints`](crate::Node::split_checkpoints).
+    ///
+    /// These checkpoints only name their queues, so after a crash in between the slots are empty.
+    pub fn split_new_slots(&mut self) -> Option<Batch> {
+        let mut slots: HashSet<Slot> = self.early_slots.drain(..).collect();
+        if slots.is_empty() {
+            return None;
+        }
+        let heads = self.batch.checkpoints.extract_if(.., |(slot, _)| slots.remove(slot));
+        let checkpoints = heads.collect();
+        self.is_splittable = true;
+        Some(Batch { checkpoints, ..Batch::default() })
+    }
+
     pub(super) fn add(
         &mut self,
         entry: Entry,

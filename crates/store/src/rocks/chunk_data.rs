@@ -16,7 +16,7 @@ use super::{RocksStore, into_store_error, required_value};
 use crate::batch::check::NOT_IN_RECORD;
 use crate::frame::{self, ChunkAddress, PartAddress};
 use crate::keys::{self, CHUNK_KEY};
-use crate::segments::{Kind, Part, Span};
+use crate::segments::{BLOCK, Kind, Part, Span};
 use crate::{
     ChunkData, ChunkIndex, ChunkKey, ChunkPut, Gcn, MessageStore, ReadError, RecordPart,
     StoreError, StoredItem,
@@ -61,7 +61,8 @@ pub(super) fn locate(
 }
 
 /// Leaves chunk data in the commit log if the chunks use at least half of the record, since they
-/// retain its whole segment. Otherwise copies the data out of the record.
+/// retain its whole segment. Otherwise copies the data out of the record. Garbage collection does
+/// not know the size of an oversized segment, so there each chunk must use half of the record.
 fn reference_in_records(
     store: &RocksStore,
     chunks: &mut [ChunkPut],
@@ -74,8 +75,14 @@ fn reference_in_records(
         }
     }
     for (gcn, chunks) in by_record {
-        let live_bytes: usize = chunks.iter().map(|(data, _)| data.len()).sum();
-        let logged = store.writer.lock().log.get(gcn).cloned();
+        let (logged, is_oversized) = {
+            let log = &store.writer.lock().log;
+            let logged = log.get(gcn).cloned();
+            let fits = logged.as_ref().is_none_or(|it| log.segments.fits(it.span.bytes() as usize));
+            (logged, !fits)
+        };
+        let sizes = chunks.iter().map(|(data, _)| data.len());
+        let live_bytes = if is_oversized { sizes.min().unwrap_or(0) } else { sizes.sum() };
         let stays = logged.filter(|record| live_bytes as u64 >= record.span.bytes() / 2);
         // The record is read only if a chunk needs its bytes.
         let mut record = None;
@@ -134,11 +141,11 @@ fn write_large(
     let mut segments = store.data.lock();
     let write = || -> std::io::Result<()> {
         for (chunk, location) in large {
-            if segments.fits(chunk.data.len() + frame::TRAILER) {
-                let mut data = chunk.data.take_bytes();
-                frame::append_chunk_trailer(&keys::chunk(&chunk.key(gcn)), &chunk.index, &mut data);
-                *location = ChunkLocation::Segment(segments.append(gcn, &mut data)?);
-            }
+            let mut data = chunk.data.take_bytes();
+            // Grow once, for the trailer and the padding; doubling would copy a large chunk.
+            data.reserve_exact(frame::TRAILER + BLOCK);
+            frame::append_chunk_trailer(&keys::chunk(&chunk.key(gcn)), &chunk.index, &mut data);
+            *location = ChunkLocation::Segment(segments.append(gcn, &mut data)?);
         }
         segments.sync()
     };

@@ -17,6 +17,10 @@ use std::ops::Range;
 /// The number of chunks after the head that are loaded before they are needed.
 pub(in crate::queue) const READ_AHEAD: usize = 3;
 
+/// The body bytes at the head beyond which nothing is read ahead, so that a queue of very large
+/// messages loads one at a time.
+const READ_AHEAD_BYTES: u64 = 4 << 20;
+
 /// A queue's checkpoint and paging state.
 #[derive(Debug, Default)]
 pub(in crate::queue) struct DiskState {
@@ -186,7 +190,14 @@ impl Queue {
 
     /// Requests the block at `position` and the read-ahead after it.
     pub(in crate::queue) fn load_from(&mut self, at: usize, position: u64, fx: &mut Effects) {
-        self.levels[at].request_chunks(position, 1 + READ_AHEAD, &mut fx.loads);
+        let mut bytes = 0;
+        let slots = self.levels[at].slots_from(position).take(READ_AHEAD);
+        let ahead = slots.take_while(|slot| {
+            bytes += slot.amount(&slot.positions()).bytes;
+            bytes < READ_AHEAD_BYTES
+        });
+        let n = 1 + ahead.count();
+        self.levels[at].request_chunks(position, n, &mut fx.loads);
     }
 
     /// Requests the paged-out blocks near the head.

@@ -601,3 +601,15 @@ fn clean_restart_marks_only_delivered_messages_as_redelivered() {
     }
     assert_eq!(durable.consume_all(), [-1, -2, 3, 4]);
 }
+
+#[test]
+fn read_ahead_is_bounded_in_bytes() {
+    for (len, n_loads) in [(100_000, 4), (3 << 20, 2), (4 << 20, 1)] {
+        let mut durable = Durable::new(|_| {});
+        durable.fill(5, 1, len);
+        durable.page_out_all();
+        assert_eq!(durable.bench.get(), None);
+        assert_eq!(durable.bench.fx.loads.len(), n_loads, "{len} bytes");
+        assert_eq!(durable.consume_all(), [1, 2, 3, 4, 5]);
+    }
+}

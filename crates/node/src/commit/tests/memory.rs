@@ -3,8 +3,10 @@
 use std::task::Waker;
 
 use leveret_engine::settings::QueueSettings;
+use leveret_store::MessageStore;
 
 use super::{Bench, NOW, drained};
+use crate::commit::HUGE_BYTES;
 use crate::state::Turn;
 
 /// Returns numbered bodies of `len` bytes.
@@ -141,4 +143,43 @@ fn dead_lettering_a_resident_backlog_pauses_while_the_disk_is_behind() {
     bench.node.tick(next);
     bench.commit();
     assert_eq!((bench.ready(), bench.crash().ready()), ((1, 159), (1, 159)));
+}
+
+#[test]
+fn huge_record_is_written_alone_and_a_crash_in_between_loses_nothing() {
+    // With paging, the new slot also gets a checkpoint that covers the record.
+    for pages_out in [false, true] {
+        let bench = Bench::new();
+        bench.fill(1, HUGE_BYTES, true);
+        if pages_out {
+            bench.node.limit_memory(0);
+        }
+        let mut group = bench.seal().expect("a message was published");
+        bench.store.write(group.split_new_slots().expect("the queue has a new slot")).unwrap();
+        bench.store.sync().unwrap();
+        assert_eq!(bench.crash().ready(), (0, 0));
+        let checkpoints = bench.node.split_checkpoints(&mut group);
+        assert!(group.batch.is_record_only());
+        bench.write(group);
+        assert_eq!(drained(&bench.crash()), [0]);
+        assert_eq!(checkpoints.is_some(), pages_out);
+        checkpoints.into_iter().for_each(|checkpoints| bench.write(checkpoints));
+        assert_eq!(drained(&bench.crash()), [0]);
+    }
+}
+
+#[test]
+fn huge_record_is_split_from_small_checkpoints() {
+    let bench = Bench::new();
+    bench.node.set_window(1);
+    bench.fill(1, 100, true);
+    bench.commit();
+    bench.publish(bodies(1..2, HUGE_BYTES), true);
+    let mut group = bench.seal().expect("a message was published");
+    assert!(group.split_new_slots().is_none());
+    let checkpoints = bench.node.split_checkpoints(&mut group).expect("the window is full");
+    for part in [group, checkpoints] {
+        bench.write(part);
+        assert_eq!(drained(&bench.crash()), [0, 1]);
+    }
 }

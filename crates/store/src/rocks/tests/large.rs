@@ -258,3 +258,49 @@ fn backup_keeps_large_chunks_after_segments_are_recycled() {
     assert!(report.is_intact(), "{report}");
     model.assert_matches(&open(&temp.join("r")));
 }
+
+/// A size that exceeds both kinds of segment in these tests.
+const OVERSIZED: usize = 300_000;
+
+#[test]
+fn oversized_records_and_chunks_get_segments_that_are_not_kept_as_spares() {
+    let temp = TempDir::new();
+    let path = temp.join("s");
+    let store = open(&path);
+    let slot = store.allocate_slot().expect("allocate slot");
+    let oversized = |kind| {
+        let files = files_of(&path, kind).into_iter();
+        files.filter(|(_, len)| *len > OVERSIZED as u64).count()
+    };
+    let mut model = Model::default();
+    let mut write = |batch: Batch| {
+        model.apply(&batch);
+        store.write(batch).expect("write succeeds")
+    };
+    // Only the first chunk is large enough to stay in its record.
+    for (n, len) in [(0, OVERSIZED), (1, LARGE)] {
+        let gcn = write(Batch { record: bytes(n, OVERSIZED), ..Batch::default() });
+        let mut batch = Batch { retire_upto: Some(gcn), ..batch(slot, n) };
+        batch.chunks[0].data = ChunkData::InRecord(RecordPart { gcn, at: 0, len: len as u32 });
+        write(batch);
+    }
+    let mut new_chunk = batch(slot, 2);
+    new_chunk.chunks[0].data = bytes(2, OVERSIZED).into();
+    write(new_chunk);
+    let unretired = write(Batch { record: bytes(3, OVERSIZED), ..Batch::default() });
+    write(Batch { retire_upto: Some(Gcn(unretired.0 - 1)), ..Batch::default() });
+    write(Batch { record: bytes(4, 10), ..Batch::default() });
+    assert!(store.figures().memory_bytes < OVERSIZED as u64, "the memtables hold none of them");
+    gc::remove_surplus(&store).expect("disk IO succeeds");
+    assert_eq!((oversized("commits"), oversized("chunks")), (2, 1));
+    model.assert_matches(&store);
+    store.close().expect("close succeeds");
+    assert!(check_directory(&path).expect("check succeeds").is_intact());
+    let store = open(&path);
+    model.assert_matches(&store);
+    let retire_upto = Some(store.figures().written);
+    let drop = Batch { dropped_slots: vec![slot], retire_upto, ..Batch::default() };
+    store.write(drop).expect("write succeeds");
+    gc::remove_surplus(&store).expect("disk IO succeeds");
+    assert_eq!((oversized("commits"), oversized("chunks")), (0, 0));
+}
