@@ -250,7 +250,8 @@ impl ProxyConsumer {
     }
 
     /// Returns the channel's prefetch limit if the consumer shares it; 0 means unlimited. The
-    /// leader knows no limit for a no-ack consumer, whose deliveries wait here and are not recalled.
+    /// leader knows no limit for a no-ack consumer, whose deliveries wait here and are not
+    /// recalled.
     pub(crate) fn channel_limit(&self) -> Option<u32> {
         let limit = self.inbox.lock().share.as_ref().map(|share| share.credit.limit());
         limit.filter(|_| !self.spec.no_ack)
