@@ -62,17 +62,23 @@ enum CommandSource {
 
 impl StateMachine for MetadataApplier {
     fn offer(&self, command: &Command, now: Timestamp) -> Option<TopologyOutcome> {
+        let mut follow_ups = Vec::new();
         if let Command::DeleteOwned { connection } = *command.inner() {
             // Other clients use the topology between the steps.
             let step = |topology: &mut Topology| topology.delete_owned_step(connection).map(Ok);
-            let delete_some = || self.change(command, CommandSource::Local, now, step).is_some();
+            let mut delete_some = || {
+                let outcome = self.change(command, CommandSource::Local, now, step);
+                outcome.map(|outcome| follow_ups.extend(outcome.next)).is_some()
+            };
             if delete_some() {
                 self.state.run_blocking(&mut || while delete_some() {});
             }
         }
-        self.change(command, CommandSource::Local, now, |topology| {
+        let mut outcome = self.change(command, CommandSource::Local, now, |topology| {
             topology.submit(command, now).transpose()
-        })
+        })?;
+        outcome.next.append(&mut follow_ups);
+        Some(outcome)
     }
 
     fn apply(&self, entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {

@@ -158,6 +158,27 @@ fn auto_delete_exchange_redeclared_after_deletion_of_its_exclusive_queue_survive
 }
 
 #[test]
+fn auto_delete_exchanges_are_deleted_with_more_exclusive_queues_than_one_step() {
+    let mut world = ready(World::new(1, 9));
+    let owner = client(&world, 0);
+    let exclusive_owner = Some(owner.channel.connection);
+    for n in 0..=leveret_engine::limits::OWNED_QUEUES_PER_STEP {
+        let name = format!("q{n}");
+        declare(&mut world, 0, QueueDeclare { exclusive_owner, ..transient_queue(&name) });
+    }
+    // At most one of the two queues is left for the last step.
+    for (name, queue) in [("x", "q0"), ("y", "q1")] {
+        let exchange = ExchangeDeclare { auto_delete: true, ..durable_exchange(name) };
+        apply(&mut world, 0, Command::DeclareExchange(exchange));
+        apply(&mut world, 0, Command::Bind(binding(name, queue, "k")));
+    }
+    owner.leave();
+    world.run_for(500);
+    let topology = world.node(0).unwrap().state().topology().read();
+    assert!(topology.exchange("/", "x").is_none() && topology.exchange("/", "y").is_none());
+}
+
+#[test]
 fn a_bind_to_a_non_durable_queue_that_its_node_has_deleted_is_refused() {
     for mut world in both_levels(6) {
         declare(&mut world, 0, transient_queue("q"));
