@@ -239,7 +239,7 @@ pub(super) async fn list(
     let mut peers = app.gather(&caller, &request.with_query(query.unshaped_query())).await;
     for part in std::mem::take(&mut peers.parts) {
         if let Value::Array(part) = part {
-            nodes.extend(part);
+            nodes.extend(part.into_iter().map(with_current_names));
         }
     }
     if !request.local_only {
@@ -249,6 +249,20 @@ pub(super) async fn list(
     }
     nodes.sort_by_cached_key(|node| node["name"].as_str().map(str::to_owned));
     query.reply_with(nodes, peers)
+}
+
+/// Adds the current field names to the entry of a peer that runs 0.1.0 and sends only the aliases.
+fn with_current_names(mut node: Value) -> Value {
+    if let Some(fields) = node.get_mut("leveret_cluster").and_then(Value::as_object_mut) {
+        for (name, alias) in
+            [("voter", "votes"), ("raft_leader", "leads_agreement"), ("replicas", "copies")]
+        {
+            if let Some(value) = fields.get(alias).cloned() {
+                fields.entry(name).or_insert(value);
+            }
+        }
+    }
+    node
 }
 
 /// Returns an unreachable node: RabbitMQ's fields for a stopped node, plus its membership state.
@@ -456,4 +470,19 @@ pub(super) async fn version(State(app): State<App>) -> String {
 
 pub(super) async fn extensions(_caller: Caller) -> ApiResult {
     reply(json!([{"javascript": "dispatcher.js"}]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entry_of_an_older_peer_gets_the_current_names() {
+        let old =
+            json!({"leveret_cluster": {"votes": true, "leads_agreement": false, "copies": 3}});
+        let fields = &with_current_names(old)["leveret_cluster"];
+        let current = ["voter", "raft_leader", "replicas"].map(|name| fields[name].clone());
+        assert_eq!(current, [json!(true), json!(false), json!(3)]);
+        assert_eq!(with_current_names(json!({"name": "a"})), json!({"name": "a"}));
+    }
 }
