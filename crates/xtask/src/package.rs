@@ -130,11 +130,8 @@ impl Tree {
     }
 
     /// Returns the installed size in kilobytes.
-    fn kilobytes(&self) -> anyhow::Result<String> {
-        let root = self.root.display().to_string();
-        let used = process::output_of("du", &["-sk", "--exclude=DEBIAN", &root]);
-        let used = used.as_deref().and_then(|line| line.split_whitespace().next());
-        used.map(str::to_owned).context("`du` did not report the package size")
+    fn kilobytes(&self) -> anyhow::Result<u64> {
+        process::disk_usage_kib(&self.root, &["--exclude=DEBIAN"])
     }
 }
 

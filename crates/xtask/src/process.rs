@@ -116,6 +116,17 @@ pub(crate) fn output_of(program: &str, args: &[&str]) -> Option<String> {
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
+/// Returns the disk space that a directory uses, in KiB.
+///
+/// # Errors
+/// Fails if `du` is missing or cannot read the directory.
+pub(crate) fn disk_usage_kib(directory: &Path, options: &[&str]) -> anyhow::Result<u64> {
+    let directory = directory.display().to_string();
+    let used = output_of("du", &[&["-sk"], options, &[&directory]].concat());
+    let kib = used.as_deref().and_then(|line| line.split_whitespace().next()?.parse().ok());
+    kib.with_context(|| format!("`du` did not report the size of {directory}"))
+}
+
 fn command_line(command: &Command) -> String {
     let program = Path::new(command.get_program()).file_name().unwrap_or_default();
     std::iter::once(program)

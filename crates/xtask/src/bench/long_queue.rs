@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 
 use super::runner::{Runner, number};
 use crate::broker::Broker;
@@ -72,7 +72,5 @@ fn perf(
 }
 
 fn disk_mb(runner: &Runner) -> anyhow::Result<u64> {
-    let used = process::output_of("du", &["-sk", &runner.data_dir().display().to_string()]);
-    let kib = used.as_deref().and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
-    Ok(kib.context("`du` did not report the size of the data directory")? * 1024 / 1_000_000)
+    Ok(process::disk_usage_kib(&runner.data_dir(), &[])? * 1024 / 1_000_000)
 }

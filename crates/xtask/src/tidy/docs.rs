@@ -1,6 +1,7 @@
 //! Checks that the repository paths quoted in docs and Rust comments exist.
 
 use super::Finding;
+use super::links::prose_lines;
 
 /// Prefixes that mark a quoted word as a path in this repository.
 const FOLDERS: [&str; 9] = [
@@ -22,15 +23,7 @@ pub(super) fn is_checked(path: &str) -> bool {
 
 pub(super) fn check(path: &str, text: &str, exists: impl Fn(&str) -> bool) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut in_block = false;
-    for (number, line) in (1..).zip(text.lines()) {
-        if line.trim_start().starts_with("```") {
-            in_block = !in_block;
-            continue;
-        }
-        if in_block {
-            continue;
-        }
+    for (number, line) in prose_lines(text) {
         // Every second piece of a split at backticks is quoted text.
         for quoted in line.split('`').skip(1).step_by(2) {
             if let Some(named) = as_path(quoted)

@@ -24,7 +24,7 @@ pub(super) fn check(root: &Path, path: &str, text: &str) -> Vec<Finding> {
 }
 
 /// Returns the numbered lines outside code blocks.
-fn prose_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+pub(super) fn prose_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut in_block = false;
     (1..).zip(text.lines()).filter(move |(_, line)| {
         in_block ^= line.trim_start().starts_with("```");
