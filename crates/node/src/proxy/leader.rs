@@ -229,11 +229,11 @@ impl LeaderProxy {
             ProxyRequest::Apply { request, queue, command } => {
                 self.handle_apply(from, (request, queue), *command, turn.now);
             }
-            ProxyRequest::StoodDown { queue, reign, had } => {
+            ProxyRequest::StoodDown { queue, reign: epoch, had } => {
                 let Some(cell) = self.state.queues().get(queue) else { return };
                 self.executor.with_queue(&cell, turn, |_, _| {
                     if let Some(driver) = cell.replica.lock().as_mut() {
-                        driver.note_previous_leader(reign, &had);
+                        driver.note_previous_leader(epoch, &had);
                     }
                 });
                 self.executor.poll_replica(&cell, turn);

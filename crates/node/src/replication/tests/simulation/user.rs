@@ -166,7 +166,7 @@ impl User {
         }
     }
 
-    /// Ends a pending purge: it has taken effect by now or never will.
+    /// Ends a pending purge: it has either taken effect or never will.
     pub(super) fn end_purge(&mut self, ledger: &mut Ledger) {
         if std::mem::take(&mut self.is_purging) {
             ledger.purged();
