@@ -5,13 +5,15 @@
 //! `leveret-codec`, and either exchange them through [`Client::queue_frames`] and [`Client::poll`]
 //! or take over the socket with [`Client::into_parts`].
 //!
-//! [`socket`] and [`tls`] hold the socket options and TLS helpers that the broker also uses.
+//! [`socket`] and [`tls`] hold the socket options and TLS helpers that the broker also uses, and
+//! [`http`] is the client for all outgoing HTTP.
 
 #![forbid(unsafe_code)]
 
 #[expect(clippy::disallowed_methods, reason = "socket timeouts use the real clock")]
 mod connection;
 mod error;
+pub mod http;
 pub mod socket;
 pub mod tls;
 mod uri;

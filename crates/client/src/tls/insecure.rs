@@ -24,7 +24,7 @@ pub fn connector() -> Result<TlsConnector, TlsError> {
 
 /// Accepts every certificate, but still verifies that the server holds its private key.
 #[derive(Debug)]
-struct NoVerification(Arc<CryptoProvider>);
+pub(crate) struct NoVerification(pub(crate) Arc<CryptoProvider>);
 
 impl ServerCertVerifier for NoVerification {
     fn verify_server_cert(

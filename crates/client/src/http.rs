@@ -1,0 +1,242 @@
+//! Outgoing HTTP over reqwest, with the same rules for trust, timeouts, redirects and proxies for
+//! every caller.
+//!
+//! Proxies come from `HTTP_PROXY`, `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`, in upper or lower
+//! case. No error or [`HttpUrl`] prints the credentials or the query of a URL.
+
+mod trust;
+mod url;
+
+pub use self::url::{HttpUrl, UrlError, redact};
+pub use reqwest::{Method, RequestBuilder, StatusCode, header};
+pub use trust::{Identity, Trust};
+
+use crate::tls::TlsError;
+use bytes::Bytes;
+use header::HeaderMap;
+use reqwest::redirect::{Action, Attempt, Policy};
+use std::error::Error as _;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+/// The maximum number of redirects of one request. A longer chain fails the request.
+pub const REDIRECTS_MAX: usize = 5;
+
+const USER_AGENT: &str = concat!("leveret/", env!("CARGO_PKG_VERSION"));
+
+/// The settings of an [`HttpClient`].
+#[derive(Debug)]
+pub struct HttpOptions {
+    /// The verification of the server's certificate.
+    pub trust: Trust,
+    /// The client certificate.
+    pub identity: Option<Identity>,
+    /// The time limit for connecting, including the TLS handshake.
+    pub connect_timeout: Duration,
+    /// The time limit of a whole request, including its redirects and the response body.
+    pub timeout: Option<Duration>,
+    /// The time for which an idle connection is kept for reuse. `None` reuses no connection.
+    pub keep_alive: Option<Duration>,
+    /// The redirects to follow.
+    pub redirects: Redirects,
+}
+
+impl Default for HttpOptions {
+    fn default() -> Self {
+        Self {
+            trust: Trust::System,
+            identity: None,
+            connect_timeout: Duration::from_secs(10),
+            timeout: Some(Duration::from_secs(10)),
+            keep_alive: Some(Duration::from_secs(4)),
+            redirects: Redirects::Any,
+        }
+    }
+}
+
+/// The redirects that a client follows; any other is returned as the response. A redirect from
+/// `https` to `http` is never followed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Redirects {
+    /// All, for `GET` requests. Another host or port does not receive the URL's credentials.
+    Any,
+    /// Only 307 and 308 to the same host name. The other statuses would turn a `POST` into a `GET`
+    /// without a body, and another host would see the body and custom headers.
+    SameRequest,
+    /// None.
+    Never,
+}
+
+/// A failure to set up a client or to complete a request.
+#[derive(Debug, thiserror::Error)]
+pub enum HttpError {
+    /// The TLS settings are unusable.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// No connection could be made.
+    #[error("{0}")]
+    Connect(String),
+    /// The TLS handshake failed.
+    #[error("{0}")]
+    Handshake(String),
+    /// The request exceeded [`HttpOptions::timeout`].
+    #[error("timed out")]
+    Timeout,
+    /// The response body exceeds the caller's limit.
+    #[error("the response is larger than {0} bytes")]
+    TooLarge(usize),
+    /// Any other failure, such as a closed connection or a forbidden redirect.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<reqwest::Error> for HttpError {
+    fn from(error: reqwest::Error) -> Self {
+        let error = error.without_url();
+        let causes = || std::iter::successors(error.source(), |cause| (*cause).source());
+        let reason = causes().last().map_or_else(|| error.to_string(), ToString::to_string);
+        if causes().any(is_tls_error) {
+            Self::Handshake(reason)
+        } else if error.is_connect() {
+            Self::Connect(reason)
+        } else if error.is_timeout() {
+            Self::Timeout
+        } else {
+            Self::Other(reason)
+        }
+    }
+}
+
+/// Looks for a rustls error. `io::Error::source` skips the error that it wraps.
+fn is_tls_error(error: &(dyn std::error::Error + 'static)) -> bool {
+    match error.downcast_ref::<std::io::Error>() {
+        Some(io) => io.get_ref().is_some_and(|inner| is_tls_error(inner)),
+        None => error.is::<tokio_rustls::rustls::Error>(),
+    }
+}
+
+/// An HTTP client. Clones share its connections.
+#[derive(Clone, Debug)]
+pub struct HttpClient(reqwest::Client);
+
+impl HttpClient {
+    /// Creates a client for the server at `url`. It may also send requests to other URLs.
+    ///
+    /// # Errors
+    /// Fails if `url` is `https` and there are no CA certificates to verify it against, or if the
+    /// client certificate is unusable.
+    pub fn new(url: &HttpUrl, options: HttpOptions) -> Result<Self, HttpError> {
+        let tls = match options.trust.roots() {
+            Err(_) if !url.is_https() => trust::Roots::none(),
+            roots => roots?,
+        };
+        Ok(Self(builder(tls, options, url.credentials().is_some())?.build()?))
+    }
+
+    /// Creates a client that sends every request to a Unix socket, and never to a proxy.
+    ///
+    /// # Errors
+    /// Fails if the client certificate is unusable.
+    pub fn unix(socket: &Path, options: HttpOptions) -> Result<Self, HttpError> {
+        let builder = builder(trust::Roots::none(), options, false)?;
+        Ok(Self(builder.no_proxy().unix_socket(socket).build()?))
+    }
+
+    /// Starts a request for [`send`]. The URL's credentials become basic authentication.
+    pub fn request(&self, method: Method, url: &HttpUrl) -> RequestBuilder {
+        let request = self.0.request(method, url.as_url().clone());
+        match url.credentials() {
+            Some((user, password)) => request.basic_auth(user, Some(password)),
+            None => request,
+        }
+    }
+}
+
+fn builder(
+    roots: trust::Roots,
+    options: HttpOptions,
+    has_login: bool,
+) -> Result<reqwest::ClientBuilder, TlsError> {
+    let HttpOptions { identity, connect_timeout, timeout, keep_alive, redirects, .. } = options;
+    let mut builder = reqwest::Client::builder()
+        .use_preconfigured_tls(roots.client_config(identity)?)
+        .user_agent(USER_AGENT)
+        .referer(false)
+        .connect_timeout(connect_timeout)
+        .redirect(Policy::custom(move |attempt| redirects.decide(attempt, has_login)));
+    if let Some(timeout) = timeout {
+        builder = builder.timeout(timeout);
+    }
+    Ok(match keep_alive {
+        Some(idle) => builder.pool_idle_timeout(idle),
+        None => builder.pool_max_idle_per_host(0),
+    })
+}
+
+impl Redirects {
+    fn decide(self, attempt: Attempt<'_>, has_login: bool) -> Action {
+        let (to, chain) = (attempt.url(), attempt.previous());
+        let keeps_request = matches!(attempt.status().as_u16(), 307 | 308)
+            && chain.iter().all(|from| from.host() == to.host());
+        // reqwest removes `Authorization` only from a hop that changes the server, and restores it
+        // on the next hop within that server.
+        let is_at = |url: Option<&reqwest::Url>| url.is_some_and(|url| url.origin() == to.origin());
+        let leaks_login = has_login && is_at(chain.last()) && !is_at(chain.first());
+        if self == Self::Never || (self == Self::SameRequest && !keeps_request) {
+            attempt.stop()
+        } else if to.scheme() != "https" && chain.iter().any(|from| from.scheme() == "https") {
+            attempt.error("refused a redirect from https to http")
+        } else if leaks_login {
+            attempt.error("refused a redirect that would send the credentials to another server")
+        } else if chain.len() > REDIRECTS_MAX {
+            attempt.error(format!("more than {REDIRECTS_MAX} redirects"))
+        } else {
+            attempt.follow()
+        }
+    }
+}
+
+/// A response with its whole body.
+#[derive(Debug)]
+pub struct HttpResponse {
+    /// The status.
+    pub status: StatusCode,
+    /// The headers.
+    pub headers: HeaderMap,
+    /// The body.
+    pub body: Bytes,
+}
+
+impl HttpResponse {
+    /// Returns the delay that the `Retry-After` header asks for, as seconds or as a date.
+    pub fn retry_after(&self, now: SystemTime) -> Option<Duration> {
+        let text = self.headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
+        if let Ok(seconds) = text.parse() {
+            return Some(Duration::from_secs(seconds));
+        }
+        Some(httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default())
+    }
+}
+
+/// Sends a request and reads the response, whatever its status.
+///
+/// # Errors
+/// Fails if there is no complete response in time, or its body exceeds `body_bytes_max`.
+pub async fn send(
+    request: RequestBuilder,
+    body_bytes_max: usize,
+) -> Result<HttpResponse, HttpError> {
+    let mut response = request.send().await?;
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        if chunk.len() > body_bytes_max - body.len() {
+            return Err(HttpError::TooLarge(body_bytes_max));
+        }
+        body.extend_from_slice(&chunk);
+    }
+    let headers = std::mem::take(response.headers_mut());
+    Ok(HttpResponse { status: response.status(), headers, body: body.into() })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,115 @@
+//! The TLS settings of an outgoing connection: trusted CAs and the client certificate.
+
+use crate::tls::{self, TlsError, insecure::NoVerification};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+
+/// The verification of a server's certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Trust {
+    /// Against the system's CAs, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR` if either is set.
+    System,
+    /// Against the CAs of one PEM file only.
+    File {
+        /// The path of the file.
+        path: PathBuf,
+        /// The setting or flag that names the file, for errors.
+        key: &'static str,
+    },
+    /// None: traffic is encrypted, but the server is not authenticated.
+    AnyCertificate,
+}
+
+impl Trust {
+    /// Trusts the CA file of the setting `key`, or the system's CAs if `path` is empty.
+    pub fn file_or_system(path: &Path, key: &'static str) -> Self {
+        if path.as_os_str().is_empty() {
+            return Self::System;
+        }
+        Self::File { path: path.to_owned(), key }
+    }
+
+    /// Builds a rustls configuration, for protocols other than HTTP.
+    ///
+    /// # Errors
+    /// Fails if there is no usable CA certificate, or the client certificate is unusable.
+    pub fn client_config(&self, identity: Option<Identity>) -> Result<ClientConfig, TlsError> {
+        self.roots()?.client_config(identity)
+    }
+
+    pub(super) fn roots(&self) -> Result<Roots, TlsError> {
+        let (found, reason) = match self {
+            Self::AnyCertificate => return Ok(Roots(None)),
+            Self::File { path, key } => {
+                (tls::certificates(key, path)?, format!("{key}: {} has none", path.display()))
+            }
+            Self::System => {
+                let found = rustls_native_certs::load_native_certs();
+                let cause = found.errors.first().map(|error| format!(" ({error})"));
+                let reason = format!(
+                    "the system has none{}; install ca-certificates, or set SSL_CERT_FILE",
+                    cause.unwrap_or_default()
+                );
+                (found.certs, reason)
+            }
+        };
+        let mut store = RootCertStore::empty();
+        store.add_parsable_certificates(found);
+        if store.is_empty() { Err(TlsError::Verifier(reason)) } else { Ok(Roots(Some(store))) }
+    }
+}
+
+/// A client certificate with its private key.
+#[derive(Debug)]
+pub struct Identity {
+    /// The certificate, followed by its intermediates.
+    pub chain: Vec<CertificateDer<'static>>,
+    /// The private key.
+    pub key: PrivateKeyDer<'static>,
+}
+
+impl Identity {
+    /// Reads a certificate chain and an unencrypted key from PEM files. Each path comes with the
+    /// name of its setting, for errors.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable or lacks its item.
+    pub fn read(
+        certfile: (&'static str, &Path),
+        keyfile: (&'static str, &Path),
+    ) -> Result<Self, TlsError> {
+        let chain = tls::certificates(certfile.0, certfile.1)?;
+        Ok(Self { chain, key: tls::private_key(keyfile.0, keyfile.1)? })
+    }
+}
+
+/// The loaded CAs. `None` accepts any certificate.
+pub(super) struct Roots(Option<RootCertStore>);
+
+impl Roots {
+    /// Returns roots that reject every certificate.
+    pub(super) fn none() -> Self {
+        Self(Some(RootCertStore::empty()))
+    }
+
+    pub(super) fn client_config(
+        self,
+        identity: Option<Identity>,
+    ) -> Result<ClientConfig, TlsError> {
+        let provider = Arc::new(crypto::ring::default_provider());
+        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions()?;
+        let builder = match self.0 {
+            Some(store) => builder.with_root_certificates(store),
+            None => builder
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(NoVerification(provider))),
+        };
+        Ok(match identity {
+            Some(Identity { chain, key }) => builder.with_client_auth_cert(chain, key)?,
+            None => builder.with_no_client_auth(),
+        })
+    }
+}
