@@ -86,6 +86,8 @@ pub(crate) struct Keys {
     source: Option<KeySource>,
     /// Notified when a token names an unknown key, to trigger an early fetch.
     unknown_key: Notify,
+    /// Notified after each fetch.
+    fetched: Notify,
 }
 
 impl Keys {
@@ -112,6 +114,7 @@ impl Keys {
             server_keys,
             source,
             unknown_key,
+            fetched: Notify::new(),
         }))
     }
 
@@ -140,9 +143,24 @@ impl Keys {
                     "cannot fetch OAuth 2 signing keys (auth.oauth2.jwks_url); keeping the known keys"
                 ),
             }
+            self.fetched.notify_waiters();
             tokio::time::sleep(REFRESH_PAUSE).await;
             let rest = REFRESH_INTERVAL.saturating_sub(REFRESH_PAUSE);
             let _ = tokio::time::timeout(rest, self.unknown_key.notified()).await;
+        }
+    }
+
+    /// Validates a token against the wall clock. If it names an unknown key, fetches the key set
+    /// and tries again.
+    pub(crate) async fn authenticate(&self, token: &str) -> Result<User, TokenError> {
+        let validate = || self.user(token, crate::clock::Clock::start().now());
+        let fetched = self.fetched.notified();
+        match validate() {
+            Err(TokenError::UnknownKey) if self.source.is_some() => {
+                let _ = tokio::time::timeout(REFRESH_PAUSE + FETCH_TIMEOUT, fetched).await;
+                validate()
+            }
+            outcome => outcome,
         }
     }
 
