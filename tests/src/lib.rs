@@ -35,6 +35,7 @@ pub mod power;
 pub mod recovery;
 mod request;
 pub mod series;
+pub mod soak;
 mod stream;
 mod target;
 mod victim;

@@ -23,6 +23,7 @@ mod process;
 mod rocksdb;
 mod run;
 mod setup;
+mod soak;
 mod tally;
 mod test;
 mod tidy;
@@ -67,6 +68,8 @@ enum Command {
     Interop(interop::Options),
     /// Compare every response frame with RabbitMQ's recorded one.
     Differential(differential::Options),
+    /// Run a seeded mix of applications against brokers under a memory cap.
+    Soak(soak::Options),
     /// Open the last release's data, and upgrade and roll back a cluster under load.
     Upgrade(upgrade::Options),
     /// Build a Debian package of the release binary.
@@ -96,6 +99,7 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
             | Command::Fuzz(_)
             | Command::Interop(_)
             | Command::Differential(_)
+            | Command::Soak(_)
             | Command::Upgrade(_)
             | Command::Installed
     );
@@ -116,6 +120,7 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Fuzz(options) => fuzz::run(&checkout, &options),
         Command::Interop(options) => interop::run(&checkout, &options),
         Command::Differential(options) => differential::run(&checkout, &options),
+        Command::Soak(options) => soak::run(&checkout, &options),
         Command::Upgrade(options) => upgrade::run(&checkout, &options),
         Command::Package(options) => package::run(&checkout, &options),
         Command::Installed => installed::run(&checkout),

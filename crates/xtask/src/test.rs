@@ -9,7 +9,8 @@ use anyhow::bail;
 
 use crate::checkout::Checkout;
 use crate::{
-    deny, differential, fmt, fuzz, installed, interop, lint, rocksdb, setup, tidy, unit, upgrade,
+    deny, differential, fmt, fuzz, installed, interop, lint, rocksdb, setup, soak, tidy, unit,
+    upgrade,
 };
 
 /// One check. `cargo xtask NAME` runs it alone.
@@ -20,7 +21,7 @@ struct Step {
 }
 
 /// Cheap steps come first, so that most mistakes are reported within seconds.
-const STEPS: [Step; 12] = [
+const STEPS: [Step; 13] = [
     Step { name: "setup", what: "system tools", run: |_| setup::run(setup::Scope::Test) },
     Step {
         name: "fmt",
@@ -50,6 +51,11 @@ const STEPS: [Step; 12] = [
         name: "differential",
         what: "frame by frame against RabbitMQ",
         run: |checkout| differential::run(checkout, &differential::Options::default()),
+    },
+    Step {
+        name: "soak",
+        what: "a minute of mixed load under a memory cap",
+        run: |checkout| soak::run(checkout, &soak::Options::default()),
     },
     Step {
         name: "upgrade",
