@@ -6,11 +6,12 @@ use crate::dedup::Deduplicator;
 use crate::proposals::Deletions;
 use crate::proxy::{LeaderProxy, OriginProxy};
 use crate::routing::DeadLetterRouter;
-use crate::state::{DrainTurn, NodeState, Peers, ProxyWork, Turn};
+use crate::state::{DrainTurn, NodeState, Outbox, Outgoing, Peers, ProxyWork, Turn};
 use crate::stats::Stats;
 
 /// Drains the work list at the end of each [`Turn`].
 pub(crate) struct Dispatcher {
+    state: Arc<NodeState>,
     peers: Arc<Peers>,
     stats: Arc<Stats>,
     deletions: Arc<Deletions>,
@@ -31,6 +32,7 @@ impl Dispatcher {
         dead_letters: &Arc<DeadLetterRouter>,
     ) -> Arc<Self> {
         Arc::new(Self {
+            state: Arc::clone(state),
             peers: Arc::clone(state.peers()),
             stats: Arc::clone(stats),
             deletions: Arc::clone(deletions),
@@ -55,8 +57,8 @@ impl Dispatcher {
             while let Some(dead) = turn.dead_letters.pop_front() {
                 self.dead_letters.dead_letter(&dead, turn);
             }
-            if let Some(due) = turn.due.pop_front() {
-                self.dead_letters.release_delayed(&due, turn);
+            if let Some(outbox) = turn.outboxes.pop_front() {
+                self.route_outbox(outbox, turn);
                 continue;
             }
             if let Some(consumer) = turn.ready_remote.pop() {
@@ -77,6 +79,22 @@ impl Dispatcher {
         for dropped in turn.fx.dropped.drain(..) {
             self.stats.drops().record(dropped, turn.now);
         }
+    }
+
+    fn route_outbox(&self, outbox: Arc<Outbox>, turn: &mut Turn<'_>) {
+        turn.is_routing = true;
+        self.state.outboxes().flush(outbox, |left_at, message| {
+            // A message of a later turn must not start its TTL in the past.
+            turn.now = turn.now.max(left_at);
+            if !turn.tracked.is_empty() {
+                self.dedup.confirm_tracked(turn);
+            }
+            match message {
+                Outgoing::Dead(dead) => self.dead_letters.dead_letter(&dead, turn),
+                Outgoing::Due(due) => self.dead_letters.release_delayed(&due, turn),
+            }
+        });
+        turn.is_routing = false;
     }
 
     fn run_proxy_work(&self, work: ProxyWork, turn: &mut Turn<'_>) {

@@ -97,7 +97,8 @@ impl QueueExecutor {
         turn: &mut Turn<'_>,
         work: impl FnOnce(&mut Queue, &mut Effects) -> R,
     ) -> R {
-        if turn.hold.is_none() {
+        // A turn that waits for this one's routing may have a hold.
+        if turn.hold.is_none() && !turn.is_routing {
             self.state.journal().yield_to_close();
         }
         let (result, deadline) = {
@@ -120,6 +121,9 @@ impl QueueExecutor {
             if !turn.fx.dead_letters.is_empty() && self.state.journal().is_congested() {
                 deadline = deadline.map(|at| at.max(turn.now.plus(STEP_PAUSE_MS)));
             }
+            if !turn.fx.dead_letters.is_empty() || !turn.fx.due.is_empty() {
+                self.append_to_outbox(cell, turn);
+            }
             (
                 result,
                 if cell.replica.is_present() { cell.replica.deadline(deadline) } else { deadline },
@@ -130,6 +134,17 @@ impl QueueExecutor {
         }
         self.apply_effects(cell, turn);
         result
+    }
+
+    /// Schedules the routing of a queue's dead letters and due messages. The caller holds its lock.
+    fn append_to_outbox(&self, cell: &QueueCell, turn: &mut Turn<'_>) {
+        // The deduplicator must learn of a rejected publish before it sees its dead letter.
+        let is_refusal =
+            |it: &Confirm| is_deduplicated(it) && it.outcome == ConfirmOutcome::Rejected;
+        if turn.fx.settled.iter().any(is_refusal) {
+            turn.dead_letters.extend(turn.fx.dead_letters.drain(..));
+        }
+        turn.outboxes.push_back(self.state.outboxes().append(cell.id, &mut turn.fx, turn.now));
     }
 
     fn apply_effects(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
@@ -179,8 +194,6 @@ impl QueueExecutor {
             let event = Event::Cancelled { channel, consumer };
             post(self.state.connections(), &mut turn.local, channel.connection, event);
         }
-        turn.dead_letters.extend(turn.fx.dead_letters.drain(..));
-        turn.due.extend(turn.fx.due.drain(..));
         if !turn.fx.loads.is_empty() {
             if turn.fx.deaths.is_empty() {
                 self.state.journal().loads().request(cell, &mut turn.fx.loads);

@@ -55,6 +55,8 @@
 //! 5. One queue proxy, then the request table, then the inbox of a proxied consumer.
 //! 6. The remaining tables, such as the journal, the Raft metadata, the links, the timers and the
 //!    mailboxes. None of the locks above is taken under them.
+//!
+//! The routing lock of an outbox is outside this order, so it is taken with a timeout.
 #![forbid(unsafe_code)]
 
 mod alarms;

@@ -11,6 +11,7 @@ mod journal;
 mod letters;
 mod links;
 mod mailbox;
+mod outbox;
 mod peers;
 mod queues;
 mod ranges;
@@ -54,6 +55,7 @@ pub(crate) use self::letters::{Letter, LetterOutcome, LetterTracker, RetryPolicy
 pub(crate) use self::links::LINK_BYTES_MAX;
 pub(crate) use self::links::Sender;
 pub(crate) use self::mailbox::{Mail, Ready, Retry, Source};
+pub(crate) use self::outbox::{Outbox, Outboxes, Outgoing};
 pub use self::peers::{Leads, Membership};
 pub(crate) use self::peers::{Peers, queue_of};
 pub(crate) use self::queues::{
@@ -87,6 +89,7 @@ pub(crate) struct NodeState {
     exchanges: ExchangeTable,
     journal: Arc<Journal>,
     letters: LetterTracker,
+    outboxes: Outboxes,
     connections: ConnectionTable,
     replies: Replies,
     timers: Timers,
@@ -121,6 +124,7 @@ impl NodeState {
             exchanges: ExchangeTable::default(),
             journal: Arc::default(),
             letters: LetterTracker::default(),
+            outboxes: Outboxes::default(),
             connections: ConnectionTable::default(),
             replies: Replies::default(),
             timers: Timers::default(),
@@ -167,6 +171,11 @@ impl NodeState {
     #[inline]
     pub(crate) fn journal(&self) -> &Arc<Journal> {
         &self.journal
+    }
+
+    /// Returns the dead letters and due messages that are not routed yet.
+    pub(crate) fn outboxes(&self) -> &Outboxes {
+        &self.outboxes
     }
 
     /// Returns the dead letters that wait for confirms.

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::{NodeId, ProducerId};
 use leveret_engine::drops::{DropCause, Dropped};
-use leveret_engine::exchange::delay::DueMessage;
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::{
     Block, ChannelKey, Confirm, ConfirmOutcome, ConnectionId, ConsumerId, DeadLetter, Effects,
@@ -22,6 +21,7 @@ use super::connections::{ConnectionHandle, ConnectionTable};
 use super::journal::GroupHold;
 use super::letters::LetterOutcome;
 use super::mailbox::Ready;
+use super::outbox::Outbox;
 use super::queues::{Deletion, QueueCell};
 
 /// The channel that tracked publishes are confirmed to. No client has connection 0.
@@ -39,9 +39,12 @@ pub(crate) struct Turn<'a> {
     /// The bytes published to queues whose consumers are falling behind.
     pub(crate) backlog_bytes: u64,
     pub(crate) fx: Effects,
+    /// The outboxes to which this turn has added dead letters or due messages.
+    pub(crate) outboxes: VecDeque<Arc<Outbox>>,
+    /// Whether this turn is routing an outbox, for which other turns may be waiting.
+    pub(crate) is_routing: bool,
+    /// Dead letters that no other turn may route, because they must follow `tracked`.
     pub(crate) dead_letters: VecDeque<DeadLetter>,
-    /// Delayed messages that are due.
-    pub(crate) due: VecDeque<DueMessage>,
     /// Outcomes of dead letters and delayed messages, to be reported to their source queues.
     pub(crate) letter_outcomes: Vec<LetterOutcome>,
     /// Holds the journal's open group until the dead letters are in their queues.
@@ -91,8 +94,9 @@ impl<'a> Turn<'a> {
             throttle_ms: 0,
             backlog_bytes: 0,
             fx: Effects::default(),
+            outboxes: VecDeque::new(),
+            is_routing: false,
             dead_letters: VecDeque::new(),
-            due: VecDeque::new(),
             letter_outcomes: Vec::new(),
             hold: None,
             deletes: SmallVec::new(),
@@ -126,7 +130,7 @@ impl Turn<'_> {
         self.proxy_work.is_empty()
             && self.tracked.is_empty()
             && self.dead_letters.is_empty()
-            && self.due.is_empty()
+            && self.outboxes.is_empty()
             && self.ready_remote.is_empty()
             && self.hold.is_none()
             && self.letter_outcomes.is_empty()
