@@ -380,7 +380,9 @@ fn is_quorum(queue: &str) -> bool {
 /// Connects to `node` with a heartbeat timeout in seconds, and opens [`CHANNEL`].
 #[track_caller]
 pub(super) fn connect(node: Target, heartbeat: u16) -> Client {
-    let mut client = Client::login(node.amqp, &Login { heartbeat, ..Login::default() });
+    // The client would take a `connection.blocked` for the response to its `connection.close`.
+    let login = Login { heartbeat, capable: false, ..Login::default() };
+    let mut client = Client::login(node.amqp, &login);
     client.set_timeout(STALL);
     client.open(CHANNEL);
     client

@@ -71,6 +71,7 @@ impl Application for Backlog {
                     (client.call(CHANNEL, purge).message_count, ledger.n_ready());
                 ensure!(n_purged as usize == n_ready, "D1: purged {n_purged} of {n_ready}");
                 ledger.discard(n_ready)?;
+                publisher.fill(&queue, &mut ledger, BATCH, size)?;
             }
             Ending::DropHead => {
                 context.set_policy(&queue, json!({"max-length": MAX_LENGTH}))?;
