@@ -83,6 +83,10 @@ impl Certificates {
 
     /// Returns a client configuration, with a client certificate if `common_name` is given.
     fn client(&self, common_name: Option<&str>) -> Arc<ClientConfig> {
+        self.client_with_names(common_name, &[])
+    }
+
+    fn client_with_names(&self, common_name: Option<&str>, names: &[String]) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(self.authority.clone()).unwrap();
         let provider = Arc::new(crypto::ring::default_provider());
@@ -93,7 +97,7 @@ impl Certificates {
         let config = match common_name {
             None => builder.with_no_client_auth(),
             Some(name) => {
-                let (certificate, key) = self.issue(name, &[]);
+                let (certificate, key) = self.issue(name, names);
                 let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
                 builder.with_client_auth_cert(vec![certificate.der().clone()], key).unwrap()
             }
@@ -266,4 +270,17 @@ fn external_is_not_offered_without_tls() {
     let mechanisms = start.mechanisms.to_string();
     let offered: Vec<_> = mechanisms.split(' ').collect();
     assert!(offered.contains(&"PLAIN") && !offered.contains(&"EXTERNAL"), "{offered:?}");
+}
+
+#[test]
+fn subject_alternative_name_is_the_login_if_configured() {
+    let certificates = Certificates::new("san");
+    let options = certificates.mutual().set("LEVERET_AMQP_CERT_LOGIN_SAN_TYPE", "dns");
+    let Some(broker) = Broker::own(&options) else { return };
+    let external = Login { mechanism: "EXTERNAL", response: Vec::new(), ..Login::default() };
+    let named = certificates.client_with_names(Some("unknown"), &["guest".to_owned()]);
+    log_in(&broker, named, &external).close();
+    let misnamed = certificates.client_with_names(Some("guest"), &["unknown".to_owned()]);
+    let mut client = Client::raw_tls(broker.amqp_tls(), misnamed).unwrap();
+    assert_eq!(client.try_log_in(&external).unwrap_err().code, 403);
 }

@@ -5,7 +5,7 @@
 //! data directory ([`membership`]), so a crash in between does not affect the outcome.
 
 mod membership;
-mod mutual_tls;
+pub(crate) mod mutual_tls;
 mod peering;
 pub(crate) mod routes;
 pub(crate) mod start;

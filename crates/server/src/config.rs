@@ -17,6 +17,7 @@ mod password_hashing;
 mod rabbitmq;
 pub(crate) mod reference;
 pub(crate) mod reload;
+pub(crate) mod tls;
 mod traces;
 pub mod values;
 pub(crate) mod vhost_defaults;
@@ -37,6 +38,7 @@ pub use load::{ConfigError, Flags};
 pub use new_vhosts::{NewLimits, NewPolicy, NewUser, NewVhosts};
 pub use oauth2::OAuth2;
 pub use password_hashing::PasswordHashing;
+pub use tls::{CrlCheck, ListenerTls, SanLogin, SanType};
 pub use traces::Traces;
 pub use values::{ByteSize, MemoryWatermark, Secret};
 
@@ -63,7 +65,8 @@ pub struct Config {
     pub default_queue_type: DefaultQueueType,
     /// AMQP listeners and per-connection limits. Reloaded values apply to new connections.
     pub amqp: Amqp,
-    /// Certificates for all TLS listeners. The files are read at startup and again on SIGHUP;
+    /// Defaults for all TLS listeners; `[amqp.tls]`, `[management.tls]` and `[prometheus.tls]`
+    /// override them and have further settings. The files are read at startup and again on SIGHUP;
     /// existing connections are not affected.
     pub tls: Tls,
     /// The management HTTP API and web UI.
@@ -107,6 +110,9 @@ impl Config {
     pub fn without_secrets(&self) -> Self {
         let mut masked = self.clone();
         let secrets = [
+            &mut masked.amqp.tls.password,
+            &mut masked.management.tls.password,
+            &mut masked.prometheus.tls.password,
             &mut masked.auth.default_pass,
             &mut masked.cluster.secret,
             &mut masked.notices.webhook.secret,
@@ -174,22 +180,27 @@ pub struct Amqp {
     /// every feature that leveret has. Change it if a tool rejects that version.
     pub product_version: String,
     /// SASL mechanisms to offer: `PLAIN`, `AMQPLAIN`, `EXTERNAL`. An empty list means the first
-    /// two, plus `EXTERNAL` if `tls.verify` is `verify_peer`. On untrusted networks, list only
+    /// two, plus `EXTERNAL` if the listener has `verify_peer`. On untrusted networks, list only
     /// those in use.
     #[serde(deserialize_with = "values::one_or_many")]
     pub auth_mechanisms: Vec<String>,
+    /// TLS settings of `amqp.tls_listen`.
+    pub tls: ListenerTls,
+    /// The subject alternative name of a client certificate that is the user name for SASL
+    /// `EXTERNAL`.
+    pub cert_login_san: SanLogin,
 }
 
-/// The `[tls]` section: certificates for all TLS listeners.
+/// The `[tls]` section: defaults for all TLS listeners.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Tls {
     /// PEM file with the server certificate and its chain.
     pub certfile: Option<PathBuf>,
-    /// PEM file with the server's private key.
+    /// PEM file with the server's private key. Defaults to `certfile`.
     pub keyfile: Option<PathBuf>,
     /// PEM file with the CA certificates that client certificates are verified against. Required
-    /// for `verify_peer`.
+    /// for `verify_peer`. Intermediate CAs in it also complete the server's chain.
     pub cacertfile: Option<PathBuf>,
     /// `verify_none` ignores client certificates. `verify_peer` requires any client certificate to
     /// be signed by a CA in `cacertfile`; its subject is the user name for SASL `EXTERNAL`.
@@ -233,6 +244,8 @@ pub struct Management {
     /// Listen addresses for HTTPS, conventionally port 15671.
     #[serde(deserialize_with = "values::one_or_many")]
     pub tls_listen: Vec<String>,
+    /// TLS settings of `management.tls_listen`.
+    pub tls: ListenerTls,
     /// Maximum request body size in bytes; a larger request gets status 400. The default fits
     /// definitions with several hundred thousand queues. A body is buffered in memory.
     pub max_body_size: ByteSize,
@@ -251,6 +264,8 @@ pub struct Prometheus {
     /// Listen addresses for metrics over HTTPS, conventionally port 15691.
     #[serde(deserialize_with = "values::one_or_many")]
     pub tls_listen: Vec<String>,
+    /// TLS settings of `prometheus.tls_listen`.
+    pub tls: ListenerTls,
     /// URL path of the metrics.
     pub path: String,
 }
@@ -411,7 +426,8 @@ pub struct Cluster {
     /// the level.
     pub feature_level_max: u8,
     /// Mutual TLS between nodes. A node whose certificate is not signed by a listed CA is rejected.
-    /// Set all three files on all nodes, or on none.
+    /// Set all three files on all nodes, or on none. SIGHUP reads them again; turning TLS on or off
+    /// needs a restart.
     pub tls: ClusterTls,
 }
 
@@ -527,6 +543,7 @@ impl Default for Amqp {
         Self {
             listen: vec!["*:5672".to_owned()],
             tls_listen: Vec::new(),
+            tls: ListenerTls::default(),
             backlog: 1024,
             handshake_timeout: 10_000,
             send_timeout: 30_000,
@@ -540,6 +557,7 @@ impl Default for Amqp {
             consumer_timeout: 1_800_000,
             product_version: leveret_frontend::PRODUCT_VERSION.to_owned(),
             auth_mechanisms: Vec::new(),
+            cert_login_san: SanLogin::default(),
         }
     }
 }
@@ -549,6 +567,7 @@ impl Default for Management {
         Self {
             listen: vec!["*:15672".to_owned()],
             tls_listen: Vec::new(),
+            tls: ListenerTls::default(),
             max_body_size: ByteSize(20_000_000),
             path_prefix: String::new(),
         }
@@ -560,6 +579,7 @@ impl Default for Prometheus {
         Self {
             listen: vec!["*:15692".to_owned()],
             tls_listen: Vec::new(),
+            tls: ListenerTls::default(),
             path: "/metrics".to_owned(),
         }
     }

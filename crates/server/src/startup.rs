@@ -19,9 +19,10 @@ use crate::admin::control::ControlRequest;
 use crate::admin::process_view::ProcessView;
 use crate::clock::Clock;
 use crate::cluster::GracefulStop;
+use crate::cluster::mutual_tls::MutualTls;
 use crate::config::Config;
 use crate::net::listener::accept::ConnectionSlots;
-use crate::net::tls::Acceptor;
+use crate::net::tls::Acceptors;
 use crate::oauth2::Keys;
 use crate::storage::Storage;
 use crate::storage::data_dir::DataDir;
@@ -81,8 +82,10 @@ pub struct Server {
 pub(crate) struct Live {
     /// The most recently loaded configuration, including values that wait for a restart.
     pub(crate) config: watch::Sender<Arc<Config>>,
-    /// The current TLS acceptor, if any listener uses TLS.
-    pub(crate) certificates: Option<watch::Sender<Acceptor>>,
+    /// The current acceptors of the TLS listeners.
+    pub(crate) acceptors: Acceptors,
+    /// The TLS layer between nodes, if `cluster.tls` is set.
+    pub(crate) peer_tls: Option<Arc<MutualTls>>,
     /// The token signing keys, if OAuth 2 is enabled.
     pub(crate) tokens: Option<Arc<Keys>>,
     /// Holds the alarm thresholds.

@@ -4,7 +4,7 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::monitor::alarms::{Alarms, Thresholds};
 use crate::monitor::resources::{self, Readings};
-use crate::net::tls::Certificates;
+use crate::net::tls::Acceptors;
 use leveret_cluster::RaftConsensus;
 use leveret_engine::view::{
     Alarm, CertificateView, ListenerView, NodeView, PeerAlarm, RaftView, Registry, Resources,
@@ -43,8 +43,7 @@ pub(crate) struct ProcessView {
     clock: Arc<Clock>,
     started: Timestamp,
     thresholds: Mutex<Thresholds>,
-    /// The current TLS acceptor, if any listener uses TLS.
-    certificates: Option<Certificates>,
+    certificates: Acceptors,
     last: Mutex<(Readings, Alarms)>,
     config: watch::Receiver<Arc<Config>>,
 }
@@ -56,7 +55,7 @@ impl ProcessView {
         meta: Arc<RaftConsensus>,
         clock: Arc<Clock>,
         info: ProcessInfo,
-        (thresholds, certificates): (Thresholds, Option<Certificates>),
+        (thresholds, certificates): (Thresholds, Acceptors),
         config: watch::Receiver<Arc<Config>>,
     ) -> Self {
         let started = clock.now();
@@ -107,7 +106,7 @@ impl NodeView for ProcessView {
     }
 
     fn certificates(&self) -> Vec<CertificateView> {
-        self.certificates.as_ref().map(|tls| tls.borrow().shown.clone()).unwrap_or_default()
+        self.certificates.shown()
     }
 
     fn cluster_name(&self) -> String {

@@ -7,8 +7,9 @@ use anyhow::Context as _;
 use clap::Subcommand;
 
 use crate::cli::Serve;
+use crate::cluster::mutual_tls::MutualTls;
 use crate::config::{Config, reference};
-use crate::net::tls;
+use crate::net::tls::Acceptors;
 use crate::startup::check_definitions;
 
 /// The subcommands of `leveret config`.
@@ -43,8 +44,9 @@ pub(crate) fn run(command: &ConfigCommand) -> anyhow::Result<ExitCode> {
 fn check(options: &Serve) -> anyhow::Result<String> {
     let loaded = options.load(crate::cli::program::environment())?;
     let config = &loaded.config;
-    if config.wants_tls() {
-        tls::acceptor(&config.tls)?;
+    Acceptors::load(config)?;
+    if !config.cluster.listen.is_empty() {
+        MutualTls::new(&config.cluster.tls)?;
     }
     let definitions = check_definitions(config)?;
     let mut lines = vec!["the configuration is valid: a broker can start with it".to_owned()];

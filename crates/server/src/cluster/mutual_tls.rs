@@ -1,65 +1,78 @@
 //! Mutual TLS 1.3 for connections between nodes.
 
 use crate::config::ClusterTls;
-use crate::net::tls::{TlsError, certificates, private_key};
+use crate::config::tls::NamedFile;
+use crate::net::tls::{TlsError, certificates, identity, provider};
 use leveret_cluster::transport::{BoxFuture, Stream, TlsWrapper};
+use parking_lot::RwLock;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, crypto, version};
+use tokio_rustls::rustls::sign::SingleCertAndKey;
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, version};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-const CERT: &str = "cluster.tls.certfile";
-const KEY: &str = "cluster.tls.keyfile";
-const CA: &str = "cluster.tls.cacertfile";
+/// The TLS layer of peer connections. A reload replaces its certificates for new connections.
+pub(crate) struct MutualTls(RwLock<Endpoints>);
 
-/// The connector and acceptor for peer connections.
-pub(super) struct MutualTls {
+/// Returns whether any `cluster.tls` file is set.
+pub(crate) fn is_enabled(tls: &ClusterTls) -> bool {
+    [&tls.certfile, &tls.keyfile, &tls.cacertfile].iter().any(|file| file.is_some())
+}
+
+impl MutualTls {
+    /// Loads the files. Returns `None` if none is set.
+    ///
+    /// # Errors
+    /// Names the first file that is missing or invalid.
+    pub(crate) fn new(tls: &ClusterTls) -> Result<Option<Self>, TlsError> {
+        is_enabled(tls).then(|| Ok(Self(RwLock::new(Endpoints::load(tls)?)))).transpose()
+    }
+
+    pub(crate) fn replace(&self, renewed: Endpoints) {
+        *self.0.write() = renewed;
+    }
+}
+
+/// The connector and acceptor for one set of certificates.
+pub(crate) struct Endpoints {
     connector: TlsConnector,
     acceptor: TlsAcceptor,
 }
 
-impl MutualTls {
+impl Endpoints {
     /// Loads the certificate, key and CA files.
     ///
     /// # Errors
     /// Names the first file that is missing or invalid.
-    pub(super) fn new(tls: &ClusterTls) -> Result<Self, TlsError> {
-        fn required<'a>(
-            key: &'static str,
-            file: &'a Option<std::path::PathBuf>,
-        ) -> Result<&'a Path, TlsError> {
-            file.as_deref().ok_or(TlsError::Unset(key))
-        }
-        let (certfile, keyfile) = (required(CERT, &tls.certfile)?, required(KEY, &tls.keyfile)?);
+    pub(crate) fn load(tls: &ClusterTls) -> Result<Self, TlsError> {
+        let required = |key, path| NamedFile::new(key, path).ok_or(TlsError::Unset(key));
+        let certfile = required("cluster.tls.certfile", tls.certfile.as_ref())?;
+        let keyfile = required("cluster.tls.keyfile", tls.keyfile.as_ref())?;
+        let cacertfile = required("cluster.tls.cacertfile", tls.cacertfile.as_ref())?;
+        let authorities = certificates(cacertfile.key, cacertfile.path)?;
+        let identity = identity::load(certfile, keyfile, None, &authorities)?;
+        identity::require_version_3(certfile, &identity)?;
+        let identity = Arc::new(SingleCertAndKey::from(identity));
         let mut roots = RootCertStore::empty();
-        for authority in certificates(CA, required(CA, &tls.cacertfile)?)? {
+        for authority in authorities {
             roots.add(authority)?;
         }
-        let roots = Arc::new(roots);
-        let chain = certificates(CERT, certfile)?;
-        let provider = Arc::new(crypto::ring::default_provider());
-        let verifier_error = |error: &dyn std::fmt::Display| TlsError::Verifier(error.to_string());
+        let (roots, provider) = (Arc::new(roots), Arc::new(provider()));
         let client_verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build()
-                .map_err(|error| verifier_error(&error))?;
-        let server_verifier =
-            WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider))
-                .build()
-                .map_err(|error| verifier_error(&error))?;
+                .map_err(|error| TlsError::Verifier(error.to_string()))?;
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&version::TLS13])?
             .with_client_cert_verifier(client_verifier)
-            .with_single_cert(chain.clone(), private_key(KEY, keyfile)?)?;
+            .with_cert_resolver(Arc::clone(&identity) as _);
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&version::TLS13])?
-            .with_webpki_verifier(server_verifier)
-            .with_client_auth_cert(chain, private_key(KEY, keyfile)?)?;
+            .with_root_certificates(roots)
+            .with_client_cert_resolver(identity);
         Ok(Self {
             connector: TlsConnector::from(Arc::new(client)),
             acceptor: TlsAcceptor::from(Arc::new(server)),
@@ -79,7 +92,7 @@ impl TlsWrapper for MutualTls {
     fn connect(&self, address: &str, socket: TcpStream) -> BoxFuture<io::Result<Stream>> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
-        let connector = self.connector.clone();
+        let connector = self.0.read().connector.clone();
         Box::pin(async move {
             let name = name.map_err(|error| io::Error::other(error.to_string()))?;
             let stream =
@@ -89,7 +102,7 @@ impl TlsWrapper for MutualTls {
     }
 
     fn accept(&self, socket: TcpStream) -> BoxFuture<io::Result<Stream>> {
-        let acceptor = self.acceptor.clone();
+        let acceptor = self.0.read().acceptor.clone();
         Box::pin(async move {
             let stream = acceptor.accept(socket).await.map_err(|error| with_tls_hint(&error))?;
             Ok(Box::new(stream) as Stream)

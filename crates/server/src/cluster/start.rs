@@ -3,12 +3,12 @@
 use super::membership::{self, MemberRecord, MembershipFileError};
 use super::mutual_tls::MutualTls;
 use crate::clock::Clock;
-use crate::config::{ClusterRole, ClusterTls, Config};
+use crate::config::{ClusterRole, Config};
 use crate::net::listener::{self, ListenError, address};
 use crate::net::tls::TlsError;
 use leveret_cluster::ids::{DataDirId, Incarnation, NodeId};
 use leveret_cluster::metadata::NodeRole;
-use leveret_cluster::transport::{HandshakeError, Identity, TlsWrapper, Transport};
+use leveret_cluster::transport::{HandshakeError, Identity, Transport};
 use leveret_cluster::wire::{ClusterId, HandshakeRefusal};
 use leveret_cluster::{JoinError, JoinRequest, MemberConfig, join};
 use leveret_node::Membership;
@@ -66,6 +66,8 @@ pub(crate) struct ClusterSettings {
     /// The address at which peers reach this node.
     pub(crate) address: Arc<str>,
     pub(crate) role: NodeRole,
+    /// The TLS layer of `identity`, for reloads.
+    pub(crate) tls: Option<Arc<MutualTls>>,
     seeds: Vec<String>,
     nodes_min: usize,
 }
@@ -176,12 +178,13 @@ fn settings(config: &Config, clock: &Arc<Clock>) -> Result<ClusterSettings, Clus
         return Err(ClusterError::NoSecret);
     }
     let clock = Arc::clone(clock);
+    let tls = MutualTls::new(&cluster.tls)?.map(Arc::new);
     let identity = Identity {
         cluster: ClusterId::default(),
         node: NodeId::default(),
         name: config.node_name.as_str().into(),
         secret: secret.as_bytes().into(),
-        wrap: tls_wrapper(&cluster.tls)?,
+        wrap: tls.clone().map(|tls| tls as _),
         clock: Arc::new(move || clock.now()),
         draw: crate::startup::random,
     };
@@ -196,13 +199,7 @@ fn settings(config: &Config, clock: &Arc<Clock>) -> Result<ClusterSettings, Clus
     };
     let seeds = cluster.seeds.iter().filter(|seed| **seed != address).cloned().collect();
     let nodes_min = cluster.seed_nodes;
-    Ok(ClusterSettings { identity, address: address.into(), role, seeds, nodes_min })
-}
-
-/// Returns the TLS layer for peer connections if any `cluster.tls` file is set.
-fn tls_wrapper(tls: &ClusterTls) -> Result<Option<Arc<dyn TlsWrapper>>, ClusterError> {
-    let wanted = [&tls.certfile, &tls.keyfile, &tls.cacertfile].iter().any(|file| file.is_some());
-    Ok(if wanted { Some(Arc::new(MutualTls::new(tls)?)) } else { None })
+    Ok(ClusterSettings { identity, address: address.into(), role, tls, seeds, nodes_min })
 }
 
 /// Returns the default for `cluster.advertise`: the listen address, with the host name in place of

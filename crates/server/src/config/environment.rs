@@ -1,5 +1,7 @@
 //! Translates the `RABBITMQ_*` environment variables, used by RabbitMQ's Docker image and packages,
-//! to leveret's keys. They override all files, except for the two listener variables.
+//! to leveret's keys. They override all files, except for their listener defaults.
+
+mod tls;
 
 use super::load::{ConfigError, parse_variable, put};
 use std::collections::BTreeMap;
@@ -23,14 +25,8 @@ const IN_FILES: [(&str, &str); 2] =
 
 /// Variables of the Docker image that correspond to `rabbitmq.conf` keys.
 // rabbitmq: its Docker image, up to 3.8
-const KEYS: [(&str, &str); 6] = [
-    ("SSL_CACERTFILE", "tls.cacertfile"),
-    ("SSL_CERTFILE", "tls.certfile"),
-    ("SSL_FAIL_IF_NO_PEER_CERT", "tls.fail_if_no_peer_cert"),
-    ("SSL_KEYFILE", "tls.keyfile"),
-    ("SSL_VERIFY", "tls.verify"),
-    ("VM_MEMORY_HIGH_WATERMARK", "resources.vm_memory_high_watermark"),
-];
+const KEYS: [(&str, &str); 1] =
+    [("VM_MEMORY_HIGH_WATERMARK", "resources.vm_memory_high_watermark")];
 
 /// RabbitMQ's variables, without the prefix.
 #[derive(Debug, Default)]
@@ -88,6 +84,7 @@ impl Environment {
             let address = format!("{ip}:{}", port.unwrap_or("5672"));
             put(&mut table, "amqp.listen", Value::Array(vec![Value::String(address)]));
         }
+        tls::below_files(self, &mut table);
         table
     }
 
@@ -124,10 +121,7 @@ impl Environment {
         if let Some(data) = self.data_dir(host) {
             put(&mut table, "data_dir", Value::String(data.to_string_lossy().into_owned()));
         }
-        if self.get("SSL_CERTFILE").is_some() && self.get("SSL_KEYFILE").is_some() {
-            let everywhere = Value::String("*:5671".to_owned());
-            put(&mut table, "amqp.tls_listen", Value::Array(vec![everywhere]));
-        }
+        tls::above_files(self, &mut table)?;
         if let Some(level) = self.get("LOG").and_then(level) {
             put(&mut table, "log.level", Value::String(level.to_owned()));
         }
@@ -145,7 +139,6 @@ impl Environment {
         warn("ADVANCED_CONFIG_FILE", "Erlang terms are not supported; use rabbitmq.conf");
         warn("SERVER_ADDITIONAL_ERL_ARGS", "leveret does not run on Erlang; use rabbitmq.conf");
         warn("CONF_ENV_FILE", "set the variables directly");
-        warn("SSL_DEPTH", "certificate chain length is not limited");
         warn("USE_LONGNAME", "set the full node name with RABBITMQ_NODENAME");
         warnings
     }

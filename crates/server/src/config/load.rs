@@ -229,7 +229,7 @@ fn read_file(path: &Path, known: &Table, warnings: &mut Vec<String>) -> Result<T
 
 /// Returns every key with an example value of its type.
 pub(crate) fn known_keys() -> Table {
-    let example = Config {
+    let mut example = Config {
         tls: Tls {
             certfile: Some(PathBuf::new()),
             keyfile: Some(PathBuf::new()),
@@ -248,6 +248,7 @@ pub(crate) fn known_keys() -> Table {
         },
         ..Config::default()
     };
+    super::tls::set_examples(&mut example);
     Table::try_from(example).unwrap_or_default()
 }
 
@@ -421,23 +422,7 @@ const NODE_TIMEOUT_MS: std::ops::RangeInclusive<u64> =
 fn validate(config: &Config) -> Result<(), ConfigError> {
     let unusable =
         |key, reason: &str| Err(ConfigError::Unusable { key, reason: reason.to_owned() });
-    let tls = &config.tls;
-    let tls_wanted = config.wants_tls();
-    if tls_wanted && (tls.certfile.is_none() || tls.keyfile.is_none()) {
-        return unusable(
-            "amqp.tls_listen",
-            "a TLS listener needs tls.certfile and tls.keyfile (PEM files)",
-        );
-    }
-    if tls_wanted && tls.verify == Verify::VerifyPeer && tls.cacertfile.is_none() {
-        return unusable(
-            "tls.verify",
-            "verify_peer needs tls.cacertfile (the trusted CA certificates)",
-        );
-    }
-    if tls.fail_if_no_peer_cert && tls.verify == Verify::VerifyNone {
-        return unusable("tls.fail_if_no_peer_cert", "requires tls.verify = verify_peer");
-    }
+    super::tls::validate(config)?;
     if config.amqp.frame_max < 4096 {
         return unusable("amqp.frame_max", "must be at least 4096");
     }

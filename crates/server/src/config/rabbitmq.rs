@@ -7,6 +7,7 @@
 mod keys;
 mod lines;
 mod new_vhosts;
+mod tls;
 
 use super::load::{ConfigError, nearest};
 use std::collections::BTreeMap;

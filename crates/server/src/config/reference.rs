@@ -17,7 +17,7 @@ Settings come from these sources, and each one overrides those above it:
 
 1. `rabbitmq.conf` and `conf.d/*.conf`.
 2. leveret's TOML file: `leveret serve --config FILE`, or `LEVERET_CONFIG`.
-3. RabbitMQ's environment variables, such as `RABBITMQ_DEFAULT_USER`. `RABBITMQ_NODE_PORT` and `RABBITMQ_NODE_IP_ADDRESS` are exceptions: files override them.
+3. RabbitMQ's environment variables, such as `RABBITMQ_DEFAULT_USER`. `RABBITMQ_NODE_PORT`, `RABBITMQ_NODE_IP_ADDRESS` and the HTTPS listener that `RABBITMQ_SSL_*` enables are exceptions: files override them.
 4. leveret's environment variables. `amqp.heartbeat` is `LEVERET_AMQP_HEARTBEAT`, and lists are comma-separated.
 5. The flags of `leveret serve`.
 
@@ -83,7 +83,8 @@ fn pointer(path: &str) -> String {
 
 /// Returns the reference page as Markdown.
 pub(crate) fn page() -> String {
-    let (schema, defaults) = (current_schema(), load::known_keys());
+    let (schema, defaults) =
+        (current_schema(), toml::Table::try_from(Config::default()).unwrap_or_default());
     let mut page = format!("{HEAD}\n## Top-level keys\n");
     write_keys(&mut page, "", &schema, &defaults);
     page.push_str(FORMER_NAMES);
@@ -104,7 +105,7 @@ fn write_keys(page: &mut String, prefix: &str, section: &Value, defaults: &toml:
     }
     for (key, schema) in keys {
         let path = format!("{prefix}{key}");
-        let default = load::leaf(defaults, &path).map(default_cell).unwrap_or_default();
+        let default = load::leaf(defaults, &path).map_or_else(|| "unset".to_owned(), default_cell);
         let reload = if reload::is_reloadable(&path) { "yes" } else { "" };
         let text = description(schema).replace('|', "\\|");
         let _ = writeln!(page, "| `{path}` | {default} | {reload} | {text} |");

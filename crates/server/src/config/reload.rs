@@ -3,12 +3,13 @@
 //! nothing.
 
 use crate::admin::control::ConfigChange;
+use crate::cluster::mutual_tls;
 use crate::config::load::merge;
 use crate::config::{Config, ConfigError, aliases};
 use crate::monitor::alarms::Thresholds;
 use crate::monitor::logging::{LogControl, LogError};
 use crate::monitor::resources;
-use crate::net::tls::{self, TlsError};
+use crate::net::tls::TlsError;
 use crate::oauth2::KeysError;
 use crate::startup::{Server, connection_config, login_failures_max};
 use std::sync::Arc;
@@ -17,9 +18,14 @@ use tracing::{info, warn};
 
 /// The keys and sections that take effect without a restart. Connection settings apply to new
 /// connections.
-const RELOADABLE: [&str; 16] = [
+const RELOADABLE: [&str; 21] = [
     "log.level",
     "tls",
+    "amqp.tls",
+    "amqp.cert_login_san",
+    "management.tls",
+    "prometheus.tls",
+    "cluster.tls",
     "resources",
     "amqp.auth_mechanisms",
     "amqp.channel_max",
@@ -96,11 +102,15 @@ fn apply(
     read: impl FnOnce() -> Result<Config, ConfigError>,
 ) -> Result<Changes, ReloadError> {
     let new = read()?;
-    let changes = Changes::between(&server.live.config.borrow(), &new);
+    let mut changes = Changes::between(&server.live.config.borrow(), &new);
     // Reread the files even if their paths are unchanged: a renewed certificate keeps its name.
-    let certificates = match &server.live.certificates {
-        Some(current) => Some((current, tls::acceptor(&new.tls)?)),
-        None => None,
+    let acceptors = server.live.acceptors.renew(&new)?;
+    let peer_tls = match (&server.live.peer_tls, mutual_tls::is_enabled(&new.cluster.tls)) {
+        (Some(current), true) => Some((current, mutual_tls::Endpoints::load(&new.cluster.tls)?)),
+        _ => {
+            changes.defer("cluster.tls.");
+            None
+        }
     };
     let tokens = match &server.live.tokens {
         Some(current) => Some((current, current.read_file()?)),
@@ -108,8 +118,9 @@ fn apply(
     };
     // This is the last step that can fail, so it is the first change to be applied.
     log.set_level(&new.log.level)?;
-    if let Some((current, renewed)) = certificates {
-        current.send_replace(renewed);
+    acceptors.apply();
+    if let Some((current, renewed)) = peer_tls {
+        current.replace(renewed);
     }
     if let Some((current, keys)) = tokens {
         current.trust(keys);
@@ -150,6 +161,11 @@ impl Changes {
                 _ => self.need_restart.push(path),
             }
         }
+    }
+
+    /// Marks the changed keys that start with `prefix` as waiting for a restart.
+    fn defer(&mut self, prefix: &str) {
+        self.need_restart.extend(self.live.extract_if(.., |key| key.starts_with(prefix)));
     }
 
     fn log(&self) {

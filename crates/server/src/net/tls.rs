@@ -2,24 +2,38 @@
 //! are loaded at startup and on SIGHUP, so a bad file is reported then and not at the first
 //! connection.
 
+mod acceptors;
 mod certificate;
+pub(crate) mod identity;
+mod key_file;
+mod revocation;
+mod signed;
+pub(crate) mod suites;
+mod verifier;
+mod version1;
 
 #[cfg(test)]
 mod tests;
 
-use crate::config::{CertLoginFrom, Tls, Verify};
+use crate::config::tls::{NamedFile, TlsService, TlsSettings};
+use crate::config::{CertLoginFrom, CrlCheck, ListenerTls, Tls};
+use key_file::Password;
 use leveret_engine::view::CertificateView;
-use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::crypto::{self, CryptoProvider};
 use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{RootCertStore, ServerConfig, ServerConnection, crypto};
+use tokio_rustls::rustls::server::NoServerSessionStorage;
+use tokio_rustls::rustls::sign::SingleCertAndKey;
+use tokio_rustls::rustls::{self, ServerConfig, ServerConnection};
+use tracing::warn;
+use verifier::ClientVerifier;
 
+pub(crate) use acceptors::{Acceptors, ClientAcceptor, ClientTls};
 pub use certificate::PeerCertificate;
 pub use leveret_client::tls::TlsError;
-pub(crate) use leveret_client::tls::{certificates, connector, private_key};
+pub(crate) use leveret_client::tls::{certificates, connector};
 
 /// The details of a TLS session, for the management API and SASL EXTERNAL.
 #[derive(Clone, Debug, Default)]
@@ -34,7 +48,7 @@ pub struct TlsInfo {
     pub login: Option<String>,
 }
 
-/// The TLS configuration of the listeners.
+/// The TLS configuration of a listener.
 #[derive(Clone)]
 pub struct Acceptor {
     /// Performs the handshake.
@@ -48,50 +62,68 @@ pub struct Acceptor {
 /// The current [`Acceptor`]. A reload replaces it for new connections.
 pub type Certificates = watch::Receiver<Acceptor>;
 
-/// Builds the acceptor from the configured files.
+/// Builds an acceptor from the `[tls]` section alone.
 ///
 /// # Errors
 /// Fails if a file is missing or invalid.
 pub fn acceptor(tls: &Tls) -> Result<Acceptor, TlsError> {
-    let certfile = tls.certfile.as_deref().ok_or(TlsError::Unset("tls.certfile"))?;
-    let keyfile = tls.keyfile.as_deref().ok_or(TlsError::Unset("tls.keyfile"))?;
-    let chain = certificates("tls.certfile", certfile)?;
-    let key = private_key("tls.keyfile", keyfile)?;
-    let provider = Arc::new(crypto::ring::default_provider());
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()?;
-    let builder = match tls.verify {
-        Verify::VerifyNone => builder.with_no_client_auth(),
-        Verify::VerifyPeer => builder.with_client_cert_verifier(verifier(tls, provider)?),
-    };
-    let mut shown = views(certfile, &chain);
-    if let Some(file) = tls.cacertfile.as_deref() {
-        shown.extend(views(file, &certificates("tls.cacertfile", file)?));
+    let names = TlsService::Amqp.names();
+    listener_acceptor(TlsSettings { own: &ListenerTls::default(), shared: tls, names })
+}
+
+fn listener_acceptor(settings: TlsSettings<'_>) -> Result<Acceptor, TlsError> {
+    let own = settings.own;
+    let certfile = settings.certfile().ok_or(TlsError::Unset("tls.certfile"))?;
+    let keyfile = settings.keyfile().ok_or(TlsError::Unset("tls.keyfile"))?;
+    let cacertfile = settings.cacertfile();
+    let authorities = cacertfile.map(|file| certificates(file.key, file.path));
+    let authorities = authorities.transpose()?.unwrap_or_default();
+    let password = Password { key: settings.names.password, secret: &own.password };
+    let identity = identity::load(certfile, keyfile, Some(password), &authorities)?;
+    let mut shown = views(certfile, identity.cert.iter().filter(|own| !authorities.contains(own)));
+    shown.extend(cacertfile.into_iter().flat_map(|file| views(file, authorities.iter())));
+
+    let suites = suites::select(own).map_err(|error| rustls::Error::General(error.to_string()))?;
+    if !suites.skipped.is_empty() {
+        warn!(names = suites.skipped.join(", "), "skipping unsupported TLS versions and ciphers");
     }
-    let rustls = TlsAcceptor::from(Arc::new(builder.with_single_cert(chain, key)?));
-    Ok(Acceptor { rustls, login_from: tls.cert_login_from, shown })
+    let provider = CryptoProvider { cipher_suites: suites.ciphers, ..provider() };
+    let builder = ServerConfig::builder_with_provider(Arc::new(provider))
+        .with_protocol_versions(&suites.versions)?;
+    let builder = if settings.verifies_peer() {
+        builder.with_client_cert_verifier(Arc::new(ClientVerifier::new(settings, authorities)?))
+    } else {
+        builder.with_no_client_auth()
+    };
+    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+    config.ignore_client_order = own.honor_cipher_order;
+    // A resumed session skips the verifier, so it would outlive a revocation.
+    if !own.reuse_sessions || own.crl_check != CrlCheck::Off {
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+    }
+    let rustls = TlsAcceptor::from(Arc::new(config));
+    Ok(Acceptor { rustls, login_from: settings.shared.cert_login_from, shown })
+}
+
+/// Returns the cryptography of the listeners and of the connections between nodes.
+pub(crate) fn provider() -> CryptoProvider {
+    crypto::ring::default_provider()
 }
 
 /// Returns the file name and expiry of each certificate.
-fn views(file: &Path, chain: &[CertificateDer<'_>]) -> Vec<CertificateView> {
-    let expiries = chain.iter().filter_map(|certificate| certificate::not_after(certificate));
-    let file: Arc<str> = file.display().to_string().into();
+fn views<'a>(
+    file: NamedFile<'_>,
+    chain: impl Iterator<Item = &'a CertificateDer<'static>>,
+) -> Vec<CertificateView> {
+    let expiries = chain.filter_map(|certificate| certificate::not_after(certificate));
+    let file: Arc<str> = file.path.display().to_string().into();
     expiries.map(|not_after| CertificateView { file: Arc::clone(&file), not_after }).collect()
 }
 
-fn verifier(
-    tls: &Tls,
-    provider: Arc<crypto::CryptoProvider>,
-) -> Result<Arc<dyn tokio_rustls::rustls::server::danger::ClientCertVerifier>, TlsError> {
-    let file = tls.cacertfile.as_deref().ok_or(TlsError::Unset("tls.cacertfile"))?;
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates("tls.cacertfile", file)? {
-        roots.add(certificate)?;
-    }
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-    let verifier =
-        if tls.fail_if_no_peer_cert { verifier } else { verifier.allow_unauthenticated() };
-    verifier.build().map_err(|error| TlsError::Verifier(error.to_string()))
+/// Returns the error for a file that does not yield `what`.
+fn file_error(file: NamedFile<'_>, what: &'static str, reason: String) -> TlsError {
+    TlsError::Pem { key: file.key, what, path: file.path.to_owned(), reason }
 }
 
 /// Extracts the details of a completed handshake.

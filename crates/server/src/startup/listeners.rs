@@ -3,14 +3,16 @@
 
 use super::{Protocol, Server, StartError};
 use crate::config::Config;
+use crate::config::tls::TlsService;
 use crate::net::connection_task::Context;
 use crate::net::http;
 use crate::net::listener::{self, Bound, accept, address};
+use crate::net::tls::ClientTls;
 use axum::Router;
 use leveret_management::State;
+use leveret_protocol::Connection;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tokio::sync::watch;
 
 /// A listener that is bound but not yet listening.
 pub(super) struct BoundListener {
@@ -63,13 +65,15 @@ impl Server {
             let socket = socket
                 .listen(config.amqp.backlog)
                 .map_err(|source| StartError::Listen { key, source })?;
-            let tls = self.live.certificates.as_ref().filter(|_| protocol.is_tls());
-            let tls = tls.map(watch::Sender::subscribe);
+            let tls = tls_service(protocol).map(|service| self.live.acceptors.subscribe(service));
             let closing = self.closing.subscribe();
             match protocol {
                 Protocol::Amqp | Protocol::Amqps => {
                     let (slots, context) = (self.slots.clone(), Arc::clone(&context));
-                    self.accepting.spawn(accept::run(socket, tls, slots, context))
+                    let config = Some(self.live.config.subscribe());
+                    let tls = tls.map(|certificates| ClientTls { certificates, config });
+                    self.accepting
+                        .spawn(accept::run_behind::<Connection>(socket, tls, slots, context))
                 }
                 Protocol::Http | Protocol::Https => {
                     self.background.spawn(http::run(socket, tls, api.clone(), closing))
@@ -80,6 +84,16 @@ impl Server {
             };
         }
         Ok(())
+    }
+}
+
+/// Returns the service whose TLS settings a listener uses, or `None` for a plain listener.
+fn tls_service(protocol: Protocol) -> Option<TlsService> {
+    match protocol {
+        Protocol::Amqps => Some(TlsService::Amqp),
+        Protocol::Https => Some(TlsService::Management),
+        Protocol::PrometheusTls => Some(TlsService::Prometheus),
+        Protocol::Amqp | Protocol::Http | Protocol::Prometheus => None,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Converts the configuration to the settings of the node, at startup and on reload.
 
-use crate::config::{Config, Verify};
+use crate::config::Config;
+use crate::config::tls::TlsService;
 use leveret_frontend::{ConnectionConfig, Mechanism};
 
 /// Converts a limit of the configuration, where 0 means unlimited.
@@ -26,7 +27,7 @@ pub(crate) fn connection_config(config: &Config) -> ConnectionConfig {
     let mut mechanisms: Vec<Mechanism> = named.collect();
     if mechanisms.is_empty() {
         mechanisms.extend([Mechanism::Plain, Mechanism::AmqPlain]);
-        if config.tls.verify == Verify::VerifyPeer {
+        if TlsService::Amqp.settings(config).verifies_peer() {
             mechanisms.push(Mechanism::External);
         }
     }

@@ -18,7 +18,7 @@ use crate::monitor::traces::{self, Exporter};
 use crate::monitor::webhook::{self, WebhookClient};
 use crate::monitor::{resources, timers};
 use crate::net::listener::accept::ConnectionSlots;
-use crate::net::tls::{self, Acceptor};
+use crate::net::tls::Acceptors;
 use crate::oauth2::Keys;
 use crate::storage::backup::BackupSources;
 use crate::storage::data_dir::DataDir;
@@ -50,7 +50,7 @@ impl Integrations {
 /// The parts of a [`Server`] that exist before recovery.
 struct Process {
     info: ServerInfo,
-    tls: Option<Acceptor>,
+    tls: Acceptors,
     clock: Arc<Clock>,
     background: JoinSet<()>,
     closing: watch::Sender<bool>,
@@ -67,7 +67,7 @@ impl Server {
 
         // Lock the data directory and load the files that the configuration names.
         let data_dir = DataDir::lock(&config.data_dir)?;
-        let tls = config.wants_tls().then(|| tls::acceptor(&config.tls)).transpose()?;
+        let tls = Acceptors::load(&config)?;
         let integrations = Integrations::new(&config)?;
         let clock = Arc::new(Clock::start());
 
@@ -110,7 +110,7 @@ impl Server {
         cluster: Option<&ClusterEndpoint>,
     ) -> Self {
         let sockets = resources::sockets_max(resources::descriptor_limit());
-        let certificates = tls.map(watch::Sender::new);
+        let peer_tls = cluster.and_then(|cluster| cluster.settings.tls.clone());
         let live_config = watch::Sender::new(Arc::clone(config));
         let thresholds = Thresholds::new(config, resources::memory_total());
         let view = Arc::new(ProcessView::new(
@@ -119,7 +119,7 @@ impl Server {
             Arc::clone(&raft.consensus),
             Arc::clone(&clock),
             process_info(config, &info, sockets),
-            (thresholds, certificates.as_ref().map(watch::Sender::subscribe)),
+            (thresholds, tls.clone()),
             live_config.subscribe(),
         ));
         // Check before clients can connect, so that an alarm blocks even the first publish.
@@ -135,7 +135,7 @@ impl Server {
             clock,
             info,
             slots: ConnectionSlots::new(sockets),
-            live: Live { config: live_config, certificates, tokens: None, view },
+            live: Live { config: live_config, acceptors: tls, peer_tls, tokens: None, view },
             accepting: JoinSet::new(),
             background,
             closing,

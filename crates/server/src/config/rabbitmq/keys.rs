@@ -1,13 +1,14 @@
 //! Maps each `rabbitmq.conf` key to leveret's configuration. `without_effect.txt` lists the keys
 //! that are accepted and ignored.
 
+use super::tls::{self, TlsKeys};
 use super::{Translated, new_vhosts};
 use crate::config::Config;
 use crate::config::load::{leaf, parse_variable, put};
 use toml::{Table, Value};
 
 /// RabbitMQ keys that map directly to a leveret key.
-const DIRECT: [(&str, &str); 47] = [
+const DIRECT: [(&str, &str); 41] = [
     ("auth_oauth2.https.cacertfile", "auth.oauth2.cacertfile"),
     ("auth_oauth2.issuer", "auth.oauth2.issuer"),
     ("auth_oauth2.jwks_uri", "auth.oauth2.jwks_url"),
@@ -44,12 +45,6 @@ const DIRECT: [(&str, &str); 47] = [
     ("password_hashing_module", "auth.password_hashing"),
     ("product.version", "amqp.product_version"),
     ("prometheus.path", "prometheus.path"),
-    ("ssl_cert_login_from", "tls.cert_login_from"),
-    ("ssl_options.cacertfile", "tls.cacertfile"),
-    ("ssl_options.certfile", "tls.certfile"),
-    ("ssl_options.fail_if_no_peer_cert", "tls.fail_if_no_peer_cert"),
-    ("ssl_options.keyfile", "tls.keyfile"),
-    ("ssl_options.verify", "tls.verify"),
     ("tcp_listen_options.backlog", "amqp.backlog"),
     ("tcp_listen_options.send_timeout", "amqp.send_timeout"),
     ("total_memory_available_override_value", "resources.total_memory_available_override_value"),
@@ -58,7 +53,7 @@ const DIRECT: [(&str, &str); 47] = [
 ];
 
 /// RabbitMQ keys that need a conversion. `$` matches any segment.
-const CONVERTED: [&str; 62] = [
+const CONVERTED: [&str; 56] = [
     "auth_backends.$",
     "auth_mechanisms.$",
     "auth_oauth2.additional_scopes_key",
@@ -106,17 +101,11 @@ const CONVERTED: [&str; 62] = [
     "management.listener.port",
     "management.listener.ssl",
     "management.load_definitions",
-    "management.ssl.cacertfile",
-    "management.ssl.certfile",
     "management.ssl.ip",
-    "management.ssl.keyfile",
     "management.ssl.port",
     "management.tcp.ip",
     "management.tcp.port",
-    "prometheus.ssl.cacertfile",
-    "prometheus.ssl.certfile",
     "prometheus.ssl.ip",
-    "prometheus.ssl.keyfile",
     "prometheus.ssl.port",
     "prometheus.tcp.ip",
     "prometheus.tcp.port",
@@ -142,7 +131,8 @@ pub(super) fn known_keys_like(words: &[&str]) -> Vec<String> {
         parts.collect::<Vec<_>>().join(".")
     };
     let same = DIRECT.iter().map(|(key, _)| *key);
-    same.chain(CONVERTED).chain(without_effect()).map(filled).collect()
+    let tls = tls::patterns().map(|pattern| filled(&pattern));
+    tls.chain(same.chain(CONVERTED).chain(without_effect()).map(filled)).collect()
 }
 
 fn matches_pattern(pattern: &str, words: &[&str]) -> bool {
@@ -163,11 +153,13 @@ fn matches_pattern(pattern: &str, words: &[&str]) -> bool {
 struct ListenerParts {
     ip: Option<String>,
     port: Option<String>,
+    /// Whether another key enables the listener, with the default address.
+    is_implied: bool,
 }
 
 impl ListenerParts {
     fn is_given(&self) -> bool {
-        self.ip.is_some() || self.port.is_some()
+        self.ip.is_some() || self.port.is_some() || self.is_implied
     }
 
     fn address(&self, port: &str) -> Value {
@@ -193,6 +185,7 @@ pub(super) struct Translator {
     old_management_tls: bool,
     prometheus: ListenerParts,
     prometheus_tls: ListenerParts,
+    tls: TlsKeys,
     console_level: bool,
 }
 
@@ -207,6 +200,7 @@ impl Translator {
             old_management_tls: false,
             prometheus: ListenerParts::default(),
             prometheus_tls: ListenerParts::default(),
+            tls: TlsKeys::default(),
             console_level: false,
         }
     }
@@ -222,6 +216,10 @@ impl Translator {
             self.set(path, value)?;
         } else if CONVERTED.iter().any(|pattern| matches_pattern(pattern, words)) {
             self.convert(words, value)?;
+        } else if tls::patterns().any(|pattern| matches_pattern(&pattern, words)) {
+            self.management_tls.is_implied |= key_path.starts_with("management.ssl.");
+            self.prometheus_tls.is_implied |= key_path.starts_with("prometheus.ssl.");
+            self.tls.add(&mut self.translated.table, &self.known, &key_path, value)?;
         } else if words.first() == Some(&"cluster_formation") {
             self.cluster_formation(words.get(1..).unwrap_or_default().join("."), value);
         } else if without_effect().any(|pattern| matches_pattern(pattern, words)) {
@@ -245,25 +243,8 @@ impl Translator {
         self.translated.without_effect.push(key);
     }
 
-    /// Sets a leveret key, parsing the value as the key's type.
     fn set(&mut self, path: &str, value: &str) -> Result<(), String> {
-        let kind = leaf(&self.known, path);
-        // rabbitmq: words for no limit, which is 0 in leveret
-        let unlimited = matches!(value, "infinity" | "undefined" | "unlimited");
-        let value = match kind {
-            Some(Value::Integer(_)) if unlimited => Value::Integer(0),
-            kind => parse_variable(value, kind)?,
-        };
-        // rabbitmq: channel_max = 0 is no limit
-        let value = match (path, value) {
-            ("amqp.channel_max", Value::Integer(0)) => Value::Integer(65_535),
-            (_, value) => value,
-        };
-        let mut single = Table::new();
-        put(&mut single, path, value.clone());
-        single.try_into::<Config>().map_err(|error| error.message().to_owned())?;
-        put(&mut self.translated.table, path, value);
-        Ok(())
+        assign(&mut self.translated.table, &self.known, path, value)
     }
 
     fn push(&mut self, path: &str, value: &str) {
@@ -408,8 +389,6 @@ impl Translator {
                 self.old_management_tls = parse_bool(value)?;
                 return Ok(());
             }
-            // All listeners share one certificate. AMQP's `ssl_options` keys sort later and win.
-            [_, "ssl", file] => return self.set(&format!("tls.{file}"), value),
             _ => return Ok(()),
         };
         *field = Some(value.to_owned());
@@ -420,6 +399,7 @@ impl Translator {
     pub(super) fn finish(mut self) -> Translated {
         if self.old_management_tls {
             self.management_tls = std::mem::take(&mut self.management);
+            self.management_tls.port.get_or_insert_with(|| "15672".to_owned());
         }
         let table = &mut self.translated.table;
         for (section, plain, tls, ports) in [
@@ -437,8 +417,35 @@ impl Translator {
                 put(table, &format!("{section}.listen"), listen);
             }
         }
+        self.tls.finish(table);
         self.translated
     }
+}
+
+/// Sets a leveret key, parsing the value as the type of the key's example in `known`.
+pub(super) fn assign(
+    table: &mut Table,
+    known: &Table,
+    path: &str,
+    value: &str,
+) -> Result<(), String> {
+    let kind = leaf(known, path);
+    // rabbitmq: words for no limit, which is 0 in leveret
+    let unlimited = matches!(value, "infinity" | "undefined" | "unlimited");
+    let value = match kind {
+        Some(Value::Integer(_)) if unlimited => Value::Integer(0),
+        kind => parse_variable(value, kind)?,
+    };
+    // rabbitmq: channel_max = 0 is no limit
+    let value = match (path, value) {
+        ("amqp.channel_max", Value::Integer(0)) => Value::Integer(65_535),
+        (_, value) => value,
+    };
+    let mut single = Table::new();
+    put(&mut single, path, value.clone());
+    single.try_into::<Config>().map_err(|error| error.message().to_owned())?;
+    put(table, path, value);
+    Ok(())
 }
 
 fn listen_path(kind: &str) -> &'static str {

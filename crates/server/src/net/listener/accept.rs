@@ -3,7 +3,7 @@
 
 use crate::net::connection_log;
 use crate::net::connection_task::{self, Context, Peer};
-use crate::net::tls::{self, Acceptor, Certificates};
+use crate::net::tls::{Certificates, ClientAcceptor, ClientTls};
 use leveret_client::socket;
 use leveret_frontend::Protocol;
 use leveret_protocol::Connection;
@@ -101,6 +101,17 @@ pub async fn run_protocol<P: Protocol + Send + 'static>(
     slots: ConnectionSlots,
     context: Arc<Context>,
 ) {
+    let tls = tls.map(|certificates| ClientTls { certificates, config: None });
+    run_behind::<P>(listener, tls, slots, context).await;
+}
+
+/// Like [`run_protocol`], with all TLS settings of the configuration.
+pub(crate) async fn run_behind<P: Protocol + Send + 'static>(
+    listener: TcpListener,
+    tls: Option<ClientTls>,
+    slots: ConnectionSlots,
+    context: Arc<Context>,
+) {
     let mut exhausted = false;
     let mut last_full_warning = None;
     loop {
@@ -108,7 +119,7 @@ pub async fn run_protocol<P: Protocol + Send + 'static>(
         match listener.accept().await {
             Ok((stream, remote)) => {
                 exhausted = false;
-                let tls = tls.as_ref().map(|tls| tls.borrow().clone());
+                let tls = tls.as_ref().map(ClientTls::current);
                 spawn_connection::<P>(stream, remote, tls, slot, Arc::clone(&context));
             }
             Err(error) if is_exhausted(&error) => {
@@ -138,7 +149,7 @@ fn is_exhausted(error: &std::io::Error) -> bool {
 fn spawn_connection<P: Protocol + Send + 'static>(
     stream: TcpStream,
     remote: SocketAddr,
-    tls: Option<Acceptor>,
+    tls: Option<ClientAcceptor>,
     slot: OwnedSemaphorePermit,
     context: Arc<Context>,
 ) {
@@ -165,12 +176,12 @@ fn unmapped(address: SocketAddr) -> SocketAddr {
 async fn serve_tls<P: Protocol>(
     stream: TcpStream,
     mut peer: Peer,
-    acceptor: Acceptor,
+    tls: ClientAcceptor,
     context: Arc<Context>,
 ) {
-    match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, acceptor.rustls.accept(stream)).await {
+    match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, tls.acceptor.rustls.accept(stream)).await {
         Ok(Ok(stream)) => {
-            peer.tls = Some(tls::session_info(stream.get_ref().1, acceptor.login_from));
+            peer.tls = Some(tls.session_info(stream.get_ref().1));
             connection_task::serve_protocol::<P, _>(stream, peer, context).await;
         }
         Ok(Err(error)) => {

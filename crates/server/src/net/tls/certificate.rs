@@ -1,9 +1,12 @@
 //! Formats the names in a client certificate exactly as RabbitMQ does. The subject is the user name
 //! for SASL EXTERNAL, so any difference would lock users out.
 
-use crate::config::CertLoginFrom;
+use crate::config::{CertLoginFrom, SanType};
 use leveret_engine::Timestamp;
-use x509_parser::prelude::{FromDer as _, X509Certificate, X509Name};
+use std::fmt::Write as _;
+use std::net::IpAddr;
+use x509_parser::asn1_rs::{Any, Class, Tag};
+use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate, X509Name};
 
 /// The fields of a verified client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,7 +17,7 @@ pub struct PeerCertificate {
     pub issuer: String,
     /// The validity period, as `2025-01-01T00:00:00Z - 2026-01-01T00:00:00Z`.
     pub validity: String,
-    /// The common name of the subject, if it has one.
+    /// The common name of the subject, if it has one. Several are joined with commas.
     pub common_name: Option<String>,
 }
 
@@ -23,12 +26,9 @@ impl PeerCertificate {
     #[must_use]
     pub fn read(der: &[u8]) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
-        let common_name = certificate
-            .subject()
-            .iter_common_name()
-            .next()
-            .and_then(|name| name.as_str().ok())
-            .map(str::to_owned);
+        let names = certificate.subject().iter_common_name().map(|name| text(name.attr_value()));
+        let names = names.collect::<Option<Vec<_>>>().filter(|names| !names.is_empty());
+        let common_name = names.map(|names| names.join(","));
         let validity = certificate.validity();
         Some(Self {
             subject: rfc4514(certificate.subject()),
@@ -50,6 +50,36 @@ impl PeerCertificate {
             CertLoginFrom::CommonName => self.common_name.as_deref(),
         }
     }
+}
+
+/// Returns the subject alternative name at `index` among those of one type.
+// rabbitmq: ssl_cert_login_from = subject_alternative_name
+pub(super) fn alternative_name(der: &[u8], kind: SanType, index: usize) -> Option<String> {
+    let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    let names = &certificate.subject_alternative_name().ok()??.value.general_names;
+    let mut values = names.iter().filter_map(|name| match (kind, name) {
+        (SanType::Dns, GeneralName::DNSName(name))
+        | (SanType::Email, GeneralName::RFC822Name(name))
+        | (SanType::Uri, GeneralName::URI(name)) => Some(Some((*name).to_owned())),
+        (SanType::Ip, GeneralName::IPAddress(bytes)) => Some(ip_address(bytes)),
+        (SanType::OtherName, GeneralName::OtherName(_, value)) => Some(other_name(value)),
+        _ => None,
+    });
+    // A malformed name would shift the positions of the others.
+    let is_intact = !names.iter().any(|name| matches!(name, GeneralName::Invalid(..)));
+    values.nth(index).flatten().filter(|_| is_intact)
+}
+
+fn ip_address(bytes: &[u8]) -> Option<String> {
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+    Some(address.ok()?.to_string())
+}
+
+/// Decodes the value of an `otherName`: a string inside an explicit tag.
+fn other_name(tagged: &[u8]) -> Option<String> {
+    let (_, tagged) = Any::from_der(tagged).ok()?;
+    text(&Any::from_der(tagged.data).ok()?.1)
 }
 
 /// Returns the expiry time of a DER certificate.
@@ -79,7 +109,8 @@ fn rfc4514(name: &X509Name<'_>) -> String {
             .iter()
             .map(|attribute| {
                 let kind = attribute.attr_type().to_id_string();
-                let value = attribute.as_str().map_or_else(|_| String::from("?"), escape);
+                let value = attribute.attr_value();
+                let value = text(value).map_or_else(|| hexadecimal(value), |text| escape(&text));
                 format!("{}={value}", short_name(&kind))
             })
             .collect();
@@ -94,36 +125,70 @@ fn short_name(oid: &str) -> &str {
     match oid {
         "2.5.4.3" => "CN",
         "2.5.4.4" => "SN",
-        "2.5.4.5" => "serialNumber",
+        "2.5.4.5" => "SERIALNUMBER",
         "2.5.4.6" => "C",
         "2.5.4.7" => "L",
         "2.5.4.8" => "ST",
         "2.5.4.10" => "O",
         "2.5.4.11" => "OU",
-        "2.5.4.12" => "title",
-        "2.5.4.42" => "givenName",
-        "2.5.4.43" => "initials",
-        "2.5.4.44" => "generationQualifier",
-        "2.5.4.46" => "dnQualifier",
-        "2.5.4.65" => "pseudonym",
+        "2.5.4.12" => "TITLE",
+        "2.5.4.42" => "GIVENNAME",
+        "2.5.4.43" => "INITIALS",
+        "2.5.4.44" => "GENERATIONQUALIFIER",
+        "2.5.4.65" => "PSEUDONYM",
         "0.9.2342.19200300.100.1.1" => "UID",
         "0.9.2342.19200300.100.1.25" => "DC",
-        "1.2.840.113549.1.9.1" => "emailAddress",
+        "1.2.840.113549.1.9.1" => "EMAILADDRESS",
         other => other,
     }
 }
 
+/// Decodes an ASN.1 string of any type. Returns `None` for other values and invalid encodings.
+fn text(value: &Any<'_>) -> Option<String> {
+    let characters = |width: usize| {
+        let code = |unit: &[u8]| unit.iter().fold(0, |code, byte| (code << 8) | u32::from(*byte));
+        let units = value.data.chunks(width);
+        units.map(|unit| char::from_u32(code(unit)).filter(|_| unit.len() == width)).collect()
+    };
+    match value.tag() {
+        _ if value.class() != Class::Universal => None,
+        Tag::Utf8String
+        | Tag::PrintableString
+        | Tag::Ia5String
+        | Tag::NumericString
+        | Tag::VisibleString => String::from_utf8(value.data.to_vec()).ok(),
+        // rabbitmq: a TeletexString is Latin-1
+        Tag::T61String => characters(1),
+        Tag::BmpString => characters(2),
+        Tag::UniversalString => characters(4),
+        _ => None,
+    }
+}
+
+/// Formats the tag and content of a value that is not a string, so that different values never
+/// yield the same user name. No string looks like this, because [`escape`] quotes a leading `#`.
+fn hexadecimal(value: &Any<'_>) -> String {
+    value.data.iter().fold(format!("#{:02X}", value.tag().0), |mut out, byte| {
+        let _ = write!(out, "{byte:02X}");
+        out
+    })
+}
+
+// rabbitmq: also escapes `~`, control characters and each byte of a non-ASCII character
 fn escape(value: &str) -> String {
-    let last = value.chars().count().saturating_sub(1);
     let mut out = String::with_capacity(value.len());
-    for (i, c) in value.chars().enumerate() {
-        let special = matches!(c, ',' | '+' | '"' | '\\' | '<' | '>' | ';')
-            || (c == '#' && i == 0)
-            || (c == ' ' && (i == 0 || i == last));
-        if special {
+    for (i, byte) in value.bytes().enumerate() {
+        let is_special = b",+\"\\<>;".contains(&byte)
+            || (byte == b'#' && i == 0)
+            || (byte == b' ' && (i == 0 || i + 1 == value.len()));
+        if is_special {
             out.push('\\');
         }
-        out.push(c);
+        if (b' '..b'~').contains(&byte) {
+            out.push(char::from(byte));
+        } else {
+            let _ = write!(out, "\\{byte:02X}");
+        }
     }
     out
 }

@@ -1,17 +1,25 @@
 //! Tests TLS handshakes over an in-memory pipe with generated certificates.
 
+mod chains;
+mod keys;
+mod mutations;
+mod names;
+mod pki;
+mod revocation;
+mod settings;
+
 use super::*;
-use crate::config::CertLoginFrom;
+use crate::config::Verify;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, IsCa, KeyPair,
 };
 use std::path::PathBuf;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 /// Temporary files with a CA, a server certificate for `localhost` and a client certificate.
 struct Files {

@@ -1,0 +1,111 @@
+//! The current acceptor of each TLS listener. A reload replaces all of them together.
+
+use super::{
+    Acceptor, Certificates, TlsError, TlsInfo, certificate, listener_acceptor, session_info,
+};
+use crate::config::tls::TlsService;
+use crate::config::{Config, SanLogin};
+use leveret_engine::view::CertificateView;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio_rustls::rustls::ServerConnection;
+
+/// The acceptors of the services that had a TLS listener at startup. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Acceptors(Vec<(TlsService, watch::Sender<Acceptor>)>);
+
+/// Acceptors that are loaded but not yet in use.
+#[must_use]
+pub(crate) struct Renewal<'a>(Vec<(&'a watch::Sender<Acceptor>, Acceptor)>);
+
+impl Acceptors {
+    /// Loads the files of each service that has a TLS listener.
+    ///
+    /// # Errors
+    /// Fails if a file is missing or invalid.
+    pub(crate) fn load(config: &Config) -> Result<Self, TlsError> {
+        let mut acceptors = Vec::new();
+        for service in TlsService::ALL.into_iter().filter(|service| service.is_enabled(config)) {
+            let acceptor = listener_acceptor(service.settings(config))?;
+            acceptors.push((service, watch::Sender::new(acceptor)));
+        }
+        Ok(Self(acceptors))
+    }
+
+    /// Returns the current acceptor of a service, which must have a TLS listener.
+    #[expect(clippy::expect_used, reason = "the alternative is to serve a TLS port without TLS")]
+    pub(crate) fn subscribe(&self, service: TlsService) -> Certificates {
+        let found = self.0.iter().find(|(served, _)| *served == service);
+        found.expect("every TLS listener has an acceptor").1.subscribe()
+    }
+
+    /// Loads all files again, without changing the listeners.
+    ///
+    /// # Errors
+    /// Fails if a file is missing or invalid.
+    pub(crate) fn renew(&self, config: &Config) -> Result<Renewal<'_>, TlsError> {
+        let mut renewed = Vec::new();
+        for (service, current) in &self.0 {
+            renewed.push((current, listener_acceptor(service.settings(config))?));
+        }
+        Ok(Renewal(renewed))
+    }
+
+    /// Returns the certificates in use, for the expiry health check. Listeners often share files,
+    /// whose certificates appear once.
+    pub(crate) fn shown(&self) -> Vec<CertificateView> {
+        let mut all: Vec<CertificateView> = Vec::new();
+        for (_, acceptor) in &self.0 {
+            let mut shown = acceptor.borrow().shown.clone();
+            shown.retain(|new| {
+                !all.iter().any(|old| old.file == new.file && old.not_after == new.not_after)
+            });
+            all.extend(shown);
+        }
+        all
+    }
+}
+
+impl Renewal<'_> {
+    /// Makes new connections use the renewed acceptors.
+    pub(crate) fn apply(self) {
+        for (current, renewed) in self.0 {
+            current.send_replace(renewed);
+        }
+    }
+}
+
+/// The TLS state of a listener whose clients may log in with their certificate.
+pub(crate) struct ClientTls {
+    pub(crate) certificates: Certificates,
+    /// The source of `amqp.cert_login_san`, which the released [`Acceptor`] has no field for.
+    pub(crate) config: Option<watch::Receiver<Arc<Config>>>,
+}
+
+/// The settings of a [`ClientTls`] for one connection.
+pub(crate) struct ClientAcceptor {
+    pub(crate) acceptor: Acceptor,
+    san: SanLogin,
+}
+
+impl ClientTls {
+    pub(crate) fn current(&self) -> ClientAcceptor {
+        let san = self.config.as_ref().map(|config| config.borrow().amqp.cert_login_san);
+        ClientAcceptor {
+            acceptor: self.certificates.borrow().clone(),
+            san: san.unwrap_or_default(),
+        }
+    }
+}
+
+impl ClientAcceptor {
+    /// Extracts the details of a completed handshake.
+    pub(crate) fn session_info(&self, session: &ServerConnection) -> TlsInfo {
+        let mut info = session_info(session, self.acceptor.login_from);
+        if let SanLogin { kind: Some(kind), index } = self.san {
+            let own = session.peer_certificates().and_then(<[_]>::first);
+            info.login = own.and_then(|own| certificate::alternative_name(own, kind, index));
+        }
+        info
+    }
+}

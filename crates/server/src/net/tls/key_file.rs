@@ -1,0 +1,119 @@
+//! Reads a private key from a PEM file: plain, encrypted PKCS #8, or encrypted in OpenSSL's
+//! traditional format. No error contains the password or any part of the key.
+
+use super::{TlsError, file_error};
+use crate::config::Secret;
+use crate::config::tls::NamedFile;
+use cbc::cipher::block_padding::Pkcs7;
+use cbc::cipher::{BlockCipher, BlockDecryptMut, KeyInit, KeyIvInit as _};
+use md5::{Digest as _, Md5};
+use pem::Pem;
+use pkcs8::EncryptedPrivateKeyInfo;
+use pkcs8::der::Decode as _;
+use pkcs8::der::asn1::AnyRef;
+use tokio_rustls::rustls::pki_types::PrivateKeyDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+
+/// A key's password, with the setting that holds it.
+#[derive(Clone, Copy)]
+pub(crate) struct Password<'a> {
+    pub(super) key: &'static str,
+    pub(super) secret: &'a Secret,
+}
+
+/// The reason why a file yields no key.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum KeyError {
+    Malformed,
+    NoPassword,
+    WrongPassword,
+    UnsupportedEncryption,
+}
+
+/// Reads the first private key of a file. `password` is `None` if no setting can supply one.
+pub(super) fn read(
+    file: NamedFile<'_>,
+    password: Option<Password<'_>>,
+) -> Result<PrivateKeyDer<'static>, TlsError> {
+    let failed = |reason| file_error(file, "a private key", reason);
+    let text = std::fs::read(file.path).map_err(|error| failed(error.to_string()))?;
+    let path = file.path.display();
+    parse(&text, password.map_or("", |password| &password.secret.0)).map_err(|error| {
+        failed(match (error, password) {
+            (KeyError::Malformed, _) => "the file contains no valid PEM private key".to_owned(),
+            (_, None) => {
+                format!("the key is encrypted; decrypt it with `openssl pkey -in {path} -out NEW`")
+            }
+            (KeyError::NoPassword, Some(Password { key, .. })) => {
+                format!("the key is encrypted, and {key} is not set")
+            }
+            (KeyError::WrongPassword, Some(Password { key, .. })) => {
+                format!("{key} does not decrypt the key")
+            }
+            (KeyError::UnsupportedEncryption, _) => format!(
+                "the key's encryption is not supported; convert it with \
+                 `openssl pkey -provider legacy -provider default -in {path} -aes256 -out NEW`"
+            ),
+        })
+    })
+}
+
+pub(super) fn parse(text: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, KeyError> {
+    let sections = pem::parse_many(text).unwrap_or_default();
+    let first = sections.iter().find(|section| section.tag().ends_with("PRIVATE KEY"));
+    let Some(section) = first.filter(|section| is_encrypted(section)) else {
+        return PrivateKeyDer::from_pem_slice(text).map_err(|_| KeyError::Malformed);
+    };
+    if password.is_empty() {
+        return Err(KeyError::NoPassword);
+    }
+    let der = match section.headers().get("DEK-Info") {
+        Some(parameters) => decrypt_traditional(parameters, section.contents(), password)?,
+        None => decrypt_pkcs8(section.contents(), password)?,
+    };
+    // One wrong password in 256 yields valid padding.
+    AnyRef::from_der(&der).map_err(|_| KeyError::WrongPassword)?;
+    PrivateKeyDer::try_from(der).map_err(|_| KeyError::WrongPassword)
+}
+
+fn is_encrypted(section: &Pem) -> bool {
+    section.tag() == "ENCRYPTED PRIVATE KEY" || section.headers().get("DEK-Info").is_some()
+}
+
+fn decrypt_pkcs8(der: &[u8], password: &str) -> Result<Vec<u8>, KeyError> {
+    let encrypted = EncryptedPrivateKeyInfo::from_der(der).ok();
+    let encrypted = encrypted.filter(|key| key.encryption_algorithm.pbes2().is_some());
+    let decrypted = encrypted.ok_or(KeyError::UnsupportedEncryption)?.decrypt(password);
+    Ok(decrypted.map_err(|_| KeyError::WrongPassword)?.as_bytes().to_vec())
+}
+
+/// Decrypts a key whose `DEK-Info` header is `parameters`: the cipher and its hexadecimal IV.
+fn decrypt_traditional(parameters: &str, data: &[u8], password: &str) -> Result<Vec<u8>, KeyError> {
+    let (cipher, iv) = parameters.split_once(',').ok_or(KeyError::Malformed)?;
+    let iv = iv.trim();
+    let byte = |at: usize| u8::from_str_radix(iv.get(at..at + 2)?, 16).ok();
+    let iv: Option<Vec<u8>> = (0..iv.len()).step_by(2).map(byte).collect();
+    let decrypt = match cipher {
+        "AES-128-CBC" => decrypt_cbc::<aes::Aes128>,
+        "AES-192-CBC" => decrypt_cbc::<aes::Aes192>,
+        "AES-256-CBC" => decrypt_cbc::<aes::Aes256>,
+        "DES-EDE3-CBC" => decrypt_cbc::<des::TdesEde3>,
+        "DES-CBC" => decrypt_cbc::<des::Des>,
+        _ => return Err(KeyError::UnsupportedEncryption),
+    };
+    decrypt(&iv.ok_or(KeyError::Malformed)?, data, password)
+}
+
+fn decrypt_cbc<C: BlockCipher + BlockDecryptMut + KeyInit>(
+    iv: &[u8],
+    data: &[u8],
+    password: &str,
+) -> Result<Vec<u8>, KeyError> {
+    // openssl: EVP_BytesToKey with one round of MD5, salted with the start of the IV
+    let salt = iv.get(..8).ok_or(KeyError::Malformed)?;
+    let first = Md5::new().chain_update(password).chain_update(salt).finalize();
+    let second = Md5::new().chain_update(first).chain_update(password).chain_update(salt);
+    let key: Vec<u8> = first.into_iter().chain(second.finalize()).take(C::key_size()).collect();
+    let cipher = cbc::Decryptor::<C>::new_from_slices(&key, iv).map_err(|_| KeyError::Malformed)?;
+    cipher.decrypt_padded_vec_mut::<Pkcs7>(data).map_err(|_| KeyError::WrongPassword)
+}

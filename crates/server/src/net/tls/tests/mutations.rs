@@ -1,0 +1,79 @@
+//! Fuzzes the parsers of certificates, revocation lists and keys with seeded mutations. None may
+//! panic, and no changed certificate or list may pass verification.
+
+use super::keys::{CERTIFICATE, TRADITIONAL, sections};
+use super::pki::{Listener, leaf, list_of};
+use super::*;
+use crate::config::SanType;
+use crate::net::tls::revocation::list::List;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use rcgen::PublicKeyData as _;
+use std::time::Duration;
+use tokio_rustls::rustls::pki_types::UnixTime;
+use tokio_rustls::rustls::server::danger::ClientCertVerifier as _;
+
+const N_MUTANTS: u64 = 3000;
+
+fn mutants(original: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let mutant = move |seed| {
+        let (mut random, mut bytes) = (StdRng::seed_from_u64(seed), original.to_vec());
+        for _ in 0..random.random_range(1..4) {
+            let at = random.random_range(0..bytes.len());
+            match random.random_range(0..8) {
+                0 => bytes.truncate(at + 1),
+                1 => bytes.insert(at, random.random()),
+                2..5 => bytes[at] = random.random(),
+                _ => bytes[at] ^= 1 << random.random_range(0..8),
+            }
+        }
+        bytes
+    };
+    (0..N_MUTANTS).map(mutant).filter(move |bytes| bytes != original)
+}
+
+#[test]
+fn mutated_version_1_certificate_is_never_accepted() {
+    let listener = Listener::new("mutants");
+    let settings = TlsService::Amqp.settings(&listener.config);
+    let verifier = ClientVerifier::new(settings, vec![listener.root.der.clone()]).unwrap();
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(2_000_000_000));
+    let accepts = |der: &[u8]| verifier.verify_client_cert(&der.into(), &[], now).is_ok();
+    let original = listener.root.issue_version_1(leaf("anna")).der;
+    assert!(accepts(&original));
+    for mutant in mutants(&original) {
+        assert!(!accepts(&mutant), "{mutant:02x?}");
+    }
+}
+
+#[test]
+fn mutated_list_never_has_a_valid_signature() {
+    let root = pki::Holder::root();
+    let original = root.sign_list(&list_of(&[&root.issue(leaf("a"))]));
+    let key = root.key.subject_public_key_info();
+    let accepts = |der: &[u8]| List::parse_all(der).is_ok() && signed::is_signed_by(der, &key);
+    assert!(accepts(&original));
+    for mutant in mutants(&original) {
+        assert!(!accepts(&mutant), "{mutant:02x?}");
+    }
+}
+
+#[test]
+fn mutated_subject_is_printable_ascii() {
+    let original = CertificateDer::from_pem_slice(CERTIFICATE.as_bytes()).unwrap();
+    for mutant in mutants(&original) {
+        let Some(certificate) = PeerCertificate::read(&mutant) else { continue };
+        assert!(certificate.subject.bytes().all(|byte| (b' '..b'~').contains(&byte)));
+        for kind in [SanType::Dns, SanType::Ip, SanType::OtherName] {
+            assert_eq!(certificate::alternative_name(&mutant, kind, 50), None);
+        }
+    }
+}
+
+#[test]
+fn mutated_key_file_does_not_decrypt_with_a_wrong_password() {
+    for mutant in mutants(sections(TRADITIONAL)[3].as_bytes()) {
+        let is_labelled = String::from_utf8_lossy(&mutant).contains("\nDEK-Info: ");
+        assert!(key_file::parse(&mutant, "rabbit").is_err() || !is_labelled);
+    }
+}
