@@ -6,8 +6,8 @@ mod snapshots;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::hash::{DefaultHasher, Hasher};
-use std::sync::Arc;
-use std::task::Waker;
+use std::sync::{Arc, LazyLock};
+use std::task::{Wake, Waker};
 
 use leveret_cluster::MetadataEntry;
 use leveret_cluster::ids::{DataDirId, Incarnation, NodeId};
@@ -693,7 +693,7 @@ impl World {
         let now = self.time();
         let machine = &self.machines[of];
         let Some(process) = &machine.process else { return };
-        while let Some(load) = process.node.next_load(Waker::noop()) {
+        while let Some(load) = process.node.next_load(&READER) {
             let is_intact = match machine.store.read_chunk(&load.key) {
                 Err(ReadError::Damaged { .. }) => process.node.repair_replica(load, now).is_none(),
                 read => process.node.loaded(load, read.ok().as_ref(), now),
@@ -758,4 +758,14 @@ impl World {
     pub(crate) fn note(&mut self, what: String) {
         self.history.push(format!("{} {what}", self.now));
     }
+}
+
+/// The waker of the chunk readers. Clones of `Waker::noop` may compare as different, and the load
+/// queue would then collect one per poll.
+static READER: LazyLock<Waker> = LazyLock::new(|| Arc::new(Idle).into());
+
+struct Idle;
+
+impl Wake for Idle {
+    fn wake(self: Arc<Self>) {}
 }
