@@ -143,7 +143,14 @@ impl Recovery {
                     marks.count_return(positions(range), from);
                 }
             }
-            Op::Remember(keys) if index > self.checkpoint_op => self.seen.extend(keys),
+            Op::Remember(keys) if index > self.checkpoint_op => {
+                // A key keeps its position even if its message was never written.
+                for key in &keys {
+                    let level = self.level(key.at.level());
+                    level.next = level.next.max(key.at.index() + 1);
+                }
+                self.seen.extend(keys);
+            }
             Op::Remember(_) => {}
             Op::Die { range, reason } => {
                 if let Some(marks) = self.marks_for(index, range) {

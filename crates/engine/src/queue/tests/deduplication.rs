@@ -131,6 +131,7 @@ fn window_outlives_the_message_and_the_process() {
         queue.restart(checkpoint);
         queue.bench.now = queue.bench.now.plus(999);
         assert_eq!(queue.publish(&["a", "b", "c"]).1, 1);
+        assert_eq!(queue.publish(&["a", "b", "c"]).1, 1, "the new key replaces no other");
         queue.bench.now = queue.bench.now.plus(1);
         assert_eq!(queue.publish(&["a", "b", "c"]).1, 3);
     }
