@@ -64,13 +64,19 @@ fn sigterm_does_not_wait_for_clients_that_never_answer() {
     broker.signal(Signal::TERM);
     let (status, log) = broker.wait();
     assert!(status.success(), "{status}:\n{log}");
+    assert!(!log.contains("did not close in time"), "{log}");
     drop(silent);
 }
 
 #[test]
 fn second_sigint_exits_immediately() {
     let Some(broker) = Broker::own(&Options::default()) else { return };
-    let silent = Client::connect(&broker);
+    let mut silent = Client::connect(&broker);
+    let queue = silent.declare_exclusive(1);
+    silent.confirms(1);
+    silent.publish_confirmed(1, &Outgoing::number(&queue, 1));
+    silent.consume(1, &queue, "", false);
+    let _unacked = silent.next_message(1);
     let mut responsive = Client::connect(&broker);
     broker.signal(Signal::INT);
     // After the first signal, the broker closes connections and waits for the silent client.

@@ -124,6 +124,12 @@ pub trait Broker {
 
     /// Returns a consumer id that has never been used.
     fn next_consumer_id(&mut self) -> ConsumerId;
+
+    /// Runs one step of long work, such as cancelling very many consumers. Other clients are served
+    /// meanwhile, and the step's effects are complete when this returns.
+    fn run_step(&mut self, work: &mut dyn FnMut(&mut Self)) {
+        work(self);
+    }
 }
 
 /// The decisions of the stateful exchanges on one message's route; see [`Broker::screen`].

@@ -42,6 +42,10 @@ pub const SILENT_CLOSE_MS: u64 = 3_000;
 /// The maximum time in milliseconds that the server waits for close-ok.
 pub const CLOSE_WAIT_MS_MAX: u64 = 30_000;
 
+/// The number of consumers that a closing channel cancels in one step, which takes a few
+/// milliseconds. Other clients are served between and during the steps.
+pub const CANCELS_PER_STEP: usize = 1024;
+
 /// The resolution of delivery acknowledgement timeouts, in milliseconds. A timeout fires at most
 /// this much late.
 pub const CONSUMER_TIMEOUT_TICK_MS: u64 = 1000;

@@ -47,8 +47,8 @@ pub(crate) use settings::{connection_config, login_failures_max};
 // rabbitmq: the text of the 320 from a stopping node
 const SHUTDOWN_TEXT: &str = "broker forced connection closure with reason 'shutdown'";
 
-/// How long clients may take to answer `connection.close` at shutdown. A live client answers
-/// immediately, and container runtimes kill the process after ten seconds.
+/// How long busy clients may take to answer `connection.close` at shutdown; idle ones get less.
+/// Container runtimes kill the process after ten seconds.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running broker. Use [`Server::shutdown`] to stop it gracefully; dropping it does not notify
@@ -207,7 +207,7 @@ impl Server {
         if let Some(stopping) = &self.stopping {
             stopping.drain().await;
         }
-        self.node.close_all(SHUTDOWN_TEXT);
+        self.node.close_all_for_shutdown(SHUTDOWN_TEXT);
         // In-flight HTTP requests, such as health checks, are still answered. New ones are not.
         self.closing.send_replace(true);
         let closed = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.slots.wait_until_empty());

@@ -521,6 +521,20 @@ impl Broker for NodeBroker<'_, '_> {
     fn next_consumer_id(&mut self) -> ConsumerId {
         self.services.state.ids().consumer()
     }
+
+    fn run_step(&mut self, work: &mut dyn FnMut(&mut Self)) {
+        let services = self.services;
+        // Draining the turn also ends its hold on the open group, which all publishers wait for.
+        let drain = |broker: &mut Self| {
+            broker.flush();
+            services.dispatcher.finish(broker.turn);
+        };
+        services.state.run_blocking(&mut || {
+            drain(self);
+            work(self);
+            drain(self);
+        });
+    }
 }
 
 fn block_of(record: &NewRecord<'_>) -> Block {

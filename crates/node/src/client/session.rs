@@ -37,9 +37,10 @@ const BACKLOG_BYTES_PER_PAUSE: u64 = 128 * 1024;
 /// The length of that pause in milliseconds.
 const BACKLOG_PAUSE_MS: u64 = 1;
 
-/// The most consumers that a lost connection cancels without moving off its thread. That takes a
-/// few milliseconds.
-const INLINE_CANCELS_MAX: usize = 1024;
+/// How long an idle client may stay silent after the close of a shutdown, in milliseconds. The wait
+/// only lets its close-ok arrive, which would otherwise be answered with a TCP reset.
+// rabbitmq: a stopping node sends connection.close and does not wait at all
+const SHUTDOWN_SILENCE_MS: u64 = 500;
 
 /// A client connection, without its socket.
 pub struct ClientSession<P> {
@@ -62,6 +63,8 @@ pub struct ClientSession<P> {
     out: Output,
     /// Whether the client has ever opened its vhost.
     was_open: bool,
+    /// When the connection ends unless the client sends or receives more. Set at shutdown.
+    silent_until: Option<Timestamp>,
 }
 
 impl<P: Protocol> ClientSession<P> {
@@ -85,12 +88,14 @@ impl<P: Protocol> ClientSession<P> {
             backlog_bytes: 0,
             out: Output::default(),
             was_open: false,
+            silent_until: None,
         }
     }
 
     /// Processes input from the socket, and returns the number of bytes consumed. Pass the rest
     /// again once more has arrived.
     pub fn receive(&mut self, input: &[u8], now: Timestamp) -> usize {
+        self.extend_silence(now);
         let (published, backlog_bytes) = (self.published(), self.backlog_bytes);
         let used =
             self.turn(now, |connection, broker, out| connection.receive(input, now, broker, out));
@@ -121,13 +126,35 @@ impl<P: Protocol> ClientSession<P> {
         }
         if !self.mail.events.is_empty() {
             let events = std::mem::take(&mut self.mail.events);
+            if self.services.state.connections().is_shutting_down()
+                && events.iter().any(|event| matches!(event, Event::Close { .. }))
+                && self.is_idle()
+            {
+                self.silent_until = Some(now.plus(SHUTDOWN_SILENCE_MS));
+            }
             self.handle_events(events, now);
+        }
+        if self.silent_until.is_some() && !(self.out.is_empty() && self.connection.wants_read()) {
+            self.extend_silence(now);
         }
         if self.can_resume_input() || self.next_deadline().is_some_and(|at| at <= now) {
             self.connection.set_input_paused(self.is_held_back(now));
             self.turn(now, |connection, broker, out| connection.tick(now, broker, out));
         }
         self.deliver(now);
+    }
+
+    /// Returns whether the client has no deliveries to acknowledge and no confirms to wait for. Any
+    /// other client may write before it reads, and lose unread output to the resulting TCP reset.
+    fn is_idle(&mut self) -> bool {
+        let channels = self.connection.channel_infos();
+        channels.iter().all(|channel| channel.unacked == 0 && channel.unconfirmed == 0)
+    }
+
+    fn extend_silence(&mut self, now: Timestamp) {
+        if let Some(until) = &mut self.silent_until {
+            *until = now.plus(SHUTDOWN_SILENCE_MS);
+        }
     }
 
     /// Publishes a message directly to a queue, bypassing exchanges. It is for clients within the
@@ -200,14 +227,16 @@ impl<P: Protocol> ClientSession<P> {
 
     /// Returns whether the socket should be closed once the output is written.
     pub fn is_closed(&self) -> bool {
-        self.connection.is_closed()
+        self.connection.is_closed() || self.silent_until.is_some_and(|until| until <= self.now)
     }
 
     /// Returns when [`ClientSession::run`] must be called even without a wake-up.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let refresh = self.handle.refresh_due();
         let throttle_end = (self.throttled_until > self.now).then_some(self.throttled_until);
-        self.connection.next_deadline().into_iter().chain(refresh).chain(throttle_end).min()
+        let silence_end = self.silent_until.filter(|until| *until > self.now);
+        let deadlines = [self.connection.next_deadline(), refresh, throttle_end, silence_end];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Returns whether the client has opened its vhost and is not closing.
@@ -231,16 +260,6 @@ impl<P: Protocol> ClientSession<P> {
     /// Cleans up after the socket has closed: requeues unacked messages and deletes exclusive
     /// queues.
     pub fn disconnect(&mut self, now: Timestamp) {
-        let details = self.handle.details();
-        let channels = details.iter().flat_map(|details| &details.channels);
-        if channels.map(|channel| channel.consumers.len()).sum::<usize>() > INLINE_CANCELS_MAX {
-            Arc::clone(&self.services.state).run_blocking(&mut || self.release(now));
-        } else {
-            self.release(now);
-        }
-    }
-
-    fn release(&mut self, now: Timestamp) {
         let was_open = self.was_open;
         // Buffered input may be waiting for a response that has arrived meanwhile.
         self.handle.mailbox.drain(&mut self.mail, Waker::noop());

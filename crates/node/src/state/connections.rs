@@ -181,6 +181,7 @@ impl ConnectionHandle {
 #[derive(Default)]
 pub(crate) struct ConnectionTable {
     handles: RwLock<IdMap<ConnectionId, Arc<ConnectionHandle>>>,
+    is_shutting_down: AtomicBool,
 }
 
 impl ConnectionTable {
@@ -227,6 +228,16 @@ impl ConnectionTable {
         for handle in self.all() {
             handle.mailbox.post(Event::forced_close(text));
         }
+    }
+
+    /// Like [`Self::close_all`], but idle clients get little time to answer.
+    pub(crate) fn shut_down(&self, text: &str) {
+        self.is_shutting_down.store(true, Ordering::Relaxed);
+        self.close_all(text);
+    }
+
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.is_shutting_down.load(Ordering::Relaxed)
     }
 
     /// Closes one connection with reply code 320 and `text`. Returns whether it existed.

@@ -9,6 +9,7 @@ use crate::channel::content::Content;
 use crate::channel::{Channel, PendingCall, State};
 use crate::connection::shared::Context;
 use crate::error::ChannelError;
+use crate::limits::CANCELS_PER_STEP;
 
 impl Channel {
     /// Handles channel.close. close-ok is sent once all consumers are cancelled.
@@ -64,13 +65,7 @@ impl Channel {
         self.close_replies(context);
         self.abandon_call(context);
         let consumers = self.consumers.len() as u32;
-        for id in std::mem::take(&mut self.consumers).into_values() {
-            if let Some(consumer) = context.shared.consumers.remove(&id) {
-                let (queue, hand_over) = (consumer.queue, HandOver::WhenSettled);
-                let call = Call::Cancel { queue, consumer: id, hand_over };
-                self.cancel_call(call, context);
-            }
-        }
+        self.cancel_consumers(context);
         if let Some(transaction) = &mut self.transaction {
             transaction.rollback(&mut self.unacked);
         }
@@ -83,6 +78,31 @@ impl Channel {
             let user = context.shared.client.user_name.clone();
             context.call(self.key, Call::CloseChannel { user, consumers });
             context.shared.client.counters.channels_closed += 1;
+        }
+    }
+
+    /// Cancels all consumers: in steps while the connection has many, however they are spread over
+    /// its channels.
+    fn cancel_consumers<B: Broker>(&mut self, context: &mut Context<'_, B>) {
+        let n_steps = self.consumers.len().div_ceil(CANCELS_PER_STEP);
+        let mut ids = std::mem::take(&mut self.consumers).into_values();
+        let mut cancel_some = |context: &mut Context<'_, B>| {
+            for id in ids.by_ref().take(CANCELS_PER_STEP) {
+                if let Some(consumer) = context.shared.consumers.remove(&id) {
+                    let (queue, hand_over) = (consumer.queue, HandOver::WhenSettled);
+                    self.cancel_call(Call::Cancel { queue, consumer: id, hand_over }, context);
+                }
+            }
+        };
+        for _ in 0..n_steps {
+            if context.shared.consumers.len() <= CANCELS_PER_STEP {
+                cancel_some(context);
+                continue;
+            }
+            let (shared, out, now) = (&mut *context.shared, &mut *context.out, context.now);
+            context.broker.run_step(&mut |broker| {
+                cancel_some(&mut Context { shared: &mut *shared, broker, out: &mut *out, now });
+            });
         }
     }
 

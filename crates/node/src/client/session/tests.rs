@@ -209,3 +209,51 @@ fn requests_buffered_behind_a_pending_call_respect_the_response_limit() {
     }
     assert_eq!(client.n_received, 100);
 }
+
+#[test]
+fn idle_client_gets_a_short_silence_at_shutdown() {
+    let (mut node, _) = with_backlog(1, KIB);
+    let (mut idle, mut unread, mut busy) = (node.connect(), node.connect(), node.connect());
+    consume(&mut busy);
+    busy.flush(node.now);
+    node.node.close_all_for_shutdown("shutdown");
+    for ms in [0, SHUTDOWN_SILENCE_MS - 1, SHUTDOWN_SILENCE_MS - 1] {
+        node.pass(ms);
+        idle.frame(8, 0, &[]);
+        idle.flush(node.now);
+        busy.flush(node.now);
+        unread.send(node.now);
+        assert!(!idle.session.is_closed(), "input extends the wait");
+    }
+    assert!(idle.session.next_deadline() <= Some(node.now.plus(SHUTDOWN_SILENCE_MS)));
+    node.pass(SHUTDOWN_SILENCE_MS);
+    let closed = [idle, unread, busy].map(|mut it| it.send(node.now) && it.session.is_closed());
+    assert_eq!(closed, [true, false, false]);
+}
+
+#[test]
+fn graceful_close_cancels_many_consumers_in_steps() {
+    thread_local!(static N_STEPS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) });
+    for (channel, close) in [(1, (20, 40)), (0, (10, 50))] {
+        let (node, queue) = with_backlog(10, KIB);
+        node.node.set_blocking_runner(|work| {
+            N_STEPS.set(N_STEPS.get() + 1);
+            work();
+        });
+        let mut client = node.connect();
+        for n in 0..3500 {
+            let tag = format!("{n:04}");
+            client.method(
+                1,
+                (60, 20),
+                &[b"\0\0\x01q\x04", tag.as_bytes(), &[8, 0, 0, 0, 0]].concat(),
+            );
+        }
+        client.flush(node.now);
+        N_STEPS.set(0);
+        client.method(channel, close, &[0, 200, 0, 0, 0, 0, 0]);
+        client.flush(node.now);
+        let counts = node.node.state().queues().get(queue).unwrap().queue.lock().counts();
+        assert_eq!((N_STEPS.get(), counts.consumers, counts.ready), (3, 0, 10));
+    }
+}
