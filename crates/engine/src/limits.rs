@@ -86,6 +86,21 @@ pub const DEAD_LETTER_STEP_RUNS: usize = 512;
 /// The delay before dead letters that no target accepted are sent again, in milliseconds.
 pub const DEAD_LETTER_RETRY_MS: u64 = 1000;
 
+/// The first pause after a target has refused a dead letter or a delayed message, in milliseconds.
+/// It doubles up to [`DEAD_LETTER_RETRY_MS`] while the target accepts nothing.
+pub const LETTER_RETRY_MIN_MS: u64 = 50;
+
+/// How long unconfirmed messages for a remote or replicated target may delay those for other
+/// targets, in milliseconds.
+pub const LETTER_OVERDUE_MS: u64 = 250;
+
+/// The maximum number of a queue's dead letters or due messages that wait for particular targets.
+/// Each costs about 100 bytes of memory. At the limit, messages for other targets wait too.
+pub const LETTERS_HELD_MAX: u64 = if cfg!(test) { 1 << 14 } else { 1_000_000 };
+
+/// The number of delayed retries that become ready in one step.
+pub const DELAYED_RETRY_STEP_MESSAGES: u64 = 8192;
+
 /// The number of a closed connection's exclusive queues that are deleted in one step. The topology
 /// is locked for a step, which takes a few milliseconds.
 pub const OWNED_QUEUES_PER_STEP: usize = 1024;

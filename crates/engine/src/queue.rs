@@ -551,7 +551,8 @@ impl Queue {
     #[must_use]
     pub fn memory(&self) -> usize {
         let seen = self.dedup.as_ref().map_or(0, |seen| seen.memory());
-        self.levels.iter().map(Level::memory).sum::<usize>() + seen
+        let read_ahead = self.parked.as_ref().map_or(0, |parked| parked.memory());
+        self.levels.iter().map(Level::memory).sum::<usize>() + seen + read_ahead
     }
 
     /// Returns, for each priority, the ranges of all stored messages (ready or not) and the

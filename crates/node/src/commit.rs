@@ -47,7 +47,7 @@ pub use self::rebuild::ReplicaError;
 pub use self::recovery::{Delivered, Recovered};
 pub use self::scan::RecoveryError;
 
-/// The chunk bytes from which checkpoints get their own batch. Less adds little to an fsync.
+/// The size from which checkpoints get their own batch. Less adds little to an fsync.
 const SPLIT_BYTES: usize = 1024 * 1024;
 
 /// The size from which a commit record is huge. It is then split from any checkpoints, because the
@@ -197,7 +197,9 @@ impl GroupCommit {
     /// The caller writes the result like a group, after `group`. Later groups may be written
     /// meanwhile; they have no checkpoints until [`Self::checkpoints_synced`] is called.
     pub(crate) fn split_checkpoints(&self, group: &mut SealedGroup) -> Option<SealedGroup> {
-        let bytes: usize = group.batch.chunks.iter().map(|chunk| chunk.data.len()).sum();
+        let chunks = group.batch.chunks.iter().map(|chunk| chunk.data.len());
+        let states = group.batch.checkpoints.iter().map(|(_, state)| state.len());
+        let bytes: usize = chunks.chain(states).sum();
         let is_huge = group.batch.record.len() >= HUGE_BYTES && !group.batch.is_record_only();
         if !group.is_splittable || (bytes < SPLIT_BYTES && !is_huge) {
             return None;

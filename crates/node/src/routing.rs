@@ -4,6 +4,8 @@
 mod dead_letters;
 mod firehose;
 mod history;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 
@@ -94,7 +96,7 @@ impl Router {
         wanted: impl Fn(&QueueMeta) -> bool,
         turn: &mut Turn<'_>,
     ) -> Option<DropCause> {
-        let targets = self.targets(vhost, message, wanted, turn.now);
+        let targets = self.targets(vhost, message, wanted, Screening::default(), turn.now);
         if targets
             .cells
             .iter()
@@ -115,7 +117,7 @@ impl Router {
         message: &InternalMessage<'_>,
         turn: &mut Turn<'_>,
     ) {
-        let mut targets = self.targets(vhost, message, |_| true, turn.now);
+        let mut targets = self.targets(vhost, message, |_| true, Screening::default(), turn.now);
         targets.cells.retain(|cell| {
             let is_full = self.origin.publishes().own_backlog(cell.id) >= OWN_BACKLOG_BYTES_MAX;
             self.state.record_drop_in(cell.id, DropCause::Refused, u64::from(is_full), turn);
@@ -140,13 +142,11 @@ impl Router {
         vhost: &str,
         message: &InternalMessage<'_>,
         wanted: impl Fn(&QueueMeta) -> bool,
+        screening: Screening,
         now: Timestamp,
     ) -> Targets {
-        let mut targets = Targets {
-            cells: SmallVec::new(),
-            if_none: DropCause::DeadLetterUnroutable,
-            screening: Screening::default(),
-        };
+        let mut targets =
+            Targets { cells: SmallVec::new(), if_none: DropCause::DeadLetterUnroutable, screening };
         let topology = self.state.topology().read();
         let Some(vhost) = topology.vhost(vhost) else { return targets };
         let routable = Routable::from_record(&message.block.record(0), message.keys);

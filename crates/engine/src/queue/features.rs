@@ -4,6 +4,6 @@
 pub mod deduplication;
 pub(super) mod expiry;
 mod limits;
-pub(super) mod parked;
+pub mod parked;
 mod steps;
 pub mod stream;

@@ -6,6 +6,7 @@
 //! blocks from memory, and [recovery] rebuilds the queue from its checkpoint, chunks and ops.
 
 pub mod checkpoint;
+mod checkpoint_cost;
 pub(super) mod chunk;
 pub(super) mod level;
 pub(super) mod log;

@@ -6,6 +6,7 @@ mod dispatch;
 mod golden;
 mod in_order;
 mod latency;
+mod letters;
 mod loads;
 mod model;
 mod parked;

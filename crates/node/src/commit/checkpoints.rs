@@ -88,7 +88,8 @@ impl Checkpointer {
         // Shared bodies are identified by address, so that each counts once.
         let mut bodies = HashSet::default();
         for cell in self.state.queues().all() {
-            let queue = cell.queue.lock();
+            let mut queue = cell.queue.lock();
+            queue.set_memory_limit(limit);
             let large = queue.shared_bodies().filter(|body| body.len() >= SHARED_BODY_MIN);
             let duplicates = large.filter(|body| !bodies.insert(body.as_ptr())).map(Bytes::len);
             used += queue.memory() - duplicates.sum::<usize>();
@@ -124,13 +125,11 @@ impl Checkpointer {
         self.page_out(batch, &mut written, slot)?;
         if journal.take_sweep() {
             self.remove_garbage(batch, &mut written);
+            self.window.lock().reconsider();
         }
         self.take_snapshots(batch, &mut written);
         let mut window = self.window.lock();
         for ops in window.oldest() {
-            if ops.is_retired() {
-                continue;
-            }
             let (upto, cell) = (ops.last, &ops.cell);
             self.pending
                 .add_checkpoint(batch, &mut written, cell, |queue| Some(queue.checkpoint(upto)));
@@ -149,7 +148,7 @@ impl Checkpointer {
     fn remove_garbage(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
         for cell in self.state.queues().all() {
             self.pending.add_checkpoint(batch, written, &cell, |queue| {
-                (queue.n_obsolete_chunks() > 0).then(|| queue.checkpoint(OpIndex(0)))
+                queue.joins_sweep().then(|| queue.checkpoint(OpIndex(0)))
             });
         }
     }

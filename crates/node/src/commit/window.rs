@@ -94,16 +94,19 @@ impl Window {
 
     /// Selects the oldest records for retirement. Returns the queues to checkpoint, each with its
     /// last op in those records.
+    ///
+    /// Queues with a large state wait until the records outweigh the cost of their checkpoints, so
+    /// the window can exceed its limit by that cost.
     pub(super) fn oldest(&mut self) -> Vec<Ops> {
         let step = self.limit / STEP;
         let full = self.bytes > self.limit;
-        if !full && self.bytes < self.checked_at + step {
+        if (!full || self.is_postponing) && self.bytes < self.checked_at + step {
             return Vec::new();
         }
         self.checked_at = self.bytes;
         let mut required = if full { (self.bytes - self.limit).max(step) } else { 0 };
         let (mut left, mut optional) = (self.bytes, 2 * step);
-        last_ops(self.records.iter().take_while(|record| {
+        let selected = self.records.iter().take_while(|record| {
             left = left.saturating_sub(record.bytes);
             if required > 0 {
                 required = required.saturating_sub(record.bytes);
@@ -117,7 +120,19 @@ impl Window {
                 optional = optional.saturating_sub(record.bytes);
                 has_backlog
             }
-        }))
+        });
+        let mut freed = 0;
+        let mut all = last_ops(selected.inspect(|record| freed += record.bytes));
+        all.retain(|ops| !ops.is_retired());
+        let costs: Vec<_> = all.iter().map(|ops| ops.cell.queue.lock().checkpoint_cost()).collect();
+        self.is_postponing = costs.iter().sum::<u64>() > freed;
+        let is_due = |(ops, cost)| (cost == 0 || !self.is_postponing).then_some(ops);
+        all.into_iter().zip(costs).filter_map(is_due).collect()
+    }
+
+    /// Makes the next group reconsider postponed checkpoints, which may have become cheaper.
+    pub(super) fn reconsider(&mut self) {
+        self.is_postponing = false;
     }
 
     /// Removes the oldest records while they are obsolete, and returns the last one removed.
@@ -146,6 +161,8 @@ pub(crate) struct Window {
     pub(super) limit: u64,
     /// The size at the last check for records to retire.
     checked_at: u64,
+    /// Whether that check postponed costly checkpoints.
+    is_postponing: bool,
     /// The size at the last search for logs to relocate, plus the logs that were found.
     pub(super) searched_at: u64,
     /// Whether the newest checkpoints left no chunk in a record, because consumers keep up or
@@ -160,6 +177,7 @@ impl Default for Window {
             bytes: 0,
             limit: WINDOW_BYTES,
             checked_at: 0,
+            is_postponing: false,
             searched_at: 0,
             skips_record_parts: true,
         }

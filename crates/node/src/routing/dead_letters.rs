@@ -1,20 +1,23 @@
 //! Routes dead letters and delayed messages to their target queues, at the end of a turn.
 //!
 //! A message that is parked in its source queue is published with a confirm, and the source queue
-//! removes or retries it according to the outcome.
+//! removes or retries it according to the outcome. It does so for each target separately, unless
+//! the message passes a deduplication exchange, which needs one outcome for all targets.
 
 use std::sync::Arc;
 
 use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::delay::DueMessage;
+use leveret_engine::queue::features::parked::{LetterAnswer, LetterTarget};
 use leveret_engine::settings::DeadLetterStrategy;
 use leveret_engine::{Block, DeadLetter, PublishBatch, QueueId, QueueMeta};
+use leveret_frontend::Screening;
 use smallvec::SmallVec;
 
 use super::{InternalMessage, Router, Targets};
 use crate::executor::QueueExecutor;
 use crate::proxy::OriginProxy;
-use crate::state::{Letter, LetterOutcome, NodeState, RetryPolicy, Turn};
+use crate::state::{Letter, LetterOutcome, NodeState, QueueCell, RetryPolicy, Turn};
 
 /// Routes dead letters and delayed messages, and reports the outcome to their source queue.
 pub(crate) struct DeadLetterRouter {
@@ -42,7 +45,7 @@ impl DeadLetterRouter {
     pub(crate) fn dead_letter(&self, dead: &DeadLetter, turn: &mut Turn<'_>) {
         let held_at = |n: u64| {
             let (queue, position) = (dead.source, dead.held_at?.plus(n));
-            Some(Letter { queue, position, retry_policy: self.retry_policy(queue) })
+            Some(Letter { queue, position, retry_policy: self.retry_policy(queue), target: None })
         };
         for (letter, n) in dead.republish(turn.now).zip(0..) {
             let mut block = Block::new();
@@ -75,7 +78,8 @@ impl DeadLetterRouter {
         let (block, keys) = (due.released(turn.now), due.routing_keys());
         let message = InternalMessage { exchange: &due.exchange, keys: &keys, block: &block };
         let (queue, position) = (due.source, due.position);
-        let letter = Letter { queue, position, retry_policy: RetryPolicy::WhileRejected };
+        let letter =
+            Letter { queue, position, retry_policy: RetryPolicy::WhileRejected, target: None };
         self.send_tracked(&due.vhost, &message, |_| true, letter, turn);
     }
 
@@ -89,16 +93,69 @@ impl DeadLetterRouter {
         letter: Letter,
         turn: &mut Turn<'_>,
     ) {
-        if !self.state.is_current(turn.now) {
+        let (position, now) = (letter.position, turn.now);
+        let Some(source) = self.state.queues().get(letter.queue) else {
+            // The source was deleted, and has counted the message as sent.
+            self.router.send(vhost, message, wanted, turn);
+            return;
+        };
+        if !self.state.is_current(now) {
             // This node may be missing a binding. The queue sends the message again later.
-            return turn.letter_outcomes.push(LetterOutcome {
-                letter,
-                is_done: false,
-                dropped: None,
-            });
+            return self
+                .executor
+                .with_queue(&source, turn, |queue, _| queue.postpone_letter(position, now));
         }
-        let Targets { cells, if_none, screening } =
-            self.router.targets(vhost, message, wanted, turn.now);
+        let is_resent = source.queue.lock().is_letter_resent(position);
+        let screening = Screening { is_preview: is_resent, ..Screening::default() };
+        let targets = self.router.targets(vhost, message, wanted, screening, now);
+        if is_resent || (targets.screening.ticket.is_none() && !targets.cells.is_empty()) {
+            self.send_to_each(&source, &targets.cells, message, letter, turn);
+        } else {
+            self.send_to_all(targets, message, letter, turn);
+        }
+        self.executor
+            .with_queue(&source, turn, |queue, fx| queue.end_letter_routing(position, now, fx));
+    }
+
+    /// Publishes a letter to the targets that its source queue admits, each with its own confirm.
+    fn send_to_each(
+        &self,
+        source: &QueueCell,
+        cells: &[Arc<QueueCell>],
+        message: &InternalMessage<'_>,
+        letter: Letter,
+        turn: &mut Turn<'_>,
+    ) {
+        let target = |cell: &Arc<QueueCell>| LetterTarget {
+            queue: cell.id,
+            is_proxied: self.origin.publishes().uses_proxy(cell, None),
+        };
+        let targets: SmallVec<[_; 2]> = cells.iter().map(target).collect();
+        let admitted = source.queue.lock().admit_letter(letter.position, &targets);
+        let (n_outcomes, mut cells) = (turn.letter_outcomes.len(), cells.iter());
+        for id in admitted {
+            // The admitted queues are in the order of `cells`.
+            let Some(cell) = cells.find(|cell| cell.id == id) else { break };
+            let confirm = self.state.letters().send(Letter { target: Some(id), ..letter }, 1);
+            let confirms = SmallVec::from_iter([confirm]);
+            let incoming = PublishBatch { block: message.block.clone(), confirms };
+            self.origin.publish(cell, None, incoming, turn);
+        }
+        // Report refusals now, or the next letter could overtake this one.
+        let from = n_outcomes.min(turn.letter_outcomes.len());
+        let is_refusal = |it: &mut LetterOutcome| !it.is_done && it.letter.target.is_some();
+        let refusals: Vec<_> = turn.letter_outcomes.extract_if(from.., is_refusal).collect();
+        refusals.into_iter().for_each(|outcome| self.complete_letter(outcome, turn));
+    }
+
+    /// Publishes a letter with one outcome for all its targets, of which there may be none.
+    fn send_to_all(
+        &self,
+        Targets { cells, if_none, screening }: Targets,
+        message: &InternalMessage<'_>,
+        letter: Letter,
+        turn: &mut Turn<'_>,
+    ) {
         // A duplicate of a pending message waits for the outcome of that message.
         let waits = screening.is_duplicate && screening.ticket.is_some();
         if cells.is_empty() && !waits {
@@ -131,6 +188,14 @@ impl DeadLetterRouter {
         let Some(cell) = self.state.queues().get(letter.queue) else { return };
         let now = turn.now;
         self.executor.with_queue(&cell, turn, |queue, fx| {
+            if let Some(target) = letter.target {
+                let answer = match dropped {
+                    Some(cause) => LetterAnswer::Dropped(cause),
+                    None if is_done => LetterAnswer::Accepted,
+                    None => LetterAnswer::Refused,
+                };
+                return queue.answer_letter(letter.position, target, answer, now, fx);
+            }
             // After a failover, the next leader resends the letter and reports any drop.
             if let Some(cause) = dropped.filter(|_| queue.is_leader()) {
                 queue.report_drop(cause, 1, fx);

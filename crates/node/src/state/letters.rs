@@ -18,6 +18,8 @@ pub(crate) struct Letter {
     pub(crate) queue: QueueId,
     pub(crate) position: Seq,
     pub(crate) retry_policy: RetryPolicy,
+    /// The queue whose answer is tracked, or `None` for one answer that covers all targets.
+    pub(crate) target: Option<QueueId>,
 }
 
 /// When an undelivered letter is sent again.
@@ -119,7 +121,7 @@ mod tests {
         let letters = LetterTracker::default();
         let letter = |index| {
             let (queue, position) = (QueueId(1), Seq::new(0, index));
-            Letter { queue, position, retry_policy: RetryPolicy::UntilAccepted }
+            Letter { queue, position, retry_policy: RetryPolicy::UntilAccepted, target: None }
         };
         let runs = [letters.send(letter(0), 2), letters.send(letter(1), 1)];
         assert_ne!(runs[0].first_tag, runs[1].first_tag);

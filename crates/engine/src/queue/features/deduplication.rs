@@ -26,6 +26,9 @@ use std::sync::Arc;
 /// Keys per op when the window is repeated: about 200 KiB, which fits one replication message.
 const REPEATED_KEYS_MAX: usize = if cfg!(test) { 2 } else { 8192 };
 
+/// The most expired keys that are removed per publish batch. It exceeds the keys of a batch.
+const FORGOTTEN_KEYS_MAX: usize = 16_384;
+
 /// A remembered deduplication key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SeenKey {
@@ -41,9 +44,9 @@ pub struct SeenKey {
 #[derive(Debug)]
 pub(in crate::queue) struct DeduplicationWindow {
     window: Deduplication,
-    keys: HashMap<Key, (Seq, Timestamp)>,
-    /// The keys by position, which is arrival order within each priority.
-    order: BTreeMap<Seq, Key>,
+    keys: KeyIndex,
+    /// The keys and their expiry by position, which is arrival order within each priority.
+    order: BTreeMap<Seq, (Key, Timestamp)>,
     /// The last op that added keys.
     last: OpIndex,
     /// The ops from this one on contain the whole window; 0 if only all ops do.
@@ -52,6 +55,25 @@ pub(in crate::queue) struct DeduplicationWindow {
     /// A follower's last applied op, if it is a publish: its position, time and block. The op with
     /// its keys comes next.
     unremembered: Option<(Seq, Timestamp, Arc<Block>)>,
+}
+
+/// The position of each key. Growing a hash table moves all its entries under the queue's lock, so
+/// the keys are spread over several.
+#[derive(Debug, Default)]
+struct KeyIndex([HashMap<Key, Seq>; 16]);
+
+impl KeyIndex {
+    fn get(&self, key: &Key) -> Option<&Seq> {
+        self.0[usize::from(key[0]) % self.0.len()].get(key)
+    }
+
+    fn insert(&mut self, key: Key, at: Seq) -> Option<Seq> {
+        self.0[usize::from(key[0]) % self.0.len()].insert(key, at)
+    }
+
+    fn remove(&mut self, key: &Key) {
+        self.0[usize::from(key[0]) % self.0.len()].remove(key);
+    }
 }
 
 /// Progress of writing the window to the log again.
@@ -116,18 +138,21 @@ impl DeduplicationWindow {
     }
 
     fn has(&self, key: &Key, now: Timestamp) -> bool {
-        self.keys.get(key).is_some_and(|(_, until)| *until > now)
+        self.keys.get(key).and_then(|at| self.order.get(at)).is_some_and(|(_, until)| *until > now)
     }
 
     fn remember(&mut self, seen: &SeenKey) {
-        if let Some((before, _)) = self.keys.insert(seen.key, (seen.at, seen.until)) {
+        if let Some(before) = self.keys.insert(seen.key, seen.at) {
             self.order.remove(&before);
         }
-        self.order.insert(seen.at, seen.key);
+        // A log of 0.1.0 can have two keys at one position.
+        if let Some((replaced, _)) = self.order.insert(seen.at, (seen.key, seen.until)) {
+            self.keys.remove(&replaced);
+        }
         let size =
             self.window.size.map_or(SEEN_KEYS_MAX, |size| size.min(SEEN_KEYS_MAX as u64) as usize);
         while self.order.len() > size
-            && let Some((_, key)) = self.order.pop_first()
+            && let Some((_, (key, _))) = self.order.pop_first()
         {
             self.keys.remove(&key);
         }
@@ -138,19 +163,22 @@ impl DeduplicationWindow {
         if self.outlives_messages() {
             return;
         }
-        while let Some((at, key)) = self.order.range(range.first..range.end()).next() {
+        while let Some((at, (key, _))) = self.order.range(range.first..range.end()).next() {
             let (at, key) = (*at, *key);
             self.order.remove(&at);
             self.keys.remove(&key);
         }
     }
 
-    /// Forgets expired keys, oldest first, up to the first unexpired one.
+    /// Forgets a step of expired keys, oldest first, up to the first unexpired one.
     fn forget_expired(&mut self, now: Timestamp) {
+        let mut n_forgotten = 0;
         while let Some(first) = self.order.first_entry()
-            && self.keys.get(first.get()).is_none_or(|(_, until)| *until <= now)
+            && first.get().1 <= now
+            && n_forgotten < FORGOTTEN_KEYS_MAX
         {
-            self.keys.remove(&first.remove());
+            self.keys.remove(&first.remove().0);
+            n_forgotten += 1;
         }
     }
 
@@ -160,10 +188,12 @@ impl DeduplicationWindow {
     }
 
     fn within(&self, positions: impl RangeBounds<Seq>) -> impl Iterator<Item = SeenKey> {
-        self.order.range(positions).filter_map(|(at, key)| {
-            let (_, until) = self.keys.get(key)?;
-            Some(SeenKey { at: *at, key: *key, until: *until })
-        })
+        let seen = self.order.range(positions);
+        seen.map(|(at, (key, until))| SeenKey { at: *at, key: *key, until: *until })
+    }
+
+    pub(in crate::queue) fn n_keys(&self) -> usize {
+        self.order.len()
     }
 
     /// Returns the approximate memory use in bytes.

@@ -5,26 +5,49 @@
 //! - A message of a delayed message exchange is parked until it is due.
 //!
 //! *Invariant:* which messages are parked, and why, is durable state in the marks of their level.
-//! This module holds only derived state: the timers, and the dead letters in flight.
+//! This module holds only derived state: the timers, and the messages on their way to targets.
+
+mod letters;
+mod read_ahead;
+mod sending;
 
 use crate::block::Block;
-use crate::dead_letter::DeadLetter;
 use crate::drops::DropCause;
-use crate::exchange::delay::{DueMessage, delay_of};
-use crate::ids::{Seq, SeqRange};
-use crate::limits::{
-    DEAD_LETTER_RETRY_MS, DEAD_LETTERS_SENT_BYTES_MAX, DEAD_LETTERS_SENT_MAX, DELAYED_MESSAGES_MAX,
-};
+use crate::exchange::delay::delay_of;
+use crate::ids::{QueueId, Seq, SeqRange};
+use crate::limits::{DELAYED_MESSAGES_MAX, DELAYED_RETRY_STEP_MESSAGES};
 use crate::queue::stats::Amount;
 use crate::queue::storage::ops::{DropReason, Op};
 use crate::queue::{Effects, Queue, positions, push_seq_ranges, seq_range};
 use crate::record::Record;
 use crate::seq::RangeSet;
-use crate::settings::{DeadLetterStrategy, DeadLetterTarget};
+use crate::settings::DeadLetterStrategy;
 use crate::time::Timestamp;
+use letters::Letters;
 use leveret_codec::Properties;
-use std::collections::{BTreeSet, VecDeque};
+use read_ahead::{DueKey, ReadAhead};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+
+/// A queue to which a parked dead letter or a due message is routed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LetterTarget {
+    /// The queue.
+    pub queue: QueueId,
+    /// Whether its answer depends on other nodes, and so may be late or never come.
+    pub is_proxied: bool,
+}
+
+/// One target's answer to a parked dead letter or a due message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LetterAnswer {
+    /// The target has the message.
+    Accepted,
+    /// The target refused the message, which is sent to it again.
+    Refused,
+    /// The target refused the message, which is dropped with this cause.
+    Dropped(DropCause),
+}
 
 /// The derived state of a queue's parked messages.
 #[derive(Debug, Default)]
@@ -33,18 +56,21 @@ pub(in crate::queue) struct Parked {
     pub(in crate::queue) dead: Amount,
     /// Messages that wait for a retry or for their delay to end.
     pub(in crate::queue) delayed: Amount,
-    /// The delayed messages, ordered by due time.
-    due: BTreeSet<(Timestamp, Seq)>,
+    /// The delayed messages that were not handed out, ordered by due time.
+    due: BTreeSet<DueKey>,
+    /// Messages of a delayed message exchange may be handed out if they are due before this time.
+    due_before: Timestamp,
     /// The dead letters of each priority.
     dead_letters: Vec<DeadLetterState>,
-    /// Due messages of a delayed message exchange that are not yet sent, in due order.
-    due_now: VecDeque<Seq>,
-    /// The number of dead letters or due messages in flight.
-    n_sent: u64,
-    /// The body bytes of the messages in flight.
-    bytes_sent: u64,
-    /// The time of the next attempt after a refusal. Nothing is sent before it.
-    retry_at: Option<Timestamp>,
+    letters: Letters,
+    /// Copies of paged-out messages in `due`.
+    due_ahead: ReadAhead,
+    /// Copies of paged-out due messages that are held for a target.
+    held_ahead: ReadAhead,
+    /// The messages whose chunks are being read, each with the target for which it is held.
+    loading: BTreeMap<Seq, Option<QueueId>>,
+    /// The node's memory limit for messages, in bytes.
+    memory_limit: Option<usize>,
 }
 
 /// The send state of the dead letters of one priority.
@@ -53,32 +79,27 @@ struct DeadLetterState {
     priority: u8,
     /// Positions still to send.
     waiting: RangeSet,
-    /// Positions in flight.
-    sent: RangeSet,
-    /// The position at which sending resumes, so that refused dead letters do not block later ones.
+    /// The position at which sending resumes.
     next: u64,
 }
 
 impl Parked {
-    /// Whether another dead letter or due message may be sent now.
-    fn may_send(&self) -> bool {
-        self.retry_at.is_none()
-            && self.n_sent < DEAD_LETTERS_SENT_MAX
-            && self.bytes_sent < DEAD_LETTERS_SENT_BYTES_MAX
+    /// Returns the memory of the messages that were read ahead, in bytes.
+    pub(in crate::queue) fn memory(&self) -> usize {
+        self.due_ahead.memory() + self.held_ahead.memory()
     }
 
-    /// Removes `n` messages from the in-flight totals.
-    fn note_answered(&mut self, n: u64, bytes: u64) {
-        self.n_sent -= n;
-        self.bytes_sent = if self.n_sent == 0 { 0 } else { self.bytes_sent.saturating_sub(bytes) };
+    /// Frees about `bytes` of that memory, and returns the bytes freed.
+    pub(in crate::queue) fn shrink_by(&mut self, bytes: usize) -> usize {
+        let freed = self.held_ahead.shrink_by(bytes);
+        freed + self.due_ahead.shrink_by(bytes.saturating_sub(freed))
     }
 
     fn dead_letters_of(&mut self, priority: u8) -> &mut DeadLetterState {
         let at =
             self.dead_letters.iter().position(|dead_letters| dead_letters.priority == priority);
         let at = at.unwrap_or_else(|| {
-            let (waiting, sent) = (RangeSet::new(), RangeSet::new());
-            self.dead_letters.push(DeadLetterState { priority, waiting, sent, next: 0 });
+            self.dead_letters.push(DeadLetterState { priority, waiting: RangeSet::new(), next: 0 });
             self.dead_letters.len() - 1
         });
         &mut self.dead_letters[at]
@@ -93,9 +114,23 @@ impl DeadLetterState {
         let start = if first.end > self.next { first.start.max(self.next) } else { first.start };
         Some(start..first.end.min(start + n))
     }
+
+    /// Makes a position that was handed out wait again, ahead of the later ones.
+    fn put_back(&mut self, position: u64) {
+        self.waiting.insert(position..position + 1);
+        self.next = self.next.min(position);
+    }
 }
 
 impl Queue {
+    /// Sets the node's memory limit for messages. A delayed message exchange uses most of it to
+    /// read ahead, and yields that memory to [`Self::page_out`].
+    pub fn set_memory_limit(&mut self, bytes: usize) {
+        if let Some(parked) = &mut self.parked {
+            parked.memory_limit = Some(bytes);
+        }
+    }
+
     /// Parks dead letters until their targets confirm them.
     pub(in crate::queue) fn park_dead(
         &mut self,
@@ -130,6 +165,8 @@ impl Queue {
             level.marks.get_or_insert_default().park_until(part.clone(), until);
             let parked = self.parked.get_or_insert_default();
             parked.delayed += amount;
+            // A message that is due already still needs a deadline.
+            parked.due_before = parked.due_before.min(until);
             parked.due.extend(part.map(|position| (until, Seq::new(level.priority, position))));
         }
     }
@@ -157,7 +194,10 @@ impl Queue {
         let level = &self.levels[at];
         let (Some(parked), Some(marks)) = (&mut self.parked, &level.marks) else { return };
         for (position, until) in marks.delayed_in(range) {
-            parked.due.remove(&(until, Seq::new(level.priority, position)));
+            let key = (until, Seq::new(level.priority, position));
+            parked.due.remove(&key);
+            parked.due_ahead.remove(key);
+            parked.held_ahead.remove(key);
         }
     }
 
@@ -171,54 +211,9 @@ impl Queue {
         let Some(parked) = &mut self.parked else { return };
         parked.dead -= dead;
         parked.delayed -= delayed;
-        let dead_letters = parked.dead_letters_of(range.first.level());
-        dead_letters.waiting.remove(positions(range));
-        let gone = dead_letters.sent.remove(positions(range));
-        parked.note_answered(gone, 0);
-    }
-
-    /// Hands out parked dead letters for publishing, up to the in-flight limits.
-    pub(in crate::queue) fn send_dead_letters(&mut self, fx: &mut Effects) {
-        if !self.replica.delivery_enabled {
-            return;
-        }
-        if self.settings.delays_for.is_some() {
-            return self.send_due(fx);
-        }
-        let Some(mut parked) = self.parked.take() else { return };
-        let Some(target) = self.settings.dead_letter.clone() else {
-            self.parked = Some(parked);
-            return self.drop_parked_dead_letters(fx);
-        };
-        let mut at = 0;
-        while parked.may_send() && at < parked.dead_letters.len() {
-            let dead_letters = &mut parked.dead_letters[at];
-            let Some(range) = dead_letters.next(DEAD_LETTERS_SENT_MAX - parked.n_sent) else {
-                at += 1;
-                continue;
-            };
-            let Some(index) = self.level_index(dead_letters.priority) else { break };
-            let level = &mut self.levels[index];
-            if level.needs_load(range.start) {
-                level.request_chunks(range.start, 1, &mut fx.loads);
-                at += 1;
-                continue;
-            }
-            let Some(mut letter) = self.build_dead_letter(index, range.clone(), &target) else {
-                dead_letters.waiting.remove(range.start..range.start + 1);
-                continue;
-            };
-            let room = DEAD_LETTERS_SENT_BYTES_MAX - parked.bytes_sent;
-            letter.n = letter.block.fill(letter.first..letter.first + letter.n, room);
-            parked.bytes_sent += letter.block.body_bytes(letter.first..letter.first + letter.n);
-            let sent = range.start..range.start + u64::from(letter.n);
-            dead_letters.waiting.remove(sent.clone());
-            dead_letters.sent.insert(sent.clone());
-            dead_letters.next = sent.end;
-            parked.n_sent += u64::from(letter.n);
-            fx.dead_letters.push(letter);
-        }
-        self.parked = Some(parked);
+        parked.dead_letters_of(range.first.level()).waiting.remove(positions(range));
+        parked.letters.forget(range.first..range.end());
+        parked.loading.extract_if(range.first..range.end(), |_, _| true).for_each(drop);
     }
 
     /// Whether dead letters wait only for their targets to have room or to be reachable.
@@ -227,80 +222,6 @@ impl Queue {
     pub(super) fn has_pending_dead_letters(&self) -> bool {
         self.settings.dead_letter_strategy == DeadLetterStrategy::AtMostOnce
             && self.parked.as_ref().is_some_and(|parked| parked.dead.n > 0)
-    }
-
-    /// Hands out all unsent dead letters that are in memory, because the queue is being deleted.
-    /// Returns how many dead letters are now in flight; the others are lost with the queue.
-    pub fn flush_dead_letters(&self, fx: &mut Effects) -> u64 {
-        let owes = self.replica.is_leader && self.has_pending_dead_letters();
-        let Some(target) = self.settings.dead_letter.clone().filter(|_| owes) else { return 0 };
-        let mut n_lost = 0;
-        for dead_letters in self.parked.iter().flat_map(|parked| &parked.dead_letters) {
-            let Some(at) = self.level_index(dead_letters.priority) else { continue };
-            for mut range in dead_letters.waiting.iter() {
-                while !range.is_empty() {
-                    let letter = self.build_dead_letter(
-                        at,
-                        range.start..range.end.min(range.start + DEAD_LETTERS_SENT_MAX),
-                        &target,
-                    );
-                    range.start += letter.as_ref().map_or(1, |letter| u64::from(letter.n));
-                    match letter {
-                        Some(letter) => {
-                            fx.dead_letters.push(DeadLetter { held_at: None, ..letter })
-                        }
-                        None => n_lost += 1,
-                    }
-                }
-            }
-        }
-        self.counts().dead - n_lost
-    }
-
-    /// Reports the outcome of a parked dead letter or due message that was handed out. If `taken`,
-    /// every target has accepted it and it leaves the queue. Otherwise a target refused it or it
-    /// had no route, and it is sent again later.
-    pub fn confirm_dead_letter(
-        &mut self,
-        position: Seq,
-        taken: bool,
-        now: Timestamp,
-        fx: &mut Effects,
-    ) {
-        let index = position.index();
-        let level = self.level_index(position.level()).map(|at| &self.levels[at]);
-        let Some((parked, level)) = self.parked.as_mut().zip(level) else { return };
-        let dead_letters = parked.dead_letters_of(position.level());
-        let n = dead_letters.sent.remove(index..index + 1);
-        if n == 0 {
-            return;
-        }
-        parked.note_answered(n, level.amount(index..index + 1).bytes);
-        match (taken, self.parked_reason(position)) {
-            (true, Some(reason)) => {
-                self.count_confirmed_dead_letter(reason, fx);
-                self.emit(Op::Drop { range: SeqRange { first: position, n: 1 }, reason }, fx);
-            }
-            (false, Some(_)) => {
-                let parked = self.parked.get_or_insert_default();
-                if self.settings.delays_for.is_some() {
-                    parked.due_now.push_back(position);
-                } else {
-                    parked.dead_letters_of(position.level()).waiting.insert(index..index + 1);
-                }
-                parked.retry_at.get_or_insert_with(|| now.plus(DEAD_LETTER_RETRY_MS));
-            }
-            (_, None) => {}
-        }
-        self.send_dead_letters(fx);
-    }
-
-    /// Returns the reason with which a parked message will leave the queue.
-    fn parked_reason(&self, position: Seq) -> Option<DropReason> {
-        let level = self.level_index(position.level()).and_then(|at| self.levels.get(at))?;
-        let marks = level.marks.as_ref()?;
-        let passes = self.settings.delays_for.is_some() && marks.due(position.index()).is_some();
-        marks.death(position.index()).or_else(|| passes.then_some(DropReason::Passed))
     }
 
     /// Returns the delays of a block's messages as (count, milliseconds) runs. Empty unless the
@@ -343,42 +264,6 @@ impl Queue {
         self.settings.delays_for.is_some() && delayed + u64::from(n) > DELAYED_MESSAGES_MAX
     }
 
-    /// Hands out due messages for routing, up to the in-flight limits.
-    fn send_due(&mut self, fx: &mut Effects) {
-        let Some(exchange) = self.settings.delays_for.clone() else { return };
-        while let Some((position, at)) = self.next_due() {
-            let (level, index) = (&mut self.levels[at], position.index());
-            if level.needs_load(index) {
-                return level.request_chunks(index, 1, &mut fx.loads);
-            }
-            let parked = self.parked.get_or_insert_default();
-            parked.due_now.pop_front();
-            // The message may have been cancelled.
-            let Some(piece) = level.piece(index..index + 1).filter(|_| level.is_live(index)) else {
-                continue;
-            };
-            let (block, record) = (piece.block.clone(), piece.first);
-            parked.dead_letters_of(position.level()).sent.insert(index..index + 1);
-            parked.n_sent += 1;
-            parked.bytes_sent += piece.amount().bytes;
-            fx.due.push(DueMessage {
-                block,
-                record,
-                source: self.id,
-                position,
-                vhost: self.vhost.clone(),
-                exchange: exchange.clone(),
-            });
-        }
-    }
-
-    /// Returns the next due message and its level index, if the in-flight limits allow sending it.
-    fn next_due(&self) -> Option<(Seq, usize)> {
-        let parked = self.parked.as_ref().filter(|parked| parked.may_send())?;
-        let position = *parked.due_now.front()?;
-        Some((position, self.level_index(position.level())?))
-    }
-
     /// Returns the delayed messages, soonest first: position, due time, and the record if it is in
     /// memory.
     pub fn delayed(&self) -> impl Iterator<Item = (Seq, Timestamp, Option<Record<'_>>)> {
@@ -391,8 +276,8 @@ impl Queue {
         })
     }
 
-    /// Removes a delayed message. Returns `false` if there is none at this position, if it is
-    /// already due, or if this replica is not the leader.
+    /// Removes a delayed message. Returns `false` if there is none at this position, if it was
+    /// already handed out, or if this replica is not the leader.
     pub fn cancel_delayed(&mut self, position: Seq, fx: &mut Effects) -> bool {
         if !self.replica.is_leader {
             return false;
@@ -409,7 +294,7 @@ impl Queue {
         true
     }
 
-    /// Removes all delayed messages that are not yet due, and returns their number.
+    /// Removes all delayed messages that were not handed out, and returns their number.
     pub(in crate::queue) fn cancel_all_delayed(&mut self, fx: &mut Effects) -> u64 {
         let due =
             self.parked.as_mut().map(|parked| std::mem::take(&mut parked.due)).unwrap_or_default();
@@ -425,6 +310,9 @@ impl Queue {
     /// Drops the parked dead letters, because the queue no longer has a dead-letter exchange.
     // rabbitmq: quorum queues, removal of the dead-letter exchange
     fn drop_parked_dead_letters(&mut self, fx: &mut Effects) {
+        if self.parked.as_ref().is_none_or(|parked| parked.dead.n == 0) {
+            return;
+        }
         let mut gone = Vec::new();
         for level in &self.levels {
             for (reason, range) in level.marks.iter().flat_map(|marks| marks.dead()) {
@@ -445,25 +333,21 @@ impl Queue {
         let Some(parked) = self.parked.as_mut().filter(|_| self.replica.delivery_enabled) else {
             return;
         };
-        if parked.retry_at.is_some_and(|at| at <= now) {
-            parked.retry_at = None;
-            self.send_dead_letters(fx);
-        }
-        let mut released = false;
-        while let Some(parked) = &mut self.parked
+        parked.letters.tick(now);
+        parked.due_before = now.plus(1);
+        self.send_dead_letters(fx);
+        let mut n_released = 0;
+        while self.settings.delays_for.is_none()
+            && n_released < DELAYED_RETRY_STEP_MESSAGES
+            && let Some(parked) = &mut self.parked
             && let Some((at, seq)) = parked.due.first().copied()
             && at <= now
         {
             parked.due.pop_first();
-            if self.settings.delays_for.is_some() {
-                parked.due_now.push_back(seq);
-            } else {
-                self.unpark(seq);
-            }
-            released = true;
+            self.unpark(seq);
+            n_released += 1;
         }
-        if released {
-            self.send_due(fx);
+        if n_released > 0 {
             self.drop_excess(fx);
             self.expire(now, fx);
             self.assign(now, fx);
@@ -491,8 +375,16 @@ impl Queue {
 
     /// Returns the next time at which [`Self::release_due`] has work.
     pub(super) fn next_parked_deadline(&self) -> Option<Timestamp> {
-        let parked = self.parked.as_ref()?;
-        parked.due.first().map(|(at, _)| *at).into_iter().chain(parked.retry_at).min()
+        let parked = self.parked.as_ref().filter(|_| self.replica.delivery_enabled)?;
+        if parked.letters.is_step_full() {
+            // Any time in the past makes the next step due.
+            return Some(self.last_used);
+        }
+        // Earlier messages of an exchange are handed out as soon as there is room.
+        let from =
+            if self.settings.delays_for.is_some() { parked.due_before } else { Timestamp(0) };
+        let due = parked.due.range((from, Seq(0))..).next().map(|(at, _)| *at);
+        due.into_iter().chain(parked.letters.next_deadline()).min()
     }
 
     /// Rebuilds the parked state from the marks, after recovery or a step-down.
@@ -511,33 +403,5 @@ impl Queue {
         }
         let any = !parked.due.is_empty() || !parked.dead_letters.is_empty();
         self.parked = any.then(|| Box::new(parked));
-    }
-
-    /// Builds a [`DeadLetter`] from the leading messages of a range that share a reason, a failure
-    /// count and a block. Returns `None` if the first message is no longer there.
-    fn build_dead_letter(
-        &self,
-        at: usize,
-        range: Range<u64>,
-        target: &DeadLetterTarget,
-    ) -> Option<DeadLetter> {
-        let level = &self.levels[at];
-        let marks = level.marks.as_ref()?;
-        let reason = marks.death(range.start)?;
-        let (end, failures) = marks.failures(range.clone());
-        let alike = (range.start..end).take_while(|at| marks.death(*at) == Some(reason));
-        let piece = level.piece(range.start..range.start + alike.count() as u64)?;
-        Some(DeadLetter {
-            block: piece.block.clone(),
-            first: piece.first,
-            n: piece.n,
-            reason: reason.death()?,
-            failures,
-            vhost: self.vhost.clone(),
-            source: self.id,
-            queue: self.name.clone(),
-            target: target.clone(),
-            held_at: Some(Seq::new(level.priority, piece.start)),
-        })
     }
 }

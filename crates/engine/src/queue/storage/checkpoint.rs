@@ -167,6 +167,7 @@ impl Queue {
         checkpoint.retires =
             unflushed.min().map_or(last, |op| OpIndex(op.saturating_sub(1)).min(last));
         self.write_state(last, ChunkScope::Own, &mut checkpoint.state);
+        self.note_checkpoint_size(checkpoint.state.len());
         checkpoint
     }
 
@@ -248,6 +249,7 @@ impl Queue {
     }
 
     fn write_state(&self, last: OpIndex, chunks: ChunkScope, out: &mut Vec<u8>) {
+        out.reserve(usize::try_from(self.checkpoint_cost()).unwrap_or_default());
         out.push(VERSION);
         put_varint(out, last.0);
         put_varint(out, self.levels.len() as u64);
@@ -278,8 +280,8 @@ impl Queue {
                 ChunkScope::AnyReplica => write_gone(level, out),
             }
         }
-        let seen: Vec<_> = self.dedup.iter().flat_map(|seen| seen.all()).collect();
-        write_seen(seen.iter().copied(), seen.len(), out);
+        let n_seen = self.dedup.as_ref().map_or(0, |seen| seen.n_keys());
+        write_seen(self.dedup.iter().flat_map(|seen| seen.all()), n_seen, out);
     }
 }
 
@@ -291,10 +293,9 @@ fn write_parked(level: &Level, out: &mut Vec<u8>) {
         put_varint(out, range.end - range.start);
         out.push(reason_to_u8(reason));
     }
-    let delayed: Vec<_> = level.marks.iter().flat_map(|marks| marks.delayed()).collect();
-    put_varint(out, delayed.len() as u64);
+    put_varint(out, level.marks.as_ref().map_or(0, |marks| marks.n_delayed()) as u64);
     let mut before = 0;
-    for (position, until) in delayed {
+    for (position, until) in level.marks.iter().flat_map(|marks| marks.delayed()) {
         put_varint(out, position - before);
         put_varint(out, until.0);
         before = position;

@@ -208,6 +208,16 @@ impl Slot {
 
     /// Restores the block from the bytes of its chunk.
     pub(in crate::queue) fn load(&mut self, priority: u8, data: &Bytes) -> Result<(), Corrupt> {
+        self.block = Some(Arc::new(self.decode(priority, data)?));
+        if let Some(chunk_ref) = &mut self.chunk_ref {
+            chunk_ref.loading = false;
+            chunk_ref.nominal_bytes = 0;
+        }
+        Ok(())
+    }
+
+    /// Decodes the bytes of the slot's chunk, and checks that they hold its live messages.
+    pub(in crate::queue) fn decode(&self, priority: u8, data: &Bytes) -> Result<Block, Corrupt> {
         let mut reader = Reader::sharing(data);
         let (first, block) = read_chunk(&mut reader, None)?;
         if first != Seq::new(priority, self.first) {
@@ -220,12 +230,7 @@ impl Slot {
         if block.holes() > 0 && (self.done_below..self.n).any(|record| missing(&record)) {
             return Err(reader.corrupt("chunk lacks a live message"));
         }
-        if let Some(chunk_ref) = &mut self.chunk_ref {
-            chunk_ref.loading = false;
-            chunk_ref.nominal_bytes = 0;
-        }
-        self.block = Some(Arc::new(block));
-        Ok(())
+        Ok(block)
     }
 }
 

@@ -33,6 +33,16 @@ impl Marks {
             && self.dead.iter().all(|(_, dead)| dead.is_empty())
     }
 
+    pub(super) fn n_delayed(&self) -> usize {
+        self.delayed.len()
+    }
+
+    /// Returns the number of entries that a checkpoint stores.
+    pub(super) fn n_durable(&self) -> usize {
+        let n_dead: usize = self.dead.iter().map(|(_, dead)| dead.n_ranges()).sum();
+        self.delayed.len() + self.returns.len() + n_dead
+    }
+
     /// Parks positions as dead letters.
     pub(in crate::queue) fn park_dead(&mut self, range: Range<u64>, reason: DropReason) {
         // No op records the end of a delay, so a follower may still have these marked as delayed.

@@ -30,6 +30,10 @@ pub(in crate::queue) struct DiskState {
     pub(in crate::queue) reads: u64,
     /// The first positions of the chunks being written, by checkpoint number.
     pub(super) writing: Vec<(u64, Vec<crate::ids::Seq>)>,
+    /// The bytes of the last checkpoint's state that its per-message entries do not explain.
+    pub(super) range_bytes: u64,
+    /// The sweeps of obsolete chunks that were skipped since the last checkpoint.
+    pub(super) n_sweeps_skipped: u32,
     /// Messages to dead-letter once they are loaded: (priority, positions, reason).
     waiting: Vec<(u8, Range<u64>, DropReason)>,
 }
@@ -51,8 +55,12 @@ type Assigned = Vec<(u8, Range<u64>)>;
 impl Queue {
     /// Frees about `bytes` bytes of memory, or as much as possible, starting at the tail. Unflushed
     /// blocks are evicted after the returned checkpoint is written; the rules of
-    /// [`Queue::checkpoint`] apply to it.
-    pub fn page_out(&mut self, bytes: usize) -> PagedOut {
+    /// [`Queue::checkpoint`] apply to it. They stay until they outweigh
+    /// [its cost](Queue::checkpoint_cost).
+    pub fn page_out(&mut self, wanted: usize) -> PagedOut {
+        let cost = usize::try_from(self.checkpoint_cost()).unwrap_or(usize::MAX);
+        let may_flush = cost == 0 || self.unflushed_memory() >= cost;
+        let bytes = if may_flush { wanted.max(cost) } else { wanted };
         let mut out = PagedOut::default();
         let mut to_flush = BTreeSet::new();
         let mut planned = 0;
@@ -61,7 +69,7 @@ impl Queue {
             if self.consumers.is_some() { &[READ_AHEAD + 1, 1] } else { &[READ_AHEAD + 1, 1, 0] };
         for ahead in ahead {
             let left = bytes.saturating_sub(out.freed + out.leaving + planned);
-            for (at, first) in self.eviction_candidates(&assigned, *ahead, left) {
+            for (at, first) in self.eviction_candidates(&assigned, *ahead, left, may_flush) {
                 if to_flush.contains(&(at, first)) {
                     continue;
                 }
@@ -79,7 +87,16 @@ impl Queue {
             out.leaving += planned;
             out.checkpoint = Some(self.flush_and_evict(&to_flush));
         }
+        if let Some(parked) = &mut self.parked {
+            out.freed += parked.shrink_by(wanted.saturating_sub(out.freed + out.leaving));
+        }
         out
+    }
+
+    /// Returns the memory of the blocks that are in no chunk, in bytes.
+    fn unflushed_memory(&self) -> usize {
+        let slots = self.levels.iter().flat_map(|level| level.slots());
+        slots.filter(|slot| slot.can_flush()).map(|slot| slot.memory()).sum()
     }
 
     fn flush_and_evict(&mut self, to_flush: &BTreeSet<(usize, u64)>) -> Checkpoint {
@@ -103,6 +120,7 @@ impl Queue {
         assigned: &Assigned,
         ahead: usize,
         bytes: usize,
+        may_flush: bool,
     ) -> Vec<(usize, u64)> {
         let near = self.near_head(ahead);
         let (mut all, mut found) = (Vec::new(), 0);
@@ -119,7 +137,8 @@ impl Queue {
             }
             let leaving = slot.chunk_ref.as_ref().is_some_and(|chunk_ref| chunk_ref.leaving);
             let key = (at, slot.first());
-            if !leaving && !near.contains(&key) && !self.is_assigned(key, assigned) {
+            let is_kept = leaving || (!may_flush && slot.can_flush());
+            if !is_kept && !near.contains(&key) && !self.is_assigned(key, assigned) {
                 found += slot.memory();
                 all.push(key);
             }
@@ -248,7 +267,8 @@ impl Queue {
     #[must_use]
     pub fn block_memory(&self) -> usize {
         let slots = self.levels.iter().flat_map(|level| level.slots());
-        slots.filter_map(|slot| slot.block.as_deref()).map(Block::memory).sum()
+        let blocks: usize = slots.filter_map(|slot| slot.block.as_deref()).map(Block::memory).sum();
+        blocks + self.parked.as_ref().map_or(0, |parked| parked.memory())
     }
 
     /// Returns the number of paged-out messages and their estimated body bytes.
@@ -276,6 +296,11 @@ impl Queue {
         else {
             return true;
         };
+        if data.is_some_and(|data| self.read_due_ahead(at, &range, data)) {
+            self.disk.get_or_insert_default().reads += 1;
+            self.send_dead_letters(fx);
+            return true;
+        }
         let before = self.levels[at].amounts_by_state(&range);
         let first = id.first.index();
         let here = data.is_some_and(|data| self.levels[at].load(first, data).is_ok());

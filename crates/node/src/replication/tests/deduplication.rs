@@ -65,3 +65,27 @@ fn retry_of_an_uncommitted_publish_is_not_a_duplicate() {
     publish(&mut world, 0, queue, 1..2);
     assert_eq!(drain(&mut world, queue), [1]);
 }
+
+#[test]
+fn checkpoints_of_many_keys_write_linear_bytes_on_every_replica() {
+    let mut world = World::new(3, 93);
+    world.set_window(64 << 10);
+    world.set_policy("main", &[("ha-mode", text("all"))]);
+    let arguments = vec![("x-message-deduplication".into(), Value::from(true))];
+    let queue = world.declare_as(0, "main", Table(arguments));
+    wait_in_sync(&mut world, queue);
+    let written = [0..40, 40..120, 120..160].map(|batches| {
+        let before = [0, 1, 2].map(|of| world.written_bytes(of));
+        batches.for_each(|n| publish(&mut world, 0, queue, n * 100..n * 100 + 100));
+        [0, 1, 2].map(|of| world.written_bytes(of) - before[of])
+    });
+    for (first, last) in written[0].into_iter().zip(written[2]) {
+        assert!(last < 2 * first, "{first} bytes for the first quarter, {last} for the last");
+    }
+    (0..3).for_each(|of| world.crash(of, 0));
+    (0..3).for_each(|of| world.start(of));
+    let leader = wait_for_leader(&mut world, queue);
+    publish(&mut world, leader, queue, 15_000..16_001);
+    let cell = world.node(leader).unwrap().state().queues().get(queue).unwrap();
+    assert_eq!(cell.queue.lock().counts().ready, 16_001);
+}

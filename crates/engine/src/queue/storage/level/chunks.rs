@@ -245,6 +245,10 @@ impl Level {
         self.slots.iter()
     }
 
+    pub(in crate::queue) fn n_slots(&self) -> usize {
+        self.slots.len()
+    }
+
     /// Requests loads for the paged-out blocks among `n` slots, starting with the one that holds
     /// `position`.
     pub(in crate::queue) fn request_chunks(
@@ -296,6 +300,14 @@ impl Level {
             self.disk.get_or_insert_default().paged_out -= 1;
         }
         Ok(())
+    }
+
+    /// Ends the load of the slot that holds `position`, and leaves its block paged out.
+    pub(in crate::queue) fn end_load(&mut self, position: u64) {
+        let slot = self.slot_index(position).map(|at| &mut self.slots[at]);
+        if let Some(chunk_ref) = slot.and_then(|slot| slot.chunk_ref.as_mut()) {
+            chunk_ref.loading = false;
+        }
     }
 
     /// Returns the live messages of a range, totalled by state.

@@ -1,0 +1,104 @@
+//! Tests that a target which refuses, or is unavailable, delays no other target of a delayed
+//! message exchange or a dead-letter exchange.
+
+use leveret_engine::{QueueId, SeqRange, Settle, Settlement, Table, Value};
+
+use crate::node::Node;
+use crate::state::Turn;
+use crate::testing::amqp::{Standalone, bind, exchange, table};
+use crate::testing::{Publisher, World, drain};
+
+fn text(value: &str) -> Value {
+    Value::LongString(value.into())
+}
+
+fn n_ready(node: &Node, queue: QueueId) -> u64 {
+    node.state().queues().get(queue).unwrap().queue.lock().counts().ready
+}
+
+/// Acks the ready messages of a queue, and returns their headers `n`.
+fn take_numbers(broker: &Standalone, queue: QueueId) -> Vec<i64> {
+    let (node, now) = (&broker.node, broker.now);
+    let (cell, mut turn) = (node.state().queues().get(queue).unwrap(), Turn::new(now));
+    let numbers = node.executor().with_queue(&cell, &mut turn, |queue, fx| {
+        let take = || {
+            let (delivery, _) = queue.get(now, fx)?;
+            let range = SeqRange { first: delivery.first_seq, n: 1 };
+            queue.settle(&[Settle { consumer: None, range, how: Settlement::Ack }], now, fx);
+            let properties = delivery.block.record(delivery.first).properties();
+            let field = properties.windows(11).find(|field| field.starts_with(b"\x01nl"))?;
+            Some(i64::from_be_bytes(*field.last_chunk()?))
+        };
+        std::iter::from_fn(take).collect()
+    });
+    node.dispatcher().finish(&mut turn);
+    numbers
+}
+
+/// Binds a short queue and an unlimited one to the exchange `x`, publishes through `(to, key)`, and
+/// checks what both receive.
+fn assert_isolated(mut broker: Standalone, (to, key): (&str, &str)) {
+    let limit = [("x-max-length", Value::Long(500)), ("x-overflow", text("reject-publish"))];
+    let (full, free) = (broker.queue("full", &limit), broker.queue("free", &[]));
+    broker.apply(bind("x", "full"));
+    broker.apply(bind("x", "free"));
+    let mut client = broker.connect();
+    for n in 0..3000 {
+        client.publish(to, key, &[("x-delay", Value::Long(10)), ("n", Value::Long(n))]);
+    }
+    client.flush(broker.now);
+    broker.sync();
+    broker.pass(20);
+    assert_eq!(take_numbers(&broker, free), Vec::from_iter(0..3000));
+    let mut numbers = Vec::new();
+    for _ in 0..6 {
+        broker.pass(3000);
+        numbers.extend(take_numbers(&broker, full));
+    }
+    assert_eq!(numbers, Vec::from_iter(0..3000));
+    assert_eq!(n_ready(&broker.node, free), 0, "retries go only to the queue that refused");
+}
+
+#[test]
+fn full_target_of_a_delayed_exchange_delays_no_other() {
+    let broker = Standalone::new();
+    broker.apply(exchange("x", "x-delayed-message", &[("x-delayed-type", text("fanout"))]));
+    assert_isolated(broker, ("x", ""));
+}
+
+#[test]
+fn full_target_of_at_least_once_dead_letters_delays_no_other() {
+    let broker = Standalone::new();
+    broker.apply(exchange("x", "fanout", &[]));
+    let arguments = [
+        ("x-queue-type", text("quorum")),
+        ("x-overflow", text("reject-publish")),
+        ("x-dead-letter-strategy", text("at-least-once")),
+        ("x-dead-letter-exchange", text("x")),
+        ("x-message-ttl", Value::Long(10)),
+    ];
+    broker.queue("source", &arguments);
+    assert_isolated(broker, ("", "source"));
+}
+
+#[test]
+fn unavailable_target_of_dead_letters_delays_no_other() {
+    let mut world = World::new(3, 120);
+    world.commit_topology(0, exchange("x", "fanout", &[]));
+    let arguments = [("x-dead-letter-exchange", text("x")), ("x-message-ttl", Value::Long(10))];
+    let source = world.declare_as(0, "main", table(&arguments));
+    let (near, far) = (world.declare(0, "near"), world.declare_as(2, "far", Table::default()));
+    world.commit_topology(0, bind("x", "near"));
+    world.commit_topology(0, bind("x", "far"));
+    world.crash(2, 0);
+    world.run_for(10_000);
+    Publisher::connect(&world, 0, source).publish(&mut world, 0..3000);
+    world.run_for(1000);
+    assert_eq!(n_ready(world.node(0).unwrap(), near), 3000);
+    world.start(2);
+    world
+        .run_until("all arrived", |world| world.node(2).is_some_and(|it| n_ready(it, far) == 3000));
+    world.run_for(6000);
+    assert_eq!(drain(&mut world, far), Vec::from_iter(0..3000));
+    assert_eq!(drain(&mut world, near), Vec::from_iter(0..3000));
+}
