@@ -7,12 +7,14 @@
 //!
 //! [`socket`] and [`tls`] hold the socket options and TLS helpers that the broker also uses, and
 //! [`http`] is the client for all outgoing HTTP.
+//! [`escape`] makes the text of a peer safe for terminals and logs.
 
 #![forbid(unsafe_code)]
 
 #[expect(clippy::disallowed_methods, reason = "socket timeouts use the real clock")]
 mod connection;
 mod error;
+pub mod escape;
 pub mod http;
 pub mod socket;
 pub mod tls;

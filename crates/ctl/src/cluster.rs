@@ -1,12 +1,12 @@
 //! `leveret cluster`: creates a cluster, changes its membership and shows its status.
 
 use crate::control_api::{CONFIGURATION, FORGET, INIT, JOIN, LEAVE, Named, STATUS, Seed, TRANSFER};
+use crate::output::{print_json, print_text, printable};
 use crate::target::{LocalHost, Target};
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
-use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -91,8 +91,10 @@ pub fn run(mut args: ClusterArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
     args.target.set_local_host(host);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let text = runtime.block_on(args.verb.run(&args.target))?;
-    // A closed pipe is not an error.
-    let _ = writeln!(std::io::stdout(), "{text}");
+    match args.verb {
+        Verb::Status { json: true } => print_json(&text),
+        _ => print_text(&format!("{text}\n")),
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -156,7 +158,11 @@ impl Verb {
             }
             Self::Status { json } => {
                 let status = target.call(Method::GET, STATUS, None).await?;
-                if *json { serde_json::to_string_pretty(&status)? } else { format_status(&status) }
+                if *json {
+                    serde_json::to_string_pretty(&status)?
+                } else {
+                    format_status(&printable(&status))
+                }
             }
         })
     }

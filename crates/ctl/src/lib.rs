@@ -21,6 +21,7 @@ pub mod cluster;
 pub mod control_api;
 mod failure;
 pub mod migrate;
+mod output;
 pub mod plugins;
 pub mod progress;
 mod target;

@@ -11,6 +11,7 @@ mod requeue;
 mod sink;
 mod source;
 
+use crate::output::{print_line, print_progress};
 use crate::progress;
 use crate::target::{LocalHost, Target};
 use anyhow::{Context as _, bail};
@@ -23,7 +24,6 @@ use requeue::Requeuer;
 use serde_json::Value;
 use sink::{BATCH_BYTES, Sink};
 use source::{Next, Source};
-use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 /// Move definitions and messages from a running RabbitMQ, LavinMQ or leveret.
@@ -76,12 +76,12 @@ pub fn run(mut args: MigrateArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
         let detail = async || progress::object_counts(&args.target).await;
         let import = progress::shown("Definitions", import, detail).await;
         import.context("cannot import the definitions of the old broker")?;
-        print(&import_summary(&definitions));
+        print_line(&import_summary(&definitions));
         if let Some(uri) = &args.amqp {
             return move_messages(args, &from, uri).await;
         }
-        print(
-            "No messages were moved; to move them, pass the old broker's AMQP URI with --amqp.\n",
+        print_line(
+            "No messages were moved; to move them, pass the old broker's AMQP URI with --amqp.",
         );
         Ok(ExitCode::SUCCESS)
     })
@@ -119,7 +119,7 @@ fn import_summary(definitions: &Value) -> String {
     };
     let sections =
         ["vhosts", "users", "permissions", "policies", "exchanges", "queues", "bindings"];
-    format!("Imported: {}.\n", sections.map(count).join(", "))
+    format!("Imported: {}.", sections.map(count).join(", "))
 }
 
 async fn move_messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::Result<ExitCode> {
@@ -149,14 +149,13 @@ async fn move_messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::
         } else if outcome.n_consumers > 0 {
             // The count of unacknowledged messages is a statistic that lags by seconds; the count
             // of consumers is current.
-            let (start, n) = (line_start(), outcome.n_consumers);
-            print(&format!(
-                "{start}Warning: {name} in {vhost} has {n} consumers at the old broker; unacknowledged messages may remain there. Stop the consumers and run this again.\n"
+            let n = outcome.n_consumers;
+            report(&format!(
+                "Warning: {name} in {vhost} has {n} consumers at the old broker; unacknowledged messages may remain there. Stop the consumers and run this again."
             ));
         }
         if outcome.n_moved > 0 {
-            let start = line_start();
-            print(&format!("{start}{name} in {vhost}: {} messages\n", outcome.n_moved));
+            report(&format!("{name} in {vhost}: {} messages", outcome.n_moved));
         }
         n_moved += outcome.n_moved;
         if !outcome.problems.is_empty() {
@@ -166,8 +165,8 @@ async fn move_messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::
     if incomplete.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
-    print("Not moved:\n");
-    incomplete.iter().for_each(|line| print(&format!("  {line}\n")));
+    report("Not moved:");
+    incomplete.iter().for_each(|line| print_line(&format!("  {line}")));
     bail!(
         "migration incomplete: {n_moved} messages moved, {} queues incomplete; the first is {}; fix the cause and run the command again",
         incomplete.len(),
@@ -220,7 +219,7 @@ async fn drain(
                 let n = sink.store(&unacked).await?;
                 outcome.n_moved += n as u64;
                 source.acknowledge(&unacked.drain(..n).collect::<Vec<_>>())?;
-                show_progress(name, outcome.n_moved);
+                print_progress(&format!("{name}: {} messages ", outcome.n_moved));
             }
             if is_last {
                 return anyhow::Ok(());
@@ -258,25 +257,10 @@ fn limit(queue: &Value, key: &str) -> Option<u64> {
     values.into_iter().filter_map(Value::as_u64).min()
 }
 
-fn is_interactive() -> bool {
-    std::io::stdout().is_terminal()
-}
-
-/// Returns the prefix that overwrites the progress line, if there is one.
-fn line_start() -> &'static str {
-    if is_interactive() { "\r" } else { "" }
-}
-
-fn show_progress(name: &str, moved: u64) {
-    if is_interactive() {
-        print(&format!("\r{name}: {moved} messages "));
-    }
-}
-
-/// Writes to standard output. A closed pipe does not stop the migration.
-fn print(text: &str) {
-    let mut out = std::io::stdout();
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+/// Prints a line in place of the progress line, if there is one.
+fn report(line: &str) {
+    print_progress("");
+    print_line(line);
 }
 
 fn text(value: &Value) -> &str {

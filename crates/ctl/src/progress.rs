@@ -1,6 +1,7 @@
 //! A progress line on standard error for long operations, shown only on a terminal.
 
 use crate::target::Target;
+use leveret_client::escape;
 use std::future::Future;
 use std::io::{IsTerminal as _, Write as _};
 use std::pin::pin;
@@ -56,6 +57,7 @@ pub(crate) async fn object_counts(target: &Target) -> String {
 
 /// Replaces the text of the progress line.
 pub(super) fn overwrite_line(text: &str) {
+    let text = escape::line(text);
     // A closed terminal is not an error.
     let _ = std::io::stderr().write_all(format!("\r\x1b[K{text}").as_bytes());
 }

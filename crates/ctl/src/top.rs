@@ -3,8 +3,10 @@
 mod list;
 mod screen;
 
+use crate::output::{print_text, printable};
 use crate::target::{LocalHost, Target};
 use clap::Args;
+use leveret_client::escape;
 use list::{List, Sort, count, rate};
 use screen::Screen;
 use serde_json::Value;
@@ -54,7 +56,7 @@ pub fn run(mut args: TopArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
     runtime.block_on(async {
         if args.once || !std::io::stdout().is_terminal() {
             let snapshot = Snapshot::fetch(args, (args.list, args.sort), ROWS_MAX).await?;
-            screen::print(&format!("{}\n", snapshot.text(100, ROWS_MAX + 10)));
+            print_text(&format!("{}\n", snapshot.text(100, ROWS_MAX + 10)));
             return Ok(ExitCode::SUCCESS);
         }
         // Fetch once before switching to the alternate screen, so that an error stays visible.
@@ -78,7 +80,10 @@ async fn watch(args: &TopArgs) -> anyhow::Result<ExitCode> {
         let rows = height.saturating_sub(8).min(ROWS_MAX);
         let text = match Snapshot::fetch(args, (list, sort), rows).await {
             Ok(snapshot) => snapshot.text(width, height),
-            Err(error) => format!("leveret top\n\n{error:#}\n\nretrying; q quits"),
+            Err(error) => {
+                let error = format!("{error:#}");
+                format!("leveret top\n\n{}\n\nretrying; q quits", escape::line(&error))
+            }
         };
         screen.show(&text);
         tokio::select! {
@@ -142,7 +147,7 @@ impl Snapshot {
     }
 
     fn summary(&self) -> String {
-        let (overview, node) = (&self.overview, &self.node);
+        let (overview, node) = (printable(&self.overview), &self.node);
         let (objects, queued) = (&overview["object_totals"], &overview["queue_totals"]);
         let stats = &overview["message_stats"];
         let alarms = match (node["mem_alarm"] == true, node["disk_free_alarm"] == true) {

@@ -37,10 +37,10 @@ pub use self::help::VERB_GROUPS;
 pub(crate) use self::node::format_bytes;
 use self::table::{Format, Table};
 use crate::failure::Failure;
+use crate::output::{print_csv, print_json, print_line, print_text};
 use crate::target::{LocalHost, Target};
 use clap::{Args, Subcommand};
 use serde_json::Value;
-use std::io::Write as _;
 use std::process::ExitCode;
 
 /// Manage a running broker with rabbitmqctl's commands.
@@ -181,13 +181,18 @@ impl Options {
     fn print_info(&self, message: &str) {
         let is_machine_readable = matches!(self.formatter, Format::Json | Format::Csv);
         if !self.quiet && !self.silent && !is_machine_readable {
-            print(&format!("{message}\n"));
+            print_line(message);
         }
     }
 
     fn print_table(&self, table: &Table) {
         let headers = !self.silent && !self.no_table_headers;
-        print(&table.render(self.formatter, headers));
+        let text = table.render(self.formatter, headers);
+        match self.formatter {
+            Format::Json => print_json(text.trim_end()),
+            Format::Csv => print_csv(&text),
+            Format::Table | Format::PrettyTable | Format::Erlang => print_text(&text),
+        }
     }
 }
 
@@ -203,11 +208,6 @@ fn matches_node_name(node: &str, named: &str) -> bool {
 fn names_of(list: &Value) -> Vec<String> {
     let names = list.as_array().into_iter().flatten().filter_map(|object| object["name"].as_str());
     names.map(str::to_owned).collect()
-}
-
-/// Writes to standard output, ignoring a closed pipe.
-fn print(text: &str) {
-    let _ = std::io::stdout().write_all(text.as_bytes());
 }
 
 /// Percent-encodes a name as one URL path segment.

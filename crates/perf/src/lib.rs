@@ -35,6 +35,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
+use leveret_client::escape;
+
 pub use self::error::PerfError;
 pub use self::options::PerfArgs;
 use self::options::Plan;
@@ -57,15 +59,14 @@ pub fn run(args: &PerfArgs) -> Result<(), PerfError> {
     let interrupt = Arc::new(AtomicBool::new(false));
     handle_ctrl_c(&interrupt);
     let summary = session::run(plan, &interrupt, &mut io::stderr())?;
-    let mut out = io::stdout().lock();
-    // A closed pipe is not an error.
-    let _ = if json {
-        serde_json::to_writer(&mut out, &summary)
-            .map_err(io::Error::from)
-            .and_then(|()| writeln!(out))
+    // The summary quotes the broker.
+    let text = if json {
+        format!("{}\n", escape::json(&serde_json::to_string(&summary).unwrap_or_default()))
     } else {
-        write!(out, "{summary}")
+        escape::lines(&summary.to_string()).into_owned()
     };
+    // A closed pipe is not an error.
+    let _ = io::stdout().write_all(text.as_bytes());
     Ok(())
 }
 

@@ -105,7 +105,11 @@ fn accept(listener: &TcpListener, state: &Arc<State>) {
             if let Err(error) = Connection::serve(stream, &state)
                 && let Ok(peer) = peer
             {
-                let _ = writeln!(std::io::stderr(), "{peer}: {error}");
+                let _ = writeln!(
+                    std::io::stderr(),
+                    "{peer}: {}",
+                    leveret_client::escape::line(&error.to_string())
+                );
             }
         });
         if let Err(error) = started {

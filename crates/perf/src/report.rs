@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Display, Write as _};
 
+use leveret_client::escape;
 use serde::Serialize;
 
 use super::latency::Percentiles;
@@ -80,7 +81,7 @@ pub(super) fn progress_line(plan: &Plan, tick: &Tick) -> String {
 
 impl Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{:<11} {} at {}", "broker", self.broker, self.address)?;
+        writeln!(f, "{:<11} {} at {}", "broker", escape::line(&self.broker), self.address)?;
         writeln!(f, "{:<11} {}", "load", self.load())?;
         let early = if self.interrupted { ", interrupted" } else { "" };
         writeln!(f, "{:<11} {:.1} s{early}", "measured", self.measured_seconds)?;

@@ -14,7 +14,7 @@ use super::report::{Summary, progress_line};
 use super::shared::{Event, GRACE_PERIOD, Run, run_and_report};
 use super::topology::Topology;
 use super::{consumer, idle, producer};
-use leveret_client::{ClientError, POLL_INTERVAL};
+use leveret_client::{ClientError, POLL_INTERVAL, escape};
 
 /// Bytes that a thread reads or writes at once. Holds thousands of small messages, yet stays in the
 /// L2 cache after the kernel has copied it.
@@ -116,7 +116,7 @@ impl<'r> Session<'r> {
     }
 
     fn note(&mut self, note: String) {
-        let _ = writeln!(self.progress_out, "{note}");
+        let _ = writeln!(self.progress_out, "{}", escape::line(&note));
         self.notes.push(note);
     }
 

@@ -101,7 +101,7 @@ impl<'a> Requeuer<'a> {
             return self.save(&message);
         }
         if let Err(error) = self.republish(&message) {
-            super::print(&format!("{}: cannot republish: {error:#}\n", self.queue));
+            super::report(&format!("{}: cannot republish: {error:#}", self.queue));
             self.is_refusing = true;
             return self.save(&message);
         }

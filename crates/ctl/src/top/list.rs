@@ -2,6 +2,7 @@
 
 use crate::verbs::{format_bytes, path_segment};
 use clap::ValueEnum;
+use leveret_client::escape;
 use serde_json::{Value, json};
 
 /// The kind of object that is listed.
@@ -145,7 +146,7 @@ fn qualify_with_vhost(name: &str, item: &Value) -> String {
 
 /// Truncates text to `width` characters and replaces control characters.
 fn truncate(text: &str, width: usize) -> String {
-    let printable = text.chars().map(|c| if c.is_control() { '?' } else { c });
+    let printable = text.chars().map(|c| if escape::is_unsafe(c) { '?' } else { c });
     let mut shown: String = printable.take(width).collect();
     if text.chars().count() > width {
         shown.pop();

@@ -1,5 +1,6 @@
 //! Terminal handling for the live view: the alternate screen and unbuffered key input.
 
+use leveret_client::escape;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use std::io::{self, Read as _, Write as _};
 use tokio::sync::mpsc::{Receiver, channel};
@@ -62,7 +63,7 @@ impl Screen {
         let (_, height) = self.size();
         let mut all = String::from("\x1b[H");
         for line in text.lines().take(height) {
-            all.push_str(line);
+            all.push_str(&escape::line(line));
             // Erase the rest of the line.
             all.push_str("\x1b[K\r\n");
         }
@@ -81,7 +82,7 @@ impl Drop for Screen {
 }
 
 /// Writes to standard output, ignoring a closed terminal.
-pub(super) fn print(text: &str) {
+fn print(text: &str) {
     let mut out = io::stdout();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }

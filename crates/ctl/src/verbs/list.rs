@@ -2,8 +2,9 @@
 
 use super::node::node_name;
 use super::table::{Format, Table};
-use super::{Options, columns, path_segment, print};
+use super::{Options, columns, path_segment};
 use crate::failure::Failure;
+use crate::output::print_json;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
@@ -221,7 +222,7 @@ impl ListVerb {
         if self.is_single_limits() && options.formatter == Format::Table {
             // rabbitmq: the limits of one vhost or user, as JSON
             let limits = list[0].get("value").map_or_else(|| "{}".to_owned(), Value::to_string);
-            print(&format!("{limits}\n"));
+            print_json(&limits);
             return Ok(());
         }
         options.print_table(&Table::from_json(&list, &listing.columns));

@@ -1,8 +1,9 @@
 //! Verbs that need the control socket: reading and changing the configuration, and shutdown.
 
+use super::Options;
 use super::table::Format;
-use super::{Options, print};
 use crate::control_api::{CONFIGURATION, STOP};
+use crate::output::{print_json, print_text};
 use anyhow::{Context as _, bail};
 use clap::Subcommand;
 use hyper::Method;
@@ -124,12 +125,12 @@ fn disk_limit(limit: &str, share: Option<f64>, memory: Option<u64>) -> anyhow::R
 async fn environment(options: &Options) -> anyhow::Result<()> {
     let values = options.target.get(CONFIGURATION).await?;
     if options.formatter == Format::Json {
-        print(&format!("{values:#}\n"));
+        print_json(&format!("{values:#}"));
         return Ok(());
     }
     options.print_info("Configuration of the broker ...");
     let table: toml::Table = serde_json::from_value(values)?;
-    print(&toml::to_string(&table)?);
+    print_text(&toml::to_string(&table)?);
     Ok(())
 }
 

@@ -1,7 +1,8 @@
 //! Verbs for the status and health of a node.
 
+use super::Options;
 use super::table::{Format, Table};
-use super::{Options, print};
+use crate::output::{print_json, print_line, print_text, printable};
 use anyhow::Context as _;
 use clap::Subcommand;
 use hyper::Method;
@@ -125,7 +126,7 @@ impl NodeVerb {
             Self::MemoryBreakdown => memory(options).await,
             Self::Version => {
                 let overview = options.target.get("/api/overview").await?;
-                print(&format!("{}\n", text(&overview["rabbitmq_version"])));
+                print_line(&text(&overview["rabbitmq_version"]));
                 Ok(())
             }
             Self::AwaitStartup | Self::Wait { .. } => {
@@ -156,7 +157,7 @@ impl NodeVerb {
             Self::HashPassword { password } => {
                 let path = format!("/api/auth/hash_password/{}", super::path_segment(password));
                 let response = options.target.get(&path).await?;
-                print(&format!("{}\n", text(&response["ok"])));
+                print_line(&text(&response["ok"]));
                 Ok(())
             }
         }
@@ -185,7 +186,7 @@ async fn alarms(options: &Options) -> anyhow::Result<()> {
     if lines.is_empty() {
         lines.push("No alarms on any node".to_owned());
     }
-    print(&format!("{}\n", lines.join("\n")));
+    lines.iter().for_each(|line| print_line(line));
     Ok(())
 }
 
@@ -223,7 +224,7 @@ async fn memory(options: &Options) -> anyhow::Result<()> {
         parts.filter_map(|(part, n)| Some((part, n.as_u64()?))).filter(|(_, n)| *n > 0).collect();
     parts.sort_by_key(|(_, n)| std::cmp::Reverse(*n));
     for (part, n) in parts {
-        print(&format!("{part}: {}\n", format_bytes(&json!(n))));
+        print_line(&format!("{part}: {}", format_bytes(&json!(n))));
     }
     Ok(())
 }
@@ -284,10 +285,10 @@ async fn login_attempts(options: &Options) -> anyhow::Result<()> {
 async fn listeners(options: &Options) -> anyhow::Result<()> {
     let overview = options.target.get("/api/overview").await?;
     if options.formatter == Format::Json {
-        print(&format!("{}\n", json!({"listeners": overview["listeners"]})));
+        print_json(&json!({"listeners": overview["listeners"]}).to_string());
         return Ok(());
     }
-    print(&listener_lines(&overview));
+    print_text(&listener_lines(&printable(&overview)));
     Ok(())
 }
 
@@ -310,11 +311,11 @@ async fn status(options: &Options) -> anyhow::Result<()> {
     let name = text(&overview["node"]);
     let node = options.target.get(&format!("/api/nodes/{}", super::path_segment(&name))).await?;
     if options.formatter == Format::Json {
-        print(&format!("{:#}\n", json!({"overview": overview, "node": node})));
+        print_json(&format!("{:#}", json!({"overview": overview, "node": node})));
         return Ok(());
     }
     options.print_info(&format!("Status of node {name} ..."));
-    print(&status_text(&overview, &node));
+    print_text(&status_text(&printable(&overview), &printable(&node)));
     Ok(())
 }
 

@@ -3,8 +3,9 @@
 //!
 //! The broker runs the redrive; these verbs start, monitor and cancel it.
 
+use super::Options;
 use super::table::{Format, Table};
-use super::{Options, print};
+use crate::output::{print_json, print_line, print_text, printable};
 use anyhow::bail;
 use clap::Subcommand;
 use hyper::Method;
@@ -81,7 +82,7 @@ impl RedriveVerb {
                     bail!("the broker returned no redrive id")
                 };
                 if *detach {
-                    print(&format!("{id}\n"));
+                    print_line(&id.to_string());
                     return Ok(());
                 }
                 finish(options, watch(options, id).await?)
@@ -94,7 +95,7 @@ impl RedriveVerb {
                 ];
                 let list = options.target.get(PATH).await?;
                 if options.formatter == Format::Json {
-                    print(&format!("{list}\n"));
+                    print_json(&list.to_string());
                     return Ok(());
                 }
                 options.print_table(&Table::from_json(&list, &columns));
@@ -163,9 +164,9 @@ async fn watch(options: &Options, id: u64) -> anyhow::Result<Value> {
 
 fn finish(options: &Options, view: Value) -> anyhow::Result<()> {
     if options.formatter == Format::Json {
-        print(&format!("{view}\n"));
+        print_json(&view.to_string());
     } else {
-        print(&summary(&view));
+        print_text(&summary(&printable(&view)));
     }
     match view["state"].as_str() {
         Some("failed") => bail!("{}", view["error"].as_str().unwrap_or("the redrive failed")),

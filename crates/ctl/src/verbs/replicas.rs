@@ -2,8 +2,9 @@
 
 use super::request::{Request, delete_with_body, post, send_all};
 use super::table::{Format, Table};
-use super::{Options, path_segment, print};
+use super::{Options, path_segment};
 use crate::failure::Failure;
+use crate::output::{print_json, print_text, printable};
 use crate::progress;
 use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
@@ -300,11 +301,11 @@ async fn cluster_status(options: &Options) -> anyhow::Result<()> {
     let nodes = options.target.get("/api/nodes").await?;
     let name = options.target.get("/api/cluster-name").await?;
     if options.formatter == Format::Json {
-        print(&format!("{:#}\n", status_json(&nodes, &name)));
+        print_json(&format!("{:#}", status_json(&nodes, &name)));
         return Ok(());
     }
     options.print_info("Cluster status of node ...");
-    print(&status_text(&nodes, &name));
+    print_text(&status_text(&printable(&nodes), &printable(&name)));
     Ok(())
 }
 

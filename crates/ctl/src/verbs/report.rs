@@ -1,10 +1,11 @@
 //! `leveret ctl report`: runs the status and list verbs in sequence to produce a diagnostic report.
 
+use super::Options;
 use super::list::{ListVerb, QueueFilter};
 use super::local::LocalVerb;
 use super::node::NodeVerb;
 use super::replicas::ReplicaVerb;
-use super::{Options, print};
+use crate::output::print_line;
 
 /// Prints the report. A failed section prints its error and does not stop the rest: a vhost may
 /// have been deleted meanwhile, and the configuration is unavailable over `--url`.
@@ -40,12 +41,12 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 async fn section(list: &ListVerb, options: &Options) {
-    print("\n");
+    print_line("");
     print_error(list.run(options).await);
 }
 
 fn print_error(result: anyhow::Result<()>) {
     if let Err(error) = result {
-        print(&format!("{error:#}\n"));
+        print_line(&format!("{error:#}"));
     }
 }

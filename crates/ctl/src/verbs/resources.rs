@@ -4,11 +4,16 @@ use super::list::connection_name;
 use super::node::node_name;
 use super::request::{delete, parse_json, post, put, send_all};
 use super::{Options, path_segment};
+use crate::output::print_json;
 use crate::progress;
 use anyhow::Context as _;
 use clap::Subcommand;
 use hyper::Method;
+use leveret_client::escape;
 use serde_json::{Map, Value, json};
+use std::fs::{File, Permissions};
+use std::io::Write as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 
 /// Verbs for vhosts, queues, connections and definitions.
 #[derive(Debug, Subcommand)]
@@ -283,11 +288,25 @@ async fn import(options: &Options, file: &str) -> anyhow::Result<()> {
 
 async fn export(options: &Options, file: &str) -> anyhow::Result<()> {
     let definitions = options.target.get("/api/definitions").await?;
-    let text = format!("{definitions:#}\n");
+    let text = format!("{definitions:#}");
     if file == "-" {
-        super::print(&text);
+        print_json(&text);
         return Ok(());
     }
     options.print_info(&format!("Exporting definitions in JSON to a file at \"{file}\" ..."));
-    std::fs::write(file, text).with_context(|| format!("cannot write {file}"))
+    write_private(file, &text).with_context(|| format!("cannot write {file}"))
+}
+
+/// Writes JSON to a file that only its owner can read, because definitions hold password hashes.
+fn write_private(path: &str, serialised: &str) -> std::io::Result<()> {
+    const PRIVATE: u32 = 0o600;
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(PRIVATE).open(path)?;
+    // An existing file has kept its mode. A device such as /dev/stdout must keep it.
+    if file.metadata()?.is_file()
+        && let Err(error) = file.set_permissions(Permissions::from_mode(PRIVATE))
+    {
+        let _ = writeln!(std::io::stderr(), "warning: cannot make the file private: {error}");
+    }
+    writeln!(file, "{}", escape::json(serialised))
 }

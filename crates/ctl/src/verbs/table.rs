@@ -1,6 +1,7 @@
 //! Output formats for listings: rabbitmqctl's tab-separated table, JSON, CSV, a bordered table and
 //! Erlang terms.
 
+use leveret_client::escape;
 use serde_json::{Map, Value};
 use std::fmt::Write as _;
 
@@ -124,8 +125,8 @@ fn plain(value: &Value) -> String {
         }
         Value::Object(fields) => {
             let pair = |(key, value): (&String, &Value)| match value {
-                Value::String(text) => format!("{{\"{key}\",\"{}\"}}", escaped(text)),
-                other => format!("{{\"{key}\",{}}}", plain(other)),
+                Value::String(text) => format!("{{\"{}\",\"{}\"}}", escaped(key), escaped(text)),
+                other => format!("{{\"{}\",{}}}", escaped(key), plain(other)),
             };
             format!("[{}]", fields.iter().map(pair).collect::<Vec<_>>().join(","))
         }
@@ -145,19 +146,27 @@ fn escaped(text: &str) -> String {
 fn term(value: &Value) -> String {
     match value {
         Value::Null => "undefined".to_owned(),
-        Value::String(text) => {
-            format!("<<\"{}\">>", text.replace('\\', "\\\\").replace('"', "\\\""))
-        }
+        Value::String(text) => binary(text),
         Value::Bool(_) | Value::Number(_) => value.to_string(),
         Value::Array(items) => {
             format!("[{}]", items.iter().map(term).collect::<Vec<_>>().join(","))
         }
         Value::Object(fields) => {
             let pair =
-                |(key, value): (&String, &Value)| format!("{{<<\"{key}\">>,{}}}", term(value));
+                |(key, value): (&String, &Value)| format!("{{{},{}}}", binary(key), term(value));
             format!("[{}]", fields.iter().map(pair).collect::<Vec<_>>().join(","))
         }
     }
+}
+
+/// Formats text as an Erlang binary, with Erlang's escapes.
+fn binary(text: &str) -> String {
+    let character = |c: char| match c {
+        '\\' | '"' => format!("\\{c}"),
+        c if escape::is_unsafe(c) => format!("\\x{{{:X}}}", u32::from(c)),
+        c => c.to_string(),
+    };
+    format!("<<\"{}\">>", text.chars().map(character).collect::<String>())
 }
 
 fn quoted(value: &Value) -> String {
@@ -209,6 +218,16 @@ mod tests {
         assert_eq!(
             table.render(Format::Erlang, true),
             "[[{name,<<\"a\">>},{n,10},{tags,undefined}],\n [{name,<<\"b \\\"c\\\"\">>},{n,undefined},{tags,[<<\"x\">>]}]]\n"
+        );
+    }
+
+    #[test]
+    fn keys_and_values_cannot_add_rows_or_columns() {
+        let table = Table::from_json(&json!([{"a": {"k\n": "v\t", "n\t": 1}}]), &["a"]);
+        assert_eq!(table.render(Format::Table, false), "[{\"k\\n\",\"v\\t\"},{\"n\\t\",1}]\n");
+        assert_eq!(
+            table.render(Format::Erlang, false).trim_end(),
+            r#"[[{a,[{<<"k\x{A}">>,<<"v\x{9}">>},{<<"n\x{9}">>,1}]}]]"#
         );
     }
 

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Subcommand;
+use leveret_client::escape;
 
 use crate::cli::Serve;
 use crate::cluster::mutual_tls::MutualTls;
@@ -37,7 +38,7 @@ pub(crate) fn run(command: &ConfigCommand) -> anyhow::Result<ExitCode> {
         ConfigCommand::Schema => serde_json::to_string_pretty(&reference::schema())? + "\n",
     };
     // A closed pipe is not an error.
-    let _ = std::io::stdout().write_all(text.as_bytes());
+    let _ = std::io::stdout().write_all(escape::lines(&text).as_bytes());
     Ok(ExitCode::SUCCESS)
 }
 

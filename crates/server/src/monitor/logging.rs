@@ -1,10 +1,12 @@
 //! Logging to standard error. A connection logs one line when it opens and one when it closes.
-//! Nothing is logged per message, and passwords are never logged.
+//! Nothing is logged per message, and passwords are never logged. Control characters are escaped.
 
+mod escaping;
 mod level;
 mod rate_limit;
 
 use crate::config::{Log, LogFormat};
+use escaping::{EscapedFields, EscapedJson};
 use level::{LevelGate, LevelHandle};
 use rate_limit::RateLimit;
 use std::io::IsTerminal as _;
@@ -38,8 +40,15 @@ where
     let rate_limit = RateLimit::default();
     let lines = tracing_subscriber::fmt::layer().with_writer(writer);
     let lines = match log.format {
-        LogFormat::Plain => lines.with_ansi(color).with_target(false).boxed(),
-        LogFormat::Json => lines.json().flatten_event(true).with_span_list(false).boxed(),
+        LogFormat::Plain => {
+            lines.with_ansi(color).with_target(false).fmt_fields(EscapedFields).boxed()
+        }
+        LogFormat::Json => lines
+            .json()
+            .flatten_event(true)
+            .with_span_list(false)
+            .map_event_format(EscapedJson)
+            .boxed(),
     };
     let lines = lines.with_filter(gate.and(rate_limit.clone()));
     Ok((tracing_subscriber::registry().with(lines), LogControl { level, rate_limit }))

@@ -9,8 +9,8 @@
 //! | `user` | the authenticated user | from the login |
 //! | `vhost` | the virtual host | once it is opened |
 //!
-//! Client-supplied text must be recorded as `&str`, which both log formats escape. Recording it
-//! with `%` would let a client forge log lines.
+//! Client-supplied text is recorded as `&str`, which the text format quotes, so that it cannot pass
+//! for further fields.
 
 use super::connection_task::{End, Peer};
 use leveret_frontend::{ConnectionEnd, ConnectionState, Protocol};

@@ -1,0 +1,64 @@
+//! The tools' standard output. Names, headers and bodies are chosen by the broker's clients, so
+//! every function here keeps their control characters from a terminal. A closed pipe is ignored.
+
+use leveret_client::escape;
+use serde_json::Value;
+use std::io::{self, IsTerminal as _, Write as _};
+
+/// Prints one line.
+pub(crate) fn print_line(text: &str) {
+    write(&format!("{}\n", escape::line(text)));
+}
+
+/// Prints text that is laid out with newlines and tabs. The values in it must come from
+/// [`printable`] or a table, or they could add lines of their own.
+pub(crate) fn print_text(text: &str) {
+    write(&escape::lines(text));
+}
+
+/// Prints serialised JSON and a newline. The output parses to the same value.
+pub(crate) fn print_json(serialised: &str) {
+    write(&format!("{}\n", escape::json(serialised)));
+}
+
+/// Prints CSV, which has no escapes of its own, and is therefore changed only on a terminal.
+pub(crate) fn print_csv(text: &str) {
+    if io::stdout().is_terminal() { print_text(text) } else { write(text) }
+}
+
+/// Replaces the current line of a terminal, without ending it. Prints nothing to a pipe.
+pub(crate) fn print_progress(text: &str) {
+    if io::stdout().is_terminal() {
+        write(&format!("\r\x1b[K{}", escape::line(text)));
+    }
+}
+
+/// Returns a response with every string and key escaped, ready to be laid out as text.
+pub(crate) fn printable(value: &Value) -> Value {
+    let line = |text: &str| escape::line(text).into_owned();
+    match value {
+        Value::String(text) => Value::String(line(text)),
+        Value::Array(items) => items.iter().map(printable).collect(),
+        Value::Object(fields) => {
+            Value::Object(fields.iter().map(|(key, value)| (line(key), printable(value))).collect())
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => value.clone(),
+    }
+}
+
+fn write(text: &str) {
+    let mut out = io::stdout();
+    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn printable_escapes_nested_keys_and_strings() {
+        let value = json!({"a\n": [{"b": "\u{1b}[2J"}, 1, null]});
+        assert_eq!(printable(&value), json!({"a\\n": [{"b": "\\u{1b}[2J"}, 1, null]}));
+    }
+}
