@@ -15,6 +15,7 @@
 pub(crate) mod backup;
 pub(crate) mod budget;
 pub mod data_dir;
+pub(crate) mod private;
 pub(crate) mod reserve;
 mod set_aside;
 

@@ -7,8 +7,10 @@ use crate::config::{Config, data_location};
 use crate::startup::{MESSAGES, META, read_topology};
 use crate::storage::backup::restore_to;
 use crate::storage::data_dir::DataDir;
+use crate::storage::private;
 use anyhow::Context as _;
 use clap::Args;
+use leveret_client::escape;
 use leveret_ctl::control_api::{BACKUP, BackupDone, BackupRequest};
 use leveret_ctl::{Target, progress};
 use leveret_store::{MetaError, RocksMeta, StoreId, check_directory, repair};
@@ -161,6 +163,7 @@ pub(crate) struct RestoreArgs {
 
 /// Runs `leveret restore`.
 pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
+    private::restrict_umask();
     let report = restore_to(&args.from, &args.data_dir, new_id())?;
     show(&report)?;
     show(&format_args!("start it with `leveret serve --data-dir {}`", args.data_dir.display()))?;
@@ -175,7 +178,7 @@ fn new_id() -> StoreId {
 
 /// Prints a line. A closed pipe is not an error.
 fn show(text: &impl std::fmt::Display) -> std::io::Result<()> {
-    match writeln!(std::io::stdout(), "{text}") {
+    match writeln!(std::io::stdout(), "{}", escape::lines(&text.to_string())) {
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
         done => done,
     }

@@ -7,15 +7,17 @@ use crate::cli::config_commands;
 use crate::cli::data_commands;
 use crate::cli::{self, Cli, Command, Serve};
 use crate::config::reload;
-use crate::config::{Config, data_location};
+use crate::config::{Config, ConfigError, data_location};
 use crate::monitor::logging;
 use crate::monitor::logging::LogControl;
 use crate::monitor::resources;
 use crate::startup::Server;
 use crate::startup::service_manager::{self, Phase};
 use crate::startup::signals::{INTERRUPTED, SignalAction, Signals};
+use crate::storage::private;
 use anyhow::Context as _;
 use clap::Parser as _;
+use leveret_client::escape;
 use leveret_ctl::{Failure, LocalHost, USAGE, cluster, migrate, plugins, top, verbs};
 use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
@@ -55,7 +57,7 @@ pub fn run() -> ExitCode {
     };
     done.unwrap_or_else(|error| {
         // Logging may not have started, so write to the terminal directly.
-        let _ = writeln!(std::io::stderr(), "leveret: {}", format_error_chain(&error));
+        let _ = writeln!(std::io::stderr(), "leveret: {}", printable(&error));
         Failure::code_of(&error)
     })
 }
@@ -71,6 +73,13 @@ fn show_usage(error: &clap::Error) -> ExitCode {
     ExitCode::from(if for_ctl { USAGE } else { 2 })
 }
 
+/// Formats an error for a terminal. It may quote names that a client chose, so it stays on one
+/// line, unless it shows an excerpt of the configuration file.
+fn printable(error: &anyhow::Error) -> String {
+    let text = format_error_chain(error);
+    if error.is::<ConfigError>() { escape::lines(&text) } else { escape::line(&text) }.into_owned()
+}
+
 /// Formats an error with its causes, skipping causes whose text is already included.
 fn format_error_chain(error: &anyhow::Error) -> String {
     error.chain().map(ToString::to_string).fold(String::new(), |text, cause| {
@@ -83,6 +92,7 @@ fn format_error_chain(error: &anyhow::Error) -> String {
 }
 
 fn serve(options: &Serve) -> anyhow::Result<ExitCode> {
+    private::restrict_umask();
     let loaded = options.load(environment())?;
     let log = logging::start(&loaded.config.log)?;
     log_warnings(&loaded.warnings);

@@ -7,6 +7,7 @@
 
 use crate::startup::{MESSAGES, META};
 use crate::storage::data_dir::DataDir;
+use crate::storage::private;
 use anyhow::Context as _;
 use leveret_store::{
     CheckReport, MetaError, RocksMeta, RocksStore, StagingDir, StoreError, StoreId, restore,
@@ -49,6 +50,7 @@ impl BackupSources {
             return Err(BackupError::Exists(target.to_owned()));
         }
         let draft = StagingDir::create(target)?;
+        private::restrict(draft.path());
         let report = self.messages.backup(&draft.path().join(MESSAGES))?;
         self.meta.backup(&draft.path().join(META))?;
         draft.finish()?;
@@ -84,6 +86,8 @@ pub(crate) fn restore_to(from: &Path, target: &Path, id: StoreId) -> anyhow::Res
                 Ok(draft.finish()?)
             };
             copied().context("cannot restore the metadata")?;
+            // The copies have the modes of the backup's files.
+            private::restrict(dir.path());
             Ok(report)
         });
     restored.inspect_err(|_| {

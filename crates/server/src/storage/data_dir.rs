@@ -1,8 +1,9 @@
 //! Creates the data directory and locks it against other processes.
 
-use crate::storage::reserve;
+use crate::storage::{private, reserve};
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read as _, Seek as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 /// The file that is locked while the directory is in use.
@@ -56,19 +57,20 @@ fn holder(pid: Option<&str>) -> String {
 }
 
 impl DataDir {
-    /// Creates the directory if necessary, and locks it.
+    /// Creates the directory if necessary, locks it, and makes its data private to its owner.
     ///
     /// # Errors
     /// Fails if another process holds the lock, or on an IO error.
     pub fn lock(path: &Path) -> Result<Self, DataDirError> {
         let io = |source| DataDirError::Io { path: path.to_owned(), source };
-        std::fs::create_dir_all(path).map_err(io)?;
+        private::create_dir(path).map_err(io)?;
         let path = path.canonicalize().map_err(io)?;
         let mut lock = OpenOptions::new()
             .read(true)
             .write(true)
             .create(true)
             .truncate(false)
+            .mode(0o600)
             .open(path.join(LOCK_FILE))
             .map_err(io)?;
         match lock.try_lock() {
@@ -86,6 +88,7 @@ impl DataDir {
             Err(TryLockError::Error(source)) => return Err(io(source)),
         }
         reserve::release(&path);
+        private::restrict(&path);
         let written = lock
             .set_len(0)
             .and_then(|()| lock.rewind())
@@ -112,7 +115,7 @@ impl DataDir {
 /// contents.
 pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let draft = path.with_extension("draft");
-    let mut file = File::create(&draft)?;
+    let mut file = private::create_file(&draft)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     std::fs::rename(&draft, path)?;

@@ -2,13 +2,15 @@
 //! replica, one JSON line per message. The broker only writes these files. Operators republish or
 //! delete them.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use leveret_management::message_json;
 use leveret_node::QuarantinedReplica;
 use tracing::warn;
+
+use super::private;
 
 /// The maximum number of characters of the queue name in a file name. File systems allow 255 bytes.
 const NAME_CHARS_MAX: usize = 100;
@@ -32,8 +34,8 @@ pub(super) fn save(
     let folder = data_dir.join("set-aside");
     let file = folder.join(format!("{}-{name}.jsonl", replica.slot));
     let write = || {
-        fs::create_dir_all(&folder)?;
-        let messages = write_lines(&File::create(&file)?, replica)?;
+        private::create_dir(&folder)?;
+        let messages = write_lines(&private::create_file(&file)?, replica)?;
         File::open(&folder)?.sync_all()?;
         File::open(data_dir)?.sync_all()?;
         Ok(messages)
