@@ -109,6 +109,24 @@ fn unknown_rabbitmq_conf_key_fails_startup_with_its_line_number() {
     assert!(log.contains(output_text), "{log}");
 }
 
+#[test]
+fn unsupported_restriction_stops_a_reload_the_check_and_the_start() {
+    let folder = Folder::new("conf-unsupported");
+    let Some(broker) = folder.broker(configured(&folder, "")) else { return };
+    let options = configured(&folder, "credential_validator.min_length = 12\n");
+    let refusal = "LEVERET_IGNORE_UNSUPPORTED=credential_validator.min_length";
+    broker.signal(rustix::process::Signal::HUP);
+    let expected = format!("{refusal}; nothing has been changed");
+    eventually("the reload fails", TIMEOUT, || broker.log().contains(&expected).then_some(()));
+    let mut check = Command::new(leveret());
+    let output =
+        check.args(["config", "check"]).envs(options.environment.clone()).output().unwrap();
+    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(refusal));
+    assert!(Broker::try_launch(&options).unwrap_err().1.contains(refusal));
+    let options = options.set("LEVERET_IGNORE_UNSUPPORTED", "credential_validator.min_length");
+    assert!(Broker::try_launch(&options).unwrap().log().contains("are not enforced"));
+}
+
 /// Checks that a definitions export is fully imported, and that a restart changes nothing.
 fn assert_imports(version: &str) {
     let folder = Folder::new("definitions");

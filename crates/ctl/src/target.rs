@@ -219,7 +219,7 @@ async fn round_trip<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     let status = response.status();
     if let Some(warning) = response.headers().get(WARNING) {
         let warning = String::from_utf8_lossy(warning.as_bytes());
-        let _ = writeln!(std::io::stderr(), "warning: {warning}");
+        let _ = writeln!(std::io::stderr(), "warning: {}", leveret_client::escape::line(&warning));
     }
     let bytes = to_bytes(Body::new(response.into_body()), RESPONSE_BYTES_MAX).await?;
     let text = || Value::String(String::from_utf8_lossy(&bytes).into_owned());

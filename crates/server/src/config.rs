@@ -11,6 +11,7 @@ pub(crate) mod data_location;
 mod default_queue_type;
 mod environment;
 pub mod load;
+mod network;
 mod new_vhosts;
 mod oauth2;
 mod password_hashing;
@@ -19,6 +20,7 @@ pub(crate) mod reference;
 pub(crate) mod reload;
 pub(crate) mod tls;
 mod traces;
+mod unsupported;
 pub mod values;
 pub(crate) mod vhost_defaults;
 
@@ -35,6 +37,7 @@ use std::path::PathBuf;
 pub use crate::renamed::items::Notices;
 pub use default_queue_type::DefaultQueueType;
 pub use load::{ConfigError, Flags};
+pub use network::Network;
 pub use new_vhosts::{NewLimits, NewPolicy, NewUser, NewVhosts};
 pub use oauth2::OAuth2;
 pub use password_hashing::PasswordHashing;
@@ -63,6 +66,11 @@ pub struct Config {
     /// vhosts created from now on that set no default of their own. Exclusive and auto-delete
     /// queues are always classic.
     pub default_queue_type: DefaultQueueType,
+    /// Names of settings that restrict access and that leveret does not support, to start without
+    /// their protection. Any such setting that is not listed stops the start. `trust_store.*`
+    /// stands for all keys with that prefix. In `rabbitmq.conf`: `leveret.ignore_unsupported`.
+    #[serde(deserialize_with = "values::one_or_many")]
+    pub ignore_unsupported: Vec<String>,
     /// AMQP listeners and per-connection limits. Reloaded values apply to new connections.
     pub amqp: Amqp,
     /// Defaults for all TLS listeners; `[amqp.tls]`, `[management.tls]` and `[prometheus.tls]`
@@ -140,6 +148,14 @@ pub struct Amqp {
     /// `tls.keyfile`. Each handshake costs about 1 ms of CPU.
     #[serde(deserialize_with = "values::one_or_many")]
     pub tls_listen: Vec<String>,
+    /// Whether every AMQP connection must start with a PROXY protocol header, version 1 or 2,
+    /// before TLS. The address in the header then counts as the client's.
+    pub proxy_protocol: bool,
+    /// Addresses or networks, such as `10.0.0.0/8`, that may send that header; other connections
+    /// are closed. An empty list trusts every address. Requires `amqp.proxy_protocol`.
+    #[serde(deserialize_with = "network::list")]
+    #[schemars(with = "Vec<String>")]
+    pub trusted_proxies: Vec<Network>,
     /// Listen backlog in connections; the kernel caps it at `net.core.somaxconn`. Raise it if
     /// thousands of clients reconnect at once.
     pub backlog: u32,
@@ -246,6 +262,14 @@ pub struct Management {
     pub tls_listen: Vec<String>,
     /// TLS settings of `management.tls_listen`.
     pub tls: ListenerTls,
+    /// Whether every management connection must start with a PROXY protocol header, version 1 or
+    /// 2, before TLS. The address in the header then counts as the client's.
+    pub proxy_protocol: bool,
+    /// Addresses or networks, such as `10.0.0.0/8`, that may send that header; other connections
+    /// are closed. An empty list trusts every address. Requires `management.proxy_protocol`.
+    #[serde(deserialize_with = "network::list")]
+    #[schemars(with = "Vec<String>")]
+    pub trusted_proxies: Vec<Network>,
     /// Maximum request body size in bytes; a larger request gets status 400. The default fits
     /// definitions with several hundred thousand queues. A body is buffered in memory.
     pub max_body_size: ByteSize,
@@ -510,6 +534,7 @@ impl Default for Config {
             cluster_name: String::new(),
             worker_threads: 0,
             default_queue_type: DefaultQueueType::default(),
+            ignore_unsupported: Vec::new(),
             amqp: Amqp::default(),
             tls: Tls::default(),
             management: Management::default(),
@@ -544,6 +569,8 @@ impl Default for Amqp {
             listen: vec!["*:5672".to_owned()],
             tls_listen: Vec::new(),
             tls: ListenerTls::default(),
+            proxy_protocol: false,
+            trusted_proxies: Vec::new(),
             backlog: 1024,
             handshake_timeout: 10_000,
             send_timeout: 30_000,
@@ -568,6 +595,8 @@ impl Default for Management {
             listen: vec!["*:15672".to_owned()],
             tls_listen: Vec::new(),
             tls: ListenerTls::default(),
+            proxy_protocol: false,
+            trusted_proxies: Vec::new(),
             max_body_size: ByteSize(20_000_000),
             path_prefix: String::new(),
         }

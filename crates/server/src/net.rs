@@ -5,5 +5,6 @@ pub mod connection_task;
 pub mod http;
 pub(crate) mod http_client;
 pub mod listener;
+pub mod proxy;
 mod send_timer;
 pub mod tls;

@@ -6,7 +6,7 @@ use crate::checkout::Checkout;
 use crate::process;
 
 /// The fuzzers, each an example of the crate under test. Their argument is a duration in seconds.
-const PROGRAMS: [&str; 3] = ["fuzz_smoke", "fuzz_connections", "fuzz_frames"];
+const PROGRAMS: [&str; 4] = ["fuzz_smoke", "fuzz_connections", "fuzz_frames", "fuzz_proxy_headers"];
 
 #[derive(Args)]
 pub(crate) struct Options {

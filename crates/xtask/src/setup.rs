@@ -33,7 +33,7 @@ struct Need {
     brew: &'static str,
 }
 
-const NEEDS: [Need; 13] = [
+const NEEDS: [Need; 14] = [
     Need {
         name: "a C compiler",
         why: "the allocator and the TLS primitives are C",
@@ -152,7 +152,22 @@ const NEEDS: [Need; 13] = [
         dnf: "curl",
         brew: "curl",
     },
+    Need {
+        name: "HAProxy",
+        why: "the tests of the PROXY protocol",
+        scope: Scope::Test,
+        present: || {
+            let there = |program| process::output_of(program, &["-v"]).is_some();
+            ["haproxy", "/usr/sbin/haproxy"].into_iter().any(there)
+        },
+        apt: "haproxy",
+        dnf: "haproxy",
+        brew: "haproxy",
+    },
 ];
+
+/// Debian packages that start a system service of the same name. The tests run their own servers.
+const SERVICES: [&str; 1] = ["haproxy"];
 
 /// Installs missing tools where possible.
 ///
@@ -198,7 +213,19 @@ fn install(missing: &[&Need]) -> anyhow::Result<()> {
             .env("DEBIAN_FRONTEND", "noninteractive")
             .args(["install", "-y", "-qq", "--no-install-recommends"])
             .args(packages),
-    )
+    )?;
+    services_of(missing).try_for_each(disable_service)
+}
+
+/// Returns the services that installing `needs` starts.
+fn services_of(needs: &[&Need]) -> impl Iterator<Item = &'static str> {
+    needs.iter().flat_map(|need| need.apt.split(' ')).filter(|name| SERVICES.contains(name))
+}
+
+/// Stops a service and keeps it from starting at boot, with systemd or without.
+fn disable_service(name: &str) -> anyhow::Result<()> {
+    process::show(Command::new("/usr/sbin/service").args([name, "stop"]))?;
+    process::show(Command::new("/usr/sbin/update-rc.d").args([name, "disable"]))
 }
 
 fn advice(missing: &[&Need]) -> String {
@@ -323,6 +350,13 @@ mod tests {
         let names: Vec<_> =
             NEEDS.iter().filter(|need| need.scope == Scope::Run).map(|need| need.apt).collect();
         assert_eq!(names, ["gcc libc6-dev", "g++", "make", "libclang-dev"]);
+    }
+
+    #[test]
+    fn only_services_that_setup_installs_are_disabled() {
+        let (run, all): (Vec<_>, Vec<_>) = (NEEDS[..4].iter().collect(), NEEDS.iter().collect());
+        assert_eq!(services_of(&run).count(), 0);
+        assert_eq!(services_of(&all).count(), SERVICES.len());
     }
 
     #[test]

@@ -4,12 +4,13 @@
 mod tls;
 
 use super::load::{ConfigError, parse_variable, put};
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
 /// The prefix of RabbitMQ's variables.
-const PREFIX: &str = "RABBITMQ_";
+pub(super) const PREFIX: &str = "RABBITMQ_";
 
 /// Variables that map directly to a leveret key.
 const DIRECT: [(&str, &str); 3] = [
@@ -30,7 +31,11 @@ const KEYS: [(&str, &str); 1] =
 
 /// RabbitMQ's variables, without the prefix.
 #[derive(Debug, Default)]
-pub(super) struct Environment(BTreeMap<String, String>);
+pub(super) struct Environment {
+    values: BTreeMap<String, String>,
+    /// The names that have been looked up, so that no restriction goes unnoticed.
+    read: RefCell<BTreeSet<String>>,
+}
 
 impl Environment {
     /// Extracts RabbitMQ's variables. Empty values count as unset, as in RabbitMQ.
@@ -39,11 +44,20 @@ impl Environment {
             let name = name.strip_prefix(PREFIX)?;
             (!value.is_empty()).then(|| (name.to_owned(), value.clone()))
         });
-        Self(ours.collect())
+        Self { values: ours.collect(), read: RefCell::default() }
     }
 
-    fn get(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(String::as_str)
+    /// Returns a variable's value, and counts the variable as read.
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.read.borrow_mut().insert(name.to_owned());
+        self.values.get(name).map(String::as_str)
+    }
+
+    /// Returns the names and values of the variables that have not been read.
+    pub(super) fn unread(&self) -> Vec<(&str, &str)> {
+        let read = self.read.borrow();
+        let unread = self.values.iter().filter(|(name, _)| !read.contains(*name));
+        unread.map(|(name, value)| (name.as_str(), value.as_str())).collect()
     }
 
     /// Returns the path of `rabbitmq.conf`. The variable may omit the extension.
@@ -57,7 +71,7 @@ impl Environment {
     /// Returns the directory of additional files. The variable may be a `*.conf` pattern.
     pub(super) fn directory(&self) -> Option<PathBuf> {
         let named = self.get("CONFIG_FILES")?;
-        Some(PathBuf::from(named.strip_suffix("*.conf").unwrap_or(named)))
+        Some(PathBuf::from(named.strip_suffix("/*.conf").unwrap_or(named)))
     }
 
     /// Returns the data directory outside the container image, if a variable names one.
@@ -132,12 +146,14 @@ impl Environment {
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         let mut warn = |name: &str, why: &str| {
-            if self.get(name).is_some() {
+            if self.values.contains_key(name) {
                 warnings.push(format!("environment variable {PREFIX}{name} has no effect: {why}"));
             }
         };
         warn("ADVANCED_CONFIG_FILE", "Erlang terms are not supported; use rabbitmq.conf");
         warn("SERVER_ADDITIONAL_ERL_ARGS", "leveret does not run on Erlang; use rabbitmq.conf");
+        warn("SERVER_ERL_ARGS", "leveret does not run on Erlang; use rabbitmq.conf");
+        warn("SERVER_START_ARGS", "leveret does not run on Erlang; use rabbitmq.conf");
         warn("CONF_ENV_FILE", "set the variables directly");
         warn("USE_LONGNAME", "set the full node name with RABBITMQ_NODENAME");
         warnings

@@ -6,6 +6,7 @@
 
 use super::data_location::{self, Container};
 use super::environment::Environment;
+use super::unsupported::Unsupported;
 use super::{CertLoginFrom, Cluster, ClusterTls, Config, Tls, Verify, aliases, rabbitmq};
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
@@ -101,7 +102,7 @@ fn did_you_mean(nearest: Option<&str>) -> String {
 /// The configuration and the warnings from loading it.
 ///
 /// An unknown `LEVERET_*` variable is only a warning, because Kubernetes sets several for every
-/// service named `leveret`.
+/// service named `leveret`. One that looks like a misspelt restriction is an error.
 #[derive(Debug)]
 pub struct Loaded {
     /// The effective configuration.
@@ -128,10 +129,11 @@ pub fn load(
     let mut warnings = rabbitmq.warnings();
     let mut table = rabbitmq.below_files();
     let rabbitmq_file = file.filter(|path| is_rabbitmq_conf(path));
-    merge(
-        &mut table,
-        read_rabbitmq_files(rabbitmq_file, &rabbitmq, &environment, memory_total, &mut warnings)?,
-    );
+    let read =
+        read_rabbitmq_files(rabbitmq_file, &rabbitmq, &environment, memory_total, &mut warnings)?;
+    merge(&mut table, read.table);
+    let mut unsupported = Unsupported::default();
+    unsupported.extend(read.restrictions);
     if let Some(path) = file.filter(|path| !is_rabbitmq_conf(path)) {
         merge(&mut table, read_file(path, &known, &mut warnings)?);
     }
@@ -143,7 +145,7 @@ pub fn load(
         variables.remove("data_dir");
     }
     merge(&mut table, variables);
-    warnings.extend(overlay_environment(&mut table, environment, &known)?);
+    warnings.extend(overlay_environment(&mut table, environment, &known, &mut unsupported)?);
     overlay_flags(&mut table, flags);
     let names_data_dir = table.contains_key("data_dir");
     let mut config: Config = table.try_into().map_err(|source: toml::de::Error| {
@@ -157,6 +159,9 @@ pub fn load(
         config.data_dir = container.data_dir(explicit, &mut warnings)?;
     }
     warnings.extend(data_location::rabbitmq_data_near(&config.data_dir));
+    let main_file = rabbitmq_file.map(Path::to_owned).or_else(|| rabbitmq.file());
+    unsupported.scan(main_file.as_deref(), &rabbitmq)?;
+    warnings.extend(unsupported.check(&config)?);
     validate(&config)?;
     Ok(Loaded { config, warnings })
 }
@@ -168,7 +173,7 @@ fn read_rabbitmq_files(
     environment: &[(String, String)],
     memory_total: Option<u64>,
     warnings: &mut Vec<String>,
-) -> Result<Table, ConfigError> {
+) -> Result<rabbitmq::Translated, ConfigError> {
     let file = given.map(Path::to_owned).or_else(|| named.file());
     if let Some(path) = &file
         && let Err(source) = std::fs::metadata(path)
@@ -188,7 +193,7 @@ fn read_rabbitmq_files(
         let keys = read.without_effect.join(", ");
         warnings.push(format!("these RabbitMQ keys have no effect in leveret: {keys}"));
     }
-    Ok(read.table)
+    Ok(read)
 }
 
 fn is_rabbitmq_conf(path: &Path) -> bool {
@@ -289,7 +294,7 @@ pub(super) fn nearest(written: &str, known: &[String]) -> Option<String> {
 }
 
 /// Returns the Levenshtein distance.
-fn distance(a: &str, b: &str) -> usize {
+pub(super) fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.chars().enumerate() {
@@ -313,6 +318,7 @@ fn overlay_environment(
     table: &mut Table,
     mut environment: Vec<(String, String)>,
     known: &Table,
+    unsupported: &mut Unsupported,
 ) -> Result<Vec<String>, ConfigError> {
     let paths = paths(known, "");
     let names: Vec<String> = paths.iter().map(|path| variable_name(path)).collect();
@@ -322,7 +328,9 @@ fn overlay_environment(
             continue;
         }
         let Some(at) = names.iter().position(|known| *known == name) else {
-            let hint = did_you_mean(nearest(&name, &names).as_deref());
+            let nearest = nearest(&name, &names);
+            unsupported.add_unknown_variable(&name, &text, nearest.as_deref());
+            let hint = did_you_mean(nearest.as_deref());
             warnings.push(format!("ignoring unknown environment variable {name}{hint}"));
             continue;
         };
@@ -423,6 +431,12 @@ fn validate(config: &Config) -> Result<(), ConfigError> {
     let unusable =
         |key, reason: &str| Err(ConfigError::Unusable { key, reason: reason.to_owned() });
     super::tls::validate(config)?;
+    if !config.amqp.trusted_proxies.is_empty() && !config.amqp.proxy_protocol {
+        return unusable("amqp.trusted_proxies", "requires amqp.proxy_protocol = true");
+    }
+    if !config.management.trusted_proxies.is_empty() && !config.management.proxy_protocol {
+        return unusable("management.trusted_proxies", "requires management.proxy_protocol = true");
+    }
     if config.amqp.frame_max < 4096 {
         return unusable("amqp.frame_max", "must be at least 4096");
     }

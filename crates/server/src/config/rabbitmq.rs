@@ -2,7 +2,7 @@
 //! them to leveret's keys. Later lines win.
 //!
 //! A key unknown to RabbitMQ is an error with its line number. Keys without effect in leveret are
-//! listed in one warning.
+//! listed in one warning, and those among them that restrict access are reported separately.
 
 mod keys;
 mod lines;
@@ -10,11 +10,12 @@ mod new_vhosts;
 mod tls;
 
 use super::load::{ConfigError, nearest};
+use super::unsupported::{self, Restriction};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use toml::Table;
 
-pub(super) use keys::level;
+pub(super) use keys::{level, matches_pattern};
 
 /// The directory of additional files, beside the main file.
 const DIRECTORY: &str = "conf.d";
@@ -29,6 +30,8 @@ pub(super) struct Translated {
     pub(super) table: Table,
     /// The RabbitMQ keys that have no effect in leveret, as written.
     pub(super) without_effect: Vec<String>,
+    /// The keys without effect that restrict access.
+    pub(super) restrictions: Vec<Restriction>,
 }
 
 /// A setting's location and value.
@@ -65,9 +68,13 @@ pub(super) fn read(
     translate(&settings, memory_total)
 }
 
-/// Lists the `.conf` files of a directory in name order. A missing directory has none.
+/// Lists the `.conf` files of a directory in name order. A missing directory has none, and a file
+/// stands for itself.
 fn files_of(directory: &Path) -> Result<Vec<PathBuf>, ConfigError> {
     let unreadable = |source| ConfigError::Unreadable { path: directory.to_owned(), source };
+    if directory.is_file() {
+        return Ok(vec![directory.to_owned()]);
+    }
     if !directory.is_dir() {
         return Ok(Vec::new());
     }
@@ -127,7 +134,28 @@ fn translate(settings: &Settings, memory_total: Option<u64>) -> Result<Translate
             return Err(bad(unknown(&words)));
         }
     }
-    Ok(translator.finish())
+    let mut translated = translator.finish();
+    translated.restrictions = restrictions(settings, &translated.without_effect);
+    Ok(translated)
+}
+
+/// Classifies the ignored settings. Each is written as its key, optionally followed by its value.
+fn restrictions(settings: &Settings, without_effect: &[String]) -> Vec<Restriction> {
+    let ignored: BTreeMap<&str, &str> =
+        without_effect.iter().map(|text| text.split_once(' ').unwrap_or((text, ""))).collect();
+    let classify = |(key, setting): (&Vec<String>, &Setting)| {
+        let words: Vec<&str> = key.iter().map(String::as_str).collect();
+        let place = format!("{}:{}", setting.path.display(), setting.line);
+        let origin = match ignored.get(words.join(".").as_str())?.strip_prefix("= ") {
+            Some(value) => format!("{value}, {place}"),
+            None => place,
+        };
+        let parent = key.split_last()?.1;
+        let siblings = settings.iter().filter(|(other, _)| other.starts_with(parent));
+        let siblings = siblings.map(|(_, sibling)| sibling.value.as_str());
+        unsupported::keys::restriction(&words, &setting.value, siblings, origin)
+    };
+    settings.iter().filter_map(classify).collect()
 }
 
 // rabbitmq: cuttlefish's error text

@@ -32,7 +32,7 @@ disk_free_limit = \"8GB\"
 ```
 
 A size is a number of bytes or a string with a unit, such as `\"50MB\"` or `\"2GiB\"`.
-An unknown key is an error in a file and a warning in the environment.
+An unknown key is an error in a file and a warning in the environment, unless it looks like a misspelt setting for TLS, authentication or proxies.
 SIGHUP applies the keys marked in the Reload column; the others need a restart.
 
 | Command | Purpose |

@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 /// The keys and sections that take effect without a restart. Connection settings apply to new
 /// connections.
-const RELOADABLE: [&str; 21] = [
+const RELOADABLE: [&str; 26] = [
     "log.level",
     "tls",
     "amqp.tls",
@@ -36,10 +36,15 @@ const RELOADABLE: [&str; 21] = [
     "amqp.handshake_timeout",
     "amqp.heartbeat",
     "amqp.max_message_size",
+    "amqp.proxy_protocol",
     "amqp.send_timeout",
+    "amqp.trusted_proxies",
     "auth.login_failures_max",
     "cluster.feature_level_max",
     "cluster_name",
+    "ignore_unsupported",
+    "management.proxy_protocol",
+    "management.trusted_proxies",
 ];
 
 /// The reason why a reload changed nothing.

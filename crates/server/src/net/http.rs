@@ -2,7 +2,9 @@
 //! to send request headers.
 
 use crate::monitor::resources;
-use crate::net::listener::accept::ConnectionSlots;
+use crate::net::connection_task::Peer;
+use crate::net::listener::accept::{ConnectionSlots, unmapped};
+use crate::net::proxy::Proxies;
 use crate::net::tls::Certificates;
 use axum::Router;
 use hyper::body::Incoming;
@@ -35,11 +37,22 @@ pub async fn run(
     router: Router,
     closing: watch::Receiver<bool>,
 ) {
+    run_behind(Proxies::Never, listener, tls, router, closing).await;
+}
+
+/// Like [`run`], for clients that may connect through `proxies`.
+pub(crate) async fn run_behind(
+    proxies: Proxies,
+    listener: TcpListener,
+    tls: Option<Certificates>,
+    router: Router,
+    closing: watch::Receiver<bool>,
+) {
     let slots = ConnectionSlots::new(resources::http_sockets_max(resources::descriptor_limit()));
     let mut last_full_warning = None;
     loop {
         let Some(slot) = slots.acquire(&listener, &mut last_full_warning).await else { return };
-        let (stream, remote) = match listener.accept().await {
+        let (mut stream, remote) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 debug!(%error, "accept failed");
@@ -47,10 +60,16 @@ pub async fn run(
                 continue;
             }
         };
+        let Ok(local) = stream.local_addr() else { continue };
+        let peer = Peer { remote: unmapped(remote), local: unmapped(local), tls: None };
+        let admission = proxies.admission(remote.ip());
         let tls = tls.as_ref().map(|tls| tls.borrow().rustls.clone());
         let (router, closing) = (router.clone(), closing.clone());
         tokio::spawn(async move {
             let _slot = slot;
+            let Some(Peer { remote, .. }) = admission.client(&mut stream, peer).await else {
+                return;
+            };
             let client = Client::Network(remote);
             let Some(tls) = tls else { return serve(stream, client, router, closing).await };
             match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)).await {

@@ -7,6 +7,7 @@ use crate::config::tls::TlsService;
 use crate::net::connection_task::Context;
 use crate::net::http;
 use crate::net::listener::{self, Bound, accept, address};
+use crate::net::proxy::Proxies;
 use crate::net::tls::ClientTls;
 use axum::Router;
 use leveret_management::State;
@@ -72,11 +73,15 @@ impl Server {
                     let (slots, context) = (self.slots.clone(), Arc::clone(&context));
                     let config = Some(self.live.config.subscribe());
                     let tls = tls.map(|certificates| ClientTls { certificates, config });
-                    self.accepting
-                        .spawn(accept::run_behind::<Connection>(socket, tls, slots, context))
+                    let proxies = Proxies::Amqp(self.live.config.subscribe());
+                    let run =
+                        accept::run_behind::<Connection>(proxies, socket, tls, slots, context);
+                    self.accepting.spawn(run)
                 }
                 Protocol::Http | Protocol::Https => {
-                    self.background.spawn(http::run(socket, tls, api.clone(), closing))
+                    let proxies = Proxies::Management(self.live.config.subscribe());
+                    let run = http::run_behind(proxies, socket, tls, api.clone(), closing);
+                    self.background.spawn(run)
                 }
                 Protocol::Prometheus | Protocol::PrometheusTls => {
                     self.background.spawn(http::run(socket, tls, metrics.clone(), closing))

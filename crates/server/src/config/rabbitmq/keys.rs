@@ -8,7 +8,7 @@ use crate::config::load::{leaf, parse_variable, put};
 use toml::{Table, Value};
 
 /// RabbitMQ keys that map directly to a leveret key.
-const DIRECT: [(&str, &str); 41] = [
+const DIRECT: [(&str, &str); 43] = [
     ("auth_oauth2.https.cacertfile", "auth.oauth2.cacertfile"),
     ("auth_oauth2.issuer", "auth.oauth2.issuer"),
     ("auth_oauth2.jwks_uri", "auth.oauth2.jwks_url"),
@@ -35,6 +35,7 @@ const DIRECT: [(&str, &str); 41] = [
     ("frame_max", "amqp.frame_max"),
     ("handshake_timeout", "amqp.handshake_timeout"),
     ("heartbeat", "amqp.heartbeat"),
+    ("leveret.ignore_unsupported", "ignore_unsupported"),
     ("management.http.max_body_size", "management.max_body_size"),
     ("management.path_prefix", "management.path_prefix"),
     ("max_channels_per_connection", "amqp.channel_max"),
@@ -45,6 +46,7 @@ const DIRECT: [(&str, &str); 41] = [
     ("password_hashing_module", "auth.password_hashing"),
     ("product.version", "amqp.product_version"),
     ("prometheus.path", "prometheus.path"),
+    ("proxy_protocol", "amqp.proxy_protocol"),
     ("tcp_listen_options.backlog", "amqp.backlog"),
     ("tcp_listen_options.send_timeout", "amqp.send_timeout"),
     ("total_memory_available_override_value", "resources.total_memory_available_override_value"),
@@ -135,7 +137,8 @@ pub(super) fn known_keys_like(words: &[&str]) -> Vec<String> {
     tls.chain(same.chain(CONVERTED).chain(without_effect()).map(filled)).collect()
 }
 
-fn matches_pattern(pattern: &str, words: &[&str]) -> bool {
+/// Returns whether a key matches. `$` is any segment, and a final `*` any number of segments.
+pub(in crate::config) fn matches_pattern(pattern: &str, words: &[&str]) -> bool {
     let mut words = words.iter();
     for wanted in pattern.split('.') {
         match (wanted, words.next()) {

@@ -168,14 +168,14 @@ fn errors_have_line_numbers_and_suggestions() {
 fn keys_without_effect_are_listed_in_one_warning() {
     let loaded = loaded(
         "nothing",
-        "num_acceptors.tcp = 10\nmqtt.allow_anonymous = false\nauth_backends.1 = ldap
+        "num_acceptors.tcp = 10\nmqtt.allow_anonymous = false\nlog.console = false
 deprecated_features.permit.transient_nonexcl_queues = true\nlog.file = /var/log/x.log\n",
     )
     .unwrap();
     assert_eq!(
         loaded.warnings,
-        ["these RabbitMQ keys have no effect in leveret: auth_backends.1 = ldap, \
-          deprecated_features.permit.transient_nonexcl_queues, log.file, mqtt.allow_anonymous, num_acceptors.tcp"]
+        ["these RabbitMQ keys have no effect in leveret: \
+          deprecated_features.permit.transient_nonexcl_queues, log.console = false, log.file, mqtt.allow_anonymous, num_acceptors.tcp"]
     );
 }
 

@@ -1,8 +1,10 @@
-//! The client accept loop: spawns a connection task for each stream, after the TLS handshake if
-//! there is one. A client's error never ends the loop, and descriptor exhaustion only slows it.
+//! The client accept loop: spawns a connection task for each stream, after the PROXY protocol
+//! header and the TLS handshake if there are any. A client's error never ends the loop, and
+//! descriptor exhaustion only slows it.
 
 use crate::net::connection_log;
 use crate::net::connection_task::{self, Context, Peer};
+use crate::net::proxy::{Admission, Proxies};
 use crate::net::tls::{Certificates, ClientAcceptor, ClientTls};
 use leveret_client::socket;
 use leveret_frontend::Protocol;
@@ -102,11 +104,12 @@ pub async fn run_protocol<P: Protocol + Send + 'static>(
     context: Arc<Context>,
 ) {
     let tls = tls.map(|certificates| ClientTls { certificates, config: None });
-    run_behind::<P>(listener, tls, slots, context).await;
+    run_behind::<P>(Proxies::Never, listener, tls, slots, context).await;
 }
 
-/// Like [`run_protocol`], with all TLS settings of the configuration.
+/// Like [`run_protocol`], with all TLS settings, for clients that may connect through `proxies`.
 pub(crate) async fn run_behind<P: Protocol + Send + 'static>(
+    proxies: Proxies,
     listener: TcpListener,
     tls: Option<ClientTls>,
     slots: ConnectionSlots,
@@ -120,7 +123,8 @@ pub(crate) async fn run_behind<P: Protocol + Send + 'static>(
             Ok((stream, remote)) => {
                 exhausted = false;
                 let tls = tls.as_ref().map(ClientTls::current);
-                spawn_connection::<P>(stream, remote, tls, slot, Arc::clone(&context));
+                let admission = proxies.admission(remote.ip());
+                spawn_connection::<P>(stream, remote, admission, tls, slot, Arc::clone(&context));
             }
             Err(error) if is_exhausted(&error) => {
                 if !exhausted {
@@ -147,8 +151,9 @@ fn is_exhausted(error: &std::io::Error) -> bool {
 }
 
 fn spawn_connection<P: Protocol + Send + 'static>(
-    stream: TcpStream,
+    mut stream: TcpStream,
     remote: SocketAddr,
+    admission: Admission,
     tls: Option<ClientAcceptor>,
     slot: OwnedSemaphorePermit,
     context: Arc<Context>,
@@ -160,6 +165,7 @@ fn spawn_connection<P: Protocol + Send + 'static>(
     let peer = Peer { remote: unmapped(remote), local: unmapped(local), tls: None };
     tokio::spawn(async move {
         let _slot = slot;
+        let Some(peer) = admission.client(&mut stream, peer).await else { return };
         match tls {
             None => connection_task::serve_protocol::<P, _>(stream, peer, context).await,
             // Boxed, so that the tasks of plain connections do not reserve space for the TLS state.
@@ -169,7 +175,7 @@ fn spawn_connection<P: Protocol + Send + 'static>(
 }
 
 /// Converts an IPv4-mapped address from a dual-stack socket to plain IPv4.
-fn unmapped(address: SocketAddr) -> SocketAddr {
+pub(crate) fn unmapped(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
@@ -181,7 +187,12 @@ async fn serve_tls<P: Protocol>(
 ) {
     match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, tls.acceptor.rustls.accept(stream)).await {
         Ok(Ok(stream)) => {
-            peer.tls = Some(tls.session_info(stream.get_ref().1));
+            let mut session = tls.session_info(stream.get_ref().1);
+            // rabbitmq: shows the client's session with the proxy rather than the proxy's own
+            if let Some(forwarded) = peer.tls.take() {
+                (session.protocol, session.cipher) = (forwarded.protocol, forwarded.cipher);
+            }
+            peer.tls = Some(session);
             connection_task::serve_protocol::<P, _>(stream, peer, context).await;
         }
         Ok(Err(error)) => {
