@@ -47,16 +47,15 @@
 //! # Lock order
 //!
 //! 1. The consumer lock, `ProxyTable::lock_consumers`. It is reentrant.
-//! 2. The topology. Under it come either the transient registry and then the peer acknowledgements,
+//! 2. The routing lock of one outbox, never two. A turn takes it when it ends.
+//! 3. The topology. Under it come either the transient registry and then the peer acknowledgements,
 //!    or the deduplication tracker and then one exchange. No queue is locked under any of these,
 //!    except under the topology's read lock at startup.
-//! 3. On the store's writer: the commit window, then the pending checkpoints.
-//! 4. One queue, never two, and then its replica.
-//! 5. One queue proxy, then the request table, then the inbox of a proxied consumer.
-//! 6. The remaining tables, such as the journal, the Raft metadata, the links, the timers and the
+//! 4. On the store's writer: the commit window, then the pending checkpoints.
+//! 5. One queue, never two, and then its replica.
+//! 6. One queue proxy, then the request table, then the inbox of a proxied consumer.
+//! 7. The remaining tables, such as the journal, the Raft metadata, the links, the timers and the
 //!    mailboxes. None of the locks above is taken under them.
-//!
-//! The routing lock of an outbox is outside this order, so it is taken with a timeout.
 #![forbid(unsafe_code)]
 
 mod alarms;

@@ -55,7 +55,7 @@ pub(crate) use self::letters::{Letter, LetterOutcome, LetterTracker, RetryPolicy
 pub(crate) use self::links::LINK_BYTES_MAX;
 pub(crate) use self::links::Sender;
 pub(crate) use self::mailbox::{Mail, Ready, Retry, Source};
-pub(crate) use self::outbox::{Outbox, Outboxes, Outgoing};
+pub(crate) use self::outbox::{Outbox, Outboxes, Outgoing, assert_not_routing};
 pub use self::peers::{Leads, Membership};
 pub(crate) use self::peers::{Peers, queue_of};
 pub(crate) use self::queues::{

@@ -16,7 +16,9 @@ use parking_lot::{Mutex, ReentrantMutex, RwLock};
 
 use super::numbers::PublishNumbers;
 use super::producer::Producer;
-use crate::state::{IdMap, Leads, NodeState, Peers, ProxyConsumer, range_of, ranges_of, row};
+use crate::state::{
+    IdMap, Leads, NodeState, Peers, ProxyConsumer, assert_not_routing, range_of, ranges_of, row,
+};
 
 /// The maximum number of ended producers buffered while no leader is reachable. The leader keeps
 /// the state of any others until this node restarts.
@@ -279,6 +281,7 @@ impl ProxyTable {
     /// proxy. Hold it to move, start or cancel a consumer; otherwise a moving consumer is found in
     /// neither place. A standalone node needs no lock.
     pub(crate) fn lock_consumers(&self) -> Option<impl Sized + '_> {
+        assert_not_routing();
         self.peers.membership().map(|_| self.consumer_lock.lock())
     }
 
