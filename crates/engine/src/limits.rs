@@ -73,6 +73,13 @@ pub const DEAD_LETTERS_SENT_MAX: u64 = 1024;
 /// their queue. The last one may exceed the limit, so a message of any size gets through.
 pub const DEAD_LETTERS_SENT_BYTES_MAX: u64 = 16 << 20;
 
+/// The size to which that limit shrinks on a node with little memory.
+pub const DEAD_LETTERS_SENT_BYTES_MIN: u64 = 1 << 20;
+
+/// The bytes of a queue's most recently read chunks that stay in memory although their messages
+/// only wait for targets. One chunk may exceed it. Earlier chunks are read again when needed.
+pub const LETTERS_READ_BYTES_MAX: usize = 4 << 20;
+
 /// The number of dead letters after which a length limit or expiry pauses for one step. The last
 /// block may exceed it. Routing them takes about ten milliseconds.
 pub const DEAD_LETTER_STEP_MESSAGES: u64 = 8192;

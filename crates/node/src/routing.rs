@@ -27,7 +27,8 @@ pub(crate) use self::dead_letters::DeadLetterRouter;
 pub(crate) use self::history::Replay;
 
 /// The limit on the node's own unconfirmed bytes for one queue. Above it, dead letters of rejected
-/// publishes throttle their publisher, and traces and events are dropped.
+/// publishes throttle their publisher, and traces and events are dropped. It is lower on a node
+/// with little memory.
 pub(crate) const OWN_BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 /// How long to pause a connection whose dead letters exceed that limit, in milliseconds.
@@ -97,11 +98,7 @@ impl Router {
         turn: &mut Turn<'_>,
     ) -> Option<DropCause> {
         let targets = self.targets(vhost, message, wanted, Screening::default(), turn.now);
-        if targets
-            .cells
-            .iter()
-            .any(|cell| self.origin.publishes().own_backlog(cell.id) >= OWN_BACKLOG_BYTES_MAX)
-        {
+        if targets.cells.iter().any(|cell| self.is_backlog_full(cell)) {
             turn.throttle_ms = turn.throttle_ms.max(BACKLOG_THROTTLE_MS);
         }
         let dropped = targets.cells.is_empty().then_some(targets.if_none);
@@ -119,11 +116,16 @@ impl Router {
     ) {
         let mut targets = self.targets(vhost, message, |_| true, Screening::default(), turn.now);
         targets.cells.retain(|cell| {
-            let is_full = self.origin.publishes().own_backlog(cell.id) >= OWN_BACKLOG_BYTES_MAX;
+            let is_full = self.is_backlog_full(cell);
             self.state.record_drop_in(cell.id, DropCause::Refused, u64::from(is_full), turn);
             !is_full
         });
         self.send_to(targets, message, turn);
+    }
+
+    fn is_backlog_full(&self, cell: &QueueCell) -> bool {
+        let bytes_max = self.state.journal().scale_to_memory(OWN_BACKLOG_BYTES_MAX);
+        self.origin.publishes().own_backlog(cell.id) >= bytes_max
     }
 
     fn send_to(&self, targets: Targets, message: &InternalMessage<'_>, turn: &mut Turn<'_>) {

@@ -91,8 +91,9 @@ impl SnapshotSender {
         }
         let (mut budget, mut waiting) = (ROUND_BYTES_MAX, Vec::new());
         let in_flight = &self.in_flight;
+        let bytes_max = self.state.journal().scale_to_memory(IN_FLIGHT_BYTES_MAX);
         let next = || {
-            let has_room = in_flight.load(Ordering::Relaxed) < IN_FLIGHT_BYTES_MAX;
+            let has_room = in_flight.load(Ordering::Relaxed) < bytes_max;
             if has_room { self.executor.store_tasks().pop_snapshot() } else { None }
         };
         // A queue is requeued at once if another part may follow the one just sent.

@@ -2,6 +2,7 @@
 //! node.
 
 mod clients;
+mod dead_letters;
 mod deduplication;
 mod losses;
 mod positions;

@@ -280,6 +280,13 @@ impl Journal {
         self.backlog_max.0.store(bytes.max(EARLY_BYTES), Ordering::Relaxed);
     }
 
+    /// Scales the full size of another buffer as the write backlog is scaled, which follows the
+    /// node's memory.
+    pub(crate) fn scale_to_memory(&self, full: usize) -> usize {
+        let backlog_max = self.backlog_max.0.load(Ordering::Relaxed).min(BACKLOG_BYTES_DEFAULT);
+        (full as u64 * backlog_max as u64 / BACKLOG_BYTES_DEFAULT as u64) as usize
+    }
+
     /// Resumes the throttled publishers and reads, unless the write backlog is still too large.
     fn resume_throttled(&self, open: &mut OpenGroup) {
         if self.is_behind() {

@@ -40,7 +40,15 @@ impl Queue {
             let excess_n = self.ready.n.saturating_sub(max_n);
             let excess_bytes = self.ready.bytes.saturating_sub(max_bytes);
             let Some((at, head)) = self.next_to_deliver(Level::ready_head) else { return };
+            let Some(slot) = self.levels[at].slot(head.start) else { return };
+            let here = head.start..head.end.min(slot.end());
+            let for_bytes = slot.fill(&here, excess_bytes);
+            let n = excess_n.min(here.end - here.start).max(u64::from(for_bytes));
+            // Parking needs no content, and the chunk is read when the targets have room for it. Only
+            // a cut within a chunk needs the exact sizes.
+            let is_parked_unread = self.parks_dead_letters() && here.start + n == here.end;
             if self.is_dead_lettered(DropReason::MaxLength)
+                && !is_parked_unread
                 && self.levels[at].needs_load(head.start)
             {
                 return self.load_from(at, head.start, fx);
@@ -50,10 +58,6 @@ impl Queue {
                 self.has_excess = true;
                 return;
             }
-            let Some(slot) = self.levels[at].slot(head.start) else { return };
-            let here = head.start..head.end.min(slot.end());
-            let for_bytes = slot.fill(&here, excess_bytes);
-            let n = excess_n.min(here.end - here.start).max(u64::from(for_bytes));
             self.discard(at, here.start..here.start + n, DropReason::MaxLength, fx);
         }
     }

@@ -9,6 +9,7 @@
 
 mod letters;
 mod read_ahead;
+mod recent;
 mod sending;
 
 use crate::block::Block;
@@ -26,6 +27,7 @@ use crate::time::Timestamp;
 use letters::Letters;
 use leveret_codec::Properties;
 use read_ahead::{DueKey, ReadAhead};
+use recent::RecentReads;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -69,6 +71,7 @@ pub(in crate::queue) struct Parked {
     held_ahead: ReadAhead,
     /// The messages whose chunks are being read, each with the target for which it is held.
     loading: BTreeMap<Seq, Option<QueueId>>,
+    recent: RecentReads,
     /// The node's memory limit for messages, in bytes.
     memory_limit: Option<usize>,
 }
@@ -124,10 +127,12 @@ impl DeadLetterState {
 
 impl Queue {
     /// Sets the node's memory limit for messages. A delayed message exchange uses most of it to
-    /// read ahead, and yields that memory to [`Self::page_out`].
+    /// read ahead, and yields that memory to [`Self::page_out`]. The limit also bounds the bytes of
+    /// unconfirmed letters.
     pub fn set_memory_limit(&mut self, bytes: usize) {
         if let Some(parked) = &mut self.parked {
             parked.memory_limit = Some(bytes);
+            parked.letters.set_memory_limit(bytes as u64);
         }
     }
 

@@ -185,7 +185,7 @@ impl Queue {
 
     /// Evicts a block, now or once its chunk is stored, and switches its byte counts to estimates.
     /// Returns the bytes that this frees and whether the block is already evicted.
-    pub(super) fn evict(&mut self, at: usize, first: u64) -> Option<(usize, bool)> {
+    pub(in crate::queue) fn evict(&mut self, at: usize, first: u64) -> Option<(usize, bool)> {
         let range = self.levels[at].slot(first)?.positions();
         let before = self.levels[at].amounts_by_state(&range);
         let gone = self.levels[at].evict(first);
@@ -318,6 +318,7 @@ impl Queue {
         self.drop_excess(fx);
         self.expire(now, fx);
         self.assign(now, fx);
+        self.limit_read_letters(id.first, data.map_or(0, Bytes::len));
         here
     }
 

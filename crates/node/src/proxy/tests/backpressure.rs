@@ -125,6 +125,22 @@ fn node_without_lease_does_not_drop_dead_letter_as_unroutable() {
 }
 
 #[test]
+fn own_backlog_shrinks_with_the_memory() {
+    let cluster = Cluster::new(2);
+    let (node, _) = (cluster.node(1), cluster.declare(2, "dead"));
+    cluster.flow();
+    node.set_write_backlog(MIB);
+    let block = block_of(OWN_BACKLOG_BYTES_MAX / 16);
+    let message = InternalMessage { exchange: "", keys: &[b"dead"], block: &block };
+    let mut turn = Turn::new(NOW);
+    for is_throttled in [false, false, true] {
+        node.router().send("/", &message, |_| true, &mut turn);
+        assert_eq!(turn.throttle_ms > 0, is_throttled);
+    }
+    node.dispatcher().finish(&mut turn);
+}
+
+#[test]
 fn beyond_its_own_backlog_a_node_throttles_dead_letters_and_drops_only_diagnostics() {
     let cluster = Cluster::new(2);
     let (node, queue) = (cluster.node(1), cluster.declare(2, "dead"));

@@ -12,7 +12,8 @@ use crate::drops::DropCause;
 use crate::ids::{QueueId, Seq};
 use crate::limits::{
     DEAD_LETTER_RETRY_MS, DEAD_LETTER_STEP_MESSAGES, DEAD_LETTERS_SENT_BYTES_MAX,
-    DEAD_LETTERS_SENT_MAX, LETTER_OVERDUE_MS, LETTER_RETRY_MIN_MS, LETTERS_HELD_MAX,
+    DEAD_LETTERS_SENT_BYTES_MIN, DEAD_LETTERS_SENT_MAX, LETTER_OVERDUE_MS, LETTER_RETRY_MIN_MS,
+    LETTERS_HELD_MAX,
 };
 use crate::queue::stats::Amount;
 use crate::time::Timestamp;
@@ -28,6 +29,8 @@ pub(super) struct Letters {
     n_ranked: u64,
     /// The letters in flight that limit further new ones.
     window: Amount,
+    /// The limit on the bytes of the window and of each lane, once the memory limit is known.
+    bytes_max: Option<u64>,
     /// The hand-outs that the caller has yet to route, oldest first.
     routing: VecDeque<HandOut>,
     /// Whether the caller reports its routing. Otherwise it only answers whole letters.
@@ -95,7 +98,7 @@ impl Lane {
     /// Whether another letter may be sent. After a refusal the window reopens gradually. A proxied
     /// target gets one letter at a time for a while: its refusal arrives too late to stop the next
     /// letter, which could overtake the refused one.
-    fn has_room(&self) -> bool {
+    fn has_room(&self, bytes_max: u64) -> bool {
         let window = if self.pause_ms == 0 || self.n_accepted >= DEAD_LETTERS_SENT_MAX {
             DEAD_LETTERS_SENT_MAX
         } else if self.is_proxied {
@@ -103,9 +106,7 @@ impl Lane {
         } else {
             self.n_accepted + 1
         };
-        !self.is_paused
-            && (self.sent.len() as u64) < window
-            && self.bytes_sent < DEAD_LETTERS_SENT_BYTES_MAX
+        !self.is_paused && (self.sent.len() as u64) < window && self.bytes_sent < bytes_max
     }
 
     fn add_sent(&mut self, position: Seq, letter: &Letter) {
@@ -157,10 +158,24 @@ impl Letters {
         self.n_in_step >= DEAD_LETTER_STEP_MESSAGES
     }
 
+    /// Limits the bytes in flight to an eighth of the node's memory limit for messages. Proxies,
+    /// links and replication logs each have a copy of them.
+    pub(super) fn set_memory_limit(&mut self, bytes: u64) {
+        let bytes_max = (bytes / 8).clamp(DEAD_LETTERS_SENT_BYTES_MIN, DEAD_LETTERS_SENT_BYTES_MAX);
+        if self.bytes_max.replace(bytes_max) != Some(bytes_max) {
+            let lanes: Vec<_> = self.lanes.keys().copied().collect();
+            lanes.into_iter().for_each(|id| self.update_lane(id));
+        }
+    }
+
+    fn bytes_max(&self) -> u64 {
+        self.bytes_max.unwrap_or(DEAD_LETTERS_SENT_BYTES_MAX)
+    }
+
     /// Returns the free part of the window, if any.
     fn window_room(&self) -> Option<Amount> {
         let n = DEAD_LETTERS_SENT_MAX.saturating_sub(self.window.n);
-        let bytes = DEAD_LETTERS_SENT_BYTES_MAX.saturating_sub(self.window.bytes);
+        let bytes = self.bytes_max().saturating_sub(self.window.bytes);
         (n > 0 && bytes > 0).then_some(Amount { n, bytes })
     }
 
@@ -299,11 +314,12 @@ impl Letters {
     }
 
     fn admit_new(&mut self, position: Seq, target: LetterTarget) -> bool {
+        let bytes_max = self.bytes_max();
         let Some(letter) = self.by_position.get_mut(&position) else { return false };
         let lane = self.lanes.entry(target.queue).or_default();
         lane.is_proxied = target.is_proxied;
         letter.n_lanes += 1;
-        let is_sent = lane.held.is_empty() && lane.n_routing == 0 && lane.has_room();
+        let is_sent = lane.held.is_empty() && lane.n_routing == 0 && lane.has_room(bytes_max);
         if is_sent {
             lane.add_sent(position, letter);
         } else {
@@ -381,7 +397,7 @@ impl Letters {
 
     fn update_lane(&mut self, id: QueueId) {
         let Some(lane) = self.lanes.get(&id) else { return };
-        if !lane.held.is_empty() && lane.has_room() {
+        if !lane.held.is_empty() && lane.has_room(self.bytes_max()) {
             self.ready.insert(id);
             return;
         }

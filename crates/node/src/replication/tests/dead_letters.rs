@@ -1,0 +1,107 @@
+//! Tests that dead-lettering a paged-out backlog to a slow, replicated queue takes bounded memory.
+
+use leveret_engine::limits::{
+    DEAD_LETTERS_SENT_BYTES_MAX, DEAD_LETTERS_SENT_BYTES_MIN, LETTERS_READ_BYTES_MAX,
+};
+use leveret_engine::parameter::ParameterValue;
+use leveret_engine::{QueueId, Value};
+
+use super::{text, wait_in_sync};
+use crate::testing::amqp::table;
+use crate::testing::{Publisher, World, drain};
+
+const BODY_BYTES: usize = 256 << 10;
+
+/// The number of messages, twice as many as may be in flight.
+const N: u32 = 128;
+
+/// The time after which the messages with a TTL expire, in milliseconds.
+const TTL_MS: u64 = 20_000;
+
+struct Backlog {
+    world: World,
+    source: QueueId,
+    target: QueueId,
+}
+
+impl Backlog {
+    /// Returns a paged-out queue on machine 0 whose dead letters go to a mirrored queue.
+    fn new(is_mirrored: bool, expires: bool) -> Self {
+        let mut world = World::new(3, 130);
+        world.set_policy("dead", &[("ha-mode", text("all"))]);
+        let target = world.declare(1, "dead");
+        wait_in_sync(&mut world, target);
+        let mut arguments = vec![
+            ("x-dead-letter-exchange", Value::LongString("".into())),
+            ("x-dead-letter-routing-key", Value::LongString("dead".into())),
+        ];
+        arguments.extend(expires.then_some(("x-message-ttl", Value::Long(TTL_MS as i64))));
+        if is_mirrored {
+            world.set_policy("main", &[("ha-mode", text("all"))]);
+        }
+        let source = world.declare_as(0, "main", table(&arguments));
+        if is_mirrored {
+            wait_in_sync(&mut world, source);
+        }
+        assert_eq!(world.leader(source).unwrap_or(0), 0);
+        world.body_bytes = BODY_BYTES;
+        let mut publisher = Publisher::connect(&world, 0, source);
+        (0..N).for_each(|number| publisher.publish(&mut world, [number]));
+        let mut backlog = Self { world, source, target };
+        for _ in 0..20 {
+            backlog.world.node(0).unwrap().limit_memory(0);
+            backlog.world.run_for(100);
+        }
+        assert_eq!(backlog.resident(), 0);
+        backlog
+    }
+
+    fn resident(&self) -> usize {
+        let cell = self.world.node(0).unwrap().state().queues().get(self.source).unwrap();
+        cell.queue.lock().block_memory()
+    }
+
+    fn in_flight(&self) -> u64 {
+        self.world.node(0).unwrap().origin().publishes().own_backlog(self.target) as u64
+    }
+
+    /// Runs until the source is empty, while one disk of the target stalls for a second. Nothing is
+    /// paged out by the node's memory check. Returns the most bytes in flight after that second.
+    fn move_all(mut self, memory_limit: usize) -> u64 {
+        let cell = self.world.node(0).unwrap().state().queues().get(self.source).unwrap();
+        self.world.run_until("dead letters", |_| cell.queue.lock().counts().dead > 0);
+        (1..3).for_each(|of| self.world.slow_disk(of, 1_000));
+        cell.queue.lock().set_memory_limit(memory_limit);
+        let (started, mut has_shrunk, mut peak) = (self.world.now, false, 0);
+        while cell.queue.lock().n_messages() > 0 {
+            assert!(self.world.now < started + 60_000, "{}", self.world.copies());
+            let (resident, in_flight) = (self.resident(), self.in_flight());
+            assert!(resident <= LETTERS_READ_BYTES_MAX + 4 * BODY_BYTES, "{resident} resident");
+            assert!(in_flight <= DEAD_LETTERS_SENT_BYTES_MAX + 2 * BODY_BYTES as u64);
+            has_shrunk |= cell.queue.lock().counts().dead <= u64::from(N / 2);
+            if has_shrunk && self.world.now > started + 1_000 {
+                peak = peak.max(in_flight);
+            }
+            self.world.run_for(1);
+        }
+        assert_eq!(drain(&mut self.world, self.target), Vec::from_iter(0..N));
+        peak
+    }
+}
+
+#[test]
+fn length_limit_moves_a_backlog_in_bounded_memory() {
+    for is_mirrored in [false, true] {
+        let mut backlog = Backlog::new(is_mirrored, false);
+        let mut policy = vec![("max-length", ParameterValue::Integer(0))];
+        policy.extend(is_mirrored.then(|| ("ha-mode", text("all"))));
+        backlog.world.change_policy("main", &policy);
+        backlog.move_all(usize::MAX);
+    }
+}
+
+#[test]
+fn expiry_moves_a_backlog_in_bounded_memory_and_small_nodes_send_less() {
+    let peak = Backlog::new(false, true).move_all(0);
+    assert!((1..DEAD_LETTERS_SENT_BYTES_MIN + 2 * BODY_BYTES as u64).contains(&peak), "{peak}");
+}
