@@ -139,6 +139,19 @@ fn refused_dead_letter_is_retried_later() {
 }
 
 #[test]
+fn retried_dead_letters_keep_their_order() {
+    let mut queue = Fixture::new(|_| {});
+    for end in [3, 6, 9] {
+        queue.reject(end - 3..end);
+        queue.bench.tick(DEAD_LETTER_RETRY_MS);
+        let sent = queue.dead_letters();
+        let expected: Vec<_> = (end - 3..end).chain(0..end - 3).collect();
+        assert_eq!(numbers(&sent), expected);
+        sent.iter().rev().for_each(|(position, _)| queue.answer(*position, false));
+    }
+}
+
+#[test]
 fn dead_letters_stay_parked_across_a_crash() {
     let mut queue = Fixture::new(|_| {});
     queue.reject(1..5);

@@ -42,8 +42,10 @@ pub(super) struct Letters {
     ready: BTreeSet<QueueId>,
     /// The ends of the lanes' pauses.
     resumes: BTreeSet<(Timestamp, QueueId)>,
-    /// Letters to route again, because they had no route or were refused as a whole.
-    retries: VecDeque<Seq>,
+    /// Letters to route again, because they had no route or were refused as a whole, by rank.
+    retries: BTreeMap<u64, Seq>,
+    /// The rank at which retries resume, so that those which fail again do not block later ones.
+    next_retry: u64,
     /// How many of `retries` may be handed out before `retry_at`.
     n_retries_due: usize,
     retry_at: Option<Timestamp>,
@@ -229,22 +231,19 @@ impl Letters {
     }
 
     /// Returns the next letter to route again, if one is due.
-    pub(super) fn next_retry(&mut self) -> Option<Seq> {
-        while self
-            .retries
-            .pop_front_if(|position| !self.by_position.contains_key(position))
-            .is_some()
-        {}
-        let may_send =
-            self.n_retries_due > 0 && self.window_room().is_some() && !self.is_step_full();
-        self.retries.front().copied().filter(|_| may_send)
+    pub(super) fn next_retry(&self) -> Option<Seq> {
+        if self.n_retries_due == 0 || self.window_room().is_none() || self.is_step_full() {
+            return None;
+        }
+        let mut retries = self.retries.range(self.next_retry..).chain(&self.retries);
+        retries.next().map(|(_, position)| *position)
     }
 
     /// Records the hand-out of the letter from [`Self::next_retry`].
-    pub(super) fn hand_out_retry(&mut self) {
-        if let Some(position) = self.retries.pop_front()
-            && let Some(letter) = self.by_position.get_mut(&position)
-        {
+    pub(super) fn hand_out_retry(&mut self, position: Seq) {
+        if let Some(letter) = self.by_position.get_mut(&position) {
+            self.retries.remove(&letter.rank);
+            self.next_retry = letter.rank + 1;
             letter.is_retry = true;
             letter.enter(&mut self.window);
             self.n_retries_due = (self.n_retries_due - 1).min(self.retries.len());
@@ -266,7 +265,7 @@ impl Letters {
     /// Returns the waiting letters that no target has, oldest first.
     pub(super) fn unsent(&self) -> impl Iterator<Item = Seq> + use<> {
         let held = self.lanes.values().flat_map(|lane| lane.held.values());
-        let unsent = held.chain(&self.retries).filter_map(|position| {
+        let unsent = held.chain(self.retries.values()).filter_map(|position| {
             let letter = self.by_position.get(position).filter(|letter| !letter.was_sent)?;
             Some((letter.rank, *position))
         });
@@ -460,12 +459,12 @@ impl Letters {
         self.by_position.get(&position)?.dropped
     }
 
-    /// Schedules a letter to be routed again, after the others that wait for that.
+    /// Schedules a letter to be routed again.
     pub(super) fn retry(&mut self, position: Seq, now: Timestamp) {
         let Some(letter) = self.by_position.get_mut(&position) else { return };
         letter.leave(&mut self.window);
         letter.was_sent = false;
-        self.retries.push_back(position);
+        self.retries.insert(letter.rank, position);
         self.retry_at.get_or_insert_with(|| now.plus(DEAD_LETTER_RETRY_MS));
         self.end_unreported_routing(position);
     }
@@ -476,6 +475,7 @@ impl Letters {
             && let Some(mut letter) = self.by_position.remove(&position)
         {
             letter.leave(&mut self.window);
+            self.retries.remove(&letter.rank);
             if letter.is_retry {
                 // Retries continue without a pause for as long as they succeed.
                 self.n_retries_due = (self.n_retries_due + 1).min(self.retries.len());
@@ -509,6 +509,9 @@ impl Letters {
         if self.retry_at.take_if(|at| *at <= now).is_some() {
             self.n_retries_due = self.retries.len().min(DEAD_LETTERS_SENT_MAX as usize);
             let has_more = self.retries.len() > self.n_retries_due;
+            if !has_more {
+                self.next_retry = 0;
+            }
             self.retry_at = has_more.then(|| now.plus(DEAD_LETTER_RETRY_MS));
         }
         while let Some(&(_, id)) = self.resumes.first().filter(|(at, _)| *at <= now) {

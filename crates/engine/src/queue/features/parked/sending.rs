@@ -178,7 +178,7 @@ impl Queue {
         while let Some(position) = parked.letters.next_retry()
             && self.hand_out(parked, position, None, fx).is_some()
         {
-            parked.letters.hand_out_retry();
+            parked.letters.hand_out_retry(position);
         }
     }
 
