@@ -5,7 +5,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use leveret_codec::SHORT_STRING_MAX;
-use percent_encoding::percent_decode_str;
+use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
+use url::Url;
 
 use crate::error::ClientError;
 
@@ -54,7 +55,7 @@ impl FromStr for Uri {
     type Err = ClientError;
 
     fn from_str(text: &str) -> Result<Self, ClientError> {
-        let (secure, port, rest) = match text.split_once("://") {
+        let (secure, default_port, rest) = match text.split_once("://") {
             Some(("amqp", rest)) => (false, 5672, rest),
             Some(("amqps", rest)) => (true, 5671, rest),
             _ => return Err(invalid("it must start with amqp:// or amqps://")),
@@ -62,39 +63,40 @@ impl FromStr for Uri {
         if rest.contains(['?', '#']) {
             return Err(invalid("query parameters are not supported"));
         }
-        let (authority, vhost) = match rest.split_once('/') {
-            Some((authority, vhost)) => (authority, decode(vhost)?),
-            None => (rest, "/".to_owned()),
-        };
-        let (login, address) = match authority.rsplit_once('@') {
-            Some((login, address)) => (login, address),
-            None => ("guest:guest", authority),
-        };
-        let (user, password) = login.split_once(':').unwrap_or((login, ""));
-        let (host, port) = split_address(address, port)?;
+        // The vhost is a name, which the URL parser would change if it is `.` or `..`.
+        let (authority, vhost) = rest.split_once('/').unwrap_or((rest, "%2F"));
+        let vhost = decode(vhost)?;
         if vhost.len() > SHORT_STRING_MAX {
             return Err(invalid("the vhost is longer than 255 bytes"));
         }
-        Ok(Self { secure, host, port, user: decode(user)?, password: decode(password)?, vhost })
+        let (url, zone) = parse_authority(authority)?;
+        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        Ok(Self {
+            secure,
+            host: decode(&format!("{host}{zone}"))?,
+            port: url.port().unwrap_or(default_port),
+            user: decode(url.username())?,
+            password: decode(url.password().unwrap_or_default())?,
+            vhost,
+        })
     }
 }
 
-fn split_address(address: &str, default_port: u16) -> Result<(String, u16), ClientError> {
-    let (host, port) = match address.strip_prefix('[') {
-        Some(v6) => {
-            let Some((host, after)) = v6.split_once(']') else {
-                return Err(invalid("the ']' of the IPv6 address is missing"));
-            };
-            (host, after.strip_prefix(':'))
+/// Parses `user:password@host:port`, and returns it with the zone of an IPv6 host. Unlike a URL, an
+/// AMQP URI may have such a zone or omit the host.
+fn parse_authority(authority: &str) -> Result<(Url, &str), ClientError> {
+    let (login, address) = authority.rsplit_once('@').unwrap_or(("guest:guest", authority));
+    let (address, zone) = match (address.find('%'), address.find(']')) {
+        (Some(start), Some(end)) if start < end => {
+            (format!("{}{}", &address[..start], &address[end..]), &address[start..end])
         }
-        None => address.split_once(':').map_or((address, None), |(host, port)| (host, Some(port))),
+        _ if address.is_empty() || address.starts_with(':') => (format!("127.0.0.1{address}"), ""),
+        _ => (address.to_owned(), ""),
     };
-    let port = match port {
-        None => default_port,
-        Some(port) => port.parse().map_err(|_| invalid("the port is not a number up to 65535"))?,
-    };
-    let host = if host.is_empty() { "127.0.0.1" } else { host };
-    Ok((decode(host)?, port))
+    // The URL parser would drop tabs and line breaks.
+    let login = utf8_percent_encode(login, CONTROLS);
+    let url = Url::parse(&format!("amqp://{login}@{address}"));
+    Ok((url.map_err(|error| invalid(&error.to_string()))?, zone))
 }
 
 fn decode(text: &str) -> Result<String, ClientError> {
@@ -135,6 +137,10 @@ mod tests {
         check("amqp://u%40x:p%3Aw@h:1/a%2Fb", "h", 1, "u@x", "p:w", "a/b");
         check("amqp://u@[::1]:5999/", "::1", 5999, "u", "", "");
         check("amqp://[::1]", "::1", 5672, "guest", "guest", "/");
+        check("amqp://", "127.0.0.1", 5672, "guest", "guest", "/");
+        check("amqp://:@:1/..", "127.0.0.1", 1, "", "", "..");
+        check("amqp://u:a@b:\t é@ho%61st/a/b c", "hoast", 5672, "u", "a@b:\t é", "a/b c");
+        check("amqp://[fe80::1%25eth0]:1", "fe80::1%eth0", 1, "guest", "guest", "/");
     }
 
     #[test]

@@ -2,12 +2,10 @@
 //! secret is never transmitted.
 
 use super::ClusterId;
+use ring::hmac::{Context, HMAC_SHA256, Key};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use std::fmt;
-
-/// The block size of SHA-256, in bytes.
-const BLOCK: usize = 64;
+use subtle::ConstantTimeEq as _;
 
 /// A random challenge, generated for one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,22 +51,17 @@ impl AuthProof {
     /// Compares two proofs in constant time.
     #[must_use]
     pub fn matches(&self, expected: &Self) -> bool {
-        let different = self.0.iter().zip(&expected.0).fold(0, |all, (a, b)| all | (a ^ b));
-        different == 0
+        self.0.ct_eq(&expected.0).into()
     }
 }
 
 /// Computes the HMAC-SHA-256 of the concatenated `parts`.
-// spec: RFC 2104
 fn hmac(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
-    let mut block = [0; BLOCK];
-    let hashed = Sha256::digest(key);
-    let key = if key.len() > BLOCK { &hashed[..] } else { key };
-    block[..key.len()].copy_from_slice(key);
-    let pad = |with: u8| block.map(|byte| byte ^ with);
-    let mut inner = Sha256::new().chain_update(pad(0x36));
-    parts.iter().for_each(|part| inner.update(part));
-    Sha256::new().chain_update(pad(0x5c)).chain_update(inner.finalize()).finalize().into()
+    let mut context = Context::with_key(&Key::new(HMAC_SHA256, key));
+    parts.iter().for_each(|part| context.update(part));
+    let mut tag = [0; 32];
+    tag.copy_from_slice(context.sign().as_ref());
+    tag
 }
 
 #[cfg(test)]

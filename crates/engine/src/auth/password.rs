@@ -8,6 +8,7 @@ use ring::pbkdf2::{PBKDF2_HMAC_SHA256, derive};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256, Sha512};
 use std::num::NonZeroU32;
+use subtle::ConstantTimeEq as _;
 
 /// The length of the longest salt, in bytes.
 pub const SALT_BYTES: usize = 16;
@@ -141,14 +142,8 @@ impl PasswordHash {
         let salt = self.algorithm.salt_bytes();
         let Some((salt, digest)) = self.bytes.split_at_checked(salt) else { return false };
         let computed = self.algorithm.digest(salt, password);
-        constant_time_eq(digest, &computed) & !password.is_empty()
+        bool::from(digest.ct_eq(&computed)) & !password.is_empty()
     }
-}
-
-/// Compares two byte strings without an early exit.
-fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
-    let difference = a.iter().zip(b).fold(0, |sum, (x, y)| std::hint::black_box(sum | (x ^ y)));
-    (a.len() == b.len()) & (difference == 0)
 }
 
 #[cfg(test)]

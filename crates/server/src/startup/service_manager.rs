@@ -1,7 +1,7 @@
 //! Notifies systemd with the `sd_notify` protocol, a datagram to `NOTIFY_SOCKET`. `systemctl start`
 //! then returns once clients can connect.
 
-use std::os::unix::net::UnixDatagram;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 use tracing::warn;
 
@@ -27,7 +27,17 @@ fn send(socket: &Path, phase: Phase) -> std::io::Result<()> {
         Phase::Ready => "READY=1",
         Phase::Stopping => "STOPPING=1",
     };
-    UnixDatagram::unbound()?.send_to(text.as_bytes(), socket).map(drop)
+    UnixDatagram::unbound()?.send_to_addr(text.as_bytes(), &address(socket)?).map(drop)
+}
+
+/// Parses `NOTIFY_SOCKET`: a path, or `@` and a name in Linux's abstract namespace.
+fn address(socket: &Path) -> std::io::Result<SocketAddr> {
+    #[cfg(target_os = "linux")]
+    if let Some(name) = socket.as_os_str().as_encoded_bytes().strip_prefix(b"@") {
+        use std::os::linux::net::SocketAddrExt as _;
+        return SocketAddr::from_abstract_name(name);
+    }
+    SocketAddr::from_pathname(socket)
 }
 
 #[cfg(test)]
@@ -44,5 +54,18 @@ mod tests {
         std::fs::remove_file(&path).unwrap();
         assert_eq!(&received[..length], b"READY=1");
         assert!(send(&path, Phase::Stopping).is_err(), "the socket has been removed");
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn abstract_socket_receives_stopping() {
+        use std::os::linux::net::SocketAddrExt as _;
+        let name = format!("leveret-notify-{}", std::process::id());
+        let address = SocketAddr::from_abstract_name(&name).unwrap();
+        let manager = UnixDatagram::bind_addr(&address).unwrap();
+        send(Path::new(&format!("@{name}")), Phase::Stopping).unwrap();
+        let mut received = [0; 32];
+        let length = manager.recv(&mut received).unwrap();
+        assert_eq!(&received[..length], b"STOPPING=1");
     }
 }
