@@ -5,7 +5,7 @@ use crate::output::{print_json, print_text, printable};
 use crate::target::{LocalHost, Target};
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use hyper::Method;
+use leveret_client::http::Method;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;

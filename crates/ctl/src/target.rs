@@ -5,21 +5,22 @@ mod remote;
 
 use crate::control_api::{LOCAL_ONLY_PREFIX, SOCKET};
 use crate::failure::Failure;
-use anyhow::{Context as _, bail};
-use axum::body::{Body, to_bytes};
-use hyper::client::conn::http1;
-use hyper::{Method, Request, StatusCode, header};
-use hyper_util::rt::TokioIo;
+use anyhow::bail;
+use leveret_client::http::{
+    self, HttpClient, HttpError, HttpOptions, HttpUrl, Method, Redirects, StatusCode, header,
+};
 use leveret_client::tls::TlsError;
 use leveret_management::WARNING;
-use remote::{Remote, TlsOptions};
+use remote::TlsOptions;
 use serde_json::Value;
 use std::io::Write as _;
 use std::path::PathBuf;
-use std::sync::Arc;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::UnixStream;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio_rustls::rustls::ClientConfig;
+
+/// The time limit for connecting. A request has none, because a backup or an import may take long.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The broker's default data directory.
 const DATA_DIR: &str = "./data";
@@ -56,6 +57,9 @@ pub struct Target {
     trust: TlsOptions,
     #[arg(skip)]
     host: LocalHost,
+    /// The client for `url`, which is kept because it holds the CA certificates.
+    #[arg(skip)]
+    remote_client: OnceLock<HttpClient>,
 }
 
 /// A management API request.
@@ -81,41 +85,89 @@ impl Target {
     /// Returns a target for another URL with the same TLS settings. The URL is parsed on each
     /// request.
     pub(crate) fn with_url(&self, url: &str) -> Self {
-        Self { url: Some(url.to_owned()), ..self.clone() }
+        Self { url: Some(url.to_owned()), remote_client: OnceLock::new(), ..self.clone() }
     }
 
     /// Returns the TLS client configuration, for use with AMQP connections.
     pub(crate) fn tls_config(&self) -> Result<Arc<ClientConfig>, TlsError> {
-        Ok(Arc::clone(self.trust.connector()?.config()))
+        self.trust.trust().client_config(None).map(Arc::new)
     }
 
     /// Sends a request and returns the response, whatever its status.
     async fn send(&self, request: ApiRequest<'_>) -> anyhow::Result<(StatusCode, Value)> {
-        if let Some(url) = &self.url {
-            if request.path.starts_with(LOCAL_ONLY_PREFIX) {
-                bail!(
-                    "this command needs the control socket; run it on the broker's machine with --data-dir instead of --url"
-                );
-            }
-            let remote = Remote::parse(url)?;
-            let path = format!("{}{}", remote.prefix, request.path);
-            let request = ApiRequest { path: &path, ..request };
-            let stream = remote.connect().await?;
-            let (host, login) = (&remote.address, remote.login.as_deref());
-            if !remote.secure {
-                return round_trip(stream, host, login, request).await;
-            }
-            let stream = remote.tls_handshake(stream, &self.trust).await?;
-            return round_trip(stream, host, login, request).await;
+        check_path(request.path)?;
+        let (client, base) = self.client(request.path)?;
+        let mut builder = client.request(request.method, &base.clone().with_path(request.path));
+        if let Some(reason) = request.reason {
+            builder = builder.header("x-reason", reason);
         }
-        let socket = self.socket();
-        let stream = UnixStream::connect(&socket).await.with_context(|| {
-            Failure::unavailable(format!(
+        if let Some(body) = request.body {
+            builder = builder.header(header::CONTENT_TYPE, "application/json");
+            builder = builder.body(body.to_string());
+        }
+        let response = http::send(builder, RESPONSE_BYTES_MAX).await;
+        let response = response.map_err(|error| self.explain(error, &base))?;
+        if let Some(warning) = response.headers.get(WARNING) {
+            let warning = String::from_utf8_lossy(warning.as_bytes());
+            let _ =
+                writeln!(std::io::stderr(), "warning: {}", leveret_client::escape::line(&warning));
+        }
+        let text = || Value::String(String::from_utf8_lossy(&response.body).into_owned());
+        let body = if response.body.is_empty() {
+            Value::Null
+        } else {
+            serde_json::from_slice(&response.body).unwrap_or_else(|_| text())
+        };
+        Ok((response.status, body))
+    }
+
+    /// Returns the client and the base URL for a request to `path`.
+    fn client(&self, path: &str) -> anyhow::Result<(HttpClient, HttpUrl)> {
+        let options = HttpOptions {
+            trust: self.trust.trust(),
+            identity: None,
+            connect_timeout: CONNECT_TIMEOUT,
+            timeout: None,
+            // Commands block the runtime between requests, so a closed connection goes unnoticed.
+            keep_alive: None,
+            redirects: Redirects::SameRequest,
+        };
+        let Some(url) = &self.url else {
+            return Ok((HttpClient::unix(&self.socket(), options)?, "http://localhost".parse()?));
+        };
+        if path.starts_with(LOCAL_ONLY_PREFIX) {
+            bail!(
+                "this command needs the control socket; run it on the broker's machine with --data-dir instead of --url"
+            );
+        }
+        let url = remote::parse_url(url)?;
+        if let Some(client) = self.remote_client.get() {
+            return Ok((client.clone(), url));
+        }
+        let client = HttpClient::new(&url, options)?;
+        Ok((self.remote_client.get_or_init(|| client).clone(), url))
+    }
+
+    /// Adds the broker's address and the remedy to a failed request.
+    fn explain(&self, error: HttpError, url: &HttpUrl) -> anyhow::Error {
+        let address = url.as_url().authority();
+        let is_connect = matches!(error, HttpError::Connect(_) | HttpError::Timeout);
+        let is_handshake = matches!(error, HttpError::Handshake(_));
+        let error = anyhow::Error::new(error);
+        if is_connect && self.url.is_none() {
+            error.context(Failure::unavailable(format!(
                 "no broker is listening at {}; pass its data directory with --data-dir, or its URL with --url",
-                socket.display()
+                self.socket().display()
+            )))
+        } else if is_connect {
+            error.context(Failure::unavailable(format!("cannot connect to a broker at {address}")))
+        } else if is_handshake {
+            error.context(format!(
+                "TLS handshake with {address} failed; pass the CA that signed its certificate with --tls-ca-cert-file"
             ))
-        })?;
-        round_trip(stream, "localhost", None, request).await
+        } else {
+            error.context("no response")
+        }
     }
 
     fn socket(&self) -> PathBuf {
@@ -191,42 +243,30 @@ fn response_error(path: &str, status: StatusCode, body: &Value) -> Failure {
     }
 }
 
-async fn round_trip<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-    stream: S,
-    host: &str,
-    login: Option<&str>,
-    request: ApiRequest<'_>,
-) -> anyhow::Result<(StatusCode, Value)> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // The task ends when `sender` is dropped. Connection errors surface through the request.
-    tokio::spawn(connection);
-    let mut builder =
-        Request::builder().method(request.method).uri(request.path).header(header::HOST, host);
-    if let Some(login) = login {
-        builder = builder.header(header::AUTHORIZATION, format!("Basic {login}"));
-    }
-    if let Some(reason) = request.reason {
-        builder = builder.header("x-reason", reason);
-    }
-    let content = match request.body {
-        Some(body) => {
-            builder = builder.header(header::CONTENT_TYPE, "application/json");
-            Body::from(body.to_string())
-        }
-        None => Body::empty(),
+/// Refuses the names `.` and `..`. URLs resolve them even when escaped, so the request would act on
+/// another object.
+fn check_path(path: &str) -> Result<(), Failure> {
+    let mut segments = path.split('?').next().unwrap_or_default().split('/');
+    let is_dots = |segment| {
+        let name: Vec<u8> = percent_encoding::percent_decode_str(segment).collect();
+        name == b"." || name == b".."
     };
-    let response = sender.send_request(builder.body(content)?).await.context("no response")?;
-    let status = response.status();
-    if let Some(warning) = response.headers().get(WARNING) {
-        let warning = String::from_utf8_lossy(warning.as_bytes());
-        let _ = writeln!(std::io::stderr(), "warning: {}", leveret_client::escape::line(&warning));
+    if segments.any(is_dots) {
+        return Err(Failure::usage(
+            "the names '.' and '..' cannot be part of a URL; use an AMQP client or `curl --path-as-is`",
+        ));
     }
-    let bytes = to_bytes(Body::new(response.into_body()), RESPONSE_BYTES_MAX).await?;
-    let text = || Value::String(String::from_utf8_lossy(&bytes).into_owned());
-    let body = if bytes.is_empty() {
-        Value::Null
-    } else {
-        serde_json::from_slice(&bytes).unwrap_or_else(|_| text())
-    };
-    Ok((status, body))
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_a_url_would_resolve_are_refused() {
+        assert!(check_path("/api/queues/%2F/%2E%2E").is_err());
+        assert!(check_path("/api/queues/v/%2e/contents?a=b").is_err());
+        assert!(check_path("/api/queues/%2E%2E%2E/a%2Eb?name=/..").is_ok());
+    }
 }

@@ -7,7 +7,7 @@ use super::connection::Message;
 use crate::target::Target;
 use crate::verbs::path_segment;
 use anyhow::{Context as _, bail};
-use hyper::Method;
+use leveret_client::http::Method;
 use serde_json::{Value, json};
 
 /// Bytes of JSON at which a batch is sent. A larger message is sent alone.

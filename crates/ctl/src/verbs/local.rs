@@ -6,7 +6,7 @@ use crate::control_api::{CONFIGURATION, STOP};
 use crate::output::{print_json, print_text};
 use anyhow::{Context as _, bail};
 use clap::Subcommand;
-use hyper::Method;
+use leveret_client::http::Method;
 use serde_json::{Value, json};
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use super::table::Table;
 use super::{Options, path_segment};
 use anyhow::{Context, bail};
 use clap::{Subcommand, ValueEnum};
-use hyper::Method;
+use leveret_client::http::Method;
 use serde_json::{Map, Value, json};
 use std::fs::File;
 use std::io::{BufRead, BufReader};

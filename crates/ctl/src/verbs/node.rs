@@ -5,7 +5,7 @@ use super::table::{Format, Table};
 use crate::output::{print_json, print_line, print_text, printable};
 use anyhow::Context as _;
 use clap::Subcommand;
-use hyper::Method;
+use leveret_client::http::Method;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::time::Duration;

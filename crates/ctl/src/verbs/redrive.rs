@@ -8,7 +8,7 @@ use super::table::{Format, Table};
 use crate::output::{print_json, print_line, print_text, printable};
 use anyhow::bail;
 use clap::Subcommand;
-use hyper::Method;
+use leveret_client::http::Method;
 use serde_json::{Map, Value, json};
 use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};

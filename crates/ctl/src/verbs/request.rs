@@ -2,7 +2,7 @@
 
 use super::Options;
 use anyhow::Context as _;
-use hyper::Method;
+use leveret_client::http::Method;
 use serde_json::Value;
 
 /// A management API request.

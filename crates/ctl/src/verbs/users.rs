@@ -6,7 +6,7 @@ use super::{Options, names_of, path_segment};
 use crate::failure::Failure;
 use anyhow::{Context as _, bail};
 use clap::Subcommand;
-use hyper::Method;
+use leveret_client::http::Method;
 use serde_json::{Map, Value, json};
 
 /// Verbs for users and their permissions.
