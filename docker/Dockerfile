@@ -2,7 +2,7 @@
 #
 #   docker build -f docker/Dockerfile -t leveret .
 #
-# BUILD_IMAGE compiles the binary. BASE_IMAGE runs it and needs glibc and libstdc++.
+# BUILD_IMAGE compiles the binary. BASE_IMAGE runs it and needs glibc, libstdc++, and CA certificates or apt-get.
 # BINARY names an image with a prebuilt binary at /leveret, which skips compilation.
 ARG BUILD_IMAGE=rust:1.95-bookworm
 ARG BASE_IMAGE=debian:bookworm-slim
@@ -21,6 +21,11 @@ RUN cargo build --release --locked -p leveret-server --bin leveret \
 FROM ${BINARY} AS binary
 
 FROM ${BASE_IMAGE}
+# The CA certificates verify identity providers, webhooks and trace collectors.
+RUN [ -s /etc/ssl/certs/ca-certificates.crt ] \
+ || { apt-get update \
+   && apt-get install -y --no-install-recommends ca-certificates \
+   && rm -rf /var/lib/apt/lists/*; }
 COPY docker/install.sh /tmp/install.sh
 RUN sh /tmp/install.sh && rm /tmp/install.sh
 COPY --from=binary /leveret /usr/local/bin/leveret

@@ -67,12 +67,13 @@ pub(crate) fn run(checkout: &Checkout) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns a cached archive of a minimal Debian with systemd, of this machine's release.
+/// Returns a cached archive of a minimal Debian of this machine's release, with systemd and the CA
+/// certificates, which the offline containers cannot install.
 fn fresh_debian(checkout: &Checkout) -> anyhow::Result<PathBuf> {
     let release = fs::read_to_string("/etc/os-release")?;
     let release = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
     let release = release.context("/etc/os-release does not name the release of Debian")?;
-    let archive = checkout.target().join(format!("debian-{release}.tar"));
+    let archive = checkout.target().join(format!("debian-{release}-ca.tar"));
     if archive.exists() {
         return Ok(archive);
     }
@@ -81,7 +82,9 @@ fn fresh_debian(checkout: &Checkout) -> anyhow::Result<PathBuf> {
     // The namespaces remove debootstrap's mounts and processes however it exits.
     let mut unshare = process::command("unshare");
     unshare.args(["--mount-proc", "--pid", "--fork", "--kill-child", "debootstrap"]);
-    unshare.args(["--variant=minbase", "--include=systemd-sysv", release]).arg(&folder);
+    unshare
+        .args(["--variant=minbase", "--include=ca-certificates,systemd-sysv", release])
+        .arg(&folder);
     capture(&mut unshare)?;
     let draft = archive.with_extension("draft");
     capture(process::command("tar").arg("-C").arg(&folder).arg("-cf").arg(&draft).arg("."))?;

@@ -144,7 +144,7 @@ fn control(tree: &Tree, libraries: &str) -> anyhow::Result<String> {
          Installed-Size: {}\n\
          Section: net\n\
          Priority: optional\n\
-         Depends: adduser, init-system-helpers, {libraries}\n\
+         Depends: adduser, ca-certificates, init-system-helpers, {libraries}\n\
          Description: RabbitMQ-compatible AMQP 0-9-1 message broker\n \
          RabbitMQ's clients, tools, policies and definitions work with it unchanged. It stores\n \
          messages on disk, replicates queues across a cluster, and is a single binary.\n",
