@@ -153,6 +153,21 @@ fn invalid_and_expired_tokens_are_refused() {
 }
 
 #[test]
+fn large_tokens_work_up_to_the_initial_frame_size() {
+    let (issuer, folder) = (Issuer::new(), Folder::new("oauth2"));
+    let broker = issuer.broker(&folder);
+    let token = |n| issuer.token_with("anna", 3600, &json!({"groups": vec!["g".repeat(97); n]}));
+    let (fits, too_large) = (token(450), token(500));
+    let mut client = Client::login(broker.amqp(), &login(&fits));
+    client.call(0, renew(&too_large));
+    assert_eq!(Management(broker.management()).request_as(&too_large, "GET", "/api/whoami").0, 200);
+    let (mut refused, login) = (Client::raw(broker.amqp()), login(&too_large));
+    refused.greet();
+    refused.start_ok(&login, login.client_properties());
+    refused.expect_end();
+}
+
+#[test]
 fn key_removed_from_the_jwks_file_is_untrusted_after_sighup() {
     let (old, new, folder) = (Issuer::new(), Issuer::new(), Folder::new("oauth2"));
     let broker = old.broker(&folder);

@@ -14,5 +14,5 @@ pub use login::{Credentials, LoginCounts, LoginProtocol, LoginRequest};
 pub use password::{HashAlgorithm, PasswordError, PasswordHash, SALT_BYTES};
 pub use pattern::Pattern;
 pub use permission::{Permissions, Resource, TopicPermissions};
-pub use token::{TokenError, TokenValidator};
+pub use token::{TokenError, TokenValidator, WallClockOffset};
 pub use user::{PeerAddress, User};

@@ -24,6 +24,9 @@ pub struct ConnectionConfig {
     pub channel_max: u16,
     /// The maximum frame size in bytes, including the eight bytes of framing; 0 means unlimited.
     pub frame_max: u32,
+    /// The maximum frame size in bytes before tuning, which bounds the credentials; `None` uses the
+    /// protocol's default.
+    pub initial_frame_max: Option<u32>,
     /// The heartbeat interval proposed to clients, in seconds; 0 proposes none.
     pub heartbeat: u16,
     /// The time allowed from connecting to connection.open, in milliseconds.
@@ -54,6 +57,7 @@ impl Default for ConnectionConfig {
             mechanisms: vec![Mechanism::Plain, Mechanism::AmqPlain],
             channel_max: 2047,
             frame_max: 131_072,
+            initial_frame_max: None,
             heartbeat: 60,
             handshake_timeout_ms: 10_000,
             send_timeout_ms: Some(30_000),

@@ -248,6 +248,11 @@ impl Node {
         self.state.connections().shut_down(text);
     }
 
+    /// Wakes every connection, after a correction of the wall clock has moved token expiries.
+    pub fn wake_connections(&self) {
+        self.state.connections().wake_all();
+    }
+
     /// Authenticates a user.
     ///
     /// # Errors

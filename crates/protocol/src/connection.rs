@@ -28,7 +28,7 @@ use leveret_frontend::{
 };
 
 use crate::handshake::Login;
-use crate::limits::{BUFFERED_BYTES_MAX, INITIAL_FRAME_MAX};
+use crate::limits::BUFFERED_BYTES_MAX;
 
 use channels::Channels;
 use heartbeat::Heartbeat;
@@ -103,11 +103,12 @@ impl Connection {
         peer: Peer,
         now: Timestamp,
     ) -> Self {
+        let shared = Shared::new(id, config, peer, now);
         Self {
-            shared: Shared::new(id, config, peer, now),
+            splitter: Splitter::new(shared.frame_max),
+            shared,
             channels: Channels::default(),
             phase: Phase::Header,
-            splitter: Splitter::new(INITIAL_FRAME_MAX),
             heartbeat: Heartbeat::default(),
             alarm: AlarmState::Clear,
             login: Login::default(),

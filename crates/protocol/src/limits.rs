@@ -20,8 +20,8 @@ pub const UNREAD_REPLIES_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// its socket is not read. They detect a dead client, and release its resources, within a minute.
 pub const PAUSED_HEARTBEAT_MS: u64 = 15_000;
 
-/// The maximum frame size before tuning, as in RabbitMQ 4.1 and later. It fits credentials and
-/// client properties, and bounds the memory that an unauthenticated peer can use.
+/// The default maximum frame size before tuning, as in RabbitMQ 4.1 and later. It fits passwords
+/// and client properties, and bounds the memory that an unauthenticated peer can use.
 pub const INITIAL_FRAME_MAX: u32 = 8192;
 
 /// The smallest frame size that may be negotiated, as in the specification. RabbitMQ 4.1 raised it

@@ -5,7 +5,12 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use leveret_engine::Timestamp;
+use leveret_engine::auth::WallClockOffset;
 use tokio::time::Instant;
+
+/// The smallest change of the wall clock that counts as a correction, in milliseconds. Smaller
+/// differences arise from reading two clocks one after the other.
+const CORRECTION_MS_MIN: u64 = 250;
 
 /// A monotonic clock that is anchored to the wall clock once, at startup.
 ///
@@ -16,13 +21,13 @@ pub struct Clock {
     /// The value of [`uptime`] at the anchor point.
     start: Duration,
     epoch: u64,
+    wall_offset: WallClockOffset,
 }
 
 impl Clock {
     /// Creates a clock anchored to the current wall clock time.
     pub fn start() -> Self {
-        let epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { start: uptime(), epoch: epoch.as_millis() as u64 }
+        Self { epoch: wall_ms(), start: uptime(), wall_offset: WallClockOffset::default() }
     }
 
     /// Returns the current time.
@@ -37,9 +42,33 @@ impl Clock {
         Instant::now() + since_start.saturating_sub(self.elapsed())
     }
 
+    /// Measures the lead of the wall clock over this clock, and updates all clones of the result.
+    pub(crate) fn wall_offset(&self) -> &WallClockOffset {
+        let lead_ms = wall_ms().cast_signed() - self.now().0.cast_signed();
+        if lead_ms.abs_diff(self.wall_offset.ms()) >= CORRECTION_MS_MIN {
+            self.wall_offset.set_ms(lead_ms);
+        }
+        &self.wall_offset
+    }
+
+    /// Creates a clock as if the wall clock had been `slow_ms` behind at startup.
+    #[cfg(test)]
+    pub(crate) fn started_slow(slow_ms: u64) -> Self {
+        Self { epoch: wall_ms() - slow_ms, ..Self::start() }
+    }
+
     fn elapsed(&self) -> Duration {
         uptime().saturating_sub(self.start)
     }
+}
+
+/// Returns the wall clock time, for comparison with the times of other machines.
+pub(crate) fn wall_time() -> SystemTime {
+    SystemTime::now()
+}
+
+fn wall_ms() -> u64 {
+    wall_time().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
 /// Returns the time since boot, including time spent suspended.

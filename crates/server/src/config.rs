@@ -39,7 +39,7 @@ pub use default_queue_type::DefaultQueueType;
 pub use load::{ConfigError, Flags};
 pub use network::Network;
 pub use new_vhosts::{NewLimits, NewPolicy, NewUser, NewVhosts};
-pub use oauth2::OAuth2;
+pub use oauth2::{OAuth2, OAuthProvider, ResourceServer};
 pub use password_hashing::PasswordHashing;
 pub use tls::{CrlCheck, ListenerTls, SanLogin, SanType};
 pub use traces::Traces;
@@ -113,7 +113,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// Returns a copy for display, with each non-empty secret replaced by `***`.
+    /// Returns a copy for display, with `***` for each non-empty secret and for the credentials
+    /// and query of each URL.
     #[must_use]
     pub fn without_secrets(&self) -> Self {
         let mut masked = self.clone();
@@ -131,6 +132,10 @@ impl Config {
             if !secret.0.is_empty() {
                 *secret = Secret("***".to_owned());
             }
+        }
+        let urls = [&mut masked.notices.webhook.url, &mut masked.traces.url];
+        for url in urls.into_iter().chain(masked.auth.oauth2.urls_mut()) {
+            *url = leveret_client::http::redact(url);
         }
         masked
     }
@@ -174,6 +179,9 @@ pub struct Amqp {
     /// is disconnected. Larger frames split bodies less, but need a buffer of that size per sending
     /// connection.
     pub frame_max: u32,
+    /// Maximum frame size in bytes before login, 4096 to 1048576. It bounds the size of a token and
+    /// the memory of an unauthenticated connection. 0 means 8192, or 65536 with OAuth 2.
+    pub initial_frame_max: u32,
     /// Maximum number of channels per connection, 1 to 65535. Opening one more closes the
     /// connection with 530. An open channel uses about 1 kB.
     pub channel_max: u16,
@@ -496,7 +504,7 @@ pub struct Events {
 }
 
 /// The `[events.webhook]` section.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Webhook {
     /// Webhook URL, `http://HOST:PORT/PATH` or `https://...`. Empty disables the webhook. Set it on
@@ -504,15 +512,9 @@ pub struct Webhook {
     pub url: String,
     /// Token sent as `Authorization: Bearer SECRET`. Empty sends no such header.
     pub secret: Secret,
-    /// PEM file with the CA certificates that an `https` server is verified against.
+    /// PEM file with the CA certificates that an `https` server is verified against. Empty uses the
+    /// system's.
     pub cacertfile: PathBuf,
-}
-
-impl Default for Webhook {
-    fn default() -> Self {
-        let cacertfile = PathBuf::from("/etc/ssl/certs/ca-certificates.crt");
-        Self { url: String::new(), secret: Secret::default(), cacertfile }
-    }
 }
 
 /// The role of a cluster node.
@@ -576,6 +578,7 @@ impl Default for Amqp {
             send_timeout: 30_000,
             heartbeat: 60,
             frame_max: 131_072,
+            initial_frame_max: 0,
             channel_max: 2047,
             connection_max: 0,
             max_message_size: ByteSize(134_217_728),

@@ -34,4 +34,6 @@ pub mod storage;
 
 pub use cli::program::run;
 #[doc(hidden)]
+pub use oauth2::fuzzing::fuzz_token;
+#[doc(hidden)]
 pub use renamed::modules::*;

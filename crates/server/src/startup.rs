@@ -42,6 +42,7 @@ pub use error::StartError;
 pub(crate) use messages::FOLDER as MESSAGES;
 pub(crate) use metadata::{FOLDER as META, read_topology};
 pub(crate) use settings::{connection_config, login_failures_max};
+pub(crate) use start::check_integrations;
 
 /// The reply text sent to clients at shutdown.
 // rabbitmq: the text of the 320 from a stopping node

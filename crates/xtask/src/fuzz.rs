@@ -6,7 +6,8 @@ use crate::checkout::Checkout;
 use crate::process;
 
 /// The fuzzers, each an example of the crate under test. Their argument is a duration in seconds.
-const PROGRAMS: [&str; 4] = ["fuzz_smoke", "fuzz_connections", "fuzz_frames", "fuzz_proxy_headers"];
+const PROGRAMS: [&str; 5] =
+    ["fuzz_smoke", "fuzz_connections", "fuzz_frames", "fuzz_proxy_headers", "fuzz_tokens"];
 
 #[derive(Args)]
 pub(crate) struct Options {

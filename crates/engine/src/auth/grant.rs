@@ -1,8 +1,9 @@
 //! The permissions of a bearer token, as scopes of RabbitMQ's OAuth 2 plugin: `read:VHOST/NAME`,
-//! `write:VHOST/NAME/KEY`, `configure:VHOST/NAME` and `tag:TAG`. `*` is a wildcard, and the other
-//! parts may be percent-encoded.
+//! `write:VHOST/NAME/KEY`, `configure:VHOST/NAME` and `tag:TAG`. `*` is a wildcard, `{vhost}`
+//! stands for the name of the vhost, and the other parts may be percent-encoded.
 // rabbitmq: rabbit_oauth2_scope
 
+use super::WallClockOffset;
 use crate::error::Permission;
 use crate::time::Timestamp;
 use percent_encoding::percent_decode_str;
@@ -16,6 +17,8 @@ pub struct Grant {
     text: String,
     /// The expiry time. `None` never expires.
     pub expires_at: Option<Timestamp>,
+    /// Set if `expires_at` is a time of the wall clock instead of the process clock.
+    wall_clock: Option<WallClockOffset>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +49,25 @@ impl Grant {
         (grant, tags)
     }
 
+    /// Makes `expires_at` a time of the wall clock, so that it follows corrections of that clock.
+    #[must_use]
+    pub fn on_wall_clock(self, offset: WallClockOffset) -> Self {
+        Self { wall_clock: Some(offset), ..self }
+    }
+
+    /// Returns the expiry time on the process clock.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Timestamp> {
+        let lead_ms = self.wall_clock.as_ref().map_or(0, WallClockOffset::ms);
+        Some(Timestamp(self.expires_at?.0.saturating_sub_signed(lead_ms)))
+    }
+
+    /// Returns whether one part of a scope, with its wildcards and escapes, matches `text`.
+    #[must_use]
+    pub fn pattern_matches(pattern: &str, text: &str) -> bool {
+        Glob::parse(pattern).matches(text, "")
+    }
+
     /// Returns all scopes, including tag scopes, separated by spaces. [`Grant::from_scopes`]
     /// rebuilds the grant from them.
     #[must_use]
@@ -56,7 +78,7 @@ impl Grant {
     /// Returns whether any scope matches the vhost, which grants access to it.
     #[must_use]
     pub fn allows_vhost(&self, vhost: &str) -> bool {
-        self.scopes.iter().any(|scope| scope.vhost.matches(vhost))
+        self.scopes.iter().any(|scope| scope.vhost.matches(vhost, vhost))
     }
 
     /// Returns whether the grant has this permission on a queue or exchange.
@@ -71,7 +93,7 @@ impl Grant {
     #[must_use]
     pub fn allows_key(&self, permission: Permission, vhost: &str, name: &str, key: &str) -> bool {
         self.matching_scopes(permission, vhost, name)
-            .any(|scope| scope.key.as_ref().is_some_and(|pattern| pattern.matches(key)))
+            .any(|scope| scope.key.as_ref().is_some_and(|pattern| pattern.matches(key, vhost)))
     }
 
     fn matching_scopes<'a>(
@@ -81,7 +103,9 @@ impl Grant {
         name: &'a str,
     ) -> impl Iterator<Item = &'a Scope> {
         self.scopes.iter().filter(move |scope| {
-            scope.permission == permission && scope.vhost.matches(vhost) && scope.name.matches(name)
+            scope.permission == permission
+                && scope.vhost.matches(vhost, vhost)
+                && scope.name.matches(name, vhost)
         })
     }
 }
@@ -101,29 +125,49 @@ impl Scope {
     }
 }
 
-/// A pattern with `*` wildcards, stored as the percent-decoded parts between them.
+/// A pattern with `*` wildcards, stored as the parts between them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Glob(Vec<Vec<u8>>);
+struct Glob(Vec<Literal>);
 
 impl Glob {
     fn parse(pattern: &str) -> Self {
-        Self(pattern.split('*').map(|part| percent_decode_str(part).collect()).collect())
+        Self(pattern.split('*').map(Literal::parse).collect())
     }
 
-    fn matches(&self, text: &str) -> bool {
-        let (Some((first, rest)), mut text) = (self.0.split_first(), text.as_bytes()) else {
-            return false;
-        };
-        let Some((last, middle)) = rest.split_last() else { return text == first };
-        let Some(after) = text.strip_prefix(&**first) else { return false };
-        text = after;
+    fn matches(&self, text: &str, vhost: &str) -> bool {
+        let Some((first, rest)) = self.0.split_first() else { return false };
+        let Some(mut text) = first.strip_from(text.as_bytes(), vhost) else { return false };
+        let Some((last, middle)) = rest.split_last() else { return text.is_empty() };
         for part in middle {
-            let at =
-                (0..=text.len()).find(|at| text.get(*at..).is_some_and(|t| t.starts_with(part)));
-            let Some(after) = at.and_then(|at| text.get(at + part.len()..)) else { return false };
+            let after = (0..=text.len()).find_map(|at| part.strip_from(&text[at..], vhost));
+            let Some(after) = after else { return false };
             text = after;
         }
-        text.ends_with(last)
+        let start = text.len().checked_sub(last.len(vhost));
+        start.is_some_and(|at| last.strip_from(&text[at..], vhost).is_some())
+    }
+}
+
+/// Text without wildcards, stored as the percent-decoded pieces between each `{vhost}`. The name of
+/// the vhost is compared as it is, so a `*` in it is no wildcard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Literal(Vec<Vec<u8>>);
+
+impl Literal {
+    fn parse(text: &str) -> Self {
+        Self(text.split("{vhost}").map(|piece| percent_decode_str(piece).collect()).collect())
+    }
+
+    fn len(&self, vhost: &str) -> usize {
+        self.0.iter().map(|piece| piece.len() + vhost.len()).sum::<usize>() - vhost.len()
+    }
+
+    /// Returns the rest of `text` if it starts with this literal.
+    fn strip_from<'a>(&self, text: &'a [u8], vhost: &str) -> Option<&'a [u8]> {
+        let (first, rest) = self.0.split_first()?;
+        rest.iter().try_fold(text.strip_prefix(&**first)?, |text, piece| {
+            text.strip_prefix(vhost.as_bytes())?.strip_prefix(&**piece)
+        })
     }
 }
 
@@ -193,7 +237,27 @@ mod tests {
             ("%zz", "%zz", true),
             ("", "", true),
         ] {
-            assert_eq!(Glob::parse(pattern).matches(text), matches, "{pattern} {text}");
+            assert_eq!(Grant::pattern_matches(pattern, text), matches, "{pattern} {text}");
+        }
+    }
+
+    #[test]
+    fn vhost_variable_is_the_literal_name_of_the_vhost() {
+        let grant = grant(&["write:*/x-{vhost}/*.{vhost}.*-{vhost}", "read:*/%7Bvhost%7D"]);
+        let writes = |vhost, name, key| grant.allows_key(Permission::Write, vhost, name, key);
+        assert!(writes("v", "x-v", "a.v.b-v") && writes("*", "x-*", ".*.-*"));
+        assert!(!writes("v", "x-w", "a.v.b-v") && !writes("v", "x-v", "a.v.b-w"));
+        assert!(!writes("*", "x-v", ".*.-*"));
+        assert!(!grant.allows(Permission::Read, "v", "v"), "escaped braces are no variable");
+    }
+
+    #[test]
+    fn deadline_follows_corrections_of_the_wall_clock() {
+        let offset = WallClockOffset::default();
+        let grant = Grant::from_scopes([], Some(Timestamp(900))).0.on_wall_clock(offset.clone());
+        for (lead_ms, deadline) in [(0, 900), (600, 300), (-100, 1000), (1000, 0)] {
+            offset.set_ms(lead_ms);
+            assert_eq!(grant.deadline(), Some(Timestamp(deadline)));
         }
     }
 }

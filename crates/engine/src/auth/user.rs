@@ -59,10 +59,10 @@ impl User {
         Self { name, password: None, tags, max_connections, max_channels, operator, grant }
     }
 
-    /// Returns the expiry time of the user's token.
+    /// Returns the expiry time of the user's token on the process clock.
     #[must_use]
     pub fn expires_at(&self) -> Option<Timestamp> {
-        self.grant.as_ref()?.expires_at
+        self.grant.as_ref()?.deadline()
     }
 
     /// Returns whether the user has a tag.

@@ -240,6 +240,13 @@ impl ConnectionTable {
         self.is_shutting_down.load(Ordering::Relaxed)
     }
 
+    /// Makes every connection recompute its next deadline.
+    pub(crate) fn wake_all(&self) {
+        for handle in self.all() {
+            handle.mailbox.wake();
+        }
+    }
+
     /// Closes one connection with reply code 320 and `text`. Returns whether it existed.
     pub(crate) fn close(&self, id: ConnectionId, text: &str) -> bool {
         self.with(id, |handle| handle.mailbox.post(Event::forced_close(text))).is_some()

@@ -107,6 +107,11 @@ impl Mailbox {
         self.push(|inner| inner.retries.push(retry));
     }
 
+    /// Wakes the connection without an event, so that it recomputes its next deadline.
+    pub(crate) fn wake(&self) {
+        self.push(|_| {});
+    }
+
     fn push(&self, put: impl FnOnce(&mut Inner)) -> bool {
         let waker = {
             let mut inner = self.inner.lock();

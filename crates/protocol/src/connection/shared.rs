@@ -51,9 +51,9 @@ impl Shared {
     ) -> Self {
         Self {
             client: ClientState::new(id, peer),
+            frame_max: config.initial_frame_max.unwrap_or(crate::limits::INITIAL_FRAME_MAX),
             config,
             capabilities: Capabilities::default(),
-            frame_max: crate::limits::INITIAL_FRAME_MAX,
             channel_max: 0,
             consumers: BTreeMap::new(),
             buffered_bytes: 0,

@@ -11,7 +11,7 @@ use crate::cli::Serve;
 use crate::cluster::mutual_tls::MutualTls;
 use crate::config::{Config, reference};
 use crate::net::tls::Acceptors;
-use crate::startup::check_definitions;
+use crate::startup::{check_definitions, check_integrations};
 
 /// The subcommands of `leveret config`.
 #[derive(Debug, Subcommand)]
@@ -49,6 +49,7 @@ fn check(options: &Serve) -> anyhow::Result<String> {
     if !config.cluster.listen.is_empty() {
         MutualTls::new(&config.cluster.tls)?;
     }
+    check_integrations(config)?;
     let definitions = check_definitions(config)?;
     let mut lines = vec!["the configuration is valid: a broker can start with it".to_owned()];
     lines.extend(loaded.warnings.iter().map(|warning| format!("warning: {warning}")));

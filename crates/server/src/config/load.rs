@@ -440,6 +440,12 @@ fn validate(config: &Config) -> Result<(), ConfigError> {
     if config.amqp.frame_max < 4096 {
         return unusable("amqp.frame_max", "must be at least 4096");
     }
+    if !matches!(config.amqp.initial_frame_max, 0 | 4096..=1_048_576) {
+        return unusable("amqp.initial_frame_max", "must be 0, or 4096 to 1048576");
+    }
+    if !(0.0..=1.0).contains(&config.traces.share) {
+        return unusable("traces.sample_ratio", "must be 0 to 1");
+    }
     if !NODE_TIMEOUT_MS.contains(&config.cluster.node_timeout) {
         return unusable("cluster.node_timeout", "must be 4000 to 3600000 milliseconds");
     }

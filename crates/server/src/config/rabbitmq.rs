@@ -7,6 +7,7 @@
 mod keys;
 mod lines;
 mod new_vhosts;
+mod oauth2;
 mod tls;
 
 use super::load::{ConfigError, nearest};

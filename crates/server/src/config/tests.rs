@@ -165,6 +165,9 @@ fn invalid_ranges_and_combinations_are_rejected() {
         ),
         ("fail", "[tls]\nfail_if_no_peer_cert = true\n", "verify_peer"),
         ("frame", "[amqp]\nframe_max = 100\n", "4096"),
+        ("initial", "[amqp]\ninitial_frame_max = 100\n", "4096 to 1048576"),
+        ("ratio", "[traces]\nsample_ratio = 7\n", "0 to 1"),
+        ("nan", "[traces]\nsample_ratio = nan\n", "0 to 1"),
         ("name", "node_name = 'a b'\n", "node name"),
         ("hasty", "[cluster]\nnode_timeout = 3999\n", "4000 to 3600000"),
         ("patient", "[cluster]\nnode_timeout = 3600001\n", "4000 to 3600000"),
@@ -184,4 +187,18 @@ fn debug_output_hides_passwords() {
     let config = of_file("secret", "[auth]\ndefault_pass = 'hunter2'\n").unwrap();
     assert_eq!(config.auth.default_pass.0, "hunter2");
     assert!(!format!("{config:?}").contains("hunter2"));
+}
+
+#[test]
+fn secrets_in_urls_are_masked() {
+    let keys = [
+        "traces.url",
+        "events.webhook.url",
+        "auth.oauth2.issuer",
+        "auth.oauth2.jwks_url",
+        "auth.oauth2.oauth_providers.a.jwks_url",
+    ];
+    let text = keys.map(|key| format!("{key} = 'https://u:s3cret@host/x?key=s3cret'\n")).concat();
+    let shown = toml::to_string(&of_file("urls", &text).unwrap().without_secrets()).unwrap();
+    assert_eq!(shown.matches("https://***@host/x?***").count(), keys.len(), "{shown}");
 }

@@ -15,7 +15,8 @@ pub struct Traces {
     pub url: String,
     /// Additional HTTP header for the collector, as `NAME: VALUE`.
     pub header: Secret,
-    /// PEM file with the CA certificates that an `https` collector is verified against.
+    /// PEM file with the CA certificates that an `https` collector is verified against. Empty uses
+    /// the system's.
     pub cacertfile: PathBuf,
     /// Fraction of the traces sampled by their publishers that get broker spans, from 0 to 1. Spans
     /// beyond 10000 per second are dropped.
@@ -28,7 +29,7 @@ impl Default for Traces {
         Self {
             url: String::new(),
             header: Secret::default(),
-            cacertfile: PathBuf::from("/etc/ssl/certs/ca-certificates.crt"),
+            cacertfile: PathBuf::new(),
             share: 1.0,
         }
     }

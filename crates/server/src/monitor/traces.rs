@@ -1,13 +1,13 @@
-//! Exports the broker's spans of distributed traces every second as OTLP/HTTP JSON. Spans that the
-//! collector does not accept are dropped, because a gap in a trace is better than unbounded
-//! buffering.
+//! Exports the broker's spans of distributed traces every second as OTLP/HTTP JSON. A temporary
+//! failure is retried a few times. The spans are then dropped, because a gap in a trace is better
+//! than unbounded buffering.
 // opentelemetry: OTLP/HTTP; semantic conventions for RabbitMQ
 
 use crate::config::Traces;
-use crate::net::http_client::{Address, AddressError};
+use crate::net::http_client::{Address, AddressError, PostError};
 use crate::startup::random;
-use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
-use hyper::{Method, Request};
+use leveret_client::http::header::{HeaderMap, HeaderName, HeaderValue};
+use leveret_client::http::{Redirects, Trust};
 use leveret_engine::TraceSampler;
 use leveret_node::{Node, Span, Spans, Step};
 use serde_json::{Value, json};
@@ -19,14 +19,14 @@ use tracing::{info, warn};
 /// The export interval.
 const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The timeout of one export request.
-const POST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pauses before the retries of one request, unless `Retry-After` asks for more.
+const RETRY_PAUSES_MS: [u64; 4] = [500, 1000, 2000, 4000];
+
+/// The longest pause that a `Retry-After` header can ask for.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// The maximum number of spans per request, as in OpenTelemetry's own exporters; about 300 kB.
 const POST_SPANS_MAX: usize = 512;
-
-/// The size limit of a response in bytes. Its body is ignored.
-const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
 /// The span kind `INTERNAL`. With `PRODUCER` or `CONSUMER`, service graphs would hide the edge
 /// between the publishing and consuming services.
@@ -46,7 +46,7 @@ pub enum TracesError {
 /// A client for the trace collector.
 pub(crate) struct Exporter {
     address: Address,
-    header: Option<(HeaderName, HeaderValue)>,
+    headers: HeaderMap,
     share: TraceSampler,
 }
 
@@ -56,26 +56,33 @@ impl Exporter {
         if config.url.is_empty() {
             return Ok(None);
         }
-        let address = Address::parse(&config.url, &config.cacertfile, "traces.cacertfile")?;
+        let trust = Trust::file_or_system(&config.cacertfile, "traces.cacertfile");
+        let address = Address::parse(&config.url, trust, Redirects::SameRequest)?;
         let header = Some(&*config.header.0).filter(|text| !text.is_empty()).map(header);
         Ok(Some(Self {
             address,
-            header: header.transpose()?,
+            headers: header.transpose()?.into_iter().collect(),
             share: TraceSampler::new(config.share),
         }))
     }
 
-    async fn post(&self, spans: &[Span], node: &str) -> Result<(), String> {
-        let mut request =
-            Request::builder().method(Method::POST).header(CONTENT_TYPE, "application/json");
-        if let Some((name, value)) = &self.header {
-            request = request.header(name, value);
+    /// Posts one request, with retries.
+    async fn post(&self, body: &str) -> Result<(), PostError> {
+        let mut n_retries = 0;
+        loop {
+            let Err(error) = self.address.post(&self.headers, body).await else { return Ok(()) };
+            tokio::time::sleep(retry_pause(&error, n_retries).ok_or(error)?).await;
+            n_retries += 1;
         }
-        let sent = self.address.send(request, body(spans, node).to_string(), RESPONSE_BYTES_MAX);
-        let response = tokio::time::timeout(POST_TIMEOUT, sent).await;
-        let (status, _) = response.map_err(|_| "timed out")??;
-        if status.is_success() { Ok(()) } else { Err(format!("HTTP status {status}")) }
     }
+}
+
+/// Returns the pause before the next retry, or `None` if the spans are to be dropped.
+// opentelemetry: OTLP/HTTP, retryable response codes
+fn retry_pause(error: &PostError, n_retries: usize) -> Option<Duration> {
+    let backoff = Duration::from_millis(*RETRY_PAUSES_MS.get(n_retries)?);
+    let is_temporary = error.status.is_none_or(|status| matches!(status.as_u16(), 429 | 502..=504));
+    is_temporary.then(|| error.retry_after.unwrap_or_default().clamp(backoff, RETRY_AFTER_MAX))
 }
 
 fn header(text: &str) -> Result<(HeaderName, HeaderValue), TracesError> {
@@ -99,17 +106,21 @@ pub(crate) async fn run(exporter: Exporter, node: Arc<Node>, name: String) {
             warn!(dropped, "span buffer overflowed; lower traces.sample_ratio");
         }
         for batch in spans.chunks(POST_SPANS_MAX) {
-            let posted = exporter.post(batch, &name).await;
+            let posted = exporter.post(&body(batch, &name).to_string()).await;
             match &posted {
                 Ok(()) if !is_healthy => {
-                    info!(url = %exporter.address.uri, "span export recovered")
+                    info!(url = %exporter.address.url, "span export recovered")
                 }
                 Err(reason) if is_healthy => {
-                    warn!(url = %exporter.address.uri, %reason, "span export failed; dropping spans");
+                    warn!(url = %exporter.address.url, %reason, "span export failed; dropping spans");
                 }
                 _ => {}
             }
             is_healthy = posted.is_ok();
+            // The other batches would each wait as long, while newer spans overflow the buffer.
+            if posted.is_err_and(|error| retry_pause(&error, 0).is_some()) {
+                break;
+            }
         }
     }
 }
@@ -177,6 +188,30 @@ fn number(key: &str, value: usize) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::net::http_client::testing::web_server;
+    use axum::http::StatusCode;
+    use axum::response::IntoResponse as _;
+    use parking_lot::Mutex;
+
+    #[tokio::test]
+    async fn only_temporary_failures_are_retried() {
+        let statuses = Mutex::new([503, 200, 400, 429].into_iter());
+        let server = web_server(move |_, headers, body| {
+            assert_eq!((&*body, headers["authorization"].as_bytes()), ("{}", &b"Basic dTpw"[..]));
+            let status = StatusCode::from_u16(statuses.lock().next().unwrap()).unwrap();
+            (status, [("retry-after", if status == 503 { "0" } else { "30" })]).into_response()
+        });
+        let url = format!("http://u:p@{}/v1/traces", server.await);
+        let exporter = Exporter::new(&Traces { url, ..Traces::default() }).unwrap().unwrap();
+        exporter.post("{}").await.unwrap();
+        assert_eq!(exporter.post("{}").await.unwrap_err().status, Some(StatusCode::BAD_REQUEST));
+
+        let mut busy = exporter.address.post(&HeaderMap::new(), "{}").await.unwrap_err();
+        assert_eq!(retry_pause(&busy, 0), Some(Duration::from_secs(30)));
+        assert_eq!(retry_pause(&busy, RETRY_PAUSES_MS.len()), None);
+        busy.retry_after = Some(Duration::MAX);
+        assert_eq!(retry_pause(&busy, 0), Some(RETRY_AFTER_MAX));
+    }
 
     #[test]
     fn invalid_settings_are_rejected() {
@@ -186,8 +221,7 @@ mod tests {
         };
         assert!(set("", "").is_ok_and(|none| none.is_none()));
         let exporter = set("http://127.0.0.1:4318/v1/traces", "api-key: a b").ok().flatten();
-        let (name, value) = exporter.and_then(|exporter| exporter.header).unwrap();
-        assert_eq!((name.as_str(), value.as_bytes()), ("api-key", &b"a b"[..]));
+        assert_eq!(exporter.unwrap().headers["api-key"], "a b");
         assert!(matches!(set("localhost:4318", ""), Err(TracesError::Url(_))));
         assert!(matches!(set("http://127.0.0.1/", "secret"), Err(TracesError::Header)));
     }

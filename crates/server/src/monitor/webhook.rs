@@ -3,7 +3,8 @@
 
 use crate::config::Webhook;
 use crate::net::http_client::{Address, AddressError};
-use hyper::{Method, Request, header};
+use leveret_client::http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+use leveret_client::http::{Redirects, Trust};
 use leveret_node::{ClusterEventBatch, Node, PendingClusterEvent};
 use serde_json::{Value, json};
 use std::future::poll_fn;
@@ -12,28 +13,31 @@ use std::task::Poll;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// The timeout of one attempt.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// The pause between attempts, which doubles from the minimum to the maximum.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// The number of attempts per event, about an hour in total. An older event is of no use.
-const ATTEMPTS_MAX: u32 = 64;
+/// The longest pause that a `Retry-After` header can ask for.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
 
-/// The size limit of a response in bytes. Its body is ignored.
-const RESPONSE_BYTES_MAX: usize = 64 * 1024;
+/// The total of the pauses after which an event is dropped. An older event is of no use.
+const PAUSES_MAX: Duration = Duration::from_secs(3600);
 
 /// An invalid `[events.webhook]` configuration.
 #[derive(Debug, thiserror::Error)]
-#[error("events.webhook.url: {0}")]
-pub struct WebhookError(#[from] AddressError);
+pub enum WebhookError {
+    /// `events.webhook.url` is invalid.
+    #[error("events.webhook.url: {0}")]
+    Url(#[from] AddressError),
+    /// `events.webhook.secret` cannot be sent in a header.
+    #[error("events.webhook.secret: must not contain control characters")]
+    Secret,
+}
 
 /// A client for the event webhook.
 pub(crate) struct WebhookClient {
     address: Address,
-    secret: String,
+    headers: HeaderMap,
 }
 
 impl WebhookClient {
@@ -42,45 +46,55 @@ impl WebhookClient {
         if config.url.is_empty() {
             return Ok(None);
         }
-        let address = Address::parse(&config.url, &config.cacertfile, "events.webhook.cacertfile")?;
-        Ok(Some(Self { address, secret: config.secret.0.clone() }))
-    }
-
-    async fn post(&self, body: &Value) -> Result<(), String> {
-        let mut request = Request::builder()
-            .method(Method::POST)
-            .header(header::CONTENT_TYPE, "application/json");
-        if !self.secret.is_empty() {
-            request = request.header(header::AUTHORIZATION, format!("Bearer {}", self.secret));
+        let trust = Trust::file_or_system(&config.cacertfile, "events.webhook.cacertfile");
+        let address = Address::parse(&config.url, trust, Redirects::SameRequest)?;
+        let mut headers = HeaderMap::new();
+        if !config.secret.0.is_empty() {
+            let bearer = HeaderValue::try_from(format!("Bearer {}", config.secret.0));
+            let mut bearer = bearer.map_err(|_| WebhookError::Secret)?;
+            bearer.set_sensitive(true);
+            headers.insert(AUTHORIZATION, bearer);
         }
-        let sent = self.address.send(request, body.to_string(), RESPONSE_BYTES_MAX).await;
-        let (status, _) = sent?;
-        if status.is_success() { Ok(()) } else { Err(format!("HTTP status {status}")) }
+        Ok(Some(Self { address, headers }))
     }
 
     /// Posts an event with retries, unless another node has delivered it.
     async fn deliver(&self, event: &PendingClusterEvent, node: &Node) {
-        let body = body(event);
-        let mut pause = PAUSE_MIN;
-        for attempt in 1..=ATTEMPTS_MAX {
-            if !node.is_event_pending(event) {
-                return;
-            }
-            let posted = tokio::time::timeout(ATTEMPT_TIMEOUT, self.post(&body)).await;
-            let Err(reason) = posted.unwrap_or_else(|_| Err("timed out".to_owned())) else {
-                if attempt > 1 {
-                    info!(url = %self.address.uri, "event webhook recovered");
+        let (url, body) = (&self.address.url, body(event).to_string());
+        let mut pauses = Pauses::default();
+        while node.is_event_pending(event) {
+            let Err(reason) = self.address.post(&self.headers, &body).await else {
+                if !pauses.total.is_zero() {
+                    info!(%url, "event webhook recovered");
                 }
                 return node.mark_event_sent(event);
             };
-            if attempt == 1 {
-                warn!(url = %self.address.uri, %reason, "event webhook failed; retrying");
+            if pauses.total.is_zero() {
+                warn!(%url, %reason, "event webhook failed; retrying");
             }
+            let Some(pause) = pauses.next(reason.retry_after) else {
+                warn!(%url, notice = %body, "event webhook kept failing; dropping the event");
+                return node.mark_event_sent(event);
+            };
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
         }
-        warn!(url = %self.address.uri, notice = %body, "event webhook kept failing; dropping the event");
-        node.mark_event_sent(event);
+    }
+}
+
+/// The pauses between the attempts for one event.
+#[derive(Default)]
+struct Pauses {
+    backoff: Duration,
+    total: Duration,
+}
+
+impl Pauses {
+    /// Returns the next pause, or `None` if the event is to be dropped.
+    fn next(&mut self, retry_after: Option<Duration>) -> Option<Duration> {
+        self.backoff = (self.backoff * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+        let pause = retry_after.unwrap_or_default().clamp(self.backoff, RETRY_AFTER_MAX);
+        self.total += pause;
+        (self.total <= PAUSES_MAX).then_some(pause)
     }
 }
 
@@ -112,4 +126,19 @@ fn body(pending: &PendingClusterEvent) -> Value {
         "timestamp": pending.at().0,
         "detail": event.detail,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_double_obey_retry_after_and_end() {
+        let (mut pauses, seconds) = (Pauses::default(), |n| Some(Duration::from_secs(n)));
+        assert_eq!(pauses.next(None), Some(PAUSE_MIN));
+        assert_eq!(pauses.next(seconds(0)), Some(PAUSE_MIN * 2));
+        assert_eq!(pauses.next(seconds(90)), seconds(90));
+        assert_eq!(pauses.next(seconds(u64::MAX)), Some(RETRY_AFTER_MAX));
+        assert_eq!(std::iter::from_fn(|| pauses.next(None)).last(), Some(PAUSE_MAX));
+    }
 }

@@ -1,96 +1,99 @@
-//! A minimal HTTP client for the broker's outgoing requests: the webhook, the trace collector and
-//! JWKS servers. Each request uses a new connection.
+//! The destination of the broker's outgoing HTTP requests: the webhook, the trace collector or a
+//! JWKS server.
 
-use crate::net::tls::{self, TlsError};
-use axum::body::{Body, Bytes, to_bytes};
-use hyper::client::conn::http1;
-use hyper::{Request, StatusCode, Uri, header, http::request};
-use hyper_util::rt::TokioIo;
-use std::path::Path;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::pki_types::ServerName;
+use crate::clock;
+use crate::net::tls::TlsError;
+use leveret_client::http::header::{CONTENT_TYPE, HeaderMap};
+use leveret_client::http::{
+    HttpClient, HttpError, HttpOptions, HttpUrl, Method, Redirects, StatusCode, Trust, UrlError,
+    send,
+};
+use std::time::Duration;
+
+/// The size limit of the response to a post, in bytes. Its body is ignored.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
 /// An unusable URL configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum AddressError {
-    /// The URL is invalid.
-    #[error("expected http://HOST:PORT/PATH or https://HOST:PORT/PATH, found '{0}'")]
+    /// The URL is invalid. The text has no credentials.
+    #[error("{}", UrlError(.0.clone()))]
     Url(String),
-    /// The CA file cannot be loaded.
+    /// The CA certificates cannot be loaded.
     #[error(transparent)]
     Tls(#[from] TlsError),
 }
 
-/// A parsed URL with its TLS connector.
+/// A URL with its client. Each request has a timeout of ten seconds.
 pub(crate) struct Address {
-    pub(crate) uri: Uri,
-    host: String,
-    port: u16,
-    tls: Option<TlsConnector>,
+    pub(crate) url: HttpUrl,
+    pub(crate) client: HttpClient,
+}
+
+/// A post that the server did not accept.
+#[derive(Debug, thiserror::Error)]
+#[error("{reason}")]
+pub(crate) struct PostError {
+    reason: String,
+    /// The response status, or `None` if there was no response.
+    pub(crate) status: Option<StatusCode>,
+    /// The delay that the response's `Retry-After` header asks for.
+    pub(crate) retry_after: Option<Duration>,
 }
 
 impl Address {
-    /// Parses a URL. `authorities` is the CA file for `https`, and `key` names its setting in
-    /// errors.
     pub(crate) fn parse(
         url: &str,
-        authorities: &Path,
-        key: &'static str,
+        trust: Trust,
+        redirects: Redirects,
     ) -> Result<Self, AddressError> {
-        let bad = || AddressError::Url(url.to_owned());
-        let uri: Uri = url.parse().map_err(|_| bad())?;
-        let secure = match uri.scheme_str() {
-            Some("http") => false,
-            Some("https") => true,
-            _ => return Err(bad()),
-        };
-        let host = uri.host().ok_or_else(bad)?.trim_matches(['[', ']']).to_owned();
-        let port = uri.port_u16().unwrap_or(if secure { 443 } else { 80 });
-        let tls = secure.then(|| tls::connector(authorities, key)).transpose()?;
-        Ok(Self { uri, host, port, tls })
+        let url = url.parse().map_err(|UrlError(shown)| AddressError::Url(shown))?;
+        let options = HttpOptions { trust, redirects, ..HttpOptions::default() };
+        let client = HttpClient::new(&url, options).map_err(|error| match error {
+            HttpError::Tls(error) => error,
+            other => TlsError::Verifier(other.to_string()),
+        })?;
+        Ok(Self { url, client })
     }
 
-    /// Sends a request and reads the response. A body larger than `bytes_max` is an error. The
-    /// caller must apply a timeout.
-    pub(crate) async fn send(
-        &self,
-        request: request::Builder,
-        body: String,
-        bytes_max: usize,
-    ) -> Result<(StatusCode, Bytes), String> {
-        let stream = TcpStream::connect((&*self.host, self.port)).await.map_err(text)?;
-        let Some(tls) = &self.tls else {
-            return self.exchange(stream, request, body, bytes_max).await;
-        };
-        let name = ServerName::try_from(self.host.clone()).map_err(text)?;
-        let stream = tls.connect(name, stream).await.map_err(text)?;
-        self.exchange(stream, request, body, bytes_max).await
-    }
-
-    async fn exchange<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-        &self,
-        stream: S,
-        request: request::Builder,
-        body: String,
-        bytes_max: usize,
-    ) -> Result<(StatusCode, Bytes), String> {
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(text)?;
-        // The connection task ends when `sender` is dropped. Its errors surface in the request.
-        tokio::spawn(connection);
-        let path = self.uri.path_and_query().map_or("/", |path| path.as_str());
-        let host = self.uri.authority().map_or("", |authority| authority.as_str());
-        let request: Request<Body> =
-            request.uri(path).header(header::HOST, host).body(Body::from(body)).map_err(text)?;
-        let response = sender.send_request(request).await.map_err(text)?;
-        let status = response.status();
-        let read = to_bytes(Body::new(response.into_body()), bytes_max).await.map_err(text)?;
-        Ok((status, read))
+    /// Posts a JSON body. An `Authorization` in `headers` replaces the URL's credentials.
+    pub(crate) async fn post(&self, headers: &HeaderMap, body: &str) -> Result<(), PostError> {
+        let request = self.client.request(Method::POST, &self.url);
+        let request = request.header(CONTENT_TYPE, "application/json").headers(headers.clone());
+        match send(request.body(body.to_owned()), RESPONSE_BYTES_MAX).await {
+            Ok(response) if response.status.is_success() => Ok(()),
+            Ok(response) => Err(PostError {
+                reason: format!("HTTP status {}", response.status),
+                status: Some(response.status),
+                retry_after: response.retry_after(clock::wall_time()),
+            }),
+            Err(error) => {
+                Err(PostError { reason: error.to_string(), status: None, retry_after: None })
+            }
+        }
     }
 }
 
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
+#[cfg(test)]
+pub(crate) mod testing {
+    //! A web server on loopback for the tests of outgoing requests.
+
+    use axum::Router;
+    use axum::http::{HeaderMap, Uri};
+    use axum::response::Response;
+    use std::sync::Arc;
+
+    /// Serves until the runtime ends, and returns the address. `respond` gets the URI, the headers
+    /// and the body of each request.
+    pub(crate) async fn web_server(
+        respond: impl Fn(Uri, HeaderMap, String) -> Response + Send + Sync + 'static,
+    ) -> std::net::SocketAddr {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, respond) = (listener.local_addr().unwrap(), Arc::new(respond));
+        let router = Router::new().fallback(move |uri: Uri, headers: HeaderMap, body: String| {
+            std::future::ready(respond(uri, headers, body))
+        });
+        tokio::spawn(async move { axum::serve(listener, router).await });
+        address
+    }
 }

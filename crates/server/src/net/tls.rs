@@ -33,7 +33,7 @@ use verifier::ClientVerifier;
 pub(crate) use acceptors::{Acceptors, ClientAcceptor, ClientTls};
 pub use certificate::PeerCertificate;
 pub use leveret_client::tls::TlsError;
-pub(crate) use leveret_client::tls::{certificates, connector};
+pub(crate) use leveret_client::tls::certificates;
 
 /// The details of a TLS session, for the management API and SASL EXTERNAL.
 #[derive(Clone, Debug, Default)]

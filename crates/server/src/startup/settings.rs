@@ -20,6 +20,9 @@ pub(super) fn cluster_name(config: &Config) -> String {
     named.unwrap_or(&config.node_name).clone()
 }
 
+/// The default frame size before tuning with OAuth 2, in bytes. It fits a token with many groups.
+const TOKEN_FRAME_MAX: u32 = 65_536;
+
 /// Returns the settings for new client connections.
 pub(crate) fn connection_config(config: &Config) -> ConnectionConfig {
     let amqp = &config.amqp;
@@ -37,6 +40,10 @@ pub(crate) fn connection_config(config: &Config) -> ConnectionConfig {
         mechanisms,
         channel_max: amqp.channel_max,
         frame_max: amqp.frame_max,
+        initial_frame_max: match amqp.initial_frame_max {
+            0 => config.auth.oauth2.is_enabled().then_some(TOKEN_FRAME_MAX),
+            bytes => Some(bytes),
+        },
         heartbeat: amqp.heartbeat,
         handshake_timeout_ms: amqp.handshake_timeout,
         send_timeout_ms: limit(amqp.send_timeout),

@@ -38,13 +38,18 @@ struct Integrations {
 }
 
 impl Integrations {
-    fn new(config: &Config) -> Result<Self, StartError> {
+    fn new(config: &Config, clock: &Arc<Clock>) -> Result<Self, StartError> {
         Ok(Self {
             webhook: WebhookClient::new(&config.notices.webhook)?,
             traces: Exporter::new(&config.traces)?,
-            tokens: Keys::new(&config.auth.oauth2)?.map(Arc::new),
+            tokens: Keys::new(&config.auth.oauth2, clock)?.map(Arc::new),
         })
     }
+}
+
+/// Checks the URLs, CA files and signing keys of the external services, without contacting them.
+pub(crate) fn check_integrations(config: &Config) -> Result<(), StartError> {
+    Integrations::new(config, &Arc::new(Clock::start())).map(drop)
 }
 
 /// The parts of a [`Server`] that exist before recovery.
@@ -68,8 +73,8 @@ impl Server {
         // Lock the data directory and load the files that the configuration names.
         let data_dir = DataDir::lock(&config.data_dir)?;
         let tls = Acceptors::load(&config)?;
-        let integrations = Integrations::new(&config)?;
         let clock = Arc::new(Clock::start());
+        let integrations = Integrations::new(&config, &clock)?;
 
         // Open the control socket before any port, so that a reachable broker always has one.
         let closing = watch::Sender::new(false);
@@ -154,7 +159,8 @@ impl Server {
         if let Some(keys) = tokens {
             self.node.set_tokens(Arc::clone(&keys) as _);
             self.live.tokens = Some(Arc::clone(&keys));
-            self.background.spawn(async move { keys.refresh().await });
+            let node = Arc::clone(&self.node);
+            self.background.spawn(async move { keys.run(|| node.wake_connections()).await });
         }
         if let Some(exporter) = traces {
             let name = self.info.node_name.clone();

@@ -1,6 +1,7 @@
 //! Maps each `rabbitmq.conf` key to leveret's configuration. `without_effect.txt` lists the keys
 //! that are accepted and ignored.
 
+use super::oauth2::{self, OAuth2Keys};
 use super::tls::{self, TlsKeys};
 use super::{Translated, new_vhosts};
 use crate::config::Config;
@@ -8,14 +9,7 @@ use crate::config::load::{leaf, parse_variable, put};
 use toml::{Table, Value};
 
 /// RabbitMQ keys that map directly to a leveret key.
-const DIRECT: [(&str, &str); 43] = [
-    ("auth_oauth2.https.cacertfile", "auth.oauth2.cacertfile"),
-    ("auth_oauth2.issuer", "auth.oauth2.issuer"),
-    ("auth_oauth2.jwks_uri", "auth.oauth2.jwks_url"),
-    ("auth_oauth2.jwks_url", "auth.oauth2.jwks_url"),
-    ("auth_oauth2.resource_server_id", "auth.oauth2.resource_server_id"),
-    ("auth_oauth2.scope_prefix", "auth.oauth2.scope_prefix"),
-    ("auth_oauth2.verify_aud", "auth.oauth2.verify_aud"),
+const DIRECT: [(&str, &str); 37] = [
     ("channel_max", "amqp.channel_max"),
     ("cluster_exchange_limit", "limits.cluster_exchange_limit"),
     ("cluster_name", "cluster_name"),
@@ -35,6 +29,7 @@ const DIRECT: [(&str, &str); 43] = [
     ("frame_max", "amqp.frame_max"),
     ("handshake_timeout", "amqp.handshake_timeout"),
     ("heartbeat", "amqp.heartbeat"),
+    ("initial_frame_max", "amqp.initial_frame_max"),
     ("leveret.ignore_unsupported", "ignore_unsupported"),
     ("management.http.max_body_size", "management.max_body_size"),
     ("management.path_prefix", "management.path_prefix"),
@@ -55,11 +50,9 @@ const DIRECT: [(&str, &str); 43] = [
 ];
 
 /// RabbitMQ keys that need a conversion. `$` matches any segment.
-const CONVERTED: [&str; 56] = [
+const CONVERTED: [&str; 54] = [
     "auth_backends.$",
     "auth_mechanisms.$",
-    "auth_oauth2.additional_scopes_key",
-    "auth_oauth2.preferred_username_claims.$",
     "default_limits.vhosts.$.max_connections",
     "default_limits.vhosts.$.max_queues",
     "default_limits.vhosts.$.pattern",
@@ -134,7 +127,8 @@ pub(super) fn known_keys_like(words: &[&str]) -> Vec<String> {
     };
     let same = DIRECT.iter().map(|(key, _)| *key);
     let tls = tls::patterns().map(|pattern| filled(&pattern));
-    tls.chain(same.chain(CONVERTED).chain(without_effect()).map(filled)).collect()
+    tls.chain(same.chain(CONVERTED).chain(oauth2::COMMON_KEYS).chain(without_effect()).map(filled))
+        .collect()
 }
 
 /// Returns whether a key matches. `$` is any segment, and a final `*` any number of segments.
@@ -190,6 +184,7 @@ pub(super) struct Translator {
     prometheus_tls: ListenerParts,
     tls: TlsKeys,
     console_level: bool,
+    oauth2: OAuth2Keys,
 }
 
 impl Translator {
@@ -205,6 +200,7 @@ impl Translator {
             prometheus_tls: ListenerParts::default(),
             tls: TlsKeys::default(),
             console_level: false,
+            oauth2: OAuth2Keys::default(),
         }
     }
 
@@ -214,6 +210,9 @@ impl Translator {
     /// # Errors
     /// Returns the reason why the value is invalid.
     pub(super) fn add(&mut self, words: &[&str], value: &str) -> Result<bool, String> {
+        if self.oauth2.add(words, value)? {
+            return Ok(true);
+        }
         let key_path = words.join(".");
         if let Some((_, path)) = DIRECT.iter().find(|(key, _)| *key == key_path) {
             self.set(path, value)?;
@@ -285,14 +284,6 @@ impl Translator {
                 "PLAIN" | "AMQPLAIN" | "EXTERNAL" => self.push("amqp.auth_mechanisms", value),
                 _ => self.ignore(format!("{} = {value}", words.join("."))),
             },
-            ["auth_oauth2", "additional_scopes_key"] => {
-                for claim in value.split_whitespace() {
-                    self.push("auth.oauth2.additional_scopes_key", claim);
-                }
-            }
-            ["auth_oauth2", "preferred_username_claims", _] => {
-                self.push("auth.oauth2.preferred_username_claims", value);
-            }
             ["auth_backends", _] => {
                 if !matches!(
                     value,
@@ -405,6 +396,7 @@ impl Translator {
             self.management_tls.port.get_or_insert_with(|| "15672".to_owned());
         }
         let table = &mut self.translated.table;
+        self.oauth2.finish(table);
         for (section, plain, tls, ports) in [
             ("management", &self.management, &self.management_tls, ["15672", "15671"]),
             ("prometheus", &self.prometheus, &self.prometheus_tls, ["15692", "15691"]),
