@@ -90,10 +90,10 @@ impl CommitLog {
         self.records.get(at)
     }
 
-    /// Returns the number of the first segment with an unretired record, and the segment size.
-    pub(crate) fn first_in_use_and_size(&self) -> (u64, u64) {
-        let (last, bytes) = self.segments.last_number_and_size();
-        (self.records.front().map_or(last, |record| record.span.number()), bytes)
+    /// Returns the number of the first segment that has an unretired record or is still open.
+    pub(crate) fn first_in_use(&self) -> Option<u64> {
+        let first = self.records.front().map(|record| record.span.number());
+        first.or_else(|| self.segments.open_segment().map(|(number, _)| number))
     }
 
     /// Returns the newest unretired record's group commit.

@@ -139,6 +139,8 @@ pub struct RocksStore {
     /// The first write failure, which disables all further writes.
     stopped: OnceLock<String>,
     counters: Counters,
+    /// Held for a whole pass of garbage collection, and taken before any other lock.
+    collector: Mutex<gc::Collector>,
     /// Declared last, so that the directory is unlocked only after the database is closed.
     lock: directory::Lock,
 }
@@ -252,12 +254,22 @@ impl RocksStore {
 
     /// Reclaims disk space. Files can only be deleted whole, so this rewrites about `bytes` of live
     /// chunks out of files that are mostly garbage. Call it periodically; it is cheap when there is
-    /// nothing to do, and blocks writes for one chunk at a time.
+    /// nothing to do, and blocks writes for one fsync at a time. A store that is hardly written to
+    /// for a few seconds also gives up its spare files and write-ahead logs.
     ///
     /// # Errors
     /// The same as [`MessageStore::write`].
     pub fn collect_garbage(&self, bytes: u64) -> Result<GcReport, StoreError> {
-        gc::collect(self, bytes)
+        self.collect_garbage_within(bytes, u64::MAX)
+    }
+
+    /// Like [`Self::collect_garbage`], for a disk with `free` bytes left. Work that needs more than
+    /// half of them is postponed.
+    ///
+    /// # Errors
+    /// The same as [`MessageStore::write`].
+    pub fn collect_garbage_within(&self, bytes: u64, free: u64) -> Result<GcReport, StoreError> {
+        self.collector.lock().collect(self, (bytes, free), now())
     }
 
     /// Deletes the spare chunk segments, up to 256 MiB, to relieve a nearly full disk.
@@ -265,7 +277,7 @@ impl RocksStore {
     /// # Errors
     /// The same as [`MessageStore::sync`].
     pub fn remove_spare(&self) -> Result<(), StoreError> {
-        gc::remove_spare(self)
+        gc::files::remove_spare(self)
     }
 
     /// Copies the store to `target`, which must not exist, while it is in use. The backup holds a

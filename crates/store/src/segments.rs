@@ -53,13 +53,13 @@ const PREALLOCATE: usize = 128 << 10;
 /// cost of growth is small relative to the write.
 const LARGE: usize = PREALLOCATE / 2;
 
-/// The number of free segments normally kept for reuse.
+/// The number of free segments of each kind that a busy store keeps for reuse.
 pub(crate) const SPARE: usize = 4;
 
 static ZEROS: [u8; PREALLOCATE] = [0; PREALLOCATE];
 
 /// The purpose of a segment, which determines its file extension.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) enum Kind {
     /// Commit records.
     Commits,
@@ -195,6 +195,11 @@ impl Segments {
     /// Starts a new segment at group commit `first`. This supersedes entries from `first` onwards
     /// in earlier segments.
     pub(crate) fn begin(&mut self, first: Gcn) -> io::Result<()> {
+        // Garbage collection would take a large unused rest for garbage, and move the chunks.
+        let has_rest = |tail: &Tail| tail.end.saturating_sub(tail.at) > self.segment_bytes / 16;
+        if self.kind == Kind::Chunks && self.tail.as_ref().is_some_and(has_rest) {
+            self.trim_last()?;
+        }
         self.end_last()?;
         self.number += 1;
         let path = self.path_of(self.number);
@@ -228,6 +233,28 @@ impl Segments {
     /// concurrent fsyncs.
     pub(crate) fn end_last(&mut self) -> io::Result<()> {
         self.tail.take().map_or(Ok(()), |last| last.file.sync_data())
+    }
+
+    /// Cuts the stale data of an earlier use off the last segment.
+    pub(crate) fn trim_last(&mut self) -> io::Result<()> {
+        if let Some(tail) = self.tail.as_mut().filter(|tail| tail.end > tail.at) {
+            tail.file.set_len(tail.at)?;
+            tail.end = tail.at;
+        }
+        Ok(())
+    }
+
+    /// Returns the number of the segment that is open for appending, and the bytes written to it.
+    pub(crate) fn open_segment(&self) -> Option<(u64, u64)> {
+        self.tail.as_ref().map(|tail| (tail.segment.number, tail.at))
+    }
+
+    /// Returns the segments that are kept only for their headers. The writes that released them
+    /// must be durable.
+    pub(crate) fn header_only(&self) -> Vec<Arc<Segment>> {
+        let is_unused = |at: &usize| Arc::strong_count(&self.all[*at]) == 1 && !self.is_free(*at);
+        let unused = (0..self.all.len()).filter(|at| !self.is_pinned() && is_unused(at));
+        unused.map(|at| Arc::clone(&self.all[at])).collect()
     }
 
     /// Takes a free segment for recycling, skipping files that are oversized or hard-linked into a
@@ -367,6 +394,16 @@ impl Span {
 }
 
 impl Segment {
+    /// Truncates the file to its header, unless it is hard-linked into a backup.
+    pub(crate) fn truncate_to_header(&self) -> io::Result<()> {
+        let file = OpenOptions::new().write(true).open(&self.path)?;
+        let metadata = file.metadata()?;
+        if metadata.nlink() == 1 && metadata.len() > BLOCK as u64 {
+            file.set_len(BLOCK as u64)?;
+        }
+        Ok(())
+    }
+
     /// Reads `len` bytes at offset `at`, or describes why they are missing.
     fn read(&self, at: u64, len: usize) -> io::Result<Result<Vec<u8>, String>> {
         let mut bytes = vec![0; len];
@@ -380,6 +417,11 @@ impl Segment {
             read => read.map(|()| Ok(bytes)),
         }
     }
+}
+
+/// Returns the length of a segment's file, or 0 if it is missing.
+pub(crate) fn file_bytes(directory: &Path, kind: Kind, number: u64) -> u64 {
+    std::fs::metadata(path_of(directory, kind, number)).map_or(0, |file| file.len())
 }
 
 fn path_of(directory: &Path, kind: Kind, number: u64) -> PathBuf {

@@ -22,6 +22,9 @@ use crate::{
     StoreError, StoredItem,
 };
 
+/// The operation named in the errors of garbage collection.
+pub(super) const COLLECTING: &str = "collecting chunks";
+
 /// The location of a chunk's data. It retains the segment that it points into.
 #[derive(Clone, Debug)]
 pub(super) enum ChunkLocation {
@@ -61,8 +64,8 @@ pub(super) fn locate(
 }
 
 /// Leaves chunk data in the commit log if the chunks use at least half of the record, since they
-/// retain its whole segment. Otherwise copies the data out of the record. Garbage collection does
-/// not know the size of an oversized segment, so there each chunk must use half of the record.
+/// retain its whole segment. Otherwise copies the data out of the record. In an oversized segment,
+/// each chunk must use half of the record, so that a small one does not retain it.
 fn reference_in_records(
     store: &RocksStore,
     chunks: &mut [ChunkPut],
@@ -224,10 +227,27 @@ pub(super) fn read(
     }
 }
 
-/// Moves a chunk to the current chunk segment, so that its old segment can be freed. Returns the
-/// bytes written, or `None` if the chunk has been dropped. The caller must retain the old segment.
-pub(super) fn rewrite(store: &RocksStore, key: &ChunkKey) -> Result<Option<u64>, ReadError> {
-    let name = keys::chunk(key);
+/// A chunk that has been copied to the open chunk segment, and is still read from its old location.
+pub(super) struct Copied {
+    key: ChunkKey,
+    index: ChunkIndex,
+    span: Span,
+}
+
+impl Copied {
+    /// Returns the bytes written.
+    pub(super) fn bytes(&self) -> u64 {
+        self.span.bytes()
+    }
+}
+
+/// Copies a chunk to the open chunk segment. Returns `None` if the chunk has been dropped.
+pub(super) fn copy(store: &RocksStore, key: &ChunkKey) -> Result<Option<Copied>, ReadError> {
+    store.ensure_running()?;
+    // The location keeps the old segment from being recycled during the read.
+    let Some(_retained) = store.writer.lock().chunks.location(key).cloned() else {
+        return Ok(None);
+    };
     let (data, index) = match read(&store.db, &store.database(), key) {
         Err(ReadError::Missing { .. }) if !store.writer.lock().chunks.contains(key) => {
             return Ok(None);
@@ -235,27 +255,36 @@ pub(super) fn rewrite(store: &RocksStore, key: &ChunkKey) -> Result<Option<u64>,
         read => read?,
     };
     let mut content = data.to_vec();
-    frame::append_chunk_trailer(&name, &index, &mut content);
-    let (doing, bytes) = ("collecting chunks", content.len() as u64);
-    let mut write = || -> std::io::Result<Span> {
-        let mut segments = store.data.lock();
-        let span = segments.append(key.gcn, &mut content)?;
-        segments.sync()?;
-        Ok(span)
-    };
-    let span = write().map_err(|e| store.stop(StoreError::from_io(doing, &e)))?;
+    frame::append_chunk_trailer(&keys::chunk(key), &index, &mut content);
+    let span = store.data.lock().append(key.gcn, &mut content);
+    let span = span.map_err(|e| store.stop(StoreError::from_io(COLLECTING, &e)))?;
+    Ok(Some(Copied { key: *key, index, span }))
+}
+
+/// Fsyncs the copies and points the index at them, so that the old segments can be freed.
+pub(super) fn switch_to(store: &RocksStore, mut copies: Vec<Copied>) -> Result<(), StoreError> {
+    if copies.is_empty() {
+        return Ok(());
+    }
+    let synced = store.data.lock().sync();
+    synced.map_err(|e| store.stop(StoreError::from_io(COLLECTING, &e)))?;
     let mut writer = store.writer.lock();
     store.ensure_running()?;
-    let Some(before) = writer.chunks.location(key) else { return Ok(None) };
+    copies.retain(|copied| writer.chunks.contains(&copied.key));
     let mut ops = WriteBatch::default();
-    if matches!(before, ChunkLocation::Record(_)) {
-        ops.delete_cf(store.db.handle(Column::Chunk), name);
+    for Copied { key, index, span } in &copies {
+        let name = keys::chunk(key);
+        if matches!(writer.chunks.location(key), Some(ChunkLocation::Record(_))) {
+            ops.delete_cf(store.db.handle(Column::Chunk), name);
+        }
+        let entry = frame::seal_index(&name, index, ChunkAddress::Segment(span.address()));
+        ops.put_cf(store.db.handle(Column::ChunkIndex), name, entry);
     }
-    let entry = frame::seal_index(&name, &index, ChunkAddress::Segment(span.address()));
-    ops.put_cf(store.db.handle(Column::ChunkIndex), name, entry);
-    // Sync now, because the old location may be recycled after this.
+    // Sync now, because the old locations may be recycled after this.
     let written = store.db.db.write(ops).and_then(|()| store.db.db.flush_wal(true));
-    written.map_err(|error| store.stop(store_error(doing, &error)))?;
-    writer.chunks.add(key, ChunkLocation::Segment(span));
-    Ok(Some(bytes))
+    written.map_err(|error| store.stop(store_error(COLLECTING, &error)))?;
+    for Copied { key, span, .. } in copies {
+        writer.chunks.add(&key, ChunkLocation::Segment(span));
+    }
+    Ok(())
 }

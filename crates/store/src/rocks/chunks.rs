@@ -1,7 +1,7 @@
 //! The in-memory directory of chunks, by slot and priority. It bounds scans to live keys, lets a
 //! slot be dropped without a scan, and detects attempts to drop a missing chunk.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::chunk_data::ChunkLocation;
 use crate::keys::{self, CHUNK_KEY};
@@ -85,29 +85,22 @@ impl Chunks {
         self.in_database
     }
 
-    /// Returns the chunks in segments of `kind` that are numbered below `last` and less than half
-    /// live. Returns none unless garbage is at least `from` bytes and a third of those segments'
-    /// total size.
-    pub(super) fn in_sparse_segments(
-        &self,
-        kind: Kind,
-        last: u64,
-        segment_bytes: u64,
-        from: u64,
-    ) -> Vec<ChunkKey> {
-        let mut needed: HashMap<u64, u64> = HashMap::new();
-        for (_, span) in self.in_segments(kind).filter(|(_, span)| span.number() < last) {
-            *needed.entry(span.number()).or_default() += span.bytes();
+    /// Returns the bytes of chunks in each segment of `kind`. A shared range counts once per chunk,
+    /// because moving the chunks would write it that often.
+    pub(super) fn bytes_by_segment(&self, kind: Kind) -> HashMap<u64, u64> {
+        let mut bytes: HashMap<u64, u64> = HashMap::new();
+        for (_, span) in self.in_segments(kind) {
+            *bytes.entry(span.number()).or_default() += span.bytes();
         }
-        let all = needed.len() as u64 * segment_bytes;
-        // A shared range counts once per chunk, so cap each segment's live bytes at its size.
-        let garbage = all - needed.values().map(|needed| segment_bytes.min(*needed)).sum::<u64>();
-        if garbage < from || garbage < all / 3 {
-            return Vec::new();
-        }
-        let sparse = |needed: &u64| *needed < segment_bytes / 2;
-        let is_sparse = |span: &Span| needed.get(&span.number()).is_some_and(sparse);
-        self.in_segments(kind).filter(|(_, span)| is_sparse(span)).map(|(key, _)| key).collect()
+        bytes
+    }
+
+    /// Returns the chunks in these segments of `kind`, one segment after another.
+    pub(super) fn keys_in(&self, kind: Kind, segments: &HashSet<u64>) -> Vec<ChunkKey> {
+        let all = self.in_segments(kind).map(|(key, span)| (span.number(), key));
+        let mut found: Vec<_> = all.filter(|(number, _)| segments.contains(number)).collect();
+        found.sort_unstable();
+        found.into_iter().map(|(_, key)| key).collect()
     }
 
     fn in_segments(&self, kind: Kind) -> impl Iterator<Item = (ChunkKey, &Span)> {
@@ -139,15 +132,16 @@ impl Chunks {
         self.of(slot).filter_map(ends).collect()
     }
 
-    /// Returns the `n` oldest chunks whose data is in the database.
-    pub(super) fn oldest(&self, n: usize) -> Vec<ChunkKey> {
+    /// Returns the `n` oldest chunks after `after` whose data is in the database.
+    pub(super) fn oldest(&self, after: Option<ChunkKey>, n: usize) -> Vec<ChunkKey> {
         let all = self.levels.iter().flat_map(|(level, chunks)| {
             let here =
                 chunks.iter().filter(|(_, location)| matches!(location, ChunkLocation::Database));
             here.map(|((first_seq, gcn), _)| key(*level, *first_seq, *gcn))
         });
-        let mut all: Vec<ChunkKey> = all.collect();
-        all.sort_unstable_by_key(|key| key.gcn);
+        let age = |key: &ChunkKey| (key.gcn, *key);
+        let mut all: Vec<_> = all.filter(|key| Some(age(key)) > after.as_ref().map(age)).collect();
+        all.sort_unstable_by_key(age);
         all.truncate(n);
         all
     }
@@ -208,19 +202,21 @@ mod tests {
         chunks.add(&key(9, 5), ChunkLocation::Database);
         chunks.add(&ChunkKey { slot: Slot(8), gcn: Gcn(1), ..key(5, 0) }, ChunkLocation::Database);
         assert!(chunks.keys_of(Slot(7)).eq([key(9, 5), key(1, 0)]));
-        assert_eq!(chunks.oldest(1)[0].slot, Slot(8));
+        assert_eq!(chunks.oldest(None, 1)[0].slot, Slot(8));
+        assert_eq!(chunks.oldest(Some(key(1, 0)), 9), [key(9, 5)]);
         chunks.remove_slot(Slot(7));
         assert_eq!((chunks.count(), chunks.count_of(Slot(7))), (1, 0));
     }
 
     #[test]
-    fn shared_part_does_not_hide_garbage_in_other_segments() {
+    fn chunks_are_totalled_and_listed_by_segment() {
         let mut chunks = Chunks::default();
         for (seq, number, bytes) in [(1, 1, 90), (2, 1, 90), (3, 1, 90), (4, 2, 10)] {
             let name = SpanAddress { number, at: 0, bytes };
             let span = Span::from_address(Path::new("db"), Kind::Chunks, name);
             chunks.add(&key(0, seq), ChunkLocation::Segment(span));
         }
-        assert_eq!(chunks.in_sparse_segments(Kind::Chunks, 3, 100, 50), [key(0, 4)]);
+        assert_eq!(chunks.bytes_by_segment(Kind::Chunks), [(1, 270), (2, 10)].into());
+        assert_eq!(chunks.keys_in(Kind::Chunks, &[2].into()), [key(0, 4)]);
     }
 }

@@ -44,7 +44,7 @@ const SMALL_BUFFER: (usize, usize) = (512 << 10, 8 << 20);
 
 /// Values of at least this size go to blob files. That includes every chunk of a useful size, so
 /// compaction moves only keys.
-const BLOB_BYTES_MIN: u64 = 4 << 10;
+pub(super) const BLOB_BYTES_MIN: u64 = 4 << 10;
 
 /// The size of a blob file, which is deleted only when all of it is dead. A compromise between the
 /// space that one long-lived chunk retains and the number of files in a long queue.

@@ -83,6 +83,7 @@ pub(super) fn open(path: &Path, options: &RocksOptions) -> Result<RocksStore, St
         syncing: Mutex::default(),
         stopped: OnceLock::new(),
         counters: Counters::new(),
+        collector: Mutex::default(),
         lock,
     })
 }

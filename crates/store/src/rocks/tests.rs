@@ -12,6 +12,7 @@ use crate::testing::{Step, Subject, conformance, run};
 use crate::{Gcn, MessageStore, Slot, StoreId};
 
 mod corruption;
+mod garbage;
 mod large;
 mod maintenance;
 mod recovery;

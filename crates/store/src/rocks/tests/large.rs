@@ -1,7 +1,8 @@
 //! Tests chunks that are stored in segments.
 
-use super::super::{GcReport, check_directory, directory, gc, repair, restore};
+use super::super::{check_directory, directory, gc, repair, restore};
 use super::corruption::bytes;
+use super::garbage::Passes;
 use super::{TempDir, files_of, open, options};
 use crate::testing::Model;
 use crate::{
@@ -71,9 +72,7 @@ fn gc_frees_sparse_chunk_segments() {
         store.write(batch).expect("write succeeds");
     }
     let before = files_of(&temp.join("s"), "chunks").len();
-    let mut done = GcReport::default();
-    gc::rewrite_sparse(&store, 1, u64::MAX, &mut done).expect("disk IO succeeds");
-    gc::remove_surplus(&store).expect("disk IO succeeds");
+    let done = Passes::new().rest(&store);
     let after = files_of(&temp.join("s"), "chunks").len();
     assert!(done.chunks >= 10 && done.damaged == 0, "{done:?}");
     assert!(after < before, "{before} files before, {after} after");
@@ -84,7 +83,7 @@ fn gc_frees_sparse_chunk_segments() {
     let drop = Batch { dropped_slots: vec![slot], ..Batch::default() };
     model.apply(&drop);
     store.write(drop).expect("write succeeds");
-    gc::remove_surplus(&store).expect("disk IO succeeds");
+    gc::files::release(&store, false).expect("disk IO succeeds");
     assert!(files_of(&temp.join("s"), "chunks").len() <= 4);
     store.remove_spare().expect("disk IO succeeds");
     assert!(files_of(&temp.join("s"), "chunks").is_empty());
@@ -112,9 +111,7 @@ fn gc_frees_sparse_log_segments() {
         write(batch);
     }
     let before = files_of(&temp.join("s"), "commits").len();
-    let mut done = GcReport::default();
-    gc::rewrite_sparse(&store, 1, u64::MAX, &mut done).expect("disk IO succeeds");
-    gc::remove_surplus(&store).expect("disk IO succeeds");
+    let done = Passes::new().rest(&store);
     let after = files_of(&temp.join("s"), "commits").len();
     assert!(done.chunks >= 5 && done.damaged == 0, "{done:?}");
     assert!(after < before, "{before} files before, {after} after");
@@ -291,7 +288,7 @@ fn oversized_records_and_chunks_get_segments_that_are_not_kept_as_spares() {
     write(Batch { retire_upto: Some(Gcn(unretired.0 - 1)), ..Batch::default() });
     write(Batch { record: bytes(4, 10), ..Batch::default() });
     assert!(store.figures().memory_bytes < OVERSIZED as u64, "the memtables hold none of them");
-    gc::remove_surplus(&store).expect("disk IO succeeds");
+    gc::files::release(&store, false).expect("disk IO succeeds");
     assert_eq!((oversized("commits"), oversized("chunks")), (2, 1));
     model.assert_matches(&store);
     store.close().expect("close succeeds");
@@ -301,6 +298,6 @@ fn oversized_records_and_chunks_get_segments_that_are_not_kept_as_spares() {
     let retire_upto = Some(store.figures().written);
     let drop = Batch { dropped_slots: vec![slot], retire_upto, ..Batch::default() };
     store.write(drop).expect("write succeeds");
-    gc::remove_surplus(&store).expect("disk IO succeeds");
+    gc::files::release(&store, false).expect("disk IO succeeds");
     assert_eq!((oversized("commits"), oversized("chunks")), (0, 0));
 }

@@ -2,8 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::super::{GcReport, check_directory, gc, restore};
+use super::super::{check_directory, gc, restore};
 use super::corruption::bytes;
+use super::garbage::Passes;
 use super::{TempDir, open};
 use crate::testing::Model;
 use crate::{
@@ -165,16 +166,10 @@ fn gc_frees_blob_files_and_preserves_content() {
         model.apply(&batch);
         store.write(batch).expect("write succeeds");
     }
-    assert_eq!(
-        store.collect_garbage(u64::MAX),
-        Ok(GcReport::default()),
-        "garbage is below the threshold"
-    );
     super::flush(&store);
     store.db.compact();
     let before = store.figures().disk_bytes;
-    let mut done = GcReport::default();
-    gc::rewrite_oldest(&store, u64::MAX, &mut done).expect("disk IO succeeds");
+    let done = Passes::new().rest(&store);
     assert_eq!((done.chunks, done.damaged), (38, 0));
     super::flush(&store);
     store.db.compact();
@@ -214,12 +209,19 @@ fn dropped_chunks_are_compacted_without_further_writes() {
         keys.truncate(keys.len() / 2);
         let drop = Batch { dropped_chunks: keys, ..Batch::default() };
         store.write(drop).expect("write succeeds");
-        assert!(gc::compact_dropped(&store, full / 8) >= full / 8, "half is above the threshold");
-        assert_eq!(gc::compact_dropped(&store, full / 8), 0, "nothing is left to compact");
+        assert!(
+            gc::database::compact_dropped(&store, full / 8) >= full / 8,
+            "half is above the threshold"
+        );
+        assert_eq!(
+            gc::database::compact_dropped(&store, full / 8),
+            0,
+            "nothing is left to compact"
+        );
         // A slot with many chunks is dropped by range.
         let drop = Batch { dropped_slots: vec![slot], ..Batch::default() };
         store.write(drop).expect("write succeeds");
-        assert!(gc::compact_dropped(&store, full / 8) >= full / 8);
+        assert!(gc::database::compact_dropped(&store, full / 8) >= full / 8);
         let left = store.figures().disk_bytes;
         assert!(left < full / 10, "{full} bytes before, {left} after");
     }
