@@ -31,7 +31,7 @@ const FAILPOINTS: [(&str, u64); 14] = [
 fn plan(rng: &mut StdRng) -> Round {
     // Small buffers make checkpoints and log retirement happen in every round.
     let mut failpoint =
-        format!("window:{},buffers:{}", 1_u64 << rng.random_range(17..21), 128 << 10);
+        format!("window:{},buffers:{},survey:20", 1_u64 << rng.random_range(17..21), 128 << 10);
     let mut kill_after = u64::MAX;
     if rng.random_bool(0.5) {
         kill_after = rng.random_range(1..900);

@@ -17,7 +17,7 @@ use rand::{Rng, SeedableRng};
 const SERIES: u32 = 5;
 
 /// Small buffers, so that every round flushes tables and creates and removes files.
-const BUFFERS: &str = "window:262144,buffers:131072";
+const BUFFERS: &str = "window:262144,buffers:131072,survey:20";
 
 /// Runs a series with power cuts. Returns the first violation and the totals of unsynced changes.
 fn series(name: &str, seed: u64, failpoints: &str) -> (Result<(), String>, CutStats) {

@@ -283,6 +283,13 @@ impl Block {
         self.bytes.len() + self.shared_bytes()
     }
 
+    /// Returns the size of record `at` in bytes, including a shared body.
+    pub(crate) fn record_bytes(&self, at: u32) -> usize {
+        let shared = (!self.bodies.is_empty()).then(|| self.record(at));
+        let shared = shared.filter(|record| record.is_shared());
+        self.span(at).len() + shared.map_or(0, |record| record.body_len())
+    }
+
     /// Returns the lowest and highest priority among the records.
     #[must_use]
     pub fn priorities(&self) -> (u8, u8) {

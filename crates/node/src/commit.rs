@@ -12,6 +12,7 @@ mod loads;
 mod pending;
 mod quarantine;
 mod rebuild;
+mod reclaim;
 mod recovery;
 mod relocate;
 mod scan;

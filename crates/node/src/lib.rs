@@ -51,7 +51,7 @@
 //! 3. The topology. Under it come either the transient registry and then the peer acknowledgements,
 //!    or the deduplication tracker and then one exchange. No queue is locked under any of these,
 //!    except under the topology's read lock at startup.
-//! 4. On the store's writer: the commit window, then the pending checkpoints.
+//! 4. The commit window or the reclaimer's waiting queues, then the pending checkpoints.
 //! 5. One queue, never two, and then its replica.
 //! 6. One queue proxy, then the request table, then the inbox of a proxied consumer.
 //! 7. The remaining tables, such as the journal, the Raft metadata, the links, the timers and the

@@ -492,6 +492,18 @@ impl Node {
     pub fn limit_memory(&self, limit: usize) {
         self.commit.checkpoints().limit_memory(limit);
     }
+
+    /// Looks for disk space that settled messages hold; call it every few seconds. Chunks and
+    /// commit records that are mostly garbage in two calls are left to [`Node::reclaim_disk`].
+    pub fn survey_disk(&self) {
+        self.commit.checkpoints().survey_disk();
+    }
+
+    /// Starts a bounded step of the work that [`Node::survey_disk`] found. While it returns true,
+    /// call it again about ten times a second.
+    pub fn reclaim_disk(&self) -> bool {
+        self.commit.checkpoints().reclaim_disk()
+    }
 }
 
 /// The cluster.

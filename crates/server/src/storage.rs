@@ -1,9 +1,9 @@
 //! The data directory and the message store's threads.
 //!
 //! One thread writes group commits, and a second one helps under load. A short-lived thread writes
-//! the chunks that a group commit produced. Reader threads load chunks back into memory, and a
-//! collector reclaims disk space. The threads contain no broker rules: the node decides what is
-//! written and what follows from it.
+//! the chunks that a group commit produced. Reader threads load chunks back into memory. A
+//! reclaimer has the node release settled messages, and a collector frees their files. The threads
+//! contain no broker rules: the node decides what is written and what follows from it.
 //!
 //! With two writers, the next groups are written while an fsync is in progress:
 //!
@@ -52,6 +52,17 @@ const READERS: usize = 2;
 /// How often the collector runs. `COLLECT_BYTES` limits the bytes that it rewrites per run.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(5);
 const COLLECT_BYTES: u64 = 64 * 1024 * 1024;
+
+/// The pause between two steps of the reclaimer, and between two collector runs that use up
+/// [`COLLECT_BYTES`].
+const STEP_PAUSE: Duration = Duration::from_millis(100);
+
+/// The interval between surveys for sparse chunks, in milliseconds. It is shorter than
+/// [`COLLECT_INTERVAL`], so that each collector run sees the progress of a queue that drains.
+const SURVEY_INTERVAL_MS: u64 = 3000;
+
+/// The free disk space below which the reclaimer pauses, because a step writes before it frees.
+const RECLAIM_FREE_MIN: u64 = 32 * 1024 * 1024;
 
 /// The pause between checks of the queues' memory is at least this multiple of a check's duration,
 /// which bounds their cost with very many queues.
@@ -121,6 +132,8 @@ impl Storage {
             let reader = shared.clone();
             threads.push(spawn("store-read", move || reader.run_reader())?);
         }
+        let reclaimer = shared.clone();
+        threads.push(spawn("store-reclaim", move || reclaimer.run_reclaimer())?);
         threads.push(spawn("store-collect", move || shared.run_collector())?);
         Ok(Self { store, stopping, threads })
     }
@@ -283,18 +296,45 @@ impl Shared {
         }
     }
 
-    /// Runs the collector, which incrementally reclaims the disk space of deleted chunks.
+    /// Runs the reclaimer, which paces the node's rewriting of sparse chunks and commit records.
+    fn run_reclaimer(self) {
+        let interval = failpoint::setting("survey").unwrap_or(SURVEY_INTERVAL_MS);
+        let mut surveyed = self.clock.now();
+        while !self.stopping.load(Ordering::Acquire) {
+            let mut pause = Duration::from_millis(interval);
+            if self.disk_free() >= RECLAIM_FREE_MIN {
+                if self.clock.now().since(surveyed) >= interval {
+                    surveyed = self.clock.now();
+                    self.node.survey_disk();
+                }
+                let waited = Duration::from_millis(self.clock.now().since(surveyed));
+                pause = pause.saturating_sub(waited).max(pause / 4);
+                if self.node.reclaim_disk() {
+                    pause = pause.min(STEP_PAUSE);
+                }
+            }
+            thread::park_timeout(pause);
+        }
+    }
+
+    /// Runs the collector, which incrementally frees the disk space of deleted chunks.
     fn run_collector(self) {
         while !self.stopping.load(Ordering::Acquire) {
-            let mut done = self.store.collect_garbage(COLLECT_BYTES).map(|_| ());
-            if done.is_ok() && self.node.has_alarm() {
+            let done = self.store.collect_garbage_within(COLLECT_BYTES, self.disk_free());
+            let done = done.unwrap_or_else(|failed| exit_on_failure(&failed));
+            if self.node.has_alarm() {
                 // Otherwise spare files could keep the disk alarm active although the queues are
                 // empty.
-                done = self.store.remove_spare();
+                self.store.remove_spare().unwrap_or_else(|failed| exit_on_failure(&failed));
             }
-            done.unwrap_or_else(|failed| exit_on_failure(&failed));
-            thread::park_timeout(COLLECT_INTERVAL);
+            let has_more = done.bytes >= COLLECT_BYTES;
+            thread::park_timeout(if has_more { STEP_PAUSE } else { COLLECT_INTERVAL });
         }
+    }
+
+    /// Returns the free bytes of the data directory's file system, or `u64::MAX` if unknown.
+    fn disk_free(&self) -> u64 {
+        resources::disk_free(&self.data_dir).unwrap_or(u64::MAX)
     }
 
     /// Runs a reader, which loads the chunks that queues request.

@@ -27,7 +27,7 @@ pub(super) struct ReplicaState {
     /// Whether this replica ever stepped down or paused. Clients may then still settle messages
     /// that were delivered before the interruption.
     pub(super) was_interrupted: bool,
-    /// Whether the queue has other replicas. A stored chunk is then never rewritten, because a
+    /// Whether the queue has other replicas. A stored chunk is then never extended, because a
     /// snapshot transfer may be reading it.
     pub(super) is_replicated: bool,
     /// Whether dead letters are parked until their targets confirm, whatever the strategy.
@@ -151,7 +151,7 @@ impl Queue {
     }
 
     /// Sets whether the queue has other replicas. If so, messages are delivered only once
-    /// replicated, and stored chunks are never rewritten, because a snapshot transfer may be
+    /// replicated, and stored chunks are never extended, because a snapshot transfer may be
     /// reading them.
     pub fn set_replicated(&mut self, replicated: bool, now: Timestamp, fx: &mut Effects) {
         self.replica.is_replicated = replicated;

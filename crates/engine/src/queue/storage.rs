@@ -4,6 +4,7 @@
 //! [op](ops), which the node writes to the commit log and sends to followers. A [checkpoint]
 //! flushes blocks to chunks so that old commit records can be retired, [paging] evicts flushed
 //! blocks from memory, and [recovery] rebuilds the queue from its checkpoint, chunks and ops.
+//! Chunks that are mostly settled are [rewritten](sparse).
 
 pub mod checkpoint;
 mod checkpoint_cost;
@@ -15,3 +16,5 @@ pub mod ops;
 pub mod paging;
 pub mod recovery;
 mod slot;
+pub mod sparse;
+mod usage;

@@ -1,5 +1,5 @@
 //! Decides which queues get a checkpoint in a group commit: to retire old commit records, to free
-//! memory, to remove obsolete chunks, or for a snapshot.
+//! memory, to remove or rewrite chunks, or for a snapshot.
 //!
 //! Messages that outlive their commit record are written into chunks with a checkpoint of their
 //! queue, in the batch that retires the record.
@@ -16,6 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::encode::WrittenCheckpoint;
 use super::format::head;
 use super::pending::PendingCheckpoints;
+use super::reclaim::Reclaimer;
 use super::relocate::LogRelocator;
 use super::window::Window;
 use crate::executor::QueueExecutor;
@@ -43,7 +44,8 @@ pub(crate) struct Checkpointer {
     executor: Arc<QueueExecutor>,
     pending: Arc<PendingCheckpoints>,
     relocator: Arc<LogRelocator>,
-    /// Only the store's writer locks it, once per group.
+    reclaimer: Reclaimer,
+    /// The store's writer locks it once per group, and the reclaimer once per step.
     window: Mutex<Window>,
     /// The limit of the last memory check, in bytes.
     limit: AtomicUsize,
@@ -65,6 +67,7 @@ impl Checkpointer {
             executor: Arc::clone(executor),
             pending: Arc::clone(pending),
             relocator: Arc::clone(relocator),
+            reclaimer: Reclaimer::new(state, pending),
             window: Mutex::default(),
             limit: AtomicUsize::default(),
             freed: AtomicUsize::default(),
@@ -112,6 +115,16 @@ impl Checkpointer {
         }
     }
 
+    /// Looks for disk space that settled messages hold.
+    pub(crate) fn survey_disk(&self) {
+        self.reclaimer.survey(&self.window);
+    }
+
+    /// Takes a step towards freeing that space, and returns whether more steps are needed.
+    pub(crate) fn reclaim_disk(&self) -> bool {
+        self.reclaimer.step(&self.window)
+    }
+
     /// Adds the due checkpoints to a batch, and retires the records that they make obsolete.
     pub(super) fn add_due_checkpoints(
         &self,
@@ -122,6 +135,7 @@ impl Checkpointer {
         let mut written = Vec::new();
         journal.clear_checkpoint_request();
         self.pending.release_pending(batch, &mut written);
+        self.reclaimer.rewrite_chunks(batch, &mut written);
         self.page_out(batch, &mut written, slot)?;
         if journal.take_sweep() {
             self.remove_garbage(batch, &mut written);
@@ -129,7 +143,10 @@ impl Checkpointer {
         }
         self.take_snapshots(batch, &mut written);
         let mut window = self.window.lock();
-        for ops in window.oldest() {
+        for ops in window.oldest().into_iter().chain(window.take_early_step()) {
+            if ops.is_retired() {
+                continue;
+            }
             let (upto, cell) = (ops.last, &ops.cell);
             self.pending
                 .add_checkpoint(batch, &mut written, cell, |queue| Some(queue.checkpoint(upto)));

@@ -17,7 +17,7 @@ use super::format::{head_with, replica_head};
 use crate::remote::RemoteClients;
 use crate::state::{NodeState, QueueCell};
 
-/// Checkpoints that wait until their ops are committed. Only the store's writer uses it.
+/// Checkpoints that wait until their ops are committed. Only the store's writer changes it.
 pub(crate) struct PendingCheckpoints {
     state: Arc<NodeState>,
     remote: Arc<RemoteClients>,
@@ -94,6 +94,16 @@ impl PendingCheckpoints {
             remote: Arc::clone(remote),
             pending: Mutex::default(),
         })
+    }
+
+    /// Returns whether no checkpoint is pending.
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending.lock().is_empty()
+    }
+
+    /// Returns whether a queue has a pending checkpoint.
+    pub(super) fn contains(&self, cell: &QueueCell) -> bool {
+        self.pending.lock().iter().any(|pending| pending.cell.id == cell.id)
     }
 
     /// Runs `change` on the queue's pending checkpoint, or on `None` if it has none.

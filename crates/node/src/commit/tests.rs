@@ -4,6 +4,7 @@ mod dead_letter_order;
 mod memory;
 mod pinned;
 mod released;
+mod sparse;
 mod unreadable;
 
 use std::sync::Arc;

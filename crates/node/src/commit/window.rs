@@ -1,6 +1,7 @@
 //! The window: the commit records that recovery still needs, and which of them to retire next.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::HashSet;
@@ -21,6 +22,13 @@ const WINDOW_BYTES: u64 = 64 * 1024 * 1024;
 /// A full window retires about one step per group, since rewriting more would delay confirms.
 /// Otherwise early retirement is checked after each step of growth, and rewrites at most two steps.
 pub(super) const STEP: u64 = 16;
+
+/// The store pads each record to a multiple of this many bytes.
+const PAGE_BYTES: u64 = 4096;
+
+/// The most disk space that one group retires early, in steps. Small records are mostly padding,
+/// which costs nothing to retire.
+const EARLY_STEPS_MAX: u64 = 4;
 
 /// Whether a queue's part of a record can be replaced by writing its replication log again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,7 +106,7 @@ impl Window {
     /// Queues with a large state wait until the records outweigh the cost of their checkpoints, so
     /// the window can exceed its limit by that cost.
     pub(super) fn oldest(&mut self) -> Vec<Ops> {
-        let step = self.limit / STEP;
+        let step = self.step();
         let full = self.bytes > self.limit;
         if (!full || self.is_postponing) && self.bytes < self.checked_at + step {
             return Vec::new();
@@ -135,6 +143,55 @@ impl Window {
         self.is_postponing = false;
     }
 
+    /// Returns the size of one step, in bytes.
+    pub(super) fn step(&self) -> u64 {
+        self.limit / STEP
+    }
+
+    /// Plans to retire the oldest records until the window takes at most one step more disk space
+    /// than twice its `live` bytes. Records that are newer than the previous call stay.
+    ///
+    /// For a queue that is being drained, this reaches only records without live messages.
+    pub(super) fn plan_early_retirement(&mut self, live: u64) {
+        let newest = self.records.back().map_or(Gcn(0), |record| record.gcn);
+        let aged = std::mem::replace(&mut self.surveyed, newest);
+        let all: u64 = self.records.iter().map(Record::disk_bytes).sum();
+        let mut excess = all.saturating_sub(2 * live + self.step());
+        let due = self.records.iter().take_while(|record| {
+            let is_due = excess > 0 && record.gcn <= aged;
+            excess = excess.saturating_sub(record.disk_bytes());
+            is_due
+        });
+        self.early = due.last().map_or(Gcn(0)..Gcn(0), |last| Gcn(0)..last.gcn.next());
+    }
+
+    /// Returns whether records are planned for early retirement.
+    pub(super) fn has_early_retirement(&self) -> bool {
+        !self.early.is_empty()
+    }
+
+    /// Takes the next step of the planned records. Returns the same as [`Self::oldest`].
+    pub(super) fn take_early_step(&mut self) -> Vec<Ops> {
+        if self.early.is_empty() {
+            return Vec::new();
+        }
+        let from = self.records.partition_point(|record| record.gcn < self.early.start);
+        let (step, end) = (self.step(), self.early.end);
+        let (mut bytes, mut disk_bytes, mut next) = (0, 0, end);
+        let planned = self.records.range(from..).take_while(|record| record.gcn < end);
+        let ops = last_ops(planned.take_while(|record| {
+            let has_room = bytes <= step && disk_bytes <= EARLY_STEPS_MAX * step;
+            bytes += record.bytes;
+            disk_bytes += record.disk_bytes();
+            if !has_room {
+                next = record.gcn;
+            }
+            has_room
+        }));
+        self.early.start = next;
+        ops
+    }
+
     /// Removes the oldest records while they are obsolete, and returns the last one removed.
     pub(super) fn retire(&mut self) -> Option<Gcn> {
         let mut upto = None;
@@ -168,6 +225,10 @@ pub(crate) struct Window {
     /// Whether the newest checkpoints left no chunk in a record, because consumers keep up or
     /// messages are small. New batches then omit their `record_parts`.
     pub(super) skips_record_parts: bool,
+    /// The newest record at the last survey.
+    surveyed: Gcn,
+    /// The records that are planned for early retirement.
+    early: Range<Gcn>,
 }
 
 impl Default for Window {
@@ -180,6 +241,8 @@ impl Default for Window {
             is_postponing: false,
             searched_at: 0,
             skips_record_parts: true,
+            surveyed: Gcn(0),
+            early: Gcn(0)..Gcn(0),
         }
     }
 }
@@ -218,6 +281,11 @@ impl Ops {
 }
 
 impl Record {
+    /// Returns the record's approximate size on disk.
+    fn disk_bytes(&self) -> u64 {
+        self.bytes.next_multiple_of(PAGE_BYTES)
+    }
+
     /// Returns whether the record can retire without writing chunks.
     fn needs_no_chunks(&self) -> bool {
         self.all(|queue, op| queue.needs_no_chunks(op))

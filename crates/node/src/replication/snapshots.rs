@@ -4,7 +4,8 @@
 //! A snapshot is a checkpoint of the leader's queue with all messages flushed to chunks; it is
 //! written to the leader's store first. The chunks that the follower lacks are then read and sent,
 //! [throttled](throttle) in favour of publishers. A chunk that has been deleted by then held no
-//! live messages, and the follower learns that from the log entries after the snapshot.
+//! live messages, and the follower learns that from the log entries after the snapshot. Sparse
+//! chunks are therefore not rewritten during a transfer.
 
 mod throttle;
 

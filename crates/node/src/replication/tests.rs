@@ -8,6 +8,7 @@ mod losses;
 mod positions;
 mod resent;
 mod simulation;
+mod sparse;
 mod stalled;
 mod streams;
 mod unreadable;

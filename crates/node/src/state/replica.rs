@@ -172,6 +172,11 @@ impl ReplicaCell {
         !self.is_present() || self.lock().as_ref().is_none_or(|driver| driver.may_checkpoint())
     }
 
+    /// Returns whether chunks may be rewritten. A snapshot in transfer relies on the stored ones.
+    pub(crate) fn may_rewrite(&self) -> bool {
+        self.lock().as_ref().is_none_or(|it| it.may_checkpoint() && !it.transfers_snapshot())
+    }
+
     /// Returns the earlier of `deadline` and the replica's own deadline.
     pub(crate) fn deadline(&self, deadline: Option<Timestamp>) -> Option<Timestamp> {
         let guard = self.lock();

@@ -55,6 +55,8 @@ pub(crate) struct World {
     pub(crate) set_aside: Vec<Vec<u8>>,
     /// The commit log window of each node in bytes; `None` is the default.
     window: Option<u64>,
+    /// Whether the nodes survey their disks and rewrite sparse chunks at every heartbeat.
+    pub(crate) reclaims: bool,
     /// The bytes sent as snapshot parts.
     pub(crate) copied: usize,
     /// The minimum body size of a `Publisher`'s messages.
@@ -234,6 +236,7 @@ impl World {
             digest: DefaultHasher::new(),
             set_aside: Vec::new(),
             window: None,
+            reclaims: false,
             copied: 0,
             body_bytes: 0,
             rewrite: None,
@@ -625,6 +628,10 @@ impl World {
                 let durable = machine.store.figures().durable.0;
                 self.controller.heartbeat(machine.id, process.incarnation, durable, now);
                 process.node.set_lease(now.plus(LEASE_MS), now);
+                if self.reclaims {
+                    process.node.survey_disk();
+                    process.node.reclaim_disk();
+                }
             }
         }
         let is_gone = |node| {

@@ -147,14 +147,23 @@ impl Queue {
 
     /// Builds a checkpoint that flushes the slots selected by `wanted(priority, slot)`.
     pub(super) fn checkpoint_of(&mut self, wanted: impl Fn(u8, &Slot) -> bool) -> Checkpoint {
+        let may_grow = !self.replica.is_replicated;
+        self.checkpoint_with(|level, number, chunks| {
+            let priority = level.priority;
+            level.flush(number, may_grow, |slot| wanted(priority, slot), chunks);
+        })
+    }
+
+    /// Builds a checkpoint with the chunks that `flush(level, checkpoint number, chunks)` adds.
+    pub(super) fn checkpoint_with(
+        &mut self,
+        flush: impl Fn(&mut Level, u64, &mut Vec<StoredChunk>),
+    ) -> Checkpoint {
         let disk = self.disk.get_or_insert_default();
         disk.checkpoints += 1;
-        let may_grow = !self.replica.is_replicated;
         let mut checkpoint = Checkpoint { number: disk.checkpoints, ..Checkpoint::default() };
         for level in &mut self.levels {
-            let priority = level.priority;
-            let wanted = |slot: &Slot| wanted(priority, slot);
-            level.flush(checkpoint.number, may_grow, wanted, &mut checkpoint.chunks);
+            flush(level, checkpoint.number, &mut checkpoint.chunks);
             level.take_dropped(&mut checkpoint.dropped);
         }
         let firsts: Vec<_> = checkpoint.chunks.iter().map(|chunk| chunk.first).collect();

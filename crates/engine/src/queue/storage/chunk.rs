@@ -7,6 +7,7 @@
 use super::checkpoint::{ChunkBytes, ChunkMeta, StoredChunk};
 use super::ops::encode::checked_range;
 use super::slot::{Durability, Slot};
+use super::usage::{ChunkUsage, Stage};
 use crate::block::Block;
 use crate::ids::Seq;
 use crate::record;
@@ -55,6 +56,8 @@ pub(in crate::queue) struct ChunkRef {
     pub(in crate::queue) loading: bool,
     /// Whether to evict the block once the chunk is stored.
     pub(super) leaving: bool,
+    /// How much of the chunk is live.
+    pub(super) usage: ChunkUsage,
 }
 
 impl ChunkRef {
@@ -130,13 +133,15 @@ impl Slot {
     /// Builds the chunk for the block and marks the slot as flushed.
     pub(in crate::queue) fn flush(&mut self, priority: u8, checkpoint: u64) -> Option<StoredChunk> {
         let block = self.block.clone()?;
-        let mut parts = Vec::new();
-        self.live_parts(&self.positions(), &mut parts);
-        let kept: Vec<_> = parts.iter().map(|part| self.records(part)).collect();
+        let kept = self.live_records();
         let first = Seq::new(priority, self.first);
         let data = match self.logged_at.as_deref().filter(|_| self.is_fully_durable()) {
             Some(location) => ChunkBytes::InRecord(*location),
             None => ChunkBytes::New(chunk_bytes(first, &block, &kept)),
+        };
+        let stored = match &data {
+            ChunkBytes::New(data) => data.len(),
+            ChunkBytes::InRecord(_) => block.total_bytes(),
         };
         let bytes = kept.iter().map(|records| block.body_bytes(records.clone())).sum();
         let min_expiry = min_expiry(&block, &kept);
@@ -153,6 +158,7 @@ impl Slot {
             as_transient,
             loading: false,
             leaving: false,
+            usage: ChunkUsage::new(stored as u64, self.live),
         }));
         let meta = ChunkMeta {
             n: self.live,
@@ -202,6 +208,9 @@ impl Slot {
         let Some(chunk_ref) = &mut self.chunk_ref else { return 0 };
         chunk_ref.nominal_bytes = nominal_bytes(bytes, self.n, self.live);
         chunk_ref.leaving = false;
+        if chunk_ref.usage.stage == Stage::Fetched {
+            chunk_ref.usage.stage = Stage::Due;
+        }
         self.block = None;
         before.saturating_sub(self.memory())
     }
@@ -212,6 +221,7 @@ impl Slot {
         if let Some(chunk_ref) = &mut self.chunk_ref {
             chunk_ref.loading = false;
             chunk_ref.nominal_bytes = 0;
+            chunk_ref.usage.note_loaded(data.len() as u64);
         }
         Ok(())
     }
@@ -231,6 +241,14 @@ impl Slot {
             return Err(reader.corrupt("chunk lacks a live message"));
         }
         Ok(block)
+    }
+
+    /// Ends a load that failed, so that the chunk is requested again when its messages are needed.
+    pub(super) fn abandon_load(&mut self) {
+        if let Some(chunk_ref) = &mut self.chunk_ref {
+            chunk_ref.loading = false;
+            chunk_ref.usage.note_unreadable(self.live);
+        }
     }
 }
 

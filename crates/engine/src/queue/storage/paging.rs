@@ -309,6 +309,8 @@ impl Queue {
             self.recount(at, &range, before);
         } else if self.replica.is_leader {
             self.lose(at, range.clone(), fx);
+        } else if let Some(slot) = self.levels[at].slot_mut(first) {
+            slot.abandon_load();
         }
         if !self.replica.is_leader {
             return here;

@@ -4,11 +4,12 @@
 //! lists which messages are still live.
 
 use super::checkpoint::{ChunkId, ChunkMeta, Entry, State, read_state};
-use super::chunk::{ChunkRef, ChunkState, nominal_bytes};
+use super::chunk::{CHUNK_BYTES_MIN, ChunkRef, ChunkState, nominal_bytes};
 use super::level::Level;
 use super::marks::Marks;
 use super::ops::{LogMode, Op, OpIndex};
 use super::slot::{Durability, Slot};
+use super::usage::ChunkUsage;
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::features::deduplication::SeenKey;
@@ -262,6 +263,8 @@ fn chunk_slot(id: ChunkId, meta: &ChunkMeta, entry: Option<&Entry>) -> Option<Sl
             as_transient: meta.flags & ChunkMeta::TRANSIENT != 0,
             loading: false,
             leaving: false,
+            // The descriptor counts only bodies, so assume at least a typical chunk.
+            usage: ChunkUsage::new(meta.bytes.max(CHUNK_BYTES_MIN as u64), meta.n),
         })),
         logged_at: None,
     };

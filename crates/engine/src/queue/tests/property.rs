@@ -58,6 +58,8 @@ enum Step {
     /// Adds a checkpoint to the next batch, up to this many ops before the last.
     Checkpoint(u64),
     PageOut(usize),
+    /// Surveys the chunks this often, and rewrites sparse ones of about this many bytes.
+    Rewrite(u8, u64),
     /// Crashes and restarts the node, with or without writing pending ops first.
     Crash {
         written: bool,
@@ -114,6 +116,7 @@ fn step() -> impl Strategy<Value = Step> {
         5 => Just(Step::Seal),
         3 => (0u64..30).prop_map(Step::Checkpoint),
         4 => prop_oneof![Just(usize::MAX), 0usize..3000].prop_map(Step::PageOut),
+        6 => (0u8..3, prop_oneof![Just(u64::MAX), 1u64..500]).prop_map(|(n, bytes)| Step::Rewrite(n, bytes)),
         1 => any::<bool>().prop_map(|written| Step::Crash { written }),
     ]
 }
@@ -290,7 +293,11 @@ impl Harness {
                 let last = self.queue.last_op().unwrap_or_default();
                 self.queue.mark_durable(last, self.at(), &mut self.fx);
             }
-            Step::Seal | Step::Checkpoint(_) | Step::PageOut(_) | Step::Crash { .. } => {
+            Step::Seal
+            | Step::Checkpoint(_)
+            | Step::PageOut(_)
+            | Step::Rewrite(..)
+            | Step::Crash { .. } => {
                 if self.mode == Mode::Durable {
                     self.disk_step(step);
                 }

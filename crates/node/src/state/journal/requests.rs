@@ -30,9 +30,14 @@ impl Journal {
             || self.checkpoints_wanted.load(Ordering::Acquire)
     }
 
+    /// Returns the most bytes that one group pages out, or replaces by rewriting chunks.
+    pub(crate) fn step_bytes(&self) -> usize {
+        self.backlog_max.0.load(Ordering::Relaxed).saturating_mul(PAGED_MAX_BACKLOGS)
+    }
+
     /// Takes this group's share of the paging request, in bytes. Later groups free the rest.
     pub(crate) fn take_paging(&self) -> usize {
-        let max = self.backlog_max.0.load(Ordering::Relaxed).saturating_mul(PAGED_MAX_BACKLOGS);
+        let max = self.step_bytes();
         let less = |wanted: usize| Some(wanted.saturating_sub(max));
         let wanted = self.paging.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
         wanted.unwrap_or_default().min(max)

@@ -138,6 +138,11 @@ impl ReplicaDriver {
         self.outgoing.iter_mut().flat_map(|sending| &mut sending.outgoing)
     }
 
+    /// Returns whether a snapshot is being sent or received.
+    pub(super) fn transfers_snapshot(&self) -> bool {
+        self.outgoing.is_some() || self.replica().is_some_and(Replica::is_receiving_snapshot)
+    }
+
     /// Returns whether an incoming or outgoing snapshot needs a checkpoint.
     pub(crate) fn wants_snapshot(&self) -> bool {
         let mut outgoing = self.outgoing.iter().flat_map(|sending| &sending.outgoing);

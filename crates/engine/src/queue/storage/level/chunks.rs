@@ -95,6 +95,21 @@ impl Level {
         }
     }
 
+    /// Replaces the stored chunk of the resident slot at `first` with one that holds only its live
+    /// records. The block is evicted once that is stored.
+    pub(in crate::queue) fn rewrite(&mut self, first: u64, checkpoint: u64) -> Option<StoredChunk> {
+        let priority = self.priority;
+        let slot = self.slot_mut(first)?;
+        debug_assert!(slot.first == first && slot.block.is_some(), "rewrote an absent block");
+        let gcn = slot.stored_gcn()?;
+        // The commit record that held the block may be retired.
+        slot.logged_at = None;
+        let chunk = slot.flush(priority, checkpoint)?;
+        self.drop_chunk(ChunkId { first: chunk.first, gcn });
+        self.evict(first);
+        Some(chunk)
+    }
+
     /// Records where a commit record holds the block at `first`, provided that the slot consists of
     /// exactly those `n` records.
     pub(in crate::queue) fn note_logged_chunk(
@@ -233,6 +248,15 @@ impl Level {
 
     pub(in crate::queue) fn slot(&self, position: u64) -> Option<&Slot> {
         self.slots.get(self.slot_index(position)?)
+    }
+
+    pub(in crate::queue) fn slot_mut(&mut self, position: u64) -> Option<&mut Slot> {
+        let at = self.slot_index(position)?;
+        self.slots.get_mut(at)
+    }
+
+    pub(in crate::queue) fn slots_mut(&mut self) -> impl Iterator<Item = &mut Slot> {
+        self.slots.iter_mut()
     }
 
     /// Returns the slots starting with the one that holds `position`.

@@ -87,6 +87,15 @@ impl Harness {
                     self.disk.checkpoint(checkpoint);
                 }
             }
+            Step::Rewrite(surveys, bytes) => {
+                (0..*surveys).for_each(|_| _ = self.queue.survey_disk());
+                self.queue.load_sparse_chunks(&mut { *bytes }, &mut self.fx.loads);
+                self.answer_loads();
+                self.disk.emitted(&mut self.fx.ops);
+                if let Some(checkpoint) = self.queue.rewrite_sparse_chunks(&mut { *bytes }) {
+                    self.disk.checkpoint(checkpoint);
+                }
+            }
             Step::Crash { written } => self.crash(*written),
             _ => {}
         }

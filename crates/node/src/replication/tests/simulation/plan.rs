@@ -109,6 +109,7 @@ impl Plan {
         let third = if self.kind == Kind::WithWitness { NodeRole::Witness } else { NodeRole::Data };
         let mut world = World::of(&[NodeRole::Data, NodeRole::Data, third], seed);
         world.set_window(self.window);
+        world.reclaims = true;
         world.set_policy("main", &self.policy(if self.kind == Kind::Two { 2 } else { 3 }));
         world.set_policy("dead", &[("ha-mode", text("all"))]);
         let (main, dead) =
