@@ -39,6 +39,8 @@ pub(super) struct Pass {
     ends_period: bool,
     /// Whether less than [`Self::small`] bytes were written in the last period.
     is_quiet: bool,
+    /// Whether the store is quiet and the number of its chunks did not change in that period.
+    is_at_rest: bool,
     /// The garbage that is never worth collecting: a quarter of a commit log segment, or 4 MiB.
     small: u64,
     /// The garbage that is collected even while it changes: eight of those segments, or 128 MiB.
@@ -52,9 +54,10 @@ pub(super) struct Pass {
 /// The state that garbage collection keeps between passes.
 #[derive(Debug, Default)]
 pub(super) struct Collector {
-    /// The start of the current period, and the bytes written until then.
-    period: Option<(Instant, u64)>,
+    /// The start of the current period, with the bytes written and the number of chunks then.
+    period: Option<(Instant, u64, u64)>,
     is_quiet: bool,
+    is_at_rest: bool,
     segments: SegmentCollector,
     database: DatabaseCollector,
 }
@@ -68,17 +71,22 @@ impl Collector {
         (bytes, free): (u64, u64),
         now: Instant,
     ) -> Result<GcReport, StoreError> {
-        let (_, segment_bytes) = store.writer.lock().log.segments.last_number_and_size();
+        let ((_, segment_bytes), chunks) = {
+            let writer = store.writer.lock();
+            (writer.log.segments.last_number_and_size(), writer.chunks.count())
+        };
         let (small, large, room) = (segment_bytes / 4, segment_bytes * 8, free / 2);
         let written = store.counters.written_bytes.load(Ordering::Relaxed);
-        let (start, before) = *self.period.get_or_insert((now, written));
+        let (start, written_before, chunks_before) =
+            *self.period.get_or_insert((now, written, chunks));
         let ends_period = now.saturating_duration_since(start) >= PERIOD;
         if ends_period {
-            self.period = Some((now, written));
-            self.is_quiet = written - before < small;
+            self.period = Some((now, written, chunks));
+            self.is_quiet = written - written_before < small;
+            self.is_at_rest = self.is_quiet && chunks == chunks_before;
         }
-        let (is_quiet, budget) = (self.is_quiet, bytes.min(room));
-        let pass = Pass { now, ends_period, is_quiet, small, large, budget, room };
+        let (is_quiet, is_at_rest, budget) = (self.is_quiet, self.is_at_rest, bytes.min(room));
+        let pass = Pass { now, ends_period, is_quiet, is_at_rest, small, large, budget, room };
         let mut done = GcReport::default();
         self.segments.collect(store, &pass, &mut done)?;
         self.database.collect(store, &pass, &mut done)?;

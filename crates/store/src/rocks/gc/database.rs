@@ -32,9 +32,6 @@ pub(super) struct DatabaseCollector {
     /// For each column family by name: the last group commit before its last compaction, and the
     /// earliest time of the next.
     compacted: HashMap<&'static str, (Gcn, Instant)>,
-    /// The chunks in the database at the end of the last period, and whether there were as many one
-    /// period earlier.
-    seen: (u64, bool),
     /// The rewrite of all blobs that is in progress.
     round: Option<Round>,
     /// The blob garbage that the last round left, for example behind a corrupt chunk.
@@ -103,20 +100,13 @@ impl DatabaseCollector {
         Ok(garbage)
     }
 
-    /// Starts a round if half of the blob bytes are garbage, or a quarter while no chunks are
-    /// added or dropped.
+    /// Starts a round if half of the blob bytes are garbage, or a quarter at rest.
     fn plan_round(&mut self, store: &RocksStore, pass: &Pass) {
-        let (count, upto) = {
-            let writer = store.writer.lock();
-            (writer.chunks.count_in_database(), writer.last)
-        };
-        if pass.ends_period {
-            self.seen = (count, self.seen.0 == count);
-        }
+        let upto = store.writer.lock().last;
         let (all, garbage) = (blob_bytes(store, Column::Chunk), blob_garbage(store));
         self.left = self.left.min(garbage);
-        let (garbage, is_idle) = (garbage - self.left, pass.is_quiet && self.seen.1);
-        if garbage >= pass.large.max(all / 2) || (is_idle && garbage >= pass.small.max(all / 4)) {
+        let min = if pass.is_at_rest { pass.small.max(all / 4) } else { pass.large.max(all / 2) };
+        if garbage - self.left >= min {
             self.round.get_or_insert(Round { after: None, upto });
         }
     }

@@ -32,6 +32,7 @@ struct Usage {
 }
 
 impl SegmentCollector {
+    /// Releases free segments and, once a third of the others is garbage, empties the sparse ones.
     pub(super) fn collect(
         &mut self,
         store: &RocksStore,
@@ -40,8 +41,16 @@ impl SegmentCollector {
     ) -> Result<(), StoreError> {
         release(store, pass.is_quiet)?;
         let mut has_changed = false;
-        for kind in [Kind::Chunks, Kind::Commits] {
-            let sparse = sparse_segments(&self.usage(store, kind, pass), pass);
+        let kinds = [Kind::Chunks, Kind::Commits].map(|kind| (kind, self.usage(store, kind, pass)));
+        let all = || kinds.iter().flat_map(|(_, usage)| usage);
+        let size: u64 = all().map(|it| it.file).sum();
+        let garbage: u64 = all().map(|it| it.file - it.live).sum();
+        if garbage < pass.small.max(size / 3) {
+            return Ok(());
+        }
+        for (kind, usage) in kinds {
+            let sparse = usage.iter().filter(|it| it.is_sparse(pass, garbage));
+            let sparse: HashSet<u64> = sparse.map(|it| it.number).collect();
             if sparse.is_empty() {
                 continue;
             }
@@ -87,20 +96,15 @@ impl SegmentCollector {
     }
 }
 
-/// Selects the segments to empty, once a third of all of them is garbage: idle ones that are less
-/// than two thirds live and, if there is much garbage, all that are less than half live. The head
-/// of a queue that is being drained is neither.
-fn sparse_segments(all: &[Usage], pass: &Pass) -> HashSet<u64> {
-    let size: u64 = all.iter().map(|it| it.file).sum();
-    let garbage: u64 = all.iter().map(|it| it.file - it.live).sum();
-    if garbage < pass.small || garbage < size / 3 {
-        return HashSet::new();
+impl Usage {
+    /// Returns whether to empty the segment, given the `garbage` in all segments. The head of a
+    /// queue that is being drained is not idle, and is too little garbage to be moved anyway.
+    fn is_sparse(&self, pass: &Pass, garbage: u64) -> bool {
+        if pass.is_at_rest {
+            return self.live * 3 < self.file * 2;
+        }
+        (self.is_idle || garbage >= pass.large) && self.live * 2 < self.file
     }
-    let is_sparse = |it: &&Usage| {
-        (it.is_idle && it.live * 3 < it.file * 2)
-            || (garbage >= pass.large && it.live * 2 < it.file)
-    };
-    all.iter().filter(is_sparse).map(|it| it.number).collect()
 }
 
 /// Moves chunks to the open chunk segment within the budget of the pass, with two fsyncs for each

@@ -136,6 +136,19 @@ fn chunks_of_a_draining_queue_are_not_moved() {
 }
 
 #[test]
+fn segments_above_half_live_are_moved_only_at_rest() {
+    let (mut filled, mut passes) = (Filled::new(120, 20_000, false), Passes::new());
+    // Five of the twelve chunks in each segment.
+    filled.drop_chunks(|at| at % 12 < 5);
+    for head in 5..10 {
+        filled.drop_chunks(|at| at == head);
+        let done = passes.next(&filled.store, (u64::MAX, u64::MAX));
+        assert!(done.chunks <= 6, "only the first segment is below half: {done:?}");
+    }
+    assert!(passes.rest(&filled.store).chunks > 0);
+}
+
+#[test]
 fn nothing_is_written_to_a_full_disk() {
     let (mut filled, mut passes) = (Filled::new(60, 20_000, false), Passes::new());
     filled.drop_chunks(|at| at % 10 != 0);
