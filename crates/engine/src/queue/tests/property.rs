@@ -116,7 +116,8 @@ fn step() -> impl Strategy<Value = Step> {
         5 => Just(Step::Seal),
         3 => (0u64..30).prop_map(Step::Checkpoint),
         4 => prop_oneof![Just(usize::MAX), 0usize..3000].prop_map(Step::PageOut),
-        6 => (0u8..3, prop_oneof![Just(u64::MAX), 1u64..500]).prop_map(|(n, bytes)| Step::Rewrite(n, bytes)),
+        6 => (0u8..3, prop_oneof![Just(u64::MAX), 1u64..500])
+            .prop_map(|(surveys, bytes)| Step::Rewrite(surveys, bytes)),
         1 => any::<bool>().prop_map(|written| Step::Crash { written }),
     ]
 }
