@@ -6,14 +6,14 @@
 //! the new chunk and deletes the old one atomically, so recovery needs no knowledge of it.
 //!
 //! ```text
-//! survey_disk ──▶ load_sparse_chunks ──▶ chunk_loaded ──▶ rewrite_sparse_chunks ──▶ evicted
+//! survey_disk ──▶ load_sparse_chunks ──▶ chunk_loaded ──▶ rewrite_sparse_chunks
 //! ```
 
 use super::checkpoint::{Checkpoint, ChunkId};
 use super::slot::{Durability, Slot};
 use super::usage::Stage;
 use crate::queue::Queue;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// The result of [`Queue::survey_disk`]. Sizes are those of whole records, in bytes.
@@ -59,19 +59,19 @@ impl Queue {
     }
 
     /// Builds a checkpoint that rewrites the sparse chunks whose blocks are in memory, until chunks
-    /// of `budget` bytes are replaced. The blocks are evicted once it is written. The rules of
-    /// [`Queue::checkpoint`] apply to it.
+    /// of `budget` bytes are replaced. Blocks that were loaded for this are evicted again, and the
+    /// others shrink to their live records. The rules of [`Queue::checkpoint`] apply to it.
     ///
     /// The caller must not be sending a snapshot of the queue: that needs the old chunks.
     #[must_use]
     pub fn rewrite_sparse_chunks(&mut self, budget: &mut u64) -> Option<Checkpoint> {
-        let mut sparse = BTreeSet::new();
+        let mut sparse = BTreeMap::new();
         let assigned = self.assigned();
         for (at, first) in self.due_chunks(budget, |slot| slot.block.is_some()) {
             let Some(slot) = self.levels[at].slot_mut(first) else { continue };
             let was_fetched = slot.set_stage(Stage::Kept) == Stage::Fetched;
             if slot.measured_garbage() > 0 {
-                sparse.insert((self.levels[at].priority, first));
+                sparse.insert((self.levels[at].priority, first), was_fetched);
             } else if was_fetched && !self.is_pinned(at, first, &assigned) {
                 self.evict(at, first);
             }
@@ -80,8 +80,9 @@ impl Queue {
             return None;
         }
         Some(self.checkpoint_with(|level, number, chunks| {
-            for (_, first) in sparse.range((level.priority, 0)..=(level.priority, u64::MAX)) {
-                chunks.extend(level.rewrite(*first, number));
+            let own = sparse.range((level.priority, 0)..=(level.priority, u64::MAX));
+            for ((_, first), was_fetched) in own {
+                chunks.extend(level.rewrite(*first, *was_fetched, number));
             }
         }))
     }

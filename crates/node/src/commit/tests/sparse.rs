@@ -115,6 +115,7 @@ fn held_messages_do_not_pin_disk_or_memory_and_survive_a_crash_at_every_step() {
         assert!(bench.disk_bytes() < 250_000, "{} bytes", bench.disk_bytes());
         let memory = bench.main.queue.lock().block_memory();
         assert!(memory < 400_000, "{memory} bytes");
+        assert_eq!(bench.main.queue.lock().paged_out().0, if pages_out { 100 } else { 0 });
         bench.settle(&delivered, Settlement::Requeue, |number| number % 20 == 0);
         assert_eq!(drained(&bench), every(20));
     }

@@ -4,7 +4,7 @@
 use super::{Level, Slot};
 use crate::ids::Seq;
 use crate::queue::stats::Amount;
-use crate::queue::storage::checkpoint::{ChunkId, ChunkLocation, StoredChunk};
+use crate::queue::storage::checkpoint::{ChunkBytes, ChunkId, ChunkLocation, StoredChunk};
 use crate::queue::storage::chunk::ChunkState;
 use crate::queue::storage::level::Finished;
 use crate::queue::storage::slot::Durability;
@@ -96,8 +96,13 @@ impl Level {
     }
 
     /// Replaces the stored chunk of the resident slot at `first` with one that holds only its live
-    /// records. The block is evicted once that is stored.
-    pub(in crate::queue) fn rewrite(&mut self, first: u64, checkpoint: u64) -> Option<StoredChunk> {
+    /// records. If `evicts`, the block is evicted once that is stored; otherwise it shrinks too.
+    pub(in crate::queue) fn rewrite(
+        &mut self,
+        first: u64,
+        evicts: bool,
+        checkpoint: u64,
+    ) -> Option<StoredChunk> {
         let priority = self.priority;
         let slot = self.slot_mut(first)?;
         debug_assert!(slot.first == first && slot.block.is_some(), "rewrote an absent block");
@@ -105,8 +110,14 @@ impl Level {
         // The commit record that held the block may be retired.
         slot.logged_at = None;
         let chunk = slot.flush(priority, checkpoint)?;
+        if evicts {
+            self.evict(first);
+        } else if let ChunkBytes::New(data) = &chunk.data {
+            // Decoding also copies the shared bodies, which may be slices of the old chunk.
+            let shrunk = slot.load(priority, &Bytes::copy_from_slice(data));
+            debug_assert!(shrunk.is_ok(), "a new chunk cannot be decoded");
+        }
         self.drop_chunk(ChunkId { first: chunk.first, gcn });
-        self.evict(first);
         Some(chunk)
     }
 
