@@ -53,9 +53,11 @@ impl Reclaimer {
             let mut queue = cell.queue.lock();
             let survey = queue.survey_disk();
             has_obsolete |= queue.n_obsolete_chunks() > 0;
-            unflushed += survey.unflushed;
-            garbage += survey.garbage;
-            if survey.garbage > 0 {
+            // Garbage is tolerated while it is cheaper than the checkpoint that would free it.
+            let cost = queue.checkpoint_cost();
+            unflushed += survey.unflushed + cost / 2;
+            if survey.garbage > cost {
+                garbage += survey.garbage;
                 sparse.push(Arc::clone(&cell));
             }
         }
