@@ -40,13 +40,40 @@ pub fn consumer_tag(random: [u8; 16]) -> String {
 }
 
 /// Returns whether the text after [`REPLY_TO`] and a dot has the form of a generated reply address:
-/// its last part is 16 random bytes in padded base64, or in the unpadded URL-safe form of release
+/// its last part is 16 bytes in padded base64, or in the unpadded URL-safe form of release
 /// 0.1.0.
 #[must_use]
 pub fn is_reply_token(token: &str) -> bool {
-    let random = token.rsplit('.').next().unwrap_or_default();
-    let alphabet = if random.ends_with('=') { &STANDARD } else { &URL_SAFE_NO_PAD };
-    alphabet.decode(random).is_ok_and(|random| random.len() == 16)
+    secret_of(token).is_some()
+}
+
+/// Returns the secret of a reply address in `vhost`: 12 of the random bytes, and a checksum of those
+/// and the vhost. Any node can then tell the vhost of an address, and changing the checksum yields
+/// an address that does not exist.
+#[must_use]
+pub fn reply_secret(mut random: [u8; 16], vhost: &str) -> [u8; 16] {
+    let (kept, checksum) = random.split_at_mut(12);
+    // FNV-1a, because all builds must agree on it.
+    let hash =
+        vhost.as_bytes().iter().chain(&*kept).fold(0x811c_9dc5_u32, |hash, byte| {
+            (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
+        });
+    checksum.copy_from_slice(&hash.to_be_bytes());
+    random
+}
+
+/// Returns whether the secret of a reply address is a [`reply_secret`] of `vhost`.
+#[must_use]
+pub fn is_reply_token_of(token: &str, vhost: &str) -> bool {
+    secret_of(token).is_some_and(|secret| secret == reply_secret(secret, vhost))
+}
+
+fn secret_of(token: &str) -> Option<[u8; 16]> {
+    let text = token.rsplit('.').next().unwrap_or_default();
+    let alphabet = if text.ends_with('=') { &STANDARD } else { &URL_SAFE_NO_PAD };
+    let mut secret = [0; 18];
+    let len = alphabet.decode_slice(text, &mut secret).ok()?;
+    secret[..len].try_into().ok()
 }
 
 fn generated(prefix: &str, random: [u8; 16]) -> String {

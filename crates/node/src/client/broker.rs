@@ -401,6 +401,9 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn reply(&mut self, token: &str, record: &NewRecord<'_>) -> bool {
+        if self.services.state.replies().is_of_other_vhost(token, self.handle.opened_vhost()) {
+            return false;
+        }
         let mut block = Block::new();
         block.push(record);
         match self.services.state.replies().find(token) {
@@ -410,12 +413,15 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn reply_alive(&self, token: &str) -> bool {
-        self.services.state.replies().find(token).is_some()
-            || self.services.origin.replies().remote_reply_node(token).is_some()
+        let replies = self.services.state.replies();
+        !replies.is_of_other_vhost(token, self.handle.opened_vhost())
+            && (replies.find(token).is_some()
+                || self.services.origin.replies().remote_reply_node(token).is_some())
     }
 
     fn open_reply(&mut self, channel: ChannelKey) -> Arc<str> {
-        let secret = self.services.state.random_bytes();
+        let random = self.services.state.random_bytes();
+        let secret = leveret_engine::names::reply_secret(random, self.handle.opened_vhost());
         let peers = &self.services.peers;
         let member = peers.membership().map(|me| (me.node, peers.feature_level()));
         self.services.state.replies().open(channel, secret, member)
@@ -436,6 +442,7 @@ impl Broker for NodeBroker<'_, '_> {
                     self.services.auth.admission().connection(&topology, id, &vhost, &user)
                 };
                 if opened.is_ok() {
+                    self.handle.note_opened(&vhost);
                     self.services.events.connection_opened(self.handle, &user, &vhost, self.turn);
                 }
                 Answer::Opened(opened)

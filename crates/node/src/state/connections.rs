@@ -1,8 +1,8 @@
 //! The table of client connections, and the part of each connection that other tasks can reach.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use leveret_engine::view::TlsView;
 use leveret_engine::{ConnectionId, QueueId, Timestamp};
@@ -28,6 +28,8 @@ pub(crate) struct ConnectionHandle {
     pub(crate) endpoints: Endpoints,
     /// The size of its unconfirmed publishes to remote or replicated queues.
     pub(crate) unconfirmed: UnconfirmedBytes,
+    /// The vhost that it has opened. Unlike `report`, this is set within the turn.
+    opened_vhost: OnceLock<Arc<str>>,
     /// The queues that it uses through a proxy.
     proxied: Mutex<BTreeSet<QueueId>>,
     /// Whether it has used `basic.get` on a non-durable queue of this node.
@@ -97,10 +99,21 @@ impl ConnectionHandle {
             mailbox: Mailbox::default(),
             endpoints,
             unconfirmed: UnconfirmedBytes::default(),
+            opened_vhost: OnceLock::new(),
             proxied: Mutex::default(),
             polls_transient: AtomicBool::new(false),
             report: Mutex::default(),
         }
+    }
+
+    /// Records the vhost that the connection has opened.
+    pub(crate) fn note_opened(&self, vhost: &Arc<str>) {
+        self.opened_vhost.get_or_init(|| Arc::clone(vhost));
+    }
+
+    /// Returns the vhost that the connection has opened, or an empty name before that.
+    pub(crate) fn opened_vhost(&self) -> &str {
+        self.opened_vhost.get().map_or("", |vhost| vhost)
     }
 
     /// Records a `basic.get` on a queue that this node leads.

@@ -1,5 +1,5 @@
-//! Maps direct reply-to addresses to channels. An address is unguessable and lives as long as its
-//! consumer.
+//! Maps direct reply-to addresses to channels. An address is unguessable, belongs to one vhost and
+//! lives as long as its consumer.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use foldhash::HashMap;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::FeatureLevel;
-use leveret_engine::ChannelKey;
+use leveret_engine::{ChannelKey, names};
 use parking_lot::RwLock;
 
 /// Separates the node id from the secret in an address. Base64 never contains it.
@@ -59,6 +59,14 @@ impl Replies {
         token.split_once(NODE_END)?.0.parse().ok().map(NodeId)
     }
 
+    /// Returns whether an address belongs to a vhost other than `vhost`. An unpadded address of
+    /// another node is exempt, because that node may run release 0.1.0, whose addresses name no
+    /// vhost.
+    pub(crate) fn is_of_other_vhost(&self, token: &str, vhost: &str) -> bool {
+        !names::is_reply_token_of(token, vhost)
+            && (token.ends_with('=') || self.find(token).is_some())
+    }
+
     pub(crate) fn find(&self, token: &str) -> Option<ChannelKey> {
         self.inner.read().by_token.get(token).copied()
     }
@@ -66,7 +74,7 @@ impl Replies {
 
 #[cfg(test)]
 mod tests {
-    use leveret_engine::{ConnectionId, names};
+    use leveret_engine::ConnectionId;
 
     use super::*;
 
@@ -83,6 +91,19 @@ mod tests {
             assert_eq!(&*token, expected);
             assert!(names::is_reply_token(&token));
             assert_eq!(replies.find(&token), Some(channel));
+        }
+    }
+
+    #[test]
+    fn address_belongs_to_its_vhost_on_every_node() {
+        let channel = ChannelKey { connection: ConnectionId(1), number: 1, incarnation: 1 };
+        let secret = names::reply_secret([7; 16], "a");
+        for (level, is_checked_by_peers) in [(FeatureLevel::V0, false), (FeatureLevel::V1, true)] {
+            let (owner, peer) = (Replies::default(), Replies::default());
+            let token = owner.open(channel, secret, Some((NodeId(3), level)));
+            assert!(!owner.is_of_other_vhost(&token, "a") && !peer.is_of_other_vhost(&token, "a"));
+            assert!(owner.is_of_other_vhost(&token, "b"));
+            assert_eq!(peer.is_of_other_vhost(&token, "b"), is_checked_by_peers);
         }
     }
 }

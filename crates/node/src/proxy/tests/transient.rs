@@ -279,6 +279,28 @@ fn lowest_node_wins_concurrent_declares() {
 }
 
 #[test]
+fn direct_reply_stays_in_its_vhost() {
+    let cluster = Cluster::new(1);
+    let (mut requester, mut stranger) = (cluster.client(1), cluster.client(1));
+    let connections = cluster.node(1).state().connections();
+    connections.get(stranger.channel.connection).unwrap().note_opened(&"other".into());
+    let channel = requester.channel;
+    let token = requester.broker(|broker| broker.open_reply(channel));
+    let record = NewRecord {
+        address: b"\x00\x01q",
+        properties: &[0, 0],
+        persistent: false,
+        priority: 0,
+        expires_at: None,
+        body: Body::Inline(b"forged"),
+    };
+    assert!(requester.broker(|broker| broker.reply_alive(&token)));
+    assert!(!stranger.broker(|broker| broker.reply_alive(&token) || broker.reply(&token, &record)));
+    cluster.flow();
+    assert!(requester.replies().is_empty());
+}
+
+#[test]
 fn direct_reply_crosses_nodes() {
     let cluster = Cluster::new(2);
     let (mut requester, mut server) = (cluster.client(1), cluster.client(2));
