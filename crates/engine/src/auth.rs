@@ -13,6 +13,7 @@ pub use grant::Grant;
 pub use login::{Credentials, LoginCounts, LoginProtocol, LoginRequest};
 pub use password::{HashAlgorithm, PasswordError, PasswordHash, SALT_BYTES};
 pub use pattern::Pattern;
+pub(crate) use permission::fill_topic_pattern;
 pub use permission::{Permissions, Resource, TopicPermissions};
 pub use token::{TokenError, TokenValidator, WallClockOffset};
 pub use user::{PeerAddress, User};

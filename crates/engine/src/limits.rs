@@ -44,6 +44,19 @@ pub const REGEX_BACKTRACK_MAX: usize = 100_000;
 /// The maximum size of a compiled pattern, so that a large repetition count cannot exhaust memory.
 pub const REGEX_BYTES_MAX: usize = 1 << 20;
 
+/// The maximum estimated size of all parts of a new pattern, or of all filters of one request.
+pub const REGEX_TOTAL_BYTES_MAX: usize = 4 << 20;
+
+/// The maximum number of automata in a new pattern, or in all filters of one request. Each
+/// look-around has its own, and one with alternatives or open repetition counts as eight.
+pub const REGEX_AUTOMATA_MAX: usize = 256;
+
+/// The maximum estimated work of a new pattern between two backtracks, in characters examined.
+pub const REGEX_STEPS_MAX: usize = 1 << 17;
+
+/// The maximum estimated work of a request's filters on one name, in characters examined.
+pub const FILTER_STEPS_MAX: usize = 1 << 26;
+
 /// The maximum length of a pattern's source. Longer patterns take noticeable time to compile.
 pub const PATTERN_BYTES_MAX: usize = 4096;
 

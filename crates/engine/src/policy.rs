@@ -63,7 +63,7 @@ impl Policy {
         Ok(Self {
             vhost: spec.vhost.clone(),
             name: spec.name.clone(),
-            pattern: Pattern::new(&spec.pattern)?,
+            pattern: Pattern::from_stored(&spec.pattern)?,
             apply_to: spec.apply_to,
             priority: spec.priority,
             definition: spec.definition.clone(),
@@ -77,7 +77,7 @@ impl Policy {
         PolicySpec {
             vhost: self.vhost.clone(),
             name: self.name.clone(),
-            pattern: self.pattern.source().clone(),
+            pattern: self.pattern.stored().clone(),
             apply_to: self.apply_to,
             priority: self.priority,
             definition: self.definition.clone(),

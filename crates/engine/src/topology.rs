@@ -15,6 +15,7 @@ mod consensus;
 mod deleting;
 mod exchanges;
 mod parameters;
+mod patterns;
 mod policies;
 mod queues;
 mod snapshot;

@@ -1,18 +1,23 @@
-//! Regular expressions in RabbitMQ's dialect (PCRE, unanchored). They are compiled once, and the
-//! work per match is bounded.
+//! Regular expressions in RabbitMQ's dialect (PCRE, unanchored). They are compiled once, within a
+//! budget, and the work per match is bounded.
 
+mod ascii;
+mod cost;
 mod syntax_error;
 
 use crate::error::BrokerError;
-use crate::limits::{PATTERN_BYTES_MAX, REGEX_BACKTRACK_MAX, REGEX_BYTES_MAX};
-use fancy_regex::{Regex, RegexBuilder};
+use crate::limits::{FILTER_STEPS_MAX, PATTERN_BYTES_MAX, REGEX_BACKTRACK_MAX, REGEX_BYTES_MAX};
+use cost::Cost;
+use fancy_regex::{Expr, Regex, RegexBuilder};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// A compiled pattern and its source.
 #[derive(Clone, Debug)]
 pub struct Pattern {
     source: Arc<str>,
+    stored: Arc<str>,
     matcher: Matcher,
 }
 
@@ -20,85 +25,187 @@ pub struct Pattern {
 enum Matcher {
     /// `.*` and equivalent patterns, which need no search.
     Everything,
+    /// The empty permission pattern.
+    EmptyName,
     Regex(Arc<Regex>),
 }
 
 impl Pattern {
-    /// Compiles a pattern.
+    /// The reason in the [`BrokerError::InvalidPattern`] of a pattern that exceeds the budget.
+    pub const TOO_LARGE: &str = "regular expression is too large";
+
+    /// Compiles a pattern as a user wrote it. `\w`, `\d`, `\s` and `\b` are ASCII.
     ///
     /// # Errors
-    /// [`BrokerError::InvalidPattern`].
+    /// [`BrokerError::InvalidPattern`] if it is malformed or exceeds the budget.
     pub fn new(source: &str) -> Result<Self, BrokerError> {
-        let matcher = match source {
-            ".*" | "^.*" | "^.*$" | ".*$" | "^" | "$" => Matcher::Everything,
-            _ => Matcher::Regex(Arc::new(compile(source)?)),
-        };
-        Ok(Self { source: source.into(), matcher })
+        let stored = Self::stored_form(source);
+        Self::check_budget(&stored)?;
+        Self::from_stored(&stored)
     }
 
     /// Compiles a permission pattern. An empty pattern matches only the empty name.
     // rabbitmq: "" is ^$ in permissions
     ///
     /// # Errors
-    /// [`BrokerError::InvalidPattern`].
+    /// As [`Self::new`].
     pub fn for_permission(source: &str) -> Result<Self, BrokerError> {
-        if source.is_empty() {
-            let matcher = Matcher::Regex(Arc::new(compile("^$")?));
-            return Ok(Self { source: source.into(), matcher });
-        }
-        Self::new(source)
+        if source.is_empty() { Self::from_stored_permission(source) } else { Self::new(source) }
     }
 
-    /// Returns the pattern's source.
+    /// Compiles the name filters of one request. Together they have the budget of one pattern, and
+    /// take at most [`FILTER_STEPS_MAX`] steps on a name.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn filters(sources: &[String]) -> Result<Vec<Self>, BrokerError> {
+        let mut total = Cost::default();
+        let mut all = Vec::new();
+        for source in sources {
+            let stored = Self::stored_form(source);
+            total = add_cost(total, &stored)?;
+            all.push(stored);
+        }
+        let backtracks = total.backtracks_within(FILTER_STEPS_MAX).min(REGEX_BACKTRACK_MAX);
+        all.iter().map(|stored| Self::compile(stored, backtracks)).collect()
+    }
+
+    /// Returns the form of `source` that commands carry. It spells out the ASCII classes, so that
+    /// every release gives it the same meaning.
+    #[must_use]
+    pub fn stored_form(source: &str) -> Cow<'_, str> {
+        if source.len() > PATTERN_BYTES_MAX { source.into() } else { ascii::encode(source) }
+    }
+
+    /// Returns a pattern of a command as the user wrote it.
+    #[must_use]
+    pub fn source_of(stored: &str) -> Cow<'_, str> {
+        if stored.len() > STORED_BYTES_SHOWN_MAX { stored.into() } else { ascii::decode(stored) }
+    }
+
+    /// Checks that a pattern in its stored form is within the budget, without compiling it.
+    pub(crate) fn check_budget(stored: &str) -> Result<(), BrokerError> {
+        add_cost(Cost::default(), stored).map(drop)
+    }
+
+    /// Compiles the pattern of a committed command. This is a rule of Raft apply, so neither the
+    /// patterns that it accepts nor the names that they match may change.
+    pub(crate) fn from_stored(stored: &str) -> Result<Self, BrokerError> {
+        Self::compile(stored, REGEX_BACKTRACK_MAX)
+    }
+
+    /// Like [`Self::from_stored`], for a permission.
+    pub(crate) fn from_stored_permission(stored: &str) -> Result<Self, BrokerError> {
+        if stored.is_empty() {
+            return Ok(Self { source: "".into(), stored: "".into(), matcher: Matcher::EmptyName });
+        }
+        Self::from_stored(stored)
+    }
+
+    fn compile(stored: &str, backtracks_max: usize) -> Result<Self, BrokerError> {
+        let matcher = match stored {
+            ".*" | "^.*" | "^.*$" | ".*$" | "^" | "$" => Matcher::Everything,
+            _ => Matcher::Regex(Arc::new(build(stored, backtracks_max)?)),
+        };
+        Ok(Self { source: Self::source_of(stored).into(), stored: stored.into(), matcher })
+    }
+
+    /// Returns the pattern as the user wrote it.
     #[must_use]
     pub fn source(&self) -> &Arc<str> {
         &self.source
+    }
+
+    /// Returns the pattern in the form that commands carry.
+    pub(crate) fn stored(&self) -> &Arc<str> {
+        &self.stored
     }
 
     /// Returns whether the pattern occurs in `text`. A search that exceeds the backtracking limit
     /// does not match.
     #[must_use]
     pub fn matches(&self, text: &str) -> bool {
+        self.try_match(text).unwrap_or(false)
+    }
+
+    /// Like [`Self::matches`], but returns `None` if the search exceeds the backtracking limit.
+    #[must_use]
+    pub fn try_match(&self, text: &str) -> Option<bool> {
         match &self.matcher {
-            Matcher::Everything => true,
-            Matcher::Regex(regex) => regex.is_match(text).unwrap_or(false),
+            Matcher::Everything => Some(true),
+            Matcher::EmptyName => Some(text.is_empty()),
+            Matcher::Regex(regex) => regex.is_match(text).ok(),
         }
     }
 }
 
+/// The length of the longest stored form: a source of [`PATTERN_BYTES_MAX`] bytes of `\b`.
+const STORED_BYTES_SHOWN_MAX: usize = 36 * PATTERN_BYTES_MAX;
+
 impl PartialEq for Pattern {
     fn eq(&self, other: &Self) -> bool {
-        self.source == other.source
+        self.stored == other.stored
     }
 }
 
 impl Serialize for Pattern {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.source.serialize(serializer)
+        self.stored.serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Pattern {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let source = Arc::<str>::deserialize(deserializer)?;
-        Self::new(&source).map_err(serde::de::Error::custom)
+        let stored = Arc::<str>::deserialize(deserializer)?;
+        Self::from_stored(&stored).map_err(serde::de::Error::custom)
     }
 }
 
-fn compile(source: &str) -> Result<Regex, BrokerError> {
-    let refused = |reason: &str| {
-        let (reason, at) = syntax_error::diagnose(source).unwrap_or((reason, 0));
-        BrokerError::InvalidPattern { pattern: source.into(), reason: reason.into(), at }
-    };
-    if source.len() > PATTERN_BYTES_MAX {
-        return Err(refused("too long"));
+/// Adds the cost of a pattern to `before`, and fails if the sum exceeds the budget.
+fn add_cost(before: Cost, stored: &str) -> Result<Cost, BrokerError> {
+    if stored.len() > PATTERN_BYTES_MAX {
+        return Err(refusal(stored, Pattern::TOO_LARGE));
     }
-    RegexBuilder::new(&escape_pcre_literals(source))
-        .backtrack_limit(REGEX_BACKTRACK_MAX)
+    let tree = Expr::parse_tree(&escape_pcre_literals(stored));
+    let tree = tree.map_err(|error| malformed(stored, &error))?;
+    let total = before.plus(Cost::of(&tree.expr));
+    if total.is_within_budget() { Ok(total) } else { Err(refusal(stored, Pattern::TOO_LARGE)) }
+}
+
+fn build(stored: &str, backtracks_max: usize) -> Result<Regex, BrokerError> {
+    if stored.len() > PATTERN_BYTES_MAX {
+        return Err(refusal(stored, Pattern::TOO_LARGE));
+    }
+    RegexBuilder::new(&escape_pcre_literals(stored))
+        .backtrack_limit(backtracks_max)
         .delegate_size_limit(REGEX_BYTES_MAX)
         .delegate_dfa_size_limit(REGEX_BYTES_MAX)
         .build()
-        .map_err(|error| refused(&error.to_string()))
+        .map_err(|error| match &error {
+            fancy_regex::Error::CompileError(fancy_regex::CompileError::InnerError(inner))
+                if inner.size_limit().is_some() =>
+            {
+                refusal(stored, Pattern::TOO_LARGE)
+            }
+            _ => malformed(stored, &error),
+        })
+}
+
+/// Returns the error for a pattern that does not compile, in PCRE's words if they are known.
+fn malformed(stored: &str, error: &fancy_regex::Error) -> BrokerError {
+    let source = Pattern::source_of(stored);
+    match syntax_error::diagnose(&source) {
+        Some((reason, at)) => {
+            BrokerError::InvalidPattern { pattern: source.into(), reason: reason.into(), at }
+        }
+        None => refusal(stored, &error.to_string()),
+    }
+}
+
+/// Returns the error for a pattern. It quotes only the start of an overlong one.
+fn refusal(stored: &str, reason: &str) -> BrokerError {
+    let pattern: String = Pattern::source_of(stored).chars().take(PATTERN_BYTES_MAX).collect();
+    BrokerError::InvalidPattern { pattern: pattern.into(), reason: reason.into(), at: 0 }
 }
 
 /// Escapes the characters that PCRE takes literally and the regex library does not: a brace that
@@ -229,8 +336,81 @@ mod tests {
     }
 
     #[test]
+    fn classes_and_word_boundaries_are_ascii() {
+        check(r"^\w+$", &["a_Z9"], &["ü", "a-b"]);
+        check(r"^\W$", &["ü", "-"], &["a"]);
+        check(r"^\d\D\s\S$", &["1x y", "1٣\t\u{a0}"], &["٣x y", "1x\u{a0}y"]);
+        check(r"^[^\w.]+$", &["ü-"], &["a", "."]);
+        check(r"^[.-\d]+$", &["1.-"], &["A", ":"]);
+        check(r"^[\w-.]+$", &["a-."], &["ü"]);
+        check(r"\bq\b", &["q", "a.q-b", "üqü"], &["aq", "q_"]);
+        check(r"\Bq", &["aq"], &["q", "üq"]);
+    }
+
+    #[test]
+    fn other_escapes_have_their_pcre_meaning() {
+        check(r"^a\hb\Z", &["a b", "a\tb\n"], &["a1b", "a bc"]);
+        check(r"^\<\x{41}\p{Lu}\>$", &["<AÜ>"], &["AÜ", "<Aü>"]);
+    }
+
+    #[test]
+    fn ordinary_patterns_are_within_the_budget() {
+        let tenants: Vec<_> = (0..100).map(|n| format!(r"tenant-{n}\.[a-z]+")).collect();
+        for (source, name) in [
+            (r"^\w{1,64}$", "orders"),
+            (r"^\w{1,255}\.\d{1,255}\S{0,255}$", "a.1"),
+            (r"^[\w.-]{3,255}$", "a-b"),
+            (r"^.{1,255}$", "ü"),
+            (r"^[^.]{1,255}\.[^.]{1,255}$", "a.b"),
+            (r"^(\w{1,64}\.){1,8}\w{1,64}$", "a.b"),
+            (r"(?i)^(?!amq\.)(?=.*\d)(?=.*[a-z])[\w-]{2,128}\b", "A1"),
+            (r"^(?:(?!.*-local).)*$", "q"),
+            (r"^\p{L}{1,16}$", "ü"),
+            (&format!(r"^(?!amq\.)({})$", tenants.join("|")), "tenant-99.q"),
+        ] {
+            let pattern = Pattern::new(source).unwrap();
+            assert_eq!(&**pattern.source(), source);
+            assert!(pattern.matches(name), "{source}");
+            assert!(Pattern::filters(&[source.to_owned()]).unwrap()[0].matches(name), "{source}");
+        }
+    }
+
+    fn is_too_large<T>(result: Result<T, BrokerError>) -> bool {
+        matches!(result, Err(BrokerError::InvalidPattern { reason, .. }) if &*reason == Pattern::TOO_LARGE)
+    }
+
+    #[test]
+    fn budget_covers_all_parts_of_a_pattern() {
+        for source in [
+            // Size.
+            r"(?=\p{L}{15})".repeat(8),
+            "(?=.{3000})(?=.{3000})".to_owned(),
+            "((a{100}){100}){100}".to_owned(),
+            ".{2000}".to_owned(),
+            // Automata.
+            "(?=[ab])".repeat(300),
+            "(?=.*a)".repeat(40),
+            format!("(?i){}(?=b)", "a?".repeat(300)),
+            // Steps.
+            "(?:(?!(?:(?!(?:(?!a).)*b).)*c).)*d".to_owned(),
+            "(?:(?=.*a)(?=.*b)(?=.*c).){0,255}".to_owned(),
+        ] {
+            assert!(is_too_large(Pattern::new(&source)), "{source}");
+        }
+    }
+
+    #[test]
+    fn filters_of_a_request_share_one_budget() {
+        let times = |n| Pattern::filters(&vec!["^a.{500}".to_owned(); n]);
+        assert_eq!(times(4).unwrap().len(), 4);
+        assert!(is_too_large(times(10)));
+        assert!(is_too_large(Pattern::filters(&vec![String::new(); 1000])));
+    }
+
+    #[test]
     fn catastrophic_backtracking_is_bounded() {
         let pattern = Pattern::new("^(a+)+(?=b)$").unwrap();
         assert!(!pattern.matches(&"a".repeat(255)));
+        assert_eq!(pattern.try_match(&"a".repeat(255)), None);
     }
 }

@@ -3,6 +3,7 @@
 use super::Pattern;
 use crate::command::{PermissionSpec, TopicPermissionSpec};
 use crate::error::{BrokerError, Permission, ResourceKind};
+use crate::exchange::{delay, history};
 use crate::names::DEFAULT_EXCHANGE_ALIAS;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -24,6 +25,13 @@ impl<'a> Resource<'a> {
             Self::Exchange(_) => ResourceKind::Exchange,
             Self::Queue(_) => ResourceKind::Queue,
         }
+    }
+
+    /// Returns the exchange that a backing queue belongs to, or `None` for any other resource.
+    #[must_use]
+    pub fn owning_exchange(self) -> Option<&'a str> {
+        let Self::Queue(name) = self else { return None };
+        delay::exchange_of(name).or_else(|| history::exchange_of(name))
     }
 
     /// Returns the name that permission patterns are matched against.
@@ -58,9 +66,9 @@ impl Permissions {
         Ok(Self {
             user: spec.user.clone(),
             vhost: spec.vhost.clone(),
-            configure: Pattern::for_permission(&spec.configure)?,
-            write: Pattern::for_permission(&spec.write)?,
-            read: Pattern::for_permission(&spec.read)?,
+            configure: Pattern::from_stored_permission(&spec.configure)?,
+            write: Pattern::from_stored_permission(&spec.write)?,
+            read: Pattern::from_stored_permission(&spec.read)?,
         })
     }
 
@@ -80,9 +88,9 @@ impl Permissions {
         PermissionSpec {
             user: self.user.clone(),
             vhost: self.vhost.clone(),
-            configure: self.configure.source().clone(),
-            write: self.write.source().clone(),
-            read: self.read.source().clone(),
+            configure: self.configure.stored().clone(),
+            write: self.write.stored().clone(),
+            read: self.read.stored().clone(),
         }
     }
 }
@@ -127,10 +135,15 @@ impl TopicPermissions {
     }
 }
 
+/// Substitutes the user and the vhost of `spec` in one of its patterns.
+pub(crate) fn fill_topic_pattern(pattern: &str, spec: &TopicPermissionSpec) -> String {
+    pattern.replace("{username}", &spec.user).replace("{vhost}", &spec.vhost)
+}
+
 impl TopicPattern {
     fn new(source: &str, spec: &TopicPermissionSpec) -> Result<Self, BrokerError> {
-        let filled = source.replace("{username}", &spec.user).replace("{vhost}", &spec.vhost);
-        let pattern = Pattern::for_permission(&filled)?;
+        let filled = fill_topic_pattern(source, spec);
+        let pattern = Pattern::from_stored_permission(&filled)?;
         if filled.contains(CLIENT_ID) {
             return Ok(Self::PerClient(filled.into()));
         }
@@ -142,7 +155,7 @@ impl TopicPattern {
             Self::Fixed(pattern) => pattern.matches(key),
             Self::PerClient(source) => {
                 let filled = source.replace(CLIENT_ID, client_id.unwrap_or(CLIENT_ID));
-                Pattern::for_permission(&filled).is_ok_and(|pattern| pattern.matches(key))
+                Pattern::from_stored_permission(&filled).is_ok_and(|pattern| pattern.matches(key))
             }
         }
     }

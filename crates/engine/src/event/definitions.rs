@@ -3,6 +3,7 @@
 
 use super::Event;
 use super::changes::{AppliedCommand, put_names, put_vhost};
+use crate::auth::Pattern;
 use crate::command::{Command, Outcome, PolicySpec, UserLimit};
 use crate::parameter::ParameterValue;
 use crate::queue_meta::QueueMeta;
@@ -210,10 +211,10 @@ pub(super) fn put_user(headers: &mut TableWriter<'_>, user: &Arc<str>, vhost: &A
 
 fn put_patterns(headers: &mut TableWriter<'_>, configure: Option<&str>, write: &str, read: &str) {
     if let Some(configure) = configure {
-        headers.string("configure", configure);
+        headers.string("configure", Pattern::source_of(configure).as_bytes());
     }
-    headers.string("write", write);
-    headers.string("read", read);
+    headers.string("write", Pattern::source_of(write).as_bytes());
+    headers.string("read", Pattern::source_of(read).as_bytes());
 }
 
 fn put_limit(headers: &mut TableWriter<'_>, name: &str, value: Option<u64>) {
@@ -223,7 +224,7 @@ fn put_limit(headers: &mut TableWriter<'_>, name: &str, value: Option<u64>) {
 }
 
 fn put_policy(headers: &mut TableWriter<'_>, spec: &PolicySpec) {
-    headers.string("pattern", spec.pattern.as_bytes());
+    headers.string("pattern", Pattern::source_of(&spec.pattern).as_bytes());
     headers.string("apply-to", spec.apply_to.name());
     headers.long("priority", spec.priority);
     headers.table("definition", |table| {

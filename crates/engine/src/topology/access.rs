@@ -21,6 +21,9 @@ pub enum Examined<T> {
 impl Topology {
     /// Checks that the user has a permission on a resource.
     ///
+    /// A backing queue has the permissions of its exchange. Reading from the queue removes the
+    /// exchange's messages, so that also needs write permission.
+    ///
     /// # Errors
     /// [`BrokerError::AccessRefused`].
     pub fn check(
@@ -32,6 +35,13 @@ impl Topology {
     ) -> Result<(), BrokerError> {
         if user.operator {
             return Ok(());
+        }
+        if let Some(exchange) = resource.owning_exchange().map(Resource::Exchange) {
+            self.check(user, vhost, permission, exchange)?;
+            return match permission {
+                Permission::Read => self.check(user, vhost, Permission::Write, exchange),
+                Permission::Configure | Permission::Write => Ok(()),
+            };
         }
         let name = resource.checked_name();
         let allowed = match &user.grant {
@@ -163,16 +173,29 @@ impl Topology {
     /// # Errors
     /// The error of the first check that fails.
     pub fn authorise_bind(&self, user: &User, spec: &BindingSpec) -> Result<(), BrokerError> {
-        let destination = match &spec.destination {
+        self.authorise_bind_ends(user, &spec.vhost, &spec.source, &spec.destination)?;
+        self.check_topic(user, &spec.vhost, Permission::Read, &spec.source, &spec.key)
+    }
+
+    /// Runs the checks of [`Self::authorise_bind`] that do not depend on the binding key.
+    ///
+    /// # Errors
+    /// The error of the first check that fails.
+    pub fn authorise_bind_ends(
+        &self,
+        user: &User,
+        vhost: &str,
+        source: &str,
+        destination: &Destination,
+    ) -> Result<(), BrokerError> {
+        let destination = match destination {
             Destination::Exchange(name) => Resource::Exchange(name),
             Destination::Queue(name) => Resource::Queue(name),
         };
-        if spec.source.is_empty() || destination == Resource::Exchange("") {
+        if source.is_empty() || destination == Resource::Exchange("") {
             return Err(BrokerError::DefaultExchange);
         }
-        self.check(user, &spec.vhost, Permission::Write, destination)?;
-        let source = Resource::Exchange(&spec.source);
-        self.check(user, &spec.vhost, Permission::Read, source)?;
-        self.check_topic(user, &spec.vhost, Permission::Read, &spec.source, &spec.key)
+        self.check(user, vhost, Permission::Write, destination)?;
+        self.check(user, vhost, Permission::Read, Resource::Exchange(source))
     }
 }

@@ -260,7 +260,10 @@ impl Topology {
                 Ok((!unused).then_some(Outcome::Deleted { existed: false }))
             }
             Command::PutVhost(spec) => self.check_vhost_limit(&spec.name).map(|()| None),
-            other => self.admit_record(other).map(|()| None),
+            other => {
+                self.admit_record(other)?;
+                super::patterns::check_budget(other).map(|()| None)
+            }
         }
     }
 
@@ -288,6 +291,12 @@ impl Topology {
     fn admit_bind(&self, spec: &BindingSpec) -> Result<Option<Outcome>, BrokerError> {
         if self.examine_bind(spec)? {
             return Ok(Some(Outcome::Bound { created: false }));
+        }
+        // Only its exchange may put messages into a backing queue.
+        if let Destination::Queue(name) = &spec.destination
+            && let Some(queue) = self.queue(&spec.vhost, name).filter(|it| it.is_backing_queue())
+        {
+            return Err(BrokerError::ReservedName(queue.resource()));
         }
         if self.reservations.has(ReservationKind::UnusedExchange, &spec.vhost, &spec.source) {
             let source = ResourceName::exchange(&spec.vhost, spec.source.clone());

@@ -9,8 +9,8 @@ use crate::parameter::{ParameterValue, links};
 use crate::policy::{term, term_pairs};
 use std::sync::Arc;
 
-const POLICY: &str = "policy";
-const OPERATOR_POLICY: &str = "operator_policy";
+pub(super) const POLICY: &str = "policy";
+pub(super) const OPERATOR_POLICY: &str = "operator_policy";
 const VHOST_LIMITS: &str = "vhost-limits";
 
 /// The components that are only stored, for the tools that read them.

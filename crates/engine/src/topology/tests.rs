@@ -5,6 +5,7 @@ mod consensus;
 mod declare;
 mod exchanges;
 mod model;
+mod patterns;
 mod policies;
 mod records;
 mod snapshot;

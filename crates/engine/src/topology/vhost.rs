@@ -7,7 +7,7 @@ use super::bindings::Bindings;
 use crate::auth::{Permissions, TopicPermissions};
 use crate::command::Command;
 use crate::exchange::targets::Target;
-use crate::exchange::{Exchange, Index, RouteDecision};
+use crate::exchange::{Exchange, Index, RouteDecision, delay, history};
 use crate::ids::QueueId;
 use crate::parameter::ParameterValue;
 use crate::policy::{Policy, PolicySet};
@@ -282,7 +282,8 @@ impl Vhost {
             }
         } else if let Index::ByName = entry.index {
             let queue = |key: &&[u8]| self.queues.slot(key).map(Target::queue);
-            out.targets.extend(message.routing_keys.iter().filter_map(queue));
+            let keys = message.routing_keys.iter().filter(|key| !is_backing_queue_name(key));
+            out.targets.extend(keys.filter_map(queue));
             message.routing_keys.len() > 1
         } else {
             entry.index.route(message, out)
@@ -304,4 +305,9 @@ impl Vhost {
     pub fn routed<'a>(&'a self, routed: &'a Routed) -> impl Iterator<Item = &'a Arc<QueueMeta>> {
         routed.slots().iter().filter_map(|&slot| Some(&self.queues.at(slot)?.meta))
     }
+}
+
+/// Returns whether a routing key names a backing queue, which the default exchange does not reach.
+fn is_backing_queue_name(key: &[u8]) -> bool {
+    [delay::PREFIX, history::PREFIX].iter().any(|prefix| key.starts_with(prefix.as_bytes()))
 }

@@ -28,15 +28,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// size, and after a timeout the next migration run stores it a second time.
 const PUT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The payload bytes at which a get stops, even if more messages were requested. All of them stay
-/// in memory until the response is written.
+/// The bytes of payloads and properties at which a get stops, even if more messages were requested.
+/// All of them stay in memory until the response is written.
 const GET_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The maximum number of messages of one get. Each costs a few hundred bytes until the response is
 /// written.
 const GET_MESSAGES_MAX: u64 = 50_000;
 
-/// The payload bytes at which a peek stops. The last messages may exceed it.
+/// The bytes of payloads and properties at which a peek stops. The last messages may exceed it.
 const PEEK_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// How long a peek waits for messages to be loaded from disk before it retries.
@@ -112,7 +112,7 @@ pub(crate) async fn get(
             && let Some(fetched) = session.get(&request.queue, no_ack).await?
         {
             let message = to_admin_message(&fetched, request.keep_bytes);
-            bytes += message.body.len();
+            bytes += message.body.len() + message.properties.len();
             messages.push(message);
         }
         if let Some(how) = settlement(request.settle) {
@@ -141,7 +141,7 @@ pub(crate) async fn peek(
             let peeked = node.peek(request.queue, from, (n, request.keep_bytes), clock.now());
             let is_loading = peeked.messages.is_empty();
             for mut message in peeked.messages {
-                bytes += message.body.len();
+                bytes += message.body.len() + message.properties.len();
                 message.message_count = peeked.ready.saturating_sub(messages.len() as u64 + 1);
                 messages.push(message);
             }

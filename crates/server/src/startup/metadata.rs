@@ -126,7 +126,7 @@ fn initial_commands(config: &Config) -> Vec<Command> {
         write: write.as_str().into(),
         read: read.as_str().into(),
     }));
-    commands
+    commands.into_iter().map(Command::with_stored_patterns).collect()
 }
 
 /// Exits the process. A failed write is not retried, because the kernel may have dropped the dirty

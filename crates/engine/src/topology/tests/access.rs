@@ -148,3 +148,24 @@ fn deleting_a_user_deletes_its_permissions() {
         "404 no such user: 'u'"
     );
 }
+
+#[test]
+fn backing_queues_are_reached_only_through_their_exchange() {
+    let mut topology = with_user("", "^(amq.*|own)$", "^(amq.*|own|read)$");
+    let user = topology.user("u").unwrap();
+    for (exchange, allowed) in [("own", true), ("read", false), ("other", false)] {
+        for name in [format!("amq.history.{exchange}"), format!("amq.delayed.{exchange}")] {
+            let checked = topology.check(user, "/", Permission::Read, Resource::Queue(&name));
+            assert_eq!(checked.is_ok(), allowed, "{name}");
+        }
+    }
+    let arguments = table(&[("x-delayed-type", Value::LongString(b"fanout".to_vec()))]);
+    let delayed = ExchangeDeclare { arguments, ..exchange("d", "x-delayed-message") };
+    topology.apply_ok(Command::DeclareExchange(delayed));
+    topology.exchanges(&[("h", "x-recent-history")]);
+    for name in ["amq.delayed.d", "amq.history.h"] {
+        assert!(topology.reached("", &[name]).is_empty());
+        let refusal = topology.apply_err(Command::Bind(to_queue("amq.fanout", name, "")));
+        assert!(refusal.starts_with("403"), "{refusal}");
+    }
+}

@@ -11,7 +11,7 @@ use leveret_engine::view::{
     AdminError, Properties, REDRIVE_FAILURES_KEPT, Redrive, RedriveFailure, RedriveState,
     RedriveView,
 };
-use leveret_engine::{Record, Settlement, Timestamp};
+use leveret_engine::{BrokerError, Record, Settlement, Timestamp};
 use leveret_frontend::internal::{FetchedMessage, Request};
 use leveret_frontend::{Confirmation, encode_address};
 use leveret_node::Node;
@@ -235,7 +235,15 @@ impl<'a> Worker<'a> {
             }
             Action::Move { queue, address } => (queue, address),
         };
-        let target = match self.node.find_queue(&self.request.vhost, &queue) {
+        // Any publisher can forge the x-death header that names the target.
+        let found =
+            self.node.find_queue(&self.request.vhost, &queue).and_then(|target| {
+                match target.is_backing_queue() {
+                    true => Err(BrokerError::ReservedName(target.resource())),
+                    false => Ok(target),
+                }
+            });
+        let target = match found {
             Ok(target) => target,
             Err(error) => {
                 let (queue, reason) = (Some(queue), error.explain());
