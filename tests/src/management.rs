@@ -35,6 +35,17 @@ impl Management {
         request.send().unwrap_or_else(|error| panic!("{error}, on {}", self.0))
     }
 
+    /// Like [`Self::request_as`], with a body and with time for a large request.
+    ///
+    /// # Panics
+    /// If there is no valid HTTP response.
+    #[must_use]
+    #[track_caller]
+    pub fn request_slowly(&self, user: &str, verb: &str, path: &str, body: &str) -> (u16, Value) {
+        let request = Request { to: self.0, user, verb, path, body, limit: TIMEOUT * 3 };
+        request.send().unwrap_or_else(|error| panic!("{error}, on {}", self.0))
+    }
+
     /// Returns the JSON body of a GET request.
     ///
     /// # Panics

@@ -16,6 +16,7 @@ mod durability;
 mod faults;
 mod full_disk;
 mod http;
+mod http_memory;
 mod kill;
 mod limits;
 mod local_safety;

@@ -47,9 +47,9 @@ pub fn is_reply_token(token: &str) -> bool {
     secret_of(token).is_some()
 }
 
-/// Returns the secret of a reply address in `vhost`: 12 of the random bytes, and a checksum of those
-/// and the vhost. Any node can then tell the vhost of an address, and changing the checksum yields
-/// an address that does not exist.
+/// Returns the secret of a reply address in `vhost`: 12 of the random bytes, and a checksum of
+/// those and the vhost. Any node can then check the vhost of an address, and changing the checksum
+/// yields an address that does not exist.
 #[must_use]
 pub fn reply_secret(mut random: [u8; 16], vhost: &str) -> [u8; 16] {
     let (kept, checksum) = random.split_at_mut(12);

@@ -9,12 +9,14 @@
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::{Client, State};
+use axum::body::Bytes;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use leveret_engine::view::{PeerRequest, PeerResponse};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -85,6 +87,10 @@ impl<S: Send + Sync> FromRequestParts<S> for ApiRequest {
 }
 
 impl ApiRequest {
+    pub(crate) fn path(&self) -> &str {
+        &self.path
+    }
+
     /// Returns the same request with a different query string.
     pub(crate) fn with_query(&self, query: String) -> Self {
         let (method, path) = (self.method.clone(), self.path.clone());
@@ -127,13 +133,19 @@ impl ApiRequest {
 /// The partial results collected from peers.
 #[derive(Debug, Default)]
 pub(crate) struct PeerResults {
-    /// The JSON body from each peer that responded with 200.
-    pub(crate) parts: Vec<Value>,
+    /// The JSON text from each peer that responded with 200, ordered by node name.
+    pub(crate) parts: Vec<Bytes>,
     /// The peers that are unreachable or did not respond with 200.
     pub(crate) missing: Vec<Arc<str>>,
 }
 
 impl PeerResults {
+    /// Removes the parts and parses them one at a time. Long lists use `Rows::split` instead.
+    pub(crate) fn take_values(&mut self) -> impl Iterator<Item = Value> + use<> {
+        let parts = std::mem::take(&mut self.parts).into_iter();
+        parts.filter_map(|part| serde_json::from_slice(&part).ok())
+    }
+
     /// Adds the header that lists the missing nodes, if there are any.
     pub(crate) fn mark_missing(&self, mut response: Response) -> Response {
         let names = self.missing.join(", ");
@@ -148,14 +160,15 @@ impl State {
     /// Collects every peer's partial result.
     pub(crate) async fn gather(&self, caller: &Caller, request: &ApiRequest) -> PeerResults {
         let mut peers = PeerResults::default();
-        for (name, response) in self.broadcast(caller, request).await {
-            let part = response.filter(|response| response.status == 200);
-            match part.and_then(|response| serde_json::from_slice(&response.body).ok()) {
-                Some(part) => peers.parts.push(part),
+        let mut responses = self.broadcast(caller, request).await;
+        responses.sort_by(|(a, _), (b, _)| a.cmp(b));
+        for (name, response) in responses {
+            let part = response.filter(|response| response.status == 200).map(|it| it.body);
+            match part.filter(|part| serde_json::from_slice::<IgnoredAny>(part).is_ok()) {
+                Some(part) => peers.parts.push(part.into()),
                 None => peers.missing.push(name),
             }
         }
-        peers.missing.sort();
         peers
     }
 
@@ -250,11 +263,13 @@ pub(crate) fn merge(to: &mut Value, more: Value) {
             }
         }
         (Value::Array(to), Value::Array(more)) => {
-            for value in more {
-                let at = value.get("timestamp").cloned();
-                match to.iter_mut().find(|own| at.is_some() && own.get("timestamp") == at.as_ref())
-                {
-                    Some(own) => merge(own, value),
+            for (nth, value) in more.into_iter().enumerate() {
+                let at = value.get("timestamp");
+                let is_same = |own: &Value| at.is_some() && own.get("timestamp") == at;
+                // The samples of two nodes are usually aligned, or one round apart.
+                let nearby = nth.saturating_sub(1).min(to.len());
+                match (nearby..to.len()).chain(0..nearby).find(|n| is_same(&to[*n])) {
+                    Some(n) => merge(&mut to[n], value),
                     None => to.push(value),
                 }
             }

@@ -25,6 +25,7 @@ mod vhosts;
 
 use crate::State;
 use crate::audit;
+use crate::body::limit_anonymous;
 use crate::caller::{Caller, check_exists, read};
 use crate::error::ApiError;
 use axum::Router;
@@ -147,7 +148,7 @@ fn broker_routes() -> Router<App> {
         .route("/reset", delete(status::reset))
         .route("/reset/{name}", delete(status::reset_node))
         .route("/rebalance/queues", post(status::rebalance))
-        .route("/login", post(status::login).delete(status::logout))
+        .route("/login", post(status::login).layer(from_fn(limit_anonymous)).delete(status::logout))
         .route("/cluster-name", get(node::cluster_name).put(node::put_cluster_name))
         .route("/config/effective", get(node::configuration))
         .route("/version", get(node::version))
@@ -380,7 +381,7 @@ impl State {
 
     /// Proposes a command and attributes it to the caller in events.
     async fn propose(&self, caller: &Caller, command: Command) -> Result<Outcome, BrokerError> {
-        self.propose.propose(command.by(caller.name())).await
+        self.propose.propose(command.with_stored_patterns().by(caller.name())).await
     }
 
     /// Proposes a command that creates or updates an object, and returns 201 or 204.

@@ -1,98 +1,33 @@
-//! Reads request bodies within size and time limits and parses them as JSON, with RabbitMQ's
-//! lenient type conversions and error texts.
+//! Parses request bodies as JSON, with RabbitMQ's lenient type conversions and error texts.
 
-use crate::State;
+mod document;
+mod receive;
+mod shape;
+
+pub(crate) use document::Document;
+pub(crate) use receive::{RequestBody, limit_anonymous};
+
 use crate::error::ApiError;
 use crate::json;
-use axum::body::{Body, Bytes, HttpBody as _};
-use axum::extract::{FromRequest, Request};
-use axum::http::{HeaderMap, header};
 use leveret_engine::view::Table;
-use multer::Multipart;
 use serde_json::{Map, Value, json};
-use std::future::poll_fn;
-use std::pin::Pin;
+use shape::{Shape, too_many_values};
 use std::sync::Arc;
-use std::time::Duration;
 
-/// Timeout for receiving a body. It allows for a large definitions file on a slow link.
-const BODY_TIME_MAX: Duration = Duration::from_secs(120);
-
-/// An oversized body is read and discarded up to this size. A client that is still sending does not
-/// read the response, and would otherwise see only a closed connection.
-const DISCARD_BYTES_MAX: usize = 1024 * 1024 * 1024;
-
-/// Reads a body of at most `bytes_max` bytes. Returns `None` if it is larger or truncated.
-async fn read(mut body: Body, bytes_max: usize) -> Option<Vec<u8>> {
-    let (mut bytes, mut received) = (Vec::new(), 0);
-    while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
-        let Ok(data) = frame.ok()?.into_data() else { continue };
-        received += data.len();
-        if received <= bytes_max {
-            bytes.extend_from_slice(&data);
-        } else if received <= DISCARD_BYTES_MAX {
-            bytes = Vec::new();
-        } else {
-            return None;
-        }
-    }
-    (received <= bytes_max).then_some(bytes)
-}
+/// Maximum number of items in a comma-separated string.
+const WORDS_MAX: usize = 100_000;
 
 /// The top-level fields of a JSON body. An empty body has none.
 #[derive(Debug, Default)]
 pub(crate) struct Fields(pub(crate) Map<String, Value>);
 
-impl FromRequest<Arc<State>> for Fields {
-    type Rejection = ApiError;
-
-    async fn from_request(request: Request, state: &Arc<State>) -> Result<Self, ApiError> {
-        Self::read(request, state.body_bytes_max).await
-    }
-}
-
 impl Fields {
-    /// Reads and parses a body of at most `bytes_max` bytes.
-    pub(crate) async fn read(request: Request, bytes_max: usize) -> Result<Self, ApiError> {
-        let boundary = boundary(request.headers());
-        let read = read(request.into_body(), bytes_max);
-        let bytes = tokio::time::timeout(BODY_TIME_MAX, read)
-            .await
-            .map_err(|_| ApiError::bad_request("The request body took too long"))?
-            .ok_or_else(|| ApiError::bad_request("Exceeded HTTP request body size limit"))?;
-        match boundary {
-            None => Self::parse(&bytes),
-            Some(boundary) => {
-                Self::parse(&file_of(bytes, boundary).await.ok_or_else(ApiError::not_json)?)
-            }
-        }
-    }
-}
-
-/// Returns the multipart boundary if the body is a form upload, as sent by browsers and `curl -F
-/// file=@definitions.json`.
-fn boundary(headers: &HeaderMap) -> Option<String> {
-    multer::parse_boundary(headers.get(header::CONTENT_TYPE)?.to_str().ok()?).ok()
-}
-
-/// Returns the content of the form part named `file`.
-// rabbitmq: rabbit_mgmt_wm_definitions, seen with 3.10 and 4.3
-async fn file_of(form: Vec<u8>, boundary: String) -> Option<Bytes> {
-    let mut parts = Multipart::new(Body::from(form).into_data_stream(), boundary);
-    while let Some(part) = parts.next_field().await.ok()? {
-        if part.name() == Some("file") {
-            return part.bytes().await.ok();
-        }
-    }
-    None
-}
-
-impl Fields {
-    /// Parses a body as a JSON object.
+    /// Parses a body as a JSON object, unless that would take too much memory.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, ApiError> {
         if bytes.iter().all(u8::is_ascii_whitespace) {
             return Ok(Self::default());
         }
+        Shape::of(bytes).check_tree()?;
         match serde_json::from_slice(bytes) {
             Ok(Value::Object(fields)) => Ok(Self(fields)),
             Ok(Value::Null) => Ok(Self::default()),
@@ -173,7 +108,11 @@ impl Fields {
     pub(crate) fn arguments(&self) -> Result<Table, ApiError> {
         match self.get("arguments") {
             None => Ok(Table::new()),
-            Some(Value::Object(fields)) => Ok(json::to_table(fields)),
+            Some(Value::Object(fields)) => {
+                let table = json::to_table(fields);
+                table.check().map_err(|error| ApiError::bad_request(error.to_string()))?;
+                Ok(table)
+            }
             // RabbitMQ renders an empty object as an empty list, and clients send that back.
             Some(Value::Array(values)) if values.is_empty() => Ok(Table::new()),
             Some(other) => {
@@ -194,6 +133,9 @@ impl Fields {
         };
         match self.get(key) {
             None => Ok(None),
+            Some(Value::String(text)) if text.split(',').count() > WORDS_MAX => {
+                Err(too_many_values())
+            }
             Some(Value::String(text)) => {
                 let string_list = text.split(',').map(str::trim).filter(|word| !word.is_empty());
                 Ok(Some(string_list.map(Arc::from).collect()))
@@ -223,15 +165,16 @@ mod tests {
         assert!(Fields::parse(b"{").is_err());
     }
 
-    #[tokio::test]
-    async fn extracts_file_from_multipart_form() {
-        let mut headers = HeaderMap::new();
-        headers.insert(header::CONTENT_TYPE, "multipart/form-data; boundary=b".parse().unwrap());
-        let form = b"--b\r\nContent-Disposition: form-data; name=\"x\"\r\n\r\n1\r\n--b\r\n\
-            Content-Disposition: form-data; name=\"file\"; filename=\"d.json\"\r\n\r\n{}\r\n--b--\r\n";
-        let file = file_of(form.to_vec(), boundary(&headers).unwrap()).await;
-        assert_eq!(file.as_deref(), Some(&b"{}"[..]));
-        assert_eq!(file_of(form.to_vec(), "c".to_owned()).await, None);
+    #[test]
+    fn small_text_cannot_become_a_large_value() {
+        let nested = |depth| format!("{}1{}", r#"{"arguments":"#.repeat(depth), "}".repeat(depth));
+        let arrays = format!(r#"{{"a":[{}0]}}"#, "[0],".repeat(100_000));
+        assert_eq!(Fields::parse(arrays.as_bytes()).unwrap_err(), too_many_values());
+        assert_eq!(Fields::parse(nested(1000).as_bytes()).unwrap_err(), ApiError::not_json());
+        assert!(fields(&nested(65)).arguments().is_ok());
+        assert!(fields(&nested(66)).arguments().is_err());
+        let words = fields(&format!(r#"{{"tags":"{}"}}"#, "a,".repeat(WORDS_MAX)));
+        assert_eq!(words.string_list("tags"), Err(too_many_values()));
     }
 
     #[test]

@@ -96,6 +96,10 @@ impl ApiError {
         self
     }
 
+    pub(crate) fn status(&self) -> StatusCode {
+        self.status
+    }
+
     /// Returns the reason as a string.
     pub(crate) fn reason(&self) -> String {
         self.reason.as_str().map_or_else(|| self.reason.to_string(), str::to_owned)

@@ -25,6 +25,11 @@ impl PasswordHasher {
         Self { algorithm, salt, permits: Arc::new(Semaphore::new(CONCURRENT_MAX)) }
     }
 
+    /// Hashes a password on the current thread, whose owner limits the concurrency.
+    pub(crate) fn hash_blocking(&self, password: &str) -> PasswordHash {
+        PasswordHash::new(self.algorithm, password.as_bytes(), (self.salt)())
+    }
+
     /// Hashes a password. With a slow algorithm, first waits for a permit.
     pub(crate) async fn hash(&self, password: &str) -> PasswordHash {
         let (algorithm, salt, password) = (self.algorithm, (self.salt)(), password.to_owned());

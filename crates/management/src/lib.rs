@@ -8,7 +8,7 @@
 //!  request ─▶ caller (authenticate, check tags) ─▶ api/* ─▶ Registry, NodeView   read
 //!                                                    ├────▶ Propose              change
 //!                                                    ├────▶ aggregate ─▶ peers   merge
-//!          ◀─ list (filter, sort, page, columns) ◀───┘
+//!          ◀─ list (filter, sort, page, stream) ◀────┘
 //! ```
 //!
 //! Start reading at [`router`]. Each file in `api/` handles one resource.
@@ -19,9 +19,11 @@ mod aggregate;
 mod api;
 mod audit;
 mod body;
+mod budget;
 mod caller;
 mod counters;
 mod error;
+mod filter;
 mod hashing;
 mod json;
 mod list;

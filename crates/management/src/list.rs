@@ -1,18 +1,29 @@
 //! Filters, sorts, paginates and projects lists according to RabbitMQ's query parameters.
 
+mod columns;
+mod rows;
+mod stream;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use rows::{Key, PeerStats, Row, Rows};
+pub(crate) use stream::{JsonObject, JsonStream, LISTING};
+
 use crate::aggregate::{self, PeerResults};
 use crate::error::ApiError;
+use crate::filter::{FILTERING, Filter};
 use crate::samples::Range;
+use axum::body::Bytes;
 use axum::extract::{FromRequestParts, Query};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
-use leveret_engine::auth::Pattern;
+use columns::Columns;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::{Map, Value, json};
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
 use std::cmp::Ordering;
-
-#[cfg(test)]
-mod tests;
+use std::sync::Arc;
 
 /// Default page size.
 const PAGE_SIZE_DEFAULT: usize = 100;
@@ -21,17 +32,17 @@ const PAGE_SIZE_DEFAULT: usize = 100;
 const PAGE_SIZE_MAX: usize = 500;
 
 /// The list options in a request's query string.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ListQuery {
     /// The raw query parameters.
-    pairs: Vec<(String, String)>,
+    pairs: Arc<[(String, String)]>,
     /// The requested page. A parse error is deferred until the list is built, so that a 404 takes
     /// precedence.
     page: Option<Result<Page, ApiError>>,
     name: Option<NameFilter>,
     sort: Option<String>,
     sort_reverse: bool,
-    columns: Vec<String>,
+    columns: Columns,
     pub(crate) ranges: Ranges,
     /// Whether to omit queue statistics.
     // rabbitmq: disable_stats
@@ -72,56 +83,36 @@ pub(crate) struct Ranges {
 enum NameFilter {
     /// A lower-case substring of the name.
     Substring(String),
-    Pattern(Pattern),
-    /// An invalid regular expression, which matches no name.
+    /// The source of a regular expression. A malformed one matches no name.
     // rabbitmq: rabbit_mgmt_util filter_value
-    Invalid,
+    Pattern(String),
 }
 
 impl NameFilter {
-    fn matches(&self, name: &str) -> bool {
+    fn retain_matching(&self, rows: &mut Vec<Box<dyn Row>>) -> Result<(), ApiError> {
+        let mut retain =
+            |keep: &dyn Fn(&str) -> bool| rows.retain(|row| row.name().is_some_and(keep));
         match self {
-            Self::Substring(part) => name.to_lowercase().contains(part),
-            Self::Pattern(pattern) => pattern.matches(name),
-            Self::Invalid => false,
+            Self::Substring(part) => retain(&|name| name.to_lowercase().contains(part)),
+            Self::Pattern(source) => match Filter::lenient(format!("(?i){source}"))? {
+                Some(filter) => {
+                    retain(&|name| filter.matches(name));
+                    filter.check_budget()?;
+                }
+                None => retain(&|_| false),
+            },
         }
+        Ok(())
     }
 }
 
-/// A list item that is converted to JSON lazily, so that a long list converts only one page.
-pub(crate) trait Row {
-    /// Returns the name that the filter matches.
-    fn name(&self) -> Option<&str>;
-
-    /// Returns the item's vhost, if it has one. The default sort order is by vhost, then name.
-    fn vhost(&self) -> Option<&str>;
-
-    /// Returns the value of a sort column, or `None` if that requires [`Self::to_json`]. For a
-    /// given column, either all rows of a list return `None` or none do.
-    fn column(&self, column: &str) -> Option<Value>;
-
-    /// Converts the item to JSON.
-    fn to_json(&self) -> Value;
-}
-
-/// An item that is already JSON.
-impl Row for Value {
-    fn name(&self) -> Option<&str> {
-        self.get("name").and_then(Self::as_str)
-    }
-
-    fn vhost(&self) -> Option<&str> {
-        self.get("vhost").and_then(Self::as_str)
-    }
-
-    fn column(&self, column: &str) -> Option<Value> {
-        let path: Vec<&str> = column.split('.').collect();
-        Some(find(self, &path).cloned().unwrap_or_default())
-    }
-
-    fn to_json(&self) -> Value {
-        self.clone()
-    }
+/// A peer's response to a paginated request.
+#[derive(Deserialize)]
+struct PeerPage<'a> {
+    total_count: usize,
+    filtered_count: usize,
+    #[serde(borrow)]
+    items: &'a RawValue,
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for ListQuery {
@@ -130,14 +121,13 @@ impl<S: Send + Sync> FromRequestParts<S> for ListQuery {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
         let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
             .map_err(|error| ApiError::bad_request(error.body_text()))?;
-        let page_size_max =
-            if aggregate::is_local_only(parts) { usize::MAX } else { PAGE_SIZE_MAX };
-        Self::new(pairs, page_size_max)
+        Self::new(pairs, aggregate::is_local_only(parts))
     }
 }
 
 impl ListQuery {
-    fn new(pairs: Vec<(String, String)>, page_size_max: usize) -> Result<Self, ApiError> {
+    fn new(pairs: Vec<(String, String)>, is_from_peer: bool) -> Result<Self, ApiError> {
+        let page_size_max = if is_from_peer { usize::MAX } else { PAGE_SIZE_MAX };
         let get =
             |key: &str| pairs.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str());
         let is_true = |key: &str| get(key) == Some("true");
@@ -149,7 +139,8 @@ impl ListQuery {
             sort: get("sort").filter(|text| !text.is_empty()).map(str::to_owned),
             sort_reverse: is_true("sort_reverse"),
             columns: get("columns")
-                .map(|text| text.split(',').map(str::to_owned).collect())
+                .map(|text| Columns::parse(text, is_from_peer))
+                .transpose()?
                 .unwrap_or_default(),
             ranges: Ranges {
                 lengths: range(get("lengths_age"), get("lengths_incr"))?,
@@ -158,37 +149,46 @@ impl ListQuery {
             },
             without_stats: is_true("disable_stats"),
             with_totals: is_true("enable_queue_totals"),
-            pairs,
+            pairs: pairs.into(),
         })
     }
 
-    /// Returns the list as a response, with the query applied.
+    /// Returns a list as a response, with the query applied. `rows` is called on a blocking thread,
+    /// so a request that waits for one holds no items.
     // rabbitmq: rabbit_mgmt_util reply_list_or_paginate
-    pub(crate) fn reply<R: Row>(&self, rows: Vec<R>) -> Result<Response, ApiError> {
-        self.shape(rows).map(|shaped| axum::Json(shaped).into_response())
+    pub(crate) async fn reply(
+        self,
+        rows: impl FnOnce(&Self) -> Rows + Send + 'static,
+    ) -> Result<Response, ApiError> {
+        self.reply_with(PeerResults::default(), rows).await
     }
 
     /// Like [`Self::reply`], but merges in the peers' results for [`Self::peer_query`].
-    pub(crate) fn reply_with<R: Row>(
-        &self,
-        rows: Vec<R>,
+    pub(crate) async fn reply_with(
+        self,
         mut peers: PeerResults,
+        rows: impl FnOnce(&Self) -> Rows + Send + 'static,
     ) -> Result<Response, ApiError> {
         let parts = std::mem::take(&mut peers.parts);
-        let shaped = if parts.is_empty() { self.shape(rows) } else { self.join(rows, parts) };
-        shaped.map(|shaped| peers.mark_missing(axum::Json(shaped).into_response()))
+        let has_pattern = matches!(self.name, Some(NameFilter::Pattern(_)));
+        let workers = if has_pattern { &FILTERING } else { &LISTING };
+        let response = workers.run(move || Ok(self.shape(rows(&self), &parts)?.begin())).await?;
+        Ok(peers.mark_missing(response))
     }
 
     /// Returns a single object as a response, reduced to the requested columns.
     pub(crate) fn reply_one(&self, item: &Value) -> Result<Response, ApiError> {
-        Ok(axum::Json(self.project_one(item)).into_response())
+        Ok(match self.columns.selects_all() {
+            true => axum::Json(item).into_response(),
+            false => axum::Json(self.columns.project(item.clone())).into_response(),
+        })
     }
 
     /// Returns the query string to send to peers. For page n, it requests pages 1 to n, since any
     /// of those items can end up on the merged page.
     pub(crate) fn peer_query(&self) -> String {
         let mut pairs: Vec<(&str, String)> = Vec::new();
-        for (key, value) in &self.pairs {
+        for (key, value) in &*self.pairs {
             match &**key {
                 "page" => pairs.push(("page", "1".to_owned())),
                 "page_size" => {}
@@ -212,99 +212,77 @@ impl ListQuery {
     /// Returns the query string without filtering, sorting, paging and columns, for results that
     /// are merged before these are applied.
     pub(crate) fn unshaped_query(&self) -> String {
-        let mut whole = Self { pairs: self.pairs.clone(), ..Self::default() };
         let shapes = ["columns", "name", "page", "page_size", "sort", "sort_reverse", "use_regex"];
-        whole.pairs.retain(|(key, _)| !shapes.contains(&&**key));
-        whole.peer_query()
+        let pairs = self.pairs.iter().filter(|(key, _)| !shapes.contains(&&**key)).cloned();
+        Self { pairs: pairs.collect(), ..Self::default() }.peer_query()
     }
 
-    /// Merges the local rows with the peers' results.
-    fn join<R: Row>(&self, rows: Vec<R>, parts: Vec<Value>) -> Result<Value, ApiError> {
-        let page = self.page.clone().transpose()?;
-        let whole = Self {
-            page: page.map(|page| Ok(Page { number: 1, size: page.upto() })),
-            columns: Vec::new(),
-            pairs: Vec::new(),
-            name: self.name.clone(),
-            sort: self.sort.clone(),
-            ..*self
+    /// Merges the local rows with the peers' results, and applies the query.
+    fn shape(&self, Rows(mut rows): Rows, parts: &[Bytes]) -> Result<JsonStream, ApiError> {
+        // The name filter applies only to paginated requests.
+        let Some(page) = self.page.clone().transpose()? else {
+            rows.extend(parts.iter().flat_map(|part| self.peer_rows(part)));
+            let rows = Rows(self.sorted(rows, usize::MAX));
+            return Ok(JsonStream::projected_list(rows, self.columns.clone()));
         };
-        let Some(page) = page else {
-            let mut all: Vec<Value> = rows.iter().map(Row::to_json).collect();
-            for part in parts {
-                if let Value::Array(items) = part {
-                    all.extend(items);
-                }
-            }
-            return Ok(Value::Array(self.project(whole.sorted(all, usize::MAX))));
-        };
-        let mut all = Vec::new();
-        let (mut total, mut filtered) = (0, 0);
-        let own = whole.shape(rows)?;
-        for mut part in std::iter::once(own).chain(parts) {
-            total += part["total_count"].as_u64().unwrap_or(0) as usize;
-            filtered += part["filtered_count"].as_u64().unwrap_or(0) as usize;
-            if let Value::Array(items) = part["items"].take() {
-                all.extend(items);
-            }
-        }
-        self.page_of(page, whole.sorted(all, usize::MAX), (total, filtered))
-    }
-
-    fn shape<R: Row>(&self, rows: Vec<R>) -> Result<Value, ApiError> {
-        let has_column = |column: &str| rows.first().is_none_or(|row| row.column(column).is_some());
-        match self.page.clone().transpose()? {
-            // Convert only the rows on the page to JSON.
-            Some(page) if self.sort.as_deref().is_none_or(has_column) => self.paginate(page, rows),
-            Some(page) => self.paginate(page, rows.iter().map(Row::to_json).collect()),
-            // The name filter applies only to paginated requests.
-            None => {
-                let shown = self.sorted(rows.iter().map(Row::to_json).collect(), usize::MAX);
-                Ok(Value::Array(self.project(shown)))
-            }
-        }
-    }
-
-    fn paginate<R: Row>(&self, page: Page, mut rows: Vec<R>) -> Result<Value, ApiError> {
-        let total = rows.len();
+        let mut total = rows.len();
         if let Some(filter) = &self.name {
-            rows.retain(|row| row.name().is_some_and(|name| filter.matches(name)));
+            filter.retain_matching(&mut rows)?;
         }
-        let filtered = rows.len();
+        let mut filtered = rows.len();
+        for part in parts {
+            let peer: PeerPage<'_> = serde_json::from_slice(part).map_err(|error| {
+                ApiError::unavailable(format!("a peer sent an invalid page: {error}"))
+            })?;
+            total += peer.total_count;
+            filtered += peer.filtered_count;
+            rows.extend(self.peer_rows(&part.slice_ref(peer.items.get().as_bytes())));
+        }
         self.page_of(page, self.sorted(rows, page.upto()), (total, filtered))
     }
 
-    fn page_of<R: Row>(
+    /// Returns a peer's items in ascending order, so that ties have one order on every page.
+    fn peer_rows(&self, list: &Bytes) -> Vec<Box<dyn Row>> {
+        let Rows(mut rows) = Rows::split(list);
+        if self.sort_reverse {
+            rows.reverse();
+        }
+        rows
+    }
+
+    fn page_of(
         &self,
         Page { number, size }: Page,
-        rows: Vec<R>,
+        rows: Vec<Box<dyn Row>>,
         (total, filtered): (usize, usize),
-    ) -> Result<Value, ApiError> {
+    ) -> Result<JsonStream, ApiError> {
         let first = (number - 1).saturating_mul(size);
         if first >= filtered && number > 1 {
             let reason =
                 format!("Page out of range, page: {number} page size: {size}, len: {filtered}");
             return Err(ApiError::bad("page_out_of_range", reason));
         }
-        let items: Vec<Value> = rows.iter().skip(first).take(size).map(Row::to_json).collect();
-        Ok(json!({
-            "total_count": total,
-            "item_count": items.len(),
-            "filtered_count": filtered,
-            "page": number,
-            "page_size": size,
-            "page_count": filtered.div_ceil(size),
-            "items": self.project(items),
-        }))
+        let mut items: Vec<_> = rows.into_iter().skip(first).take(size).collect();
+        items.shrink_to_fit();
+        let mut page = JsonObject::default();
+        page.field("total_count", total);
+        page.field("item_count", items.len());
+        page.field("filtered_count", filtered);
+        page.field("page", number);
+        page.field("page_size", size);
+        page.field("page_count", filtered.div_ceil(size));
+        page.projected_list("items", Rows(items), self.columns.clone());
+        Ok(page.finish())
     }
 
     /// Sorts by the requested column, or else by vhost and name. Unnamed rows keep their order.
     /// Rows after the first `upto` may be dropped.
     // rabbitmq: rabbit_mgmt_util reply_list
-    fn sorted<R: Row>(&self, mut rows: Vec<R>, upto: usize) -> Vec<R> {
+    fn sorted(&self, mut rows: Vec<Box<dyn Row>>, upto: usize) -> Vec<Box<dyn Row>> {
         if let Some(column) = &self.sort {
-            let mut keyed: Vec<_> = rows.into_iter().map(|row| (row.column(column), row)).collect();
-            keyed.sort_by(|(a, _), (b, _)| compare(a.as_ref(), b.as_ref()));
+            let mut keyed: Vec<_> =
+                rows.into_iter().map(|row| (sort_key(&*row, column), row)).collect();
+            keyed.sort_by(|(a, _), (b, _)| compare(a, b));
             rows = keyed.into_iter().map(|(_, row)| row).collect();
         } else if rows.first().is_some_and(|row| row.name().is_some()) {
             return self.sort_by_vhost_and_name(rows, upto);
@@ -315,34 +293,22 @@ impl ListQuery {
         rows
     }
 
-    fn sort_by_vhost_and_name<R: Row>(&self, mut rows: Vec<R>, upto: usize) -> Vec<R> {
-        let order = |a: &R, b: &R| {
+    fn sort_by_vhost_and_name(
+        &self,
+        mut rows: Vec<Box<dyn Row>>,
+        upto: usize,
+    ) -> Vec<Box<dyn Row>> {
+        let order = |a: &dyn Row, b: &dyn Row| {
             let order = (a.vhost(), a.name()).cmp(&(b.vhost(), b.name()));
             if self.sort_reverse { order.reverse() } else { order }
         };
         // Sort only the rows up to the end of the requested page.
         if upto < rows.len() {
-            rows.select_nth_unstable_by(upto, order);
+            rows.select_nth_unstable_by(upto, |a, b| order(&**a, &**b));
             rows.truncate(upto);
         }
-        rows.sort_by(order);
+        rows.sort_by(|a, b| order(&**a, &**b));
         rows
-    }
-
-    fn project(&self, items: Vec<Value>) -> Vec<Value> {
-        if self.columns.is_empty() {
-            return items;
-        }
-        items.iter().map(|item| self.project_one(item)).collect()
-    }
-
-    fn project_one(&self, item: &Value) -> Value {
-        if self.columns.is_empty() {
-            return item.clone();
-        }
-        let paths: Vec<Vec<&str>> =
-            self.columns.iter().map(|column| column.split('.').collect()).collect();
-        select(item, &paths.iter().map(Vec::as_slice).collect::<Vec<_>>())
     }
 }
 
@@ -380,59 +346,35 @@ fn name_filter(text: &str, use_regex: bool) -> NameFilter {
     if !use_regex {
         return NameFilter::Substring(text.to_lowercase());
     }
-    Pattern::new(&format!("(?i){text}")).map_or(NameFilter::Invalid, NameFilter::Pattern)
+    NameFilter::Pattern(text.to_owned())
 }
 
-fn find<'a>(item: &'a Value, path: &[&str]) -> Option<&'a Value> {
-    path.iter().try_fold(item, |value, key| value.get(key))
-}
-
-/// Projects a value onto the given paths. Arrays are projected item by item, and scalars are
-/// returned whole.
-// rabbitmq: rabbit_mgmt_util extract_column_items, seen with 3.10 and 4.3
-fn select(value: &Value, paths: &[&[&str]]) -> Value {
-    if paths.iter().any(|path| path.is_empty()) {
-        return value.clone();
-    }
-    match value {
-        Value::Object(fields) => {
-            let mut kept = Map::new();
-            for (name, field) in fields {
-                let inner: Vec<&[&str]> = paths
-                    .iter()
-                    .filter_map(|path| path.split_first())
-                    .filter_map(|(first, rest)| (*first == name.as_str()).then_some(rest))
-                    .collect();
-                if inner.is_empty() {
-                    continue;
-                }
-                // `arguments` is atomic: its keys are not columns.
-                let whole = name == "arguments";
-                let part = if whole { field.clone() } else { select(field, &inner) };
-                kept.insert(name.clone(), part);
-            }
-            // RabbitMQ renders an empty object as an empty list.
-            if kept.is_empty() { Value::Array(Vec::new()) } else { Value::Object(kept) }
+/// Returns the value of a dotted column. Lists and objects all compare equal, so their content is
+/// dropped.
+fn sort_key(row: &dyn Row, column: &str) -> Value {
+    row.column(column).unwrap_or_else(|| {
+        match column.split('.').try_fold(&row.to_json(), |value, key| value.get(key)) {
+            Some(Value::Array(_) | Value::Object(_)) => Value::Array(Vec::new()),
+            scalar => scalar.cloned().unwrap_or_default(),
         }
-        Value::Array(items) => items.iter().map(|item| select(item, paths)).collect(),
-        plain => plain.clone(),
-    }
+    })
 }
 
-/// Orders absent values first, then numbers, booleans and everything else.
-fn compare(a: Option<&Value>, b: Option<&Value>) -> Ordering {
-    let rank = |value: Option<&Value>| match value {
-        None | Some(Value::Null) => 0,
-        Some(Value::Number(_)) => 1,
-        Some(Value::Bool(_)) => 2,
-        Some(_) => 3,
+/// Orders absent values first, then numbers, booleans, strings and everything else.
+fn compare(a: &Value, b: &Value) -> Ordering {
+    let rank = |value: &Value| match value {
+        Value::Null => 0,
+        Value::Number(_) => 1,
+        Value::Bool(_) => 2,
+        Value::String(_) => 3,
+        Value::Array(_) | Value::Object(_) => 4,
     };
     match (a, b) {
-        (Some(Value::Number(x)), Some(Value::Number(y))) => {
+        (Value::Number(x), Value::Number(y)) => {
             x.as_f64().unwrap_or_default().total_cmp(&y.as_f64().unwrap_or_default())
         }
-        (Some(Value::String(x)), Some(Value::String(y))) => x.cmp(y),
-        (Some(Value::Bool(x)), Some(Value::Bool(y))) => x.cmp(y),
+        (Value::String(x), Value::String(y)) => x.cmp(y),
+        (Value::Bool(x), Value::Bool(y)) => x.cmp(y),
         _ => rank(a).cmp(&rank(b)),
     }
 }

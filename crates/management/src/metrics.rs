@@ -17,19 +17,23 @@ mod objects;
 mod scrape;
 
 use crate::State;
+use crate::budget::{MemoryBudget, Reservation, Workers};
+use crate::error::ApiError;
+use crate::filter::Filter;
 use crate::memory::Memory;
 use axum::Router;
+use axum::body::Bytes;
 use axum::extract::{self, Query};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use collector::Labels;
-use leveret_engine::auth::Pattern;
 use leveret_engine::{BrokerError, Timestamp};
 use prometheus::TEXT_FORMAT;
 use prometheus::process_collector::ProcessCollector;
 use scrape::Scrape;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 pub(crate) fn router(state: Arc<State>, path: &str) -> Router {
@@ -46,13 +50,27 @@ pub(crate) fn router(state: Arc<State>, path: &str) -> Router {
 
 type App = extract::State<Arc<State>>;
 
-async fn aggregated(extract::State(state): App) -> impl IntoResponse {
-    render(&state, &Selection::all("aggregated"))
+/// The threads for aggregated scrapes. Each kind of scrape has its own, so that expensive requests
+/// do not delay routine monitoring.
+static AGGREGATING: Workers = Workers::new(2);
+
+/// The threads for per-object scrapes without patterns.
+static DETAILING: Workers = Workers::new(2);
+
+/// The thread for scrapes with patterns.
+static MATCHING: Workers = Workers::new(1);
+
+/// The memory for per-object responses that their clients have not read yet.
+static UNREAD: MemoryBudget = MemoryBudget::mib(256);
+
+async fn aggregated(extract::State(state): App) -> Response {
+    let text = AGGREGATING.run(move || Ok(render(&state, &Selection::all("aggregated")).into()));
+    respond(text.await)
 }
 
 /// Reports all metrics, with one series per queue, channel, exchange and connection.
-async fn per_object(extract::State(state): App) -> impl IntoResponse {
-    render(&state, &Selection::all("per-object"))
+async fn per_object(extract::State(state): App) -> Response {
+    respond(DETAILING.run(move || hold(render(&state, &Selection::all("per-object")))).await)
 }
 
 /// Reports per-object metrics of the groups named by `family` parameters, and no others.
@@ -60,18 +78,48 @@ async fn detailed(
     extract::State(state): App,
     Query(pairs): Query<Vec<(String, String)>>,
 ) -> Response {
-    let all = |key: &str| {
-        let those = pairs.iter().filter(|(name, _)| name == key);
-        those.map(|(_, value)| value.clone()).collect::<Vec<_>>()
+    let values = |key: &'static str| {
+        pairs.iter().filter(move |(name, _)| name == key).map(|(_, value)| value.clone())
     };
-    let queues: Result<Vec<_>, _> = all("queue").iter().map(|name| Pattern::new(name)).collect();
-    match queues {
-        Ok(queues) => {
-            let (groups, vhosts) = (Some(all("family")), all("vhost"));
-            render(&state, &Selection { endpoint: "detailed", groups, vhosts, queues })
-                .into_response()
-        }
-        Err(error) => (StatusCode::BAD_REQUEST, pattern_error(&error)).into_response(),
+    let (groups, vhosts) = (Some(values("family").collect()), values("vhost").collect());
+    let patterns: Vec<String> = values("queue").collect();
+    drop(pairs);
+    let workers = if patterns.is_empty() { &DETAILING } else { &MATCHING };
+    let text = workers.run(move || {
+        let queues =
+            Filter::new(&patterns).map_err(|error| ApiError::bad_request(pattern_error(&error)))?;
+        let selection = Selection { endpoint: "detailed", groups, vhosts, queues };
+        let text = render(&state, &selection);
+        selection.queues.check_budget()?;
+        hold(text)
+    });
+    respond(text.await)
+}
+
+/// A response text with its share of [`UNREAD`].
+struct Unread {
+    text: String,
+    _reservation: Reservation,
+}
+
+impl AsRef<[u8]> for Unread {
+    fn as_ref(&self) -> &[u8] {
+        self.text.as_bytes()
+    }
+}
+
+/// Charges a response to [`UNREAD`] until it has been sent.
+fn hold(mut text: String) -> Result<Bytes, ApiError> {
+    text.shrink_to_fit();
+    let reservation = UNREAD.try_reserve(text.len())?;
+    Ok(Bytes::from_owner(Unread { text, _reservation: reservation }))
+}
+
+/// Returns the metrics, or an error as plain text.
+fn respond(text: Result<Bytes, ApiError>) -> Response {
+    match text {
+        Ok(text) => ([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response(),
+        Err(error) => (error.status(), error.reason()).into_response(),
     }
 }
 
@@ -100,7 +148,7 @@ async fn unknown() -> impl IntoResponse {
     (StatusCode::NOT_FOUND, "Unknown Registry")
 }
 
-fn render(state: &State, selection: &Selection) -> impl IntoResponse + use<> {
+fn render(state: &State, selection: &Selection) -> String {
     let totals = state.registry.totals();
     let mut scrape = Scrape::new(selection.prefix());
     node::identity(state, selection.endpoint, &mut scrape);
@@ -115,7 +163,7 @@ fn render(state: &State, selection: &Selection) -> impl IntoResponse + use<> {
         leveret::collect(state, &totals, &mut scrape);
         cluster::collect(state, &mut scrape);
     }
-    ([(CONTENT_TYPE, TEXT_FORMAT)], scrape.finish())
+    scrape.finish()
 }
 
 /// The endpoint being scraped, and the filters in its query.
@@ -123,16 +171,16 @@ struct Selection {
     endpoint: &'static str,
     /// The requested metric groups, by RabbitMQ's names. `None` selects all but the cluster-wide
     /// ones.
-    groups: Option<Vec<String>>,
+    groups: Option<HashSet<String>>,
     /// The vhosts to include; empty means all.
-    vhosts: Vec<String>,
-    /// Patterns for the queue names to include; empty means all.
-    queues: Vec<Pattern>,
+    vhosts: HashSet<String>,
+    /// The queue names to include.
+    queues: Filter,
 }
 
 impl Selection {
     fn all(endpoint: &'static str) -> Self {
-        Self { endpoint, groups: None, vhosts: Vec::new(), queues: Vec::new() }
+        Self { endpoint, groups: None, vhosts: HashSet::new(), queues: Filter::default() }
     }
 
     /// Returns the prefix of RabbitMQ's metric names on this endpoint.
@@ -141,7 +189,7 @@ impl Selection {
     }
 
     fn has(&self, group: &str) -> bool {
-        self.groups.as_ref().is_none_or(|all| all.iter().any(|one| one == group))
+        self.groups.as_ref().is_none_or(|all| all.contains(group))
     }
 
     /// Returns whether a cluster-wide group is selected. These must be requested by name.
@@ -150,11 +198,11 @@ impl Selection {
     }
 
     fn includes_vhost(&self, vhost: &str) -> bool {
-        self.vhosts.is_empty() || self.vhosts.iter().any(|one| one == vhost)
+        self.vhosts.is_empty() || self.vhosts.contains(vhost)
     }
 
     fn includes_queue(&self, name: &str) -> bool {
-        self.queues.is_empty() || self.queues.iter().any(|pattern| pattern.matches(name))
+        self.queues.matches(name)
     }
 
     /// Returns whether objects are reported individually rather than summed.

@@ -1,8 +1,10 @@
 //! Tests of the HTTP API through the router, against a real topology.
 
 mod alarms;
+mod bounds;
 mod cluster;
 mod docs;
+mod guards;
 mod messages;
 mod redrives;
 

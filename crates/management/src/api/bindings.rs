@@ -4,11 +4,11 @@
 //! arguments if there are any.
 
 use super::{ApiResult, App, no_content};
-use crate::body::Fields;
+use crate::body::RequestBody;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
-use crate::list::ListQuery;
+use crate::list::{Key, ListQuery, Rows};
 use axum::extract::{Path, State};
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::IntoResponse;
@@ -57,7 +57,7 @@ fn is_identified_by(binding: &Binding, segment: &str) -> bool {
         || (binding.arguments.is_empty() && *binding.key == *segment.as_bytes())
 }
 
-pub(super) fn to_json(vhost: &str, binding: &Binding) -> Value {
+fn to_json(vhost: &str, binding: &Binding) -> Value {
     let kind = match binding.destination {
         Destination::Exchange(_) => "exchange",
         Destination::Queue(_) => "queue",
@@ -104,31 +104,41 @@ fn bindings_to(vhost: &Vhost, destination: &Destination) -> Vec<Binding> {
 /// Lists the bindings that `pick` selects from a vhost. A vhost that does not exist yields an empty
 /// list.
 // rabbitmq: seen with 3.10 and 4.3
-fn reply_with(
-    app: &App,
+async fn reply_with(
+    app: App,
     caller: &Caller,
-    vhost: &str,
-    query: &ListQuery,
-    pick: impl FnOnce(&Vhost) -> Vec<Binding>,
+    vhost: String,
+    query: ListQuery,
+    pick: impl FnOnce(&Vhost) -> Vec<Binding> + Send + 'static,
 ) -> ApiResult {
-    let found = app.read(|topology| match topology.vhost(vhost) {
-        Some(known) => caller.check_objects_visible(topology, vhost).map(|()| pick(known)),
-        None => Ok(Vec::new()),
+    let exists = app.read(|topology| match topology.vhost(&vhost) {
+        Some(_) => caller.check_objects_visible(topology, &vhost).map(|()| true),
+        None => Ok(false),
     })?;
-    query.reply(found.iter().map(|binding| to_json(vhost, binding)).collect())
+    let select = move |topology: &Topology| {
+        let found = topology.vhost(&vhost).filter(|_| exists);
+        found.map(|vhost| rows(vhost, pick(vhost))).unwrap_or_default()
+    };
+    query.reply(move |_| app.read(select)).await
+}
+
+/// Returns bindings of a vhost as list items.
+pub(super) fn rows(vhost: &Vhost, bindings: impl IntoIterator<Item = Binding>) -> Rows {
+    let vhost = Arc::clone(vhost.name());
+    Rows::lazy(bindings, |_| Key::default(), move |binding| to_json(&vhost, binding))
 }
 
 pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
-    let items = app.read(|topology| {
-        let mut items = Vec::new();
+    let select = move |topology: &Topology| {
+        let mut all = Rows::default();
         for vhost in
             topology.vhosts().filter(|vhost| caller.can_list_objects(topology, vhost.name()))
         {
-            items.extend(of_vhost(vhost).iter().map(|binding| to_json(vhost.name(), binding)));
+            all.append(rows(vhost, of_vhost(vhost)));
         }
-        items
-    });
-    query.reply(items)
+        all
+    };
+    query.reply(move |_| app.read(select)).await
 }
 
 pub(super) async fn list_in(
@@ -138,7 +148,7 @@ pub(super) async fn list_in(
     query: ListQuery,
 ) -> ApiResult {
     app.read_vhost(&caller, &vhost, |_| ())?;
-    reply_with(&app, &caller, &vhost, &query, of_vhost)
+    reply_with(app, &caller, vhost, query, of_vhost).await
 }
 
 pub(super) async fn from_exchange(
@@ -147,11 +157,11 @@ pub(super) async fn from_exchange(
     caller: Caller,
     query: ListQuery,
 ) -> ApiResult {
-    let name = super::exchange_name(&name);
-    reply_with(&app, &caller, &vhost, &query, |vhost| match name {
+    reply_with(app, &caller, vhost, query, move |vhost| match super::exchange_name(&name) {
         "" => vhost.queues().map(|queue| implicit(&queue.name)).collect(),
         name => vhost.bindings_from(name).collect(),
     })
+    .await
 }
 
 pub(super) async fn to_exchange(
@@ -161,7 +171,7 @@ pub(super) async fn to_exchange(
     query: ListQuery,
 ) -> ApiResult {
     let destination = Destination::Exchange(super::exchange_name(&name).into());
-    reply_with(&app, &caller, &vhost, &query, |vhost| bindings_to(vhost, &destination))
+    reply_with(app, &caller, vhost, query, move |vhost| bindings_to(vhost, &destination)).await
 }
 
 pub(super) async fn to_queue(
@@ -171,7 +181,7 @@ pub(super) async fn to_queue(
     query: ListQuery,
 ) -> ApiResult {
     let destination = Destination::Queue(name.into());
-    reply_with(&app, &caller, &vhost, &query, |vhost| bindings_to(vhost, &destination))
+    reply_with(app, &caller, vhost, query, move |vhost| bindings_to(vhost, &destination)).await
 }
 
 /// Parses the source and destination of `/bindings/V/e/S/q|e/D` without checking that they exist.
@@ -191,11 +201,12 @@ pub(super) async fn between(
     query: ListQuery,
 ) -> ApiResult {
     let (source, destination) = ends(&source, &kind, &destination)?;
-    reply_with(&app, &caller, &vhost, &query, |vhost| {
+    reply_with(app, &caller, vhost, query, move |vhost| {
         let mut all = bindings_to(vhost, &destination);
         all.retain(|binding| *binding.source == *source);
         all
     })
+    .await
 }
 
 pub(super) async fn post(
@@ -203,9 +214,20 @@ pub(super) async fn post(
     Path((vhost, source, kind, destination)): Path<(String, String, String, String)>,
     uri: Uri,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     let (source, destination) = ends(&source, &kind, &destination)?;
+    // The permission for the routing key is checked once the body is read.
+    app.read(|topology| {
+        caller.check_target_vhost(topology, &vhost)?;
+        Ok::<_, ApiError>(topology.authorise_bind_ends(
+            caller.user(),
+            &vhost,
+            &source,
+            &destination,
+        )?)
+    })?;
+    let fields = body.fields().await?;
     fields.reject_null_arguments()?;
     let binding = Binding {
         source: source.into(),
@@ -241,17 +263,18 @@ fn spec(vhost: &str, binding: Binding) -> BindingSpec {
     }
 }
 
-/// Checks the permissions that AMQP requires to bind or unbind, and that both ends exist.
+/// Checks the permissions that AMQP requires to bind or unbind, and that both ends are usable.
 fn authorise(app: &App, caller: &Caller, spec: &BindingSpec) -> Result<(), ApiError> {
     app.read(|topology| {
         caller.check_target_vhost(topology, &spec.vhost)?;
         topology.authorise_bind(caller.user(), spec)?;
-        check_ends_exist(topology, spec)
+        check_ends(topology, spec)
     })
 }
 
-/// Fails with RabbitMQ's 404 text if the source or the destination does not exist.
-fn check_ends_exist(topology: &Topology, spec: &BindingSpec) -> Result<(), ApiError> {
+/// Fails with RabbitMQ's 404 text if the source or the destination does not exist, and with 400 if
+/// the destination is an exclusive queue.
+fn check_ends(topology: &Topology, spec: &BindingSpec) -> Result<(), ApiError> {
     let vhost = &spec.vhost;
     let exchange = |name: &str| match topology.vhost(vhost).and_then(|vhost| vhost.exchange(name)) {
         Some(_) => Ok(()),
@@ -260,10 +283,10 @@ fn check_ends_exist(topology: &Topology, spec: &BindingSpec) -> Result<(), ApiEr
     exchange(&spec.source)?;
     match &spec.destination {
         Destination::Exchange(name) => exchange(name),
-        Destination::Queue(name) if topology.queue(vhost, name).is_none() => {
-            Err(ApiError::missing(format!("no queue '{name}' in vhost '{vhost}'")))
-        }
-        Destination::Queue(_) => Ok(()),
+        Destination::Queue(name) => match topology.queue(vhost, name) {
+            Some(queue) => super::queues::check_not_exclusive(queue),
+            None => Err(ApiError::missing(format!("no queue '{name}' in vhost '{vhost}'"))),
+        },
     }
 }
 

@@ -6,14 +6,17 @@ use crate::aggregate::ApiRequest;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
-use crate::list::ListQuery;
+use crate::list::{Key, ListQuery, Rows};
 use crate::samples::Subject;
+use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::HeaderMap;
-use leveret_engine::ConnectionId;
 use leveret_engine::view::{ChannelView, ConnectionView, ConsumerView, TlsView};
+use leveret_engine::{ConnectionId, QueueId};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::HashMap;
+use std::sync::Arc;
 
 /// The close reason sent to the client if the request gives none.
 const CLOSE_REASON: &str = "Closed via management plugin";
@@ -26,6 +29,8 @@ const REASON_HEADER: &str = "x-reason";
 const NO_TLS_IN_LISTS: Value = Value::Null;
 /// The field that carries a connection's ID in responses between nodes.
 const CONNECTION_ID: &str = "leveret_number";
+/// The path of the list of all connections.
+const CONNECTIONS: &str = "/api/connections";
 /// The field that carries the client-provided connection name.
 const CLIENT_NAME: &str = "user_provided_name";
 
@@ -124,29 +129,37 @@ fn visible(app: &App, caller: &Caller) -> Vec<ConnectionView> {
     connections
 }
 
+/// Lists the connections of all nodes that the caller may see and that match `keep`. A response to
+/// a peer's request for the full list also carries the connection IDs.
+async fn reply_connections(
+    app: App,
+    caller: Caller,
+    (request, query): (ApiRequest, ListQuery),
+    keep: impl Fn(&ConnectionView) -> bool + Send + 'static,
+) -> ApiResult {
+    let peers = app.gather(&caller, &request.with_query(query.peer_query())).await;
+    let has_ids = request.local_only && request.path() == CONNECTIONS;
+    let rows = move |query: &ListQuery| {
+        let (all, query) = (visible(&app, &caller), query.clone());
+        let key = |connection: &ConnectionView| Key::new(&connection.vhost, name(connection));
+        Rows::lazy(all.into_iter().filter(keep), key, move |connection| {
+            let mut value = to_json(&app, connection, &query, &NO_TLS_IN_LISTS);
+            if has_ids {
+                value[CONNECTION_ID] = json!(connection.id.0);
+            }
+            value
+        })
+    };
+    query.reply_with(peers, rows).await
+}
+
 pub(super) async fn list(
     State(app): State<App>,
     request: ApiRequest,
     caller: Caller,
     query: ListQuery,
 ) -> ApiResult {
-    let peers = app.gather(&caller, &request.with_query(query.peer_query())).await;
-    let all = visible(&app, &caller);
-    query.reply_with(all.iter().map(|c| list_item_json(&app, c, &request, &query)).collect(), peers)
-}
-
-/// Returns a connection as a list item. A response to a peer also carries the connection ID.
-fn list_item_json(
-    app: &App,
-    connection: &ConnectionView,
-    request: &ApiRequest,
-    query: &ListQuery,
-) -> Value {
-    let mut value = to_json(app, connection, query, &NO_TLS_IN_LISTS);
-    if request.local_only {
-        value[CONNECTION_ID] = json!(connection.id.0);
-    }
-    value
+    reply_connections(app, caller, (request, query), |_| true).await
 }
 
 pub(super) async fn list_in(
@@ -157,10 +170,7 @@ pub(super) async fn list_in(
     query: ListQuery,
 ) -> ApiResult {
     app.read_vhost(&caller, &vhost, |_| ())?;
-    let peers = app.gather(&caller, &request.with_query(query.peer_query())).await;
-    let connections = visible(&app, &caller);
-    let inside = connections.iter().filter(|connection| *connection.vhost == *vhost);
-    query.reply_with(inside.map(|c| to_json(&app, c, &query, &NO_TLS_IN_LISTS)).collect(), peers)
+    reply_connections(app, caller, (request, query), move |it| *it.vhost == *vhost).await
 }
 
 /// Returns whether the named connection is on this node.
@@ -248,10 +258,7 @@ pub(super) async fn of_user(
     if !caller.is_monitor() {
         check_may_close(&caller, &user)?;
     }
-    let peers = app.gather(&caller, &request.with_query(query.peer_query())).await;
-    let connections = visible(&app, &caller);
-    let own = connections.iter().filter(|connection| *connection.user == *user);
-    query.reply_with(own.map(|c| to_json(&app, c, &query, &NO_TLS_IN_LISTS)).collect(), peers)
+    reply_connections(app, caller, (request, query), move |it| *it.user == *user).await
 }
 
 pub(super) async fn close_of_user(
@@ -316,17 +323,20 @@ fn channel_json(
 }
 
 /// Returns the channels of these connections, ordered by connection and channel number.
-fn channels_on(app: &App, connections: &[ConnectionView], query: &ListQuery) -> Vec<Value> {
-    let by_id: HashMap<ConnectionId, &ConnectionView> =
-        connections.iter().map(|connection| (connection.id, connection)).collect();
+fn channels_on(app: &App, connections: Vec<ConnectionView>, query: &ListQuery) -> Rows {
+    let by_id: HashMap<ConnectionId, Arc<ConnectionView>> =
+        connections.into_iter().map(|connection| (connection.id, Arc::new(connection))).collect();
     let mut channels = app.registry.channels();
     channels.sort_by_key(|channel| channel.key);
-    let shown = channels.iter().filter_map(|channel| {
-        by_id
-            .get(&channel.key.connection)
-            .map(|connection| channel_json(app, connection, channel, query))
-    });
-    shown.collect()
+    let found = channels
+        .into_iter()
+        .filter_map(|channel| Some((Arc::clone(by_id.get(&channel.key.connection)?), channel)));
+    let (app, query) = (Arc::clone(app), query.clone());
+    Rows::lazy(
+        found,
+        |(on, channel)| Key::new(&on.vhost, channel_name(on, channel.key.number)),
+        move |(on, channel)| channel_json(&app, on, channel, &query),
+    )
 }
 
 pub(super) async fn channels(
@@ -336,7 +346,7 @@ pub(super) async fn channels(
     query: ListQuery,
 ) -> ApiResult {
     let peers = app.gather(&caller, &request.with_query(query.peer_query())).await;
-    query.reply_with(channels_on(&app, &visible(&app, &caller), &query), peers)
+    query.reply_with(peers, move |query| channels_on(&app, visible(&app, &caller), query)).await
 }
 
 pub(super) async fn channels_in(
@@ -348,9 +358,12 @@ pub(super) async fn channels_in(
 ) -> ApiResult {
     app.read_vhost(&caller, &vhost, |_| ())?;
     let peers = app.gather(&caller, &request.with_query(query.peer_query())).await;
-    let mut connections = visible(&app, &caller);
-    connections.retain(|connection| *connection.vhost == *vhost);
-    query.reply_with(channels_on(&app, &connections, &query), peers)
+    let rows = move |query: &ListQuery| {
+        let mut connections = visible(&app, &caller);
+        connections.retain(|connection| *connection.vhost == *vhost);
+        channels_on(&app, connections, query)
+    };
+    query.reply_with(peers, rows).await
 }
 
 pub(super) async fn channels_of(
@@ -366,7 +379,7 @@ pub(super) async fn channels_of(
         return Ok(response);
     }
     let connection = find(&app, &caller, &name)?;
-    query.reply(channels_on(&app, &[connection], &query))
+    query.reply(move |query| channels_on(&app, vec![connection], query)).await
 }
 
 pub(super) async fn channel(
@@ -383,34 +396,59 @@ pub(super) async fn channel(
         return Ok(response);
     }
     let connection = find(&app, &caller, connection)?;
-    let all = channels_on(&app, std::slice::from_ref(&connection), &query);
-    let mut value = all
-        .into_iter()
-        .find(|channel| channel["name"] == *wanted)
-        .ok_or_else(ApiError::not_found)?;
-    let number = value["number"].clone();
+    let is_wanted = |channel: &ChannelView| {
+        channel.key.connection == connection.id
+            && channel_name(&connection, channel.key.number) == wanted
+    };
+    let channel = app.registry.channels().into_iter().find(is_wanted);
+    let channel = channel.ok_or_else(ApiError::not_found)?;
+    let mut value = channel_json(&app, &connection, &channel, &query);
+    let number = channel.key.number;
     // rabbitmq: per-exchange and per-queue statistics exist only in rates_mode `detailed`
     for key in ["publishes", "deliveries"] {
         value[key] = json!([]);
     }
-    value["consumer_details"] = consumers_json(&app, |consumer| {
+    value["consumer_details"] = consumer_rows(&app, |consumer| {
         consumer.channel.connection == connection.id && number == consumer.channel.number
     })
-    .into();
+    .into_values()
+    .collect();
     query.reply_one(&value)
 }
 
 /// Returns the consumers of local queues that match `keep`.
-pub(super) fn consumers_json(app: &App, keep: impl Fn(&ConsumerView) -> bool) -> Vec<Value> {
+fn consumer_rows(app: &App, keep: impl Fn(&ConsumerView) -> bool) -> Rows {
     let mut consumers = app.registry.consumers();
     consumers.retain(|consumer| keep(consumer));
     consumers.sort_by_key(|consumer| consumer.id);
     let connections: HashMap<ConnectionId, ConnectionView> =
         app.registry.connections().into_iter().map(|c| (c.id, c)).collect();
-    consumers
-        .iter()
-        .map(|consumer| consumer_json(app, consumer, connections.get(&consumer.channel.connection)))
-        .collect()
+    let app = Arc::clone(app);
+    Rows::lazy(
+        consumers,
+        |_| Key::default(),
+        move |consumer| {
+            consumer_json(&app, consumer, connections.get(&consumer.channel.connection))
+        },
+    )
+}
+
+/// Returns the `consumer_details` of a local queue.
+pub(super) async fn of_queue(
+    app: &App,
+    caller: &Caller,
+    request: &ApiRequest,
+    queue: QueueId,
+) -> Value {
+    let rows = consumer_rows(app, |consumer| consumer.queue == queue);
+    let mut consumers: Vec<Value> = rows.into_values().collect();
+    let lacks_details = |consumer: &Value| consumer["channel_details"].get(CONNECTION_ID).is_some();
+    if !request.local_only && consumers.iter().any(lacks_details) {
+        let parts = ConnectionIndex::gather(app, caller, request).await;
+        let connections = ConnectionIndex::new(app, caller, &parts);
+        consumers.iter_mut().for_each(|consumer| connections.fill_details(consumer));
+    }
+    consumers.into()
 }
 
 fn consumer_json(app: &App, consumer: &ConsumerView, connection: Option<&ConnectionView>) -> Value {
@@ -457,70 +495,89 @@ fn activity(consumer: &ConsumerView) -> &'static str {
     }
 }
 
-/// Fills in the connection details of consumers that are connected to a node other than their
+/// The connections of all nodes by ID, for consumers that are connected to a node other than their
 /// queue's leader.
-pub(super) async fn fill_remote_details(
-    app: &App,
-    caller: &Caller,
-    request: &ApiRequest,
-    consumers: &mut [Value],
-) {
-    let lacks_details = |consumer: &Value| consumer["channel_details"].get(CONNECTION_ID).is_some();
-    if request.local_only || !consumers.iter().any(lacks_details) {
-        return;
+struct ConnectionIndex(HashMap<u64, ConnectionSummary>);
+
+/// The fields of a connection that a consumer's `channel_details` repeat.
+#[derive(Deserialize)]
+struct ConnectionSummary {
+    #[serde(rename = "leveret_number")]
+    id: u64,
+    name: String,
+    node: String,
+    peer_host: String,
+    peer_port: u16,
+    user_provided_name: Option<String>,
+}
+
+impl ConnectionIndex {
+    /// Collects the summaries of the peers' connections.
+    async fn gather(app: &App, caller: &Caller, request: &ApiRequest) -> Vec<Bytes> {
+        let query = format!("columns={CONNECTION_ID},name,node,peer_host,peer_port,{CLIENT_NAME}");
+        app.gather(caller, &request.for_path(CONNECTIONS).with_query(query)).await.parts
     }
-    let query = ListQuery::default();
-    let mut by_id = HashMap::new();
-    let peers = app.gather(caller, &request.for_path("/api/connections")).await.parts.into_iter();
-    let own = visible(app, caller).into_iter().map(|connection| {
-        let mut shown = to_json(app, &connection, &query, &NO_TLS_IN_LISTS);
-        shown[CONNECTION_ID] = json!(connection.id.0);
-        shown
-    });
-    for part in peers.chain([own.collect()]) {
-        if let Value::Array(connections) = part {
-            by_id.extend(
-                connections.into_iter().filter_map(|c| Some((c[CONNECTION_ID].as_u64()?, c))),
-            );
-        }
+
+    fn new(app: &App, caller: &Caller, parts: &[Bytes]) -> Self {
+        let own = visible(app, caller).into_iter().map(|connection| {
+            let (peer_host, peer_port) = host_and_port(&connection.peer);
+            ConnectionSummary {
+                id: connection.id.0,
+                name: name(&connection),
+                node: app.node.name().to_owned(),
+                peer_host,
+                peer_port,
+                user_provided_name: connection.user_provided_name.as_deref().map(str::to_owned),
+            }
+        });
+        let others = parts.iter().flat_map(|part| Rows::split(part).into_values());
+        let others = others.filter_map(|it| serde_json::from_value::<ConnectionSummary>(it).ok());
+        Self(others.chain(own).map(|connection| (connection.id, connection)).collect())
     }
-    for consumer in consumers {
+
+    /// Replaces the connection ID in a consumer, if it has one, with the connection's details.
+    fn fill_details(&self, consumer: &mut Value) {
         let details = &mut consumer["channel_details"];
-        let Some(number) = details.as_object_mut().and_then(|all| all.remove(CONNECTION_ID)) else {
-            continue;
-        };
-        let Some(connection) = number.as_u64().and_then(|number| by_id.get(&number)) else {
-            continue;
-        };
-        let name = connection["name"].as_str().unwrap_or_default();
-        details["name"] = json!(format!("{name} ({})", details["number"]));
-        details["connection_name"] = json!(name);
-        for key in ["node", "peer_host", "peer_port"] {
-            details[key] = connection[key].clone();
-        }
-        if let Some(given) = connection.get(CLIENT_NAME) {
-            details[CLIENT_NAME] = given.clone();
+        let id = details.as_object_mut().and_then(|all| all.remove(CONNECTION_ID));
+        let Some(connection) = id.and_then(|id| self.0.get(&id.as_u64()?)) else { return };
+        details["name"] = json!(format!("{} ({})", connection.name, details["number"]));
+        details["connection_name"] = json!(connection.name);
+        details["node"] = json!(connection.node);
+        details["peer_host"] = json!(connection.peer_host);
+        details["peer_port"] = json!(connection.peer_port);
+        if let Some(given) = &connection.user_provided_name {
+            details[CLIENT_NAME] = json!(given);
         }
     }
 }
 
-/// Lists the consumers of the queues on all nodes.
+/// Lists the consumers of the queues on all nodes that the caller may see, in `vhost` or in all.
 async fn reply_consumers(
-    app: &App,
-    caller: &Caller,
-    (request, query): (&ApiRequest, &ListQuery),
-    keep: impl Fn(&ConsumerView) -> bool,
+    app: App,
+    caller: Caller,
+    (request, query): (ApiRequest, ListQuery),
+    vhost: Option<String>,
 ) -> ApiResult {
     // Fetch each peer's full list, because connection details must be filled in before sorting.
-    let mut peers = app.gather(caller, &request.with_query(String::new())).await;
-    let mut all = consumers_json(app, keep);
-    for part in std::mem::take(&mut peers.parts) {
-        if let Value::Array(consumers) = part {
-            all.extend(consumers);
+    let mut peers = app.gather(&caller, &request.with_query(String::new())).await;
+    let parts = std::mem::take(&mut peers.parts);
+    let connections = match parts.is_empty() {
+        true => Vec::new(),
+        false => ConnectionIndex::gather(&app, &caller, &request).await,
+    };
+    let rows = move |_: &ListQuery| {
+        let mut rows = consumer_rows(&app, |consumer| {
+            vhost.as_ref().is_none_or(|vhost| *consumer.vhost == **vhost)
+                && (caller.is_monitor() || consumer.user == *caller.name())
+        });
+        if request.local_only {
+            return rows;
         }
-    }
-    fill_remote_details(app, caller, request, &mut all).await;
-    query.reply_with(all, peers)
+        parts.iter().for_each(|part| rows.append(Rows::split(part)));
+        let connections = ConnectionIndex::new(&app, &caller, &connections);
+        rows.map(move |consumer| connections.fill_details(consumer))
+    };
+    query.reply_with(peers, rows).await
 }
 
 pub(super) async fn consumers(
@@ -529,10 +586,7 @@ pub(super) async fn consumers(
     caller: Caller,
     query: ListQuery,
 ) -> ApiResult {
-    let own = caller.name().clone();
-    let everything = caller.is_monitor();
-    let keep = |consumer: &ConsumerView| everything || consumer.user == own;
-    reply_consumers(&app, &caller, (&request, &query), keep).await
+    reply_consumers(app, caller, (request, query), None).await
 }
 
 pub(super) async fn consumers_in(
@@ -543,11 +597,7 @@ pub(super) async fn consumers_in(
     query: ListQuery,
 ) -> ApiResult {
     app.read(|topology| caller.check_vhost_visible(topology, &vhost))?;
-    let own = caller.name().clone();
-    let everything = caller.is_monitor();
-    let keep =
-        |consumer: &ConsumerView| *consumer.vhost == *vhost && (everything || consumer.user == own);
-    reply_consumers(&app, &caller, (&request, &query), keep).await
+    reply_consumers(app, caller, (request, query), Some(vhost)).await
 }
 
 #[cfg(test)]

@@ -3,19 +3,24 @@
 
 mod import;
 
-use super::{ApiResult, App, no_content, reply};
-use crate::body::Fields;
+use super::{ApiResult, App, no_content};
+use crate::body::RequestBody;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
+use crate::list::{JsonObject, Key, LISTING, Rows};
+use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderValue, header};
 use import::{DryRun, import_document};
+use leveret_engine::QueueMeta;
 use leveret_engine::auth::User;
 use leveret_engine::command::Destination;
+use leveret_engine::exchange::Exchange;
 use leveret_engine::topology::{Binding, Topology, Vhost};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+use std::sync::Arc;
 
 /// The `download` query parameter: the file name that a browser saves the export under.
 #[derive(Deserialize)]
@@ -24,9 +29,13 @@ pub(super) struct Download {
 }
 
 impl Download {
+    /// Streams the document that `export` builds on a blocking thread.
     // rabbitmq: seen with 3.10 and 4.3
-    fn reply(&self, document: Value) -> ApiResult {
-        let mut response = reply(document)?;
+    async fn reply(
+        self,
+        export: impl FnOnce() -> Result<JsonObject, ApiError> + Send + 'static,
+    ) -> ApiResult {
+        let mut response = LISTING.run(|| Ok(export()?.finish().begin())).await?;
         let name = self.download.as_ref().map(|name| format!("attachment; filename={name}"));
         if let Some(Ok(name)) = name.map(HeaderValue::try_from) {
             response.headers_mut().insert(header::CONTENT_DISPOSITION, name);
@@ -41,9 +50,11 @@ pub(super) async fn export(
     caller: Caller,
 ) -> ApiResult {
     caller.require_administrator()?;
-    let version = app.node.product_version();
-    let cluster = app.node.cluster_name();
-    download.reply(app.read(|topology| export_all(topology, version, &cluster)))
+    let export = move || {
+        let (version, cluster) = (app.node.product_version(), app.node.cluster_name());
+        Ok(app.read(|topology| export_all(topology, version, &cluster)))
+    };
+    download.reply(export).await
 }
 
 pub(super) async fn export_vhost(
@@ -53,58 +64,56 @@ pub(super) async fn export_vhost(
     caller: Caller,
 ) -> ApiResult {
     caller.require_administrator()?;
-    let version = app.node.product_version();
-    let found = app.read(|topology| {
-        topology.vhost(&name).map(|vhost| {
-            let mut document = header_fields(version, "single_virtual_host");
-            let explanation = format!("Definitions of virtual host '{name}'");
-            document.insert("explanation".to_owned(), json!(explanation));
-            document.insert("original_vhost_name".to_owned(), json!(name));
-            document.extend(vhost_fields(vhost));
-            insert_objects(topology, &[vhost], &mut document);
-            strip_vhost(&mut document);
-            document
-        })
-    });
-    let found = found.ok_or_else(|| ApiError::bad_request("vhost_not_found"))?;
-    download.reply(Value::Object(found))
+    let export = move || {
+        let version = app.node.product_version();
+        let found = app.read(|topology| Some(export_one(topology.vhost(&name)?, version)));
+        found.ok_or_else(|| ApiError::bad_request("vhost_not_found"))
+    };
+    download.reply(export).await
 }
 
-fn header_fields(version: &str, format: &str) -> Map<String, Value> {
-    let Value::Object(header_fields) = json!({
-        "rabbit_version": version,
-        "rabbitmq_version": version,
-        "product_name": "RabbitMQ",
-        "product_version": version,
-        "rabbitmq_definition_format": format,
-    }) else {
-        return Map::new();
-    };
-    header_fields
+fn new_document(version: &str, format: &str) -> JsonObject {
+    let mut document = JsonObject::default();
+    document.field("rabbit_version", version);
+    document.field("rabbitmq_version", version);
+    document.field("product_name", "RabbitMQ");
+    document.field("product_version", version);
+    document.field("rabbitmq_definition_format", format);
+    document
 }
 
-fn export_all(topology: &Topology, version: &str, cluster: &str) -> Value {
-    let mut document = header_fields(version, "cluster");
-    let mut put = |key: &str, value: Vec<Value>| {
-        document.insert(key.to_owned(), Value::Array(value));
-    };
-    put("users", topology.users().map(super::users::to_json).collect());
-    put("vhosts", topology.vhosts().map(vhost_json).collect());
+fn export_one(vhost: &Vhost, version: &str) -> JsonObject {
+    let mut document = new_document(version, "single_virtual_host");
+    document.field("explanation", format!("Definitions of virtual host '{}'", vhost.name()));
+    document.field("original_vhost_name", &**vhost.name());
+    for (key, value) in vhost_fields(vhost) {
+        document.field(&key, value);
+    }
+    for (key, rows) in objects(&[vhost]) {
+        document.list(key, without_field(rows, "vhost"));
+    }
+    document
+}
+
+fn export_all(topology: &Topology, version: &str, cluster: &str) -> JsonObject {
+    let mut document = new_document(version, "cluster");
+    document.list("users", topology.users().map(super::users::to_json).collect());
+    document.list("vhosts", topology.vhosts().map(vhost_json).collect());
     let permissions = topology.permissions().map(|p| super::permissions::to_json(&p.spec()));
-    put("permissions", permissions.collect());
+    document.list("permissions", permissions.collect());
     let topics = topology.vhosts().flat_map(|vhost| vhost.topic_permissions());
     let topics = topics.map(|p| super::permissions::topic_json(&p.spec));
-    put("topic_permissions", topics.collect());
+    document.list("topic_permissions", topics.collect());
     // rabbitmq: internal global parameters are not exported
-    let mut globals = super::parameters::all_globals(topology);
-    globals.retain(|global| !global["name"].as_str().is_some_and(|n| n.starts_with("internal")));
-    put("global_parameters", globals);
-    document.insert("original_cluster_name".to_owned(), json!(cluster));
-    let explanation = format!("Definitions of cluster '{cluster}'");
-    document.insert("explanation".to_owned(), json!(explanation));
-    let vhosts: Vec<&Vhost> = topology.vhosts().collect();
-    insert_objects(topology, &vhosts, &mut document);
-    Value::Object(document)
+    let globals = super::parameters::all_globals(topology)
+        .filter(|global| !global["name"].as_str().is_some_and(|n| n.starts_with("internal")));
+    document.list("global_parameters", globals.collect());
+    document.field("original_cluster_name", cluster);
+    document.field("explanation", format!("Definitions of cluster '{cluster}'"));
+    for (key, rows) in objects(&topology.vhosts().collect::<Vec<_>>()) {
+        document.list(key, rows);
+    }
+    document
 }
 
 fn vhost_json(vhost: &Vhost) -> Value {
@@ -129,65 +138,52 @@ fn vhost_fields(vhost: &Vhost) -> Map<String, Value> {
     vhost_fields
 }
 
-/// Adds the parameters, policies, queues, exchanges and bindings of the vhosts to `document`.
-fn insert_objects(topology: &Topology, vhosts: &[&Vhost], document: &mut Map<String, Value>) {
-    let mut put = |key: &str, value: Vec<Value>| {
-        document.insert(key.to_owned(), Value::Array(value));
-    };
-    let parameters =
-        vhosts.iter().flat_map(|vhost| super::parameters::of_vhost(topology, vhost.name()));
-    put("parameters", parameters.collect());
+/// Returns the lists of the parameters, policies, queues, exchanges and bindings of the vhosts.
+fn objects(vhosts: &[&Vhost]) -> [(&'static str, Rows); 5] {
+    let parameters = vhosts.iter().flat_map(|vhost| super::parameters::of_vhost(vhost));
     let policies = vhosts.iter().flat_map(|vhost| vhost.policies());
-    put("policies", policies.map(|policy| super::policies::to_json(policy)).collect());
     let queues = vhosts.iter().flat_map(|vhost| vhost.queues());
-    put(
-        "queues",
-        queues
-            .filter(|queue| queue.exclusive_owner.is_none() && !queue.is_backing_queue())
-            .map(|queue| {
-                json!({
-                    "name": &*queue.name,
-                    "vhost": &*queue.vhost,
-                    "durable": queue.durable,
-                    "auto_delete": queue.auto_delete,
-                    "arguments": json::table(&queue.display_arguments()),
-                    "type": queue.kind.name(),
-                })
-            })
-            .collect(),
-    );
+    let queues =
+        queues.filter(|queue| queue.exclusive_owner.is_none() && !queue.is_backing_queue());
     let exchanges = vhosts.iter().flat_map(|vhost| vhost.exchanges());
     // rabbitmq: as 3.10. 4.3 omits internal exchanges, and then rejects its own export because of
     // the bindings to them.
-    let own = exchanges.filter(|exchange| !is_reserved(&exchange.name));
-    put(
-        "exchanges",
-        own.map(|exchange| {
-            json!({
-                "name": &*exchange.name,
-                "vhost": &*exchange.vhost,
-                "type": exchange.kind.name(),
-                "durable": exchange.durable,
-                "auto_delete": exchange.auto_delete,
-                "internal": exchange.internal,
-                "arguments": json::table(&exchange.arguments),
-            })
-        })
-        .collect(),
-    );
-    put("bindings", vhosts.iter().flat_map(|vhost| bindings(vhost)).collect());
+    let exchanges = exchanges.filter(|exchange| !is_reserved(&exchange.name));
+    let mut bindings = Rows::default();
+    for vhost in vhosts {
+        let exported = vhost.bindings().filter(|binding| !binds_exclusive_queue(vhost, binding));
+        bindings.append(super::bindings::rows(vhost, exported));
+    }
+    [
+        ("parameters", parameters.collect()),
+        ("policies", policies.map(|policy| super::policies::to_json(policy)).collect()),
+        ("queues", Rows::lazy(queues.cloned(), |_| Key::default(), |it| queue_json(it))),
+        ("exchanges", Rows::lazy(exchanges.cloned(), |_| Key::default(), |it| exchange_json(it))),
+        ("bindings", without_field(bindings, "properties_key")),
+    ]
 }
 
-fn bindings(vhost: &Vhost) -> Vec<Value> {
-    let exported = vhost.bindings().filter(|binding| !binds_exclusive_queue(vhost, binding));
-    let shown = exported.map(|binding| {
-        let mut shown = super::bindings::to_json(vhost.name(), &binding);
-        if let Some(fields) = shown.as_object_mut() {
-            fields.shift_remove("properties_key");
-        }
-        shown
-    });
-    shown.collect()
+fn queue_json(queue: &QueueMeta) -> Value {
+    json!({
+        "name": &*queue.name,
+        "vhost": &*queue.vhost,
+        "durable": queue.durable,
+        "auto_delete": queue.auto_delete,
+        "arguments": json::table(&queue.display_arguments()),
+        "type": queue.kind.name(),
+    })
+}
+
+fn exchange_json(exchange: &Exchange) -> Value {
+    json!({
+        "name": &*exchange.name,
+        "vhost": &*exchange.vhost,
+        "type": exchange.kind.name(),
+        "durable": exchange.durable,
+        "auto_delete": exchange.auto_delete,
+        "internal": exchange.internal,
+        "arguments": json::table(&exchange.arguments),
+    })
 }
 
 fn binds_exclusive_queue(vhost: &Vhost, binding: &Binding) -> bool {
@@ -199,23 +195,30 @@ fn is_reserved(name: &str) -> bool {
     name.is_empty() || name.starts_with("amq.")
 }
 
-/// Removes the `vhost` field from every entry, as a single-vhost export requires.
-fn strip_vhost(document: &mut Map<String, Value>) {
-    for entries in document.values_mut().filter_map(Value::as_array_mut) {
-        for entry in entries.iter_mut().filter_map(Value::as_object_mut) {
-            entry.shift_remove("vhost");
+/// Removes a field from every entry.
+fn without_field(rows: Rows, key: &'static str) -> Rows {
+    rows.map(move |entry| {
+        if let Some(fields) = entry.as_object_mut() {
+            fields.shift_remove(key);
         }
-    }
+    })
 }
 
-pub(super) async fn import(
-    State(app): State<App>,
-    caller: Caller,
-    fields: Result<Fields, ApiError>,
-) -> ApiResult {
+pub(super) async fn import(State(app): State<App>, caller: Caller, body: RequestBody) -> ApiResult {
     caller.require_administrator()?;
-    let fields = fields.map_err(map_parse_error)?;
-    import_document(&app, caller.user(), None, fields).await?;
+    import_body(&app, &caller, None, body).await
+}
+
+async fn import_body(
+    app: &App,
+    caller: &Caller,
+    vhost: Option<Arc<str>>,
+    body: RequestBody,
+) -> ApiResult {
+    // The reservation of the text stands for the commands until they are committed.
+    let text = body.bytes().await.map_err(map_parse_error)?;
+    let imported = import_document(app, caller.user(), vhost, Bytes::clone(&text)).await;
+    imported.map_err(map_parse_error)?;
     no_content()
 }
 
@@ -233,7 +236,7 @@ fn map_parse_error(error: ApiError) -> ApiError {
 /// # Errors
 /// Returns a human-readable description of the problem.
 pub(crate) async fn import_bytes(app: &App, document: &[u8]) -> Result<(), String> {
-    let document = Fields::parse(document).map_err(|error| error.reason())?;
+    let document = Bytes::copy_from_slice(document);
     let imported = import_document(app, &User::operator().into(), None, document).await;
     imported.map_err(|error| error.reason())
 }
@@ -245,7 +248,7 @@ pub(crate) async fn import_bytes(app: &App, document: &[u8]) -> Result<(), Strin
 /// Returns a human-readable description of the first problem in the document.
 pub fn dry_run_definitions(topology: Topology, document: &[u8]) -> Result<Topology, String> {
     let mut dry_run = DryRun::new(topology, User::operator().into(), None, None);
-    let sections = Fields::parse(document).and_then(|document| dry_run.run(&document));
+    let sections = dry_run.run(document);
     sections.map(|_| dry_run.into_topology()).map_err(|error| error.reason())
 }
 
@@ -253,11 +256,9 @@ pub(super) async fn import_vhost(
     State(app): State<App>,
     Path(vhost): Path<String>,
     caller: Caller,
-    fields: Result<Fields, ApiError>,
+    body: RequestBody,
 ) -> ApiResult {
     caller.require_administrator()?;
-    let fields = fields.map_err(map_parse_error)?;
     app.read_vhost(&caller, &vhost, |_| ()).map_err(|error| error.or_missing("vhost_not_found"))?;
-    import_document(&app, caller.user(), Some(&vhost), fields).await?;
-    no_content()
+    import_body(&app, &caller, Some(vhost.into()), body).await
 }

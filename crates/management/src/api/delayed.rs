@@ -30,8 +30,9 @@ pub(super) async fn list(
     if let Some(node) = super::queues::remote_leader(&app, &queue) {
         return app.forward(&node, &caller, &request, Vec::new()).await;
     }
-    let waiting = app.registry.delayed(queue.id, LISTED_MAX);
-    query.reply(waiting.iter().map(to_json).collect::<Vec<Value>>())
+    query
+        .reply(move |_| app.registry.delayed(queue.id, LISTED_MAX).iter().map(to_json).collect())
+        .await
 }
 
 pub(super) async fn cancel(

@@ -1,18 +1,18 @@
 //! `/exchanges`. Declaring and deleting require the same permissions as over AMQP.
 
 use super::{ApiResult, App, exchange_name, stats};
-use crate::body::Fields;
+use crate::aggregate::{ApiRequest, PeerResults};
+use crate::body::{Fields, RequestBody};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
-use crate::list::ListQuery;
+use crate::list::{Key, ListQuery, PeerStats, Rows};
 use axum::extract::{Path, Query, State};
 use leveret_engine::Permission;
 use leveret_engine::auth::Resource;
 use leveret_engine::command::{Command, ExchangeDeclare};
 use leveret_engine::exchange::Exchange;
 use leveret_engine::names::strip;
-use leveret_engine::topology::Topology;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use std::collections::HashMap;
@@ -35,38 +35,74 @@ pub(super) fn to_json(exchange: &Exchange) -> Value {
     value
 }
 
-/// Returns the exchanges, with message statistics, of the vhosts that match `keep`.
-fn select(app: &App, query: &ListQuery, keep: impl Fn(&Topology, &str) -> bool) -> Vec<Value> {
-    let totals = app.registry.exchange_totals();
-    let of = |exchange: &Exchange| (exchange.vhost.clone(), exchange.name.clone());
-    let counted: HashMap<_, _> =
-        totals.iter().map(|t| ((t.vhost.clone(), t.exchange.clone()), t)).collect();
-    app.read(|topology| {
-        let vhosts = topology.vhosts().filter(|vhost| keep(topology, vhost.name()));
-        let exchanges = vhosts.flat_map(|vhost| vhost.exchanges());
-        let shown = exchanges.map(|exchange| {
-            let mut value = to_json(exchange);
-            if let Some(totals) = counted.get(&of(exchange)) {
-                stats::insert(&mut value, stats::of_exchange(app, totals, query));
-            }
-            value
-        });
-        shown.collect()
-    })
+/// The exchange fields that are merged across all nodes.
+const MERGED_FIELDS: [&str; 1] = ["message_stats"];
+
+/// Collects the peers' message statistics of the requested exchanges.
+async fn gather(
+    app: &App,
+    caller: &Caller,
+    request: &ApiRequest,
+    query: &ListQuery,
+) -> PeerResults {
+    let query = format!("columns=vhost,name,message_stats&{}", query.unshaped_query());
+    app.gather(caller, &request.with_query(query)).await
 }
 
-pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
-    query.reply(select(&app, &query, |topology, name| caller.can_list_objects(topology, name)))
+/// Lists the exchanges of `vhost`, or of all vhosts that the caller may see. A peer gets only those
+/// with statistics.
+async fn reply_list(
+    app: App,
+    caller: Caller,
+    (request, query): (ApiRequest, ListQuery),
+    vhost: Option<String>,
+) -> ApiResult {
+    let mut peers = gather(&app, &caller, &request, &query).await;
+    let parts = std::mem::take(&mut peers.parts);
+    let rows = move |query: &ListQuery| {
+        let key = |exchange: &Arc<Exchange>| Key::new(&exchange.vhost, exchange.name.clone());
+        let totals = app.registry.exchange_totals().into_iter();
+        let counted: HashMap<_, _> =
+            totals.map(|it| (Key::new(&it.vhost, it.exchange.clone()), it)).collect();
+        let mut exchanges: Vec<Arc<Exchange>> = app.read(|topology| {
+            let vhosts = topology.vhosts().filter(|one| match &vhost {
+                Some(vhost) => **one.name() == **vhost,
+                None => caller.can_list_objects(topology, one.name()),
+            });
+            vhosts.flat_map(|vhost| vhost.exchanges()).cloned().collect()
+        });
+        exchanges.retain(|exchange| !request.local_only || counted.contains_key(&key(exchange)));
+        let (query, others) = (query.clone(), PeerStats::new(&parts));
+        Rows::lazy(exchanges, key, move |exchange| {
+            let mut value = to_json(exchange);
+            if let Some(totals) = counted.get(&key(exchange)) {
+                stats::insert(&mut value, stats::of_exchange(&app, totals, &query));
+            }
+            others.merge_into(&mut value, &MERGED_FIELDS);
+            value
+        })
+    };
+    query.reply_with(peers, rows).await
+}
+
+pub(super) async fn list(
+    State(app): State<App>,
+    request: ApiRequest,
+    caller: Caller,
+    query: ListQuery,
+) -> ApiResult {
+    reply_list(app, caller, (request, query), None).await
 }
 
 pub(super) async fn list_in(
     State(app): State<App>,
     Path(vhost): Path<String>,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
 ) -> ApiResult {
     app.read_vhost(&caller, &vhost, |_| ())?;
-    query.reply(select(&app, &query, |_, name| *name == *vhost))
+    reply_list(app, caller, (request, query), Some(vhost)).await
 }
 
 /// Returns the exchange, or 404 if it does not exist or the caller may not see it.
@@ -85,20 +121,23 @@ pub(super) fn find(
 pub(super) async fn one(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
 ) -> ApiResult {
     let exchange = find(&app, &caller, &vhost, &name)?;
+    let peers = gather(&app, &caller, &request, &query).await;
     let mut value = to_json(&exchange);
     let mut totals = app.registry.exchange_totals().into_iter();
     let totals = totals.find(|t| t.vhost == exchange.vhost && t.exchange == exchange.name);
     if let Some(totals) = totals {
         stats::insert(&mut value, stats::of_exchange(&app, &totals, &query));
     }
+    PeerStats::new(&peers.parts).merge_into(&mut value, &MERGED_FIELDS);
     for key in ["incoming", "outgoing"] {
         value[key] = json!([]);
     }
-    query.reply_one(&value)
+    Ok(peers.mark_missing(query.reply_one(&value)?))
 }
 
 /// Parses an exchange declaration from a request body. `durable` is the default for that field.
@@ -129,9 +168,11 @@ pub(super) async fn put(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
+    check(&app, &caller, &vhost, &strip(exchange_name(&name)))?;
+    let fields = body.fields().await?;
     fields.reject_null_arguments()?;
     // rabbitmq: the HTTP API uses the defaults of the AMQP method
     let declare = spec(&vhost, exchange_name(&name), &fields, false, caller.name())?;

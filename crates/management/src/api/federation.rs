@@ -5,17 +5,19 @@
 use super::shovels::FEDERATION_WARNING;
 use super::{ApiResult, App};
 use crate::caller::Caller;
-use crate::list::ListQuery;
+use crate::filter::Filter;
+use crate::list::{ListQuery, Rows};
 use axum::extract::{Path, State};
-use leveret_engine::auth::Pattern;
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::policy::Policy;
 use leveret_engine::topology::Vhost;
 use serde_json::{Value, json};
+use std::collections::HashMap;
+use std::sync::Arc;
 
 pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
     caller.require_monitoring()?;
-    reply(&app, &caller, &query, None)
+    reply(app, caller, query, None).await
 }
 
 pub(super) async fn list_in(
@@ -26,55 +28,92 @@ pub(super) async fn list_in(
 ) -> ApiResult {
     caller.require_monitoring()?;
     app.check_vhost_exists(&vhost)?;
-    reply(&app, &caller, &query, Some(&vhost))
+    reply(app, caller, query, Some(vhost)).await
 }
 
 /// Lists the links of `vhost`, or of all vhosts.
 // rabbitmq: rabbitmq_federation_management, seen with 4.3
-fn reply(app: &App, caller: &Caller, query: &ListQuery, vhost: Option<&str>) -> ApiResult {
-    query.reply(app.read(|topology| {
-        let visible =
-            topology.vhosts().filter(|vhost| caller.can_list_objects(topology, vhost.name()));
-        let wanted = visible.filter(|one| vhost.is_none_or(|vhost| **one.name() == *vhost));
-        wanted.flat_map(|vhost| links(app, vhost)).collect::<Vec<Value>>()
-    }))
-}
-
-fn links(app: &App, vhost: &Vhost) -> Vec<Value> {
-    let exchanges = vhost.exchanges().map(|one| ("exchange", &*one.name, one.policy.as_deref()));
-    let queues = vhost.queues().map(|one| ("queue", &*one.name, one.policy.as_deref()));
-    let mut targets: Vec<_> = exchanges.chain(queues).collect();
-    targets.sort_by_key(|(kind, name, _)| (*kind, *name));
-    let mut links = Vec::new();
-    for (kind, name, policy) in targets {
-        let Some(policy) = policy else { continue };
-        let upstreams = vhost.parameters().filter(|(component, upstream, _)| {
-            &***component == "federation-upstream" && selects_upstream(policy, vhost, upstream)
+async fn reply(app: App, caller: Caller, query: ListQuery, vhost: Option<String>) -> ApiResult {
+    let rows = move |_: &ListQuery| {
+        let found: Vec<Federated> = app.read(|topology| {
+            let visible =
+                topology.vhosts().filter(|vhost| caller.can_list_objects(topology, vhost.name()));
+            let wanted = visible.filter(|one| vhost.as_ref().is_none_or(|it| **one.name() == **it));
+            wanted.map(Federated::of).collect()
         });
-        links.extend(upstreams.map(|(_, upstream, value)| {
-            let mut link = link(kind, name, (upstream, value));
-            link["node"] = json!(app.node.name());
-            link["vhost"] = json!(&**vhost.name());
-            link
-        }));
-    }
-    links
+        let mut rows = Rows::default();
+        found.iter().for_each(|vhost| rows.append(vhost.links(app.node.name())));
+        rows
+    };
+    query.reply(rows).await
 }
 
-/// Returns whether a policy selects an upstream by name, by pattern or through a set.
-fn selects_upstream(policy: &Policy, vhost: &Vhost, upstream: &str) -> bool {
-    let text = |key| policy.get(key).and_then(ParameterValue::as_str);
-    if let Some(name) = text("federation-upstream") {
-        return name == upstream;
+/// The parts of a vhost that define its links. They are copied, so that patterns are matched
+/// without the topology lock.
+struct Federated {
+    vhost: Arc<str>,
+    /// The kind, the name and the policy of each queue and exchange that has a policy.
+    targets: Vec<(&'static str, Arc<str>, Arc<Policy>)>,
+    upstreams: Vec<(Arc<str>, ParameterValue)>,
+    sets: HashMap<Arc<str>, ParameterValue>,
+}
+
+impl Federated {
+    fn of(vhost: &Vhost) -> Self {
+        let parameters = |wanted: &'static str| {
+            let those = vhost.parameters().filter(move |(component, ..)| &***component == wanted);
+            those.map(|(_, name, value)| (Arc::clone(name), value.clone()))
+        };
+        let exchanges = vhost.exchanges().map(|one| ("exchange", &one.name, &one.policy));
+        let queues = vhost.queues().map(|one| ("queue", &one.name, &one.policy));
+        let mut targets: Vec<_> = exchanges
+            .chain(queues)
+            .filter_map(|(kind, name, policy)| Some((kind, Arc::clone(name), policy.clone()?)))
+            .collect();
+        targets.sort_by(|a, b| (a.0, &a.1).cmp(&(b.0, &b.1)));
+        Self {
+            vhost: Arc::clone(vhost.name()),
+            targets,
+            upstreams: parameters("federation-upstream").collect(),
+            sets: parameters("federation-upstream-set").collect(),
+        }
     }
-    if let Some(pattern) = text("federation-upstream-pattern") {
-        return Pattern::new(pattern).is_ok_and(|pattern| pattern.matches(upstream));
+
+    fn links(&self, node: &str) -> Rows {
+        let mut selected = HashMap::new();
+        let mut rows = Rows::default();
+        for (kind, name, policy) in &self.targets {
+            let upstreams = selected.entry(&policy.name).or_insert_with(|| self.selected(policy));
+            let links = upstreams.iter().map(|(upstream, value)| {
+                let mut link = link(kind, name, (upstream, value));
+                link["node"] = json!(node);
+                link["vhost"] = json!(&*self.vhost);
+                link
+            });
+            rows.append(links.collect());
+        }
+        rows
     }
-    text("federation-upstream-set").is_some_and(|set| {
-        let members = vhost.parameter("federation-upstream-set", set);
-        let mut members = members.and_then(ParameterValue::as_list).into_iter().flatten();
-        set == "all" || members.any(|member| field(member, "upstream") == Some(upstream))
-    })
+
+    /// Returns the upstreams that a policy selects by name, by pattern or through a set.
+    fn selected(&self, policy: &Policy) -> Vec<&(Arc<str>, ParameterValue)> {
+        let text = |key| policy.get(key).and_then(ParameterValue::as_str);
+        let select = |keep: &dyn Fn(&str) -> bool| {
+            self.upstreams.iter().filter(|(name, _)| keep(name)).collect()
+        };
+        if let Some(name) = text("federation-upstream") {
+            return select(&|upstream| upstream == name);
+        }
+        if let Some(pattern) = text("federation-upstream-pattern") {
+            let filter = Filter::new(&[pattern.to_owned()]);
+            return select(&|upstream| filter.as_ref().is_ok_and(|it| it.matches(upstream)));
+        }
+        let Some(set) = text("federation-upstream-set") else { return Vec::new() };
+        let members = self.sets.get(set).and_then(ParameterValue::as_list).unwrap_or_default();
+        select(&|upstream| {
+            set == "all" || members.iter().any(|member| field(member, "upstream") == Some(upstream))
+        })
+    }
 }
 
 fn link(kind: &str, name: &str, (upstream, value): (&str, &ParameterValue)) -> Value {

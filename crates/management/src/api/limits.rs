@@ -1,11 +1,11 @@
 //! `/vhost-limits` and `/user-limits`. A negative value means unlimited; 0 allows nothing.
 
 use super::{ApiResult, App, no_content};
-use crate::body::Fields;
+use crate::body::RequestBody;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
-use crate::list::ListQuery;
+use crate::list::{ListQuery, Rows};
 use axum::extract::{Path, State};
 use leveret_engine::command::{Command, UserLimit, VhostLimit};
 use leveret_engine::topology::Vhost;
@@ -57,11 +57,15 @@ fn to_json(vhost: &Vhost) -> Option<Value> {
 }
 
 pub(super) async fn vhosts(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
-    query.reply(app.read(|topology| {
-        let visible =
-            topology.vhosts().filter(|vhost| caller.can_list_vhost(topology, vhost.name()));
-        visible.filter_map(to_json).collect()
-    }))
+    query
+        .reply(move |_| {
+            app.read(|topology| {
+                let visible =
+                    topology.vhosts().filter(|vhost| caller.can_list_vhost(topology, vhost.name()));
+                visible.filter_map(to_json).collect()
+            })
+        })
+        .await
 }
 
 pub(super) async fn vhost(
@@ -75,20 +79,21 @@ pub(super) async fn vhost(
             .check_vhost_visible(topology, &vhost)
             .map(|()| topology.vhost(&vhost).and_then(to_json))
     })?;
-    query.reply(shown.into_iter().collect())
+    query.reply(move |_| shown.into_iter().collect()).await
 }
 
 pub(super) async fn put_vhost(
     State(app): State<App>,
     Path((vhost, limit)): Path<(String, String)>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     caller.require_administrator()?;
     let exists = app.read(|topology| topology.vhost(&vhost).is_some());
     if !exists {
         return Err(ApiError::missing("vhost_not_found"));
     }
+    let fields = body.fields().await?;
     fields.require(&["value"])?;
     let given = fields.0.get("value").unwrap_or(&Value::Null);
     if vhost_limit(&limit).is_none() {
@@ -123,7 +128,7 @@ async fn set_vhost(
 
 pub(super) async fn users(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
     caller.require_administrator()?;
-    query.reply(user_limits(&app, |_| true))
+    query.reply(move |_| user_limits(&app, |_| true)).await
 }
 
 pub(super) async fn user(
@@ -136,10 +141,10 @@ pub(super) async fn user(
     if app.read(|topology| topology.user(&user).is_none()) {
         return Err(ApiError::not_found());
     }
-    query.reply(user_limits(&app, |name| *name == *user))
+    query.reply(move |_| user_limits(&app, |name| *name == *user)).await
 }
 
-fn user_limits(app: &App, keep: impl Fn(&str) -> bool) -> Vec<Value> {
+fn user_limits(app: &App, keep: impl Fn(&str) -> bool) -> Rows {
     app.read(|topology| {
         topology
             .users()
@@ -155,9 +160,10 @@ pub(super) async fn put_user(
     State(app): State<App>,
     Path((user, limit)): Path<(String, String)>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     caller.require_administrator()?;
+    let fields = body.fields().await?;
     fields.require(&["value"])?;
     let given = fields.0.get("value").unwrap_or(&Value::Null);
     if user_limit(&limit).is_none() {

@@ -3,16 +3,19 @@
 
 use super::{ApiResult, App, exchange_name, queues, reply};
 use crate::aggregate::ApiRequest;
-use crate::body::Fields;
+use crate::body::{Fields, RequestBody};
+use crate::budget::{MemoryBudget, Reservation};
 use crate::caller::Caller;
 use crate::error::ApiError;
+use crate::list::{JsonStream, Key, LISTING, Rows};
 use axum::extract::{Path, Query, State};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use leveret_engine::auth::Resource;
 use leveret_engine::error::Permission;
 use leveret_engine::limits::NAME_BYTES_MAX;
 use leveret_engine::view::{
-    AdminAckMode, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
+    AdminAckMode, AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -29,6 +32,12 @@ const NOT_IMPLEMENTED: u16 = 540;
 /// Maximum number of messages that one peek returns.
 const PEEK_COUNT_MAX: u32 = 10_000;
 
+/// The memory for the messages of all gets and peeks, until they are written.
+static FETCHED: MemoryBudget = MemoryBudget::mib(512);
+
+/// The amount at which the backend ends a get, which is reserved while the size is unknown.
+const FETCH_BYTES: usize = 64 * 1024 * 1024;
+
 /// How payloads are encoded in responses.
 #[derive(Clone, Copy)]
 enum Encoding {
@@ -41,11 +50,15 @@ pub(super) async fn get(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     check_vhost(&app, &caller, &vhost)?;
     let queue = queues::find(&app, &caller, &vhost, &name)
         .map_err(|error| error.or_missing("queue_not_found"))?;
+    app.read(|topology| caller.check_can_connect(topology, &vhost))?;
+    let source = Resource::Queue(&name);
+    check_permission(&app, &caller, &vhost, Permission::Read, source).map_err(get_error)?;
+    let fields = body.fields().await?;
     fields.require(&["ackmode", "count", "encoding"])?;
     let settle = settle(fields.required_text("ackmode")?)?;
     // rabbitmq: a negative count never counts down to zero, so the whole queue is fetched
@@ -63,8 +76,13 @@ pub(super) async fn get(
         settle,
         keep_bytes,
     };
-    app.read(|topology| caller.check_can_connect(topology, &vhost))?;
-    let got = app.propose.get(wanted).await.map_err(|refused| match refused.code {
+    let reservation = FETCHED.reserve(FETCH_BYTES).await?;
+    let got = app.propose.get(wanted).await.map_err(get_error)?;
+    reply_messages(got, encoding, reservation).await
+}
+
+fn get_error(refused: AdminError) -> ApiError {
+    match refused.code {
         403 => ApiError::not_allowed(refused.text),
         TIMED_OUT => ApiError::unavailable(
             "timed out waiting for the queue leader; retry, or check `leveret ctl cluster_status`",
@@ -76,8 +94,36 @@ pub(super) async fn get(
         }
         // rabbitmq: seen with 4.3, for exclusive queues
         code => ApiError::bad_request(format!("{code} {}", refused.text)),
-    })?;
-    reply(got.iter().map(|message| to_json(message, encoding)).collect())
+    }
+}
+
+/// Checks a permission before the body is read, with the error that the operation would return.
+fn check_permission(
+    app: &App,
+    caller: &Caller,
+    vhost: &str,
+    permission: Permission,
+    resource: Resource<'_>,
+) -> Result<(), AdminError> {
+    app.read(|topology| topology.check(caller.user(), vhost, permission, resource)).map_err(
+        |error| AdminError { code: 403, text: format!("ACCESS_REFUSED - {}", error.explain()) },
+    )
+}
+
+/// Streams messages, and keeps their share of `reservation` until the last one is written.
+async fn reply_messages(
+    messages: Vec<AdminMessage>,
+    encoding: Encoding,
+    mut reservation: Reservation,
+) -> ApiResult {
+    let size = |it: &AdminMessage| size_of_val(it) + it.body.len() + it.properties.len();
+    reservation.shrink_to(messages.iter().map(size).sum());
+    let convert = move |message: &AdminMessage| {
+        let _held = &reservation;
+        to_json(message, encoding)
+    };
+    let stream = JsonStream::list(Rows::lazy(messages, |_| Key::default(), convert));
+    Ok(LISTING.finish(|| stream.begin()).await)
 }
 
 /// The query parameters of a peek.
@@ -102,7 +148,10 @@ pub(super) async fn peek(
     caller: Caller,
 ) -> ApiResult {
     let queue = queues::find(&app, &caller, &vhost, &name)?;
-    queues::check(&app, &caller, &vhost, &name, Permission::Read)?;
+    // A peek removes nothing, so read permission on its exchange is enough for a backing queue.
+    let source = Resource::Queue(&name);
+    let source = source.owning_exchange().map_or(source, Resource::Exchange);
+    app.read(|topology| topology.check(caller.user(), &vhost, Permission::Read, source))?;
     queues::check_not_exclusive(&queue)?;
     let encoding = encoding(query.encoding.as_deref().unwrap_or("auto"))?;
     if let Some(node) = queues::remote_leader(&app, &queue) {
@@ -114,10 +163,11 @@ pub(super) async fn peek(
         count: query.count.min(PEEK_COUNT_MAX),
         keep_bytes: query.truncate.unwrap_or(usize::MAX),
     };
+    let reservation = FETCHED.reserve(FETCH_BYTES).await?;
     let seen = app.propose.peek(wanted).await.map_err(|_| {
         ApiError::unavailable("timed out reading messages from disk; request fewer messages")
     })?;
-    reply(seen.iter().map(|message| to_json(message, encoding)).collect())
+    reply_messages(seen, encoding, reservation).await
 }
 
 /// Checks the vhost first, so that a missing or hidden one is reported before the objects in it.
@@ -188,11 +238,15 @@ pub(super) async fn publish(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     check_vhost(&app, &caller, &vhost)?;
     let exchange = super::exchanges::find(&app, &caller, &vhost, exchange_name(&name))
         .map_err(|error| error.or_missing("exchange_not_found"))?;
+    app.read(|topology| caller.check_can_connect(topology, &vhost))?;
+    let target = Resource::Exchange(&exchange.name);
+    check_permission(&app, &caller, &vhost, Permission::Write, target).map_err(publish_error)?;
+    let fields = body.fields().await?;
     fields.require(&["routing_key", "properties", "payload", "payload_encoding"])?;
     let routing_key = fields.required_text("routing_key")?;
     if routing_key.len() > NAME_BYTES_MAX {
@@ -206,16 +260,7 @@ pub(super) async fn publish(
         body: payload(&fields)?,
         properties: properties::read(&fields)?,
     };
-    app.read(|topology| caller.check_can_connect(topology, &vhost))?;
-    let published = app.propose.publish(message).await.map_err(|refused| {
-        if refused.code == TIMED_OUT {
-            return ApiError::unavailable(
-                "timed out waiting for the publisher confirm; the message may still be enqueued, so check before retrying",
-            );
-        }
-        // rabbitmq: rabbit_mgmt_wm_exchange_publish bad
-        ApiError::bad_request(format!("{} {}", refused.code, refused.text))
-    })?;
+    let published = app.propose.publish(message).await.map_err(publish_error)?;
     match published {
         AdminPublishOutcome::Routed => reply(json!({"routed": true})),
         AdminPublishOutcome::Unroutable => reply(json!({"routed": false})),
@@ -224,6 +269,16 @@ pub(super) async fn publish(
             Err(ApiError::bad_request(reason))
         }
     }
+}
+
+fn publish_error(refused: AdminError) -> ApiError {
+    if refused.code == TIMED_OUT {
+        return ApiError::unavailable(
+            "timed out waiting for the publisher confirm; the message may still be enqueued, so check before retrying",
+        );
+    }
+    // rabbitmq: rabbit_mgmt_wm_exchange_publish bad
+    ApiError::bad_request(format!("{} {}", refused.code, refused.text))
 }
 
 fn payload(fields: &Fields) -> Result<Vec<u8>, ApiError> {

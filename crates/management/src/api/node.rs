@@ -2,7 +2,7 @@
 
 use super::{ApiResult, App, no_content, reply, stats};
 use crate::aggregate::{self, ApiRequest};
-use crate::body::Fields;
+use crate::body::RequestBody;
 use crate::caller::Caller;
 use crate::counters;
 use crate::error::ApiError;
@@ -129,7 +129,7 @@ pub(super) async fn overview(
         overview["contexts"] = contexts(&*app.node);
     }
     let mut peers = app.gather(&caller, &request.with_query(query.unshaped_query())).await;
-    for mut part in std::mem::take(&mut peers.parts) {
+    for mut part in peers.take_values() {
         for key in MERGED_FIELDS {
             // A field that the peer omits is `null`, which adds nothing.
             aggregate::merge(&mut overview[key], part[key].take());
@@ -237,7 +237,7 @@ pub(super) async fn list(
     caller.require_monitoring()?;
     let mut nodes = vec![node(&app, &query)];
     let mut peers = app.gather(&caller, &request.with_query(query.unshaped_query())).await;
-    for part in std::mem::take(&mut peers.parts) {
+    for part in peers.take_values() {
         if let Value::Array(part) = part {
             nodes.extend(part.into_iter().map(with_current_names));
         }
@@ -248,7 +248,7 @@ pub(super) async fn list(
         nodes.extend(missing.map(|member| unreachable_node(&member)));
     }
     nodes.sort_by_cached_key(|node| node["name"].as_str().map(str::to_owned));
-    query.reply_with(nodes, peers)
+    query.reply_with(peers, |_| nodes.into_iter().collect()).await
 }
 
 /// Adds the current field names to the entry of a peer that runs 0.1.0 and sends only the aliases.
@@ -447,9 +447,10 @@ pub(super) async fn cluster_name(State(app): State<App>, _caller: Caller) -> Api
 pub(super) async fn put_cluster_name(
     State(app): State<App>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     caller.require_administrator()?;
+    let fields = body.fields().await?;
     let value = fields.required_text("name")?.into();
     app.propose(&caller, Command::PutGlobalParameter { name: CLUSTER_NAME.into(), value }).await?;
     no_content()

@@ -2,23 +2,26 @@
 
 use super::policies::with_warning;
 use super::{ApiResult, App, shovels};
-use crate::body::Fields;
+use crate::body::RequestBody;
 use crate::caller::{Caller, check_exists};
 use crate::error::ApiError;
 use crate::json;
-use crate::list::ListQuery;
+use crate::list::{ListQuery, Rows};
 use axum::extract::{Path, State};
 use leveret_engine::command::Command;
-use leveret_engine::topology::Topology;
+use leveret_engine::topology::{Topology, Vhost};
 use serde_json::{Value, json};
 
+const OPERATOR_POLICY: &str = "operator_policy";
+const VHOST_LIMITS: &str = "vhost-limits";
+
 /// Returns the parameters that the caller may see and that match `keep`.
-pub(super) fn select(app: &App, caller: &Caller, keep: impl Fn(&Value) -> bool) -> Vec<Value> {
+pub(super) fn select(app: &App, caller: &Caller, keep: impl Fn(&Value) -> bool) -> Rows {
     app.read(|topology| {
         topology
             .vhosts()
             .filter(|vhost| caller.can_list_objects(topology, vhost.name()))
-            .flat_map(|vhost| of_vhost(topology, vhost.name()))
+            .flat_map(of_vhost)
             .filter(|parameter| keep(parameter))
             .collect()
     })
@@ -26,31 +29,35 @@ pub(super) fn select(app: &App, caller: &Caller, keep: impl Fn(&Value) -> bool) 
 
 /// Returns the parameters of a vhost. As in RabbitMQ, they include its limits and operator
 /// policies.
-pub(super) fn of_vhost(topology: &Topology, name: &str) -> Vec<Value> {
-    let Some(vhost) = topology.vhost(name) else { return Vec::new() };
-    let to_json = |component: &str, key: &str, value: Value| json!({"vhost": name, "component": component, "name": key, "value": value});
-    let mut all: Vec<Value> = vhost
-        .parameters()
-        .map(|(component, key, value)| to_json(component, key, json::parameter(value)))
-        .collect();
-    let limits = super::limits::of_vhost(vhost);
-    if !limits.is_empty() {
-        all.push(to_json("vhost-limits", "limits", Value::Object(limits)));
-    }
-    all.extend(vhost.operator_policies().map(|policy| {
+pub(super) fn of_vhost(vhost: &Vhost) -> impl Iterator<Item = Value> {
+    let to_json = move |component: &str, name: &str, value: Value| json!({"vhost": &**vhost.name(), "component": component, "name": name, "value": value});
+    let stored = vhost.parameters();
+    let stored = stored
+        .map(move |(component, name, value)| to_json(component, name, json::parameter(value)));
+    let limits = Some(super::limits::of_vhost(vhost)).filter(|limits| !limits.is_empty());
+    let limits = limits.map(|limits| to_json(VHOST_LIMITS, "limits", Value::Object(limits)));
+    stored.chain(limits).chain(vhost.operator_policies().map(move |policy| {
         let mut value = super::policies::to_json(policy);
         if let Some(fields) = value.as_object_mut() {
             fields.shift_remove("vhost");
             fields.shift_remove("name");
         }
-        to_json("operator_policy", &policy.name, value)
-    }));
-    all
+        to_json(OPERATOR_POLICY, &policy.name, value)
+    }))
+}
+
+/// Checks that the caller may change a component. Operator policies and limits restrain
+/// policymakers, so they need the same tag as on their own routes.
+fn check_component(caller: &Caller, component: &str) -> Result<(), ApiError> {
+    match component {
+        OPERATOR_POLICY | VHOST_LIMITS => caller.require_administrator(),
+        _ => Ok(()),
+    }
 }
 
 pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
     caller.require_policymaker()?;
-    query.reply(select(&app, &caller, |_| true))
+    query.reply(move |_| select(&app, &caller, |_| true)).await
 }
 
 pub(super) async fn list_of(
@@ -60,7 +67,9 @@ pub(super) async fn list_of(
     query: ListQuery,
 ) -> ApiResult {
     caller.require_policymaker()?;
-    query.reply(select(&app, &caller, |parameter| parameter["component"] == *component))
+    query
+        .reply(move |_| select(&app, &caller, |parameter| parameter["component"] == *component))
+        .await
 }
 
 pub(super) async fn list_in(
@@ -70,9 +79,13 @@ pub(super) async fn list_in(
     query: ListQuery,
 ) -> ApiResult {
     allow(&app, &caller, &vhost)?;
-    query.reply(select(&app, &caller, |parameter| {
-        parameter["component"] == *component && parameter["vhost"] == *vhost
-    }))
+    query
+        .reply(move |_| {
+            select(&app, &caller, |parameter| {
+                parameter["component"] == *component && parameter["vhost"] == *vhost
+            })
+        })
+        .await
 }
 
 /// Checks that the vhost exists and that the caller may change its policies and parameters.
@@ -90,21 +103,20 @@ pub(super) async fn one(
     query: ListQuery,
 ) -> ApiResult {
     allow(&app, &caller, &vhost)?;
-    let mut found = select(&app, &caller, |parameter| {
-        parameter["component"] == *component
-            && parameter["vhost"] == *vhost
-            && parameter["name"] == *name
-    });
-    query.reply_one(&found.pop().ok_or_else(ApiError::not_found)?)
+    let is_wanted = |it: &Value| it["component"] == *component && it["name"] == *name;
+    let found = app.read(|topology| of_vhost(topology.vhost(&vhost)?).find(is_wanted));
+    query.reply_one(&found.ok_or_else(ApiError::not_found)?)
 }
 
 pub(super) async fn put(
     State(app): State<App>,
     Path((component, vhost, name)): Path<(String, String, String)>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     allow(&app, &caller, &vhost).map_err(|error| error.or_missing("vhost_not_found"))?;
+    check_component(&caller, &component)?;
+    let fields = body.fields().await?;
     fields.require(&["value"])?;
     if component == "policy" {
         return Err(ApiError::bad_request("policies may not be set using this method"));
@@ -129,6 +141,7 @@ pub(super) async fn delete(
     caller: Caller,
 ) -> ApiResult {
     allow(&app, &caller, &vhost)?;
+    check_component(&caller, &component)?;
     app.remove(
         &caller,
         Command::DeleteParameter {
@@ -143,19 +156,17 @@ pub(super) async fn delete(
 /// A global parameter that always exists. It is an empty list until it is set.
 const CLUSTER_TAGS: &str = "cluster_tags";
 
-pub(super) fn all_globals(topology: &Topology) -> Vec<Value> {
+pub(super) fn all_globals(topology: &Topology) -> impl Iterator<Item = Value> {
+    let is_unset = topology.global_parameter(CLUSTER_TAGS).is_none();
+    let tags = is_unset.then(|| json!({"name": CLUSTER_TAGS, "value": []}));
     let given = topology.global_parameters();
-    let mut all: Vec<Value> =
-        given.map(|(name, value)| json!({"name": name, "value": json::parameter(value)})).collect();
-    if topology.global_parameter(CLUSTER_TAGS).is_none() {
-        all.insert(0, json!({"name": CLUSTER_TAGS, "value": []}));
-    }
-    all
+    let given = given.map(|(name, value)| json!({"name": name, "value": json::parameter(value)}));
+    tags.into_iter().chain(given)
 }
 
 pub(super) async fn globals(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
     caller.require_policymaker()?;
-    query.reply(app.read(all_globals))
+    query.reply(move |_| app.read(|topology| all_globals(topology).collect())).await
 }
 
 pub(super) async fn global(
@@ -165,8 +176,7 @@ pub(super) async fn global(
     query: ListQuery,
 ) -> ApiResult {
     caller.require_policymaker()?;
-    let all = app.read(all_globals);
-    let found = all.into_iter().find(|parameter| parameter["name"] == *name);
+    let found = app.read(|topology| all_globals(topology).find(|it| it["name"] == *name));
     query.reply_one(&found.ok_or_else(ApiError::not_found)?)
 }
 
@@ -174,9 +184,10 @@ pub(super) async fn put_global(
     State(app): State<App>,
     Path(name): Path<String>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     caller.require_policymaker()?;
+    let fields = body.fields().await?;
     fields.require(&["value"])?;
     let value = json::to_parameter(fields.0.get("value").unwrap_or(&Value::Null));
     app.put(&caller, Command::PutGlobalParameter { name: name.into(), value }).await

@@ -1,13 +1,13 @@
 //! `/permissions` and `/topic-permissions`: all of them, per vhost and per user.
 
 use super::{ApiResult, App, put_reply};
-use crate::body::Fields;
+use crate::body::RequestBody;
 use crate::caller::Caller;
 use crate::error::{ApiError, code_points};
-use crate::list::ListQuery;
+use crate::list::{ListQuery, Rows};
 use axum::extract::{Path, State};
 use leveret_engine::BrokerError;
-use leveret_engine::auth::Permissions;
+use leveret_engine::auth::{Pattern, Permissions};
 use leveret_engine::command::{Command, PermissionSpec, TopicPermissionSpec};
 use serde_json::{Value, json};
 
@@ -15,9 +15,9 @@ pub(super) fn to_json(spec: &PermissionSpec) -> Value {
     json!({
         "user": &*spec.user,
         "vhost": &*spec.vhost,
-        "configure": &*spec.configure,
-        "write": &*spec.write,
-        "read": &*spec.read,
+        "configure": Pattern::source_of(&spec.configure),
+        "write": Pattern::source_of(&spec.write),
+        "read": Pattern::source_of(&spec.read),
     })
 }
 
@@ -26,18 +26,18 @@ pub(super) fn topic_json(spec: &TopicPermissionSpec) -> Value {
         "user": &*spec.user,
         "vhost": &*spec.vhost,
         "exchange": &*spec.exchange,
-        "write": &*spec.write,
-        "read": &*spec.read,
+        "write": Pattern::source_of(&spec.write),
+        "read": Pattern::source_of(&spec.read),
     })
 }
 
-fn select(app: &App, keep: impl Fn(&Permissions) -> bool) -> Vec<Value> {
+fn select(app: &App, keep: impl Fn(&Permissions) -> bool) -> Rows {
     app.read(|topology| {
         topology.permissions().filter(|p| keep(p)).map(|p| to_json(&p.spec())).collect()
     })
 }
 
-fn select_topics(app: &App, keep: impl Fn(&TopicPermissionSpec) -> bool) -> Vec<Value> {
+fn select_topics(app: &App, keep: impl Fn(&TopicPermissionSpec) -> bool) -> Rows {
     app.read(|topology| {
         let all = topology.vhosts().flat_map(|vhost| vhost.topic_permissions());
         let all = all.map(|permission| &permission.spec);
@@ -47,7 +47,7 @@ fn select_topics(app: &App, keep: impl Fn(&TopicPermissionSpec) -> bool) -> Vec<
 
 pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
     caller.require_administrator()?;
-    query.reply(select(&app, |_| true))
+    query.reply(move |_| select(&app, |_| true)).await
 }
 
 pub(super) async fn of_vhost(
@@ -58,7 +58,7 @@ pub(super) async fn of_vhost(
 ) -> ApiResult {
     caller.require_administrator()?;
     app.read_vhost(&caller, &vhost, |_| ())?;
-    query.reply(select(&app, |p| *p.vhost == *vhost))
+    query.reply(move |_| select(&app, |p| *p.vhost == *vhost)).await
 }
 
 pub(super) async fn of_user(
@@ -69,7 +69,7 @@ pub(super) async fn of_user(
 ) -> ApiResult {
     caller.require_administrator()?;
     user_exists(&app, &user)?;
-    query.reply(select(&app, |p| *p.user == *user))
+    query.reply(move |_| select(&app, |p| *p.user == *user)).await
 }
 
 fn both_exist(app: &App, vhost: &str, user: &str) -> Result<(), ApiError> {
@@ -99,10 +99,11 @@ pub(super) async fn put(
     State(app): State<App>,
     Path((vhost, user)): Path<(String, String)>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     caller.require_administrator()?;
     both_exist(&app, &vhost, &user)?;
+    let fields = body.fields().await?;
     fields.require(&["configure", "write", "read"])?;
     let spec = PermissionSpec {
         user: user.into(),
@@ -142,7 +143,7 @@ pub(super) async fn delete(
 
 pub(super) async fn topics(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
     caller.require_administrator()?;
-    query.reply(select_topics(&app, |_| true))
+    query.reply(move |_| select_topics(&app, |_| true)).await
 }
 
 pub(super) async fn topics_of_vhost(
@@ -153,7 +154,7 @@ pub(super) async fn topics_of_vhost(
 ) -> ApiResult {
     caller.require_administrator()?;
     app.read_vhost(&caller, &vhost, |_| ())?;
-    query.reply(select_topics(&app, |spec| *spec.vhost == *vhost))
+    query.reply(move |_| select_topics(&app, |spec| *spec.vhost == *vhost)).await
 }
 
 pub(super) async fn topics_of_user(
@@ -164,7 +165,7 @@ pub(super) async fn topics_of_user(
 ) -> ApiResult {
     caller.require_administrator()?;
     user_exists(&app, &user)?;
-    query.reply(select_topics(&app, |spec| *spec.user == *user))
+    query.reply(move |_| select_topics(&app, |spec| *spec.user == *user)).await
 }
 
 pub(super) async fn topics_of(
@@ -174,11 +175,19 @@ pub(super) async fn topics_of(
     query: ListQuery,
 ) -> ApiResult {
     caller.require_administrator()?;
-    let found = select_topics(&app, |spec| *spec.user == *user && *spec.vhost == *vhost);
-    if found.is_empty() {
+    if !has_topics(&app, &vhost, &user) {
         return Err(ApiError::not_found());
     }
-    query.reply(found)
+    let keep = move |spec: &TopicPermissionSpec| *spec.user == *user && *spec.vhost == *vhost;
+    query.reply(move |_| select_topics(&app, keep)).await
+}
+
+/// Returns whether the user has any topic permission in the vhost.
+fn has_topics(app: &App, vhost: &str, user: &str) -> bool {
+    app.read(|topology| {
+        let mut all = topology.vhost(vhost).into_iter().flat_map(|it| it.topic_permissions());
+        all.any(|permission| *permission.spec.user == *user)
+    })
 }
 
 /// Returns all of the user's topic permissions in the vhost. The exchange in the path is ignored.
@@ -196,13 +205,14 @@ pub(super) async fn put_topic(
     State(app): State<App>,
     Path((vhost, user)): Path<(String, String)>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     caller.require_administrator()?;
     both_exist(&app, &vhost, &user)?;
+    let fields = body.fields().await?;
     fields.require(&["exchange", "write", "read"])?;
     // rabbitmq: returns 204 if the user already has any topic permission in the vhost
-    let had = !select_topics(&app, |spec| *spec.user == *user && *spec.vhost == *vhost).is_empty();
+    let had = has_topics(&app, &vhost, &user);
     let spec = TopicPermissionSpec {
         user: user.into(),
         vhost: vhost.into(),

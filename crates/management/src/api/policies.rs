@@ -1,11 +1,12 @@
 //! `/policies` and `/operator-policies`, which differ in the user tag that they require.
 
 use super::{ApiResult, App, parameters};
-use crate::body::Fields;
+use crate::body::{Fields, RequestBody};
 use crate::caller::Caller;
 use crate::error::{ApiError, bad_pattern};
+use crate::filter::{FILTERING, Filter};
 use crate::json;
-use crate::list::ListQuery;
+use crate::list::{ListQuery, Rows};
 use axum::extract::{Path, State};
 use axum::http::{HeaderName, HeaderValue};
 use axum::response::Response;
@@ -59,7 +60,7 @@ pub(super) fn to_json(policy: &Policy) -> Value {
     })
 }
 
-fn in_all_vhosts(app: &App, caller: &Caller, owner: PolicyOwner) -> Vec<Value> {
+fn in_all_vhosts(app: &App, caller: &Caller, owner: PolicyOwner) -> Rows {
     app.read(|topology| {
         topology
             .vhosts()
@@ -75,10 +76,9 @@ fn in_vhost(
     caller: &Caller,
     vhost: &str,
     owner: PolicyOwner,
-) -> Result<Vec<Value>, ApiError> {
+) -> Result<Vec<Arc<Policy>>, ApiError> {
     app.read_vhost(caller, vhost, |topology| {
-        let policies = topology.vhost(vhost).map(|vhost| all(owner, vhost)).unwrap_or_default();
-        policies.iter().map(|policy| to_json(policy)).collect()
+        topology.vhost(vhost).map(|vhost| all(owner, vhost)).unwrap_or_default()
     })
 }
 
@@ -89,7 +89,8 @@ fn find(
     owner: PolicyOwner,
 ) -> Result<Value, ApiError> {
     let found = in_vhost(app, caller, vhost, owner)?;
-    found.into_iter().find(|policy| policy["name"] == **name).ok_or_else(ApiError::not_found)
+    let found = found.iter().find(|policy| *policy.name == **name);
+    found.map(|policy| to_json(policy)).ok_or_else(ApiError::not_found)
 }
 
 /// Parses a policy from a request body, and reports all validation errors together.
@@ -133,10 +134,10 @@ fn definition(fields: &Fields) -> Result<Vec<(Arc<str>, ParameterValue)>, ApiErr
     match fields.get("definition") {
         Some(Value::Object(definition)) => Ok(json::to_definition(definition)),
         // Some tools send the definition as a JSON string.
-        Some(Value::String(text)) => match serde_json::from_str(text) {
-            Ok(Value::Object(definition)) => Ok(json::to_definition(&definition)),
-            _ => Err(no_object()),
-        },
+        Some(Value::String(text)) if text.trim_start().starts_with('{') => {
+            let definition = Fields::parse(text.as_bytes()).map_err(|_| no_object())?;
+            Ok(json::to_definition(&definition.0))
+        }
         _ => Err(no_object()),
     }
 }
@@ -181,7 +182,7 @@ fn priority(fields: &Fields) -> Result<i64, String> {
 }
 
 pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
-    query.reply(in_all_vhosts(&app, &caller, PolicyOwner::User))
+    query.reply(move |_| in_all_vhosts(&app, &caller, PolicyOwner::User)).await
 }
 
 pub(super) async fn operator_list(
@@ -189,7 +190,7 @@ pub(super) async fn operator_list(
     caller: Caller,
     query: ListQuery,
 ) -> ApiResult {
-    query.reply(in_all_vhosts(&app, &caller, PolicyOwner::Operator))
+    query.reply(move |_| in_all_vhosts(&app, &caller, PolicyOwner::Operator)).await
 }
 
 pub(super) async fn list_in(
@@ -198,7 +199,8 @@ pub(super) async fn list_in(
     caller: Caller,
     query: ListQuery,
 ) -> ApiResult {
-    query.reply(in_vhost(&app, &caller, &vhost, PolicyOwner::User)?)
+    let policies = in_vhost(&app, &caller, &vhost, PolicyOwner::User)?;
+    query.reply(move |_| policies.iter().map(|policy| to_json(policy)).collect()).await
 }
 
 pub(super) async fn operator_list_in(
@@ -207,7 +209,8 @@ pub(super) async fn operator_list_in(
     caller: Caller,
     query: ListQuery,
 ) -> ApiResult {
-    query.reply(in_vhost(&app, &caller, &vhost, PolicyOwner::Operator)?)
+    let policies = in_vhost(&app, &caller, &vhost, PolicyOwner::Operator)?;
+    query.reply(move |_| policies.iter().map(|policy| to_json(policy)).collect()).await
 }
 
 pub(super) async fn one(
@@ -237,6 +240,7 @@ async fn set(
     spec: PolicySpec,
     command: fn(PolicySpec) -> Command,
 ) -> ApiResult {
+    check_matching_cost(app, &spec).await?;
     let unknown = unknown_nodes(app, &spec);
     let (name, vhost) = (Arc::clone(&spec.name), Arc::clone(&spec.vhost));
     let response = app.put(caller, command(spec)).await?;
@@ -250,6 +254,26 @@ async fn set(
             "policy '{name}' in vhost '{vhost}' names nodes that are not in the cluster and get no replicas: {unknown}"
         ),
     ))
+}
+
+/// Fails if the pattern is too slow on the vhost's present names. Every node will match them with
+/// its topology locked.
+async fn check_matching_cost(app: &App, spec: &PolicySpec) -> Result<(), ApiError> {
+    let (app, vhost, pattern) =
+        (Arc::clone(app), Arc::clone(&spec.vhost), spec.pattern.to_string());
+    let rehearse = move || {
+        let filter = Filter::new(&[pattern])?;
+        let names: Vec<Arc<str>> = app.read(|topology| {
+            let Some(vhost) = topology.vhost(&vhost) else { return Vec::new() };
+            let exchanges = vhost.exchanges().map(|exchange| &exchange.name);
+            vhost.queues().map(|queue| &queue.name).chain(exchanges).cloned().collect()
+        });
+        for name in &names {
+            filter.matches(name);
+        }
+        filter.check_budget()
+    };
+    FILTERING.run(rehearse).await
 }
 
 /// Adds a warning header to the response and logs the warning.
@@ -282,9 +306,10 @@ pub(super) async fn put(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     allow_put(PolicyOwner::User, &app, &caller, &vhost)?;
+    let fields = body.fields().await?;
     set(&app, &caller, spec(PolicyOwner::User, (&vhost, &name), &fields)?, Command::PutPolicy).await
 }
 
@@ -292,9 +317,10 @@ pub(super) async fn operator_put(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     allow_put(PolicyOwner::Operator, &app, &caller, &vhost)?;
+    let fields = body.fields().await?;
     set(
         &app,
         &caller,

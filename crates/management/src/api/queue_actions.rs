@@ -6,11 +6,11 @@
 
 use super::health::failed;
 use super::{ApiResult, App, no_content, reply};
-use crate::body::Fields;
+use crate::body::{Fields, RequestBody};
 use crate::caller::Caller;
 use crate::error::ApiError;
+use crate::filter::{FILTERING, Filter};
 use axum::extract::{Path, State};
-use leveret_engine::auth::Pattern;
 use leveret_engine::queue_meta::QueueMeta;
 use leveret_engine::view::{ReplicaChange, ReplicaView};
 use leveret_engine::{QueueId, QueueKind};
@@ -21,12 +21,13 @@ pub(super) async fn act(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     caller.require_administrator()?;
     app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
     let queue = super::queues::find(&app, &caller, &vhost, &name)
         .map_err(|error| error.or_missing("queue_not_found"))?;
+    let fields = body.fields().await?;
     let change = match fields.required_text("action")? {
         "sync" => ReplicaChange::Sync(queue.id),
         "cancel_sync" => ReplicaChange::CancelSync(queue.id),
@@ -39,7 +40,8 @@ pub(super) async fn act(
     no_content()
 }
 
-/// Applies a replica change to the queue in the path, for the node named in the body.
+/// Applies an administrator's replica change to the queue in the path, for the node named in the
+/// body.
 async fn change(
     app: &App,
     (vhost, name): (&str, &str),
@@ -47,7 +49,6 @@ async fn change(
     fields: &Fields,
     change: impl FnOnce(QueueId, Arc<str>) -> ReplicaChange,
 ) -> ApiResult {
-    caller.require_administrator()?;
     let queue = super::queues::find(app, caller, vhost, name)?;
     app.cluster.change(change(queue.id, fields.required_text("node")?.into())).await?;
     no_content()
@@ -127,9 +128,10 @@ pub(super) async fn add_replica(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     let queue = find_replicated(&app, &caller, (&vhost, &name))?;
+    let fields = body.fields().await?;
     if has_replica(&app, &queue, member(&app, &fields)?) {
         return no_content();
     }
@@ -141,9 +143,10 @@ pub(super) async fn delete_replica(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     find_replicated(&app, &caller, (&vhost, &name))?;
+    let fields = body.fields().await?;
     member(&app, &fields)?;
     let with = |queue, node| ReplicaChange::Drop { queue, node };
     change(&app, (&vhost, &name), &caller, &fields, with).await
@@ -154,8 +157,10 @@ pub(super) async fn transfer_leadership(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
+    caller.require_administrator()?;
+    let fields = body.fields().await?;
     let with = |queue, node| ReplicaChange::Lead { queue, node };
     change(&app, (&vhost, &name), &caller, &fields, with).await
 }
@@ -165,26 +170,35 @@ pub(super) async fn promote(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
+    caller.require_administrator()?;
+    let fields = body.fields().await?;
     let with = |queue, node| ReplicaChange::Promote { queue, node };
     change(&app, (&vhost, &name), &caller, &fields, with).await
 }
 
 /// Returns the quorum queues whose vhost and name match the patterns.
-fn quorum_queues(app: &App, vhosts: &str, queues: &str) -> Result<Vec<Arc<QueueMeta>>, ApiError> {
-    let pattern = |text: &str| {
-        Pattern::new(text)
-            .map_err(|_| ApiError::bad_request(format!("{text} is not a valid regular expression")))
+async fn quorum_queues(
+    app: &App,
+    vhosts: &str,
+    queues: &str,
+) -> Result<Vec<Arc<QueueMeta>>, ApiError> {
+    let (app, vhosts, queues) = (Arc::clone(app), vhosts.to_owned(), queues.to_owned());
+    let filter = |text: String| {
+        let malformed = ApiError::bad_request(format!("{text} is not a valid regular expression"));
+        Filter::lenient(text)?.ok_or(malformed)
     };
-    let (vhosts, queues) = (pattern(vhosts)?, pattern(queues)?);
-    Ok(app.read(|topology| {
-        let of = topology.vhosts().filter(|vhost| vhosts.matches(vhost.name()));
-        let fits = |queue: &&Arc<QueueMeta>| {
-            queue.kind == QueueKind::Quorum && queues.matches(&queue.name)
-        };
-        of.flat_map(|vhost| vhost.queues()).filter(fits).cloned().collect()
-    }))
+    let select = move || {
+        let (vhosts, queues) = (filter(vhosts)?, filter(queues)?);
+        let mut all: Vec<Arc<QueueMeta>> = app.read(|topology| {
+            let all = topology.vhosts().flat_map(|vhost| vhost.queues());
+            all.filter(|queue| queue.kind == QueueKind::Quorum).cloned().collect()
+        });
+        all.retain(|queue| vhosts.matches(&queue.vhost) && queues.matches(&queue.name));
+        vhosts.check_budget().and(queues.check_budget()).map(|()| all)
+    };
+    FILTERING.run(select).await
 }
 
 /// Adds a replica on `node` to all matching quorum queues, or to those with an even number of
@@ -193,9 +207,10 @@ async fn grow_on(
     app: &App,
     caller: &Caller,
     node: &str,
-    fields: &Fields,
+    body: RequestBody,
 ) -> Result<Value, ApiError> {
     check_member(app, caller, node)?;
+    let fields = body.fields().await?;
     let only_even = match fields.text("strategy")?.unwrap_or("all") {
         "all" => false,
         "even" => true,
@@ -205,7 +220,8 @@ async fn grow_on(
         app,
         fields.text("vhost_pattern")?.unwrap_or(".*"),
         fields.text("queue_pattern")?.unwrap_or(".*"),
-    )?;
+    )
+    .await?;
     let lacks = |queue: &Arc<QueueMeta>| {
         let is_even = || super::replicas::of_queue(app, queue).copies.len().is_multiple_of(2);
         !has_replica(app, queue, node) && (!only_even || is_even())
@@ -219,7 +235,7 @@ async fn grow_on(
 /// Removes all quorum queue replicas from `node`. Returns the result for each queue.
 async fn shrink_on(app: &App, caller: &Caller, node: &str) -> Result<Value, ApiError> {
     check_member(app, caller, node)?;
-    let all = quorum_queues(app, ".*", ".*")?;
+    let all = quorum_queues(app, ".*", ".*").await?;
     let chosen = all.into_iter().filter(|queue| has_replica(app, queue, node));
     let changes =
         chosen.map(|queue| (ReplicaChange::Drop { queue: queue.id, node: node.into() }, queue));
@@ -237,9 +253,9 @@ pub(super) async fn grow(
     State(app): State<App>,
     Path(node): Path<String>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
-    grow_on(&app, &caller, &node, &fields).await?;
+    grow_on(&app, &caller, &node, body).await?;
     no_content()
 }
 
@@ -258,9 +274,9 @@ pub(super) async fn grow_with_results(
     State(app): State<App>,
     Path(node): Path<String>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
-    reply(grow_on(&app, &caller, &node, &fields).await?)
+    reply(grow_on(&app, &caller, &node, body).await?)
 }
 
 /// Like [`shrink`], but returns the per-queue results, which `leveret ctl` prints.

@@ -2,13 +2,13 @@
 
 use super::exchanges::{Conditions, check_node};
 use super::{ApiResult, App, no_content, stats};
-use crate::aggregate::{ApiRequest, PeerResults};
-use crate::body::Fields;
+use crate::aggregate::ApiRequest;
+use crate::body::{Fields, RequestBody};
 use crate::caller::Caller;
 use crate::counters;
 use crate::error::ApiError;
 use crate::json;
-use crate::list::{ListQuery, Row};
+use crate::list::{ListQuery, Row, Rows};
 use crate::samples::Subject;
 use axum::extract::{Path, Query, State};
 use leveret_engine::auth::Resource;
@@ -18,6 +18,7 @@ use leveret_engine::policy::effective_definition;
 use leveret_engine::{Permission, QueueCounts};
 
 use leveret_engine::queue_meta::QueueMeta;
+use leveret_engine::topology::Topology;
 use leveret_engine::view::{DeleteConditions, LeaderView, QueueMetrics};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -70,9 +71,14 @@ fn to_json(app: &App, queue: &QueueMeta, query: &ListQuery) -> Value {
 
 /// Inserts the message counts, which `enable_queue_totals` requests even without other statistics.
 fn insert_totals(value: &mut Value, counts: &QueueCounts) {
-    value["messages"] = json!(counts.ready + counts.unacked + counts.dead + counts.delayed);
+    value["messages"] = json!(n_messages(counts));
     value["messages_ready"] = json!(counts.ready);
     value["messages_unacknowledged"] = json!(counts.unacked);
+}
+
+/// Returns the number of all messages in a queue, including parked ones.
+fn n_messages(counts: &QueueCounts) -> u64 {
+    counts.ready + counts.unacked + counts.dead + counts.delayed
 }
 
 /// Inserts constant values for RabbitMQ-specific fields that tools read.
@@ -140,13 +146,12 @@ fn insert_owner(app: &App, value: &mut Value, queue: &QueueMeta) {
 }
 
 /// A queue in a list. It is converted to JSON only if it is on the requested page.
-struct QueueRow<'a> {
-    app: &'a App,
-    queue: &'a QueueMeta,
-    query: &'a ListQuery,
+struct QueueRow {
+    queue: Arc<QueueMeta>,
+    list: Arc<(App, ListQuery)>,
 }
 
-impl Row for QueueRow<'_> {
+impl Row for QueueRow {
     fn name(&self) -> Option<&str> {
         Some(&self.queue.name)
     }
@@ -157,7 +162,7 @@ impl Row for QueueRow<'_> {
 
     fn column(&self, column: &str) -> Option<Value> {
         let count = |of: fn(&QueueCounts) -> u64| {
-            let queue_stats = self.app.registry.queue_figures(self.queue.id);
+            let queue_stats = self.list.0.registry.queue_figures(self.queue.id);
             json!(queue_stats.map(|queue_stats| of(&queue_stats.counts)))
         };
         Some(match column {
@@ -165,7 +170,7 @@ impl Row for QueueRow<'_> {
             "vhost" => json!(&*self.queue.vhost),
             "type" => json!(self.queue.kind.name()),
             "durable" => json!(self.queue.durable),
-            "messages" => count(|counts| counts.ready + counts.unacked),
+            "messages" => count(n_messages),
             "messages_ready" => count(|counts| counts.ready),
             "messages_unacknowledged" => count(|counts| counts.unacked),
             "consumers" => count(|counts| counts.consumers.into()),
@@ -174,34 +179,32 @@ impl Row for QueueRow<'_> {
     }
 
     fn to_json(&self) -> Value {
-        to_json(self.app, self.queue, self.query)
+        let (app, query) = &*self.list;
+        to_json(app, &self.queue, query)
     }
 }
 
 /// Lists queues across the cluster. Each node reports the queues that it leads; this node adds
 /// those with no leader or an unreachable one.
 async fn reply_list(
-    app: &App,
-    mut queues: Vec<Arc<QueueMeta>>,
-    caller: &Caller,
-    (request, query): (&ApiRequest, &ListQuery),
+    app: App,
+    caller: Caller,
+    (request, query): (ApiRequest, ListQuery),
+    select: impl FnOnce(&Topology, &Caller) -> Vec<Arc<QueueMeta>> + Send + 'static,
 ) -> ApiResult {
-    let peers = app.gather(caller, &request.with_query(query.peer_query())).await;
-    queues.retain(|queue| is_listed_locally(app, queue, request, &peers));
-    query.reply_with(queues.iter().map(|queue| QueueRow { app, queue, query }).collect(), peers)
-}
-
-fn is_listed_locally(
-    app: &App,
-    queue: &QueueMeta,
-    request: &ApiRequest,
-    peers: &PeerResults,
-) -> bool {
-    match app.cluster.leader(queue.id) {
-        LeaderView::Here => true,
-        LeaderView::There(node) => peers.missing.contains(&node),
-        LeaderView::Nobody => !request.local_only,
-    }
+    let peers = app.gather(&caller, &request.with_query(query.peer_query())).await;
+    let missing = peers.missing.clone();
+    let rows = move |query: &ListQuery| {
+        let mut queues = app.read(|topology| select(topology, &caller));
+        queues.retain(|queue| match app.cluster.leader(queue.id) {
+            LeaderView::Here => true,
+            LeaderView::There(node) => missing.contains(&node),
+            LeaderView::Nobody => !request.local_only,
+        });
+        let list = Arc::new((app, query.clone()));
+        Rows::of(queues.into_iter().map(|queue| QueueRow { queue, list: Arc::clone(&list) }))
+    };
+    query.reply_with(peers, rows).await
 }
 
 /// Returns the queue's leader if that is another node.
@@ -228,12 +231,12 @@ pub(super) async fn list(
     caller: Caller,
     query: ListQuery,
 ) -> ApiResult {
-    let queues: Vec<Arc<QueueMeta>> = app.read(|topology| {
+    reply_list(app, caller, (request, query), |topology, caller| {
         let visible =
             topology.vhosts().filter(|vhost| caller.can_list_objects(topology, vhost.name()));
         visible.flat_map(|vhost| vhost.queues()).cloned().collect()
-    });
-    reply_list(&app, queues, &caller, (&request, &query)).await
+    })
+    .await
 }
 
 pub(super) async fn list_in(
@@ -243,10 +246,11 @@ pub(super) async fn list_in(
     caller: Caller,
     query: ListQuery,
 ) -> ApiResult {
-    let queues: Vec<Arc<QueueMeta>> = app.read_vhost(&caller, &vhost, |topology| {
+    app.read_vhost(&caller, &vhost, |_| ())?;
+    reply_list(app, caller, (request, query), move |topology, _| {
         topology.vhost(&vhost).into_iter().flat_map(|v| v.queues()).cloned().collect()
-    })?;
-    reply_list(&app, queues, &caller, (&request, &query)).await
+    })
+    .await
 }
 
 /// Lists the queues that a user declared.
@@ -258,11 +262,11 @@ pub(super) async fn of_user(
     query: ListQuery,
 ) -> ApiResult {
     caller.require_administrator()?;
-    let queues: Vec<Arc<QueueMeta>> = app.read(|topology| {
+    reply_list(app, caller, (request, query), move |topology, _| {
         let all = topology.vhosts().flat_map(|vhost| vhost.queues());
         all.filter(|queue| *queue.created_by == *user).cloned().collect()
-    });
-    reply_list(&app, queues, &caller, (&request, &query)).await
+    })
+    .await
 }
 
 /// Returns the queue, or 404 if it does not exist or the caller may not see it.
@@ -300,10 +304,8 @@ pub(super) async fn one(
         value[key] = json!([]);
     }
     value["garbage_collection"] = json!({});
-    let mut consumers =
-        super::connections::consumers_json(&app, |consumer| consumer.queue == queue.id);
-    super::connections::fill_remote_details(&app, &caller, &request, &mut consumers).await;
-    value["consumer_details"] = consumers.into();
+    value["consumer_details"] =
+        super::connections::of_queue(&app, &caller, &request, queue.id).await;
     query.reply_one(&value)
 }
 
@@ -337,9 +339,11 @@ pub(super) async fn put(
     Path((vhost, name)): Path<(String, String)>,
     request: ApiRequest,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
+    check(&app, &caller, &vhost, &strip(&name), Permission::Configure)?;
+    let fields = body.fields().await?;
     fields.reject_null_arguments()?;
     // rabbitmq: the HTTP API uses the defaults of the AMQP method
     let declare = spec(&vhost, &name, &fields, false, caller.name())?;

@@ -5,19 +5,21 @@
 
 use super::{ApiResult, App, no_content, reply};
 use crate::aggregate::{self, ApiRequest};
-use crate::body::Fields;
+use crate::body::{Document, Fields, RequestBody};
+use crate::budget::Workers;
 use crate::caller::Caller;
 use crate::error::ApiError;
-use axum::extract::{Path, Request, State};
+use axum::body::Bytes;
+use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use leveret_engine::Timestamp;
 use leveret_engine::auth::Resource;
 use leveret_engine::error::Permission;
 use leveret_engine::limits::NAME_BYTES_MAX;
 use leveret_engine::view::{PutMessage, Redrive, RedriveFailure, RedriveState, RedriveView};
+use leveret_engine::{BrokerError, QueueMeta, Timestamp};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 
@@ -25,14 +27,17 @@ use std::sync::Arc;
 /// the exchange and the routing key.
 const PUT_OVERHEAD_BYTES: usize = 136 * 1024;
 
+/// The threads that decode imported messages.
+static DECODING: Workers = Workers::new(2);
+
 pub(super) async fn list(State(app): State<App>, request: ApiRequest, caller: Caller) -> ApiResult {
     caller.require_policymaker()?;
-    let peers = app.gather(&caller, &request).await;
+    let mut peers = app.gather(&caller, &request).await;
     let all = app.propose.redrives();
     let mut seen: Value =
         all.iter().filter(|view| is_visible(&app, &caller, view)).map(to_json).collect();
-    for part in &peers.parts {
-        aggregate::merge(&mut seen, part.clone());
+    for part in peers.take_values() {
+        aggregate::merge(&mut seen, part);
     }
     Ok(peers.mark_missing(reply(seen)?))
 }
@@ -91,9 +96,10 @@ pub(super) async fn start(
     State(app): State<App>,
     request: ApiRequest,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     caller.require_policymaker()?;
+    let fields = body.fields().await?;
     let wanted = parse_redrive(&app, &caller, &fields)?;
     let queue = super::queues::find(&app, &caller, &wanted.vhost, &wanted.queue)?;
     if let Some(node) = super::queues::remote_leader(&app, &queue) {
@@ -128,7 +134,11 @@ fn parse_redrive(app: &App, caller: &Caller, fields: &Fields) -> Result<Redrive,
         // Moving a message needs the same permission as publishing to the default exchange.
         let write = topology.check(caller.user(), vhost, Permission::Write, Resource::Exchange(""));
         let read = topology.check(caller.user(), vhost, Permission::Read, Resource::Queue(queue));
-        write.and(read).map_err(ApiError::from)
+        write.and(read)?;
+        if let Some(source) = topology.queue(vhost, queue) {
+            super::queues::check_not_exclusive(source)?;
+        }
+        to.and_then(|to| topology.queue(vhost, to)).map_or(Ok(()), |to| check_target(to))
     })?;
     if to == Some(queue) {
         return Err(ApiError::bad_request("the target queue must differ from the source queue"));
@@ -153,6 +163,15 @@ fn parse_redrive(app: &App, caller: &Caller, fields: &Fields) -> Result<Redrive,
         limit: positive("limit")?,
         dry_run: fields.flag("dry_run")?,
     })
+}
+
+/// Fails if messages may not be put directly into the queue, because it belongs to a connection or
+/// to an exchange.
+fn check_target(queue: &QueueMeta) -> Result<(), ApiError> {
+    if queue.is_backing_queue() {
+        return Err(BrokerError::ReservedName(queue.resource()).into());
+    }
+    super::queues::check_not_exclusive(queue)
 }
 
 fn to_json(view: &RedriveView) -> Value {
@@ -209,22 +228,19 @@ pub(super) async fn put(
     State(app): State<App>,
     Path((vhost, queue)): Path<(String, String)>,
     caller: Caller,
-    request: Request,
+    body: RequestBody,
 ) -> ApiResult {
-    let largest_message = (app.propose.message_bytes_max() + PUT_OVERHEAD_BYTES).div_ceil(3) * 4;
-    let extended = if caller.is_administrator() { largest_message } else { 0 };
-    let request_bytes_max = app.body_bytes_max.max(extended);
-    let fields = Fields::read(request, request_bytes_max).await?;
     caller.require_administrator()?;
-    super::queues::find(&app, &caller, &vhost, &queue)
+    let target = super::queues::find(&app, &caller, &vhost, &queue)
         .map_err(|error| error.or_missing("queue_not_found"))?;
-    let Some(Value::Array(entries)) = fields.get("messages") else {
-        return Err(ApiError::bad_request("messages is not a list"));
-    };
-    let messages = entries.iter().map(message).collect::<Result<Vec<_>, _>>()?;
+    check_target(&target)?;
+    let largest_message = (app.propose.message_bytes_max() + PUT_OVERHEAD_BYTES).div_ceil(3) * 4;
+    let request_bytes_max = app.body_bytes_max.max(largest_message);
+    // The reservation of the text stands for the messages until they are confirmed.
+    let text = body.with_bytes_max(request_bytes_max).bytes().await?;
+    let bytes = Bytes::clone(&text);
+    let messages = DECODING.run(move || parse_messages(&bytes)).await?;
     let n = messages.len();
-    // The parsed JSON holds a second copy of every body.
-    drop(fields);
     let put = app.propose.put(&vhost, &queue, messages).await;
     put.map_err(|refused| ApiError::bad_request(refused.text))?;
     if n == 0 {
@@ -233,7 +249,18 @@ pub(super) async fn put(
     reply(json!({"put": n}))
 }
 
-fn message(entry: &Value) -> Result<PutMessage, ApiError> {
+fn parse_messages(text: &[u8]) -> Result<Vec<PutMessage>, ApiError> {
+    const MESSAGES: &str = "messages";
+    let document = Document::parse(text, &[MESSAGES])?;
+    if !document.has(MESSAGES) {
+        return Err(ApiError::bad_request("messages is not a list"));
+    }
+    let mut messages = Vec::new();
+    document.for_each_entry(MESSAGES, |entry| message(entry).map(|one| messages.push(one)))?;
+    Ok(messages)
+}
+
+fn message(entry: &Fields) -> Result<PutMessage, ApiError> {
     let wrong = || {
         ApiError::bad_request(
             "each message needs exchange, routing_key, and base64-encoded properties and payload",

@@ -40,16 +40,25 @@ fn status(app: &App, parameter: &Value) -> Value {
 
 /// Lists the shovels of `vhost`, or of all vhosts.
 // rabbitmq: rabbitmq_shovel_management
-fn status_of_all(app: &App, caller: &Caller, query: &ListQuery, vhost: Option<&str>) -> ApiResult {
-    let all = select(app, caller, |parameter| {
-        parameter["component"] == "shovel" && vhost.is_none_or(|vhost| parameter["vhost"] == vhost)
-    });
-    query.reply(all.iter().map(|shovel| status(app, shovel)).collect::<Vec<_>>())
+async fn status_of_all(
+    app: App,
+    caller: Caller,
+    query: ListQuery,
+    vhost: Option<String>,
+) -> ApiResult {
+    let keep = move |parameter: &Value| {
+        parameter["component"] == "shovel"
+            && vhost.as_ref().is_none_or(|vhost| parameter["vhost"] == **vhost)
+    };
+    let rows = move |_: &ListQuery| {
+        select(&app, &caller, keep).into_values().map(|shovel| status(&app, &shovel)).collect()
+    };
+    query.reply(rows).await
 }
 
 pub(super) async fn shovels(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
     caller.require_monitoring()?;
-    status_of_all(&app, &caller, &query, None)
+    status_of_all(app, caller, query, None).await
 }
 
 pub(super) async fn shovels_in(
@@ -60,5 +69,5 @@ pub(super) async fn shovels_in(
 ) -> ApiResult {
     caller.require_monitoring()?;
     app.check_vhost_exists(&vhost)?;
-    status_of_all(&app, &caller, &query, Some(&vhost))
+    status_of_all(app, caller, query, Some(vhost)).await
 }

@@ -58,7 +58,7 @@ pub(super) async fn feature_flags(_caller: Caller, query: ListQuery) -> ApiResul
             "provided_by": "rabbit",
         })
     };
-    query.reply(FEATURE_FLAGS.iter().map(to_json).collect())
+    query.reply(move |_| FEATURE_FLAGS.iter().map(to_json).collect()).await
 }
 
 pub(super) async fn enable_feature_flag(Path(name): Path<String>, caller: Caller) -> ApiResult {
@@ -121,7 +121,7 @@ fn deprecated_json(feature: &Deprecated) -> Value {
 }
 
 pub(super) async fn deprecated_features(_caller: Caller, query: ListQuery) -> ApiResult {
-    query.reply(DEPRECATED.iter().map(deprecated_json).collect())
+    query.reply(move |_| DEPRECATED.iter().map(deprecated_json).collect()).await
 }
 
 pub(super) async fn deprecated_features_used(
@@ -132,7 +132,7 @@ pub(super) async fn deprecated_features_used(
     let used = |topology: &Topology| {
         DEPRECATED.iter().filter(|one| (one.is_used)(topology)).map(deprecated_json).collect()
     };
-    query.reply(app.read(used))
+    query.reply(move |_| app.read(used)).await
 }
 
 /// Returns the memory breakdown for `/nodes/NAME?memory=true` and `/nodes/NAME/memory`.
@@ -256,7 +256,7 @@ pub(super) async fn login_attempts(
             "auth_attempts_succeeded": counts.succeeded,
         })
     };
-    query.reply(app.registry.login_counts().iter().map(to_json).collect())
+    query.reply(move |_| app.registry.login_counts().iter().map(to_json).collect()).await
 }
 
 /// Returns an empty list: attempts are not tracked by source, which is also RabbitMQ's default.

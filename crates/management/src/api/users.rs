@@ -1,7 +1,7 @@
 //! `/users`, `/whoami` and password hashing.
 
 use super::{ApiResult, App, no_content};
-use crate::body::Fields;
+use crate::body::{Fields, RequestBody};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::list::ListQuery;
@@ -26,7 +26,7 @@ pub(super) fn caller_json(caller: &Caller) -> Value {
 
 pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
     caller.require_administrator()?;
-    query.reply(app.read(|topology| topology.users().map(to_json).collect()))
+    query.reply(move |_| app.read(|topology| topology.users().map(to_json).collect())).await
 }
 
 pub(super) async fn without_permissions(
@@ -35,13 +35,17 @@ pub(super) async fn without_permissions(
     query: ListQuery,
 ) -> ApiResult {
     caller.require_administrator()?;
-    query.reply(app.read(|topology| {
-        topology
-            .users()
-            .filter(|user| !topology.permissions().any(|own| own.user == user.name))
-            .map(to_json)
-            .collect()
-    }))
+    query
+        .reply(move |_| {
+            app.read(|topology| {
+                topology
+                    .users()
+                    .filter(|user| !topology.permissions().any(|own| own.user == user.name))
+                    .map(to_json)
+                    .collect()
+            })
+        })
+        .await
 }
 
 pub(super) async fn one(
@@ -59,9 +63,10 @@ pub(super) async fn put(
     State(app): State<App>,
     Path(name): Path<String>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     caller.require_administrator()?;
+    let fields = body.fields().await?;
     let made = new_hash(&app, &fields).await?;
     let spec = spec(&name, &fields, made, HashAlgorithm::default())?;
     app.put(&caller, Command::PutUser(spec)).await
@@ -116,9 +121,10 @@ fn algorithm(fields: &Fields, default: HashAlgorithm) -> Result<HashAlgorithm, A
 pub(super) async fn authenticate(
     State(app): State<App>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     caller.require_administrator()?;
+    let fields = body.fields().await?;
     let (name, password) = (fields.required_text("name")?, fields.required_text("password")?);
     let login = LoginRequest {
         protocol: LoginProtocol::Http,
@@ -145,9 +151,10 @@ pub(super) async fn delete(
 pub(super) async fn bulk_delete(
     State(app): State<App>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     caller.require_administrator()?;
+    let fields = body.fields().await?;
     fields.require(&["users"])?;
     if !fields.get("users").is_some_and(Value::is_array) {
         return Err(ApiError::bad_request("users is not a list of names"));

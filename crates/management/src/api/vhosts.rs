@@ -1,12 +1,12 @@
 //! `/vhosts`: lists, creates, deletes and protects virtual hosts.
 
 use super::{ApiResult, App, no_content, stats};
-use crate::aggregate::{self, ApiRequest, PeerResults};
-use crate::body::Fields;
+use crate::aggregate::ApiRequest;
+use crate::body::{Fields, RequestBody};
 use crate::caller::Caller;
 use crate::counters::{LENGTHS, Lengths};
 use crate::error::ApiError;
-use crate::list::ListQuery;
+use crate::list::{Key, ListQuery, PeerStats, Rows};
 use crate::samples::Subject;
 use axum::extract::{Path, State};
 use leveret_engine::auth::User;
@@ -24,39 +24,34 @@ pub(super) async fn list(
     caller: Caller,
     query: ListQuery,
 ) -> ApiResult {
-    let peers = app.gather(&caller, &request.with_query(query.unshaped_query())).await;
-    let mut rows = list_local(&app, &caller, &query);
-    let peers = merge_peers(&mut rows, peers);
-    query.reply_with(rows, peers)
+    let mut peers = app.gather(&caller, &request.with_query(query.unshaped_query())).await;
+    let parts = std::mem::take(&mut peers.parts);
+    let rows = move |query: &ListQuery| {
+        let (query, others) = (query.clone(), PeerStats::new(&parts));
+        let (vhosts, totals) = (visible(&app, &caller), app.registry.vhost_totals());
+        let to_json = move |row: &Row| with_messages(&app, row.clone(), &totals, &query);
+        Rows::lazy(vhosts, |(name, ..)| Key::named(name), to_json)
+            .map(move |vhost| others.merge_into(vhost, &MERGED_FIELDS))
+    };
+    query.reply_with(peers, rows).await
 }
 
 /// Returns the vhosts that the caller may list, with this node's statistics.
-pub(super) fn list_local(app: &App, caller: &Caller, query: &ListQuery) -> Vec<Value> {
-    let rows: Vec<_> = app.read(|topology| {
+pub(super) fn list_local(
+    app: &App,
+    caller: &Caller,
+    query: &ListQuery,
+) -> impl Iterator<Item = Value> {
+    let totals = app.registry.vhost_totals();
+    visible(app, caller).into_iter().map(move |row| with_messages(app, row, &totals, query))
+}
+
+fn visible(app: &App, caller: &Caller) -> Vec<Row> {
+    app.read(|topology| {
         let visible =
             topology.vhosts().filter(|vhost| caller.can_list_vhost(topology, vhost.name()));
         visible.map(|vhost| row(vhost, app.node.name())).collect()
-    });
-    let totals = app.registry.vhost_totals();
-    rows.into_iter().map(|row| with_messages(app, row, &totals, query)).collect()
-}
-
-/// Adds the peers' statistics to the vhosts in `rows`.
-fn merge_peers(rows: &mut [Value], mut peers: PeerResults) -> PeerResults {
-    let parts = std::mem::take(&mut peers.parts).into_iter().map(|part| match part {
-        Value::Array(vhosts) => vhosts,
-        one => vec![one],
-    });
-    for mut vhost in parts.flatten() {
-        if let Some(row) = rows.iter_mut().find(|row| row["name"] == vhost["name"]) {
-            for key in MERGED_FIELDS {
-                if let Some(more) = vhost.get_mut(key) {
-                    aggregate::merge(&mut row[key], more.take());
-                }
-            }
-        }
-    }
-    peers
+    })
 }
 
 pub(super) async fn one(
@@ -70,9 +65,9 @@ pub(super) async fn one(
     let peers = app.gather(&caller, &request.with_query(query.unshaped_query())).await;
     let row = app.read(|topology| topology.vhost(&name).map(|vhost| row(vhost, app.node.name())));
     let row = row.ok_or_else(ApiError::not_found)?;
-    let mut row = [with_messages(&app, row, &app.registry.vhost_totals(), &query)];
-    let peers = merge_peers(&mut row, peers);
-    Ok(peers.mark_missing(query.reply_one(&row[0])?))
+    let mut vhost = with_messages(&app, row, &app.registry.vhost_totals(), &query);
+    PeerStats::new(&peers.parts).merge_into(&mut vhost, &MERGED_FIELDS);
+    Ok(peers.mark_missing(query.reply_one(&vhost)?))
 }
 
 /// The vhost fields that are merged across all nodes.
@@ -144,9 +139,10 @@ pub(super) async fn put(
     State(app): State<App>,
     Path(name): Path<String>,
     caller: Caller,
-    fields: Fields,
+    body: RequestBody,
 ) -> ApiResult {
     caller.require_administrator()?;
+    let fields = body.fields().await?;
     let mut spec = parse_spec(&name, &fields, app.node.default_queue_type())?;
     let before = app.read(|topology| is_protected(topology, &name));
     spec.protected = before.unwrap_or(spec.protected);

@@ -1,6 +1,8 @@
 //! Tests of list filtering, sorting, pagination and merging.
 
 use super::*;
+use serde_json::json;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 fn items() -> Vec<Value> {
     vec![
@@ -13,7 +15,16 @@ fn items() -> Vec<Value> {
 fn shaped(query: &[(&str, &str)]) -> Result<Value, ApiError> {
     let pairs: Vec<(String, String)> =
         query.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-    ListQuery::new(pairs, PAGE_SIZE_MAX)?.shape(items())
+    ListQuery::new(pairs, false)?.shape(items().into_iter().collect(), &[]).map(parsed)
+}
+
+/// Writes a text that fits into one chunk.
+fn written(mut stream: JsonStream) -> Bytes {
+    stream.next_chunk()
+}
+
+fn parsed(stream: JsonStream) -> Value {
+    serde_json::from_slice(&written(stream)).unwrap()
 }
 
 fn names(value: &Value) -> Vec<&str> {
@@ -22,25 +33,51 @@ fn names(value: &Value) -> Vec<&str> {
 }
 
 /// A row that counts its conversions to JSON.
-struct Counted<'a>(Value, &'a std::cell::Cell<usize>);
+struct Counted(Value, Arc<AtomicUsize>);
 
-impl Row for Counted<'_> {
+impl Row for Counted {
     fn name(&self) -> Option<&str> {
-        self.0.name()
+        self.0["name"].as_str()
     }
 
     fn vhost(&self) -> Option<&str> {
-        self.0.vhost()
+        None
     }
 
     fn column(&self, column: &str) -> Option<Value> {
-        (column != "stats.rate").then(|| self.0.column(column)).flatten()
+        self.0.get(column).cloned()
     }
 
     fn to_json(&self) -> Value {
-        self.1.set(self.1.get() + 1);
+        self.1.fetch_add(1, Relaxed);
         self.0.clone()
     }
+}
+
+#[tokio::test]
+async fn long_list_is_converted_as_it_is_read() {
+    let all: Vec<Value> = (0..5000).map(|n| json!({"name": format!("{n:04}"), "n": n})).collect();
+    let count = Arc::new(AtomicUsize::new(0));
+    let rows = Rows::of(all.iter().map(|item| Counted(item.clone(), Arc::clone(&count))));
+    let response = ListQuery::default().reply(|_| rows).await.unwrap();
+    assert!(count.load(Relaxed) < all.len() / 2);
+    let text = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+    assert_eq!(text, Value::Array(all).to_string());
+}
+
+#[test]
+fn number_of_columns_is_limited() {
+    assert!(shaped(&[("columns", &"a,".repeat(499))]).is_ok());
+    assert!(shaped(&[("columns", &"a,".repeat(500))]).is_err());
+}
+
+#[test]
+fn peer_statistics_are_added_by_vhost_and_name() {
+    let item = |vhost, n| json!({"name": "x", "vhost": vhost, "stats": {"n": n}});
+    let parts = [json!([item("a", 1), item("b", 10)]), item("a", 100)];
+    let mut own = json!({"name": "x", "vhost": "a"});
+    PeerStats::new(&parts.map(|part| part.to_string().into())).merge_into(&mut own, &["stats"]);
+    assert_eq!(own, item("a", 101));
 }
 
 #[test]
@@ -49,13 +86,13 @@ fn converts_only_the_page_unless_sort_column_needs_json() {
         (&[("page", "1"), ("page_size", "1")][..], "Orders", 1),
         (&[("page", "2"), ("page_size", "1"), ("sort", "messages")], "reorder", 1),
         (&[("page", "1"), ("page_size", "1"), ("name", "AUD")], "audit", 1),
-        (&[("page", "3"), ("page_size", "1"), ("sort", "stats.rate")], "Orders", 3),
+        (&[("page", "3"), ("page_size", "1"), ("sort", "stats.rate")], "Orders", 4),
     ] {
         let pairs: Vec<_> = query.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
-        let count = std::cell::Cell::new(0);
-        let rows = items().into_iter().map(|item| Counted(item, &count)).collect();
-        let page = ListQuery::new(pairs, PAGE_SIZE_MAX).unwrap().shape(rows).unwrap();
-        assert_eq!((names(&page), count.get()), (vec![wanted], shown), "{query:?}");
+        let count = Arc::new(AtomicUsize::new(0));
+        let rows = Rows::of(items().into_iter().map(|item| Counted(item, Arc::clone(&count))));
+        let page = parsed(ListQuery::new(pairs, false).unwrap().shape(rows, &[]).unwrap());
+        assert_eq!((names(&page), count.load(Relaxed)), (vec![wanted], shown), "{query:?}");
         assert_eq!(page["total_count"], 3);
     }
 }
@@ -125,7 +162,7 @@ fn columns_keep_their_nesting() {
 fn columns_project_arrays_and_keep_arguments_whole() {
     let item = json!({"details": [{"tag": "a", "n": 1}, {"tag": "b"}], "arguments": {"x": 1}});
     let pairs = vec![("columns".to_owned(), "details.tag,arguments.y".to_owned())];
-    let reduced = ListQuery::new(pairs, PAGE_SIZE_MAX).unwrap().project_one(&item);
+    let reduced = ListQuery::new(pairs, false).unwrap().columns.project(item);
     assert_eq!(reduced, json!({"details": [{"tag": "a"}, {"tag": "b"}], "arguments": {"x": 1}}));
 }
 
@@ -146,26 +183,14 @@ fn merged_page_equals_single_node_page() {
             pairs
         };
         let pairs: Vec<_> = query.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
-        let query = ListQuery::new(pairs, PAGE_SIZE_MAX).unwrap();
+        let query = ListQuery::new(pairs, false).unwrap();
         let part_of = |items: &[Value]| {
-            let part = ListQuery::new(parse(&query.peer_query()), usize::MAX).unwrap();
-            part.shape(items.to_vec()).unwrap()
+            let part = ListQuery::new(parse(&query.peer_query()), true).unwrap();
+            written(part.shape(items.iter().cloned().collect(), &[]).unwrap())
         };
-        let parts = vec![part_of(&all[10..25]), part_of(&all[25..])];
-        let joined = query.join(all[..10].to_vec(), parts).unwrap();
-        let mut one = query.shape(all.clone()).unwrap();
-        if query.sort.is_none() {
-            let mut sorted = all.clone();
-            sorted.sort_by_key(|item| item["name"].as_str().map(str::to_owned));
-            one = query.shape(sorted).unwrap();
-        }
-        let order = |value: &Value| -> Vec<Value> {
-            let items = value.as_array().or_else(|| value["items"].as_array()).unwrap();
-            items.iter().map(|item| item.get("messages").unwrap_or(item).clone()).collect()
-        };
-        // Compare the sort keys, because ties can be in any order.
-        assert_eq!(order(&joined), order(&one), "{query:?}");
-        assert_eq!(joined.get("filtered_count"), one.get("filtered_count"));
-        assert_eq!(joined.get("total_count"), one.get("total_count"));
+        let parts = [part_of(&all[10..25]), part_of(&all[25..])];
+        let joined = parsed(query.shape(all[..10].iter().cloned().collect(), &parts).unwrap());
+        let one = parsed(query.shape(all.iter().cloned().collect(), &[]).unwrap());
+        assert_eq!(joined, one, "{query:?}");
     }
 }

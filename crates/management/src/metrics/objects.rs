@@ -291,11 +291,12 @@ fn queues(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Sc
 }
 
 fn find_queues(state: &State, selection: &Selection, all: bool) -> Vec<Queue> {
-    let metas: Vec<Arc<QueueMeta>> = read(&*state.registry, |topology| {
+    let mut metas: Vec<Arc<QueueMeta>> = read(&*state.registry, |topology| {
         let vhosts = topology.vhosts().filter(|vhost| selection.includes_vhost(vhost.name()));
-        let queues = vhosts.flat_map(|vhost| vhost.queues());
-        queues.filter(|queue| selection.includes_queue(&queue.name)).cloned().collect()
+        vhosts.flat_map(|vhost| vhost.queues()).cloned().collect()
     });
+    // Matching can be slow, so it runs without the topology lock.
+    metas.retain(|queue| selection.includes_queue(&queue.name));
     let look = |meta: Arc<QueueMeta>| {
         let metrics = state.registry.queue_figures(meta.id)?;
         let (residence, capacity) = if all {

@@ -1,7 +1,12 @@
-//! Tests of the cluster fields in `/api/nodes` and of the cluster metrics.
+//! Tests of the cluster fields in `/api/nodes`, of merged statistics and of the cluster metrics.
 
-use crate::fake::Fake;
-use leveret_engine::view::{Cluster, MemberState, MemberView};
+use crate::fake::{Fake, send};
+use crate::{Client, router};
+use axum::body::Body;
+use axum::http::Request;
+use leveret_engine::view::{
+    BoxFuture, Cluster, MemberState, MemberView, PeerRequest, PeerRequestError, PeerResponse,
+};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -74,4 +79,45 @@ async fn cluster_metrics_equal_their_aliases() {
 #[tokio::test]
 async fn standalone_broker_has_no_cluster_metrics() {
     assert!(!Fake::new().scrape("/metrics").await.contains("leveret_cluster_"));
+}
+
+/// A cluster whose peer is another fake broker, which is reached through its router.
+struct WithPeer(Arc<Fake>);
+
+impl Cluster for WithPeer {
+    fn members(&self) -> Vec<MemberView> {
+        let up = |member| MemberView { state: MemberState::Up, connected: true, ..member };
+        TwoNodes.members().into_iter().map(up).collect()
+    }
+
+    fn ask<'a>(
+        &'a self,
+        _node: &'a str,
+        question: PeerRequest,
+    ) -> BoxFuture<'a, Result<PeerResponse, PeerRequestError>> {
+        let mut request = Request::get(&question.path).extension(Client::Node(1));
+        for (name, value) in question.headers {
+            request = request.header(name, value);
+        }
+        let reply = send(router(self.0.state()), request.body(Body::empty()).unwrap());
+        Box::pin(async {
+            let reply = reply.await;
+            Ok(PeerResponse { status: reply.status.as_u16(), body: reply.body.to_string().into() })
+        })
+    }
+}
+
+#[tokio::test]
+async fn exchange_statistics_include_the_peers() {
+    let fake = Fake::new();
+    let alone = fake.get("/api/exchanges").await;
+    *fake.cluster.lock().unwrap() = Arc::new(WithPeer(Fake::new()));
+    assert_eq!(
+        fake.get("/api/exchanges").await.as_array().map(Vec::len),
+        alone.as_array().map(Vec::len)
+    );
+    let page = fake.get("/api/exchanges?page=1&name=topic").await;
+    for exchange in [&page["items"][0], &fake.get("/api/exchanges/%2F/amq.topic").await] {
+        assert_eq!(exchange["message_stats"]["publish_in"], 10, "{exchange}");
+    }
 }

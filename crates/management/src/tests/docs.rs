@@ -85,14 +85,14 @@ async fn metrics_page_lists_every_leveret_metric() {
     check_or_update(&path, &page, &format!("{before}{METRICS_START}{table}{METRICS_END}{after}"));
 }
 
-fn registered_routes() -> BTreeSet<String> {
+pub(super) fn registered_routes() -> BTreeSet<String> {
     let calls = ROUTE_SOURCES.iter().flat_map(|source| source.split(".route(").skip(1));
     let paths = calls.map(|call| call.split('"').nth(1).unwrap());
     paths.map(|path| format!("/api{}", path.trim_end_matches('/'))).collect()
 }
 
 /// Fills the parameters of a route with the names of objects that [`required_tag`] creates.
-fn example_path(route: &str) -> String {
+pub(super) fn example_path(route: &str) -> String {
     let segments = route.split('/').map(|segment| match segment {
         "{vhost}" => "%2F",
         "{user}" => "guest",

@@ -1,5 +1,6 @@
 //! Tests of publishing and getting messages over HTTP, and of the node status routes.
 
+use super::expect;
 use crate::fake::Fake;
 use axum::http::StatusCode;
 use serde_json::{Value, json};
@@ -171,4 +172,17 @@ async fn rates_and_samples_come_from_sampling_rounds() {
     fake.call("DELETE", "/api/reset", None).await;
     let queue = fake.get("/api/queues/%2F/q").await;
     assert_eq!(queue["message_stats"]["publish_details"]["rate"], 0.0);
+}
+
+#[tokio::test]
+async fn sorting_by_messages_counts_parked_ones() {
+    let fake = Fake::new();
+    for (name, ready) in [("parked", 0), ("ready", 1)] {
+        expect(&fake, "PUT", &format!("/api/queues/%2F/{name}"), None, 201).await;
+        fake.fill(name, ready, 0);
+    }
+    let parked = fake.queue_id("parked");
+    fake.metrics.lock().unwrap().get_mut(&parked).unwrap().counts.dead = 2;
+    let page = fake.get("/api/queues?page=1&sort=messages&columns=messages").await;
+    assert_eq!(page["items"], json!([{"messages": 1}, {"messages": 2}]));
 }

@@ -1,9 +1,9 @@
 //! Estimates the memory and the work of a pattern from its syntax tree, before it is compiled.
 //!
 //! The regex library compiles a *regular* pattern into one automaton, which matches in linear time.
-//! A pattern with look-around, back references or atomic groups runs on a backtracking machine, with
-//! an automaton for each regular part. The library limits each automaton by itself and counts only
-//! backtracks, so the sum of the automata and the work between two backtracks are bounded here.
+//! A pattern with look-around, back references or atomic groups runs on a backtracking machine,
+//! with an automaton for each regular part. The library limits each automaton by itself and counts
+//! only backtracks, so their sum and the work between two backtracks are bounded here.
 
 use crate::limits::{NAME_BYTES_MAX, REGEX_AUTOMATA_MAX, REGEX_STEPS_MAX, REGEX_TOTAL_BYTES_MAX};
 use fancy_regex::Expr;

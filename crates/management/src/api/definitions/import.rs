@@ -5,10 +5,12 @@
 
 use super::is_reserved;
 use crate::api::{App, policies, shovels, users, vhosts};
-use crate::body::Fields;
+use crate::body::{Document, Fields};
+use crate::budget::Workers;
 use crate::error::ApiError;
+use crate::hashing::PasswordHasher;
 use crate::json;
-use crate::task::join_task;
+use axum::body::Bytes;
 use leveret_engine::auth::{HashAlgorithm, User};
 use leveret_engine::command::{
     BindingSpec, Command, Destination, PermissionSpec, TopicPermissionSpec,
@@ -22,10 +24,15 @@ use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
-use tokio::task::spawn_blocking;
 
 /// Maximum number of commands that an import has in flight.
 const IN_FLIGHT_MAX: usize = 256;
+
+/// The threads for dry runs, each of which holds a copy of the topology.
+static VALIDATING: Workers = Workers::new(2);
+
+/// The field with the version of the broker that wrote a document.
+const VERSION: &str = "rabbit_version";
 
 /// The sections of a document, in import order.
 // rabbitmq: rabbit_definitions apply_defs
@@ -57,17 +64,17 @@ pub(super) struct Section {
 pub(super) async fn import_document(
     app: &App,
     user: &Arc<User>,
-    vhost: Option<&str>,
-    mut document: Fields,
+    vhost: Option<Arc<str>>,
+    document: Bytes,
 ) -> Result<(), ApiError> {
-    hash_passwords(app, &mut document).await;
-    let clone_topology = app.read(Topology::deferred_clone);
-    let (acting, vhost) = (Arc::clone(user), vhost.map(Arc::from));
-    // A large document takes a while, so the dry run is kept off the async workers.
-    let default = app.node.default_queue_type();
-    let validate = move || DryRun::new(clone_topology(), acting, vhost, default).run(&document);
-    let validated = spawn_blocking(validate);
-    let sections = join_task(validated).await?;
+    let (state, acting) = (Arc::clone(app), Arc::clone(user));
+    let validate = move || {
+        let topology = state.read(Topology::deferred_clone)();
+        let mut dry_run = DryRun::new(topology, acting, vhost, state.node.default_queue_type());
+        dry_run.hasher = Some(state.hashing.clone());
+        dry_run.run(&document)
+    };
+    let sections = VALIDATING.run(validate).await?;
     let commands = sections.iter().flat_map(|section| section.rounds.iter().flatten());
     let warnings: BTreeSet<&str> = commands.filter_map(shovels::no_effect_warning).collect();
     warnings.into_iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -87,21 +94,6 @@ pub(super) async fn import_document(
         done.push(name);
     }
     Ok(())
-}
-
-/// Replaces plaintext passwords in the document with hashes.
-async fn hash_passwords(app: &App, document: &mut Fields) {
-    let users = document.0.get_mut("users").and_then(Value::as_array_mut);
-    for user in users.into_iter().flatten().filter_map(Value::as_object_mut) {
-        let has_hash = user.get("password_hash").is_some_and(|hash| !hash.is_null());
-        let Some(Value::String(password)) = user.get("password").filter(|_| !has_hash) else {
-            continue;
-        };
-        let hash = app.hashing.hash(password).await;
-        user.insert("password".to_owned(), Value::Null);
-        user.insert("password_hash".to_owned(), hash.to_base64().into());
-        user.insert("hashing_algorithm".to_owned(), hash.algorithm().name().into());
-    }
 }
 
 /// Proposes independent commands concurrently, so that they can share disk writes.
@@ -128,6 +120,8 @@ pub(super) struct DryRun {
     default_queue_type: Option<QueueKind>,
     /// The hashing algorithm for users that do not specify one.
     hashed_with: HashAlgorithm,
+    /// The hasher for plaintext passwords. Without one, they are ignored.
+    hasher: Option<PasswordHasher>,
 }
 
 impl DryRun {
@@ -138,7 +132,7 @@ impl DryRun {
         default_queue_type: Option<QueueKind>,
     ) -> Self {
         let hashed_with = HashAlgorithm::default();
-        Self { topology, user, vhost, default_queue_type, hashed_with }
+        Self { topology, user, vhost, default_queue_type, hashed_with, hasher: None }
     }
 
     /// Returns the topology with the documents applied.
@@ -147,52 +141,56 @@ impl DryRun {
     }
 
     /// Validates the document against the copy, and returns the commands that import it.
-    pub(super) fn run(&mut self, document: &Fields) -> Result<Vec<Section>, ApiError> {
-        let version = document.get("rabbit_version").and_then(Value::as_str);
-        self.hashed_with = default_algorithm(version);
+    pub(super) fn run(&mut self, text: &[u8]) -> Result<Vec<Section>, ApiError> {
+        let keys: Vec<_> = SECTIONS.iter().map(|(name, _)| *name).chain([VERSION]).collect();
+        let document = Document::parse(text, &keys)?;
+        self.hashed_with = default_algorithm(document.text(VERSION).as_deref());
         let mut sections = Vec::new();
-        for (name, read) in SECTIONS {
+        for (name, read) in SECTIONS.into_iter().filter(|(name, _)| document.has(name)) {
             let mut rounds: Vec<Vec<Command>> = Vec::new();
-            for entry in entries(document, name)? {
-                for (nth, command) in read(self, &entry)?.into_iter().enumerate() {
+            document.for_each_entry(name, |entry| {
+                for (nth, command) in read(self, entry)?.into_iter().enumerate() {
                     if rounds.len() == nth {
                         rounds.push(Vec::new());
                     }
-                    match self.topology.apply(&command, Timestamp(0)) {
-                        // rabbitmq: as 3.10. 4.3 rejects such bindings, even in its own exports,
-                        // which contain the bindings of exclusive queues but not the queues.
-                        Err(BrokerError::NotFound(missing))
-                            if matches!(command, Command::Bind(_)) =>
-                        {
-                            tracing::warn!("skipping imported binding: {missing} does not exist");
-                        }
-                        // LavinMQ's shovels can target an HTTP server. Shovels do not run here, so
-                        // an invalid one is skipped.
-                        Err(BrokerError::Validation(reason))
-                            if shovels::no_effect_warning(&command).is_some() =>
-                        {
-                            let component = entry.required_text("component")?;
-                            let name = entry.required_text("name")?;
-                            tracing::warn!("skipping imported {component} '{name}': {reason}");
-                        }
-                        applied => {
-                            applied.map_err(import_error)?;
-                            rounds[nth].push(command);
-                        }
-                    }
+                    rounds[nth].extend(self.apply(command.with_stored_patterns(), entry)?);
                 }
-            }
-            if document.get(name).is_some() {
-                sections.push(Section { name, rounds });
-            }
+                Ok(())
+            })?;
+            sections.push(Section { name, rounds });
         }
         Ok(sections)
     }
 
+    /// Applies one command of `entry` to the copy. Returns the command, unless it is skipped.
+    fn apply(&mut self, command: Command, entry: &Fields) -> Result<Option<Command>, ApiError> {
+        match self.topology.apply(&command, Timestamp(0)) {
+            // rabbitmq: as 3.10. 4.3 rejects such bindings, even in its own exports, which contain
+            // the bindings of exclusive queues but not the queues.
+            Err(BrokerError::NotFound(missing)) if matches!(command, Command::Bind(_)) => {
+                tracing::warn!("skipping imported binding: {missing} does not exist");
+                Ok(None)
+            }
+            // LavinMQ's shovels can target an HTTP server. Shovels do not run here, so an invalid
+            // one is skipped.
+            Err(BrokerError::Validation(reason))
+                if shovels::no_effect_warning(&command).is_some() =>
+            {
+                let component = entry.required_text("component")?;
+                let name = entry.required_text("name")?;
+                tracing::warn!("skipping imported {component} '{name}': {reason}");
+                Ok(None)
+            }
+            applied => applied.map(|_| Some(command)).map_err(import_error),
+        }
+    }
+
     fn user(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
         let name = entry.required_text("name")?;
+        let password = entry.get("password").and_then(Value::as_str);
+        let made = self.hasher.as_ref().zip(password).map(|(with, it)| with.hash_blocking(it));
         let spec =
-            users::spec(name, entry, None, self.hashed_with).map_err(|error| error.with_term())?;
+            users::spec(name, entry, made, self.hashed_with).map_err(|error| error.with_term())?;
         let has_no_password =
             entry.get("password").is_none() && entry.get("password_hash").is_none();
         let mut commands = vec![if has_no_password && self.topology.user(name).is_some() {
@@ -316,6 +314,16 @@ impl DryRun {
         if source.is_empty() {
             return Ok(Vec::new());
         }
+        if let Destination::Queue(name) = &destination
+            && let Some(queue) = self.topology.queue(&vhost, name)
+            && (queue.exclusive_owner.is_some() || queue.is_backing_queue())
+        {
+            tracing::warn!(
+                "skipping imported binding: {} is exclusive or internal",
+                queue.resource()
+            );
+            return Ok(Vec::new());
+        }
         Ok(vec![Command::Bind(BindingSpec {
             vhost,
             source: source.into(),
@@ -356,19 +364,6 @@ fn import_error(error: BrokerError) -> ApiError {
             ApiError::bad_request(format!("precondition_failed: {}", error.explain()))
         }
         other => other.into(),
-    }
-}
-
-/// Returns the entries of a section, or an empty list if the section is absent.
-fn entries(document: &Fields, section: &str) -> Result<Vec<Fields>, ApiError> {
-    let wrong = || ApiError::bad_request(format!("{section} is not a list of objects"));
-    match document.get(section) {
-        None => Ok(Vec::new()),
-        Some(Value::Array(entries)) => entries
-            .iter()
-            .map(|entry| entry.as_object().cloned().map(Fields).ok_or_else(wrong))
-            .collect(),
-        Some(_) => Err(wrong()),
     }
 }
 

@@ -4,9 +4,9 @@
 use super::{App, failed, ok};
 use crate::api::{ApiResult, reply};
 use crate::caller::Caller;
+use crate::filter::{FILTERING, Filter};
 use axum::extract::{Path, State};
 use leveret_engine::QueueKind;
-use leveret_engine::auth::Pattern;
 use leveret_engine::queue_meta::QueueMeta;
 use leveret_engine::view::{MemberView, ReplicaSetView};
 use serde_json::{Value, json};
@@ -99,15 +99,21 @@ pub(super) async fn leaderless(
     Path(path): Path<HashMap<String, String>>,
     _caller: Caller,
 ) -> ApiResult {
-    // rabbitmq: an unknown vhost has no queues, and an invalid pattern matches none
-    let pattern = path.get("pattern").map(|text| Pattern::new(text).ok());
-    let found = queues(&app, |queue, view| {
-        needs_majority(queue.kind)
-            && view.leader.is_none()
-            && path.get("vhost").is_none_or(|vhost| **vhost == *queue.vhost)
-            && pattern.as_ref().is_none_or(|pattern| {
-                pattern.as_ref().is_some_and(|pattern| pattern.matches(&queue.name))
-            })
-    });
-    report("Detected quorum queues without an elected leader", &found)
+    let check = move || {
+        // rabbitmq: an unknown vhost has no queues, and an invalid pattern matches none
+        let filter = match path.get("pattern") {
+            Some(pattern) => Filter::lenient(pattern.clone())?,
+            None => Some(Filter::default()),
+        };
+        let Some(filter) = filter else { return ok() };
+        let found = queues(&app, |queue, view| {
+            needs_majority(queue.kind)
+                && view.leader.is_none()
+                && path.get("vhost").is_none_or(|vhost| **vhost == *queue.vhost)
+                && filter.matches(&queue.name)
+        });
+        filter.check_budget()?;
+        report("Detected quorum queues without an elected leader", &found)
+    };
+    FILTERING.run(check).await
 }

@@ -1,0 +1,140 @@
+//! Limits on the memory and the threads that concurrent requests use.
+//!
+//! Each limit is a static, because a process has one of each however many listeners serve the API.
+//! A request waits for its share, and gets a 503 after [`WAIT_MAX`].
+
+use crate::error::ApiError;
+use crate::task::join_task;
+use std::time::Duration;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+/// The longest wait for memory or for a thread.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// The amount that a request may use without a reservation, so that large requests never delay
+/// small ones. The limit on connections bounds the sum.
+pub(crate) const UNRESERVED_BYTES: usize = 64 * 1024;
+
+/// An amount of memory that requests share.
+pub(crate) struct MemoryBudget {
+    free_kib: Semaphore,
+    total_kib: u32,
+}
+
+/// A part of a [`MemoryBudget`], which is returned on drop.
+#[derive(Debug, Default)]
+pub(crate) struct Reservation(Option<SemaphorePermit<'static>>);
+
+impl MemoryBudget {
+    pub(crate) const fn mib(mib: u32) -> Self {
+        Self { free_kib: Semaphore::const_new(mib as usize * 1024), total_kib: mib * 1024 }
+    }
+
+    /// Waits for `bytes`. A request for more than the total gets all of it.
+    pub(crate) async fn reserve(&'static self, bytes: usize) -> Result<Reservation, ApiError> {
+        let Some(kib) = self.share_kib(bytes) else { return Ok(Reservation(None)) };
+        match timeout(WAIT_MAX, self.free_kib.acquire_many(kib)).await {
+            Ok(Ok(permit)) => Ok(Reservation(Some(permit))),
+            _ => Err(busy()),
+        }
+    }
+
+    /// Like [`Self::reserve`], but does not wait, for memory that is already in use.
+    pub(crate) fn try_reserve(&'static self, bytes: usize) -> Result<Reservation, ApiError> {
+        let permit = self.share_kib(bytes).map(|kib| self.free_kib.try_acquire_many(kib));
+        permit.transpose().map(Reservation).map_err(|_| busy())
+    }
+
+    fn share_kib(&self, bytes: usize) -> Option<u32> {
+        let kib = u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX);
+        (bytes > UNRESERVED_BYTES).then_some(kib.min(self.total_kib))
+    }
+}
+
+impl Reservation {
+    /// Returns all but `bytes` to the budget.
+    pub(crate) fn shrink_to(&mut self, bytes: usize) {
+        if let Some(permit) = &mut self.0 {
+            drop(permit.split(permit.num_permits().saturating_sub(bytes.div_ceil(1024))));
+        }
+    }
+}
+
+/// A number of blocking threads for one kind of work, which keeps it off the threads that serve
+/// connections.
+pub(crate) struct Workers(Semaphore);
+
+impl Workers {
+    pub(crate) const fn new(n_threads: usize) -> Self {
+        Self(Semaphore::const_new(n_threads))
+    }
+
+    /// Waits for a thread and runs `work` on it.
+    pub(crate) async fn run<T: Send + 'static>(
+        &'static self,
+        work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let permit = timeout(WAIT_MAX, self.0.acquire()).await.map_err(|_| busy())?;
+        run_holding(permit, work).await
+    }
+
+    /// Like [`Self::run`], but waits without limit, for a request that can no longer be refused.
+    pub(crate) async fn finish<T: Send + 'static>(
+        &'static self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        run_holding(self.0.acquire().await, work).await
+    }
+}
+
+/// Runs `work` on a blocking thread, which holds `permit` even if the request is cancelled.
+async fn run_holding<T: Send + 'static>(
+    permit: impl Send + 'static,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    let holding = move || {
+        let _permit = permit;
+        work()
+    };
+    join_task(spawn_blocking(holding)).await
+}
+
+fn busy() -> ApiError {
+    ApiError::unavailable("too many large requests are in progress; retry later")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::poll_fn;
+    use std::pin::{Pin, pin};
+    use std::task::Poll;
+
+    async fn is_pending(mut future: Pin<&mut impl Future>) -> bool {
+        poll_fn(|context| Poll::Ready(future.as_mut().poll(context).is_pending())).await
+    }
+
+    #[tokio::test]
+    async fn large_request_waits_for_memory_and_small_one_does_not() {
+        static BUDGET: MemoryBudget = MemoryBudget::mib(2);
+        let mut all = BUDGET.reserve(usize::MAX).await.unwrap();
+        assert_eq!(BUDGET.try_reserve(1 << 20).unwrap_err(), busy());
+        BUDGET.reserve(UNRESERVED_BYTES).await.unwrap();
+        let mut waiting = pin!(BUDGET.reserve(1 << 20));
+        assert!(is_pending(waiting.as_mut()).await);
+        all.shrink_to(1 << 20);
+        waiting.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn cancelled_work_keeps_its_thread_until_it_ends() {
+        static WORKERS: Workers = Workers::new(1);
+        let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
+        assert!(is_pending(pin!(WORKERS.finish(move || released.recv()))).await);
+        assert_eq!(WORKERS.0.available_permits(), 0);
+        drop(release);
+        assert_eq!(WORKERS.run(|| Ok(7)).await, Ok(7));
+    }
+}

@@ -1,0 +1,145 @@
+//! Writes a JSON response in chunks, each when the client is ready for it.
+
+use super::Rows;
+use super::columns::Columns;
+use super::rows::Row;
+use crate::budget::Workers;
+use axum::body::{Body, Bytes, HttpBody};
+use axum::http::{HeaderValue, header};
+use axum::response::{IntoResponse as _, Response};
+use http_body::Frame;
+use leveret_engine::view::BoxFuture;
+use serde_json::Value;
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+/// The threads that select, sort and write lists.
+pub(crate) static LISTING: Workers = Workers::new(4);
+
+/// The size at which a chunk ends.
+const CHUNK_BYTES: usize = 256 * 1024;
+
+/// The number of items at which a chunk ends, so that a list with few columns shares its thread.
+const CHUNK_ITEMS: usize = 1024;
+
+/// A JSON text whose lists are not written yet.
+#[derive(Default)]
+pub(crate) struct JsonStream(VecDeque<Part>);
+
+enum Part {
+    Text(String),
+    /// The remaining items of a list, separated by commas.
+    Items(std::vec::IntoIter<Box<dyn Row>>, Columns),
+}
+
+/// Builds the [`JsonStream`] of an object, field by field.
+#[derive(Default)]
+pub(crate) struct JsonObject(JsonStream);
+
+impl JsonObject {
+    pub(crate) fn field(&mut self, key: &str, value: impl Into<Value>) {
+        self.key(key);
+        self.0.text(value.into().to_string());
+    }
+
+    pub(crate) fn list(&mut self, key: &str, rows: Rows) {
+        self.projected_list(key, rows, Columns::default());
+    }
+
+    pub(super) fn projected_list(&mut self, key: &str, rows: Rows, columns: Columns) {
+        self.key(key);
+        self.0.0.extend(JsonStream::projected_list(rows, columns).0);
+    }
+
+    fn key(&mut self, key: &str) {
+        let before = if self.0.0.is_empty() { '{' } else { ',' };
+        self.0.text(format!("{before}{}:", Value::from(key)));
+    }
+
+    pub(crate) fn finish(mut self) -> JsonStream {
+        self.0.text(if self.0.0.is_empty() { "{}" } else { "}" }.to_owned());
+        self.0
+    }
+}
+
+impl JsonStream {
+    pub(crate) fn list(rows: Rows) -> Self {
+        Self::projected_list(rows, Columns::default())
+    }
+
+    pub(super) fn projected_list(rows: Rows, columns: Columns) -> Self {
+        let items = Part::Items(rows.0.into_iter(), columns);
+        Self([Part::Text("[".to_owned()), items, Part::Text("]".to_owned())].into())
+    }
+
+    fn text(&mut self, text: String) {
+        self.0.push_back(Part::Text(text));
+    }
+
+    /// Writes the first chunk and returns the response, so call it on a blocking thread. A text of
+    /// one chunk is sent with its length.
+    pub(crate) fn begin(mut self) -> Response {
+        let first = self.next_chunk();
+        let body = match self.0.is_empty() {
+            true => Body::from(first),
+            false => Body::new(Chunks(Some(Box::pin(async { (first, self) })))),
+        };
+        let json = HeaderValue::from_static("application/json");
+        ([(header::CONTENT_TYPE, json)], body).into_response()
+    }
+
+    pub(super) fn next_chunk(&mut self) -> Bytes {
+        let (mut chunk, mut n_items) = (Vec::new(), 0);
+        while let Some(part) = self.0.front_mut() {
+            match part {
+                Part::Text(text) => chunk.extend_from_slice(text.as_bytes()),
+                Part::Items(rows, _) if rows.len() == 0 => {}
+                Part::Items(..) if chunk.len() >= CHUNK_BYTES || n_items >= CHUNK_ITEMS => break,
+                Part::Items(rows, columns) => {
+                    if let Some(row) = rows.next() {
+                        write(&*row, columns, &mut chunk);
+                    }
+                    chunk.extend((rows.len() > 0).then_some(b','));
+                    n_items += 1;
+                    continue;
+                }
+            }
+            self.0.pop_front();
+        }
+        chunk.into()
+    }
+}
+
+fn write(row: &dyn Row, columns: &Columns, out: &mut Vec<u8>) {
+    match row.text().filter(|_| columns.selects_all()) {
+        Some(text) => out.extend_from_slice(text),
+        #[expect(
+            clippy::expect_used,
+            reason = "a Value has string keys, and a Vec takes any write"
+        )]
+        None => serde_json::to_writer(out, &columns.project(row.to_json())).expect("valid JSON"),
+    }
+}
+
+/// A response body: the next chunk and the text after it, or `None` at the end.
+struct Chunks(Option<BoxFuture<'static, (Bytes, JsonStream)>>);
+
+impl HttpBody for Chunks {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let Some(next) = &mut self.0 else { return Poll::Ready(None) };
+        let (chunk, mut rest) = ready!(next.as_mut().poll(context));
+        self.0 = match rest.0.is_empty() {
+            true => None,
+            false => Some(Box::pin(LISTING.finish(move || (rest.next_chunk(), rest)))),
+        };
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
+    }
+}
