@@ -1,5 +1,7 @@
 //! Authentication and authorisation: users, passwords, tokens and permission patterns.
 
+mod backend;
+mod decisions;
 mod grant;
 mod login;
 mod password;
@@ -9,6 +11,8 @@ mod token;
 mod user;
 
 pub use crate::renamed::auth::*;
+pub use backend::{AuthBackends, InternalUsers, LoginError, LoginResult, Unavailable};
+pub use decisions::{AccessCheck, Authorizer, Decisions, Subject};
 pub use grant::Grant;
 pub use login::{Credentials, LoginCounts, LoginProtocol, LoginRequest};
 pub use password::{HashAlgorithm, PasswordError, PasswordHash, SALT_BYTES};

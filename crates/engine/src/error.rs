@@ -284,7 +284,7 @@ pub enum AuthError {
     /// The user may only connect from localhost.
     #[error("user can only connect via localhost")]
     LoopbackOnly,
-    /// Too many logins from this address have failed, so the credentials were not checked.
+    /// Too many logins of this user from this address have failed.
     #[error("too many failed logins from this address, try again in a minute")]
     TooManyFailures,
     /// The bearer token was rejected.

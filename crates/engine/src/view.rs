@@ -6,7 +6,7 @@ mod admin;
 mod cluster;
 mod redrive;
 
-use crate::auth::{LoginCounts, LoginRequest, User};
+use crate::auth::{LoginCounts, LoginRequest, LoginResult, User};
 use crate::command::{Command, Outcome};
 use crate::dead_letter::DeathCount;
 use crate::drops::DropTotal;
@@ -191,6 +191,10 @@ pub trait Proposer: Send + Sync {
     /// # Errors
     /// The reason why the login failed.
     fn log_in(&self, login: &LoginRequest<'_>) -> Result<Arc<User>, AuthError>;
+    /// Authenticates a login through the configured backends. Defaults to [`Self::log_in`].
+    fn authenticate(&self, login: &LoginRequest<'_>) -> BoxFuture<'static, LoginResult> {
+        Box::pin(std::future::ready(self.log_in(login).map_err(Into::into)))
+    }
     /// Resets the login counters.
     fn forget_login_counts(&self);
     /// Proposes a command. Resolves once it has been applied.

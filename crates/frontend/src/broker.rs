@@ -3,12 +3,14 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::task::Waker;
 
 use leveret_codec::ReplyCode;
-use leveret_engine::auth::LoginRequest;
+use leveret_engine::auth::{LoginRequest, LoginResult};
 use leveret_engine::command::Outcome;
 use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::ExchangeCounters;
+use leveret_engine::view::BoxFuture;
 use leveret_engine::{
     AuthError, Block, BrokerError, ChannelCredit, ChannelKey, Command, Confirm, ConsumerId,
     ConsumerSpec, Delivery, Exchange, HandOver, NewRecord, QueueDeclare, QueueId, QueueMeta,
@@ -39,6 +41,22 @@ pub trait Broker {
     /// # Errors
     /// Authentication failed. The reason is for the log and is not sent to the client.
     fn log_in(&self, login: &LoginRequest<'_>, now: Timestamp) -> Result<Arc<User>, AuthError>;
+
+    /// Authenticates a client through the configured backends. Drive the result with
+    /// [`Deferred`](crate::Deferred). Defaults to [`log_in`](Broker::log_in).
+    fn authenticate(
+        &self,
+        login: &LoginRequest<'_>,
+        now: Timestamp,
+    ) -> BoxFuture<'static, LoginResult> {
+        Box::pin(std::future::ready(self.log_in(login, now).map_err(Into::into)))
+    }
+
+    /// Returns a waker that sends [`Answer::Noted`] to `channel`. The default suits a node without
+    /// external backends, whose futures are always ready.
+    fn waker(&self, _channel: ChannelKey) -> Waker {
+        Waker::noop().clone()
+    }
 
     /// Returns a number that changes whenever a route or a permission may have changed. Lock-free.
     fn routing_version(&self) -> u64;
@@ -324,6 +342,7 @@ pub enum Answer {
     /// Answers [`Call::Counts`]; `None` if the queue was deleted in the meantime.
     Counts(Result<Option<Counts>, BrokerError>),
     /// The optional answer to [`Call::CloseChannel`], [`Call::ShareCredit`] and [`Call::Credit`].
+    /// Also sent by a [`Broker::waker`].
     Noted,
 }
 

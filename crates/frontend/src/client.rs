@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 
+use leveret_engine::auth::Decisions;
 use leveret_engine::{
     ChannelKey, ConnectionId, ConsumerId, QueueId, SeqRange, Settle, Settlement, Timestamp, User,
 };
 
 use crate::broker::{Answer, Broker, Call};
 use crate::config::Peer;
+use crate::deferred::Deferred;
 use crate::info::ConnectionCounters;
+use crate::limits::DECISIONS_CACHED_MS;
 use crate::publisher::message::Scratch;
 use crate::turn_budget::TurnBudget;
 
@@ -37,6 +40,8 @@ pub struct ClientState {
     pending_settle: Option<(QueueId, Settle)>,
     /// Boxed, because it is moved out while in use.
     scratch: Option<Box<Scratch>>,
+    /// When the cached decisions of the user's external backend expire.
+    decisions_deadline: Option<Timestamp>,
 }
 
 impl ClientState {
@@ -55,6 +60,7 @@ impl ClientState {
             abandoned_gets: Vec::new(),
             pending_settle: None,
             scratch: None,
+            decisions_deadline: None,
         }
     }
 
@@ -74,6 +80,43 @@ impl ClientState {
     #[must_use]
     pub fn token_deadline(&self) -> Option<Timestamp> {
         self.user.as_ref()?.expires_at()
+    }
+
+    /// Returns the decisions of the external backend that authorises the user, if one does.
+    #[must_use]
+    pub fn decisions(&self) -> Option<&Arc<Decisions>> {
+        self.user.as_ref()?.decisions()
+    }
+
+    /// Starts asking the user's external backend for the permissions that a failed operation of
+    /// `channel` lacked. Returns `None` if the failure is final. Otherwise repeat the operation as
+    /// soon as the result is ready, and call [`Self::end_inquiry`] after its last attempt.
+    pub fn inquire<B: Broker>(&self, channel: ChannelKey, broker: &B) -> Option<Deferred<()>> {
+        Some(Deferred::new(self.decisions()?.inquire()?, broker.waker(channel)))
+    }
+
+    /// Caches the permissions that the backend granted for an operation.
+    pub fn end_inquiry(&mut self, now: Timestamp) {
+        if let Some(decisions) = self.decisions() {
+            decisions.end_operation();
+            self.decisions_deadline.get_or_insert(now.plus(DECISIONS_CACHED_MS));
+        }
+    }
+
+    /// Returns when [`Self::expire_decisions`] is due.
+    #[must_use]
+    pub fn decisions_deadline(&self) -> Option<Timestamp> {
+        self.decisions_deadline
+    }
+
+    /// Discards the cached permissions if they are due. Returns whether it did; the channels must
+    /// then clear their routes.
+    pub fn expire_decisions(&mut self, now: Timestamp) -> bool {
+        let is_due = self.decisions_deadline.take_if(|at| now >= *at).is_some();
+        if is_due && let Some(decisions) = self.decisions() {
+            decisions.clear_cache();
+        }
+        is_due
     }
 
     /// Returns a copy of the connection's counters.

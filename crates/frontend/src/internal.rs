@@ -25,6 +25,7 @@ use crate::broker::{Answer, Broker, Call, Event, Watchers};
 use crate::client::ClientState;
 use crate::config::{ConnectionConfig, Mechanism, Peer};
 use crate::confirms::Confirmation;
+use crate::deferred::Deferred;
 use crate::error::{ErrorReply, format_octets};
 use crate::info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState,
@@ -72,6 +73,8 @@ pub struct InternalClient {
     requests: VecDeque<Request>,
     responses: VecDeque<Response>,
     confirms: VecDeque<Confirmation>,
+    /// The permissions that the user's external backend is being asked for.
+    inquiry: Option<Deferred<()>>,
     error: Option<ErrorReply>,
     connected_at: Timestamp,
     end: ConnectionEnd,
@@ -134,10 +137,11 @@ impl InternalClient {
                     return Ok(());
                 }
                 self.with_channel(now, broker, |channel, cx| channel.publish(&publish, cx))
+                    .or_else(|error| self.retry_later(Request::Publish(publish), error, broker))
             }
-            Request::Get { queue, no_ack } => {
-                self.with_channel(now, broker, |channel, cx| channel.get(&queue, no_ack, cx))
-            }
+            Request::Get { queue, no_ack } => self
+                .with_channel(now, broker, |channel, cx| channel.get(&queue, no_ack, cx))
+                .or_else(|error| self.retry_later(Request::Get { queue, no_ack }, error, broker)),
             Request::Settle { tag, how } => {
                 self.with_channel(now, broker, |channel, cx| channel.settle(tag, how, cx))
             }
@@ -150,6 +154,40 @@ impl InternalClient {
                 Ok(())
             }
         }
+    }
+
+    /// Requeues a failed request if it only lacks a decision from the user's external backend.
+    fn retry_later<B: Broker>(
+        &mut self,
+        request: Request,
+        error: ErrorReply,
+        broker: &B,
+    ) -> Result<(), ErrorReply> {
+        self.inquire_or(error, broker)?;
+        self.requests.push_front(request);
+        Ok(())
+    }
+
+    /// Asks the user's external backend for the undecided checks. Returns `error` if there are none.
+    fn inquire_or<B: Broker>(&mut self, error: ErrorReply, broker: &B) -> Result<(), ErrorReply> {
+        self.inquiry = Some(self.client.inquire(self.client.key(), broker).ok_or(error)?);
+        broker.waker(self.client.key()).wake();
+        Ok(())
+    }
+
+    fn poll_backend<B: Broker>(&mut self, broker: &B) -> Result<(), ErrorReply> {
+        let is_decided = self.inquiry.take_if(|inquiry| inquiry.poll().is_some()).is_some();
+        if is_decided && self.phase == Phase::Admitting { self.enter_vhost(broker) } else { Ok(()) }
+    }
+
+    fn enter_vhost<B: Broker>(&mut self, broker: &B) -> Result<(), ErrorReply> {
+        let permitted = Access::new(&self.client, &broker.topology()).check_vhost();
+        if let Err(error) = permitted {
+            return self.inquire_or(error.into(), broker);
+        }
+        self.phase = Phase::Running;
+        self.responses.push_back(Response::Opened);
+        Ok(())
     }
 
     fn with_channel<B: Broker>(
@@ -182,9 +220,7 @@ impl InternalClient {
             (Phase::Admitting, Answer::Opened(result)) => {
                 // As in RabbitMQ, the limits are checked before the permission.
                 result?;
-                Access::new(&self.client, &broker.topology()).check_vhost()?;
-                self.phase = Phase::Running;
-                self.responses.push_back(Response::Opened);
+                self.enter_vhost(broker)?;
             }
             (Phase::Closing, _) => self.finish_close(),
             _ => {}
@@ -286,6 +322,7 @@ impl Protocol for InternalClient {
             requests: VecDeque::new(),
             responses: VecDeque::new(),
             confirms: VecDeque::new(),
+            inquiry: None,
             error: None,
             connected_at: now,
             end: ConnectionEnd::Open,
@@ -322,7 +359,7 @@ impl Protocol for InternalClient {
     fn event<B: Broker>(&mut self, event: Event, now: Timestamp, broker: &mut B, _: &mut Output) {
         let mut result = Ok(());
         match event {
-            Event::Answer { answer: Answer::Noted, .. } => {}
+            Event::Answer { answer: Answer::Noted, .. } => result = self.poll_backend(broker),
             Event::Answer { channel, answer } if channel == self.client.key() => {
                 result = self.on_answer(answer, broker);
             }
@@ -396,6 +433,7 @@ impl Protocol for InternalClient {
             Phase::Starting | Phase::Opening => true,
             Phase::Running => {
                 !self.alarm.is_blocked()
+                    && self.inquiry.is_none()
                     && !self.client.has_too_many_unconfirmed()
                     && !self.channel.as_ref().is_some_and(Channel::is_waiting)
             }

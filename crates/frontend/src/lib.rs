@@ -34,6 +34,7 @@ mod broker;
 mod client;
 mod config;
 mod confirms;
+mod deferred;
 mod error;
 mod firehose;
 mod info;
@@ -58,6 +59,7 @@ pub use broker::{
 pub use client::ClientState;
 pub use config::{ConnectionConfig, Mechanism, PRODUCT_VERSION, Peer};
 pub use confirms::{ConfirmTracker, Confirmation};
+pub use deferred::Deferred;
 pub use error::{ErrorReply, PublishError, format_octets};
 pub use info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState, ConsumerInfo,

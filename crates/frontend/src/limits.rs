@@ -34,3 +34,7 @@ pub const EXCHANGES_COUNTED: usize = 64;
 /// The queues for which a channel keeps delivery counters, and per exchange routing counters.
 /// Further queues appear only in the totals, until a deleted queue makes room.
 pub const QUEUES_COUNTED: usize = 1024;
+
+/// The time in milliseconds for which a connection reuses the permissions that an external backend
+/// granted. It bounds how long a revoked permission stays usable.
+pub const DECISIONS_CACHED_MS: u64 = 60_000;

@@ -134,6 +134,9 @@ impl Publisher {
         let mut checked = CheckedProperties::default();
         if message.properties != NO_PROPERTIES {
             checked.check(message.properties, context)?;
+            if checked.has_extra_keys {
+                route::check_extra_keys(message, &checked, context)?;
+            }
         }
         context.count_publish(message);
         if let Some(exchange) = self.routes.counters(cached) {

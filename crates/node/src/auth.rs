@@ -1,49 +1,46 @@
-//! Authentication: verifies logins, counts them, and temporarily blocks addresses with too many
-//! failures.
+//! Authentication: verifies logins, counts them, and temporarily blocks a user at an address after
+//! too many failures.
 
 mod admission;
+mod failures;
 mod passwords;
 
 use std::sync::{Arc, OnceLock};
 
-use foldhash::HashMap;
 use leveret_engine::auth::{
-    Credentials, HashAlgorithm, LoginCounts, LoginProtocol, LoginRequest, PasswordHash,
-    TokenValidator,
+    AuthBackends, Credentials, HashAlgorithm, InternalUsers, LoginCounts, LoginError,
+    LoginProtocol, LoginRequest, LoginResult, PasswordHash, TokenValidator,
 };
+use leveret_engine::view::BoxFuture;
 use leveret_engine::{AuthError, PeerAddress, Timestamp, User};
 use parking_lot::Mutex;
 use tracing::warn;
 
 use self::admission::Admission;
+use self::failures::{FailureKey, Failures};
 use self::passwords::Passwords;
 use crate::state::NodeState;
 
 pub use self::passwords::BlockingRunner;
 
-/// The window in which the failed logins of an address are counted, in milliseconds.
-const FAILURE_WINDOW_MS: u64 = 60_000;
-
-/// The maximum number of tracked addresses, about 100 bytes each. Further addresses are not
-/// blocked.
-const ADDRESSES_MAX: usize = 10_000;
-
 /// Authenticates users and enforces the limits on connections, channels and failed logins.
 pub(crate) struct Authenticator {
     state: Arc<NodeState>,
     logins: Mutex<Logins>,
+    backends: OnceLock<Arc<dyn AuthBackends>>,
     tokens: OnceLock<Arc<dyn TokenValidator>>,
     passwords: Passwords,
     admission: Admission,
 }
 
-/// The login counters and the recent failures of each address.
+/// The login counters and the recent failures.
+#[derive(Default)]
 struct Logins {
-    /// The number of failures within the window at which an address is blocked.
+    /// The number of failures within the window at which a user is blocked at an address.
     failures_max: Option<u32>,
     amqp: Counts,
     http: Counts,
-    failures: HashMap<Box<str>, Failures>,
+    failures: Failures,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -52,18 +49,7 @@ struct Counts {
     failed: u64,
 }
 
-/// The failed logins of one address in its current window.
-struct Failures {
-    since: Timestamp,
-    n: u32,
-}
-
 impl Logins {
-    fn new(failures_max: Option<u32>) -> Self {
-        let (amqp, http) = (Counts::default(), Counts::default());
-        Self { failures_max, amqp, http, failures: HashMap::default() }
-    }
-
     fn counts(&mut self, protocol: LoginProtocol) -> &mut Counts {
         match protocol {
             LoginProtocol::Amqp => &mut self.amqp,
@@ -71,27 +57,46 @@ impl Logins {
         }
     }
 
-    fn is_blocked(&self, address: &str, now: Timestamp) -> bool {
-        let Some(max) = self.failures_max else { return false };
-        let failed = self.failures.get(address);
-        failed.is_some_and(|failed| failed.n >= max && now.since(failed.since) < FAILURE_WINDOW_MS)
+    /// Refuses a login whose key has failed too often.
+    fn check_limit(
+        &mut self,
+        login: &LoginRequest<'_>,
+        key: FailureKey,
+        now: Timestamp,
+    ) -> Result<(), AuthError> {
+        // Loopback is never blocked: all local clients share it, as do those behind a local proxy.
+        let max = self.failures_max.filter(|_| !login.loopback);
+        if max.is_some_and(|max| self.failures.count(key, now) >= max) {
+            self.counts(login.protocol).failed += 1;
+            return Err(AuthError::TooManyFailures);
+        }
+        Ok(())
     }
 
-    /// Counts a failure. Returns whether this failure is the one that blocks the address.
-    fn note_failure(&mut self, address: &str, now: Timestamp) -> bool {
-        let Some(max) = self.failures_max else { return false };
-        if self.failures.len() >= ADDRESSES_MAX {
-            self.failures.retain(|_, failed| now.since(failed.since) < FAILURE_WINDOW_MS);
+    /// Counts the outcome of a login. The limit applies again, so that concurrent guesses beyond it
+    /// reveal nothing.
+    fn record(
+        &mut self,
+        login: &LoginRequest<'_>,
+        key: FailureKey,
+        result: LoginResult,
+        now: Timestamp,
+    ) -> LoginResult {
+        self.check_limit(login, key, now)?;
+        let counts = self.counts(login.protocol);
+        *(if result.is_ok() { &mut counts.succeeded } else { &mut counts.failed }) += 1;
+        if let (Err(LoginError::Refused(_)), Some(max)) = (&result, self.failures_max)
+            && !login.loopback
+            && self.failures.add(key, now) == max
+        {
+            warn!(
+                address = login.address,
+                user = login.user,
+                "too many failed logins from this address; refusing this user's logins from it for \
+                 up to a minute (auth.login_failures_max)"
+            );
         }
-        if self.failures.len() >= ADDRESSES_MAX && !self.failures.contains_key(address) {
-            return false;
-        }
-        let failed = self.failures.entry(address.into()).or_insert(Failures { since: now, n: 0 });
-        if now.since(failed.since) >= FAILURE_WINDOW_MS {
-            *failed = Failures { since: now, n: 0 };
-        }
-        failed.n = failed.n.saturating_add(1);
-        failed.n == max
+        result
     }
 }
 
@@ -103,14 +108,40 @@ impl Authenticator {
     ) -> Arc<Self> {
         Arc::new(Self {
             state: Arc::clone(state),
-            logins: Mutex::new(Logins::new(login_failures_max)),
+            logins: Mutex::new(Logins { failures_max: login_failures_max, ..Logins::default() }),
+            backends: OnceLock::default(),
             tokens: OnceLock::default(),
             passwords: Passwords::default(),
             admission: Admission::new(connection_max),
         })
     }
 
-    /// Authenticates a user.
+    /// Authenticates a user, through the backends if they are set.
+    pub(crate) fn authenticate(
+        self: &Arc<Self>,
+        login: &LoginRequest<'_>,
+        now: Timestamp,
+    ) -> BoxFuture<'static, LoginResult> {
+        let Some(backends) = self.backends.get().cloned() else {
+            return Box::pin(std::future::ready(self.log_in(login, now).map_err(Into::into)));
+        };
+        let password = match login.proof {
+            Credentials::Password(password) => Some(password.to_vec()),
+            Credentials::Certificate => None,
+        };
+        let (user, address) = (login.user.to_owned(), login.address.to_owned());
+        let (this, protocol, loopback) = (Arc::clone(self), login.protocol, login.loopback);
+        Box::pin(async move {
+            let proof = password.as_deref().map_or(Credentials::Certificate, Credentials::Password);
+            let login = LoginRequest { protocol, user: &user, proof, address: &address, loopback };
+            let key = this.begin(&login, now)?;
+            let result = backends.log_in(&login, &*this).await;
+            this.finish(&login, key, result, now)
+        })
+    }
+
+    /// Authenticates an internal user or a token without waiting. Once backends are set, only they
+    /// may admit a user, so every login is refused here.
     ///
     /// # Errors
     /// The reason for the refusal, which must not be sent to the client.
@@ -119,32 +150,21 @@ impl Authenticator {
         login: &LoginRequest<'_>,
         now: Timestamp,
     ) -> Result<Arc<User>, AuthError> {
-        // Loopback is never blocked: all local clients share it, as do those behind a local proxy.
-        if !login.loopback && self.logins.lock().is_blocked(login.address, now) {
-            self.logins.lock().counts(login.protocol).failed += 1;
-            return Err(AuthError::TooManyFailures);
-        }
-        let peer = PeerAddress { loopback: login.loopback };
-        let user = self.check_token(login, now).unwrap_or_else(|| match login.proof {
-            Credentials::Password(password) => self.check_password(login.user, password, peer),
-            Credentials::Certificate => {
-                self.state.topology().read().authenticate_external(login.user, peer)
-            }
-        });
-        let mut logins = self.logins.lock();
-        let Ok(_) = &user else {
-            logins.counts(login.protocol).failed += 1;
-            if !login.loopback && logins.note_failure(login.address, now) {
-                warn!(
-                    address = login.address,
-                    "too many failed logins from this address; refusing its logins for up to a \
-                     minute (auth.login_failures_max)"
-                );
-            }
-            return user;
+        let key = self.begin(login, now)?;
+        let result = match self.tokens.get().zip(login.token()) {
+            _ if self.backends.get().is_some() => Err(AuthError::InvalidCredentials),
+            Some((tokens, token)) => tokens.user(token, now).map(Arc::new).map_err(Into::into),
+            None => self.check_internal(login).ok_or(AuthError::InvalidCredentials),
         };
-        logins.counts(login.protocol).succeeded += 1;
-        user
+        self.finish(login, key, result.map_err(Into::into), now).map_err(|error| match error {
+            LoginError::Refused(error) => error,
+            LoginError::Unavailable(_) => AuthError::InvalidCredentials,
+        })
+    }
+
+    /// Sets the backends that authenticate all logins. Only the first call has an effect.
+    pub(crate) fn set_backends(&self, backends: Arc<dyn AuthBackends>) {
+        let _ = self.backends.set(backends);
     }
 
     /// Sets the validator for passwords that are bearer tokens. Only the first call has an effect.
@@ -170,7 +190,7 @@ impl Authenticator {
         (logins.amqp, logins.http) = (Counts::default(), Counts::default());
     }
 
-    /// Sets the maximum number of failed logins per address and minute; `None` is unlimited.
+    /// Sets the maximum number of failed logins per address, user and minute; `None` is unlimited.
     pub(crate) fn set_login_failures_max(&self, max: Option<u32>) {
         self.logins.lock().failures_max = max;
     }
@@ -180,83 +200,96 @@ impl Authenticator {
         self.passwords.set_blocking_runner(runner);
     }
 
-    /// Authenticates by name and password. A slow hash is verified with the topology unlocked.
-    fn check_password(
+    /// Returns the counts of connections and channels, with their limits.
+    pub(crate) fn admission(&self) -> &Admission {
+        &self.admission
+    }
+
+    /// Applies the limit on failed logins, and returns the key under which this one is counted.
+    fn begin(&self, login: &LoginRequest<'_>, now: Timestamp) -> Result<FailureKey, AuthError> {
+        // Clients with tokens often send the same name or none, so the token identifies them.
+        let token = login.token().filter(|_| self.find(login.user).is_none());
+        let mut logins = self.logins.lock();
+        let key = logins.failures.key(login.ip(), token.unwrap_or(login.user));
+        logins.check_limit(login, key, now).map(|()| key)
+    }
+
+    /// Applies `loopback_users` to the user of any backend, and counts the outcome.
+    fn finish(
         &self,
-        name: &str,
-        password: &[u8],
-        peer: PeerAddress,
-    ) -> Result<Arc<User>, AuthError> {
-        let user = self.state.topology().read().user(name).cloned();
-        let hash = user.as_ref().and_then(|user| Some((user, user.password.as_ref()?)));
-        let Some((user, hash)) = hash.filter(|(_, hash)| hash.algorithm().is_slow()) else {
-            return self.state.topology().read().authenticate(name, password, peer);
-        };
+        login: &LoginRequest<'_>,
+        key: FailureKey,
+        result: LoginResult,
+        now: Timestamp,
+    ) -> LoginResult {
+        let result = result.and_then(|user| {
+            let peer = PeerAddress { loopback: login.loopback };
+            self.state.topology().read().check_loopback(&user, peer)?;
+            Ok(user)
+        });
+        self.logins.lock().record(login, key, result, now)
+    }
+
+    fn check_internal(&self, login: &LoginRequest<'_>) -> Option<Arc<User>> {
+        self.find(login.user).filter(|user| match login.proof {
+            Credentials::Password(password) => self.verify(user, password),
+            Credentials::Certificate => true,
+        })
+    }
+}
+
+impl InternalUsers for Authenticator {
+    fn find(&self, name: &str) -> Option<Arc<User>> {
+        self.state.topology().read().user(name).cloned()
+    }
+
+    /// A slow hash is verified on the blocking runner, and the result is cached.
+    fn verify(&self, user: &User, password: &[u8]) -> bool {
+        let Some(hash) = &user.password else { return false };
+        if !hash.algorithm().is_slow() {
+            return hash.verify(password);
+        }
         if !self.passwords.is_cached(user, password) {
             if !self.passwords.verify(hash, password) {
-                return Err(AuthError::InvalidCredentials);
+                return false;
             }
             let fast =
                 PasswordHash::new(HashAlgorithm::Sha256, password, self.state.random_bytes());
             self.passwords.remember(user, hash, fast);
         }
-        self.state.topology().read().authenticate_external(name, peer)
+        // The user may have been changed or deleted during the slow hash.
+        self.find(&user.name).is_some_and(|current| current.password == user.password)
     }
-
-    /// Authenticates by bearer token. Returns `None` if no validator is set or the password is not
-    /// a token.
-    fn check_token(
-        &self,
-        login: &LoginRequest<'_>,
-        now: Timestamp,
-    ) -> Option<Result<Arc<User>, AuthError>> {
-        let tokens = self.tokens.get()?;
-        let Credentials::Password(password) = login.proof else { return None };
-        let token = str::from_utf8(password).ok().filter(|text| is_token(text))?;
-        Some(tokens.user(token, now).map(Arc::new).map_err(AuthError::from))
-    }
-
-    /// Returns the counts of connections and channels, with their limits.
-    pub(crate) fn admission(&self) -> &Admission {
-        &self.admission
-    }
-}
-
-/// Whether a password is a JWT: three parts, of which the first is a JSON object in base64.
-fn is_token(password: &str) -> bool {
-    password.starts_with("eyJ") && password.bytes().filter(|byte| *byte == b'.').count() == 2
 }
 
 #[cfg(test)]
 mod tests {
+    use leveret_engine::auth::Unavailable;
+
     use super::*;
 
-    #[test]
-    fn repeated_failures_block_only_that_address_until_the_window_ends() {
-        let mut logins = Logins::new(Some(3));
-        let at = |ms: u64| Timestamp(1_000_000 + ms);
-        assert!(!logins.note_failure("a", at(0)));
-        assert!(!logins.note_failure("a", at(1)));
-        assert!(!logins.is_blocked("a", at(2)));
-        assert!(logins.note_failure("a", at(2)), "only the blocking failure is reported");
-        assert!(!logins.note_failure("a", at(3)));
-        assert!(logins.is_blocked("a", at(59_999)));
-        assert!(!logins.is_blocked("b", at(10)));
-        assert!(!logins.is_blocked("a", at(60_000)));
-        assert!(!logins.note_failure("a", at(60_001)), "a new window starts");
-        assert!(!logins.is_blocked("a", at(60_002)));
-        logins.failures_max = None;
-        assert!(!logins.note_failure("a", at(60_003)));
+    /// Records a login from a remote address, and returns its error.
+    fn attempt(logins: &mut Logins, user: &str, result: LoginResult) -> Option<LoginError> {
+        let (protocol, proof) = (LoginProtocol::Amqp, Credentials::Password(b"pw"));
+        let login = LoginRequest { protocol, user, proof, address: "192.0.2.1", loopback: false };
+        let key = logins.failures.key(login.ip(), user);
+        logins.record(&login, key, result, Timestamp(1_000_000)).err()
     }
 
     #[test]
-    fn number_of_tracked_addresses_is_bounded() {
-        let mut logins = Logins::new(Some(1));
-        for n in 0..ADDRESSES_MAX {
-            assert!(logins.note_failure(&n.to_string(), Timestamp(5)));
+    fn wrong_passwords_block_only_that_user_and_outages_block_nobody() {
+        let mut logins = Logins { failures_max: Some(3), ..Logins::default() };
+        let accepted = || Ok(Arc::new(User::operator()));
+        for _ in 0..3 {
+            assert_eq!(attempt(&mut logins, "old", accepted()), None);
+            attempt(&mut logins, "old", Err(AuthError::InvalidCredentials.into()));
+            attempt(&mut logins, "good", Err(Unavailable.into()));
         }
-        assert!(!logins.note_failure("more", Timestamp(6)));
-        assert!(logins.note_failure("more", Timestamp(70_000)), "expired entries are evicted");
-        assert_eq!(logins.failures.len(), 1);
+        let blocked = Some(AuthError::TooManyFailures.into());
+        assert_eq!(attempt(&mut logins, "old", accepted()), blocked);
+        assert_eq!(attempt(&mut logins, "good", accepted()), None);
+        assert_eq!((logins.amqp.succeeded, logins.amqp.failed), (4, 7));
+        logins.failures_max = None;
+        assert_eq!(attempt(&mut logins, "old", accepted()), None);
     }
 }

@@ -12,13 +12,15 @@ use leveret_cluster::{
     ApplyResult, ClusterCallback, MetaConsensus, MetadataEntry, ProposalCallback, ProposalResult,
     StateMachine, StateSnapshot, TopologyOutcome,
 };
-use leveret_engine::auth::{LoginCounts, LoginRequest, TokenValidator, User};
+use leveret_engine::auth::{
+    AuthBackends, LoginCounts, LoginRequest, LoginResult, TokenValidator, User,
+};
 use leveret_engine::drops::DropTotal;
 use leveret_engine::event::cluster::ClusterEvent;
 use leveret_engine::view::{
-    ChannelFlows, ChannelView, ConnectionView, ConsumerView, DelayedMessageView, DeleteConditions,
-    Distribution, ExchangeTotals, PeerAlarm, QueueMetrics, Registry, RoutedTotals, Totals,
-    VhostTotals,
+    BoxFuture, ChannelFlows, ChannelView, ConnectionView, ConsumerView, DelayedMessageView,
+    DeleteConditions, Distribution, ExchangeTotals, PeerAlarm, QueueMetrics, Registry,
+    RoutedTotals, Totals, VhostTotals,
 };
 use leveret_engine::{
     AuthError, BrokerError, Command, ConnectionId, DeathCount, QueueId, QueueMeta, QueueResidence,
@@ -70,7 +72,7 @@ pub struct NodeConfig {
     pub seed: [u8; 32],
     /// The maximum number of client connections; `None` is unlimited.
     pub connection_max: Option<u64>,
-    /// The maximum number of failed logins per address and minute; `None` is unlimited.
+    /// The maximum number of failed logins per address, user and minute; `None` is unlimited.
     pub login_failures_max: Option<u32>,
     /// The initial topology.
     pub topology: Topology,
@@ -253,12 +255,26 @@ impl Node {
         self.state.connections().wake_all();
     }
 
-    /// Authenticates a user.
+    /// Authenticates a user without waiting. Refuses every login once backends are set.
     ///
     /// # Errors
     /// The reason for the refusal, which must not be sent to the client.
     pub fn log_in(&self, login: &LoginRequest<'_>, now: Timestamp) -> Result<Arc<User>, AuthError> {
         self.auth.log_in(login, now)
+    }
+
+    /// Authenticates a user, through the backends if they are set.
+    pub fn authenticate(
+        &self,
+        login: &LoginRequest<'_>,
+        now: Timestamp,
+    ) -> BoxFuture<'static, LoginResult> {
+        self.auth.authenticate(login, now)
+    }
+
+    /// Sets the backends that authenticate all logins. Only the first call has an effect.
+    pub fn set_auth_backends(&self, backends: Arc<dyn AuthBackends>) {
+        self.auth.set_backends(backends);
     }
 
     /// Sets the validator for passwords that are bearer tokens. Only the first call has an effect.

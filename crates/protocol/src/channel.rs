@@ -7,6 +7,7 @@
 
 mod ack_timeout;
 mod acks;
+mod authorize;
 pub(crate) mod buffered_frames;
 mod calls;
 mod close;
@@ -40,6 +41,7 @@ use crate::error::{ConnectionError, Fault};
 
 pub(crate) use ack_timeout::AckTimer;
 use ack_timeout::TimedOut;
+use authorize::{Authorizing, Operation};
 use buffered_frames::BufferedFrames;
 pub(crate) use consume::Consumer;
 use content::Content;
@@ -77,6 +79,7 @@ enum PendingCall {
     Cancel { consumer: ConsumerId, nowait: bool },
     Get { queue: QueueId, no_ack: bool },
     Commit,
+    Authorize(Box<Authorizing>),
 }
 
 /// One AMQP channel.
@@ -102,6 +105,8 @@ pub(crate) struct Channel {
     /// A round-robin counter that selects the consumer to be offered freed shared credit first.
     credit_turn: u32,
     last_queue: Option<Arc<str>>,
+    /// The name for a server-named queue, kept while an external backend decides on it.
+    generated_name: Option<String>,
     reply: Option<ReplyConsumer>,
     waiting: Option<PendingCall>,
     /// Consumers that the broker cancelled during a pending call. The client is notified after the
@@ -136,6 +141,7 @@ impl Channel {
             credit_changed: false,
             credit_turn: 0,
             last_queue: None,
+            generated_name: None,
             reply: None,
             waiting: None,
             deferred_cancels: Vec::new(),
@@ -169,6 +175,10 @@ impl Channel {
 
     /// Asks the node to admit the channel under its limits.
     pub(crate) fn open<B: Broker>(&mut self, context: &mut Context<'_, B>) -> Result<(), Fault> {
+        // rabbitmq: a new channel starts without cached permissions
+        if let Some(decisions) = context.shared.client.decisions() {
+            decisions.clear_cache();
+        }
         let user = context.shared.client.user_name.clone();
         self.call(Call::OpenChannel { user }, PendingCall::Open, context)
     }
@@ -236,7 +246,11 @@ impl Channel {
             }
             Ok(Method::Other(class)) => {
                 self.method = method_id(frame.payload).unwrap_or((0, 0));
-                self.dispatch(&class, frame.payload, context).map(|()| 0)
+                if let Err(fault) = self.dispatch(&class, frame.payload, context) {
+                    let operation = || Operation::Method(frame.payload.to_vec());
+                    self.authorize_or_fail(fault, operation, context)?;
+                }
+                Ok(0)
             }
             Err(error) => Err(self.undecodable(error, frame.payload)),
         }

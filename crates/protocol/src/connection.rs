@@ -7,6 +7,7 @@
 //!    └─────────┴─────────┴────────┴── error ─┴──────────┴─→ AwaitingClose → Closed
 //! ```
 
+pub(crate) mod backend;
 mod channels;
 mod closing;
 mod events;
@@ -30,6 +31,7 @@ use leveret_frontend::{
 use crate::handshake::Login;
 use crate::limits::BUFFERED_BYTES_MAX;
 
+use backend::BackendWait;
 use channels::Channels;
 use heartbeat::Heartbeat;
 use shared::{Context, Shared};
@@ -83,6 +85,8 @@ pub struct Connection {
     pub(crate) heartbeat: Heartbeat,
     alarm: AlarmState,
     pub(crate) login: Login,
+    /// The method that waits for an authentication backend.
+    backend_wait: Option<Box<BackendWait>>,
     connected_at: Timestamp,
     incarnation: u32,
     /// The number of input bytes that the last `receive` did not consume.
@@ -112,6 +116,7 @@ impl Connection {
             heartbeat: Heartbeat::default(),
             alarm: AlarmState::Clear,
             login: Login::default(),
+            backend_wait: None,
             connected_at: now,
             incarnation: 0,
             unconsumed: 0,
@@ -191,16 +196,18 @@ impl Connection {
 
     /// Returns whether the socket should be read. It should not while the connection is blocked by
     /// an alarm, has too many buffered frames or unconfirmed publishes, or waits for the answer to
-    /// a call of its own.
+    /// a call of its own or for an authentication backend.
     #[must_use]
     pub fn wants_read(&self) -> bool {
         match self.phase {
             Phase::Admitting | Phase::ClosingByClient | Phase::Closed => false,
             Phase::Running => {
                 !self.alarm.is_blocked()
+                    && self.backend_wait.is_none()
                     && self.shared.buffered_bytes < BUFFERED_BYTES_MAX
                     && !self.shared.client.has_too_many_unconfirmed()
             }
+            Phase::Starting => self.backend_wait.is_none(),
             _ => true,
         }
     }

@@ -11,10 +11,11 @@ use std::sync::Arc;
 
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{ProtocolHeader, REFUSAL, Table, put_method};
-use leveret_engine::auth::{Credentials, LoginRequest};
-use leveret_engine::{BrokerError, Timestamp, User};
-use leveret_frontend::{Access, Answer, Broker, Call, ConnectionEnd, Mechanism, Output};
+use leveret_engine::auth::{Credentials, LoginRequest, LoginResult};
+use leveret_engine::{BrokerError, Timestamp};
+use leveret_frontend::{Access, Answer, Broker, Call, ConnectionEnd, Deferred, Mechanism, Output};
 
+use crate::connection::backend::BackendWait;
 use crate::connection::shared::Capabilities;
 use crate::connection::{Connection, Phase};
 use crate::error::ConnectionError;
@@ -31,6 +32,10 @@ const CONNECTION_OPEN: (u16, u16) = (10, 40);
 pub(crate) struct Login {
     pub(crate) mechanism: Option<Mechanism>,
     pub(crate) client_properties: Table,
+    /// Whether the login has had to wait for a backend.
+    pub(crate) has_waited: bool,
+    /// The end of that wait.
+    pub(crate) resumed_at: Option<Timestamp>,
 }
 
 impl Login {
@@ -67,7 +72,7 @@ impl Connection {
         &mut self,
         method: &connection::StartOk,
         now: Timestamp,
-        broker: &B,
+        broker: &mut B,
         out: &mut Output,
     ) {
         self.login.client_properties = Table::from(&method.client_properties);
@@ -83,13 +88,19 @@ impl Connection {
         else {
             return self.silent_close(format!("{name} response is invalid"), now);
         };
-        match self.authenticate(&login, now, broker) {
-            Ok(user) => {
-                self.shared.client.set_user(user);
-                self.tune(out);
+        let SaslLogin { user, password } = login;
+        let client = &self.shared.client;
+        let proof = match (&password, &client.peer.known) {
+            (Some(password), _) => Credentials::Password(password),
+            // A connection from within the process is already authenticated.
+            (None, Some(known)) => {
+                return self.on_login_result(Ok(Arc::clone(known)), &user, mechanism, now, out);
             }
-            Err(reason) => self.login_refused(&login.user, reason, mechanism, now, out),
-        }
+            (None, None) => Credentials::Certificate,
+        };
+        let request = LoginRequest { proof, ..client.peer.log_in(&user, &[]) };
+        let result = Deferred::new(broker.authenticate(&request, now), broker.waker(client.key()));
+        self.await_backend(BackendWait::Login { user, mechanism, result }, now, broker, out);
     }
 
     fn offers(&self, mechanism: Mechanism) -> bool {
@@ -98,23 +109,23 @@ impl Connection {
             && (mechanism != Mechanism::External || has_name)
     }
 
-    fn authenticate<B: Broker>(
-        &self,
-        login: &SaslLogin,
+    /// Completes connection.start-ok. `claimed` is the user name that the client sent.
+    pub(crate) fn on_login_result(
+        &mut self,
+        result: LoginResult,
+        claimed: &str,
+        mechanism: Mechanism,
         now: Timestamp,
-        broker: &B,
-    ) -> Result<Arc<User>, String> {
-        let peer = &self.shared.client.peer;
-        let login = match (&login.password, &peer.known) {
-            (Some(password), _) => peer.log_in(&login.user, password),
-            // A connection from within the process is already authenticated.
-            (None, Some(user)) => return Ok(Arc::clone(user)),
-            (None, None) => {
-                let proof = Credentials::Certificate;
-                LoginRequest { proof, ..peer.log_in(&login.user, &[]) }
+        out: &mut Output,
+    ) {
+        self.login.resumed_at = self.login.has_waited.then_some(now);
+        match result {
+            Ok(user) => {
+                self.shared.client.set_user(user);
+                self.tune(out);
             }
-        };
-        broker.log_in(&login, now).map_err(|error| error.to_string())
+            Err(error) => self.login_refused(claimed, error.to_string(), mechanism, now, out),
+        }
     }
 
     /// Ends a failed login. Only clients with the `authentication_failure_close` capability get
@@ -197,15 +208,32 @@ impl Connection {
         &mut self,
         answer: Answer,
         now: Timestamp,
-        broker: &B,
+        broker: &mut B,
         out: &mut Output,
     ) {
-        let Answer::Opened(result) = answer else { return };
-        let permitted = result
-            .and_then(|()| Access::new(&self.shared.client, &broker.topology()).check_vhost());
-        if let Err(error) = permitted {
-            return self.open_refused(error, now, out);
+        match answer {
+            Answer::Opened(Ok(())) => self.check_vhost_access(now, broker, out),
+            Answer::Opened(Err(error)) => self.open_refused(error, now, out),
+            _ => {}
         }
+    }
+
+    /// Opens the vhost if the user has access to it, which an external backend may decide later.
+    pub(crate) fn check_vhost_access<B: Broker>(
+        &mut self,
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+    ) {
+        let client = &mut self.shared.client;
+        let permitted = Access::new(client, &broker.topology()).check_vhost();
+        if let Err(error) = permitted {
+            return match client.inquire(client.key(), broker) {
+                Some(inquiry) => self.await_backend(BackendWait::Vhost(inquiry), now, broker, out),
+                None => self.open_refused(error, now, out),
+            };
+        }
+        client.end_inquiry(now);
         self.phase = Phase::Running;
         let ok = connection::AMQPMethod::OpenOk(connection::OpenOk {});
         put_method(out.buf(), 0, &AMQPClass::Connection(ok));

@@ -5,6 +5,7 @@ mod script;
 mod ack_timeout;
 mod acks;
 mod any_session;
+mod backend;
 mod blocked;
 mod close;
 mod confirm;

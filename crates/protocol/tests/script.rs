@@ -348,7 +348,7 @@ impl Player {
 }
 
 /// Encodes a client line as frames.
-fn frames(channel: u16, words: &[String]) -> Vec<u8> {
+pub(crate) fn frames(channel: u16, words: &[String]) -> Vec<u8> {
     let get = |name: &str| {
         words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('=').map(str::to_owned))
     };
@@ -391,7 +391,7 @@ fn frames(channel: u16, words: &[String]) -> Vec<u8> {
 
 /// Formats received bytes as lines that start with the channel number and a colon. Content shares a
 /// line with its method.
-fn format_frames(bytes: &[u8]) -> Vec<String> {
+pub(crate) fn format_frames(bytes: &[u8]) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     let mut rest = bytes;
     if let Some(after) = rest.strip_prefix(b"AMQP") {

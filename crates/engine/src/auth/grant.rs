@@ -3,7 +3,7 @@
 //! stands for the name of the vhost, and the other parts may be percent-encoded.
 // rabbitmq: rabbit_oauth2_scope
 
-use super::WallClockOffset;
+use super::{Decisions, WallClockOffset};
 use crate::error::Permission;
 use crate::time::Timestamp;
 use percent_encoding::percent_decode_str;
@@ -19,6 +19,8 @@ pub struct Grant {
     pub expires_at: Option<Timestamp>,
     /// Set if `expires_at` is a time of the wall clock instead of the process clock.
     wall_clock: Option<WallClockOffset>,
+    /// The external backend that decides instead of the scopes.
+    decisions: Option<Arc<Decisions>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,6 +96,14 @@ impl Grant {
     pub fn allows_key(&self, permission: Permission, vhost: &str, name: &str, key: &str) -> bool {
         self.matching_scopes(permission, vhost, name)
             .any(|scope| scope.key.as_ref().is_some_and(|pattern| pattern.matches(key, vhost)))
+    }
+
+    pub(super) fn delegated(decisions: Decisions) -> Self {
+        Self { decisions: Some(Arc::new(decisions)), ..Self::default() }
+    }
+
+    pub(super) fn decisions(&self) -> Option<&Arc<Decisions>> {
+        self.decisions.as_ref()
     }
 
     fn matching_scopes<'a>(

@@ -23,8 +23,8 @@ pub struct User {
     /// could change the broker's files anyway. Never stored.
     #[serde(skip)]
     pub operator: bool,
-    /// The permissions of a token login, which replace those stored under the user's name. Never
-    /// stored.
+    /// The permissions from a token or an external backend, which replace those stored under the
+    /// user's name. Never stored.
     #[serde(skip)]
     pub grant: Option<Arc<Grant>>,
 }

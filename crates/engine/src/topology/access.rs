@@ -2,7 +2,7 @@
 // rabbitmq: 7.2 permissions
 
 use super::Topology;
-use crate::auth::{Resource, User};
+use crate::auth::{AccessCheck, Resource, User};
 use crate::command::{BindingSpec, Destination, ExchangeDeclare, QueueDeclare};
 use crate::error::{BrokerError, Permission, ResourceName};
 use crate::exchange::ExchangeKind;
@@ -44,9 +44,13 @@ impl Topology {
             };
         }
         let name = resource.checked_name();
-        let allowed = match &user.grant {
-            Some(grant) => grant.allows(permission, vhost, name),
-            None => {
+        let allowed = match (user.decisions(), &user.grant) {
+            (Some(decisions), _) => {
+                let (vhost, kind, name) = (vhost.into(), resource.kind(), name.into());
+                decisions.allows(AccessCheck::Resource { vhost, kind, name, permission })
+            }
+            (None, Some(grant)) => grant.allows(permission, vhost, name),
+            (None, None) => {
                 let own = self.vhost(vhost).and_then(|vhost| vhost.permissions_of(&user.name));
                 own.is_some_and(|permissions| permissions.allows(permission, name))
             }
@@ -60,8 +64,8 @@ impl Topology {
     }
 
     /// Checks that the user may publish to the exchange with this routing key (`Write`), or bind
-    /// from it with this binding key (`Read`). Only topic exchanges are checked, and a user without
-    /// topic permissions or a token may use any key.
+    /// from it with this binding key (`Read`). Only topic exchanges are checked, and an internal
+    /// user without topic permissions may use any key.
     ///
     /// # Errors
     /// [`BrokerError::TopicAccessRefused`].
@@ -82,10 +86,15 @@ impl Topology {
             return Ok(());
         }
         let topic = String::from_utf8_lossy(key);
-        let allowed = match (&user.grant, record) {
-            (Some(grant), _) => grant.allows_key(permission, vhost.name(), exchange, &topic),
-            (None, Some(record)) => record.allows(permission, &topic, None),
-            (None, None) => true,
+        let allowed = match (user.decisions(), &user.grant, record) {
+            (Some(decisions), ..) => {
+                let (vhost, exchange) = (Arc::clone(vhost.name()), exchange.into());
+                let key = Arc::from(&*topic);
+                decisions.allows(AccessCheck::Topic { vhost, exchange, key, permission })
+            }
+            (None, Some(grant), _) => grant.allows_key(permission, vhost.name(), exchange, &topic),
+            (None, None, Some(record)) => record.allows(permission, &topic, None),
+            (None, None, None) => true,
         };
         if allowed {
             return Ok(());
@@ -106,9 +115,10 @@ impl Topology {
         let Some(found) = self.vhost(vhost) else {
             return Err(BrokerError::VhostNotFound(vhost.into()));
         };
-        let enters = match &user.grant {
-            Some(grant) => grant.allows_vhost(vhost),
-            None => user.operator || found.permissions_of(&user.name).is_some(),
+        let enters = match (user.decisions(), &user.grant) {
+            (Some(decisions), _) => decisions.allows(AccessCheck::Vhost(vhost.into())),
+            (None, Some(grant)) => grant.allows_vhost(vhost),
+            (None, None) => user.operator || found.permissions_of(&user.name).is_some(),
         };
         if enters {
             return Ok(());

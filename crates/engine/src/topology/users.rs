@@ -56,9 +56,17 @@ impl Topology {
         Ok(user.clone())
     }
 
+    /// Checks that a user may log in from `peer`. The name of a user that is not stored here is
+    /// compared as an LDAP server would, ignoring case and surrounding spaces.
+    ///
+    /// # Errors
+    /// [`AuthError::LoopbackOnly`].
     // rabbitmq: loopback_users
-    fn check_loopback(&self, user: &User, peer: PeerAddress) -> Result<(), AuthError> {
-        let local_only = self.config.loopback_users.contains(&user.name);
+    pub fn check_loopback(&self, user: &User, peer: PeerAddress) -> Result<(), AuthError> {
+        let is_external = user.decisions().is_some();
+        let local_only = self.config.loopback_users.iter().any(|name| {
+            *name == user.name || is_external && name.eq_ignore_ascii_case(user.name.trim())
+        });
         if local_only && !peer.loopback { Err(AuthError::LoopbackOnly) } else { Ok(()) }
     }
 

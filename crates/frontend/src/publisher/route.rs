@@ -190,6 +190,26 @@ impl Publisher {
     }
 }
 
+/// Checks the topic permission of the keys in `CC` and `BCC`, and returns the first refusal. It
+/// checks all of them, so that an external backend is asked for all in one inquiry.
+#[cold]
+pub(super) fn check_extra_keys<B: Broker, H>(
+    message: &Message<'_>,
+    checked: &CheckedProperties<'_>,
+    context: &PublishContext<'_, B, H>,
+) -> Result<(), Box<PublishError>> {
+    let topology = context.broker.topology();
+    let access = Access::new(context.client, &topology);
+    let name = String::from_utf8_lossy(message.names().0);
+    let mut result = Ok(());
+    for array in message::cc_and_bcc(checked.summary.headers)? {
+        for key in message::strings(array) {
+            result = result.and(access.check_topic(&name, key));
+        }
+    }
+    Ok(result?)
+}
+
 /// Writes a message's target queues to `routed`. Returns whether the vhost's firehose is on, and
 /// the decisions of the stateful exchanges.
 fn route<B: Broker, H: PublishHooks>(
@@ -208,9 +228,6 @@ fn route<B: Broker, H: PublishHooks>(
     if checked.has_extra_keys {
         for array in message::cc_and_bcc(checked.summary.headers)? {
             keys.extend(message::strings(array));
-        }
-        for key in keys.iter().skip(1) {
-            access.check_topic(&name, key)?;
         }
     }
     let (headers, properties) = (checked.summary.headers, message.properties);

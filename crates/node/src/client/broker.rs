@@ -5,13 +5,13 @@
 //! arrives later, through the mailbox.
 
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, Wake, Waker};
 
-use leveret_engine::auth::LoginRequest;
+use leveret_engine::auth::{LoginRequest, LoginResult};
 use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::queue::storage::ops::OpIndex;
-use leveret_engine::view::DeleteConditions;
+use leveret_engine::view::{BoxFuture, DeleteConditions};
 use leveret_engine::{
     AuthError, Block, BrokerError, ChannelKey, Command, ConsumerId, ConsumerSpec, Delivery,
     Effects, Exchange, HandOver, NewRecord, Queue, QueueDeclare, QueueId, QueueMeta, RouteDecision,
@@ -326,6 +326,18 @@ impl Broker for NodeBroker<'_, '_> {
         self.services.auth.log_in(login, now)
     }
 
+    fn authenticate(
+        &self,
+        login: &LoginRequest<'_>,
+        now: Timestamp,
+    ) -> BoxFuture<'static, LoginResult> {
+        self.services.auth.authenticate(login, now)
+    }
+
+    fn waker(&self, channel: ChannelKey) -> Waker {
+        Waker::from(Arc::new(ChannelWaker { handle: Arc::clone(self.handle), channel }))
+    }
+
     fn exchange_counters(&self, vhost: &Arc<str>, exchange: &Exchange) -> Arc<ExchangeCounters> {
         self.services.stats.exchanges().counters(vhost, &exchange.name)
     }
@@ -541,6 +553,18 @@ impl Broker for NodeBroker<'_, '_> {
             work(self);
             drain(self);
         });
+    }
+}
+
+/// Wakes a channel that waits for an authentication backend, through its connection's mailbox.
+struct ChannelWaker {
+    handle: Arc<ConnectionHandle>,
+    channel: ChannelKey,
+}
+
+impl Wake for ChannelWaker {
+    fn wake(self: Arc<Self>) {
+        self.handle.mailbox.post(Event::Answer { channel: self.channel, answer: Answer::Noted });
     }
 }
 

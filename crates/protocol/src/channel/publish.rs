@@ -10,6 +10,7 @@ use leveret_frontend::{
     Broker, Message, Output, PlainMessage, PublishContext, PublishHooks, Publisher, Put, Staged,
 };
 
+use crate::channel::authorize::Operation;
 use crate::channel::content::{Content, PartialMessage, expect_header};
 use crate::channel::deliver::put_unroutable;
 use crate::channel::reply_to::ReplyConsumer;
@@ -90,7 +91,7 @@ impl Channel {
         splitter: &Splitter,
         context: &mut Context<'_, B>,
     ) -> usize {
-        if self.transaction.is_some() {
+        if self.transaction.is_some() || self.is_waiting() {
             return 0;
         }
         let body_max = context.shared.config.max_message_size.min(BODY_BY_REFERENCE as u64 - 1);
@@ -180,6 +181,19 @@ impl Channel {
         if immediate {
             return Err(ConnectionError::Immediate.into());
         }
+        match self.admit(message, context) {
+            Ok(()) => Ok(()),
+            Err(fault) => self.authorize_or_fail(fault, || Operation::publish(message), context),
+        }
+    }
+
+    /// Passes a complete message to the publisher.
+    #[inline]
+    pub(super) fn admit<B: Broker>(
+        &mut self,
+        message: &Message<'_>,
+        context: &mut Context<'_, B>,
+    ) -> Result<(), Fault> {
         let (publisher, mut publish_context) = self.publisher(context);
         publisher.publish(message, &mut publish_context)?;
         self.mark_confirms(context);

@@ -33,7 +33,12 @@ impl Channel {
             return self.queue_declare_passive(&name, method.nowait, context);
         }
         let server_named = name.is_empty();
-        let name = if server_named { names::server_named(context.broker.random()) } else { name };
+        let name = if server_named {
+            let generate = || names::server_named(context.broker.random());
+            self.generated_name.get_or_insert_with(generate).clone()
+        } else {
+            name
+        };
         let declare = QueueDeclare {
             vhost: context.shared.client.vhost.clone(),
             name: Arc::from(name),
@@ -50,6 +55,7 @@ impl Channel {
             let user = context.access(&topology).user()?;
             topology.authorise_queue_declare(user, &declare)?;
         }
+        self.generated_name = None;
         let waiting = PendingCall::DeclareQueue { nowait: method.nowait };
         self.call(Call::DeclareQueue(declare), waiting, context)
     }

@@ -7,6 +7,7 @@ use leveret_engine::{ChannelKey, Timestamp};
 use leveret_frontend::{Answer, Broker, ConnectionEnd, Event, Output, Put};
 
 use crate::channel::Channel;
+use crate::connection::backend::BackendWait;
 use crate::connection::shared::Context;
 use crate::connection::{Connection, Phase};
 use crate::error::{ConnectionError, Fault};
@@ -28,7 +29,12 @@ impl Connection {
                     channel.on_confirm(&confirm, context)
                 })
             }
-            Event::Answer { answer: Answer::Noted, .. } => {}
+            Event::Answer { channel, answer: Answer::Noted } if channel.number == 0 => {
+                self.poll_backend(now, broker, out);
+            }
+            Event::Answer { channel, answer: Answer::Noted } => {
+                self.on_channel(channel, now, broker, out, Channel::poll_backend);
+            }
             Event::Answer { channel, answer } if channel.number == 0 => {
                 self.on_connection_answer(answer, now, broker, out);
             }
@@ -61,6 +67,9 @@ impl Connection {
             Event::Alarm(Some(reason)) => self.alarm.raise(reason),
             Event::Alarm(None) => self.alarm_cleared(now, out),
             Event::Close { code, text } => self.force_close(code, text, now, broker, out),
+        }
+        if matches!(self.backend_wait.as_deref(), Some(BackendWait::Close(_))) {
+            self.poll_backend(now, broker, out);
         }
         self.finish_turn(now, broker, out);
     }

@@ -5,6 +5,7 @@ use leveret_codec::put_method;
 use leveret_engine::{Command, Timestamp};
 use leveret_frontend::{Broker, Call, ConnectionEnd, Output};
 
+use crate::connection::backend::BackendWait;
 use crate::connection::{Connection, Expects, Phase};
 use crate::error::ConnectionError;
 
@@ -26,14 +27,10 @@ impl Connection {
                 self.open(method, now, broker, out);
             }
             (Phase::Running, connection::AMQPMethod::Close(method)) => {
-                self.close_by_client(method, now, broker, out);
+                self.await_backend(BackendWait::Close(method.clone()), now, broker, out);
             }
             (Phase::Running, connection::AMQPMethod::UpdateSecret(method)) => {
-                if let Err(error) = self.update_secret(method.new_secret.as_bytes(), now, broker) {
-                    return self.fail(error, ids, now, broker, out);
-                }
-                let ok = connection::AMQPMethod::UpdateSecretOk(connection::UpdateSecretOk {});
-                put_method(out.buf(), 0, &AMQPClass::Connection(ok));
+                self.update_secret(method.new_secret.as_bytes(), now, broker, out);
             }
             _ => self.unexpected_method(ids, now, broker, out),
         }
@@ -58,7 +55,7 @@ impl Connection {
 
     /// Handles connection.close. close-ok is sent once the client's exclusive queues are deleted.
     // rabbitmq: connection.close
-    fn close_by_client<B: Broker>(
+    pub(super) fn close_by_client<B: Broker>(
         &mut self,
         method: &connection::Close,
         now: Timestamp,

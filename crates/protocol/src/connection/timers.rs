@@ -21,8 +21,10 @@ impl Connection {
                 self.tick_heartbeat(now, out);
                 self.check_ack_timeouts(now, broker, out);
                 self.check_token(now, broker, out);
+                self.expire_decisions(now);
+                self.poll_backend(now, broker, out);
             }
-            _ if now >= self.handshake_deadline() => {
+            _ if self.handshake_deadline().is_some_and(|at| now >= at) => {
                 self.set_end(ConnectionEnd::HandshakeTimeout);
                 self.phase = Phase::Closed;
             }
@@ -38,18 +40,19 @@ impl Connection {
             Phase::AwaitingClose { until, .. } => Some(until),
             Phase::Closed | Phase::ClosingByClient => None,
             Phase::Running => {
-                let acks = self.shared.ack_timer.due();
-                [heartbeat, acks, self.shared.client.token_deadline()].into_iter().flatten().min()
+                let (acks, client) = (self.shared.ack_timer.due(), &self.shared.client);
+                let access = [client.token_deadline(), client.decisions_deadline()];
+                [heartbeat, acks].into_iter().chain(access).flatten().min()
             }
-            _ => {
-                let deadline = self.handshake_deadline();
-                Some(heartbeat.map_or(deadline, |at| at.min(deadline)))
-            }
+            _ => heartbeat.into_iter().chain(self.handshake_deadline()).min(),
         }
     }
 
-    fn handshake_deadline(&self) -> Timestamp {
-        self.connected_at.plus(self.shared.config.handshake_timeout_ms)
+    /// Returns the end of the time for the handshake. A backend has its own timeout, so the client's
+    /// time is suspended while it waits for one, and starts again after such a login.
+    fn handshake_deadline(&self) -> Option<Timestamp> {
+        let start = self.login.resumed_at.unwrap_or(self.connected_at);
+        self.backend_wait.is_none().then(|| start.plus(self.shared.config.handshake_timeout_ms))
     }
 
     fn tick_heartbeat(&mut self, now: Timestamp, out: &mut Output) {

@@ -1,13 +1,18 @@
 //! Refresh and expiry of the OAuth 2 token that a client logged in with.
 // rabbitmq: connection.update-secret, credential expired
 
-use leveret_codec::ReplyCode;
-use leveret_engine::auth::TokenError;
-use leveret_engine::{AuthError, Timestamp};
-use leveret_frontend::{Broker, ErrorReply, Output};
+use leveret_codec::amqp::{AMQPClass, connection};
+use leveret_codec::{ReplyCode, put_method};
+use leveret_engine::auth::{LoginError, LoginResult, TokenError};
+use leveret_engine::{AuthError, Timestamp, User};
+use leveret_frontend::{Broker, Deferred, ErrorReply, Output};
 
 use super::Connection;
+use super::backend::BackendWait;
 use crate::error::ConnectionError;
+
+/// The class and method id of connection.update-secret.
+const UPDATE_SECRET: (u16, u16) = (10, 70);
 
 impl Connection {
     /// Handles connection.update-secret. The new token must be for the same user. Does nothing for
@@ -16,29 +21,44 @@ impl Connection {
         &mut self,
         secret: &[u8],
         now: Timestamp,
-        broker: &B,
-    ) -> Result<(), ConnectionError> {
-        if self.shared.client.user.as_ref().is_none_or(|user| user.grant.is_none()) {
-            return Ok(());
+        broker: &mut B,
+        out: &mut Output,
+    ) {
+        let client = &self.shared.client;
+        if !client.user.as_deref().is_some_and(has_token) {
+            return put_update_secret_ok(out);
         }
-        let login = self.shared.client.peer.log_in(&self.shared.client.user_name, secret);
-        let refused = |text: String| ConnectionError::Forced { code: ReplyCode::NOT_ALLOWED, text };
-        match broker.log_in(&login, now) {
-            Ok(user) if user.grant.is_some() && user.name == self.shared.client.user_name => {
+        let result = broker.authenticate(&client.peer.log_in(&client.user_name, secret), now);
+        let wait = BackendWait::Secret(Deferred::new(result, broker.waker(client.key())));
+        self.await_backend(wait, now, broker, out);
+    }
+
+    /// Completes connection.update-secret.
+    pub(super) fn on_secret_result<B: Broker>(
+        &mut self,
+        result: LoginResult,
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+    ) {
+        let text = match result {
+            Ok(user) if has_token(&user) && user.name == self.shared.client.user_name => {
                 self.shared.client.user = Some(user);
                 self.channels.iter_mut().for_each(|channel| channel.clear_routes());
-                Ok(())
+                return put_update_secret_ok(out);
             }
-            Err(AuthError::Token(TokenError::Expired { at, now })) => Err(refused(format!(
+            Err(LoginError::Refused(AuthError::Token(TokenError::Expired { at, now }))) => format!(
                 "access to vhost '{}' refused for user '{}', backend rabbit_auth_backend_oauth2 returned an error: \
                  \"Provided JWT token has expired at timestamp {at} (validated at {now})\"",
                 self.shared.client.vhost, self.shared.client.user_name
-            ))),
-            Err(AuthError::InvalidCredentials | AuthError::Token(TokenError::Malformed)) => {
-                Err(refused("Secret update failed".to_owned()))
-            }
-            _ => Err(refused("New secret was refused by one of the backends".to_owned())),
-        }
+            ),
+            Err(LoginError::Refused(
+                AuthError::InvalidCredentials | AuthError::Token(TokenError::Malformed),
+            )) => "Secret update failed".to_owned(),
+            _ => "New secret was refused by one of the backends".to_owned(),
+        };
+        let error = ConnectionError::Forced { code: ReplyCode::NOT_ALLOWED, text };
+        self.fail(error, UPDATE_SECRET, now, broker, out);
     }
 
     /// Closes the connection if its token has expired.
@@ -53,4 +73,13 @@ impl Connection {
             self.fail(error, (0, 0), now, broker, out);
         }
     }
+}
+
+fn has_token(user: &User) -> bool {
+    user.grant.is_some() && user.decisions().is_none()
+}
+
+fn put_update_secret_ok(out: &mut Output) {
+    let ok = connection::AMQPMethod::UpdateSecretOk(connection::UpdateSecretOk {});
+    put_method(out.buf(), 0, &AMQPClass::Connection(ok));
 }
