@@ -31,7 +31,17 @@ impl Management {
     #[must_use]
     #[track_caller]
     pub fn request_as(&self, user: &str, verb: &str, path: &str) -> (u16, Value) {
-        let request = Request { to: self.0, user, verb, path, body: "", limit: TIMEOUT };
+        self.send_as(user, verb, path, "")
+    }
+
+    /// Like [`Management::request_as`], with a body.
+    ///
+    /// # Panics
+    /// If there is no valid HTTP response.
+    #[must_use]
+    #[track_caller]
+    pub fn send_as(&self, user: &str, verb: &str, path: &str, body: &str) -> (u16, Value) {
+        let request = Request { to: self.0, user, verb, path, body, limit: TIMEOUT };
         request.send().unwrap_or_else(|error| panic!("{error}, on {}", self.0))
     }
 

@@ -12,6 +12,8 @@ pub struct ReceivedRequest {
     pub head: String,
     /// The JSON body, or `Null` if there is none.
     pub body: Value,
+    /// The body as text.
+    pub text: String,
 }
 
 /// Serves on a free port until the test process exits. `respond` returns the status and body for
@@ -58,5 +60,6 @@ fn read(stream: &mut impl Read) -> std::io::Result<ReceivedRequest> {
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
     let mut body = vec![0; length.and_then(|length| length.parse().ok()).unwrap_or(0)];
     stream.read_exact(&mut body)?;
-    Ok(ReceivedRequest { body: serde_json::from_slice(&body).unwrap_or(Value::Null), head })
+    let text = String::from_utf8_lossy(&body).into_owned();
+    Ok(ReceivedRequest { text, body: serde_json::from_slice(&body).unwrap_or(Value::Null), head })
 }

@@ -1,5 +1,7 @@
 //! Black-box tests of the broker over real sockets, one module per topic.
 
+mod auth_backends;
+mod auth_ldap;
 mod bad_input;
 mod cluster;
 mod cluster_tls;

@@ -172,7 +172,7 @@ fn listener() -> (String, Arc<Mutex<Vec<Value>>>) {
     let received: Arc<Mutex<Vec<Value>>> = Arc::default();
     let posted = Arc::clone(&received);
     let mut refused = false;
-    let address = web_server(move |ReceivedRequest { head, body }| {
+    let address = web_server(move |ReceivedRequest { head, body, .. }| {
         assert!(head.starts_with("post /told http/1.1"), "{head}");
         assert!(head.contains("authorization: bearer known"), "{head}");
         if !std::mem::replace(&mut refused, true) {

@@ -126,11 +126,26 @@ impl HttpClient {
     /// Fails if `url` is `https` and there are no CA certificates to verify it against, or if the
     /// client certificate is unusable.
     pub fn new(url: &HttpUrl, options: HttpOptions) -> Result<Self, HttpError> {
+        Ok(Self(Self::builder_for(url, options)?.build()?))
+    }
+
+    /// Like [`Self::new`], but ignores the proxy variables.
+    ///
+    /// # Errors
+    /// As for [`Self::new`].
+    pub fn direct(url: &HttpUrl, options: HttpOptions) -> Result<Self, HttpError> {
+        Ok(Self(Self::builder_for(url, options)?.no_proxy().build()?))
+    }
+
+    fn builder_for(
+        url: &HttpUrl,
+        options: HttpOptions,
+    ) -> Result<reqwest::ClientBuilder, TlsError> {
         let tls = match options.trust.roots() {
             Err(_) if !url.is_https() => trust::Roots::none(),
             roots => roots?,
         };
-        Ok(Self(builder(tls, options, url.credentials().is_some())?.build()?))
+        builder(tls, options, url.credentials().is_some())
     }
 
     /// Creates a client that sends every request to a Unix socket, and never to a proxy.

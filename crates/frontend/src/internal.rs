@@ -168,7 +168,7 @@ impl InternalClient {
         Ok(())
     }
 
-    /// Asks the user's external backend for the undecided checks. Returns `error` if there are none.
+    /// Asks the user's external backend for undecided checks. Returns `error` if there are none.
     fn inquire_or<B: Broker>(&mut self, error: ErrorReply, broker: &B) -> Result<(), ErrorReply> {
         self.inquiry = Some(self.client.inquire(self.client.key(), broker).ok_or(error)?);
         broker.waker(self.client.key()).wake();

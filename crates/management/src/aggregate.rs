@@ -6,7 +6,7 @@
 //! The user's name is passed in a header. The peer trusts it because the connection between nodes
 //! is authenticated.
 
-use crate::caller::Caller;
+use crate::caller::{Caller, forwarded_scopes, forwarded_tags};
 use crate::error::ApiError;
 use crate::{Client, State};
 use axum::body::Bytes;
@@ -27,6 +27,9 @@ const USER: &str = "leveret-user";
 
 /// The header with the user's percent-encoded token scopes, if the user logged in with a token.
 const SCOPES: &str = "leveret-scopes";
+
+/// The header with the user's tags, if the user is an internal one.
+const TAGS: &str = "leveret-tags";
 
 /// The header that requests only the receiving node's own data, without aggregation.
 const LOCAL_ONLY: &str = "leveret-part";
@@ -53,6 +56,11 @@ pub(crate) fn user_of(headers: &HeaderMap) -> Option<String> {
 /// Returns that user's token scopes, which replace stored permissions.
 pub(crate) fn scopes_of(headers: &HeaderMap) -> Option<String> {
     decoded(headers, SCOPES)
+}
+
+/// Returns that user's tags, separated by spaces.
+pub(crate) fn tags_of(headers: &HeaderMap) -> Option<String> {
+    decoded(headers, TAGS)
 }
 
 fn decoded(headers: &HeaderMap, name: &str) -> Option<String> {
@@ -113,8 +121,11 @@ impl ApiRequest {
         if !caller.user().operator {
             headers.push((USER, encoded(caller.name())));
         }
-        if let Some(grant) = &caller.user().grant {
-            headers.push((SCOPES, encoded(grant.text())));
+        if let Some(scopes) = forwarded_scopes(caller.user()) {
+            headers.push((SCOPES, encoded(&scopes)));
+        } else if !caller.user().operator {
+            let tags: Vec<_> = forwarded_tags(caller.user()).collect();
+            headers.push((TAGS, encoded(&tags.join(" "))));
         }
         if part {
             headers.push((LOCAL_ONLY, "own".to_owned()));

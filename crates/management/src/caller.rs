@@ -1,16 +1,22 @@
 //! Authenticates HTTP requests and authorises them by user tag and vhost permissions.
 
+mod backend;
+
+pub(crate) use backend::{forwarded_scopes, forwarded_tags};
+
 use crate::aggregate;
 use crate::error::ApiError;
 use crate::{Client, State};
-use axum::extract::FromRequestParts;
+use axum::extract::{self, FromRequestParts, Request};
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderMap};
+use axum::middleware::Next;
+use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_engine::AuthError;
-use leveret_engine::auth::{Credentials, Grant, LoginProtocol, LoginRequest, User};
+use leveret_engine::auth::{Credentials, Grant, LoginError, LoginProtocol, LoginRequest, User};
 use leveret_engine::topology::Topology;
 use leveret_engine::view::Registry;
 use std::sync::{Arc, OnceLock};
@@ -19,6 +25,13 @@ const ADMINISTRATOR: &str = "administrator";
 const MONITORING: &str = "monitoring";
 const POLICYMAKER: &str = "policymaker";
 const MANAGEMENT: &str = "management";
+
+/// The tags that grant access to the API.
+const API_TAGS: [&str; 4] = [ADMINISTRATOR, MONITORING, POLICYMAKER, MANAGEMENT];
+
+/// The request extension of a listener that accepts only bearer tokens.
+#[derive(Clone, Copy)]
+pub(crate) struct TokensOnly;
 
 /// A slot for the authenticated user, which may differ from the name that the request claims. The
 /// audit middleware puts it into the request extensions, and [`Caller`] fills it.
@@ -40,21 +53,56 @@ impl FromRequestParts<Arc<State>> for Caller {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Self, ApiError> {
+        let caller = Self::authenticate(parts, state).await?;
+        backend::prefetch_vhosts(&caller, parts, state).await;
+        Ok(caller)
+    }
+}
+
+/// Middleware that admits only users with the `monitoring` or `administrator` tag.
+pub(crate) async fn admit_monitors(
+    extract::State(state): extract::State<Arc<State>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let (parts, body) = request.into_parts();
+    Caller::authenticate(&parts, &state).await?.require_monitoring()?;
+    Ok(next.run(Request::from_parts(parts, body)).await)
+}
+
+impl Caller {
+    async fn authenticate(parts: &Parts, state: &State) -> Result<Self, ApiError> {
         let user = match parts.extensions.get() {
             Some(Client::Trusted) => Arc::new(User::operator()),
             Some(Client::Node(_)) => forwarded_user(state, &parts.headers)?,
             _ => {
                 let (name, password) = credentials(&parts.headers)?;
-                return Self::log_in(state, &parts.extensions, &name, &password);
+                let header = parts.headers.get(AUTHORIZATION).map(|value| value.as_bytes());
+                let scheme = header.and_then(|value| value.first_chunk::<6>());
+                if scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"bearer")) {
+                    return Self::verify(state, &parts.extensions, &name, &password).await;
+                }
+                return Self::log_in(state, &parts.extensions, &name, &password).await;
             }
         };
         Self::admit(user, &parts.extensions)
     }
-}
 
-impl Caller {
     /// Authenticates with a user name and password. `extensions` holds the client's address.
-    pub(crate) fn log_in(
+    pub(crate) async fn log_in(
+        state: &State,
+        extensions: &Extensions,
+        name: &str,
+        password: &str,
+    ) -> Result<Self, ApiError> {
+        if extensions.get::<TokensOnly>().is_some() {
+            // rabbitmq: management.disable_basic_auth
+            return Err(ApiError::not_allowed("HTTP access denied: basic auth disabled"));
+        }
+        Self::verify(state, extensions, name, password).await
+    }
+
+    async fn verify(
         state: &State,
         extensions: &Extensions,
         name: &str,
@@ -69,12 +117,13 @@ impl Caller {
             address: &address,
             loopback: client.is_some_and(Client::is_loopback),
         };
-        let user = state.propose.log_in(&login).map_err(|error| match error {
-            AuthError::TooManyFailures => ApiError::too_many_failures(),
-            AuthError::LoopbackOnly => ApiError::not_allowed("User can only log in via localhost"),
-            AuthError::InvalidCredentials | AuthError::Token(_) => {
-                ApiError::login_failed("Not_Authorized")
+        let user = state.propose.authenticate(&login).await.map_err(|error| match error {
+            LoginError::Refused(AuthError::TooManyFailures) => ApiError::too_many_failures(),
+            LoginError::Refused(AuthError::LoopbackOnly) => {
+                ApiError::not_allowed("User can only log in via localhost")
             }
+            LoginError::Refused(AuthError::InvalidCredentials | AuthError::Token(_))
+            | LoginError::Unavailable(_) => ApiError::login_failed("Not_Authorized"),
         })?;
         Self::admit(user, extensions)
     }
@@ -85,7 +134,7 @@ impl Caller {
             slot.get_or_init(|| Arc::clone(&user));
         }
         let caller = Self { user };
-        if caller.has_any(&[ADMINISTRATOR, MONITORING, POLICYMAKER, MANAGEMENT]) {
+        if caller.has_any(&API_TAGS) {
             return Ok(caller);
         }
         Err(ApiError::not_allowed("Not management user"))
@@ -101,7 +150,12 @@ fn forwarded_user(state: &State, headers: &HeaderMap) -> Result<Arc<User>, ApiEr
         return Ok(Arc::new(User::from_token(name.into(), tags, grant)));
     }
     let user = read(&*state.registry, |topology| topology.user(&name).cloned());
-    user.ok_or_else(|| ApiError::login_failed("Not_Authorized"))
+    let mut user = user.ok_or_else(|| ApiError::login_failed("Not_Authorized"))?;
+    // The backend that authenticated the user may have added tags.
+    if let Some(tags) = aggregate::tags_of(headers) {
+        Arc::make_mut(&mut user).tags = tags.split_whitespace().map(Arc::from).collect();
+    }
+    Ok(user)
 }
 
 /// Returns the user name and password from the `Authorization` header. A bearer token is returned

@@ -111,7 +111,7 @@ impl ApiError {
         if self == Self::not_found() { Self::missing(reason) } else { self }
     }
 
-    /// 429: too many logins from this address have failed, so the credentials were not checked.
+    /// 429: too many logins of this user from this address have failed.
     pub(crate) fn too_many_failures() -> Self {
         let reason = "Too many failed logins from this address; try again in a minute";
         Self::new(StatusCode::TOO_MANY_REQUESTS, "too_many_requests", reason)

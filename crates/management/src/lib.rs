@@ -125,6 +125,16 @@ pub fn metrics_router(state: State, path: &str) -> Router {
     metrics::router(Arc::new(state), path)
 }
 
+/// Makes a router of this crate refuse passwords, so that network clients need a bearer token.
+pub fn without_basic_auth(router: Router) -> Router {
+    router.layer(axum::Extension(caller::TokensOnly))
+}
+
+/// Makes a router require a user with the `monitoring` or `administrator` tag.
+pub fn for_monitors_only(router: Router, state: State) -> Router {
+    router.layer(axum::middleware::from_fn_with_state(Arc::new(state), caller::admit_monitors))
+}
+
 /// Imports a definitions document in RabbitMQ's export format. Existing queues and exchanges are
 /// not modified.
 ///

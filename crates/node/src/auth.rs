@@ -24,7 +24,7 @@ use crate::state::NodeState;
 pub use self::passwords::BlockingRunner;
 
 /// Authenticates users and enforces the limits on connections, channels and failed logins.
-pub(crate) struct Authenticator {
+pub struct Authenticator {
     state: Arc<NodeState>,
     logins: Mutex<Logins>,
     backends: OnceLock<Arc<dyn AuthBackends>>,
@@ -117,7 +117,7 @@ impl Authenticator {
     }
 
     /// Authenticates a user, through the backends if they are set.
-    pub(crate) fn authenticate(
+    pub fn authenticate(
         self: &Arc<Self>,
         login: &LoginRequest<'_>,
         now: Timestamp,
@@ -163,7 +163,7 @@ impl Authenticator {
     }
 
     /// Sets the backends that authenticate all logins. Only the first call has an effect.
-    pub(crate) fn set_backends(&self, backends: Arc<dyn AuthBackends>) {
+    pub fn set_backends(&self, backends: Arc<dyn AuthBackends>) {
         let _ = self.backends.set(backends);
     }
 

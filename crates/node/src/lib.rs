@@ -80,7 +80,7 @@ mod stats;
 mod testing;
 mod views;
 
-pub use auth::BlockingRunner;
+pub use auth::{Authenticator, BlockingRunner};
 pub use client::ClientSession;
 pub use commit::{
     Delivered, QuarantinedReplica, Recovered, RecoveryError, ReplicaError, SealedGroup,

@@ -12,15 +12,13 @@ use leveret_cluster::{
     ApplyResult, ClusterCallback, MetaConsensus, MetadataEntry, ProposalCallback, ProposalResult,
     StateMachine, StateSnapshot, TopologyOutcome,
 };
-use leveret_engine::auth::{
-    AuthBackends, LoginCounts, LoginRequest, LoginResult, TokenValidator, User,
-};
+use leveret_engine::auth::{LoginCounts, LoginRequest, TokenValidator, User};
 use leveret_engine::drops::DropTotal;
 use leveret_engine::event::cluster::ClusterEvent;
 use leveret_engine::view::{
-    BoxFuture, ChannelFlows, ChannelView, ConnectionView, ConsumerView, DelayedMessageView,
-    DeleteConditions, Distribution, ExchangeTotals, PeerAlarm, QueueMetrics, Registry,
-    RoutedTotals, Totals, VhostTotals,
+    ChannelFlows, ChannelView, ConnectionView, ConsumerView, DelayedMessageView, DeleteConditions,
+    Distribution, ExchangeTotals, PeerAlarm, QueueMetrics, Registry, RoutedTotals, Totals,
+    VhostTotals,
 };
 use leveret_engine::{
     AuthError, BrokerError, Command, ConnectionId, DeathCount, QueueId, QueueMeta, QueueResidence,
@@ -263,18 +261,9 @@ impl Node {
         self.auth.log_in(login, now)
     }
 
-    /// Authenticates a user, through the backends if they are set.
-    pub fn authenticate(
-        &self,
-        login: &LoginRequest<'_>,
-        now: Timestamp,
-    ) -> BoxFuture<'static, LoginResult> {
-        self.auth.authenticate(login, now)
-    }
-
-    /// Sets the backends that authenticate all logins. Only the first call has an effect.
-    pub fn set_auth_backends(&self, backends: Arc<dyn AuthBackends>) {
-        self.auth.set_backends(backends);
+    /// Returns the entry point for logins through authentication backends.
+    pub fn authenticator(&self) -> &Arc<Authenticator> {
+        &self.auth
     }
 
     /// Sets the validator for passwords that are bearer tokens. Only the first call has an effect.

@@ -7,6 +7,7 @@
 //! the behaviour at the limit, and explains only defaults that are special.
 
 pub(crate) mod aliases;
+mod auth_backends;
 pub(crate) mod data_location;
 mod default_queue_type;
 mod environment;
@@ -35,6 +36,9 @@ use std::path::PathBuf;
 #[doc(hidden)]
 #[expect(deprecated, reason = "re-exports a released name")]
 pub use crate::renamed::items::Notices;
+pub use auth_backends::{
+    AuthCache, BackendTls, HttpAuth, LdapAuth, LdapBind, LdapQueries, MetricsAuthentication,
+};
 pub use default_queue_type::DefaultQueueType;
 pub use load::{ConfigError, Flags};
 pub use network::Network;
@@ -118,11 +122,14 @@ impl Config {
     #[must_use]
     pub fn without_secrets(&self) -> Self {
         let mut masked = self.clone();
+        masked.auth.http.redact();
         let secrets = [
             &mut masked.amqp.tls.password,
             &mut masked.management.tls.password,
             &mut masked.prometheus.tls.password,
             &mut masked.auth.default_pass,
+            &mut masked.auth.ldap.dn_lookup_bind.password,
+            &mut masked.auth.ldap.other_bind.password,
             &mut masked.cluster.secret,
             &mut masked.notices.webhook.secret,
             &mut masked.traces.header,
@@ -283,14 +290,16 @@ pub struct Management {
     pub max_body_size: ByteSize,
     /// Prefix for all paths, such as `/broker`, for use behind a reverse proxy.
     pub path_prefix: String,
+    /// Whether to refuse passwords, so that the API needs a bearer token and the web UI cannot log
+    /// in. `leveret ctl` on this machine is not affected.
+    pub disable_basic_auth: bool,
 }
 
 /// The `[prometheus]` section: the metrics endpoint.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Prometheus {
-    /// Listen addresses for metrics over HTTP, served without authentication. An empty list
-    /// disables it.
+    /// Listen addresses for metrics over HTTP. An empty list disables it.
     #[serde(deserialize_with = "values::one_or_many")]
     pub listen: Vec<String>,
     /// Listen addresses for metrics over HTTPS, conventionally port 15691.
@@ -300,6 +309,8 @@ pub struct Prometheus {
     pub tls: ListenerTls,
     /// URL path of the metrics.
     pub path: String,
+    /// Authentication of scrapes.
+    pub authentication: MetricsAuthentication,
 }
 
 /// The `[log]` section.
@@ -348,7 +359,7 @@ pub struct Resources {
     pub monitor_interval: u64,
 }
 
-/// The `[auth]` section: the default user, login limits and OAuth 2.
+/// The `[auth]` section: the default user, login limits and authentication backends.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Auth {
@@ -368,19 +379,30 @@ pub struct Auth {
     /// remotely.
     #[serde(deserialize_with = "values::one_or_many")]
     pub loopback_users: Vec<String>,
-    /// Number of failed logins per address and minute after which all logins from that address are
-    /// refused for the rest of the minute. This machine is exempt. 0 means unlimited. Lower it on
-    /// untrusted networks.
+    /// Number of failed logins per address, user and minute after which that user is refused at
+    /// that address for the rest of the minute. This machine is exempt. 0 means unlimited. Lower it
+    /// on untrusted networks.
     pub login_failures_max: u32,
     /// Hash algorithm for new passwords; existing hashes are kept. `sha256` and `sha512` are fast,
     /// and every RabbitMQ can import them. `pbkdf2_sha256` resists cracking of stolen hashes, costs
     /// about 150 ms of CPU for a user's first login and for each wrong password, and can be
     /// imported only by a RabbitMQ that has `rabbit_password_hashing_pbkdf2_sha256`.
     pub password_hashing: PasswordHashing,
+    /// Backends that a login tries in order: `internal`, `internal_loopback`, `oauth2`, `http`,
+    /// `ldap` and `cache`. In an entry such as `ldap:internal`, the first authenticates and the
+    /// second authorises. An empty list means `oauth2`, if configured, and `internal`.
+    #[serde(deserialize_with = "values::one_or_many")]
+    pub backends: Vec<String>,
+    /// The `http` backend: a web service decides logins and permissions.
+    pub http: HttpAuth,
+    /// The `ldap` backend: a directory checks passwords, and queries decide permissions.
+    pub ldap: LdapAuth,
+    /// The `cache` backend, which reuses the responses of `http` or `ldap`.
+    pub cache: AuthCache,
     /// OAuth 2. A client logs in with a signed JWT, as its AMQP password or as `Authorization:
     /// Bearer` in the management API. After the scope prefix, the scopes `read:VHOST/NAME`,
     /// `write:VHOST/NAME`, `configure:VHOST/NAME` and `tag:TAG` grant access; `*` is a wildcard.
-    /// Password logins keep working.
+    /// Password logins keep working unless `auth.backends` excludes them.
     pub oauth2: OAuth2,
 }
 
@@ -602,6 +624,7 @@ impl Default for Management {
             trusted_proxies: Vec::new(),
             max_body_size: ByteSize(20_000_000),
             path_prefix: String::new(),
+            disable_basic_auth: false,
         }
     }
 }
@@ -613,6 +636,7 @@ impl Default for Prometheus {
             tls_listen: Vec::new(),
             tls: ListenerTls::default(),
             path: "/metrics".to_owned(),
+            authentication: MetricsAuthentication::default(),
         }
     }
 }
@@ -646,6 +670,10 @@ impl Default for Auth {
             loopback_users: vec!["guest".to_owned()],
             login_failures_max: 100,
             password_hashing: PasswordHashing::default(),
+            backends: Vec::new(),
+            http: HttpAuth::default(),
+            ldap: LdapAuth::default(),
+            cache: AuthCache::default(),
             oauth2: OAuth2::default(),
         }
     }

@@ -11,6 +11,8 @@
 //! | `cluster` | cluster membership, discovery and graceful stop |
 //! | `admin` | the management API's backend and the control socket |
 //! | [`monitor`] | alarms, timers, logging, trace export and the event webhook |
+//! | `auth` | the chain of authentication backends, with the HTTP, LDAP and cache backends |
+//! | `erlang` | a parser for the Erlang terms in RabbitMQ's configuration |
 //! | `oauth2` | bearer token validation |
 //! | [`clock`] | the process clock |
 //!
@@ -19,10 +21,12 @@
 #![forbid(unsafe_code)]
 
 mod admin;
+mod auth;
 mod cli;
 pub mod clock;
 mod cluster;
 pub mod config;
+mod erlang;
 #[cfg(test)]
 mod generated_docs;
 pub mod monitor;

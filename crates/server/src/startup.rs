@@ -100,7 +100,7 @@ pub struct ServerInfo {
     pub node_name: String,
     /// The absolute path of the data directory.
     pub data_dir: PathBuf,
-    /// The name of the default user.
+    /// The name of the default user. Empty if internal users cannot log in.
     pub default_user: String,
     /// Whether the default user is configured as `guest` with the password `guest`.
     pub well_known_password: bool,

@@ -6,8 +6,14 @@ use crate::checkout::Checkout;
 use crate::process;
 
 /// The fuzzers, each an example of the crate under test. Their argument is a duration in seconds.
-const PROGRAMS: [&str; 5] =
-    ["fuzz_smoke", "fuzz_connections", "fuzz_frames", "fuzz_proxy_headers", "fuzz_tokens"];
+const PROGRAMS: [&str; 6] = [
+    "fuzz_smoke",
+    "fuzz_connections",
+    "fuzz_frames",
+    "fuzz_proxy_headers",
+    "fuzz_tokens",
+    "fuzz_terms",
+];
 
 #[derive(Args)]
 pub(crate) struct Options {

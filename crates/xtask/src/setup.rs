@@ -33,7 +33,7 @@ struct Need {
     brew: &'static str,
 }
 
-const NEEDS: [Need; 14] = [
+const NEEDS: [Need; 15] = [
     Need {
         name: "a C compiler",
         why: "the allocator and the TLS primitives are C",
@@ -164,10 +164,19 @@ const NEEDS: [Need; 14] = [
         dnf: "haproxy",
         brew: "haproxy",
     },
+    Need {
+        name: "slapd",
+        why: "the tests of the LDAP backend",
+        scope: Scope::Test,
+        present: || Path::new("/usr/sbin/slapd").exists(),
+        apt: "slapd",
+        dnf: "openldap-servers",
+        brew: "openldap",
+    },
 ];
 
 /// Debian packages that start a system service of the same name. The tests run their own servers.
-const SERVICES: [&str; 1] = ["haproxy"];
+const SERVICES: [&str; 2] = ["haproxy", "slapd"];
 
 /// Installs missing tools where possible.
 ///

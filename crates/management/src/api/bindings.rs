@@ -218,15 +218,10 @@ pub(super) async fn post(
 ) -> ApiResult {
     let (source, destination) = ends(&source, &kind, &destination)?;
     // The permission for the routing key is checked once the body is read.
-    app.read(|topology| {
-        caller.check_target_vhost(topology, &vhost)?;
-        Ok::<_, ApiError>(topology.authorise_bind_ends(
-            caller.user(),
-            &vhost,
-            &source,
-            &destination,
-        )?)
-    })?;
+    app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
+    let user = caller.user();
+    let permitted = || app.read(|it| it.authorise_bind_ends(user, &vhost, &source, &destination));
+    caller.authorize(permitted).await?;
     let fields = body.fields().await?;
     fields.reject_null_arguments()?;
     let binding = Binding {
@@ -238,7 +233,7 @@ pub(super) async fn post(
     };
     let key = properties_key(&binding);
     let spec = spec(&vhost, binding);
-    authorise(&app, &caller, &spec)?;
+    caller.authorize(|| authorise(&app, &caller, &spec)).await?;
     app.propose(&caller, Command::Bind(spec)).await?;
     let segment = utf8_percent_encode(&key, PATH_ESCAPES);
     // A nested router sees the path without the `/api` prefix.
@@ -322,7 +317,7 @@ pub(super) async fn delete(
     caller: Caller,
 ) -> ApiResult {
     let spec = spec(&path.0, find(&app, &caller, &path)?);
-    authorise(&app, &caller, &spec)?;
+    caller.authorize(|| authorise(&app, &caller, &spec)).await?;
     app.propose(&caller, Command::Unbind(spec)).await?;
     no_content()
 }

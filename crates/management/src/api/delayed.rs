@@ -26,7 +26,8 @@ pub(super) async fn list(
     caller: Caller,
     query: ListQuery,
 ) -> ApiResult {
-    let queue = delay_queue(&app, &caller, &vhost, &name, Permission::Read)?;
+    let queue =
+        caller.authorize(|| delay_queue(&app, &caller, &vhost, &name, Permission::Read)).await?;
     if let Some(node) = super::queues::remote_leader(&app, &queue) {
         return app.forward(&node, &caller, &request, Vec::new()).await;
     }
@@ -41,7 +42,8 @@ pub(super) async fn cancel(
     request: ApiRequest,
     caller: Caller,
 ) -> ApiResult {
-    let queue = delay_queue(&app, &caller, &vhost, &name, Permission::Write)?;
+    let queue =
+        caller.authorize(|| delay_queue(&app, &caller, &vhost, &name, Permission::Write)).await?;
     if let Some(node) = super::queues::remote_leader(&app, &queue) {
         return app.forward(&node, &caller, &request, Vec::new()).await;
     }

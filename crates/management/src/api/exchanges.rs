@@ -171,17 +171,14 @@ pub(super) async fn put(
     body: RequestBody,
 ) -> ApiResult {
     app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
-    check(&app, &caller, &vhost, &strip(exchange_name(&name)))?;
+    let permitted = || check(&app, &caller, &vhost, &strip(exchange_name(&name)));
+    caller.authorize(permitted).await?;
     let fields = body.fields().await?;
     fields.reject_null_arguments()?;
     // rabbitmq: the HTTP API uses the defaults of the AMQP method
     let declare = spec(&vhost, exchange_name(&name), &fields, false, caller.name())?;
-    app.read(|topology| {
-        topology
-            .authorise_exchange_declare(caller.user(), &declare)
-            .map(drop)
-            .map_err(ApiError::from)
-    })?;
+    let user = caller.user();
+    caller.authorize(|| app.read(|it| it.authorise_exchange_declare(user, &declare))).await?;
     check_node(&app, &fields)?;
     app.put(&caller, Command::DeclareExchange(declare)).await
 }
@@ -229,7 +226,7 @@ pub(super) async fn delete(
     caller: Caller,
 ) -> ApiResult {
     let exchange = find(&app, &caller, &vhost, &name)?;
-    check(&app, &caller, &vhost, &exchange.name)?;
+    caller.authorize(|| check(&app, &caller, &vhost, &exchange.name)).await?;
     app.remove(
         &caller,
         Command::DeleteExchange {

@@ -57,7 +57,7 @@ pub(super) async fn get(
         .map_err(|error| error.or_missing("queue_not_found"))?;
     app.read(|topology| caller.check_can_connect(topology, &vhost))?;
     let source = Resource::Queue(&name);
-    check_permission(&app, &caller, &vhost, Permission::Read, source).map_err(get_error)?;
+    check_permission(&app, &caller, &vhost, Permission::Read, source).await.map_err(get_error)?;
     let fields = body.fields().await?;
     fields.require(&["ackmode", "count", "encoding"])?;
     let settle = settle(fields.required_text("ackmode")?)?;
@@ -98,16 +98,18 @@ fn get_error(refused: AdminError) -> ApiError {
 }
 
 /// Checks a permission before the body is read, with the error that the operation would return.
-fn check_permission(
+async fn check_permission(
     app: &App,
     caller: &Caller,
     vhost: &str,
     permission: Permission,
     resource: Resource<'_>,
 ) -> Result<(), AdminError> {
-    app.read(|topology| topology.check(caller.user(), vhost, permission, resource)).map_err(
-        |error| AdminError { code: 403, text: format!("ACCESS_REFUSED - {}", error.explain()) },
-    )
+    let check = || app.read(|topology| topology.check(caller.user(), vhost, permission, resource));
+    caller.authorize(check).await.map_err(|error| AdminError {
+        code: 403,
+        text: format!("ACCESS_REFUSED - {}", error.explain()),
+    })
 }
 
 /// Streams messages, and keeps their share of `reservation` until the last one is written.
@@ -151,7 +153,8 @@ pub(super) async fn peek(
     // A peek removes nothing, so read permission on its exchange is enough for a backing queue.
     let source = Resource::Queue(&name);
     let source = source.owning_exchange().map_or(source, Resource::Exchange);
-    app.read(|topology| topology.check(caller.user(), &vhost, Permission::Read, source))?;
+    let user = caller.user();
+    caller.authorize(|| app.read(|it| it.check(user, &vhost, Permission::Read, source))).await?;
     queues::check_not_exclusive(&queue)?;
     let encoding = encoding(query.encoding.as_deref().unwrap_or("auto"))?;
     if let Some(node) = queues::remote_leader(&app, &queue) {
@@ -245,7 +248,9 @@ pub(super) async fn publish(
         .map_err(|error| error.or_missing("exchange_not_found"))?;
     app.read(|topology| caller.check_can_connect(topology, &vhost))?;
     let target = Resource::Exchange(&exchange.name);
-    check_permission(&app, &caller, &vhost, Permission::Write, target).map_err(publish_error)?;
+    check_permission(&app, &caller, &vhost, Permission::Write, target)
+        .await
+        .map_err(publish_error)?;
     let fields = body.fields().await?;
     fields.require(&["routing_key", "properties", "payload", "payload_encoding"])?;
     let routing_key = fields.required_text("routing_key")?;

@@ -342,7 +342,8 @@ pub(super) async fn put(
     body: RequestBody,
 ) -> ApiResult {
     app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
-    check(&app, &caller, &vhost, &strip(&name), Permission::Configure)?;
+    let permitted = || check(&app, &caller, &vhost, &strip(&name), Permission::Configure);
+    caller.authorize(permitted).await?;
     let fields = body.fields().await?;
     fields.reject_null_arguments()?;
     // rabbitmq: the HTTP API uses the defaults of the AMQP method
@@ -350,9 +351,8 @@ pub(super) async fn put(
     if declare.name.is_empty() {
         return Err(ApiError::bad_request("the queue name must not consist only of line breaks"));
     }
-    app.read(|topology| {
-        topology.authorise_queue_declare(caller.user(), &declare).map(drop).map_err(ApiError::from)
-    })?;
+    let user = caller.user();
+    caller.authorize(|| app.read(|it| it.authorise_queue_declare(user, &declare))).await?;
     check_node(&app, &fields)?;
     // rabbitmq: the queue is declared on the node named in the body
     if let Some(node) = fields.text("node")?.filter(|node| *node != app.node.name()) {
@@ -392,7 +392,7 @@ pub(super) async fn delete(
     caller: Caller,
 ) -> ApiResult {
     let queue = find(&app, &caller, &vhost, &name)?;
-    check(&app, &caller, &vhost, &name, Permission::Configure)?;
+    caller.authorize(|| check(&app, &caller, &vhost, &name, Permission::Configure)).await?;
     check_not_exclusive(&queue)?;
     let only = DeleteConditions { if_unused: only.if_unused, if_empty: only.if_empty };
     let only = queue.check_delete(only)?;
@@ -413,7 +413,7 @@ pub(super) async fn purge(
     caller: Caller,
 ) -> ApiResult {
     let queue = find(&app, &caller, &vhost, &name)?;
-    check(&app, &caller, &vhost, &name, Permission::Read)?;
+    caller.authorize(|| check(&app, &caller, &vhost, &name, Permission::Read)).await?;
     check_not_exclusive(&queue)?;
     check_leader(&app, &queue)?;
     if let Some(node) = remote_leader(&app, &queue) {

@@ -100,7 +100,7 @@ pub(super) async fn start(
 ) -> ApiResult {
     caller.require_policymaker()?;
     let fields = body.fields().await?;
-    let wanted = parse_redrive(&app, &caller, &fields)?;
+    let wanted = caller.authorize(|| parse_redrive(&app, &caller, &fields)).await?;
     let queue = super::queues::find(&app, &caller, &wanted.vhost, &wanted.queue)?;
     if let Some(node) = super::queues::remote_leader(&app, &queue) {
         return app.forward(&node, &caller, &request, fields.to_bytes()).await;
@@ -135,6 +135,7 @@ fn parse_redrive(app: &App, caller: &Caller, fields: &Fields) -> Result<Redrive,
         let write = topology.check(caller.user(), vhost, Permission::Write, Resource::Exchange(""));
         let read = topology.check(caller.user(), vhost, Permission::Read, Resource::Queue(queue));
         write.and(read)?;
+        caller.check_can_connect(topology, vhost)?;
         if let Some(source) = topology.queue(vhost, queue) {
             super::queues::check_not_exclusive(source)?;
         }

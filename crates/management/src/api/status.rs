@@ -295,7 +295,7 @@ pub(super) async fn login(
     extensions: Extensions,
     Form(login): Form<Login>,
 ) -> ApiResult {
-    let caller = Caller::log_in(&app, &extensions, &login.username, &login.password)?;
+    let caller = Caller::log_in(&app, &extensions, &login.username, &login.password).await?;
     let token = STANDARD.encode(format!("{}:{}", login.username, login.password));
     reply(json!({
         "user": super::users::caller_json(&caller),

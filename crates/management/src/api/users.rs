@@ -133,7 +133,7 @@ pub(super) async fn authenticate(
         address: "",
         loopback: true,
     };
-    match app.propose.log_in(&login) {
+    match app.propose.authenticate(&login).await {
         Ok(_) => no_content(),
         Err(_) => Err(ApiError::bad_request(format!("user '{name}' - invalid credentials"))),
     }

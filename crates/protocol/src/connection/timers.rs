@@ -48,7 +48,7 @@ impl Connection {
         }
     }
 
-    /// Returns the end of the time for the handshake. A backend has its own timeout, so the client's
+    /// Returns the deadline of the handshake. A backend has its own timeout, so the client's
     /// time is suspended while it waits for one, and starts again after such a login.
     fn handshake_deadline(&self) -> Option<Timestamp> {
         let start = self.login.resumed_at.unwrap_or(self.connected_at);

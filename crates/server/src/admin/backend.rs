@@ -5,7 +5,7 @@ use crate::admin::internal_client::redrive::Redrives;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::config::vhost_defaults::VhostDefaults;
-use leveret_engine::auth::{LoginRequest, User};
+use leveret_engine::auth::{LoginRequest, LoginResult, User};
 use leveret_engine::command::Outcome;
 use leveret_engine::view::{
     AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, BoxFuture,
@@ -131,6 +131,10 @@ impl AdminBackend {
 impl Proposer for AdminBackend {
     fn log_in(&self, login: &LoginRequest<'_>) -> Result<Arc<User>, AuthError> {
         self.node.log_in(login, self.clock.now())
+    }
+
+    fn authenticate(&self, login: &LoginRequest<'_>) -> BoxFuture<'static, LoginResult> {
+        self.node.authenticator().authenticate(login, self.clock.now())
     }
 
     fn forget_login_counts(&self) {

@@ -79,6 +79,9 @@ fn wildcard_note(address: SocketAddr) -> &'static str {
 
 fn login_hint(info: &ServerInfo) -> String {
     let user = &info.default_user;
+    if user.is_empty() {
+        return "  Internal users cannot log in; auth.backends does not list them.\n".to_owned();
+    }
     let ctl = &info.ctl_options;
     let password = if info.well_known_password { " (password: guest)" } else { "" };
     if info.loopback_only {

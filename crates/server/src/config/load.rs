@@ -163,6 +163,7 @@ pub fn load(
     unsupported.scan(main_file.as_deref(), &rabbitmq)?;
     warnings.extend(unsupported.check(&config)?);
     validate(&config)?;
+    crate::auth::validate(&config.auth)?;
     Ok(Loaded { config, warnings })
 }
 

@@ -4,6 +4,7 @@
 //! A key unknown to RabbitMQ is an error with its line number. Keys without effect in leveret are
 //! listed in one warning, and those among them that restrict access are reported separately.
 
+mod auth;
 mod keys;
 mod lines;
 mod new_vhosts;

@@ -2,6 +2,7 @@
 
 use super::definitions::DefinitionsError;
 use crate::cluster::start::ClusterError;
+use crate::config::ConfigError;
 use crate::monitor::traces::TracesError;
 use crate::monitor::webhook::WebhookError;
 use crate::net::listener::ListenError;
@@ -43,6 +44,9 @@ pub enum StartError {
     /// The OAuth 2 signing keys cannot be loaded.
     #[error(transparent)]
     Keys(#[from] KeysError),
+    /// An authentication backend is misconfigured.
+    #[error(transparent)]
+    AuthBackends(ConfigError),
     /// The metadata store cannot be opened.
     #[error(transparent)]
     Kept(#[from] MetaError),

@@ -59,9 +59,7 @@ impl Server {
     ) -> Result<(), StartError> {
         let context =
             Arc::new(Context { node: Arc::clone(&self.node), clock: Arc::clone(&self.clock) });
-        let api =
-            with_prefix(&config.management.path_prefix, leveret_management::router(state.clone()));
-        let metrics = leveret_management::metrics_router(state.clone(), &config.prometheus.path);
+        let (api, metrics) = (api_router(config, state), metrics_router(config, state));
         for BoundListener { key, protocol, socket } in listeners {
             let socket = socket
                 .listen(config.amqp.backlog)
@@ -100,6 +98,22 @@ fn tls_service(protocol: Protocol) -> Option<TlsService> {
         Protocol::PrometheusTls => Some(TlsService::Prometheus),
         Protocol::Amqp | Protocol::Http | Protocol::Prometheus => None,
     }
+}
+
+fn api_router(config: &Config, state: &State) -> Router {
+    let mut router = leveret_management::router(state.clone());
+    if config.management.disable_basic_auth {
+        router = leveret_management::without_basic_auth(router);
+    }
+    with_prefix(&config.management.path_prefix, router)
+}
+
+fn metrics_router(config: &Config, state: &State) -> Router {
+    let router = leveret_management::metrics_router(state.clone(), &config.prometheus.path);
+    if config.prometheus.authentication.enabled {
+        return leveret_management::for_monitors_only(router, state.clone());
+    }
+    router
 }
 
 /// Nests a router below a path prefix, which may be empty.

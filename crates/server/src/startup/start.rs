@@ -8,6 +8,7 @@ use super::{Live, Server, ServerInfo, StartError, definitions, random};
 use crate::admin::backend::AdminBackend;
 use crate::admin::control::{self, ControlState};
 use crate::admin::process_view::{ProcessInfo, ProcessView};
+use crate::auth::{self, Chain};
 use crate::clock::Clock;
 use crate::cluster::routes::ClusterControl;
 use crate::cluster::start::ClusterEndpoint;
@@ -49,7 +50,10 @@ impl Integrations {
 
 /// Checks the URLs, CA files and signing keys of the external services, without contacting them.
 pub(crate) fn check_integrations(config: &Config) -> Result<(), StartError> {
-    Integrations::new(config, &Arc::new(Clock::start())).map(drop)
+    let clock = Arc::new(Clock::start());
+    let integrations = Integrations::new(config, &clock)?;
+    let backends = Chain::new(&config.auth, integrations.tokens.as_ref(), &clock);
+    backends.map(drop).map_err(StartError::AuthBackends)
 }
 
 /// The parts of a [`Server`] that exist before recovery.
@@ -75,6 +79,8 @@ impl Server {
         let tls = Acceptors::load(&config)?;
         let clock = Arc::new(Clock::start());
         let integrations = Integrations::new(&config, &clock)?;
+        let backends = Chain::new(&config.auth, integrations.tokens.as_ref(), &clock)
+            .map_err(StartError::AuthBackends)?;
 
         // Open the control socket before any port, so that a reachable broker always has one.
         let closing = watch::Sender::new(false);
@@ -94,6 +100,7 @@ impl Server {
         let mut server = Self::assemble(&config, process, recovered, cluster.as_ref());
 
         // Start the background tasks and import the definitions.
+        server.node.authenticator().set_backends(Arc::new(backends));
         server.start_integrations(integrations);
         server.start_lease_watch();
         let state = server.management_state(&config);
@@ -157,7 +164,6 @@ impl Server {
     /// Starts the OAuth 2 key refresh, the trace export and the event webhook, if configured.
     fn start_integrations(&mut self, Integrations { webhook, traces, tokens }: Integrations) {
         if let Some(keys) = tokens {
-            self.node.set_tokens(Arc::clone(&keys) as _);
             self.live.tokens = Some(Arc::clone(&keys));
             let node = Arc::clone(&self.node);
             self.background.spawn(async move { keys.run(|| node.wake_connections()).await });
@@ -258,6 +264,7 @@ fn open_control_socket(
 
 fn server_info(config: &Config, data_dir: &DataDir, listeners: &[BoundListener]) -> ServerInfo {
     let auth = &config.auth;
+    let default_user = auth::accepts_internal_users(auth).then_some(&auth.default_user);
     let is_default = config.data_dir == Config::default().data_dir;
     let named = || format!(" --data-dir {}", data_dir.path().display());
     ServerInfo {
@@ -266,7 +273,7 @@ fn server_info(config: &Config, data_dir: &DataDir, listeners: &[BoundListener])
         metrics_path: config.prometheus.path.clone(),
         node_name: config.node_name.clone(),
         data_dir: data_dir.path().to_owned(),
-        default_user: auth.default_user.clone(),
+        default_user: default_user.cloned().unwrap_or_default(),
         well_known_password: auth.default_user == "guest" && auth.default_pass.0 == "guest",
         loopback_only: auth.loopback_users.contains(&auth.default_user),
         listeners: listeners.iter().map(BoundListener::endpoint).collect(),

@@ -1,6 +1,7 @@
 //! Maps each `rabbitmq.conf` key to leveret's configuration. `without_effect.txt` lists the keys
 //! that are accepted and ignored.
 
+use super::auth::{self, AuthKeys};
 use super::oauth2::{self, OAuth2Keys};
 use super::tls::{self, TlsKeys};
 use super::{Translated, new_vhosts};
@@ -50,8 +51,7 @@ const DIRECT: [(&str, &str); 37] = [
 ];
 
 /// RabbitMQ keys that need a conversion. `$` matches any segment.
-const CONVERTED: [&str; 54] = [
-    "auth_backends.$",
+const CONVERTED: [&str; 53] = [
     "auth_mechanisms.$",
     "default_limits.vhosts.$.max_connections",
     "default_limits.vhosts.$.max_queues",
@@ -127,8 +127,8 @@ pub(super) fn known_keys_like(words: &[&str]) -> Vec<String> {
     };
     let same = DIRECT.iter().map(|(key, _)| *key);
     let tls = tls::patterns().map(|pattern| filled(&pattern));
-    tls.chain(same.chain(CONVERTED).chain(oauth2::COMMON_KEYS).chain(without_effect()).map(filled))
-        .collect()
+    let converted = CONVERTED.into_iter().chain(auth::KEYS).chain(oauth2::COMMON_KEYS);
+    tls.chain(same.chain(converted).chain(without_effect()).map(filled)).collect()
 }
 
 /// Returns whether a key matches. `$` is any segment, and a final `*` any number of segments.
@@ -185,6 +185,7 @@ pub(super) struct Translator {
     tls: TlsKeys,
     console_level: bool,
     oauth2: OAuth2Keys,
+    auth: AuthKeys,
 }
 
 impl Translator {
@@ -201,6 +202,7 @@ impl Translator {
             tls: TlsKeys::default(),
             console_level: false,
             oauth2: OAuth2Keys::default(),
+            auth: AuthKeys::default(),
         }
     }
 
@@ -222,6 +224,10 @@ impl Translator {
             self.management_tls.is_implied |= key_path.starts_with("management.ssl.");
             self.prometheus_tls.is_implied |= key_path.starts_with("prometheus.ssl.");
             self.tls.add(&mut self.translated.table, &self.known, &key_path, value)?;
+        } else if auth::KEYS.iter().any(|pattern| matches_pattern(pattern, words)) {
+            if let Some((path, value)) = self.auth.add(words, value)? {
+                self.set(&path, value)?;
+            }
         } else if words.first() == Some(&"cluster_formation") {
             self.cluster_formation(words.get(1..).unwrap_or_default().join("."), value);
         } else if without_effect().any(|pattern| matches_pattern(pattern, words)) {
@@ -284,17 +290,6 @@ impl Translator {
                 "PLAIN" | "AMQPLAIN" | "EXTERNAL" => self.push("amqp.auth_mechanisms", value),
                 _ => self.ignore(format!("{} = {value}", words.join("."))),
             },
-            ["auth_backends", _] => {
-                if !matches!(
-                    value,
-                    "internal"
-                        | "rabbit_auth_backend_internal"
-                        | "oauth2"
-                        | "rabbit_auth_backend_oauth2"
-                ) {
-                    self.ignore(format!("{} = {value}", words.join(".")));
-                }
-            }
             ["default_limits" | "default_policies" | "default_users", ..] => {
                 new_vhosts::set(&mut self.translated.table, words, value)?;
             }
@@ -413,6 +408,7 @@ impl Translator {
             }
         }
         self.tls.finish(table);
+        self.auth.finish(&mut self.translated.table);
         self.translated
     }
 }

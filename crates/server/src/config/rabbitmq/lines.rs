@@ -6,6 +6,9 @@
 /// The maximum file size in bytes. Real files have a few kilobytes.
 pub(super) const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
+/// The delimiter of a value that may span lines and contain single quotes.
+const LONG_QUOTE: &str = "'''";
+
 /// A setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Line {
@@ -48,6 +51,15 @@ pub(super) fn read(
         let key =
             words(key.trim()).ok_or_else(|| bad("Syntax error: expected a dot-separated key"))?;
         let value = value.trim();
+        if let Some(first) = value.strip_prefix(LONG_QUOTE) {
+            let (value, after, n_lines) =
+                long_value(first, rest).ok_or_else(|| bad("Syntax error: unterminated quote"))?;
+            let value = interpolate(value.trim(), &variable)
+                .map_err(|name| bad(&format!("environment variable {name} is not set")))?;
+            lines.push(Line { number, key, value });
+            (rest, number) = (after, number + n_lines);
+            continue;
+        }
         let value = match value.strip_prefix('\'') {
             Some(quoted) => quoted
                 .split_once('\'')
@@ -64,6 +76,24 @@ pub(super) fn read(
         lines.push(Line { number, key, value });
     }
     Ok(lines)
+}
+
+/// Reads a value up to the closing [`LONG_QUOTE`]. `first` is its part on the key's line, and
+/// `rest` the following lines. Returns the value, the lines after it, and how many it took.
+fn long_value<'a>(first: &str, mut rest: &'a str) -> Option<(String, &'a str, usize)> {
+    let (mut value, mut line, mut n_lines) = (String::new(), first, 0);
+    loop {
+        if let Some((last, after)) = line.split_once(LONG_QUOTE) {
+            let is_clean = after.trim().is_empty() || after.trim().starts_with('#');
+            return is_clean.then(|| (value + last, rest, n_lines));
+        }
+        if rest.is_empty() {
+            return None;
+        }
+        value.extend([line, "\n"]);
+        let (next, after) = rest.split_once('\n').unwrap_or((rest, ""));
+        (line, rest, n_lines) = (next, after, n_lines + 1);
+    }
 }
 
 /// Splits a key into segments. Returns `None` if the key is invalid.
@@ -134,6 +164,14 @@ mod tests {
         assert_eq!(one("default_pass = a b # why"), "a b");
         assert_eq!(one("default_pass = 'e9#s=d' # why"), "e9#s=d");
         assert_eq!(one("default_pass = ''"), "");
+    }
+
+    #[test]
+    fn triple_quoted_value_may_span_lines() {
+        assert_eq!(one("a = '''{'x', #}''' # why"), "{'x', #}");
+        let lines = of("a = '''\n {'or',\n []}\n'''\nb = 1").unwrap();
+        assert_eq!((&*lines[0].2, lines[1].0), ("{'or',\n []}", 5));
+        assert_eq!(of("a = '''\nx").unwrap_err(), "1: Syntax error: unterminated quote");
     }
 
     #[test]

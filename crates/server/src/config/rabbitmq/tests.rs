@@ -165,6 +165,44 @@ fn errors_have_line_numbers_and_suggestions() {
 }
 
 #[test]
+fn authentication_backends_are_translated() {
+    let config = of(
+        "backends",
+        "auth_backends.10 = internal\nauth_backends.2.authn = rabbit_auth_backend_ldap
+auth_backends.2.authz = cache\nauth_cache.cached_backend = http\nauth_http.http_method = post
+auth_http.user_path = https://u:hidden@h/user\nauth_ldap.servers.10 = b\nauth_ldap.servers.9 = ::1
+auth_ldap.dn_lookup_bind = anon\nauth_ldap.other_bind.user_dn = cn=a\nauth_ldap.timeout = infinity
+auth_ldap.other_bind.password = hidden\nauth_ldap.queries.tags = [{management, {constant, true}}]
+management.disable_basic_auth = true\nprometheus.authentication.enabled = true",
+    );
+    let auth = &config.auth;
+    assert_eq!(auth.backends, ["rabbit_auth_backend_ldap:cache", "internal"]);
+    assert_eq!((&*auth.cache.cached_backend, &*auth.http.http_method), ("http", "post"));
+    assert_eq!(auth.ldap.servers, ["::1", "b"]);
+    assert!(auth.ldap.dn_lookup_bind.anonymous);
+    assert!(config.management.disable_basic_auth && config.prometheus.authentication.enabled);
+    assert!(!toml::to_string(&config.without_secrets()).unwrap().contains("hidden"));
+}
+
+#[test]
+fn unusable_backends_stop_the_start() {
+    let ldap = "auth_backends.1 = ldap\nauth_ldap.servers.1 = a\nauth_ldap";
+    for (text, reason) in [
+        ("auth_backends.1 = amqp", ":1: unknown authentication backend `amqp`"),
+        ("auth_backends.a = http", "expected a number"),
+        ("auth_backends.1 = http\nauth_backends.1.authz = ldap", "already has a backend for authz"),
+        ("auth_backends.1 = cache\nauth_cache.cached_backend = cache", "cannot cache itself"),
+        ("auth_backends.1 = http\nauth_http.user_path = /user", "auth.http.user_path: expected"),
+        ("auth_backends.1 = ldap", "needs at least one server"),
+        (&format!("{ldap}.queries.vhost_access = {{yes}}"), "vhost_access: unknown query {yes}"),
+        (&format!("{ldap}.other_bind.user_dn = cn=a"), "set both user_dn and password"),
+    ] {
+        let error = loaded("bad-backends", text).unwrap_err();
+        assert!(error.contains(reason), "{error}");
+    }
+}
+
+#[test]
 fn keys_without_effect_are_listed_in_one_warning() {
     let loaded = loaded(
         "nothing",

@@ -1,0 +1,154 @@
+//! Evaluates LDAP queries.
+//!
+//! A query about an entry that does not exist is *undefined*. That grants nothing, and neither
+//! does its negation, so a misspelt group cannot open access. An outage fails the whole query.
+
+use super::directory::{Failure, Session, equals};
+use super::query::{Query, Text};
+use super::variables::Variables;
+use ldap3::Scope;
+use leveret_engine::auth::Pattern;
+use leveret_engine::view::BoxFuture;
+use std::collections::{HashSet, VecDeque};
+
+/// The maximum number of groups that `in_group_nested` visits. More fail the request.
+const NESTED_GROUPS_MAX: usize = 5_000;
+
+const ANY_ENTRY: &str = "(objectClass=*)";
+
+/// The context of a query.
+pub(super) struct Evaluator<'a> {
+    pub(super) session: &'a Session<'a>,
+    pub(super) variables: &'a Variables,
+    /// The DN below which nested groups are searched.
+    pub(super) group_base: &'a str,
+}
+
+/// The value of a query; `None` is undefined.
+type Truth = Result<Option<bool>, Failure>;
+
+impl Evaluator<'_> {
+    /// Returns whether the query is true.
+    pub(super) async fn holds(&self, query: &Query) -> Result<bool, Failure> {
+        Ok(self.evaluate(query).await? == Some(true))
+    }
+
+    fn evaluate<'q>(&'q self, query: &'q Query) -> BoxFuture<'q, Truth> {
+        Box::pin(async move {
+            match query {
+                Query::Constant(value) => Ok(Some(*value)),
+                Query::Exists { dn } => self.entry_matches(dn, ANY_ENTRY).await,
+                Query::InGroup { dn, attribute } => {
+                    self.entry_matches(dn, &equals(attribute, self.user_dn())).await
+                }
+                Query::InGroupNested { dn, attribute, scope } => {
+                    self.in_nested_group(dn, attribute, *scope).await
+                }
+                Query::For(clauses) => {
+                    for (variable, wanted, query) in clauses {
+                        match self.variables.get(variable) {
+                            Some(value) if value == wanted => return self.evaluate(query).await,
+                            Some(_) => {}
+                            None => break,
+                        }
+                    }
+                    Ok(None)
+                }
+                Query::Not(query) => Ok(self.evaluate(query).await?.map(|value| !value)),
+                Query::And(queries) => self.first_with(false, queries).await,
+                Query::Or(queries) => self.first_with(true, queries).await,
+                Query::Equals(left, right) => {
+                    let left = self.values(left, Variables::fill).await?;
+                    let right = self.values(right, Variables::fill).await?;
+                    Ok(Some(left.iter().any(|value| right.contains(value))))
+                }
+                Query::Match(subject, regex) => {
+                    let subjects = self.values(subject, Variables::fill).await?;
+                    any_matches(&subjects, &self.values(regex, Variables::fill_regex).await?)
+                }
+            }
+        })
+    }
+
+    /// Returns `decisive` if any query has that value. Otherwise the result is its opposite, or
+    /// undefined if any query is.
+    async fn first_with(&self, decisive: bool, queries: &[Query]) -> Truth {
+        let mut result = Some(!decisive);
+        for query in queries {
+            match self.evaluate(query).await? {
+                Some(value) if value == decisive => return Ok(Some(decisive)),
+                Some(_) => {}
+                None => result = None,
+            }
+        }
+        Ok(result)
+    }
+
+    async fn entry_matches(&self, dn: &str, filter: &str) -> Truth {
+        let dn = self.variables.fill_dn(dn);
+        let found = self.session.search(&dn, Scope::Base, filter, None).await?;
+        Ok(found.map(|entries| !entries.is_empty()))
+    }
+
+    /// Searches upwards from the user, breadth first. Each group is visited once, so cycles end.
+    async fn in_nested_group(&self, group: &str, attribute: &str, scope: Scope) -> Truth {
+        if self.group_base.is_empty() {
+            return Err("in_group_nested needs auth.ldap.group_lookup_base".to_owned());
+        }
+        let wanted = self.variables.fill_dn(group).to_lowercase();
+        let (mut members, mut seen) = (VecDeque::from([self.user_dn().to_owned()]), HashSet::new());
+        while let Some(member) = members.pop_front() {
+            let filter = equals(attribute, &member);
+            let found = self.session.search(self.group_base, scope, &filter, None).await?;
+            let Some(parents) = found else { return Ok(None) };
+            for parent in parents {
+                let name = parent.dn.to_lowercase();
+                if name == wanted {
+                    return Ok(Some(true));
+                }
+                if seen.insert(name) {
+                    members.push_back(parent.dn);
+                }
+            }
+            if seen.len() > NESTED_GROUPS_MAX {
+                return Err(format!("the user is in more than {NESTED_GROUPS_MAX} groups"));
+            }
+        }
+        Ok(Some(false))
+    }
+
+    /// Returns the strings of a text query; a missing entry or attribute has none.
+    async fn values(
+        &self,
+        text: &Text,
+        fill: fn(&Variables, &str) -> String,
+    ) -> Result<Vec<String>, Failure> {
+        let (dn, attribute) = match text {
+            Text::Pattern(pattern) => return Ok(vec![fill(self.variables, pattern)]),
+            Text::Attribute { dn, attribute } => (self.variables.fill_dn(dn), attribute),
+        };
+        let found = self.session.search(&dn, Scope::Base, ANY_ENTRY, Some(attribute)).await?;
+        // Only one attribute was requested, but the server may spell its name differently.
+        Ok(found
+            .into_iter()
+            .flatten()
+            .flat_map(|entry| entry.attrs.into_values())
+            .flatten()
+            .collect())
+    }
+
+    fn user_dn(&self) -> &str {
+        self.variables.get("user_dn").unwrap_or_default()
+    }
+}
+
+fn any_matches(subjects: &[String], regexes: &[String]) -> Truth {
+    for regex in regexes {
+        let pattern =
+            Pattern::new(regex).map_err(|_| format!("invalid regular expression {regex:?}"))?;
+        if subjects.iter().any(|subject| pattern.matches(subject)) {
+            return Ok(Some(true));
+        }
+    }
+    Ok(Some(false))
+}

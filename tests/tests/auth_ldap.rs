@@ -1,0 +1,218 @@
+//! Tests the LDAP backend against OpenLDAP's slapd, which each test starts on loopback.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
+use std::fmt::Write as _;
+use std::fs;
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use leveret_tests::{
+    Broker, Client, Folder, Login, Management, Options, Outgoing, TIMEOUT, eventually, free_address,
+};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use serde_json::json;
+
+use crate::auth_backends::{declare, login, refusal};
+
+const PATTERN: &str = "auth_ldap.user_dn_pattern = uid=${username},ou=people,dc=test";
+
+/// A directory with the users `anna`, `bert` and `c,d`, whose password is `pw`. The group `inner`
+/// contains `anna` and `outer`, and `outer` contains `inner`.
+struct Slapd {
+    process: Child,
+    plain: SocketAddr,
+    tls: SocketAddr,
+    folder: Folder,
+}
+
+impl Slapd {
+    fn start() -> Self {
+        let folder = Folder::new("slapd");
+        let dir = folder.path();
+        write_certificates(dir);
+        let schemas = ["/etc/ldap/schema", "/etc/openldap/schema"];
+        let schemas = schemas.into_iter().find(|it| Path::new(it).is_dir());
+        let schemas = schemas.expect("slapd is not installed; run `cargo xtask setup`");
+        let at = dir.display();
+        // The ldif backend is built in. `bind_anon_dn` accepts any DN with an empty password.
+        let config = format!(
+            "include {schemas}/core.schema\ninclude {schemas}/cosine.schema\n\
+             include {schemas}/inetorgperson.schema\nallow bind_anon_dn\n\
+             TLSCertificateFile {at}/server.pem\nTLSCertificateKeyFile {at}/server.key\n\
+             database ldif\nsuffix dc=test\ndirectory {at}/entries\n"
+        );
+        fs::create_dir(dir.join("entries")).unwrap();
+        fs::write(dir.join("slapd.conf"), config).unwrap();
+        fs::write(dir.join("entries.ldif"), entries()).unwrap();
+        let slapd = |arguments: &[&str]| {
+            let mut command = Command::new("/usr/sbin/slapd");
+            command.args(arguments).args(["-f", "slapd.conf"]).current_dir(dir);
+            command
+        };
+        let added = slapd(&["-T", "add", "-l", "entries.ldif"]).output().unwrap();
+        assert!(added.status.success(), "{}", String::from_utf8_lossy(&added.stderr));
+        let (plain, tls) = (free_address(), free_address());
+        let urls = format!("ldap://{plain} ldaps://{tls}");
+        let process = slapd(&["-d", "0", "-h", &urls]).stderr(Stdio::null()).spawn().unwrap();
+        let slapd = Self { process, plain, tls, folder };
+        eventually("slapd listens", TIMEOUT, || TcpStream::connect(tls).ok());
+        slapd
+    }
+
+    /// Starts a broker that uses only LDAP, with further lines of `rabbitmq.conf`.
+    fn broker(&self, lines: &str) -> Option<Broker> {
+        let file = self.folder.path().join("rabbitmq.conf");
+        let server = self.plain;
+        let text = format!("auth_backends.1 = ldap\nauth_ldap.servers.5 = {server}\n{lines}");
+        fs::write(&file, text).unwrap();
+        Broker::own(&Options::default().set("RABBITMQ_CONFIG_FILE", file))
+    }
+}
+
+impl Drop for Slapd {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+fn entries() -> String {
+    let mut text = "dn: dc=test\nobjectClass: domain\ndc: test\n\n".to_owned();
+    for unit in ["people", "groups"] {
+        writeln!(text, "dn: ou={unit},dc=test\nobjectClass: organizationalUnit\nou: {unit}\n")
+            .unwrap();
+    }
+    for name in ["anna", "bert", "c,d"] {
+        let dn = format!("uid={},ou=people,dc=test", name.replace(',', "\\,"));
+        writeln!(
+            text,
+            "dn: {dn}\nobjectClass: inetOrgPerson\nuid: {name}\ncn: {name}\nsn: {name}\n\
+             mail: {name}@test\nuserPassword: pw\ndescription: first\ndescription: {name}-key\n"
+        )
+        .unwrap();
+    }
+    let group = |name| format!("cn={name},ou=groups,dc=test");
+    let anna = "\nmember: uid=anna,ou=people,dc=test";
+    for (name, other, more) in [("inner", "outer", anna), ("outer", "inner", "")] {
+        let (dn, member) = (group(name), group(other));
+        writeln!(text, "dn: {dn}\nobjectClass: groupOfNames\ncn: {name}\nmember: {member}{more}\n")
+            .unwrap();
+    }
+    text
+}
+
+/// Writes a certificate for 127.0.0.1, its CA `ca.pem`, and the unrelated CA `other.pem`.
+fn write_certificates(dir: &Path) {
+    let [_, issuer] = ["other", "ca"].map(|name| {
+        let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, name);
+        fs::write(dir.join(format!("{name}.pem")), params.self_signed(&key).unwrap().pem())
+            .unwrap();
+        Issuer::new(params, key)
+    });
+    let key = KeyPair::generate().unwrap();
+    let params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
+    fs::write(dir.join("server.pem"), params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
+    fs::write(dir.join("server.key"), key.serialize_pem()).unwrap();
+}
+
+#[test]
+fn bind_checks_the_password_on_the_first_server_that_responds() {
+    let (slapd, silent) = (Slapd::start(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (dead, silent) = (free_address(), silent.local_addr().unwrap());
+    let servers = format!("auth_ldap.servers.1 = {dead}\nauth_ldap.servers.2 = {silent}");
+    let lines = format!("{PATTERN}\n{servers}\nauth_ldap.timeout = 2000");
+    let Some(broker) = slapd.broker(&lines) else { return };
+    for user in ["anna", "c,d"] {
+        assert_eq!(refusal(&broker, &login(user, "pw")), None, "{}", broker.log());
+    }
+    for (user, password) in [("anna", "wrong"), ("anna", ""), ("nobody", "pw"), ("guest", "guest")]
+    {
+        assert_eq!(refusal(&broker, &login(user, password)), Some(403), "{user}:{password}");
+    }
+    let mut client = Client::login(broker.amqp(), &login("anna", "pw"));
+    client.open(1);
+    drop(slapd);
+    assert_eq!(client.refused(1, declare("q")).code, 403);
+}
+
+#[test]
+fn dn_lookup_finds_the_user_and_escapes_the_name() {
+    let slapd = Slapd::start();
+    let lookup = "auth_ldap.dn_lookup_base = dc=test
+auth_ldap.queries.vhost_access = {in_group, \"cn=inner,ou=groups,dc=test\"}";
+    let before =
+        "auth_ldap.dn_lookup_attribute = mail\nauth_ldap.user_dn_pattern = ${username}@test
+auth_ldap.dn_lookup_bind.user_dn = uid=bert,ou=people,dc=test
+auth_ldap.dn_lookup_bind.password = pw\nauth_ldap.other_bind = anon";
+    let after = "auth_ldap.dn_lookup_attribute = cn
+auth_ldap.user_bind_pattern = uid=${username},ou=people,dc=test";
+    for lines in [before, after] {
+        let Some(broker) = slapd.broker(&format!("{lookup}\n{lines}")) else { return };
+        for (user, password, code) in [
+            ("anna", "pw", None),
+            ("anna", "wrong", Some(403)),
+            ("ann*", "pw", Some(403)),
+            ("bert", "pw", Some(530)),
+        ] {
+            assert_eq!(refusal(&broker, &login(user, password)), code, "{user}\n{}", broker.log());
+        }
+    }
+}
+
+#[test]
+fn queries_decide_tags_resources_and_topics() {
+    let slapd = Slapd::start();
+    let queries = r#"auth_ldap.group_lookup_base = ou=groups,dc=test
+auth_ldap.queries.tags = '''
+[{management, {exists, "${user_dn}"}},
+ {monitoring, {in_group_nested, "CN=outer,ou=groups,dc=test"}},
+ {policymaker, {in_group, "cn=outer,ou=groups,dc=test"}},
+ {impersonator, {in_group_nested, "cn=missing,ou=groups,dc=test"}},
+ {administrator, {'not', {in_group, "cn=missing,ou=groups,dc=test"}}}].
+'''
+auth_ldap.queries.resource_access = '''
+{for, [{resource, exchange, {constant, true}},
+       {permission, configure,
+        {'or', [{exists, "cn=${name},ou=groups,dc=test"},
+                {'and', [{match, {string, "${name}"}, {string, "^${username}-"}},
+                         {'not', {equals, "${name}", "anna-not"}}]}]}}]}
+'''
+auth_ldap.queries.topic_access = {equals, "${routing_key}", {attribute, "${user_dn}", "description"}}"#;
+    let Some(broker) = slapd.broker(&format!("{PATTERN}\n{queries}")) else { return };
+    let tags = |user| {
+        Management(broker.management()).request_as(user, "GET", "/api/whoami").1["tags"].take()
+    };
+    assert_eq!(tags("anna:pw"), json!(["management", "monitoring"]), "{}", broker.log());
+    assert_eq!(tags("bert:pw"), json!(["management"]));
+
+    let mut client = Client::login(broker.amqp(), &login("anna", "pw"));
+    client.open(1);
+    client.confirms(1);
+    client.call(1, declare("anna-1"));
+    client.call(1, declare("inner"));
+    for (channel, name) in [(2, "bert-1"), (3, "anna-not")] {
+        client.open(channel);
+        assert_eq!(client.refused(channel, declare(name)).code, 403, "{name}");
+    }
+    client.publish_confirmed(1, &Outgoing::new("amq.topic", "anna-key", "body"));
+    client.publish(1, &Outgoing::new("amq.topic", "bert-key", "body"));
+    assert_eq!(client.closed().code, 403);
+}
+
+#[test]
+fn tls_verifies_the_server() {
+    let slapd = Slapd::start();
+    let ldaps = format!("auth_ldap.use_ssl = true\nauth_ldap.servers.5 = {}", slapd.tls);
+    for mode in [&*ldaps, "auth_ldap.use_starttls = true"] {
+        for (authority, code) in [("ca.pem", None), ("other.pem", Some(403))] {
+            let file = slapd.folder.path().join(authority);
+            let trust = format!("auth_ldap.ssl_options.cacertfile = {}", file.display());
+            let Some(broker) = slapd.broker(&format!("{PATTERN}\n{mode}\n{trust}")) else { return };
+            assert_eq!(refusal(&broker, &login("anna", "pw")), code, "{mode}\n{}", broker.log());
+            assert_eq!(refusal(&broker, &Login::default()), Some(403));
+        }
+    }
+}
