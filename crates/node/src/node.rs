@@ -271,8 +271,7 @@ impl Node {
         self.auth.set_tokens(tokens);
     }
 
-    /// Sets the function that runs slow password hashes and the cleanup after a large connection.
-    /// Only the first call has an effect.
+    /// Sets the runner of slow password hashes and large cleanups. Only the first call counts.
     pub fn set_blocking_runner(&self, runner: BlockingRunner) {
         self.state.set_blocking_runner(runner);
         self.auth.set_blocking_runner(runner);
@@ -297,8 +296,7 @@ impl Node {
 
 /// Topology and queue operations.
 impl Node {
-    /// Proposes a topology change. Returns the outcome if it is known at once; otherwise `done` is
-    /// called with it later.
+    /// Proposes a topology change. Returns the outcome if known at once, or calls `done` later.
     pub fn propose(
         &self,
         command: Command,
