@@ -419,6 +419,9 @@ impl Queue {
         if let Some(log) = self.log.take() {
             log.settle_all(fx);
         }
+        if let Some(disk) = &mut self.disk {
+            disk.waiting.clear();
+        }
         self.replica.delivery_enabled = false;
         self.closed = true;
         self.ready.n

@@ -9,6 +9,7 @@ mod latency;
 mod letters;
 mod loads;
 mod model;
+mod paged_deaths;
 mod parked;
 mod peek;
 mod property;

@@ -44,9 +44,13 @@ impl Queue {
             let here = head.start..head.end.min(slot.end());
             let for_bytes = slot.fill(&here, excess_bytes);
             let n = excess_n.min(here.end - here.start).max(u64::from(for_bytes));
-            // Parking needs no content, and the chunk is read when the targets have room for it. Only
-            // a cut within a chunk needs the exact sizes.
-            let is_parked_unread = self.parks_dead_letters() && here.start + n == here.end;
+            // Parking needs no content, and the chunk is read when the targets have room for it. A
+            // cut that may lie within the chunk needs the exact sizes.
+            let is_whole = || {
+                let all = slot.amount(&here);
+                excess_n >= all.n || excess_bytes >= all.bytes.max(1)
+            };
+            let is_parked_unread = self.parks_dead_letters() && is_whole();
             if self.is_dead_lettered(DropReason::MaxLength)
                 && !is_parked_unread
                 && self.levels[at].needs_load(head.start)

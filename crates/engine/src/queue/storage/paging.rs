@@ -11,7 +11,7 @@ use crate::queue::{Effects, Op, Queue, positions, seq_range};
 use crate::settings::DeadLetterStrategy;
 use crate::time::Timestamp;
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 /// The number of chunks after the head that are loaded before they are needed.
@@ -34,8 +34,9 @@ pub(in crate::queue) struct DiskState {
     pub(super) range_bytes: u64,
     /// The sweeps of obsolete chunks that were skipped since the last checkpoint.
     pub(super) n_sweeps_skipped: u32,
-    /// Messages to dead-letter once they are loaded: (priority, positions, reason).
-    waiting: Vec<(u8, Range<u64>, DropReason)>,
+    /// Settled messages to dead-letter in this order, once the first is loaded: (priority,
+    /// positions, reason).
+    pub(in crate::queue) waiting: VecDeque<(u8, Range<u64>, DropReason)>,
 }
 
 /// The result of [`Queue::page_out`].
@@ -315,7 +316,7 @@ impl Queue {
         if !self.replica.is_leader {
             return here;
         }
-        self.discard_waiting(at, &range, fx);
+        self.discard_waiting(fx);
         self.send_dead_letters(fx);
         self.drop_excess(fx);
         self.expire(now, fx);
@@ -333,9 +334,9 @@ impl Queue {
         }
     }
 
-    /// Loads outstanding messages that are paged out, and discards them once they can be
-    /// dead-lettered.
-    pub(super) fn discard_later(
+    /// Loads outstanding messages if they are paged out, and discards them once they and all that
+    /// wait before them can be dead-lettered.
+    fn discard_later(
         &mut self,
         at: usize,
         range: Range<u64>,
@@ -344,25 +345,56 @@ impl Queue {
     ) {
         self.levels[at].request_chunks(range.start, 1, &mut fx.loads);
         let disk = self.disk.get_or_insert_default();
-        disk.waiting.push((self.levels[at].priority, range, reason));
+        disk.waiting.push_back((self.levels[at].priority, range, reason));
     }
 
-    fn discard_waiting(&mut self, at: usize, range: &Range<u64>, fx: &mut Effects) {
-        let priority = self.levels[at].priority;
-        let Some(disk) = &mut self.disk else { return };
-        let here = |(own, part, _): &mut (u8, Range<u64>, DropReason)| {
-            *own == priority && part.start < range.end && range.start < part.end
-        };
-        let waited: Vec<_> = disk.waiting.extract_if(.., here).collect();
-        for (_, part, reason) in waited {
-            let mut parts = Vec::new();
-            self.levels[at].outstanding_parts(part, &mut parts);
-            parts.into_iter().for_each(|part| self.discard(at, part, reason, fx));
+    /// Discards the waiting messages up to the first that is paged out, and requests that one.
+    fn discard_waiting(&mut self, fx: &mut Effects) {
+        while let Some((priority, range, reason)) =
+            self.disk.as_mut().and_then(|disk| disk.waiting.pop_front())
+        {
+            let Some(at) = self.level_index(priority) else { continue };
+            for (part, here) in self.waiting_parts(at, range.clone()) {
+                if !self.is_dead_lettered(reason) || self.parks_dead_letters() {
+                    // The settings have changed, and the content is no longer needed.
+                    self.discard(at, part, reason, fx);
+                } else if here {
+                    self.discard_now(at, part, reason, fx);
+                } else {
+                    self.levels[at].request_chunks(part.start, 1, &mut fx.loads);
+                    let rest = (priority, part.start..range.end, reason);
+                    return self.disk.get_or_insert_default().waiting.push_front(rest);
+                }
+            }
         }
     }
 
+    /// Returns the parts of a waiting range that are still outstanding, each with whether it is in
+    /// memory.
+    fn waiting_parts(&self, at: usize, range: Range<u64>) -> Vec<(Range<u64>, bool)> {
+        let (mut outstanding, mut parts) = (Vec::new(), Vec::new());
+        self.levels[at].outstanding_parts(range, &mut outstanding);
+        outstanding.into_iter().for_each(|it| self.levels[at].parts_by_presence(it, &mut parts));
+        parts
+    }
+
+    /// Emits dead letters for the waiting messages that are in memory, because the queue is being
+    /// deleted. Returns their number.
+    pub(in crate::queue) fn flush_waiting(&self, fx: &mut Effects) -> u64 {
+        let mut n = 0;
+        for (priority, range, reason) in self.disk.iter().flat_map(|disk| &disk.waiting) {
+            let at = self.level_index(*priority).filter(|_| self.is_dead_lettered(*reason));
+            let Some(at) = at else { continue };
+            for (part, _) in self.waiting_parts(at, range.clone()).into_iter().filter(|it| it.1) {
+                n += part.end - part.start;
+                self.dead_letter(at, part, *reason, fx);
+            }
+        }
+        n
+    }
+
     /// Removes messages without an ack, and dead-letters them if configured. Paged-out messages are
-    /// loaded first if their content is needed.
+    /// loaded first if their content is needed, and later rejects wait behind them.
     pub(in crate::queue) fn discard(
         &mut self,
         at: usize,
@@ -370,13 +402,20 @@ impl Queue {
         reason: DropReason,
         fx: &mut Effects,
     ) {
-        if self.is_dead_lettered(reason) && self.parks_dead_letters() {
+        // Only settled messages can wait. Ready ones would be delivered meanwhile.
+        let is_behind = |queue: &Self| {
+            matches!(reason, DropReason::Rejected | DropReason::DeliveryLimit)
+                && queue.disk.as_ref().is_some_and(|disk| !disk.waiting.is_empty())
+        };
+        if !self.is_dead_lettered(reason) {
+            self.discard_now(at, range, reason, fx);
+        } else if self.parks_dead_letters() {
             self.park_dead(at, range, reason, fx);
-        } else if self.is_dead_lettered(reason) && self.levels[at].has_paged_out() {
+        } else if self.levels[at].has_paged_out() || is_behind(self) {
             let mut parts = Vec::new();
             self.levels[at].parts_by_presence(range, &mut parts);
             for (part, here) in parts {
-                if here {
+                if here && !is_behind(self) {
                     self.discard_now(at, part, reason, fx);
                 } else {
                     self.discard_later(at, part, reason, fx);

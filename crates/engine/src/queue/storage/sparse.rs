@@ -43,6 +43,9 @@ impl Queue {
 
     /// Requests the paged-out chunks that the survey found, until `budget` bytes are spent. Chunks
     /// that are already requested or in memory count too. Returns whether any chunk is still due.
+    ///
+    /// Here and in the rewrite, any budget left reaches for as many bytes as the checkpoint
+    /// [costs](Queue::checkpoint_cost).
     pub fn load_sparse_chunks(&mut self, budget: &mut u64, loads: &mut Vec<ChunkId>) -> bool {
         let due = self.due_chunks(budget, |_| true);
         for &(at, first) in &due {
@@ -56,6 +59,16 @@ impl Queue {
             }
         }
         !due.is_empty()
+    }
+
+    /// Whether the rewrite should wait for chunks that are still being read, so that one costly
+    /// checkpoint covers them all.
+    #[must_use]
+    pub fn awaits_sparse_chunks(&self) -> bool {
+        let is_read = |slot: &Slot| {
+            slot.is_fetched() && slot.chunk_ref.as_ref().is_some_and(|chunk| chunk.loading)
+        };
+        self.checkpoint_cost() > 0 && self.levels.iter().flat_map(|it| it.slots()).any(is_read)
     }
 
     /// Builds a checkpoint that rewrites the sparse chunks whose blocks are in memory, until chunks
@@ -91,13 +104,14 @@ impl Queue {
     /// subtracts their chunks from `budget`. The last one may exceed it.
     fn due_chunks(&self, budget: &mut u64, filter: impl Fn(&Slot) -> bool) -> Vec<(usize, u64)> {
         let mut due = Vec::new();
+        let mut left = if *budget == 0 { 0 } else { self.checkpoint_cost().max(*budget) };
         for (at, level) in self.levels.iter().enumerate() {
             for slot in level.slots() {
-                if *budget == 0 {
+                if left == 0 {
                     return due;
                 }
                 if let Some(bytes) = slot.due_bytes().filter(|_| filter(slot)) {
-                    *budget = budget.saturating_sub(bytes);
+                    (*budget, left) = (budget.saturating_sub(bytes), left.saturating_sub(bytes));
                     due.push((at, slot.first()));
                 }
             }
@@ -112,6 +126,11 @@ impl Slot {
         let mut parts = Vec::new();
         self.live_parts(&self.positions(), &mut parts);
         parts.iter().map(|part| self.records(part)).collect()
+    }
+
+    /// Whether the block was requested only for a rewrite, which evicts it again.
+    pub(in crate::queue) fn is_fetched(&self) -> bool {
+        self.chunk_ref.as_ref().is_some_and(|chunk| chunk.usage.stage == Stage::Fetched)
     }
 
     /// Returns the size of the live records if they are stored only in commit records.

@@ -2,7 +2,7 @@
 //! once and in order, and the counts must always be right.
 
 use super::disk::Disk;
-use super::support::{Draft, batch, queue, spec};
+use super::support::{Draft, batch, number_of, queue, spec};
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::Queue;
 use crate::queue::delivery::settle::{Settle, Settlement};
@@ -12,7 +12,7 @@ use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use proptest::prelude::*;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 const NOW: Timestamp = Timestamp(5);
 
@@ -54,8 +54,8 @@ struct Harness {
     taken: BTreeSet<u64>,
     /// Positions that are rejected and wait for their chunk.
     waiting: BTreeSet<u64>,
-    n_dead: usize,
-    n_rejected: usize,
+    /// Positions that are rejected and not yet dead-lettered, in the order of the rejects.
+    rejected: VecDeque<u64>,
     next: u64,
 }
 
@@ -74,8 +74,7 @@ impl Harness {
             ready: BTreeSet::new(),
             taken: BTreeSet::new(),
             waiting: BTreeSet::new(),
-            n_dead: 0,
-            n_rejected: 0,
+            rejected: VecDeque::new(),
             next: 0,
         };
         let log = LogMode::Kept {
@@ -120,7 +119,12 @@ impl Harness {
         self.disk.emitted(&mut self.fx.ops);
         let requested: BTreeSet<_> = self.requested.iter().collect();
         assert_eq!(requested.len(), self.requested.len(), "chunk requested twice");
-        self.n_dead += self.fx.dead_letters.drain(..).map(|dead| dead.n as usize).sum::<usize>();
+        for dead in self.fx.dead_letters.drain(..) {
+            for record in dead.first..dead.first + dead.n {
+                let at = number_of(&dead.block, record) - 1;
+                assert_eq!(self.rejected.pop_front(), Some(at), "dead-lettered out of order");
+            }
+        }
         self.check();
     }
 
@@ -152,7 +156,7 @@ impl Harness {
             Settlement::Requeue => self.ready.extend(chosen),
             Settlement::Reject => {
                 self.waiting.extend(chosen);
-                self.n_rejected += chosen.len();
+                self.rejected.extend(chosen);
             }
             _ => {}
         }
@@ -183,7 +187,7 @@ impl Harness {
             self.queue.assigned().iter().map(|(_, range)| range.end - range.start).sum();
         assert_eq!(counts.ready + assigned, self.ready.len() as u64);
         assert_eq!(counts.unacked - assigned, (self.taken.len() + self.waiting.len()) as u64);
-        assert_eq!(self.n_dead + self.waiting.len(), self.n_rejected);
+        assert_eq!(self.waiting.len(), self.rejected.len());
         for level in &self.queue.levels {
             assert_eq!(level.has_paged_out(), level.slots().any(|slot| slot.is_paged_out()));
         }

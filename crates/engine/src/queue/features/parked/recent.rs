@@ -4,7 +4,8 @@
 //! read to be routed even while one target is slow. Both run at the speed of the disk, which the
 //! node's periodic paging cannot follow.
 //!
-//! *Invariant:* such chunks stay in memory only while they are among the most recently read.
+//! *Invariant:* such chunks stay in memory only while they are among the most recently read, or
+//! wait to be rewritten.
 
 use crate::ids::Seq;
 use crate::limits::LETTERS_READ_BYTES_MAX;
@@ -42,6 +43,7 @@ impl Queue {
         while let Some(first) = self.parked.as_mut().and_then(|it| it.recent.pop_excess()) {
             if let Some(at) = self.level_index(first.level())
                 && self.has_only_letters(at, first.index())
+                && !self.levels[at].slot(first.index()).is_some_and(|slot| slot.is_fetched())
             {
                 self.evict(at, first.index());
             }

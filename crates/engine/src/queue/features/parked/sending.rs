@@ -336,6 +336,10 @@ impl Queue {
     /// Hands out all unsent dead letters that are in memory, because the queue is being deleted.
     /// Returns how many dead letters are now in flight; the others are lost with the queue.
     pub fn flush_dead_letters(&self, fx: &mut Effects) -> u64 {
+        self.flush_waiting(fx) + self.flush_parked(fx)
+    }
+
+    fn flush_parked(&self, fx: &mut Effects) -> u64 {
         let owes = self.replica.is_leader && self.has_pending_dead_letters();
         let target = self.settings.dead_letter.as_ref().filter(|_| owes);
         let Some((target, parked)) = target.zip(self.parked.as_ref()) else { return 0 };
