@@ -48,14 +48,17 @@ impl Reclaimer {
     /// left alone, which includes the head of a queue that is being drained.
     pub(super) fn survey(&self, window: &Mutex<Window>) {
         let (mut unflushed, mut garbage, mut has_obsolete) = (0, 0, false);
-        let mut sparse = Vec::new();
+        let (mut sparse, mut retiring_cost) = (Vec::new(), 0);
         for cell in self.state.queues().all() {
             let mut queue = cell.queue.lock();
             let survey = queue.survey_disk();
             has_obsolete |= queue.n_obsolete_chunks() > 0;
             // Garbage is tolerated while it is cheaper than the checkpoint that would free it.
             let cost = queue.checkpoint_cost();
-            unflushed += survey.unflushed + cost / 2;
+            unflushed += survey.unflushed;
+            if queue.last_op().is_some_and(|last| last > cell.journal.retired()) {
+                retiring_cost += cost;
+            }
             if survey.garbage > cost {
                 garbage += survey.garbage;
                 sparse.push(Arc::clone(&cell));
@@ -63,7 +66,7 @@ impl Reclaimer {
         }
         let step = {
             let mut window = window.lock();
-            window.plan_early_retirement(unflushed);
+            window.plan_early_retirement(unflushed, retiring_cost);
             window.step()
         };
         if garbage < step {
@@ -128,14 +131,17 @@ impl Reclaimer {
     /// otherwise evict the chunks that were loaded for it.
     pub(super) fn rewrite_chunks(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
         let journal = self.state.journal();
-        if !self.is_step_due.swap(false, Ordering::Acquire) && !journal.has_paging_request() {
+        let is_paging = journal.has_paging_request();
+        if !self.is_step_due.swap(false, Ordering::Acquire) && !is_paging {
             return;
         }
         let mut budget = journal.step_bytes() as u64;
         let current = self.current.lock().clone();
         for cell in current {
             self.pending.add_checkpoint(batch, written, &cell, |queue| {
-                cell.replica.may_rewrite().then(|| queue.rewrite_sparse_chunks(&mut budget))?
+                let is_due =
+                    cell.replica.may_rewrite() && (is_paging || !queue.awaits_sparse_chunks());
+                is_due.then(|| queue.rewrite_sparse_chunks(&mut budget))?
             });
         }
     }

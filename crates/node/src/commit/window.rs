@@ -151,12 +151,15 @@ impl Window {
     /// Plans to retire the oldest records until the window takes at most one step more disk space
     /// than twice its `live` bytes. Records that are newer than the previous call stay.
     ///
-    /// For a queue that is being drained, this reaches only records without live messages.
-    pub(super) fn plan_early_retirement(&mut self, live: u64) {
+    /// For a queue that is being drained, this reaches only records without live messages. Nothing
+    /// is planned until the excess outweighs the `cost` of the checkpoints that retire it.
+    pub(super) fn plan_early_retirement(&mut self, live: u64, cost: u64) {
         let newest = self.records.back().map_or(Gcn(0), |record| record.gcn);
         let aged = std::mem::replace(&mut self.surveyed, newest);
         let all: u64 = self.records.iter().map(Record::disk_bytes).sum();
-        let mut excess = all.saturating_sub(2 * live + self.step());
+        let excess = all.saturating_sub(2 * live + self.step());
+        let mut excess = if excess > cost { excess } else { 0 };
+        self.early_cost = cost;
         let due = self.records.iter().take_while(|record| {
             let is_due = excess > 0 && record.gcn <= aged;
             excess = excess.saturating_sub(record.disk_bytes());
@@ -176,7 +179,7 @@ impl Window {
             return Vec::new();
         }
         let from = self.records.partition_point(|record| record.gcn < self.early.start);
-        let (step, end) = (self.step(), self.early.end);
+        let (step, end) = (self.step().max(self.early_cost), self.early.end);
         let (mut bytes, mut disk_bytes, mut next) = (0, 0, end);
         let planned = self.records.range(from..).take_while(|record| record.gcn < end);
         let ops = last_ops(planned.take_while(|record| {
@@ -229,6 +232,8 @@ pub(crate) struct Window {
     surveyed: Gcn,
     /// The records that are planned for early retirement.
     early: Range<Gcn>,
+    /// The cost of the checkpoints that each step of that plan takes. A step is at least as large.
+    early_cost: u64,
 }
 
 impl Default for Window {
@@ -243,6 +248,7 @@ impl Default for Window {
             skips_record_parts: true,
             surveyed: Gcn(0),
             early: Gcn(0)..Gcn(0),
+            early_cost: 0,
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Tests that disk use follows the live messages: sparse chunks and commit records are replaced.
 
-use leveret_engine::{Seq, SeqRange, Settle, Settlement};
+use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::{Effects, PublishBatch, Seq, SeqRange, Settle, Settlement};
 use leveret_store::MessageStore;
 
-use super::{Bench, NOW, drained};
+use super::{Bench, NOW, drained, numbers, record};
 use crate::state::Turn;
 
 const N: u32 = 2000;
@@ -219,4 +220,79 @@ fn nothing_is_rewritten_while_publishers_are_throttled() {
     bench.node.state().journal().set_memory_pressure(false);
     assert!(bench.node.reclaim_disk());
     assert!(bench.node.next_load(std::task::Waker::noop()).is_some());
+}
+
+impl Bench {
+    /// Adds `n` paged-out delayed messages, which make each checkpoint cost 16 bytes more. Later
+    /// publishes are delayed too.
+    fn add_delayed(&self, n: u32) {
+        {
+            let mut queue = self.main.queue.lock();
+            let mut settings = queue.settings().clone();
+            settings.delays_for = Some("later".into());
+            queue.set_settings(settings, NOW, &mut Effects::default());
+        }
+        self.publish(numbers(0..n), true);
+        self.commit();
+        self.page_out();
+    }
+
+    /// Returns the number of checkpoints that `work` causes.
+    fn count_checkpoints(&self, work: impl FnOnce()) -> usize {
+        let state = || self.main.queue.lock().checkpoint(OpIndex(0));
+        let before = state();
+        assert!(before.chunks.is_empty() && before.dropped.is_empty(), "a checkpoint was lost");
+        work();
+        (state().number - before.number - 1) as usize
+    }
+}
+
+#[test]
+fn rewriting_takes_one_costly_checkpoint_for_as_many_bytes_of_chunks() {
+    let bench = Bench::with_backlog(true, |_| 5000);
+    let delivered = bench.deliver_all();
+    bench.page_out();
+    bench.settle(&delivered, Settlement::Ack, |number| number % 20 != 0);
+    bench.add_delayed(100_000);
+    bench.node.set_write_backlog(0);
+    let before = bench.disk_bytes();
+    let n = bench.count_checkpoints(|| {
+        (0..2).for_each(|_| bench.node.survey_disk());
+        while bench.node.reclaim_disk() {
+            // A slow disk delivers one chunk per step.
+            if let Some(load) = bench.node.next_load(std::task::Waker::noop()) {
+                let bytes = bench.store.read_chunk(&load.key).unwrap();
+                assert!(bench.node.loaded(load, Some(&bytes), NOW));
+            }
+            bench.commit();
+        }
+    });
+    // The chunks have 10 MB, and a checkpoint costs 1.6 MB.
+    assert!(n <= 8, "{n} checkpoints");
+    assert!(before - bench.disk_bytes() > 9_000_000);
+}
+
+#[test]
+fn early_retirement_takes_one_costly_checkpoint_for_as_many_bytes_of_garbage() {
+    let bench = Bench::new();
+    bench.node.set_window(8 * WINDOW);
+    bench.add_delayed(100_000);
+    let n = bench.count_checkpoints(|| {
+        for _ in 0..60 {
+            bench.publish([vec![0; 70_000]], true);
+            let mut garbage = PublishBatch::default();
+            garbage.block.push(&record(&vec![0; 200_000], true));
+            let mut turn = Turn::new(NOW);
+            let executor = bench.node.executor();
+            executor
+                .with_queue(&bench.dead, &mut turn, |queue, fx| queue.publish(garbage, NOW, fx));
+            bench.node.dispatcher().finish(&mut turn);
+            bench.commit();
+            assert!(bench.get_from(&bench.dead, Settlement::Ack).is_some());
+            bench.rest_with(1, || {});
+            assert!(bench.store.figures().window_bytes < 6 * WINDOW);
+        }
+    });
+    // The garbage has 12 MB, and a checkpoint costs 1.6 MB.
+    assert!((1..=10).contains(&n), "{n} checkpoints");
 }
