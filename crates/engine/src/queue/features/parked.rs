@@ -299,15 +299,28 @@ impl Queue {
         true
     }
 
-    /// Removes all delayed messages that were not handed out, and returns their number.
+    /// Removes the delayed messages that are not in flight to a target, and returns their number.
+    /// That includes due messages that wait for a full or unavailable target.
     pub(in crate::queue) fn cancel_all_delayed(&mut self, fx: &mut Effects) -> u64 {
-        let due =
-            self.parked.as_mut().map(|parked| std::mem::take(&mut parked.due)).unwrap_or_default();
-        let n = due.len() as u64;
+        let Some(parked) = &mut self.parked else { return 0 };
+        parked.due.clear();
+        let in_flight = parked.letters.in_flight();
+        // In position order the messages form runs, which keeps the op small and quick to apply.
+        let mut ranges: Vec<SeqRange> = Vec::new();
+        for level in &self.levels {
+            let delayed = level.marks.iter().flat_map(|marks| marks.delayed());
+            let all = delayed.map(|(index, _)| Seq::new(level.priority, index));
+            for first in all.filter(|position| !in_flight.contains(position)) {
+                match ranges.last_mut() {
+                    Some(last) if last.end() == first => last.n += 1,
+                    _ => ranges.push(SeqRange { first, n: 1 }),
+                }
+            }
+        }
+        let n = ranges.iter().map(|range| u64::from(range.n)).sum();
         if n > 0 {
-            let ranges = due.into_iter().map(|(_, first)| SeqRange { first, n: 1 });
             self.report_drop(DropCause::Purged, n, fx);
-            self.emit(Op::Purge(ranges.collect()), fx);
+            self.emit(Op::Purge(ranges.into_boxed_slice()), fx);
         }
         n
     }

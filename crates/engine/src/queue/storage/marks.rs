@@ -114,7 +114,13 @@ impl Marks {
                 at = stop;
             }
         }
-        let delayed = self.delayed.range(range.clone()).map(|(at, _)| *at..*at + 1).collect();
+        let mut delayed: Vec<Range<u64>> = Vec::new();
+        for (at, _) in self.delayed_in(range) {
+            match delayed.last_mut() {
+                Some(last) if last.end == at => last.end += 1,
+                _ => delayed.push(at..at + 1),
+            }
+        }
         [dead, delayed]
     }
 
@@ -162,9 +168,8 @@ impl Marks {
         for (_, dead) in &mut self.dead {
             dead.remove(range.clone());
         }
-        while let Some((at, _)) = self.delayed.range(range.clone()).next() {
-            let at = *at;
-            self.delayed.remove(&at);
+        if !self.delayed.is_empty() {
+            self.delayed.extract_if(range.clone(), |_, _| true).for_each(drop);
         }
         while let Some((at, _)) = self.returns.range(range.clone()).next() {
             let at = *at;

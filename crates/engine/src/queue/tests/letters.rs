@@ -9,7 +9,7 @@ use crate::limits::{
 };
 use crate::queue::effects::PublishBatch;
 use crate::queue::features::parked::{LetterAnswer, LetterTarget};
-use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
+use crate::queue::storage::ops::{LogMode, Op, OpIndex, Persistence, Visibility};
 use crate::record::{Body, NewRecord};
 use crate::settings::QueueSettings;
 use leveret_codec::{Change, PropertyChanges, TableWriter, rewrite};
@@ -271,4 +271,33 @@ fn costly_checkpoint_waits_until_it_frees_as_much() {
     assert!(exchange.bench.queue.page_out(usize::MAX).checkpoint.is_none());
     exchange.publish(0..300, 1000, |_| 1000);
     assert!(exchange.bench.queue.page_out(1).checkpoint.is_some());
+}
+
+#[test]
+fn purge_logs_runs_of_delayed_messages_and_spares_those_on_their_way() {
+    let mut exchange = Exchange::new(|_| vec![REMOTE]);
+    exchange.publish(0..1000, 8, |number| if number == 500 { 1 } else { 10 + number * 37 % 100 });
+    exchange.page_out_all();
+    exchange.pass(1);
+    let Bench { queue, fx, .. } = &mut exchange.bench;
+    assert_eq!(queue.purge(fx), 999);
+    let Op::Purge(ranges) = &fx.ops.last().unwrap().op else { panic!("no purge") };
+    assert_eq!(ranges.len(), 2);
+    assert_eq!((exchange.n_delayed(), exchange.bench.queue.counts().delayed_bytes), (1, 8));
+    exchange.pass(1000);
+    assert_eq!(exchange.answer_remote(LetterAnswer::Accepted), [500]);
+    assert_eq!(exchange.bench.queue.n_messages(), 0);
+}
+
+#[test]
+fn purge_removes_due_messages_that_wait_for_a_full_target() {
+    let mut exchange = Exchange::new(|_| vec![LOCAL]);
+    exchange.publish(0..3000, 8, |_| 1);
+    exchange.pass(100);
+    assert_eq!(exchange.bench.queue.purge(&mut exchange.bench.fx), 3000);
+    exchange.local_room = usize::MAX;
+    exchange.publish(3000..3010, 8, |_| 1);
+    exchange.pass(DEAD_LETTER_RETRY_MS);
+    assert_eq!(exchange.local, Vec::from_iter(3000..3010));
+    assert_eq!((exchange.n_delayed(), exchange.bench.queue.next_deadline()), (0, None));
 }

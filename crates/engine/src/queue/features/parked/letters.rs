@@ -262,6 +262,14 @@ impl Letters {
         found.is_some_and(|(lane, letter)| lane.held.contains_key(&letter.rank))
     }
 
+    /// Returns the letters that are being routed or wait for an answer.
+    pub(super) fn in_flight(&self) -> BTreeSet<Seq> {
+        let routing = self.routing.iter().map(|hand_out| &hand_out.position);
+        let sent = self.lanes.values().flat_map(|lane| lane.sent.keys());
+        let in_window = self.by_position.iter().filter(|(_, letter)| letter.is_in_window);
+        routing.chain(sent).chain(in_window.map(|(position, _)| position)).copied().collect()
+    }
+
     /// Returns the waiting letters that no target has, oldest first.
     pub(super) fn unsent(&self) -> impl Iterator<Item = Seq> + use<> {
         let held = self.lanes.values().flat_map(|lane| lane.held.values());
