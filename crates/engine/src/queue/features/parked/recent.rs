@@ -50,8 +50,8 @@ impl Queue {
         }
     }
 
-    /// Whether a chunk is in memory, and all its live messages are dead letters or due messages that
-    /// were handed out.
+    /// Whether a chunk is in memory, and all its live messages are dead letters or due messages
+    /// that were handed out.
     fn has_only_letters(&self, at: usize, first: u64) -> bool {
         let level = &self.levels[at];
         let slot = level.slot(first).filter(|slot| slot.first() == first && slot.block.is_some());
