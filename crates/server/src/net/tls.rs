@@ -4,6 +4,7 @@
 
 mod acceptors;
 mod certificate;
+mod crypto;
 pub(crate) mod identity;
 mod key_file;
 mod revocation;
@@ -22,7 +23,7 @@ use leveret_engine::view::CertificateView;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::crypto::{self, CryptoProvider};
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::server::NoServerSessionStorage;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
@@ -32,6 +33,7 @@ use verifier::ClientVerifier;
 
 pub(crate) use acceptors::{Acceptors, ClientAcceptor, ClientTls};
 pub use certificate::PeerCertificate;
+pub(crate) use crypto::provider;
 pub use leveret_client::tls::TlsError;
 pub(crate) use leveret_client::tls::certificates;
 
@@ -104,11 +106,6 @@ fn listener_acceptor(settings: TlsSettings<'_>) -> Result<Acceptor, TlsError> {
     }
     let rustls = TlsAcceptor::from(Arc::new(config));
     Ok(Acceptor { rustls, login_from: settings.shared.cert_login_from, shown })
-}
-
-/// Returns the cryptography of the listeners and of the connections between nodes.
-pub(crate) fn provider() -> CryptoProvider {
-    crypto::ring::default_provider()
 }
 
 /// Returns the file name and expiry of each certificate.

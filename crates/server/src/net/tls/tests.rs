@@ -86,11 +86,10 @@ impl Files {
         for certificate in certificates("", &self.dir.join("ca.pem")).unwrap() {
             roots.add(certificate).unwrap();
         }
-        let builder =
-            ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
-                .with_safe_default_protocol_versions()
-                .unwrap()
-                .with_root_certificates(roots);
+        let builder = ClientConfig::builder_with_provider(Arc::new(provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots);
         let config = if with_certificate {
             let chain = certificates("", &self.dir.join("client.pem")).unwrap();
             let key = PrivateKeyDer::from_pem_file(self.dir.join("client.key")).unwrap();
