@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use super::options::MIB;
 
 /// The disk space that a node at rest may use beyond [`DISK_FACTOR`] times the live bytes.
-const DISK_FIXED_BYTES: u64 = 512 * MIB;
+const DISK_FIXED_BYTES: u64 = 256 * MIB;
 
 /// The disk space that a node may use per live byte.
 const DISK_FACTOR: u64 = 3;
