@@ -1,5 +1,5 @@
 //! Tests the LDAP backend against OpenLDAP's slapd, which each test starts on loopback.
-#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+#![allow(clippy::expect_used, clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::fmt::Write as _;
 use std::fs;

@@ -99,7 +99,7 @@ impl ClientState {
     pub fn end_inquiry(&mut self, now: Timestamp) {
         if let Some(decisions) = self.decisions() {
             decisions.end_operation();
-            self.decisions_deadline.get_or_insert(now.plus(DECISIONS_CACHED_MS));
+            self.decisions_deadline.get_or_insert_with(|| now.plus(DECISIONS_CACHED_MS));
         }
     }
 

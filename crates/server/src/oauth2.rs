@@ -122,7 +122,8 @@ impl Keys {
     /// moved on the process clock. Runs until it is dropped.
     pub(crate) async fn run(&self, clock_corrected: impl Fn()) {
         let mut fetching = JoinSet::new();
-        for provider in self.providers.values().cloned() {
+        for provider in self.providers.values() {
+            let provider = Arc::clone(provider);
             fetching.spawn(async move { provider.keep_fetching().await });
         }
         let mut offset_ms = 0;

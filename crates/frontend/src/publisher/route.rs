@@ -204,7 +204,9 @@ pub(super) fn check_extra_keys<B: Broker, H>(
     let mut result = Ok(());
     for array in message::cc_and_bcc(checked.summary.headers)? {
         for key in message::strings(array) {
-            result = result.and(access.check_topic(&name, key));
+            // Every key is checked, so that one request to a backend covers them all.
+            let checked = access.check_topic(&name, key);
+            result = result.and(checked);
         }
     }
     Ok(result?)

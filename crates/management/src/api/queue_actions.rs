@@ -196,7 +196,7 @@ async fn quorum_queues(
             all.filter(|queue| queue.kind == QueueKind::Quorum).cloned().collect()
         });
         all.retain(|queue| vhosts.matches(&queue.vhost) && queues.matches(&queue.name));
-        vhosts.check_budget().and(queues.check_budget()).map(|()| all)
+        vhosts.check_budget().and_then(|()| queues.check_budget()).map(|()| all)
     };
     FILTERING.run(select).await
 }

@@ -94,7 +94,8 @@ impl TlsKeys {
                 if section != AMQP {
                     set(&own(name), value)?;
                 }
-                // A listener without files uses those of another. `ssl_options` sorts last and wins.
+                // A listener without files uses those of another. `ssl_options` sorts last and
+                // wins.
                 set(&format!("tls.{name}"), value)
             }
             ["verify" | "fail_if_no_peer_cert"] if section == AMQP => {
