@@ -8,3 +8,4 @@ pub mod listener;
 pub mod proxy;
 mod send_timer;
 pub mod tls;
+mod write_timeout;

@@ -1,11 +1,12 @@
-//! Serves a router over HTTP/1, with or without TLS. Limits the number of connections and the time
-//! to send request headers.
+//! Serves a router over HTTP/1, with or without TLS. Limits the number of connections, the time to
+//! send request headers and the time for which a response may stay unread.
 
 use crate::monitor::resources;
 use crate::net::connection_task::Peer;
 use crate::net::listener::accept::{ConnectionSlots, unmapped};
 use crate::net::proxy::Proxies;
 use crate::net::tls::Certificates;
+use crate::net::write_timeout::WriteTimeout;
 use axum::Router;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -22,6 +23,9 @@ use tracing::{debug, warn};
 /// The timeout for request headers, which is also the idle timeout. It bounds how long silent
 /// connections can occupy all slots.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time for which a client may read nothing of a response. Its connection is then closed.
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The TLS handshake timeout.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -71,6 +75,7 @@ pub(crate) async fn run_behind(
                 return;
             };
             let client = Client::Network(remote);
+            let stream = WriteTimeout::new(stream, SEND_TIMEOUT);
             let Some(tls) = tls else { return serve(stream, client, router, closing).await };
             match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
                 Ok(Ok(stream)) => serve(stream, client, router, closing).await,
