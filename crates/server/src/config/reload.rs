@@ -5,6 +5,7 @@
 use crate::admin::control::ConfigChange;
 use crate::cluster::mutual_tls;
 use crate::config::load::merge;
+use crate::config::tls::TlsService;
 use crate::config::{Config, ConfigError, aliases};
 use crate::monitor::alarms::Thresholds;
 use crate::monitor::logging::{LogControl, LogError};
@@ -18,7 +19,7 @@ use tracing::{info, warn};
 
 /// The keys and sections that take effect without a restart. Connection settings apply to new
 /// connections.
-const RELOADABLE: [&str; 26] = [
+const RELOADABLE: [&str; 27] = [
     "log.level",
     "tls",
     "amqp.tls",
@@ -35,6 +36,7 @@ const RELOADABLE: [&str; 26] = [
     "amqp.frame_max",
     "amqp.handshake_timeout",
     "amqp.heartbeat",
+    "amqp.initial_frame_max",
     "amqp.max_message_size",
     "amqp.proxy_protocol",
     "amqp.send_timeout",
@@ -110,6 +112,9 @@ fn apply(
     let mut changes = Changes::between(&server.live.config.borrow(), &new);
     // Reread the files even if their paths are unchanged: a renewed certificate keeps its name.
     let acceptors = server.live.acceptors.renew(&new)?;
+    for service in TlsService::ALL.into_iter().filter(|service| !service.is_enabled(&new)) {
+        changes.defer(service.names().prefix);
+    }
     let peer_tls = match (&server.live.peer_tls, mutual_tls::is_enabled(&new.cluster.tls)) {
         (Some(current), true) => Some((current, mutual_tls::Endpoints::load(&new.cluster.tls)?)),
         _ => {
@@ -231,12 +236,19 @@ mod tests {
         new.tls.certfile = Some("new.pem".into());
         new.resources.monitor_interval = 5;
         new.amqp.heartbeat = 10;
+        new.amqp.initial_frame_max = 4096;
         new.amqp.backlog = 5;
         new.log.format = crate::config::LogFormat::Json;
         let changes = Changes::between(&old, &new);
         assert_eq!(
             changes.live,
-            ["amqp.heartbeat", "log.level", "resources.monitor_interval", "tls.certfile"]
+            [
+                "amqp.heartbeat",
+                "amqp.initial_frame_max",
+                "log.level",
+                "resources.monitor_interval",
+                "tls.certfile"
+            ]
         );
         assert_eq!(changes.need_restart, ["amqp.backlog", "log.format"]);
         assert_eq!(Changes::between(&old, &old), Changes::default());

@@ -128,6 +128,8 @@ pub(crate) enum TlsService {
 #[derive(Debug)]
 pub(crate) struct KeyNames {
     listen: &'static str,
+    /// The start of all the section's keys.
+    pub(crate) prefix: &'static str,
     certfile: &'static str,
     keyfile: &'static str,
     pub(crate) password: &'static str,
@@ -144,6 +146,7 @@ macro_rules! key_names {
     ($section:literal, $rabbitmq:literal) => {
         &KeyNames {
             listen: concat!($section, ".tls_listen"),
+            prefix: concat!($section, ".tls."),
             certfile: concat!($section, ".tls.certfile"),
             keyfile: concat!($section, ".tls.keyfile"),
             password: concat!($section, ".tls.password"),

@@ -39,13 +39,14 @@ impl Acceptors {
         found.expect("every TLS listener has an acceptor").1.subscribe()
     }
 
-    /// Loads all files again, without changing the listeners.
+    /// Loads all files again, without changing the listeners. A listener that `config` no longer
+    /// has runs until the restart, and keeps its settings: those of `config` are not meant for it.
     ///
     /// # Errors
     /// Fails if a file is missing or invalid.
     pub(crate) fn renew(&self, config: &Config) -> Result<Renewal<'_>, TlsError> {
         let mut renewed = Vec::new();
-        for (service, current) in &self.0 {
+        for (service, current) in self.0.iter().filter(|(service, _)| service.is_enabled(config)) {
             renewed.push((current, listener_acceptor(service.settings(config))?));
         }
         Ok(Renewal(renewed))

@@ -92,3 +92,16 @@ async fn each_listener_has_its_own_files_and_verification() {
     assert_eq!(listener.verdict_of(&of(TlsService::Prometheus), &[&client]).await, "ok");
     assert_ne!(listener.verdict_of(&of(TlsService::Prometheus), &[]).await, "ok");
 }
+
+#[tokio::test]
+async fn listener_that_a_reload_removes_keeps_its_verification_until_the_restart() {
+    let mut listener = Listener::new("removed");
+    let acceptors = Acceptors::load(&listener.config).unwrap();
+    listener.config.amqp.tls_listen.clear();
+    listener.config.tls.verify = Verify::VerifyNone;
+    listener.config.tls.fail_if_no_peer_cert = false;
+    acceptors.renew(&listener.config).unwrap().apply();
+    let running = acceptors.subscribe(TlsService::Amqp).borrow().clone();
+    assert_ne!(listener.verdict_of(&running, &[]).await, "ok");
+    assert_eq!(listener.verdict_of(&running, &[&listener.root.issue(leaf("a"))]).await, "ok");
+}
