@@ -94,9 +94,14 @@ impl TlsKeys {
                 if section != AMQP {
                     set(&own(name), value)?;
                 }
-                // A listener without files uses those of another. `ssl_options` sorts last and
-                // wins.
-                set(&format!("tls.{name}"), value)
+                // The key of another listener does not fit this certificate.
+                if name == "certfile"
+                    && let Some(Value::Table(shared)) = table.get_mut("tls")
+                {
+                    shared.remove("keyfile");
+                }
+                // A listener without files uses those of another. `ssl_options` sorts last and wins.
+                assign(table, known, &format!("tls.{name}"), value)
             }
             ["verify" | "fail_if_no_peer_cert"] if section == AMQP => {
                 set(&format!("tls.{name}"), value)

@@ -55,6 +55,16 @@ prometheus.ssl.fail_if_no_peer_cert = false"
 }
 
 #[test]
+fn certificate_without_a_keyfile_does_not_get_the_key_of_another_listener() {
+    let text = "listeners.ssl.1 = 5671\nssl_options.certfile = /both.pem
+management.ssl.certfile = /web.pem\nmanagement.ssl.keyfile = /web.key";
+    let config = read(text, &[]).unwrap();
+    let key = |service: TlsService| service.settings(&config).keyfile().unwrap().path.to_owned();
+    assert_eq!(key(TlsService::Amqp).to_str(), Some("/both.pem"));
+    assert_eq!(key(TlsService::Management).to_str(), Some("/web.key"));
+}
+
+#[test]
 fn older_management_keys_configure_the_https_listener() {
     let text = "management.listener.port = 1\nmanagement.listener.ssl = true
 management.listener.ssl_opts.certfile = /web.pem\nmanagement.listener.ssl_opts.cacertfile = /ca.pem
