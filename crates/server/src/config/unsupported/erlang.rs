@@ -112,6 +112,8 @@ fn restriction(path: &[&str], value: &str) -> Option<IsRedundant> {
         }
         ["rabbitmq_prometheus", "tcp_config"] => !is_set,
         ["rabbitmq_event_exchange", "vhost"] => value != r#"<<"/">>"#,
+        // leveret has no TLS version below 1.2.
+        ["ssl", "protocol_version" | "versions"] => is_set && !value.contains("tlsv1.2"),
         [application, _] => {
             application.starts_with("rabbitmq_auth_backend_")
                 || *application == "rabbitmq_trust_store"
@@ -258,6 +260,7 @@ mod tests {
             [{rabbit, [{loopback_users, [ ]}, {tcp_listeners, [5672, {"0.0.0.0", 5673}]},
                        {default_user, <<"guest">>}, {auth_mechanisms, ['PLAIN', 'EXTERNAL']},
                        {motd, "{ssl_options, [a]} \" {ssl_options, [a]}"}, {heartbeat, 5}]},
+             {ssl, [{versions, ['tlsv1.2', 'tlsv1.3']}]},
              {rabbitmq_mqtt, [{default_user, <<"anna">>}, {ssl_listeners, [8883]}]},
              {rabbitmq_management, [{listener, [{port, 15672}, {ssl, false}]}]}]."#;
         assert_eq!(restrictions(text), [""; 0]);
@@ -271,6 +274,7 @@ mod tests {
                 "rabbit.loopback_users",
             ),
             (r#"[{rabbit, [{a, $"}, {tcp_listeners, [{"::1", 1}]}]}]."#, "rabbit.tcp_listeners"),
+            ("[{ssl, [{protocol_version, ['tlsv1.3']}]}].", "ssl.protocol_version"),
             ("[{rabbit, [{tcp_listeners, []}]}].", "rabbit.tcp_listeners"),
             (r#"[{rabbit, [{a, "b}, {auth_mechanisms, ['EXTERNAL'"#, "rabbit.auth_mechanisms"),
             (
