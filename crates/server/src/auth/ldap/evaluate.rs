@@ -1,7 +1,7 @@
 //! Evaluates LDAP queries.
 //!
-//! A query about an entry that does not exist is *undefined*. That grants nothing, and neither
-//! does its negation, so a misspelt group cannot open access. An outage fails the whole query.
+//! `exists` and `in_group` on a missing entry are *undefined*. That grants nothing, and neither
+//! does its negation. An outage, or a search that is too expensive, fails the whole query.
 
 use super::directory::{Failure, Session, equals};
 use super::query::{Query, Text};
@@ -146,9 +146,25 @@ fn any_matches(subjects: &[String], regexes: &[String]) -> Truth {
     for regex in regexes {
         let pattern =
             Pattern::new(regex).map_err(|_| format!("invalid regular expression {regex:?}"))?;
-        if subjects.iter().any(|subject| pattern.matches(subject)) {
-            return Ok(Some(true));
+        for subject in subjects {
+            // As a mismatch, an abandoned search would grant access under `not`.
+            let abandoned = || format!("the regular expression {regex:?} backtracks too much");
+            if pattern.try_match(subject).ok_or_else(abandoned)? {
+                return Ok(Some(true));
+            }
         }
     }
     Ok(Some(false))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn abandoned_search_fails_the_query() {
+        let search = |subject: String| any_matches(&[subject], &["^(a+)+(?=b)$".to_owned()]);
+        assert_eq!(search("aa".to_owned()), Ok(Some(false)));
+        assert!(search("a".repeat(255)).unwrap_err().ends_with("backtracks too much"));
+    }
 }
