@@ -100,7 +100,10 @@ impl Server {
         let mut server = Self::assemble(&config, process, recovered, cluster.as_ref());
 
         // Start the background tasks and import the definitions.
-        server.node.authenticator().set_backends(Arc::new(backends));
+        // Without a chain the node checks its own users, and `Node::log_in` can admit them.
+        if !config.auth.backends.is_empty() || integrations.tokens.is_some() {
+            server.node.authenticator().set_backends(Arc::new(backends));
+        }
         server.start_integrations(integrations);
         server.start_lease_watch();
         let state = server.management_state(&config);

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::config::Config;
+use leveret_engine::auth::{Credentials, LoginProtocol, LoginRequest};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -133,4 +134,18 @@ async fn alarm_is_active_from_startup() {
     assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
     assert!(response.contains("\"resource\":\"disk\""), "{response}");
     server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_admits_stored_users_directly_unless_a_chain_is_configured() {
+    for (backends, is_admitted) in [(Vec::new(), true), (vec!["oauth2".to_owned()], false)] {
+        let dir = Dir::new("log-in");
+        let mut config = config(&dir);
+        config.auth.backends = backends;
+        let server = Server::start(config).await.unwrap();
+        let (protocol, proof) = (LoginProtocol::Amqp, Credentials::Password(b"guest"));
+        let login = LoginRequest { protocol, user: "guest", proof, address: "::1", loopback: true };
+        assert_eq!(server.node().log_in(&login, server.clock.now()).is_ok(), is_admitted);
+        server.shutdown().await;
+    }
 }
