@@ -52,7 +52,7 @@ pub use memory::Memory;
 pub use ports::free_address;
 pub use target::Target;
 pub use victim::Victim;
-pub use web_server::{ReceivedRequest, web_server};
+pub use web_server::{ReceivedRequest, web_server, web_server_with};
 
 pub use leveret_codec as codec;
 pub use leveret_codec::amqp::{

@@ -1,9 +1,11 @@
 //! A mock HTTP server for the broker's outgoing requests.
 
-use std::io::{Read, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
 
 use serde_json::Value;
+use tokio_rustls::rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 /// A request received by the mock server.
 #[derive(Clone, Debug)]
@@ -24,20 +26,34 @@ pub struct ReceivedRequest {
 pub fn web_server(
     respond: impl FnMut(&ReceivedRequest) -> (u16, String) + Send + 'static,
 ) -> SocketAddr {
+    web_server_with(None, respond)
+}
+
+/// Like [`web_server`], over TLS if `tls` is given.
+///
+/// # Panics
+/// If no port can be bound.
+pub fn web_server_with(
+    tls: Option<Arc<ServerConfig>>,
+    mut respond: impl FnMut(&ReceivedRequest) -> (u16, String) + Send + 'static,
+) -> SocketAddr {
     let socket = TcpListener::bind("127.0.0.1:0").unwrap_or_else(|error| panic!("{error}"));
     let address = socket.local_addr().unwrap_or_else(|error| panic!("{error}"));
-    let mut respond = respond;
     std::thread::spawn(move || {
         for stream in socket.incoming().flatten() {
             // Some tests kill the broker during a request.
-            let _ = serve(stream, &mut respond);
+            let _ = match tls.clone().map(ServerConnection::new) {
+                None => serve(stream, &mut respond),
+                Some(Ok(session)) => serve(StreamOwned::new(session, stream), &mut respond),
+                Some(Err(error)) => panic!("{error}"),
+            };
         }
     });
     address
 }
 
 fn serve(
-    mut stream: TcpStream,
+    mut stream: impl Read + Write,
     respond: &mut impl FnMut(&ReceivedRequest) -> (u16, String),
 ) -> std::io::Result<()> {
     let asked = read(&mut stream)?;
@@ -46,7 +62,8 @@ fn serve(
     write!(
         stream,
         "HTTP/1.1 {status} Mock\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
-    )
+    )?;
+    stream.flush()
 }
 
 fn read(stream: &mut impl Read) -> std::io::Result<ReceivedRequest> {

@@ -9,12 +9,18 @@ use leveret_tests::codec::{PropertiesWriter, Table, Value};
 use leveret_tests::node::cluster_with;
 use leveret_tests::{
     Broker, Client, Login, Management, Options, Outgoing, TIMEOUT, connection, eventually, leveret,
-    queue, web_server,
+    queue, web_server, web_server_with,
 };
 use serde_json::json;
+use tokio_rustls::rustls::ServerConfig;
 
-/// A backend that accepts the password `pw` and denies every request that contains `secret`.
+use crate::proxy_protocol::forwarded;
+use crate::tls::Certificates;
+
+/// A backend that accepts the password `pw`, and the user `robot` without a password. It denies
+/// every request that contains `secret`.
 struct Service {
+    scheme: &'static str,
     address: SocketAddr,
     /// The method, path and parameters of each request, in lower case.
     requests: Arc<Mutex<Vec<String>>>,
@@ -24,9 +30,14 @@ struct Service {
 
 impl Service {
     fn start() -> Self {
+        Self::start_with(None)
+    }
+
+    fn start_with(tls: Option<Arc<ServerConfig>>) -> Self {
+        let scheme = if tls.is_some() { "https" } else { "http" };
         let (requests, denied) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new("secret")));
         let (seen, word) = (Arc::clone(&requests), Arc::clone(&denied));
-        let address = web_server(move |received| {
+        let address = web_server_with(tls, move |received| {
             let line = received.head.split(" http/").next().unwrap().replace('?', " ");
             let request = format!("{line} {}", received.text.to_lowercase()).trim().to_owned();
             seen.lock().unwrap().push(request.clone());
@@ -35,15 +46,16 @@ impl Service {
                 _ if request.contains("broken") => (500, "allow".to_owned()),
                 _ if request.contains("huge") => (200, format!("allow {}", "x".repeat(20_000))),
                 true if request.ends_with("&password=pw") => (200, "allow policymaker".to_owned()),
+                true if request.ends_with(" username=robot") => (200, "allow".to_owned()),
                 false if !is_denied => (200, "allow".to_owned()),
                 _ => (200, "deny".to_owned()),
             }
         });
-        Self { address, requests, denied }
+        Self { scheme, address, requests, denied }
     }
 
     fn settings(&self, backends: &str) -> Vec<(&'static str, String)> {
-        let url = |path| format!("http://{}/{path}", self.address);
+        let url = |path| format!("{}://{}/{path}", self.scheme, self.address);
         vec![
             ("LEVERET_AUTH_BACKENDS", backends.to_owned()),
             ("LEVERET_AUTH_HTTP_USER_PATH", url("user")),
@@ -54,8 +66,12 @@ impl Service {
     }
 
     fn options(&self, backends: &str) -> Options {
+        self.add_to(Options::default(), backends)
+    }
+
+    fn add_to(&self, options: Options, backends: &str) -> Options {
         let settings = self.settings(backends).into_iter();
-        settings.fold(Options::default(), |options, (key, value)| options.set(key, value))
+        settings.fold(options, |options, (key, value)| options.set(key, value))
     }
 
     fn take_requests(&self) -> Vec<String> {
@@ -192,6 +208,58 @@ fn silent_backend_times_out_and_the_next_one_is_tried() {
     assert_eq!(refusal(&broker, &login("anna", "pw")), Some(403));
     assert_eq!(refusal(&broker, &Login::default()), None);
     assert!(broker.log().contains("timed out (auth.http.request_timeout)"));
+}
+
+#[test]
+fn certificate_login_asks_the_backend_without_a_password() {
+    let (service, certificates) = (Service::start(), Certificates::new("http-external"));
+    let Some(broker) = Broker::own(&service.add_to(certificates.mutual(), "http")) else { return };
+    assert_eq!(certificates.external_refusal(&broker, "robot"), None);
+    assert_eq!(service.take_requests()[0], "get /user username=robot");
+    assert_eq!(certificates.external_refusal(&broker, "guest"), Some(403));
+    assert_eq!(refusal(&broker, &login("robot", "")), Some(403), "an empty password is sent");
+}
+
+#[test]
+fn forwarded_address_reaches_the_backend_and_decides_its_loopback_users() {
+    let service = Service::start();
+    let options = service
+        .options("http")
+        .set("LEVERET_AMQP_PROXY_PROTOCOL", "true")
+        .set("LEVERET_AUTH_LOOPBACK_USERS", "anna");
+    let Some(broker) = Broker::own(&options) else { return };
+    let refusal = |source, user| {
+        forwarded(&broker, source).try_log_in(&login(user, "pw")).err().map(|closed| closed.code)
+    };
+    assert_eq!(refusal("192.0.2.7", "bert"), None);
+    assert!(service.take_requests()[1].contains("&ip=192.0.2.7&"));
+    assert_eq!(refusal("127.0.0.1", "anna"), None);
+    for user in ["anna", "Anna "] {
+        assert_eq!(refusal("192.0.2.7", user), Some(403), "{user}");
+    }
+}
+
+#[test]
+fn https_backend_is_verified_gets_the_client_certificate_and_is_never_proxied() {
+    let (ours, theirs) = (Certificates::new("https-ours"), Certificates::new("https-theirs"));
+    let proxy = format!("http://{}", web_server(|_| (502, String::new())));
+    for (host, trusted, code) in [
+        ("127.0.0.1", &ours, None),
+        ("127.0.0.1", &theirs, Some(403)),
+        ("other.test", &ours, Some(403)),
+    ] {
+        let service = Service::start_with(Some(ours.server(host)));
+        let options = service
+            .options("http")
+            .set("LEVERET_AUTH_HTTP_SSL_OPTIONS_CACERTFILE", trusted.dir.join("ca.pem"))
+            .set("LEVERET_AUTH_HTTP_SSL_OPTIONS_CERTFILE", ours.dir.join("server.pem"))
+            .set("LEVERET_AUTH_HTTP_SSL_OPTIONS_KEYFILE", ours.dir.join("server.key"))
+            .set("HTTPS_PROXY", &proxy)
+            .set("NO_PROXY", "");
+        let Some(broker) = Broker::own(&options) else { return };
+        assert_eq!(refusal(&broker, &login("anna", "pw")), code, "{}", broker.log());
+        assert_eq!(service.take_requests().is_empty(), code.is_some());
+    }
 }
 
 #[test]

@@ -14,6 +14,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::json;
 
 use crate::auth_backends::{declare, login, refusal};
+use crate::tls::Certificates;
 
 const PATTERN: &str = "auth_ldap.user_dn_pattern = uid=${username},ou=people,dc=test";
 
@@ -28,6 +29,11 @@ struct Slapd {
 
 impl Slapd {
     fn start() -> Self {
+        Self::start_with("")
+    }
+
+    /// Starts a directory with further entries.
+    fn start_with(ldif: &str) -> Self {
         let folder = Folder::new("slapd");
         let dir = folder.path();
         write_certificates(dir);
@@ -38,19 +44,19 @@ impl Slapd {
         // The ldif backend is built in. `bind_anon_dn` accepts any DN with an empty password.
         let config = format!(
             "include {schemas}/core.schema\ninclude {schemas}/cosine.schema\n\
-             include {schemas}/inetorgperson.schema\nallow bind_anon_dn\n\
+             include {schemas}/inetorgperson.schema\nallow bind_anon_dn\nsizelimit unlimited\n\
              TLSCertificateFile {at}/server.pem\nTLSCertificateKeyFile {at}/server.key\n\
              database ldif\nsuffix dc=test\ndirectory {at}/entries\n"
         );
         fs::create_dir(dir.join("entries")).unwrap();
         fs::write(dir.join("slapd.conf"), config).unwrap();
-        fs::write(dir.join("entries.ldif"), entries()).unwrap();
+        fs::write(dir.join("entries.ldif"), entries() + ldif).unwrap();
         let slapd = |arguments: &[&str]| {
             let mut command = Command::new("/usr/sbin/slapd");
             command.args(arguments).args(["-f", "slapd.conf"]).current_dir(dir);
             command
         };
-        let added = slapd(&["-T", "add", "-l", "entries.ldif"]).output().unwrap();
+        let added = slapd(&["-T", "add", "-q", "-l", "entries.ldif"]).output().unwrap();
         assert!(added.status.success(), "{}", String::from_utf8_lossy(&added.stderr));
         let (plain, tls) = (free_address(), free_address());
         let urls = format!("ldap://{plain} ldaps://{tls}");
@@ -62,11 +68,15 @@ impl Slapd {
 
     /// Starts a broker that uses only LDAP, with further lines of `rabbitmq.conf`.
     fn broker(&self, lines: &str) -> Option<Broker> {
+        self.broker_with(Options::default(), lines)
+    }
+
+    fn broker_with(&self, options: Options, lines: &str) -> Option<Broker> {
         let file = self.folder.path().join("rabbitmq.conf");
         let server = self.plain;
         let text = format!("auth_backends.1 = ldap\nauth_ldap.servers.5 = {server}\n{lines}");
         fs::write(&file, text).unwrap();
-        Broker::own(&Options::default().set("RABBITMQ_CONFIG_FILE", file))
+        Broker::own(&options.set("RABBITMQ_CONFIG_FILE", file))
     }
 }
 
@@ -214,5 +224,42 @@ fn tls_verifies_the_server() {
             assert_eq!(refusal(&broker, &login("anna", "pw")), code, "{mode}\n{}", broker.log());
             assert_eq!(refusal(&broker, &Login::default()), Some(403));
         }
+    }
+}
+
+#[test]
+fn certificate_login_needs_another_identity_and_an_entry() {
+    let (slapd, certificates) = (Slapd::start(), Certificates::new("ldap-external"));
+    let lookup = "auth_ldap.dn_lookup_attribute = uid\nauth_ldap.dn_lookup_base = dc=test
+auth_ldap.queries.vhost_access = {in_group, \"cn=inner,ou=groups,dc=test\"}";
+    for (other_bind, codes) in [("anon", [None, Some(530), Some(403)]), ("as_user", [Some(403); 3])]
+    {
+        let lines = format!("{lookup}\nauth_ldap.other_bind = {other_bind}");
+        let Some(broker) = slapd.broker_with(certificates.mutual(), &lines) else { return };
+        let found =
+            ["anna", "bert", "nobody"].map(|name| certificates.external_refusal(&broker, name));
+        assert_eq!(found, codes, "{}", broker.log());
+    }
+}
+
+#[test]
+fn too_many_results_or_nested_groups_refuse_access_even_under_not() {
+    // `bert` is in 5,001 groups. So is `anna`, through `hub`, but no single search finds them all.
+    let person = |name| format!("member: uid={name},ou=people,dc=test\n");
+    let group = |name: &str, member: &str| {
+        let (dn, bert) = (format!("cn={name},ou=many,dc=test"), person("bert"));
+        format!("dn: {dn}\nobjectClass: groupOfNames\ncn: {name}\n{bert}{member}\n")
+    };
+    let mut ldif = "dn: ou=many,dc=test\nobjectClass: organizationalUnit\nou: many\n\n".to_owned();
+    ldif += &group("hub", &person("anna"));
+    ldif.extend((0..5000).map(|n| group(&n.to_string(), "member: cn=hub,ou=many,dc=test\n")));
+    let slapd = Slapd::start_with(&ldif);
+    let query = "auth_ldap.group_lookup_base = ou=many,dc=test\nauth_ldap.timeout = 60000
+auth_ldap.queries.vhost_access = {'not', {in_group_nested, \"cn=inner,ou=groups,dc=test\"}}";
+    let Some(broker) = slapd.broker(&format!("{PATTERN}\n{query}")) else { return };
+    assert_eq!(refusal(&broker, &login("c,d", "pw")), None, "{}", broker.log());
+    for (user, reason) in [("bert", "more than 5000 results"), ("anna", "more than 5000 groups")] {
+        assert_eq!(refusal(&broker, &login(user, "pw")), Some(530));
+        eventually(reason, TIMEOUT, || broker.log().contains(reason).then_some(()));
     }
 }

@@ -2,10 +2,13 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::fs;
+use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use leveret_tests::codec::REFUSAL;
 use leveret_tests::{
     Broker, Client, Folder, Login, Management, Options, TIMEOUT, eventually, free_address,
@@ -80,7 +83,7 @@ fn with_tls(options: Options, folder: &Folder) -> (Options, Arc<ClientConfig>) {
 }
 
 /// Connects and sends a header that names `source`.
-fn forwarded(broker: &Broker, source: &str) -> Client {
+pub(crate) fn forwarded(broker: &Broker, source: &str) -> Client {
     let mut client = Client::raw(broker.amqp());
     client.send_bytes(format!("PROXY TCP4 {source} 192.0.2.100 40000 5672\r\n").as_bytes());
     client
@@ -205,4 +208,31 @@ fn management_listener_opts_in_separately() {
     );
     expect_in_log(&broker, "192.0.2.1:");
     Client::connect(&broker).close();
+}
+
+#[test]
+fn failed_http_logins_count_against_the_forwarded_address() {
+    let options = Options::default()
+        .set("LEVERET_MANAGEMENT_PROXY_PROTOCOL", "true")
+        .set("LEVERET_AUTH_LOOPBACK_USERS", "")
+        .set("LEVERET_AUTH_LOGIN_FAILURES_MAX", "2");
+    let Some(broker) = Broker::own(&options) else { return };
+    let is_admitted = |source: &str, credentials: &str| {
+        let request = format!(
+            "PROXY TCP4 {source} 192.0.2.100 40000 15672\r\nGET /api/whoami HTTP/1.1\r\n\
+             host: h\r\nconnection: close\r\nauthorization: Basic {}\r\n\r\n",
+            STANDARD.encode(credentials)
+        );
+        let (mut stream, mut response) =
+            (TcpStream::connect(broker.management()).unwrap(), String::new());
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.write_all(request.as_bytes()).unwrap();
+        stream.read_to_string(&mut response).unwrap();
+        response.starts_with("HTTP/1.1 200")
+    };
+    assert!(is_admitted("192.0.2.7", "guest:guest"));
+    for credentials in ["guest:wrong", "guest:wrong", "guest:guest"] {
+        assert!(!is_admitted("192.0.2.7", credentials));
+    }
+    assert!(is_admitted("192.0.2.8", "guest:guest"));
 }

@@ -14,12 +14,13 @@ use leveret_tests::{
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustix::process::Signal;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, crypto};
 
 /// A temporary directory with a CA and a server certificate for localhost. It also issues client
 /// certificates.
-struct Certificates {
-    dir: PathBuf,
+pub(crate) struct Certificates {
+    pub(crate) dir: PathBuf,
     authority: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -34,7 +35,7 @@ fn authority() -> (rcgen::Certificate, Issuer<'static, KeyPair>) {
 }
 
 impl Certificates {
-    fn new(name: &str) -> Self {
+    pub(crate) fn new(name: &str) -> Self {
         let dir = std::env::temp_dir().join(format!("leveret-tls-{}-{name}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let (certificate, issuer) = authority();
@@ -73,7 +74,7 @@ impl Certificates {
             .set("LEVERET_TLS_KEYFILE", self.dir.join("server.key"))
     }
 
-    fn mutual(&self) -> Options {
+    pub(crate) fn mutual(&self) -> Options {
         self.options()
             .set("LEVERET_TLS_CACERTFILE", self.dir.join("ca.pem"))
             .set("LEVERET_TLS_VERIFY", "verify_peer")
@@ -103,6 +104,30 @@ impl Certificates {
             }
         };
         Arc::new(config)
+    }
+
+    /// Returns the configuration of a mock server named `host`, which demands client certificates.
+    pub(crate) fn server(&self, host: &str) -> Arc<ServerConfig> {
+        let mut roots = RootCertStore::empty();
+        roots.add(self.authority.clone()).unwrap();
+        let provider = Arc::new(crypto::ring::default_provider());
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
+        let (certificate, key) = self.issue(host, &[host.to_owned()]);
+        let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_client_cert_verifier(verifier.build().unwrap())
+            .with_single_cert(vec![certificate.der().clone()], key);
+        Arc::new(config.unwrap())
+    }
+
+    /// Logs in with a certificate for `name`, and returns the reply code of a refusal.
+    pub(crate) fn external_refusal(&self, broker: &Broker, name: &str) -> Option<u16> {
+        let external = Login { mechanism: "EXTERNAL", response: Vec::new(), ..Login::default() };
+        let mut client = Client::raw_tls(broker.amqp_tls(), self.client(Some(name))).unwrap();
+        client.try_log_in(&external).err().map(|closed| closed.code)
     }
 }
 
