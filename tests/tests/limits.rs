@@ -189,6 +189,33 @@ fn memory_alarm_blocks_only_publishers() {
 }
 
 #[test]
+fn freed_memory_does_not_keep_the_memory_alarm_on() {
+    let options = Options::default()
+        .set("LEVERET_RESOURCES_VM_MEMORY_HIGH_WATERMARK", "160MB")
+        .set("LEVERET_RESOURCES_MESSAGE_MEMORY", "1GB")
+        .set("LEVERET_RESOURCES_MONITOR_INTERVAL", "50")
+        // The allocator never returns freed pages by itself.
+        .set("MALLOC_CONF", "dirty_decay_ms:-1");
+    let Some(broker) = Broker::own(&options) else { return };
+    let mut publisher = with_queue(&broker, "freed", FieldTable::default());
+    let message = Outgoing::new("", "freed", vec![7; 64 * 1024]);
+    // Returns `None` for a confirm.
+    let next_method = |client: &mut Client| match client.next_event(TIMEOUT) {
+        Some(leveret_tests::Event::Confirm { ack: true, .. }) => None,
+        Some(leveret_tests::Event::Method { method: AMQPClass::Connection(it), .. }) => Some(it),
+        other => panic!("expected a confirm or a change of the alarm, got {other:?}"),
+    };
+    let first = (0..5_000).find_map(|_| {
+        publisher.publish(1, &message);
+        next_method(&mut publisher)
+    });
+    assert!(matches!(first, Some(connection::AMQPMethod::Blocked(_))), "{first:?}");
+
+    Client::connect(&broker).call(1, queue::Purge { queue: "freed".into(), nowait: false });
+    while !matches!(next_method(&mut publisher), Some(connection::AMQPMethod::Unblocked(_))) {}
+}
+
+#[test]
 fn publishers_resume_when_the_memory_alarm_clears() {
     const BODY: usize = 64 * 1024;
     const MESSAGES: u64 = 2_400;

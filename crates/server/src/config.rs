@@ -354,8 +354,8 @@ pub struct Resources {
     /// with long backlogs. 0 derives it from `vm_memory_high_watermark`: about an eighth of it,
     /// between 4 MiB and 128 MiB. Keep an explicit value well below the watermark.
     pub message_memory: ByteSize,
-    /// Maximum interval in milliseconds between memory and disk checks, at least 1. A nearly full
-    /// disk is checked more often. A check takes microseconds.
+    /// Maximum interval in milliseconds between memory and disk checks, at least 1. Checks are more
+    /// frequent with a nearly full disk and during a memory alarm. A check takes microseconds.
     pub monitor_interval: u64,
 }
 

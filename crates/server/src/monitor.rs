@@ -1,6 +1,7 @@
 //! Monitoring: resource alarms, periodic tasks, logging, trace export and the event webhook.
 
 pub mod alarms;
+pub mod allocator;
 pub mod logging;
 pub mod resources;
 pub(crate) mod timers;

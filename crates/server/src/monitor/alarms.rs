@@ -12,6 +12,10 @@ const FILLED_PER_MS: u64 = 1_000_000;
 /// several.
 const CHECK_INTERVAL_MIN_MS: u64 = 50;
 
+/// The interval between checks during a memory alarm, in milliseconds. Most such alarms end as soon
+/// as a burst is written to disk.
+const MEMORY_ALARM_INTERVAL_MS: u64 = 100;
+
 /// The alarm thresholds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Thresholds {
@@ -40,13 +44,16 @@ impl Thresholds {
     }
 
     /// Returns the delay until the next check in milliseconds: short enough that a fast disk cannot
-    /// use up the space above its limit, and at most `interval`.
+    /// use up the space above its limit and that a memory alarm ends promptly, and at most
+    /// `interval`.
     // rabbitmq: the disk monitor checks more often as free space shrinks
     #[must_use]
     pub fn next_check_ms(self, readings: &Readings, interval: u64) -> u64 {
         let room = readings.disk_free.and_then(|free| free.checked_sub(self.disk));
         let full_in = room.map_or(u64::MAX, |room| room / FILLED_PER_MS);
-        full_in.max(CHECK_INTERVAL_MIN_MS).min(interval)
+        let may_end = self.memory > 0 && readings.memory_used > self.memory;
+        let due = if may_end { full_in.min(MEMORY_ALARM_INTERVAL_MS) } else { full_in };
+        due.max(CHECK_INTERVAL_MIN_MS).min(interval)
     }
 }
 
@@ -130,6 +137,15 @@ mod tests {
             (1000, 1000),
             "no threshold can be crossed"
         );
+    }
+
+    #[test]
+    fn memory_alarm_that_can_end_is_checked_more_often() {
+        let next = |memory_used, memory| {
+            let readings = Readings { memory_used, disk_free: None, descriptors_used: 0 };
+            Thresholds { memory, disk: 0 }.next_check_ms(&readings, 1000)
+        };
+        assert_eq!([next(500, 500), next(501, 500), next(501, 0)], [1000, 100, 1000]);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use crate::admin::process_view::ProcessView;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::monitor::alarms::{Alarms, Thresholds};
-use crate::monitor::resources;
+use crate::monitor::{allocator, resources};
 use crate::storage::reserve;
 use leveret_node::Node;
 use std::pin::pin;
@@ -60,13 +60,18 @@ pub(crate) async fn alarms(
     let mut before = Alarms::default();
     loop {
         let thresholds = view.thresholds();
+        // Only memory that is in use may block publishers.
+        let mut pause = allocator::purge_if_scarce(thresholds.memory);
         let alarms = check_alarms(&node, &view, thresholds);
         log_changes(before, alarms, &view, thresholds);
         before = alarms;
         let interval = config.borrow_and_update().resources.monitor_interval;
         let due = Duration::from_millis(thresholds.next_check_ms(&view.readings(), interval));
         // A configuration change triggers a check immediately.
-        let _ = tokio::time::timeout(due, config.changed()).await;
+        let mut next_check = pin!(tokio::time::timeout(due, config.changed()));
+        while tokio::time::timeout(pause, &mut next_check).await.is_err() {
+            pause = allocator::purge_if_scarce(thresholds.memory);
+        }
     }
 }
 
