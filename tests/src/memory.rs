@@ -22,6 +22,11 @@ impl Memory {
         Self { pid, base_kib: field(pid, "VmRSS:") }
     }
 
+    /// Returns the id of the process.
+    pub(crate) fn pid(&self) -> u32 {
+        self.pid
+    }
+
     /// Returns the baseline in KiB.
     #[must_use]
     pub fn base_kib(&self) -> u64 {

@@ -15,6 +15,7 @@ mod monitor;
 mod options;
 mod publisher;
 mod report;
+mod run_queue;
 mod shared;
 mod supervisor;
 

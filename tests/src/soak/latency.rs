@@ -24,6 +24,8 @@ pub(super) struct Latencies {
     pub(super) bystander: Series,
     pub(super) scheduling: Series,
     pub(super) fsync: Series,
+    /// The longest that one broker thread waited for a core between two samples of the monitor.
+    pub(super) run_queue: Series,
 }
 
 /// The total delay that each probe had seen at one moment.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::checks::{DiskBound, LogCheck, MemoryCheck, disk_bound_at_rest};
 use super::options::MIB;
 use super::report::Report;
+use super::run_queue::RunQueue;
 use super::shared::{Phase, Shared};
 use super::supervisor::Supervisor;
 use crate::node::Node;
@@ -44,6 +45,7 @@ struct Watched {
     memory: Memory,
     memory_check: MemoryCheck,
     log_check: LogCheck,
+    run_queue: RunQueue,
     anonymous_bytes: u64,
     disk_bytes: u64,
     peak_disk_bytes: u64,
@@ -126,6 +128,7 @@ impl Monitor {
         report.note(&format!("bystander round trip: {}", latencies.bystander.summary()));
         report.note(&format!("machine's scheduling delay: {}", latencies.scheduling.summary()));
         report.note(&format!("machine's fsync time: {}", latencies.fsync.summary()));
+        report.note(&format!("run queue wait per second: {}", latencies.run_queue.summary()));
     }
 
     /// Kills the brokers and removes their data. Their logs are kept if the run failed.
@@ -175,6 +178,7 @@ impl Monitor {
             }
             watched.check_memory(report, now);
             watched.check_disk(report, disk_bound);
+            self.shared.latencies.run_queue.record(watched.run_queue.longest_wait());
         }
         for application in &mut self.applications {
             if let Err(error) = application.check_progress(now) {
@@ -192,7 +196,7 @@ impl Monitor {
         let latencies = &self.shared.latencies;
         self.shared.report.note(&format!(
             "{:?}: {} deliveries; MiB: live {}, memory {}, disk {}; \
-             max ms: bystander {}, scheduling {}, fsync {}",
+             max ms: bystander {}, scheduling {}, fsync {}, run queue {}",
             self.shared.phase(),
             self.applications.iter().map(Supervisor::n_messages).sum::<u64>(),
             self.live_bytes() / MIB,
@@ -201,6 +205,7 @@ impl Monitor {
             latencies.bystander.take_recent_max_ms(),
             latencies.scheduling.take_recent_max_ms(),
             latencies.fsync.take_recent_max_ms(),
+            latencies.run_queue.take_recent_max_ms(),
         ));
     }
 
@@ -216,8 +221,10 @@ impl Monitor {
 
 impl Watched {
     fn new(node: Node, cap_bytes: u64) -> Self {
+        let memory = node.broker().memory().unwrap_or_else(|| panic!("the broker is external"));
         Self {
-            memory: node.broker().memory().unwrap_or_else(|| panic!("the broker is external")),
+            run_queue: RunQueue::new(memory.pid()),
+            memory,
             node,
             memory_check: MemoryCheck::new(cap_bytes),
             log_check: LogCheck::default(),

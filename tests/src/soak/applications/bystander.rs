@@ -16,6 +16,9 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The time that the probes get to record a delay that has just ended.
 const PROBE_GRACE: Duration = Duration::from_millis(250);
 
+/// A longer round trip is reported even if it is within the limit.
+const SLOW: Duration = Duration::from_millis(300);
+
 pub(super) struct Bystander {
     publisher: Publisher,
     queue: String,
@@ -40,15 +43,20 @@ impl Application for Bystander {
         let (shared, latencies) = (&context.shared, &context.shared.latencies);
         let (mark, clock) = (latencies.mark(), Stopwatch::start());
         self.publisher.fill(&self.queue, &mut self.ledger, 1, 100)?;
+        let confirmed = clock.elapsed();
         context.take(&mut self.publisher.client, &mut self.ledger, 1)?;
         let latency = clock.elapsed();
         latencies.bystander.record(latency);
 
         let limit = Duration::from_millis(shared.options.max_latency);
-        if latency > limit {
+        if latency > limit.min(SLOW) {
             pause(PROBE_GRACE);
             let machine = latencies.machine_delay_since(mark);
-            let text = format!("a round trip took {latency:.1?}; the machine lost {machine:.1?}");
+            let text = format!(
+                "a round trip through {} took {latency:.1?} ({confirmed:.1?} until the confirm); \
+                 the machine lost {machine:.1?}",
+                self.queue
+            );
             match latency > limit + machine {
                 true => shared.report.violation(&self.name, &text),
                 false => shared.report.note(&format!("{}: {text}", self.name)),
