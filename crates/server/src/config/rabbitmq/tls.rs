@@ -100,7 +100,8 @@ impl TlsKeys {
                 {
                     shared.remove("keyfile");
                 }
-                // A listener without files uses those of another. `ssl_options` sorts last and wins.
+                // A listener without files uses those of another. `ssl_options` sorts last and
+                // wins.
                 assign(table, known, &format!("tls.{name}"), value)
             }
             ["verify" | "fail_if_no_peer_cert"] if section == AMQP => {
