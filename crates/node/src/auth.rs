@@ -140,8 +140,8 @@ impl Authenticator {
         })
     }
 
-    /// Authenticates an internal user or a token without waiting. Once backends are set, only they
-    /// may admit a user, so every login is refused here.
+    /// Authenticates an internal user or a token without waiting. If backends are set without a
+    /// token validator, only they may admit a user, so every login is refused here.
     ///
     /// # Errors
     /// The reason for the refusal, which must not be sent to the client.
@@ -151,8 +151,9 @@ impl Authenticator {
         now: Timestamp,
     ) -> Result<Arc<User>, AuthError> {
         let key = self.begin(login, now)?;
+        let needs_backends = self.backends.get().is_some() && self.tokens.get().is_none();
         let result = match self.tokens.get().zip(login.token()) {
-            _ if self.backends.get().is_some() => Err(AuthError::InvalidCredentials),
+            _ if needs_backends => Err(AuthError::InvalidCredentials),
             Some((tokens, token)) => tokens.user(token, now).map(Arc::new).map_err(Into::into),
             None => self.check_internal(login).ok_or(AuthError::InvalidCredentials),
         };

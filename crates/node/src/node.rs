@@ -253,7 +253,7 @@ impl Node {
         self.state.connections().wake_all();
     }
 
-    /// Authenticates a user without waiting. Refuses every login once backends are set.
+    /// Authenticates a user without waiting. Refuses all if backends are set but no tokens are.
     ///
     /// # Errors
     /// The reason for the refusal, which must not be sent to the client.

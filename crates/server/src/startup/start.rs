@@ -104,6 +104,11 @@ impl Server {
         if !config.auth.backends.is_empty() || integrations.tokens.is_some() {
             server.node.authenticator().set_backends(Arc::new(backends));
         }
+        // The default chain is stored users and tokens, which `Node::log_in` can check too.
+        if let Some(keys) = integrations.tokens.clone().filter(|_| config.auth.backends.is_empty())
+        {
+            server.node.set_tokens(keys);
+        }
         server.start_integrations(integrations);
         server.start_lease_watch();
         let state = server.management_state(&config);

@@ -138,14 +138,21 @@ async fn alarm_is_active_from_startup() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_admits_stored_users_directly_unless_a_chain_is_configured() {
-    for (backends, is_admitted) in [(Vec::new(), true), (vec!["oauth2".to_owned()], false)] {
+    let key_server = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    for (has_chain, has_tokens) in [(false, false), (false, true), (true, false), (true, true)] {
         let dir = Dir::new("log-in");
         let mut config = config(&dir);
-        config.auth.backends = backends;
+        if has_chain {
+            config.auth.backends = vec!["oauth2".to_owned()];
+        }
+        if has_tokens {
+            config.auth.oauth2.resource_server_id = "rabbitmq".to_owned();
+            config.auth.oauth2.jwks_url = format!("http://{}/", key_server.local_addr().unwrap());
+        }
         let server = Server::start(config).await.unwrap();
         let (protocol, proof) = (LoginProtocol::Amqp, Credentials::Password(b"guest"));
         let login = LoginRequest { protocol, user: "guest", proof, address: "::1", loopback: true };
-        assert_eq!(server.node().log_in(&login, server.clock.now()).is_ok(), is_admitted);
+        assert_eq!(server.node().log_in(&login, server.clock.now()).is_ok(), !has_chain);
         server.shutdown().await;
     }
 }
