@@ -1,8 +1,10 @@
 //! The TLS settings of an outgoing connection: trusted CAs and the client certificate.
 
+use super::pinned::PinnedVerifier;
 use crate::tls::{self, TlsError, insecure::NoVerification};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
@@ -56,8 +58,12 @@ impl Trust {
             }
         };
         let mut store = RootCertStore::empty();
-        store.add_parsable_certificates(found);
-        if store.is_empty() { Err(TlsError::Verifier(reason)) } else { Ok(Roots(Some(store))) }
+        store.add_parsable_certificates(found.iter().cloned());
+        if store.is_empty() {
+            Err(TlsError::Verifier(reason))
+        } else {
+            Ok(Roots(Some((store, found))))
+        }
     }
 }
 
@@ -85,13 +91,13 @@ impl Identity {
     }
 }
 
-/// The loaded CAs. `None` accepts any certificate.
-pub(super) struct Roots(Option<RootCertStore>);
+/// The loaded CAs, and their certificates. `None` accepts any certificate.
+pub(super) struct Roots(Option<(RootCertStore, Vec<CertificateDer<'static>>)>);
 
 impl Roots {
     /// Returns roots that reject every certificate.
     pub(super) fn none() -> Self {
-        Self(Some(RootCertStore::empty()))
+        Self(Some((RootCertStore::empty(), Vec::new())))
     }
 
     pub(super) fn client_config(
@@ -102,7 +108,13 @@ impl Roots {
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()?;
         let builder = match self.0 {
-            Some(store) => builder.with_root_certificates(store),
+            Some((store, _)) if store.is_empty() => builder.with_root_certificates(store),
+            Some((store, trusted)) => {
+                let usual = WebPkiServerVerifier::builder_with_provider(store.into(), provider);
+                let usual = usual.build().map_err(|error| TlsError::Verifier(error.to_string()))?;
+                let verifier = Arc::new(PinnedVerifier { usual, trusted });
+                builder.dangerous().with_custom_certificate_verifier(verifier)
+            }
             None => builder
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(NoVerification(provider))),
