@@ -10,6 +10,7 @@ mod interrupt;
 mod requeue;
 mod sink;
 mod source;
+mod uri_parser;
 
 use crate::output::{print_line, print_progress};
 use crate::progress;
@@ -39,7 +40,7 @@ pub struct MigrateArgs {
     from: String,
     /// AMQP URI of the old broker (amqp or amqps), needed to move messages [default: import
     /// definitions only].
-    #[arg(long, value_name = "URI")]
+    #[arg(long, value_name = "URI", value_parser = uri_parser::UriParser)]
     amqp: Option<Uri>,
     #[command(flatten)]
     target: Target,

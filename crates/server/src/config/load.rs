@@ -216,7 +216,10 @@ pub(super) fn merge(below: &mut Table, above: Table) {
 fn read_file(path: &Path, known: &Table, warnings: &mut Vec<String>) -> Result<Table, ConfigError> {
     let text = std::fs::read_to_string(path)
         .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
-    let bad = |source| ConfigError::BadFile { path: path.to_owned(), source: Box::new(source) };
+    let bad = |error| ConfigError::BadFile {
+        path: path.to_owned(),
+        source: Box::new(without_secrets(error, &text)),
+    };
     let mut table: Table = toml::from_str(&text).map_err(bad)?;
     warnings.extend(aliases::normalize(&mut table));
     if let Some(key) = unknown_key(&table, known, "") {
@@ -231,6 +234,24 @@ fn read_file(path: &Path, known: &Table, warnings: &mut Vec<String>) -> Result<T
     };
     parsed.map_err(bad)?;
     Ok(table)
+}
+
+/// Replaces an error in a line of `text` that may hold a secret, because it quotes that line.
+fn without_secrets(error: toml::de::Error, text: &str) -> toml::de::Error {
+    let Some(before) = error.span().and_then(|span| text.get(..span.start)) else { return error };
+    // An error at the very end of the text quotes its last line.
+    let index = before.matches('\n').count().min(text.lines().count().saturating_sub(1));
+    let line = text.lines().nth(index).unwrap_or_default().to_ascii_lowercase();
+    if !["pass", "secret", "://"].iter().any(|word| line.contains(word)) {
+        return error;
+    }
+    // The message of a type error has the value too.
+    let reason = error.message().rsplit_once("expected ").map(|(_, it)| format!(", expected {it}"));
+    serde::de::Error::custom(format!(
+        "line {} is invalid{}; it is not shown because it may hold a secret",
+        index + 1,
+        reason.unwrap_or_default()
+    ))
 }
 
 /// Returns every key with an example value of its type.

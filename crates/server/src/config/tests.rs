@@ -91,6 +91,15 @@ fn unknown_key_is_rejected_with_a_suggestion() {
 }
 
 #[test]
+fn error_does_not_quote_a_secret() {
+    for value in [r#""31337\E""#, "31337", "'31337"] {
+        let error = of_file("secret", &format!("[cluster]\nsecret = {value}\n")).unwrap_err();
+        let (_, text) = error.split_once(".toml").unwrap();
+        assert!(text.contains("line 2") && !text.contains("31337"), "{error}");
+    }
+}
+
+#[test]
 fn type_error_shows_its_line() {
     let error = of_file("kind", "\n[amqp]\nheartbeat = 'often'\n").unwrap_err();
     assert!(error.contains("line 3"), "{error}");
