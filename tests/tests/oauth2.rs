@@ -109,6 +109,11 @@ fn token_scopes_determine_permissions() {
     let text = "NOT_ALLOWED - New secret was refused by one of the backends";
     assert_eq!(refused, closed(0, 530, text));
 
+    // A token without access to the vhost does not extend the connection.
+    let mut client = Client::login(broker.amqp(), &login(&token));
+    let elsewhere = issuer.token_with("anna", 7200, &json!({"scope": "rabbitmq.read:other/*"}));
+    assert_eq!(client.refused(0, renew(&elsewhere)), closed(0, 530, text));
+
     // Password logins still work.
     Client::connect(&broker).close();
     let api = Management(broker.management());

@@ -15,8 +15,8 @@ use crate::error::ConnectionError;
 const UPDATE_SECRET: (u16, u16) = (10, 70);
 
 impl Connection {
-    /// Handles connection.update-secret. The new token must be for the same user. Does nothing for
-    /// a user without a token.
+    /// Handles connection.update-secret. The new token must be for the same user and have access
+    /// to the vhost. Does nothing for a user without a token.
     pub(super) fn update_secret<B: Broker>(
         &mut self,
         secret: &[u8],
@@ -42,7 +42,11 @@ impl Connection {
         out: &mut Output,
     ) {
         let text = match result {
-            Ok(user) if has_token(&user) && user.name == self.shared.client.user_name => {
+            Ok(user)
+                if has_token(&user)
+                    && user.name == self.shared.client.user_name
+                    && broker.topology().check_vhost(&user, &self.shared.client.vhost).is_ok() =>
+            {
                 self.shared.client.user = Some(user);
                 self.channels.iter_mut().for_each(|channel| channel.clear_routes());
                 return put_update_secret_ok(out);
