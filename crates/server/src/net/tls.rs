@@ -89,6 +89,12 @@ fn listener_acceptor(settings: TlsSettings<'_>) -> Result<Acceptor, TlsError> {
     if !suites.skipped.is_empty() {
         warn!(names = suites.skipped.join(", "), "skipping unsupported TLS versions and ciphers");
     }
+    let algorithm = identity.key.algorithm();
+    if !suites.ciphers.iter().any(|suite| suite.usable_for_signature_algorithm(algorithm)) {
+        let file = keyfile.path.display();
+        let reason = format!("none of the `ciphers` works with the {algorithm:?} key in {file}");
+        return Err(rustls::Error::General(reason).into());
+    }
     let provider = CryptoProvider { cipher_suites: suites.ciphers, ..provider() };
     let builder = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(&suites.versions)?;

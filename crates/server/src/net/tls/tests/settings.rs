@@ -45,6 +45,14 @@ async fn only_listed_ciphers_are_used_in_the_chosen_order() {
     assert_eq!(negotiated(&listener).await, ["refused", "TLS13_AES_128_GCM_SHA256"]);
 }
 
+#[test]
+fn ciphers_that_do_not_fit_the_key_are_refused() {
+    let mut listener = Listener::new("cipher-key");
+    listener.config.amqp.tls.ciphers = strings(&["ECDHE-RSA-AES128-GCM-SHA256"]);
+    let error = listener.load_error();
+    assert!(error.contains("none of the `ciphers` works with the ECDSA key"), "{error}");
+}
+
 /// Connects twice, and returns whether the second session resumed the first.
 async fn resumes(listener: &Listener) -> bool {
     let acceptor = listener.acceptor();
