@@ -221,6 +221,8 @@ fn publishers_resume_when_the_memory_alarm_clears() {
     const MESSAGES: u64 = 2_400;
     let options = Options::default()
         .set("LEVERET_RESOURCES_VM_MEMORY_HIGH_WATERMARK", "80MB")
+        // Paging would keep the broker below the watermark.
+        .set("LEVERET_RESOURCES_MESSAGE_MEMORY", "1GB")
         .set("LEVERET_RESOURCES_MONITOR_INTERVAL", "50");
     let Some(broker) = Broker::own(&options) else { return };
     let mut control = Client::connect(&broker);
