@@ -3,6 +3,7 @@
 
 mod import;
 
+use super::exchanges::definition_json;
 use super::{ApiResult, App, no_content};
 use crate::body::RequestBody;
 use crate::caller::Caller;
@@ -16,7 +17,6 @@ use import::{DryRun, import_document};
 use leveret_engine::QueueMeta;
 use leveret_engine::auth::User;
 use leveret_engine::command::Destination;
-use leveret_engine::exchange::Exchange;
 use leveret_engine::topology::{Binding, Topology, Vhost};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -158,7 +158,7 @@ fn objects(vhosts: &[&Vhost]) -> [(&'static str, Rows); 5] {
         ("parameters", parameters.collect()),
         ("policies", policies.map(|policy| super::policies::to_json(policy)).collect()),
         ("queues", Rows::lazy(queues.cloned(), |_| Key::default(), |it| queue_json(it))),
-        ("exchanges", Rows::lazy(exchanges.cloned(), |_| Key::default(), |it| exchange_json(it))),
+        ("exchanges", Rows::lazy(exchanges.cloned(), |_| Key::default(), |it| definition_json(it))),
         ("bindings", without_field(bindings, "properties_key")),
     ]
 }
@@ -171,18 +171,6 @@ fn queue_json(queue: &QueueMeta) -> Value {
         "auto_delete": queue.auto_delete,
         "arguments": json::table(&queue.display_arguments()),
         "type": queue.kind.name(),
-    })
-}
-
-fn exchange_json(exchange: &Exchange) -> Value {
-    json!({
-        "name": &*exchange.name,
-        "vhost": &*exchange.vhost,
-        "type": exchange.kind.name(),
-        "durable": exchange.durable,
-        "auto_delete": exchange.auto_delete,
-        "internal": exchange.internal,
-        "arguments": json::table(&exchange.arguments),
     })
 }
 

@@ -18,8 +18,9 @@ use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-pub(super) fn to_json(exchange: &Exchange) -> Value {
-    let mut value = json!({
+/// Returns the fields that declare an exchange, as a definitions file has them.
+pub(super) fn definition_json(exchange: &Exchange) -> Value {
+    json!({
         "name": &*exchange.name,
         "vhost": &*exchange.vhost,
         "type": exchange.kind.name(),
@@ -27,8 +28,12 @@ pub(super) fn to_json(exchange: &Exchange) -> Value {
         "auto_delete": exchange.auto_delete,
         "internal": exchange.internal,
         "arguments": json::table(&exchange.arguments),
-        "user_who_performed_action": &*exchange.created_by,
-    });
+    })
+}
+
+pub(super) fn to_json(exchange: &Exchange) -> Value {
+    let mut value = definition_json(exchange);
+    value["user_who_performed_action"] = json!(&*exchange.created_by);
     if let Some(policy) = &exchange.policy {
         value["policy"] = json!(&*policy.name);
     }
