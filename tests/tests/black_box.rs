@@ -31,6 +31,7 @@ mod oauth2;
 mod operations;
 mod order;
 mod patterns;
+mod perf;
 mod power_loss;
 mod proxy_protocol;
 mod redrive;

@@ -67,7 +67,7 @@ impl Certificates {
         (certificate, key)
     }
 
-    fn options(&self) -> Options {
+    pub(crate) fn options(&self) -> Options {
         let options = Options { tls: true, ..Options::default() };
         options
             .set("LEVERET_TLS_CERTFILE", self.dir.join("server.pem"))

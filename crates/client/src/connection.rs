@@ -52,12 +52,6 @@ impl Client {
         }
         Self::from_stream(tcp_connect(uri)?, uri, name, heartbeat, buffer)
     }
-
-    /// Returns the socket and the bytes already read from it. Reads on the socket time out after
-    /// [`POLL_INTERVAL`].
-    pub fn into_parts(self) -> (TcpStream, ReadBuffer) {
-        (self.stream, self.input)
-    }
 }
 
 impl<S: Read + Write> Client<S> {
@@ -82,6 +76,12 @@ impl<S: Read + Write> Client<S> {
         };
         client.handshake(uri, name, heartbeat)?;
         Ok(client)
+    }
+
+    /// Returns the socket and the bytes already read from it. Reads on a socket from
+    /// [`tcp_connect`] time out after [`POLL_INTERVAL`].
+    pub fn into_parts(self) -> (S, ReadBuffer) {
+        (self.stream, self.input)
     }
 
     // spec: 2.2.4 the connection class

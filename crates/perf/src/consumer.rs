@@ -2,7 +2,6 @@
 //! sends the resulting acks in one write per read.
 
 use std::io::Write;
-use std::net::TcpStream;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::SyncSender;
 use std::time::Instant;
@@ -17,9 +16,10 @@ use super::latency::{Clock, Latency, Stamp};
 use super::order::Order;
 use super::scan::{Deliveries, FrameHandler, Scanner};
 use super::shared::{ConsumerState, Event, GRACE_PERIOD, Run};
+use super::stream::Stream;
 use leveret_client::{
-    Client, ClientError, POLL_INTERVAL, RESPONSE_TIMEOUT, ReadBuffer, close_error,
-    connection_close, decode_method_frame, is_timeout,
+    ClientError, POLL_INTERVAL, RESPONSE_TIMEOUT, ReadBuffer, close_error, connection_close,
+    decode_method_frame, is_timeout,
 };
 
 const CHANNEL: u16 = 1;
@@ -33,10 +33,18 @@ pub(super) fn run(
 ) -> Result<(), PerfError> {
     let queues = run.plan.consumer_queues(index);
     let name = format!("leveret perf consumer {index}");
-    let mut client = Client::connect(&run.plan.uri, &name, 0, buffer)?;
+    let mut client = run.plan.endpoint.connect(&name, 0, buffer)?;
     client.open_channel(CHANNEL)?;
     if run.plan.prefetch > 0 {
         client.set_prefetch(CHANNEL, run.plan.prefetch)?;
+    }
+    // With a backlog, the first consumer would get a head start on the others and on the clock.
+    let starts_late = run.plan.prefill > 0;
+    if starts_late {
+        let _ = events.send(Event::Ready);
+        if run.wait_for_start().is_none() {
+            return Ok(());
+        }
     }
     for (i, queue) in queues.iter().enumerate() {
         client.queue_method(CHANNEL, &consume(queue, i, run.plan.ack_every == 0));
@@ -53,7 +61,9 @@ pub(super) fn run(
         tracker: DeliveryTracker::new(run, &queues),
     };
     let result = consumer.wait_until_ready(queues.len()).and_then(|()| {
-        let _ = events.send(Event::Ready);
+        if !starts_late {
+            let _ = events.send(Event::Ready);
+        }
         consumer.consume()
     });
     match result {
@@ -74,7 +84,8 @@ fn consumer_tag(i: usize) -> String {
     format!("c{i}")
 }
 
-fn consume(queue: &str, i: usize, no_ack: bool) -> AMQPClass {
+/// Returns the `basic.consume` for queue `i` of a connection.
+pub(super) fn consume(queue: &str, i: usize, no_ack: bool) -> AMQPClass {
     AMQPClass::Basic(basic::AMQPMethod::Consume(basic::Consume {
         queue: queue.into(),
         consumer_tag: consumer_tag(i).as_str().into(),
@@ -89,7 +100,7 @@ fn consume(queue: &str, i: usize, no_ack: bool) -> AMQPClass {
 struct Consumer<'r> {
     run: &'r Run,
     state: &'r ConsumerState,
-    stream: TcpStream,
+    stream: Stream,
     input: ReadBuffer,
     scanner: Scanner,
     tracker: DeliveryTracker<'r>,

@@ -2,7 +2,6 @@
 //! thread serves them all.
 
 use std::io::{self, Read, Write};
-use std::net::TcpStream;
 use std::sync::mpsc::SyncSender;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,9 +11,8 @@ use leveret_codec::{FrameKind, Method, Splitter, put_heartbeat, put_method};
 
 use super::error::PerfError;
 use super::shared::{Event, Run};
-use leveret_client::{
-    Client, ClientError, close_error, connection_close, decode_method_frame, is_timeout,
-};
+use super::stream::Stream;
+use leveret_client::{ClientError, close_error, connection_close, decode_method_frame, is_timeout};
 
 /// The requested heartbeat interval in seconds; RabbitMQ's default.
 const HEARTBEAT: u16 = 60;
@@ -26,7 +24,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct IdleConnection {
-    stream: TcpStream,
+    stream: Stream,
     heartbeat: Duration,
     last_sent: Instant,
 }
@@ -88,10 +86,10 @@ fn open_all(run: &Run) -> Result<Vec<IdleConnection>, PerfError> {
 
 fn open(run: &Run, i: usize) -> Result<IdleConnection, PerfError> {
     let name = format!("leveret perf idle {i}");
-    let client = Client::connect(&run.plan.uri, &name, HEARTBEAT, 1024)?;
+    let client = run.plan.endpoint.connect(&name, HEARTBEAT, 1024)?;
     let heartbeat = Duration::from_secs(client.heartbeat.into());
     let (stream, _) = client.into_parts();
-    stream.set_nonblocking(true)?;
+    stream.socket.set_nonblocking(true)?;
     Ok(IdleConnection { stream, heartbeat, last_sent: Instant::now() })
 }
 

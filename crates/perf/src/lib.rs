@@ -2,14 +2,16 @@
 //! results with.
 //!
 //! [`run`] executes the command described by [`PerfArgs`]. Start reading at `session`, which spawns
-//! the `producer` and `consumer` threads and aggregates their counters. `relay` (a server without
-//! queues) is the baseline for the network, and `raw_log` for the disk.
+//! the `producer` and `consumer` threads, or the clients of `round_trip`, and aggregates their
+//! counters. `relay` (a server without queues) is the baseline for the network, and `raw_log` for
+//! the disk.
 //!
 //! The load generator shares only the codec and the socket options with the broker.
 
 #![forbid(unsafe_code)]
 #![expect(clippy::disallowed_methods, reason = "a load generator measures real time")]
 
+mod broker_cpu;
 mod consumer;
 mod error;
 mod idle;
@@ -21,10 +23,12 @@ mod producer;
 mod raw_log;
 mod relay;
 mod report;
+mod round_trip;
 mod scan;
 mod schedule;
 mod session;
 mod shared;
+mod stream;
 mod template;
 mod topology;
 mod window;

@@ -1,15 +1,14 @@
 //! Computes rates from snapshots of the threads' counters, and merges their histograms.
 
-use std::fs;
+use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use super::broker_cpu::{self, BrokerCpu, Usage};
 use super::latency::{Latency, Percentiles};
+use super::options::{Pattern, Plan};
 use super::report::Summary;
 use super::shared::Run;
-
-/// Clock ticks per second of the CPU times in `/proc`; the same on every Linux.
-const CPU_TICKS: f64 = 100.0;
 
 /// The values of all counters at one instant.
 #[derive(Debug, Clone, Copy)]
@@ -19,6 +18,7 @@ pub(super) struct Snapshot {
     received: u64,
     confirmed: u64,
     nacked: u64,
+    completed: u64,
     cpu_seconds: Option<f64>,
 }
 
@@ -30,7 +30,20 @@ impl Snapshot {
             received: run.consumer_total(|consumer| &consumer.received),
             confirmed: run.producer_total(|producer| &producer.confirmed),
             nacked: run.producer_total(|producer| &producer.nacked),
-            cpu_seconds: cpu_seconds(),
+            completed: run.producer_total(|producer| &producer.completed),
+            cpu_seconds: broker_cpu::cpu_seconds(Path::new("/proc/self"))
+                .ok()
+                .map(|(user, system)| user + system),
+        }
+    }
+
+    /// Returns the counter of the last stage that the plan's messages reach.
+    fn headline(&self, plan: &Plan) -> u64 {
+        match plan.pattern {
+            Pattern::Rpc | Pattern::Get | Pattern::Churn => self.completed,
+            Pattern::Pipeline if plan.consumers > 0 => self.received,
+            Pattern::Pipeline if plan.confirms > 0 => self.confirmed,
+            Pattern::Pipeline => self.sent,
         }
     }
 }
@@ -55,6 +68,9 @@ pub(super) struct Meter<'r> {
     last: Snapshot,
     sent_end: Snapshot,
     received_end: Snapshot,
+    /// The broker's usage at `start` and at `received_end`; `None` if it is not known.
+    broker_start: Option<Usage>,
+    broker_end: Option<Usage>,
     latency: Latency,
     confirm_latency: Latency,
     send_lag: Latency,
@@ -69,6 +85,8 @@ impl<'r> Meter<'r> {
             last: now,
             sent_end: now,
             received_end: now,
+            broker_start: None,
+            broker_end: None,
             latency: Latency::new(),
             confirm_latency: Latency::new(),
             send_lag: Latency::new(),
@@ -82,6 +100,7 @@ impl<'r> Meter<'r> {
         for histogram in [&mut self.latency, &mut self.confirm_latency, &mut self.send_lag] {
             histogram.clear();
         }
+        self.broker_start = self.broker_usage();
         self.start = Snapshot::take(self.run);
         self.last = self.start;
     }
@@ -111,7 +130,9 @@ impl<'r> Meter<'r> {
             latency.merge_from(&mut consumer.latency.lock());
         }
         for producer in &self.run.producers {
-            confirm_latency.merge_from(&mut producer.confirm_latency.lock());
+            let is_confirm = self.run.plan.pattern == Pattern::Pipeline;
+            let histogram = if is_confirm { &mut confirm_latency } else { &mut latency };
+            histogram.merge_from(&mut producer.response_latency.lock());
             self.send_lag.merge_from(&mut producer.send_lag.lock());
         }
         let percentiles = (latency.percentiles(), confirm_latency.percentiles());
@@ -128,6 +149,17 @@ impl<'r> Meter<'r> {
     /// Marks the end of the measured receiving period.
     pub(super) fn end_receiving(&mut self) {
         self.received_end = Snapshot::take(self.run);
+        self.broker_end = self.broker_usage();
+    }
+
+    fn broker_usage(&self) -> Option<Usage> {
+        let pids = &self.run.plan.broker_pids;
+        if pids.is_empty() { None } else { Usage::read(pids).ok() }
+    }
+
+    fn broker_cpu(&self, messages: u64, seconds: f64) -> Option<BrokerCpu> {
+        let (start, end) = (self.broker_start.as_ref()?, self.broker_end.as_ref()?);
+        (messages > 0).then(|| end.per_message(start, messages, seconds))
     }
 
     /// Returns a counter that grows whenever a message is sent, confirmed or received.
@@ -145,7 +177,8 @@ impl<'r> Meter<'r> {
     pub(super) fn expected_deliveries(&self) -> u64 {
         let sent = self.run.producer_total(|producer| &producer.sent);
         let nacked = self.run.producer_total(|producer| &producer.nacked);
-        (sent - nacked.min(sent)) * self.run.plan.deliveries_per_message()
+        let queued = sent - nacked.min(sent) + u64::from(self.run.plan.prefill);
+        queued * self.run.plan.deliveries_per_message()
     }
 
     /// Builds the summary of the run.
@@ -164,9 +197,11 @@ impl<'r> Meter<'r> {
         let sent_per_second = (sent_end.sent - start.sent) as f64 / sending;
         let received_per_second = (received_end.received - start.received) as f64 / receiving;
         let size = plan.size as f64;
+        let headline = received_end.headline(plan) - start.headline(plan);
         Summary {
             broker,
-            address: plan.uri.address(),
+            address: plan.endpoint.uri.address(),
+            pattern: plan.pattern,
             producers: plan.producers,
             consumers: plan.consumers,
             queues: plan.queues.len(),
@@ -174,6 +209,9 @@ impl<'r> Meter<'r> {
             rate_per_producer: plan.rate,
             persistent: plan.persistent,
             durable: plan.durable,
+            properties: plan.properties,
+            tls: plan.endpoint.uri.secure,
+            prefill: plan.prefill,
             confirms_in_flight: plan.confirms,
             prefetch: plan.prefetch,
             ack_every: plan.ack_every,
@@ -182,6 +220,9 @@ impl<'r> Meter<'r> {
             received: total.received,
             confirmed: total.confirmed,
             nacked: total.nacked,
+            completed: total.completed,
+            throughput: headline as f64 / receiving,
+            broker_cpu: self.broker_cpu(headline, receiving),
             sent_per_second,
             received_per_second,
             confirmed_per_second: (sent_end.confirmed - start.confirmed) as f64 / sending,
@@ -201,15 +242,4 @@ impl<'r> Meter<'r> {
             notes,
         }
     }
-}
-
-/// Returns the user plus system CPU time of this process.
-fn cpu_seconds() -> Option<f64> {
-    let stat = fs::read_to_string("/proc/self/stat").ok()?;
-    // The second field is the program name in parentheses, which may contain any character.
-    let (_, fields) = stat.rsplit_once(") ")?;
-    let mut fields = fields.split(' ').skip(11);
-    let user: f64 = fields.next()?.parse().ok()?;
-    let system: f64 = fields.next()?.parse().ok()?;
-    Some((user + system) / CPU_TICKS)
 }

@@ -5,10 +5,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
+use serde::Serialize;
 
 use super::error::PerfError;
-use leveret_client::Uri;
+use super::stream::Endpoint;
 
 /// Bodies smaller than this carry no stamp, so their latency is not measured.
 pub(super) const STAMP_BYTES: usize = 16;
@@ -21,19 +22,31 @@ const CONFIRMS_MAX: u32 = 65_535;
 const COUNT_MAX: u32 = 10_000;
 /// The default prefetch count with manual acks.
 const PREFETCH_DEFAULT: u16 = 1_000;
+/// The maximum bytes of the messages that are encoded in advance for `--topic-keys`.
+const TOPIC_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// An upper bound on the bytes of a small message's frames without its body.
+const ENVELOPE_BYTES: u64 = 512;
+/// The unconfirmed messages of `--prefill`.
+const PREFILL_CONFIRMS: u32 = 1_000;
 
 pub(super) const JSON_HELP: &str = "\
 Print the summary as one JSON object on stdout (progress lines go to stderr)
 
-Run settings and status: broker, address, producers, consumers, queues, size_bytes, rate_per_producer (null = \
-unlimited), persistent, durable, confirms_in_flight, prefetch, ack_every (0 = automatic), \
+Run settings and status: broker, address, pattern, producers, consumers, queues, size_bytes, rate_per_producer (null = \
+unlimited), persistent, durable, properties, tls, prefill, confirms_in_flight, prefetch, ack_every (0 = automatic), \
 idle_connections, interrupted, notes (warnings).
 
-Message counts, including the warm-up: sent, received, confirmed, nacked, out_of_order.
+Message counts, including the warm-up: sent, received, confirmed, nacked, completed (round trips), out_of_order.
+
+The headline rate of any load: throughput. It counts round trips per second with --pattern rpc, \
+get or churn; otherwise received messages, or without consumers confirmed or sent ones.
+
+With --broker-pid: broker_cpu, which is null or {user_us, system_us, context_switches} per unit \
+of throughput, and the busy {cores}.
 
 Measured period: measured_seconds, sent_per_second, received_per_second, \
 confirmed_per_second, sent_bytes_per_second, received_bytes_per_second (bodies only), \
-blocked_seconds, cpu_seconds (of this process); latency_us (due to received), confirm_latency_us \
+blocked_seconds, cpu_seconds (of this process); latency_us (due to received, or a round trip), confirm_latency_us \
 (due to confirmed) and send_lag_us (due to sent: the load generator's own delay), each null \
 or {count, mean, p50, p90, p99, p999, max}.";
 
@@ -45,10 +58,27 @@ Examples:
                                              confirmed persistent messages
   leveret perf --rate 5000 --size 64         latency at a fixed rate
   leveret perf --fanout 8                    route every message to eight queues
+  leveret perf --pattern rpc -x 16 -y 4      16 RPC callers and 4 servers
+  leveret perf --prefill 100000 -y 20 --prefetch 1 --ack-every 1
+                                             20 workers drain a queue
   leveret perf --idle-connections 1000 --duration 1m
                                              the cost of idle connections
   leveret perf --null-relay 127.0.0.1:5999   serve the baseline for runs with
                                              --uri amqp://127.0.0.1:5999";
+
+/// The behaviour of the clients.
+#[derive(ValueEnum, Serialize, Debug, Clone, Copy, PartialEq, Eq)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Pattern {
+    /// Producers publish and consumers receive, independently
+    Pipeline,
+    /// Each producer waits for a consumer's reply to each message, by direct reply-to
+    Rpc,
+    /// Each producer publishes a message, then fetches one with basic.get
+    Get,
+    /// Each producer connects, declares its queue, publishes one message and closes
+    Churn,
+}
 
 /// Measure the throughput and latency of any AMQP 0-9-1 broker
 ///
@@ -62,7 +92,7 @@ Examples:
 #[derive(Args, Debug, Clone)]
 #[command(after_help = EXAMPLES)]
 pub struct PerfArgs {
-    /// URI of the broker: amqp://user:password@host:port/vhost (TLS is not supported)
+    /// URI of the broker: amqp://user:password@host:port/vhost, or amqps:// for TLS
     #[arg(
         long,
         value_name = "URI",
@@ -71,11 +101,28 @@ pub struct PerfArgs {
     )]
     pub(super) uri: String,
 
-    /// Number of publishing connections [default: 1, or 0 with --idle-connections]
+    /// PEM file with the certificate authorities to trust for an amqps:// URI
+    #[arg(long, value_name = "FILE", help_heading = "Broker")]
+    pub(super) tls_ca_cert_file: Option<PathBuf>,
+
+    /// Accept any certificate from an amqps:// URI
+    #[arg(long, help_heading = "Broker", conflicts_with = "tls_ca_cert_file")]
+    pub(super) insecure: bool,
+
+    /// Report the CPU time per message of this local process; repeat it to sum a cluster's nodes
+    #[arg(long, value_name = "PID", help_heading = "Broker")]
+    pub(super) broker_pid: Vec<u32>,
+
+    /// Behaviour of the clients
+    #[arg(long, value_enum, default_value_t = Pattern::Pipeline, help_heading = "Load")]
+    pub(super) pattern: Pattern,
+
+    /// Number of publishing connections [default: 1, or 0 with --idle-connections or --prefill]
     #[arg(long, short = 'x', value_name = "N", help_heading = "Load")]
     pub(super) producers: Option<u32>,
 
-    /// Number of consuming connections [default: 1, or 0 with --idle-connections]
+    /// Number of consuming connections [default: 1, or 0 with --idle-connections or --pattern get
+    /// or churn]
     #[arg(long, short = 'y', value_name = "N", help_heading = "Load")]
     pub(super) consumers: Option<u32>,
 
@@ -95,6 +142,15 @@ pub struct PerfArgs {
     /// Publish persistent messages (delivery mode 2); only --durable queues store them on disk
     #[arg(long, help_heading = "Load")]
     pub(super) persistent: bool,
+
+    /// Give each message a content type, a message id and four headers
+    #[arg(long, help_heading = "Load")]
+    pub(super) properties: bool,
+
+    /// Publish N messages before the consumers start; a run without producers ends when they are
+    /// consumed
+    #[arg(long, value_name = "N", default_value_t = 0, help_heading = "Load")]
+    pub(super) prefill: u32,
 
     /// Use publisher confirms, with at most N unconfirmed messages per producer (0 = no confirms)
     #[arg(long, short, value_name = "N", default_value_t = 0, help_heading = "Load",
@@ -150,6 +206,14 @@ pub struct PerfArgs {
     #[arg(long, value_name = "KEY", help_heading = "Queues")]
     pub(super) routing_key: Option<String>,
 
+    /// Publish to a topic exchange, cycling through N routing keys per queue
+    ///
+    /// The keys are QUEUE.GROUP.NUMBER, and each queue is bound with QUEUE.*.#.
+    #[arg(long, value_name = "N", help_heading = "Queues",
+          conflicts_with_all = ["fanout", "exchange_type", "routing_key"],
+          value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) topic_keys: Option<u32>,
+
     /// Keep the declared queues and exchange after the run
     #[arg(long, help_heading = "Queues")]
     pub(super) keep: bool,
@@ -202,13 +266,18 @@ pub struct PerfArgs {
 /// The validated options of a run, with defaults applied.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
-    pub(super) uri: Uri,
+    pub(super) endpoint: Endpoint,
+    pub(super) broker_pids: Vec<u32>,
+    pub(super) pattern: Pattern,
     pub(super) producers: u32,
     pub(super) consumers: u32,
     pub(super) size: usize,
     /// Messages per second per producer; `None` means unlimited.
     pub(super) rate: Option<f64>,
     pub(super) persistent: bool,
+    pub(super) properties: bool,
+    /// Messages that are published before the run starts.
+    pub(super) prefill: u32,
     /// Maximum unconfirmed messages per producer; 0 disables confirms.
     pub(super) confirms: u32,
     pub(super) prefetch: u16,
@@ -222,6 +291,8 @@ pub(super) struct Plan {
     /// `None` if the exchange is not declared.
     pub(super) exchange_type: Option<String>,
     pub(super) routing_key: Option<String>,
+    /// Distinct routing keys per queue.
+    pub(super) topic_keys: Option<u32>,
     pub(super) keep: bool,
     /// `None` if the run ends only after `messages`.
     pub(super) duration: Option<Duration>,
@@ -243,16 +314,18 @@ pub(super) enum ArgValue {
 impl Plan {
     /// Validates the options and applies the defaults.
     pub(super) fn new(args: &PerfArgs) -> Result<Self, PerfError> {
-        let default_count = if args.idle_connections > 0 { 0 } else { 1 };
-        let producers = args.producers.unwrap_or(default_count);
-        let consumers = args.consumers.unwrap_or(default_count);
+        let busy = args.idle_connections == 0 || args.pattern != Pattern::Pipeline;
+        let consumes = matches!(args.pattern, Pattern::Pipeline | Pattern::Rpc);
+        let producers = args.producers.unwrap_or_else(|| u32::from(busy && args.prefill == 0));
+        let consumers = args.consumers.unwrap_or_else(|| u32::from(busy && consumes));
         check_client_counts(producers, consumers, args.idle_connections)?;
         let prefetch = prefetch(args)?;
         let name = args.queue.clone().unwrap_or_else(|| format!("perf-{}", std::process::id()));
         let queues = queue_names(&name, args.fanout.unwrap_or(args.queues));
-        let exchange_type = match args.fanout {
-            Some(_) => Some("fanout".to_owned()),
-            None => args.exchange_type.clone(),
+        let exchange_type = match (args.fanout, args.topic_keys) {
+            (Some(_), _) => Some("fanout".to_owned()),
+            (_, Some(_)) => Some("topic".to_owned()),
+            (None, None) => args.exchange_type.clone(),
         };
         let exchange = match (&args.exchange, &exchange_type) {
             (Some(exchange), _) => exchange.clone(),
@@ -273,13 +346,18 @@ impl Plan {
             (None, None) => Some(Duration::from_secs(10)),
             (given, _) => given,
         };
-        Ok(Self {
-            uri: args.uri.parse()?,
+        let ca_file = args.tls_ca_cert_file.as_deref();
+        let plan = Self {
+            endpoint: Endpoint::new(args.uri.parse()?, ca_file, args.insecure)?,
+            broker_pids: args.broker_pid.clone(),
+            pattern: args.pattern,
             producers,
             consumers,
             size: args.size,
             rate: args.rate,
             persistent: args.persistent,
+            properties: args.properties,
+            prefill: args.prefill,
             confirms: args.confirms,
             prefetch,
             ack_every: args.ack_every,
@@ -289,6 +367,7 @@ impl Plan {
             exchange,
             exchange_type,
             routing_key: args.routing_key.clone(),
+            topic_keys: args.topic_keys,
             keep: args.keep,
             duration,
             warmup: args.warmup,
@@ -296,7 +375,65 @@ impl Plan {
             idle_connections: args.idle_connections,
             json: args.json,
             quiet: args.quiet,
-        })
+        };
+        plan.check_pattern()?;
+        plan.check_topic_keys()?;
+        Ok(plan)
+    }
+
+    /// Rejects the options that a round-trip pattern cannot honour.
+    fn check_pattern(&self) -> Result<(), PerfError> {
+        let problem = match self.pattern {
+            Pattern::Pipeline => return Ok(()),
+            _ if self.confirms > 0 || self.rate.is_some() || self.prefill > 0 => {
+                "--confirms, --rate and --prefill need --pattern pipeline"
+            }
+            _ if self.producers == 0 => "this --pattern needs at least one producer",
+            Pattern::Churn => return Ok(()),
+            _ if self.ack_every > 1 => "--pattern rpc and get allow --ack-every 0 or 1",
+            _ if self.deliveries_per_message() > 1 => {
+                "--pattern rpc and get need each message to reach one queue"
+            }
+            Pattern::Rpc if self.consumers == 0 => "--pattern rpc needs a consumer that replies",
+            Pattern::Get if self.consumers > 0 => "--pattern get cannot be used with consumers",
+            Pattern::Rpc | Pattern::Get => return Ok(()),
+        };
+        Err(PerfError::Options(problem.to_owned()))
+    }
+
+    fn check_topic_keys(&self) -> Result<(), PerfError> {
+        let Some(keys) = self.topic_keys else { return Ok(()) };
+        let rounds = u64::from(self.producers).max(self.queues.len() as u64);
+        let bytes = (u64::from(keys) * rounds).saturating_mul(self.size as u64 + ENVELOPE_BYTES);
+        if bytes > TOPIC_BYTES_MAX {
+            let text = "--topic-keys is too large: one message per key must fit into 1 GiB";
+            return Err(PerfError::Options(text.to_owned()));
+        }
+        let check = |queue: &String| check_short_string("a topic key", &topic_key(queue, 0, keys));
+        self.queues.iter().try_for_each(check)
+    }
+
+    /// Returns the plan that publishes the messages of `--prefill`.
+    pub(super) fn prefilling(&self) -> Self {
+        Self {
+            broker_pids: Vec::new(),
+            producers: 1,
+            consumers: 0,
+            rate: None,
+            prefill: 0,
+            confirms: PREFILL_CONFIRMS,
+            duration: None,
+            warmup: Duration::ZERO,
+            messages: Some(self.prefill.into()),
+            idle_connections: 0,
+            quiet: true,
+            ..self.clone()
+        }
+    }
+
+    /// Returns whether the run only consumes the messages of `--prefill`.
+    pub(super) fn is_drain(&self) -> bool {
+        self.prefill > 0 && self.producers == 0
     }
 
     /// Returns whether bodies are large enough for a stamp, so that latency is measured.
@@ -311,9 +448,12 @@ impl Plan {
         if reaches_all { self.queues.len() as u64 } else { 1 }
     }
 
-    /// Returns the routing key for a queue.
-    pub(super) fn routing_key_for<'a>(&'a self, queue: &'a str) -> &'a str {
-        self.routing_key.as_deref().unwrap_or(queue)
+    /// Returns the binding key for a queue.
+    pub(super) fn binding_key_for(&self, queue: &str) -> String {
+        match self.topic_keys {
+            Some(_) => format!("{queue}.*.#"),
+            None => self.routing_key.as_deref().unwrap_or(queue).to_owned(),
+        }
     }
 
     /// Returns the routing keys that a producer cycles through.
@@ -321,6 +461,13 @@ impl Plan {
         if let Some(key) = &self.routing_key {
             return vec![key.clone()];
         }
+        let queues = self.producer_queues(index);
+        let Some(keys) = self.topic_keys else { return queues };
+        (0..keys).flat_map(|i| queues.iter().map(move |queue| topic_key(queue, i, keys))).collect()
+    }
+
+    /// Returns the queues that a producer publishes to in turn.
+    pub(super) fn producer_queues(&self, index: usize) -> Vec<String> {
         assigned_to(&self.queues, index, self.producers as usize)
     }
 
@@ -337,6 +484,12 @@ fn assigned_to(all: &[String], index: usize, n_clients: usize) -> Vec<String> {
         return vec![all[index % all.len()].clone()];
     }
     all.iter().skip(index).step_by(n_clients).cloned().collect()
+}
+
+/// Returns routing key `i` of the `n` keys of a queue. All have the same length.
+fn topic_key(queue: &str, i: u32, n: u32) -> String {
+    let width = (n - 1).to_string().len();
+    format!("{queue}.{:x}.{i:0width$}", i % 16)
 }
 
 fn check_client_counts(producers: u32, consumers: u32, idle: u32) -> Result<(), PerfError> {

@@ -5,7 +5,7 @@
 mod reader;
 
 use std::io::Write;
-use std::net::{Shutdown, TcpStream};
+use std::net::Shutdown;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::SyncSender;
 use std::thread;
@@ -19,8 +19,9 @@ use super::error::PerfError;
 use super::latency::Stamp;
 use super::schedule::Schedule;
 use super::shared::{Event, GRACE_PERIOD, ProducerState, Run};
+use super::stream::Stream;
 use super::template::{Batch, Publish};
-use leveret_client::{Client, ClientError, POLL_INTERVAL, connection_close, is_timeout};
+use leveret_client::{ClientError, POLL_INTERVAL, connection_close, is_timeout};
 
 const CHANNEL: u16 = 1;
 /// Stack size of the reader thread.
@@ -34,30 +35,18 @@ pub(super) fn run(
     buffer: usize,
 ) -> Result<(), PerfError> {
     let plan = &run.plan;
-    let mut client = Client::connect(
-        &plan.uri,
-        &format!("leveret perf producer {index}"),
-        0,
-        buffer.min(64 * 1024),
-    )?;
+    let name = format!("leveret perf producer {index}");
+    let mut client = plan.endpoint.connect(&name, 0, buffer.min(64 * 1024))?;
     client.open_channel(CHANNEL)?;
     if plan.confirms > 0 {
         client.enable_confirms(CHANNEL)?;
     }
-    let publish = Publish {
-        channel: CHANNEL,
-        exchange: &plan.exchange,
-        routing_keys: &plan.producer_routing_keys(index),
-        size: plan.size,
-        persistent: plan.persistent,
-        frame_max: client.frame_max,
-    };
-    let batch = Batch::new(&publish, buffer)?;
-    let frame_max = client.frame_max;
-    let (stream, input) = client.into_parts();
-    stream.set_write_timeout(Some(POLL_INTERVAL))?;
+    let (frame_max, keys) = (client.frame_max, plan.producer_routing_keys(index));
+    let batch = Batch::new(&Publish::new(plan, index, &keys, frame_max), buffer)?;
+    let (mut stream, input) = client.into_parts();
+    stream.socket.set_write_timeout(Some(POLL_INTERVAL))?;
     let state = &run.producers[index];
-    let mut reader = Reader::new(stream.try_clone()?, input, frame_max, run, state);
+    let mut reader = Reader::new(stream.split_reader()?, input, frame_max, run, state);
     let mut producer = Producer { run, state, index, stream, batch, next: 0, sent: 0 };
     let _ = events.send(Event::Ready);
     let Some(started_ns) = run.wait_for_start() else { return producer.close(&mut reader) };
@@ -82,7 +71,7 @@ pub(super) fn run(
         let write_result = write_result.and_then(|()| producer.send_close());
         if write_result.is_err() {
             // Wakes the reader. The socket may already be closed.
-            let _ = producer.stream.shutdown(Shutdown::Both);
+            let _ = producer.stream.socket.shutdown(Shutdown::Both);
         }
         let read = reader_thread.join().map_err(|_| PerfError::Thread)?;
         root_cause(write_result, read)
@@ -112,7 +101,7 @@ struct Producer<'r> {
     run: &'r Run,
     state: &'r ProducerState,
     index: usize,
-    stream: TcpStream,
+    stream: Stream,
     batch: Batch,
     /// Index in `batch` of the next message to write.
     next: usize,
@@ -244,7 +233,7 @@ impl Producer<'_> {
         let (mut at, mut end) = (range.start, range.end);
         let mut deadline = None;
         while at < end {
-            match (&self.stream).write(&self.batch.bytes()[at..end]) {
+            match self.stream.write(&self.batch.bytes()[at..end]) {
                 Ok(written) => at += written,
                 Err(error) if is_timeout(&error) => {
                     if self.run.producing_stopped() {
@@ -270,7 +259,18 @@ impl Producer<'_> {
             }
             .into());
         }
-        Ok(())
+        self.flush(|run| !run.producing_stopped())
+    }
+
+    /// Sends the bytes that TLS has accepted, for as long as `patient` holds.
+    fn flush(&mut self, patient: impl Fn(&Run) -> bool) -> Result<(), PerfError> {
+        loop {
+            match self.stream.flush() {
+                Err(error) if !is_timeout(&error) => return Err(error.into()),
+                Err(_) if patient(self.run) => {}
+                _ => return Ok(()),
+            }
+        }
     }
 
     fn wait_for_confirms(&self) {
@@ -287,7 +287,7 @@ impl Producer<'_> {
         put_method(&mut bytes, 0, &connection_close());
         let deadline = Instant::now() + GRACE_PERIOD;
         while !bytes.is_empty() {
-            match (&self.stream).write(&bytes) {
+            match self.stream.write(&bytes) {
                 Ok(n) => drop(bytes.split_to(n)),
                 Err(error) if is_timeout(&error) && Instant::now() < deadline => {}
                 Err(error) if is_timeout(&error) => {
@@ -300,6 +300,7 @@ impl Producer<'_> {
                 Err(error) => return Err(error.into()),
             }
         }
+        self.flush(|_| Instant::now() < deadline)?;
         self.state.close_sent.store(true, Relaxed);
         Ok(())
     }

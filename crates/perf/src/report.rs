@@ -5,15 +5,17 @@ use std::fmt::{self, Display, Write as _};
 use leveret_client::escape;
 use serde::Serialize;
 
+use super::broker_cpu::BrokerCpu;
 use super::latency::Percentiles;
 use super::measure::Tick;
-use super::options::Plan;
+use super::options::{Pattern, Plan};
 
 /// The results of one run. The fields are the keys of `--json`.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Summary {
     pub(super) broker: String,
     pub(super) address: String,
+    pub(super) pattern: Pattern,
     pub(super) producers: u32,
     pub(super) consumers: u32,
     pub(super) queues: usize,
@@ -21,6 +23,9 @@ pub(super) struct Summary {
     pub(super) rate_per_producer: Option<f64>,
     pub(super) persistent: bool,
     pub(super) durable: bool,
+    pub(super) properties: bool,
+    pub(super) tls: bool,
+    pub(super) prefill: u32,
     pub(super) confirms_in_flight: u32,
     pub(super) prefetch: u16,
     pub(super) ack_every: u32,
@@ -29,6 +34,9 @@ pub(super) struct Summary {
     pub(super) received: u64,
     pub(super) confirmed: u64,
     pub(super) nacked: u64,
+    pub(super) completed: u64,
+    pub(super) throughput: f64,
+    pub(super) broker_cpu: Option<BrokerCpu>,
     pub(super) sent_per_second: f64,
     pub(super) received_per_second: f64,
     pub(super) confirmed_per_second: f64,
@@ -103,6 +111,9 @@ impl Display for Summary {
                 self.received,
             )?;
         }
+        if self.pattern != Pattern::Pipeline {
+            rate(f, "completed", self.throughput, None, self.completed)?;
+        }
         let timings = [
             ("latency", &self.latency_us),
             ("confirm", &self.confirm_latency_us),
@@ -117,6 +128,14 @@ impl Display for Summary {
         if let Some(cpu) = self.cpu_seconds {
             let cores = cpu / self.measured_seconds;
             writeln!(f, "{:<11} {cores:.2} cores used by this load generator", "cpu")?;
+        }
+        if let Some(BrokerCpu { user_us, system_us, context_switches, cores }) = self.broker_cpu {
+            writeln!(
+                f,
+                "{:<11} {cores:.2} cores; per message {user_us:.2} µs user, {system_us:.2} µs \
+                 system, {context_switches:.2} context switches",
+                "broker cpu"
+            )?;
         }
         Ok(())
     }
@@ -151,6 +170,15 @@ impl Summary {
             let _ =
                 write!(load, ", {} in flight", plural(self.confirms_in_flight.into(), "confirm"));
         }
+        let traits = [
+            (self.pattern == Pattern::Rpc, ", RPC by direct reply-to"),
+            (self.pattern == Pattern::Get, ", fetched with basic.get"),
+            (self.pattern == Pattern::Churn, ", one connection per message"),
+            (self.properties, ", with properties"),
+            (self.prefill > 0, ", prefilled"),
+            (self.tls && !load.is_empty(), ", TLS"),
+        ];
+        load.extend(traits.iter().filter(|(applies, _)| *applies).map(|(_, text)| *text));
         if let Some(rate) = self.rate_per_producer {
             let _ = write!(load, ", {rate} msg/s each");
         }

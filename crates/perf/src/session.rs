@@ -7,13 +7,14 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
+use super::broker_cpu::Usage;
 use super::error::PerfError;
 use super::measure::Meter;
-use super::options::Plan;
+use super::options::{Pattern, Plan};
 use super::report::{Summary, progress_line};
 use super::shared::{Event, GRACE_PERIOD, Run, run_and_report};
 use super::topology::Topology;
-use super::{consumer, idle, producer};
+use super::{consumer, idle, producer, round_trip};
 use leveret_client::{ClientError, POLL_INTERVAL, escape};
 
 /// Bytes that a thread reads or writes at once. Holds thousands of small messages, yet stays in the
@@ -41,9 +42,51 @@ pub(super) fn run(
     interrupt: &AtomicBool,
     progress_out: &mut dyn Write,
 ) -> Result<Summary, PerfError> {
+    Usage::read(&plan.broker_pids)
+        .map_err(|error| PerfError::Options(format!("--broker-pid: {error}")))?;
     let mut topology = Topology::declare(&plan)?;
-    let notes = std::mem::take(&mut topology.notes);
-    let broker = topology.broker().to_owned();
+    let (notes, keep) = (std::mem::take(&mut topology.notes), plan.keep);
+    let mut result = prefill(&plan, interrupt, progress_out)
+        .and_then(|()| execute(plan, topology.broker(), notes, interrupt, progress_out));
+    if !keep && let Err(error) = topology.delete() {
+        let note = format!("cannot delete the queues: {error}");
+        let _ = writeln!(progress_out, "{}", escape::line(&note));
+        if let Ok(summary) = &mut result {
+            summary.notes.push(note);
+        }
+    }
+    result
+}
+
+/// Publishes the messages of `--prefill` and waits for their confirms.
+fn prefill(
+    plan: &Plan,
+    interrupt: &AtomicBool,
+    progress_out: &mut dyn Write,
+) -> Result<(), PerfError> {
+    if plan.prefill == 0 {
+        return Ok(());
+    }
+    let Summary { confirmed, interrupted, .. } =
+        execute(plan.prefilling(), "", Vec::new(), interrupt, progress_out)?;
+    if interrupted {
+        return Err(PerfError::Interrupted);
+    }
+    if confirmed < plan.prefill.into() {
+        let text = format!("--prefill: the broker took {confirmed} of {} messages", plan.prefill);
+        return Err(PerfError::Options(text));
+    }
+    Ok(())
+}
+
+/// Runs the clients of a plan whose queues exist.
+fn execute(
+    plan: Plan,
+    broker: &str,
+    notes: Vec<String>,
+    interrupt: &AtomicBool,
+    progress_out: &mut dyn Write,
+) -> Result<Summary, PerfError> {
     let run = Run::new(plan);
     // Each thread sends at most two events; the idle connections count as one thread.
     let (sender, events) = sync_channel(2 * (run.producers.len() + run.consumers.len() + 1));
@@ -56,12 +99,20 @@ pub(super) fn run(
         run.stop_consuming();
         result
     });
-    if !run.plan.keep
-        && let Err(error) = topology.delete()
-    {
-        session.note(format!("cannot delete the queues: {error}"));
+    result.map(|()| session.summary(broker.to_owned()))
+}
+
+/// The function of a client's thread. It takes the client's index and its buffer size.
+type Role = fn(&Run, usize, &SyncSender<Event>, usize) -> Result<(), PerfError>;
+
+/// Returns the roles of the producers and of the consumers.
+fn roles(pattern: Pattern) -> (Role, Role) {
+    match pattern {
+        Pattern::Pipeline => (producer::run, consumer::run),
+        Pattern::Rpc => (round_trip::call, round_trip::server::serve),
+        Pattern::Get => (round_trip::get, consumer::run),
+        Pattern::Churn => (round_trip::churn, consumer::run),
     }
-    result.map(|()| session.summary(broker))
 }
 
 /// Returns the buffer size per thread in bytes.
@@ -127,6 +178,7 @@ impl<'r> Session<'r> {
         events: &SyncSender<Event>,
     ) -> Result<(), PerfError> {
         let (run, size) = (self.run, buffer(&self.run.plan));
+        let (produce, consume) = roles(run.plan.pattern);
         let spawn = |done: Event, work: Work<'r>| {
             let events = events.clone();
             let thread = thread::Builder::new().stack_size(STACK_BYTES);
@@ -140,18 +192,12 @@ impl<'r> Session<'r> {
                 })
         };
         for index in 0..run.consumers.len() {
-            spawn(
-                Event::ConsumerDone,
-                Box::new(move |events| consumer::run(run, index, events, size)),
-            )?;
+            spawn(Event::ConsumerDone, Box::new(move |events| consume(run, index, events, size)))?;
             self.consuming += 1;
         }
         self.wait_until_ready(run.consumers.len())?;
         for index in 0..run.producers.len() {
-            spawn(
-                Event::ProducerDone,
-                Box::new(move |events| producer::run(run, index, events, size)),
-            )?;
+            spawn(Event::ProducerDone, Box::new(move |events| produce(run, index, events, size)))?;
             self.producing += 1;
         }
         self.wait_until_ready(run.consumers.len() + run.producers.len())?;
@@ -201,6 +247,8 @@ impl<'r> Session<'r> {
         (self.next_line, self.last_step) = (started + Duration::from_secs(1), started);
         let mut warming = warm > started;
         let mut last_progress = (started, self.meter.progress_counter());
+        // No event announces the end of a drain, and the delay in noticing it lowers the rate.
+        let poll = if self.run.plan.is_drain() { DRAIN_POLL_INTERVAL } else { POLL_INTERVAL };
         loop {
             let now = Instant::now();
             if warming && now >= warm {
@@ -223,14 +271,18 @@ impl<'r> Session<'r> {
                 break;
             }
             let wake = if warming { Some(warm) } else { end };
-            self.step(wake.map_or(POLL_INTERVAL, |wake| wake - now).min(POLL_INTERVAL))?;
+            self.step(wake.map_or(poll, |wake| wake - now).min(poll))?;
+        }
+        if warming && self.run.plan.is_drain() {
+            self.note("the run ended during the warm-up, which was measured instead".to_owned());
         }
         Ok(())
     }
 
     fn all_done(&self) -> bool {
         let left = if self.run.producers.is_empty() { self.consuming } else { self.producing };
-        left == 0
+        let drained = || self.meter.received() >= self.meter.expected_deliveries();
+        left == 0 || (self.run.plan.is_drain() && drained())
     }
 
     /// Handles at most one event, and prints a progress line if one is due.

@@ -133,6 +133,8 @@ pub(super) struct ProducerState {
     pub(super) sent: AtomicU64,
     pub(super) confirmed: AtomicU64,
     pub(super) nacked: AtomicU64,
+    /// Finished round trips.
+    pub(super) completed: AtomicU64,
     pub(super) blocked: AtomicBool,
     /// Whether `connection.close` was sent.
     pub(super) close_sent: AtomicBool,
@@ -141,7 +143,8 @@ pub(super) struct ProducerState {
     pub(super) window: Mutex<Window>,
     /// Signalled when a slot in `window` becomes free.
     pub(super) capacity_freed: Condvar,
-    pub(super) confirm_latency: Mutex<Latency>,
+    /// Time until a confirm, or the duration of a round trip.
+    pub(super) response_latency: Mutex<Latency>,
     /// Delay between a message's due time and its write: the generator's own share of the latency.
     pub(super) send_lag: Mutex<Latency>,
 }
@@ -153,12 +156,13 @@ impl ProducerState {
             sent: AtomicU64::new(0),
             confirmed: AtomicU64::new(0),
             nacked: AtomicU64::new(0),
+            completed: AtomicU64::new(0),
             blocked: AtomicBool::new(false),
             close_sent: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             window: Mutex::new(Window::new(plan.confirms)),
             capacity_freed: Condvar::new(),
-            confirm_latency: latency(),
+            response_latency: latency(),
             send_lag: latency(),
         }
     }

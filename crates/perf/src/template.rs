@@ -5,13 +5,15 @@ use std::iter;
 use std::ops::Range;
 
 use bytes::BytesMut;
-use leveret_codec::{PropertiesWriter, body_frame_head, put_body, put_content_header, put_publish};
+use leveret_codec::{
+    PropertiesWriter, TableWriter, body_frame_head, put_body, put_content_header, put_publish,
+};
 use rand::rngs::StdRng;
 use rand::{RngCore as _, SeedableRng as _};
 
 use super::error::PerfError;
 use super::latency::Stamp;
-use super::options::STAMP_BYTES;
+use super::options::{Plan, STAMP_BYTES};
 
 /// Maximum messages per batch, whatever their size; bounds the offset tables.
 const MESSAGES_MAX: usize = 8_192;
@@ -25,8 +27,59 @@ pub(super) struct Publish<'a> {
     pub(super) routing_keys: &'a [String],
     pub(super) size: usize,
     pub(super) persistent: bool,
+    /// Whether messages carry a content type, a message id and four headers.
+    pub(super) properties: bool,
+    /// The reply address. A message that has one also gets a correlation id.
+    pub(super) reply_to: Option<&'a str>,
+    /// Seeds the bodies and ids, so that they differ between producers.
+    pub(super) seed: u64,
     /// The negotiated maximum frame size, including the frame header and end octet.
     pub(super) frame_max: u32,
+}
+
+impl<'a> Publish<'a> {
+    /// Returns the parameters of producer `index`, which publishes on channel 1.
+    pub(super) fn new(
+        plan: &'a Plan,
+        index: usize,
+        routing_keys: &'a [String],
+        frame_max: u32,
+    ) -> Self {
+        Self {
+            channel: 1,
+            exchange: &plan.exchange,
+            routing_keys,
+            size: plan.size,
+            persistent: plan.persistent,
+            properties: plan.properties,
+            reply_to: None,
+            seed: index as u64,
+            frame_max,
+        }
+    }
+
+    /// Encodes the properties of one message. Their length is the same for all messages.
+    fn encode_properties(&self, random: &mut StdRng) -> Result<Vec<u8>, PerfError> {
+        let mut new_id = || format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
+        let (id, mut headers) = (new_id(), Vec::new());
+        let mut writer = PropertiesWriter {
+            delivery_mode: self.persistent.then_some(2),
+            reply_to: self.reply_to.map(str::as_bytes),
+            correlation_id: self.reply_to.map(|_| id.as_bytes()),
+            ..Default::default()
+        };
+        if self.properties {
+            let mut table = TableWriter::new(&mut headers);
+            table.string("trace-id", new_id());
+            table.string("tenant", "example");
+            table.string("event", "order.created");
+            table.long("attempt", 1);
+            writer.content_type = Some(b"application/octet-stream");
+            writer.message_id = Some(id.as_bytes());
+            writer.headers = Some(&headers);
+        }
+        Ok(writer.to_bytes()?)
+    }
 }
 
 /// A sequence of encoded messages.
@@ -43,32 +96,32 @@ impl Batch {
     /// Encodes as many complete rounds over the routing keys as fit into `target` bytes, and at
     /// least one.
     pub(super) fn new(publish: &Publish<'_>, target: usize) -> Result<Self, PerfError> {
-        let delivery_mode = publish.persistent.then_some(2);
-        let properties = PropertiesWriter { delivery_mode, ..Default::default() }.to_bytes()?;
-        let mut bodies = Bodies::new(publish.size);
+        let mut bodies = Bodies::new(publish.size, publish.seed);
         let mut batch = Self { bytes: BytesMut::new(), starts: vec![0], bodies: Vec::new() };
-        batch.push_round(publish, &properties, &mut bodies);
+        batch.push_round(publish, &mut bodies)?;
         let round = (batch.bytes.len(), batch.len());
         let rounds = (target / round.0).min(MESSAGES_MAX / round.1).max(1);
         batch.bytes.reserve(round.0 * (rounds - 1));
         for _ in 1..rounds {
-            batch.push_round(publish, &properties, &mut bodies);
+            batch.push_round(publish, &mut bodies)?;
         }
         Ok(batch)
     }
 
     /// Appends one message per routing key.
-    fn push_round(&mut self, publish: &Publish<'_>, properties: &[u8], bodies: &mut Bodies) {
+    fn push_round(&mut self, publish: &Publish<'_>, bodies: &mut Bodies) -> Result<(), PerfError> {
         for key in publish.routing_keys {
+            let properties = publish.encode_properties(&mut bodies.random)?;
             let body = bodies.next();
             put_publish(&mut self.bytes, publish.channel, &address(publish.exchange, key), false);
-            put_content_header(&mut self.bytes, publish.channel, body.len() as u64, properties);
+            put_content_header(&mut self.bytes, publish.channel, body.len() as u64, &properties);
             if body.len() >= STAMP_BYTES {
                 self.bodies.push(self.bytes.len() + body_frame_head(publish.channel, 0).len());
             }
             put_body(&mut self.bytes, publish.channel, publish.frame_max, body);
             self.starts.push(self.bytes.len());
         }
+        Ok(())
     }
 
     /// Returns the number of messages.
@@ -125,8 +178,8 @@ struct Bodies {
 }
 
 impl Bodies {
-    fn new(size: usize) -> Self {
-        Self { random: StdRng::seed_from_u64(0), body: vec![0; size] }
+    fn new(size: usize, seed: u64) -> Self {
+        Self { random: StdRng::seed_from_u64(seed), body: vec![0; size] }
     }
 
     fn next(&mut self) -> &[u8] {
@@ -138,7 +191,9 @@ impl Bodies {
 
 #[cfg(test)]
 mod tests {
-    use leveret_codec::{FrameKind, Method, Splitter, decode_content_header, decode_method};
+    use leveret_codec::{
+        FrameKind, Method, Properties, Splitter, decode_content_header, decode_method,
+    };
 
     use super::*;
 
@@ -153,6 +208,9 @@ mod tests {
             routing_keys: keys,
             size,
             persistent: true,
+            properties: false,
+            reply_to: None,
+            seed: 0,
             frame_max: 4_096,
         }
     }
@@ -201,6 +259,20 @@ mod tests {
                 assert_eq!((key.as_str(), body.len()), (keys[i % 3].as_str(), size));
             }
         }
+    }
+
+    #[test]
+    fn properties_have_one_length_and_distinct_ids() {
+        let keys = keys(1);
+        let publish = Publish { properties: true, reply_to: Some("r"), ..publish(&keys, 64) };
+        let mut random = StdRng::seed_from_u64(0);
+        let encoded = [(); 2].map(|()| publish.encode_properties(&mut random).unwrap());
+        assert_eq!(encoded[0].len(), encoded[1].len());
+        let [first, second] = encoded.each_ref().map(|bytes| Properties::new(bytes));
+        assert_ne!(first.message_id(), second.message_id());
+        assert_eq!(first.headers().unwrap().fields().count(), 4);
+        assert!(first.content_type().is_some() && first.correlation_id().is_some());
+        assert_eq!((first.reply_to(), first.delivery_mode()), (Some(&b"r"[..]), Some(2)));
     }
 
     #[test]

@@ -208,3 +208,23 @@ fn json_has_the_documented_keys() {
         assert!(help.contains(key.as_str()), "{key} is not in the help");
     }
 }
+
+#[test]
+fn throughput_is_the_rate_of_the_last_stage() {
+    let relay = TestRelay::start();
+    let summary = relay.run("--fanout 2 --messages 1000").unwrap();
+    assert_eq!(summary.throughput, summary.received_per_second);
+    let summary = relay.run("--consumers 0 --confirms 5 --messages 1000").unwrap();
+    assert_eq!((summary.throughput * summary.measured_seconds).round(), 1_000.0);
+}
+
+#[test]
+fn broker_cpu_needs_a_running_process() {
+    let relay = TestRelay::start();
+    let line = "--consumers 0 --messages 1000";
+    assert_eq!(relay.run(line).unwrap().broker_cpu, None);
+    let summary = relay.run(&format!("{line} --broker-pid {}", std::process::id())).unwrap();
+    assert!(summary.broker_cpu.unwrap().context_switches > 0.0, "{summary}");
+    let error = relay.run("--broker-pid 0").unwrap_err().to_string();
+    assert!(error.starts_with("--broker-pid: cannot read the CPU time of process 0"), "{error}");
+}

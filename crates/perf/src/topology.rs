@@ -6,7 +6,8 @@ use leveret_codec::amqp_types::{AMQPValue, FieldTable};
 
 use super::error::PerfError;
 use super::options::{ArgValue, Plan};
-use leveret_client::{Client, ClientError, Uri};
+use super::stream::{Endpoint, Stream};
+use leveret_client::{Client, ClientError};
 
 /// The name of the control connection.
 const CONTROL: &str = "leveret perf control";
@@ -17,8 +18,8 @@ const NOT_FOUND: u16 = 404;
 
 /// The objects that a run declared and must delete.
 pub(super) struct Topology {
-    uri: Uri,
-    control: Client,
+    endpoint: Endpoint,
+    control: Client<Stream>,
     queues: Vec<String>,
     exchange: Option<String>,
     /// Warnings that affect how the results should be read.
@@ -28,11 +29,11 @@ pub(super) struct Topology {
 impl Topology {
     /// Declares and binds the objects on a dedicated connection.
     pub(super) fn declare(plan: &Plan) -> Result<Self, PerfError> {
-        let mut control = Client::connect(&plan.uri, CONTROL, 0, BUFFER)?;
+        let mut control = plan.endpoint.connect(CONTROL, 0, BUFFER)?;
         control.open_channel(CHANNEL)?;
-        let uri = plan.uri.clone();
+        let endpoint = plan.endpoint.clone();
         let mut topology =
-            Self { uri, control, queues: Vec::new(), exchange: None, notes: Vec::new() };
+            Self { endpoint, control, queues: Vec::new(), exchange: None, notes: Vec::new() };
         if plan.producers > 0 || plan.consumers > 0 {
             // On failure, delete the objects declared so far.
             if let Err(error) = topology.declare_all(plan) {
@@ -95,17 +96,7 @@ impl Topology {
     }
 
     fn declare_queue(&mut self, plan: &Plan, name: &str) -> Result<(), ClientError> {
-        let declare = |passive| {
-            AMQPClass::Queue(queue::AMQPMethod::Declare(queue::Declare {
-                queue: name.into(),
-                passive,
-                durable: plan.durable,
-                exclusive: false,
-                auto_delete: false,
-                nowait: false,
-                arguments: arguments(&plan.queue_args),
-            }))
-        };
+        let declare = |passive| queue_declare(plan, name, passive);
         match self.queue_call(&declare(true)) {
             Ok(ready) => {
                 self.notes.push(format!(
@@ -135,7 +126,7 @@ impl Topology {
         let bind = AMQPClass::Queue(queue::AMQPMethod::Bind(queue::Bind {
             queue: name.into(),
             exchange: plan.exchange.as_str().into(),
-            routing_key: plan.routing_key_for(name).into(),
+            routing_key: plan.binding_key_for(name).as_str().into(),
             nowait: false,
             arguments: FieldTable::default(),
         }));
@@ -152,7 +143,7 @@ impl Topology {
     /// Deletes the declared objects. Reconnects once if the connection failed during the run.
     pub(super) fn delete(mut self) -> Result<(), ClientError> {
         if self.delete_all().is_err() {
-            self.control = Client::connect(&self.uri, CONTROL, 0, BUFFER)?;
+            self.control = self.endpoint.connect(CONTROL, 0, BUFFER)?;
             self.control.open_channel(CHANNEL)?;
             self.delete_all()?;
         }
@@ -186,6 +177,19 @@ impl Topology {
         }
         Ok(())
     }
+}
+
+/// Returns the `queue.declare` for a queue of the run.
+pub(super) fn queue_declare(plan: &Plan, name: &str, passive: bool) -> AMQPClass {
+    AMQPClass::Queue(queue::AMQPMethod::Declare(queue::Declare {
+        queue: name.into(),
+        passive,
+        durable: plan.durable,
+        exclusive: false,
+        auto_delete: false,
+        nowait: false,
+        arguments: arguments(&plan.queue_args),
+    }))
 }
 
 fn arguments(args: &[(String, ArgValue)]) -> FieldTable {

@@ -143,3 +143,51 @@ fn invalid_options_are_rejected() {
     assert!(error_of("--uri http://x").contains("amqp://"));
     assert!(error_of(&format!("--queue {}", "q".repeat(256))).contains("255 bytes"));
 }
+
+#[test]
+fn patterns_and_prefill_choose_the_default_clients() {
+    for (line, clients) in [
+        ("--pattern rpc", (1, 1)),
+        ("--pattern get", (1, 0)),
+        ("--pattern churn --idle-connections 5", (1, 0)),
+        ("--prefill 5", (0, 1)),
+    ] {
+        let plan = plan(line);
+        assert_eq!((plan.producers, plan.consumers), clients, "{line}");
+    }
+}
+
+#[test]
+fn patterns_reject_the_options_that_they_cannot_honour() {
+    for (line, expected) in [
+        ("--pattern rpc --confirms 1", "need --pattern pipeline"),
+        ("--pattern churn --rate 1", "need --pattern pipeline"),
+        ("--pattern get -x 1 --prefill 1", "need --pattern pipeline"),
+        ("--pattern rpc -x 0", "at least one producer"),
+        ("--pattern rpc -y 0", "a consumer that replies"),
+        ("--pattern rpc --ack-every 2", "0 or 1"),
+        ("--pattern rpc --fanout 2", "reach one queue"),
+        ("--pattern get -y 1", "with consumers"),
+    ] {
+        assert!(error_of(line).contains(expected), "{line}");
+    }
+}
+
+#[test]
+fn topic_keys_alternate_between_queues() {
+    let plan = plan("--queue q --queues 2 --topic-keys 20");
+    let keys = plan.producer_routing_keys(0);
+    assert_eq!(keys[..3], ["q-0.0.00", "q-1.0.00", "q-0.1.01"]);
+    assert_eq!((keys.len(), keys[39].as_str()), (40, "q-1.3.19"));
+    assert_eq!(plan.binding_key_for("q-1"), "q-1.*.#");
+    assert_eq!((plan.exchange_type.as_deref(), plan.deliveries_per_message()), (Some("topic"), 1));
+    assert!(error_of("--topic-keys 1024 --size 1M").contains("1 GiB"));
+    assert!(error_of(&format!("--topic-keys 1 --queue {}", "q".repeat(252))).contains("255 bytes"));
+}
+
+#[test]
+fn tls_options_must_fit_the_uri() {
+    assert!(error_of("--insecure").contains("need an amqps:// URI"));
+    assert!(error_of("--uri amqps://h").contains("--tls-ca-cert-file or --insecure"));
+    assert!(error_of("--uri amqps://h --tls-ca-cert-file missing.pem").contains("missing.pem"));
+}

@@ -1,7 +1,7 @@
 //! Reads a producer's incoming frames: publisher confirms, blocked and unblocked notifications, and
 //! close.
 
-use std::net::{Shutdown, TcpStream};
+use std::net::Shutdown;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
@@ -11,12 +11,13 @@ use leveret_codec::{FrameKind, Method, Splitter};
 use crate::error::PerfError;
 use crate::latency::Latency;
 use crate::shared::{GRACE_PERIOD, ProducerState, Run};
+use crate::stream::Stream;
 use crate::window::Window;
 use leveret_client::{ClientError, ReadBuffer, close_error, decode_method_frame, is_timeout};
 
 /// The reading side of a producer's connection.
 pub(super) struct Reader<'r> {
-    stream: TcpStream,
+    stream: Stream,
     input: ReadBuffer,
     splitter: Splitter,
     run: &'r Run,
@@ -25,7 +26,7 @@ pub(super) struct Reader<'r> {
 
 impl<'r> Reader<'r> {
     pub(super) fn new(
-        stream: TcpStream,
+        stream: Stream,
         input: ReadBuffer,
         frame_max: u32,
         run: &'r Run,
@@ -41,7 +42,7 @@ impl<'r> Reader<'r> {
         while !self.state.closed.load(Relaxed) {
             let has_data = self.read().inspect_err(|_| {
                 // Wakes a writer that is blocked on the socket. The socket may already be closed.
-                let _ = self.stream.shutdown(Shutdown::Both);
+                let _ = self.stream.socket.shutdown(Shutdown::Both);
             })?;
             if !has_data && self.state.close_sent.load(Relaxed) {
                 let deadline = *deadline.get_or_insert_with(|| Instant::now() + GRACE_PERIOD);
@@ -75,7 +76,7 @@ impl<'r> Reader<'r> {
             now_ns: self.run.clock.now_ns(),
             measure_from_ns: self.run.measure_from_ns.load(Relaxed),
             window: &mut self.state.window.lock(),
-            latency: &mut self.state.confirm_latency.lock(),
+            latency: &mut self.state.response_latency.lock(),
             count: 0,
         };
         let mut nacked = 0;
