@@ -162,7 +162,7 @@ impl ReplicaLog {
             "{:?}: {driver:?}",
             driver.check(queue)
         );
-        if let Some(effects) = driver.advance_manual_sync(queue, committed, now, fx) {
+        if let Some(effects) = driver.advance_manual_sync(queue, now, fx) {
             self.apply_replica_effects(cell, driver, queue, effects, now, fx);
         }
     }

@@ -470,6 +470,18 @@ fn cancelled_sync_leaves_nothing_on_disk_and_can_restart() {
 }
 
 #[test]
+fn follower_with_manual_sync_joins_an_empty_queue_that_stays_idle() {
+    let (mut world, queue) = mirrored(69);
+    world.set_window(256);
+    publish(&mut world, queue, 0..50);
+    assert_eq!(drain(&mut world, queue).len(), 50);
+    world.change_policy("main", &[("max-length", ParameterValue::Integer(99))]);
+    world.run_for(1_000);
+    world.change_policy("main", &[("ha-mode", text("all")), ("ha-sync-mode", text("manual"))]);
+    wait_in_sync(&mut world, queue);
+}
+
+#[test]
 fn snapshot_parts_for_a_dead_follower_leave_the_in_flight_limit() {
     let (mut world, queue) = mirrored(9);
     world.crash(2, 0);

@@ -589,18 +589,17 @@ impl ReplicaDriver {
         queue.mark_durable(commit, now, fx);
     }
 
-    /// Lets a leader's followers with manual sync catch up. After a commit, returns the log's
-    /// further effects.
+    /// Lets a leader's followers with manual sync catch up. Returns the log's further effects.
+    /// A follower can be added to an idle queue, so this must not wait for a commit.
     pub(crate) fn advance_manual_sync(
         &mut self,
         queue: &mut Queue,
-        has_committed: bool,
         now: Timestamp,
         fx: &mut Effects,
     ) -> Option<replication::Effects> {
         let ReplicaState::Leading { leadership, .. } = &mut self.state else { return None };
         manual_sync::repeat_window(&self.log, queue, fx);
-        has_committed.then(|| leadership.manual_sync.report_oldest(&mut self.log, queue, now))?
+        leadership.manual_sync.report_oldest(&mut self.log, queue, now)
     }
 
     /// Enables or disables delivery.

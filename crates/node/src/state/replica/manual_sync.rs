@@ -14,6 +14,8 @@ use leveret_engine::{Effects, Timestamp};
 #[derive(Debug, Default)]
 pub(super) struct ManualSync {
     sample: Option<Sample>,
+    /// The oldest op that was last reported.
+    reported: OpIndex,
 }
 
 #[derive(Debug)]
@@ -25,7 +27,8 @@ struct Sample {
 }
 
 impl ManualSync {
-    /// Reports the oldest op with a live message to the log, and returns the log's effects.
+    /// Reports the oldest op with a live message to the log if it has changed, and returns the
+    /// log's effects.
     ///
     /// A sample is reported only after the ops before it are committed, since they could otherwise
     /// be undone.
@@ -45,6 +48,9 @@ impl ManualSync {
             Sample { oldest: queue.oldest_op().min(window), last }
         });
         let sample = self.sample.take_if(|sample| sample.last <= commit).or(earlier)?;
+        if std::mem::replace(&mut self.reported, sample.oldest) == sample.oldest {
+            return None;
+        }
         let mut effects = replication::Effects::default();
         log.set_oldest_live(sample.oldest, now, &mut effects);
         Some(effects)
