@@ -177,6 +177,12 @@ impl Metadata {
             let mut queues: Vec<_> = vhosts.flat_map(|vhost| vhost.queues()).collect();
             queues.sort_by_key(|queue| queue.id);
             queues.iter().for_each(|queue| self.queue_added(queue, *node, changes));
+            // A non-durable queue without an assignment does not outlast a restart.
+            if !matches!(command, ClusterCommand::Register { .. }) {
+                let mut mirrored: Vec<_> = topology.mirrored_queues().collect();
+                mirrored.sort_by_key(|queue| queue.id);
+                mirrored.iter().for_each(|queue| self.assign_mirrored(queue, *node, changes));
+            }
         }
         Ok(reply)
     }

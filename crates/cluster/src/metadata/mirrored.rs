@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use leveret_engine::{Command, QueueId, QueueMeta, Topology};
 
-use super::{ClusterCommand, Metadata, MetadataChanges, Placement, SyncMode};
+use super::{ClusterCommand, Metadata, MetadataChanges, NodeRole, Placement, SyncMode};
 use crate::ids::NodeId;
 
 impl Metadata {
@@ -22,20 +22,31 @@ impl Metadata {
         from: NodeId,
         changes: &mut MetadataChanges,
     ) {
-        let queue = topology.mirrored_queue_of(command);
-        let Some(queue) = queue.filter(|queue| !self.queues.contains_key(&queue.id)) else {
+        if let Some(queue) = topology.mirrored_queue_of(command) {
+            self.assign_mirrored(queue, from, changes);
+        }
+    }
+
+    /// Assigns replicas to a mirrored queue that has none. If no data node is up, a draining node
+    /// keeps the queue that it has declared, as it would an unmirrored one.
+    pub(super) fn assign_mirrored(
+        &mut self,
+        queue: &QueueMeta,
+        from: NodeId,
+        changes: &mut MetadataChanges,
+    ) {
+        if self.queues.contains_key(&queue.id) {
             return;
-        };
+        }
         let placement = Placement::at_level(queue, self.feature_level);
-        match self.live_home(queue.id) {
+        let nodes = self.initial_nodes(queue.id, &placement, from);
+        let can_lead = self.node(from).is_some_and(|it| it.role == NodeRole::Data && it.is_live());
+        match self.live_home(queue.id).or((nodes.is_empty() && can_lead).then_some(from)) {
             Some(home) => {
                 self.assign(queue.id, &[home], placement, changes);
                 self.converge(queue.id, changes);
             }
-            None => {
-                let nodes = self.initial_nodes(queue.id, &placement, from);
-                self.assign(queue.id, &nodes, placement, changes);
-            }
+            None => self.assign(queue.id, &nodes, placement, changes),
         }
     }
 

@@ -105,6 +105,32 @@ fn new_queue_is_in_sync_at_once_and_survives_its_node() {
 }
 
 #[test]
+fn queue_that_is_declared_while_all_nodes_drain_stays_on_its_node() {
+    let mut world = mirrored_world(18);
+    (0..3).for_each(|of| world.command(ClusterCommand::Drain { node: world.id(of) }));
+    let queue = declare_transient(&mut world, 1, "q");
+    assert_eq!(world.leader(queue), Some(1));
+    publish(&mut world, 1, queue, 0..5);
+    world.crash(0, 0);
+    world.start(0);
+    wait_for_replicas(&mut world, queue, &[0, 1, 2]);
+    assert_eq!(drain(&mut world, queue), Vec::from_iter(0..5));
+}
+
+#[test]
+fn queue_that_is_committed_while_all_nodes_are_fenced_is_placed_when_one_returns() {
+    let mut world = mirrored_world(19);
+    for (node, incarnation) in world.metadata().incarnations() {
+        world.command(ClusterCommand::Fence { node, incarnation, lease_over: true });
+    }
+    let command = Box::new(Command::DeclareQueue(transient_queue("q")));
+    world.commit_topology(0, Command::Mirrored { queue: None, command });
+    let queue = find(&world, 0, "q").unwrap();
+    assert!(world.metadata().queue(queue).is_none());
+    wait_for_replicas(&mut world, queue, &[0, 1, 2]);
+}
+
+#[test]
 fn queue_stays_non_durable_for_clients() {
     for (mut world, queue) in declared_and_converted(2, &transient_queue("q")) {
         for on in 0..3 {
