@@ -270,18 +270,20 @@ impl Queue {
 
     /// Parks the ready messages of a delayed message exchange on a new leader. A publish and its
     /// delays are separate ops, and the previous leader may have replicated only the first. The
-    /// delays start again; a message that is paged out is due at once.
+    /// delays start again; a message that is paged out stays ready until it is loaded.
     pub(in crate::queue) fn park_undelayed(&mut self, now: Timestamp, fx: &mut Effects) {
-        if self.settings.delays_for.is_none() {
+        if self.settings.delays_for.is_none() || !self.replica.is_leader {
             return;
         }
         let mut delays = Vec::new();
-        for level in &self.levels {
-            for index in level.ready_ranges().flatten() {
-                let delay = level.piece(index..index + 1).and_then(|piece| {
-                    let record = piece.block.record(piece.first);
-                    delay_of(Properties::new(record.properties()).headers())
-                });
+        for level in &mut self.levels {
+            for index in Vec::from_iter(level.ready_ranges()).into_iter().flatten() {
+                let Some(piece) = level.piece(index..index + 1) else {
+                    level.request_chunks(index, 1, &mut fx.loads);
+                    continue;
+                };
+                let record = piece.block.record(piece.first);
+                let delay = delay_of(Properties::new(record.properties()).headers());
                 delays.push((Seq::new(level.priority, index), delay.unwrap_or(0)));
             }
         }

@@ -301,6 +301,7 @@ impl Queue {
         };
         if data.is_some_and(|data| self.read_due_ahead(at, &range, data)) {
             self.disk.get_or_insert_default().reads += 1;
+            self.park_undelayed(now, fx);
             self.send_dead_letters(fx);
             return true;
         }
@@ -326,6 +327,7 @@ impl Queue {
     /// Continues a leader's work that stops at a paged-out block.
     fn resume_after_load(&mut self, now: Timestamp, fx: &mut Effects) {
         if self.replica.is_leader {
+            self.park_undelayed(now, fx);
             self.discard_waiting(fx);
             self.send_dead_letters(fx);
             self.drop_excess(fx);

@@ -8,8 +8,10 @@ use crate::limits::{DEAD_LETTER_RETRY_MS, DEAD_LETTERS_SENT_MAX};
 use crate::queue::Settlement;
 use crate::queue::effects::Effects;
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
+use crate::record::{Body, NewRecord};
 use crate::settings::{DeadLetterStrategy, DelayedRetry, Overflow, QueueSettings, RetryKind};
 use crate::time::Timestamp;
+use leveret_codec::{Change, PropertyChanges, TableWriter, rewrite};
 
 /// A queue with a fake store.
 struct Fixture {
@@ -444,6 +446,35 @@ fn new_leader_parks_a_message_whose_delay_was_not_replicated() {
         .apply(OpIndex(1), crate::queue::Op::Publish { first: Seq(0), at: bench.now, block });
     bench.queue.become_leader(OpIndex(1), bench.now, &mut bench.fx);
     assert_eq!((bench.ready(), bench.queue.counts().delayed), (0, 2));
+}
+
+#[test]
+fn new_leader_reads_the_delay_of_a_paged_out_message() {
+    let mut queue = Fixture::new(|_| {});
+    let (mut table, mut properties) = (Vec::new(), Vec::new());
+    TableWriter::new(&mut table).string("x-delay", "5000");
+    let changes = PropertyChanges { headers: Change::Set(&table), ..PropertyChanges::default() };
+    rewrite(&[0, 0], &changes, &mut properties).unwrap();
+    let mut incoming = batch(&[]);
+    incoming.block.push(&NewRecord {
+        address: b"\x00\x01q",
+        properties: &properties,
+        persistent: true,
+        priority: 0,
+        expires_at: None,
+        body: Body::Inline(&[0; 8]),
+    });
+    // An ordinary queue logs the publish without its delay.
+    queue.bench.queue.publish(incoming, queue.bench.now, &mut queue.bench.fx);
+    queue.checkpoint();
+    let Fixture { bench: Bench { queue, now, fx, .. }, disk } = &mut queue;
+    let settings = QueueSettings { delays_for: Some("later".into()), ..queue.settings().clone() };
+    *queue = disk.recover(settings, Persistence::All, *now, fx);
+    queue.step_down(fx);
+    queue.become_leader(OpIndex(1), *now, fx);
+    assert_eq!(queue.counts().delayed, 0, "the delay is not in memory");
+    disk.answer_loads(queue, *now, fx);
+    assert_eq!(Vec::from_iter(queue.delayed().map(|(_, due, _)| due)), [now.plus(5_000)]);
 }
 
 #[test]
