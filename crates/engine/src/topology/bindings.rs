@@ -220,6 +220,7 @@ impl Vhost {
                 entry.unused = true;
                 changes.push(Change::ExchangeUnused(entry.meta.clone()));
             } else {
+                n += self.remove_backing_queue(exchange, changes);
                 candidates.extend(self.remove_exchange(exchange, changes));
                 n += 1;
             }

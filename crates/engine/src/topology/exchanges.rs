@@ -79,16 +79,18 @@ impl Vhost {
     /// Returns the number of removed exchanges.
     pub(super) fn remove_exchange_cascading(&mut self, name: &str, changes: &mut Changes) -> u64 {
         let Some(slot) = self.exchanges.slot(name) else { return 0 };
-        let backing = self.exchange(name).and_then(|exchange| exchange.backing_queue());
-        let backing = backing.and_then(|name| self.queue(&name)).cloned();
-        let mut n = 1;
-        if let Some(queue) = backing {
-            n += self.remove_queue(&queue, changes);
-        }
+        let mut n = 1 + self.remove_backing_queue(slot, changes);
         for upstream in self.remove_exchange(slot, changes) {
             n += self.collect_unused(upstream, changes);
         }
         n
+    }
+
+    /// Removes the backing queue of an exchange, and returns the same as [`Self::remove_queue`].
+    pub(super) fn remove_backing_queue(&mut self, exchange: u32, changes: &mut Changes) -> u64 {
+        let name = self.exchanges.at(exchange).and_then(|entry| entry.meta.backing_queue());
+        let queue = name.and_then(|name| self.queue(&name)).cloned();
+        queue.map_or(0, |queue| self.remove_queue(&queue, changes))
     }
 
     /// Returns whether an exchange is the source of a binding. For a committed exchange only

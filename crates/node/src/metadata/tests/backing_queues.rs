@@ -4,7 +4,7 @@ use leveret_engine::Value;
 
 use super::mirroring::{fail_over, find, restart_all, wait_for_replicas, wait_until_gone};
 use super::*;
-use crate::testing::amqp::{Amqp, table as arguments};
+use crate::testing::amqp::{Amqp, Standalone, table as arguments};
 
 const BACKING: &str = "amq.delayed.later";
 
@@ -139,6 +139,25 @@ fn non_durable_exchange_ends_with_its_queue() {
             assert_converged(&world, "at the end");
         }
     }
+}
+
+#[test]
+fn auto_deleted_exchange_takes_its_unmirrored_queue_along() {
+    let declare = ExchangeDeclare { auto_delete: true, ..delayed(false) };
+    let unbind = || Command::Unbind(binding("later", "q", "k"));
+    let broker = Standalone::new();
+    broker.apply(Command::DeclareExchange(declare.clone()));
+    broker.apply(Command::DeclareQueue(transient_queue("q")));
+    broker.apply(Command::Bind(binding("later", "q", "k")));
+    assert!(broker.node.find_queue("/", BACKING).is_ok());
+    broker.apply(unbind());
+    assert!(broker.node.find_queue("/", BACKING).is_err());
+
+    let mut world = ready(World::at_v0(3, 8));
+    set_up(&mut world, declare);
+    apply(&mut world, 1, unbind());
+    wait_until_gone(&mut world, BACKING);
+    assert_converged(&world, "at the end");
 }
 
 #[test]
