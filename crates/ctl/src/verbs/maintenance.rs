@@ -31,7 +31,7 @@ pub(super) enum MaintenanceVerb {
     /// Wait until this node can stop without a loss of quorum.
     ///
     /// Waits up to --timeout seconds until neither a queue nor the metadata Raft group depends on
-    /// this node for its majority.
+    /// this node for its majority. Fails at once on the Raft voter of a two-node cluster.
     AwaitOnlineQuorumPlusOne,
     /// Wait until mirrored queues led here can fail over.
     ///
@@ -48,7 +48,10 @@ impl MaintenanceVerb {
                 options.print_info(&format!("Taking node {node} out of maintenance mode ..."));
                 options.target.call(Method::DELETE, MAINTENANCE, None).await?;
             }
-            Self::AwaitOnlineQuorumPlusOne => await_check(options, "node-is-quorum-critical").await,
+            Self::AwaitOnlineQuorumPlusOne => {
+                refuse_if_always_critical(options).await?;
+                await_check(options, "node-is-quorum-critical").await;
+            }
             Self::AwaitOnlineSynchronizedMirror => {
                 await_check(options, "node-is-mirror-sync-critical").await;
             }
@@ -89,6 +92,26 @@ fn leftovers(report: &Value) -> Vec<String> {
     lines
 }
 
+/// Fails if no wait can give the other nodes a Raft majority. A node that does not answer yet is
+/// left to the wait.
+async fn refuse_if_always_critical(options: &Options) -> anyhow::Result<()> {
+    if let Ok(node) = node_name(options).await
+        && let Ok(nodes) = options.target.get("/api/nodes").await
+        && is_voter_of_two(&nodes, &node)
+    {
+        anyhow::bail!(
+            "a cluster of two nodes has no Raft majority without its voter {node}; \
+             add a third node or a witness"
+        );
+    }
+    Ok(())
+}
+
+fn is_voter_of_two(nodes: &Value, name: &str) -> bool {
+    let is_voter = |node: &Value| node["name"] == name && node["leveret_cluster"]["votes"] == true;
+    nodes.as_array().is_some_and(|nodes| nodes.len() == 2 && nodes.iter().any(is_voter))
+}
+
 /// Waits until a health check passes, and prints each new reason why it does not.
 async fn await_check(options: &Options, check: &str) {
     let (path, mut printed) = (format!("/api/health/checks/{check}"), String::new());
@@ -106,6 +129,15 @@ async fn await_check(options: &Options, check: &str) {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn only_the_voter_of_two_nodes_cannot_wait_for_a_majority() {
+        let node = |name, votes| json!({"name": name, "leveret_cluster": {"votes": votes}});
+        let nodes = [node("a", true), node("b", false), node("c", false)];
+        let is_refused = |(n, name)| is_voter_of_two(&json!(nodes[..n]), name);
+        let refused = [(1, "a"), (2, "a"), (2, "b"), (3, "a")].map(is_refused);
+        assert_eq!(refused, [false, true, false, false]);
+    }
 
     #[test]
     fn leftovers_of_a_drain_are_listed_or_counted() {
