@@ -1,6 +1,6 @@
 //! A stand-in for Raft: one shared log, which each node applies in order after its own delay.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 
 use leveret_cluster::ids::NodeId;
@@ -12,7 +12,7 @@ use leveret_cluster::{
 use leveret_engine::auth::{HashAlgorithm, PasswordHash};
 use leveret_engine::limits::TopologyLimits;
 use leveret_engine::topology::{Topology, TopologyConfig, default_commands};
-use leveret_engine::{BrokerError, Command, Timestamp};
+use leveret_engine::{BrokerError, Command, QueueId, Timestamp};
 use parking_lot::Mutex;
 
 /// The callback that receives a proposal's outcome.
@@ -41,6 +41,8 @@ pub(super) struct LogEntry {
 pub(super) struct SimLog {
     pub(super) entries: Vec<LogEntry>,
     pub(super) state: RaftState,
+    /// The queues that have had an unclean promotion, including deleted ones.
+    pub(super) unclean: BTreeSet<QueueId>,
 }
 
 pub(super) fn topology() -> Topology {
@@ -51,7 +53,7 @@ pub(super) fn topology() -> Topology {
 impl SimLog {
     pub(super) fn new() -> Self {
         let state = RaftState { topology: topology(), metadata: Metadata::default() };
-        let mut log = Self { entries: Vec::new(), state };
+        let mut log = Self { entries: Vec::new(), state, unclean: BTreeSet::new() };
         let password = PasswordHash::new(HashAlgorithm::default(), b"guest", [0; 4]);
         for command in default_commands(&"/".into(), &"guest".into(), password, Vec::new()) {
             log.add(MetadataEntry::Topology(command), NodeId(0), Timestamp(0));
@@ -73,6 +75,8 @@ impl SimLog {
 
     pub(super) fn add(&mut self, entry: MetadataEntry, from: NodeId, at: Timestamp) -> ApplyResult {
         let result = self.state.apply(&entry, from, at);
+        let unclean = self.state.metadata.queues().filter(|(_, record)| record.lineage > 0);
+        self.unclean.extend(unclean.map(|(queue, _)| queue));
         self.entries.push(LogEntry { entry, from, at });
         result
     }

@@ -1,12 +1,11 @@
 //! The simulated network. Frames on a connection arrive in order after a delay; frames in flight
 //! are lost when it is cut.
 
-use std::collections::BTreeMap;
-
 /// One link for each ordered pair of machines.
 #[derive(Default)]
 pub(super) struct Network {
-    links: BTreeMap<(usize, usize), Link>,
+    /// The links by sender and receiver.
+    links: Vec<Vec<Link>>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -20,7 +19,10 @@ struct Link {
 
 impl Network {
     fn link(&mut self, from: usize, to: usize) -> &mut Link {
-        self.links.entry((from, to)).or_default()
+        self.links.resize_with(self.links.len().max(from + 1), Vec::new);
+        let links = &mut self.links[from];
+        links.resize(links.len().max(to + 1), Link::default());
+        &mut links[to]
     }
 
     pub(super) fn is_cut(&mut self, a: usize, b: usize) -> bool {
@@ -51,7 +53,7 @@ impl Network {
 
     /// Returns the arrival time of the last frame sent.
     pub(super) fn busy_until(&self, from: usize, to: usize) -> u64 {
-        self.links.get(&(from, to)).map_or(0, |link| link.last)
+        self.links.get(from).and_then(|links| links.get(to)).map_or(0, |link| link.last)
     }
 
     /// Occupies a link for another `ms` milliseconds.

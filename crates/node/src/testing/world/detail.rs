@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 
 use leveret_cluster::bugs::Regression;
 use leveret_cluster::limits::Limits;
+use leveret_engine::QueueId;
 
 use super::{Event, Scheduled, World};
 
@@ -56,6 +57,11 @@ impl World {
     /// Returns the number of committed Raft entries.
     pub(crate) fn n_entries(&self) -> usize {
         self.log.entries.len()
+    }
+
+    /// Returns the queues that have had an unclean promotion, including deleted ones.
+    pub(crate) fn unclean_queues(&self) -> impl Iterator<Item = QueueId> {
+        self.log.unclean.iter().copied()
     }
 
     /// Returns whether a machine's process has applied the whole Raft log.

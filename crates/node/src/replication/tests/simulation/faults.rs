@@ -255,6 +255,9 @@ impl Run {
             self.has_lost_members = true;
             self.crash(at);
             lose(&mut self.scene.world, at);
+            if self.scene.world.node(at).is_some() {
+                self.watch.after_rollback(at);
+            }
         }
     }
 

@@ -32,6 +32,8 @@ pub(super) struct Watch {
     /// The largest total size of the replication logs on each machine, since its window was last
     /// within its limit.
     log_bytes_max: BTreeMap<usize, u64>,
+    /// The largest total size that the logs on each machine ever had.
+    log_bytes_ever: BTreeMap<usize, u64>,
     /// The number of live nodes at the last look.
     n_live: usize,
 }
@@ -77,8 +79,11 @@ impl Watch {
             (committed.n_electable, committed.n_complete) = (n_electable, n_complete);
             if record.lineage > committed.lineage {
                 (committed.lineage, committed.upto) = (record.lineage, Position::default());
-                scene.index_of(id).inspect(|queue| scene.ledger.promoted_unclean(*queue));
             }
+        }
+        // One event can commit both the promotion and the deletion of a queue.
+        for id in scene.world.unclean_queues() {
+            scene.index_of(id).inspect(|queue| scene.ledger.promoted_unclean(*queue));
         }
         self.note_lost_mirrors(scene);
         let n_live = scene.world.metadata().nodes().filter(|(_, node)| node.is_live()).count();
@@ -116,7 +121,11 @@ impl Watch {
             log_bytes += self.check_replica(machine, cell, scene);
         }
         let peak = self.log_bytes_max.entry(machine).or_default();
-        *peak = log_bytes.max(*peak);
+        if log_bytes > *peak {
+            *peak = log_bytes;
+            let ever = self.log_bytes_ever.entry(machine).or_default();
+            *ever = log_bytes.max(*ever);
+        }
         let n_timers = node.state().timers().len();
         assert!(
             n_timers <= cells.len() + NODE_TIMERS_MAX,
@@ -201,6 +210,12 @@ impl Watch {
         }
         let bound = 2 * Limits::get().commit_window_bytes + 3 * log_bytes;
         assert!(bytes <= bound, "L2: machine {machine} keeps {bytes} journal bytes, over {bound}");
+    }
+
+    /// Records that a machine has started from an earlier disk, with
+    /// the commit records of earlier logs.
+    pub(super) fn after_rollback(&mut self, machine: usize) {
+        self.log_bytes_max.extend(self.log_bytes_ever.get(&machine).map(|bytes| (machine, *bytes)));
     }
 
     /// Checks that a node which serves clients has every certain binding of a durable queue (D6).
