@@ -129,12 +129,14 @@ impl ProducerTable {
             let committed = PublishSet::read(&flattened);
             (producer, ProducerState { logged: committed.clone(), committed })
         };
-        Self(producers.into_iter().map(state).collect())
+        // No entry may ever end a producer that has no committed publish.
+        Self(producers.into_iter().map(state).filter(|(_, it)| it.committed.last > 0).collect())
     }
 
     /// Returns the committed publishes in their stored form.
     pub(super) fn flatten(&self) -> Vec<(ProducerId, u64)> {
-        self.0.iter().flat_map(|(producer, state)| state.committed.flatten(*producer)).collect()
+        let committed = self.0.iter().filter(|(_, state)| state.committed.last > 0);
+        committed.flat_map(|(producer, state)| state.committed.flatten(*producer)).collect()
     }
 
     /// Returns a producer's state, which is empty for an unknown producer.
@@ -244,5 +246,13 @@ mod tests {
         assert_eq!(producers.admit(publishes(5, 4)), Ok(Duplicates { skip: 2, confirmed: 2 }));
         let flattened = producers.flatten();
         assert_eq!(ProducerTable::restored(&flattened).flatten(), flattened);
+    }
+
+    #[test]
+    fn producer_without_a_committed_publish_is_neither_stored_nor_restored() {
+        let mut producers = ProducerTable::default();
+        producers.log(&entry(publishes(1, 3)));
+        assert!(producers.flatten().is_empty());
+        assert_eq!(ProducerTable::restored(&[(PRODUCER, 0)]).all().count(), 0);
     }
 }
