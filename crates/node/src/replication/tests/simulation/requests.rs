@@ -27,7 +27,7 @@ pub(super) struct OpenRequest {
     sent_at: u64,
     /// The version of the route that it creates.
     version: Option<Version>,
-    /// The epoch of the queue that it purges.
+    /// The epoch of the queue that it purges, if all nodes knew that epoch when it was sent.
     epoch: Option<Epoch>,
 }
 
@@ -79,7 +79,7 @@ impl Request {
                 routes.removal_started(exchange, Some(queue), ledger);
             }
         }
-        let epoch = if let Self::Purge(queue) = self { scene.epoch(queue) } else { None };
+        let epoch = if let Self::Purge(queue) = self { scene.known_epoch(queue) } else { None };
         OpenRequest { request: self, sent_at: scene.world.now, version, epoch }
     }
 }

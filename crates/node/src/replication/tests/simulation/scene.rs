@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use leveret_cluster::ids::Epoch;
 use leveret_cluster::limits::Limits;
-use leveret_cluster::metadata::NodeRole;
+use leveret_cluster::metadata::{Metadata, NodeRole};
 use leveret_engine::QueueId;
 
 use super::ledger::Ledger;
@@ -119,6 +119,14 @@ impl Scene {
     /// Returns the machine that leads a queue, if it is up.
     pub(super) fn leader(&self, id: QueueId) -> Option<usize> {
         self.home(id).or_else(|| self.world.leader(id))
+    }
+
+    /// Returns a queue's epoch, unless a running node still follows an earlier leader.
+    pub(super) fn known_epoch(&self, queue: usize) -> Option<Epoch> {
+        let (id, epoch) = (self.routes.id(queue)?, self.epoch(queue)?);
+        let mut nodes = (0..self.world.len()).filter_map(|at| self.world.running(at));
+        let is_behind = |all: &Metadata| all.queue(id).is_some_and(|it| it.epoch < epoch);
+        (!nodes.any(|node| node.with_metadata(is_behind))).then_some(epoch)
     }
 
     /// Returns a queue's epoch, if the queue is known.
