@@ -110,8 +110,8 @@ impl Dispatcher {
                     );
                 }
             }
-            ProxyWork::AdmitConsumers(queue) => {
-                self.origin.requests().admit_consumers(queue, turn);
+            ProxyWork::RetryPostponed(queue) => {
+                self.origin.requests().retry_postponed(queue, turn);
             }
             ProxyWork::EndProducer(queue, producer) => {
                 self.origin.publishes().end_producer_at_leader(queue, producer, turn);

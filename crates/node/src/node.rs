@@ -43,7 +43,8 @@ use crate::remote::RemoteClients;
 use crate::replication::ReplicaManager;
 use crate::routing::{DeadLetterRouter, Router};
 use crate::state::{
-    ChunkLoad, Endpoints, Leads, Membership, NodeState, Peers, Sender, StateConfig, Timer, Turn,
+    ChunkLoad, Endpoints, Leads, Membership, NodeState, Peers, Removal, Sender, StateConfig, Timer,
+    Turn,
 };
 use crate::stats::{Spans, Stats};
 use crate::views::{NodeViews, Peeked, QueueAdmin};
@@ -338,9 +339,13 @@ impl Node {
     /// Checks that a queue's counts are complete enough for [`Node::decide_delete_if`].
     ///
     /// # Errors
-    /// If this node is elected for the queue, but has not taken it over yet.
-    pub fn check_taken_over(&self, meta: &QueueMeta) -> Result<(), BrokerError> {
-        self.admin.check_taken_over(meta)
+    /// If this node is elected for the queue, but may still lack messages or consumers.
+    pub fn check_taken_over(
+        &self,
+        meta: &QueueMeta,
+        only: DeleteConditions,
+    ) -> Result<(), BrokerError> {
+        self.admin.check_taken_over(meta, Removal::Delete(only))
     }
 
     /// Returns a queue to service after its deletion has failed.

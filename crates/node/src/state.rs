@@ -16,6 +16,7 @@ mod outbox;
 mod peers;
 mod queues;
 mod ranges;
+mod removal;
 mod replica;
 mod replies;
 mod timers;
@@ -63,6 +64,7 @@ pub(crate) use self::queues::{
     Deletion, DeliveredByKind, QueueCell, add_delivered, declare_counts, log_mode,
 };
 pub(crate) use self::ranges::{range_of, ranges_of, row};
+pub(crate) use self::removal::Removal;
 pub(crate) use self::replica::{ReplicaDriver, SnapshotStage, decode_entry_ops};
 pub(crate) use self::replies::Replies;
 pub(crate) use self::timers::{Armed, Timer};
@@ -227,13 +229,16 @@ impl NodeState {
         }
     }
 
-    /// Returns whether this node is elected for a queue that does not act as the leader yet,
-    /// because its assignment waits to be followed or the queue to be rebuilt. It may then lack
-    /// messages.
-    pub(crate) fn is_taking_over(&self, queue: QueueId) -> bool {
+    /// Returns whether this node is elected for a queue that is not ready for `removal` yet. The
+    /// queue may lack messages while its assignment waits to be followed or it is rebuilt, and
+    /// consumers during its roll call.
+    pub(crate) fn is_taking_over(&self, queue: QueueId, removal: Removal) -> bool {
         self.peers().membership().is_some()
             && self.peers().leads(queue)
-            && self.queues().get(queue).is_some_and(|cell| !cell.queue.lock().is_leader())
+            && self.queues().get(queue).is_some_and(|cell| {
+                let queue = cell.queue.lock();
+                !queue.is_leader() || removal.awaits_consumers(&queue)
+            })
     }
 
     /// Returns the direct reply-to addresses.

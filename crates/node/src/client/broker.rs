@@ -25,7 +25,7 @@ use super::ClientServices;
 use super::batch::{Batches, Push, QueueBatch};
 use super::commands::ClientCommands;
 use crate::proxy::{PendingRequest, RequestKind};
-use crate::state::{ConnectionHandle, QueueCell, Retry, Turn, declare_counts};
+use crate::state::{ConnectionHandle, QueueCell, Removal, Retry, Turn, declare_counts};
 
 /// The bytes that a message adds to [`Turn::backlog_bytes`] besides its body: about the size of its
 /// frames.
@@ -72,9 +72,9 @@ impl<'n, 's> NodeBroker<'n, 's> {
         Some(self.services.executor.with_queue(&cell, self.turn, work))
     }
 
-    /// Returns whether a queue acts as the leader on this node.
-    fn has_taken_over(&self, queue: QueueId) -> bool {
-        self.services.peers.leads(queue) && !self.services.state.is_taking_over(queue)
+    /// Returns whether a queue acts as the leader on this node, and is ready for `removal`.
+    fn has_taken_over(&self, queue: QueueId, removal: Removal) -> bool {
+        self.services.peers.leads(queue) && !self.services.state.is_taking_over(queue, removal)
     }
 
     /// Proposes `command` and responds with its outcome, now or later.
@@ -112,8 +112,9 @@ impl<'n, 's> NodeBroker<'n, 's> {
         if_unused: bool,
         if_empty: bool,
     ) -> Option<Answer> {
-        let counts = if self.has_taken_over(meta.id) {
-            self.services.deletions.decide_delete_if(meta, DeleteConditions { if_unused, if_empty })
+        let only = DeleteConditions { if_unused, if_empty };
+        let counts = if self.has_taken_over(meta.id, Removal::Delete(only)) {
+            self.services.deletions.decide_delete_if(meta, only)
         } else {
             match self.services.origin.requests().no_leader_error(meta.id) {
                 Some(error) if if_unused || if_empty => return Some(Answer::Deleted(Err(error))),
@@ -501,7 +502,7 @@ impl Broker for NodeBroker<'_, '_> {
                 Some(cell) => return self.get_or_wait(&cell, channel, no_ack, None),
                 None => Answer::Got(Ok(None)),
             },
-            Call::Purge { queue } if !self.has_taken_over(queue) => {
+            Call::Purge { queue } if !self.has_taken_over(queue, Removal::Purge) => {
                 if let Some(error) = self.services.origin.requests().no_leader_error(queue) {
                     return Some(Answer::Purged(Err(error)));
                 }

@@ -34,7 +34,7 @@ use crate::executor::QueueExecutor;
 use crate::proposals::{PeerAcks, may_delete};
 use crate::remote::RemoteClients;
 use crate::replication::ReplicaManager;
-use crate::state::{NodeState, Peers, Turn, declare_counts, queue_of};
+use crate::state::{NodeState, Peers, Removal, Turn, declare_counts, queue_of};
 
 /// Serves the requests of origin nodes for the queues that this node leads.
 pub(crate) struct LeaderProxy {
@@ -146,7 +146,7 @@ impl LeaderProxy {
             // outbound link is up too.
             return;
         }
-        if needs_takeover(&message) && self.await_takeover(queue, from) {
+        if needs_takeover(&message) && self.await_takeover(queue, from, removal_of(&message)) {
             return;
         }
         let mut turn = Turn::new(now);
@@ -155,15 +155,16 @@ impl LeaderProxy {
     }
 
     /// Returns whether the local queue does not act as the leader yet, although this node is
-    /// elected. The node `from` is then notified to resend once it does.
-    fn await_takeover(&self, queue: QueueId, from: NodeId) -> bool {
+    /// elected, or `removal` waits for consumers. The node `from` is then notified to resend later.
+    fn await_takeover(&self, queue: QueueId, from: NodeId, removal: Option<Removal>) -> bool {
         let Some(cell) = self.state.queues().get(queue) else { return false };
         // Under the queue's lock, so that it cannot take over first.
         let locked = cell.queue.lock();
-        if !locked.is_leader() {
+        let waits = !locked.is_leader() || removal.is_some_and(|it| it.awaits_consumers(&locked));
+        if waits {
             self.waiting.add(queue, from);
         }
-        !locked.is_leader()
+        waits
     }
 
     fn dispatch_request(
@@ -389,6 +390,16 @@ fn needs_takeover(message: &ProxyRequest) -> bool {
             | ProxyRequest::Purge { .. }
             | ProxyRequest::DeleteIf { .. }
     )
+}
+
+fn removal_of(message: &ProxyRequest) -> Option<Removal> {
+    match *message {
+        ProxyRequest::Purge { .. } => Some(Removal::Purge),
+        ProxyRequest::DeleteIf { if_unused, if_empty, .. } => {
+            Some(Removal::Delete(DeleteConditions { if_unused, if_empty }))
+        }
+        _ => None,
+    }
 }
 
 /// Returns whether the leader responds to a request. The origin resends such a request until it

@@ -254,7 +254,12 @@ impl RemoteConsumers {
 
     /// Forgets a fetched message that was sent before the link was lost. Returns whether it was
     /// still outstanding.
-    pub(crate) fn forget_lost_get(&self, node: NodeId, queue: QueueId, range: SeqRange) -> bool {
+    pub(crate) fn forget_suspended_get(
+        &self,
+        node: NodeId,
+        queue: QueueId,
+        range: SeqRange,
+    ) -> bool {
         let mut inner = self.inner.lock();
         let Some(gets) = inner.gets.get_mut(&(queue, node)) else { return false };
         let (_, is_outstanding) = gets.suspended.leading_run(row(range));

@@ -45,6 +45,9 @@ struct Inbox {
     unacked: RangeSet,
     /// The node that the consumer is registered with. Deliveries from other nodes are refused.
     leader: Option<NodeId>,
+    /// The consume request that `leader` has yet to answer. It requeues all that it has sent before
+    /// that response, because the request does not list those messages as held.
+    unanswered: Option<u64>,
     /// Whether the client has been sent `basic.consume-ok`.
     announced: bool,
     /// The share of the channel's prefetch limit; `None` without that limit.
@@ -163,10 +166,21 @@ impl ProxyConsumer {
     /// Accepts deliveries only from `to`. Buffered deliveries are discarded and will be
     /// redelivered.
     pub(crate) fn attach(&self, to: Option<NodeId>) {
+        self.attach_after(to, None);
+    }
+
+    /// Like [`Self::attach`], and also discards the deliveries that precede the response to
+    /// `request`.
+    pub(crate) fn attach_after(&self, to: Option<NodeId>, request: Option<u64>) {
         let mut inbox = self.inbox.lock();
-        inbox.leader = to;
+        (inbox.leader, inbox.unanswered) = (to, request);
         inbox.clear();
         inbox.passed = 0;
+    }
+
+    /// Records the response to a consume request.
+    pub(crate) fn note_answered(&self, request: u64) {
+        self.inbox.lock().unanswered.take_if(|unanswered| *unanswered == request);
     }
 
     /// Returns the node that the consumer is registered with.
@@ -196,6 +210,10 @@ impl ProxyConsumer {
         let all = positions(&delivery);
         if inbox.cancelled || inbox.leader != Some(from) {
             return Arrival { is_new: false, back: Some(all) };
+        }
+        if inbox.unanswered.is_some() {
+            // Do not return them: that would arrive after the request, and undo their redelivery.
+            return Arrival { is_new: false, back: None };
         }
         // A resent consume request restarts the stream at its original offset, so skip duplicates.
         let n_repeated = inbox.n_duplicates(&delivery);

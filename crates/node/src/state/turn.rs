@@ -73,8 +73,8 @@ pub(crate) trait DrainTurn: Send + Sync {
 pub(crate) enum ProxyWork {
     /// Retries a `basic.get` that another node has sent as `request`.
     RetryGet { cell: Arc<QueueCell>, node: NodeId, request: u64, asked_at: OpIndex },
-    /// Admits the new consumers that waited until the existing ones had resumed after a failover.
-    AdmitConsumers(QueueId),
+    /// Retries the new consumers, purges and deletes that waited for consumers to resume.
+    RetryPostponed(QueueId),
     /// Tells a queue's leader that a producer has ended, with all its publishes confirmed.
     EndProducer(QueueId, ProducerId),
 }

@@ -10,7 +10,7 @@ use leveret_engine::{
 
 use crate::dispatch::Dispatcher;
 use crate::executor::QueueExecutor;
-use crate::state::{NodeState, Peers, Turn};
+use crate::state::{NodeState, Peers, Removal, Turn};
 
 /// The maximum that one peek reads under the queue's lock; the caller repeats the call for more.
 const PEEK_BUDGET: Budget = Budget { records: 256, bytes: 1 << 20 };
@@ -88,7 +88,7 @@ impl QueueAdmin {
             let text = format!("queue.purge not supported by stream queues {}", queue.resource());
             return Err(BrokerError::NotImplemented(text.into()));
         }
-        self.check_taken_over(&queue)?;
+        self.check_taken_over(&queue, Removal::Purge)?;
         let Some(cell) = self.state.queues().get(queue.id) else { return Ok(0) };
         let mut turn = Turn::new(now);
         let purged = self.executor.with_queue(&cell, &mut turn, |queue, fx| queue.purge(fx));
@@ -97,8 +97,12 @@ impl QueueAdmin {
     }
 
     /// Refuses a queue that this node is still taking over, like one without a leader.
-    pub(crate) fn check_taken_over(&self, queue: &QueueMeta) -> Result<(), BrokerError> {
-        if !self.state.is_taking_over(queue.id) {
+    pub(crate) fn check_taken_over(
+        &self,
+        queue: &QueueMeta,
+        removal: Removal,
+    ) -> Result<(), BrokerError> {
+        if !self.state.is_taking_over(queue.id, removal) {
             return Ok(());
         }
         let node = self.peers.home_node(queue.id);

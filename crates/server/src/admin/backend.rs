@@ -21,6 +21,11 @@ use tracing::warn;
 /// How long a change waits for the other nodes before it is reported as unacknowledged.
 const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long a purge or a conditional delete waits for a queue's new leader to take over, and how
+/// often it tries. That covers the wait for the consumers of live nodes.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(2);
+const TAKEOVER_ATTEMPTS: u32 = 40;
+
 const UNACKNOWLEDGED_TEXT: &str = "the change was not acknowledged by every node and may still be applied; \
                                    check the current state before retrying";
 
@@ -109,7 +114,7 @@ impl AdminBackend {
     ) -> Result<u64, BrokerError> {
         let queue = self.node.find_queue(vhost, name)?;
         if only != DeleteConditions::default() {
-            self.node.check_taken_over(&queue)?;
+            after_takeover(|| self.node.check_taken_over(&queue, only)).await?;
         }
         let counts = self.node.decide_delete_if(&queue, only);
         if only.if_unused && counts.consumers > 0 {
@@ -129,6 +134,18 @@ impl AdminBackend {
         self.propose_and_wait_or(command.by(user), on_error).await?;
         Ok(counts.ready)
     }
+}
+
+/// Repeats `attempt` while the node is taking its queue over, for [`TAKEOVER_TIMEOUT`] at most.
+async fn after_takeover<T>(attempt: impl Fn() -> Result<T, BrokerError>) -> Result<T, BrokerError> {
+    for _ in 0..TAKEOVER_ATTEMPTS {
+        match attempt() {
+            Err(BrokerError::HomeNodeDown { .. }) => {}
+            result => return result,
+        }
+        tokio::time::sleep(TAKEOVER_TIMEOUT / TAKEOVER_ATTEMPTS).await;
+    }
+    attempt()
 }
 
 impl Proposer for AdminBackend {
@@ -163,7 +180,7 @@ impl Proposer for AdminBackend {
         vhost: &'a str,
         name: &'a str,
     ) -> BoxFuture<'a, Result<u64, BrokerError>> {
-        Box::pin(async move { self.node.purge_queue(vhost, name, self.clock.now()) })
+        Box::pin(after_takeover(move || self.node.purge_queue(vhost, name, self.clock.now())))
     }
 
     fn cancel_delayed(&self, queue: QueueId, id: u64) -> bool {

@@ -97,6 +97,8 @@ pub(in crate::queue) struct Consumer {
     cancelled: bool,
     /// Its node is unreachable, so it is not served.
     suspended: bool,
+    /// Whether it has taken a message, from this leader or an earlier one.
+    pub(super) was_served: bool,
     /// Its rank by subscription time.
     order: u64,
     /// Its read position in a stream. Stream consumers are never assigned messages.
@@ -118,6 +120,7 @@ impl Consumer {
             awake: false,
             cancelled: false,
             suspended: false,
+            was_served: false,
             order,
             reader,
         }
@@ -227,6 +230,7 @@ impl Consumer {
     pub(in crate::queue) fn note_taken(&mut self, n: u32, bytes: u64) {
         self.assigned_n -= n;
         self.assigned_bytes -= bytes;
+        self.was_served = true;
         if !self.spec.no_ack {
             self.unacked += n;
         }
@@ -465,6 +469,9 @@ impl Consumers {
 
     /// Makes a consumer the single active one again, unless its successor holds messages.
     pub(super) fn reactivate(&mut self, key: u32) {
+        if let Some(consumer) = self.get_mut(key) {
+            consumer.was_served = true;
+        }
         let is_idle = |other: &u32| self.get(*other).is_some_and(|it| it.unacked() == 0);
         let Some(successor) = self.active.filter(|active| *active != key).filter(is_idle) else {
             return;

@@ -12,8 +12,9 @@ use crate::queue::effects::DeleteCause;
 use crate::queue::{Effects, Queue, Settle, Settlement, positions, seq_range};
 use crate::time::Timestamp;
 
-/// Whether other nodes may have consumers that the queue does not know yet.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Whether other nodes may have consumers that the queue does not know yet. A greater value
+/// restricts the queue more.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConsumerWait {
     /// All consumers are known.
     #[default]
@@ -45,6 +46,22 @@ impl Queue {
             self.delete_if_abandoned(fx);
             self.assign(now, fx);
         }
+    }
+
+    /// Returns whether consumers may be missing.
+    #[must_use]
+    pub fn consumer_wait(&self) -> ConsumerWait {
+        self.consumer_wait
+    }
+
+    /// Returns the consumer that the next leader is to make the single active one. While deliveries
+    /// are held, the first consumer to resume only stands in for one that may be missing.
+    #[must_use]
+    pub fn established_active_consumer(&self) -> Option<ConsumerId> {
+        let (consumer, _) = self.consumers.as_ref()?.iter().find(|(_, is_active)| *is_active)?;
+        let is_established =
+            consumer.was_served || self.consumer_wait != ConsumerWait::HoldDeliveries;
+        is_established.then_some(consumer.spec.id)
     }
 
     /// Records that a consumer was cancelled on a node that could not notify the leader.

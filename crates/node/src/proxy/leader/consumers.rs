@@ -217,11 +217,19 @@ impl ConsumerHandler {
         let found = self.executor.with_queue(cell, turn, |queue, fx| {
             match self.executed.get_state(from, request, epoch) {
                 GetState::New => {}
-                GetState::Answered => return None,
+                GetState::Answered(None) => return None,
+                GetState::Answered(Some(first)) => {
+                    // The roster that follows cannot list the message yet, and must not release it.
+                    let (consumers, sent) = (self.remote.consumers(), SeqRange { first, n: 1 });
+                    if consumers.forget_suspended_get(from, cell.id, sent) {
+                        consumers.note_get(from, cell.id, sent);
+                    }
+                    return None;
+                }
                 GetState::Lost(first) => {
                     // Requeue the lost message first, so that it is not overtaken.
                     let lost = SeqRange { first, n: 1 };
-                    if self.remote.consumers().forget_lost_get(from, cell.id, lost) {
+                    if self.remote.consumers().forget_suspended_get(from, cell.id, lost) {
                         queue.release_taken(None, &[lost], now, fx);
                     }
                 }

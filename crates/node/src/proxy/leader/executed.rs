@@ -41,8 +41,8 @@ struct Get {
 pub(super) enum GetState {
     /// It has taken no message in this epoch.
     New,
-    /// Its response is on the way.
-    Answered,
+    /// Its response is on the way, with the message at this position if it has one.
+    Answered(Option<Seq>),
     /// Its response, with the message at this position, was lost.
     Lost(Seq),
 }
@@ -81,7 +81,7 @@ impl ExecutedRequests {
         let by_node = self.by_node.lock();
         match by_node.get(&node).and_then(|it| it.gets.get(&request)) {
             Some(get) if get.epoch < epoch => GetState::New,
-            Some(Get { may_be_lost: false, .. }) => GetState::Answered,
+            Some(Get { may_be_lost: false, position, .. }) => GetState::Answered(*position),
             Some(Get { position: Some(position), .. }) => GetState::Lost(*position),
             _ => GetState::New,
         }
@@ -124,7 +124,7 @@ mod tests {
         (2..=REMEMBERED_MAX as u64 + 2).for_each(|n| executed.note_get(node, n, epoch, None));
         assert_eq!(executed.response(node, 1), Some(ProxyResponse::Purged(7)));
         assert_eq!(executed.get_state(node, 2, epoch), GetState::New);
-        assert_eq!(executed.get_state(node, 3, epoch), GetState::Answered);
+        assert_eq!(executed.get_state(node, 3, epoch), GetState::Answered(None));
         assert_eq!(executed.get_state(node, 3, epoch.next()), GetState::New);
     }
 }

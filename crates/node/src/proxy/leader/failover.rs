@@ -324,21 +324,22 @@ impl RollCallDriver {
         self.advance_roll_call(cell, turn);
     }
 
-    /// Updates whether the queue holds back deliveries for its roll call, and admits deferred
-    /// consumers once the gathering phase ends.
+    /// Updates whether the queue holds back deliveries for its roll call, and retries postponed
+    /// requests whenever a phase ends.
     fn advance_roll_call(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
         let now = turn.now;
-        let has_gathered = self.executor.with_queue(cell, turn, |queue, fx| {
+        let has_advanced = self.executor.with_queue(cell, turn, |queue, fx| {
             let mut calls = self.roll_calls.lock();
             let was_gathering = calls.is_gathering(cell.id);
             let wait = calls.advance(cell.id, now);
             let has_gathered = was_gathering && !calls.is_gathering(cell.id);
             drop(calls);
+            let has_relaxed = wait < queue.consumer_wait();
             queue.set_consumer_wait(wait, now, fx);
-            has_gathered
+            has_gathered || has_relaxed
         });
-        if has_gathered {
-            turn.defer(ProxyWork::AdmitConsumers(cell.id));
+        if has_advanced {
+            turn.defer(ProxyWork::RetryPostponed(cell.id));
         }
     }
 

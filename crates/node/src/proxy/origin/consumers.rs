@@ -268,7 +268,7 @@ impl ProxyConsumers {
                 self.remote.consumers().locally_unacked(queue.id(), queue.unacked_ranges());
             let left = cell.replica.lock().as_mut().map(|driver| driver.take_local_unacked());
             left.iter().flat_map(RangeSet::iter).for_each(|range| taken.insert(range));
-            let active = queue.consumers().find(|view| view.active).map(|view| view.spec.id);
+            let active = queue.established_active_consumer();
             (Arc::clone(queue.name()), active, queue.detach_consumers(), taken)
         });
         let local =

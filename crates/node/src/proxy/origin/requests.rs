@@ -2,7 +2,7 @@
 //!
 //! A request stays open until it is answered, and is resent after a link reset or a failover. If
 //! this node becomes the leader meanwhile, it executes the request locally. A request keeps its
-//! number, by which the leader recognizes a repeat.
+//! number, by which the leader recognizes a repeat; a consumer is recognized by its id.
 
 mod table;
 
@@ -132,9 +132,7 @@ impl Requester {
                 Route::Here(_)
                     if self.leader.roll_call().defers_consumers(queue)
                         && self.open_requests.is_new_consumer(number) => {}
-                Route::Here(_)
-                    if self.open_requests.removes_messages(number)
-                        && self.await_takeover(queue) => {}
+                Route::Here(_) if self.await_takeover(queue, number) => {}
                 Route::Here(_) => {
                     if let Some(request) = self.open_requests.take(number) {
                         self.answer_locally(request, turn);
@@ -149,9 +147,10 @@ impl Requester {
         }
     }
 
-    /// Returns whether the local queue does not act as the leader yet. Its proxy then resends the
-    /// open requests once it does.
-    fn await_takeover(&self, queue: QueueId) -> bool {
+    /// Returns whether a request is a purge or a delete that has to wait until the local queue acts
+    /// as the leader and knows its consumers. It is sent again then.
+    fn await_takeover(&self, queue: QueueId, number: u64) -> bool {
+        let Some(removal) = self.open_requests.removal(number) else { return false };
         let (Some(cell), Some(proxy)) = (self.state.queues().get(queue), self.proxies.get(queue))
         else {
             return false;
@@ -161,7 +160,7 @@ impl Requester {
         if !queue.is_leader() {
             proxy.state.lock().followed.detach();
         }
-        !queue.is_leader()
+        !queue.is_leader() || removal.awaits_consumers(&queue)
     }
 
     /// Fails open requests after the leader has been unreachable for too long.
@@ -288,6 +287,9 @@ impl Requester {
         response: ProxyResponse,
         turn: &mut Turn<'_>,
     ) {
+        // A resync detaches a consumer whose request is open, and relies on resending that request.
+        let is_consuming = matches!(response, ProxyResponse::Consuming(_));
+        let _guard = is_consuming.then(|| self.proxies.lock_consumers());
         let Some(request) = self.open_requests.take_answered(number, from) else {
             // The client is gone, or the request was completed in another way.
             if let ProxyResponse::Got(Some((messages, _))) = response
@@ -299,6 +301,7 @@ impl Requester {
         };
         match (&request.kind, response) {
             (RequestKind::Consume { consumer, .. }, ProxyResponse::Consuming(result)) => {
+                consumer.note_answered(number);
                 self.complete_consume(&request, consumer, result, turn);
             }
             (RequestKind::Finish { consumer }, ProxyResponse::Finished) => finish_cancel(consumer),
@@ -453,10 +456,10 @@ impl Requester {
         self.send(PendingRequest { queue, handle: Arc::clone(handle), kind }, now);
     }
 
-    /// Admits the new consumers of a queue that waited for its roll call: local ones first.
-    pub(crate) fn admit_consumers(&self, queue: QueueId, turn: &mut Turn<'_>) {
+    /// Retries the requests that waited for a queue's roll call: local ones first.
+    pub(crate) fn retry_postponed(&self, queue: QueueId, turn: &mut Turn<'_>) {
         let _guard = self.proxies.lock_consumers();
-        self.send_open(queue, self.open_requests.new_consumers(queue), turn);
+        self.send_open(queue, self.open_requests.postponable(queue), turn);
         self.leader.waiting().notify(queue);
     }
 

@@ -2,7 +2,10 @@
 
 use leveret_engine::command::QueueDeclare;
 use leveret_engine::parameter::ParameterValue;
-use leveret_engine::{Command, ConsumerId, ConsumerSpec, Delivery, QueueId, Settlement, Table};
+use leveret_engine::view::DeleteConditions;
+use leveret_engine::{
+    BrokerError, Command, ConsumerId, ConsumerSpec, Delivery, QueueId, Settlement, Table,
+};
 use leveret_frontend::{Answer, Call};
 
 use super::support::{Cluster, NOW, durable};
@@ -295,6 +298,70 @@ fn the_single_active_consumer_stays_active() {
         assert!(fixture.take(&mut waiting).is_empty() && active.cancelled.is_empty(), "{case}");
         fixture.cancel(&mut active, id);
         assert!(bodies(&fixture.take(&mut waiting)).contains(&"c".to_owned()), "{case}");
+    }
+}
+
+#[test]
+fn a_waiting_consumer_does_not_become_active_when_its_node_leads_briefly() {
+    for seed in 0..6 {
+        let mut fixture = Fixture::new(seed, single_active);
+        let ((mut active, _), (mut waiting, _)) = (fixture.consume(2), fixture.consume(1));
+        fixture.publish(0, &["a"]);
+        let first = fixture.take(&mut active);
+        fixture.settle(&mut active, &first, Settlement::Ack);
+        fixture.run(100);
+        // Node 1 leads without hearing of the active consumer, and node 2 then hears from it last.
+        fixture.world.stall(2, 1, 500);
+        for leader in [1, 2] {
+            fixture.world.move_leader(fixture.queue, leader);
+            fixture.run(100);
+            assert_eq!(fixture.world.leader(fixture.queue), Some(leader));
+        }
+        fixture.publish(0, &["b"]);
+        fixture.run(5_000);
+        assert!(fixture.take(&mut waiting).is_empty(), "{seed}");
+        assert_eq!(bodies(&fixture.take(&mut active)), ["b"], "{seed}");
+    }
+}
+
+#[test]
+fn a_new_leader_does_not_purge_the_messages_of_a_consumer_that_is_about_to_resume() {
+    for purger_on in [0, 2] {
+        let mut fixture = Fixture::new(8, |_| {});
+        let (mut client, _) = fixture.consume(1);
+        fixture.publish(0, &["a", "b", "c"]);
+        assert_eq!(bodies(&fixture.take(&mut client)), ["a", "b"]);
+        fixture.world.stall(1, 2, 500);
+        fixture.world.move_leader(fixture.queue, 2);
+        fixture.run(100);
+        let mut purger = fixture.client(purger_on);
+        purger.call(Call::Purge { queue: fixture.queue });
+        fixture.run(2_000);
+        assert!(matches!(purger.answer(), Answer::Purged(Ok(1))));
+        assert_eq!(fixture.counts(), (0, 2));
+    }
+}
+
+#[test]
+fn a_new_leader_decides_an_if_unused_delete_once_every_node_has_reported() {
+    for (deleter_on, is_used) in [(0, true), (2, true), (0, false), (2, false)] {
+        let mut fixture = Fixture::new(9, |_| {});
+        let _consumer = is_used.then(|| fixture.consume(1));
+        fixture.world.stall(1, 2, 2_000);
+        fixture.world.move_leader(fixture.queue, 2);
+        fixture.run(100);
+        let leader = fixture.world.node(2).unwrap();
+        let queue = leader.find_queue("/", "q").unwrap();
+        let only = DeleteConditions { if_unused: true, if_empty: false };
+        assert!(leader.check_taken_over(&queue, only).is_err());
+        let mut deleter = fixture.client(deleter_on);
+        deleter.call(Call::DeleteQueue { queue, if_unused: true, if_empty: false });
+        fixture.run(4_000);
+        match deleter.answer() {
+            Answer::Deleted(Err(BrokerError::InUse(_))) => assert!(is_used && fixture.exists()),
+            Answer::Deleted(Ok(0)) => assert!(!is_used && !fixture.exists()),
+            other => panic!("{other:?}"),
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests that a request which its origin repeats takes effect once.
 
-use leveret_cluster::ids::NodeId;
+use leveret_cluster::ids::{Incarnation, NodeId};
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel};
 use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::ProxyEvent;
@@ -82,4 +82,52 @@ fn concurrent_purges_of_one_node_keep_their_counts() {
     cluster.flow();
     assert!(matches!(clients[0].answer(), Answer::Purged(Ok(2))));
     assert!(matches!(clients[1].answer(), Answer::Purged(Ok(0))));
+}
+
+/// Resets the link from node 2 to node 1, and delivers the frames of node 2 before those that node
+/// 1 has sent earlier.
+fn reset_link_to_leader(cluster: &Cluster) {
+    cluster.node(2).peer_down(NodeId(1), NOW);
+    cluster.node(1).peer_silent(NodeId(2), NOW);
+    cluster.node(2).peer_up(NodeId(1), Incarnation(1), NOW);
+    cluster.flow_from(2);
+    cluster.flow();
+}
+
+#[test]
+fn deliveries_that_cross_a_resume_reach_the_client_once() {
+    let (cluster, queue) = cluster();
+    let mut client = cluster.client(2);
+    let spec = client.spec(0);
+    client.consume(queue, spec);
+    cluster.flow();
+    assert_eq!(bodies(&client.take()), ["a", "b"]);
+    cluster.client(1).publish(queue, &["c"]);
+    reset_link_to_leader(&cluster);
+    assert_eq!(bodies(&client.take()), ["c"]);
+}
+
+#[test]
+fn deliveries_between_two_responses_to_a_consume_reach_the_client_once() {
+    let (cluster, queue) = cluster();
+    let mut client = cluster.client(2);
+    let spec = client.spec(0);
+    client.consume(queue, spec);
+    cluster.flow_from(2);
+    repeat_requests(&cluster, queue);
+    assert!(matches!(client.answer(), Answer::Consuming(Ok(()))));
+    assert_eq!(bodies(&client.take()), ["a", "b"]);
+}
+
+#[test]
+fn a_fetched_message_that_crosses_a_roster_stays_with_its_client() {
+    let (cluster, queue) = cluster();
+    let mut client = cluster.client(2);
+    client.call(Call::Get { queue, no_ack: false });
+    cluster.flow_from(2);
+    reset_link_to_leader(&cluster);
+    assert_eq!(fetched(&mut client), ("a".to_owned(), false));
+    client.call(Call::Get { queue, no_ack: false });
+    cluster.flow();
+    assert_eq!(fetched(&mut client), ("b".to_owned(), false));
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use leveret_engine::{BrokerError, QueueMeta};
 
 use super::*;
+use crate::state::Removal;
 
 /// Enough queues that following a fence, one queue per millisecond, outlasts the test's requests.
 const N_QUEUES: usize = 100;
@@ -44,7 +45,7 @@ fn fail_over(world: &mut World, queues: &[QueueId]) -> Vec<QueueId> {
 }
 
 fn is_taking_over(world: &World, queue: QueueId) -> bool {
-    world.node(1).unwrap().state().is_taking_over(queue)
+    world.node(1).unwrap().state().is_taking_over(queue, Removal::Delete(Default::default()))
 }
 
 fn meta(world: &World, queue: QueueId) -> Arc<QueueMeta> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use leveret_cluster::ProposalResult;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::wire::proxy::ProxyRequest;
+use leveret_engine::view::DeleteConditions;
 use leveret_engine::{
     BrokerError, ChannelKey, Command, ConnectionId, ConsumerId, QueueDeclare, QueueId, QueueMeta,
     Timestamp,
@@ -13,7 +14,11 @@ use leveret_engine::{
 use leveret_frontend::{Answer, Counts, Event};
 use parking_lot::Mutex;
 
-use crate::state::{ConnectionHandle, ProxyConsumer};
+use crate::state::{ConnectionHandle, ProxyConsumer, Removal};
+
+/// The bits of a request's number. On the wire, the bits above count the attempts of a consume
+/// request, because only the response to the last one says which deliveries are valid.
+const NUMBER_BITS: u32 = 48;
 
 /// The open requests of this node, by request number.
 #[derive(Default)]
@@ -46,6 +51,8 @@ impl Inner {
 struct OpenRequest {
     /// The node that the request was last sent to.
     sent_to: Option<NodeId>,
+    /// The number that it was last sent with.
+    sent_as: u64,
     /// Whether it is a get that waits for a lease or for its queue's majority.
     is_held: bool,
     request: PendingRequest,
@@ -106,6 +113,16 @@ impl RequestKind {
         matches!(self, Self::Consume { consumer, .. } if !consumer.is_announced())
     }
 
+    fn removal(&self) -> Option<Removal> {
+        match *self {
+            Self::Purge { .. } => Some(Removal::Purge),
+            Self::Delete { if_unused, if_empty, .. } => {
+                Some(Removal::Delete(DeleteConditions { if_unused, if_empty }))
+            }
+            _ => None,
+        }
+    }
+
     fn is_get(&self) -> bool {
         matches!(self, Self::Get { .. })
     }
@@ -130,15 +147,18 @@ impl RequestTable {
         inner.last += 1;
         let number = inner.last;
         inner.by_queue.insert((request.queue, number));
-        inner.open.insert(number, OpenRequest { sent_to: None, is_held: false, request });
+        let open = OpenRequest { sent_to: None, sent_as: number, is_held: false, request };
+        inner.open.insert(number, open);
         number
     }
 
-    /// Removes and returns a request, if it was last sent to `from`.
-    pub(super) fn take_answered(&self, number: u64, from: NodeId) -> Option<PendingRequest> {
-        let mut inner = self.inner.lock();
-        let sent_to = inner.open.get(&number)?.sent_to;
-        (sent_to == Some(from)).then(|| inner.remove(number)).flatten()
+    /// Removes and returns a request, if it was last sent to `from` with this number.
+    pub(super) fn take_answered(&self, sent_as: u64, from: NodeId) -> Option<PendingRequest> {
+        let (mut inner, number) = (self.inner.lock(), sent_as % (1 << NUMBER_BITS));
+        let open = inner.open.get(&number)?;
+        (open.sent_to == Some(from) && open.sent_as == sent_as)
+            .then(|| inner.remove(number))
+            .flatten()
     }
 
     pub(super) fn take(&self, number: u64) -> Option<PendingRequest> {
@@ -159,15 +179,17 @@ impl RequestTable {
         let queue = open.request.queue;
         let message = match &open.request.kind {
             RequestKind::Consume { consumer, .. } => {
-                consumer.attach(Some(node));
+                if is_v1 {
+                    open.sent_as = open.sent_as.wrapping_add(1 << NUMBER_BITS);
+                }
+                let request = open.sent_as;
+                consumer.attach_after(Some(node), is_v1.then_some(request));
                 let (held, was_active) = (consumer.held(), consumer.was_active());
                 let resumes = is_v1 && consumer.is_announced();
                 let consumer = Box::new(consumer.remote_spec());
                 match resumes {
-                    true => {
-                        ProxyRequest::Resume { request: number, queue, consumer, held, was_active }
-                    }
-                    false => ProxyRequest::Consume { request: number, queue, consumer },
+                    true => ProxyRequest::Resume { request, queue, consumer, held, was_active },
+                    false => ProxyRequest::Consume { request, queue, consumer },
                 }
             }
             RequestKind::Finish { consumer } => {
@@ -211,11 +233,11 @@ impl RequestTable {
         consumers.collect()
     }
 
-    /// The open requests of a queue's new consumers.
-    pub(super) fn new_consumers(&self, queue: QueueId) -> Vec<u64> {
+    /// The open requests that a queue's roll call may postpone: new consumers, purges and deletes.
+    pub(super) fn postponable(&self, queue: QueueId) -> Vec<u64> {
         let inner = self.inner.lock();
-        let new = inner.of_queue(queue).filter(|(_, request)| request.kind.is_new_consumer());
-        new.map(|(number, _)| number).collect()
+        let waits = |kind: &RequestKind| kind.is_new_consumer() || kind.removal().is_some();
+        inner.of_queue(queue).filter(|(_, it)| waits(&it.kind)).map(|(number, _)| number).collect()
     }
 
     pub(super) fn is_new_consumer(&self, number: u64) -> bool {
@@ -223,11 +245,9 @@ impl RequestTable {
         inner.open.get(&number).is_some_and(|open| open.request.kind.is_new_consumer())
     }
 
-    /// Returns whether a request is a purge or a delete, whose outcome depends on all messages.
-    pub(super) fn removes_messages(&self, number: u64) -> bool {
-        self.inner.lock().open.get(&number).is_some_and(|open| {
-            matches!(open.request.kind, RequestKind::Purge { .. } | RequestKind::Delete { .. })
-        })
+    /// Describes a request if it is a purge or a delete.
+    pub(super) fn removal(&self, number: u64) -> Option<Removal> {
+        self.inner.lock().open.get(&number)?.request.kind.removal()
     }
 
     pub(crate) fn is_get(&self, number: u64) -> bool {

@@ -11,9 +11,9 @@ use crate::testing::World;
 /// The time after which a publish may be nacked for lack of a leader, in milliseconds.
 const REFUSED_AFTER_MS: u64 = 60_000;
 
-/// The time after a leader change in which a consumer's node may subscribe it a second time, in
-/// milliseconds. The leader then repeats the deliveries that were in flight.
-const RESUMED_AFTER_MS: u64 = 3_000;
+/// The time after a leader change in which a delivery may still come from the old leader, in
+/// milliseconds.
+const MOVED_AFTER_MS: u64 = 3_000;
 
 /// The number of digits of the message number at the start of a body.
 const DIGITS: usize = 6;
@@ -330,7 +330,9 @@ impl Ledger {
             Death::Expired => plan.has(Feature::Expiry) && self.now >= message.sent_at + TTL_MS,
             Death::Overflowed => plan.has(Feature::DropsHead),
             Death::DeliveryLimit => {
-                fate.n_requeues > DELIVERY_LIMIT || message.sent_at <= self.disturbed_until
+                // A rejection counts too, if a new leader has delivered the message again.
+                let n_failures = fate.n_requeues + u32::from(fate.is_rejected);
+                n_failures > DELIVERY_LIMIT || message.sent_at <= self.disturbed_until
             }
         };
         assert!(has_reason, "D9: {} dead-letters {number} wrongly as {death:?}", plan.name);
@@ -467,11 +469,9 @@ impl Ledger {
 impl QueueState {
     /// Returns whether the queue must still regard a delivery as unacknowledged.
     fn keeps(&self, hold: Hold, disturbed_until: u64) -> bool {
-        let mut moves = self.moves.iter().filter(|(at, _)| hold.since <= at + RESUMED_AFTER_MS);
+        let mut moves = self.moves.iter().filter(|(at, _)| hold.since <= at + MOVED_AFTER_MS);
         disturbed_until < hold.since
-            && !moves.any(|(at, from)| {
-                *at <= hold.since || hold.consumer.is_none() || *from == hold.machine
-            })
+            && !moves.any(|(_, from)| hold.consumer.is_none() || *from == hold.machine)
     }
 }
 
