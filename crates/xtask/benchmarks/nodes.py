@@ -16,10 +16,11 @@ PORTS = iter(random.sample(range(16_000, 25_000), 9_000))
 
 class Node:
     def __init__(self, folder, number, ports):
+        """`ports` are the cluster ports of all nodes; without any, the node is standalone."""
         self.name, self.amqp, self.http = f"rabbit@n{number}", next(PORTS), next(PORTS)
         self.uri = f"amqp://guest:guest@127.0.0.1:{self.amqp}/%2f"
         seeds = ",".join(f"127.0.0.1:{port}" for port in ports)
-        settings = {"SECRET": "what all nodes know", "SEEDS": seeds, "LISTEN": f"127.0.0.1:{ports[number - 1]}"}
+        settings = {"SECRET": "what all nodes know", "SEEDS": seeds, "LISTEN": f"127.0.0.1:{ports[number - 1]}"} if ports else {}
         self.prometheus, self.log = next(PORTS), f"{folder}/{number}.log"
         self.command = [
             PROGRAM, "serve", "--data-dir", f"{folder}/{number}", "--node-name", self.name,
@@ -62,6 +63,18 @@ def until(condition):
 
 def spares(node):
     return node.ask("GET", "health/checks/node-is-quorum-critical")["status"] == "ok"
+
+
+@contextlib.contextmanager
+def standalone(folder):
+    """One node that is not part of a cluster."""
+    node = Node(folder, 0, [])
+    try:
+        until(lambda: node.ask("GET", "overview"))
+        yield node
+    finally:
+        node.process.kill()
+        node.process.wait()
 
 
 @contextlib.contextmanager

@@ -1,10 +1,12 @@
 //! `cargo xtask bench`: builds the release binary and measures it.
 //!
 //! Machine speed varies by a factor of two, so each throughput and latency row is reported relative
-//! to a baseline measured in the same round. Scenarios that need their own cluster or a very long
-//! queue run only when they are named.
+//! to a baseline measured in the same round. The application loads, and scenarios that need
+//! their own cluster or a very long queue, run only when they are named.
 
+mod applications;
 mod long_queue;
+mod peers;
 mod report;
 mod rows;
 mod runner;
@@ -26,8 +28,8 @@ use scenarios::{SCENARIOS, Scenario};
 #[derive(Args)]
 pub(crate) struct Options {
     /// Row groups (`transient`, `latency`, `memory`, `shapes`, `persistent`, `compare`), words of a
-    /// row's name, or scenarios (`long-queue`, `routing`, `management`, `monitoring`, `failover`,
-    /// `mirrored`, `replica-sync`). Default: all rows.
+    /// row's name, `applications`, or scenarios (`long-queue`, `routing`, `management`,
+    /// `monitoring`, `failover`, `mirrored`, `replica-sync`). Default: all rows.
     words: Vec<String>,
     /// Number of runs per row; the table shows the median and the range.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -41,17 +43,40 @@ pub(crate) struct Options {
     /// Measure this `leveret` binary instead of building one.
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
+    /// Generate the load of rows and `applications` with this `leveret` binary. Default: the
+    /// measured one.
+    #[arg(long, value_name = "PATH")]
+    generator: Option<PathBuf>,
     /// Directory on the disk to be measured, for broker data and the raw log. Default: the target
     /// directory.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// AMQP URI of another broker, such as RabbitMQ, that the `compare` rows are measured against.
-    #[arg(long, value_name = "URI")]
-    against: Option<String>,
+    /// Another running broker, such as RabbitMQ; repeatable. `applications` measures all of them,
+    /// and the `compare` rows the first. For the TLS loads, repeat a name with an amqps:// URI.
+    #[arg(long, value_name = "[NAME=]URI")]
+    against: Vec<String>,
+    /// Process id of a broker of --against, for its CPU time per message in `applications`.
+    #[arg(long, value_name = "[NAME=]PID")]
+    pid: Vec<String>,
+    /// Run only these loads of `applications`, such as `rpc,drain`. An unknown name lists them.
+    #[arg(long, value_name = "LOADS", value_delimiter = ',')]
+    only: Vec<String>,
+    /// Write the results of `applications` to this file as an SVG bar chart.
+    #[arg(long, value_name = "FILE")]
+    chart: Option<PathBuf>,
 }
 
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> {
-    let (rows, scenarios) = select(&options.words, options.against.is_some())?;
+    let peers = peers::parse(&options.against, &options.pid)?;
+    let against = peers.iter().find_map(|peer| peer.uri.clone());
+    let (rows, scenarios) = select(&options.words, against.is_some())?;
+    let loads = applications::select(&options.only)?;
+    let has_applications = options.words.iter().any(|word| word == applications::NAME);
+    if !has_applications
+        && (options.chart.is_some() || !options.only.is_empty() || !options.pid.is_empty())
+    {
+        bail!("--chart, --only and --pid need the benchmark `{}`", applications::NAME);
+    }
     let program = match &options.program {
         Some(program) => program.clone(),
         None => build::binary(checkout, Profile::Release)?,
@@ -61,12 +86,17 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
         None => checkout.scratch("bench")?,
     };
     let runner = Runner {
+        generator: options.generator.as_ref().unwrap_or(&program).clone(),
         program,
         dir,
         duration: Duration::from_secs(options.seconds),
         rest: Duration::from_secs(options.rest),
-        against: options.against.clone(),
+        against,
     };
+    if has_applications {
+        let (n_rounds, chart) = (options.rounds as usize, options.chart.as_deref());
+        applications::run(&runner, &loads, &peers, n_rounds, chart)?;
+    }
     if !rows.is_empty() {
         run_rows(&runner, &rows, options.rounds)?;
     }
@@ -88,11 +118,14 @@ fn select(
             bail!("the `{COMPARE}` rows need --against URI");
         }
         let known = rows().any(|row| row.is_selected(std::slice::from_ref(word)))
+            || word == applications::NAME
             || SCENARIOS.iter().any(|scenario| scenario.name == word);
         if !known {
             let rows = ROWS.iter().map(|row| (row.group, row.name));
             let scenarios = SCENARIOS.iter().map(|scenario| (scenario.name, scenario.summary));
-            let all: Vec<_> = rows.chain(scenarios).map(|(a, b)| format!("{a}: {b}")).collect();
+            let loads = [(applications::NAME, "typical loads on leveret and on other brokers")];
+            let all: Vec<_> =
+                rows.chain(loads).chain(scenarios).map(|(a, b)| format!("{a}: {b}")).collect();
             bail!("unknown benchmark `{word}`; available:\n  {}", all.join("\n  "));
         }
     }
@@ -129,6 +162,7 @@ mod tests {
     #[test]
     fn scenarios_run_only_when_named() {
         assert_eq!(counts(&[], true).unwrap(), (ROWS.len(), 0));
+        assert_eq!(counts(&[applications::NAME], true).unwrap(), (0, 0));
         for scenario in &SCENARIOS {
             assert_eq!(counts(&[scenario.name], true).unwrap(), (0, 1), "{}", scenario.name);
         }

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -62,10 +62,20 @@ impl Broker {
     /// # Errors
     /// Fails if the broker exits or does not listen within `START_LIMIT`.
     pub(crate) fn start_program(program: &Path, scratch: &Path) -> anyhow::Result<Self> {
+        Self::start_with(program, scratch, |_| {})
+    }
+
+    /// Like [`Self::start_program`], but `configure` extends the `leveret serve` command first.
+    pub(crate) fn start_with(
+        program: &Path,
+        scratch: &Path,
+        configure: impl FnOnce(&mut Command),
+    ) -> anyhow::Result<Self> {
         let [amqp, management, prometheus] = free_ports()?;
         let log = scratch.join("broker.log");
         let file = File::create(&log)?;
-        let child = process::command(program)
+        let mut command = process::command(program);
+        command
             .arg("serve")
             .arg("--data-dir")
             .arg(scratch.join("data"))
@@ -78,9 +88,9 @@ impl Broker {
             .args(["--node-name", "leveret@localhost", "--log-level", "info"])
             .stdin(Stdio::null())
             .stdout(file.try_clone()?)
-            .stderr(file)
-            .spawn()
-            .context("cannot start leveret")?;
+            .stderr(file);
+        configure(&mut command);
+        let child = command.spawn().context("cannot start leveret")?;
         let address = Address {
             host: amqp.ip().to_string(),
             amqp: amqp.port(),

@@ -70,15 +70,15 @@ impl Display for Round {
 }
 
 /// Sorted samples, displayed as median and range.
-struct Spread(Vec<f64>);
+pub(super) struct Spread(Vec<f64>);
 
 impl Spread {
-    fn of(mut all: Vec<f64>) -> Self {
+    pub(super) fn of(mut all: Vec<f64>) -> Self {
         all.sort_by(f64::total_cmp);
         Self(all)
     }
 
-    fn median(&self) -> f64 {
+    pub(super) fn median(&self) -> f64 {
         let n = self.0.len();
         let at = |i: usize| self.0.get(i).copied().unwrap_or_default();
         f64::midpoint(at(n.saturating_sub(1) / 2), at(n / 2))

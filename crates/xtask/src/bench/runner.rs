@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
@@ -24,6 +24,8 @@ const DRAIN_LIMIT: &str = "300s";
 /// The binary, directory and timing of all runs.
 pub(super) struct Runner {
     pub(super) program: PathBuf,
+    /// The binary whose `perf` command generates the load.
+    pub(super) generator: PathBuf,
     pub(super) dir: PathBuf,
     pub(super) duration: Duration,
     pub(super) rest: Duration,
@@ -65,10 +67,18 @@ impl Runner {
 
     /// Starts a broker with an empty data directory.
     pub(super) fn fresh_broker(&self) -> anyhow::Result<Broker> {
+        self.fresh_broker_with(|_| {})
+    }
+
+    /// Starts a broker with an empty data directory, after `configure` has extended its command.
+    pub(super) fn fresh_broker_with(
+        &self,
+        configure: impl FnOnce(&mut Command),
+    ) -> anyhow::Result<Broker> {
         if self.data_dir().exists() {
             fs::remove_dir_all(self.data_dir())?;
         }
-        Broker::start_program(&self.program, &self.dir)
+        Broker::start_with(&self.program, &self.dir, configure)
     }
 
     /// Returns the data directory of the brokers that this runner starts.
@@ -142,7 +152,7 @@ impl Runner {
     }
 
     fn relay(&self, address: SocketAddr) -> anyhow::Result<KillOnDrop> {
-        let child = process::command(&self.program)
+        let child = process::command(&self.generator)
             .args(["perf", "--null-relay", &address.to_string()])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -154,7 +164,8 @@ impl Runner {
         Ok(relay)
     }
 
-    fn seconds(&self) -> String {
+    /// Returns the duration of a run as an argument of `leveret perf`.
+    pub(super) fn seconds(&self) -> String {
         format!("{}s", self.duration.as_secs())
     }
 
@@ -180,7 +191,7 @@ impl Runner {
 
     fn idle(&self, connections: u32, broker: &Broker, uri: &str) -> anyhow::Result<Round> {
         let n = connections.to_string();
-        let child = process::command(&self.program)
+        let child = process::command(&self.generator)
             .args(["perf", "--uri", uri, "--idle-connections", &n, "--duration", "60s", "--quiet"])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -196,7 +207,7 @@ impl Runner {
 
     /// Runs `leveret perf` and returns its JSON report.
     pub(super) fn perf(&self, load: &[&str], more: &[&str]) -> anyhow::Result<Value> {
-        let output = process::command(&self.program)
+        let output = process::command(&self.generator)
             .arg("perf")
             .args(load)
             .args(more)

@@ -53,7 +53,7 @@ pub(super) const SCENARIOS: [Scenario; 7] = [
     },
     Scenario {
         name: "mirrored",
-        summary: "persistent messages to a queue with three replicas",
+        summary: "persistent messages to a queue with three replicas, beside one node and raw logs",
         run: |checkout, runner| {
             process::show(
                 script(checkout, runner, "mirrored").arg(&runner.program).arg(&runner.dir),
