@@ -198,6 +198,7 @@ impl Controller {
                 commands.push(ClusterCommand::NoteDurable { node: id, incarnation, durable });
             }
         }
+        commands.extend(self.health.leader_moves(metadata));
         commands
     }
 

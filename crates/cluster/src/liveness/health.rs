@@ -4,6 +4,9 @@
 //! partial partition: two running nodes without a link. An excluded node gets no lease, is fenced
 //! once its last lease has expired, and stays fenced while the fault lasts. The live nodes
 //! therefore all reach each other, and every queue leader among them can be used through any node.
+//! Where no node can be excluded, the queue leaders [move](moves) instead.
+
+mod moves;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,9 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use leveret_engine::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use self::moves::Cuts;
 use super::LEASE_OVER_MS;
 use crate::ids::{Incarnation, NodeId};
-use crate::metadata::{Metadata, NodeInfo, NodeRole, NodeState, PromotionPolicy};
+use crate::metadata::{ClusterCommand, Metadata, NodeInfo, NodeRole, NodeState, PromotionPolicy};
 
 /// How long a fault must last without a break before it counts, in milliseconds. A link that is
 /// only reset reconnects well within it.
@@ -105,6 +109,8 @@ pub(super) struct HealthMonitor {
     /// The live nodes that get no lease, and since when.
     excluded: BTreeMap<NodeId, Timestamp>,
     probations: BTreeMap<NodeId, Probation>,
+    /// The faults that call for an exclusion, but for which no node can be excluded.
+    unresolved: Vec<Fault>,
     /// The current unbroken series of updates.
     updates: Option<Seen>,
     partitions: Partitions,
@@ -187,11 +193,39 @@ impl HealthMonitor {
             open.retain(|fault| !fault.nodes().iter().any(|it| self.excluded.contains_key(it)));
             let n_left = n_live(metadata).saturating_sub(self.excluded.len() + 1);
             if !is_majority(n_left, metadata) {
-                return;
+                break;
             }
-            let Some(node) = self.choose(&open, metadata) else { return };
+            let Some(node) = self.choose(&open, metadata) else { break };
             self.exclude(node, metadata, now);
         }
+        self.unresolved = open;
+    }
+
+    /// Returns the transfers that move queue leaders away from the unresolved partitions.
+    pub(super) fn leader_moves(&self, metadata: &Metadata) -> Vec<ClusterCommand> {
+        let is_serving = |node: &NodeId| metadata.is_live(*node) && !self.is_excluded(*node);
+        let cut = |fault: &Fault| match *fault {
+            Fault::Link(a, b) if is_serving(&a) && is_serving(&b) => Some([a, b]),
+            _ => None,
+        };
+        let lasting = Cuts(self.unresolved.iter().filter_map(cut).collect());
+        if lasting.0.is_empty() {
+            return Vec::new();
+        }
+        let all = Cuts(self.faults.keys().filter_map(cut).collect());
+        // A node in maintenance mode would hand the leaders back.
+        let is_fit = |node: &NodeId| {
+            metadata.node(*node).is_some_and(|it| it.state == NodeState::Up)
+                && !self.is_excluded(*node)
+                && !self.faults.contains_key(&Fault::Disk(*node))
+        };
+        let fit = self.reports.keys().copied().filter(is_fit).collect();
+        let moves = moves::plan(&lasting, &all, &fit, metadata);
+        if !moves.is_empty() {
+            let n_queues = moves.len();
+            tracing::warn!(n_queues, "moving queue leaders away from a partial partition");
+        }
+        moves
     }
 
     /// Chooses the node to exclude for the `open` faults: the one with the most faults, and then

@@ -199,7 +199,7 @@ impl Metadata {
 
     /// Returns the nodes that should have a replica. Where the policy leaves a choice, it prefers
     /// nodes that are up and have the fewest replicas.
-    pub(super) fn target_nodes(&self, assignment: &QueueAssignment) -> Vec<NodeId> {
+    pub(crate) fn target_nodes(&self, assignment: &QueueAssignment) -> Vec<NodeId> {
         match &assignment.placement.mode {
             HaMode::One => assignment.leader.iter().map(|leader| leader.node).collect(),
             HaMode::All => self.data_nodes().map(|(id, _)| id).collect(),

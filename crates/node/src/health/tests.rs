@@ -90,6 +90,37 @@ fn a_partition_that_no_pause_can_resolve_fails_the_health_of_both_nodes() {
 }
 
 #[test]
+fn a_quorum_queue_keeps_its_majority_through_a_partition_that_no_pause_can_resolve() {
+    let (mut world, [mirrored, _]) = cluster(5, 4);
+    let mut arguments = Table::default();
+    arguments.insert("x-queue-type", "quorum");
+    arguments.insert("x-quorum-initial-group-size", 5);
+    let queues = [mirrored, world.declare_as(0, "five", arguments)];
+    world.run_for(1_000);
+    (3..5).for_each(|at| world.crash(at, 0));
+    world.run_for(6_000);
+    world.cut(0, 1);
+    let mut publishers = Vec::new();
+    for (at, queue) in (0..3).flat_map(|at| queues.map(|queue| (at, queue))) {
+        let mut publisher = Publisher::connect(&world, at, queue);
+        publisher.publish(&mut world, [at as u32]);
+        publishers.push((at, publisher));
+    }
+    world.run_for(15_000);
+    for (at, publisher) in &mut publishers {
+        assert_eq!(publisher.answers(), [(*at as u32, true)]);
+        assert_eq!(world.node(*at).unwrap().health().pause_reason(world.time()), None);
+    }
+    for queue in queues {
+        assert!(world.metadata().queue(queue).unwrap().is_led_by(world.id(2)));
+        assert_eq!(world.in_sync(queue).len(), 3);
+        let mut found = drain(&mut world, queue);
+        found.sort_unstable();
+        assert_eq!(found, [0, 1, 2]);
+    }
+}
+
+#[test]
 fn a_leader_whose_disk_hangs_loses_its_queues() {
     let (mut world, queues) = cluster(3, 2);
     world.slow_disk(0, 30_000);

@@ -1,10 +1,9 @@
 //! Tests of the controller's response to partial partitions and stalled disks, in virtual time.
 
-use leveret_engine::{ParameterValue, Table};
+use leveret_engine::{ParameterValue, QueueId, Table};
 
 use super::*;
 use crate::liveness::{Controller, HEARTBEAT_MS, LEASE_MS};
-use crate::metadata::ClusterCommand;
 use crate::metadata::tests::support::{Queues, TestMetadata};
 
 /// Nodes that send heartbeats and reports to one controller.
@@ -42,7 +41,7 @@ impl Cluster {
         self.missing.extend(others.iter().flat_map(|&b| [(a, b), (b, a)]));
     }
 
-    /// Advances time, and returns the fences and unfences.
+    /// Advances time, and returns the fences, unfences and leader moves.
     fn run(&mut self, ms: u64) -> Vec<String> {
         let mut done = Vec::new();
         for _ in 0..ms / HEARTBEAT_MS {
@@ -55,6 +54,7 @@ impl Cluster {
                         done.push(format!("fence {node}"));
                     }
                     ClusterCommand::Unfence { node, .. } => done.push(format!("unfence {node}")),
+                    ClusterCommand::Transfer { to, .. } => done.push(format!("move to {to}")),
                     _ => {}
                 }
                 self.meta.execute(command).unwrap();
@@ -229,4 +229,54 @@ fn a_node_with_a_stalled_disk_is_paused_unless_most_disks_are() {
     assert_eq!(cluster.partitions(), []);
     cluster.stalled.clear();
     assert_eq!(cluster.run(4_000), ["unfence 1"]);
+}
+
+/// Returns five nodes of which 4 and 5 are down, with `n` queues on all nodes that node 1 leads.
+fn smallest_majority(n: usize) -> (Cluster, Vec<QueueId>) {
+    let mut cluster = Cluster::new(5);
+    let mut queues = Queues::new(&[("ha-mode", ParameterValue::String("all".into()))]);
+    let add = |n| {
+        let queue = queues.declare(&format!("q{n}"), Table::default());
+        cluster.meta.add(&queue, 1);
+        queue.id
+    };
+    let ids = (0..n).map(add).collect();
+    cluster.silent = vec![4, 5];
+    cluster.cut(4, &[1, 2, 3, 5]);
+    cluster.cut(5, &[1, 2, 3]);
+    assert_eq!(cluster.run(10_000), ["fence 4", "fence 5"]);
+    (cluster, ids)
+}
+
+#[test]
+fn a_leader_moves_once_to_the_node_that_reaches_both_sides_if_no_node_can_be_paused() {
+    let (mut cluster, queues) = smallest_majority(1);
+    cluster.cut(1, &[2]);
+    assert_eq!(cluster.run(5_000), [""; 0]);
+    assert_eq!(cluster.run(60_000), ["move to 3"]);
+    assert!(cluster.meta.metadata.queue(queues[0]).unwrap().is_led_by(NodeId(3)));
+}
+
+#[test]
+fn no_leader_moves_to_a_node_that_is_no_better() {
+    let spoilers: [fn(&mut Cluster); 3] = [
+        |cluster| cluster.cut(3, &[1, 2]),
+        |cluster| cluster.stalled.push(3),
+        |cluster| _ = cluster.meta.execute(ClusterCommand::Drain { node: NodeId(3) }).unwrap(),
+    ];
+    for spoil in spoilers {
+        let (mut cluster, _) = smallest_majority(1);
+        cluster.cut(1, &[2]);
+        spoil(&mut cluster);
+        assert_eq!(cluster.run(60_000), [""; 0]);
+    }
+}
+
+#[test]
+fn leaders_beyond_the_limit_move_with_the_next_heartbeat() {
+    let (mut cluster, _) = smallest_majority(moves::MOVES_MAX + 1);
+    cluster.cut(1, &[2]);
+    cluster.run(5_000);
+    let n_moves = [(); 3].map(|()| cluster.run(HEARTBEAT_MS).len());
+    assert_eq!(n_moves, [moves::MOVES_MAX, 1, 0]);
 }
