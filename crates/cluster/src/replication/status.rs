@@ -20,6 +20,8 @@ pub struct FollowerStatus {
     pub node: NodeId,
     /// The last index that it has fsynced; `None` until it responds in this epoch.
     pub durable: Option<OpIndex>,
+    /// With manual sync, the index up to which it has reported that it lacks the queue's history.
+    pub lacks_upto: OpIndex,
     /// The last entry before the leader's epoch.
     pub before_epoch: OpIndex,
     /// When it last made progress or was idle.
@@ -38,6 +40,7 @@ impl ReplicaStatus {
         let followers = leader.followers.iter().map(|follower| FollowerStatus {
             node: follower.node,
             durable: follower.incarnation.map(|_| follower.durable),
+            lacks_upto: follower.lacks_upto,
             before_epoch: OpIndex(leader.start.0 - 1),
             progress_at: follower.progress_at,
             snapshot: follower.snapshot_index().zip(follower.n_parts_acked()),

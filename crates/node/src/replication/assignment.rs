@@ -141,6 +141,7 @@ impl AssignmentApplier {
         }
         let Some(driver) = guard.as_mut() else { return };
         let mut effects = replication::Effects::default();
+        driver.note_departures(&assignment.record);
         driver.open().apply_assignment(
             &assignment.record,
             assignment.registered,

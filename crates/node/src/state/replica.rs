@@ -7,6 +7,7 @@
 
 mod applier;
 mod cell;
+mod departures;
 mod handover;
 mod incoming;
 mod leadership;
@@ -17,6 +18,7 @@ mod outgoing;
 use std::ops::Range;
 
 use leveret_cluster::ids::{Epoch, NodeId, Position, ProducerId};
+use leveret_cluster::metadata::QueueAssignment;
 use leveret_cluster::replication;
 use leveret_cluster::replication::stored::{CheckpointHead, LogWrite, ReplicaIdentity};
 use leveret_cluster::replication::{
@@ -30,6 +32,7 @@ use leveret_engine::seq::RangeSet;
 use leveret_engine::{Confirm, ConfirmOutcome, Effects, SeqRange, Timestamp};
 
 use self::applier::EntryApplier;
+use self::departures::Departures;
 use self::handover::Handover;
 use self::incoming::{IncomingSnapshot, changes_entries};
 use self::leadership::Leadership;
@@ -53,6 +56,7 @@ pub(crate) struct ReplicaDriver {
     state: ReplicaState,
     applier: EntryApplier,
     handover: Handover,
+    departures: Departures,
     /// Set when delivery or visibility changes, so that parked `basic.get` calls are retried.
     pub(crate) delivery_changed: bool,
     /// The time of the last [`Self::update_delivery`].
@@ -78,6 +82,7 @@ impl ReplicaDriver {
             state: ReplicaState::Recovered { applied },
             applier: EntryApplier::default(),
             handover: Handover::default(),
+            departures: Departures::default(),
             delivery_changed: false,
             polled_at: Timestamp(0),
             ticket: WriteTicket::default(),
@@ -91,6 +96,15 @@ impl ReplicaDriver {
             self.state.transition(Transition::Assigned);
         }
         &mut self.log
+    }
+
+    /// Records the replicas that leave the ISR with an assignment that is about to be applied.
+    pub(crate) fn note_departures(&mut self, next: &QueueAssignment) {
+        self.departures.observe(&self.log, next);
+    }
+
+    pub(crate) fn departures(&self) -> &Departures {
+        &self.departures
     }
 
     /// Returns the log of a live replica.

@@ -67,25 +67,41 @@ impl LeaderLog<'_> {
     fn view(&self, follower: &FollowerStatus) -> FollowerView {
         let assigned = self.replica.assignment().and_then(|it| it.replica(follower.node));
         let log = self.replica.log();
-        let (state, mut lag) = match (assigned.map(|it| it.role), follower.snapshot) {
+        let last = follower.durable.or_else(|| {
+            // It has not responded to this leader.
+            self.driver.departures().last_index(self.replica, follower.node)
+        });
+        let last = last.filter(|index| *index >= log.base().index && follower.lacks_upto.0 == 0);
+        let out_of_sync = |state| match last {
+            // The markers of epochs and producers are no data that it could lack.
+            Some(last) if !has_op_after(log, last) => (state, Lag::default()),
+            Some(last) => (state, self.aged(follower, lag_after(log, last, self.now))),
+            None => (state, self.aged(follower, self.whole_queue())),
+        };
+        let (state, lag) = match (assigned.map(|it| it.role), follower.snapshot) {
             (Some(ReplicaRole::InSync), _) => {
                 let durable = follower.durable.unwrap_or(follower.before_epoch);
-                (FollowerState::InSync, lag_after(log, durable, self.now))
+                (FollowerState::InSync, self.aged(follower, lag_after(log, durable, self.now)))
             }
             (Some(ReplicaRole::Learner(SyncMode::Natural)), _) => {
-                (FollowerState::Manual, self.whole_queue())
+                out_of_sync(FollowerState::Manual)
             }
-            (_, Some(snapshot)) => self.in_snapshot(follower, snapshot),
-            (_, None) => match follower.durable.filter(|index| *index >= log.base().index) {
-                Some(durable) => (FollowerState::CatchingUp, lag_after(log, durable, self.now)),
-                None => (FollowerState::CatchingUp, self.whole_queue()),
-            },
+            (_, Some(snapshot)) => {
+                let (state, lag) = self.in_snapshot(follower, snapshot);
+                (state, self.aged(follower, lag))
+            }
+            (_, None) => out_of_sync(FollowerState::CatchingUp),
         };
-        if follower.durable.is_none_or(|durable| durable < log.end().index) {
-            // Only publishes have a time, and the follower may lack other entries.
+        FollowerView { node: follower.node.0, state, lag }
+    }
+
+    /// Extends a lag to the time since the follower's last progress. Only publishes have a time,
+    /// and the follower may lack other entries.
+    fn aged(&self, follower: &FollowerStatus, mut lag: Lag) -> Lag {
+        if follower.durable.is_none_or(|durable| durable < self.replica.log().end().index) {
             lag.age_ms = lag.age_ms.max(self.now.since(follower.progress_at));
         }
-        FollowerView { node: follower.node.0, state, lag }
+        lag
     }
 
     /// Returns the upper bound for a follower whose position is unknown or compacted.
@@ -126,6 +142,13 @@ impl LeaderLog<'_> {
         }
         (FollowerState::Syncing { total_bytes, remaining_bytes }, lag)
     }
+}
+
+/// Returns whether an op follows `index`. A longer tail than can be scanned counts as having one.
+fn has_op_after(log: &OpLog, index: OpIndex) -> bool {
+    let mut tail = (index.0 + 1..=log.end().index.0).filter_map(|n| log.get(OpIndex(n)));
+    log.end().index.0.saturating_sub(index.0) > SCANNED_ENTRIES_MAX
+        || tail.any(|entry| matches!(entry.payload, Payload::Op(_)))
 }
 
 /// Measures the retained entries after `index`.

@@ -64,6 +64,28 @@ fn lag_of_a_stopped_follower_grows_and_ends_when_it_returns() {
 }
 
 #[test]
+fn failed_leader_lags_only_by_the_messages_since_its_failure() {
+    for sync_mode in ["automatic", "manual"] {
+        let mut world = World::new(3, 4);
+        mirror(&mut world, sync_mode);
+        world.run_for(100);
+        let queue = world.declare(1, "main");
+        publish(&mut world, queue, 200);
+        world.run_for(30_000);
+        world.crash(1, 0);
+        world.run_for(6_000);
+        // The position must survive further changes of the leader.
+        for leader in [2, 0] {
+            world.move_leader(queue, leader);
+            world.run_for(1_000);
+        }
+        assert_eq!(follower(&world, 1, queue).unwrap().lag, Lag::default(), "{sync_mode}");
+        publish(&mut world, queue, 7);
+        assert_eq!(follower(&world, 1, queue).unwrap().lag.messages, 7, "{sync_mode}");
+    }
+}
+
+#[test]
 fn snapshot_reports_its_progress() {
     let mut world = World::new(2, 2);
     let queue = world.declare(0, "main");
