@@ -74,6 +74,31 @@ fn rolling_restarts_and_policy_changes_lose_no_messages() {
     );
 }
 
+#[test]
+fn both_nodes_report_a_cut_from_the_raft_leader() {
+    let Some(network) = Network::of(both_nodes_report_a_cut_from_the_raft_leader) else { return };
+    let nodes = cluster_on(&network);
+    let number = nodes[0].leader(MACHINES);
+    let leader = nodes.iter().position(|node| node.number == number).unwrap();
+    let ends = [leader, (leader + 1) % MACHINES];
+    let wait_for = |event: &str, status| {
+        for node in ends.map(|end| &nodes[end]) {
+            eventually(event, TIMEOUT, || {
+                let found = node.http().request("GET", "/api/healthchecks/node", "").0;
+                (found == status && node.broker().log().contains(event)).then_some(())
+            });
+        }
+    };
+    // Nodes report their links from feature level 1.
+    eventually("the feature level rises", TIMEOUT, || {
+        nodes.iter().all(|node| node.status()["feature_level"] != 0).then_some(())
+    });
+    network.partition(network.machines[ends[0]], network.machines[ends[1]]);
+    wait_for("node.partitioned", 503);
+    network.heal();
+    wait_for("node.reconnected", 200);
+}
+
 /// Runs each fault against a new cluster, once per round.
 fn run_faults<T: Fn()>(test: T, faults: &[Fault]) {
     let Some(network) = Network::of(test) else { return };

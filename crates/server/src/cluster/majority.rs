@@ -119,21 +119,17 @@ impl MajorityWatch {
 
     /// Returns the reason why this node has no lease, if it has none.
     pub(crate) fn isolation(&self) -> Option<String> {
-        let no_majority = "no majority of the cluster's nodes is connected";
-        match self.contact() {
-            Contact::Leased => None,
-            Contact::Minority => {
-                let unreachable = self.unreachable_voters().into_iter();
-                let names: Vec<_> = unreachable.map(|id| self.name_of(id)).collect();
-                Some(format!("{no_majority}: this node cannot reach {}", names.join(", ")))
-            }
-            Contact::Connected if self.consensus.status().leader.is_none() => {
-                Some("the cluster has no Raft leader; an election is under way".to_owned())
-            }
-            Contact::Connected => {
-                Some("this node's lease has expired: it cannot reach the Raft leader".to_owned())
-            }
+        let contact = self.contact();
+        if contact == Contact::Leased {
+            return None;
         }
+        let isolation = Isolation {
+            is_in_minority: contact == Contact::Minority,
+            knows_leader: self.consensus.status().leader.is_some(),
+            unreachable: self.unreachable_voters().into_iter().map(|id| self.name_of(id)).collect(),
+            partitioned: self.node.health().partitioned_peers(),
+        };
+        Some(isolation.reason())
     }
 
     /// Logs changes of the Raft leader, and reports changes of the majority and of partitions. Runs
@@ -218,6 +214,40 @@ impl MajorityWatch {
     }
 }
 
+/// The circumstances of a node without a lease.
+struct Isolation {
+    is_in_minority: bool,
+    knows_leader: bool,
+    /// The voters without a connection.
+    unreachable: Vec<Arc<str>>,
+    /// The unreachable peers that are known to run.
+    partitioned: Vec<Arc<str>>,
+}
+
+impl Isolation {
+    fn reason(&self) -> String {
+        let unreachable = self.unreachable.join(", ");
+        if self.is_in_minority {
+            format!(
+                "no majority of the cluster's nodes is connected: this node cannot reach \
+                 {unreachable}"
+            )
+        } else if !self.partitioned.is_empty() {
+            let peers = self.partitioned.join(", ");
+            format!("this node has no lease: a partial partition cuts it off from {peers}")
+        } else if self.knows_leader {
+            "this node's lease has expired: it cannot reach the Raft leader".to_owned()
+        } else if self.unreachable.is_empty() {
+            "the cluster has no Raft leader; an election is under way".to_owned()
+        } else {
+            format!(
+                "this node cannot reach {unreachable}: it is cut off from the Raft leader, or an \
+                 election is under way"
+            )
+        }
+    }
+}
+
 /// Turns observations into changes, and ignores elections and connection resets.
 #[derive(Default)]
 struct Detector {
@@ -263,6 +293,19 @@ mod tests {
     fn election_with_a_connection_reset_is_not_reported() {
         let election = [(Minority, 900), (Connected, 4_000), (Minority, 900), (Leased, 1)];
         assert_eq!(changes(&election.repeat(3)), []);
+    }
+
+    #[test]
+    fn only_a_node_that_reaches_all_voters_says_that_there_is_no_leader() {
+        let reason = |unreachable: &[&str], partitioned: &[&str]| {
+            let names = |all: &[&str]| all.iter().map(|name| Arc::from(*name)).collect();
+            let (unreachable, partitioned) = (names(unreachable), names(partitioned));
+            Isolation { is_in_minority: false, knows_leader: false, unreachable, partitioned }
+                .reason()
+        };
+        assert!(reason(&[], &[]).starts_with("the cluster has no Raft leader"));
+        assert!(reason(&["a"], &[]).starts_with("this node cannot reach a: it is cut off"));
+        assert!(reason(&["a", "b"], &["a"]).ends_with("a partial partition cuts it off from a"));
     }
 
     #[test]

@@ -22,12 +22,18 @@ const REFUSE_VOTES_MS: u64 = 1_000;
 /// silent nodes after all.
 const RESIGN_INTERVAL_MS: u64 = 60_000;
 
+/// How long a follower passes its leader's response on to other nodes, in milliseconds.
+const RELAY_FOR_MS: u64 = 2_000;
+
 /// The latest report of this node, and the latest response of a Raft leader.
 #[derive(Default)]
 pub(super) struct LocalHealth {
     /// `None` until the node exchanges frames.
     report: Mutex<Option<HealthReport>>,
     partitions: Mutex<Option<Partitions>>,
+    /// The latest response that came directly from a leader, and when. Relayed ones are not passed
+    /// on again, so none outlives its leader.
+    direct: Mutex<Option<(Partitions, Timestamp)>>,
     resigned_at: Mutex<Option<Timestamp>>,
 }
 
@@ -39,28 +45,39 @@ impl LocalHealth {
     }
 }
 
-/// Sends this node's report to the Raft leader, and stores the response.
+/// Sends this node's report to the Raft leader, and stores the response. A node that is cut off
+/// from the leader learns of that partition from a peer.
 pub(super) async fn send_report(task: Arc<HeartbeatTask>) {
     let (handler, incarnation) = (&task.handler, task.incarnation);
     let health = &handler.shared.health;
     let report = health.report.lock().clone();
-    let leader = handler.raft.metrics().borrow().current_leader;
-    let (Some(report), Some(leader)) = (report, leader) else { return };
+    let Some(report) = report else { return };
     if handler.shared.feature_level() < Some(FeatureLevel::V1) {
         return;
     }
-    let response = if leader == handler.me {
-        Ok(receive_report(handler, NodeId(leader), incarnation, report))
-    } else {
-        let request = RaftRequest::Health { incarnation, report };
-        task.network.request(leader, &request, Duration::from_millis(LEASE_MS)).await
-    };
-    if let Ok(RaftResponse::Partitions(partitions)) = response {
-        *health.partitions.lock() = partitions;
+    let leader = handler.raft.metrics().borrow().current_leader;
+    let mut peers = task.network.0.as_ref().map(|it| it.connected()).unwrap_or_default();
+    peers.retain(|peer| Some(peer.0) != leader);
+    for to in leader.map(NodeId).into_iter().chain(peers) {
+        let response = if to.0 == handler.me {
+            Ok(receive_report(handler, to, incarnation, report.clone()))
+        } else {
+            let request = RaftRequest::Health { incarnation, report: report.clone() };
+            task.network.request(to.0, &request, Duration::from_millis(LEASE_MS)).await
+        };
+        *health.partitions.lock() = match response {
+            Ok(RaftResponse::Partitions(partitions)) => {
+                *health.direct.lock() = partitions.clone().map(|it| (it, (handler.clock)()));
+                partitions
+            }
+            Ok(RaftResponse::RelayedPartitions(partitions)) => Some(partitions),
+            _ => continue,
+        };
+        return;
     }
 }
 
-/// Passes a node's report to the controller.
+/// Passes a node's report to the controller. A follower responds with its leader's last response.
 pub(super) fn receive_report(
     handler: &RequestHandler,
     from: NodeId,
@@ -68,7 +85,10 @@ pub(super) fn receive_report(
     report: HealthReport,
 ) -> RaftResponse {
     if !handler.is_leader() {
-        return RaftResponse::NotLeader;
+        let direct = handler.shared.health.direct.lock().clone();
+        let recent = direct.filter(|(_, at)| (handler.clock)().since(*at) < RELAY_FOR_MS);
+        return recent
+            .map_or(RaftResponse::NotLeader, |(it, _)| RaftResponse::RelayedPartitions(it));
     }
     let mut controller = handler.controller.lock();
     controller.report(from, incarnation, report, (handler.clock)());

@@ -97,6 +97,8 @@ pub(super) enum RaftResponse {
     },
     /// The leader's response to [`RaftRequest::Health`]; `None` while the leader is too new.
     Partitions(Option<Partitions>),
+    /// A follower's response to [`RaftRequest::Health`]: its leader's latest response.
+    RelayedPartitions(Partitions),
 }
 
 impl RaftRequest {
