@@ -114,6 +114,11 @@ pub trait NodeView: Send + Sync {
     fn name(&self) -> &str;
     /// Returns the cluster name.
     fn cluster_name(&self) -> String;
+    /// Returns an id that all nodes of a cluster share, and that survives a change of its name. A
+    /// standalone broker has only its cluster name.
+    fn cluster_id(&self) -> String {
+        self.cluster_name()
+    }
     /// Returns the advertised RabbitMQ version, which tools use to detect features.
     fn product_version(&self) -> &str;
     /// Returns the uptime, in milliseconds.

@@ -29,6 +29,7 @@ use crate::proxy::{LeaderProxy, OriginProxy, ProxyCoordinator, ProxyTable};
 use crate::routing::Router;
 use crate::state::{ConnectionHandle, Endpoints, NodeState, Peers};
 use crate::stats::Stats;
+use crate::views::NamedConfig;
 
 #[cfg(test)]
 pub(crate) use self::batch::Batches;
@@ -55,6 +56,7 @@ pub(crate) struct ClientServices {
     router: Arc<Router>,
     dispatcher: Arc<Dispatcher>,
     commands: Arc<ClientCommands>,
+    config: NamedConfig,
 }
 
 impl ClientServices {
@@ -97,7 +99,13 @@ impl ClientServices {
             router: Arc::clone(router),
             dispatcher: Arc::clone(dispatcher),
             commands,
+            config: NamedConfig::default(),
         })
+    }
+
+    /// Returns the configuration for a new connection, with the cluster name in effect.
+    pub(crate) fn connection_config(&self) -> Arc<ConnectionConfig> {
+        self.config.get(&self.state)
     }
 
     /// Registers a connection and returns its session.

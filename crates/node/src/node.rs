@@ -217,7 +217,7 @@ impl Node {
         endpoints: Endpoints,
         now: Timestamp,
     ) -> ClientSession<P> {
-        self.clients.open_session(self.state.connection_config(), peer, endpoints, now)
+        self.clients.open_session(self.clients.connection_config(), peer, endpoints, now)
     }
 
     /// Opens a session within this process for a user who has authenticated elsewhere, such as over
@@ -233,6 +233,11 @@ impl Node {
     /// Sets the configuration of the connections that are opened from now on.
     pub fn set_connection_config(&self, config: ConnectionConfig) {
         self.state.set_connection_config(config);
+    }
+
+    /// Returns the cluster name. An empty name in the connection configuration means the default.
+    pub fn cluster_name(&self) -> String {
+        crate::views::cluster_name(&self.state)
     }
 
     /// Returns the number of client connections.

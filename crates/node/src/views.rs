@@ -2,6 +2,7 @@
 //! request.
 
 mod admin;
+mod name;
 mod replicas;
 
 use std::collections::HashMap;
@@ -23,6 +24,7 @@ use crate::stats::{Counters, Stats};
 
 pub use self::admin::Peeked;
 pub(crate) use self::admin::{QueueAdmin, admin_message};
+pub(crate) use self::name::{NamedConfig, cluster_name};
 
 /// The node as the management API reads it.
 pub(crate) struct NodeViews {

@@ -67,8 +67,8 @@ pub struct Config {
     /// Node name shown in the management API and in metrics. Defaults to `rabbit@HOSTNAME`, as in
     /// RabbitMQ. Set it if the host name can change, as in containers.
     pub node_name: String,
-    /// Cluster name shown in the management API and in metrics. Defaults to the node name. The
-    /// global parameter `cluster_name` overrides it.
+    /// Cluster name shown in the management API and in metrics. Defaults to the name of the oldest
+    /// member, or the node name. The global parameter `cluster_name` overrides it.
     pub cluster_name: String,
     /// Number of threads that serve connections. 0 means one per core.
     pub worker_threads: usize,

@@ -213,7 +213,7 @@ pub(super) fn identity(state: &State, endpoint: &str, scrape: &mut Scrape) {
     let identity = labels(&[
         ("rabbitmq_node", node.name()),
         ("rabbitmq_cluster", &cluster),
-        ("rabbitmq_cluster_permanent_id", &cluster),
+        ("rabbitmq_cluster_permanent_id", &node.cluster_id()),
         ("rabbitmq_endpoint", endpoint),
     ]);
     let help = "RabbitMQ node & cluster identity info";

@@ -6,9 +6,9 @@ use crate::monitor::alarms::{Alarms, Thresholds};
 use crate::monitor::resources::{self, Readings};
 use crate::net::tls::Acceptors;
 use leveret_cluster::RaftConsensus;
+use leveret_cluster::wire::ClusterId;
 use leveret_engine::view::{
-    Alarm, CertificateView, ListenerView, NodeView, PeerAlarm, RaftView, Registry, Resources,
-    StoreView,
+    Alarm, CertificateView, ListenerView, NodeView, PeerAlarm, RaftView, Resources, StoreView,
 };
 use leveret_engine::{QueueKind, Timestamp};
 use leveret_node::{Node, distribution};
@@ -18,14 +18,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The global parameter that overrides the cluster name.
-// rabbitmq: cluster_name
-const CLUSTER_NAME: &str = "cluster_name";
-
 /// Properties that are fixed while the process runs.
 pub(crate) struct ProcessInfo {
     pub(crate) name: String,
-    pub(crate) cluster_name: String,
+    /// `None` on a standalone broker.
+    pub(crate) cluster: Option<ClusterId>,
     pub(crate) product_version: String,
     pub(crate) data_dir: PathBuf,
     pub(crate) connection_max: Option<u64>,
@@ -110,14 +107,13 @@ impl NodeView for ProcessView {
     }
 
     fn cluster_name(&self) -> String {
-        let mut given = None;
-        self.node.with_topology(&mut |topology| {
-            given = topology
-                .global_parameter(CLUSTER_NAME)
-                .and_then(|value| value.as_str())
-                .map(str::to_owned);
-        });
-        given.unwrap_or_else(|| self.info.cluster_name.clone())
+        self.node.cluster_name()
+    }
+
+    fn cluster_id(&self) -> String {
+        // rabbitmq: internal_cluster_id
+        let id = self.info.cluster.map(|id| format!("rabbitmq-cluster-id-{id}"));
+        id.unwrap_or_else(|| self.cluster_name())
     }
 
     fn store(&self) -> Option<StoreView> {

@@ -14,12 +14,6 @@ pub(crate) fn login_failures_max(config: &Config) -> Option<u32> {
     Some(config.auth.login_failures_max).filter(|max| *max > 0)
 }
 
-/// Returns the configured cluster name, which defaults to the node name.
-pub(super) fn cluster_name(config: &Config) -> String {
-    let named = Some(&config.cluster_name).filter(|name| !name.is_empty());
-    named.unwrap_or(&config.node_name).clone()
-}
-
 /// The default frame size before tuning with OAuth 2, in bytes. It fits a token with many groups.
 const TOKEN_FRAME_MAX: u32 = 65_536;
 
@@ -36,7 +30,7 @@ pub(crate) fn connection_config(config: &Config) -> ConnectionConfig {
     }
     ConnectionConfig {
         product_version: amqp.product_version.clone(),
-        cluster_name: cluster_name(config),
+        cluster_name: config.cluster_name.clone(),
         mechanisms,
         channel_max: amqp.channel_max,
         frame_max: amqp.frame_max,

@@ -3,7 +3,7 @@
 
 use super::listeners::{self, BoundListener};
 use super::recovery::{self, RecoveredNode};
-use super::settings::{cluster_name, limit};
+use super::settings::limit;
 use super::{Live, Server, ServerInfo, StartError, definitions, random};
 use crate::admin::backend::AdminBackend;
 use crate::admin::control::{self, ControlState};
@@ -150,7 +150,7 @@ impl Server {
             store,
             Arc::clone(&raft.consensus),
             Arc::clone(&clock),
-            process_info(config, &info, sockets),
+            process_info(config, &info, sockets, cluster),
             (thresholds, tls.clone()),
             live_config.subscribe(),
         ));
@@ -304,10 +304,15 @@ fn server_info(config: &Config, data_dir: &DataDir, listeners: &[BoundListener])
     }
 }
 
-fn process_info(config: &Config, info: &ServerInfo, sockets_total: u64) -> ProcessInfo {
+fn process_info(
+    config: &Config,
+    info: &ServerInfo,
+    sockets_total: u64,
+    cluster: Option<&ClusterEndpoint>,
+) -> ProcessInfo {
     ProcessInfo {
         name: info.node_name.clone(),
-        cluster_name: cluster_name(config),
+        cluster: cluster.and_then(|it| Some(it.record.as_ref()?.cluster())),
         product_version: config.amqp.product_version.clone(),
         data_dir: info.data_dir.clone(),
         connection_max: limit(config.amqp.connection_max),
