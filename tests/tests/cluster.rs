@@ -57,6 +57,26 @@ fn queue_exists_on_all_nodes_after_declare_ok() {
 }
 
 #[test]
+fn all_nodes_report_the_same_identity_and_count_non_durable_queues() {
+    let Some(nodes) = cluster() else { return };
+    let identities = nodes.iter().map(|node| {
+        let metrics = leveret_tests::series::metrics(node.broker(), "/metrics");
+        let line = metrics.lines().find(|line| line.starts_with("rabbitmq_identity_info")).unwrap();
+        line.split_once(',').unwrap().1.to_owned()
+    });
+    let identities: Vec<_> = identities.collect();
+    let id = nodes[0].status()["cluster"].as_str().unwrap().to_owned();
+    assert!(identities[0].contains(&id) && identities[0].contains(&nodes[0].name()));
+    assert!(identities.iter().all(|it| *it == identities[0]), "{identities:?}");
+
+    let mut client = Client::connect(nodes[2].broker());
+    client.call(1, queue::Declare { queue: "non-durable".into(), ..Default::default() });
+    eventually("every node counts the queue", TIMEOUT, || {
+        nodes.iter().all(|node| node.status()["nodes"][2]["leads"] == 1).then_some(())
+    });
+}
+
+#[test]
 fn node_without_a_majority_disconnects_its_clients() {
     let Some(nodes) = cluster() else { return };
     let mut client = Client::connect(nodes[1].broker());

@@ -7,7 +7,9 @@ mod replicas;
 mod tests;
 
 use leveret_engine::QueueSettings;
-use leveret_engine::view::{MemberView, PeerAlarm, QueueFlow, ReplicaLogView, ReplicaSetView};
+use leveret_engine::view::{
+    MemberState, MemberView, PeerAlarm, QueueFlow, ReplicaLogView, ReplicaSetView,
+};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -18,6 +20,8 @@ pub(crate) struct Facts {
     pub(crate) node: Arc<str>,
     /// The reason why this node is cut off from the majority, if it is.
     pub(crate) isolation: Option<String>,
+    /// The running nodes that this node cannot reach.
+    pub(crate) partitioned: Vec<Arc<str>>,
     /// The alarms that block this node's publishers, including its own.
     pub(crate) alarms: Vec<PeerAlarm>,
     pub(crate) members: Vec<MemberView>,
@@ -25,6 +29,14 @@ pub(crate) struct Facts {
     /// `None` on a standalone node, and for a queue that is not in the cluster metadata.
     pub(crate) replicas: Option<ReplicaSetView>,
     pub(crate) leader: Leader,
+}
+
+impl Facts {
+    /// Returns whether a node is fenced although its process runs, as after a partial partition.
+    fn is_paused(&self, node: &str) -> bool {
+        let mut fenced = self.members.iter().filter(|it| it.state == MemberState::Down);
+        fenced.any(|it| *it.name == *node && (it.connected || self.partitioned.contains(&it.name)))
+    }
 }
 
 /// A queue's leader as this node sees it.

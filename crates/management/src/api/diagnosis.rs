@@ -117,6 +117,7 @@ fn facts(app: &App, queue: &QueueMeta, missing: &[Arc<str>]) -> Facts {
     };
     Facts {
         isolation: app.cluster.isolation(),
+        partitioned: app.cluster.partitions(),
         alarms: own.chain(app.node.peer_alarms()).collect(),
         settings: Arc::clone(&queue.settings),
         replicas: app.cluster.copies(queue.id),

@@ -412,15 +412,18 @@ fn node(app: &App, query: &ListQuery) -> Value {
     {
         value.extend(churn);
     }
-    insert_cluster(app, &mut value);
+    insert_cluster(app, totals.queues, &mut value);
     value
 }
 
 /// Inserts this node's membership fields, network partitions and links to peers.
-fn insert_cluster(app: &App, value: &mut Value) {
+fn insert_cluster(app: &App, n_led: u64, value: &mut Value) {
     let members = app.cluster.members();
     if let Some(own) = members.iter().find(|member| member.here) {
-        insert_membership(value, own);
+        // The cluster metadata lacks the non-durable queues without mirrors.
+        let n_unlisted = n_led.saturating_sub(own.leads);
+        let (leads, copies) = (own.leads + n_unlisted, own.copies + n_unlisted);
+        insert_membership(value, &MemberView { leads, copies, ..own.clone() });
     }
     if app.cluster.is_in_maintenance() {
         value["being_drained"] = json!(true);

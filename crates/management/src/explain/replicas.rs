@@ -6,6 +6,8 @@ use leveret_engine::view::{FollowerState, FollowerView, Lag, ReplicaView};
 /// The lag from which a replica counts as slow, in milliseconds. A healthy one lags by one fsync.
 pub(super) const SLOW_MS: u64 = 250;
 
+const PAUSED: &str = "is running but out of service";
+
 /// Returns the reason why the queue is unavailable, to all clients or to those of this node.
 pub(super) fn availability(facts: &Facts) -> Option<Finding> {
     let replicas = facts.replicas.as_ref().map_or(&[][..], |view| &view.copies);
@@ -26,7 +28,14 @@ pub(super) fn availability(facts: &Facts) -> Option<Finding> {
             ))
         }
         Leader::Nobody => {
-            let down = names(|it| it.in_sync && !it.online).join(", ");
+            let offline = names(|it| it.in_sync && !it.online);
+            if let Some(node) = offline.iter().find(|node| facts.is_paused(node)) {
+                return Some(Cause::LeaderDown.finding(
+                    format!("The queue has no leader: its messages are on {node}, which {PAUSED}."),
+                    resume(node),
+                ));
+            }
+            let down = offline.join(", ");
             if down.is_empty() {
                 return Some(Cause::LeaderDown.finding(
                     "The queue has no leader, because its node is down or has restarted.",
@@ -37,6 +46,16 @@ pub(super) fn availability(facts: &Facts) -> Option<Finding> {
             Some(Cause::LeaderDown.finding(
                 format!("The queue has no leader: its messages are on {down}, which is down."),
                 format!("Start {down}.{}", otherwise.unwrap_or_default()),
+            ))
+        }
+        Leader::Unreachable(leader) if facts.partitioned.contains(leader) => {
+            Some(Cause::LeaderUnreachable.finding(
+                format!(
+                    "The leader on {leader} is running but partitioned from {}, so clients \
+                     there wait.",
+                    facts.node
+                ),
+                "Repair the network between the two, or connect those clients to another node.",
             ))
         }
         Leader::Unreachable(leader) => Some(Cause::LeaderUnreachable.finding(
@@ -94,6 +113,8 @@ fn follower(facts: &Facts, follower: &FollowerView) -> Option<Finding> {
             format!("Confirms wait for the follower on {node}, which lags by {lag}."),
             check,
         ),
+        _ if facts.is_paused(node) => Cause::FollowerOutOfSync
+            .finding(format!("The follower on {node} {PAUSED}, and lags by {lag}."), resume(node)),
         _ if !member.is_running() => Cause::FollowerOutOfSync.finding(
             format!("The follower on {node} is down, and lags by {lag}."),
             format!("Start {node}."),
@@ -116,6 +137,14 @@ fn follower(facts: &Facts, follower: &FollowerView) -> Option<Finding> {
         FollowerState::CatchingUp => Cause::FollowerLagging
             .finding(format!("The follower on {node} is out of sync, and lags by {lag}."), check),
     })
+}
+
+/// Returns the advice for a node that is running but fenced.
+fn resume(node: &str) -> String {
+    format!(
+        "Repair the partition of {node} that `leveret ctl cluster_status` lists, or else check its \
+         disk; it returns by itself."
+    )
 }
 
 fn describe(Lag { messages, bytes, age_ms }: Lag) -> String {

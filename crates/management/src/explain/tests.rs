@@ -31,6 +31,7 @@ fn healthy() -> Facts {
     Facts {
         node: "a".into(),
         isolation: None,
+        partitioned: Vec::new(),
         alarms: Vec::new(),
         members: (0..).zip(names).map(member).collect(),
         settings: Arc::default(),
@@ -62,6 +63,7 @@ fn set_follower(facts: &mut Facts, node: usize, state: FollowerState, age_ms: u6
 fn stop_follower(facts: &mut Facts, node: usize) {
     set_follower(facts, node, FollowerState::CatchingUp, 9_000);
     (facts.members[node].state, replica(facts, node).online) = (MemberState::Down, false);
+    facts.members[node].connected = false;
 }
 
 fn with_backlog(consumers: &[ConsumerState]) -> Facts {
@@ -225,4 +227,21 @@ fn merge_orders_the_findings_and_lists_each_once() {
     let causes: Vec<_> = merged.findings.iter().map(|finding| finding.cause).collect();
     assert_eq!(causes, [Cause::Alarm, Cause::NoConsumer]);
     assert!(merged.summary.is_some());
+}
+
+#[test]
+fn running_node_behind_a_partition_is_not_called_down() {
+    let mut across = healthy();
+    stop_follower(&mut across, 2);
+    let mut beside = across.clone();
+    (across.partitioned, beside.members[2].connected) = (vec!["c".into()], true);
+    for mut facts in [across, beside] {
+        assert_finds(&facts, &[(Cause::FollowerOutOfSync, "on c is running but out of service")]);
+        facts.leader = Leader::Nobody;
+        (0..3).for_each(|node| replica(&mut facts, node).in_sync = node == 2);
+        assert_finds(&facts, &[(Cause::LeaderDown, "out of service. Repair the partition of c")]);
+    }
+    let (leader, partitioned) = (Leader::Unreachable("b".into()), vec!["b".into()]);
+    let facts = Facts { leader, partitioned, ..healthy() };
+    assert_finds(&facts, &[(Cause::LeaderUnreachable, "running but partitioned from a")]);
 }

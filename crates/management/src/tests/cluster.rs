@@ -70,6 +70,16 @@ async fn node_fields_equal_their_aliases() {
 }
 
 #[tokio::test]
+async fn node_counts_the_queues_that_the_cluster_metadata_lacks() {
+    let fake = clustered();
+    for name in ["a", "b", "c"] {
+        expect(&fake, "PUT", &format!("/api/queues/%2F/{name}"), None, 201).await;
+    }
+    let own = &fake.get("/api/nodes").await[0]["leveret_cluster"];
+    assert_eq!((&own["queues_led"], &own["replicas"]), (&json!(3), &json!(5)));
+}
+
+#[tokio::test]
 async fn cluster_metrics_equal_their_aliases() {
     let text = clustered().scrape("/metrics").await;
     for line in [

@@ -2,7 +2,7 @@
 
 use super::membership::{self, MemberRecord, MembershipFileError};
 use super::start::ClusterSettings;
-use super::view::{describe_refusal, name_of};
+use super::view::{count_unlisted_queues, describe_refusal, name_of};
 use crate::clock::Clock;
 use axum::Router;
 use axum::extract::{Json, State};
@@ -303,10 +303,12 @@ impl ClusterControl {
         let connected =
             self.transport.as_ref().map(|transport| transport.connected()).unwrap_or_default();
         let me = record.node();
+        let unlisted = count_unlisted_queues(&self.node);
         let nodes: Vec<_> = self.node.with_metadata(|metadata| {
             let of = |(id, node): (NodeId, &leveret_cluster::metadata::NodeInfo)| {
                 let (is_voter, is_leader) =
                     (status.voters.contains(&id), status.leader == Some(id));
+                let n_unlisted = unlisted.get(&id).copied().unwrap_or_default();
                 json!({
                     "node": id.0,
                     "name": node.name,
@@ -316,12 +318,12 @@ impl ClusterControl {
                     "voter": is_voter,
                     "raft_leader": is_leader,
                     "connected": id == me || connected.contains(&id),
-                    "leads": node.n_leaders,
-                    "replicas": node.n_replicas,
+                    "leads": node.n_leaders + n_unlisted,
+                    "replicas": node.n_replicas + n_unlisted,
                     // The former names of `voter`, `raft_leader` and `replicas`.
                     "votes": is_voter,
                     "leads_agreement": is_leader,
-                    "copies": node.n_replicas,
+                    "copies": node.n_replicas + n_unlisted,
                 })
             };
             metadata.nodes().map(of).collect()

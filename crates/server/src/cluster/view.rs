@@ -17,11 +17,13 @@ use leveret_cluster::transport::{Stream, StreamHandler, Transport};
 use leveret_cluster::{ClusterCommandError, MetaConsensus as _, RaftConsensus};
 use leveret_engine::view::{
     BoxFuture, Cluster, Drained, LeaderView, MemberState, MemberView, PeerRequest,
-    PeerRequestError, PeerResponse, ReplicaChange, ReplicaChangeError, ReplicaSetView, ReplicaView,
+    PeerRequestError, PeerResponse, Registry as _, ReplicaChange, ReplicaChangeError,
+    ReplicaSetView, ReplicaView,
 };
 use leveret_engine::{BrokerError, QueueId};
 use leveret_management::Client;
 use leveret_node::{Leads, Node};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
@@ -49,6 +51,24 @@ pub(crate) struct ClusterView {
 
 pub(super) fn name_of(node: &Node, id: NodeId) -> Option<Arc<str>> {
     node.with_metadata(|metadata| metadata.node(id).map(|node| Arc::clone(&node.name)))
+}
+
+/// Counts each node's non-durable queues without mirrors, which the cluster metadata lacks.
+pub(super) fn count_unlisted_queues(node: &Node) -> BTreeMap<NodeId, u64> {
+    let mut ids = Vec::new();
+    node.with_topology(&mut |topology| {
+        let all = topology.vhosts().flat_map(|vhost| vhost.queues()).map(|queue| queue.id);
+        ids.extend(all.filter(|id| id.is_transient()));
+    });
+    node.with_metadata(|metadata| ids.retain(|id| metadata.queue(*id).is_none()));
+    let homes = ids.into_iter().filter_map(|id| match node.leader_of(id) {
+        Leads::Here => node.membership().map(|me| me.node),
+        Leads::There(home) => Some(home),
+        Leads::Nobody => None,
+    });
+    let mut counts = BTreeMap::new();
+    homes.for_each(|home| *counts.entry(home).or_default() += 1);
+    counts
 }
 
 /// Describes a rejected cluster command for operators, with node names instead of ids.
@@ -260,7 +280,10 @@ impl Cluster for ClusterView {
             return Some("this node is in maintenance mode".to_owned());
         }
         let me = self.node.membership()?;
-        if let Some(reason) = self.isolation() {
+        // A node in a partition that no pause resolves still has its majority and serves clients.
+        let timeout_ms = self.consensus.node_timeout_ms();
+        let partition = || self.node.health().trouble(timeout_ms, self.clock.now());
+        if let Some(reason) = self.isolation().or_else(partition) {
             return Some(reason);
         }
         let state = self.node.with_metadata(|metadata| metadata.node(me.node).map(|own| own.state));
@@ -278,9 +301,7 @@ impl Cluster for ClusterView {
     }
 
     fn isolation(&self) -> Option<String> {
-        let node_timeout_ms = self.consensus.node_timeout_ms();
-        let trouble = self.node.health().trouble(node_timeout_ms, self.clock.now());
-        trouble.or_else(|| self.majority.isolation())
+        self.node.health().pause_reason(self.clock.now()).or_else(|| self.majority.isolation())
     }
 
     fn is_in_maintenance(&self) -> bool {
