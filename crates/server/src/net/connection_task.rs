@@ -12,6 +12,7 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,14 +27,16 @@ use leveret_protocol::Connection;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::Sleep;
+use tokio_rustls::rustls::ServerConnection;
 use tokio_rustls::server::TlsStream;
 use tracing::{Span, error};
 
 use crate::clock::Clock;
 use crate::net::connection_log::{self, SpanFields, log_end, log_open};
+use crate::net::deadline::Deadline;
 use crate::net::send_timer::SendTimer;
 use crate::net::tls::TlsInfo;
+use crate::net::workers::{self, Socket};
 
 /// The maximum bytes per read. A busy loopback socket has about this much ready, and a larger read
 /// would not fit in the L2 cache.
@@ -86,26 +89,68 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     fn write_now(&mut self, _slices: &[IoSlice<'_>]) -> Option<usize> {
         None
     }
+
+    /// Returns whether all input has been read, and more would wake the task without another poll.
+    /// `false` is always correct, and costs a further round.
+    fn is_drained(&self) -> bool {
+        false
+    }
 }
 
 impl Transport for TcpStream {
     fn look(&self, room: &mut [u8]) -> Option<usize> {
-        // The runtime has cached that the socket is empty. Errors are ignored here; the next read
-        // sees the end of the stream.
-        (&*SockRef::from(self)).read(room).ok()
+        read_directly(self, room)
     }
 
     fn write_now(&mut self, slices: &[IoSlice<'_>]) -> Option<usize> {
-        (&*SockRef::from(&*self)).write_vectored(slices).ok().filter(|n| *n > 0)
+        write_directly(self, slices)
+    }
+}
+
+impl Transport for Socket {
+    fn look(&self, room: &mut [u8]) -> Option<usize> {
+        read_directly(self.io(), room)
+    }
+
+    fn write_now(&mut self, slices: &[IoSlice<'_>]) -> Option<usize> {
+        write_directly(self.io(), slices)
+    }
+
+    fn is_drained(&self) -> bool {
+        !self.may_have_input()
     }
 }
 
 impl Transport for TlsStream<TcpStream> {
     fn write_now(&mut self, _slices: &[IoSlice<'_>]) -> Option<usize> {
         let (socket, tls) = self.get_mut();
-        let written = tls.write_tls(&mut &*SockRef::from(&*socket));
-        written.is_ok_and(|n| n > 0).then_some(0)
+        flush_directly(socket, tls)
     }
+}
+
+impl Transport for TlsStream<Socket> {
+    fn write_now(&mut self, _slices: &[IoSlice<'_>]) -> Option<usize> {
+        let (socket, tls) = self.get_mut();
+        flush_directly(socket.io(), tls)
+    }
+
+    fn is_drained(&self) -> bool {
+        let (socket, tls) = self.get_ref();
+        socket.is_drained() && tls.wants_read()
+    }
+}
+
+fn read_directly(socket: &impl AsFd, room: &mut [u8]) -> Option<usize> {
+    // Errors are ignored here; the next read sees the end of the stream.
+    (&*SockRef::from(socket)).read(room).ok()
+}
+
+fn write_directly(socket: &impl AsFd, slices: &[IoSlice<'_>]) -> Option<usize> {
+    (&*SockRef::from(socket)).write_vectored(slices).ok().filter(|n| *n > 0)
+}
+
+fn flush_directly(socket: &impl AsFd, tls: &mut ServerConnection) -> Option<usize> {
+    tls.write_tls(&mut &*SockRef::from(socket)).is_ok_and(|n| n > 0).then_some(0)
 }
 
 /// The endpoints of an accepted stream.
@@ -150,8 +195,7 @@ pub async fn serve_protocol<P: Protocol, S: Transport>(
         pending: Vec::new(),
         has_pending_frames: false,
         unflushed: false,
-        timer: None,
-        armed: None,
+        timer: Deadline::default(),
         lingers_until: None,
         handshake: Some(SpanFields::default()),
         busy: false,
@@ -198,8 +242,7 @@ struct Task<P: Protocol, S> {
     /// Whether the transport may still hold written bytes in a buffer of its own, as TLS does.
     unflushed: bool,
     send_timer: SendTimer,
-    timer: Option<Pin<Box<Sleep>>>,
-    armed: Option<Timestamp>,
+    timer: Deadline,
     /// The deadline for writing the remaining output once the session is closed.
     lingers_until: Option<Timestamp>,
     /// Fills in the log span. `None` once the connection is open.
@@ -213,16 +256,15 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         for _ in 0..ROUNDS {
             let now = self.clock.now();
             let wanted_read = self.session.wants_read(now);
-            let mut progress = match self.receive(cx, now) {
-                Ok(progress) => progress,
+            let received = match self.receive(cx, now) {
+                Ok(received) => received,
                 Err(end) => return Poll::Ready(end),
             };
             self.update_span(span);
             self.session.run(now, cx.waker());
             self.update_span(span);
-            match self.send(cx, now) {
-                Ok(wrote) => progress |= wrote,
-                Err(end) => return Poll::Ready(end),
+            if let Err(end) = self.send(cx, now) {
+                return Poll::Ready(end);
             }
             if self.handshake.is_some() && self.session.is_open() {
                 self.handshake = None;
@@ -231,9 +273,13 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             if self.session.is_closed() && self.poll_close(cx, now) {
                 return Poll::Ready(End::Closed);
             }
-            // The node may have lifted backpressure without producing any output.
-            progress |= !wanted_read && self.session.wants_read(now);
-            if !progress && !self.session.has_work() && !self.poll_deadline(cx) {
+            let has_input = if wanted_read {
+                received && (self.has_pending_frames || self.busy || !self.stream.is_drained())
+            } else {
+                // The node or the write may have lifted backpressure.
+                self.session.wants_read(now)
+            };
+            if !has_input && !self.session.has_work() && !self.poll_deadline(cx) {
                 return Poll::Pending;
             }
         }
@@ -323,6 +369,9 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             return None;
         }
         self.busy = false;
+        if workers::has_waiting_tasks() {
+            return None;
+        }
         for _ in 0..SPIN_READS {
             let read = self.stream.look(room);
             if read.is_some() || self.clock.now().since(now) > SPIN_MS_MAX {
@@ -334,14 +383,14 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         None
     }
 
-    /// Writes output and checks the send timeout. Returns whether anything was written.
-    fn send(&mut self, cx: &mut task::Context<'_>, now: Timestamp) -> Result<bool, End> {
+    /// Writes output and checks the send timeout.
+    fn send(&mut self, cx: &mut task::Context<'_>, now: Timestamp) -> Result<(), End> {
         // Read the clock again, because the process may have been paused since `now`.
         match self.session.output_state(|| self.clock.now()) {
             OutputState::Writable => {}
             OutputState::Held => {
                 self.send_timer.stop();
-                return Ok(false);
+                return Ok(());
             }
             OutputState::Stale => return Err(End::Io(io::Error::other(STALE_OUTPUT_TEXT))),
         }
@@ -349,13 +398,13 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         let wrote = self.write(cx, probe).map_err(End::Io)?;
         if self.session.output().is_empty() && !self.unflushed {
             self.send_timer.stop();
-            return Ok(wrote);
+            return Ok(());
         }
         let restart = wrote || self.session.waits_for_broker(now);
         if self.send_timer.on_full_socket(now, restart, self.session.n_settles()) {
             return Err(End::SendTimeout);
         }
-        Ok(wrote)
+        Ok(())
     }
 
     /// Writes as much output as the socket accepts; with `probe`, even if it is not reported as
@@ -391,17 +440,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         let deadlines =
             [self.session.next_deadline(), self.lingers_until, self.send_timer.deadline()];
         let Some(deadline) = deadlines.into_iter().flatten().min() else { return false };
-        let at = self.clock.instant(deadline);
-        let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(at)));
-        if self.armed != Some(deadline) {
-            timer.as_mut().reset(at);
-            self.armed = Some(deadline);
-        }
-        let passed = timer.as_mut().poll(cx).is_ready();
-        if passed {
-            self.armed = None;
-        }
-        passed
+        self.timer.poll(deadline, &self.clock, cx)
     }
 }
 

@@ -53,9 +53,10 @@ pub(crate) async fn run_behind(
     closing: watch::Receiver<bool>,
 ) {
     let slots = ConnectionSlots::new(resources::http_sockets_max(resources::descriptor_limit()));
+    let port = listener.local_addr().map_or(0, |address| address.port());
     let mut last_full_warning = None;
     loop {
-        let Some(slot) = slots.acquire(&listener, &mut last_full_warning).await else { return };
+        let Some(slot) = slots.acquire(port, &mut last_full_warning).await else { return };
         let (mut stream, remote) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {

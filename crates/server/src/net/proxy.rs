@@ -6,11 +6,13 @@ pub mod header;
 use crate::config::{Config, Network};
 use crate::net::connection_task::Peer;
 use crate::net::tls::TlsInfo;
+use crate::net::workers::Socket;
 use header::{Header, HeaderError, HeaderReader};
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::AsyncRead;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -87,10 +89,27 @@ impl Proxies {
     }
 }
 
+/// A stream whose input can be inspected before it is read.
+pub(crate) trait Peek: AsyncRead + Unpin {
+    async fn peek(&self, room: &mut [u8]) -> io::Result<usize>;
+}
+
+impl Peek for TcpStream {
+    async fn peek(&self, room: &mut [u8]) -> io::Result<usize> {
+        Self::peek(self, room).await
+    }
+}
+
+impl Peek for Socket {
+    async fn peek(&self, room: &mut [u8]) -> io::Result<usize> {
+        Self::peek(self, room).await
+    }
+}
+
 impl Admission {
     /// Returns the client behind `peer`, after reading the header if one is required. Returns
     /// `None` if the connection must be closed, and logs the reason.
-    pub(crate) async fn client(self, stream: &mut TcpStream, peer: Peer) -> Option<Peer> {
+    pub(crate) async fn client(self, stream: &mut impl Peek, peer: Peer) -> Option<Peer> {
         let header = match self {
             Self::Direct => return Some(peer),
             // Boxed, so that every connection's task does not keep space for the buffer.
@@ -112,7 +131,7 @@ impl Admission {
 }
 
 /// Reads the header, and waits for the rest of `timeout` to see whether any data follows it.
-async fn read(stream: &mut TcpStream, timeout: Duration) -> Result<Header, ReadError> {
+async fn read(stream: &mut impl Peek, timeout: Duration) -> Result<Header, ReadError> {
     let mut expired = std::pin::pin!(tokio::time::sleep(timeout));
     let header = tokio::select! {
         biased;
@@ -131,7 +150,7 @@ async fn read(stream: &mut TcpStream, timeout: Duration) -> Result<Header, ReadE
     }
 }
 
-async fn read_header(stream: &mut TcpStream) -> Result<Header, ReadError> {
+async fn read_header(stream: &mut impl Peek) -> Result<Header, ReadError> {
     let (mut reader, mut buffer) = (HeaderReader::default(), [0; PEEK_BYTES]);
     loop {
         let n_peeked = match stream.peek(&mut buffer).await {

@@ -66,8 +66,8 @@ pub enum StartError {
     /// The queues cannot be recovered from the message store.
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
-    /// The storage threads cannot be spawned.
-    #[error("cannot start the threads of the message store: {0}")]
+    /// The storage or connection threads cannot be spawned.
+    #[error("cannot start the threads of the broker: {0}")]
     Threads(std::io::Error),
     /// A definitions file cannot be imported.
     #[error(transparent)]

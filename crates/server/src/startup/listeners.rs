@@ -9,6 +9,7 @@ use crate::net::http;
 use crate::net::listener::{self, Bound, accept, address};
 use crate::net::proxy::Proxies;
 use crate::net::tls::ClientTls;
+use crate::net::workers::Workers;
 use axum::Router;
 use leveret_management::State;
 use leveret_protocol::Connection;
@@ -59,6 +60,7 @@ impl Server {
     ) -> Result<(), StartError> {
         let context =
             Arc::new(Context { node: Arc::clone(&self.node), clock: Arc::clone(&self.clock) });
+        let workers = Workers::for_runtime().map_err(StartError::Threads)?;
         let (api, metrics) = (api_router(config, state), metrics_router(config, state));
         for BoundListener { key, protocol, socket } in listeners {
             let failed = |source| StartError::Listen { key, source };
@@ -67,15 +69,15 @@ impl Server {
             let closing = self.closing.subscribe();
             match protocol {
                 Protocol::Amqp | Protocol::Amqps => {
-                    let (slots, context) = (self.slots.clone(), Arc::clone(&context));
                     let config = Some(self.live.config.subscribe());
-                    let tls = tls.map(|certificates| ClientTls { certificates, config });
-                    let live = self.live.config.subscribe();
-                    let serve = move |socket| {
-                        let (proxies, tls) = (Proxies::Amqp(live.clone()), tls.clone());
-                        let (slots, context) = (slots.clone(), Arc::clone(&context));
-                        accept::run_behind::<Connection>(proxies, socket, tls, slots, context)
+                    let acceptor = accept::Acceptor {
+                        proxies: Proxies::Amqp(self.live.config.subscribe()),
+                        tls: tls.map(|certificates| ClientTls { certificates, config }),
+                        slots: self.slots.clone(),
+                        context: Arc::clone(&context),
+                        workers: workers.clone(),
                     };
+                    let serve = move |socket| acceptor.clone().run::<Connection>(socket);
                     let run = self.maintenance.listeners().attach(socket, backlog, serve);
                     self.accepting.spawn(run.map_err(failed)?)
                 }

@@ -101,5 +101,5 @@ fn new_node(
 
 /// Runs slow work after moving this thread's other tasks to another thread.
 fn run_blocking(work: &mut dyn FnMut()) {
-    tokio::task::block_in_place(work);
+    crate::net::workers::run_blocking(work);
 }

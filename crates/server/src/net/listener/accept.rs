@@ -4,21 +4,27 @@
 
 use crate::net::connection_log;
 use crate::net::connection_task::{self, Context, Peer};
-use crate::net::proxy::{Admission, Proxies};
+use crate::net::proxy::Proxies;
 use crate::net::tls::{Certificates, ClientAcceptor, ClientTls};
+use crate::net::workers::{Socket, Workers};
 use leveret_client::socket;
 use leveret_frontend::Protocol;
 use leveret_protocol::Connection;
+use mio::net::TcpStream;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tracing::{debug, warn};
+use tracing::{debug, error, warn};
 
 /// The pause when file descriptors are exhausted: long enough for some to be closed, and short
 /// enough to go unnoticed afterwards.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// The clients that are accepted in a row before established connections get a turn.
+const ACCEPTS_PER_TURN: u64 = 32;
 
 /// The TLS handshake timeout, as in RabbitMQ.
 // rabbitmq: ssl_handshake_timeout
@@ -52,11 +58,11 @@ impl ConnectionSlots {
         let _all = self.free.acquire_many(self.n).await;
     }
 
-    /// Waits for a free slot for `listener`. `last_warning` is the time of the last warning that
+    /// Waits for a free slot for the listener on `port`. `last_warning` is the time of the last warning that
     /// none was free.
     pub(crate) async fn acquire(
         &self,
-        listener: &TcpListener,
+        port: u16,
         last_warning: &mut Option<Instant>,
     ) -> Option<OwnedSemaphorePermit> {
         if let Ok(slot) = Arc::clone(&self.free).try_acquire_owned() {
@@ -64,7 +70,6 @@ impl ConnectionSlots {
         }
         if last_warning.is_none_or(|at| at.elapsed() > FULL_WARNING_INTERVAL) {
             *last_warning = Some(now());
-            let port = listener.local_addr().map_or(0, |address| address.port());
             warn!(
                 port,
                 places = self.n,
@@ -104,74 +109,108 @@ pub async fn run_protocol<P: Protocol + Send + 'static>(
     context: Arc<Context>,
 ) {
     let tls = tls.map(|certificates| ClientTls { certificates, config: None });
-    run_behind::<P>(Proxies::Never, listener, tls, slots, context).await;
-}
-
-/// Like [`run_protocol`], with all TLS settings, for clients that may connect through `proxies`.
-pub(crate) async fn run_behind<P: Protocol + Send + 'static>(
-    proxies: Proxies,
-    listener: TcpListener,
-    tls: Option<ClientTls>,
-    slots: ConnectionSlots,
-    context: Arc<Context>,
-) {
-    let mut exhausted = false;
-    let mut last_full_warning = None;
-    loop {
-        let Some(slot) = slots.acquire(&listener, &mut last_full_warning).await else { return };
-        match listener.accept().await {
-            Ok((stream, remote)) => {
-                exhausted = false;
-                let tls = tls.as_ref().map(ClientTls::current);
-                let admission = proxies.admission(remote.ip());
-                spawn_connection::<P>(stream, remote, admission, tls, slot, Arc::clone(&context));
-            }
-            Err(error) if is_exhausted(&error) => {
-                if !exhausted {
-                    warn!(
-                        %error,
-                        "cannot accept clients: out of file descriptors (see ulimit -n); retrying"
-                    );
-                }
-                exhausted = true;
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-            }
-            // The client disconnected before it was accepted.
-            Err(error) => debug!(%error, "accept failed"),
+    match Workers::for_runtime() {
+        Ok(workers) => {
+            let acceptor = Acceptor { proxies: Proxies::Never, tls, slots, context, workers };
+            acceptor.run::<P>(listener).await;
         }
+        Err(error) => error!(%error, "cannot start the connection threads"),
     }
 }
 
-fn is_exhausted(error: &std::io::Error) -> bool {
+/// The settings and resources of a client listener.
+#[derive(Clone)]
+pub(crate) struct Acceptor {
+    pub(crate) proxies: Proxies,
+    pub(crate) tls: Option<ClientTls>,
+    pub(crate) slots: ConnectionSlots,
+    pub(crate) context: Arc<Context>,
+    pub(crate) workers: Workers,
+}
+
+impl Acceptor {
+    /// Accepts clients that speak protocol `P` until the future is dropped, which closes the
+    /// listener at once. The loop runs on the workers, so a new client wakes only one thread.
+    pub(crate) async fn run<P: Protocol + Send + 'static>(self, listener: TcpListener) {
+        let workers = self.workers.clone();
+        let task = listener.into_std().and_then(|listener| {
+            let listener = mio::net::TcpListener::from_std(listener);
+            workers.spawn(listener, |listener| self.accept_all::<P>(listener))
+        });
+        match task {
+            Ok(task) => {
+                let _accepting = task.cancel_on_drop();
+                std::future::pending().await
+            }
+            Err(error) => error!(%error, "cannot accept clients; the listener is closed"),
+        }
+    }
+
+    async fn accept_all<P: Protocol + Send + 'static>(
+        self,
+        listener: Socket<mio::net::TcpListener>,
+    ) {
+        let port = listener.io().local_addr().map_or(0, |address| address.port());
+        let mut exhausted = false;
+        let mut last_full_warning = None;
+        for n in 1_u64.. {
+            let Some(slot) = self.slots.acquire(port, &mut last_full_warning).await else { return };
+            let accepted = listener.accept().await;
+            match accepted.and_then(|(stream, remote)| self.spawn::<P>(stream, remote, slot)) {
+                Ok(()) => exhausted = false,
+                Err(error) if is_exhausted(&error) => {
+                    if !exhausted {
+                        warn!(
+                            %error,
+                            "cannot accept clients: out of file descriptors (see ulimit -n); retrying"
+                        );
+                    }
+                    exhausted = true;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                }
+                // The client disconnected before it was accepted.
+                Err(error) => debug!(%error, "accept failed"),
+            }
+            if n.is_multiple_of(ACCEPTS_PER_TURN) {
+                // Outside the runtime's own threads, this requeues the task at once.
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    fn spawn<P: Protocol + Send + 'static>(
+        &self,
+        stream: TcpStream,
+        remote: SocketAddr,
+        slot: OwnedSemaphorePermit,
+    ) -> io::Result<()> {
+        let local = stream.local_addr()?;
+        if let Err(error) = socket::prepare(&stream) {
+            debug!(%remote, %error, "cannot set socket options");
+        }
+        let peer = Peer { remote: unmapped(remote), local: unmapped(local), tls: None };
+        let tls = self.tls.as_ref().map(ClientTls::current);
+        let (admission, context) = (self.proxies.admission(remote.ip()), Arc::clone(&self.context));
+        let serve = |mut stream| async move {
+            let _slot = slot;
+            let Some(peer) = admission.client(&mut stream, peer).await else { return };
+            match tls {
+                None => connection_task::serve_protocol::<P, _>(stream, peer, context).await,
+                // Boxed, so that the tasks of plain connections do not reserve space for TLS.
+                Some(acceptor) => Box::pin(serve_tls::<P>(stream, peer, acceptor, context)).await,
+            }
+        };
+        self.workers.spawn(stream, serve).map(drop)
+    }
+}
+
+fn is_exhausted(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let code = error.raw_os_error();
-    [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM]
+    // `NOSPC` is the poller's limit on registered sockets.
+    [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM, Errno::NOSPC]
         .iter()
         .any(|errno| code == Some(errno.raw_os_error()))
-}
-
-fn spawn_connection<P: Protocol + Send + 'static>(
-    mut stream: TcpStream,
-    remote: SocketAddr,
-    admission: Admission,
-    tls: Option<ClientAcceptor>,
-    slot: OwnedSemaphorePermit,
-    context: Arc<Context>,
-) {
-    let Ok(local) = stream.local_addr() else { return };
-    if let Err(error) = socket::prepare(&stream) {
-        debug!(%remote, %error, "cannot set socket options");
-    }
-    let peer = Peer { remote: unmapped(remote), local: unmapped(local), tls: None };
-    tokio::spawn(async move {
-        let _slot = slot;
-        let Some(peer) = admission.client(&mut stream, peer).await else { return };
-        match tls {
-            None => connection_task::serve_protocol::<P, _>(stream, peer, context).await,
-            // Boxed, so that the tasks of plain connections do not reserve space for the TLS state.
-            Some(acceptor) => Box::pin(serve_tls::<P>(stream, peer, acceptor, context)).await,
-        }
-    });
 }
 
 /// Converts an IPv4-mapped address from a dual-stack socket to plain IPv4.
@@ -180,7 +219,7 @@ pub(crate) fn unmapped(address: SocketAddr) -> SocketAddr {
 }
 
 async fn serve_tls<P: Protocol>(
-    stream: TcpStream,
+    stream: Socket,
     mut peer: Peer,
     tls: ClientAcceptor,
     context: Arc<Context>,

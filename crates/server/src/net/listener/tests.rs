@@ -61,13 +61,12 @@ async fn port_in_use_error_gives_advice() {
 
 #[tokio::test]
 async fn connection_slots_are_released() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let slots = ConnectionSlots::new(2);
-    let first = slots.acquire(&listener, &mut None).await.unwrap();
-    let second = slots.acquire(&listener, &mut None).await.unwrap();
+    let first = slots.acquire(5672, &mut None).await.unwrap();
+    let second = slots.acquire(5672, &mut None).await.unwrap();
     let mut last_warning = None;
     {
-        let mut third = std::pin::pin!(slots.acquire(&listener, &mut last_warning));
+        let mut third = std::pin::pin!(slots.acquire(5672, &mut last_warning));
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         assert!(third.as_mut().poll(&mut context).is_pending());
         drop(first);

@@ -71,7 +71,7 @@ impl Downloads {
         let (Some(runtime), Ok(_permit)) = (runtime, self.waiters.try_acquire()) else {
             return point.previous().ok_or(CertificateError::UnknownRevocationStatus);
         };
-        Ok(tokio::task::block_in_place(|| {
+        Ok(crate::net::workers::run_blocking(|| {
             let _downloading = point.downloading.lock();
             point.fresh(now_s).unwrap_or_else(|| {
                 let lists = match runtime.block_on(download(&parsed, self.timeout)) {

@@ -1,0 +1,72 @@
+//! Estimates the CPU time of a task's turns.
+//!
+//! Elapsed time would include preemption and lock waits, which more threads do not shorten. Reading
+//! a thread's CPU time is a system call, so only some turns are measured.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use rustix::time::{ClockId, clock_gettime};
+
+use super::schedule::BACKLOG_NS;
+
+/// One turn in this many is measured. It is prime, so that alternating kinds of turn all count.
+const SAMPLE_INTERVAL: u64 = 7;
+
+/// The estimate of a new task, in nanoseconds. A burst of new connections thus counts as load.
+const INITIAL_NS: u64 = 20_000;
+
+/// A moving average of sampled turns. Only the thread that runs the task writes it.
+pub(super) struct Cost {
+    ns: AtomicU64,
+    n_turns: AtomicU64,
+}
+
+impl Cost {
+    pub(super) fn new() -> Self {
+        Self { ns: AtomicU64::new(INITIAL_NS), n_turns: AtomicU64::new(0) }
+    }
+
+    pub(super) fn ns(&self) -> u64 {
+        self.ns.load(Ordering::Relaxed)
+    }
+
+    /// Runs a turn, and updates the estimate if the turn is sampled.
+    #[inline]
+    pub(super) fn measure<R>(&self, cpu_ns: impl Fn() -> u64, turn: impl FnOnce() -> R) -> R {
+        let n_turns = self.n_turns.load(Ordering::Relaxed);
+        self.n_turns.store(n_turns + 1, Ordering::Relaxed);
+        let started_ns = n_turns.is_multiple_of(SAMPLE_INTERVAL).then(&cpu_ns);
+        let result = turn();
+        if let Some(started_ns) = started_ns {
+            // Capped, so that one unusually long turn is soon forgotten.
+            let sample_ns = cpu_ns().saturating_sub(started_ns).min(2 * BACKLOG_NS);
+            self.ns.store(self.ns().midpoint(sample_ns), Ordering::Relaxed);
+        }
+        result
+    }
+}
+
+/// Returns the CPU time of the current thread.
+pub(super) fn thread_cpu_ns() -> u64 {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+
+    #[test]
+    fn estimate_follows_the_turns_up_and_down() {
+        let (cost, clock) = (Cost::new(), Cell::new(0));
+        let run = |n_samples, turn_ns| {
+            for _ in 0..n_samples * SAMPLE_INTERVAL {
+                cost.measure(|| clock.get(), || clock.set(clock.get() + turn_ns));
+            }
+            cost.ns()
+        };
+        assert!(run(1, 60_000_000_000) >= BACKLOG_NS);
+        assert!(run(8, 4000) < 6000);
+    }
+}

@@ -1,0 +1,261 @@
+//! Decides what each thread of a group does next, and when another one is needed. This module does
+//! no IO and reads no clock.
+//!
+//! The *load* is the estimated CPU time of the queued and running turns. One thread is always
+//! *busy* or waits for the sockets, and each [`BACKLOG_NS`] of load calls for one more.
+
+use std::collections::VecDeque;
+
+/// The load per busy thread, in nanoseconds. It is many times the cost of waking a thread, and
+/// about the longest that a ready connection waits while threads are asleep.
+pub(super) const BACKLOG_NS: u64 = 250_000;
+
+/// The interval at which the sockets are checked while the queue is never empty, in nanoseconds.
+const POLL_INTERVAL_NS: u64 = 200_000;
+
+/// The number of idle ticks after which the watchdog pauses, so that an idle broker does not wake.
+const IDLE_TICKS_MAX: u32 = 5;
+
+/// The most threads that replace blocked ones. Further blocking work occupies the regular threads.
+const REPLACEMENTS_MAX: usize = 256;
+
+/// The run queue of tasks `T`, and the state of the threads `W` that serve it.
+pub(super) struct Schedule<T, W> {
+    /// The ready tasks with their costs.
+    queue: VecDeque<(T, u64)>,
+    load_ns: u64,
+    /// The number of regular threads.
+    size: usize,
+    n_threads: usize,
+    /// The threads that neither sleep nor wait for the sockets, including those just woken.
+    n_busy: usize,
+    /// The busy threads that are in a turn.
+    n_running: usize,
+    /// The running turns that began before the watchdog last found a stall.
+    n_stalled: usize,
+    /// The running turns that have announced slow work.
+    n_blocked: usize,
+    /// The sleeping threads. The last is woken next, and the first is the watchdog.
+    sleepers: Vec<W>,
+    poller: Poller,
+    polled_at_ns: u64,
+    watchdog: Watchdog,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Poller {
+    Free,
+    /// A thread that is not busy waits for the sockets.
+    Waiting,
+    /// A busy thread has the poller and returns at once.
+    Returning,
+}
+
+#[derive(Default)]
+struct Watchdog {
+    /// Whether a turn has begun since the last tick.
+    has_progress: bool,
+    n_idle_ticks: u32,
+    /// The number of stalls found.
+    n_stalls: u64,
+}
+
+/// The next action of a thread.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step<T> {
+    /// Run a turn, then call [`Schedule::finish`].
+    Run(T, Running),
+    /// Poll the sockets, then call [`Schedule::polled`].
+    Poll { wait: bool },
+    /// Sleep as [`Schedule::rest`] says.
+    Sleep,
+    /// End, because the thread that this one replaced is back.
+    Exit,
+}
+
+/// A turn in progress.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Running {
+    cost_ns: u64,
+    n_stalls: u64,
+}
+
+/// A thread to wake.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Help<W> {
+    /// Interrupt the thread that waits for the sockets.
+    Poller,
+    /// Unpark this thread.
+    Sleeper(W),
+    /// Start a thread, or call [`Schedule::spawn_failed`].
+    NewThread,
+}
+
+/// How a thread that was told to sleep continues.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Rest {
+    /// It is busy again.
+    Over,
+    /// Sleep until unparked.
+    UntilUnparked,
+    /// Sleep for one tick, then call [`Schedule::tick`].
+    OneTick,
+}
+
+impl<T, W: Clone + PartialEq> Schedule<T, W> {
+    /// Creates the schedule of `size` threads, which start busy.
+    pub(super) fn new(size: usize) -> Self {
+        Self {
+            queue: VecDeque::new(),
+            load_ns: 0,
+            size,
+            n_threads: size,
+            n_busy: size,
+            n_running: 0,
+            n_stalled: 0,
+            n_blocked: 0,
+            sleepers: Vec::new(),
+            poller: Poller::Free,
+            polled_at_ns: 0,
+            watchdog: Watchdog::default(),
+        }
+    }
+
+    /// Queues a task whose turns take about `cost_ns`. One task can occupy only one thread, so its
+    /// cost is capped.
+    pub(super) fn push(&mut self, task: T, cost_ns: u64) {
+        let cost_ns = cost_ns.min(BACKLOG_NS);
+        self.load_ns += cost_ns;
+        self.queue.push_back((task, cost_ns));
+    }
+
+    /// Drops the queued tasks, when the group stops.
+    pub(super) fn clear(&mut self) {
+        self.load_ns -= self.queue.drain(..).map(|(_, cost_ns)| cost_ns).sum::<u64>();
+    }
+
+    /// Returns the next step of a busy thread.
+    pub(super) fn next(&mut self, thread: &W, now_ns: u64) -> Step<T> {
+        let can_poll = self.poller == Poller::Free;
+        if can_poll && !self.queue.is_empty() && now_ns > self.polled_at_ns + POLL_INTERVAL_NS {
+            self.poller = Poller::Returning;
+            return Step::Poll { wait: false };
+        }
+        if let Some((task, cost_ns)) = self.queue.pop_front() {
+            self.n_running += 1;
+            self.watchdog.has_progress = true;
+            return Step::Run(task, Running { cost_ns, n_stalls: self.watchdog.n_stalls });
+        }
+        self.n_busy -= 1;
+        if can_poll && self.n_busy < self.n_wanted() {
+            self.poller = Poller::Waiting;
+            Step::Poll { wait: true }
+        } else if self.n_threads > self.size + self.n_blocked && !self.sleepers.is_empty() {
+            self.n_threads -= 1;
+            Step::Exit
+        } else {
+            self.sleepers.push(thread.clone());
+            Step::Sleep
+        }
+    }
+
+    /// Records the end of a turn.
+    pub(super) fn finish(&mut self, turn: Running) {
+        self.n_running -= 1;
+        self.n_stalled -= usize::from(turn.n_stalls != self.watchdog.n_stalls);
+        self.load_ns -= turn.cost_ns;
+    }
+
+    /// Records the end of a poll. Its thread is busy.
+    pub(super) fn polled(&mut self, now_ns: u64) {
+        debug_assert!(self.poller != Poller::Free);
+        self.n_busy += usize::from(self.poller == Poller::Waiting);
+        (self.poller, self.polled_at_ns) = (Poller::Free, now_ns);
+    }
+
+    /// Returns a thread to wake, if one is needed. Call it whenever the load may have grown, and
+    /// at the start of each turn.
+    pub(super) fn help(&mut self) -> Option<Help<W>> {
+        let has_work = !self.queue.is_empty() || self.poller == Poller::Free;
+        if has_work
+            && self.n_busy < self.n_wanted()
+            && let Some(help) = self.recruit()
+        {
+            self.n_busy += 1;
+            return Some(help);
+        }
+        if self.n_running > 0 && std::mem::take(&mut self.watchdog.n_idle_ticks) >= IDLE_TICKS_MAX {
+            return self.sleepers.first().cloned().map(Help::Sleeper);
+        }
+        None
+    }
+
+    fn recruit(&mut self) -> Option<Help<W>> {
+        if self.poller == Poller::Waiting {
+            self.poller = Poller::Returning;
+            return Some(Help::Poller);
+        }
+        self.sleepers.pop().map(Help::Sleeper).or_else(|| {
+            let is_allowed = self.n_threads < self.size + self.n_blocked.min(REPLACEMENTS_MAX);
+            self.n_threads += usize::from(is_allowed);
+            is_allowed.then_some(Help::NewThread)
+        })
+    }
+
+    fn n_wanted(&self) -> usize {
+        let for_load = 1 + (self.load_ns / BACKLOG_NS) as usize;
+        (for_load + self.n_stalled).min(self.size) + self.n_blocked
+    }
+
+    /// Takes back a [`Help::NewThread`].
+    pub(super) fn spawn_failed(&mut self) {
+        self.n_threads -= 1;
+        self.n_busy -= 1;
+    }
+
+    /// Records that a turn begins slow work.
+    pub(super) fn block(&mut self) {
+        self.n_blocked += 1;
+    }
+
+    /// Records the end of that work.
+    pub(super) fn unblock(&mut self) {
+        self.n_blocked -= 1;
+    }
+
+    /// Returns how a thread continues after [`Step::Sleep`], and after each wake-up from it.
+    pub(super) fn rest(&self, thread: &W) -> Rest {
+        match self.sleepers.iter().position(|sleeper| sleeper == thread) {
+            None => Rest::Over,
+            Some(0) if self.watchdog.n_idle_ticks < IDLE_TICKS_MAX => Rest::OneTick,
+            Some(_) => Rest::UntilUnparked,
+        }
+    }
+
+    /// Looks for turns that take much longer than estimated. If no turn has begun since the last
+    /// tick, each running one calls for another thread.
+    pub(super) fn tick(&mut self) {
+        if std::mem::take(&mut self.watchdog.has_progress) {
+            return;
+        }
+        if self.n_running == self.n_stalled {
+            self.watchdog.n_idle_ticks += 1;
+        } else {
+            self.n_stalled = self.n_running;
+            self.watchdog.n_stalls += 1;
+        }
+    }
+
+    /// Returns whether a task waits for a thread.
+    pub(super) fn has_queued(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    /// Returns the sleeping threads.
+    pub(super) fn sleepers(&self) -> &[W] {
+        &self.sleepers
+    }
+}
+
+#[cfg(test)]
+mod tests;
