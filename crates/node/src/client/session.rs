@@ -63,6 +63,8 @@ pub struct ClientSession<P> {
     /// The bytes counted towards [`BACKLOG_BYTES_PER_PAUSE`].
     backlog_bytes: u64,
     out: Output,
+    /// When the connection's details in the management API must be captured again.
+    refresh_due: Option<Timestamp>,
     /// Whether the client has ever opened its vhost.
     was_open: bool,
     /// When the connection ends unless the client sends or receives more. Set at shutdown.
@@ -90,6 +92,7 @@ impl<P: Protocol> ClientSession<P> {
             throttled_until: Timestamp(0),
             backlog_bytes: 0,
             out: Output::default(),
+            refresh_due: None,
             was_open: false,
             silent_until: None,
         }
@@ -125,7 +128,7 @@ impl<P: Protocol> ClientSession<P> {
         if std::mem::take(&mut self.mail.resumed) {
             self.throttled_until = now;
         }
-        self.ready.extend(self.mail.ready.drain(..));
+        append_ready(&mut self.ready, &mut self.mail.ready);
         for retry in std::mem::take(&mut self.mail.retries) {
             self.retry(retry, now);
         }
@@ -251,11 +254,10 @@ impl<P: Protocol> ClientSession<P> {
 
     /// Returns when [`ClientSession::run`] must be called even without a wake-up.
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        let refresh = self.handle.refresh_due();
         let throttle_end = (self.throttled_until > self.now).then_some(self.throttled_until);
         let silence_end = self.silent_until.filter(|until| *until > self.now);
-        let deadlines = [self.connection.next_deadline(), refresh, throttle_end, silence_end];
-        deadlines.into_iter().flatten().min()
+        let own = earliest(self.refresh_due, earliest(throttle_end, silence_end));
+        earliest(self.connection.next_deadline(), own)
     }
 
     /// Returns whether the client has opened its vhost and is not closing.
@@ -317,8 +319,8 @@ impl<P: Protocol> ClientSession<P> {
             let messages = self.connection.counters().messages;
             self.leased.note_fetched(messages.get + messages.get_no_ack, &self.out);
         }
-        self.ready.extend(self.local.ready.drain(..));
-        self.handle.refresh(&mut self.connection, self.out.total(), now);
+        append_ready(&mut self.ready, &mut self.local.ready);
+        self.refresh_due = self.handle.refresh(&mut self.connection, self.out.total(), now);
         result
     }
 
@@ -436,8 +438,8 @@ impl<P: Protocol> ClientSession<P> {
                 tapped.iter().for_each(|delivery| connection.tap(delivery, watchers, broker));
             });
         }
-        self.ready.extend(self.local.ready.drain(..));
-        self.handle.refresh(&mut self.connection, self.out.total(), now);
+        append_ready(&mut self.ready, &mut self.local.ready);
+        self.refresh_due = self.handle.refresh(&mut self.connection, self.out.total(), now);
     }
 
     /// Returns whether deliveries are traced to the firehose. Cached per routing version.
@@ -448,6 +450,19 @@ impl<P: Protocol> ClientSession<P> {
                 (version, self.connection.is_traced(&self.services.state.topology().read()));
         }
         self.traced.1
+    }
+}
+
+#[inline]
+fn earliest(a: Option<Timestamp>, b: Option<Timestamp>) -> Option<Timestamp> {
+    a.zip(b).map(|(a, b)| a.min(b)).or(a).or(b)
+}
+
+/// Appends `new` to `ready`. Most turns have none, and draining an empty list is not free.
+#[inline]
+fn append_ready(ready: &mut VecDeque<Ready>, new: &mut Vec<Ready>) {
+    if !new.is_empty() {
+        ready.extend(new.drain(..));
     }
 }
 

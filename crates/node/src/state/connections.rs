@@ -79,8 +79,7 @@ struct Report {
     sent: SentTotals,
     details: Option<Arc<ConnectionDetails>>,
     state: Option<ConnectionState>,
-    /// Whether `details`, which was captured at the time `at`, may be out of date.
-    stale: bool,
+    /// When `details` was captured.
     at: Timestamp,
 }
 
@@ -142,8 +141,14 @@ impl ConnectionHandle {
     }
 
     /// Updates the report at the end of a turn: the counters always, and the details if the state
-    /// has changed or they are too old.
-    pub(crate) fn refresh(&self, connection: &mut impl Protocol, bytes_sent: u64, now: Timestamp) {
+    /// has changed or they are too old. If it keeps the details, returns when an idle connection
+    /// must call it again.
+    pub(crate) fn refresh(
+        &self,
+        connection: &mut impl Protocol,
+        bytes_sent: u64,
+        now: Timestamp,
+    ) -> Option<Timestamp> {
         let mut report = self.report.lock();
         report.counters = connection.counters();
         if bytes_sent > report.sent.bytes {
@@ -151,8 +156,7 @@ impl ConnectionHandle {
         }
         let state = connection.state();
         if report.state == Some(state) && now.since(report.at) < INFO_AGE_MS {
-            report.stale = true;
-            return;
+            return Some(report.at.plus(INFO_AGE_MS));
         }
         let details = ConnectionDetails {
             connection: connection.info(),
@@ -160,14 +164,8 @@ impl ConnectionHandle {
         };
         report.details = Some(Arc::new(details));
         report.state = Some(state);
-        report.stale = false;
         report.at = now;
-    }
-
-    /// Returns when an idle connection must call [`Self::refresh`] to replace stale details.
-    pub(crate) fn refresh_due(&self) -> Option<Timestamp> {
-        let report = self.report.lock();
-        report.stale.then(|| report.at.plus(INFO_AGE_MS))
+        None
     }
 
     /// Returns the protocol's counters and the output totals.
