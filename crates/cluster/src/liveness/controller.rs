@@ -138,6 +138,13 @@ impl Controller {
         self.health.partitions()
     }
 
+    /// Returns the voter that should lead instead of `leader`, which a partial partition has cut
+    /// from the majority. Its remaining followers would otherwise never vote for another node.
+    #[must_use]
+    pub fn successor(&self, leader: NodeId, voters: &[NodeId]) -> Option<NodeId> {
+        self.health.successor(leader, voters)
+    }
+
     /// Returns whether a node has sent a heartbeat within the last lease period.
     #[must_use]
     pub fn hears(&self, node: NodeId, now: Timestamp) -> bool {

@@ -171,6 +171,19 @@ impl HealthMonitor {
         faults
     }
 
+    /// Returns a voter that is linked to a majority of the voters, if a partition leaves the Raft
+    /// leader without one.
+    pub(super) fn successor(&self, leader: NodeId, voters: &[NodeId]) -> Option<NodeId> {
+        let has_majority = |node: NodeId| {
+            let linked = &self.reports.get(&node)?.report.linked;
+            let reached = voters.iter().filter(|it| **it == node || linked.contains(it));
+            Some(2 * reached.count() > voters.len())
+        };
+        let is_cut = self.partitions.pairs.iter().any(|(a, b)| [*a, *b].contains(&leader));
+        let needs_one = is_cut && has_majority(leader) == Some(false);
+        voters.iter().copied().find(|voter| needs_one && has_majority(*voter) == Some(true))
+    }
+
     fn update_partitions(&mut self) {
         let pairs = self.faults.iter().filter_map(|(fault, seen)| match *fault {
             Fault::Link(a, b) if seen.lasted_ms() >= FAULT_AFTER_MS => Some((a, b)),

@@ -22,6 +22,9 @@ const REFUSE_VOTES_MS: u64 = 1_000;
 /// silent nodes after all.
 const RESIGN_INTERVAL_MS: u64 = 60_000;
 
+/// The same for a leader without a majority, which can do nothing else.
+const CUT_OFF_RESIGN_INTERVAL_MS: u64 = 10_000;
+
 /// How long a follower passes its leader's response on to other nodes, in milliseconds.
 const RELAY_FOR_MS: u64 = 2_000;
 
@@ -121,8 +124,23 @@ pub(super) fn resign_if_unreachable(
     let connected = transport.connected();
     let successor = silent.iter().find(|id| connected.contains(id));
     let Some(&successor) = successor.filter(|_| heard.len() <= silent.len()) else { return false };
+    resign(handler, successor, RESIGN_INTERVAL_MS, now)
+}
+
+/// Transfers leadership if this node reaches no majority of the voters, but one of them does.
+pub(super) fn resign_if_cut_off(handler: &RequestHandler, now: Timestamp) {
+    let members = handler.raft.metrics().borrow().membership_config.membership().clone();
+    let voters: Vec<_> = members.voter_ids().map(NodeId).collect();
+    let successor = handler.controller.lock().successor(NodeId(handler.me), &voters);
+    if let Some(successor) = successor {
+        resign(handler, successor, CUT_OFF_RESIGN_INTERVAL_MS, now);
+    }
+}
+
+/// Starts a transfer unless the last one began within `interval_ms`. Returns whether it did.
+fn resign(handler: &RequestHandler, successor: NodeId, interval_ms: u64, now: Timestamp) -> bool {
     let mut resigned_at = handler.shared.health.resigned_at.lock();
-    if resigned_at.is_some_and(|at| now.since(at) < RESIGN_INTERVAL_MS) {
+    if resigned_at.is_some_and(|at| now.since(at) < interval_ms) {
         return false;
     }
     *resigned_at = Some(now);

@@ -169,6 +169,9 @@ impl HeartbeatTask {
             let is_gone = |node| network.as_ref().is_some_and(|transport| transport.is_gone(node));
             handler.shared.with_metadata(|metadata| controller.tick(metadata, is_gone, now))
         };
+        if !has_lease {
+            health::resign_if_cut_off(handler, now);
+        }
         let commands = commands.filter(|_| has_lease).unwrap_or_default();
         if health::resign_if_unreachable(self, &commands, now) {
             return;

@@ -100,6 +100,22 @@ fn a_cut_pauses_one_node_until_it_heals() {
 }
 
 #[test]
+fn raft_leader_without_a_majority_yields_to_a_voter_with_one() {
+    let voters = [1, 2, 3, 4, 5].map(NodeId);
+    let successor = |cuts: &[(u64, &[u64])], ms| {
+        let mut cluster = Cluster::new(5);
+        cuts.iter().for_each(|(node, others)| cluster.cut(*node, others));
+        cluster.starting = cuts[0].1.to_vec();
+        cluster.run(ms);
+        cluster.controller.successor(NodeId(1), &voters)
+    };
+    assert_eq!(successor(&[(1, &[2, 3, 5])], 8_000), Some(NodeId(4)));
+    assert_eq!(successor(&[(1, &[2, 3, 5])], 2_000), None, "the links may only have been reset");
+    assert_eq!(successor(&[(1, &[2, 3])], 8_000), None, "the leader has a majority");
+    assert_eq!(successor(&[(1, &[2, 3, 5]), (4, &[2, 3, 5])], 8_000), None, "a minority side");
+}
+
+#[test]
 fn link_resets_and_a_starting_node_are_no_faults() {
     let mut cluster = Cluster::new(3);
     for _ in 0..10 {
