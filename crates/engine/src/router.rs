@@ -90,8 +90,8 @@ impl Routed {
         self.queues.is_empty()
     }
 
-    /// Returns whether the route can be cached: until the routing version changes, another message
-    /// with the same exchange and keys goes to the same queues.
+    /// Returns whether the route can be cached: until the topology changes, another message with
+    /// the same exchange and keys goes to the same queues.
     #[must_use]
     pub fn depends_only_on_keys(&self) -> bool {
         self.depends_only_on_keys

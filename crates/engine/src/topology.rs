@@ -23,11 +23,12 @@ mod queues;
 mod snapshot;
 mod transient;
 mod users;
+mod versions;
 mod vhost;
 mod vhosts;
 
 use crate::auth::User;
-use crate::command::{Change, Command, Outcome};
+use crate::command::{BindingSpec, Change, Command, Outcome};
 use crate::error::{BrokerError, RecordKind};
 use crate::exchange::Exchange;
 use crate::ids::{ConnectionId, QueueId};
@@ -36,11 +37,12 @@ use crate::parameter::ParameterValue;
 use crate::queue_meta::QueueMeta;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 pub use access::Examined;
 pub use bindings::Binding;
 pub use exchanges::exchange_kind;
+pub use versions::{RouteDependencies, RouteVersions};
 pub use vhost::{Vhost, VhostInfo, VhostLimits};
 pub(crate) use vhosts::INTERNAL_USER;
 pub use vhosts::default_commands;
@@ -78,6 +80,7 @@ pub struct Topology {
     n_exchanges: u64,
     reservations: consensus::Reservations,
     routing_version: Arc<AtomicU64>,
+    route_versions: Arc<RouteVersions>,
 }
 
 #[derive(Clone, Debug)]
@@ -129,6 +132,7 @@ impl Topology {
     /// ones.
     #[must_use]
     pub fn new(config: TopologyConfig) -> Self {
+        let routing_version = Arc::new(AtomicU64::new(1));
         Self {
             ids: QueueIds::new(config.boot),
             config,
@@ -139,7 +143,8 @@ impl Topology {
             queues: foldhash::HashMap::default(),
             n_exchanges: 0,
             reservations: consensus::Reservations::default(),
-            routing_version: Arc::new(AtomicU64::new(1)),
+            route_versions: Arc::new(RouteVersions::new(Arc::clone(&routing_version))),
+            routing_version,
         }
     }
 
@@ -148,6 +153,12 @@ impl Topology {
     #[must_use]
     pub fn routing_version(&self) -> Arc<AtomicU64> {
         self.routing_version.clone()
+    }
+
+    /// Returns the table that tells which routes a change of the routing version has affected.
+    #[must_use]
+    pub fn route_versions(&self) -> &Arc<RouteVersions> {
+        &self.route_versions
     }
 
     /// Returns the configured limits.
@@ -211,12 +222,14 @@ impl Topology {
         self.n_exchanges
     }
 
-    /// Updates the queue id map and the routing version after a command.
-    fn note_changes(&mut self, outcome: &Outcome, changes: &Changes) {
-        if !changes.0.is_empty() || changed_binding(outcome) {
-            self.routing_version.fetch_add(1, Ordering::Release);
+    /// Updates the queue id map and the routing versions after a command. `binding` is the binding
+    /// that the command itself has added or removed.
+    fn note_changes(&mut self, binding: Option<&BindingSpec>, changes: &Changes) {
+        if let Some(spec) = binding {
+            self.route_versions.note_binding(spec, self.vhost(&spec.vhost));
         }
         for change in &changes.0 {
+            self.route_versions.note_change(change, |name| self.vhost(name));
             match change {
                 Change::QueueAdded(queue) | Change::QueueChanged(queue) => {
                     self.queues.insert(queue.id, queue.clone());
@@ -226,6 +239,9 @@ impl Topology {
                 }
                 _ => {}
             }
+        }
+        if binding.is_some() || !changes.0.is_empty() {
+            self.route_versions.publish();
         }
     }
 
@@ -296,8 +312,13 @@ impl Topology {
     }
 }
 
-fn changed_binding(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Bound { created: true } | Outcome::Unbound { existed: true })
+/// Returns the binding that a command has added or removed.
+fn changed_binding<'a>(command: &'a Command, outcome: &Outcome) -> Option<&'a BindingSpec> {
+    match (command.inner(), outcome) {
+        (Command::Bind(spec), Outcome::Bound { created: true })
+        | (Command::Unbind(spec), Outcome::Unbound { existed: true }) => Some(spec),
+        _ => None,
+    }
 }
 
 fn no_record(kind: RecordKind, name: &str) -> BrokerError {

@@ -10,6 +10,7 @@ use leveret_engine::auth::{LoginRequest, LoginResult};
 use leveret_engine::command::Outcome;
 use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::ExchangeCounters;
+use leveret_engine::topology::RouteVersions;
 use leveret_engine::view::BoxFuture;
 use leveret_engine::{
     AuthError, Block, BrokerError, ChannelCredit, ChannelKey, Command, Confirm, ConsumerId,
@@ -61,6 +62,12 @@ pub trait Broker {
     /// Returns a number that changes whenever a route or a permission may have changed. Lock-free.
     fn routing_version(&self) -> u64;
 
+    /// Returns the topology's [`RouteVersions`], if [`routing_version`](Broker::routing_version) is
+    /// the topology's. Without them, every change invalidates every cached route.
+    fn route_versions(&self) -> Option<&RouteVersions> {
+        None
+    }
+
     /// Appends a message to a queue. If `confirm` holds a channel and a tag, the node reports that
     /// tag in an [`Event::Settled`], exactly once per queue.
     fn publish(
@@ -103,8 +110,7 @@ pub trait Broker {
     /// Reports that a message published to `exchange` reached no queue and is not returned.
     fn dropped(&mut self, _vhost: &Arc<str>, _exchange: &[u8], _cause: DropCause) {}
 
-    /// Returns the shared counters of an exchange. They are valid until the routing version
-    /// changes.
+    /// Returns the shared counters of an exchange. They are valid until the exchange is deleted.
     fn exchange_counters(&self, vhost: &Arc<str>, exchange: &Exchange) -> Arc<ExchangeCounters>;
 
     /// Copies a message to the vhost's firehose. Called only while the firehose is enabled.

@@ -123,7 +123,7 @@ impl Publisher {
     ) -> Result<(), Box<PublishError>> {
         // Earlier acks may free room in a length-limited queue.
         context.client.flush_settles(context.broker);
-        self.routes.validate(context.broker.routing_version());
+        self.routes.validate(context.broker.routing_version(), || context.broker.route_versions());
         let cached = self.routes.find(message.address);
         if cached.is_none() {
             if let Some(token) = message.reply_token() {

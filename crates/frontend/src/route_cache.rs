@@ -1,12 +1,13 @@
 //! A per-channel cache from a message's address (exchange and routing key) to its target queues.
 //!
 //! This is on the hot path. A hit replaces every check of a publish except those of its properties.
-//! Entries are valid until the routing version changes.
+//! When the routing version changes, the cache drops the entries that the changes have affected.
 
 use std::sync::Arc;
 
 use leveret_engine::QueueId;
 use leveret_engine::exchange::ExchangeCounters;
+use leveret_engine::topology::{RouteDependencies, RouteVersions};
 use smallvec::SmallVec;
 
 use crate::limits::{ROUTE_ADDRESS_MAX, ROUTES_CACHED};
@@ -23,6 +24,15 @@ struct Route {
     address: Vec<u8>,
     targets: SmallVec<[QueueId; 4]>,
     counters: Arc<ExchangeCounters>,
+    dependencies: RouteDependencies,
+}
+
+/// An exchange that exists and that the user may publish to.
+#[derive(Debug)]
+struct CheckedExchange {
+    name: Vec<u8>,
+    counters: Arc<ExchangeCounters>,
+    dependencies: RouteDependencies,
 }
 
 /// The position of a route in the cache.
@@ -42,21 +52,36 @@ struct Set {
 /// A small set-associative cache. It allocates when the first route is inserted.
 #[derive(Debug, Default)]
 pub(crate) struct RouteCache {
+    /// The routing version at the last validation. Every entry is at least as new.
     version: u64,
     sets: Vec<Set>,
-    /// The exchange that last passed its checks: it exists and the user may publish to it.
-    exchange: Option<(Vec<u8>, Arc<ExchangeCounters>)>,
+    /// The exchange that last passed its checks.
+    exchange: Option<CheckedExchange>,
 }
 
 impl RouteCache {
-    /// Clears the cache if the routing version has changed.
+    /// Drops the stale entries if the routing version has changed; all of them without `versions`.
     #[inline]
-    pub(crate) fn validate(&mut self, version: u64) {
+    pub(crate) fn validate<'a>(
+        &mut self,
+        version: u64,
+        versions: impl FnOnce() -> Option<&'a RouteVersions>,
+    ) {
         if version != self.version {
-            self.sets.clear();
-            self.exchange = None;
+            self.drop_stale(versions());
             self.version = version;
         }
+    }
+
+    #[cold]
+    fn drop_stale(&mut self, versions: Option<&RouteVersions>) {
+        let is_stale = |dependencies: &RouteDependencies| {
+            versions.is_none_or(|versions| versions.has_changed(dependencies, self.version))
+        };
+        for set in &mut self.sets {
+            set.routes.retain(|route| !is_stale(&route.dependencies));
+        }
+        self.exchange.take_if(|exchange| is_stale(&exchange.dependencies));
     }
 
     /// Looks up the route of an address.
@@ -88,7 +113,7 @@ impl RouteCache {
                 let set = self.sets.get(slot.set)?;
                 set.routes.get(slot.way).map(|route| &route.counters)
             }
-            None => self.exchange.as_ref().map(|(_, counters)| counters),
+            None => self.exchange.as_ref().map(|exchange| &exchange.counters),
         }
     }
 
@@ -98,6 +123,7 @@ impl RouteCache {
         address: &[u8],
         targets: &[QueueId],
         counters: &Arc<ExchangeCounters>,
+        dependencies: RouteDependencies,
     ) {
         if address.len() > ROUTE_ADDRESS_MAX {
             return;
@@ -118,18 +144,24 @@ impl RouteCache {
             route.targets.clear();
             route.targets.extend_from_slice(targets);
             route.counters = Arc::clone(counters);
+            route.dependencies = dependencies;
         }
         set.next = (set.next + 1) % WAYS;
     }
 
     /// Returns whether `exchange` is the one that last passed its checks.
     pub(crate) fn is_checked(&self, exchange: &[u8]) -> bool {
-        self.exchange.as_ref().is_some_and(|(name, _)| name == exchange)
+        self.exchange.as_ref().is_some_and(|checked| checked.name == exchange)
     }
 
     /// Records that `exchange` passed its checks.
-    pub(crate) fn mark_checked(&mut self, exchange: &[u8], counters: Arc<ExchangeCounters>) {
-        self.exchange = Some((exchange.to_vec(), counters));
+    pub(crate) fn mark_checked(
+        &mut self,
+        exchange: &[u8],
+        counters: Arc<ExchangeCounters>,
+        dependencies: RouteDependencies,
+    ) {
+        self.exchange = Some(CheckedExchange { name: exchange.to_vec(), counters, dependencies });
     }
 }
 
@@ -153,24 +185,56 @@ fn hash(address: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use leveret_engine::{Command, ExchangeDeclare, Table, Timestamp};
+
     use super::*;
+    use crate::Broker;
+    use crate::testing::FakeNode;
 
     #[test]
-    fn route_is_cached_until_the_version_changes() {
+    fn change_drops_only_the_entries_that_depend_on_it() {
+        let (mut node, mut routes) = (FakeNode::new(Timestamp(1)), RouteCache::default());
+        routes.validate(node.routing_version(), || node.route_versions());
+        let of = |exchange| RouteDependencies::of_exchange("/", exchange);
+        routes.insert(b"a", &[], &Arc::default(), of("a"));
+        routes.insert(b"b", &[], &Arc::default(), of("b"));
+        routes.mark_checked(b"b", Arc::default(), of("b"));
+        let mut cached_after_declare = |name: &str| {
+            let declare = ExchangeDeclare {
+                vhost: "/".into(),
+                name: name.into(),
+                kind: "fanout".into(),
+                durable: false,
+                auto_delete: false,
+                internal: false,
+                arguments: Table::new(),
+                user: "guest".into(),
+            };
+            node.apply(&Command::DeclareExchange(declare)).unwrap();
+            routes.validate(node.routing_version(), || node.route_versions());
+            [routes.find(b"a").is_some(), routes.find(b"b").is_some(), routes.is_checked(b"b")]
+        };
+        assert_eq!(cached_after_declare("c"), [true, true, true]);
+        assert_eq!(cached_after_declare("a"), [false, true, true]);
+        assert_eq!(cached_after_declare("b"), [false, false, false]);
+    }
+
+    #[test]
+    fn without_route_versions_every_change_clears_the_cache() {
         let mut routes = RouteCache::default();
         assert!(routes.find(b"\0\x01q").is_none());
-        routes.validate(7);
+        routes.validate(7, || None);
         let counters = Arc::new(ExchangeCounters::default());
-        routes.insert(b"\0\x01q", &[QueueId(1)], &counters);
+        routes.insert(b"\0\x01q", &[QueueId(1)], &counters, RouteDependencies::default());
         let slot = routes.find(b"\0\x01q").unwrap();
         assert_eq!(routes.targets(slot), [QueueId(1)]);
         assert!(routes.find(b"\0\x01r").is_none());
         assert!(Arc::ptr_eq(routes.counters(Some(slot)).unwrap(), &counters));
         assert!(routes.counters(None).is_none());
-        routes.mark_checked(b"x", counters);
-        routes.validate(7);
+        routes.mark_checked(b"x", counters, RouteDependencies::default());
+        routes.validate(7, || None);
         assert!(routes.find(b"\0\x01q").is_some() && routes.is_checked(b"x"));
-        routes.validate(8);
+        routes.validate(8, || None);
         assert!(routes.find(b"\0\x01q").is_none() && !routes.is_checked(b"x"));
     }
 
@@ -180,16 +244,21 @@ mod tests {
         let address = |key: u32| format!("\u{6}events\u{9}user.{key:04}").into_bytes();
         let counters = Arc::default();
         for key in 0..12 {
-            routes.insert(&address(key), &[QueueId(key.into())], &counters);
+            routes.insert(
+                &address(key),
+                &[QueueId(key.into())],
+                &counters,
+                RouteDependencies::default(),
+            );
         }
         let known = (0..12).filter(|key| routes.find(&address(*key)).is_some()).count();
         assert!(known >= 11, "{known} of 12 routes are known");
         for key in 0..1000 {
-            routes.insert(&address(key), &[], &counters);
+            routes.insert(&address(key), &[], &counters, RouteDependencies::default());
             assert!(routes.find(&address(key)).is_some());
         }
         assert!(routes.sets.iter().map(|set| set.routes.len()).sum::<usize>() <= ROUTES_CACHED);
-        routes.insert(&[b'x'; ROUTE_ADDRESS_MAX + 1], &[], &counters);
+        routes.insert(&[b'x'; ROUTE_ADDRESS_MAX + 1], &[], &counters, RouteDependencies::default());
         assert!(routes.find(&[b'x'; ROUTE_ADDRESS_MAX + 1]).is_none());
     }
 }

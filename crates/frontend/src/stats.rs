@@ -15,6 +15,12 @@ use crate::client::ClientState;
 use crate::info::{FlowsInfo, MessageCounters};
 use crate::limits::{EXCHANGES_COUNTED, QUEUES_COUNTED};
 
+/// The calls of [`ChannelStats::evict_deleted_queues`] over which the cost of one scan is spread.
+const CALLS_PER_SCAN: u16 = (QUEUES_COUNTED / 4) as u16;
+
+/// The scans that may follow each other without that wait.
+const SCAN_BURST: u16 = 4;
+
 /// The index of an exchange among those that a channel has published to.
 pub type ExchangeIndex = u8;
 
@@ -27,6 +33,10 @@ pub struct ChannelStats {
     /// The current exchange, which is that of the last publish.
     last: ExchangeIndex,
     queues: BTreeMap<QueueId, MessageStats>,
+    /// The routing version at the last scan for deleted queues.
+    scanned_at: u64,
+    /// The calls that must still pay for earlier scans.
+    scan_debt: u16,
 }
 
 #[derive(Debug, Default)]
@@ -183,12 +193,20 @@ impl ChannelStats {
         }
     }
 
-    /// Drops the counters of deleted queues if a table is full.
+    /// Drops the counters of deleted queues if a table is full. The tables are scanned only after a
+    /// topology change, and so rarely that a call takes amortised constant time.
     pub fn evict_deleted_queues<B: Broker>(&mut self, broker: &B) {
+        self.scan_debt = self.scan_debt.saturating_sub(1);
+        let version = broker.routing_version();
+        if version == self.scanned_at || self.scan_debt > (SCAN_BURST - 1) * CALLS_PER_SCAN {
+            return;
+        }
         let mut published = self.exchanges.iter().map(|exchange| exchange.queues.len());
         if self.queues.len() < QUEUES_COUNTED && published.all(|n| n < QUEUES_COUNTED) {
             return;
         }
+        self.scanned_at = version;
+        self.scan_debt += CALLS_PER_SCAN;
         self.flush();
         let topology = broker.topology();
         let exists = |queue: &QueueId| topology.queue_by_id(*queue).is_some();
@@ -281,6 +299,27 @@ mod tests {
             (&**name, stats.publish, stats.confirm, stats.return_unroutable)
         };
         assert_eq!([counted(0), counted(1)], [("a", 4, 4, 0), ("b", 1, 0, 1)]);
+    }
+
+    #[test]
+    fn full_table_is_scanned_only_after_a_change_and_at_a_bounded_rate() {
+        let mut node = crate::testing::FakeNode::new(leveret_engine::Timestamp(1));
+        let mut flows = ChannelStats::default();
+        // None of the queues exists, so a scan empties the table.
+        let mut scans = |node: &crate::testing::FakeNode| {
+            for queue in flows.queues.len()..QUEUES_COUNTED {
+                flows.record_queue(QueueId(queue as u64), |_| ());
+            }
+            flows.evict_deleted_queues(node);
+            flows.queues.is_empty()
+        };
+        assert_eq!([scans(&node), scans(&node)], [true, false]);
+        let change = leveret_engine::Command::SetTracing { vhost: "/".into(), on: false };
+        let n_scans = (0..10 * CALLS_PER_SCAN).filter(|_| {
+            node.apply(&change).unwrap();
+            scans(&node)
+        });
+        assert_eq!(n_scans.count(), usize::from(10 + SCAN_BURST - 1));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use leveret_engine::auth::{
 };
 use leveret_engine::command::{Change, Outcome};
 use leveret_engine::exchange::{ExchangeCounters, RetainedMessage};
+use leveret_engine::topology::RouteVersions;
 use leveret_engine::topology::default_commands;
 use leveret_engine::{
     AuthError, BindingSpec, Block, BrokerError, Budget, ChannelKey, Command, Confirm, ConfirmRun,
@@ -483,6 +484,10 @@ impl Broker for FakeNode {
             }
             Credentials::Certificate => self.topology().authenticate_external(login.user, peer),
         }
+    }
+
+    fn route_versions(&self) -> Option<&RouteVersions> {
+        Some(self.topology.route_versions())
     }
 
     fn routing_version(&self) -> u64 {

@@ -29,6 +29,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use leveret_cluster::limits::Limits;
 use leveret_engine::drops::DropCause;
+use leveret_engine::topology::RouteVersions;
 use leveret_engine::{Confirm, QueueId, QueueMeta, Timestamp, Topology};
 use leveret_frontend::{ConnectionConfig, Event};
 use parking_lot::{Mutex, RwLock};
@@ -109,6 +110,7 @@ pub(crate) struct NodeState {
     blocking_runner: OnceLock<fn(&mut dyn FnMut())>,
     /// The topology's routing version, readable without its lock.
     routing_version: Arc<AtomicU64>,
+    route_versions: Arc<RouteVersions>,
     /// The end of the lease, in milliseconds.
     lease_until: AtomicU64,
     /// See [`Self::n_interruptions`].
@@ -132,6 +134,7 @@ impl NodeState {
             name,
             blocking_runner: OnceLock::new(),
             routing_version: topology.routing_version(),
+            route_versions: Arc::clone(topology.route_versions()),
             topology: RwLock::new(topology),
             peers: Arc::new(peers),
             queues: QueueTable::new(is_persistent, membership.is_some()),
@@ -312,6 +315,12 @@ impl NodeState {
     #[inline]
     pub(crate) fn routing_version(&self) -> u64 {
         self.routing_version.load(Ordering::Acquire)
+    }
+
+    /// Returns the table of the routes that each routing version has affected.
+    #[inline]
+    pub(crate) fn route_versions(&self) -> &RouteVersions {
+        &self.route_versions
     }
 
     pub(crate) fn random_bytes(&self) -> [u8; 16] {

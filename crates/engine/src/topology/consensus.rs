@@ -170,7 +170,7 @@ impl Topology {
             Some(queue) => self.declare_mirrored(command.inner(), queue, &mut changes)?,
             None => self.dispatch(command.inner(), &mut changes)?,
         };
-        self.note_changes(&outcome, &changes);
+        self.note_changes(super::changed_binding(command, &outcome), &changes);
         Ok(Applied { outcome, changes: changes.0 })
     }
 

@@ -5,7 +5,6 @@
 //! local to this node, and no committed command depends on them.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use super::Topology;
 use super::vhost::Vhost;
@@ -24,7 +23,8 @@ impl Topology {
         let Some(vhost) = self.vhosts.get_mut(&meta.vhost) else { return false };
         let Some(slot) = vhost.queues.slot(&*meta.name) else { return false };
         if vhost.deleting.insert(slot, deletion).is_none() {
-            self.routing_version.fetch_add(1, Ordering::Release);
+            self.route_versions.note_queue(vhost, &meta.name);
+            self.route_versions.publish();
         }
         true
     }
@@ -40,8 +40,13 @@ impl Topology {
             let void = deleting.extract_if(.., |slot, deletion| is_void(id(*slot), deletion));
             unmarked.extend(void.map(|(slot, _)| id(slot)));
         }
+        for meta in unmarked.iter().filter_map(|id| self.queue_by_id(*id)) {
+            if let Some(vhost) = self.vhost(&meta.vhost) {
+                self.route_versions.note_queue(vhost, &meta.name);
+            }
+        }
         if !unmarked.is_empty() {
-            self.routing_version.fetch_add(1, Ordering::Release);
+            self.route_versions.publish();
         }
         unmarked
     }

@@ -352,7 +352,7 @@ impl Topology {
             // The vhost exists: deleting it would have disowned the queue.
             let _ = self.delete_queue(&vhost, &name, Some(id), &mut changes);
         }
-        self.note_changes(&outcome, &changes);
+        self.note_changes(None, &changes);
         (!changes.0.is_empty()).then_some(Applied { outcome, changes: changes.0 })
     }
 

@@ -9,6 +9,7 @@ mod patterns;
 mod policies;
 mod records;
 mod snapshot;
+mod versions;
 
 use super::*;
 use crate::auth::{HashAlgorithm, PasswordHash};
@@ -22,6 +23,7 @@ use crate::router::{Routable, Routed};
 use crate::settings::{QueueKind, StreamSettings};
 use crate::time::Timestamp;
 use leveret_codec::{Table, Value};
+use std::sync::atomic::Ordering;
 
 const NOW: Timestamp = Timestamp(1);
 

@@ -2,6 +2,7 @@
 //! rewriting, refusals and direct replies.
 
 use leveret_engine::drops::DropCause;
+use leveret_engine::topology::RouteDependencies;
 use leveret_engine::{
     BrokerError, Exchange, NewRecord, Permission, QueueId, Record, ResourceName, Routable, Routed,
 };
@@ -36,7 +37,8 @@ impl Publisher {
                 return Err(BrokerError::InternalExchange(resource()).into());
             }
             let counters = context.broker.exchange_counters(access.vhost_name(), found);
-            self.routes.mark_checked(exchange, counters);
+            let dependencies = RouteDependencies::of_exchange(access.vhost_name(), &name);
+            self.routes.mark_checked(exchange, counters, dependencies);
         }
         access.check_topic(&name, routing_key)?;
         Ok(())
@@ -82,7 +84,8 @@ impl Publisher {
             record.properties = properties;
             record.address = message::address_with_bcc(message.address, bcc, address);
         }
-        let (traced, screening) = route(message, checked, &record, routed, context)?;
+        let RouteFacts { traced, screening, dependencies } =
+            route(message, checked, &record, routed, context)?;
         let targets = SmallVec::<[_; 4]>::from_slice(routed.queues());
         if traced || checked.is_sampled {
             let watchers = Watchers { firehose: traced, traces: context.broker.followed() };
@@ -99,7 +102,7 @@ impl Publisher {
             && routed.depends_only_on_keys()
             && let Some(exchange) = context.stats.exchange_counters()
         {
-            self.routes.insert(message.address, &targets, exchange);
+            self.routes.insert(message.address, &targets, exchange, dependencies);
         }
         if routed.is_refused() {
             if let Some(ticket) = screening.ticket {
@@ -212,15 +215,24 @@ pub(super) fn check_extra_keys<B: Broker, H>(
     Ok(result?)
 }
 
-/// Writes a message's target queues to `routed`. Returns whether the vhost's firehose is on, and
-/// the decisions of the stateful exchanges.
+/// The results of routing besides the target queues.
+struct RouteFacts {
+    /// Whether the vhost's firehose is on.
+    traced: bool,
+    /// The decisions of the stateful exchanges.
+    screening: Screening,
+    /// Meaningful only for a route that can be cached.
+    dependencies: RouteDependencies,
+}
+
+/// Writes a message's target queues to `routed`.
 fn route<B: Broker, H: PublishHooks>(
     message: &Message<'_>,
     checked: &CheckedProperties<'_>,
     record: &NewRecord<'_>,
     routed: &mut Routed,
     context: &PublishContext<'_, B, H>,
-) -> Result<(bool, Screening), Box<PublishError>> {
+) -> Result<RouteFacts, Box<PublishError>> {
     let (exchange, routing_key) = message.names();
     let mut keys = SmallVec::<[&[u8]; 4]>::new();
     keys.push(routing_key);
@@ -237,10 +249,13 @@ fn route<B: Broker, H: PublishHooks>(
     let is_preview = context.hooks.is_transactional();
     let mut screening = Screening { is_preview, ..Screening::default() };
     let pass = |exchange: &Exchange| context.broker.screen(exchange, record, &mut screening);
-    if let Some(vhost) = access.vhost() {
-        vhost.route(&name, &routable, pass, routed);
-    }
-    Ok((context.client.is_traced(&topology), screening))
+    let dependencies = match access.vhost() {
+        Some(vhost) if vhost.route(&name, &routable, pass, routed) => {
+            RouteDependencies::of_route(vhost, routing_key, routed)
+        }
+        _ => RouteDependencies::default(),
+    };
+    Ok(RouteFacts { traced: context.client.is_traced(&topology), screening, dependencies })
 }
 
 /// Routes a staged message again at commit, because a stateful exchange deferred its decision

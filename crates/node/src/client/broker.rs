@@ -11,6 +11,7 @@ use leveret_engine::auth::{LoginRequest, LoginResult};
 use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::topology::RouteVersions;
 use leveret_engine::view::{BoxFuture, DeleteConditions};
 use leveret_engine::{
     AuthError, Block, BrokerError, ChannelKey, Command, ConsumerId, ConsumerSpec, Delivery,
@@ -352,6 +353,10 @@ impl Broker for NodeBroker<'_, '_> {
     #[inline]
     fn routing_version(&self) -> u64 {
         self.services.state.routing_version()
+    }
+
+    fn route_versions(&self) -> Option<&RouteVersions> {
+        Some(self.services.state.route_versions())
     }
 
     #[inline]

@@ -442,9 +442,9 @@ impl<P: Protocol> ClientSession<P> {
         self.refresh_due = self.handle.refresh(&mut self.connection, self.out.total(), now);
     }
 
-    /// Returns whether deliveries are traced to the firehose. Cached per routing version.
+    /// Returns whether deliveries are traced to the firehose. Cached until a vhost changes.
     fn is_traced(&mut self) -> bool {
-        let version = self.services.state.routing_version();
+        let version = self.services.state.route_versions().global();
         if self.traced.0 != version {
             self.traced =
                 (version, self.connection.is_traced(&self.services.state.topology().read()));
