@@ -183,6 +183,10 @@ pub struct BodyRef {
     pub slot: Slot,
 }
 
+/// A part of a record that stays in its own buffer, with the offset in [`Batch::record`] at which
+/// it belongs. All other offsets count the spliced bytes.
+pub type Splice = (usize, bytes::Bytes);
+
 /// The atomic write of one group commit. The fields take effect in declaration order.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Batch {

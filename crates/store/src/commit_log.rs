@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::segments::{Kind, OnCorruption, Part, Segments, Span};
+use crate::segments::{Content, Kind, OnCorruption, Part, Segments, Span};
 use crate::{Gcn, ReadError, RecordPart, StoreError, StoredItem};
 
 /// The unretired records, oldest first.
@@ -54,15 +54,12 @@ impl CommitLog {
     pub(crate) fn append(
         &mut self,
         gcn: Gcn,
-        mut record: Vec<u8>,
+        record: Content<'_>,
         parts: &[Range<usize>],
     ) -> io::Result<Arc<File>> {
-        let span = self.segments.append(gcn, &mut record)?;
+        let span = self.segments.append(gcn, record)?;
         self.bytes += span.bytes();
-        let part = |part: &Range<usize>| {
-            Some(span.part(u32::try_from(part.start).ok()?, record.get(part.clone())?))
-        };
-        let parts = parts.iter().filter_map(part).collect();
+        let parts = parts.iter().filter_map(|part| span.part_of(record, part.clone())).collect();
         self.records.push_back(Record { gcn, span, parts });
         self.segments.last_file().ok_or_else(|| io::ErrorKind::NotFound.into())
     }

@@ -44,7 +44,7 @@ pub mod testing;
 
 pub use batch::{
     Batch, BodyId, BodyPut, BodyRef, ChunkData, ChunkIndex, ChunkKey, ChunkPut, Gcn, RecordPart,
-    Slot, StoreId,
+    Slot, Splice, StoreId,
 };
 pub use error::{ReadError, StoreError, StoredItem};
 pub use histogram::{BUCKETS, GROUP_BOUNDS_BYTES, Histogram, LATENCY_BOUNDS_MICROS, Recorder};

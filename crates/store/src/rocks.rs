@@ -12,6 +12,7 @@
 //! and retains its segment.
 
 use std::fs::File;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -20,13 +21,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::batch::check::check;
+use crate::batch::check::{RECORD_BYTES_MAX, check};
 use crate::commit_log::CommitLog;
 use crate::histogram::Recorder;
-use crate::segments::{Kind, Segments, Span};
+use crate::segments::{Content, Kind, Segments, Span};
 use crate::{
     Batch, BodyId, ChunkIndex, ChunkKey, GROUP_BOUNDS_BYTES, Gcn, LATENCY_BOUNDS_MICROS,
-    MessageStore, ReadError, SLOT_STEP, SLOW_WRITE, Slot, StoreError, StoreId, StoreStats,
+    MessageStore, ReadError, SLOT_STEP, SLOW_WRITE, Slot, Splice, StoreError, StoreId, StoreStats,
     StoredItem, failpoint, frame,
 };
 
@@ -217,6 +218,51 @@ impl RocksStore {
         Gcn(self.durable.load(Ordering::Acquire))
     }
 
+    /// Like [`MessageStore::write`], for a record that lacks the parts in `splices`. If the batch has
+    /// only a record, they are written from their own buffers.
+    ///
+    /// # Errors
+    /// The same as [`MessageStore::write`], and `Misuse` unless the offsets of `splices` are
+    /// ascending and within the record.
+    pub fn write_spliced(
+        &self,
+        mut batch: Batch,
+        mut splices: &[Splice],
+    ) -> Result<Gcn, StoreError> {
+        self.ensure_running()?;
+        let content = spliced(&batch.record, splices)?;
+        // RocksDB needs one buffer, and an empty record would count as none.
+        if !splices.is_empty() && (batch.record.is_empty() || !batch.is_record_only()) {
+            batch.record = content.to_vec();
+            splices = &[];
+        }
+        let locations =
+            chunk_data::locate(self, &mut batch.chunks).map_err(|error| match error {
+                StoreError::Misuse(_) => error,
+                _ => self.stop(error),
+            })?;
+        if !batch.is_record_only() {
+            // Sync before taking the writer lock, so that other threads rarely wait on it for an
+            // fsync.
+            self.sync_log().map_err(|error| self.stop(error))?;
+        }
+        let mut writer = self.writer.lock();
+        self.ensure_running()?;
+        if batch.is_empty() {
+            return Ok(writer.last);
+        }
+        check(&batch, writer.last)?;
+        if !batch.dropped_chunks.iter().all(|key| writer.chunks.contains(key)) {
+            return Err(StoreError::Misuse("cannot drop a missing chunk"));
+        }
+        let written = if batch.is_record_only() {
+            self.write_record(&mut writer, spliced(&batch.record, splices)?, &batch.record_parts)
+        } else {
+            self.write_batch(&mut writer, batch, locations)
+        };
+        written.map_err(|error| self.stop(error))
+    }
+
     /// Syncs like [`MessageStore::sync`], and calls `then` as soon as the data is durable, so that
     /// publisher confirms do not wait for the marker update.
     ///
@@ -310,8 +356,12 @@ impl RocksStore {
     }
 
     /// Appends a record to the commit log.
-    fn write_record(&self, writer: &mut Writer, batch: Batch) -> Result<Gcn, StoreError> {
-        let Batch { record, record_parts, .. } = batch;
+    fn write_record(
+        &self,
+        writer: &mut Writer,
+        record: Content<'_>,
+        parts: &[Range<usize>],
+    ) -> Result<Gcn, StoreError> {
         // Sync here, under the sync lock, rather than in the rollover: another thread may be
         // syncing the last segment.
         let ends_last = writer.log.segments.needs_new_segment(record.len());
@@ -320,7 +370,7 @@ impl RocksStore {
         }
         let (gcn, bytes, before) = (writer.last.next(), record.len() as u64, now());
         failpoint::pass("before-write");
-        let file = writer.log.append(gcn, record, &record_parts);
+        let file = writer.log.append(gcn, record, parts);
         let file = file.map_err(|e| StoreError::from_io("writing the commit log", &e))?;
         self.count_write(bytes, before);
         failpoint::pass("after-write");
@@ -433,33 +483,8 @@ impl MessageStore for RocksStore {
         Ok(slot)
     }
 
-    fn write(&self, mut batch: Batch) -> Result<Gcn, StoreError> {
-        self.ensure_running()?;
-        let locations =
-            chunk_data::locate(self, &mut batch.chunks).map_err(|error| match error {
-                StoreError::Misuse(_) => error,
-                _ => self.stop(error),
-            })?;
-        if !batch.is_record_only() {
-            // Sync before taking the writer lock, so that other threads rarely wait on it for an
-            // fsync.
-            self.sync_log().map_err(|error| self.stop(error))?;
-        }
-        let mut writer = self.writer.lock();
-        self.ensure_running()?;
-        if batch.is_empty() {
-            return Ok(writer.last);
-        }
-        check(&batch, writer.last)?;
-        if !batch.dropped_chunks.iter().all(|key| writer.chunks.contains(key)) {
-            return Err(StoreError::Misuse("cannot drop a missing chunk"));
-        }
-        let written = if batch.is_record_only() {
-            self.write_record(&mut writer, batch)
-        } else {
-            self.write_batch(&mut writer, batch, locations)
-        };
-        written.map_err(|error| self.stop(error))
+    fn write(&self, batch: Batch) -> Result<Gcn, StoreError> {
+        self.write_spliced(batch, &[])
     }
 
     fn sync(&self) -> Result<Gcn, StoreError> {
@@ -657,6 +682,17 @@ impl Counters {
             group_bytes: Recorder::new(&GROUP_BOUNDS_BYTES),
             sync_micros: Recorder::new(&LATENCY_BOUNDS_MICROS),
         }
+    }
+}
+
+/// Validates the splices of a record.
+fn spliced<'a>(record: &'a [u8], splices: &'a [Splice]) -> Result<Content<'a>, StoreError> {
+    match Content::spliced(record, splices) {
+        None => Err(StoreError::Misuse("splices are out of order or outside the record")),
+        Some(content) if content.len() > RECORD_BYTES_MAX => {
+            Err(StoreError::Misuse("group commit exceeds 4 GiB"))
+        }
+        Some(content) => Ok(content),
     }
 }
 

@@ -33,12 +33,14 @@ use bytes::Bytes;
 use crate::Gcn;
 use crate::frame::SpanAddress;
 
+mod content;
 mod layout;
 mod part;
 mod scan;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use content::Content;
 pub(crate) use part::Part;
 pub(crate) use scan::OnCorruption;
 
@@ -167,25 +169,17 @@ impl Segments {
     }
 
     /// Appends an entry of less than 4 GiB. It is durable once [`Segments::last_file`] is synced.
-    /// `content` may be padded with zeros.
-    pub(crate) fn append(&mut self, gcn: Gcn, content: &mut Vec<u8>) -> io::Result<Span> {
-        let (len, padded_len) = (content.len(), padded_len(content.len()));
+    pub(crate) fn append(&mut self, gcn: Gcn, content: Content<'_>) -> io::Result<Span> {
+        let len = content.len();
+        let padded_len = padded_len(len);
         if self.needs_new_segment(len) {
             self.begin(gcn)?;
         }
         let Some(tail) = &mut self.tail else { return Err(io::ErrorKind::NotFound.into()) };
         let ahead = if self.kind == Kind::Commits && padded_len < LARGE { PREALLOCATE } else { 0 };
         tail.grow(padded_len, ahead, self.segment_bytes)?;
-        let mut first = [0; BLOCK];
         let head = layout::entry_header(tail.segment.number, gcn, content);
-        let beginning = len.min(BLOCK - head.len());
-        first[..head.len()].copy_from_slice(&head);
-        first[head.len()..head.len() + beginning].copy_from_slice(&content[..beginning]);
-        tail.file.write_all_at(&first, tail.at)?;
-        if padded_len > BLOCK {
-            content.resize(padded_len - head.len(), 0);
-            tail.file.write_all_at(&content[beginning..], tail.at + BLOCK as u64)?;
-        }
+        content.write_to(&tail.file, tail.at, &head)?;
         let bytes = u32::try_from(len).unwrap_or(u32::MAX);
         let span = Span { segment: Arc::clone(&tail.segment), at: tail.at, bytes };
         tail.at += padded_len as u64;

@@ -8,7 +8,7 @@ pub(crate) const NOT_IN_RECORD: StoreError =
 
 /// The maximum size of a record, excluding checksum and framing. RocksDB omits a larger value from
 /// its write batch, and its C API reports no error.
-const RECORD_BYTES_MAX: usize = u32::MAX as usize - 1024;
+pub(crate) const RECORD_BYTES_MAX: usize = u32::MAX as usize - 1024;
 
 /// Rejects a batch that breaks the contract. `last` is the previous group commit.
 pub(crate) fn check(batch: &Batch, last: Gcn) -> Result<(), StoreError> {

@@ -16,7 +16,7 @@ use super::{RocksStore, into_store_error, required_value};
 use crate::batch::check::NOT_IN_RECORD;
 use crate::frame::{self, ChunkAddress, PartAddress};
 use crate::keys::{self, CHUNK_KEY};
-use crate::segments::{BLOCK, Kind, Part, Span};
+use crate::segments::{Kind, Part, Span};
 use crate::{
     ChunkData, ChunkIndex, ChunkKey, ChunkPut, Gcn, MessageStore, ReadError, RecordPart,
     StoreError, StoredItem,
@@ -145,10 +145,10 @@ fn write_large(
     let write = || -> std::io::Result<()> {
         for (chunk, location) in large {
             let mut data = chunk.data.take_bytes();
-            // Grow once, for the trailer and the padding; doubling would copy a large chunk.
-            data.reserve_exact(frame::TRAILER + BLOCK);
+            // Grow once, for the trailer; doubling would copy a large chunk.
+            data.reserve_exact(frame::TRAILER);
             frame::append_chunk_trailer(&keys::chunk(&chunk.key(gcn)), &chunk.index, &mut data);
-            *location = ChunkLocation::Segment(segments.append(gcn, &mut data)?);
+            *location = ChunkLocation::Segment(segments.append(gcn, data[..].into())?);
         }
         segments.sync()
     };
@@ -256,7 +256,7 @@ pub(super) fn copy(store: &RocksStore, key: &ChunkKey) -> Result<Option<Copied>,
     };
     let mut content = data.to_vec();
     frame::append_chunk_trailer(&keys::chunk(key), &index, &mut content);
-    let span = store.data.lock().append(key.gcn, &mut content);
+    let span = store.data.lock().append(key.gcn, content[..].into());
     let span = span.map_err(|e| store.stop(StoreError::from_io(COLLECTING, &e)))?;
     Ok(Some(Copied { key: *key, index, span }))
 }

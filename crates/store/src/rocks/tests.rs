@@ -16,6 +16,7 @@ mod garbage;
 mod large;
 mod maintenance;
 mod recovery;
+mod spliced;
 
 /// A temporary directory that is removed on drop.
 pub(crate) struct TempDir(pub(crate) PathBuf);

@@ -1,6 +1,6 @@
 //! The on-disk layout of segments: headers and checksums.
 
-use super::BLOCK;
+use super::{BLOCK, Content};
 use crate::Gcn;
 use crate::frame::word;
 
@@ -27,7 +27,7 @@ pub(super) fn first_of(number: u64, head: &[u8; BLOCK]) -> Option<Gcn> {
 }
 
 /// Encodes the header of an entry in segment `number`.
-pub(super) fn entry_header(number: u64, gcn: Gcn, content: &[u8]) -> [u8; ENTRY_HEADER] {
+pub(super) fn entry_header(number: u64, gcn: Gcn, content: Content<'_>) -> [u8; ENTRY_HEADER] {
     let mut head = [0; ENTRY_HEADER];
     head[..4].copy_from_slice(&(content.len() as u32).to_le_bytes());
     head[8..].copy_from_slice(&gcn.0.to_le_bytes());
@@ -43,17 +43,17 @@ pub(super) fn parse(number: u64, bytes: &[u8]) -> Option<(Gcn, usize)> {
     let len = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
     let crc = u32::from_le_bytes([head[4], head[5], head[6], head[7]]);
     let content = rest.get(..len)?;
-    (checksum(number, head, content) == crc).then(|| (Gcn(word(head, 8)), len))
+    (checksum(number, head, content.into()) == crc).then(|| (Gcn(word(head, 8)), len))
 }
 
 /// Computes the checksum of a part of an entry.
-pub(super) fn part_checksum(number: u64, part: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&number.to_le_bytes()), part)
+pub(super) fn part_checksum<'a>(number: u64, pieces: impl IntoIterator<Item = &'a [u8]>) -> u32 {
+    pieces.into_iter().fold(crc32c::crc32c(&number.to_le_bytes()), crc32c::crc32c_append)
 }
 
 /// Computes an entry's checksum over the segment number, the other header fields and the content.
-fn checksum(number: u64, head: &[u8; ENTRY_HEADER], content: &[u8]) -> u32 {
+fn checksum(number: u64, head: &[u8; ENTRY_HEADER], content: Content<'_>) -> u32 {
     let crc = crc32c::crc32c(&number.to_le_bytes());
     let crc = crc32c::crc32c_append(crc, &head[..4]);
-    crc32c::crc32c_append(crc32c::crc32c_append(crc, &head[8..]), content)
+    content.pieces().fold(crc32c::crc32c_append(crc, &head[8..]), crc32c::crc32c_append)
 }

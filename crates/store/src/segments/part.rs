@@ -2,12 +2,13 @@
 //! entry.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Kind, Segments, Span, layout};
+use super::{Content, Kind, Segments, Span, layout};
 use crate::frame::{PartAddress, SpanAddress};
 
 /// The location of one range of a record, or of two concatenated ranges. It retains the segment.
@@ -21,9 +22,20 @@ pub(crate) struct Part {
 impl Span {
     /// Returns the part of this entry that starts at content offset `at` and consists of `bytes`.
     pub(crate) fn part(&self, at: u32, bytes: &[u8]) -> Part {
-        let crc = layout::part_checksum(self.segment.number, bytes);
-        let at = self.at + layout::ENTRY_HEADER as u64 + u64::from(at);
-        let bytes = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+        self.part_with(at.into(), bytes.len(), layout::part_checksum(self.segment.number, [bytes]))
+    }
+
+    /// Returns a part of this entry, whose whole content is given, or `None` if it is out of range.
+    pub(crate) fn part_of(&self, content: Content<'_>, range: Range<usize>) -> Option<Part> {
+        (range.start <= range.end && range.end <= self.bytes as usize).then(|| {
+            let crc = layout::part_checksum(self.segment.number, content.pieces_of(range.clone()));
+            self.part_with(range.start as u64, range.len(), crc)
+        })
+    }
+
+    fn part_with(&self, at: u64, len: usize, crc: u32) -> Part {
+        let at = self.at + layout::ENTRY_HEADER as u64 + at;
+        let bytes = u32::try_from(len).unwrap_or(u32::MAX);
         Part { span: Self { segment: Arc::clone(&self.segment), at, bytes }, crc, second: None }
     }
 }
@@ -80,7 +92,7 @@ impl Part {
         let Span { segment, at, bytes } = &self.span;
         let read = segment.read(*at, *bytes as usize)?;
         Ok(read.and_then(|bytes| {
-            let is_right = layout::part_checksum(segment.number, &bytes) == self.crc;
+            let is_right = layout::part_checksum(segment.number, [&bytes[..]]) == self.crc;
             is_right.then_some(bytes).ok_or_else(|| "checksum mismatch".into())
         }))
     }

@@ -23,8 +23,10 @@ fn content(n: u64) -> Vec<u8> {
 
 fn append(segments: &mut Segments, entries: &mut Entries, numbers: std::ops::RangeInclusive<u64>) {
     for n in numbers {
-        entries
-            .push_back((Gcn(n), segments.append(Gcn(n), &mut content(n)).expect("write succeeds")));
+        entries.push_back((
+            Gcn(n),
+            segments.append(Gcn(n), content(n)[..].into()).expect("write succeeds"),
+        ));
         segments.sync().expect("sync succeeds");
     }
 }
