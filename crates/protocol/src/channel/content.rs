@@ -1,10 +1,14 @@
 //! Assembles a published message from its method, header and body frames.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use leveret_codec::{BASIC_CLASS, ContentHeader, Frame, FrameKind, Publish, decode_content_header};
 use leveret_frontend::check_body_size;
 
 use crate::error::{ConnectionError, Fault};
+
+/// The most that a body's buffer exceeds the bytes received, as a factor. A body of up to this many
+/// frames is allocated once, and announcing a large one allocates nothing.
+const BODY_GROWTH: usize = 16;
 
 /// The next frame that the channel expects.
 #[derive(Debug, Default)]
@@ -26,7 +30,7 @@ pub(crate) struct PartialMessage {
     pub(crate) mandatory: bool,
     pub(crate) immediate: bool,
     pub(crate) properties: Vec<u8>,
-    pub(crate) body: BytesMut,
+    pub(crate) body: Vec<u8>,
 }
 
 impl PartialMessage {
@@ -64,7 +68,6 @@ pub(crate) fn expect_header<'a>(
 impl PartialMessage {
     /// Stores the properties of the content header.
     pub(crate) fn add_header(&mut self, header: &ContentHeader<'_>) {
-        // The body buffer grows as data arrives, so that announcing a large body allocates nothing.
         self.properties = header.properties.to_vec();
     }
 
@@ -76,12 +79,35 @@ impl PartialMessage {
         let Some(missing) = missing.checked_sub(frame.payload.len() as u64) else {
             return Err(ConnectionError::BodyTooLong.into());
         };
+        let received = self.body.len() + frame.payload.len();
+        if received > self.body.capacity() {
+            let ahead = missing.min(received as u64 * (BODY_GROWTH as u64 - 1));
+            self.body.reserve_exact(frame.payload.len() + ahead as usize);
+        }
         self.body.extend_from_slice(frame.payload);
         Ok(missing)
     }
 
     /// Takes the complete body.
     pub(crate) fn take_body(&mut self) -> Bytes {
-        std::mem::take(&mut self.body).freeze()
+        std::mem::take(&mut self.body).into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn body_buffer_follows_the_received_bytes_and_ends_at_the_announced_size() {
+        let frame = Frame { kind: FrameKind::BODY, channel: 1, payload: &[7; 1000] };
+        let (mut message, mut missing) = (PartialMessage::default(), 300_000);
+        let mut capacities = Vec::new();
+        while missing > 0 {
+            missing = message.add_body(&frame, missing).ok().unwrap();
+            capacities.push(message.body.capacity());
+        }
+        capacities.dedup();
+        assert_eq!(capacities, [1000 * BODY_GROWTH, 17_000 * BODY_GROWTH, 300_000]);
     }
 }
