@@ -17,9 +17,11 @@
 mod addresses;
 mod calls;
 mod control;
+mod distributor;
 mod frames;
 mod handshake;
 mod listen;
+mod outbox;
 mod peer;
 mod span;
 mod stream;
@@ -49,6 +51,7 @@ use crate::wire::{ClusterId, Frame, HandshakeRefusal, Hello, Nonce, VERSION, VER
 pub use crate::renamed::transport::*;
 pub use calls::CallError;
 pub use control::open_control_stream;
+pub use distributor::send_frames_after;
 pub use handshake::HandshakeError;
 
 /// A boxed future.
@@ -299,14 +302,14 @@ impl Transport {
         // which would keep replacing each other.
         let mut peers = self.peers.lock();
         let _ = self.incarnation.set(incarnation);
-        if self.frames.set(Arc::clone(&frames)).is_err() {
+        if self.frames.set(frames).is_err() {
             return;
         }
         for (node, peer) in &mut *peers {
             peer.start_frames(self, *node);
         }
         drop(peers);
-        let task = self.runtime.spawn(frames::distribute(Arc::downgrade(self), frames));
+        let task = self.runtime.spawn(distributor::run(Arc::downgrade(self)));
         self.tasks.lock().push(task);
     }
 

@@ -171,6 +171,23 @@ pub enum WireError {
 }
 
 impl Frame {
+    /// Returns the size of the messages or opaque bytes in the frame, without encoding it.
+    #[must_use]
+    pub fn payload_bytes(&self) -> usize {
+        use proxy::{ProxyEvent, ProxyRequest, ProxyResponse};
+        match self {
+            Self::Agreement(bytes) => bytes.len(),
+            Self::Copies(messages) => messages.iter().map(ReplicaMessage::byte_len).sum(),
+            Self::Ask(_, ProxyRequest::Publish { block, .. })
+            | Self::Tell(ProxyEvent::Reply { block, .. }) => block.len(),
+            Self::Tell(
+                ProxyEvent::Deliver { messages, .. }
+                | ProxyEvent::Answer { told: ProxyResponse::Got(Some((messages, _))), .. },
+            ) => messages.block.len(),
+            _ => 0,
+        }
+    }
+
     fn kind(&self) -> u8 {
         match self {
             Self::Hello(_) => 1,

@@ -10,10 +10,10 @@ use tokio::task::JoinHandle;
 use tracing::{Span, debug, info, warn};
 
 use super::calls::{self, PendingCall, QUEUED_CALLS_MAX};
-use super::frames::{self, Outbox};
 use super::handshake::{self, ConnectionKind, HandshakeError};
+use super::outbox::Outbox;
 use super::watchdog::PROGRESS_VERSION;
-use super::{FrameHandler, Transport, span};
+use super::{FrameHandler, Transport, frames, span};
 use crate::ids::{Incarnation, NodeId};
 
 /// The first and the longest reconnect delay.

@@ -110,7 +110,11 @@ impl Mailbox {
     }
 
     fn send(&self, to: u64, number: u64) {
-        self.to_send.lock().push((NodeId(to), numbered_frame(number)));
+        self.send_frame(to, numbered_frame(number));
+    }
+
+    fn send_frame(&self, to: u64, frame: Frame) {
+        self.to_send.lock().push((NodeId(to), frame));
         if let Some(waker) = self.waker.lock().take() {
             waker.wake();
         }
@@ -217,6 +221,30 @@ async fn frames_arrive_in_order_and_the_link_reconnects() {
     assert_eq!(again.next_event().await, Event::Frame(NodeId(1), numbered_frame(7)));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn frames_keep_their_order_whichever_thread_writes_them() {
+    let (mut a, mut b) = (start(identity(1)).await, start(identity(2)).await);
+    a.transport.add_peer(NodeId(2), &b.address);
+    assert_eq!(a.next_event().await, Event::Up(NodeId(2), Incarnation(20)));
+    let frame = |number: u64| match number % 7 {
+        0 => Frame::Agreement(vec![number as u8; 100_000].into()),
+        1 | 5 => outbox::tests::ack_frame(),
+        2 => outbox::tests::op_frame(),
+        _ => numbered_frame(number),
+    };
+    let mailbox = Arc::clone(&a.frames);
+    let sender = std::thread::spawn(move || {
+        for number in 0..300 {
+            let send = || mailbox.send_frame(2, frame(number));
+            if number % 3 == 0 { send() } else { send_frames_after(send) }
+        }
+    });
+    for number in 0..300 {
+        assert!(b.next_event().await == Event::Frame(NodeId(1), frame(number)), "{number}");
+    }
+    sender.join().unwrap();
+}
+
 #[tokio::test]
 async fn peer_added_during_start_frames_gets_one_frame_connection() {
     const NODES: u64 = 20;
@@ -231,8 +259,8 @@ async fn peer_added_during_start_frames_gets_one_frame_connection() {
             }
             transport.start_frames(Incarnation(1), Arc::clone(&frames) as _);
         });
-        // This test, the transport, the distributor task, and one sender per node.
-        assert_eq!(Arc::strong_count(&frames) as u64, 3 + NODES);
+        // This test, the transport, and one sender per node.
+        assert_eq!(Arc::strong_count(&frames) as u64, 2 + NODES);
     }
 }
 

@@ -15,7 +15,6 @@ use leveret_cluster::limits::Limits;
 use leveret_cluster::rare::Rare;
 use leveret_cluster::replication::ReplicaMessage;
 use leveret_cluster::wire::Frame;
-use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest, ProxyResponse};
 use leveret_engine::{ConsumerId, QueueId};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -86,7 +85,7 @@ impl Link {
 
     /// Queues a frame. Consecutive small replication frames are merged, whatever their queues.
     fn push(&mut self, frame: Frame) {
-        let (bytes, limits) = (payload_bytes(&frame), Limits::get());
+        let (bytes, limits) = (frame.payload_bytes(), Limits::get());
         self.bytes += OVERHEAD_BYTES + bytes;
         match (self.frames.last_mut(), frame) {
             (Some(Frame::Copies(last)), Frame::Copies(messages))
@@ -101,20 +100,6 @@ impl Link {
                 self.last_bytes = bytes;
             }
         }
-    }
-}
-
-/// Returns the size of the messages in a frame.
-fn payload_bytes(frame: &Frame) -> usize {
-    match frame {
-        Frame::Copies(messages) => messages.iter().map(ReplicaMessage::byte_len).sum(),
-        Frame::Ask(_, ProxyRequest::Publish { block, .. })
-        | Frame::Tell(ProxyEvent::Reply { block, .. }) => block.len(),
-        Frame::Tell(
-            ProxyEvent::Deliver { messages, .. }
-            | ProxyEvent::Answer { told: ProxyResponse::Got(Some((messages, _))), .. },
-        ) => messages.block.len(),
-        _ => 0,
     }
 }
 
@@ -180,7 +165,7 @@ impl Links {
         let Some(link) = inner.up.get_mut(&to) else { return };
         if let Some(parked) = link.parked.get_mut(&queue) {
             parked.push(frame);
-        } else if link.is_full() && payload_bytes(&frame) > 0 {
+        } else if link.is_full() && frame.payload_bytes() > 0 {
             Rare::ReplicationParked.reached();
             link.parked.insert(queue, vec![frame]);
             link.waiters.push_back(Waiter::Replication(queue));
@@ -208,7 +193,7 @@ impl Links {
         let mut inner = self.inner.lock();
         let Some(link) = inner.up.get_mut(&to) else { return };
         if link.is_full() {
-            let bytes = OVERHEAD_BYTES + payload_bytes(&frame);
+            let bytes = OVERHEAD_BYTES + frame.payload_bytes();
             publisher.unconfirmed.add(bytes);
             link.waiters.push_back(Waiter::Replies(Charge(Arc::clone(publisher), bytes)));
         }

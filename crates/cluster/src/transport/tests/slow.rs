@@ -5,8 +5,8 @@ use tokio::time::{sleep, timeout};
 use tracing::Span;
 
 use super::*;
-use crate::transport::frames::Outbox;
 use crate::transport::handshake::Connection;
+use crate::transport::outbox::Outbox;
 use crate::transport::stream::{FrameReader, Reader, StreamError};
 use crate::transport::watchdog::LINK_TIMEOUT;
 
@@ -84,7 +84,7 @@ async fn send_large_frame(bytes_max: usize) -> Result<Event, StreamError> {
     let (near, far) = slow_link(bytes_max);
     let (outbox, (mailbox, mut events)) = (Outbox::default(), Mailbox::new());
     outbox.open(VERSION_MAX, Span::none());
-    outbox.push(NodeId(2), &large_frame());
+    outbox.send([large_frame()], Timestamp(NOW));
     tokio::spawn(frames::receive(far, mailbox));
     tokio::select! {
         Err(ended) = frames::send(near, &outbox) => Err(ended),

@@ -135,6 +135,12 @@ pub fn encode_op(logged: &LoggedOp, out: &mut Vec<u8>) {
     }
 }
 
+/// Returns whether the output of [`encode_op`] is an [`Op::Ack`].
+#[must_use]
+pub fn is_encoded_ack(op: &[u8]) -> bool {
+    op.starts_with(&[VERSION, ACK])
+}
+
 struct Writer<'a> {
     out: &'a mut Vec<u8>,
     /// The index of the previous op.
@@ -214,12 +220,20 @@ impl Writer<'_> {
         }
         self.head(PUBLISH_CHUNK, index);
         put_varint(self.out, at.0);
-        let (start, n) = (self.out.len(), block.len());
-        write_chunk(first, block, std::slice::from_ref(&(0..n)), self.out);
+        let (start, n) = (self.position(), block.len());
         if let Some(bodies) = &mut self.bodies {
-            bodies.note(block, self.out.len());
+            write_chunk_head(first, self.out);
+            block.write_records(0..n, std::slice::from_ref(&(0..n)), self.out);
+            bodies.write(block, self.out);
+        } else {
+            write_chunk(first, block, std::slice::from_ref(&(0..n)), self.out);
         }
-        self.chunks.push(LoggedChunk { first, n, bytes: start..self.out.len(), bodies: None });
+        self.chunks.push(LoggedChunk { first, n, bytes: start..self.position(), bodies: None });
+    }
+
+    /// Returns the length of the output, including spliced bodies.
+    fn position(&self) -> usize {
+        self.out.len() + self.bodies.as_ref().map_or(0, |bodies| bodies.spliced_bytes())
     }
 
     /// Writes a block as a chunk whose bodies the commit record already holds at `location`.
@@ -235,10 +249,10 @@ impl Writer<'_> {
         put_varint(self.out, at.0);
         put_varint(self.out, location.start as u64);
         put_varint(self.out, location.len() as u64);
-        let (start, n) = (self.out.len(), block.len());
+        let (start, n) = (self.position(), block.len());
         write_chunk_head(first, self.out);
         block.write_records(0..n, std::slice::from_ref(&(0..n)), self.out);
-        let (bytes, bodies) = (start..self.out.len(), Some(location));
+        let (bytes, bodies) = (start..self.position(), Some(location));
         self.chunks.push(LoggedChunk { first, n, bytes, bodies });
     }
 

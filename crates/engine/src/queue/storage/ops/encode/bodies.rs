@@ -4,6 +4,7 @@
 use super::LoggedChunk;
 use crate::block::Block;
 use crate::ids::Seq;
+use crate::record::Body;
 use bytes::Bytes;
 use foldhash::HashMap;
 use std::ops::Range;
@@ -18,9 +19,56 @@ pub struct WrittenBodies {
     /// The offset of each body, keyed by its memory address. The body is retained so that its
     /// address is not reused.
     offsets: HashMap<*const u8, (Bytes, usize)>,
+    /// The size from which a body is spliced; `None` if all are copied.
+    splice_from: Option<usize>,
+    splices: Vec<(usize, Bytes)>,
+    spliced_bytes: usize,
 }
 
 impl WrittenBodies {
+    /// Creates the state of a record into whose buffer the bodies of at least `bytes_min` are not
+    /// copied, if their block is written as a chunk. All offsets count them nevertheless.
+    #[must_use]
+    pub fn splicing(bytes_min: usize) -> Self {
+        Self { splice_from: Some(bytes_min), ..Self::default() }
+    }
+
+    /// Returns whether a shared body of this size is spliced.
+    #[must_use]
+    pub fn splices(&self, len: usize) -> bool {
+        self.splice_from.is_some_and(|min| len >= min)
+    }
+
+    /// Returns the size of the bodies that the record's buffer lacks.
+    #[must_use]
+    pub fn spliced_bytes(&self) -> usize {
+        self.spliced_bytes
+    }
+
+    /// Returns those bodies in order, each with the offset in the buffer at which it belongs.
+    #[must_use]
+    pub fn into_splices(self) -> Vec<(usize, Bytes)> {
+        self.splices
+    }
+
+    /// Copies or splices a block's shared bodies to the end of the record.
+    pub(super) fn write(&mut self, block: &Block, record: &mut Vec<u8>) {
+        if block.shared_bodies().is_empty() {
+            return;
+        }
+        for at in 0..block.len() {
+            match block.record(at).body() {
+                Body::Shared(body) if self.splices(body.len()) => {
+                    self.splices.push((record.len(), body.clone()));
+                    self.spliced_bytes += body.len();
+                }
+                Body::Shared(body) => record.extend_from_slice(body),
+                Body::Inline(_) => {}
+            }
+        }
+        self.note(block, record.len() + self.spliced_bytes);
+    }
+
     /// Returns the location of a block's shared bodies, if the commit record holds all of them
     /// consecutively.
     pub(super) fn find(&self, block: &Block) -> Option<Range<usize>> {
@@ -42,7 +90,7 @@ impl WrittenBodies {
     }
 
     /// Records that a block's shared bodies were written, ending at offset `end`.
-    pub(super) fn note(&mut self, block: &Block, end: usize) {
+    fn note(&mut self, block: &Block, end: usize) {
         let bodies = block.shared_bodies();
         let len: usize = bodies.iter().map(Bytes::len).sum();
         if len < SHARED_BYTES_MIN {

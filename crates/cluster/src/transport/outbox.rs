@@ -1,0 +1,225 @@
+//! The frames that wait for one peer's connection, and the choice of the thread that writes them.
+//!
+//! The thread that queues a small batch writes it at once if the connection is idle, which saves a
+//! task switch on the path of a confirm. The connection's task encodes and writes everything else,
+//! so that bulk traffic to different peers uses different cores.
+//!
+//! While other ops are replicated in quick succession, frames with only acks are *held* for the
+//! next one, for up to [`HOLD`]. No client waits for them, and the follower is woken half as often.
+//! Otherwise they are not held, because a leader change redelivers the messages of held acks.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use leveret_engine::Timestamp;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tracing::Span;
+
+use super::stream::Writer;
+use crate::replication::{Entry, ReplicaMessage};
+use crate::wire::Frame;
+
+/// The longest time for which frames are held, apart from the timer's resolution.
+pub(super) const HOLD: Duration = Duration::from_millis(2);
+
+/// Acks are held if the last two other ops were sent within this many milliseconds.
+const BUSY_MS: u64 = 3;
+
+/// The queued bytes per peer at which no more frames are taken until they are written. A peer that
+/// stops reading is disconnected by the watchdog.
+const OUTBOX_BYTES_MAX: usize = 4 << 20;
+
+/// The size from which queued frames are neither held nor written directly.
+const SMALL_BYTES: usize = 16 << 10;
+
+/// The size that is assumed for a frame or replication message without its payload.
+const OVERHEAD_BYTES: usize = 64;
+
+/// The capacity that an empty buffer retains.
+const IDLE_BUFFER_BYTES: usize = 1 << 20;
+
+/// The frames that wait to be sent to one peer.
+#[derive(Default)]
+pub(super) struct Outbox {
+    inner: Mutex<Inner>,
+    /// Wakes the connection's task.
+    more: Notify,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// The connection's span; `None` while the outbox is closed.
+    span: Option<Span>,
+    /// The protocol version of the connection.
+    version: u16,
+    /// The connection's write half, while its task is not writing.
+    writer: Option<Writer>,
+    /// The rest of a direct write. It precedes `frames`.
+    bytes: Vec<u8>,
+    frames: Vec<Frame>,
+    /// The approximate size of `frames`.
+    frame_bytes: usize,
+    /// Whether the contents must be written without delay.
+    is_due: bool,
+    /// Whether the connection's task is to end the hold after [`HOLD`].
+    is_holding: bool,
+    /// When the last two frames with ops other than acks were sent, the earlier first.
+    ops_sent_at: [Option<Timestamp>; 2],
+    /// The task that waits for room.
+    sender_waker: Option<Waker>,
+}
+
+/// The contents of an outbox, for the connection's task to write.
+pub(super) struct Batch {
+    pub(super) writer: Writer,
+    /// Encoded bytes, which precede `frames`.
+    pub(super) bytes: Vec<u8>,
+    pub(super) frames: Vec<Frame>,
+}
+
+impl Outbox {
+    /// Opens the outbox for a new connection with this protocol version.
+    pub(super) fn open(&self, version: u16, span: Span) {
+        *self.inner.lock() = Inner { version, span: Some(span), ..Inner::default() };
+    }
+
+    /// Closes the outbox and drops its frames.
+    pub(super) fn close(&self) {
+        let before = std::mem::take(&mut *self.inner.lock());
+        before.sender_waker.into_iter().for_each(Waker::wake);
+    }
+
+    /// Returns the connection's span.
+    pub(super) fn span(&self) -> Span {
+        self.inner.lock().span.clone().unwrap_or_else(Span::none)
+    }
+
+    /// Returns whether the outbox is full. If so, `waker` is woken when it has room.
+    pub(super) fn is_full(&self, waker: &Waker) -> bool {
+        let mut inner = self.inner.lock();
+        let is_full = inner.len() >= OUTBOX_BYTES_MAX;
+        if is_full {
+            inner.sender_waker = Some(waker.clone());
+        }
+        is_full
+    }
+
+    /// Writes, queues or holds frames. A closed outbox drops them.
+    pub(super) fn send(&self, frames: impl IntoIterator<Item = Frame>, now: Timestamp) {
+        let mut inner = self.inner.lock();
+        if inner.span.is_none() {
+            return;
+        }
+        for frame in frames {
+            let n_messages = if let Frame::Copies(all) = &frame { all.len() } else { 1 };
+            inner.frame_bytes += n_messages * OVERHEAD_BYTES + frame.payload_bytes();
+            inner.is_due |= !inner.may_hold(&frame, now);
+            inner.frames.push(frame);
+        }
+        let needs_task = if inner.len() >= SMALL_BYTES {
+            inner.is_due = true;
+            true
+        } else if inner.is_due {
+            inner.is_due = !inner.write_directly();
+            inner.is_due
+        } else {
+            !std::mem::replace(&mut inner.is_holding, true)
+        };
+        drop(inner);
+        if needs_task {
+            self.more.notify_one();
+        }
+    }
+
+    /// Queues a keepalive, for the connection's task to take next.
+    pub(super) fn push_keepalive(&self, frame: Frame) {
+        let mut inner = self.inner.lock();
+        inner.frames.push(frame);
+        inner.is_due = true;
+    }
+
+    /// Waits until a batch may be due or a hold may have begun.
+    pub(super) async fn changed(&self) {
+        self.more.notified().await;
+    }
+
+    /// Returns whether [`Self::end_hold`] must be called after [`HOLD`].
+    pub(super) fn is_holding(&self) -> bool {
+        self.inner.lock().is_holding
+    }
+
+    /// Makes the held frames due.
+    pub(super) fn end_hold(&self) {
+        let mut inner = self.inner.lock();
+        inner.is_holding = false;
+        inner.is_due |= !inner.frames.is_empty();
+    }
+
+    /// Takes the contents if they are due. [`Self::set_idle`] returns the writer and the buffer.
+    pub(super) fn take_due(&self) -> Option<Batch> {
+        let mut inner = self.inner.lock();
+        let is_due = inner.is_due;
+        let writer = inner.writer.take_if(|_| is_due)?;
+        (inner.is_due, inner.frame_bytes) = (false, 0);
+        let (bytes, frames) = (std::mem::take(&mut inner.bytes), std::mem::take(&mut inner.frames));
+        let waker = inner.sender_waker.take();
+        drop(inner);
+        waker.into_iter().for_each(Waker::wake);
+        Some(Batch { writer, bytes, frames })
+    }
+
+    /// Allows direct writes to `writer`, with `buffer` as their scratch space.
+    pub(super) fn set_idle(&self, writer: Writer, mut buffer: Vec<u8>) {
+        buffer.clear();
+        buffer.shrink_to(IDLE_BUFFER_BYTES);
+        let mut inner = self.inner.lock();
+        debug_assert!(inner.bytes.is_empty(), "a direct write needs the writer");
+        (inner.writer, inner.bytes) = (Some(writer), buffer);
+    }
+}
+
+impl Inner {
+    fn len(&self) -> usize {
+        self.bytes.len() + self.frame_bytes
+    }
+
+    /// Returns whether a frame may be held, and notes the time of other ops.
+    fn may_hold(&mut self, frame: &Frame, now: Timestamp) -> bool {
+        let Frame::Copies(messages) = frame else { return false };
+        if messages.iter().any(|message| !entries_of(message).iter().all(Entry::is_ack)) {
+            self.ops_sent_at = [self.ops_sent_at[1], Some(now)];
+            return false;
+        }
+        self.ops_sent_at[0].is_some_and(|at| now.since(at) <= BUSY_MS)
+            && messages.iter().all(|message| !entries_of(message).is_empty())
+    }
+
+    /// Tries to write everything without blocking, and returns whether it did. The connection's
+    /// task continues otherwise, and meets any error again.
+    fn write_directly(&mut self) -> bool {
+        let Some(writer) = &mut self.writer else { return false };
+        let start = self.bytes.len();
+        if self.frames.iter().any(|it| it.encode_as(self.version, 0, &mut self.bytes).is_err()) {
+            self.bytes.truncate(start);
+            return false;
+        }
+        self.frames.clear();
+        self.frame_bytes = 0;
+        let context = &mut Context::from_waker(Waker::noop());
+        if let Poll::Ready(Ok(n)) = Pin::new(&mut **writer).poll_write(context, &self.bytes) {
+            self.bytes.drain(..n);
+        }
+        // TLS may buffer the tail.
+        self.bytes.is_empty()
+            && matches!(Pin::new(&mut **writer).poll_flush(context), Poll::Ready(Ok(())))
+    }
+}
+
+fn entries_of(message: &ReplicaMessage) -> &[Entry] {
+    if let ReplicaMessage::Append(append) = message { &append.entries } else { &[] }
+}
+
+#[cfg(test)]
+pub(super) mod tests;
