@@ -26,6 +26,7 @@ use std::task::Waker;
 use foldhash::HashSet;
 use leveret_cluster::limits::Limits;
 use leveret_engine::Timestamp;
+use leveret_engine::queue::storage::ops::Op;
 use leveret_engine::queue::storage::ops::encode::WrittenBodies;
 use leveret_store::{Batch, Gcn, Slot, StoreError};
 
@@ -42,7 +43,9 @@ use crate::executor::QueueExecutor;
 use crate::proxy::{LeaderProxy, OriginProxy};
 use crate::remote::RemoteClients;
 use crate::replication::ReplicaManager;
-use crate::state::{ClosedGroup, DroppedSlots, IdMap, NodeState, Peers, Scope, Turn};
+use crate::state::{
+    ClosedGroup, Content, DroppedSlots, Entry, IdMap, NodeState, Peers, Scope, Turn,
+};
 
 pub use self::group::SealedGroup;
 pub use self::quarantine::QuarantinedReplica;
@@ -54,8 +57,12 @@ pub use self::scan::RecoveryError;
 /// store holds several copies of a record that it must write atomically with them.
 const HUGE_BYTES: usize = 16 * 1024 * 1024;
 
-/// Spare capacity for the store's padding of a huge record, which would otherwise be reallocated.
-const PADDING_BYTES: usize = 8 * 1024;
+/// The size from which a body is worth two more system calls to save its copy into the record.
+const SPLICED_BODY_BYTES_MIN: usize = 64 * 1024;
+
+/// The spliced bytes from which a record is split from any checkpoints. Their separate fsync costs
+/// less than the copies of the record in the store's database.
+const SPLIT_SPLICED_BYTES: usize = 1024 * 1024;
 
 /// Turns the journal's groups into store batches, and confirms their ops after the fsync.
 pub(crate) struct GroupCommit {
@@ -126,9 +133,27 @@ impl GroupCommit {
         &self.recovery
     }
 
+    /// Like [`Self::seal`], with all bodies copied into the record.
+    pub(crate) fn seal_copied(
+        &self,
+        waker: &Waker,
+        slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
+    ) -> Result<Option<SealedGroup>, StoreError> {
+        self.seal(waker, slot, WrittenBodies::default())
+    }
+
+    /// Like [`Self::seal`], with large bodies spliced.
+    pub(crate) fn seal_spliced(
+        &self,
+        waker: &Waker,
+        slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
+    ) -> Result<Option<SealedGroup>, StoreError> {
+        self.seal(waker, slot, WrittenBodies::splicing(SPLICED_BODY_BYTES_MIN))
+    }
+
     /// Closes the oldest group and encodes it as a batch, with any due checkpoints. If there is no
     /// work, returns `None` and wakes `waker` when there is. `slot` allocates a slot for a queue's
-    /// first write.
+    /// first write, and `bodies` decides which bodies are spliced.
     ///
     /// The caller saves [`SealedGroup::quarantined_replicas`], writes [`SealedGroup::batch`], calls
     /// [`Self::written`], fsyncs, and calls [`Self::synced`]. Groups must be written in the order
@@ -140,6 +165,7 @@ impl GroupCommit {
         &self,
         waker: &Waker,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
+        mut bodies: WrittenBodies,
     ) -> Result<Option<SealedGroup>, StoreError> {
         let journal = self.state.journal();
         if !journal.is_sealable(waker) {
@@ -155,14 +181,18 @@ impl GroupCommit {
         } else {
             self.checkpoints.add_due_checkpoints(&mut batch, slot)?
         };
-        let (ClosedGroup { number, entries, bytes }, DroppedSlots { dropped, quarantined }) =
-            journal.close();
+        let (
+            ClosedGroup { number, entries, bytes, is_awaited },
+            DroppedSlots { dropped, quarantined },
+        ) = journal.close();
         self.state.disk().note_sealed(number);
         // Allocate once; growing would copy the record several times. Elided ops leave part of the
         // reservation untouched.
-        batch.record.reserve(if bytes < HUGE_BYTES { bytes } else { bytes + PADDING_BYTES });
+        batch.record.reserve(bytes.saturating_sub(spliceable_bytes(&entries, &bodies)));
         let mut sealed = SealedGroup {
             batch,
+            splices: Vec::new(),
+            is_awaited: is_awaited || entries.is_empty(),
             queues: Vec::with_capacity(entries.len()),
             number,
             checkpoints,
@@ -172,20 +202,21 @@ impl GroupCommit {
             is_splittable: false,
             early_slots: Vec::new(),
         };
-        let mut bodies = WrittenBodies::default();
         for entry in entries {
             sealed.add(entry, &mut bodies, slot)?;
         }
+        sealed.record_bytes = (sealed.batch.record.len() + bodies.spliced_bytes()) as u64;
+        sealed.splices = bodies.into_splices();
         // A new slot's checkpoint must be written with its first ops, and replicas write more than
         // ops.
         let is_standalone = self.peers.membership().is_none();
         sealed.is_splittable = new_slots.is_empty() && is_standalone;
-        let is_huge = sealed.batch.record.len() >= HUGE_BYTES;
+        let is_huge = sealed.record_bytes >= HUGE_BYTES as u64;
         if is_huge && is_standalone {
             sealed.early_slots = new_slots;
         }
         sealed.batch.dropped_slots.extend(dropped);
-        sealed.record_bytes = sealed.batch.record.len() as u64;
+        sealed.is_awaited |= !sealed.batch.is_record_only();
         if !is_huge && self.checkpoints.window().skips_record_parts {
             sealed.batch.record_parts.clear();
         }
@@ -193,7 +224,7 @@ impl GroupCommit {
     }
 
     /// Moves large checkpoints out of a group, so that its confirms do not wait for them. A huge
-    /// record is split from checkpoints of any size.
+    /// record, or one with large splices, is split from checkpoints of any size.
     ///
     /// The caller writes the result like a group, after `group`. Later groups may be written
     /// meanwhile; they have no checkpoints until [`Self::checkpoints_synced`] is called.
@@ -201,14 +232,18 @@ impl GroupCommit {
         let chunks = group.batch.chunks.iter().map(|chunk| chunk.data.len());
         let states = group.batch.checkpoints.iter().map(|(_, state)| state.len());
         let bytes: usize = chunks.chain(states).sum();
-        let is_huge = group.batch.record.len() >= HUGE_BYTES && !group.batch.is_record_only();
-        if !group.is_splittable || (bytes < Limits::get().split_checkpoint_bytes && !is_huge) {
+        let spliced: usize = group.splices.iter().map(|(_, body)| body.len()).sum();
+        let is_large = group.record_bytes >= HUGE_BYTES as u64 || spliced >= SPLIT_SPLICED_BYTES;
+        let goes_alone = is_large && !group.batch.is_record_only();
+        if !group.is_splittable || (bytes < Limits::get().split_checkpoint_bytes && !goes_alone) {
             return None;
         }
         self.state.journal().begin_checkpoints();
         let ops = group.batch.take_record();
         Some(SealedGroup {
             batch: std::mem::replace(&mut group.batch, ops),
+            splices: Vec::new(),
+            is_awaited: true,
             queues: Vec::new(),
             number: group.number,
             checkpoints: std::mem::take(&mut group.checkpoints),
@@ -316,4 +351,17 @@ impl GroupCommit {
         }
         self.dispatcher.finish(&mut turn);
     }
+}
+
+/// Returns the size of the bodies that are likely to stay out of the record's buffer.
+fn spliceable_bytes(entries: &[Entry], bodies: &WrittenBodies) -> usize {
+    let ops = entries.iter().flat_map(|entry| match &entry.content {
+        Content::Ops(ops) => &ops[..],
+        Content::Replica { .. } => &[],
+    });
+    let shared = ops.flat_map(|logged| match &logged.op {
+        Op::Publish { block, .. } => block.shared_bodies(),
+        _ => &[],
+    });
+    shared.map(|body| body.len()).filter(|len| bodies.splices(*len)).sum()
 }

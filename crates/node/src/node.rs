@@ -430,7 +430,20 @@ impl Node {
         waker: &Waker,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
     ) -> Result<Option<SealedGroup>, StoreError> {
-        self.commit.seal(waker, slot)
+        self.commit.seal_copied(waker, slot)
+    }
+
+    /// Like [`Node::seal`], but large bodies are not copied into the record. The caller writes
+    /// [`SealedGroup::take_splices`] with the batch.
+    ///
+    /// # Errors
+    /// The errors of `slot`.
+    pub fn seal_spliced(
+        &self,
+        waker: &Waker,
+        slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
+    ) -> Result<Option<SealedGroup>, StoreError> {
+        self.commit.seal_spliced(waker, slot)
     }
 
     /// Splits large checkpoints off a group, so that its confirms need not wait for them. Write the
@@ -449,6 +462,12 @@ impl Node {
     /// group, since each costs an fsync. A caller with a single writer need not call this.
     pub fn set_syncing(&self, syncing: bool) {
         self.commit.set_syncing(syncing);
+    }
+
+    /// Reports whether the caller defers the fsync of a group that is not
+    /// [awaited](SealedGroup::is_awaited). Meanwhile [`Node::seal`] closes no small group of acks.
+    pub fn set_deferring(&self, deferring: bool) {
+        self.state.journal().set_deferring(deferring);
     }
 
     /// Returns whether the open group is large enough to be written during the previous group's

@@ -18,6 +18,7 @@ pub mod data_dir;
 pub(crate) mod private;
 pub(crate) mod reserve;
 mod set_aside;
+mod unsynced;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -27,6 +28,7 @@ use std::task::{Wake, Waker};
 use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
+use leveret_cluster::transport::send_frames_after;
 use leveret_node::{ChunkLoad, Node, SealedGroup};
 use leveret_store::{Gcn, MessageStore, ReadError, RocksStore, failpoint};
 use parking_lot::{Mutex, MutexGuard};
@@ -34,6 +36,7 @@ use tokio::sync::watch;
 use tracing::error;
 
 use self::budget::MemoryBudget;
+use self::unsynced::{State, Unsynced, Written};
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::monitor::resources;
@@ -99,8 +102,16 @@ struct Stages {
     write: Mutex<Option<JoinHandle<()>>>,
     /// Held to fsync the written groups and confirm their publishes.
     sync: Mutex<()>,
-    /// The groups waiting for an fsync, oldest first, each with whether it wrote any data.
-    written: Mutex<Vec<(SealedGroup, bool)>>,
+    /// The groups waiting for an fsync. The node is told under this lock whether it is deferred.
+    written: Mutex<Unsynced<SealedGroup>>,
+}
+
+/// The main writer's next step.
+enum Step {
+    Commit(Box<SealedGroup>),
+    /// A deferred fsync has become due.
+    Sync,
+    Stop,
 }
 
 impl Storage {
@@ -162,8 +173,14 @@ impl Shared {
         let waker = waker();
         loop {
             let mut guard = self.stages.write.lock();
-            let Some(group) = self.next_group(&waker, &mut guard) else { break };
-            self.commit(group, guard);
+            match self.next_step(&waker, &mut guard) {
+                Step::Commit(group) => self.commit(*group, guard),
+                Step::Sync => {
+                    drop(guard);
+                    self.sync_while_due();
+                }
+                Step::Stop => break,
+            }
         }
         // Updates the durable marker.
         if let Err(failed) = self.store.sync() {
@@ -171,12 +188,8 @@ impl Shared {
         }
     }
 
-    /// Waits for the next group. Returns `None` at shutdown once everything is written.
-    fn next_group(
-        &self,
-        waker: &Waker,
-        flush_thread: &mut Option<JoinHandle<()>>,
-    ) -> Option<SealedGroup> {
+    /// Waits for the next step. Stops at shutdown once everything is written.
+    fn next_step(&self, waker: &Waker, flush_thread: &mut Option<JoinHandle<()>>) -> Step {
         loop {
             // Read the flag before sealing, so that no write that preceded it is missed. At
             // shutdown, first finish the other threads' work, which may produce more writes.
@@ -189,12 +202,23 @@ impl Shared {
                 exit_on_failure(&failed);
             }
             if let Some(group) = self.seal(waker) {
-                return Some(group);
+                return Step::Commit(Box::new(group));
             }
             if stopping {
-                return None;
+                return Step::Stop;
             }
-            thread::park();
+            let (now, mut written) = (self.clock.now(), self.stages.written.lock());
+            if written.expire(now) {
+                return Step::Sync;
+            }
+            let state = written.state();
+            drop(written);
+            match state {
+                State::Deferred(until) => {
+                    thread::park_timeout(Duration::from_millis(until.since(now)));
+                }
+                State::Empty | State::Due => thread::park(),
+            }
         }
     }
 
@@ -218,12 +242,12 @@ impl Shared {
     }
 
     fn seal(&self, waker: &Waker) -> Option<SealedGroup> {
-        let group = self.node.seal(waker, &mut || self.store.allocate_slot());
+        let group = self.node.seal_spliced(waker, &mut || self.store.allocate_slot());
         group.unwrap_or_else(|failed| exit_on_failure(&failed))
     }
 
-    /// Writes a group and fsyncs it. If another thread is in an fsync, that thread syncs this group
-    /// next, together with all others written by then.
+    /// Writes a group and fsyncs it, unless that can be deferred. If another thread is in an fsync,
+    /// that thread syncs this group next, together with all others written by then.
     fn commit(&self, mut group: SealedGroup, mut guard: MutexGuard<'_, Option<JoinHandle<()>>>) {
         for replica in group
             .quarantined_replicas(&*self.store)
@@ -240,11 +264,20 @@ impl Shared {
         if let Some(chunks) = chunks {
             *guard = Some(self.clone().spawn_flush(chunks));
         }
-        self.stages.written.lock().push((group, is_written));
-        drop(guard);
+        let facts = Written { has_data: is_written, is_awaited: group.is_awaited() };
+        let mut written = self.stages.written.lock();
+        written.push(group, facts, self.clock.now());
+        if matches!(written.state(), State::Deferred(_)) {
+            self.node.set_deferring(true);
+        }
+        drop((written, guard));
+        self.sync_while_due();
+    }
+
+    fn sync_while_due(&self) {
         // Check again after releasing the sync lock: a thread that failed to take it relies on this
         // one.
-        while !self.stages.written.lock().is_empty()
+        while self.stages.written.lock().state() == State::Due
             && let Some(guard) = self.stages.sync.try_lock()
         {
             self.sync_written(&guard);
@@ -253,10 +286,12 @@ impl Shared {
 
     /// Fsyncs all written groups and confirms their publishes.
     fn sync_written(&self, _guard: &MutexGuard<'_, ()>) {
-        let groups = std::mem::take(&mut *self.stages.written.lock());
-        let is_any_written = groups.iter().any(|(_, is_written)| *is_written);
+        let mut written = self.stages.written.lock();
+        let (groups, is_any_written) = written.take();
         self.node.set_syncing(is_any_written);
-        self.sync_groups(groups.into_iter().map(|(group, _)| group), is_any_written);
+        self.node.set_deferring(false);
+        drop(written);
+        self.sync_groups(groups, is_any_written);
         self.node.set_syncing(false);
     }
 
@@ -277,18 +312,21 @@ impl Shared {
         if batch.is_empty() {
             return false;
         }
-        let gcn = self.store.write(batch).unwrap_or_else(|failed| exit_on_failure(&failed));
+        let gcn = self.store.write_spliced(batch, &group.take_splices());
+        let gcn = gcn.unwrap_or_else(|failed| exit_on_failure(&failed));
         self.node.written(group, gcn);
         true
     }
 
     fn sync_groups(&self, groups: impl IntoIterator<Item = SealedGroup>, is_written: bool) {
-        let confirm = || {
+        let complete = || {
             for group in groups {
                 self.node.synced(group, self.clock.now());
                 failpoint::pass("after-confirm");
             }
         };
+        // A follower sends its acks to the leader from this thread.
+        let confirm = || send_frames_after(complete);
         if is_written {
             _ = self.store.sync_then(confirm).unwrap_or_else(|failed| exit_on_failure(&failed));
         } else {

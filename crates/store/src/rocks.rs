@@ -218,8 +218,8 @@ impl RocksStore {
         Gcn(self.durable.load(Ordering::Acquire))
     }
 
-    /// Like [`MessageStore::write`], for a record that lacks the parts in `splices`. If the batch has
-    /// only a record, they are written from their own buffers.
+    /// Like [`MessageStore::write`], for a record that lacks the parts in `splices`. If the batch
+    /// has only a record, they are written from their own buffers.
     ///
     /// # Errors
     /// The same as [`MessageStore::write`], and `Misuse` unless the offsets of `splices` are

@@ -87,7 +87,12 @@ pub(super) fn split_entry(record: &[u8]) -> Option<(Slot, &[u8], &[u8])> {
 
 /// Fills in the header of the entry that extends from `start` to the end of the record.
 pub(super) fn end_entry(record: &mut [u8], start: usize, slot: Slot) {
-    let len = record.len() - start - ENTRY_HEAD;
+    end_spliced_entry(record, start, slot, 0);
+}
+
+/// Like [`end_entry`], for an entry of which `spliced_bytes` are not in the buffer.
+pub(super) fn end_spliced_entry(record: &mut [u8], start: usize, slot: Slot, spliced_bytes: usize) {
+    let len = record.len() + spliced_bytes - start - ENTRY_HEAD;
     if let Some(head) = record.get_mut(start..start + ENTRY_HEAD) {
         head[..8].copy_from_slice(&slot.0.to_le_bytes());
         head[8..].copy_from_slice(&(len as u32).to_le_bytes());

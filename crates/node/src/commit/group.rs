@@ -8,10 +8,10 @@ use leveret_cluster::ids::Position;
 use leveret_cluster::replication::WriteTicket;
 use leveret_engine::queue::storage::ops::encode::{LoggedChunk, WrittenBodies, encode_ops_to};
 use leveret_engine::queue::storage::ops::{LoggedOp, OpIndex};
-use leveret_store::{Batch, Gcn, Slot, StoreError};
+use leveret_store::{Batch, Gcn, Slot, Splice, StoreError};
 
 use super::encode::{WrittenCheckpoint, encode_producers, encode_replica_writes, slot_of};
-use super::format::{ENTRY_HEAD, end_entry};
+use super::format::{ENTRY_HEAD, end_spliced_entry};
 use super::window::{Ops, Relocation};
 use crate::state::{Content, Entry, Generation, IdMap, QueueCell, ReplicaWrite, Scope};
 
@@ -19,6 +19,9 @@ use crate::state::{Content, Entry, Generation, IdMap, QueueCell, ReplicaWrite, S
 pub struct SealedGroup {
     /// The batch to write. It is empty if nothing in the group needs to be stored.
     pub batch: Batch,
+    /// The bodies that the batch's record lacks.
+    pub(super) splices: Vec<Splice>,
+    pub(super) is_awaited: bool,
     /// The queues in the group.
     pub(super) queues: Vec<GroupMember>,
     /// The group's sequence number in the journal.
@@ -69,6 +72,19 @@ impl GroupMember {
 }
 
 impl SealedGroup {
+    /// Returns false if the group holds only acks. No client waits for their fsync, so the caller
+    /// may defer it briefly; see [`Node::set_deferring`](crate::Node::set_deferring).
+    #[must_use]
+    pub fn is_awaited(&self) -> bool {
+        self.is_awaited
+    }
+
+    /// Takes the bodies that [`Node::seal_spliced`](crate::Node::seal_spliced) has left out of the
+    /// record. They must be written with it.
+    pub fn take_splices(&mut self) -> Vec<Splice> {
+        std::mem::take(&mut self.splices)
+    }
+
     /// Takes the first checkpoints of new slots out of a group with a huge record, which the store
     /// writes with much less memory on its own. The caller writes the result first, and then calls
     /// [`Node::split_checkpoints`](crate::Node::split_checkpoints).
@@ -115,6 +131,10 @@ impl SealedGroup {
                 relocation = Relocation::of(writes.iter().filter_map(ReplicaWrite::as_log));
                 has_whole_log = writes.iter().any(|write| matches!(write, ReplicaWrite::Relocated));
                 replica_chunks = encode_replica_writes(&mut self.batch, &cell, writes, slot)?;
+                let shift = bodies.spliced_bytes();
+                for (_, LoggedChunk { bytes, .. }) in &mut replica_chunks {
+                    *bytes = bytes.start + shift..bytes.end + shift;
+                }
                 (last, Some(ticket), Vec::new())
             }
         };
@@ -147,7 +167,7 @@ impl SealedGroup {
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
     ) -> Result<Vec<LoggedChunk>, StoreError> {
         let record = &mut self.batch.record;
-        let start = record.len();
+        let (start, spliced_before) = (record.len(), bodies.spliced_bytes());
         record.extend_from_slice(&[0; ENTRY_HEAD]);
         let chunks = encode_ops_to(record, bodies, ops);
         let len = record.len() - start - ENTRY_HEAD;
@@ -156,7 +176,8 @@ impl SealedGroup {
             return Ok(chunks);
         }
         let queue_slot = slot_of(&mut self.batch, cell, slot)?;
-        end_entry(&mut self.batch.record, start, queue_slot);
+        let spliced_bytes = bodies.spliced_bytes() - spliced_before;
+        end_spliced_entry(&mut self.batch.record, start, queue_slot, spliced_bytes);
         Ok(chunks)
     }
 }

@@ -1,11 +1,13 @@
 //! Tests of group commit, checkpoints and recovery, on an in-memory store that simulates crashes.
 
 mod dead_letter_order;
+mod deferred;
 mod late_loads;
 mod memory;
 mod pinned;
 mod released;
 mod sparse;
+mod spliced;
 mod unreadable;
 
 use std::sync::Arc;

@@ -1,0 +1,71 @@
+//! Tests of groups whose large bodies stay out of the record's buffer.
+
+use std::task::Waker;
+
+use bytes::Bytes;
+use leveret_engine::Settlement;
+use leveret_store::MessageStore;
+
+use super::Bench;
+use crate::commit::{SPLICED_BODY_BYTES_MIN, SPLIT_SPLICED_BYTES, SealedGroup};
+
+fn seal_spliced(bench: &Bench) -> SealedGroup {
+    let group = bench.node.seal_spliced(Waker::noop(), &mut || bench.store.allocate_slot());
+    group.unwrap().expect("a message was published")
+}
+
+/// Inserts the splices into the record, as the store does, and returns their number.
+fn join(group: &mut SealedGroup) -> usize {
+    let splices = group.take_splices();
+    for (at, body) in splices.iter().rev() {
+        group.batch.record.splice(*at..*at, body.iter().copied());
+    }
+    splices.len()
+}
+
+#[test]
+fn spliced_record_equals_the_copied_one_and_its_chunks_are_found() {
+    let lengths = [SPLICED_BODY_BYTES_MIN, 5000, SPLICED_BODY_BYTES_MIN - 1, 300_000, 40_000];
+    let bodies = lengths.map(|len| (0..len).map(|at| (at % 251 + len) as u8).collect::<Bytes>());
+    let [copying, splicing] = [Bench::new(), Bench::new()];
+    for bench in [&copying, &splicing] {
+        bodies.iter().for_each(|body| bench.publish_to_both(body));
+    }
+    let (copied, mut spliced) = (copying.seal().unwrap(), seal_spliced(&splicing));
+    assert_eq!(join(&mut spliced), 2, "both queues share each large body");
+    assert!(spliced.batch == copied.batch && spliced.record_bytes == copied.record_bytes);
+    splicing.write(spliced);
+    // The checkpoints refer to the chunks by their offsets in the record.
+    splicing.node.limit_memory(0);
+    splicing.commit();
+    let recovered = splicing.crash();
+    for cell in [&recovered.main, &recovered.dead] {
+        for body in &bodies {
+            let get = || recovered.get_from(cell, Settlement::Ack);
+            let found = get().or_else(|| {
+                recovered.read_all();
+                get()
+            });
+            assert!(found.as_deref() == Some(&body[..]), "{} bytes", body.len());
+        }
+    }
+}
+
+#[test]
+fn record_with_large_splices_is_split_from_small_checkpoints() {
+    for (len, is_split) in [(SPLIT_SPLICED_BYTES - 1, false), (SPLIT_SPLICED_BYTES, true)] {
+        let bench = Bench::new();
+        bench.node.set_window(1);
+        bench.publish_to_both(&vec![1; leveret_engine::BLOCK_TARGET].into());
+        bench.commit();
+        bench.publish_to_both(&vec![2; len].into());
+        let mut group = seal_spliced(&bench);
+        let checkpoints = bench.node.split_checkpoints(&mut group);
+        assert_eq!((checkpoints.is_some(), group.batch.is_record_only()), (is_split, is_split));
+        assert_eq!(join(&mut group), 1);
+        for part in [group].into_iter().chain(checkpoints) {
+            bench.write(part);
+            assert_eq!(bench.crash().ready(), (2, 2));
+        }
+    }
+}
