@@ -77,17 +77,22 @@ impl Topology {
     }
 
     /// Returns the [`Command::Mirrored`] form of a client's declare, if it would create a
-    /// non-durable queue or exchange that should have mirrors.
+    /// non-durable queue or exchange that should have mirrors, or names a committed one. Like that
+    /// of a durable object, such a repeat may have to wait for nodes that lack the first declare.
     #[must_use]
     pub fn mirrored_declare(&self, command: &Command) -> Option<Command> {
         let is_wanted = match command.inner() {
             Command::DeclareQueue(it) if !it.durable && it.exclusive_owner.is_none() => {
                 let vhost = self.vhost(&it.vhost)?;
-                vhost.queue(&it.name).is_none() && vhost.mirrors_name(&it.name)
+                match vhost.queue(&it.name) {
+                    Some(known) => vhost.mirrored.contains(&known.id),
+                    None => vhost.mirrors_name(&it.name),
+                }
             }
             Command::DeclareExchange(it) if !it.durable => {
+                let known = self.exchange(&it.vhost, &it.name);
                 *it.kind == *ExchangeKind::DelayedMessage.name()
-                    && self.exchange(&it.vhost, &it.name).is_none()
+                    && known.is_none_or(|known| !known.durable && self.is_committed_exchange(known))
             }
             _ => false,
         };

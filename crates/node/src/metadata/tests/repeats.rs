@@ -1,8 +1,10 @@
 //! Tests of a declare or bind that repeats one which some nodes have not applied yet.
 
 use leveret_cluster::liveness::LEASE_OVER_MS;
+use leveret_engine::{ExchangeDeclare, ParameterValue};
 
 use super::*;
+use crate::testing::amqp;
 
 #[test]
 fn repeat_of_a_recent_change_goes_through_raft_until_all_leases_are_newer() {
@@ -24,4 +26,33 @@ fn repeat_of_a_recent_change_goes_through_raft_until_all_leases_are_newer() {
     for command in &commands {
         assert!(is_answered_at_once(&world, command), "{command:?}");
     }
+}
+
+#[test]
+fn repeat_of_a_recent_mirrored_declare_goes_through_raft_too() {
+    let mut world = ready(World::new(3, 1));
+    world.set_policy("jobs", &[("ha-mode", ParameterValue::String("all".into()))]);
+    let delayed = ExchangeDeclare {
+        kind: "x-delayed-message".into(),
+        durable: false,
+        arguments: amqp::table(&[("x-delayed-type", "direct".into())]),
+        ..durable_exchange("later")
+    };
+    let commands =
+        [Command::DeclareQueue(transient_queue("jobs")), Command::DeclareExchange(delayed)];
+    let propose = |world: &World, on, command: &Command| {
+        world.node(on).unwrap().propose(command.clone(), world.time(), Box::new(|_| {}))
+    };
+    for command in &commands {
+        propose(&world, 0, command);
+        world.pump();
+        world.run_for(200);
+        assert!(propose(&world, 1, command).is_none(), "{command:?}");
+    }
+    world.pump();
+    world.run_for(LEASE_OVER_MS + 1_000);
+    for command in &commands {
+        assert!(matches!(propose(&world, 1, command), Some(Ok(_))), "{command:?}");
+    }
+    assert_eq!(world.metadata().queues().count(), 2);
 }
