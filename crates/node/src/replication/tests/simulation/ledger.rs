@@ -461,6 +461,11 @@ impl Ledger {
         self.queues[queue].moves.push((self.now, from));
     }
 
+    /// A requeue names a message, so one that the node reads after a redelivery returns that too.
+    pub(super) fn requeue_is_pending(&mut self, (queue, number): (usize, usize)) {
+        self.messages[number].fates[queue].hold = None;
+    }
+
     pub(super) fn promoted_unclean(&mut self, queue: usize) {
         self.queues[queue].is_unclean = true;
     }

@@ -42,6 +42,8 @@ pub(super) struct User {
     get: Option<(usize, bool)>,
     /// The unsettled deliveries: delivery tag, queue and message.
     held: Vec<(u64, (usize, usize))>,
+    /// The messages whose requeue waits behind the last `basic.get`, until that is answered.
+    unread_requeues: Vec<(usize, usize)>,
 
     publisher: Actor,
     is_transactional: bool,
@@ -97,6 +99,7 @@ impl User {
             consumer: None,
             get: None,
             held: Vec::new(),
+            unread_requeues: Vec::new(),
             publisher: 0,
             is_transactional,
             last_tag: 0,
@@ -218,6 +221,7 @@ impl User {
             let get = [Arg::Short(0), Arg::Name(&plan.name), Arg::Bits(no_ack.into())];
             self.socket.method(CONSUMING, (60, 70), &get);
             self.get = Some((queue, no_ack));
+            self.unread_requeues.clear();
         }
     }
 
@@ -236,6 +240,9 @@ impl User {
             };
             self.socket.method(CONSUMING, id, &[Arg::LongLong(tag), Arg::Bits(requeue.into())]);
             scene.ledger.settled((queue, number), how);
+            if requeue && self.get.is_some() {
+                self.unread_requeues.push((queue, number));
+            }
         }
     }
 
@@ -425,6 +432,9 @@ impl User {
                 consumer: consumer.filter(|_| running),
             };
             scene.ledger.delivered((queue, number), hold, is_redelivered);
+            if self.get.is_some() && self.unread_requeues.contains(&(queue, number)) {
+                scene.ledger.requeue_is_pending((queue, number));
+            }
         }
         if no_ack {
             scene.ledger.settled((queue, number), Settled::Ack);
