@@ -302,9 +302,12 @@ impl TransientSync {
     }
 
     /// Updates the set of nodes whose acknowledgements a change must wait for: those that may be
-    /// serving clients.
-    fn update_expected(&self, state: &Transients) {
+    /// serving clients. Stops serving if a majority may no longer wait for this node.
+    fn update_expected(&self, state: &mut Transients) {
         let Some(me) = self.peers.membership() else { return };
+        if state.has_become_unknown(me.node) {
+            self.acks.forget_acks();
+        }
         let nodes = || state.expected.nodes(state.registry.members(), me.node);
         self.acks.set_expected((!state.is_fenced).then(nodes));
     }

@@ -78,3 +78,19 @@ fn a_queue_that_was_declared_again_elsewhere_keeps_its_name_when_the_fenced_node
     assert_converged(&world, "after the pause");
     assert_eq!(route(&world, 0, "", "mine"), [new]);
 }
+
+#[test]
+fn node_stops_serving_when_a_majority_restarts_without_hearing_from_it() {
+    let mut world = ready(World::new(3, 40));
+    for of in 1..3 {
+        world.cut(0, of);
+        world.crash(of, 0);
+    }
+    (1..3).for_each(|of| world.start(of));
+    world.run_until("the majority serves", |world| serves(world, 1) && serves(world, 2));
+    apply(&mut world, 1, Command::DeclareExchange(transient_exchange("x")));
+    assert!(world.metadata().is_live(world.id(0)));
+    assert!(!serves(&world, 0), "it lacks the exchange");
+    (1..3).for_each(|of| world.heal_link(0, of));
+    assert_converged(&ready(world), "after the partition");
+}

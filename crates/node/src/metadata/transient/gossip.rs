@@ -32,6 +32,8 @@ pub(crate) struct Gossip {
     pub(super) since: LogPosition,
     /// Whether withheld acknowledgements have become due.
     pub(super) owes_acks: bool,
+    /// Whether every majority of the live nodes had a process that waits for this one.
+    is_awaited: bool,
 }
 
 #[derive(Default)]
@@ -57,7 +59,20 @@ impl Transients {
         at.is_some_and(|at| at >= self.gossip.since)
     }
 
-    /// Returns whether that set is also installed, not blocked on unapplied Raft entries.
+    /// Returns whether, since the last call, the processes that never promised to wait for `me`
+    /// have become a majority. Restarts erase what nodes have heard, so that majority would take
+    /// this node for one that is still starting.
+    pub(super) fn has_become_unknown(&mut self, me: NodeId) -> bool {
+        let live = || self.registry.members().iter().filter(|member| member.is_live);
+        let has_promised = |process| {
+            self.gossip.peers.get(&process).is_some_and(|peer: &Peer| peer.state_at.is_some())
+        };
+        let n_unaware = live().filter(|it| it.node != me && !has_promised(it.incarnation)).count();
+        let is_awaited = self.registry.is_replicated() && 2 * n_unaware <= live().count();
+        std::mem::replace(&mut self.gossip.is_awaited, is_awaited) && !is_awaited
+    }
+
+    /// Returns whether a peer's valid set is installed, not blocked on unapplied Raft entries.
     fn is_synced_with(&self, process: Incarnation) -> bool {
         let at = self.gossip.peers.get(&process).and_then(|peer| peer.state_at);
         self.has_state_of(process)
