@@ -256,8 +256,9 @@ impl<'n, 's> NodeBroker<'n, 's> {
                 let (queue, id) = (consumer.queue, consumer.spec.id);
                 let last = match self.services.proxies.consumer(queue, id) {
                     _ if consumer.is_cancelled() => Vec::new(),
-                    Some(_) => self.services.origin.consumers().end_consumer(
-                        &consumer,
+                    // Leadership may have come and gone meanwhile, which replaces `consumer`.
+                    Some(current) => self.services.origin.consumers().end_consumer(
+                        &current,
                         HandOver::AtOnce,
                         self.turn,
                     ),

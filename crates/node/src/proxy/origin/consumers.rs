@@ -243,6 +243,11 @@ impl ProxyConsumers {
     pub(super) fn answer_roll_call(&self, from: NodeId, queue: QueueId, epoch: Epoch) {
         let _guard = self.proxies.lock_consumers();
         let cell = self.state.queues().get(queue);
+        if cell.is_none() && !queue.is_transient() {
+            // One of the two nodes is behind in the Raft log. If the queue is deleted, an empty
+            // roster would make the leader redeliver messages that local clients still hold.
+            return;
+        }
         if cell.is_some_and(|cell| cell.queue.lock().consumers().next().is_some()) {
             return;
         }
@@ -305,7 +310,10 @@ impl ProxyConsumers {
         if let Some(proxy) = self.proxies.get(queue) {
             proxy.state.lock().drop_consumer(id);
         }
-        consumer.cancel();
+        // The event may have crossed a request that resumes the consumer.
+        let (untaken, hand_over) = (consumer.cancel().0, HandOver::AtOnce);
+        self.peers
+            .send_request(from, ProxyRequest::Cancel { queue, consumer: id, untaken, hand_over });
         self.notify_cancelled(&consumer, turn);
     }
 }

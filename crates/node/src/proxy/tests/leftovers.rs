@@ -1,9 +1,16 @@
 //! Tests that a leader keeps no producer or consumer whose client is gone.
 
+use std::task::Waker;
+
+use leveret_cluster::ids::{Epoch, NodeId};
 use leveret_cluster::limits::Limits;
+use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{Command, QueueDeclare, QueueId};
+use leveret_frontend::Answer;
 
+use super::support::{Cluster, NOW};
 use crate::testing::amqp::queue;
 use crate::testing::{Client, World};
 
@@ -55,4 +62,69 @@ fn unfenced_node_drops_the_remote_consumers_of_its_non_durable_queue() {
     world.set_raft_partitioned(0, false);
     world.run_for(6_000);
     assert_eq!(n_consumers(), 0);
+}
+
+#[test]
+fn cancel_ends_a_consumer_whose_node_leads_briefly_before_the_response() {
+    let mut world = World::new(3, 1);
+    world.set_policy("main", &[("ha-mode", ParameterValue::String("all".into()))]);
+    let queue = world.declare(0, "main");
+    let mut client = Client::new(world.node(1).unwrap(), world.time());
+    let spec = client.spec(0);
+    let consumer = client.consume(queue, spec);
+    client.publish(queue, &["held"]);
+    world.run_for(1_000);
+    client.now = world.time();
+    assert!(matches!(client.answer(), Answer::Consuming(Ok(()))));
+    assert_eq!(client.take().len(), 1);
+
+    // The connection does not look at its mailbox during the two moves.
+    client.cancel(queue, consumer);
+    world.pump();
+    for to in [1, 2] {
+        world.move_leader(queue, to);
+        world.run_for(1_000);
+    }
+    assert_eq!(world.leader(queue), Some(2));
+    client.now = world.time();
+    assert!(matches!(client.answer(), Answer::Cancelled(_)));
+    world.pump();
+    world.run_for(1_000);
+    let cell = world.node(2).unwrap().state().queues().get(queue).unwrap();
+    assert_eq!(cell.queue.lock().counts().consumers, 0);
+}
+
+#[test]
+fn cancel_by_the_leader_that_crosses_a_resume_ends_the_consumer_on_both_nodes() {
+    let cluster = Cluster::new(2);
+    let queue = cluster.declare(1, "q");
+    let mut client = cluster.client(2);
+    let spec = client.spec(0);
+    let consumer = client.consume(queue, spec);
+    cluster.flow();
+    cluster.cut(1, 2);
+    cluster.heal_link(1, 2);
+    cluster.flow_from(1);
+    let cancelled = Frame::Tell(ProxyEvent::Cancelled { queue, consumer });
+    cluster.node(2).receive_frame(NodeId(1), cancelled, NOW);
+    cluster.flow();
+    client.look();
+    assert_eq!(client.cancelled, [consumer]);
+    let cell = cluster.node(1).state().queues().get(queue).unwrap();
+    assert_eq!(cell.queue.lock().counts().consumers, 0);
+}
+
+#[test]
+fn node_that_has_deleted_a_queue_sends_no_roster_to_its_lagging_leader() {
+    let cluster = Cluster::new(2);
+    let queue = cluster.declare(1, "q");
+    let n_answers = || {
+        cluster.flow();
+        let roll_call = Frame::Tell(ProxyEvent::RollCall { queue, epoch: Epoch(1) });
+        cluster.node(2).receive_frame(NodeId(1), roll_call, NOW);
+        cluster.node(2).take_frames(Waker::noop()).len()
+    };
+    assert_eq!(n_answers(), 1);
+    cluster.propose(1, Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None });
+    assert_eq!(n_answers(), 0);
 }
