@@ -2,11 +2,17 @@
 //!
 //! A leader's queue includes uncommitted ops, which a later leader may truncate. Only the log can
 //! be truncated, so a replica's checkpoint is written once all its ops are committed.
+//!
+//! A backlog of full groups can hold a queue's ops beyond the next group. Its checkpoint is then
+//! written with the group of its last op; an earlier one would store those ops before their effects
+//! on other queues. Skipping the checkpoint instead would let the window grow while the backlog
+//! lasts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_cluster::bugs::Bug;
+use leveret_cluster::replication::stored::Producers;
 use leveret_engine::QueueId;
 use leveret_engine::queue::Queue;
 use leveret_engine::queue::storage::checkpoint::Checkpoint;
@@ -19,7 +25,7 @@ use super::format::{head_with, replica_head};
 use crate::remote::RemoteClients;
 use crate::state::{Generation, NodeState, QueueCell, Scope};
 
-/// Checkpoints that wait until their ops are committed. Only the store's writer changes it.
+/// Checkpoints that wait for their ops. Only the store's writer changes it.
 pub(crate) struct PendingCheckpoints {
     state: Arc<NodeState>,
     remote: Arc<RemoteClients>,
@@ -33,6 +39,10 @@ struct PendingCheckpoint {
     last: OpIndex,
     /// The generation at creation. A later rebuild invalidates the checkpoint.
     generation: Generation,
+    /// The group with its last op, if that was not the next one to be sealed.
+    group: Option<u64>,
+    /// The producer positions at creation, if the queue had no log.
+    positions: Option<Producers>,
 }
 
 /// The decision on a pending checkpoint.
@@ -65,21 +75,20 @@ fn release(
 
 impl PendingCheckpoint {
     fn verdict(&self, owner: &PendingCheckpoints) -> Verdict {
-        let Self { cell, checkpoint, last, generation } = self;
+        let Self { cell, checkpoint, last, generation, group, positions } = self;
         let _queue = cell.queue.lock();
         if cell.journal.is_deleted() || !cell.journal.is_current(*generation, Scope::Queue) {
             return Verdict::Forget;
         }
+        if group.is_some_and(|group| group > owner.state.journal().next_group()) {
+            return Verdict::Wait;
+        }
+        if let Some(positions) = positions {
+            return Verdict::Write(head_with(cell.id, positions), checkpoint.retires);
+        }
         let guard = cell.replica.lock();
-        let Some(driver) = guard.as_ref() else {
-            let producers = owner.remote.positions().stored_positions(cell.id);
-            // These are the current positions, which must not reach the disk before their
-            // publishes.
-            if !producers.0.is_empty() && owner.state.journal().has_later_ops(&cell.journal) {
-                return Verdict::Wait;
-            }
-            return Verdict::Write(head_with(cell.id, &producers), checkpoint.retires);
-        };
+        // A queue loses its log only when the replica is discarded, which renews the generation.
+        let Some(driver) = guard.as_ref() else { return Verdict::Forget };
         if driver.checkpoints_upto() < *last && !Bug::CheckpointsEarly.is_planted() {
             return Verdict::Wait;
         }
@@ -118,8 +127,7 @@ impl PendingCheckpoints {
     }
 
     /// Creates a checkpoint with `make`, and adds it to the batch or holds it until it is
-    /// committed. Skips a queue that has no slot, has a pending checkpoint, or has ops in a later
-    /// group.
+    /// safe to write. Skips a queue that has no slot or has a pending checkpoint.
     pub(super) fn add_checkpoint(
         &self,
         batch: &mut Batch,
@@ -131,18 +139,24 @@ impl PendingCheckpoints {
         if cell.journal.slot().is_none() || pending.contains_key(&cell.id) {
             return;
         }
-        let (checkpoint, last, generation) = {
+        let held = {
             let mut queue = cell.queue.lock();
-            // The checkpoint would store later ops before their effects on other queues.
-            if !cell.replica.may_checkpoint() || self.state.journal().has_later_ops(&cell.journal) {
+            if !cell.replica.may_checkpoint() {
                 return;
             }
             let checkpoint = make(&mut queue);
             self.state.queues().usage().note_changed(cell);
             let Some(checkpoint) = checkpoint else { return };
-            (checkpoint, queue.last_op().unwrap_or_default(), cell.journal.generation())
+            let positions = || self.remote.positions().stored_positions(cell.id);
+            PendingCheckpoint {
+                cell: Arc::clone(cell),
+                checkpoint,
+                last: queue.last_op().unwrap_or_default(),
+                generation: cell.journal.generation(),
+                group: self.state.journal().later_group(&cell.journal),
+                positions: (!cell.replica.is_present()).then(positions),
+            }
         };
-        let held = PendingCheckpoint { cell: Arc::clone(cell), checkpoint, last, generation };
         pending.extend(release(self, held, batch, written).map(|held| (cell.id, held)));
     }
 

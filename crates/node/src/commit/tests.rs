@@ -299,6 +299,35 @@ fn oversized_backlog_is_split_into_ordered_groups() {
 }
 
 #[test]
+fn window_stays_bounded_while_a_backlog_of_full_groups_lasts() {
+    Limits::set(|limits| (limits.group_bytes, limits.commit_window_bytes) = (1, 1));
+    let bench = Bench::new();
+    (0..2).for_each(|number| bench.publish(numbers(number..number + 1), true));
+    for number in 2..30 {
+        bench.publish(numbers(number..number + 1), true);
+        bench.write(bench.seal().expect("a full group is due"));
+        assert!(bench.node.commit().checkpoints().record_sizes().len() <= 8);
+        assert_eq!(drained(&bench.crash()), (0..number - 1).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn message_that_is_elided_after_its_checkpoint_stays_acked() {
+    Limits::set(|limits| (limits.group_bytes, limits.commit_window_bytes) = (1 << 20, 1));
+    let bench = Bench::new();
+    bench.publish(numbers(0..1), true);
+    bench.commit();
+    bench.publish([vec![0; Limits::get().group_bytes]], true);
+    bench.publish(numbers(2..4), true);
+    bench.write(bench.seal().expect("a full group is due"));
+    (0..3).for_each(|_| _ = bench.get(Settlement::Ack).expect("a message is in memory"));
+    bench.write(bench.seal().expect("the open group is due"));
+    let after = bench.crash();
+    assert_eq!(after.ready(), (1, 0));
+    assert_eq!(drained(&after), [3]);
+}
+
+#[test]
 fn full_group_accepts_dead_letters_in_flight() {
     Limits::set(|limits| limits.group_bytes = 1 << 20);
     let bench = Bench::new();

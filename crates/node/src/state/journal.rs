@@ -118,6 +118,8 @@ impl Default for BacklogMax {
 struct OpenGroup {
     /// Earlier groups that reached the size limit, oldest first.
     full: VecDeque<ClosedGroup>,
+    #[cfg(test)]
+    most_full: usize,
     /// The group's sequence number since the process started. This is not the store's GCN.
     number: u64,
     entries: Vec<Entry>,
@@ -321,6 +323,12 @@ impl Journal {
         !open.entries.is_empty() || !open.full.is_empty()
     }
 
+    /// Returns the most full groups that have waited at a time.
+    #[cfg(test)]
+    pub(crate) fn most_full_groups(&self) -> usize {
+        self.open.lock().most_full
+    }
+
     /// Returns the number of holds on the open group.
     #[cfg(test)]
     pub(crate) fn n_holds(&self) -> u32 {
@@ -371,6 +379,10 @@ impl OpenGroup {
             Rare::GroupFull.reached();
             let full = self.close();
             self.full.push_back(full);
+            #[cfg(test)]
+            {
+                self.most_full = self.most_full.max(self.full.len());
+            }
         }
     }
 

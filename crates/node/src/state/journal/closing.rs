@@ -62,11 +62,17 @@ impl Journal {
         (closed, DroppedSlots { dropped, quarantined: std::mem::take(&mut open.quarantined) })
     }
 
-    /// Returns whether a queue has ops in a group after the one that is sealed next.
-    pub(crate) fn has_later_ops(&self, state: &JournalState) -> bool {
+    /// Returns the number of the group that is sealed next.
+    pub(crate) fn next_group(&self) -> u64 {
         let open = self.open.lock();
-        let next = open.full.front().map_or(open.number, |full| full.number);
-        state.group.load(Ordering::Relaxed) > next + 1
+        open.full.front().map_or(open.number, |full| full.number)
+    }
+
+    /// Returns the group with a queue's newest ops, if it follows the one that is sealed next. The
+    /// caller holds the queue's lock.
+    pub(crate) fn later_group(&self, state: &JournalState) -> Option<u64> {
+        let next = self.next_group();
+        state.group.load(Ordering::Relaxed).checked_sub(1).filter(|newest| *newest > next)
     }
 
     /// Records that a separate batch of checkpoints is being written.

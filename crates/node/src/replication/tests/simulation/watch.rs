@@ -199,11 +199,10 @@ impl Watch {
     pub(super) fn check_journal(&mut self, machine: usize, scene: &Scene) {
         let Some(node) = scene.world.running(machine) else { return };
         let sizes = node.commit().checkpoints().record_sizes();
-        let bytes: u64 = sizes
-            .iter()
-            .rev()
-            .skip(RECENT_RECORDS + 2 * scene.world.most_groups_in_flight(machine))
-            .sum();
+        // A checkpoint cannot be written before the full groups that have its queue's ops.
+        let n_waiting =
+            scene.world.most_groups_in_flight(machine) + node.state().journal().most_full_groups();
+        let bytes: u64 = sizes.iter().rev().skip(RECENT_RECORDS + 2 * n_waiting).sum();
         let log_bytes = self.log_bytes_max.get(&machine).copied().unwrap_or(0);
         if sizes.iter().sum::<u64>() <= Limits::get().commit_window_bytes {
             self.log_bytes_max.remove(&machine);
