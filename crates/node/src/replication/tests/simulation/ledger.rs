@@ -97,6 +97,8 @@ struct Fate {
     is_delivered_as_new: bool,
     /// The delivery that a client has not settled yet.
     hold: Option<Hold>,
+    /// The delivery that a client has requeued, until the next one.
+    requeued: Option<Hold>,
     n_requeues: u32,
     is_acked: bool,
     is_rejected: bool,
@@ -265,6 +267,14 @@ impl Ledger {
         let is_retry = plan.has(Feature::RetriesLater) && fate.n_requeues > 0;
         let earlier =
             fate.hold.replace(Hold { consumer: hold.consumer.filter(|_| !is_retry), ..hold });
+        // A requeue names a message, not a delivery. If a leader change had already taken the
+        // message from this client, its requeue may still be on its way, and return this delivery.
+        let may_be_returned = fate.requeued.take().is_some_and(|old| {
+            old.machine == hold.machine
+                && old.consumer.is_none_or(|consumer| hold.consumer == Some(consumer))
+                && !state.keeps(old, self.disturbed_until)
+        });
+        fate.hold.take_if(|_| may_be_returned);
         fate.may_be_purged &= self.now <= self.disturbed_until;
         if fate.may_repeat || state.is_unclean {
             return;
@@ -311,7 +321,7 @@ impl Ledger {
 
     pub(super) fn settled(&mut self, (queue, number): (usize, usize), how: Settled) {
         let fate = &mut self.messages[number].fates[queue];
-        fate.hold = None;
+        fate.requeued = fate.hold.take().filter(|_| how == Settled::Requeue);
         match how {
             Settled::Ack => fate.is_acked = true,
             Settled::Reject => fate.is_rejected = true,
