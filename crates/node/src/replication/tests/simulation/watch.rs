@@ -34,8 +34,8 @@ pub(super) struct Watch {
     log_bytes_max: BTreeMap<usize, u64>,
     /// The largest total size that the logs on each machine ever had.
     log_bytes_ever: BTreeMap<usize, u64>,
-    /// The number of live nodes at the last look.
-    n_live: usize,
+    /// The live nodes at the last look.
+    live: Vec<NodeId>,
 }
 
 /// The last entry that a leader has committed, and its history.
@@ -86,8 +86,11 @@ impl Watch {
             scene.index_of(id).inspect(|queue| scene.ledger.promoted_unclean(*queue));
         }
         self.note_lost_mirrors(scene);
-        let n_live = scene.world.metadata().nodes().filter(|(_, node)| node.is_live()).count();
-        if std::mem::replace(&mut self.n_live, n_live) != n_live {
+        // One event can fence a node and unfence another.
+        let live = scene.world.metadata().nodes().filter(|(_, node)| node.is_live());
+        let live = Vec::from_iter(live.map(|(id, _)| id));
+        if self.live != live {
+            self.live = live;
             self.after_crash(scene);
         }
         scene.look_for_deletions();
