@@ -94,3 +94,21 @@ fn node_stops_serving_when_a_majority_restarts_without_hearing_from_it() {
     (1..3).for_each(|of| world.heal_link(0, of));
     assert_converged(&ready(world), "after the partition");
 }
+
+#[test]
+fn node_stops_serving_when_a_majority_returns_without_hearing_from_it() {
+    let mut world = ready(World::new(3, 41));
+    for of in 1..3 {
+        world.cut(0, of);
+        world.set_raft_partitioned(of, true);
+    }
+    world.run_for(6_000);
+    world.crash(0, 0);
+    world.start(0);
+    world.run_until("the node serves alone", |world| serves(world, 0));
+    (1..3).for_each(|of| world.set_raft_partitioned(of, false));
+    world.run_for(3_000);
+    world.run_until("the majority serves", |world| serves(world, 1) && serves(world, 2));
+    apply(&mut world, 1, Command::DeclareExchange(transient_exchange("x")));
+    assert!(!serves(&world, 0), "it lacks the exchange");
+}
