@@ -6,6 +6,7 @@ mod deletions;
 mod expiry;
 mod fencing;
 mod mirroring;
+mod names;
 mod ordering;
 mod repeats;
 mod snapshots;

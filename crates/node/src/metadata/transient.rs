@@ -71,7 +71,9 @@ impl RegistryUpdate<'_> {
     /// Reconciles the routing table with the registry, and sends this node's own changes to the
     /// peers.
     fn reconcile(&mut self) {
+        let n_contested = self.state.registry.n_contested();
         let changes = self.state.registry.reconcile(self.topology, self.now);
+        self.state.gossip.owes_acks |= self.state.registry.n_contested() < n_contested;
         if let Some(delta) = self.state.registry.close_batch() {
             let number = self.sync.acks.next_number();
             assert_eq!(number, delta.batch, "batches and acknowledgements share their numbers");
@@ -118,6 +120,9 @@ impl RegistryUpdate<'_> {
         {
             self.state.expected.note_early_fence(incarnation, self.now);
         }
+        if let ClusterCommand::Fence { node, .. } = *command {
+            self.outrank_queues_of(node);
+        }
         let was_fenced = self.state.is_fenced;
         self.follow_metadata();
         let is_newly_fenced = self.state.is_fenced && !was_fenced;
@@ -127,6 +132,21 @@ impl RegistryUpdate<'_> {
             self.resend_all();
         }
         is_newly_fenced
+    }
+
+    /// Renews the claims that a fenced peer has not acknowledged. Their declares are now answered
+    /// without it, although it may have declared the same names. Claims from before this node's own
+    /// fencing keep their rank.
+    fn outrank_queues_of(&mut self, node: NodeId) {
+        let Transients { registry, gossip, is_fenced, .. } = &mut *self.state;
+        if node != self.me.node
+            && !*is_fenced
+            && registry.is_replicated()
+            && registry.renew_claims(self.topology, gossip.since, self.sync.acks.acked_by(node))
+        {
+            self.reconcile();
+            self.sync.acks.extend_waits();
+        }
     }
 
     /// Records the `steps` that installed a Raft snapshot. Resynchronizes with the peers, because

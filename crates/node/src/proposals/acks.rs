@@ -97,6 +97,17 @@ impl PeerAcks {
         inner.last
     }
 
+    /// Returns the number of the last change that a peer is known to have applied.
+    pub(crate) fn acked_by(&self, node: NodeId) -> u64 {
+        self.inner.lock().acked_by.get(&node).copied().unwrap_or(0)
+    }
+
+    /// Makes the waiting replies wait for all changes sent so far.
+    pub(crate) fn extend_waits(&self) {
+        let Inner { last, waiters, .. } = &mut *self.inner.lock();
+        waiters.iter_mut().for_each(|waiting| waiting.upto = *last);
+    }
+
     /// Returns the change number to wait for, or `None` if all changes after `before` are
     /// acknowledged.
     fn unacked_since(&self, inner: &Inner, before: u64) -> Option<u64> {

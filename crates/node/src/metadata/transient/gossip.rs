@@ -244,7 +244,7 @@ impl TransientSync {
     fn send_ack(&self, state: &Transients, (node, origin): (NodeId, Incarnation)) {
         let Some(me) = self.peers.membership() else { return };
         let batch = state.registry.last_batch(origin);
-        if batch > 0 && !state.registry.is_blocked(origin) {
+        if batch > 0 && !state.registry.is_blocked(origin) && !state.registry.is_outranked(origin) {
             let own = state.registry.last_batch(me.incarnation);
             self.peers.send_routing(node, Body::Ack { origin, batch, own });
         }

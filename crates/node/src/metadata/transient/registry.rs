@@ -8,6 +8,7 @@
 //!
 //! This module records changes and sends nothing. A standalone broker has no registry.
 
+mod claims;
 mod key;
 mod legacy;
 mod reconcile;
@@ -58,6 +59,8 @@ pub(crate) struct Registry {
     /// For each origin with such an entry that cannot be installed yet, the log position that this
     /// node must reach before it acknowledges the origin's batches.
     blocked: BTreeMap<Incarnation, LogPosition>,
+    /// The names that several queues claim.
+    contested: BTreeSet<Key>,
     deleted_exchanges: Deletions<Key>,
     deleted_vhosts: Deletions<Arc<str>>,
     /// Entries received at feature level 0 that have no log position yet, with their arrival times.

@@ -23,7 +23,10 @@ impl Registry {
                 tags(self.set.at(&key).filter(|it| self.is_obsolete(topology, &key, it)));
             self.set.retract(obsolete);
             let step = match &key {
-                Key::Queue(vhost, name) => self.queue_step(topology, &key, vhost, name),
+                Key::Queue(vhost, name) => {
+                    self.note_contest(&key);
+                    self.queue_step(topology, &key, vhost, name)
+                }
                 Key::Exchange(vhost, name) => {
                     self.auto_delete(&key);
                     self.exchange_step(topology, &key, vhost, name)
@@ -92,8 +95,7 @@ impl Registry {
             && !self.set.at(&Key::destination(spec)).any(|entry| queue_id(entry) == Some(id))
     }
 
-    /// Returns the command that reconciles a queue name. Of the queues that claim the name, the
-    /// lowest id wins; queues of fenced nodes are ignored.
+    /// Returns the command that reconciles a queue name.
     fn queue_step(
         &self,
         topology: &Topology,
@@ -101,13 +103,7 @@ impl Registry {
         vhost: &Arc<str>,
         name: &Arc<str>,
     ) -> Option<Command> {
-        let is_reachable =
-            |id| is_created_by(id, self.me) || self.home(id).is_some_and(|it| it.is_live);
-        let claims = self.set.at(key).filter_map(|entry| match &entry.item {
-            Item::Queue(declare) if declare.id.is_some_and(is_reachable) => Some(declare),
-            _ => None,
-        });
-        let wanted = claims.min_by_key(|declare| declare.id);
+        let wanted = self.winner(key);
         match topology.queue(vhost, name) {
             None => wanted.cloned().map(Command::DeclareQueue),
             Some(queue) if wanted.is_some_and(|it| it.id == Some(queue.id)) => None,

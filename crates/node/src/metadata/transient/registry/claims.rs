@@ -1,0 +1,85 @@
+//! Decides which of several non-durable queues has a name.
+//!
+//! Every node ranks the claims in the same order, and the loser's node deletes its queue. The order
+//! is arbitrary for concurrent declares, because neither is answered yet. A declare that was
+//! answered without a fenced node must beat the queue that this node brings back, so the later log
+//! position wins.
+
+use std::cmp::Reverse;
+
+use leveret_cluster::ids::Incarnation;
+use leveret_cluster::wire::routing::{Entry, Item, LogPosition};
+use leveret_engine::{QueueDeclare, QueueId, Topology};
+
+use super::key::Key;
+use super::{Registry, queue_id};
+use crate::state::is_created_by;
+
+impl Registry {
+    /// Returns whether a queue of `origin` is missing from the routing table because another has
+    /// its name. That one may be deleted already, so `origin` cannot be assumed to give way.
+    pub(crate) fn is_outranked(&self, origin: Incarnation) -> bool {
+        let mut losers = self.contested.iter().flat_map(|key| self.losers(key));
+        losers.any(|queue| is_created_by(queue, origin))
+    }
+
+    /// Returns the number of names that several queues claim.
+    pub(crate) fn n_contested(&self) -> usize {
+        self.contested.len()
+    }
+
+    /// Moves to the current log position the claims that this node has made from `since` on, in
+    /// batches after `acked`. Returns whether there were any.
+    pub(crate) fn renew_claims(
+        &mut self,
+        topology: &Topology,
+        since: LogPosition,
+        acked: u64,
+    ) -> bool {
+        let is_own = |id| is_created_by(id, self.me) && !topology.is_committed(id);
+        let is_due = |entry: &&Entry| {
+            entry.tag.batch > acked && entry.made_at >= since && queue_id(entry).is_some_and(is_own)
+        };
+        let due = Vec::from_iter(self.set.all().filter(is_due).cloned());
+        let is_any_due = !due.is_empty();
+        for entry in due {
+            self.set.retract([entry.tag]);
+            self.set.add(entry.item, self.position);
+        }
+        is_any_due
+    }
+
+    /// Returns the queue with the latest log position, and then the lowest id. Feature level 0
+    /// compares only the ids.
+    pub(super) fn winner(&self, key: &Key) -> Option<&QueueDeclare> {
+        let position = |made_at| Reverse(self.is_replicated().then_some(made_at));
+        let best = self.claims(key).min_by_key(|(made_at, it)| (position(*made_at), it.id));
+        best.map(|(_, declare)| declare)
+    }
+
+    /// Records whether several queues claim a name.
+    pub(super) fn note_contest(&mut self, key: &Key) {
+        if self.losers(key).next().is_some() {
+            self.contested.insert(key.clone());
+        } else {
+            self.contested.remove(key);
+        }
+    }
+
+    fn losers(&self, key: &Key) -> impl Iterator<Item = QueueId> + use<'_> {
+        let winner = self.winner(key).and_then(|declare| declare.id);
+        self.claims(key).filter_map(|(_, declare)| declare.id).filter(move |id| Some(*id) != winner)
+    }
+
+    /// The queues that claim a name, except those of fenced peers.
+    fn claims(&self, key: &Key) -> impl Iterator<Item = (LogPosition, &QueueDeclare)> + use<'_> {
+        let is_reachable =
+            move |id| is_created_by(id, self.me) || self.home(id).is_some_and(|it| it.is_live);
+        self.set.at(key).filter_map(move |entry| match &entry.item {
+            Item::Queue(declare) if declare.id.is_some_and(is_reachable) => {
+                Some((entry.made_at, declare))
+            }
+            _ => None,
+        })
+    }
+}
