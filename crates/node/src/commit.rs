@@ -181,10 +181,8 @@ impl GroupCommit {
         } else {
             self.checkpoints.add_due_checkpoints(&mut batch, slot)?
         };
-        let (
-            ClosedGroup { number, entries, bytes, is_awaited },
-            DroppedSlots { dropped, quarantined },
-        ) = journal.close();
+        let (ClosedGroup { number, entries, bytes }, DroppedSlots { dropped, quarantined }) =
+            journal.close();
         self.state.disk().note_sealed(number);
         // Allocate once; growing would copy the record several times. Elided ops leave part of the
         // reservation untouched.
@@ -192,7 +190,6 @@ impl GroupCommit {
         let mut sealed = SealedGroup {
             batch,
             splices: Vec::new(),
-            is_awaited: is_awaited || entries.is_empty(),
             queues: Vec::with_capacity(entries.len()),
             number,
             checkpoints,
@@ -216,7 +213,6 @@ impl GroupCommit {
             sealed.early_slots = new_slots;
         }
         sealed.batch.dropped_slots.extend(dropped);
-        sealed.is_awaited |= !sealed.batch.is_record_only();
         if !is_huge && self.checkpoints.window().skips_record_parts {
             sealed.batch.record_parts.clear();
         }
@@ -243,7 +239,6 @@ impl GroupCommit {
         Some(SealedGroup {
             batch: std::mem::replace(&mut group.batch, ops),
             splices: Vec::new(),
-            is_awaited: true,
             queues: Vec::new(),
             number: group.number,
             checkpoints: std::mem::take(&mut group.checkpoints),

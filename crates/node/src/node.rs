@@ -464,12 +464,6 @@ impl Node {
         self.commit.set_syncing(syncing);
     }
 
-    /// Reports whether the caller defers the fsync of a group that is not
-    /// [awaited](SealedGroup::is_awaited). Meanwhile [`Node::seal`] closes no small group of acks.
-    pub fn set_deferring(&self, deferring: bool) {
-        self.state.journal().set_deferring(deferring);
-    }
-
     /// Returns whether the open group is large enough to be written during the previous group's
     /// fsync. If not, `waker` is woken when it is.
     pub fn wants_second_writer(&self, waker: &Waker) -> bool {

@@ -18,7 +18,6 @@ pub mod data_dir;
 pub(crate) mod private;
 pub(crate) mod reserve;
 mod set_aside;
-mod unsynced;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -36,7 +35,6 @@ use tokio::sync::watch;
 use tracing::error;
 
 use self::budget::MemoryBudget;
-use self::unsynced::{State, Unsynced, Written};
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::monitor::resources;
@@ -102,16 +100,8 @@ struct Stages {
     write: Mutex<Option<JoinHandle<()>>>,
     /// Held to fsync the written groups and confirm their publishes.
     sync: Mutex<()>,
-    /// The groups waiting for an fsync. The node is told under this lock whether it is deferred.
-    written: Mutex<Unsynced<SealedGroup>>,
-}
-
-/// The main writer's next step.
-enum Step {
-    Commit(Box<SealedGroup>),
-    /// A deferred fsync has become due.
-    Sync,
-    Stop,
+    /// The groups waiting for an fsync, oldest first, each with whether it wrote any data.
+    written: Mutex<Vec<(SealedGroup, bool)>>,
 }
 
 impl Storage {
@@ -173,14 +163,8 @@ impl Shared {
         let waker = waker();
         loop {
             let mut guard = self.stages.write.lock();
-            match self.next_step(&waker, &mut guard) {
-                Step::Commit(group) => self.commit(*group, guard),
-                Step::Sync => {
-                    drop(guard);
-                    self.sync_while_due();
-                }
-                Step::Stop => break,
-            }
+            let Some(group) = self.next_group(&waker, &mut guard) else { break };
+            self.commit(group, guard);
         }
         // Updates the durable marker.
         if let Err(failed) = self.store.sync() {
@@ -188,8 +172,12 @@ impl Shared {
         }
     }
 
-    /// Waits for the next step. Stops at shutdown once everything is written.
-    fn next_step(&self, waker: &Waker, flush_thread: &mut Option<JoinHandle<()>>) -> Step {
+    /// Waits for the next group. Returns `None` at shutdown once everything is written.
+    fn next_group(
+        &self,
+        waker: &Waker,
+        flush_thread: &mut Option<JoinHandle<()>>,
+    ) -> Option<SealedGroup> {
         loop {
             // Read the flag before sealing, so that no write that preceded it is missed. At
             // shutdown, first finish the other threads' work, which may produce more writes.
@@ -202,23 +190,12 @@ impl Shared {
                 exit_on_failure(&failed);
             }
             if let Some(group) = self.seal(waker) {
-                return Step::Commit(Box::new(group));
+                return Some(group);
             }
             if stopping {
-                return Step::Stop;
+                return None;
             }
-            let (now, mut written) = (self.clock.now(), self.stages.written.lock());
-            if written.expire(now) {
-                return Step::Sync;
-            }
-            let state = written.state();
-            drop(written);
-            match state {
-                State::Deferred(until) => {
-                    thread::park_timeout(Duration::from_millis(until.since(now)));
-                }
-                State::Empty | State::Due => thread::park(),
-            }
+            thread::park();
         }
     }
 
@@ -246,8 +223,8 @@ impl Shared {
         group.unwrap_or_else(|failed| exit_on_failure(&failed))
     }
 
-    /// Writes a group and fsyncs it, unless that can be deferred. If another thread is in an fsync,
-    /// that thread syncs this group next, together with all others written by then.
+    /// Writes a group and fsyncs it. If another thread is in an fsync, that thread syncs this group
+    /// next, together with all others written by then.
     fn commit(&self, mut group: SealedGroup, mut guard: MutexGuard<'_, Option<JoinHandle<()>>>) {
         for replica in group
             .quarantined_replicas(&*self.store)
@@ -264,20 +241,11 @@ impl Shared {
         if let Some(chunks) = chunks {
             *guard = Some(self.clone().spawn_flush(chunks));
         }
-        let facts = Written { has_data: is_written, is_awaited: group.is_awaited() };
-        let mut written = self.stages.written.lock();
-        written.push(group, facts, self.clock.now());
-        if matches!(written.state(), State::Deferred(_)) {
-            self.node.set_deferring(true);
-        }
-        drop((written, guard));
-        self.sync_while_due();
-    }
-
-    fn sync_while_due(&self) {
+        self.stages.written.lock().push((group, is_written));
+        drop(guard);
         // Check again after releasing the sync lock: a thread that failed to take it relies on this
         // one.
-        while self.stages.written.lock().state() == State::Due
+        while !self.stages.written.lock().is_empty()
             && let Some(guard) = self.stages.sync.try_lock()
         {
             self.sync_written(&guard);
@@ -286,12 +254,10 @@ impl Shared {
 
     /// Fsyncs all written groups and confirms their publishes.
     fn sync_written(&self, _guard: &MutexGuard<'_, ()>) {
-        let mut written = self.stages.written.lock();
-        let (groups, is_any_written) = written.take();
+        let groups = std::mem::take(&mut *self.stages.written.lock());
+        let is_any_written = groups.iter().any(|(_, is_written)| *is_written);
         self.node.set_syncing(is_any_written);
-        self.node.set_deferring(false);
-        drop(written);
-        self.sync_groups(groups, is_any_written);
+        self.sync_groups(groups.into_iter().map(|(group, _)| group), is_any_written);
         self.node.set_syncing(false);
     }
 

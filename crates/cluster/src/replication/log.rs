@@ -7,7 +7,6 @@ use crate::bugs::Bug;
 use crate::ids::{Epoch, Position, ProducerId};
 use crate::shared_bytes;
 use leveret_engine::OpIndex;
-use leveret_engine::queue::storage::ops::encode::is_encoded_ack;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
@@ -97,12 +96,6 @@ impl Entry {
             Payload::Op(op) => ENTRY_BYTES + op.bytes.len(),
             Payload::EpochStart | Payload::SessionEnd(_) => ENTRY_BYTES,
         }
-    }
-
-    /// Returns whether the entry records consumer acks, for whose commit no client waits.
-    #[must_use]
-    pub fn is_ack(&self) -> bool {
-        matches!(&self.payload, Payload::Op(op) if is_encoded_ack(&op.bytes))
     }
 }
 

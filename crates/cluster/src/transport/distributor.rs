@@ -85,7 +85,7 @@ impl Distributor {
             let outbox = known.map(|(_, outbox)| Arc::clone(outbox));
             let frames: Vec<_> = frames.map(|(_, frame)| frame).collect();
             if let Some(outbox) = outbox.or_else(|| transport.peers.lock().get(&to)?.outbox()) {
-                outbox.send(frames, (transport.identity.clock)());
+                outbox.send(frames);
             }
         }
     }

@@ -1,15 +1,13 @@
 //! One-way frames: the sender and receiver of a frame connection.
 
 use std::convert::Infallible;
-use std::pin::pin;
 use std::sync::Arc;
 
-use tokio::time::sleep;
 use tracing::error;
 
 use super::FrameHandler;
 use super::handshake::Connection;
-use super::outbox::{Batch, HOLD, Outbox};
+use super::outbox::{Batch, Outbox};
 use super::stream::{StreamError, write};
 use super::watchdog::{Watchdog, probe_timer};
 use crate::ids::{Incarnation, NodeId};
@@ -29,23 +27,14 @@ pub(super) async fn send(
     let watchdog = Watchdog::new(version);
     let writing = async {
         let (mut probe, mut number) = (probe_timer(), 0);
-        let (mut hold, mut is_holding) = (pin!(sleep(HOLD)), false);
         loop {
             tokio::select! {
                 () = outbox.changed() => {}
-                () = &mut hold, if is_holding => {
-                    is_holding = false;
-                    outbox.end_hold();
-                }
                 _ = probe.tick() => {
                     number += 1;
                     let incarnation = Incarnation::default();
                     outbox.push_keepalive(Frame::Heartbeat { number, incarnation, durable: 0 });
                 }
-            }
-            if !is_holding && outbox.is_holding() {
-                is_holding = true;
-                hold.set(sleep(HOLD));
             }
             let Some(Batch { mut writer, mut bytes, frames }) = outbox.take_due() else { continue };
             for frame in frames {

@@ -3,35 +3,22 @@
 //! The thread that queues a small batch writes it at once if the connection is idle, which saves a
 //! task switch on the path of a confirm. The connection's task encodes and writes everything else,
 //! so that bulk traffic to different peers uses different cores.
-//!
-//! While other ops are replicated in quick succession, frames with only acks are *held* for the
-//! next one, for up to [`HOLD`]. No client waits for them, and the follower is woken half as often.
-//! Otherwise they are not held, because a leader change redelivers the messages of held acks.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
-use leveret_engine::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::Span;
 
 use super::stream::Writer;
-use crate::replication::{Entry, ReplicaMessage};
 use crate::wire::Frame;
-
-/// The longest time for which frames are held, apart from the timer's resolution.
-pub(super) const HOLD: Duration = Duration::from_millis(2);
-
-/// Acks are held if the last two other ops were sent within this many milliseconds.
-const BUSY_MS: u64 = 3;
 
 /// The queued bytes per peer at which no more frames are taken until they are written. A peer that
 /// stops reading is disconnected by the watchdog.
 const OUTBOX_BYTES_MAX: usize = 4 << 20;
 
-/// The size from which queued frames are neither held nor written directly.
+/// The size from which queued frames are not written directly.
 const SMALL_BYTES: usize = 16 << 10;
 
 /// The size that is assumed for a frame or replication message without its payload.
@@ -61,12 +48,8 @@ struct Inner {
     frames: Vec<Frame>,
     /// The approximate size of `frames`.
     frame_bytes: usize,
-    /// Whether the contents must be written without delay.
+    /// Whether the connection's task has something to write or flush.
     is_due: bool,
-    /// Whether the connection's task is to end the hold after [`HOLD`].
-    is_holding: bool,
-    /// When the last two frames with ops other than acks were sent, the earlier first.
-    ops_sent_at: [Option<Timestamp>; 2],
     /// The task that waits for room.
     sender_waker: Option<Waker>,
 }
@@ -106,8 +89,8 @@ impl Outbox {
         is_full
     }
 
-    /// Writes, queues or holds frames. A closed outbox drops them.
-    pub(super) fn send(&self, frames: impl IntoIterator<Item = Frame>, now: Timestamp) {
+    /// Writes or queues frames. A closed outbox drops them.
+    pub(super) fn send(&self, frames: impl IntoIterator<Item = Frame>) {
         let mut inner = self.inner.lock();
         if inner.span.is_none() {
             return;
@@ -115,18 +98,10 @@ impl Outbox {
         for frame in frames {
             let n_messages = if let Frame::Copies(all) = &frame { all.len() } else { 1 };
             inner.frame_bytes += n_messages * OVERHEAD_BYTES + frame.payload_bytes();
-            inner.is_due |= !inner.may_hold(&frame, now);
             inner.frames.push(frame);
         }
-        let needs_task = if inner.len() >= SMALL_BYTES {
-            inner.is_due = true;
-            true
-        } else if inner.is_due {
-            inner.is_due = !inner.write_directly();
-            inner.is_due
-        } else {
-            !std::mem::replace(&mut inner.is_holding, true)
-        };
+        let needs_task = inner.len() >= SMALL_BYTES || !inner.write_directly();
+        inner.is_due = needs_task;
         drop(inner);
         if needs_task {
             self.more.notify_one();
@@ -140,21 +115,9 @@ impl Outbox {
         inner.is_due = true;
     }
 
-    /// Waits until a batch may be due or a hold may have begun.
+    /// Waits until a batch may be due.
     pub(super) async fn changed(&self) {
         self.more.notified().await;
-    }
-
-    /// Returns whether [`Self::end_hold`] must be called after [`HOLD`].
-    pub(super) fn is_holding(&self) -> bool {
-        self.inner.lock().is_holding
-    }
-
-    /// Makes the held frames due.
-    pub(super) fn end_hold(&self) {
-        let mut inner = self.inner.lock();
-        inner.is_holding = false;
-        inner.is_due |= !inner.frames.is_empty();
     }
 
     /// Takes the contents if they are due. [`Self::set_idle`] returns the writer and the buffer.
@@ -185,17 +148,6 @@ impl Inner {
         self.bytes.len() + self.frame_bytes
     }
 
-    /// Returns whether a frame may be held, and notes the time of other ops.
-    fn may_hold(&mut self, frame: &Frame, now: Timestamp) -> bool {
-        let Frame::Copies(messages) = frame else { return false };
-        if messages.iter().any(|message| !entries_of(message).iter().all(Entry::is_ack)) {
-            self.ops_sent_at = [self.ops_sent_at[1], Some(now)];
-            return false;
-        }
-        self.ops_sent_at[0].is_some_and(|at| now.since(at) <= BUSY_MS)
-            && messages.iter().all(|message| !entries_of(message).is_empty())
-    }
-
     /// Tries to write everything without blocking, and returns whether it did. The connection's
     /// task continues otherwise, and meets any error again.
     fn write_directly(&mut self) -> bool {
@@ -217,9 +169,5 @@ impl Inner {
     }
 }
 
-fn entries_of(message: &ReplicaMessage) -> &[Entry] {
-    if let ReplicaMessage::Append(append) = message { &append.entries } else { &[] }
-}
-
 #[cfg(test)]
-pub(super) mod tests;
+mod tests;

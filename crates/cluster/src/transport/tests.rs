@@ -228,8 +228,6 @@ async fn frames_keep_their_order_whichever_thread_writes_them() {
     assert_eq!(a.next_event().await, Event::Up(NodeId(2), Incarnation(20)));
     let frame = |number: u64| match number % 7 {
         0 => Frame::Agreement(vec![number as u8; 100_000].into()),
-        1 | 5 => outbox::tests::ack_frame(),
-        2 => outbox::tests::op_frame(),
         _ => numbered_frame(number),
     };
     let mailbox = Arc::clone(&a.frames);

@@ -21,7 +21,6 @@ pub struct SealedGroup {
     pub batch: Batch,
     /// The bodies that the batch's record lacks.
     pub(super) splices: Vec<Splice>,
-    pub(super) is_awaited: bool,
     /// The queues in the group.
     pub(super) queues: Vec<GroupMember>,
     /// The group's sequence number in the journal.
@@ -72,13 +71,6 @@ impl GroupMember {
 }
 
 impl SealedGroup {
-    /// Returns false if the group holds only acks. No client waits for their fsync, so the caller
-    /// may defer it briefly; see [`Node::set_deferring`](crate::Node::set_deferring).
-    #[must_use]
-    pub fn is_awaited(&self) -> bool {
-        self.is_awaited
-    }
-
     /// Takes the bodies that [`Node::seal_spliced`](crate::Node::seal_spliced) has left out of the
     /// record. They must be written with it.
     pub fn take_splices(&mut self) -> Vec<Splice> {

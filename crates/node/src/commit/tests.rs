@@ -1,7 +1,6 @@
 //! Tests of group commit, checkpoints and recovery, on an in-memory store that simulates crashes.
 
 mod dead_letter_order;
-mod deferred;
 mod late_loads;
 mod memory;
 mod pinned;

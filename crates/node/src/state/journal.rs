@@ -138,10 +138,6 @@ struct OpenGroup {
     throttled_loads: Vec<ChunkLoad>,
     /// Whether the previous group is being fsynced.
     syncing: bool,
-    /// Whether the writer defers the fsync of acks. Further acks wait as during an fsync.
-    deferring: bool,
-    /// Whether the group has anything other than acks, for which no client waits.
-    is_awaited: bool,
     waker: Option<Waker>,
     /// Wakes the writer that handles a large group during an fsync.
     second_writer: Option<Waker>,
@@ -153,8 +149,6 @@ pub(crate) struct ClosedGroup {
     pub(crate) entries: Vec<Entry>,
     /// The approximate memory size of the ops.
     pub(crate) bytes: usize,
-    /// Whether it has anything other than acks.
-    pub(crate) is_awaited: bool,
 }
 
 /// One queue's part of a group.
@@ -183,11 +177,9 @@ impl Journal {
         if bytes == 0 {
             return ops.clear();
         }
-        let is_awaited = ops.iter().any(|logged| !matches!(logged.op, Op::Ack(_)));
         let waker = {
             let mut open = self.open.lock();
             let entry = open.entry(cell, false);
-            open.is_awaited |= is_awaited;
             match open.entries.get_mut(entry).map(|entry| &mut entry.content) {
                 Some(Content::Ops(known)) if known.is_empty() => std::mem::swap(known, ops),
                 Some(Content::Ops(known)) => known.append(ops),
@@ -358,8 +350,7 @@ impl Drop for GroupHold {
 impl OpenGroup {
     /// Returns whether a group should be sealed now.
     fn is_due(&self) -> bool {
-        let is_disk_busy = self.syncing || (self.deferring && !self.is_awaited);
-        let is_worth_writing = !is_disk_busy || self.bytes >= Limits::get().early_group_bytes;
+        let is_worth_writing = !self.syncing || self.bytes >= Limits::get().early_group_bytes;
         !self.full.is_empty() || (!self.entries.is_empty() && is_worth_writing)
     }
 
@@ -391,7 +382,7 @@ impl OpenGroup {
         let number = self.number;
         self.number += 1;
         let (entries, bytes) = (std::mem::take(&mut self.entries), std::mem::take(&mut self.bytes));
-        ClosedGroup { number, entries, bytes, is_awaited: std::mem::take(&mut self.is_awaited) }
+        ClosedGroup { number, entries, bytes }
     }
 
     /// Returns the index of the queue's entry, and adds one unless its newest entry is of the right

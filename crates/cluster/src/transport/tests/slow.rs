@@ -84,7 +84,7 @@ async fn send_large_frame(bytes_max: usize) -> Result<Event, StreamError> {
     let (near, far) = slow_link(bytes_max);
     let (outbox, (mailbox, mut events)) = (Outbox::default(), Mailbox::new());
     outbox.open(VERSION_MAX, Span::none());
-    outbox.send([large_frame()], Timestamp(NOW));
+    outbox.send([large_frame()]);
     tokio::spawn(frames::receive(far, mailbox));
     tokio::select! {
         Err(ended) = frames::send(near, &outbox) => Err(ended),

@@ -97,16 +97,6 @@ impl Journal {
         wake(waker);
     }
 
-    /// Records whether the fsync of a group of acks is being deferred.
-    pub(crate) fn set_deferring(&self, deferring: bool) {
-        let waker = {
-            let mut open = self.open.lock();
-            open.deferring = deferring;
-            open.waker_if_due()
-        };
-        wake(waker);
-    }
-
     /// Returns whether a group is due during an fsync. If not, `waker` is woken when one is.
     pub(crate) fn wants_second_writer(&self, waker: &Waker) -> bool {
         let mut open = self.open.lock();

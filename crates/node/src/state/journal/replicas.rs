@@ -47,11 +47,6 @@ impl ReplicaWrite {
         if let Self::Log(write) = self { Some(write) } else { None }
     }
 
-    fn has_only_acks(&self) -> bool {
-        matches!(self, Self::Log(LogWrite::Append { entries, .. })
-            if entries.iter().all(|entry| entry.is_ack()))
-    }
-
     fn size(&self) -> usize {
         match self {
             Self::Log(LogWrite::Append { entries, .. }) => {
@@ -77,11 +72,9 @@ impl Journal {
     ) -> u64 {
         let bytes: usize = new_writes.iter().map(ReplicaWrite::size).sum();
         let replaced = new_writes.iter().any(|write| matches!(write, ReplicaWrite::Replace { .. }));
-        let is_awaited = !new_writes.iter().all(ReplicaWrite::has_only_acks);
         let (number, waker) = {
             let mut open = self.open.lock();
             let at = open.entry(cell, true);
-            open.is_awaited |= is_awaited;
             if let Some(Content::Replica { writes, last: upto, ticket: newest }) =
                 open.entries.get_mut(at).map(|entry| &mut entry.content)
             {

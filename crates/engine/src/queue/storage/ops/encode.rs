@@ -135,12 +135,6 @@ pub fn encode_op(logged: &LoggedOp, out: &mut Vec<u8>) {
     }
 }
 
-/// Returns whether the output of [`encode_op`] is an [`Op::Ack`].
-#[must_use]
-pub fn is_encoded_ack(op: &[u8]) -> bool {
-    op.starts_with(&[VERSION, ACK])
-}
-
 struct Writer<'a> {
     out: &'a mut Vec<u8>,
     /// The index of the previous op.
