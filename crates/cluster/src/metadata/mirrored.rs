@@ -41,7 +41,7 @@ impl Metadata {
         let placement = Placement::at_level(queue, self.feature_level);
         let nodes = self.initial_nodes(queue.id, &placement, from);
         let can_lead = self.node(from).is_some_and(|it| it.role == NodeRole::Data && it.is_live());
-        match self.live_home(queue.id).or((nodes.is_empty() && can_lead).then_some(from)) {
+        match self.live_home(queue.id).or_else(|| (nodes.is_empty() && can_lead).then_some(from)) {
             Some(home) => {
                 self.assign(queue.id, &[home], placement, changes);
                 self.converge(queue.id, changes);

@@ -58,8 +58,8 @@ impl ConnectionSlots {
         let _all = self.free.acquire_many(self.n).await;
     }
 
-    /// Waits for a free slot for the listener on `port`. `last_warning` is the time of the last warning that
-    /// none was free.
+    /// Waits for a free slot for the listener on `port`. `last_warning` is the time of the last
+    /// warning that none was free.
     pub(crate) async fn acquire(
         &self,
         port: u16,

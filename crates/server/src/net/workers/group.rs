@@ -143,8 +143,8 @@ impl Group {
         tasks.iter().for_each(|task| task.cancel());
     }
 
-    /// Lets another thread stand in for this one until the result is dropped. Returns `None` if this
-    /// thread is not a worker or is already replaced.
+    /// Lets another thread stand in for this one until the result is dropped. Returns `None` if
+    /// this thread is not a worker or is already replaced.
     pub(super) fn replace_current_thread() -> Option<Replaced> {
         let group = CURRENT.take()?;
         let mut state = group.state.lock();
