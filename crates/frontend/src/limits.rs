@@ -1,6 +1,10 @@
 //! Fixed limits that apply to every client protocol, each with its reason. The configurable limits
 //! are in [`crate::ConnectionConfig`].
 
+/// How long a connection that its client has closed waits for pending calls with input buffered
+/// behind them, in milliseconds. That input is then discarded.
+pub const BUFFERED_INPUT_WAIT_MS: u64 = 5_000;
+
 /// The messages that a connection may route in one turn, counted once per target queue. One read
 /// may contain thousands of messages, each bound for thousands of queues, and would otherwise
 /// starve other connections. A publisher to a single queue never reaches the limit.

@@ -88,6 +88,12 @@ pub trait Protocol: Sized {
         false
     }
 
+    /// Returns whether input that was already consumed waits behind a pending call. When the
+    /// transport is lost, the call gets time to complete before [`closed`](Self::closed).
+    fn has_buffered_input(&self) -> bool {
+        false
+    }
+
     /// Tells the connection, before a [`tick`](Self::tick), whether the node has stopped reading
     /// it. The client's silence must not count against it meanwhile.
     fn set_input_paused(&mut self, _paused: bool) {}

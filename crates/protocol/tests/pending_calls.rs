@@ -187,6 +187,21 @@ fn close_ok_waits_until_the_exclusive_queues_are_gone() {
 }
 
 #[test]
+fn connection_close_waits_a_limited_time_for_buffered_frames() {
+    let closing = "
+        C1: queue.declare queue=q
+        S1: queue.declare-ok queue=q
+        node defers
+        C1: queue.bind queue=q exchange=amq.direct key=k nowait
+        C1: publish exchange=amq.direct key=k body=1
+        C: connection.close code=200
+        node prompt";
+    let closed = "S: connection.close-ok\nholds\n# q:";
+    check(&format!("{closing}\nnode answers\n{closed} 1 ready, 0 unacked"));
+    check(&format!("{closing}\n+ 4999ms\n+ 1ms\n{closed} 0 ready, 0 unacked"));
+}
+
+#[test]
 fn frames_are_buffered_behind_a_commit() {
     check(
         "

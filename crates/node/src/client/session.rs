@@ -122,6 +122,25 @@ impl<P: Protocol> ClientSession<P> {
     /// Handles the mailbox and due timeouts, then encodes deliveries for the ready consumers.
     /// `waker` is woken when more mail arrives.
     pub fn run(&mut self, now: Timestamp, waker: &Waker) {
+        self.handle_mail(now, waker);
+        self.deliver(now);
+    }
+
+    /// Processes input that waits behind pending calls, after the socket is lost. Discards the
+    /// output and delivers nothing. Returns whether none is left; otherwise `waker` is woken when
+    /// there is mail.
+    pub fn finish_input(&mut self, now: Timestamp, waker: &Waker) -> bool {
+        while self.connection.has_buffered_input() {
+            self.out.advance(self.out.len());
+            self.handle_mail(now, waker);
+            if !self.connection.has_deferred_input() {
+                break;
+            }
+        }
+        !self.connection.has_buffered_input()
+    }
+
+    fn handle_mail(&mut self, now: Timestamp, waker: &Waker) {
         self.now = now;
         self.leased.begin(&self.services.state, &self.out);
         self.handle.mailbox.drain(&mut self.mail, waker);
@@ -149,7 +168,6 @@ impl<P: Protocol> ClientSession<P> {
             self.connection.set_input_paused(self.is_held_back(now));
             self.turn(now, |connection, broker, out| connection.tick(now, broker, out));
         }
-        self.deliver(now);
     }
 
     /// Returns whether the client has no deliveries to acknowledge and no confirms to wait for. Any

@@ -1,4 +1,5 @@
-//! The waits of a connection for authentication backends. The socket is not read meanwhile.
+//! The waits of a connection for authentication backends, and of its close for the channels.
+//! The socket is not read meanwhile.
 
 use leveret_codec::amqp::connection;
 use leveret_engine::Timestamp;
@@ -16,8 +17,9 @@ pub(crate) enum BackendWait {
     Vhost(Deferred<()>),
     /// connection.update-secret.
     Secret(Deferred<LoginResult>),
-    /// connection.close, which must not overtake a publish that waits for its permission.
-    Close(connection::Close),
+    /// connection.close, which must not overtake a publish that waits for its permission, nor,
+    /// until the given time, frames that are buffered behind a call.
+    Close(connection::Close, Timestamp),
 }
 
 impl Connection {
@@ -59,15 +61,25 @@ impl Connection {
                     return self.on_secret_result(result, now, broker, out);
                 }
             }
-            (Phase::Running, BackendWait::Close(method)) => {
+            (Phase::Running, BackendWait::Close(method, until)) => {
                 let has_backend = self.shared.client.decisions().is_some();
-                if !has_backend || !self.channels.iter_mut().any(|channel| channel.is_waiting()) {
+                let must_wait = self.shared.buffered_bytes > 0 && now < *until
+                    || has_backend && self.channels.iter_mut().any(|channel| channel.is_waiting());
+                if !must_wait {
                     return self.close_by_client(method, now, broker, out);
                 }
             }
             _ => return,
         }
         self.backend_wait = Some(wait);
+    }
+
+    /// Returns when connection.close stops waiting for buffered frames.
+    pub(super) fn close_wait_deadline(&self) -> Option<Timestamp> {
+        match self.backend_wait.as_deref() {
+            Some(BackendWait::Close(_, until)) if *until > self.shared.now => Some(*until),
+            _ => None,
+        }
     }
 
     /// Discards the backend's cached decisions once they are due, with the routes based on them.

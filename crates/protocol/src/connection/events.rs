@@ -68,7 +68,7 @@ impl Connection {
             Event::Alarm(None) => self.alarm_cleared(now, out),
             Event::Close { code, text } => self.force_close(code, text, now, broker, out),
         }
-        if matches!(self.backend_wait.as_deref(), Some(BackendWait::Close(_))) {
+        if matches!(self.backend_wait.as_deref(), Some(BackendWait::Close(..))) {
             self.poll_backend(now, broker, out);
         }
         self.finish_turn(now, broker, out);

@@ -3,6 +3,7 @@
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::put_method;
 use leveret_engine::{Command, Timestamp};
+use leveret_frontend::limits::BUFFERED_INPUT_WAIT_MS;
 use leveret_frontend::{Broker, Call, ConnectionEnd, Output};
 
 use crate::connection::backend::BackendWait;
@@ -27,7 +28,8 @@ impl Connection {
                 self.open(method, now, broker, out);
             }
             (Phase::Running, connection::AMQPMethod::Close(method)) => {
-                self.await_backend(BackendWait::Close(method.clone()), now, broker, out);
+                let wait = BackendWait::Close(method.clone(), now.plus(BUFFERED_INPUT_WAIT_MS));
+                self.await_backend(wait, now, broker, out);
             }
             (Phase::Running, connection::AMQPMethod::UpdateSecret(method)) => {
                 self.update_secret(method.new_secret.as_bytes(), now, broker, out);

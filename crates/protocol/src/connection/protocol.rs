@@ -88,6 +88,10 @@ impl Protocol for Connection {
         !self.deferred.is_empty()
     }
 
+    fn has_buffered_input(&self) -> bool {
+        self.shared.buffered_bytes > 0
+    }
+
     fn set_input_paused(&mut self, paused: bool) {
         self.input_paused = paused;
     }

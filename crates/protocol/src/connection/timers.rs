@@ -42,7 +42,11 @@ impl Connection {
             Phase::Running => {
                 let (acks, client) = (self.shared.ack_timer.due(), &self.shared.client);
                 let access = [client.token_deadline(), client.decisions_deadline()];
-                [heartbeat, acks].into_iter().chain(access).flatten().min()
+                [heartbeat, acks, self.close_wait_deadline()]
+                    .into_iter()
+                    .chain(access)
+                    .flatten()
+                    .min()
             }
             _ => heartbeat.into_iter().chain(self.handshake_deadline()).min(),
         }

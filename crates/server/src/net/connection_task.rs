@@ -18,15 +18,18 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{self, Poll};
 use std::thread;
+use std::time::Duration;
 
 use leveret_engine::Timestamp;
 use leveret_engine::view::TlsView;
+use leveret_frontend::limits::BUFFERED_INPUT_WAIT_MS;
 use leveret_frontend::{ConnectionEnd, Protocol};
 use leveret_node::{ClientSession, Endpoints, Node, OutputState};
 use leveret_protocol::Connection;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_rustls::rustls::ServerConnection;
 use tokio_rustls::server::TlsStream;
 use tracing::{Span, error};
@@ -208,6 +211,15 @@ pub async fn serve_protocol<P: Protocol, S: Transport>(
             .unwrap_or(Poll::Ready(End::Panicked))
     })
     .await;
+    if matches!(end, End::Eof | End::Io(_)) {
+        let finish = poll_fn(|cx| {
+            let _entered = span.enter();
+            let finish = || task.session.finish_input(task.clock.now(), cx.waker());
+            let is_done = catch_unwind(AssertUnwindSafe(finish)).unwrap_or(true);
+            if is_done { Poll::Ready(()) } else { Poll::Pending }
+        });
+        _ = timeout(Duration::from_millis(BUFFERED_INPUT_WAIT_MS), finish).await;
+    }
     let _entered = span.enter();
     let now = task.clock.now();
     if catch_unwind(AssertUnwindSafe(|| task.session.disconnect(now))).is_err() {

@@ -141,6 +141,28 @@ async fn send_timeout_is_suspended_while_an_alarm_blocks_the_client() {
     broker.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn publish_behind_a_pending_declare_survives_the_end_of_the_stream() {
+    let broker = Fixture::start("task-buffered", |_| {}).await;
+    let (mut client, task) = broker.connect(|pipe| pipe, &login(0)).await;
+    read_login(&mut client).await;
+    let durable_declare = frame(1, 1, b"\0\x32\0\x0a\0\0\x01q\x12\0\0\0\0");
+    let publish = frame(1, 1, b"\0\x3c\0\x28\0\0\0\x01q\0");
+    let header = frame(2, 1, &[0, 60, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+    client.write_all(&[durable_declare, publish, header].concat()).await.unwrap();
+    drop(client);
+    task.await.unwrap();
+
+    let (mut client, _task) = broker.connect(|pipe| pipe, &login(0)).await;
+    read_login(&mut client).await;
+    client.write_all(&frame(1, 1, b"\0\x3c\0\x46\0\0\x01q\x01")).await.unwrap();
+    let mut response = [0; 11];
+    timeout(PATIENCE, client.read_exact(&mut response)).await.unwrap().unwrap();
+    assert_eq!(response[7..], [0, 60, 0, 71], "basic.get-ok");
+    drop(client);
+    broker.stop().await;
+}
+
 #[tokio::test]
 async fn probe_writes_to_a_socket_that_is_not_reported_writable() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
