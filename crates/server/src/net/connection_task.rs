@@ -136,11 +136,6 @@ impl Transport for TlsStream<Socket> {
         let (socket, tls) = self.get_mut();
         flush_directly(socket.io(), tls)
     }
-
-    fn is_drained(&self) -> bool {
-        let (socket, tls) = self.get_ref();
-        socket.is_drained() && tls.wants_read()
-    }
 }
 
 fn read_directly(socket: &impl AsFd, room: &mut [u8]) -> Option<usize> {
@@ -285,12 +280,9 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             if self.session.is_closed() && self.poll_close(cx, now) {
                 return Poll::Ready(End::Closed);
             }
-            let has_input = if wanted_read {
-                received && (self.has_pending_frames || self.busy || !self.stream.is_drained())
-            } else {
-                // The node or the write may have lifted backpressure.
-                self.session.wants_read(now)
-            };
+            // The node or the write may have lifted backpressure.
+            let has_input = (received && (self.busy || !self.stream.is_drained()))
+                || ((self.has_pending_frames || !wanted_read) && self.session.wants_read(now));
             if !has_input && !self.session.has_work() && !self.poll_deadline(cx) {
                 return Poll::Pending;
             }

@@ -177,8 +177,10 @@ impl<T, W: Clone + PartialEq> Schedule<T, W> {
     /// at the start of each turn.
     pub(super) fn help(&mut self) -> Option<Help<W>> {
         let has_work = !self.queue.is_empty() || self.poller == Poller::Free;
+        // Without a sleeper there is no watchdog, so no task may wait while a thread is idle.
+        let is_unwatched = self.sleepers.is_empty() && self.poller == Poller::Waiting;
         if has_work
-            && self.n_busy < self.n_wanted()
+            && (is_unwatched || self.n_busy < self.n_wanted())
             && let Some(help) = self.recruit()
         {
             self.n_busy += 1;

@@ -91,6 +91,13 @@ fn watchdog_replaces_a_stalled_thread_until_its_turn_ends() {
     assert_eq!(schedule.next(&1, 0), Step::Poll { wait: true });
     schedule.finish(turn);
     assert_eq!(schedule.n_wanted(), 1);
+
+    // No thread sleeps now, so none would notice another stall.
+    schedule.push(1, SHORT_NS);
+    run(&mut schedule, 0);
+    assert_eq!(schedule.help(), None);
+    schedule.push(2, SHORT_NS);
+    assert_eq!(schedule.help(), Some(Help::Poller));
 }
 
 #[test]
