@@ -14,6 +14,7 @@ use parking_lot::MutexGuard;
 use super::error::PerfError;
 use super::latency::{Clock, Latency, Stamp};
 use super::order::Order;
+use super::round_trip::REPLY_TO;
 use super::scan::{Deliveries, FrameHandler, Scanner};
 use super::shared::{ConsumerState, Event, GRACE_PERIOD, Run};
 use super::stream::Stream;
@@ -86,9 +87,11 @@ fn consumer_tag(i: usize) -> String {
 
 /// Returns the `basic.consume` for queue `i` of a connection.
 pub(super) fn consume(queue: &str, i: usize, no_ack: bool) -> AMQPClass {
+    // LavinMQ derives a reply address from the tag, so the broker must choose a unique one.
+    let tag = if queue == REPLY_TO { String::new() } else { consumer_tag(i) };
     AMQPClass::Basic(basic::AMQPMethod::Consume(basic::Consume {
         queue: queue.into(),
-        consumer_tag: consumer_tag(i).as_str().into(),
+        consumer_tag: tag.as_str().into(),
         no_local: false,
         no_ack,
         exclusive: false,

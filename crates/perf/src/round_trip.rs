@@ -22,7 +22,7 @@ use super::template::{Batch, Publish};
 use super::topology::queue_declare;
 
 /// The pseudo-queue of direct reply-to.
-const REPLY_TO: &str = "amq.rabbitmq.reply-to";
+pub(super) const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 /// Size of the read buffer of a connection that receives no messages.
 const HANDSHAKE_BUFFER: usize = 2 * 1024;
 
