@@ -8,6 +8,7 @@ pub(crate) mod table;
 mod validate;
 
 use crate::error::{ArgumentError, BrokerError, ResourceName};
+use crate::limits::NAME_BYTES_MAX;
 use crate::settings::{DeadLetterStrategy, Overflow, QueueKind};
 use leveret_codec::{Table, Value};
 use std::sync::Arc;
@@ -52,6 +53,11 @@ pub(crate) fn hundredths(value: &Value) -> Option<u64> {
         other => return u64::try_from(other.as_i64()?).ok()?.checked_mul(100),
     };
     (0.0..=1e9).contains(&hundredths).then_some(hundredths as u64)
+}
+
+/// Returns whether a message header can have this name, which is a short string.
+pub(crate) fn is_header_name(name: &str) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&name.len())
 }
 
 /// Parses an age such as `7D` into milliseconds, saturating on overflow. The units are years,

@@ -241,6 +241,18 @@ impl Command {
         }
     }
 
+    /// Returns a key that 0.1.0 does not know, if the command sets a policy with one. A cluster
+    /// must not propose such a command at feature level 0, because only some nodes would apply it.
+    #[must_use]
+    pub fn new_policy_key(&self) -> Option<&'static str> {
+        match self.inner() {
+            Self::PutPolicy(spec) | Self::PutOperatorPolicy(spec) => {
+                crate::policy::level_1_key(&spec.definition)
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the `queue` of a [`Command::Mirrored`], or `None` for any other command.
     #[must_use]
     pub fn mirrored(&self) -> Option<Option<QueueId>> {

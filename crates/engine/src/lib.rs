@@ -24,8 +24,8 @@ pub mod time;
 
 pub use ids::{ChannelKey, ConnectionId, ConsumerId, QueueId, Seq, SeqRange};
 pub use settings::{
-    DeadLetterStrategy, DeadLetterTarget, Deduplication, DelayedRetry, Overflow, QueueKind,
-    QueueSettings, StreamSettings,
+    DeadLetterStrategy, DeadLetterTarget, Deduplication, DelayedRetry, Overflow, QueueExtensions,
+    QueueKind, QueueSettings, StreamSettings,
 };
 pub use time::Timestamp;
 

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use keys::term;
-pub(crate) use keys::{Allowed, term_pairs};
+pub(crate) use keys::{Allowed, level_1_key, term_pairs};
 pub use merge::effective_definition;
 
 /// A policy or an operator policy, with its pattern compiled.

@@ -3,8 +3,8 @@
 use crate::error::{BrokerError, ResourceName};
 use crate::exchange::{delay, history};
 use crate::ids::{ConnectionId, QueueId};
-use crate::policy::Policy;
-use crate::settings::{QueueKind, QueueSettings};
+use crate::policy::{Policy, merge};
+use crate::settings::{QueueExtensions, QueueKind, QueueSettings};
 use crate::view::DeleteConditions;
 use leveret_codec::{Table, Value};
 use serde::{Deserialize, Serialize};
@@ -44,6 +44,14 @@ impl QueueMeta {
     #[must_use]
     pub fn resource(&self) -> ResourceName {
         ResourceName::queue(&self.vhost, self.name.clone())
+    }
+
+    /// Computes the settings that [`Self::settings`] lacks, from the arguments and the policies.
+    #[must_use]
+    pub fn extensions(&self) -> QueueExtensions {
+        let (policy, operator) = (self.policy.as_deref(), self.operator_policy.as_deref());
+        let policies = merge::Policies { policy, operator };
+        merge::extensions(merge::Sources { kind: self.kind, arguments: &self.arguments, policies })
     }
 
     /// Returns whether the queue backs an exchange, and is created and deleted with it.

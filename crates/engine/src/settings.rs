@@ -72,6 +72,15 @@ impl QueueSettings {
     }
 }
 
+/// The effective settings of a queue beyond [`QueueSettings`], whose fields and encoding are
+/// released. [`QueueMeta::extensions`](crate::QueueMeta::extensions) computes them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueueExtensions {
+    /// The header whose value is a message's group. Never set for a stream.
+    pub message_group_header: Option<Arc<str>>,
+}
+
 /// The bounds of a queue's deduplication cache. Without either bound, a header is remembered while
 /// its message is in the queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -115,6 +115,8 @@ impl FakeNode {
                 let (vhost, name) = (meta.vhost.clone(), meta.name.clone());
                 let queue = Queue::new(meta.id, vhost, name, meta.settings.clone(), now);
                 self.queues.insert(meta.id, queue);
+                let extensions = meta.extensions();
+                self.with_queue(meta.id, |queue, fx| queue.set_extensions(&extensions, now, fx));
             }
             Change::QueueRemoved(meta) => {
                 self.with_queue(meta.id, |queue, fx| queue.close(now, fx));
@@ -122,6 +124,7 @@ impl FakeNode {
             }
             Change::QueueChanged(meta) => {
                 self.with_queue(meta.id, |queue, fx| {
+                    queue.set_extensions(&meta.extensions(), now, fx);
                     queue.set_settings(meta.settings.clone(), now, fx)
                 });
             }

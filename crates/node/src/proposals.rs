@@ -43,6 +43,11 @@ impl MetadataProposer {
         done: ProposalCallback,
     ) -> Option<ProposalResult> {
         let may_mirror = self.state.peers().feature_level() >= FeatureLevel::V1;
+        let may_have_old_peers = !may_mirror && self.state.peers().membership().is_some();
+        if let Some(key) = command.new_policy_key().filter(|_| may_have_old_peers) {
+            let text = format!("{key} needs feature level 1, and the cluster is at level 0");
+            return Some(Err(BrokerError::Validation(text.into())));
+        }
         let (pending, mirrored) = {
             let topology = self.state.topology().read();
             let mirrored = may_mirror.then(|| topology.mirrored_declare(&command)).flatten();

@@ -37,6 +37,8 @@ pub(crate) struct PolicyKey {
     pub(crate) expected: &'static str,
     /// Whether operator policies may set the key.
     pub(crate) operator: bool,
+    /// Whether a cluster accepts the key only from feature level 1.
+    pub(crate) since_level_1: bool,
 }
 
 /// The rule that picks the effective value when several of argument, policy and operator policy
@@ -100,7 +102,8 @@ impl Row {
         allowed: Allowed,
         expected: &'static str,
     ) -> Self {
-        self.policy = Some(PolicyKey { name, kinds, allowed, expected, operator: false });
+        let (operator, since_level_1) = (false, false);
+        self.policy = Some(PolicyKey { name, kinds, allowed, expected, operator, since_level_1 });
         self
     }
 
@@ -108,6 +111,13 @@ impl Row {
     pub(super) const fn operator(mut self) -> Self {
         let Some(key) = &mut self.policy else { panic!("the row has no policy key") };
         key.operator = true;
+        self
+    }
+
+    /// Sets [`PolicyKey::since_level_1`].
+    pub(super) const fn since_level_1(mut self) -> Self {
+        let Some(key) = &mut self.policy else { panic!("the row has no policy key") };
+        key.since_level_1 = true;
         self
     }
 

@@ -2,8 +2,8 @@
 //!
 //! Validation, redeclare equivalence, policy validation, merging and `docs/reference/arguments.md`
 //! all read this table. Adding an argument takes one row, one
-//! [`QueueSettings`](crate::QueueSettings) field (filled from the row in
-//! [`merge::settings`](crate::policy::merge::settings)) and the behaviour itself.
+//! [`QueueExtensions`](crate::settings::QueueExtensions) field (filled from the row in
+//! [`merge::extensions`](crate::policy::merge::extensions)) and the behaviour itself.
 //!
 //! | Part of a row | Meaning |
 //! |---|---|
@@ -12,6 +12,7 @@
 //! | `redeclare` | Per queue type, its position in the comparison. Use the next free one. |
 //! | `policy` | The key, the queue types that support it, its values and its error text. |
 //! | `operator` | Operator policies may set the key. |
+//! | `since_level_1` | A cluster refuses the key at feature level 0. |
 //! | `merge` | How argument, policy and operator policy combine. By default a policy wins. |
 //!
 //! Arguments are validated in row order. That order and the redeclare positions are RabbitMQ's, and
@@ -22,7 +23,7 @@
 //! - Raft apply validates policy keys, so accept a new key only from the feature level that
 //!   introduces it.
 //! - Arguments are validated only on submission, so an existing queue may hold any value.
-//! - `QueueSettings` has a released encoding, so a new field must be `#[serde(skip)]`.
+//! - The fields and the encoding of `QueueSettings` are released, so it gets no new field.
 //!
 //! Replica placement (`ha-*`, group sizes, locators) is not part of `QueueSettings`: the cluster
 //! crate reads those arguments and keys itself.
@@ -31,7 +32,7 @@
 use super::row::{Argument, Merge, PolicyKey, Row};
 use super::validate::{Check, LOCATORS};
 use crate::limits::{STREAM_FILTER_BYTES as FILTER, STREAM_SEGMENT_BYTES_MAX};
-use crate::policy::Allowed::{Any, AtLeast, Between, MaxAge, OneOf, Promote, Text};
+use crate::policy::Allowed::{Any, AtLeast, Between, HeaderName, MaxAge, OneOf, Promote, Text};
 use crate::policy::kind_bit;
 use crate::settings::QueueKind;
 
@@ -243,7 +244,7 @@ rows! {
         .policy("delayed-retry-max", C | Q | S, AtLeast(0), "a valid delayed retry maximum")
         .operator();
 
-    // The next six are not in RabbitMQ itself.
+    // The following arguments, up to the older leader locator, are not in RabbitMQ itself.
     /// Drops a message whose `x-deduplication-header` was already seen. Default: false.
     MESSAGE_DEDUPLICATION = Row::argument("x-message-deduplication", C | Q, Check::Boolean)
         .redeclare(&[(C, 15), (Q, 23)]);
@@ -269,6 +270,13 @@ rows! {
     /// With delayed retry, failed deliveries tolerated before dead-lettering. Default: unlimited.
     DELAYED_RETRY_LIMIT = Row::argument("x-delayed-retry-limit", C, Check::NonNegative)
         .redeclare(&[(C, 23)]);
+
+    /// Messages with the same value of this header are delivered in order, one at a time. Default:
+    /// no message groups.
+    MESSAGE_GROUP_HEADER = Row::argument("x-message-group-header", C | Q, Check::HeaderName)
+        .redeclare(&[(C, 24), (Q, 26)])
+        .policy("message-group-header", C | Q, HeaderName, "a valid header name")
+        .since_level_1().merge(Merge::ArgumentWins);
 
     /// The older name of the leader locator, used if that is unset. Default: `client-local`.
     QUEUE_MASTER_LOCATOR = Row::argument("x-queue-master-locator", C, Check::Any)

@@ -2,7 +2,7 @@
 // rabbitmq: queue.declare arguments
 
 use super::row::Row;
-use super::{QUEUE_TYPE, hundredths, invalid, max_age_ms, table};
+use super::{QUEUE_TYPE, hundredths, invalid, is_header_name, max_age_ms, table};
 use crate::error::{ArgumentError, BrokerError, ResourceName, term};
 use crate::limits::{PRIORITY_MAX, STREAM_FILTER_BYTES, STREAM_SEGMENT_BYTES_MAX, TTL_MS_MAX};
 use crate::policy::kind_bit;
@@ -23,6 +23,8 @@ pub(super) enum Check {
     DeadLetterStrategy,
     /// An integer from 1 to [`TTL_MS_MAX`].
     Expiry,
+    /// A string of 1 to 255 bytes.
+    HeaderName,
     LeaderLocator,
     /// An age such as `7D`.
     MaxAge,
@@ -136,6 +138,7 @@ impl Check {
                 keyword(value, is_valid, "invalid_dlx_strategy")
             }
             Self::Expiry => at_most(positive(value)?, TTL_MS_MAX, "value_too_large"),
+            Self::HeaderName => keyword(value, is_header_name, "invalid_header_name"),
             Self::LeaderLocator => {
                 keyword(value, |name| LOCATORS.contains(&name), "invalid_queue_locator_arg")
             }

@@ -2,7 +2,7 @@
 // rabbitmq: policy validators
 
 use super::{ALL_KINDS, PolicyOwner};
-use crate::arguments::{Merge, PolicyKey, max_age_ms, table};
+use crate::arguments::{Merge, PolicyKey, is_header_name, max_age_ms, table};
 use crate::error::BrokerError;
 use crate::parameter::ParameterValue;
 use std::sync::Arc;
@@ -14,6 +14,8 @@ pub(crate) enum Allowed {
     AtLeast(i64),
     Between(u64, u64),
     OneOf(&'static [&'static str]),
+    /// A string of 1 to 255 bytes.
+    HeaderName,
     MaxAge,
     Text,
     /// `always` or `when-synced`, or the equivalent boolean.
@@ -30,6 +32,12 @@ pub(super) fn supporting_kinds(definition: &Definition) -> u8 {
         .iter()
         .filter_map(|(name, _)| find(name))
         .fold(ALL_KINDS, |kinds, key| kinds & key.kinds)
+}
+
+/// Returns the first key of a definition that 0.1.0 does not know.
+pub(crate) fn level_1_key(definition: &Definition) -> Option<&'static str> {
+    let mut keys = definition.iter().filter_map(|(name, _)| find(name));
+    keys.find(|key| key.since_level_1).map(|key| key.name)
 }
 
 /// Validates the keys of a definition in alphabetical order. Unknown keys are reported after
@@ -69,6 +77,7 @@ impl PolicyKey {
                 .and_then(|value| u64::try_from(value).ok())
                 .is_some_and(|value| (low..=high).contains(&value)),
             Allowed::OneOf(words) => value.as_str().is_some_and(|word| words.contains(&word)),
+            Allowed::HeaderName => value.as_str().is_some_and(is_header_name),
             Allowed::MaxAge => {
                 let age = value.as_str().and_then(|age| max_age_ms(age.as_bytes()));
                 age.is_some_and(|age| age > 0)

@@ -3,14 +3,14 @@
 // rabbitmq: policy merge strategies
 
 use super::Policy;
-use crate::arguments::{Merge, Row, hundredths, max_age_ms, table};
+use crate::arguments::{Merge, Row, hundredths, is_header_name, max_age_ms, table};
 use crate::limits::{
     DELAYED_RETRY_MIN_DEFAULT_MS, DELIVERY_LIMIT_DEFAULT, STREAM_SEGMENT_BYTES_DEFAULT, TTL_MS_MAX,
 };
 use crate::parameter::ParameterValue;
 use crate::settings::{
-    DeadLetterStrategy, DeadLetterTarget, Deduplication, DelayedRetry, Overflow, QueueKind,
-    QueueSettings, RetryKind, StreamSettings,
+    DeadLetterStrategy, DeadLetterTarget, Deduplication, DelayedRetry, Overflow, QueueExtensions,
+    QueueKind, QueueSettings, RetryKind, StreamSettings,
 };
 use leveret_codec::{Table, Value};
 use std::sync::Arc;
@@ -178,6 +178,16 @@ pub(crate) fn settings(flags: Flags, sources: Sources<'_>) -> QueueSettings {
         delays_for: None,
         stream: is_stream.then(|| Box::new(stream(sources, max_bytes))),
     }
+}
+
+/// Computes the extensions of a queue. Its arguments may date from a release that did not validate
+/// them.
+pub(crate) fn extensions(sources: Sources<'_>) -> QueueExtensions {
+    if sources.kind == QueueKind::Stream {
+        return QueueExtensions::default();
+    }
+    let header = |name: &str| is_header_name(name).then(|| name.into());
+    QueueExtensions { message_group_header: sources.parsed(&table::MESSAGE_GROUP_HEADER, header) }
 }
 
 fn saturating_u32(n: u64) -> u32 {

@@ -3,6 +3,7 @@
 
 pub mod deduplication;
 pub(super) mod expiry;
+mod extensions;
 mod limits;
 pub mod parked;
 mod steps;

@@ -187,8 +187,9 @@ impl ChangeHandler {
             }
             FollowUp::Reconfigure(meta) => {
                 if let Some(cell) = self.state.queues().get(meta.id) {
-                    let settings = meta.settings.clone();
+                    let (settings, extensions) = (meta.settings.clone(), meta.extensions());
                     self.executor.with_queue(&cell, &mut turn, |queue, fx| {
+                        queue.set_extensions(&extensions, now, fx);
                         queue.set_settings(settings, now, fx);
                     });
                 }

@@ -52,6 +52,7 @@ impl QueueCell {
             meta.settings.clone(),
             now,
         );
+        queue.set_extensions(&meta.extensions(), now, &mut Effects::default());
         if clustered {
             queue.always_park_dead_letters();
         }
