@@ -49,9 +49,20 @@ impl QueueMeta {
     /// Computes the settings that [`Self::settings`] lacks, from the arguments and the policies.
     #[must_use]
     pub fn extensions(&self) -> QueueExtensions {
+        merge::extensions(self.sources())
+    }
+
+    /// Returns whether the queue has a requeue limit, so that every requeue by a client counts as a
+    /// failed delivery.
+    #[must_use]
+    pub fn limits_requeues(&self) -> bool {
+        self.settings.delivery_limit.is_some() && merge::requeue_limit(self.sources()).is_some()
+    }
+
+    fn sources(&self) -> merge::Sources<'_> {
         let (policy, operator) = (self.policy.as_deref(), self.operator_policy.as_deref());
         let policies = merge::Policies { policy, operator };
-        merge::extensions(merge::Sources { kind: self.kind, arguments: &self.arguments, policies })
+        merge::Sources { kind: self.kind, arguments: &self.arguments, policies }
     }
 
     /// Returns whether the queue backs an exchange, and is created and deleted with it.

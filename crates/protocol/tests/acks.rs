@@ -140,6 +140,51 @@ C1: basic.ack delivery=1
 }
 
 #[test]
+fn requeue_limit_counts_every_kind_of_requeue_as_a_failed_delivery() {
+    let requeues = [
+        "C1: basic.nack multiple requeue",
+        "C1: basic.recover requeue\nS1: basic.recover-ok",
+        "C1: tx.select\nS1: tx.select-ok
+        C1: basic.nack multiple requeue\nC1: tx.commit\nS1: tx.commit-ok",
+    ];
+    for (kind, requeue) in ["classic", "quorum"].into_iter().flat_map(|k| requeues.map(|r| (k, r)))
+    {
+        check(&format!(
+            "C1: queue.declare queue=d
+            S1: queue.declare-ok queue=d
+            C1: queue.declare queue=q durable arguments={{x-queue-type=S:{kind}, \
+                x-requeue-limit=I:1, x-dead-letter-exchange=S:, x-dead-letter-routing-key=S:d}}
+            S1: queue.declare-ok queue=q
+            C1: publish key=q body=1
+            C1: basic.get queue=q
+            S1: basic.get-ok delivery=1 key=q | | 1
+            {requeue}
+            C1: basic.get queue=q
+            S1: basic.get-ok delivery=2 redelivered key=q | \
+                headers={{x-acquired-count=l:1, x-delivery-count=l:1}} | 1
+            {requeue}
+            holds
+            # q: 0 ready, 0 unacked
+            # d: 1 ready, 0 unacked"
+        ));
+    }
+}
+
+#[test]
+fn nack_does_not_count_against_a_delivery_limit_alone() {
+    check(
+        "C1: queue.declare queue=q durable arguments={x-queue-type=S:quorum, x-delivery-limit=I:0}
+        S1: queue.declare-ok queue=q
+        C1: publish key=q body=1
+        C1: basic.get queue=q
+        S1: basic.get-ok delivery=1 key=q | | 1
+        C1: basic.nack delivery=1 requeue
+        holds
+        # q: 1 ready, 0 unacked",
+    );
+}
+
+#[test]
 fn recover_without_requeue_is_not_implemented() {
     for (line, id) in [("basic.recover", 110), ("basic.recover-async", 100)] {
         check(&format!(

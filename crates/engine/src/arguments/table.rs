@@ -257,6 +257,12 @@ rows! {
     CACHE_TTL = Row::argument("x-cache-ttl", C | Q, Check::Positive)
         .redeclare(&[(C, 17), (Q, 25)]);
 
+    /// Requeues tolerated before dead-lettering, including those by `basic.nack`. Default: unset.
+    REQUEUE_LIMIT = Row::argument("x-requeue-limit", C | Q, Check::NonNegative)
+        .redeclare(&[(C, 25), (Q, 27)])
+        .policy("requeue-limit", C | Q, AtLeast(0), "a valid requeue limit")
+        .since_level_1().operator().merge(Merge::Smallest);
+
     /// The factor between successive retry delays. Default: none, delays grow linearly.
     DELAYED_RETRY_MULTIPLIER = Row::argument(
         "x-delayed-retry-multiplier", C | Q, Check::Multiplier,

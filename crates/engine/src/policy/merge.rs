@@ -170,7 +170,7 @@ pub(crate) fn settings(flags: Flags, sources: Sources<'_>) -> QueueSettings {
         dead_letter_strategy: sources
             .parsed(&table::DEAD_LETTER_STRATEGY, DeadLetterStrategy::parse)
             .unwrap_or_default(),
-        counts_deliveries: is_quorum || delayed_retry.is_some(),
+        counts_deliveries: is_quorum || delayed_retry.is_some() || requeue_limit(sources).is_some(),
         delivery_limit: delivery_limit(sources),
         consumer_timeout: sources.unsigned(&table::CONSUMER_TIMEOUT),
         delayed_retry,
@@ -249,13 +249,23 @@ fn dead_letter(sources: Sources<'_>) -> Option<DeadLetterTarget> {
     })
 }
 
+/// Returns the requeue limit. It is enforced as the delivery limit, with every requeue by a client
+/// counted as a failed delivery.
+pub(crate) fn requeue_limit(sources: Sources<'_>) -> Option<u32> {
+    let limit = sources.unsigned(&table::REQUEUE_LIMIT);
+    limit.filter(|_| sources.kind != QueueKind::Stream).map(saturating_u32)
+}
+
+/// Returns the smallest limit that is set, or else the default of the queue type.
 fn delivery_limit(sources: Sources<'_>) -> Option<u32> {
-    if sources.kind != QueueKind::Quorum {
-        return sources.unsigned(&table::DELAYED_RETRY_LIMIT).map(saturating_u32);
-    }
-    match sources.integer(&table::DELIVERY_LIMIT, i64::MIN) {
-        // A negative limit means unlimited.
-        Some(limit) => u64::try_from(limit).ok().map(saturating_u32),
-        None => Some(DELIVERY_LIMIT_DEFAULT),
-    }
+    let is_quorum = sources.kind == QueueKind::Quorum;
+    let own = if is_quorum {
+        sources.integer(&table::DELIVERY_LIMIT, i64::MIN)
+    } else {
+        sources.integer(&table::DELAYED_RETRY_LIMIT, 0)
+    };
+    let default = (is_quorum && own.is_none()).then_some(DELIVERY_LIMIT_DEFAULT);
+    // A negative limit means unlimited.
+    let own = own.and_then(|limit| u64::try_from(limit).ok()).map(saturating_u32);
+    own.into_iter().chain(requeue_limit(sources)).min().or(default)
 }

@@ -239,6 +239,32 @@ fn delivery_limits() {
 }
 
 #[test]
+fn requeue_limit_replaces_the_default_delivery_limit_and_yields_to_a_smaller_one() {
+    let user = policy(&[("requeue-limit", n(30))]);
+    let limit = |kind, arguments: &[(&str, Value)], operator: Option<&Policy>| {
+        let settings = settings(arguments, kind, Some(&user), operator);
+        assert!(settings.counts_deliveries && user.applies_to_queue("q", kind));
+        settings.delivery_limit
+    };
+    let operator = policy(&[("requeue-limit", n(2))]);
+    for kind in [QueueKind::Classic, QueueKind::Quorum] {
+        assert_eq!(limit(kind, &[], None), Some(30));
+        assert_eq!(limit(kind, &[("x-requeue-limit", Value::Int(0))], None), Some(0));
+        assert_eq!(limit(kind, &[], Some(&operator)), Some(2));
+    }
+    for (own, expected) in [(5, 5), (40, 30), (-1, 30)] {
+        let arguments = [("x-delivery-limit", Value::Int(own))];
+        assert_eq!(limit(QueueKind::Quorum, &arguments, None), Some(expected));
+    }
+    assert!(!user.applies_to_queue("q", QueueKind::Stream));
+    assert_eq!(
+        refused(&[("requeue-limit", n(-1))], PolicyOwner::User),
+        "-1 is not a valid requeue limit"
+    );
+    assert_eq!(level_1_key(&user.definition), Some("requeue-limit"));
+}
+
+#[test]
 fn quorum_queues_may_dead_letter_at_least_once() {
     let user = policy(&[("dead-letter-strategy", "at-least-once".into())]);
     let strategy = settings(&[], QueueKind::Quorum, Some(&user), None).dead_letter_strategy;

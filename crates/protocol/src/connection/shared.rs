@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_engine::{ChannelKey, ConnectionId, ConsumerId, Settlement, Timestamp, Topology};
+use leveret_engine::{
+    ChannelKey, ConnectionId, ConsumerId, QueueId, Settlement, Timestamp, Topology,
+};
 use leveret_frontend::{
     Access, Answer, Broker, Call, ClientState, ConnectionConfig, Delivered, Output, Peer, Run,
 };
@@ -83,7 +85,20 @@ impl<B: Broker> Context<'_, B> {
     #[inline]
     pub(crate) fn settle(&mut self, run: &Run<Delivered>, how: Settlement) {
         let Delivered { queue, consumer, .. } = run.value;
+        let how = if how == Settlement::Requeue { self.requeue_settlement(queue) } else { how };
         self.shared.client.settle(queue, consumer, run.range(), how, self.broker);
+    }
+
+    /// Returns the settlement of a client's requeue: a failure if the queue has a requeue limit.
+    /// The queue cannot decide this, because the broker also requeues on its own account.
+    #[cold]
+    fn requeue_settlement(&self, queue: QueueId) -> Settlement {
+        let topology = self.broker.topology();
+        if topology.queue_by_id(queue).is_some_and(|meta| meta.limits_requeues()) {
+            Settlement::RequeueFailed
+        } else {
+            Settlement::Requeue
+        }
     }
 
     /// Passes the pending settlement to the node.
