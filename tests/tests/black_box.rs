@@ -3,6 +3,7 @@
 mod auth_backends;
 mod auth_ldap;
 mod bad_input;
+mod channel_errors;
 mod cluster;
 mod cluster_tls;
 mod cluster_view;

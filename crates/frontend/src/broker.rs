@@ -18,6 +18,8 @@ use leveret_engine::{
     Record, RouteDecision, Settle, Timestamp, Topology, TraceContext, TraceSampler, User,
 };
 
+use crate::error::ChannelException;
+
 /// The node's interface to one connection. No method blocks.
 ///
 /// # Contract
@@ -109,6 +111,9 @@ pub trait Broker {
 
     /// Reports that a message published to `exchange` reached no queue and is not returned.
     fn dropped(&mut self, _vhost: &Arc<str>, _exchange: &[u8], _cause: DropCause) {}
+
+    /// Reports that an error has closed a channel, for the log.
+    fn channel_failed(&mut self, _exception: &ChannelException<'_>) {}
 
     /// Returns the shared counters of an exchange. They are valid until the exchange is deleted.
     fn exchange_counters(&self, vhost: &Arc<str>, exchange: &Exchange) -> Arc<ExchangeCounters>;

@@ -22,6 +22,22 @@ pub struct ErrorReply {
     pub text: String,
 }
 
+/// An error that closed one channel of a connection; see
+/// [`Broker::channel_failed`](crate::Broker::channel_failed).
+#[derive(Clone, Copy, Debug)]
+pub struct ChannelException<'a> {
+    /// The client's user.
+    pub user: &'a str,
+    /// The vhost.
+    pub vhost: &'a str,
+    /// The channel's number.
+    pub channel: u16,
+    /// The operation that failed, such as `basic.get`, or `none` for a consumer timeout.
+    pub method: &'a str,
+    /// The code and text that the client receives.
+    pub reply: &'a ErrorReply,
+}
+
 impl ErrorReply {
     /// Formats a reply as `CODE_NAME - explanation`.
     // rabbitmq: error classes

@@ -60,7 +60,7 @@ pub use client::ClientState;
 pub use config::{ConnectionConfig, Mechanism, PRODUCT_VERSION, Peer};
 pub use confirms::{ConfirmTracker, Confirmation};
 pub use deferred::Deferred;
-pub use error::{ErrorReply, PublishError, format_octets};
+pub use error::{ChannelException, ErrorReply, PublishError, format_octets};
 pub use info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState, ConsumerInfo,
     FlowsInfo, MessageCounters,

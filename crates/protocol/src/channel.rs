@@ -16,6 +16,7 @@ mod consume;
 mod content;
 mod deliver;
 mod exchange_methods;
+mod method_names;
 mod publish;
 mod qos;
 mod queue_methods;

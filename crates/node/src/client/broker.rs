@@ -18,7 +18,7 @@ use leveret_engine::{
     Effects, Exchange, HandOver, NewRecord, Queue, QueueDeclare, QueueId, QueueMeta, RouteDecision,
     Settle, Timestamp, Topology, TraceContext, TraceSampler, User,
 };
-use leveret_frontend::{Answer, Broker, Call, Counts, Event, Screening, Tap};
+use leveret_frontend::{Answer, Broker, Call, ChannelException, Counts, Event, Screening, Tap};
 use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
 
@@ -406,6 +406,14 @@ impl Broker for NodeBroker<'_, '_> {
 
     fn dropped(&mut self, vhost: &Arc<str>, exchange: &[u8], cause: DropCause) {
         Dropped::at_exchange(self.turn.dropped(), vhost, exchange, cause);
+    }
+
+    #[cold]
+    fn channel_failed(&mut self, exception: &ChannelException<'_>) {
+        // The task's span names the connection, but gets the user and vhost only after a turn.
+        let ChannelException { user, vhost, channel, method, reply } = *exception;
+        let (code, reason) = (reply.code.0, reply.text.as_str());
+        tracing::warn!(user, vhost, channel, method, code, reason, "channel error");
     }
 
     fn tap(&mut self, tap: &Tap<'_>) {

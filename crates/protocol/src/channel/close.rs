@@ -3,9 +3,10 @@
 use leveret_codec::amqp::{AMQPClass, channel};
 use leveret_codec::short_string;
 use leveret_engine::{HandOver, Settlement};
-use leveret_frontend::{Answer, Broker, Call};
+use leveret_frontend::{Answer, Broker, Call, ChannelException};
 
 use crate::channel::content::Content;
+use crate::channel::method_names::method_name;
 use crate::channel::{Channel, PendingCall, State};
 use crate::connection::shared::Context;
 use crate::error::ChannelError;
@@ -30,6 +31,13 @@ impl Channel {
     ) {
         self.flush_confirms_before_close(context);
         let reply = error.reply();
+        context.broker.channel_failed(&ChannelException {
+            user: &context.shared.client.user_name,
+            vhost: &context.shared.client.vhost,
+            channel: self.key.number,
+            method: method_name(self.method),
+            reply: &reply,
+        });
         let (class_id, method_id) = self.method;
         let close = channel::Close {
             reply_code: reply.code.0,

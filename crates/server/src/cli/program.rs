@@ -109,6 +109,7 @@ fn serve(options: &Serve) -> anyhow::Result<ExitCode> {
     }
     let runtime = runtime.build().context("cannot start the runtime threads")?;
     let end = runtime.block_on(serve_until_shutdown(options, loaded.config, &log));
+    log.next_second();
     // Remaining tasks, such as idle HTTP connections, must not delay the exit.
     runtime.shutdown_background();
     match end? {

@@ -8,7 +8,7 @@ mod rate_limit;
 use crate::config::{Log, LogFormat};
 use escaping::{EscapedFields, EscapedJson};
 use level::{LevelGate, LevelHandle};
-use rate_limit::RateLimit;
+use rate_limit::{RateLimit, Suppressed};
 use std::io::IsTerminal as _;
 use tracing::{Subscriber, warn};
 use tracing_subscriber::Layer as _;
@@ -72,9 +72,9 @@ impl LogControl {
 
     /// Starts a new rate limit interval and logs how many lines the last one suppressed.
     pub(crate) fn next_second(&self) {
-        let lines = self.rate_limit.next_second();
-        if lines > 0 {
-            warn!(lines, "suppressed repeated log lines in the last second");
+        for Suppressed { message, n_lines } in self.rate_limit.next_second() {
+            let like = message.as_str();
+            warn!(lines = n_lines, like, "suppressed repeated log lines in the last second");
         }
     }
 }

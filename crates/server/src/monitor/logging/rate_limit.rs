@@ -1,10 +1,12 @@
 //! Limits the lines per second from each log statement, which keeps the log readable when thousands
-//! of clients connect or fail at once. Suppressed lines are counted.
+//! of clients connect or fail at once. Suppressed lines are counted by statement.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::fmt;
 use std::sync::Arc;
 use tracing::callsite::Identifier;
+use tracing::field::Field;
 use tracing::{Event, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Filter};
 
@@ -21,28 +23,52 @@ pub(super) struct RateLimit(Arc<Mutex<Second>>);
 #[derive(Debug, Default)]
 struct Second {
     written: HashMap<Identifier, u32>,
-    suppressed: u64,
+    suppressed: HashMap<Identifier, Suppressed>,
+}
+
+/// The lines of one statement that were not written.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Suppressed {
+    /// The message of the first, without its fields.
+    pub(super) message: String,
+    pub(super) n_lines: u64,
 }
 
 impl RateLimit {
-    /// Starts a new second and returns the number of lines suppressed in the last one.
-    pub(super) fn next_second(&self) -> u64 {
+    /// Starts a new second and returns the lines suppressed in the last one, sorted by message.
+    pub(super) fn next_second(&self) -> Vec<Suppressed> {
         let mut second = self.0.lock();
         second.written.clear();
-        std::mem::take(&mut second.suppressed)
+        let mut suppressed: Vec<_> = second.suppressed.drain().map(|(_, lines)| lines).collect();
+        suppressed.sort_unstable();
+        suppressed
     }
 
-    fn admits(&self, line: &Metadata<'_>) -> bool {
+    fn admits(&self, event: &Event<'_>) -> bool {
+        let line = event.metadata();
         if line.target() == AUDIT {
             return true;
         }
         let mut second = self.0.lock();
         let written = second.written.entry(line.callsite()).or_default();
-        *written += 1;
-        let admitted = *written <= LINES_PER_SECOND_MAX;
-        second.suppressed += u64::from(!admitted);
-        admitted
+        if *written < LINES_PER_SECOND_MAX {
+            *written += 1;
+            return true;
+        }
+        let first = || Suppressed { message: message_of(event), n_lines: 0 };
+        second.suppressed.entry(line.callsite()).or_insert_with(first).n_lines += 1;
+        false
     }
+}
+
+fn message_of(event: &Event<'_>) -> String {
+    let mut message = String::new();
+    event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+        if field.name() == "message" {
+            message = format!("{value:?}");
+        }
+    });
+    message
 }
 
 impl<S: Subscriber> Filter<S> for RateLimit {
@@ -51,7 +77,7 @@ impl<S: Subscriber> Filter<S> for RateLimit {
     }
 
     fn event_enabled(&self, event: &Event<'_>, _: &Context<'_, S>) -> bool {
-        self.admits(event.metadata())
+        self.admits(event)
     }
 }
 
@@ -88,11 +114,12 @@ mod tests {
             let log_open = || tracing::info!("connection open");
             (0..250).for_each(|_| log_open());
             tracing::warn!("something else");
-            assert_eq!((written(), limit.next_second()), (LINES_PER_SECOND_MAX + 1, 150));
+            let rest = Suppressed { message: "connection open".into(), n_lines: 150 };
+            assert_eq!((written(), limit.next_second()), (LINES_PER_SECOND_MAX + 1, vec![rest]));
             log_open();
-            assert_eq!((written(), limit.next_second()), (1, 0));
+            assert_eq!((written(), limit.next_second()), (1, vec![]));
             (0..250).for_each(|_| tracing::info!(target: AUDIT, "changed by HTTP"));
-            assert_eq!((written(), limit.next_second()), (250, 0));
+            assert_eq!((written(), limit.next_second()), (250, vec![]));
         });
     }
 }
