@@ -194,7 +194,7 @@ pub struct StoreView {
     pub chunk_reads: u64,
     /// Bytes of the chunks read back.
     pub chunk_read_bytes: u64,
-    /// Bytes of tables and blobs on disk, excluding the database's write-ahead log.
+    /// Bytes of all files of the store, including its commit log.
     pub disk_bytes: u64,
     /// Bytes of the database's memtables.
     pub memory_bytes: u64,

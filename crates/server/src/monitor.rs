@@ -2,6 +2,7 @@
 
 pub mod alarms;
 pub mod allocator;
+pub(crate) mod disk_usage;
 pub mod logging;
 pub mod resources;
 pub(crate) mod timers;

@@ -81,7 +81,7 @@ fn store(store: &StoreView, scrape: &mut Scrape) {
         ),
         (
             "leveret_store_disk_bytes",
-            "Size of RocksDB table and blob files, excluding its write-ahead log",
+            "Size of all files of the message store, including its commit log",
             store.disk_bytes,
         ),
         ("leveret_store_memory_bytes", "Size of RocksDB memtables", store.memory_bytes),

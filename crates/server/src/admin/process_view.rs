@@ -3,8 +3,10 @@
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::monitor::alarms::{Alarms, Thresholds};
+use crate::monitor::disk_usage::DiskUsage;
 use crate::monitor::resources::{self, Readings};
 use crate::net::tls::Acceptors;
+use crate::startup::MESSAGES;
 use leveret_cluster::RaftConsensus;
 use leveret_cluster::wire::ClusterId;
 use leveret_engine::view::{
@@ -35,6 +37,8 @@ pub(crate) struct ProcessInfo {
 pub(crate) struct ProcessView {
     node: Arc<Node>,
     store: Arc<dyn MessageStore>,
+    /// The size of the store's files. Its own figure is an estimate without the commit log.
+    disk: DiskUsage,
     meta: Arc<RaftConsensus>,
     info: ProcessInfo,
     clock: Arc<Clock>,
@@ -58,7 +62,20 @@ impl ProcessView {
         let started = clock.now();
         let thresholds = Mutex::new(thresholds);
         let last = Mutex::default();
-        Self { node, store, meta, info, clock, started, thresholds, certificates, last, config }
+        let disk = DiskUsage::new(info.data_dir.join(MESSAGES));
+        Self {
+            node,
+            store,
+            disk,
+            meta,
+            info,
+            clock,
+            started,
+            thresholds,
+            certificates,
+            last,
+            config,
+        }
     }
 
     pub(crate) fn data_dir(&self) -> &Path {
@@ -127,7 +144,7 @@ impl NodeView for ProcessView {
             chunks: figures.chunks,
             chunk_reads: figures.chunk_reads,
             chunk_read_bytes: figures.chunk_read_bytes,
-            disk_bytes: figures.disk_bytes,
+            disk_bytes: self.disk.bytes(self.clock.now()),
             memory_bytes: figures.memory_bytes,
             slow_writes: figures.slow_writes,
         })
