@@ -113,6 +113,8 @@ fn failures_use_rabbitmqctl_exit_codes() {
         (&["list_queues", "-p", "none"], 65, "Virtual host 'none' does not exist"),
         (&["list_vhosts", "name", "bogus"], 64, "Info key(s) bogus are not supported"),
         (&["list_queues", "bogus"], 64, "Info key(s) bogus are not supported"),
+        (&["set_permissions", "guest", "*", "*", "*"], 70, "\"*\" is not a valid regular"),
+        (&["set_policy", "p", "a", "{\"b\":1}"], 70, "Validation failed: \"b\": 1 are not"),
         (&["no_such_verb"], 64, "no_such_verb"),
         (&["add_user"], 64, "Usage"),
         (&["-n", "rabbit@there", "set_cluster_name", "x"], 69, "neither this broker"),
@@ -172,6 +174,24 @@ fn queues_are_listed_purged_and_deleted_and_connections_closed() {
     assert_eq!(ctl(&data, &["list_queues"]), "Listing queues for vhost / ...\n");
     let data = data.to_str().unwrap();
     assert!(fails(&["ctl", "--data-dir", data, "delete_queue", "jobs"]).contains("no such"));
+}
+
+#[test]
+fn status_counts_the_commit_log_as_disk_use() {
+    let folder = Folder::new("ctl-disk");
+    let Some(broker) = folder.open() else { return };
+    let mut client = Client::connect(&broker);
+    client.confirms(1);
+    client.call(1, durable("jobs"));
+    let properties = PropertiesWriter { delivery_mode: Some(2), ..PropertiesWriter::default() };
+    client.publish_later(1, &Outgoing::new("", "jobs", vec![7; 2_000_000]).with(&properties));
+    client.flush_publishes();
+    client.all_confirmed(1, 1, 1);
+    eventually("the message counts as disk use", TIMEOUT, || {
+        let status = ctl(&folder.data(), &["status"]);
+        let size = status.lines().find_map(|line| line.strip_prefix("On disk: "))?;
+        (size.strip_suffix(" MB")?.parse::<f64>().unwrap() >= 2.0).then_some(())
+    });
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! `leveret cluster`: creates a cluster, changes its membership and shows its status.
 
 use crate::control_api::{CONFIGURATION, FORGET, INIT, JOIN, LEAVE, Named, STATUS, Seed, TRANSFER};
+use crate::layout;
 use crate::output::{print_json, print_text, printable};
 use crate::target::{LocalHost, Target};
 use anyhow::bail;
@@ -207,13 +208,8 @@ fn format_status(status: &Value) -> String {
     }
     lines.extend(feature_level(status));
     lines.push(String::new());
-    let columns = |cells: [&str; 8]| {
-        let [node, name, address, role, state, votes, leads, copies] = cells;
-        format!(
-            "{node:<5} {name:<24} {address:<28} {role:<8} {state:<10} {votes:<7} {leads:>7} {copies:>7}"
-        )
-    };
-    lines.push(columns(["node", "name", "address", "role", "state", "votes", "leads", "copies"]));
+    let headers = ["node", "name", "address", "role", "state", "votes", "leads", "copies"];
+    let mut rows = vec![headers.map(str::to_owned)];
     for node in status["nodes"].as_array().into_iter().flatten() {
         let votes = match (node["votes"] == true, node["leads_agreement"] == true) {
             (_, true) => "leads",
@@ -226,9 +222,10 @@ fn format_status(status: &Value) -> String {
         };
         let cells =
             ["node", "name", "address", "role", "leads", "copies"].map(|key| text(&node[key]));
-        let [number, name, address, role, leads, copies] = &cells;
-        lines.push(columns([number, name, address, role, state, votes, leads, copies]));
+        let [number, name, address, role, leads, copies] = cells;
+        rows.push([number, name, address, role, state.into(), votes.into(), leads, copies]);
     }
+    lines.extend(layout::columns(rows, 6));
     lines.join("\n")
 }
 
@@ -265,6 +262,15 @@ mod tests {
         let line = |name| text.lines().find(|line| line.contains(name)).unwrap();
         assert!(line("rabbit@1").contains("leads"), "{text}");
         assert!(line("rabbit@2").contains("unreached"), "{text}");
+    }
+
+    #[test]
+    fn long_node_names_keep_the_columns_aligned() {
+        let names = ["a", "rabbit@broker-0.broker-nodes.messaging.svc.cluster.local"];
+        let nodes = names.map(|name| json!({"name": name, "address": "h:1"}));
+        let text = format_status(&json!({"cluster": "0a", "leader": 1, "nodes": nodes}));
+        let offsets: Vec<_> = text.lines().filter_map(|line| line.find("h:1")).collect();
+        assert!(text.contains(names[1]) && offsets[0] == offsets[1], "{text}");
     }
 
     #[test]

@@ -12,7 +12,7 @@ mod sink;
 mod source;
 mod uri_parser;
 
-use crate::output::{print_line, print_progress};
+use crate::output::print_line;
 use crate::progress;
 use crate::target::{LocalHost, Target};
 use anyhow::{Context as _, bail};
@@ -151,12 +151,12 @@ async fn move_messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::
             // The count of unacknowledged messages is a statistic that lags by seconds; the count
             // of consumers is current.
             let n = outcome.n_consumers;
-            report(&format!(
+            print_line(&format!(
                 "Warning: {name} in {vhost} has {n} consumers at the old broker; unacknowledged messages may remain there. Stop the consumers and run this again."
             ));
         }
         if outcome.n_moved > 0 {
-            report(&format!("{name} in {vhost}: {} messages", outcome.n_moved));
+            print_line(&format!("{name} in {vhost}: {} messages", outcome.n_moved));
         }
         n_moved += outcome.n_moved;
         if !outcome.problems.is_empty() {
@@ -166,7 +166,7 @@ async fn move_messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::
     if incomplete.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
-    report("Not moved:");
+    print_line("Not moved:");
     incomplete.iter().for_each(|line| print_line(&format!("  {line}")));
     bail!(
         "migration incomplete: {n_moved} messages moved, {} queues incomplete; the first is {}; fix the cause and run the command again",
@@ -220,14 +220,16 @@ async fn drain(
                 let n = sink.store(&unacked).await?;
                 outcome.n_moved += n as u64;
                 source.acknowledge(&unacked.drain(..n).collect::<Vec<_>>())?;
-                print_progress(&format!("{name}: {} messages ", outcome.n_moved));
+                progress::overwrite_line(&format!("{name}: {} messages", outcome.n_moved));
             }
             if is_last {
                 return anyhow::Ok(());
             }
         }
     };
-    if let Err(error) = interrupt.run_with_grace_period(transfer).await {
+    let transferred = interrupt.run_with_grace_period(transfer).await;
+    progress::overwrite_line("");
+    if let Err(error) = transferred {
         outcome.problems = Requeuer::new(&endpoint, queue).run(source, unacked);
         return Err(error);
     }
@@ -256,12 +258,6 @@ fn limit(queue: &Value, key: &str) -> Option<u64> {
     let values =
         [&queue["arguments"][format!("x-{key}")], &queue["effective_policy_definition"][key]];
     values.into_iter().filter_map(Value::as_u64).min()
-}
-
-/// Prints a line in place of the progress line, if there is one.
-fn report(line: &str) {
-    print_progress("");
-    print_line(line);
 }
 
 fn text(value: &Value) -> &str {

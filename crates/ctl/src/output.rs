@@ -26,13 +26,6 @@ pub(crate) fn print_csv(text: &str) {
     if io::stdout().is_terminal() { print_text(text) } else { write(text) }
 }
 
-/// Replaces the current line of a terminal, without ending it. Prints nothing to a pipe.
-pub(crate) fn print_progress(text: &str) {
-    if io::stdout().is_terminal() {
-        write(&format!("\r\x1b[K{}", escape::line(text)));
-    }
-}
-
 /// Returns a response with every string and key escaped, ready to be laid out as text.
 pub(crate) fn printable(value: &Value) -> Value {
     let line = |text: &str| escape::line(text).into_owned();

@@ -1,22 +1,89 @@
-//! A progress line on standard error for long operations, shown only on a terminal.
+//! The progress of long operations, drawn by indicatif on standard error if that is a terminal.
 
 use crate::target::Target;
+use indicatif::{ProgressBar, ProgressStyle};
 use leveret_client::escape;
 use std::future::Future;
-use std::io::{IsTerminal as _, Write as _};
-use std::pin::pin;
+use std::io::IsTerminal as _;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// Interval between updates of the line.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between requests for the detail of [`shown`].
+const DETAIL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Interval between redraws, which go on while the operation blocks its thread.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
+
+const SPINNER: &str = "{spinner} {msg} ({elapsed})";
+const BAR: &str = "[{bar:20}] {human_pos} of {human_len} {msg} ({elapsed})";
 
 /// Returns whether standard error is a terminal.
 pub(crate) fn is_interactive() -> bool {
     std::io::stderr().is_terminal()
 }
 
-/// Runs `work`. On a terminal, shows `label`, the elapsed seconds and the text from `detail` until
-/// it completes.
+/// A progress display. Dropping it erases it, so that a result or an error starts on a clean line.
+pub(crate) struct Progress(ProgressBar);
+
+impl Progress {
+    /// Shows `text` and the elapsed time, for work of unknown length.
+    pub(crate) fn spinner(text: &str) -> Self {
+        Self::start(SPINNER, text)
+    }
+
+    /// Shows a bar and "N of M `text`"; see [`Self::set_count`].
+    pub(crate) fn bar(text: &str) -> Self {
+        Self::start(BAR, text)
+    }
+
+    fn start(template: &str, text: &str) -> Self {
+        let bar = ProgressBar::no_length()
+            .with_style(style(template))
+            .with_message(escape::line(text).into_owned());
+        if !bar.is_hidden() {
+            bar.enable_steady_tick(REDRAW_INTERVAL);
+        }
+        Self(bar)
+    }
+
+    pub(crate) fn set_text(&self, text: &str) {
+        self.0.set_message(escape::line(text).into_owned());
+    }
+
+    pub(crate) fn set_count(&self, done: u64, total: u64) {
+        self.0.update(|state| {
+            state.set_len(total);
+            state.set_pos(done);
+        });
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        // The redrawing thread may hold the bar, and would otherwise erase it too late.
+        self.0.finish_and_clear();
+    }
+}
+
+fn style(template: &str) -> ProgressStyle {
+    let style = ProgressStyle::with_template(template);
+    style.unwrap_or_else(|_| ProgressStyle::default_spinner()).progress_chars("=> ")
+}
+
+/// Replaces the text of the process's progress line. Empty text erases the line, which the caller
+/// must do before it prints anything else.
+pub(super) fn overwrite_line(text: &str) {
+    static LINE: Mutex<Option<Progress>> = Mutex::new(None);
+    let mut line = LINE.lock().unwrap_or_else(PoisonError::into_inner);
+    match &*line {
+        _ if text.is_empty() => *line = None,
+        Some(progress) => progress.set_text(text),
+        None => *line = Some(Progress::spinner(text)),
+    }
+}
+
+/// Runs `work`. On a terminal, shows `label`, the text from `detail` and the elapsed time until it
+/// completes.
 pub async fn shown<T>(
     label: &str,
     work: impl Future<Output = T>,
@@ -25,19 +92,16 @@ pub async fn shown<T>(
     if !is_interactive() {
         return work.await;
     }
-    let mut work = pin!(work);
-    let mut refresh = tokio::time::interval(REFRESH_INTERVAL);
-    let mut seconds = 0;
+    let progress = Progress::spinner(label);
+    let mut work = std::pin::pin!(work);
     loop {
+        let next_detail = async {
+            tokio::time::sleep(DETAIL_INTERVAL).await;
+            detail().await
+        };
         tokio::select! {
-            done = &mut work => {
-                overwrite_line("");
-                return done;
-            }
-            _ = refresh.tick() => {
-                overwrite_line(&format!("{label}: {seconds} s{}", detail().await));
-                seconds += 1;
-            }
+            done = &mut work => return done,
+            text = next_detail => progress.set_text(&format!("{label}{text}")),
         }
     }
 }
@@ -55,9 +119,17 @@ pub(crate) async fn object_counts(target: &Target) -> String {
     }
 }
 
-/// Replaces the text of the progress line.
-pub(super) fn overwrite_line(text: &str) {
-    let text = escape::line(text);
-    // A closed terminal is not an error.
-    let _ = std::io::stderr().write_all(format!("\r\x1b[K{text}").as_bytes());
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn templates_are_valid_and_text_is_escaped() {
+        assert!([SPINNER, BAR].iter().all(|it| ProgressStyle::with_template(it).is_ok()));
+        let progress = Progress(ProgressBar::hidden());
+        progress.set_text("a\u{1b}[2J");
+        progress.set_count(2, 5);
+        let bar = &progress.0;
+        assert_eq!((&*bar.message(), bar.position(), bar.length()), ("a\\u{1b}[2J", 2, Some(5)));
+    }
 }

@@ -8,6 +8,7 @@ pub(crate) use remote::parse_url;
 
 use crate::control_api::{APP_STOPPED, LOCAL_ONLY_PREFIX, SOCKET, UNREACHABLE};
 use crate::failure::Failure;
+use crate::reason;
 use anyhow::bail;
 use leveret_client::http::{
     self, HttpClient, HttpError, HttpOptions, HttpUrl, Method, Redirects, StatusCode, header,
@@ -264,11 +265,12 @@ impl Target {
 /// Converts an error response into a [`Failure`] that names the cause.
 fn response_error(path: &str, status: StatusCode, body: &Value) -> Failure {
     let reason = match (&body["reason"], body) {
-        (Value::String(reason), _) | (Value::Null, Value::String(reason)) => reason.clone(),
-        (Value::Null, _) => String::new(),
         // rabbitmq: an Erlang tuple
         (term, _) if term[0] == "no_such_user" => return Failure::not_found(path),
-        (term, _) => term.to_string(),
+        // A proxy's error page says no more than its status.
+        (Value::Null, Value::String(page)) if page.trim_start().starts_with('<') => String::new(),
+        (Value::Null, Value::String(_)) => reason::describe(body, path),
+        (term, _) => reason::describe(term, path),
     };
     match status {
         StatusCode::NOT_FOUND if matches!(&*reason, "" | "Not Found") => Failure::not_found(path),

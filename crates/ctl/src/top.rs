@@ -2,19 +2,21 @@
 
 mod list;
 mod screen;
+mod snapshot;
+mod view;
 
-use crate::output::{print_text, printable};
+use crate::output::print_text;
 use crate::target::{LocalHost, Target};
 use clap::Args;
-use leveret_client::escape;
-use list::{List, Sort, count, rate};
-use screen::Screen;
-use serde_json::Value;
-use std::fmt::Write as _;
+use list::{List, Sort};
+use screen::{Input, Screen};
+use snapshot::Snapshot;
 use std::io::IsTerminal as _;
+use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
-use tokio::sync::mpsc::Receiver;
+use tokio::time::sleep;
+use view::View;
 
 /// Show a live view of a broker's queues, connections and message rates.
 ///
@@ -42,8 +44,8 @@ pub struct TopArgs {
     once: bool,
 }
 
-/// Maximum number of rows requested; more would not fit on a screen.
-const ROWS_MAX: usize = 200;
+/// How long a refresh may take before the screen says that the broker does not respond.
+const OVERDUE_AFTER: Duration = Duration::from_secs(5);
 
 /// Runs `leveret top`.
 ///
@@ -54,14 +56,13 @@ pub fn run(mut args: TopArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
     let args = &args;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
+        // Fetch before switching to the alternate screen, so that an error stays visible.
+        let snapshot = Snapshot::fetch(args, (args.list, args.sort)).await?;
         if args.once || !std::io::stdout().is_terminal() {
-            let snapshot = Snapshot::fetch(args, (args.list, args.sort), ROWS_MAX).await?;
-            print_text(&format!("{}\n", snapshot.text(100, ROWS_MAX + 10)));
+            print_text(&snapshot.text());
             return Ok(ExitCode::SUCCESS);
         }
-        // Fetch once before switching to the alternate screen, so that an error stays visible.
-        Snapshot::fetch(args, (args.list, args.sort), 1).await?;
-        watch(args).await
+        watch(args, snapshot).await
     })
 }
 
@@ -70,144 +71,61 @@ fn parse_interval(text: &str) -> Result<f64, &'static str> {
     text.parse().ok().filter(|seconds: &f64| !seconds.is_nan()).ok_or("not a number of seconds")
 }
 
-async fn watch(args: &TopArgs) -> anyhow::Result<ExitCode> {
-    let screen = Screen::enter()?;
-    let mut keys: Receiver<u8> = screen.keys();
-    let (mut list, mut sort) = (args.list, args.sort);
+/// Refreshes the screen until a key or a signal ends it. Input is handled while a request is
+/// pending, so a broker that hangs cannot hold the terminal.
+async fn watch(args: &TopArgs, first: Snapshot) -> anyhow::Result<ExitCode> {
+    let mut screen = Screen::enter()?;
     let interval = Duration::from_secs_f64(args.interval.clamp(0.2, 3600.0));
+    let mut view = View { snapshot: first, problem: None };
+    let (mut wanted, mut delay) = ((args.list, args.sort), interval);
     loop {
-        let (width, height) = screen.size();
-        let rows = height.saturating_sub(8).min(ROWS_MAX);
-        let text = match Snapshot::fetch(args, (list, sort), rows).await {
-            Ok(snapshot) => snapshot.text(width, height),
-            Err(error) => {
-                let error = format!("{error:#}");
-                format!("leveret top\n\n{}\n\nretrying; q quits", escape::line(&error))
+        let mut refresh = pin!(async move {
+            sleep(delay).await;
+            Snapshot::fetch(args, wanted).await
+        });
+        let mut overdue = pin!(sleep(delay + OVERDUE_AFTER));
+        let mut is_overdue = false;
+        delay = loop {
+            screen.draw(&view)?;
+            tokio::select! {
+                fetched = &mut refresh => {
+                    view.update(fetched);
+                    break interval;
+                }
+                () = &mut overdue, if !is_overdue => {
+                    is_overdue = true;
+                    view.problem = Some("the broker does not respond".into());
+                }
+                input = screen.input() => match input {
+                    Input::Quit(code) => return Ok(code.into()),
+                    Input::Redraw => {}
+                    Input::Key(key) => {
+                        if let Some(changed) = select(wanted, key) {
+                            wanted = changed;
+                            break Duration::ZERO;
+                        }
+                    }
+                },
             }
         };
-        screen.show(&text);
-        tokio::select! {
-            () = tokio::time::sleep(interval) => {}
-            _ = tokio::signal::ctrl_c() => return Ok(ExitCode::SUCCESS),
-            key = keys.recv() => match key {
-                Some(b'q') | None => return Ok(ExitCode::SUCCESS),
-                Some(b'v') => list = list.next(),
-                Some(key) => sort = Sort::from_key(key).unwrap_or(sort),
-            },
-        }
     }
 }
 
-/// The data of one refresh.
-struct Snapshot {
-    overview: Value,
-    node: Value,
-    shown: (List, Sort),
-    rows: Value,
-}
-
-impl Snapshot {
-    async fn fetch(
-        args: &TopArgs,
-        shown @ (list, sort): (List, Sort),
-        rows: usize,
-    ) -> anyhow::Result<Self> {
-        let overview = args.target.get("/api/overview").await?;
-        let name = overview["node"].as_str().unwrap_or_default();
-        // A user without the `monitoring` tag cannot read the node, but can still list queues.
-        let node =
-            args.target.get(&format!("/api/nodes/{}", crate::verbs::path_segment(name))).await;
-        let rows = args.target.get(&list.path(args.vhost.as_deref(), sort, rows.max(1))).await?;
-        Ok(Self { overview, node: node.unwrap_or(Value::Null), shown, rows })
-    }
-
-    fn text(&self, width: usize, height: usize) -> String {
-        let (list, sort) = self.shown;
-        let name_width = width.saturating_sub(62).clamp(16, 60);
-        let line = |[name, a, b, c, d, e]: [&str; 6]| {
-            format!("{name:<name_width$} {a:>10} {b:>10} {c:>11} {d:>11} {e:>9}\n")
-        };
-        let mut text = format!("{}\n{}", self.summary(), line(list.headers()));
-        let items = self.rows["items"].as_array().map(Vec::as_slice).unwrap_or_default();
-        for item in items.iter().take(height.saturating_sub(8)) {
-            text += &line(list.cells(item, name_width).each_ref().map(String::as_str));
-        }
-        let total = self.rows["filtered_count"].as_u64().unwrap_or(0);
-        let (what, other) = match list {
-            List::Queues => ("queues", "connections"),
-            List::Connections => ("connections", "queues"),
-        };
-        let _ = write!(
-            text,
-            "{} of {total} {what}, by {}; m r n c sort, v {other}, q quits",
-            items.len(),
-            list.sort_label(sort)
-        );
-        text
-    }
-
-    fn summary(&self) -> String {
-        let (overview, node) = (printable(&self.overview), &self.node);
-        let (objects, queued) = (&overview["object_totals"], &overview["queue_totals"]);
-        let stats = &overview["message_stats"];
-        let alarms = match (node["mem_alarm"] == true, node["disk_free_alarm"] == true) {
-            (false, false) => "",
-            (true, false) => "   ALARM: memory",
-            (false, true) => "   ALARM: disk",
-            (true, true) => "   ALARM: memory and disk",
-        };
-        format!(
-            "leveret top   {} up {} s{alarms}\n\
-             {} connections, {} channels, {} consumers, {} queues\n\
-             {} ready, {} unacknowledged   in {}/s, out {}/s, acknowledged {}/s\n\
-             memory {} of {}, disk free {}\n",
-            overview["cluster_name"].as_str().unwrap_or_default(),
-            node["uptime"].as_u64().unwrap_or(0) / 1000,
-            count(&objects["connections"]),
-            count(&objects["channels"]),
-            count(&objects["consumers"]),
-            count(&objects["queues"]),
-            count(&queued["messages_ready"]),
-            count(&queued["messages_unacknowledged"]),
-            rate(&stats["publish_details"]["rate"]),
-            rate(&stats["deliver_get_details"]["rate"]),
-            rate(&stats["ack_details"]["rate"]),
-            crate::verbs::format_bytes(&node["mem_used"]),
-            crate::verbs::format_bytes(&node["mem_limit"]),
-            crate::verbs::format_bytes(&node["disk_free"]),
-        )
-    }
+/// Returns the list and sort order after a key, or `None` if the key has no meaning.
+fn select((list, sort): (List, Sort), key: char) -> Option<(List, Sort)> {
+    if key == 'v' { Some((list.next(), sort)) } else { Some((list, Sort::from_key(key)?)) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
-    fn the_view_has_totals_alarms_and_queues() {
-        let snapshot = Snapshot {
-            overview: json!({"cluster_name": "c", "object_totals": {"queues": 2}, "queue_totals": {"messages_ready": 7}}),
-            node: json!({"uptime": 61_000, "mem_alarm": true, "mem_used": 1_500_000}),
-            shown: (List::Queues, Sort::Messages),
-            rows: json!({"filtered_count": 2, "items": [
-                {"name": "jobs", "vhost": "/", "messages_ready": 5, "message_stats": {"publish_details": {"rate": 2.5}}},
-                {"name": "a\u{1b}[2J", "vhost": "shop", "messages_ready": 2, "consumers": 3},
-            ]}),
-        };
-        let text = snapshot.text(80, 24);
-        for part in [
-            "c up 61 s   ALARM: memory",
-            "2 queues",
-            "7 ready",
-            "memory 1.5 MB",
-            "jobs                        5          0         2.5         0.0         0\n",
-            "shop: a?[2J",
-            "2 of 2 queues, by messages",
-        ] {
-            assert!(text.contains(part), "{part} is not in\n{text}");
-        }
-        assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
+    fn keys_switch_the_list_and_the_sort_order() {
+        let after = |key| select((List::Queues, Sort::Rate), key);
+        assert_eq!(after('v'), Some((List::Connections, Sort::Rate)));
+        assert_eq!(after('n'), Some((List::Queues, Sort::Name)));
+        assert_eq!(after('x'), None);
     }
 
     #[test]

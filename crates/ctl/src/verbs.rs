@@ -39,7 +39,7 @@ mod table;
 mod users;
 
 pub use self::help::VERB_GROUPS;
-pub(crate) use self::node::format_bytes;
+pub(crate) use self::node::{blocking_alarms, format_bytes};
 use self::table::{Format, Table};
 use crate::failure::Failure;
 use crate::output::{print_csv, print_json, print_line, print_text};

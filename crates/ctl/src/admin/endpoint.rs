@@ -141,9 +141,8 @@ impl Endpoint {
         let text = match (status, &body["reason"]) {
             (StatusCode::UNAUTHORIZED, _) => format!("Access refused: /api{path}"),
             (StatusCode::NOT_FOUND, _) => return Err(not_found(path)),
-            (_, Value::String(reason)) => reason.clone(),
             (_, Value::Null) => format!("the broker responded with {status}"),
-            (_, reason) => reason.to_string(),
+            (_, reason) => crate::reason::describe(reason, path),
         };
         Err(Refusal { status, text }.into())
     }

@@ -1,6 +1,7 @@
 //! The output formats of rabbitmqadmin version 1, which scripts parse.
 
 use super::arguments::Invocation;
+use crate::layout;
 use crate::output::{print_json, print_text};
 use anyhow::Context as _;
 use clap::ValueEnum;
@@ -104,7 +105,9 @@ impl Listing {
                 vec![rows.iter().map(|row| cell(row, "name")).collect::<Vec<_>>().join(" ")]
             }
             Format::Long => long(&columns, &cells),
-            Format::Table | Format::RawJson | Format::PrettyJson => table(&columns, &cells),
+            Format::Table | Format::RawJson | Format::PrettyJson => {
+                layout::framed(&columns, &cells)
+            }
         };
         lines.join("\n") + "\n"
     }
@@ -137,37 +140,12 @@ fn flatten(item: &Value, depth: usize, json_column: &str) -> Row {
     row
 }
 
-fn table(columns: &[&str], rows: &[Vec<&str>]) -> Vec<String> {
-    let width = |index: usize| {
-        let cells = rows.iter().map(|row| row[index]).chain([columns[index]]);
-        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..columns.len()).map(width).collect();
-    let rule =
-        widths.iter().fold("+".to_owned(), |line, width| line + &"-".repeat(width + 2) + "+");
-    let line = |cells: &[&str], is_centred: bool| {
-        cells.iter().zip(&widths).fold("|".to_owned(), |line, (cell, &width)| {
-            if is_centred {
-                format!("{line} {cell:^width$} |")
-            } else {
-                format!("{line} {cell:<width$} |")
-            }
-        })
-    };
-    let mut lines = vec![rule.clone(), line(columns, true), rule.clone()];
-    lines.extend(rows.iter().map(|row| line(row, false)));
-    lines.push(rule);
-    lines
-}
-
 fn long(columns: &[&str], rows: &[Vec<&str>]) -> Vec<String> {
-    let width = columns.iter().map(|column| column.chars().count()).max().unwrap_or(0);
+    let labels = layout::columns(columns.iter().map(|column| [column]), 0);
     let rule = format!("\n{}\n", "-".repeat(80));
     let mut lines = vec![rule.clone()];
     for row in rows {
-        lines.extend(
-            columns.iter().zip(row).map(|(column, cell)| format!("{column:>width$}: {cell}")),
-        );
+        lines.extend(labels.iter().zip(row).map(|(label, cell)| format!("{label}: {cell}")));
         lines.push(rule.clone());
     }
     lines
@@ -182,6 +160,11 @@ mod tests {
     fn render(options: &str) -> String {
         let items = [json!({"durable": true, "name": "a\nb", "arguments": {"x": 1}})];
         Listing::new(&parse(options).unwrap()).unwrap().render(&items, "")
+    }
+
+    #[test]
+    fn long_format_aligns_its_labels_on_the_right() {
+        assert!(render("-f long").contains("\n\n   name: a\\nb\ndurable: True\n\n"));
     }
 
     #[test]

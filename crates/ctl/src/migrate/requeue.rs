@@ -8,6 +8,7 @@
 
 use super::connection::{CHANNEL, Connection, Endpoint, Event, Message};
 use super::source::{Next, Source};
+use crate::output::print_line;
 use anyhow::{Context as _, bail};
 use leveret_codec::amqp::{AMQPClass, basic, confirm};
 use leveret_codec::{Properties, put_body, put_content_header, put_method, short_string};
@@ -101,7 +102,7 @@ impl<'a> Requeuer<'a> {
             return self.save(&message);
         }
         if let Err(error) = self.republish(&message) {
-            super::report(&format!("{}: cannot republish: {error:#}", self.queue));
+            print_line(&format!("{}: cannot republish: {error:#}", self.queue));
             self.is_refusing = true;
             return self.save(&message);
         }

@@ -35,16 +35,13 @@ const QUEUES: &str = "name,vhost,state,messages_ready,messages_unacknowledged,co
 const CONNECTIONS: &str = "name,user_provided_name,vhost,user,state,channels,\
                            recv_oct_details.rate,send_oct_details.rate";
 
-/// Width of the user and state columns, in characters.
-const USER_WIDTH: usize = 10;
-
 impl Sort {
-    pub(super) fn from_key(key: u8) -> Option<Self> {
+    pub(super) fn from_key(key: char) -> Option<Self> {
         match key {
-            b'm' => Some(Self::Messages),
-            b'r' => Some(Self::Rate),
-            b'n' => Some(Self::Name),
-            b'c' => Some(Self::Consumers),
+            'm' => Some(Self::Messages),
+            'r' => Some(Self::Rate),
+            'n' => Some(Self::Name),
+            'c' => Some(Self::Consumers),
             _ => None,
         }
     }
@@ -101,13 +98,30 @@ impl List {
         }
     }
 
-    /// Formats one row, truncating the name to `name_width` characters.
-    pub(super) fn cells(self, item: &Value, name_width: usize) -> [String; 6] {
+    /// Returns the number of leading columns that hold text. The others hold numbers.
+    pub(super) fn n_text_columns(self) -> usize {
+        match self {
+            Self::Queues => 1,
+            Self::Connections => 3,
+        }
+    }
+
+    /// Returns the plural noun for the listed objects.
+    pub(super) fn noun(self) -> &'static str {
+        match self {
+            Self::Queues => "queues",
+            Self::Connections => "connections",
+        }
+    }
+
+    /// Formats one row, with control characters escaped.
+    pub(super) fn cells(self, item: &Value) -> [String; 6] {
         let name = match self {
             Self::Queues => item["name"].as_str().unwrap_or_default(),
             Self::Connections => client_name(item),
         };
-        let name = truncate(&qualify_with_vhost(name, item), name_width);
+        let name = escape::line(&qualify_with_vhost(name, item)).into_owned();
+        let text = |key: &str| escape::line(item[key].as_str().unwrap_or_default()).into_owned();
         match self {
             Self::Queues => [
                 name,
@@ -119,8 +133,8 @@ impl List {
             ],
             Self::Connections => [
                 name,
-                truncate(item["user"].as_str().unwrap_or_default(), USER_WIDTH),
-                truncate(item["state"].as_str().unwrap_or_default(), USER_WIDTH),
+                text("user"),
+                text("state"),
                 byte_rate(&item["recv_oct_details"]["rate"]),
                 byte_rate(&item["send_oct_details"]["rate"]),
                 count(&item["channels"]),
@@ -144,17 +158,6 @@ fn qualify_with_vhost(name: &str, item: &Value) -> String {
     }
 }
 
-/// Truncates text to `width` characters and replaces control characters.
-fn truncate(text: &str, width: usize) -> String {
-    let printable = text.chars().map(|c| if escape::is_unsafe(c) { '?' } else { c });
-    let mut shown: String = printable.take(width).collect();
-    if text.chars().count() > width {
-        shown.pop();
-        shown.push('…');
-    }
-    shown
-}
-
 pub(super) fn count(value: &Value) -> String {
     value.as_u64().unwrap_or(0).to_string()
 }
@@ -172,22 +175,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_names_are_truncated() {
-        let name = truncate(&"x".repeat(50), 16);
-        assert_eq!((name.chars().count(), name.ends_with('…')), (16, true));
-        assert_eq!(truncate("a\u{1b}[2J", 16), "a?[2J");
-    }
-
-    #[test]
     fn client_provided_name_replaces_the_peer_address() {
         let mut item = json!({
             "name": "10.0.0.7:5000 -> 10.0.0.1:5672", "vhost": "shop", "user": "warehouse-robots",
             "state": "flow", "channels": 3, "recv_oct_details": {"rate": 1_500_000.4},
         });
-        let cells = List::Connections.cells(&item, 30);
-        let shown = ["shop: 10.0.0.7:5000", "warehouse…", "flow", "1.5 MB", "0 bytes", "3"];
+        let cells = List::Connections.cells(&item);
+        let shown = ["shop: 10.0.0.7:5000", "warehouse-robots", "flow", "1.5 MB", "0 bytes", "3"];
         assert_eq!(cells, shown);
         item["user_provided_name"] = json!("robot 7");
-        assert_eq!(List::Connections.cells(&item, 30)[0], "shop: robot 7");
+        assert_eq!(List::Connections.cells(&item)[0], "shop: robot 7");
     }
 }

@@ -187,10 +187,10 @@ pub(super) fn template() -> String {
     let mut out = String::from("{about-with-newline}\n{usage-heading} {usage}\n\n");
     for (topic, names) in VERB_GROUPS {
         let _ = writeln!(out, "{header}{topic}:{header:#}");
-        let width = names.iter().map(|name| name.len()).max().unwrap_or(0);
-        for verb in names.iter().filter_map(|name| verbs.find_subcommand(name)) {
-            let name = verb.get_name();
-            let _ = writeln!(out, "  {literal}{name:<width$}{literal:#}  {}", summary(verb));
+        let group: Vec<_> = names.iter().filter_map(|name| verbs.find_subcommand(name)).collect();
+        let labels = crate::layout::columns(group.iter().map(|verb| [verb.get_name()]), 1);
+        for (label, verb) in labels.iter().zip(group) {
+            let _ = writeln!(out, "  {literal}{label}{literal:#}  {}", summary(verb));
         }
         out.push('\n');
     }

@@ -203,6 +203,13 @@ fn alarm_lines(nodes: &Value) -> Vec<String> {
     lines
 }
 
+/// Returns the alarms that block a node's publishers: its own, then those of its peers.
+pub(crate) fn blocking_alarms(node: &Value) -> Vec<String> {
+    let peers = node["leveret_peer_alarms"].as_array().into_iter().flatten();
+    let peers = peers.map(|it| format!("{} on {}", text(&it["resource"]), text(&it["node"])));
+    alarms_of(node).map(str::to_owned).chain(peers).collect()
+}
+
 fn alarms_of(node: &Value) -> impl Iterator<Item = &'static str> {
     let all = [("mem_alarm", "memory"), ("disk_free_alarm", "disk")];
     all.into_iter().filter(move |(key, _)| node[*key] == true).map(|(_, alarm)| alarm)
@@ -226,7 +233,7 @@ async fn memory(options: &Options) -> anyhow::Result<()> {
 
 async fn check_ports(options: &Options) -> anyhow::Result<()> {
     let overview = options.target.get("/api/overview").await?;
-    for listener in overview["listeners"].as_array().into_iter().flatten() {
+    for listener in own_listeners(&overview) {
         let (ip, port) = (text(&listener["ip_address"]), text(&listener["port"]));
         let host = match &*ip {
             "0.0.0.0" => "127.0.0.1",
@@ -280,16 +287,23 @@ async fn login_attempts(options: &Options) -> anyhow::Result<()> {
 async fn listeners(options: &Options) -> anyhow::Result<()> {
     let overview = options.target.get("/api/overview").await?;
     if options.formatter == Format::Json {
-        print_json(&json!({"listeners": overview["listeners"]}).to_string());
+        let listeners: Vec<_> = own_listeners(&overview).collect();
+        print_json(&json!({"listeners": listeners}).to_string());
         return Ok(());
     }
     print_text(&listener_lines(&printable(&overview)));
     Ok(())
 }
 
+/// Returns the listeners of the node that responded. An overview has those of all nodes.
+fn own_listeners(overview: &Value) -> impl Iterator<Item = &Value> {
+    let all = overview["listeners"].as_array().into_iter().flatten();
+    all.filter(|listener| listener["node"] == overview["node"])
+}
+
 fn listener_lines(overview: &Value) -> String {
     let mut lines = String::new();
-    for listener in overview["listeners"].as_array().into_iter().flatten() {
+    for listener in own_listeners(overview) {
         let _ = writeln!(
             lines,
             "Interface: {}, port: {}, protocol: {}",
@@ -334,7 +348,7 @@ fn status_text(overview: &Value, node: &Value) -> String {
             ("Cluster name", text(&overview["cluster_name"])),
         ],
     );
-    let alarms: Vec<&str> = alarms_of(node).collect();
+    let alarms = blocking_alarms(node);
     let alarms = if alarms.is_empty() { "(none)".to_owned() } else { alarms.join(", ") };
     section(
         "Resources",
@@ -355,7 +369,7 @@ fn status_text(overview: &Value, node: &Value) -> String {
     let totals = &overview["object_totals"];
     let queued = &overview["queue_totals"];
     section(
-        "Totals",
+        if node["leveret_cluster"].is_null() { "Totals" } else { "Totals of the cluster" },
         &[
             ("Connection count", text(&totals["connections"])),
             ("Channel count", text(&totals["channels"])),
@@ -381,7 +395,10 @@ fn status_text(overview: &Value, node: &Value) -> String {
                 ),
                 ("Chunks", text(&store["chunks"])),
                 ("On disk", format_bytes(&store["disk_bytes"])),
-                ("Memory of the database", format_bytes(&store["memory_bytes"])),
+                (
+                    "Memory of the database",
+                    format!("{} in write buffers", format_bytes(&store["memory_bytes"])),
+                ),
                 ("Slow writes", text(&store["slow_writes"])),
             ],
         );
@@ -418,7 +435,7 @@ mod tests {
         let overview = json!({
             "node": "rabbit@a", "cluster_name": "c", "rabbitmq_version": "4.1.0",
             "object_totals": {"queues": 3}, "queue_totals": {"messages_ready": 7},
-            "listeners": [{"ip_address": "::", "port": 5672, "protocol": "amqp"}],
+            "listeners": [{"node": "rabbit@a", "ip_address": "::", "port": 5672, "protocol": "amqp"}],
         });
         let node = json!({
             "uptime": 61_500, "os_pid": "12", "mem_used": 1_500_000, "mem_limit": 2_000_000_000u64,
@@ -438,6 +455,19 @@ mod tests {
         ] {
             assert!(text.lines().any(|l| l == line), "{line} is not in\n{text}");
         }
+    }
+
+    #[test]
+    fn status_of_a_cluster_node_separates_its_own_figures_from_those_of_its_peers() {
+        let listener = |node, port| json!({"node": node, "port": port});
+        let overview = json!({"node": "a", "listeners": [listener("a", 1), listener("b", 2)]});
+        let alarms = [json!({"node": "b", "resource": "disk"})];
+        let node = json!({"leveret_cluster": {}, "leveret_peer_alarms": alarms});
+        let text = status_text(&overview, &node);
+        for part in ["Alarms: disk on b\n", "Totals of the cluster\n", "port: 1,"] {
+            assert!(text.contains(part), "{part} is not in\n{text}");
+        }
+        assert!(!text.contains("port: 2,"), "{text}");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use super::table::{Format, Table};
 use super::{Options, path_segment};
 use crate::failure::Failure;
 use crate::output::{print_json, print_line, print_text, printable};
-use crate::progress;
+use crate::progress::{self, Progress};
 use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
@@ -300,21 +300,18 @@ fn explanation_lines(explanation: &Value, name: &str) -> Vec<String> {
 /// Waits until all mirrors are in sync. Ctrl-C sends `cancel`.
 async fn watch_sync(options: &Options, queue: &str, cancel: Request) -> anyhow::Result<()> {
     let path = format!("/api/queues/{}/{}", path_segment(&options.vhost), path_segment(queue));
+    let progress = Progress::bar("mirrors are in sync");
     loop {
         let queue = options.target.get(&path).await?;
         let count = |key: &str| queue[key].as_array().map_or(0, Vec::len);
         let (ready, all) = (count("synchronised_slave_nodes"), count("slave_nodes"));
-        progress::overwrite_line(&format!("{ready} of {all} mirrors are in sync "));
+        progress.set_count(ready as u64, all as u64);
         if ready >= all {
-            progress::overwrite_line("");
             return Ok(());
         }
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => {}
-            _ = tokio::signal::ctrl_c() => {
-                progress::overwrite_line("");
-                return cancel.send(options).await.map(drop);
-            }
+            _ = tokio::signal::ctrl_c() => return cancel.send(options).await.map(drop),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Output formats for listings: rabbitmqctl's tab-separated table, JSON, CSV, a bordered table and
 //! Erlang terms.
 
+use crate::layout;
 use leveret_client::escape;
 use serde_json::{Map, Value};
 use std::fmt::Write as _;
@@ -79,20 +80,7 @@ impl Table {
         if headers {
             rows.insert(0, self.columns.clone());
         }
-        let width = |column: usize| {
-            rows.iter().map(|row: &Vec<String>| row[column].chars().count()).max().unwrap_or(0)
-        };
-        let widths: Vec<usize> = (0..self.columns.len()).map(width).collect();
-        let line = |[left, separator, right]: [&str; 3]| {
-            let parts: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
-            format!("{left}{}{right}\n", parts.join(separator))
-        };
-        let cells = |row: &Vec<String>| {
-            let cells = row.iter().zip(&widths).map(|(cell, width)| format!(" {cell:<width$} "));
-            format!("│{}│\n", cells.collect::<Vec<_>>().join("│"))
-        };
-        let rows = rows.iter().map(cells).collect::<Vec<_>>().join(&line(["├", "┼", "┤"]));
-        format!("{}{rows}{}", line(["┌", "┬", "┐"]), line(["└", "┴", "┘"]))
+        layout::boxed(&rows).join("\n") + "\n"
     }
 
     fn lines(&self, separator: &str, headers: bool, cell: impl Fn(&Value) -> String) -> String {
