@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::{Epoch, NodeId};
 use leveret_cluster::limits::Limits;
-use leveret_cluster::wire::proxy::SettledRange;
+use leveret_cluster::wire::proxy::{Roster, SettledRange};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{ConsumerId, QueueId, SeqRange};
 use parking_lot::Mutex;
@@ -325,6 +325,23 @@ impl RemoteConsumers {
         ids.retain(|id| {
             let older = inner.by_id.get_mut(id).filter(|it| it.epoch < epoch);
             older.map(|it| it.suspended = true).is_some()
+        });
+        ids
+    }
+
+    /// Suspends the consumers that a node's roster omits although they are being served, and
+    /// returns them.
+    pub(crate) fn suspend_unlisted(
+        &self,
+        (queue, node): (QueueId, NodeId),
+        roster: &Roster,
+    ) -> Vec<ConsumerId> {
+        let mut inner = self.inner.lock();
+        let listed: BTreeSet<_> = roster.running.iter().chain(&roster.starting).collect();
+        let mut ids = inner.ids(queue, node);
+        ids.retain(|id| {
+            let served = inner.by_id.get_mut(id).filter(|it| !it.cancelled && !it.suspended);
+            served.filter(|_| !listed.contains(id)).map(|it| it.suspended = true).is_some()
         });
         ids
     }

@@ -227,8 +227,15 @@ impl RollCallDriver {
         // The frame may have overtaken the thread that applies the election.
         self.start_roll_call_if_elected(queue, now);
         self.executor.with_queue(&cell, turn, |queue, fx| {
-            self.drop_unlisted(queue, from, roster, now, fx);
             let consumers = self.remote.consumers();
+            // A subscription can arrive after the link to its node was reset. If the client has
+            // left during the reset, its node has sent no cancel.
+            for consumer in consumers.suspend_unlisted((cell.id, from), roster) {
+                if !queue.is_stream() {
+                    queue.suspend(consumer, now, fx);
+                }
+            }
+            self.drop_unlisted(queue, from, roster, now, fx);
             if roster.running.iter().all(|id| consumers.is_attached(*id))
                 && consumers.suspended(cell.id, from).is_empty()
             {

@@ -95,6 +95,49 @@ fn cancel_ends_a_consumer_whose_node_leads_briefly_before_the_response() {
 }
 
 #[test]
+fn consumer_that_leaves_during_a_link_reset_ends_although_its_request_arrives_later() {
+    for is_resumed in [false, true] {
+        let mut world = World::new(3, 1);
+        let queue = world.declare(0, "main");
+        world.run_for(1_000);
+        let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
+        let [mut stays, mut leaves] =
+            [1, 1].map(|on| Client::new(world.node(on).unwrap(), world.time()));
+        let spec = stays.spec(0);
+        stays.consume(queue, spec);
+        world.pump();
+        world.run_for(1_000);
+        if !is_resumed {
+            world.stall(1, 0, 3_000);
+        }
+        let spec = leaves.spec(0);
+        leaves.consume(queue, spec);
+        world.pump();
+        world.run_for(500);
+        if is_resumed {
+            world.stall(1, 0, 3_000);
+            world.flap(1, 0);
+            world.run_for(500);
+        }
+
+        // Only the leader's frames are lost, so the stalled request still arrives.
+        world.cut_one_way(0, 1);
+        leaves.now = world.time();
+        leaves.leave();
+        world.pump();
+        world.heal_link(0, 1);
+        world.run_for(5_000);
+        assert_eq!(cell.queue.lock().counts().consumers, 1, "resumed: {is_resumed}");
+        stays.now = world.time();
+        stays.publish(queue, &["m"]);
+        world.pump();
+        world.run_for(1_000);
+        stays.now = world.time();
+        assert_eq!(stays.take().len(), 1);
+    }
+}
+
+#[test]
 fn cancel_by_the_leader_that_crosses_a_resume_ends_the_consumer_on_both_nodes() {
     let cluster = Cluster::new(2);
     let queue = cluster.declare(1, "q");
