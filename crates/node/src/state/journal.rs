@@ -315,6 +315,12 @@ impl Journal {
         !open.entries.is_empty() || !open.full.is_empty()
     }
 
+    /// Returns whether reads wait until the node is no longer congested.
+    #[cfg(test)]
+    pub(crate) fn has_throttled_loads(&self) -> bool {
+        !self.open.lock().throttled_loads.is_empty()
+    }
+
     /// Returns the most full groups that have waited at a time.
     #[cfg(test)]
     pub(crate) fn most_full_groups(&self) -> usize {

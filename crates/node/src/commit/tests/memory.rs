@@ -128,6 +128,24 @@ fn dead_lettering_a_paged_out_backlog_waits_for_the_disk() {
 }
 
 #[test]
+fn reads_for_dead_letters_resume_without_a_group_commit_when_memory_pressure_ends() {
+    let bench = Bench::new();
+    bench.fill(64, 64 << 10, false);
+    for _ in 0..2 {
+        bench.node.limit_memory(0);
+        bench.commit();
+    }
+    assert!(bench.is_congested());
+    bench.limit_length();
+    bench.read_all();
+    assert!(bench.node.state().journal().has_throttled_loads());
+    let (_, moved) = bench.ready();
+    bench.node.limit_memory(usize::MAX);
+    bench.read_all();
+    assert!(bench.ready().1 > moved);
+}
+
+#[test]
 fn dead_lettering_a_resident_backlog_pauses_while_the_disk_is_behind() {
     let bench = Bench::new();
     bench.node.set_write_backlog(1 << 20);
