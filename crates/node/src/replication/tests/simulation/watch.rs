@@ -32,6 +32,8 @@ pub(super) struct Watch {
     /// The largest total size of the replication logs on each machine, since its window was last
     /// within its limit.
     log_bytes_max: BTreeMap<usize, u64>,
+    /// The same for a window that is within its limit only by retirements that are not synced yet.
+    log_bytes_unsynced: BTreeMap<usize, u64>,
     /// The largest total size that the logs on each machine ever had.
     log_bytes_ever: BTreeMap<usize, u64>,
     /// The live nodes at the last look.
@@ -209,6 +211,11 @@ impl Watch {
         let log_bytes = self.log_bytes_max.get(&machine).copied().unwrap_or(0);
         if sizes.iter().sum::<u64>() <= Limits::get().commit_window_bytes {
             self.log_bytes_max.remove(&machine);
+            let unsynced = self.log_bytes_unsynced.entry(machine).or_default();
+            *unsynced = log_bytes.max(*unsynced);
+        }
+        if scene.world.is_disk_idle(machine) {
+            self.log_bytes_unsynced.remove(&machine);
         }
         let bound = 2 * Limits::get().commit_window_bytes + 3 * log_bytes;
         assert!(bytes <= bound, "L2: machine {machine} keeps {bytes} journal bytes, over {bound}");
@@ -241,6 +248,12 @@ impl Watch {
     /// Records what the crash of a machine is about to lose, if `kept` unsynced groups survive.
     pub(super) fn before_crash(&mut self, machine: usize, kept: usize, scene: &mut Scene) {
         self.look_at(machine, scene);
+        // The crash may undo the retirement of records, which belong to the logs of that time.
+        let unsynced = self.log_bytes_unsynced.remove(&machine);
+        if let Some(bytes) = unsynced.filter(|_| !scene.world.is_disk_idle(machine)) {
+            let peak = self.log_bytes_max.entry(machine).or_default();
+            *peak = bytes.max(*peak);
+        }
         let node = Arc::clone(scene.world.node(machine).unwrap());
         for cell in node.state().queues().all() {
             let Some(queue) = scene.index_of(cell.id) else { continue };
