@@ -124,6 +124,9 @@ impl HealthMonitor {
         report: HealthReport,
         at: Timestamp,
     ) {
+        // A Raft leader that is elected again gets reports before its first update. Its partitions
+        // date from its earlier term until then.
+        self.updates.take_if(|seen| at.since(seen.last) >= REPORT_VALID_MS);
         self.reports.insert(node, Received { incarnation, report, at });
     }
 

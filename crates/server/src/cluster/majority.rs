@@ -136,19 +136,16 @@ impl MajorityWatch {
     /// until it is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut detector, mut logged_leader) = (Detector::default(), None);
-        let mut partitioned = Vec::new();
+        let mut partitions = PartitionDetector::default();
         loop {
             let (contact, now) = (self.contact(), self.clock.now());
             if let Some(change) = detector.observe(contact, now) {
                 self.report(change, "", now);
             }
-            let before =
-                std::mem::replace(&mut partitioned, self.node.health().partitioned_peers());
-            for peer in partitioned.iter().filter(|peer| !before.contains(peer)) {
-                self.report(MajorityChange::Partitioned, peer, now);
-            }
-            for peer in before.iter().filter(|peer| !partitioned.contains(peer)) {
-                self.report(MajorityChange::Reconnected, peer, now);
+            let health = self.node.health();
+            let linked = || health.linked_peers().into_iter().map(|id| self.name_of(id)).collect();
+            for (change, peer) in partitions.observe(&health.partitioned_peers(), linked) {
+                self.report(change, &peer, now);
             }
             if let Some(leader) = self.consensus.status().leader
                 && logged_leader.replace(leader) != Some(leader)
@@ -269,10 +266,41 @@ impl Detector {
     }
 }
 
+/// Turns the partitions that the Raft leader lists into changes.
+///
+/// A partition also leaves that list when its peer stops, or when a deposed leader no longer gets
+/// the reports of other nodes. It therefore ends only once this node has its link again.
+#[derive(Default)]
+struct PartitionDetector {
+    /// The peers that were reported as partitioned, and not yet as reconnected.
+    reported: Vec<Arc<str>>,
+}
+
+impl PartitionDetector {
+    /// Returns the changes, each with its peer. `linked` lists the peers that have a link.
+    fn observe(
+        &mut self,
+        partitioned: &[Arc<str>],
+        linked: impl FnOnce() -> Vec<Arc<str>>,
+    ) -> Vec<(MajorityChange, Arc<str>)> {
+        let linked = if self.reported.is_empty() { Vec::new() } else { linked() };
+        let has_ended = |peer: &mut Arc<str>| !partitioned.contains(peer) && linked.contains(peer);
+        let ended = self.reported.extract_if(.., has_ended);
+        let mut changes: Vec<_> = ended.map(|peer| (MajorityChange::Reconnected, peer)).collect();
+        for peer in partitioned {
+            if !self.reported.contains(peer) {
+                self.reported.push(Arc::clone(peer));
+                changes.push((MajorityChange::Partitioned, Arc::clone(peer)));
+            }
+        }
+        changes
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::Contact::{Connected, Leased, Minority};
-    use super::MajorityChange::{Lost, Restored};
+    use super::MajorityChange::{Lost, Partitioned, Reconnected, Restored};
     use super::*;
 
     /// Observes each contact for a number of milliseconds, and returns the changes with their time.
@@ -306,6 +334,23 @@ mod tests {
         assert!(reason(&[], &[]).starts_with("the cluster has no Raft leader"));
         assert!(reason(&["a"], &[]).starts_with("this node cannot reach a: it is cut off"));
         assert!(reason(&["a", "b"], &["a"]).ends_with("a partial partition cuts it off from a"));
+    }
+
+    #[test]
+    fn partition_ends_only_when_the_link_is_back() {
+        let names = |all: &[&str]| Vec::from_iter(all.iter().map(|name| Arc::from(*name)));
+        let mut detector = PartitionDetector::default();
+        let mut observe = |partitioned: &[&str], linked: &[&str]| {
+            detector.observe(&names(partitioned), || names(linked))
+        };
+        assert_eq!(observe(&["a"], &["b"]), [(Partitioned, "a".into())]);
+        // The Raft leader changes, and the partition is missing from one response.
+        assert_eq!(observe(&[], &["b"]), []);
+        assert_eq!(observe(&["a"], &["b"]), []);
+        assert_eq!(observe(&["a"], &["a", "b"]), []);
+        assert_eq!(observe(&[], &["a", "b"]), [(Reconnected, "a".into())]);
+        assert_eq!(observe(&[], &["a", "b"]), []);
+        assert_eq!(observe(&["a"], &["b"]), [(Partitioned, "a".into())]);
     }
 
     #[test]

@@ -172,6 +172,16 @@ fn a_node_that_is_cut_from_the_raft_leader_is_reported_and_stays_out_under_the_n
 }
 
 #[test]
+fn a_raft_leader_that_is_elected_again_does_not_report_the_partitions_of_its_earlier_term() {
+    let mut cluster = Cluster::new(3);
+    assert_eq!(cluster.partitions(), []);
+    cluster.cut(1, &[2]);
+    cluster.now = cluster.now.plus(60_000);
+    cluster.send_heartbeats();
+    assert_eq!(cluster.controller.partitions(), None);
+}
+
+#[test]
 fn a_node_that_falls_silent_again_is_not_unfenced_when_its_report_expires() {
     let mut cluster = Cluster::new(3);
     cluster.cut(1, &[2, 3]);
