@@ -19,6 +19,7 @@ mod durability;
 mod faults;
 mod formation;
 mod full_disk;
+mod groups;
 mod http;
 mod http_memory;
 mod kill;

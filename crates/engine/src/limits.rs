@@ -121,6 +121,15 @@ pub const LETTERS_HELD_MAX: u64 = if cfg!(test) { 1 << 14 } else { 1_000_000 };
 /// The number of delayed retries that become ready in one step.
 pub const DELAYED_RETRY_STEP_MESSAGES: u64 = 8192;
 
+/// The look-ahead of a queue with message groups: the number of ready messages that may wait behind
+/// others of their groups. At the limit, later messages wait too, whatever their group. Each costs
+/// about 50 bytes of memory, even if the message itself is on disk.
+pub const GROUP_LOOK_AHEAD_MESSAGES: u64 = 100_000;
+
+/// The same limit in bytes of bodies and properties, which bounds what the look-ahead reads from
+/// disk at once. The last message may exceed it.
+pub const GROUP_LOOK_AHEAD_BYTES: u64 = 64 << 20;
+
 /// The number of a closed connection's exclusive queues that are deleted in one step. The topology
 /// is locked for a step, which takes a few milliseconds.
 pub const OWNED_QUEUES_PER_STEP: usize = 1024;

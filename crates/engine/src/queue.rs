@@ -45,6 +45,7 @@ use delivery::credit::ChannelCredit;
 use delivery::failover::ConsumerWait;
 use effects::{ConfirmOutcome, DeleteCause, Effects};
 use features::deduplication::DeduplicationWindow;
+use features::groups::Groups;
 use features::parked::Parked;
 use features::stream::{Segments, StreamOffset};
 use latency::LatencySampler;
@@ -106,6 +107,8 @@ pub struct Queue {
     parked: Option<Box<Parked>>,
     /// `None` unless deduplication is enabled.
     dedup: Option<Box<DeduplicationWindow>>,
+    /// `None` unless the queue has message groups.
+    groups: Option<Box<Groups>>,
     /// `None` unless the queue is a stream.
     stream: Option<Box<Segments>>,
     /// The last use of the queue, as defined by `x-expires`.
@@ -170,6 +173,7 @@ impl Queue {
             disk: None,
             parked: None,
             dedup,
+            groups: None,
             stream,
             last_used: now,
             min_position: 0,
@@ -348,6 +352,7 @@ impl Queue {
             let Some(at) = self.level_index(level) else { continue };
             let amount = self.levels[at].amount(range.clone());
             self.levels[at].unassign(range);
+            self.release_in_groups(assigned.into());
             self.ready += amount;
             if no_ack {
                 self.in_flight -= amount;
@@ -556,7 +561,8 @@ impl Queue {
     pub fn memory(&self) -> usize {
         let seen = self.dedup.as_ref().map_or(0, |seen| seen.memory());
         let read_ahead = self.parked.as_ref().map_or(0, |parked| parked.memory());
-        self.levels.iter().map(Level::memory).sum::<usize>() + seen + read_ahead
+        let levels: usize = self.levels.iter().map(Level::memory).sum();
+        levels + seen + read_ahead + self.group_memory()
     }
 
     /// Returns, for each priority, the ranges of all stored messages (ready or not) and the

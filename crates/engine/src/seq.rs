@@ -83,29 +83,25 @@ impl RangeSet {
 
     /// Removes a range, and returns how many of its positions were in the set.
     pub fn remove(&mut self, range: Range<u64>) -> u64 {
-        let before = self.len;
-        while let Some((start, end)) = self.last_overlapping(&range) {
-            self.ranges.remove(&start);
-            self.len -= end - start;
-            self.keep(start..range.start.min(end));
-            self.keep(range.end.max(start)..end);
+        let mut n = 0;
+        while !range.is_empty()
+            && let Some((&start, kept)) = self.ranges.range_mut(..range.end).next_back()
+            && *kept > range.start
+        {
+            let end = std::mem::replace(kept, range.start);
+            n += end.min(range.end) - start.max(range.start);
+            if start >= range.start {
+                self.ranges.remove(&start);
+            }
+            if end > range.end {
+                self.ranges.insert(range.end, end);
+            }
+            if start <= range.start {
+                break;
+            }
         }
-        before - self.len
-    }
-
-    fn last_overlapping(&self, range: &Range<u64>) -> Option<(u64, u64)> {
-        if range.is_empty() {
-            return None;
-        }
-        let (start, end) = self.ranges.range(..range.end).next_back()?;
-        (*end > range.start).then_some((*start, *end))
-    }
-
-    fn keep(&mut self, rest: Range<u64>) {
-        if !rest.is_empty() {
-            self.len += rest.end - rest.start;
-            self.ranges.insert(rest.start, rest.end);
-        }
+        self.len -= n;
+        n
     }
 
     /// Returns the end of the leading run of `range` that is entirely inside or entirely outside

@@ -28,8 +28,8 @@ pub use cluster::{
     ReplicaChange, ReplicaChangeError, ReplicaSetView, ReplicaView, Standalone,
 };
 pub use diagnostics::{
-    Backlogs, ConsumerFlow, ConsumerState, Drained, FollowerState, FollowerView, Lag, QueueFlow,
-    ReplicaLogView,
+    Backlogs, ConsumerFlow, ConsumerState, Drained, FollowerState, FollowerView, GroupFlow, Lag,
+    QueueFlow, ReplicaLogView,
 };
 pub use leveret_codec::{Properties, PropertiesWriter, Table, Value};
 pub use redrive::{

@@ -320,11 +320,17 @@ impl GroupCommit {
             // The queue's lock is held wherever this is called.
             let is_current = || cell.journal.is_current(generation, Scope::Replica);
             match ticket {
-                None => self.executor.with_queue(&cell, &mut turn, |queue, fx| {
-                    if is_current() {
-                        queue.mark_durable(last, now, fx);
+                None => {
+                    let has_groups = self.executor.with_queue(&cell, &mut turn, |queue, fx| {
+                        if is_current() {
+                            queue.mark_durable(last, now, fx);
+                        }
+                        queue.has_groups()
+                    });
+                    if has_groups {
+                        self.executor.retry_gets(&cell, &mut turn);
                     }
-                }),
+                }
                 Some(ticket) => self.executor.with_driver(&cell, &mut turn, |driver, now, fx| {
                     if is_current() {
                         driver.on_durable(ticket, now, fx);

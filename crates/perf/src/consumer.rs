@@ -213,8 +213,8 @@ impl<'r> DeliveryTracker<'r> {
             acks: BytesMut::new(),
             ready: 0,
             closed: false,
-            // Ordering is only defined within one queue.
-            order: (queues.len() == 1).then(Order::default),
+            // Ordering is only defined within one queue, and there within one group.
+            order: (queues.len() == 1 && run.plan.groups.is_none()).then(Order::default),
             now_ns: 0,
             measure_from_ns: 0,
             latency: None,

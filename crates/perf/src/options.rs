@@ -22,12 +22,15 @@ const CONFIRMS_MAX: u32 = 65_535;
 const COUNT_MAX: u32 = 10_000;
 /// The default prefetch count with manual acks.
 const PREFETCH_DEFAULT: u16 = 1_000;
-/// The maximum bytes of the messages that are encoded in advance for `--topic-keys`.
+/// The maximum bytes of the messages that are encoded in advance for `--topic-keys` and `--groups`.
 const TOPIC_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// An upper bound on the bytes of a small message's frames without its body.
 const ENVELOPE_BYTES: u64 = 512;
 /// The unconfirmed messages of `--prefill`.
 const PREFILL_CONFIRMS: u32 = 1_000;
+
+/// The header that `--groups` sets.
+pub(super) const GROUP_HEADER: &str = "group";
 
 pub(super) const JSON_HELP: &str = "\
 Print the summary as one JSON object on stdout (progress lines go to stderr)
@@ -214,6 +217,18 @@ pub struct PerfArgs {
           value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) topic_keys: Option<u32>,
 
+    /// Cycle through N values of the header `group`, and declare the queues with message groups
+    ///
+    /// The queue argument is x-message-group-header=group. Messages of different groups overtake
+    /// each other, so the order is not checked.
+    #[arg(long, value_name = "N", help_heading = "Queues",
+          value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) groups: Option<u32>,
+
+    /// Send the headers of --groups to queues without message groups, as a baseline
+    #[arg(long, help_heading = "Queues", requires = "groups")]
+    pub(super) ungrouped: bool,
+
     /// Keep the declared queues and exchange after the run
     #[arg(long, help_heading = "Queues")]
     pub(super) keep: bool,
@@ -293,6 +308,8 @@ pub(super) struct Plan {
     pub(super) routing_key: Option<String>,
     /// Distinct routing keys per queue.
     pub(super) topic_keys: Option<u32>,
+    /// Distinct values of [`GROUP_HEADER`].
+    pub(super) groups: Option<u32>,
     pub(super) keep: bool,
     /// `None` if the run ends only after `messages`.
     pub(super) duration: Option<Duration>,
@@ -363,11 +380,12 @@ impl Plan {
             ack_every: args.ack_every,
             queues,
             durable: args.durable,
-            queue_args: args.queue_args.as_deref().map_or(Ok(Vec::new()), parse_queue_args)?,
+            queue_args: queue_args(args)?,
             exchange,
             exchange_type,
             routing_key: args.routing_key.clone(),
             topic_keys: args.topic_keys,
+            groups: args.groups,
             keep: args.keep,
             duration,
             warmup: args.warmup,
@@ -378,6 +396,7 @@ impl Plan {
         };
         plan.check_pattern()?;
         plan.check_topic_keys()?;
+        plan.check_groups()?;
         Ok(plan)
     }
 
@@ -411,6 +430,24 @@ impl Plan {
         }
         let check = |queue: &String| check_short_string("a topic key", &topic_key(queue, 0, keys));
         self.queues.iter().try_for_each(check)
+    }
+
+    fn check_groups(&self) -> Result<(), PerfError> {
+        let Some(groups) = self.groups else { return Ok(()) };
+        let rounds = u64::from(self.producers).max(self.queues.len() as u64);
+        let bytes = [groups.into(), self.topic_keys.unwrap_or(1).into(), rounds]
+            .into_iter()
+            .fold(self.size as u64 + ENVELOPE_BYTES, u64::saturating_mul);
+        let problem = if self.pattern != Pattern::Pipeline {
+            "--groups needs --pattern pipeline"
+        } else if self.ack_every > 1 {
+            "--groups allows --ack-every 0 or 1: a group waits for each ack"
+        } else if bytes > TOPIC_BYTES_MAX {
+            "--groups is too large: one message per group and routing key must fit into 1 GiB"
+        } else {
+            return Ok(());
+        };
+        Err(PerfError::Options(problem.to_owned()))
     }
 
     /// Returns the plan that publishes the messages of `--prefill`.
@@ -582,6 +619,14 @@ fn parse_rate(text: &str) -> Result<f64, String> {
         Ok(rate) if rate > 0.0 && rate <= 1e9 => Ok(rate),
         _ => Err("expected a number of messages per second above 0".into()),
     }
+}
+
+fn queue_args(args: &PerfArgs) -> Result<Vec<(String, ArgValue)>, PerfError> {
+    let mut all = args.queue_args.as_deref().map_or(Ok(Vec::new()), parse_queue_args)?;
+    if args.groups.is_some() && !args.ungrouped {
+        all.push(("x-message-group-header".to_owned(), ArgValue::Text(GROUP_HEADER.to_owned())));
+    }
+    Ok(all)
 }
 
 /// Parses `key=value,key=value`; a value is an integer, `true` or `false`, else a string.

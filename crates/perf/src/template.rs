@@ -13,7 +13,7 @@ use rand::{RngCore as _, SeedableRng as _};
 
 use super::error::PerfError;
 use super::latency::Stamp;
-use super::options::{Plan, STAMP_BYTES};
+use super::options::{GROUP_HEADER, Plan, STAMP_BYTES};
 
 /// Maximum messages per batch, whatever their size; bounds the offset tables.
 const MESSAGES_MAX: usize = 8_192;
@@ -29,6 +29,8 @@ pub(super) struct Publish<'a> {
     pub(super) persistent: bool,
     /// Whether messages carry a content type, a message id and four headers.
     pub(super) properties: bool,
+    /// The number of values of [`GROUP_HEADER`], if messages have it.
+    pub(super) groups: Option<u32>,
     /// The reply address. A message that has one also gets a correlation id.
     pub(super) reply_to: Option<&'a str>,
     /// Seeds the bodies and ids, so that they differ between producers.
@@ -52,6 +54,7 @@ impl<'a> Publish<'a> {
             size: plan.size,
             persistent: plan.persistent,
             properties: plan.properties,
+            groups: plan.groups,
             reply_to: None,
             seed: index as u64,
             frame_max,
@@ -59,7 +62,7 @@ impl<'a> Publish<'a> {
     }
 
     /// Encodes the properties of one message. Their length is the same for all messages.
-    fn encode_properties(&self, random: &mut StdRng) -> Result<Vec<u8>, PerfError> {
+    fn encode_properties(&self, group: u32, random: &mut StdRng) -> Result<Vec<u8>, PerfError> {
         let mut new_id = || format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
         let (id, mut headers) = (new_id(), Vec::new());
         let mut writer = PropertiesWriter {
@@ -76,8 +79,11 @@ impl<'a> Publish<'a> {
             table.long("attempt", 1);
             writer.content_type = Some(b"application/octet-stream");
             writer.message_id = Some(id.as_bytes());
-            writer.headers = Some(&headers);
         }
+        if self.groups.is_some() {
+            TableWriter::new(&mut headers).string(GROUP_HEADER, format!("{group:08x}"));
+        }
+        writer.headers = (!headers.is_empty()).then_some(&headers[..]);
         Ok(writer.to_bytes()?)
     }
 }
@@ -108,10 +114,11 @@ impl Batch {
         Ok(batch)
     }
 
-    /// Appends one message per routing key.
+    /// Appends one message per group and routing key.
     fn push_round(&mut self, publish: &Publish<'_>, bodies: &mut Bodies) -> Result<(), PerfError> {
-        for key in publish.routing_keys {
-            let properties = publish.encode_properties(&mut bodies.random)?;
+        let with_keys = |group| publish.routing_keys.iter().map(move |key| (group, key));
+        for (group, key) in (0..publish.groups.unwrap_or(1)).flat_map(with_keys) {
+            let properties = publish.encode_properties(group, &mut bodies.random)?;
             let body = bodies.next();
             put_publish(&mut self.bytes, publish.channel, &address(publish.exchange, key), false);
             put_content_header(&mut self.bytes, publish.channel, body.len() as u64, &properties);
@@ -209,6 +216,7 @@ mod tests {
             size,
             persistent: true,
             properties: false,
+            groups: None,
             reply_to: None,
             seed: 0,
             frame_max: 4_096,
@@ -266,13 +274,26 @@ mod tests {
         let keys = keys(1);
         let publish = Publish { properties: true, reply_to: Some("r"), ..publish(&keys, 64) };
         let mut random = StdRng::seed_from_u64(0);
-        let encoded = [(); 2].map(|()| publish.encode_properties(&mut random).unwrap());
+        let encoded = [(); 2].map(|()| publish.encode_properties(0, &mut random).unwrap());
         assert_eq!(encoded[0].len(), encoded[1].len());
         let [first, second] = encoded.each_ref().map(|bytes| Properties::new(bytes));
         assert_ne!(first.message_id(), second.message_id());
         assert_eq!(first.headers().unwrap().fields().count(), 4);
         assert!(first.content_type().is_some() && first.correlation_id().is_some());
         assert_eq!((first.reply_to(), first.delivery_mode()), (Some(&b"r"[..]), Some(2)));
+    }
+
+    #[test]
+    fn batch_has_every_group_for_every_key() {
+        let keys = keys(2);
+        let publish = Publish { groups: Some(300), ..publish(&keys, 16) };
+        let batch = Batch::new(&publish, 1_000).unwrap();
+        assert_eq!(batch.len(), 600);
+        let has = |message, text: &[u8]| {
+            batch.bytes()[batch.range(message, 1)].windows(text.len()).any(|part| part == text)
+        };
+        assert!(has(598, b"key-0") && has(598, b"groupS\0\0\0\x080000012b"));
+        assert!(has(599, b"key-1") && has(599, b"0000012b"));
     }
 
     #[test]

@@ -54,6 +54,17 @@ fn expires() {
 }
 
 #[test]
+fn message_group_header() {
+    const NAME: &str = "x-message-group-header";
+    accepts(Classic, NAME, "customer");
+    accepts(Quorum, NAME, "h".repeat(255).as_str());
+    refuses(Quorum, NAME, "h".repeat(256).as_str(), "invalid_header_name");
+    refuses(Classic, NAME, "", "invalid_header_name");
+    refuses(Classic, NAME, true, "{unacceptable_type,bool}");
+    foreign(Stream, NAME);
+}
+
+#[test]
 fn message_ttl() {
     refuses(Classic, "x-message-ttl", -1, "{value_negative,-1}");
     accepts(Classic, "x-message-ttl", 315_360_000_000_i64);

@@ -70,6 +70,23 @@ fn keys_and_values_are_checked() {
 }
 
 #[test]
+fn group_header_of_the_queue_wins_and_streams_have_none() {
+    const KEY: &str = "message-group-header";
+    assert_eq!(refused(&[(KEY, "".into())], PolicyOwner::User), "<<>> is not a valid header name");
+    let user = policy(&[(KEY, "tenant".into())]);
+    assert!(!user.applies_to_queue("q", QueueKind::Stream));
+    let header = |kind, argument: Value| {
+        let arguments = &Table(vec![("x-message-group-header".into(), argument)]);
+        let policies = merge::Policies { policy: Some(&user), operator: None };
+        merge::extensions(merge::Sources { kind, arguments, policies }).message_group_header
+    };
+    assert_eq!(header(QueueKind::Quorum, "order".into()).as_deref(), Some("order"));
+    // Release 0.1.0 stores any value, in any queue.
+    assert_eq!(header(QueueKind::Classic, 7.into()).as_deref(), Some("tenant"));
+    assert_eq!(header(QueueKind::Stream, "order".into()), None);
+}
+
+#[test]
 fn ha_keys_are_validated_together() {
     let mode = |mode: &str| ("ha-mode", mode.into());
     for definition in [

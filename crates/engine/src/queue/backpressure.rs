@@ -23,7 +23,10 @@ impl Queue {
         let (is_long, finished) = if self.is_stream() {
             (self.readers_lag(BACKLOG_RECORDS, BACKLOG_BYTES), self.stats.delivered)
         } else {
-            let is_long = self.ready.n > BACKLOG_RECORDS || self.ready.bytes > BACKLOG_BYTES;
+            // A slow message group must not slow the publishers of the others.
+            let waiting = self.waiting_in_groups();
+            let is_long = self.ready.n > BACKLOG_RECORDS + waiting.n
+                || self.ready.bytes > BACKLOG_BYTES + waiting.bytes;
             (is_long, self.stats.finished)
         };
         if !is_long {

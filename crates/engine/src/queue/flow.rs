@@ -23,6 +23,7 @@ impl Queue {
                 && self.consumer_wait != ConsumerWait::HoldDeliveries,
             is_full: self.is_full(),
             consumers: consumers.collect(),
+            groups: self.group_flow(),
         }
     }
 

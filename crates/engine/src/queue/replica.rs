@@ -96,6 +96,7 @@ impl Queue {
         (self.unacked, self.in_flight) = (Amount::default(), Amount::default());
         self.unsettled_gets = 0;
         self.requeue_order = None;
+        self.groups.iter_mut().for_each(|groups| groups.forget_look_ahead());
         self.rebuild_parked();
     }
 
@@ -106,7 +107,7 @@ impl Queue {
         let empty = Self::new(self.id, vhost, name, self.settings.clone(), now);
         let before = std::mem::replace(self, empty);
         (self.consumers, self.stats) = (before.consumers, before.stats);
-        self.last_used = before.last_used;
+        (self.last_used, self.groups) = (before.last_used, before.groups);
         self.replica.always_parks_dead_letters = before.replica.always_parks_dead_letters;
         (self.consumer_wait, self.consumer_left) = (before.consumer_wait, before.consumer_left);
         self.set_log(log, now, fx);
@@ -128,7 +129,10 @@ impl Queue {
         self.remember_last_replicated(fx);
         self.park_undelayed(now, fx);
         self.truncate(now, fx);
-        self.drop_excess(fx);
+        // With groups, the limit waits for the consumers that hold some of the ready messages.
+        if !self.has_groups() {
+            self.drop_excess(fx);
+        }
     }
 
     /// Moves new messages to positions that none of the `n` earlier leaders used. Those leaders may

@@ -4,6 +4,7 @@ mod deduplication;
 mod disk;
 mod dispatch;
 mod golden;
+mod groups;
 mod in_order;
 mod latency;
 mod letters;

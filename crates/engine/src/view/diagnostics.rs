@@ -98,6 +98,21 @@ pub struct QueueFlow {
     pub is_full: bool,
     /// The consumers, including those that wait behind a single active consumer.
     pub consumers: Vec<ConsumerFlow>,
+    /// `None` unless the queue has message groups.
+    pub groups: Option<GroupFlow>,
+}
+
+/// The messages that wait for their groups, as far as the queue has looked ahead.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GroupFlow {
+    /// The header that names a message's group.
+    pub header: Arc<str>,
+    /// The ready messages that wait behind others of their groups.
+    pub n_waiting: u64,
+    /// The number of those groups.
+    pub n_blocked_groups: u64,
+    /// Whether so many wait that later messages of other groups wait too.
+    pub is_look_ahead_full: bool,
 }
 
 /// A consumer's ability to take messages.

@@ -1,7 +1,7 @@
 //! Findings about a queue's consumers and limits, which need no cluster.
 
 use super::{Cause, Finding, count};
-use leveret_engine::view::{ConsumerFlow, ConsumerState, QueueFlow};
+use leveret_engine::view::{ConsumerFlow, ConsumerState, GroupFlow, QueueFlow};
 use leveret_engine::{Overflow, QueueSettings};
 
 /// Adds the findings about length limits and parked messages.
@@ -68,9 +68,11 @@ pub(super) fn delivery(settings: &QueueSettings, flow: &QueueFlow, findings: &mu
             "Start that node or repair the network; otherwise the consumer ends within a minute.",
         ));
     }
-    match (open.first(), full.first()) {
-        (None, Some(first)) => findings.push(prefetch_full(first, &full)),
-        (Some(first), _) if !is_stream => findings.push(Cause::ConsumerNotReading.finding(
+    let groups = flow.groups.as_ref().and_then(|groups| busy_groups(groups, flow.counts.ready));
+    match (open.first(), full.first(), groups) {
+        (None, Some(first), _) => findings.push(prefetch_full(first, &full)),
+        (Some(_), _, Some(groups)) => findings.push(groups),
+        (Some(first), ..) if !is_stream => findings.push(Cause::ConsumerNotReading.finding(
             format!(
                 "The queue has {ready} although {} may take more: delivery is limited by the \
                  client's reading, the network or reads from disk.",
@@ -91,6 +93,31 @@ pub(super) fn delivery(settings: &QueueSettings, flow: &QueueFlow, findings: &mu
             "Speed that consumer up, or close its connection so that the next one takes over.",
         ));
     }
+}
+
+/// Returns a finding if message groups hold back all ready messages.
+fn busy_groups(groups: &GroupFlow, n_ready: u64) -> Option<Finding> {
+    let waiting = format!(
+        "Message groups by the header '{}' hold back {} in {}, behind an unacknowledged or \
+         delayed message of each",
+        groups.header,
+        count(groups.n_waiting, "message"),
+        count(groups.n_blocked_groups, "group"),
+    );
+    if groups.n_waiting >= n_ready {
+        return Some(Cause::GroupsBusy.finding(
+            format!("{waiting}."),
+            "Settle those messages sooner, or use more groups; more consumers do not help.",
+        ));
+    }
+    groups.is_look_ahead_full.then(|| {
+        let later = count(n_ready - groups.n_waiting, "later message");
+        Cause::LookAheadFull.finding(
+            format!("{waiting}. They fill the look-ahead, which blocks {later} of any group."),
+            "Settle or reject the messages that block those groups, or give a busy group its own \
+             queue.",
+        )
+    })
 }
 
 fn prefetch_full(first: &ConsumerFlow, all: &[&ConsumerFlow]) -> Finding {

@@ -4,7 +4,8 @@ use super::replicas::SLOW_MS;
 use super::*;
 use leveret_engine::Overflow;
 use leveret_engine::view::{
-    Alarm, ConsumerFlow, ConsumerState, FollowerState, FollowerView, Lag, MemberState, ReplicaView,
+    Alarm, ConsumerFlow, ConsumerState, FollowerState, FollowerView, GroupFlow, Lag, MemberState,
+    ReplicaView,
 };
 
 /// Returns the facts on `a`, which leads an empty queue with in-sync followers on `b` and `c`.
@@ -113,6 +114,20 @@ fn backlog_is_explained_by_the_state_of_the_consumers() {
     assert_finds(&with_backlog(&[full, Open]), &[(Cause::ConsumerNotReading, "consumer 'c1'")]);
     let expected = [(Cause::PrefetchFull, "'c1'"), (Cause::SingleActiveConsumer, "'c1' gets")];
     assert_finds(&with_backlog(&[Waiting, full]), &expected);
+}
+
+#[test]
+fn message_groups_are_reported_when_they_hold_back_everything() {
+    let with_groups = |n_waiting, is_look_ahead_full| {
+        let (mut facts, header) = (with_backlog(&[ConsumerState::Open]), "tenant".into());
+        leader(&mut facts).flow.groups =
+            Some(GroupFlow { header, n_waiting, n_blocked_groups: 2, is_look_ahead_full });
+        facts
+    };
+    let busy = (Cause::GroupsBusy, "'tenant' hold back 5 messages in 2 groups");
+    assert_finds(&with_groups(5, false), &[busy]);
+    assert_finds(&with_groups(4, true), &[(Cause::LookAheadFull, "blocks 1 later message of")]);
+    assert_finds(&with_groups(4, false), &[(Cause::ConsumerNotReading, "consumer 'c0'")]);
 }
 
 #[test]

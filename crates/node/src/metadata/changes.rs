@@ -188,10 +188,15 @@ impl ChangeHandler {
             FollowUp::Reconfigure(meta) => {
                 if let Some(cell) = self.state.queues().get(meta.id) {
                     let (settings, extensions) = (meta.settings.clone(), meta.extensions());
-                    self.executor.with_queue(&cell, &mut turn, |queue, fx| {
+                    let had_groups = self.executor.with_queue(&cell, &mut turn, |queue, fx| {
+                        let had_groups = queue.has_groups();
                         queue.set_extensions(&extensions, now, fx);
                         queue.set_settings(settings, now, fx);
+                        had_groups
                     });
+                    if had_groups {
+                        self.executor.retry_gets(&cell, &mut turn);
+                    }
                 }
             }
             FollowUp::Publish(event) => self.events.publish_event(event, &mut turn),

@@ -8,6 +8,7 @@ mod fencing;
 mod mirroring;
 mod names;
 mod ordering;
+mod policies;
 mod repeats;
 mod snapshots;
 

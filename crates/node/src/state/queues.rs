@@ -90,8 +90,8 @@ impl QueueCell {
     /// Runs a `basic.get` on the locked queue.
     ///
     /// `upto` is the queue's last op when the call arrived. The result is `Pending` if the next
-    /// message is paged out, or if earlier publishes that affect the result are not visible yet. It
-    /// is never `Pending` for a deleted queue.
+    /// message is paged out, or if earlier publishes or settlements that affect the result have yet
+    /// to take effect. It is never `Pending` for a deleted queue.
     // rabbitmq: `basic.get` sees a message as soon as it is published
     pub(crate) fn get<T>(
         &self,
@@ -100,8 +100,10 @@ impl QueueCell {
         get: impl FnOnce(&mut Queue) -> Option<T>,
     ) -> Poll<Option<T>> {
         let found = if queue.may_hide_higher_priority(upto) { None } else { get(queue) };
-        let must_wait =
-            found.is_none() && (queue.should_retry_get() || queue.has_hidden_messages(upto));
+        let must_wait = found.is_none()
+            && (queue.should_retry_get()
+                || queue.has_hidden_messages(upto)
+                || queue.may_free_group(upto));
         if must_wait && !self.journal.is_deleted() { Poll::Pending } else { Poll::Ready(found) }
     }
 

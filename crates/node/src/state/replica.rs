@@ -601,6 +601,7 @@ impl ReplicaDriver {
             ReplicaState::Recovered { .. } | ReplicaState::Rebuilding(_) => return,
         }
         queue.mark_durable(commit, now, fx);
+        self.delivery_changed |= queue.has_groups();
     }
 
     /// Lets a leader's followers with manual sync catch up. Returns the log's further effects.

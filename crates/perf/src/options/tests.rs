@@ -35,6 +35,18 @@ fn defaults_are_one_producer_queue_and_consumer_for_ten_seconds() {
 }
 
 #[test]
+fn groups_add_the_queue_argument_unless_ungrouped() {
+    let argument = ("x-message-group-header".to_owned(), ArgValue::Text("group".to_owned()));
+    assert_eq!(plan("--groups 10").queue_args, [argument]);
+    let baseline = plan("--groups 10 --ungrouped");
+    assert_eq!((baseline.groups, baseline.queue_args), (Some(10), Vec::new()));
+    assert!(error_of("--ungrouped").contains("--groups"));
+    assert!(error_of("--groups 10 --ack-every 2").contains("a group waits for each ack"));
+    assert!(error_of("--groups 10 --pattern rpc").contains("needs --pattern pipeline"));
+    assert!(error_of("--groups 2000 --size 1M").contains("too large"));
+}
+
+#[test]
 fn parses_durations() {
     for (text, ms) in
         [("500ms", 500), ("10s", 10_000), ("2m", 120_000), ("1h", 3_600_000), ("1.5s", 1_500)]

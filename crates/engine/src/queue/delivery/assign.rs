@@ -49,7 +49,7 @@ impl Queue {
 
     /// Returns the level index and positions of up to `want` deliverable messages at the head, all
     /// in one block. Discards expired messages on the way. Returns `None` while the head is being
-    /// loaded from disk.
+    /// loaded from disk. With message groups, the head is the first message whose group is free.
     pub(in crate::queue) fn head(
         &mut self,
         want: u32,
@@ -57,7 +57,11 @@ impl Queue {
         fx: &mut Effects,
     ) -> Option<(usize, Range<u64>)> {
         loop {
-            let (at, head) = self.next_to_deliver(Level::visible_head)?;
+            let (at, head) = if self.has_groups() {
+                self.next_in_groups(expired_by, fx)?
+            } else {
+                self.next_to_deliver(Level::visible_head)?
+            };
             let Some(piece) = self.levels[at].piece(head.clone()) else {
                 self.load_from(at, head.start, fx);
                 return None;
@@ -143,6 +147,7 @@ impl Queue {
         if n > 0 {
             self.levels[at].assign(positions(SeqRange { first, n }));
             self.note_reassigned(first, n);
+            self.withhold_in_groups(SeqRange { first, n });
         }
     }
 

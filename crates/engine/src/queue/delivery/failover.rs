@@ -45,6 +45,7 @@ impl Queue {
             self.last_used = now;
             self.delete_if_abandoned(fx);
             self.assign(now, fx);
+            self.enforce_group_limits(now, fx);
         }
     }
 
@@ -112,6 +113,7 @@ impl Queue {
         let adopted = self.rejoin(spec, now, fx).map(|()| self.adopt(id, resumed));
         self.consumer_wait = wait;
         self.assign(now, fx);
+        self.enforce_group_limits(now, fx);
         adopted
     }
 
@@ -150,11 +152,16 @@ impl Queue {
         let may_adopt = self.replica.is_leader && !self.is_stream();
         for range in resumed.held.iter().filter(|_| may_adopt) {
             let Some(at) = self.level_index(range.first.level()) else { continue };
+            if self.has_groups() {
+                self.unpark_held(at, *range);
+            }
             while let Some(part) = self.levels[at].first_ready(positions(*range)) {
                 let level = &mut self.levels[at];
-                let amount = level.amount(part.clone());
-                adopted.push(seq_range(level.priority, &part));
+                let (amount, taken) =
+                    (level.amount(part.clone()), seq_range(level.priority, &part));
+                adopted.push(taken);
                 level.assign(part);
+                self.withhold_in_groups(taken);
                 self.count_assigned(amount, false);
             }
         }

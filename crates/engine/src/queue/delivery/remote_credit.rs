@@ -6,7 +6,7 @@
 
 use super::credit::ChannelCredit;
 use crate::ids::{ChannelKey, ConsumerId, SeqRange};
-use crate::queue::{Effects, Queue, positions};
+use crate::queue::{Effects, Queue, positions, seq_range};
 use crate::time::Timestamp;
 use std::sync::Arc;
 
@@ -74,10 +74,10 @@ impl Queue {
     fn return_undelivered_range(&mut self, range: SeqRange) {
         let Some(at) = self.level_index(range.first.level()) else { return };
         self.latency.on_left(range);
-        let level = &mut self.levels[at];
-        for part in level.unacked_parts(positions(range)).into_iter().rev() {
-            let amount = level.amount(part.clone());
-            level.unassign(part);
+        for part in self.levels[at].unacked_parts(positions(range)).into_iter().rev() {
+            let amount = self.levels[at].amount(part.clone());
+            self.levels[at].unassign(part.clone());
+            self.release_in_groups(seq_range(range.first.level(), &part));
             self.unacked -= amount;
             self.ready += amount;
         }

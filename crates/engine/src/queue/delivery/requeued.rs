@@ -2,7 +2,7 @@
 //! and regardless of priority.
 //!
 //! Positions do not record that order, so the leader tracks it here. It is not replicated: a new
-//! leader delivers by position.
+//! leader delivers by position. So does a queue with message groups.
 // rabbitmq: seen with 4.3
 
 use crate::ids::{Seq, SeqRange};
@@ -13,6 +13,9 @@ use std::ops::Range;
 impl Queue {
     /// Records that these messages were requeued and are ready.
     pub(in crate::queue) fn note_requeued(&mut self, range: SeqRange) {
+        if self.has_groups() {
+            return self.release_in_groups(range);
+        }
         if !self.settings.quorum_consumers {
             return;
         }

@@ -115,7 +115,7 @@ impl Queue {
         let overlap = |part: Range<u64>| part.start.max(range.start)..part.end.min(range.end);
         let ready: Vec<_> =
             level.ready_ranges().map(overlap).filter(|part| !part.is_empty()).collect();
-        let mut acked = AckRanges::new();
+        let (mut acked, n_ready) = (AckRanges::new(), self.ready.n);
         for part in ready {
             match settle.how {
                 Settlement::Ack => acked.push(seq_range(self.levels[at].priority, &part)),
@@ -126,6 +126,9 @@ impl Queue {
             }
         }
         self.emit_acks(&mut acked, fx);
+        if self.ready.n < n_ready {
+            self.block_groups_until_durable();
+        }
     }
 
     /// Settles messages that either this leader or an earlier one may have delivered. Outstanding

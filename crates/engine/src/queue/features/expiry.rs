@@ -53,7 +53,7 @@ impl Queue {
     /// priority. In a quorum queue every priority has its own head.
     // rabbitmq: ttl, per-message
     pub(in crate::queue) fn expire(&mut self, now: Timestamp, fx: &mut Effects) {
-        if !self.replica.delivery_enabled || self.is_stream() {
+        if !self.may_expire() || self.is_stream() {
             return;
         }
         if self.settings.quorum_consumers {
@@ -63,6 +63,10 @@ impl Queue {
         while let Some(at) = self.head_level()
             && self.expire_level(at, now, fx)
         {}
+    }
+
+    fn may_expire(&self) -> bool {
+        self.replica.delivery_enabled && !self.awaits_group_holders()
     }
 
     /// Discards expired messages at the head of a level, and returns whether there were any.
@@ -93,7 +97,7 @@ impl Queue {
     }
 
     /// Runs the timers that are due: stream retention, parked messages, the next step of a length
-    /// limit, message TTL and `x-expires`.
+    /// limit, message TTL, freed message groups and `x-expires`.
     pub fn tick(&mut self, now: Timestamp, fx: &mut Effects) {
         if !self.replica.is_leader {
             return;
@@ -104,6 +108,7 @@ impl Queue {
             self.drop_excess(fx);
         }
         self.expire(now, fx);
+        self.serve_changed_groups(now, fx);
         if self.unused_until().is_some_and(|until| now >= until) {
             fx.delete = Some(DeleteCause::Expired);
         }
@@ -118,11 +123,11 @@ impl Queue {
         if self.is_stream() {
             return self.truncation_due();
         }
-        if self.has_excess {
+        if self.has_excess || self.have_groups_changed() {
             // Any time in the past makes the next step due.
             return Some(self.last_used);
         }
-        let head = if self.replica.delivery_enabled { self.head_expiry() } else { None };
+        let head = if self.may_expire() { self.head_expiry() } else { None };
         head.into_iter().chain(self.unused_until()).chain(self.next_parked_deadline()).min()
     }
 

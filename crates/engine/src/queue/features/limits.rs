@@ -30,7 +30,7 @@ impl Queue {
         }
         let max_n = self.settings.max_length.unwrap_or(u64::MAX);
         let max_bytes = self.settings.max_length_bytes.unwrap_or(u64::MAX);
-        if self.ready.n <= max_n && self.ready.bytes <= max_bytes {
+        if self.ready.n <= max_n && self.ready.bytes <= max_bytes || self.awaits_group_holders() {
             return;
         }
         let awaited = self.claimed_hidden();
@@ -103,7 +103,9 @@ impl Queue {
     /// are replicated. Bytes are estimated from the average size. Room under a channel's shared
     /// limit does not count, because another queue may use it.
     fn claimed_hidden(&self) -> Amount {
-        let waits = self.replica.delivery_enabled && self.has_ready_consumer();
+        // Hidden messages may turn out to wait for their groups, and only a drop corrects that.
+        let may_claim = !self.has_groups() || self.settings.overflow == Overflow::DropHead;
+        let waits = may_claim && self.replica.delivery_enabled && self.has_ready_consumer();
         let hidden = if waits { self.n_hidden().min(self.ready.n) } else { 0 };
         if hidden == 0 {
             return Amount::default();

@@ -171,6 +171,7 @@ impl Queue {
     pub(in crate::queue) fn execute_delay(&mut self, range: SeqRange, until: Timestamp) {
         let Some(at) = self.level_index(range.first.level()) else { return };
         for (part, amount) in self.remove_for_parking(at, positions(range)) {
+            self.withhold_in_groups(seq_range(range.first.level(), &part));
             let level = &mut self.levels[at];
             level.marks.get_or_insert_default().park_until(part.clone(), until);
             let parked = self.parked.get_or_insert_default();
@@ -398,6 +399,17 @@ impl Queue {
             self.drop_excess(fx);
             self.expire(now, fx);
             self.assign(now, fx);
+        }
+    }
+
+    /// Ends the delays of messages that a client holds. An earlier leader has delivered them again,
+    /// and no op records the end of a delay.
+    pub(in crate::queue) fn unpark_held(&mut self, at: usize, held: SeqRange) {
+        let range = positions(held);
+        self.forget_due(at, &range);
+        let marks = self.levels[at].marks.iter();
+        for (index, _) in Vec::from_iter(marks.flat_map(|marks| marks.delayed_in(&range))) {
+            self.unpark(Seq::new(held.first.level(), index));
         }
     }
 

@@ -155,6 +155,7 @@ impl Queue {
         if let Some(before) = before {
             before.settle_all(fx);
         }
+        self.restart_groups();
         for level in &mut self.levels {
             level.make_visible(level.next());
         }
@@ -227,8 +228,8 @@ impl Queue {
         self.drop_excess(fx);
     }
 
-    /// Marks the ops up to `upto` as durable: persistent messages are confirmed, and in a stream
-    /// the messages become visible to readers.
+    /// Marks the ops up to `upto` as durable: persistent messages are confirmed, the groups of
+    /// settled messages are free, and in a stream the messages become visible to readers.
     pub fn mark_durable(&mut self, upto: OpIndex, now: Timestamp, fx: &mut Effects) {
         if let Some(log) = &mut self.log {
             log.durable = log.durable.max(upto);
@@ -237,6 +238,7 @@ impl Queue {
         if self.is_stream() {
             self.mark_visible(upto, now, fx);
         }
+        self.free_settled_groups(upto, now, fx);
     }
 
     /// Executes an op and logs it. Every change to the leader's stored messages goes through here.
@@ -361,6 +363,7 @@ impl Queue {
             Op::Die { range, reason } => {
                 footprint = self.footprint(range);
                 self.execute_die(range, reason);
+                self.remove_from_groups(range, footprint);
             }
             Op::Delay { range, until } => {
                 footprint = self.footprint(range);
@@ -405,6 +408,7 @@ impl Queue {
         self.ready -= done.ready;
         self.unacked -= done.outstanding;
         self.note_parked_finished(range, done.dead, done.delayed);
+        self.remove_from_groups(range, done.footprint);
         if let Some(seen) = &mut self.dedup {
             seen.finished(range);
         }

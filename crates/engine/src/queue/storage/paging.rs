@@ -148,7 +148,8 @@ impl Queue {
     }
 
     /// Returns the next `n` slots to be delivered from. A stream has `n` per reader. A quorum queue
-    /// has `n` per priority, because messages expire at the head of each.
+    /// has `n` per priority, because messages expire at the head of each. Message groups add `n`
+    /// at the end of their look-ahead.
     fn near_head(&self, n: usize) -> Vec<(usize, u64)> {
         if self.is_stream() {
             return self.near_readers(n);
@@ -156,8 +157,9 @@ impl Queue {
         let n_heads = if self.settings.quorum_consumers { self.levels.len() } else { 1 };
         let heads = self.levels.iter().enumerate();
         let heads = heads.filter_map(|(at, level)| Some((at, level.ready_head()?)));
-        let slots = heads.take(n_heads).flat_map(|(at, head)| {
-            let slots = self.levels[at].slots_from(head.start);
+        let heads = heads.take(n_heads).map(|(at, head)| (at, head.start));
+        let slots = heads.chain(self.group_scan_position()).flat_map(|(at, position)| {
+            let slots = self.levels[at].slots_from(position);
             slots.take(n).map(move |slot| (at, slot.first()))
         });
         slots.collect()
@@ -220,10 +222,11 @@ impl Queue {
         self.levels[at].request_chunks(position, n, &mut fx.loads);
     }
 
-    /// Requests the paged-out blocks near the head.
+    /// Requests the paged-out blocks near the head, or at the end of the groups' look-ahead.
     pub(in crate::queue) fn read_ahead(&mut self, fx: &mut Effects) {
         let heads = self.levels.iter().enumerate();
         let head = heads.filter_map(|(at, level)| Some((at, level.ready_head()?.start))).next();
+        let head = self.group_scan_position().or(head);
         if let Some((at, position)) = head.filter(|(at, _)| self.levels[*at].has_paged_out()) {
             self.load_from(at, position, fx);
         }
@@ -254,6 +257,9 @@ impl Queue {
     /// after [`Self::chunk_loaded`].
     #[must_use]
     pub fn is_loading(&self) -> bool {
+        if let Some(is_loading) = self.is_loading_groups() {
+            return is_loading;
+        }
         let head = self.levels.iter().find_map(|level| Some((level, level.visible_head()?)));
         head.is_some_and(|(level, head)| level.needs_load(head.start))
     }

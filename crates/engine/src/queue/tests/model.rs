@@ -7,6 +7,7 @@ use crate::queue::Settlement;
 use crate::queue::delivery::consumers::{ASSIGN_WINDOW_BYTES, ASSIGN_WINDOW_RECORDS};
 use crate::queue::storage::ops::ReturnCounts;
 use crate::settings::{Overflow, QueueSettings};
+use std::cmp::Reverse;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
@@ -35,6 +36,28 @@ pub(super) struct Message {
     /// The op that published it.
     pub(super) op: u64,
     pub(super) state: State,
+    pub(super) group: Option<u8>,
+    /// Whether it was settled or delivered without an ack, and that is not durable yet.
+    pub(super) is_settling: bool,
+}
+
+impl Message {
+    pub(super) fn is_live(&self) -> bool {
+        matches!(self.state, State::Ready | State::Assigned(_) | State::Taken(_))
+    }
+}
+
+/// The state of a queue with message groups.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ModelGroups {
+    /// Whether removals have to become durable.
+    pub(super) has_log: bool,
+    /// Whether the queue has looked for a message to deliver.
+    pub(super) has_started: bool,
+    /// Whether it waits for removals from before that.
+    pub(super) is_paused: bool,
+    /// The number of messages whose removal is durable.
+    pub(super) n_durably_gone: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -64,6 +87,7 @@ pub(super) struct Model {
     pub(super) waits: bool,
     /// Dead-lettered or dropped messages, in order: id, reason, and whether a delivery failed.
     pub(super) deaths: Vec<(u64, DeathReason, bool)>,
+    pub(super) groups: Option<ModelGroups>,
 }
 
 impl Model {
@@ -132,9 +156,47 @@ impl Model {
             .find(|at| self.messages[*at].op <= self.visible_op)
     }
 
+    pub(super) fn n_gone(&self) -> usize {
+        self.messages.iter().filter(|message| !message.is_live()).count()
+    }
+
+    /// Returns the index of the first visible message whose group is free.
+    fn head_of_groups(&mut self) -> Option<usize> {
+        let n_gone = self.n_gone();
+        let groups = self.groups.as_mut()?;
+        if !std::mem::replace(&mut groups.has_started, true) {
+            groups.is_paused = groups.has_log && n_gone > groups.n_durably_gone;
+        }
+        let ModelGroups { has_log, is_paused, .. } = *groups;
+        let is_out = |m: &Message| {
+            if m.is_live() { m.state != State::Ready } else { has_log && m.is_settling }
+        };
+        let is_free = |group| !self.messages.iter().any(|m| m.group == Some(group) && is_out(m));
+        let may_go = |m: &Message| {
+            !is_paused
+                && m.state == State::Ready
+                && m.op <= self.visible_op
+                && m.group.is_none_or(is_free)
+        };
+        let free = self.messages.iter().enumerate().filter(|(_, message)| may_go(message));
+        free.min_by_key(|(at, message)| (Reverse(message.level), *at)).map(|(at, _)| at)
+    }
+
+    /// Makes all removals so far durable.
+    pub(super) fn mark_durable(&mut self, now: u64) {
+        let n_gone = self.n_gone();
+        let Some(groups) = &mut self.groups else { return };
+        (groups.is_paused, groups.n_durably_gone) = (false, n_gone);
+        self.messages.iter_mut().for_each(|message| message.is_settling = false);
+        if groups.has_started {
+            self.assign(now);
+        }
+    }
+
     fn live_head(&mut self, expired_by: u64) -> Option<usize> {
         loop {
-            let at = self.visible_head()?;
+            let at =
+                if self.groups.is_some() { self.head_of_groups()? } else { self.visible_head()? };
             if self.messages[at].expires.is_none_or(|expires| expires > expired_by) {
                 return Some(at);
             }
@@ -233,7 +295,8 @@ impl Model {
     fn claimed_hidden(&self) -> (u64, u64) {
         let (n, bytes) = self.sum(|state| state == State::Ready);
         let hidden = self.messages.iter().filter(|m| m.op > self.visible_op).count() as u64;
-        if n == 0 || !self.may_deliver {
+        let rejects_groups = self.groups.is_some() && self.settings.overflow != Overflow::DropHead;
+        if n == 0 || !self.may_deliver || rejects_groups {
             return (0, 0);
         }
         let each = bytes.div_ceil(n).max(1);
@@ -370,6 +433,7 @@ impl Model {
                 let message = consumer.assigned.remove(0);
                 let message = self.message(message);
                 message.state = if no_ack { State::Acked } else { State::Taken(id) };
+                message.is_settling = no_ack;
                 out.push((message.id, message.redelivered));
                 records -= 1;
                 bytes = bytes.saturating_sub(message.bytes);
@@ -401,6 +465,8 @@ impl Model {
         for (by, ids, how) in settles {
             for id in ids {
                 self.settle_one(*id, *how);
+                let message = self.message(*id);
+                message.is_settling = !message.is_live();
             }
             given_back |= matches!(how, Settlement::Requeue | Settlement::RequeueFailed);
             self.admit(*by);

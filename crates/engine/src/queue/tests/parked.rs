@@ -483,7 +483,7 @@ fn head_of_each_quorum_priority_stays_in_memory() {
         settings.max_priority = Some(31);
         settings.quorum_consumers = true;
     });
-    let draft = |id, priority, expires_at| Draft { id, priority, expires_at, len: 0 };
+    let draft = |id, priority, expires_at| Draft { id, priority, expires_at, ..Draft::default() };
     let messages =
         [draft(1, 9, None), draft(2, 9, None), draft(3, 3, None), draft(4, 3, Some(1050))];
     queue.bench.publish_drafts(&messages);

@@ -3,8 +3,10 @@
 mod durable;
 
 use super::disk::Disk;
-use super::model::{Message, Model, ModelConsumer, State};
-use super::support::{Draft, confirmed, number_of, numbers, queue, signed_numbers, spec};
+use super::model::{Message, Model, ModelConsumer, ModelGroups, State};
+use super::support::{
+    Draft, GROUP_HEADER, confirmed, grouped_by, number_of, numbers, queue, signed_numbers, spec,
+};
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::delivery::consumers::HandOver;
 use crate::queue::delivery::credit::ChannelCredit;
@@ -24,6 +26,7 @@ struct MessageShape {
     priority: u8,
     len: usize,
     ttl: Option<u64>,
+    group: Option<u8>,
 }
 
 #[derive(Clone, Debug)]
@@ -79,7 +82,8 @@ enum Mode {
 fn shape() -> impl Strategy<Value = MessageShape> {
     let len = prop_oneof![8 => 8usize..40, 2 => 100usize..2000, 1 => Just(5000usize), 1 => Just(400_000usize)];
     let ttl = prop_oneof![3 => Just(None), 1 => (0u64..50).prop_map(Some)];
-    (0u8..6, len, ttl).prop_map(|(priority, len, ttl)| MessageShape { priority, len, ttl })
+    (0u8..6, len, ttl, prop::option::weighted(0.8, 0u8..4))
+        .prop_map(|(priority, len, ttl, group)| MessageShape { priority, len, ttl, group })
 }
 
 fn settlement() -> impl Strategy<Value = Settlement> {
@@ -235,6 +239,30 @@ impl Harness {
         harness
     }
 
+    /// Switches message groups on. Their model has no TTL, because the moment at which a blocked
+    /// message expires depends on the look-ahead.
+    fn start_groups(&mut self) {
+        self.queue.set_extensions(&grouped_by(Some(GROUP_HEADER)), self.at(), &mut self.fx);
+        let (has_log, n_durably_gone) = (self.mode != Mode::Memory, self.model.n_gone());
+        self.model.groups = Some(ModelGroups { has_log, n_durably_gone, ..ModelGroups::default() });
+    }
+
+    fn run(&mut self, steps: &[Step]) {
+        for step in steps {
+            self.step(step);
+            self.unconfirmed -= self.fx.settled.iter().map(|s| u64::from(s.n)).sum::<u64>();
+            self.fx.settled.clear();
+            self.check();
+        }
+        self.drain();
+    }
+
+    fn mark_durable(&mut self) {
+        let last = self.queue.last_op().unwrap_or_default();
+        self.queue.mark_durable(last, self.at(), &mut self.fx);
+        self.model.mark_durable(self.now);
+    }
+
     fn at(&self) -> Timestamp {
         Timestamp(self.now)
     }
@@ -290,10 +318,7 @@ impl Harness {
             }
             Step::ShareCredit(who) => self.share_credit(*who),
             Step::Visible => self.visible(),
-            Step::Durable => {
-                let last = self.queue.last_op().unwrap_or_default();
-                self.queue.mark_durable(last, self.at(), &mut self.fx);
-            }
+            Step::Durable => self.mark_durable(),
             Step::Seal
             | Step::Checkpoint(_)
             | Step::PageOut(_)
@@ -311,12 +336,12 @@ impl Harness {
         let mut drafts = Vec::new();
         let mut messages = Vec::new();
         for shape in shapes {
-            let own = shape.ttl.map(|ttl| self.now + ttl);
+            let own = shape.ttl.filter(|_| self.model.groups.is_none()).map(|ttl| self.now + ttl);
             let all = self.model.settings.message_ttl.map(|ttl| self.now + ttl);
             let id = self.next_message;
             self.next_message += 1;
             let (priority, len) = (shape.priority, shape.len);
-            drafts.push(Draft { id, priority, len, expires_at: own });
+            drafts.push(Draft { id, priority, len, expires_at: own, group: shape.group });
             messages.push(Message {
                 id,
                 level: self.model.settings.max_priority.map_or(0, |max| priority.min(max)),
@@ -327,6 +352,8 @@ impl Harness {
                 returns: ReturnCounts::default(),
                 op: if self.mode == Mode::Replicated { u64::MAX } else { 0 },
                 state: State::Ready,
+                group: shape.group,
+                is_settling: false,
             });
         }
         self.fx.settled.clear();
@@ -449,7 +476,10 @@ impl Harness {
         );
         got.iter().for_each(|(delivery, _)| self.check_returns(delivery));
         match (got, expected) {
-            (Some(_), Some((id, _))) if no_ack => self.model.message(id).state = State::Acked,
+            (Some(_), Some((id, _))) if no_ack => {
+                let message = self.model.message(id);
+                (message.state, message.is_settling) = (State::Acked, true);
+            }
             (Some((delivery, _)), Some((id, _))) => self.taken.push((0, delivery.first_seq, id)),
             _ => (),
         }
@@ -669,6 +699,7 @@ impl Harness {
         self.consume(true, 0, 9, false);
         let mut rounds = 0;
         loop {
+            self.mark_durable();
             self.answer_loads();
             self.check();
             if let Some(id) = self.awake.first().copied() {
@@ -709,12 +740,19 @@ proptest! {
     ) {
         let mut harness = Harness::new(settings, mode, keep, credit_limit);
         harness.disk.keeps_records = keeps_records;
-        for step in &steps {
-            harness.step(step);
-            harness.unconfirmed -= harness.fx.settled.iter().map(|s| u64::from(s.n)).sum::<u64>();
-            harness.fx.settled.clear();
-            harness.check();
-        }
-        harness.drain();
+        harness.run(&steps);
+    }
+
+    #[test]
+    fn queue_with_groups_matches_the_reference_model(
+        settings in settings(),
+        mode in prop_oneof![Just(Mode::Memory), Just(Mode::Replicated), Just(Mode::Durable)],
+        credit_limit in 0u32..5,
+        steps in prop::collection::vec(step(), 1..70),
+    ) {
+        let settings = QueueSettings { message_ttl: None, ..settings };
+        let mut harness = Harness::new(settings, mode, Persistence::All, credit_limit);
+        harness.start_groups();
+        harness.run(&steps);
     }
 }

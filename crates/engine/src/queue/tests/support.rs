@@ -8,7 +8,7 @@ use crate::queue::delivery::settle::{Settle, Settlement};
 use crate::queue::effects::{Budget, ConfirmOutcome, ConfirmRun, Delivery, Effects, PublishBatch};
 use crate::queue::features::stream::StreamRead;
 use crate::record::{BODY_BY_REFERENCE, Body, NewRecord};
-use crate::settings::{DeadLetterTarget, QueueSettings};
+use crate::settings::{DeadLetterTarget, QueueExtensions, QueueSettings};
 use crate::time::Timestamp;
 use bytes::Bytes;
 
@@ -16,6 +16,14 @@ pub(super) const ALL: Budget = Budget { records: u32::MAX, bytes: u32::MAX };
 
 pub(super) fn queue(settings: QueueSettings) -> Queue {
     Queue::new(QueueId(1), "/".into(), "q".into(), settings, Timestamp(1000))
+}
+
+pub(super) const GROUP_HEADER: &str = "g";
+
+pub(super) fn grouped_by(header: Option<&str>) -> QueueExtensions {
+    let mut extensions = QueueExtensions::default();
+    extensions.message_group_header.clone_from(&header.map(Into::into));
+    extensions
 }
 
 pub(super) fn dead_letter() -> Option<DeadLetterTarget> {
@@ -49,6 +57,8 @@ pub(super) struct Draft {
     pub(super) priority: u8,
     pub(super) len: usize,
     pub(super) expires_at: Option<u64>,
+    /// The value of the header [`GROUP_HEADER`].
+    pub(super) group: Option<u8>,
 }
 
 impl Draft {
@@ -62,9 +72,10 @@ impl Draft {
     pub(super) fn push_to(&self, block: &mut Block) {
         let body = Bytes::from(self.body());
         let by_reference = body.len() >= BODY_BY_REFERENCE;
+        let grouped = self.group.map(|group| [0x20, 0, 0, 0, 0, 4, 1, b'g', b'B', group]);
         block.push(&NewRecord {
             address: b"\x01x\x01k",
-            properties: &[0, 0],
+            properties: grouped.as_ref().map_or(&[0, 0], |bytes| &bytes[..]),
             persistent: self.id.is_multiple_of(2),
             priority: self.priority,
             expires_at: self.expires_at.map(Timestamp),

@@ -99,7 +99,11 @@ impl RollCallDriver {
                 false => SingleActive::No,
             };
             let takeover = holds_deliveries.then_some(single_active);
-            self.roll_calls.lock().take_over((cell.id, epoch), takeover, now);
+            let mut calls = self.roll_calls.lock();
+            calls.take_over((cell.id, epoch), takeover, now);
+            if queue.has_groups() {
+                calls.gather_until_release(cell.id);
+            }
         });
         self.review_roll_call(&cell, &mut turn);
         self.state.finish(&mut turn);
@@ -335,7 +339,7 @@ impl RollCallDriver {
     /// requests whenever a phase ends.
     fn advance_roll_call(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
         let now = turn.now;
-        let has_advanced = self.executor.with_queue(cell, turn, |queue, fx| {
+        let (has_advanced, has_groups) = self.executor.with_queue(cell, turn, |queue, fx| {
             let mut calls = self.roll_calls.lock();
             let was_gathering = calls.is_gathering(cell.id);
             let wait = calls.advance(cell.id, now);
@@ -343,8 +347,11 @@ impl RollCallDriver {
             drop(calls);
             let has_relaxed = wait < queue.consumer_wait();
             queue.set_consumer_wait(wait, now, fx);
-            has_gathered || has_relaxed
+            (has_gathered || has_relaxed, queue.has_groups())
         });
+        if has_advanced && has_groups {
+            self.executor.retry_gets(cell, turn);
+        }
         if has_advanced {
             turn.defer(ProxyWork::RetryPostponed(cell.id));
         }

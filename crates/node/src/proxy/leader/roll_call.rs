@@ -82,8 +82,9 @@ struct Missing {
 }
 
 struct Takeover {
-    /// Set until all live nodes have answered, for [`GATHER_MS`] at most.
+    /// Set until all live nodes have answered, for `gather_ms` at most.
     gathering_since: Option<Timestamp>,
+    gather_ms: u64,
     /// Whether the queue's single active consumer may be on a node that has not answered.
     awaits_active: bool,
 }
@@ -140,8 +141,17 @@ impl RollCalls {
         self.peers().into_iter().for_each(|node| self.expect(queue, node, now));
         self.open.entry(queue).or_default().takeover = takeover.map(|single_active| Takeover {
             gathering_since: Some(now),
+            gather_ms: GATHER_MS,
             awaits_active: single_active == SingleActive::Yes,
         });
+    }
+
+    /// Makes a new leader wait for live nodes as long as they would keep their messages otherwise.
+    /// With message groups, an early redelivery would let a group go on beside its holder.
+    pub(super) fn gather_until_release(&mut self, queue: QueueId) {
+        if let Some(takeover) = self.open.get_mut(&queue).and_then(|it| it.takeover.as_mut()) {
+            takeover.gather_ms = RELEASE_MS;
+        }
     }
 
     /// Expects a roster from one node.
@@ -232,7 +242,8 @@ impl RollCalls {
         };
         let any_live = call.missing.keys().any(is_live);
         call.takeover.take_if(|takeover| {
-            takeover.gathering_since.take_if(|since| !any_live || now.since(*since) >= GATHER_MS);
+            let gather_ms = takeover.gather_ms;
+            takeover.gathering_since.take_if(|since| !any_live || now.since(*since) >= gather_ms);
             takeover.gathering_since.is_none() && !takeover.awaits_active
         });
         if call.takeover.is_some() { ConsumerWait::HoldDeliveries } else { ConsumerWait::KeepQueue }
@@ -285,6 +296,15 @@ mod tests {
         (0..n).for_each(|queue| calls.expect(QueueId(queue), NODE, Timestamp(0)));
         assert_eq!(calls.next_to_review().len(), REVIEWS_MAX);
         assert_eq!(calls.next_to_review()[..3], [n - 2, n - 1, 0].map(QueueId));
+    }
+
+    #[test]
+    fn new_leader_of_message_groups_waits_until_the_release() {
+        let mut calls = missing(PeerState::Unlinked);
+        calls.take_over((QUEUE, Epoch(2)), Some(SingleActive::No), Timestamp(0));
+        calls.gather_until_release(QUEUE);
+        assert_eq!(calls.advance(QUEUE, Timestamp(RELEASE_MS - 1)), ConsumerWait::HoldDeliveries);
+        assert_eq!(calls.advance(QUEUE, Timestamp(RELEASE_MS)), ConsumerWait::KeepQueue);
     }
 
     #[test]

@@ -37,6 +37,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use leveret_cluster::rare::Rare;
 
+use self::plan::Plan;
 use self::run::Run;
 use self::scene::Scene;
 
@@ -86,6 +87,20 @@ fn every_invariant_holds_whatever_fails() {
 }
 
 #[test]
+fn invariants_hold_with_message_groups() {
+    let (first, n) = (env_number("LEVERET_SEED", 0), env_number("LEVERET_SEEDS", 150));
+    let mut n_failed = 0;
+    for seed in first..first + n {
+        let report = simulate_with(seed, n == 1, Plan::add_groups);
+        if let Some(violation) = report.violation {
+            n_failed += 1;
+            writeln!(std::io::stderr(), "{}seed {seed}: {violation}", report.trace).unwrap();
+        }
+    }
+    assert_eq!(n_failed, 0, "run a single seed to see its trace");
+}
+
+#[test]
 fn same_seed_reproduces_the_run_byte_for_byte() {
     for seed in 0..10 {
         assert_eq!(simulate(seed, true), simulate(seed, true));
@@ -98,9 +113,16 @@ fn env_number(variable: &str, default: u64) -> u64 {
 }
 
 fn simulate(seed: u64, traces: bool) -> Report {
-    let mut run = None;
-    let played =
-        catch_unwind(AssertUnwindSafe(|| run.insert(Run::new(Scene::new(seed, traces))).play()));
+    simulate_with(seed, traces, |_| {})
+}
+
+/// Runs a seed after `adjust` has changed its plan, to switch on a feature that no seed selects.
+fn simulate_with(seed: u64, traces: bool, adjust: impl FnOnce(&mut Plan)) -> Report {
+    let (mut run, mut plan) = (None, Plan::of(seed));
+    adjust(&mut plan);
+    let played = catch_unwind(AssertUnwindSafe(|| {
+        run.insert(Run::new(Scene::new(plan, seed, traces))).play()
+    }));
     let violation = played.err().map(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or_default();

@@ -20,10 +20,6 @@ pub(super) struct Written {
     done: BTreeSet<u64>,
 }
 
-fn is_live(message: &Message) -> bool {
-    matches!(message.state, State::Ready | State::Assigned(_) | State::Taken(_))
-}
-
 impl Harness {
     /// Whether a message survives a restart.
     pub(super) fn is_durable(&self, id: u64) -> bool {
@@ -31,7 +27,7 @@ impl Harness {
     }
 
     fn durable_messages(&self) -> impl Iterator<Item = &Message> {
-        let live = self.model.messages.iter().filter(|message| is_live(message));
+        let live = self.model.messages.iter().filter(|message| message.is_live());
         live.filter(|message| self.is_durable(message.id))
     }
 
@@ -104,7 +100,7 @@ impl Harness {
     fn seal(&mut self) {
         self.disk.seal_for(&mut self.queue);
         self.on_disk.live = self.durable_messages().map(|message| message.id).collect();
-        let done = self.model.messages.iter().filter(|message| !is_live(message));
+        let done = self.model.messages.iter().filter(|message| !message.is_live());
         self.on_disk.done.extend(done.map(|message| message.id));
     }
 
@@ -137,7 +133,7 @@ impl Harness {
         assert!(fx.ops.is_empty() && before.ready == found.len() as u64);
         for (_, id, expires) in &found {
             let message = self.model.messages.iter().find(|message| message.id == *id);
-            if let Some(message) = message.filter(|message| is_live(message)) {
+            if let Some(message) = message.filter(|message| message.is_live()) {
                 assert_eq!(expires.map(|at| at.0), message.expires);
             }
         }
@@ -157,6 +153,7 @@ impl Harness {
         }
         let (follower, ids) = self.recover_from(&self.disk);
         self.follower = follower;
+        let has_groups = self.model.groups.is_some();
         self.reset_model_to(&ids);
         self.fx.clear();
         let settings = self.model.settings.clone();
@@ -164,6 +161,9 @@ impl Harness {
         self.model.drop_excess();
         self.model.expire(self.now);
         self.answer_loads();
+        if has_groups {
+            self.start_groups();
+        }
     }
 
     /// Resets the model to a restart that recovered these messages.
@@ -180,6 +180,7 @@ impl Harness {
                     failed: returns.failed > 0,
                     returns,
                     op: 0,
+                    is_settling: false,
                     state: State::Ready,
                     ..message
                 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::plan::{DEAD, DELIVERY_LIMIT, ExchangeKind, Feature, Kind, Plan, TTL_MS};
+use super::plan::{DEAD, DELIVERY_LIMIT, ExchangeKind, Feature, Kind, N_GROUPS, Plan, TTL_MS};
 use crate::testing::World;
 
 /// The time after which a publish may be nacked for lack of a leader, in milliseconds.
@@ -127,6 +127,8 @@ struct QueueState {
     n_purged: u64,
     /// The single active consumer, and the time of its first delivery.
     active: Option<(Actor, u64)>,
+    /// The latest message that was delivered, for each group and publisher.
+    latest_in_group: BTreeMap<(usize, Actor), usize>,
 }
 
 /// Publishes.
@@ -293,10 +295,43 @@ impl Ledger {
         if let Some(consumer) = hold.consumer.filter(|_| !is_redelivered) {
             let last = self.last.insert((consumer, message.publisher), number);
             assert!(
-                last < Some(number) || plan.has(Feature::Priorities),
+                last < Some(number) || plan.has(Feature::Priorities) || plan.has(Feature::Groups),
                 "O1: {name} delivers {number} after {last:?}"
             );
         }
+    }
+
+    /// Checks that a delivery neither goes back in its group, nor joins another one of that group.
+    pub(super) fn check_group(&mut self, (queue, number): (usize, usize)) {
+        let (plan, state) = (&self.plan.queues[queue], &mut self.queues[queue]);
+        let (name, message, group) = (&plan.name, &self.messages[number], number % N_GROUPS);
+        let fate = &message.fates[queue];
+        if !plan.has(Feature::Groups) || state.is_unclean || self.now <= self.stalled_until {
+            return;
+        }
+        for other in (group..self.messages.len()).step_by(N_GROUPS).filter(|it| *it != number) {
+            let held = &self.messages[other].fates[queue];
+            assert!(
+                !held.is_promised
+                    || held.may_repeat
+                    || held.hold.is_none_or(|hold| !state.keeps(hold, self.disturbed_until)),
+                "O6: {name} delivers {number} while a client holds {other} of its group"
+            );
+        }
+        if fate.may_repeat || plan.has(Feature::Priorities) {
+            return;
+        }
+        // A group does not wait for the removal of a ready message, so a fault can undo that.
+        let may_be_dropped = plan.has(Feature::DropsHead)
+            || plan.has(Feature::Expiry)
+            || fate.may_be_purged
+            || state.n_open_purges > 0;
+        let latest = state.latest_in_group.entry((group, message.publisher)).or_default();
+        assert!(
+            number >= *latest || may_be_dropped,
+            "O6: {name} delivers {number} after {latest} of its group"
+        );
+        *latest = number.max(*latest);
     }
 
     /// Checks that a delivery to a running consumer does not depose the single active one.

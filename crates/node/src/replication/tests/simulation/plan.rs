@@ -29,6 +29,10 @@ pub(super) const TTL_MS: u64 = 2_000;
 /// The delivery limit of a queue that has one.
 pub(super) const DELIVERY_LIMIT: u32 = 1;
 
+/// The header of a message's group, and the number of groups.
+pub(super) const GROUP_HEADER: &str = "group";
+pub(super) const N_GROUPS: usize = 3;
+
 /// A lag in Raft entries that no node reaches.
 pub(super) const NO_SNAPSHOTS: usize = 1 << 20;
 
@@ -63,6 +67,8 @@ pub(super) enum Feature {
     ManualSync,
     /// An out-of-sync follower may be promoted.
     PromotesAlways,
+    /// Message groups, which no seed selects; see [`Plan::add_groups`].
+    Groups,
 }
 
 #[derive(Clone, Debug)]
@@ -210,6 +216,14 @@ impl Plan {
         }
     }
 
+    /// Gives message groups to all shared queues that can have them.
+    pub(super) fn add_groups(&mut self) {
+        let shared = self.shared_queues();
+        for queue in self.queues[shared].iter_mut().filter(|queue| queue.kind != Kind::Stream) {
+            queue.features.push(Feature::Groups);
+        }
+    }
+
     /// Returns the maximum length of the fault phase, in milliseconds. It is usually too short for
     /// a publish to time out.
     pub(super) fn fault_phase_ms(&self) -> u64 {
@@ -317,6 +331,7 @@ impl QueuePlan {
                     ("x-delayed-retry-min", 300.into()),
                 ],
                 Feature::SingleActive => vec![("x-single-active-consumer", true.into())],
+                Feature::Groups => vec![("x-message-group-header", GROUP_HEADER.into())],
                 Feature::Deduplicates => {
                     vec![("x-message-deduplication", true.into()), ("x-cache-size", 5_000.into())]
                 }

@@ -28,8 +28,7 @@ pub(super) struct Scene {
 
 impl Scene {
     /// Builds the nodes, the policies and the dead-letter queue.
-    pub(super) fn new(seed: u64, traces: bool) -> Self {
-        let plan = Plan::of(seed);
+    pub(super) fn new(plan: Plan, seed: u64, traces: bool) -> Self {
         Limits::set(|limits| *limits = plan.limits);
         let mut world = World::of(&plan.roles, seed);
         (world.traces, world.reclaims, world.reports_health) = (traces, true, plan.pauses_nodes);

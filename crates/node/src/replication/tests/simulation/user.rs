@@ -9,7 +9,7 @@ use leveret_engine::{QueueId, Table};
 use rand::Rng;
 
 use super::ledger::{Actor, Death, Hold, Outcome, Settled, Target};
-use super::plan::{DEAD, Kind};
+use super::plan::{DEAD, Feature, GROUP_HEADER, Kind, N_GROUPS};
 use super::requests::{OpenRequest, Request};
 use super::socket::{Arg, Incoming, Socket};
 use super::{Scene, trace};
@@ -160,6 +160,9 @@ impl User {
         let address = [Arg::Short(0), Arg::Name(exchange), Arg::Name(key), Arg::Bits(0)];
         self.socket.method(PUBLISHING, (60, 40), &address);
         let mut headers = vec![("x-deduplication-header", (number as i32).into())];
+        if scene.plan.has_feature(Feature::Groups) {
+            headers.push((GROUP_HEADER, ((number % N_GROUPS) as i32).into()));
+        }
         if scene.ledger.is_delayed(to) {
             headers.push(("x-delay", scene.world.random.random_range(1..1_500_i32).into()));
         }
@@ -431,6 +434,7 @@ impl User {
                 machine: self.machine,
                 consumer: consumer.filter(|_| running),
             };
+            scene.ledger.check_group((queue, number));
             scene.ledger.delivered((queue, number), hold, is_redelivered);
             if self.get.is_some() && self.unread_requeues.contains(&(queue, number)) {
                 scene.ledger.requeue_is_pending((queue, number));
