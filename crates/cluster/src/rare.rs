@@ -25,6 +25,8 @@ rare_branches! {
     FollowerWindowFull,
     /// A follower is not added to the ISR, because it has changed since it caught up.
     IsrChangeDeclined,
+    /// A follower has all committed entries, but joins the ISR only once it has the visible ones.
+    AdditionHeld,
     /// An out-of-sync replica is promoted.
     UncleanPromotion,
 

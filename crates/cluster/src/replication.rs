@@ -17,6 +17,7 @@
 
 mod effects;
 mod follower;
+mod isr_change;
 mod leader;
 mod log;
 mod manual_sync;

@@ -6,6 +6,7 @@
 //! until its removal is committed (rule R9).
 
 use super::effects::{Effects, NextPart, ReplicaEvent, SnapshotRead, WriteKind};
+use super::isr_change::PendingIsrChange;
 use super::log::{Entry, OpBytes, OpLog, Payload, PublishRange};
 use super::manual_sync;
 use super::messages::{Ack, Conflict, SnapshotAck};
@@ -16,6 +17,7 @@ use super::replica::{ISR_LAG_MS, NotLeader, Replica, Role};
 use crate::bugs::{Bug, Regression};
 use crate::ids::{ConfigVersion, Epoch, NodeId, Position, ProducerId};
 use crate::metadata::{IsrChange, QueueAssignment};
+use crate::rare::Rare;
 use leveret_engine::{OpIndex, Timestamp};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -36,20 +38,6 @@ pub(super) struct Leader {
     visible: OpIndex,
     /// The index that the whole ISR had fsynced while the ISR was too small to commit.
     final_upto: OpIndex,
-}
-
-/// A proposed ISR change. Its outcome is unknown until the assignment changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct PendingIsrChange {
-    change: IsrChange,
-    sent_at: Timestamp,
-    backoff: Backoff,
-}
-
-impl PendingIsrChange {
-    fn resend_at(&self) -> Timestamp {
-        self.sent_at.plus(self.backoff.timeout_ms())
-    }
 }
 
 impl Leader {
@@ -157,6 +145,7 @@ impl Replica {
         let Role::Leader(leader) = &mut self.role else { return };
         // A newer config version settles the pending change, one way or the other.
         let settled_change = leader.pending.take_if(|pending| assignment.cfg > pending.change.cfg);
+        let settled_change = settled_change.filter(|pending| pending.is_proposed());
         leader.sync_followers(assignment, self.node, now);
         let is_declined = |change: &IsrChange| match change.in_sync {
             true => !assignment.is_in_sync(change.node),
@@ -460,16 +449,8 @@ impl Replica {
     pub fn tick(&mut self, now: Timestamp, fx: &mut Effects) {
         let header = self.header();
         let Role::Leader(leader) = &mut self.role else { return };
-        if let Some(pending) = &mut leader.pending
-            && pending.resend_at() <= now
-        {
-            // A duplicate is harmless: an ISR change applies to one config version only (rule R11).
-            pending.sent_at = now;
-            pending.backoff.double();
-            fx.alterations.push(pending.change);
-        }
         let due = |follower: &&mut Progress| follower.not_before.is_some_and(|at| at <= now);
-        let mut rejoin_due = false;
+        let mut rejoin_due = leader.pending.as_mut().is_some_and(|pending| pending.tick(now, fx));
         for follower in leader.followers.iter_mut().filter(due) {
             (follower.not_before, rejoin_due) = (None, true);
         }
@@ -535,7 +516,7 @@ impl Replica {
         let resend = behind_followers
             .flat_map(|follower| [Some(follower.resend_at()), evict(follower)])
             .flatten();
-        let pending = leader.pending.as_ref().map(|pending| pending.resend_at());
+        let pending = leader.pending.as_ref().map(|pending| pending.deadline());
         let rejoin_due =
             leader.followers.iter().flat_map(|it| [it.not_before, it.rejoin_at()]).flatten();
         resend.chain(pending).chain(rejoin_due).min()
@@ -562,7 +543,7 @@ impl Replica {
         }
     }
 
-    /// Proposes an ISR change, unless one is pending.
+    /// Begins an ISR change, unless one is pending.
     fn propose_isr_change(
         &mut self,
         node: NodeId,
@@ -576,7 +557,7 @@ impl Replica {
         if !active || leader.pending.is_some() {
             return;
         }
-        let epoch = leader.epoch;
+        let (epoch, visible) = (leader.epoch, leader.visible);
         let Some(follower) = leader.follower(node) else { return };
         let change = IsrChange {
             queue: self.queue,
@@ -589,9 +570,29 @@ impl Replica {
             node_incarnation: follower.incarnation.unwrap_or_default(),
             rid: follower.rid,
         };
-        leader.pending =
-            Some(Box::new(PendingIsrChange { change, sent_at: now, backoff: Backoff::default() }));
-        fx.alterations.push(change);
+        let mut pending = PendingIsrChange::new(change, now);
+        if in_sync && follower.received < visible && !Bug::JoinsUnconditionally.is_planted() {
+            Rare::AdditionHeld.reached();
+        } else {
+            pending.propose(now, fx);
+        }
+        leader.pending = Some(Box::new(pending));
+    }
+
+    /// Proposes a held addition once its follower has received every visible entry (rule R10), or
+    /// withdraws it if the follower has stalled.
+    fn review_held_addition(&mut self, now: Timestamp, fx: &mut Effects) {
+        let Role::Leader(leader) = &self.role else { return };
+        let Some(held) = leader.pending.as_ref().filter(|it| !it.is_proposed()) else { return };
+        let follower = leader.followers.iter().find(|it| it.node == held.change.node);
+        let has_visible = follower.is_some_and(|it| it.received >= leader.visible);
+        let has_stalled = follower.is_none_or(|it| self.is_lagging(it, now));
+        let Role::Leader(leader) = &mut self.role else { return };
+        if has_stalled {
+            leader.pending = None;
+        } else if has_visible && let Some(held) = &mut leader.pending {
+            held.propose(now, fx);
+        }
     }
 
     /// Returns whether a follower may join the ISR. Rule R10: its current incarnation has reported,
@@ -623,6 +624,7 @@ impl Replica {
         if !self.is_active() {
             return;
         }
+        self.review_held_addition(now, fx);
         if let Some((visible, commit)) = self.isr_watermarks() {
             if self.assignment.as_ref().is_some_and(|assignment| assignment.has_quorum()) {
                 self.advance_visible(visible, fx);

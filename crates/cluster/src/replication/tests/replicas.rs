@@ -273,6 +273,42 @@ fn declined_follower_is_proposed_again_after_a_delay() {
     assert_eq!((cluster.in_sync(), cluster.replicas[&1].next_deadline()), (vec![1, 2], None));
 }
 
+/// Returns a cluster whose node 3 is due to rejoin the ISR, but is cut off and lacks an entry that
+/// is visible and not committed.
+fn rejoining_without_a_visible_entry() -> Cluster {
+    let mut cluster = Cluster::mirrored(3);
+    cluster.meta.fence(3);
+    cluster.settle();
+    cluster.meta.unfence(3);
+    cluster.wait(REJOIN_DELAY_MS - 100);
+    (cluster.stalled, cluster.cut) = (vec![1], vec![3]);
+    cluster.publish(1, 1, 1).unwrap();
+    cluster.settle();
+    cluster.wait(200);
+    assert_eq!((cluster.visible(1), cluster.confirmed(1)), (2, 0));
+    cluster
+}
+
+#[test]
+fn follower_joins_only_with_all_visible_entries_which_wait_for_it() {
+    let mut cluster = rejoining_without_a_visible_entry();
+    cluster.publish(1, 2, 1).unwrap();
+    cluster.settle();
+    assert_eq!((cluster.visible(1), cluster.in_sync()), (2, vec![1, 2]));
+    cluster.cut.clear();
+    cluster.wait(2 * RESEND_AFTER_MS);
+    assert_eq!((cluster.visible(1), cluster.in_sync()), (3, vec![1, 2, 3]));
+}
+
+#[test]
+fn held_addition_of_a_stalled_follower_is_withdrawn() {
+    let mut cluster = rejoining_without_a_visible_entry();
+    let before = cluster.replicas[&1].config_version();
+    cluster.stalled.clear();
+    cluster.wait(ISR_LAG_MS + RESEND_AFTER_MS);
+    assert_eq!((cluster.confirmed(1), cluster.replicas[&1].config_version()), (1, before));
+}
+
 #[test]
 fn idle_queue_has_no_deadline() {
     let mut cluster = Cluster::mirrored(3);
