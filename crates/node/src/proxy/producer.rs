@@ -7,7 +7,9 @@ use std::sync::Arc;
 use leveret_cluster::ids::ProducerId;
 use leveret_engine::queue::effects::{confirms_for, n_unconfirmed};
 use leveret_engine::seq::RangeSet;
-use leveret_engine::{Block, Confirm, ConfirmOutcome, ConfirmRun, PublishBatch, QueueId};
+use leveret_engine::{
+    Block, Confirm, ConfirmOutcome, ConfirmRun, PublishBatch, QueueId, Timestamp,
+};
 use smallvec::SmallVec;
 
 use crate::state::ConnectionHandle;
@@ -41,6 +43,7 @@ struct PendingBlock {
     block: Arc<Block>,
     confirms: SmallVec<[ConfirmRun; 2]>,
     bytes: usize,
+    published_at: Timestamp,
 }
 
 impl PendingBlock {
@@ -60,6 +63,8 @@ pub(crate) struct PublishRun {
     pub(crate) block: Arc<Block>,
     /// The records of `block` that belong to this run.
     pub(crate) records: std::ops::Range<u32>,
+    /// When this node received the publishes.
+    pub(crate) published_at: Timestamp,
 }
 
 impl Producer {
@@ -78,7 +83,7 @@ impl Producer {
     }
 
     /// Numbers and retains a batch. It never fails, because each publisher stops at its own limit.
-    pub(crate) fn push(&mut self, incoming: PublishBatch) {
+    pub(crate) fn push(&mut self, incoming: PublishBatch, published_at: Timestamp) {
         let n = incoming.block.len();
         let bytes = incoming.block.memory() + ENTRY_BYTES;
         let first = self.next;
@@ -89,7 +94,8 @@ impl Producer {
             handle.unconfirmed.add(bytes);
         }
         let PublishBatch { block, confirms } = incoming;
-        self.sent.push_back(PendingBlock { first, block: Arc::new(block), confirms, bytes });
+        let block = Arc::new(block);
+        self.sent.push_back(PendingBlock { first, block, confirms, bytes, published_at });
     }
 
     /// Returns the size of the retained blocks, in bytes.
@@ -115,6 +121,7 @@ impl Producer {
                         first: at,
                         block: Arc::clone(&sent.block),
                         records: record(at)..record(end),
+                        published_at: sent.published_at,
                     });
                 }
                 at = end;
@@ -273,7 +280,7 @@ mod tests {
     }
 
     fn push(publisher: &mut Producer, n: u32, first_tag: u64) {
-        publisher.push(batch(n, first_tag));
+        publisher.push(batch(n, first_tag), Timestamp(0));
     }
 
     fn drain_unsent(publisher: &mut Producer) -> Vec<(u64, u64, u32)> {

@@ -2,6 +2,7 @@
 
 mod backpressure;
 mod credit;
+mod elections;
 mod failover;
 mod leftovers;
 mod outages;

@@ -86,20 +86,21 @@ impl PublishReceiver {
             tracing::error!(node = %from, "proxied publish has an invalid producer or range");
             return;
         }
-        self.receive_publishes(Some(from), queue, producer, numbers, block, turn);
+        self.receive_publishes(Some(from), queue, producer, numbers, (block, turn.now), turn);
     }
 
-    /// Enqueues publishes as the leader. `from` is the origin node, or `None` for this node.
+    /// Enqueues publishes as the leader, at the time `now`. `from` is the origin node, or `None`
+    /// for this node.
     pub(crate) fn receive_publishes(
         &self,
         from: Option<NodeId>,
         queue: QueueId,
         producer: ProducerId,
         (after, first): (u64, u64),
-        mut block: Block,
+        (mut block, now): (Block, Timestamp),
         turn: &mut Turn<'_>,
     ) {
-        let (n, now) = (block.len(), turn.now);
+        let n = block.len();
         let Some(cell) = self.state.queues().get(queue) else {
             let outcome = ConfirmOutcome::Accepted;
             return self.confirms.send_confirm((queue, producer), (first, n), outcome, turn);

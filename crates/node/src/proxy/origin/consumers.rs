@@ -217,6 +217,7 @@ impl ProxyConsumers {
     ) -> Result<(), BrokerError> {
         let spec = consumer.local_spec();
         let Some(proxy) = self.proxies.get(cell.id).filter(|_| consumer.is_announced()) else {
+            cell.check_not_deleting(queue)?;
             return queue.consume(spec, now, fx);
         };
         let (mut state, was_active) = (proxy.state.lock(), consumer.was_active());

@@ -69,7 +69,7 @@ impl PublishForwarder {
                 }
                 self.proxies.numbers().begin(queue, Producer::new(producer, publisher.cloned()))
             });
-            existing.push(incoming);
+            existing.push(incoming, turn.now);
             if !state.waiting.contains(&connection) {
                 state.waiting.push_back(connection);
             }
@@ -98,12 +98,15 @@ impl PublishForwarder {
                         let mut block = Block::new();
                         block.append_from(&run.block, run.records);
                         let numbers = (run.after, run.first);
+                        // A turn that applies a Raft entry has that entry's time, which can precede
+                        // the publish. Its TTL or delay must not start then.
+                        let now = turn.now.max(run.published_at);
                         self.leader.publishes().receive_publishes(
                             None,
                             proxy.id,
                             run.producer,
                             numbers,
-                            block,
+                            (block, now),
                             turn,
                         );
                     }
@@ -156,7 +159,7 @@ impl PublishForwarder {
     }
 
     fn send_runs(&self, leader: NodeId, queue: QueueId, runs: SmallVec<[PublishRun; 1]>) {
-        for PublishRun { producer: session, after, first, block, records } in runs {
+        for PublishRun { producer: session, after, first, block, records, .. } in runs {
             let block = block.pack(records).into();
             self.peers.send_request(
                 leader,

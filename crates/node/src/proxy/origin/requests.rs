@@ -131,7 +131,7 @@ impl Requester {
                 Route::There(..) => {}
                 Route::Here(_)
                     if self.leader.roll_call().defers_consumers(queue)
-                        && self.open_requests.is_new_consumer(number) => {}
+                        && self.open_requests.postpone_if_new_consumer(number) => {}
                 Route::Here(_) if self.await_takeover(queue, number) => {}
                 Route::Here(_) => {
                     if let Some(request) = self.open_requests.take(number) {

@@ -240,9 +240,13 @@ impl RequestTable {
         inner.of_queue(queue).filter(|(_, it)| waits(&it.kind)).map(|(number, _)| number).collect()
     }
 
-    pub(super) fn is_new_consumer(&self, number: u64) -> bool {
-        let inner = self.inner.lock();
-        inner.open.get(&number).is_some_and(|open| open.request.kind.is_new_consumer())
+    /// Makes a request wait for the local queue if it starts a consumer, and returns whether it
+    /// does. An earlier leader's response no longer counts, since it would start the consumer
+    /// nowhere.
+    pub(super) fn postpone_if_new_consumer(&self, number: u64) -> bool {
+        let mut inner = self.inner.lock();
+        let open = inner.open.get_mut(&number).filter(|open| open.request.kind.is_new_consumer());
+        open.map(|open| open.sent_to = None).is_some()
     }
 
     /// Describes a request if it is a purge or a delete.

@@ -1,0 +1,85 @@
+//! Tests of consumes and publishes that are under way when their own node is elected.
+
+use leveret_engine::command::QueueDeclare;
+use leveret_engine::parameter::ParameterValue;
+use leveret_engine::{BrokerError, Command, ConsumerId, QueueId};
+use leveret_frontend::Answer;
+
+use super::support::durable;
+use crate::testing::{Client, World, bodies};
+
+/// Returns three nodes and a mirrored queue that node 0 leads.
+fn mirrored(declare: QueueDeclare) -> (World, QueueId) {
+    let mut world = World::new(3, 1);
+    world.set_policy("q", &[("ha-mode", ParameterValue::String("all".into()))]);
+    world.commit_topology(0, Command::DeclareQueue(declare));
+    let queue = world.metadata().queues().next().unwrap().0;
+    world.run_until("three replicas", |world| world.in_sync(queue).len() == 3);
+    run(&mut world, 1_000);
+    (world, queue)
+}
+
+fn run(world: &mut World, ms: u64) {
+    world.pump();
+    world.run_for(ms);
+}
+
+fn connect(world: &World) -> Client {
+    Client::new(world.node(1).unwrap(), world.time())
+}
+
+fn consume(world: &mut World, queue: QueueId) -> (Client, ConsumerId) {
+    let mut client = connect(world);
+    let spec = client.spec(0);
+    let id = client.consume(queue, spec);
+    run(world, 50);
+    (client, id)
+}
+
+#[test]
+fn consumer_is_served_although_the_old_leader_answers_during_the_roll_call() {
+    let (mut world, queue) = mirrored(durable("q"));
+    world.stall(0, 1, 300);
+    let (mut client, _) = consume(&mut world, queue);
+    world.move_leader(queue, 1);
+    run(&mut world, 4_000);
+    assert!(matches!(client.answer(), Answer::Consuming(Ok(()))));
+    connect(&world).publish(queue, &["m"]);
+    run(&mut world, 100);
+    client.now = world.time();
+    assert_eq!(bodies(&client.take()), ["m"]);
+}
+
+#[test]
+fn postponed_consumer_is_refused_if_the_roll_call_ends_in_an_auto_delete() {
+    let (mut world, queue) = mirrored(QueueDeclare { auto_delete: true, ..durable("q") });
+    let (mut first, id) = consume(&mut world, queue);
+    world.stall(2, 1, 500);
+    world.move_leader(queue, 1);
+    run(&mut world, 50);
+    let (mut second, _) = consume(&mut world, queue);
+    assert!(!second.has_response());
+    first.now = world.time();
+    first.cancel(queue, id);
+    run(&mut world, 2_000);
+    assert!(world.metadata().queue(queue).is_none());
+    let answer = second.answer();
+    assert!(matches!(answer, Answer::Consuming(Err(BrokerError::NotFound(_)))), "{answer:?}");
+}
+
+#[test]
+fn ttl_does_not_count_from_an_election_that_the_node_learns_of_late() {
+    let mut declare = durable("q");
+    declare.arguments.insert("x-message-ttl", 3_000);
+    let (mut world, queue) = mirrored(declare);
+    world.set_raft_partitioned(1, true);
+    world.move_leader(queue, 1);
+    run(&mut world, 2_000);
+    connect(&world).publish(queue, &["m"]);
+    world.set_raft_partitioned(1, false);
+    let cell = world.node(1).unwrap().state().queues().get(queue).unwrap();
+    run(&mut world, 2_999);
+    assert_eq!(cell.queue.lock().counts().ready, 1);
+    run(&mut world, 100);
+    assert_eq!(cell.queue.lock().counts().ready, 0);
+}
