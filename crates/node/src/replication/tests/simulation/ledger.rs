@@ -92,7 +92,12 @@ struct Fate {
     /// Whether a purge may have removed it, and whether that purge may not have counted it.
     may_be_purged: bool,
     may_be_uncounted: bool,
-    is_delivered: bool,
+    /// The time of its first delivery.
+    delivered_at: Option<u64>,
+    /// For a delivered message of a delayed exchange: whether a crash may have undone its release,
+    /// and whether its route has been in doubt since the delivery.
+    may_be_released_again: bool,
+    has_lost_route: bool,
     /// Whether it was delivered without `redelivered`.
     is_delivered_as_new: bool,
     /// The delivery that a client has not settled yet.
@@ -249,11 +254,11 @@ impl Ledger {
 
 /// Deliveries.
 impl Ledger {
-    /// Records and checks a delivery.
+    /// Records and checks a delivery. `receiver` is its consumer, even one that is being cancelled.
     pub(super) fn delivered(
         &mut self,
         (queue, number): (usize, usize),
-        hold: Hold,
+        (hold, receiver): (Hold, Option<Actor>),
         is_redelivered: bool,
     ) {
         let (plan, state, message) =
@@ -262,7 +267,8 @@ impl Ledger {
         assert!(message.may_reach(queue), "D2: {number} was not published to {name}");
         assert!(message.outcome != Outcome::RolledBack, "D5: {number} was rolled back");
         let fate = &mut message.fates[queue];
-        let was_delivered = std::mem::replace(&mut fate.is_delivered, true);
+        let was_delivered = fate.delivered_at.is_some();
+        fate.delivered_at.get_or_insert(self.now);
         let may_be_late = !fate.is_delivered_as_new && self.now <= self.stalled_until;
         fate.is_delivered_as_new |= !is_redelivered;
         // A new leader finds a retried message among the delayed ones, and cannot hand it over.
@@ -273,7 +279,7 @@ impl Ledger {
         // message from this client, its requeue may still be on its way, and return this delivery.
         let may_be_returned = fate.requeued.take().is_some_and(|old| {
             old.machine == hold.machine
-                && old.consumer.is_none_or(|consumer| hold.consumer == Some(consumer))
+                && old.consumer.is_none_or(|consumer| receiver == Some(consumer))
                 && !state.keeps(old, self.disturbed_until)
         });
         fate.hold.take_if(|_| may_be_returned);
@@ -449,12 +455,15 @@ impl Ledger {
     pub(super) fn route_in_doubt(&mut self, queue: usize, target: Option<Target>) {
         for number in 0..self.messages.len() {
             let message = &self.messages[number];
+            let fate = &message.fates[queue];
             let is_routed = match self.is_delayed(message.target) {
-                true => message.fates[queue].is_delivered,
+                true => fate.delivered_at.is_some() && !fate.may_be_released_again,
                 false => message.outcome == Outcome::Confirmed,
             };
-            if !is_routed && target.is_none_or(|target| target == message.target) {
-                self.messages[number].fates[queue].is_promised = false;
+            if target.is_none_or(|target| target == message.target) {
+                let fate = &mut self.messages[number].fates[queue];
+                fate.is_promised &= is_routed;
+                fate.has_lost_route |= is_routed;
             }
         }
     }
@@ -485,7 +494,20 @@ impl Ledger {
     pub(super) fn writes_lost(&mut self, queue: usize, is_replicated: bool) {
         for message in self.messages.iter_mut().filter(|it| it.outcome != Outcome::Confirmed) {
             let fate = &mut message.fates[queue];
-            fate.may_repeat |= is_replicated || fate.is_delivered;
+            fate.may_repeat |= is_replicated || fate.delivered_at.is_some();
+        }
+    }
+
+    /// A queue other than a stream delivers a delayed message before it has fsynced it. If a crash
+    /// undoes the writes since `synced_at`, the message is released again, and needs its route.
+    pub(super) fn releases_lost(&mut self, queue: usize, synced_at: u64) {
+        for number in 0..self.messages.len() {
+            let is_delayed = self.is_delayed(self.messages[number].target);
+            let fate = &mut self.messages[number].fates[queue];
+            if is_delayed && fate.delivered_at >= Some(synced_at) {
+                fate.may_be_released_again = true;
+                fate.is_promised &= !fate.has_lost_route;
+            }
         }
     }
 

@@ -435,7 +435,7 @@ impl User {
                 consumer: consumer.filter(|_| running),
             };
             scene.ledger.check_group((queue, number));
-            scene.ledger.delivered((queue, number), hold, is_redelivered);
+            scene.ledger.delivered((queue, number), (hold, consumer), is_redelivered);
             if self.get.is_some() && self.unread_requeues.contains(&(queue, number)) {
                 scene.ledger.requeue_is_pending((queue, number));
             }

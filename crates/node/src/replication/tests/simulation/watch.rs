@@ -36,6 +36,8 @@ pub(super) struct Watch {
     log_bytes_unsynced: BTreeMap<usize, u64>,
     /// The largest total size that the logs on each machine ever had.
     log_bytes_ever: BTreeMap<usize, u64>,
+    /// The last time when each machine had fsynced all its writes.
+    synced_at: BTreeMap<usize, u64>,
     /// The live nodes at the last look.
     live: Vec<NodeId>,
 }
@@ -121,6 +123,9 @@ impl Watch {
     pub(super) fn look_at(&mut self, machine: usize, scene: &mut Scene) {
         self.look_at_raft(scene);
         let Some(node) = scene.world.running(machine).cloned() else { return };
+        if scene.world.survives_crash(machine, 0) {
+            self.synced_at.insert(machine, scene.world.now);
+        }
         let (mut log_bytes, cells) = (0, node.state().queues().all());
         for cell in &cells {
             log_bytes += self.check_replica(machine, cell, scene);
@@ -274,6 +279,10 @@ impl Watch {
             );
             if !is_synced {
                 scene.ledger.writes_lost(queue, log.is_some());
+            }
+            if !is_synced && scene.plan.queues[queue].kind != Kind::Stream {
+                let synced_at = self.synced_at.get(&machine).copied().unwrap_or(0);
+                scene.ledger.releases_lost(queue, synced_at);
             }
             if let Some(until) = self.single_until.get(&queue) {
                 scene.ledger.memory_lost(queue, *until);
