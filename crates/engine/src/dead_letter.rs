@@ -6,8 +6,10 @@ mod republish;
 #[cfg(test)]
 mod tests;
 
+use crate::annotation::Reason;
 use crate::block::Block;
 use crate::ids::{QueueId, Seq};
+use crate::record::NewRecord;
 use crate::settings::{DeadLetterStrategy, DeadLetterTarget, QueueKind};
 use std::sync::Arc;
 
@@ -41,6 +43,30 @@ pub struct DeadLetter {
     /// then report each message's outcome to
     /// [`Queue::confirm_dead_letter`](crate::queue::Queue::confirm_dead_letter).
     pub held_at: Option<Seq>,
+}
+
+impl DeadLetter {
+    /// Adds the headers of a consumer's reason, if there is one, to a run of one message.
+    pub(crate) fn with_reason(self, reason: Option<&Reason>) -> Self {
+        let Some(reason) = reason else { return self };
+        debug_assert_eq!(self.n, 1, "a reason belongs to one message");
+        let (record, mut block) = (self.block.record(self.first), Block::new());
+        block.push(&NewRecord {
+            address: record.whole_address(),
+            properties: &reason.write_into(record.properties()),
+            persistent: record.persistent(),
+            priority: record.priority(),
+            expires_at: None,
+            body: record.body(),
+        });
+        if record.failed_before() {
+            block.mark_redelivered(0, record.failures());
+        }
+        if record.cc_spent() {
+            block.mark_cc_spent(0);
+        }
+        Self { block: Arc::new(block), first: 0, ..self }
+    }
 }
 
 /// A count of dead messages, or of confirmed dead letters, for the metrics.

@@ -61,6 +61,7 @@ pub use router::{Routable, Routed};
 pub use topology::{Examined, Topology, TopologyConfig, Vhost};
 
 // The queue half.
+pub mod annotation;
 pub mod block;
 pub mod dead_letter;
 pub mod drops;
@@ -70,6 +71,7 @@ pub mod record;
 pub mod seq;
 mod wire;
 
+pub use annotation::{Annotation, Reason};
 pub use block::{BLOCK_TARGET, Block};
 pub use dead_letter::{DeadLetter, DeathCount, DeathReason, Republished};
 pub use queue::delivery::consumers::{ConsumerSpec, HandOver};

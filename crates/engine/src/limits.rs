@@ -118,6 +118,17 @@ pub const LETTER_OVERDUE_MS: u64 = 250;
 /// Each costs about 100 bytes of memory. At the limit, messages for other targets wait too.
 pub const LETTERS_HELD_MAX: u64 = if cfg!(test) { 1 << 14 } else { 1_000_000 };
 
+/// The maximum bytes of an annotation's `x-reason`. A longer one is cut.
+pub const REASON_BYTES_MAX: usize = 255;
+
+/// The maximum bytes of an annotation's `x-description`. A longer one is cut, which keeps the dead
+/// letter's headers within the smallest frame size.
+pub const DESCRIPTION_BYTES_MAX: usize = 1024;
+
+/// The maximum memory of the reasons of one queue's messages, in bytes. Reasons are never paged
+/// out, and every checkpoint repeats them. A reason that does not fit is dropped.
+pub const QUEUE_REASON_BYTES_MAX: usize = if cfg!(test) { 64 << 10 } else { 32 << 20 };
+
 /// The number of delayed retries that become ready in one step.
 pub const DELAYED_RETRY_STEP_MESSAGES: u64 = 8192;
 

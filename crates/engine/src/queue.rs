@@ -293,6 +293,7 @@ impl Queue {
             self.last_used = now;
             self.note_consumer_left(fx);
         }
+        self.review_rests(now, fx);
         self.serve_after_change_of(consumer, now, fx);
         self.drop_excess(fx);
         self.expire(now, fx);
@@ -562,7 +563,7 @@ impl Queue {
         let seen = self.dedup.as_ref().map_or(0, |seen| seen.memory());
         let read_ahead = self.parked.as_ref().map_or(0, |parked| parked.memory());
         let levels: usize = self.levels.iter().map(Level::memory).sum();
-        levels + seen + read_ahead + self.group_memory()
+        levels + seen + read_ahead + self.group_memory() + self.reason_bytes()
     }
 
     /// Returns, for each priority, the ranges of all stored messages (ready or not) and the

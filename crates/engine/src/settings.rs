@@ -79,6 +79,9 @@ impl QueueSettings {
 pub struct QueueExtensions {
     /// The header whose value is a message's group. Never set for a stream.
     pub message_group_header: Option<Arc<str>>,
+    /// The time after which an unsettled delivery is requeued as a failed attempt, in milliseconds.
+    /// At least 1, and never set for a stream. Such a queue counts deliveries.
+    pub visibility_timeout: Option<u64>,
 }
 
 /// The bounds of a queue's deduplication cache. Without either bound, a header is remembered while

@@ -81,6 +81,11 @@ pub trait Registry: Send + Sync {
     /// and strategy, including confirmed dead letters where the strategy waits for confirms. Every
     /// possible combination is listed, even with a count of 0.
     fn deaths(&self) -> Vec<DeathCount>;
+    /// Returns the number of deliveries to this node's clients that exceeded their visibility
+    /// timeout.
+    fn visibility_timeouts(&self) -> u64 {
+        0
+    }
     /// Returns the number of messages that this node has permanently dropped, for every cause.
     fn drops(&self) -> Vec<DropTotal> {
         Vec::new()

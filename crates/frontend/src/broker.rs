@@ -13,9 +13,10 @@ use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::topology::RouteVersions;
 use leveret_engine::view::BoxFuture;
 use leveret_engine::{
-    AuthError, Block, BrokerError, ChannelCredit, ChannelKey, Command, Confirm, ConsumerId,
-    ConsumerSpec, Delivery, Exchange, HandOver, NewRecord, QueueDeclare, QueueId, QueueMeta,
-    Record, RouteDecision, Settle, Timestamp, Topology, TraceContext, TraceSampler, User,
+    Annotation, AuthError, Block, BrokerError, ChannelCredit, ChannelKey, Command, Confirm,
+    ConsumerId, ConsumerSpec, Delivery, Exchange, HandOver, NewRecord, QueueDeclare, QueueId,
+    QueueMeta, Record, RouteDecision, Seq, Settle, Timestamp, Topology, TraceContext, TraceSampler,
+    User,
 };
 
 use crate::error::ChannelException;
@@ -130,6 +131,23 @@ pub trait Broker {
 
     /// Acknowledges, requeues or rejects delivered messages.
     fn settle(&mut self, queue: QueueId, settle: Settle);
+
+    /// Returns whether [`annotate`](Broker::annotate) takes effect on every queue.
+    fn supports_annotations(&self) -> bool {
+        false
+    }
+
+    /// Annotates a delivered message. Its requeue or rejection must follow in the same turn, and
+    /// reaches the queue after the annotation.
+    fn annotate(&mut self, _queue: QueueId, _position: Seq, _annotation: Annotation) {}
+
+    /// Asks a queue to prefer its other consumers to this one for `ms` milliseconds, or no longer
+    /// if `ms` is 0; see [`leveret_engine::Queue::rest_consumer`]. The request precedes later
+    /// settlements, and is dropped if the queue's leader is unreachable.
+    fn rest(&mut self, _queue: QueueId, _consumer: ConsumerId, _ms: u64) {}
+
+    /// Reports, for the metrics, that `n` deliveries have exceeded their visibility timeout.
+    fn count_visibility_timeouts(&mut self, _n: u64) {}
 
     /// Sends a message to the direct reply-to consumer with this token. Returns `false` if the
     /// consumer is gone.

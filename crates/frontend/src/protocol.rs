@@ -62,6 +62,10 @@ pub trait Protocol: Sized {
     /// Sets the time of the deliveries that follow, for a protocol that times them.
     fn set_delivery_time(&mut self, _now: Timestamp) {}
 
+    /// Reads the consumers' queue settings again, before the first delivery after a policy may have
+    /// changed.
+    fn refresh_settings(&mut self, _topology: &Topology) {}
+
     /// Sends messages to a consumer. Returns `false` if the consumer is unknown; the caller must
     /// then requeue the messages.
     #[must_use]

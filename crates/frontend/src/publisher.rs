@@ -315,6 +315,13 @@ impl Publisher {
         }
     }
 
+    /// Confirms, in confirm mode, a message that the protocol has handled itself.
+    pub fn confirm_at_once(&mut self) {
+        if let Some(confirms) = &mut self.confirms {
+            confirms.register(0, 0);
+        }
+    }
+
     /// Turns on publisher confirms. Sequence numbers start at 1 with the next publish. Does nothing
     /// if confirms are already on.
     pub fn enable_confirms(&mut self) {

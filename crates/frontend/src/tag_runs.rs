@@ -153,6 +153,12 @@ impl<V: RunValue> TagRuns<V> {
         self.at_or_above(tag).is_some_and(|run| run.contains(tag))
     }
 
+    /// Returns the value of `tag`, if it is in the set.
+    #[must_use]
+    pub fn get(&self, tag: u64) -> Option<V> {
+        self.at_or_above(tag).filter(|run| run.contains(tag)).map(|run| run.part(tag, tag).value)
+    }
+
     /// Removes one tag.
     #[inline]
     pub fn take(&mut self, tag: u64) -> Option<Run<V>> {

@@ -15,11 +15,11 @@ use leveret_engine::exchange::{ExchangeCounters, RetainedMessage};
 use leveret_engine::topology::RouteVersions;
 use leveret_engine::topology::default_commands;
 use leveret_engine::{
-    AuthError, BindingSpec, Block, BrokerError, Budget, ChannelKey, Command, Confirm, ConfirmRun,
-    ConnectionId, ConnectionLimit, ConsumerId, DeadLetter, Delivery, Destination, Effects,
-    Exchange, ExchangeState, HandOver, NewRecord, PublishBatch, Queue, QueueId, ResourceName,
-    Routable, RouteDecision, Routed, SeqRange, Settle, Settlement, Timestamp, Topology,
-    TopologyConfig, TraceContext, TraceSampler,
+    Annotation, AuthError, BindingSpec, Block, BrokerError, Budget, ChannelKey, Command, Confirm,
+    ConfirmRun, ConnectionId, ConnectionLimit, ConsumerId, DeadLetter, Delivery, Destination,
+    Effects, Exchange, ExchangeState, HandOver, NewRecord, PublishBatch, Queue, QueueId,
+    ResourceName, Routable, RouteDecision, Routed, Seq, SeqRange, Settle, Settlement, Timestamp,
+    Topology, TopologyConfig, TraceContext, TraceSampler,
 };
 
 use crate::{Answer, Broker, Call, Counts, Declared, Event, Tap};
@@ -540,6 +540,20 @@ impl Broker for FakeNode {
 
     fn settle(&mut self, queue: QueueId, settle: Settle) {
         self.settles.entry(queue).or_default().push(settle);
+    }
+
+    fn supports_annotations(&self) -> bool {
+        true
+    }
+
+    fn annotate(&mut self, queue: QueueId, position: Seq, annotation: Annotation) {
+        let now = self.now;
+        self.with_queue(queue, |queue, fx| queue.annotate(position, &annotation, now, fx));
+    }
+
+    fn rest(&mut self, queue: QueueId, consumer: ConsumerId, ms: u64) {
+        let now = self.now;
+        self.with_queue(queue, |queue, fx| queue.rest_consumer(consumer, ms, now, fx));
     }
 
     fn reply(&mut self, token: &str, record: &NewRecord<'_>) -> bool {

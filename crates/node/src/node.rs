@@ -772,6 +772,7 @@ impl Registry for Node {
         fn routed() -> Vec<RoutedTotals>;
         fn flows() -> Vec<ChannelFlows>;
         fn deaths() -> Vec<DeathCount>;
+        fn visibility_timeouts() -> u64;
         fn drops() -> Vec<DropTotal>;
         fn vhost_totals() -> HashMap<Arc<str>, VhostTotals>;
         fn replica_log(id: QueueId, now: Timestamp) -> Option<ReplicaLogView>;

@@ -19,6 +19,7 @@
 //! *Invariant:* the publishes of one connection to one queue are sent in order, by one thread at a
 //! time.
 
+mod annotations;
 mod confirms;
 mod coordinator;
 mod leader;

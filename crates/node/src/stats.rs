@@ -8,6 +8,7 @@ mod spans;
 mod stages;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use self::connections::ConnectionTotals;
 use self::deaths::DeathCounters;
@@ -29,6 +30,7 @@ pub(crate) struct Stats {
     exchanges: Arc<ExchangeStats>,
     spans: Arc<SpanTable>,
     stages: Arc<StageTimes>,
+    visibility_timeouts: AtomicU64,
 }
 
 impl Stats {
@@ -39,7 +41,8 @@ impl Stats {
         let exchanges = Arc::<ExchangeStats>::default();
         let spans = SpanTable::new(state);
         let stages = Arc::<StageTimes>::default();
-        Arc::new(Self { connections, deaths, drops, exchanges, spans, stages })
+        let visibility_timeouts = AtomicU64::new(0);
+        Arc::new(Self { connections, deaths, drops, exchanges, spans, stages, visibility_timeouts })
     }
 
     pub(crate) fn connections(&self) -> &ConnectionTotals {
@@ -64,5 +67,13 @@ impl Stats {
 
     pub(crate) fn stages(&self) -> &StageTimes {
         &self.stages
+    }
+
+    pub(crate) fn add_visibility_timeouts(&self, n: u64) {
+        self.visibility_timeouts.fetch_add(n, Ordering::Relaxed);
+    }
+
+    pub(crate) fn visibility_timeouts(&self) -> u64 {
+        self.visibility_timeouts.load(Ordering::Relaxed)
     }
 }

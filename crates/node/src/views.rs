@@ -216,6 +216,10 @@ impl Registry for NodeViews {
         self.stats.deaths().all()
     }
 
+    fn visibility_timeouts(&self) -> u64 {
+        self.stats.visibility_timeouts()
+    }
+
     fn drops(&self) -> Vec<DropTotal> {
         self.stats.drops().totals()
     }

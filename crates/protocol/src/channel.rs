@@ -20,9 +20,11 @@ mod method_names;
 mod publish;
 mod qos;
 mod queue_methods;
+mod receipts;
 mod reply_to;
 mod stream_offset;
 mod transaction;
+mod visibility;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,8 +48,11 @@ use authorize::{Authorizing, Operation};
 use buffered_frames::BufferedFrames;
 pub(crate) use consume::Consumer;
 use content::Content;
+use receipts::Receipts;
 use reply_to::ReplyConsumer;
 use transaction::Transaction;
+use visibility::Visibility;
+pub(crate) use visibility::VisibilityTimer;
 
 /// The class and method id of basic.publish. Errors in content frames report them.
 const BASIC_PUBLISH: (u16, u16) = (60, 40);
@@ -78,7 +83,7 @@ enum PendingCall {
     Purge { nowait: bool },
     Consume { consumer: Box<Consumer>, nowait: bool },
     Cancel { consumer: ConsumerId, nowait: bool },
-    Get { queue: QueueId, no_ack: bool },
+    Get { queue: QueueId, no_ack: bool, visibility_ms: u64 },
     Commit,
     Authorize(Box<Authorizing>),
 }
@@ -97,6 +102,10 @@ pub(crate) struct Channel {
     unacked: Unacked,
     /// `Some` once a delivery has been requeued because it timed out.
     timed_out: Option<Box<TimedOut>>,
+    /// `Some` once a delivery has had a visibility timeout.
+    visibility: Option<Box<Visibility>>,
+    /// `Some` once a consumer has asked for receipts.
+    receipts: Option<Box<Receipts>>,
     next_delivery_tag: u64,
     consumers: BTreeMap<Arc<str>, ConsumerId>,
     prefetch: u16,
@@ -135,6 +144,8 @@ impl Channel {
             transaction: None,
             unacked: Unacked::default(),
             timed_out: None,
+            visibility: None,
+            receipts: None,
             next_delivery_tag: 1,
             consumers: BTreeMap::new(),
             prefetch,

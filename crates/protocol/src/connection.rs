@@ -161,8 +161,10 @@ impl Connection {
         let Self { shared, channels, .. } = self;
         let Some(consumer) = shared.consumers.get(&delivery.consumer) else { return false };
         let Some(channel) = channels.get_mut(consumer.channel) else { return false };
-        let deadline = shared.ack_timer.start(consumer.ack_timeout_ms, shared.now);
+        let deadline = shared.ack_timer.start(consumer.ack_timeout_ms(), shared.now);
         let counted = channel.deliver(consumer, delivery, deadline, shared.frame_max, out);
+        let timer = &mut shared.visibility_timer;
+        channel.start_visibility_timeout(delivery.n, consumer.visibility_ms, timer, shared.now);
         shared.client.counters.messages.add(&counted);
         true
     }

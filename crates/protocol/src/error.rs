@@ -2,6 +2,7 @@
 //! because clients match on them. Errors common to all protocols arrive as an [`ErrorReply`].
 
 use leveret_codec::{DecodeError, ReplyCode, method_id};
+use leveret_engine::annotation::InvalidAnnotation;
 use leveret_engine::{BrokerError, ResourceName};
 use leveret_frontend::{ErrorReply, PublishError, format_octets};
 
@@ -29,6 +30,10 @@ pub(crate) enum ChannelError {
     ReplyConsumerAcks,
     /// A stream consumer without a prefetch.
     StreamPrefetch(ResourceName),
+    /// An annotation with an invalid header.
+    Annotation(InvalidAnnotation),
+    /// An annotation with a body.
+    AnnotationBody,
     /// A delivery was not acked in time.
     AckTimeout {
         /// The channel number.
@@ -149,6 +154,8 @@ impl ChannelError {
             Self::StreamPrefetch(queue) => {
                 &format!("consumer prefetch count is not set for stream {queue}")
             }
+            Self::Annotation(error) => &format!("invalid annotation: {error}"),
+            Self::AnnotationBody => "invalid annotation: the body must be empty",
             Self::AckTimeout { channel, timeout_ms } => &format!(
                 "delivery acknowledgement on channel {channel} timed out. Timeout value used: \
                  {timeout_ms} ms. This timeout value can be configured, see consumers doc guide \

@@ -50,6 +50,17 @@ pub const CANCELS_PER_STEP: usize = 1024;
 /// this much late.
 pub const CONSUMER_TIMEOUT_TICK_MS: u64 = 1000;
 
+/// The resolution of a visibility timeout, as the number of ticks in it. A timeout fires at most
+/// one tick late.
+pub const VISIBILITY_TICKS: u64 = 100;
+
+/// The longest such tick, in milliseconds.
+pub const VISIBILITY_TICK_MS_MAX: u64 = 1000;
+
+/// The time in milliseconds by which visibility timeouts are postponed, repeatedly, while the
+/// broker holds back the client's input. It lets the settlements that have waited be read first.
+pub const VISIBILITY_GRACE_MS: u64 = 250;
+
 /// The maximum number of ranges of timed-out delivery tags for which a channel ignores a late
 /// settlement. Beyond it the oldest are forgotten, and settling one is an unknown delivery tag.
 pub const TIMED_OUT_RANGES_MAX: usize = 1024;

@@ -19,5 +19,7 @@ mod pending_calls;
 mod permissions;
 mod publish;
 mod qos;
+mod receipts;
 mod reply_to;
 mod tx;
+mod visibility;

@@ -14,7 +14,8 @@
 //!
 //! Further commands: `C: connect`, `C: log in …`, `C: header`, `C: raw …`, `C: octet N`, `C1: frame
 //! …`, `C: gone`, `node …`, `user …`, `permit …`, `limit …`, `alarm …` and `force …`. `holds`
-//! prints the counts of every queue (`# q: 1 ready, 0 unacked`).
+//! prints the counts of every queue (`# q: 1 ready, 0 unacked`). `@1` stands for the first receipt
+//! that the server has sent, and so on.
 
 #![expect(clippy::expect_used, reason = "an invalid script is a bug in the test")]
 
@@ -51,6 +52,7 @@ struct Player {
     connections: BTreeMap<&'static str, ConnectionId>,
     batch: Vec<u8>,
     transcript: String,
+    receipts: Vec<String>,
 }
 
 /// Plays a script and compares the output. A connection is opened and logged in when it is first
@@ -83,6 +85,7 @@ fn play(config: ConnectionConfig, script: &str) -> String {
         connections: BTreeMap::new(),
         batch: Vec::new(),
         transcript: String::new(),
+        receipts: Vec::new(),
     };
     for line in lines(script) {
         if line.starts_with("# ") && !line.ends_with(" unacked") {
@@ -105,7 +108,11 @@ fn is_server_line(line: &str) -> bool {
 impl Player {
     fn line(&mut self, line: &str) {
         let _ = writeln!(self.transcript, "{line}");
-        let words = wire::words(line.trim_end_matches('\\'));
+        let mut sent = line.trim_end_matches('\\').to_owned();
+        for (receipt, n) in self.receipts.iter().zip(1..) {
+            sent = sent.replace(&format!("@{n}"), receipt);
+        }
+        let words = wire::words(&sent);
         let more = line.ends_with('\\');
         match words[0].as_str() {
             "+" => self.pass(&words[1]),
@@ -247,6 +254,7 @@ impl Player {
             let Some(id) = self.connections.get(client).copied() else { continue };
             let bytes = self.received(id);
             for line in format_frames(&bytes) {
+                let line = self.abbreviate_receipt(line);
                 let _ = writeln!(self.transcript, "{server}{line}");
             }
             if self.world.client(id).expect("a connection").closed {
@@ -255,6 +263,19 @@ impl Player {
                 self.world.drop_socket(id);
             }
         }
+    }
+
+    /// Replaces the receipt in a line of the server by its number.
+    fn abbreviate_receipt(&mut self, line: String) -> String {
+        let receipt = line.split_once("x-receipt=S:").and_then(|(_, rest)| rest.get(..32));
+        let Some(receipt) = receipt.filter(|it| it.bytes().all(|c| c.is_ascii_hexdigit())) else {
+            return line;
+        };
+        let at = self.receipts.iter().position(|known| known == receipt).unwrap_or_else(|| {
+            self.receipts.push(receipt.to_owned());
+            self.receipts.len() - 1
+        });
+        line.replace(receipt, &format!("@{}", at + 1))
     }
 
     fn pass(&mut self, text: &str) {

@@ -8,7 +8,8 @@
 use crate::ids::{Epoch, ProducerId};
 use crate::shared_bytes;
 use leveret_engine::{
-    BrokerError, ChannelKey, Command, ConsumerId, HandOver, Outcome, QueueId, Seq, SeqRange, Table,
+    Annotation, BrokerError, ChannelKey, Command, ConsumerId, HandOver, Outcome, QueueId, Seq,
+    SeqRange, Table,
 };
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -195,6 +196,25 @@ pub enum ProxyRequest {
         request: u64,
         /// The queue.
         queue: QueueId,
+    },
+    /// Annotates a message that the next [`ProxyRequest::Settle`] requeues or rejects. Feature
+    /// level 1.
+    Annotate {
+        /// The queue.
+        queue: QueueId,
+        /// The message.
+        position: Seq,
+        /// The annotation.
+        annotation: Annotation,
+    },
+    /// Rests a consumer whose delivery has exceeded the visibility timeout. Feature level 1.
+    Rest {
+        /// The queue.
+        queue: QueueId,
+        /// The consumer.
+        consumer: ConsumerId,
+        /// The length of the rest in milliseconds; 0 ends it.
+        ms: u64,
     },
 }
 

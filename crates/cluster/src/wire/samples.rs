@@ -14,8 +14,9 @@ use crate::replication::{
     SnapshotPart, StaleEpoch,
 };
 use leveret_engine::{
-    BindingSpec, BrokerError, ChannelKey, Command, ConnectionId, ConsumerId, Destination, HandOver,
-    OpIndex, Outcome, QueueId, ResourceName, Seq, SeqRange, Table, Timestamp, Value,
+    Annotation, BindingSpec, BrokerError, ChannelKey, Command, ConnectionId, ConsumerId,
+    Destination, HandOver, OpIndex, Outcome, QueueId, Reason, ResourceName, Seq, SeqRange, Table,
+    Timestamp, Value,
 };
 
 /// Returns a sample hello.
@@ -221,6 +222,12 @@ fn proxy_requests() -> Vec<ProxyRequest> {
         ProxyRequest::DeleteIf { request, queue, if_unused: false, if_empty: true },
         ProxyRequest::Counts { request, queue },
         ProxyRequest::PassiveCounts { request, queue },
+        ProxyRequest::Annotate {
+            queue,
+            position: range.first,
+            annotation: Annotation { reason: Some(Reason::new(b"a", b"b")), delay_ms: Some(9) },
+        },
+        ProxyRequest::Rest { queue, consumer, ms: 9 },
         ProxyRequest::StoodDown { queue, reign: Epoch(7), had: vec![range] },
         ProxyRequest::Apply {
             request,

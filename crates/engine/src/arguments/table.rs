@@ -284,6 +284,13 @@ rows! {
         .policy("message-group-header", C | Q, HeaderName, "a valid header name")
         .since_level_1().merge(Merge::ArgumentWins);
 
+    /// Milliseconds after which an unsettled delivery is requeued as a failed attempt. Default:
+    /// never.
+    VISIBILITY_TIMEOUT = Row::argument("x-visibility-timeout", C | Q, Check::Expiry)
+        .redeclare(&[(C, 26), (Q, 28)])
+        .policy("visibility-timeout", C | Q, AtLeast(1), "a valid visibility timeout")
+        .since_level_1().operator().merge(Merge::Smallest);
+
     /// The older name of the leader locator, used if that is unset. Default: `client-local`.
     QUEUE_MASTER_LOCATOR = Row::argument("x-queue-master-locator", C, Check::Any)
         .redeclare(&[(C, 13)])

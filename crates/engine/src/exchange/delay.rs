@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 pub use crate::renamed::delay::*;
 
-pub(crate) use header::delay_of;
+pub(crate) use header::{delay_of, number};
 
 /// The prefix of a backing queue's name. The exchange name follows it.
 pub const PREFIX: &str = "amq.delayed.";

@@ -170,7 +170,10 @@ pub(crate) fn settings(flags: Flags, sources: Sources<'_>) -> QueueSettings {
         dead_letter_strategy: sources
             .parsed(&table::DEAD_LETTER_STRATEGY, DeadLetterStrategy::parse)
             .unwrap_or_default(),
-        counts_deliveries: is_quorum || delayed_retry.is_some() || requeue_limit(sources).is_some(),
+        counts_deliveries: is_quorum
+            || delayed_retry.is_some()
+            || requeue_limit(sources).is_some()
+            || visibility_timeout(sources).is_some(),
         delivery_limit: delivery_limit(sources),
         consumer_timeout: sources.unsigned(&table::CONSUMER_TIMEOUT),
         delayed_retry,
@@ -187,7 +190,15 @@ pub(crate) fn extensions(sources: Sources<'_>) -> QueueExtensions {
         return QueueExtensions::default();
     }
     let header = |name: &str| is_header_name(name).then(|| name.into());
-    QueueExtensions { message_group_header: sources.parsed(&table::MESSAGE_GROUP_HEADER, header) }
+    QueueExtensions {
+        message_group_header: sources.parsed(&table::MESSAGE_GROUP_HEADER, header),
+        visibility_timeout: visibility_timeout(sources),
+    }
+}
+
+fn visibility_timeout(sources: Sources<'_>) -> Option<u64> {
+    let timeout = sources.integer(&table::VISIBILITY_TIMEOUT, 1).map(i64::unsigned_abs);
+    timeout.filter(|_| sources.kind != QueueKind::Stream)
 }
 
 fn saturating_u32(n: u64) -> u32 {

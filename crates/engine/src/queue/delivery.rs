@@ -11,6 +11,7 @@ mod in_order;
 mod peek;
 mod remote_credit;
 mod requeued;
+mod resting;
 pub mod return_headers;
 pub(super) mod settle;
 mod take;

@@ -1,6 +1,7 @@
 //! Optional queue behaviour selected by arguments and policies: TTLs, length limits, dead-letter
 //! and retry parking, deduplication, message groups and streams.
 
+mod annotations;
 pub mod deduplication;
 pub(super) mod expiry;
 mod extensions;

@@ -6,6 +6,7 @@
 //! blocks from memory, and [recovery] rebuilds the queue from its checkpoint, chunks and ops.
 //! Chunks that are mostly settled are [rewritten](sparse).
 
+pub(super) mod annotations;
 pub mod checkpoint;
 mod checkpoint_cost;
 pub(super) mod chunk;

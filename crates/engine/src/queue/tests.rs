@@ -1,5 +1,6 @@
 //! Queue tests: one scenario per rule, and property tests against a reference model.
 
+mod annotations;
 mod deduplication;
 mod disk;
 mod dispatch;

@@ -30,6 +30,8 @@ pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {
     let help = "1 if this node is in maintenance mode, otherwise 0";
     scrape.gauge("leveret_maintenance", help, u64::from(state.cluster.is_in_maintenance()));
     drops(&state.registry.drops(), scrape);
+    let help = "Deliveries to this node's clients that were requeued by a visibility timeout";
+    scrape.counter("leveret_visibility_timeouts_total", help, state.registry.visibility_timeouts());
     if let Some(view) = state.node.store() {
         store(&view, scrape);
     }

@@ -14,9 +14,9 @@ use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::topology::RouteVersions;
 use leveret_engine::view::{BoxFuture, DeleteConditions};
 use leveret_engine::{
-    AuthError, Block, BrokerError, ChannelKey, Command, ConsumerId, ConsumerSpec, Delivery,
-    Effects, Exchange, HandOver, NewRecord, Queue, QueueDeclare, QueueId, QueueMeta, RouteDecision,
-    Settle, Timestamp, Topology, TraceContext, TraceSampler, User,
+    Annotation, AuthError, Block, BrokerError, ChannelKey, Command, ConsumerId, ConsumerSpec,
+    Delivery, Effects, Exchange, HandOver, NewRecord, Queue, QueueDeclare, QueueId, QueueMeta,
+    RouteDecision, Seq, Settle, Timestamp, Topology, TraceContext, TraceSampler, User,
 };
 use leveret_frontend::{Answer, Broker, Call, ChannelException, Counts, Event, Screening, Tap};
 use parking_lot::RwLockReadGuard;
@@ -431,6 +431,24 @@ impl Broker for NodeBroker<'_, '_> {
 
     fn settle(&mut self, queue: QueueId, settle: Settle) {
         self.batches.settle(queue, settle, |id| self.services.state.queues().get(id));
+    }
+
+    fn supports_annotations(&self) -> bool {
+        self.services.peers.uses_annotations()
+    }
+
+    fn annotate(&mut self, queue: QueueId, position: Seq, annotation: Annotation) {
+        if !self.services.state.is_deleted(queue) {
+            self.services.proxies.annotations().hold(queue, position, annotation, self.turn.now);
+        }
+    }
+
+    fn rest(&mut self, queue: QueueId, consumer: ConsumerId, ms: u64) {
+        self.services.origin.settles().rest(queue, consumer, ms, self.turn);
+    }
+
+    fn count_visibility_timeouts(&mut self, n: u64) {
+        self.services.stats.add_visibility_timeouts(n);
     }
 
     fn reply(&mut self, token: &str, record: &NewRecord<'_>) -> bool {

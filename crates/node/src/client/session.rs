@@ -392,8 +392,9 @@ impl<P: Protocol> ClientSession<P> {
             return;
         }
         self.connection.set_delivery_time(now);
+        self.refresh_settings();
         let watchers =
-            Watchers { firehose: self.is_traced(), traces: self.services.stats.spans().sampler() };
+            Watchers { firehose: self.traced.1, traces: self.services.stats.spans().sampler() };
         let watched = !watchers.is_none();
         let mut tapped = Vec::new();
         let start = self.out.total();
@@ -460,14 +461,14 @@ impl<P: Protocol> ClientSession<P> {
         self.refresh_due = self.handle.refresh(&mut self.connection, self.out.total(), now);
     }
 
-    /// Returns whether deliveries are traced to the firehose. Cached until a vhost changes.
-    fn is_traced(&mut self) -> bool {
+    /// Reads the settings that deliveries depend on, if a vhost or a policy may have changed.
+    fn refresh_settings(&mut self) {
         let version = self.services.state.route_versions().global();
         if self.traced.0 != version {
-            self.traced =
-                (version, self.connection.is_traced(&self.services.state.topology().read()));
+            let topology = self.services.state.topology().read();
+            self.traced = (version, self.connection.is_traced(&topology));
+            self.connection.refresh_settings(&topology);
         }
-        self.traced.1
     }
 }
 

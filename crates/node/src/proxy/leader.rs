@@ -126,7 +126,9 @@ impl LeaderProxy {
             // request already.
             return;
         }
-        let may_be_early = matches!(message, ProxyRequest::StoodDown { .. });
+        // An annotation waits for its settlement, and follows it if that is forwarded.
+        let may_be_early =
+            matches!(message, ProxyRequest::StoodDown { .. } | ProxyRequest::Annotate { .. });
         // The origin may have applied more of the Raft log than this node.
         let is_not_leader = match self.state.queues().get(queue) {
             Some(_) => !self.peers.leads(queue),
@@ -185,6 +187,12 @@ impl LeaderProxy {
             }
             ProxyRequest::Settle { queue, settles } => {
                 self.consumers.handle_settle(from, queue, settles, turn)
+            }
+            ProxyRequest::Annotate { queue, position, annotation } => {
+                self.proxies.annotations().hold(queue, position, annotation, turn.now)
+            }
+            ProxyRequest::Rest { queue, consumer, ms } => {
+                self.consumers.handle_rest(from, (queue, consumer), ms, turn)
             }
             ProxyRequest::Consume { request, queue, consumer } => {
                 self.consumers.handle_consume(
@@ -418,6 +426,8 @@ fn expects_response(message: &ProxyRequest) -> bool {
         | ProxyRequest::PassiveCounts { .. } => true,
         ProxyRequest::EndSession { .. }
         | ProxyRequest::Settle { .. }
+        | ProxyRequest::Annotate { .. }
+        | ProxyRequest::Rest { .. }
         | ProxyRequest::Cancel { .. }
         | ProxyRequest::Room { .. }
         | ProxyRequest::Credit { .. }

@@ -15,8 +15,10 @@ use leveret_engine::{
 };
 use parking_lot::{Mutex, ReentrantMutex, RwLock};
 
+use super::annotations::HeldAnnotations;
 use super::numbers::PublishNumbers;
 use super::producer::Producer;
+use super::settlements::settle_of;
 use crate::state::{
     IdMap, Leads, NodeState, Peers, ProxyConsumer, Route, assert_not_routing, count_visits,
     range_of, ranges_of, row,
@@ -47,6 +49,7 @@ pub(crate) struct ProxyTable {
     /// See [`Self::lock_consumers`].
     consumer_lock: ReentrantMutex<()>,
     numbers: PublishNumbers,
+    annotations: HeldAnnotations,
 }
 
 /// The origin node's state for one queue that its clients use through the leader.
@@ -307,6 +310,7 @@ impl ProxyTable {
             active: Mutex::default(),
             consumer_lock: ReentrantMutex::default(),
             numbers: PublishNumbers::default(),
+            annotations: HeldAnnotations::default(),
         })
     }
 
@@ -364,6 +368,20 @@ impl ProxyTable {
     /// Removes the proxy of a deleted queue.
     pub(super) fn remove(&self, queue: QueueId) {
         self.by_queue.write().remove(&queue);
+        self.annotations.forget(queue);
+    }
+
+    /// Returns the annotations whose settlements have yet to be sent or applied.
+    pub(crate) fn annotations(&self) -> &HeldAnnotations {
+        &self.annotations
+    }
+
+    /// Sends settlements to a queue's leader, after their annotations.
+    pub(super) fn send_settles(&self, leader: NodeId, queue: QueueId, settles: Vec<SettledRange>) {
+        for (position, annotation) in self.annotations.take(queue, settles.iter().map(settle_of)) {
+            self.peers.send_request(leader, ProxyRequest::Annotate { queue, position, annotation });
+        }
+        self.peers.send_request(leader, ProxyRequest::Settle { queue, settles });
     }
 
     /// Returns the source of each new producer's first publish number.
@@ -409,7 +427,7 @@ impl ProxyTable {
         match self.peers.leader_of(queue) {
             // Never send them back to their sender, which could loop.
             Leads::There(leader) if leader != from && self.peers.is_linked(leader) => {
-                self.peers.send_request(leader, ProxyRequest::Settle { queue, settles });
+                self.send_settles(leader, queue, settles);
             }
             _ => self.get_or_create(queue).state.lock().buffer_settles(settles),
         }

@@ -1,6 +1,7 @@
 //! Tests of replicated queues on simulated nodes: confirmed messages survive the failure of any
 //! node.
 
+mod annotations;
 mod clients;
 mod dead_letters;
 mod deduplication;

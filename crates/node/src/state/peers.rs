@@ -286,6 +286,12 @@ impl Peers {
         self.feature_level() >= FeatureLevel::V1
     }
 
+    /// Returns whether all nodes understand [`ProxyRequest::Annotate`], [`ProxyRequest::Rest`] and
+    /// stored reasons. That includes a standalone node.
+    pub(crate) fn uses_annotations(&self) -> bool {
+        self.membership.is_none() || self.feature_level() >= FeatureLevel::V1
+    }
+
     /// Returns a queue's epoch in the cluster metadata; 0 for a transient queue.
     pub(crate) fn epoch_of(&self, queue: QueueId) -> Epoch {
         self.metadata().queue(queue).map(|assignment| assignment.epoch).unwrap_or_default()
@@ -399,6 +405,8 @@ pub(crate) fn queue_of(message: &ProxyRequest) -> QueueId {
         | ProxyRequest::Resume { queue, .. }
         | ProxyRequest::DeleteIf { queue, .. }
         | ProxyRequest::PassiveCounts { queue, .. }
+        | ProxyRequest::Annotate { queue, .. }
+        | ProxyRequest::Rest { queue, .. }
         | ProxyRequest::Roster { queue, .. }
         | ProxyRequest::Cancel { queue, .. }
         | ProxyRequest::Finish { queue, .. }

@@ -100,7 +100,7 @@ impl Channel {
         for run in late {
             self.unacked.take_range(run.first, run.n, |_| ());
             self.free_credit(run.value.queue, context.shared);
-            context.settle(&run, Settlement::Requeue);
+            self.send_settlement(&run, Settlement::Requeue, context);
             timed_out.tags.insert(run.first..run.first + u64::from(run.n));
         }
         while timed_out.tags.n_ranges() > TIMED_OUT_RANGES_MAX
@@ -112,6 +112,22 @@ impl Channel {
         timed_out.consumers = holding.filter(|id| timed_out.consumers.contains(id)).collect();
         self.timed_out = Some(timed_out);
         Ok(())
+    }
+
+    /// Lets a delivery time out `ms` from now, if it has a consumer timeout.
+    pub(super) fn restart_ack_timeout<B>(
+        &mut self,
+        tag: u64,
+        ms: u64,
+        context: &mut Context<'_, B>,
+    ) {
+        let Some(mut run) = self.unacked.take(tag) else { return };
+        if run.value.deadline > 0 {
+            // A timeout of 0 would mean none.
+            run.value.deadline = context.shared.ack_timer.start(ms.max(1), context.now);
+            run.value.timeout_ms = u32::try_from(ms).unwrap_or(u32::MAX);
+        }
+        self.unacked.restore(run);
     }
 
     /// Cancels the consumer of a late delivery, or fails if the channel must be closed instead.

@@ -25,17 +25,19 @@ impl Channel {
         if let Some(transaction) = &self.transaction {
             transaction.check_settle_limit()?;
         }
+        self.end_rests(context.broker);
         let unknown = || ErrorReply::unknown_delivery_tag(tag);
         if !multiple {
             match self.unacked.take(tag) {
                 Some(run) => self.settle_run(run, how, context),
                 None if self.forget_timed_out(tag..tag.saturating_add(1)) => {}
+                None if self.may_be_late(tag) => {}
                 None => return Err(unknown().into()),
             }
         } else if tag == 0 {
             self.forget_timed_out(0..u64::MAX);
             self.settle_through(u64::MAX, how, context);
-        } else if self.unacked.contains(tag) || self.has_timed_out(tag) {
+        } else if self.unacked.contains(tag) || self.has_timed_out(tag) || self.may_be_late(tag) {
             self.forget_timed_out(0..tag + 1);
             self.settle_through(tag, how, context);
         } else {
@@ -77,7 +79,25 @@ impl Channel {
             self.stats.record_acks(&mut context.shared.client, run.value.queue, run.n.into());
         }
         self.free_credit(run.value.queue, context.shared);
-        context.settle(&run, how);
+        self.send_settlement(&run, how, context);
+    }
+
+    /// Passes a settlement to the node, with the annotations of its deliveries. Every delivery that
+    /// needs an ack ends here.
+    #[inline]
+    pub(super) fn send_settlement<B: Broker>(
+        &mut self,
+        run: &Run<Delivered>,
+        how: Settlement,
+        context: &mut Context<'_, B>,
+    ) {
+        if let Some(visibility) = &mut self.visibility {
+            visibility.on_settle(run);
+        }
+        if let Some(receipts) = &mut self.receipts {
+            receipts.on_settle(run, how, context.broker);
+        }
+        context.settle(run, how);
     }
 
     /// Requeues all unacknowledged deliveries that are not settled in an open transaction. They are
@@ -93,7 +113,7 @@ impl Channel {
             _ => runs.sort_by_key(|run| run.value.consumer),
         }
         for run in runs {
-            context.settle(&run, how);
+            self.send_settlement(&run, how, context);
         }
     }
 

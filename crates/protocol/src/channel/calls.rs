@@ -96,8 +96,8 @@ impl Channel {
             (PendingCall::Cancel { consumer, nowait }, Answer::Cancelled(last)) => {
                 self.on_cancel_completed(consumer, &last, nowait, context);
             }
-            (PendingCall::Get { queue, no_ack }, Answer::Got(result)) => {
-                self.on_get_result(queue, no_ack, result?.as_ref(), context);
+            (PendingCall::Get { queue, no_ack, visibility_ms }, Answer::Got(result)) => {
+                self.on_get_result(queue, no_ack, visibility_ms, result?.as_ref(), context);
             }
             (waiting, answer) => return Err(mismatch(&waiting, &answer).into()),
         }

@@ -131,7 +131,7 @@ impl Channel {
                     self.cancel_call(call, context);
                 }
             }
-            Some(PendingCall::Get { queue, no_ack: false }) => {
+            Some(PendingCall::Get { queue, no_ack: false, .. }) => {
                 context.shared.client.abandon_get(self.key, queue);
             }
             _ => {}

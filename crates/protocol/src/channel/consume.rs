@@ -6,12 +6,13 @@ use leveret_codec::amqp::{AMQPClass, basic};
 use leveret_codec::{Table, short_string};
 use leveret_engine::{
     ArgumentError, BrokerError, ConsumerId, ConsumerSpec, Delivery, HandOver, QueueId, QueueKind,
-    QueueMeta, StreamRead, names,
+    QueueMeta, StreamRead, Topology, names,
 };
 use leveret_frontend::{Broker, Call};
 
 use crate::channel::deliver::GetResult;
 use crate::channel::reply_to::REPLY_QUEUE;
+use crate::channel::visibility::visibility_timeout_ms;
 use crate::channel::{Channel, PendingCall};
 use crate::connection::shared::Context;
 use crate::error::{ChannelError, ConnectionError, Fault};
@@ -30,7 +31,27 @@ pub(crate) struct Consumer {
     pub(crate) prefetch: u16,
     pub(crate) arguments: Table,
     /// The acknowledgement timeout in milliseconds; 0 means none.
-    pub(crate) ack_timeout_ms: u64,
+    ack_timeout_ms: u64,
+    /// The queue's visibility timeout in milliseconds; 0 means none.
+    pub(crate) visibility_ms: u64,
+    /// Whether its deliveries carry a receipt.
+    pub(crate) has_receipts: bool,
+}
+
+impl Consumer {
+    /// Returns the acknowledgement timeout in milliseconds; 0 means none. A visibility timeout
+    /// replaces it.
+    #[inline]
+    pub(crate) fn ack_timeout_ms(&self) -> u64 {
+        if self.visibility_ms > 0 { 0 } else { self.ack_timeout_ms }
+    }
+
+    /// Reads the settings of its queue that a policy changes for a running consumer.
+    pub(crate) fn refresh_settings(&mut self, topology: &Topology) {
+        if let Some(queue) = topology.queue_by_id(self.queue) {
+            self.visibility_ms = visibility_timeout_ms(queue, self.no_ack);
+        }
+    }
 }
 
 impl Channel {
@@ -59,7 +80,8 @@ impl Channel {
         let read = StreamRead::from_arguments(&arguments, queue.kind, &queue.resource())?;
         self.check_queue_kind(&queue, method.no_ack)?;
         self.stats.evict_deleted_queues(context.broker);
-        let consumer = self.new_consumer(method, &queue, context);
+        let has_receipts = self.enable_receipts(&arguments, &queue, context.broker)?;
+        let consumer = Consumer { has_receipts, ..self.new_consumer(method, &queue, context) };
         let spec = self.consumer_spec(&consumer, read, &queue, context)?;
         let waiting = PendingCall::Consume { consumer: Box::new(consumer), nowait: method.nowait };
         self.call(Call::Consume { queue: queue.id, spec }, waiting, context)
@@ -113,6 +135,8 @@ impl Channel {
             prefetch: self.prefetch,
             arguments,
             ack_timeout_ms: timeout.unwrap_or(0),
+            visibility_ms: 0,
+            has_receipts: false,
         }
     }
 
@@ -149,10 +173,11 @@ impl Channel {
     /// Registers a consumer that its queue has accepted, and sends consume-ok.
     pub(super) fn on_consume_accepted<B: Broker>(
         &mut self,
-        consumer: Consumer,
+        mut consumer: Consumer,
         nowait: bool,
         context: &mut Context<'_, B>,
     ) {
+        consumer.refresh_settings(&context.broker.topology());
         self.consumers.insert(consumer.tag.clone(), consumer.id);
         self.consume_ok(&consumer.tag, nowait, context);
         context.shared.consumers.insert(consumer.id, consumer);
@@ -199,8 +224,10 @@ impl Channel {
         for delivery in last {
             let Some(consumer) = context.shared.consumers.get(&delivery.consumer) else { continue };
             let queue = consumer.queue;
-            let deadline = context.shared.ack_timer.start(consumer.ack_timeout_ms, context.now);
+            let deadline = context.shared.ack_timer.start(consumer.ack_timeout_ms(), context.now);
             let counted = self.deliver(consumer, delivery, deadline, frame_max, context.out);
+            let timer = &mut context.shared.visibility_timer;
+            self.start_visibility_timeout(delivery.n, consumer.visibility_ms, timer, context.now);
             context.shared.client.counters.messages.add(&counted);
             context.shared.client.tap_if_watched(self.key.number, queue, delivery, context.broker);
         }
@@ -256,8 +283,10 @@ impl Channel {
         let name = self.queue_name(method.queue.as_str())?;
         let queue = context.access(&context.broker.topology()).queue_for_get(&name)?;
         self.stats.evict_deleted_queues(context.broker);
+        let visibility_ms = visibility_timeout_ms(&queue, method.no_ack);
         let (queue, no_ack) = (queue.id, method.no_ack);
-        self.call(Call::Get { queue, no_ack }, PendingCall::Get { queue, no_ack }, context)
+        let waiting = PendingCall::Get { queue, no_ack, visibility_ms };
+        self.call(Call::Get { queue, no_ack }, waiting, context)
     }
 
     /// Sends basic.get-ok or basic.get-empty.
@@ -265,6 +294,7 @@ impl Channel {
         &mut self,
         queue: QueueId,
         no_ack: bool,
+        visibility_ms: u64,
         found: Option<&(Delivery, u64)>,
         context: &mut Context<'_, B>,
     ) {
@@ -280,6 +310,8 @@ impl Channel {
             context.shared,
             context.out,
         );
+        let timer = &mut context.shared.visibility_timer;
+        self.start_visibility_timeout(1, visibility_ms, timer, context.now);
         context.shared.client.tap_if_watched(self.key.number, queue, delivery, context.broker);
     }
 }

@@ -38,7 +38,11 @@ impl Channel {
         let first_tag = self.next_delivery_tag;
         let consumer_tag = consumer.tag.as_bytes();
         let target = DeliveryTarget { channel: self.key.number, frame_max, consumer_tag };
-        let mut counted = self.put_records(&target, delivery, out);
+        let mut counted = if consumer.has_receipts {
+            self.put_with_receipts(&target, delivery, consumer.no_ack, out)
+        } else {
+            self.put_records(&target, delivery, out)
+        };
         if consumer.no_ack {
             counted.deliver_no_ack = u64::from(delivery.n);
         } else {
@@ -48,7 +52,7 @@ impl Channel {
                 consumer: Some(consumer.id),
                 seq: delivery.first_seq,
                 deadline,
-                timeout_ms: u32::try_from(consumer.ack_timeout_ms).unwrap_or(u32::MAX),
+                timeout_ms: u32::try_from(consumer.ack_timeout_ms()).unwrap_or(u32::MAX),
             };
             self.unacked.push(Run { first: first_tag, n: delivery.n, value });
         }
@@ -107,6 +111,29 @@ impl Channel {
             counted.deliver_bytes += record.body_len() as u64;
             let properties = with_returns(record.properties(), delivery.returns);
             put_record(target, self.next_delivery_tag, redelivered, &record, &properties, out);
+            self.next_delivery_tag += 1;
+        }
+        counted
+    }
+
+    /// Encodes messages with their receipts, and with any delivery count headers.
+    fn put_with_receipts(
+        &mut self,
+        target: &DeliveryTarget<'_>,
+        delivery: &Delivery,
+        no_ack: bool,
+        out: &mut Output,
+    ) -> MessageCounters {
+        let Some(receipts) = &mut self.receipts else { unreachable!("basic.consume enables them") };
+        let mut counted = MessageCounters::default();
+        for at in delivery.first..delivery.first + delivery.n {
+            let (record, tag) = (delivery.block.record(at), self.next_delivery_tag);
+            let redelivered = delivery.redelivered || record.redelivered();
+            counted.redeliver += u64::from(redelivered);
+            counted.deliver_bytes += record.body_len() as u64;
+            let properties = with_returns(record.properties(), delivery.returns);
+            let properties = receipts.issue(tag, &properties, no_ack);
+            put_record(target, tag, redelivered, &record, &properties, out);
             self.next_delivery_tag += 1;
         }
         counted

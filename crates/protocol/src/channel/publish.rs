@@ -13,6 +13,7 @@ use leveret_frontend::{
 use crate::channel::authorize::Operation;
 use crate::channel::content::{Content, PartialMessage, expect_header};
 use crate::channel::deliver::put_unroutable;
+use crate::channel::receipts::ANNOTATION_ADDRESS;
 use crate::channel::reply_to::ReplyConsumer;
 use crate::channel::transaction::Transaction;
 use crate::channel::{BASIC_PUBLISH, Channel};
@@ -194,6 +195,9 @@ impl Channel {
         message: &Message<'_>,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
+        if message.address == ANNOTATION_ADDRESS {
+            return self.annotate(message, context);
+        }
         let (publisher, mut publish_context) = self.publisher(context);
         publisher.publish(message, &mut publish_context)?;
         self.mark_confirms(context);

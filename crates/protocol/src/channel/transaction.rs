@@ -212,6 +212,9 @@ impl Channel {
                 context.broker.publish(*queue, &record, confirm);
             }
         }
+        if let Some(receipts) = &mut self.receipts {
+            receipts.commit();
+        }
         self.commit_settles(&mut transaction.settles, context);
         if confirms.outstanding() == 0 {
             self.commit_ok(context);
@@ -240,7 +243,7 @@ impl Channel {
                 self.stats.record_acks(&mut context.shared.client, run.value.queue, run.n.into());
             }
             self.free_credit(run.value.queue, context.shared);
-            context.settle(run, *how);
+            self.send_settlement(run, *how, context);
         }
     }
 
@@ -275,6 +278,12 @@ impl Channel {
         let deadlines = transaction.settles.iter().map(|(run, _)| run.value.deadline);
         deadlines.for_each(|deadline| context.shared.ack_timer.watch(deadline));
         transaction.rollback(&mut self.unacked);
+        if let Some(receipts) = &mut self.receipts {
+            receipts.rollback();
+        }
+        if let Some(visibility) = &self.visibility {
+            visibility.on_rollback(&mut context.shared.visibility_timer);
+        }
         self.reply(AMQPClass::Tx(tx::AMQPMethod::RollbackOk(tx::RollbackOk {})), context);
         Ok(())
     }

@@ -112,8 +112,10 @@ impl Connection {
             channel.buffer_frame(frame, &mut context);
             return 0;
         }
+        // An annotation stores nothing, and the consumer that sends it helps to end the alarm.
+        let may_block = !self.alarm.is_clear() && !channel.expects_annotation();
         match channel.frame(frame, rest, splitter, &mut context) {
-            Ok(taken) if channel.state() == State::Open && self.alarm.is_clear() => taken,
+            Ok(taken) if channel.state() == State::Open && !may_block => taken,
             result => self.after_frame(frame, result, now, broker, out),
         }
     }

@@ -69,6 +69,10 @@ impl Protocol for Connection {
         Self::tap(self, delivery, watchers, broker);
     }
 
+    fn refresh_settings(&mut self, topology: &Topology) {
+        self.shared.consumers.values_mut().for_each(|it| it.refresh_settings(topology));
+    }
+
     #[inline]
     fn is_traced(&self, topology: &Topology) -> bool {
         Self::is_traced(self, topology)

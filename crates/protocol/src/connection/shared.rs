@@ -11,7 +11,7 @@ use leveret_frontend::{
     Access, Answer, Broker, Call, ClientState, ConnectionConfig, Delivered, Output, Peer, Run,
 };
 
-use crate::channel::{AckTimer, Consumer};
+use crate::channel::{AckTimer, Consumer, VisibilityTimer};
 
 /// The capabilities that the client declared.
 // rabbitmq: client capabilities
@@ -38,6 +38,8 @@ pub(crate) struct Shared {
     pub(crate) buffered_bytes: usize,
     /// The next check for deliveries that have timed out.
     pub(crate) ack_timer: AckTimer,
+    /// The next check for deliveries that have exceeded their visibility timeout.
+    pub(crate) visibility_timer: VisibilityTimer,
     /// The channels with confirms to send at the end of the batch.
     pub(crate) dirty: Vec<u16>,
     /// The time of the connection's last activity, used as the time of deliveries.
@@ -60,6 +62,7 @@ impl Shared {
             consumers: BTreeMap::new(),
             buffered_bytes: 0,
             ack_timer: AckTimer::default(),
+            visibility_timer: VisibilityTimer::default(),
             dirty: Vec::new(),
             now,
         }

@@ -20,6 +20,7 @@ impl Connection {
             Phase::Running => {
                 self.tick_heartbeat(now, out);
                 self.check_ack_timeouts(now, broker, out);
+                self.check_visibility_timeouts(now, broker, out);
                 self.check_token(now, broker, out);
                 self.expire_decisions(now);
                 self.poll_backend(now, broker, out);
@@ -42,7 +43,7 @@ impl Connection {
             Phase::Running => {
                 let (acks, client) = (self.shared.ack_timer.due(), &self.shared.client);
                 let access = [client.token_deadline(), client.decisions_deadline()];
-                [heartbeat, acks, self.close_wait_deadline()]
+                [heartbeat, acks, self.shared.visibility_timer.due(), self.close_wait_deadline()]
                     .into_iter()
                     .chain(access)
                     .flatten()
@@ -72,6 +73,21 @@ impl Connection {
             put_heartbeat(out.buf());
             self.heartbeat.note_sent(out.total());
         }
+    }
+
+    fn check_visibility_timeouts<B: Broker>(
+        &mut self,
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+    ) {
+        let is_paused = self.input_paused || !self.wants_read();
+        if !self.shared.visibility_timer.take_if_due(now, is_paused) {
+            return;
+        }
+        let mut context = Context { shared: &mut self.shared, broker, out, now };
+        self.channels.iter_mut().for_each(|it| it.check_visibility_timeouts(&mut context));
+        self.finish_turn(now, broker, out);
     }
 
     // rabbitmq: consumer timeout

@@ -17,7 +17,7 @@ pub(crate) fn delay_of(headers: Option<TableView<'_>>) -> Option<u64> {
 }
 
 /// Reads a number as the plugin does: fractions are truncated, and a string must hold an integer.
-fn number(value: ValueView<'_>) -> Option<i64> {
+pub(crate) fn number(value: ValueView<'_>) -> Option<i64> {
     match value {
         ValueView::Float(value) => whole(f64::from(value)),
         ValueView::Double(value) => whole(value),

@@ -11,6 +11,7 @@ use crate::queue::ConsumerView;
 use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::effects::Effects;
 use crate::queue::features::stream::{Reader, StreamRead};
+use crate::time::Timestamp;
 use leveret_codec::Table;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -303,6 +304,8 @@ pub(in crate::queue) struct Consumers {
     candidates: BTreeSet<Candidate>,
     /// Highest priority first.
     rings: Vec<Ring>,
+    /// The keys of the consumers that are [resting](super::resting), with the end of each rest.
+    pub(super) rests: BTreeMap<u32, Timestamp>,
     /// The number of turns so far.
     n_turns: u64,
     /// Whether only `active` may be eligible.
@@ -426,6 +429,7 @@ impl Consumers {
     pub(in crate::queue) fn leave(&mut self, key: u32, hand_over: HandOver) -> bool {
         self.remove_from_ring(key);
         self.remove_candidate(key);
+        self.rests.remove(&key);
         let Some(consumer) = self.get_mut(key).filter(|consumer| !consumer.cancelled) else {
             return false;
         };
@@ -456,6 +460,14 @@ impl Consumers {
         (consumer.suspended, consumer.awake) = (suspended, false);
         self.candidates.extend(self.candidate(key));
         if suspended { self.remove_from_ring(key) } else { self.add_to_ring(key) }
+    }
+
+    /// Rests a consumer, unless it is cancelled. The caller must unassign its messages.
+    pub(super) fn start_rest(&mut self, key: u32, until: Timestamp) {
+        if self.get(key).is_some_and(|consumer| !consumer.cancelled) {
+            self.rests.insert(key, until);
+            self.remove_from_ring(key);
+        }
     }
 
     /// Counts `n` messages that a consumer took before a failover as unacknowledged.
@@ -505,7 +517,7 @@ impl Consumers {
             }
             return;
         }
-        let may_be_active = !self.single_active || self.active == Some(key);
+        let may_be_active = self.may_be_served(key) && !self.rests.contains_key(&key);
         let Some(consumer) = self.get_mut(key) else { return };
         let is_served = may_be_active && !consumer.cancelled && !consumer.suspended;
         if consumer.in_ring || !is_served || consumer.room() == 0 {

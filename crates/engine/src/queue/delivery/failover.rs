@@ -90,6 +90,7 @@ impl Queue {
             self.unassign(&mut consumers, &[key]);
         }
         self.restore_consumers(consumers);
+        self.review_rests(now, fx);
         self.assign(now, fx);
     }
 

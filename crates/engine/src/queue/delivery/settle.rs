@@ -104,7 +104,7 @@ impl Queue {
     }
 
     /// Settles messages that an earlier leader delivered. Those that are ready here are
-    /// acknowledged or rejected as requested; a requeue needs no action.
+    /// acknowledged or rejected as requested; a requeue needs action only if it has a delay.
     pub fn settle_from_earlier_leader(&mut self, settle: &Settle, fx: &mut Effects) {
         let Some(at) = self.level_index(settle.range.first.level()) else { return };
         let range = positions(settle.range);
@@ -119,7 +119,7 @@ impl Queue {
         for part in ready {
             match settle.how {
                 Settlement::Ack => acked.push(seq_range(self.levels[at].priority, &part)),
-                Settlement::Requeue | Settlement::RequeueFailed => {}
+                Settlement::Requeue | Settlement::RequeueFailed => self.delay_ready(at, part, fx),
                 Settlement::Reject | Settlement::RejectFailed => {
                     self.discard(at, part, DropReason::Rejected, fx);
                 }
@@ -274,20 +274,20 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        if !self.settings.counts_deliveries {
-            return self.requeue(at, range);
+        let counts = self.settings.counts_deliveries;
+        if counts {
+            let returned = seq_range(self.levels[at].priority, &range);
+            let from = if failed { ReturnCause::Failure } else { ReturnCause::Consumer };
+            self.emit(Op::Return { range: returned, from }, fx);
         }
-        let returned = seq_range(self.levels[at].priority, &range);
-        let from = if failed { ReturnCause::Failure } else { ReturnCause::Consumer };
-        self.emit(Op::Return { range: returned, from }, fx);
-        let limit = self.settings.delivery_limit.filter(|_| failed);
+        let limit = self.settings.delivery_limit.filter(|_| counts && failed);
         let retry = self
             .settings
             .delayed_retry
             .as_deref()
             .copied()
-            .filter(|retry| retry.applies_to(failed));
-        if limit.is_none() && retry.is_none() {
+            .filter(|retry| counts && retry.applies_to(failed));
+        if limit.is_none() && retry.is_none() && !self.has_annotated_delays(at, &range) {
             return self.requeue(at, range);
         }
         for position in range {
@@ -296,6 +296,12 @@ impl Queue {
             let one = position..position + 1;
             if limit.is_some_and(|limit| returns.failed > limit) {
                 self.discard(at, one, DropReason::DeliveryLimit, fx);
+            } else if let Some(until) = self.take_annotated_delay(at, position) {
+                if until > now {
+                    self.delay(at, position, until, fx)
+                } else {
+                    self.requeue(at, one)
+                }
             } else if let Some(retry) = retry {
                 self.retry_later(at, position, &retry, returns, now, fx);
             } else {
@@ -315,9 +321,14 @@ impl Queue {
     ) {
         let n = if retry.kind == RetryKind::Failed { returns.failed } else { returns.all };
         let delay = retry.delay(n, jitter_source(self.id.0, position, n));
+        self.delay(at, position, now.plus(delay), fx);
+    }
+
+    /// Requeues a message at a later time.
+    fn delay(&mut self, at: usize, position: u64, until: Timestamp, fx: &mut Effects) {
         let range = seq_range(self.levels[at].priority, &(position..position + 1));
         self.stats.requeued += 1;
-        self.emit(Op::Delay { range, until: now.plus(delay) }, fx);
+        self.emit(Op::Delay { range, until }, fx);
     }
 
     /// Records failed deliveries if the queue has a dead-letter exchange, since only dead letters
@@ -372,7 +383,9 @@ impl Queue {
             let marks = level.marks.as_ref();
             let (end, failures) =
                 marks.map_or((range.end, 0), |marks| marks.failures(start..range.end));
-            fx.dead_letters.extend(level.pieces(start..end).map(|piece| DeadLetter {
+            let (end, annotated) =
+                marks.map_or((end, None), |marks| marks.annotations.leading_run(start..end));
+            let letters = level.pieces(start..end).map(|piece| DeadLetter {
                 block: piece.block.clone(),
                 first: piece.first,
                 n: piece.n,
@@ -383,7 +396,8 @@ impl Queue {
                 queue: self.name.clone(),
                 target: target.clone(),
                 held_at: None,
-            }));
+            });
+            fx.dead_letters.extend(letters.map(|letter| letter.with_reason(annotated)));
             start = end;
         }
     }

@@ -96,14 +96,15 @@ impl Queue {
         (n > 0 && !self.is_step_full(fx)).then_some(piece.start..piece.start + u64::from(n))
     }
 
-    /// Runs the timers that are due: stream retention, parked messages, the next step of a length
-    /// limit, message TTL, freed message groups and `x-expires`.
+    /// Runs the timers that are due: stream retention, parked messages, resting consumers, the
+    /// next step of a length limit, message TTL, freed message groups and `x-expires`.
     pub fn tick(&mut self, now: Timestamp, fx: &mut Effects) {
         if !self.replica.is_leader {
             return;
         }
         self.truncate(now, fx);
         self.release_due(now, fx);
+        self.review_rests(now, fx);
         if self.has_excess {
             self.drop_excess(fx);
         }
@@ -128,7 +129,8 @@ impl Queue {
             return Some(self.last_used);
         }
         let head = if self.may_expire() { self.head_expiry() } else { None };
-        head.into_iter().chain(self.unused_until()).chain(self.next_parked_deadline()).min()
+        let others = [self.unused_until(), self.next_parked_deadline(), self.next_rest_end()];
+        head.into_iter().chain(others.into_iter().flatten()).min()
     }
 
     /// Returns the index of the level that holds the next message.

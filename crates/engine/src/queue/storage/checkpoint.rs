@@ -10,7 +10,7 @@
 //!     dead: first position, length, reason u8
 //!     delayed: distance from the previous position, due time
 //!     gone: distance from the end of the previous range, length
-//!   | deduplication keys: as in ops
+//!   | reasons and deduplication keys: as in ops
 //! ```
 //!
 //! Version 1 has a single return count, that of failed deliveries. A level ends after `returns` in
@@ -22,6 +22,7 @@
 //! The snapshot state for another replica, whose chunk boundaries differ, has no entries and lists
 //! all finished positions under `gone` instead.
 
+use super::annotations::encode_reason;
 pub use super::chunk::{check_chunk, cut_chunk};
 use super::level::Level;
 use super::ops::encode::{LoggedChunk, read_death, read_seen, reason_to_u8, write_seen};
@@ -290,7 +291,10 @@ impl Queue {
             }
         }
         let n_seen = self.dedup.as_ref().map_or(0, |seen| seen.n_keys());
-        write_seen(self.dedup.iter().flat_map(|seen| seen.all()), n_seen, out);
+        // Reasons go first, so that release 0.1.0 replaces them by the keys of the same positions.
+        let reasons: Vec<_> = self.reasons().flat_map(|(at, it)| encode_reason(at, it)).collect();
+        let (n_keys, seen) = (reasons.len() + n_seen, self.dedup.iter().flat_map(|it| it.all()));
+        write_seen(reasons.into_iter().chain(seen), n_keys, out);
     }
 }
 

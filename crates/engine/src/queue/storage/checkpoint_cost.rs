@@ -58,6 +58,7 @@ impl Queue {
         let n_entries = self.levels.iter().map(|level| {
             level.n_slots() + level.marks.as_ref().map_or(0, |marks| marks.n_durable())
         });
-        n_keys as u64 * KEY_COST + n_entries.sum::<usize>() as u64 * ENTRY_COST
+        let keys_cost = n_keys as u64 * KEY_COST + self.reason_bytes() as u64;
+        keys_cost + n_entries.sum::<usize>() as u64 * ENTRY_COST
     }
 }

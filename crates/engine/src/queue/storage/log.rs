@@ -5,6 +5,7 @@
 //! *durable* once it survives a crash. The node decides both and reports them through
 //! [`Queue::mark_visible`] and [`Queue::mark_durable`].
 
+use super::annotations::is_reason;
 use super::level::Level;
 use super::ops::{
     DiskFootprint, DropReason, LogMode, LoggedOp, Op, OpIndex, Persistence, Visibility,
@@ -368,6 +369,9 @@ impl Queue {
             Op::Delay { range, until } => {
                 footprint = self.footprint(range);
                 self.execute_delay(range, until);
+            }
+            Op::Remember(keys) if keys.first().is_some_and(is_reason) => {
+                footprint = self.execute_reasons(&keys);
             }
             Op::Remember(keys) => {
                 footprint = DiskFootprint::Log;

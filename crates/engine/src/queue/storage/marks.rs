@@ -1,6 +1,7 @@
-//! Per-message state of a level: redelivery flags, failures, return counts and parking. It is
-//! sparse, and absent in a level where no message was returned or parked.
+//! Per-message state of a level: redelivery flags, failures, return counts, parking and
+//! annotations. It is sparse, and absent in a level where no message was returned or parked.
 
+use crate::queue::storage::annotations::Annotations;
 use crate::queue::storage::ops::{DropReason, ReturnCause, ReturnCounts};
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
@@ -21,6 +22,7 @@ pub(in crate::queue) struct Marks {
     dead: Vec<(DropReason, RangeSet)>,
     /// Live positions of delayed messages, with their due times. Durable.
     delayed: BTreeMap<u64, Timestamp>,
+    pub(in crate::queue) annotations: Annotations,
 }
 
 impl Marks {
@@ -30,6 +32,7 @@ impl Marks {
             && self.failed.is_empty()
             && self.returns.is_empty()
             && self.delayed.is_empty()
+            && self.annotations.is_empty()
             && self.dead.iter().all(|(_, dead)| dead.is_empty())
     }
 
@@ -171,6 +174,7 @@ impl Marks {
         if !self.delayed.is_empty() {
             self.delayed.extract_if(range.clone(), |_, _| true).for_each(drop);
         }
+        self.annotations.forget(&range);
         while let Some((at, _)) = self.returns.range(range.clone()).next() {
             let at = *at;
             self.returns.remove(&at);
@@ -193,6 +197,7 @@ impl Marks {
     pub(super) fn retain_live(&mut self, live: &RangeSet) {
         self.returns.retain(|at, _| live.contains(*at));
         self.delayed.retain(|at, _| live.contains(*at));
+        self.annotations.remove(0..u64::MAX, |at| !live.contains(at));
         for (_, dead) in &mut self.dead {
             let all = std::mem::take(dead);
             for range in live.iter() {

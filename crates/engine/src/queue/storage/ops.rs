@@ -68,7 +68,8 @@ pub enum Op {
         /// The due time.
         until: Timestamp,
     },
-    /// Adds keys to the deduplication window.
+    /// Adds keys to the deduplication window. Keys that expire at time 0 instead encode the
+    /// [`Reason`](crate::Reason) of the message at their position.
     Remember(Box<[SeenKey]>),
     /// Removes purged messages or cancelled delayed messages.
     Purge(Box<[SeqRange]>),

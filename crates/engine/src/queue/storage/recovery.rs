@@ -3,6 +3,7 @@
 //! Recovery does not read chunks. Their descriptors give the message counts, and the checkpoint
 //! lists which messages are still live.
 
+use super::annotations::{decode_reasons, is_reason};
 use super::checkpoint::{ChunkId, ChunkMeta, Entry, State, read_state};
 use super::chunk::{CHUNK_BYTES_MIN, ChunkRef, ChunkState, nominal_bytes};
 use super::level::Level;
@@ -70,7 +71,7 @@ impl Recovery {
     /// If it is corrupt or has an unknown version.
     pub fn add_checkpoint(&mut self, state: &[u8]) -> Result<(), Corrupt> {
         let State { last, levels, seen } = read_state(state)?;
-        self.seen = seen;
+        self.add_keys(&seen);
         self.checkpoint_op = last;
         self.last = self.last.max(last);
         self.has_checkpoint = true;
@@ -150,7 +151,7 @@ impl Recovery {
                     let level = self.level(key.at.level());
                     level.next = level.next.max(key.at.index() + 1);
                 }
-                self.seen.extend(keys);
+                self.add_keys(&keys);
             }
             Op::Remember(_) => {}
             Op::Die { range, reason } => {
@@ -181,6 +182,15 @@ impl Recovery {
     #[must_use]
     pub fn next_op(&self) -> OpIndex {
         OpIndex(self.last.0 + 1)
+    }
+
+    /// Adds deduplication keys, and the reasons that are stored among them.
+    fn add_keys(&mut self, keys: &[SeenKey]) {
+        self.seen.extend(keys.iter().filter(|key| !is_reason(key)));
+        for (position, reason) in decode_reasons(keys) {
+            let marks = self.level(position.level()).level.marks.get_or_insert_default();
+            marks.annotations.set_reason(position.index(), reason);
+        }
     }
 
     fn publish(&mut self, index: OpIndex, first: Seq, at: Timestamp, block: &Arc<Block>) {

@@ -4,6 +4,7 @@ mod random;
 
 use super::disk::Disk;
 use super::support::{Bench, Draft, GROUP_HEADER, dead_letter, grouped_by, spec};
+use crate::annotation::Annotation;
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::limits::{GROUP_LOOK_AHEAD_BYTES, GROUP_LOOK_AHEAD_MESSAGES};
 use crate::queue::delivery::consumers::ConsumerSpec;
@@ -405,4 +406,27 @@ fn header_is_set_changed_and_removed_with_unsettled_deliveries() {
     assert!(queue.take(2).is_empty());
     queue.group_by(None);
     assert_eq!(queue.take(2), [6, 7]);
+}
+
+#[test]
+fn order_holds_through_a_visibility_timeout_and_an_annotated_delay() {
+    let mut queue = Grouped::plain();
+    queue.publish("aab");
+    queue.consume(1, 1);
+    assert_eq!(queue.take(1), [1]);
+    queue.consume(2, 0);
+    assert_eq!(queue.take(2), [3]);
+    let bench = &mut queue.bench;
+    bench.queue.rest_consumer(ConsumerId(1), 1_000, bench.now, &mut bench.fx);
+    queue.settle(1, 1, Settlement::RequeueFailed);
+    assert_eq!((queue.take(1), queue.take(2)), (vec![], vec![-1]));
+    let (bench, annotation) = (&mut queue.bench, Annotation { reason: None, delay_ms: Some(50) });
+    bench.queue.annotate(position(1).first, &annotation, bench.now, &mut bench.fx);
+    queue.settle(2, 1, Settlement::Requeue);
+    queue.bench.tick(49);
+    assert!(queue.take(2).is_empty());
+    queue.bench.tick(1);
+    assert_eq!(queue.take(2), [-1]);
+    queue.settle(2, 1, Settlement::Ack);
+    assert_eq!(queue.take(2), [2]);
 }

@@ -15,6 +15,8 @@ pub(super) enum State {
     Assigned(u64),
     /// Taken by this consumer, or by `basic.get` (0).
     Taken(u64),
+    /// Requeued with a delay that ends at this time.
+    Delayed(u64),
     Acked,
     Expired,
     Dropped,
@@ -33,6 +35,10 @@ pub(super) struct Message {
     pub(super) redelivered: bool,
     pub(super) failed: bool,
     pub(super) returns: ReturnCounts,
+    /// The reason for its dead letter, from an annotation.
+    pub(super) reason: Option<String>,
+    /// The due time of its next requeue, from an annotation.
+    pub(super) requeue_at: Option<u64>,
     /// The op that published it.
     pub(super) op: u64,
     pub(super) state: State,
@@ -43,7 +49,10 @@ pub(super) struct Message {
 
 impl Message {
     pub(super) fn is_live(&self) -> bool {
-        matches!(self.state, State::Ready | State::Assigned(_) | State::Taken(_))
+        matches!(
+            self.state,
+            State::Ready | State::Assigned(_) | State::Taken(_) | State::Delayed(_)
+        )
     }
 }
 
@@ -80,6 +89,8 @@ pub(super) struct Model {
     /// Consumers in turn, longest waiting first.
     ring: Vec<u64>,
     active: Option<u64>,
+    /// The resting consumers: the end of each rest, and the consumer.
+    rests: Vec<(u64, u64)>,
     pub(super) credit_limit: u32,
     pub(super) may_deliver: bool,
     pub(super) visible_op: u64,
@@ -139,7 +150,7 @@ impl Model {
     fn admit(&mut self, id: u64) {
         let Some(consumer) = self.consumer(id) else { return };
         let active = !self.settings.single_active_consumer || self.active == Some(id);
-        if active && self.has_room(consumer) && !self.ring.contains(&id) {
+        if active && !self.is_resting(id) && self.has_room(consumer) && !self.ring.contains(&id) {
             self.ring.push(id);
         }
     }
@@ -378,6 +389,25 @@ impl Model {
             return;
         };
         consumer.gone = true;
+        self.rests.retain(|(_, resting)| *resting != id);
+        self.unassign(id);
+        if self.settings.single_active_consumer && self.active == Some(id) {
+            let mut left: Vec<_> = self.consumers.iter().filter(|c| !c.gone).collect();
+            left.sort_by_key(|consumer| -consumer.priority);
+            self.active = left.first().map(|consumer| consumer.id);
+            if let Some(active) = self.active {
+                self.admit(active);
+            }
+        }
+        self.review_rests(now);
+        self.assign(now);
+        self.drop_excess();
+        self.expire(now);
+    }
+
+    /// Takes a consumer out of turn, and makes its assigned messages ready.
+    fn unassign(&mut self, id: u64) {
+        let consumer = self.consumers.iter_mut().find(|c| c.id == id).unwrap();
         let assigned = std::mem::take(&mut consumer.assigned);
         self.ring.retain(|turn| *turn != id);
         for at in (0..self.messages.len()).rev() {
@@ -390,16 +420,63 @@ impl Model {
             self.messages[at].state = State::Ready;
             self.messages[at].redelivered |= overtaken;
         }
-        if self.settings.single_active_consumer && self.active == Some(id) {
-            let mut left: Vec<_> = self.consumers.iter().filter(|c| !c.gone).collect();
-            left.sort_by_key(|consumer| -consumer.priority);
-            self.active = left.first().map(|consumer| consumer.id);
-            if let Some(active) = self.active {
-                self.admit(active);
-            }
+    }
+
+    pub(super) fn rest(&mut self, id: u64, ms: u64, now: u64) {
+        if self.settings.single_active_consumer || self.consumer(id).is_none() {
+            return;
         }
+        self.rests.retain(|(_, resting)| *resting != id);
+        if ms > 0 && !self.is_any_served_but(id) {
+            self.end_rests(u64::MAX);
+        }
+        if ms > 0 && self.is_any_served_but(id) {
+            self.rests.push((now + ms, id));
+            self.unassign(id);
+        }
+        self.admit(id);
         self.assign(now);
+    }
+
+    fn is_resting(&self, id: u64) -> bool {
+        self.rests.iter().any(|(_, resting)| *resting == id)
+    }
+
+    fn is_any_served_but(&self, id: u64) -> bool {
+        self.consumers.iter().any(|c| !c.gone && c.id != id && !self.is_resting(c.id))
+    }
+
+    fn review_rests(&mut self, now: u64) {
+        if !self.rests.is_empty() {
+            self.end_rests(if self.is_any_served_but(0) { now } else { u64::MAX });
+            self.assign(now);
+        }
+    }
+
+    fn end_rests(&mut self, until: u64) {
+        self.rests.sort_unstable();
+        let ended: Vec<_> = self.rests.extract_if(.., |(end, _)| *end <= until).collect();
+        ended.into_iter().for_each(|(_, id)| self.admit(id));
+    }
+
+    /// Makes the delayed messages ready that are due.
+    pub(super) fn release_due(&mut self, now: u64) {
+        let may_deliver = self.may_deliver;
+        let is_due = |state| may_deliver && matches!(state, State::Delayed(at) if at <= now);
+        if self.sum(is_due).0 == 0 {
+            return;
+        }
+        for message in self.messages.iter_mut().filter(|message| is_due(message.state)) {
+            message.state = State::Ready;
+        }
         self.drop_excess();
+        self.expire(now);
+        self.assign(now);
+    }
+
+    pub(super) fn tick(&mut self, now: u64) {
+        self.release_due(now);
+        self.review_rests(now);
         self.expire(now);
     }
 
@@ -464,7 +541,7 @@ impl Model {
         let mut given_back = false;
         for (by, ids, how) in settles {
             for id in ids {
-                self.settle_one(*id, *how);
+                self.settle_one(*id, *how, now);
                 let message = self.message(*id);
                 message.is_settling = !message.is_live();
             }
@@ -478,7 +555,7 @@ impl Model {
         self.assign(now);
     }
 
-    fn settle_one(&mut self, id: u64, how: Settlement) {
+    fn settle_one(&mut self, id: u64, how: Settlement, now: u64) {
         let dead_letters = self.settings.dead_letter.is_some();
         let counts = self.settings.counts_deliveries;
         let limit = self.settings.delivery_limit;
@@ -494,7 +571,8 @@ impl Model {
                 if counts && failed && limit.is_some_and(|limit| message.returns.failed > limit) {
                     self.die(at, State::OverLimit, DeathReason::DeliveryLimit);
                 } else {
-                    message.state = State::Ready;
+                    let due = message.requeue_at.take().filter(|at| *at > now);
+                    message.state = due.map_or(State::Ready, State::Delayed);
                     message.redelivered = true;
                 }
             }

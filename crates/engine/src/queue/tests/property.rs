@@ -1,5 +1,6 @@
 //! Runs random steps on a queue and on the reference model, and compares them after each step.
 
+mod annotations;
 mod durable;
 
 use super::disk::Disk;
@@ -48,6 +49,10 @@ enum Step {
         no_ack: bool,
     },
     Settle(Vec<(usize, usize, usize, Settlement)>),
+    /// Annotates some taken messages with a reason of this length and with this delay.
+    Annotate(usize, Option<usize>, Option<u64>),
+    /// Rests a consumer for this many milliseconds, as after a visibility timeout.
+    Rest(usize, u64),
     Purge,
     Wait(u64),
     MaxLength(Option<u64>),
@@ -109,6 +114,10 @@ fn step() -> impl Strategy<Value = Step> {
         10 => budget.prop_map(|(who, records, bytes)| Step::Take { who, records, bytes }),
         3 => any::<bool>().prop_map(|no_ack| Step::Get { no_ack }),
         10 => picks.prop_map(Step::Settle),
+        4 => (0usize..40, prop::option::of(0usize..40), prop::option::of(0u64..60))
+            .prop_map(|(pick, reason, delay)| Step::Annotate(pick, reason, delay)),
+        2 => (0usize..6, prop_oneof![1 => Just(0), 3 => 1u64..60])
+            .prop_map(|(who, ms)| Step::Rest(who, ms)),
         1 => Just(Step::Purge),
         2 => (1u64..40).prop_map(Step::Wait),
         1 => prop_oneof![Just(None), (0u64..10).prop_map(Some)].prop_map(Step::MaxLength),
@@ -291,13 +300,15 @@ impl Harness {
             }
             Step::Get { no_ack } => self.get(*no_ack),
             Step::Settle(picks) => self.settle(picks),
+            Step::Annotate(pick, reason, delay) => self.annotate(*pick, *reason, *delay),
+            Step::Rest(who, ms) => self.rest(self.consumer(*who), *ms),
             Step::Purge => {
                 assert_eq!(self.queue.purge(&mut self.fx), self.model.purge());
             }
             Step::Wait(ms) => {
                 self.now += ms;
                 self.queue.tick(self.at(), &mut self.fx);
-                self.model.expire(self.now);
+                self.model.tick(self.now);
             }
             Step::MaxLength(max_length) => {
                 self.model.settings.max_length = *max_length;
@@ -308,6 +319,7 @@ impl Harness {
             Step::MayDeliver(may) => {
                 self.queue.set_delivery_enabled(*may, self.at(), &mut self.fx);
                 self.model.may_deliver = *may;
+                self.model.release_due(self.now);
                 self.model.expire(self.now);
                 self.model.assign(self.now);
             }
@@ -350,6 +362,8 @@ impl Harness {
                 redelivered: false,
                 failed: false,
                 returns: ReturnCounts::default(),
+                reason: None,
+                requeue_at: None,
                 op: if self.mode == Mode::Replicated { u64::MAX } else { 0 },
                 state: State::Ready,
                 group: shape.group,
@@ -578,6 +592,7 @@ impl Harness {
         assert_eq!(counts.in_flight, in_flight.0);
         self.check_stats();
         self.check_consumers();
+        self.check_annotations();
         self.check_deaths();
         self.check_follower();
         if self.mode == Mode::Durable {
@@ -604,7 +619,8 @@ impl Harness {
             + discarded.rejected
             + discarded.over_delivery_limit
             + discarded.purged;
-        assert_eq!(published, gone + counts.ready + counts.unacked + counts.in_flight);
+        let live = counts.ready + counts.unacked + counts.in_flight + counts.delayed;
+        assert_eq!(published, gone + live);
         assert_eq!(stats.finished, stats.acked + stats.delivered_no_ack + stats.got_no_ack,);
     }
 
@@ -672,11 +688,14 @@ impl Harness {
         let live: Vec<_> = self.queue.live_ranges().collect();
         assert_eq!(self.follower.live_ranges().collect::<Vec<_>>(), live);
         let (own, other) = (self.queue.counts(), self.follower.counts());
-        assert_eq!(other.ready, own.ready + own.unacked + own.in_flight);
+        // No op records the end of a delay.
+        let n_live = own.ready + own.unacked + own.in_flight + own.delayed;
+        assert_eq!(other.ready + other.delayed, n_live);
         let bytes = self.queue.ready.bytes + self.queue.unacked.bytes + self.queue.in_flight.bytes;
         if self.queue.paged_out().0 == 0 {
-            assert_eq!(other.ready_bytes, bytes);
+            assert_eq!(other.ready_bytes + other.delayed_bytes, bytes + own.delayed_bytes);
         }
+        assert!(self.follower.reasons().eq(self.queue.reasons()));
         let counts: Vec<_> = self.queue.delivery_counts().collect();
         assert_eq!(self.follower.delivery_counts().collect::<Vec<_>>(), counts);
         let (a, b) = (self.queue.stats(), self.follower.stats());
@@ -692,6 +711,10 @@ impl Harness {
         self.model.expire(self.now);
         for step in [Step::MayDeliver(true), Step::CreditLimit(0), Step::Visible, Step::Durable] {
             self.step(&step);
+            self.check();
+        }
+        while self.queue.counts().delayed > 0 {
+            self.step(&Step::Wait(10));
             self.check();
         }
         self.unconfirmed -= self.fx.settled.iter().map(|s| u64::from(s.n)).sum::<u64>();

@@ -1,5 +1,6 @@
 //! Helpers for the queue tests: building messages and consumers, and reading deliveries.
 
+use crate::annotation::REASON_HEADER;
 use crate::block::Block;
 use crate::ids::{ChannelKey, ConnectionId, ConsumerId, QueueId, Seq, SeqRange};
 use crate::queue::Queue;
@@ -105,6 +106,12 @@ pub(super) fn drafts(ids: std::ops::Range<u64>) -> Vec<Draft> {
 pub(super) fn number_of(block: &Block, record: u32) -> u64 {
     let body = block.record(record).body().bytes();
     u64::from_le_bytes(body[..8].try_into().unwrap())
+}
+
+/// Returns the `x-dead-letter-reason` of a record.
+pub(super) fn reason_of(block: &Block, record: u32) -> Option<String> {
+    let headers = leveret_codec::Properties::new(block.record(record).properties()).headers()?;
+    Some(headers.get(REASON_HEADER)?.as_str()?.to_owned())
 }
 
 pub(super) fn numbers(delivery: &Delivery) -> Vec<u64> {

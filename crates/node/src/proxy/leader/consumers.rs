@@ -69,6 +69,7 @@ impl ConsumerHandler {
                 self.proxies.buffer_until_leader(cell.id, settles);
                 return false;
             }
+            self.proxies.annotations().apply(queue, settles.iter().map(settle_of), now, fx);
             let split = self.remote.consumers().split_settles(from, cell.id, &settles);
             let present: Vec<_> = split.present.iter().map(settle_of).collect();
             if !present.is_empty() {
@@ -80,6 +81,20 @@ impl ConsumerHandler {
         });
         if any_earlier {
             self.executor.poll_replica(&cell, turn);
+        }
+    }
+
+    pub(super) fn handle_rest(
+        &self,
+        from: NodeId,
+        (queue, consumer): (QueueId, ConsumerId),
+        ms: u64,
+        turn: &mut Turn<'_>,
+    ) {
+        let (now, is_own) = (turn.now, node_of_id(consumer.0) == from);
+        if let Some(cell) = self.state.queues().get(queue).filter(|_| is_own) {
+            self.executor
+                .with_queue(&cell, turn, |queue, fx| queue.rest_consumer(consumer, ms, now, fx));
         }
     }
 

@@ -6,7 +6,9 @@
 use std::sync::Arc;
 
 use leveret_cluster::wire::proxy::{ProxyRequest, SettledRange};
-use leveret_engine::{Delivery, Effects, Queue, QueueId, SeqRange, Settle, Settlement, Timestamp};
+use leveret_engine::{
+    ConsumerId, Delivery, Effects, Queue, QueueId, SeqRange, Settle, Settlement, Timestamp,
+};
 
 use crate::executor::QueueExecutor;
 use crate::proxy::settlements::{note_accounted, settle_action, settle_earlier, settle_of};
@@ -79,7 +81,7 @@ impl SettleForwarder {
                 let acks = settles.iter().filter(|settle| settle.how == Settlement::Ack);
                 state.note_acked(acks.map(|settle| settle.range));
                 let settles = settles.iter().map(to_wire).collect();
-                self.peers.send_request(leader, ProxyRequest::Settle { queue: proxy.id, settles });
+                self.proxies.send_settles(leader, proxy.id, settles);
             }
             _ => state.buffer_settles(settles.iter().map(to_wire)),
         }
@@ -98,6 +100,7 @@ impl SettleForwarder {
         let Some(cell) = self.state.queues().get(proxy.id) else { return true };
         let now = turn.now;
         let present = self.executor.with_queue(&cell, turn, |queue, fx| {
+            self.annotate_if_leader(queue, settles, now, fx);
             // The same message may have been delivered again to another client of this node.
             earlier.iter().for_each(|settle| queue.settle_from_any_leader(settle, now, fx));
             if queue.is_leader() {
@@ -121,11 +124,43 @@ impl SettleForwarder {
         turn: &mut Turn<'_>,
     ) {
         let now = turn.now;
-        if !self
-            .executor
-            .with_queue(cell, turn, |queue, fx| settle_if_leader(queue, cell, settles, now, fx))
-        {
+        let is_settled = self.executor.with_queue(cell, turn, |queue, fx| {
+            self.annotate_if_leader(queue, settles, now, fx);
+            settle_if_leader(queue, cell, settles, now, fx)
+        });
+        if !is_settled {
             self.settle_later(&self.proxies.get_or_create(cell.id), settles);
+        }
+    }
+
+    /// Applies the annotations for `settles`. On a follower they wait, as the settlements do.
+    #[inline]
+    fn annotate_if_leader(
+        &self,
+        queue: &mut Queue,
+        settles: &[Settle],
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        if queue.is_leader() {
+            self.proxies.annotations().apply(queue, settles.iter().copied(), now, fx);
+        }
+    }
+
+    /// Asks a queue's leader to rest a consumer. The request is not repeated: without it a late
+    /// consumer is served as any other, and a rest ends by itself.
+    pub(crate) fn rest(&self, queue: QueueId, consumer: ConsumerId, ms: u64, turn: &mut Turn<'_>) {
+        match (self.peers.leader_of(queue), self.state.queues().get(queue)) {
+            (Leads::Here, Some(cell)) => {
+                let now = turn.now;
+                self.executor.with_queue(&cell, turn, |queue, fx| {
+                    queue.rest_consumer(consumer, ms, now, fx)
+                });
+            }
+            (Leads::There(leader), _) if self.peers.uses_annotations() => {
+                self.peers.send_request(leader, ProxyRequest::Rest { queue, consumer, ms });
+            }
+            _ => {}
         }
     }
 
@@ -165,14 +200,16 @@ impl SettleForwarder {
         }
         match (leads, self.state.queues().get(queue)) {
             (Leads::There(leader), _) if self.peers.is_linked(leader) => {
-                self.peers.send_request(leader, ProxyRequest::Settle { queue, settles: late });
+                self.proxies.send_settles(leader, queue, late);
             }
             (Leads::Here, Some(cell)) => {
+                let now = turn.now;
                 self.executor.with_queue(&cell, turn, |queue, fx| {
                     if !queue.is_leader() {
                         return self.proxies.buffer_until_leader(cell.id, late);
                     }
                     let late: Vec<_> = late.iter().map(settle_of).collect();
+                    self.annotate_if_leader(queue, &late, now, fx);
                     settle_earlier(queue, &cell, &late, fx);
                 });
                 self.executor.poll_replica(&cell, turn);

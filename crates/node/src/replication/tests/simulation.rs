@@ -11,6 +11,7 @@
 //! | `user`, `requests`, `socket` | the clients |
 //! | `ledger`, `routes` | checks of what clients observe |
 //! | `watch`, `rest` | checks inside the nodes: after each event, and at rest |
+//! | `receipts` | runs with receipts and visibility timeouts |
 //! | `planted` | the bugs that the simulator must find |
 //!
 //! `LEVERET_SEED` sets the first seed, and `LEVERET_SEEDS` the number of seeds. A single seed that
@@ -21,6 +22,7 @@ mod faults;
 mod ledger;
 mod plan;
 mod planted;
+mod receipts;
 mod recovery;
 mod requests;
 mod rest;
@@ -36,6 +38,7 @@ use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use leveret_cluster::rare::Rare;
+use leveret_engine::view::Registry;
 
 use self::plan::Plan;
 use self::run::Run;
@@ -60,6 +63,9 @@ use trace;
 struct Report {
     violation: Option<String>,
     n_confirmed: usize,
+    /// The dead letters with a reason, and the visibility timeouts of the last processes.
+    n_reasons: u64,
+    n_timeouts: u64,
     /// The events and the final state, and a hash of all frames and commit records; if requested.
     trace: String,
     digest: u64,
@@ -131,6 +137,9 @@ fn simulate_with(seed: u64, traces: bool, adjust: impl FnOnce(&mut Plan)) -> Rep
     let mut report = Report { violation, ..Report::default() };
     if let Some(Run { scene: Scene { plan, world, ledger, .. }, .. }) = run {
         report.n_confirmed = ledger.n_confirmed();
+        report.n_reasons = ledger.n_reasons;
+        let nodes = (0..world.len()).filter_map(|at| world.node(at));
+        report.n_timeouts = nodes.map(|node| node.visibility_timeouts()).sum();
         if traces {
             report.trace = format!("{plan:?}\n{}\n{}", world.history.join("\n"), world.copies());
             report.digest = world.digest.finish();

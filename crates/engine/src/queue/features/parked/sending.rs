@@ -375,9 +375,10 @@ impl Queue {
         let marks = level.marks.as_ref()?;
         let reason = marks.death(range.start)?;
         let (end, failures) = marks.failures(range.clone());
+        let (end, annotated) = marks.annotations.leading_run(range.start..end);
         let alike = (range.start..end).take_while(|at| marks.death(*at) == Some(reason));
         let piece = level.piece(range.start..range.start + alike.count() as u64)?;
-        Some(DeadLetter {
+        let letter = DeadLetter {
             block: piece.block.clone(),
             first: piece.first,
             n: piece.n,
@@ -388,6 +389,7 @@ impl Queue {
             queue: self.name.clone(),
             target: target.clone(),
             held_at: Some(Seq::new(level.priority, piece.start)),
-        })
+        };
+        Some(letter.with_reason(annotated))
     }
 }

@@ -1,7 +1,7 @@
 //! The storage steps of the property test: batches, checkpoints, paging and crashes.
 
 use super::{Harness, Mode, Step};
-use crate::ids::ConsumerId;
+use crate::ids::{ConsumerId, Seq};
 use crate::queue::Queue;
 use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::effects::{Budget, Delivery, Effects};
@@ -38,7 +38,7 @@ impl Harness {
             self.disk.answer_loads(&mut self.queue, now, &mut self.fx);
             self.queue.tick(now, &mut self.fx);
             self.disk.answer_loads(&mut self.queue, now, &mut self.fx);
-            self.model.expire(self.now);
+            self.model.tick(self.now);
         }
     }
 
@@ -121,6 +121,7 @@ impl Harness {
         let positions: BTreeSet<_> = contents(&queue).iter().map(|(seq, ..)| *seq).collect();
         let counts = self.queue.delivery_counts().filter(|(seq, _)| positions.contains(seq));
         assert_eq!(queue.delivery_counts().collect::<Vec<_>>(), counts.collect::<Vec<_>>());
+        assert!(queue.reasons().eq(self.queue.reasons().filter(|(at, _)| positions.contains(at))));
     }
 
     /// Recovers and fully loads a queue from `disk`, and returns it with its message numbers.
@@ -130,7 +131,7 @@ impl Harness {
         let before = queue.counts();
         load_all(&mut queue, disk, now, &mut fx);
         let found = contents(&queue);
-        assert!(fx.ops.is_empty() && before.ready == found.len() as u64);
+        assert!(fx.ops.is_empty() && before.ready + before.delayed == found.len() as u64);
         for (_, id, expires) in &found {
             let message = self.model.messages.iter().find(|message| message.id == *id);
             if let Some(message) = message.filter(|message| message.is_live()) {
@@ -140,7 +141,7 @@ impl Harness {
         let live = |id: &u64| self.model.messages.iter().find(|message| message.id == *id);
         let ids: Vec<u64> = found.iter().map(|(_, id, _)| *id).collect();
         let bytes: u64 = ids.iter().filter_map(live).map(|message| message.bytes).sum();
-        assert_eq!(queue.counts().ready_bytes, bytes);
+        assert_eq!(queue.counts().ready_bytes + queue.counts().delayed_bytes, bytes);
         (queue, ids)
     }
 
@@ -175,13 +176,19 @@ impl Harness {
         self.model.messages = back
             .map(|message| {
                 let returns = self.follower_returns(message.id);
+                let position = self.follower_position(message.id);
+                let due = self.follower.delayed().find(|(at, ..)| Some(*at) == position);
+                let reason = self.follower.reasons().find(|(at, _)| Some(*at) == position);
+                let reason = reason.filter(|(_, reason)| !reason.is_empty());
                 Message {
                     redelivered: true,
                     failed: returns.failed > 0,
                     returns,
                     op: 0,
                     is_settling: false,
-                    state: State::Ready,
+                    reason: reason.map(|(_, reason)| reason.summary().to_owned()),
+                    requeue_at: None,
+                    state: due.map_or(State::Ready, |(_, due, _)| State::Delayed(due.0)),
                     ..message
                 }
             })
@@ -195,10 +202,13 @@ impl Harness {
         assert_eq!(self.mode, Mode::Durable);
     }
 
+    fn follower_position(&self, id: u64) -> Option<Seq> {
+        contents(&self.follower).into_iter().find(|(_, number, _)| *number == id).map(|it| it.0)
+    }
+
     fn follower_returns(&self, id: u64) -> ReturnCounts {
-        let seq = contents(&self.follower).into_iter().find(|(_, number, _)| *number == id);
-        let counts = self.follower.delivery_counts();
-        let mut own = counts.filter(|(at, _)| seq.is_some_and(|(seq, ..)| seq == *at));
+        let position = self.follower_position(id);
+        let mut own = self.follower.delivery_counts().filter(|(at, _)| Some(*at) == position);
         own.next().map(|(_, returns)| returns).unwrap_or_default()
     }
 }

@@ -146,6 +146,7 @@ impl Run {
                 let is_calm = self.scene.ledger.is_calm_since(world.now);
                 if !is_calm || world.now >= self.last_reset + RESET_INTERVAL_MS {
                     self.last_reset = world.now;
+                    self.scene.ledger.reset_at = world.now;
                     world.flap(at, other);
                 }
             }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::plan::{DEAD, DELIVERY_LIMIT, ExchangeKind, Feature, Kind, N_GROUPS, Plan, TTL_MS};
+use super::receipts::{DELAY_MS, VISIBILITY_MS};
 use crate::testing::World;
 
 /// The time after which a publish may be nacked for lack of a leader, in milliseconds.
@@ -63,6 +64,10 @@ pub(super) struct Ledger {
     pub(super) disturbed_until: u64,
     /// The time until which a delivery on a stalled link may arrive after its own redelivery.
     pub(super) stalled_until: u64,
+    /// The time of the last link reset.
+    pub(super) reset_at: u64,
+    /// The number of dead letters that had a reason.
+    pub(super) n_reasons: u64,
     messages: Vec<Message>,
     queues: Vec<QueueState>,
     /// The last first-time delivery for each consumer and publisher.
@@ -109,6 +114,12 @@ struct Fate {
     is_rejected: bool,
     /// Whether it has come out of the dead-letter queue.
     is_dead: bool,
+    n_deliveries: u32,
+    /// Whether a consumer has annotated it, and whether one has rejected it without doing so.
+    is_annotated: bool,
+    is_rejected_bare: bool,
+    /// The first delivery, if it was requeued with a delay, and the end of that delay.
+    delayed: Option<(Hold, u64)>,
 }
 
 /// A delivery to a client.
@@ -144,6 +155,8 @@ impl Ledger {
             now: World::BEGINS,
             disturbed_until: 0,
             stalled_until: 0,
+            reset_at: 0,
+            n_reasons: 0,
             messages: Vec::new(),
             queues: vec![QueueState::default(); plan.queues.len()],
             last: BTreeMap::new(),
@@ -261,6 +274,8 @@ impl Ledger {
         (hold, receiver): (Hold, Option<Actor>),
         is_redelivered: bool,
     ) {
+        self.check_delay((queue, number));
+        self.time_out(queue);
         let (plan, state, message) =
             (&self.plan.queues[queue], &self.queues[queue], &mut self.messages[number]);
         let name = &plan.name;
@@ -272,7 +287,9 @@ impl Ledger {
         let may_be_late = !fate.is_delivered_as_new && self.now <= self.stalled_until;
         fate.is_delivered_as_new |= !is_redelivered;
         // A new leader finds a retried message among the delayed ones, and cannot hand it over.
-        let is_retry = plan.has(Feature::RetriesLater) && fate.n_requeues > 0;
+        let has_failed = fate.n_requeues > 0 || plan.has(Feature::TimesOut) && was_delivered;
+        let is_retry = plan.has(Feature::RetriesLater) && has_failed || fate.is_annotated;
+        fate.n_deliveries += 1;
         let earlier =
             fate.hold.replace(Hold { consumer: hold.consumer.filter(|_| !is_retry), ..hold });
         // A requeue names a message, not a delivery. If a leader change had already taken the
@@ -309,6 +326,7 @@ impl Ledger {
 
     /// Checks that a delivery neither goes back in its group, nor joins another one of that group.
     pub(super) fn check_group(&mut self, (queue, number): (usize, usize)) {
+        self.time_out(queue);
         let (plan, state) = (&self.plan.queues[queue], &mut self.queues[queue]);
         let (name, message, group) = (&plan.name, &self.messages[number], number % N_GROUPS);
         let fate = &message.fates[queue];
@@ -383,7 +401,11 @@ impl Ledger {
             Death::DeliveryLimit => {
                 // A rejection counts too, if a new leader has delivered the message again.
                 let n_failures = fate.n_requeues + u32::from(fate.is_rejected);
-                n_failures > DELIVERY_LIMIT || message.sent_at <= self.disturbed_until
+                let may_be_late =
+                    plan.has(Feature::TimesOut) && self.now >= message.sent_at + VISIBILITY_MS;
+                n_failures > DELIVERY_LIMIT
+                    || may_be_late
+                    || message.sent_at <= self.disturbed_until
             }
         };
         assert!(has_reason, "D9: {} dead-letters {number} wrongly as {death:?}", plan.name);
@@ -438,6 +460,54 @@ impl Ledger {
     }
 }
 
+/// Annotations and visibility timeouts.
+impl Ledger {
+    /// Records whether the settlement that follows has an annotation.
+    pub(super) fn annotated(&mut self, (queue, number): (usize, usize), how: Settled, has: bool) {
+        let fate = &mut self.messages[number].fates[queue];
+        fate.is_annotated |= has;
+        fate.is_rejected_bare |= how == Settled::Reject && !has;
+        if how == Settled::Requeue && has && fate.n_deliveries == 1 {
+            fate.delayed = fate.hold.map(|hold| (hold, self.now + DELAY_MS));
+        }
+    }
+
+    /// Checks that a dead letter has the reason of its rejection, and none that was not given.
+    pub(super) fn check_reason(&mut self, (queue, n): (usize, usize), death: Death, has: bool) {
+        let (fate, name) = (&self.messages[n].fates[queue], &self.plan.queues[queue].name);
+        assert!(!has || fate.is_annotated, "D11: {name} invents a reason for {n}");
+        let needs_one = death == Death::Rejected && !fate.is_rejected_bare;
+        assert!(has || !needs_one, "D11: {name} dead-letters {n} without its reason");
+        self.n_reasons += u64::from(has);
+    }
+
+    /// Checks that a message is not delivered before its delay ends, unless its requeue may have
+    /// been late or lost in flight.
+    fn check_delay(&mut self, (queue, number): (usize, usize)) {
+        let (plan, state) = (&self.plan.queues[queue], &self.queues[queue]);
+        let fate = &mut self.messages[number].fates[queue];
+        let Some((hold, due)) = fate.delayed.take() else { return };
+        let may_be_late = plan.has(Feature::TimesOut) && self.now >= hold.since + VISIBILITY_MS;
+        let may_be_lost = hold.since <= self.reset_at + MOVED_AFTER_MS
+            || !state.keeps(Hold { consumer: None, ..hold }, self.disturbed_until);
+        assert!(
+            self.now >= due || may_be_late || may_be_lost || fate.may_repeat || state.is_unclean,
+            "D12: {} delivers {number} before its delay ends",
+            plan.name
+        );
+    }
+
+    /// Forgets the deliveries whose visibility timeout may have requeued them.
+    fn time_out(&mut self, queue: usize) {
+        let now = self.now;
+        if self.plan.queues[queue].has(Feature::TimesOut) {
+            for fate in self.fates(queue) {
+                fate.hold.take_if(|hold| now >= hold.since + VISIBILITY_MS);
+            }
+        }
+    }
+}
+
 /// Excuses.
 impl Ledger {
     /// A deleted queue takes its messages and its deduplication keys along.
@@ -475,6 +545,7 @@ impl Ledger {
     /// A purge affects the messages that were published before its response, except those that a
     /// client held all the while. `count` is its response, if one leader served it.
     pub(super) fn purge_ended(&mut self, queue: usize, started_at: u64, count: Option<u64>) {
+        self.time_out(queue);
         let (state, disturbed_until) = (&mut self.queues[queue], self.disturbed_until);
         state.n_open_purges -= 1;
         state.n_purged += count.unwrap_or(0);

@@ -13,6 +13,7 @@ use rand::{Rng, SeedableRng};
 
 use super::actions::Action;
 use super::faults::Fault;
+use super::receipts::VISIBILITY_MS;
 use crate::replication::tests::text;
 use crate::testing::Detail;
 use crate::testing::amqp::table;
@@ -69,13 +70,15 @@ pub(super) enum Feature {
     PromotesAlways,
     /// Message groups, which no seed selects; see [`Plan::add_groups`].
     Groups,
+    /// The queue has a visibility timeout. No seed selects it.
+    TimesOut,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct QueuePlan {
     pub(super) name: String,
     pub(super) kind: Kind,
-    features: Vec<Feature>,
+    pub(super) features: Vec<Feature>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -121,6 +124,8 @@ pub(super) struct Plan {
     pub(super) actions_per_aimed_fault: u32,
     /// The probability that a client settles a delivery when it can; a low one builds a backlog.
     pub(super) settle_probability: f64,
+    /// Whether consumers annotate their rejections and requeues. No seed selects it.
+    pub(super) has_receipts: bool,
 }
 
 /// Keeps each item with the given probability, and repeats it by its weight.
@@ -213,6 +218,7 @@ impl Plan {
             steps_per_fault: random.random_range(3..16),
             actions_per_aimed_fault: *[3, 10, 30].choose(random).unwrap(),
             settle_probability: random.random_range(0.1..1.0),
+            has_receipts: false,
         }
     }
 
@@ -330,6 +336,7 @@ impl QueuePlan {
                     ("x-delayed-retry-type", "all".into()),
                     ("x-delayed-retry-min", 300.into()),
                 ],
+                Feature::TimesOut => vec![("x-visibility-timeout", (VISIBILITY_MS as i32).into())],
                 Feature::SingleActive => vec![("x-single-active-consumer", true.into())],
                 Feature::Groups => vec![("x-message-group-header", GROUP_HEADER.into())],
                 Feature::Deduplicates => {

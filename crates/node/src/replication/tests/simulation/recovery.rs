@@ -184,6 +184,7 @@ impl Run {
         trace!(self.scene, "the queues are drained");
         for user in self.users.iter_mut().flatten() {
             user.is_draining = true;
+            user.leave_to_timeouts(&self.scene);
             user.settle(usize::MAX, Settled::Ack, &mut self.scene);
         }
         let plan = &self.scene.plan;

@@ -89,7 +89,9 @@ impl Socket {
         encode(&[Arg::Short(60), Arg::Short(0), size, Arg::Short(flags)], &mut header);
         encode(properties, &mut header);
         self.frame(2, channel, &header);
-        self.frame(3, channel, body);
+        if !body.is_empty() {
+            self.frame(3, channel, body);
+        }
     }
 
     fn frame(&mut self, kind: u8, channel: u8, payload: &[u8]) {

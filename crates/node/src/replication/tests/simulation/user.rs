@@ -12,7 +12,7 @@ use super::ledger::{Actor, Death, Hold, Outcome, Settled, Target};
 use super::plan::{DEAD, Feature, GROUP_HEADER, Kind, N_GROUPS};
 use super::requests::{OpenRequest, Request};
 use super::socket::{Arg, Incoming, Socket};
-use super::{Scene, trace};
+use super::{Scene, receipts, trace};
 use crate::testing::amqp::table;
 
 const CONSUMING: u8 = 1;
@@ -42,6 +42,8 @@ pub(super) struct User {
     get: Option<(usize, bool)>,
     /// The unsettled deliveries: delivery tag, queue and message.
     held: Vec<(u64, (usize, usize))>,
+    /// The receipts of those that have one, by delivery tag.
+    receipts: BTreeMap<u64, String>,
     /// The messages whose requeue waits behind the last `basic.get`, until that is answered.
     unread_requeues: Vec<(usize, usize)>,
 
@@ -99,6 +101,7 @@ impl User {
             consumer: None,
             get: None,
             held: Vec::new(),
+            receipts: BTreeMap::new(),
             unread_requeues: Vec::new(),
             publisher: 0,
             is_transactional,
@@ -196,6 +199,7 @@ impl User {
         let (plan, actor) = (&scene.plan.queues[queue], scene.ledger.new_actor());
         let (no_ack, arguments) = match plan.kind {
             Kind::Stream => (false, table(&[("x-stream-offset", "first".into())])),
+            _ if scene.plan.has_receipts => (no_ack, table(&[("x-receipts", true.into())])),
             _ => (no_ack, Table::new()),
         };
         trace!(scene, "c{} consumes {}, no-ack: {no_ack}", self.name, plan.name);
@@ -241,12 +245,22 @@ impl User {
                 Settled::Ack => ((60, 80), false),
                 Settled::Reject | Settled::Requeue => ((60, 90), how == Settled::Requeue),
             };
+            let receipt = self.receipts.remove(&tag).filter(|_| how != Settled::Ack);
+            if let Some(receipt) = &receipt {
+                receipts::annotate(&mut self.socket, CONSUMING, receipt, number);
+            }
+            scene.ledger.annotated((queue, number), how, receipt.is_some());
             self.socket.method(CONSUMING, id, &[Arg::LongLong(tag), Arg::Bits(requeue.into())]);
             scene.ledger.settled((queue, number), how);
             if requeue && self.get.is_some() {
                 self.unread_requeues.push((queue, number));
             }
         }
+    }
+
+    /// Forgets the deliveries that have a visibility timeout, without settling them.
+    pub(super) fn leave_to_timeouts(&mut self, scene: &Scene) {
+        self.held.retain(|(_, (queue, _))| !scene.plan.queues[*queue].has(Feature::TimesOut));
     }
 
     /// Sends requests one after another, unless others are still open.
@@ -304,6 +318,7 @@ impl User {
     fn forget_deliveries(&mut self, scene: &mut Scene) {
         self.consumer.take().inspect(|consumer| _ = consumer.end(scene));
         self.get = None;
+        self.receipts.clear();
         self.held.drain(..).for_each(|(_, held)| scene.ledger.settled(held, Settled::Requeue));
     }
 }
@@ -426,7 +441,12 @@ impl User {
                 ("delivery_limit", Death::DeliveryLimit),
             ];
             let reason = reasons.iter().find(|(reason, _)| method.mentions(reason));
-            scene.ledger.died((source, number), reason.expect("an x-death header").1);
+            let death = reason.expect("an x-death header").1;
+            scene.ledger.died((source, number), death);
+            let has_reason = method.mentions("x-dead-letter-reason");
+            let is_own = method.mentions(&receipts::reason(number));
+            assert_eq!(has_reason, is_own, "D11: {number} has the reason of another message");
+            scene.ledger.check_reason((source, number), death, has_reason);
         } else {
             let running = self.consumer.as_ref().is_some_and(|it| it.phase == Phase::Running);
             let hold = Hold {
@@ -444,6 +464,7 @@ impl User {
             scene.ledger.settled((queue, number), Settled::Ack);
         } else {
             self.held.push((tag, (queue, number)));
+            self.receipts.extend(receipts::receipt_of(&method).map(|receipt| (tag, receipt)));
         }
     }
 

@@ -1,0 +1,107 @@
+//! Holds the annotations of deliveries until their settlements leave this node or are applied.
+//!
+//! A settlement may be batched, buffered for want of a leader, or forwarded. Its annotation waits
+//! here meanwhile, and is taken out by the code that sends the settlement to another node or
+//! applies it to the local queue. An annotation therefore always precedes its settlement.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use leveret_engine::{Annotation, Effects, Queue, QueueId, Seq, Settle, Settlement, Timestamp};
+use parking_lot::Mutex;
+
+/// The time after which an annotation is given up, in milliseconds. Its settlement has then been
+/// lost with a link or a queue, or has waited ten times as long as a consumer does for a leader.
+const HELD_MS_MAX: u64 = 600_000;
+
+/// The annotations whose settlements are on their way through this node. Its lock is a leaf.
+#[derive(Default)]
+pub(crate) struct HeldAnnotations {
+    /// Whether there may be any, so that other settlements need no lock.
+    is_in_use: AtomicBool,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// Each annotation with the time of its arrival.
+    by_message: BTreeMap<(QueueId, Seq), (Annotation, Timestamp)>,
+    /// When annotations were last checked against [`HELD_MS_MAX`].
+    swept_at: Timestamp,
+}
+
+impl HeldAnnotations {
+    /// Holds an annotation for the next requeue or rejection of its message.
+    pub(crate) fn hold(&self, queue: QueueId, position: Seq, held: Annotation, now: Timestamp) {
+        let mut inner = self.inner.lock();
+        if now.since(inner.swept_at) >= HELD_MS_MAX {
+            inner.by_message.retain(|_, (_, since)| now.since(*since) < HELD_MS_MAX);
+            inner.swept_at = now;
+        }
+        inner.by_message.insert((queue, position), (held, now));
+        self.is_in_use.store(true, Ordering::Release);
+    }
+
+    /// Removes and returns the annotations of the messages that `settles` requeue or reject.
+    #[inline]
+    pub(crate) fn take(
+        &self,
+        queue: QueueId,
+        settles: impl IntoIterator<Item = Settle>,
+    ) -> Vec<(Seq, Annotation)> {
+        let mut taken = Vec::new();
+        if !self.is_in_use.load(Ordering::Acquire) {
+            return taken;
+        }
+        for Settle { range, .. } in settles.into_iter().filter(|it| it.how != Settlement::Ack) {
+            let mut inner = self.inner.lock();
+            let messages = (queue, range.first)..(queue, range.end());
+            let found = inner.by_message.extract_if(messages, |_, _| true);
+            taken.extend(found.map(|((_, position), (annotation, _))| (position, annotation)));
+            self.is_in_use.store(!inner.by_message.is_empty(), Ordering::Release);
+        }
+        taken
+    }
+
+    /// Passes the annotations for `settles` to the local leader, which must apply those next.
+    #[inline]
+    pub(crate) fn apply(
+        &self,
+        queue: &mut Queue,
+        settles: impl IntoIterator<Item = Settle>,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        for (position, annotation) in self.take(queue.id(), settles) {
+            queue.annotate(position, &annotation, now, fx);
+        }
+    }
+
+    /// Drops the annotations of a deleted queue.
+    pub(super) fn forget(&self, queue: QueueId) {
+        let messages = (queue, Seq(0))..=(queue, Seq(u64::MAX));
+        self.inner.lock().by_message.extract_if(messages, |_, _| true).for_each(drop);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_engine::SeqRange;
+
+    use super::*;
+
+    #[test]
+    fn annotation_waits_for_its_requeue_until_the_limit() {
+        let (held, queue) = (HeldAnnotations::default(), QueueId(1));
+        let take = |how| {
+            let settle = Settle { consumer: None, range: SeqRange { first: Seq(0), n: 9 }, how };
+            Vec::from_iter(held.take(queue, [settle]).into_iter().map(|(position, _)| position))
+        };
+        for (position, ms) in [(1, 0), (2, 1), (3, HELD_MS_MAX), (9, HELD_MS_MAX)] {
+            held.hold(queue, Seq(position), Annotation::default(), Timestamp(ms));
+        }
+        assert_eq!(take(Settlement::Ack), []);
+        assert_eq!(take(Settlement::Requeue), [Seq(2), Seq(3)]);
+        assert_eq!(take(Settlement::Requeue), []);
+    }
+}
