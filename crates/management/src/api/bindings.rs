@@ -50,11 +50,12 @@ fn arguments_hash(arguments: &Table) -> String {
     URL_SAFE_NO_PAD.encode(hash.to_be_bytes())
 }
 
-/// Returns whether a path segment identifies the binding. Some tools send the unencoded routing
-/// key.
-fn is_identified_by(binding: &Binding, segment: &str) -> bool {
-    properties_key(binding) == segment
-        || (binding.arguments.is_empty() && *binding.key == *segment.as_bytes())
+/// Returns the binding that a path segment identifies. Some tools send the unencoded routing key,
+/// which counts only if it is not the properties key of another binding.
+fn identified_by<'a>(bindings: &'a [Binding], segment: &str) -> Option<&'a Binding> {
+    let has_key = |it: &&Binding| it.arguments.is_empty() && *it.key == *segment.as_bytes();
+    let exact = bindings.iter().find(|binding| properties_key(binding) == segment);
+    exact.or_else(|| bindings.iter().find(has_key))
 }
 
 fn to_json(vhost: &str, binding: &Binding) -> Value {
@@ -295,9 +296,9 @@ fn find(
 ) -> Result<Binding, ApiError> {
     let (source, destination) = ends(source, kind, destination)?;
     let found = app.read_vhost(caller, vhost, |topology| {
-        bindings_to(topology.vhost(vhost)?, &destination)
-            .into_iter()
-            .find(|binding| *binding.source == *source && is_identified_by(binding, properties))
+        let mut all = bindings_to(topology.vhost(vhost)?, &destination);
+        all.retain(|binding| *binding.source == *source);
+        identified_by(&all, properties).cloned()
     })?;
     found.ok_or_else(ApiError::not_found)
 }
@@ -360,8 +361,16 @@ mod tests {
 
     #[test]
     fn unencoded_key_identifies_binding_without_arguments() {
-        assert!(is_identified_by(&binding("a.#", json!({})), "a.#"));
-        assert!(is_identified_by(&binding("a.#", json!({})), "a.%23"));
-        assert!(!is_identified_by(&binding("a.#", json!({"n": 1})), "a.#"));
+        assert!(identified_by(&[binding("a.#", json!({}))], "a.#").is_some());
+        assert!(identified_by(&[binding("a.#", json!({}))], "a.%23").is_some());
+        assert!(identified_by(&[binding("a.#", json!({"n": 1}))], "a.#").is_none());
+    }
+
+    #[test]
+    fn properties_key_takes_precedence_over_another_bindings_routing_key() {
+        let all = ["a+b", "a b", "~", ""].map(|key| binding(key, json!({})));
+        for wanted in &all {
+            assert_eq!(identified_by(&all, &properties_key(wanted)).unwrap().key, wanted.key);
+        }
     }
 }
