@@ -40,6 +40,8 @@ pub(crate) struct ListQuery {
     /// precedence.
     page: Option<Result<Page, ApiError>>,
     name: Option<NameFilter>,
+    /// Whether `name` also matches client-provided connection names.
+    matches_client_name: bool,
     sort: Option<String>,
     sort_reverse: bool,
     columns: Columns,
@@ -89,9 +91,17 @@ enum NameFilter {
 }
 
 impl NameFilter {
-    fn retain_matching(&self, rows: &mut Vec<Box<dyn Row>>) -> Result<(), ApiError> {
-        let mut retain =
-            |keep: &dyn Fn(&str) -> bool| rows.retain(|row| row.name().is_some_and(keep));
+    fn retain_matching(
+        &self,
+        rows: &mut Vec<Box<dyn Row>>,
+        matches_client_name: bool,
+    ) -> Result<(), ApiError> {
+        let mut retain = |keep: &dyn Fn(&str) -> bool| {
+            rows.retain(|row| {
+                row.name().is_some_and(keep)
+                    || (matches_client_name && row.client_name().is_some_and(keep))
+            });
+        };
         match self {
             Self::Substring(part) => retain(&|name| name.to_lowercase().contains(part)),
             Self::Pattern(source) => match Filter::lenient(format!("(?i){source}"))? {
@@ -133,9 +143,11 @@ impl ListQuery {
         let is_true = |key: &str| get(key) == Some("true");
         let page = get("page").map(|number| page(number, get("page_size"), page_size_max));
         let name = get("name").filter(|text| !text.is_empty());
+        let range = |age, step| range(age, step, is_true("leveret_oldest"));
         Ok(Self {
             page,
             name: name.map(|text| name_filter(text, is_true("use_regex"))),
+            matches_client_name: is_true("leveret_client_name"),
             sort: get("sort").filter(|text| !text.is_empty()).map(str::to_owned),
             sort_reverse: is_true("sort_reverse"),
             columns: get("columns")
@@ -227,7 +239,7 @@ impl ListQuery {
         };
         let mut total = rows.len();
         if let Some(filter) = &self.name {
-            filter.retain_matching(&mut rows)?;
+            filter.retain_matching(&mut rows, self.matches_client_name)?;
         }
         let mut filtered = rows.len();
         for part in parts {
@@ -333,13 +345,17 @@ fn page(page: &str, size: Option<&str>, size_max: usize) -> Result<Page, ApiErro
 }
 
 /// Parses a sample range from an age and a step in seconds. Returns `None` unless both are given.
-fn range(age: Option<&str>, step: Option<&str>) -> Result<Option<Range>, ApiError> {
+fn range(
+    age: Option<&str>,
+    step: Option<&str>,
+    with_oldest: bool,
+) -> Result<Option<Range>, ApiError> {
     let (Some(age), Some(step)) = (age, step) else { return Ok(None) };
     let ms = |text: &str| match text.parse::<u64>() {
         Ok(seconds) if seconds > 0 => Ok(seconds.saturating_mul(1000)),
         _ => Err(ApiError::bad_value("not_integer", text)),
     };
-    Ok(Some(Range { age_ms: ms(age)?, step_ms: ms(step)? }))
+    Ok(Some(Range { age_ms: ms(age)?, step_ms: ms(step)?, with_oldest }))
 }
 
 fn name_filter(text: &str, use_regex: bool) -> NameFilter {

@@ -17,12 +17,22 @@ use std::time::Duration;
 /// The interval between sampling rounds, equal to RabbitMQ's default statistics interval.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Number of rounds retained. This covers ten minutes (RabbitMQ's `basic` retention policy) back
-/// from the last multiple of five seconds, which is up to one round ago.
-const ROUNDS_MAX: usize = 122;
+/// Number of rounds whose time is retained: a rate is the change between the last two.
+const ROUNDS_MAX: usize = 2;
+
+/// Pairs of an age and a step in milliseconds, oldest first: beyond the age, one sample per step is
+/// retained. The ages are an hour and ten minutes, plus two of the finer steps, because a requested
+/// range ends at the last multiple of its step.
+const THINNING: [(u64, u64); 2] = [(3_720_000, 600_000), (610_000, 60_000)];
+
+/// The age in milliseconds beyond which samples are dropped: a day, plus two steps.
+const AGE_MAX_MS: u64 = 87_600_000;
+
+/// Maximum number of samples of one object, which covers [`AGE_MAX_MS`] under [`THINNING`].
+const POINTS_MAX: usize = 320;
 
 /// Maximum number of samples across all objects, at about 150 bytes each. With many objects, each
-/// retains less than ten minutes. An idle object needs only one sample.
+/// retains less than a day; the node's totals always do. An idle object needs only one sample.
 const SAMPLES_MAX: usize = 200_000;
 
 /// Maximum number of objects sampled; the rest have no rates. Two samples of each take about 30
@@ -63,6 +73,8 @@ struct Series {
     points: VecDeque<Point>,
     /// The time of the last round in which the object existed.
     seen: u64,
+    /// The time of the oldest retained measurement.
+    since: u64,
     /// For a queue, the moving average of its consumer capacity.
     capacity: f64,
 }
@@ -80,14 +92,15 @@ impl Samples {
         let mut retained = self.lock();
         let Retained { rounds, series } = &mut *retained;
         rounds.push_back(now.0);
-        let per_object = (SAMPLES_MAX / rows.len().max(1)).clamp(2, ROUNDS_MAX);
+        let per_object = (SAMPLES_MAX / rows.len().max(1)).clamp(2, POINTS_MAX);
         while rounds.len() > ROUNDS_MAX {
             rounds.pop_front();
         }
         for row in rows {
+            let points_max = if row.subject == Subject::Node { POINTS_MAX } else { per_object };
             let series = series.entry(row.subject).or_default();
             series.update_capacity(row.delivers_at_once);
-            series.add(now.0, row.values, per_object);
+            series.add(now.0, row.values, points_max);
         }
         series.retain(|_, series| series.seen == now.0);
     }
@@ -116,8 +129,7 @@ impl Samples {
     /// Runs `f` with an object's history. `f` must be quick, because it blocks the next round.
     pub(crate) fn with<R>(&self, subject: &Subject, f: impl FnOnce(&History<'_>) -> R) -> R {
         let retained = self.lock();
-        let points = retained.series.get(subject).map(|series| &series.points);
-        f(&History::new(&retained.rounds, points))
+        f(&History::new(&retained.rounds, retained.series.get(subject)))
     }
 
     fn lock(&self) -> MutexGuard<'_, Retained> {
@@ -158,13 +170,31 @@ impl Series {
         }
         if self.points.is_empty() {
             self.points.reserve_exact(1);
+            self.since = at;
         }
         self.points.push_back(Point { at, values });
-        while self.points.len() > per_object {
+        self.thin(at);
+        let is_expired = |point: &Point| at.saturating_sub(point.at) > AGE_MAX_MS;
+        while self.points.len() > per_object || self.points.get(1).is_some_and(is_expired) {
             self.points.pop_front();
             // Backdate the oldest sample, so that charts do not show a jump from zero.
             if let Some(oldest) = self.points.front_mut() {
-                oldest.at = 0;
+                self.since = std::mem::take(&mut oldest.at);
+            }
+        }
+    }
+
+    /// Drops each old sample that a later one in the same step replaces. The values at multiples of
+    /// the step stay exact.
+    fn thin(&mut self, now: u64) {
+        let mut index = 0;
+        while let (Some(point), Some(next)) = (self.points.get(index), self.points.get(index + 1)) {
+            let age = now.saturating_sub(next.at);
+            let Some(&(_, step)) = THINNING.iter().find(|(beyond, _)| age > *beyond) else { break };
+            if point.at.div_ceil(step) == next.at.div_ceil(step) {
+                self.points.remove(index);
+            } else {
+                index += 1;
             }
         }
     }
@@ -246,10 +276,36 @@ mod tests {
         let mut series = Series::default();
         let rounds: VecDeque<u64> = (1..=9).map(|n| n * 5000).collect();
         rounds.iter().for_each(|at| add(&mut series, *at, 100 + at / 5000));
-        let range = Some(Range { age_ms: 20_000, step_ms: 5000 });
-        let details = History::new(&rounds, Some(&series.points)).details(0, range);
+        let range = Some(Range { age_ms: 20_000, step_ms: 5000, with_oldest: true });
+        let details = History::new(&rounds, Some(&series)).details(0, range);
         let samples: Vec<_> = details["samples"].as_array().unwrap().iter().collect();
         let shown: Vec<_> = samples.iter().map(|sample| sample["sample"].as_u64()).collect();
         assert_eq!(shown, [109, 108, 107, 107, 107].map(Some));
+        assert_eq!(details["leveret_oldest"]["timestamp"], 35_000);
+    }
+
+    #[test]
+    fn busy_object_retains_a_day_at_coarser_steps() {
+        // Rounds are not aligned with the steps. The value counts the rounds.
+        let time = |round: u64| round * 5000 + 1234;
+        let last = 20_000;
+        let mut series = Series::default();
+        for round in 1..=last {
+            series.add(time(round), Box::new([round]), usize::MAX);
+            assert!(series.points.len() <= POINTS_MAX, "round {round}");
+        }
+        let rounds = VecDeque::from([time(last - 1), time(last)]);
+        for (age_ms, step_ms) in [(600_000, 5000), (3_600_000, 60_000), (86_400_000, 600_000)] {
+            let range = Some(Range { age_ms, step_ms, with_oldest: false });
+            let details = History::new(&rounds, Some(&series)).details(0, range);
+            let samples = details["samples"].as_array().unwrap();
+            assert_eq!(samples.len() as u64, age_ms / step_ms + 1);
+            for sample in samples {
+                let at = sample["timestamp"].as_u64().unwrap();
+                assert_eq!(sample["sample"], at / 5000 - 1, "step {step_ms}");
+                assert!(at >= series.since);
+            }
+        }
+        assert!(time(last) - series.since <= AGE_MAX_MS + 600_000);
     }
 }

@@ -660,6 +660,25 @@ async fn connections_channels_and_consumers_refer_to_one_another() {
 }
 
 #[tokio::test]
+async fn name_filter_matches_client_provided_names_on_request() {
+    let fake = Fake::new();
+    expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({})), 201).await;
+    add_client(&fake);
+    for list in ["connections", "channels", "vhosts/%2F/connections", "vhosts/%2F/channels"] {
+        for (query, found) in [
+            ("name=WORK", 0),
+            ("name=WORK&leveret_client_name=true", 1),
+            ("name=%5Eworker$&use_regex=true&leveret_client_name=true", 1),
+            ("name=5555&leveret_client_name=true", 1),
+            ("name=other&leveret_client_name=true", 0),
+        ] {
+            let page = fake.get(&format!("/api/{list}?page=1&{query}")).await;
+            assert_eq!(page["filtered_count"], found, "{list}?{query}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn user_cannot_list_or_close_other_users_connections() {
     let fake = Fake::new();
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({})), 201).await;

@@ -141,8 +141,9 @@ async fn reply_connections(
     let has_ids = request.local_only && request.path() == CONNECTIONS;
     let rows = move |query: &ListQuery| {
         let (all, query) = (visible(&app, &caller), query.clone());
-        let key = |connection: &ConnectionView| Key::new(&connection.vhost, name(connection));
-        Rows::lazy(all.into_iter().filter(keep), key, move |connection| {
+        let names =
+            |it: &ConnectionView| (Key::new(&it.vhost, name(it)), it.user_provided_name.clone());
+        Rows::of_clients(all.into_iter().filter(keep), names, move |connection| {
             let mut value = to_json(&app, connection, &query, &NO_TLS_IN_LISTS);
             if has_ids {
                 value[CONNECTION_ID] = json!(connection.id.0);
@@ -332,9 +333,12 @@ fn channels_on(app: &App, connections: Vec<ConnectionView>, query: &ListQuery) -
         .into_iter()
         .filter_map(|channel| Some((Arc::clone(by_id.get(&channel.key.connection)?), channel)));
     let (app, query) = (Arc::clone(app), query.clone());
-    Rows::lazy(
+    Rows::of_clients(
         found,
-        |(on, channel)| Key::new(&on.vhost, channel_name(on, channel.key.number)),
+        |(on, channel)| {
+            let key = Key::new(&on.vhost, channel_name(on, channel.key.number));
+            (key, on.user_provided_name.clone())
+        },
         move |(on, channel)| channel_json(&app, on, channel, &query),
     )
 }

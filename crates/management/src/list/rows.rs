@@ -17,6 +17,11 @@ pub(crate) trait Row: Send + Sync {
     /// Returns the item's vhost, if it has one. The default sort order is by vhost, then name.
     fn vhost(&self) -> Option<&str>;
 
+    /// Returns the client-provided name of a connection, or of a channel's connection.
+    fn client_name(&self) -> Option<&str> {
+        None
+    }
+
     /// Returns the value of a sort column, or `None` if that requires [`Self::to_json`].
     fn column(&self, _column: &str) -> Option<Value> {
         None
@@ -74,6 +79,19 @@ impl Rows {
         let to_json = Arc::new(to_json);
         let row = |item| Lazy { key: key(&item), item, to_json: Arc::clone(&to_json) };
         Self::of(items.into_iter().map(row))
+    }
+
+    /// Like [`Self::lazy`], for items that also have a client-provided name.
+    pub(crate) fn of_clients<T: Send + Sync + 'static>(
+        items: impl IntoIterator<Item = T>,
+        names: impl Fn(&T) -> (Key, Option<Arc<str>>),
+        to_json: impl Fn(&T) -> Value + Send + Sync + 'static,
+    ) -> Self {
+        let to_json = Arc::new(to_json);
+        Self::of(items.into_iter().map(|item| {
+            let (key, client_name) = names(&item);
+            Client { row: Lazy { key, item, to_json: Arc::clone(&to_json) }, client_name }
+        }))
     }
 
     /// Splits the text of a peer's list into items, which share its memory. A text that is not a
@@ -186,6 +204,30 @@ impl<T: Send + Sync, F: Fn(&T) -> Value + Send + Sync> Row for Lazy<T, F> {
 
     fn to_json(&self) -> Value {
         (self.to_json)(&self.item)
+    }
+}
+
+/// A connection or channel.
+struct Client<R> {
+    row: R,
+    client_name: Option<Arc<str>>,
+}
+
+impl<R: Row> Row for Client<R> {
+    fn name(&self) -> Option<&str> {
+        self.row.name()
+    }
+
+    fn vhost(&self) -> Option<&str> {
+        self.row.vhost()
+    }
+
+    fn client_name(&self) -> Option<&str> {
+        self.client_name.as_deref()
+    }
+
+    fn to_json(&self) -> Value {
+        self.row.to_json()
     }
 }
 

@@ -1,10 +1,10 @@
 //! Computes rates and sample lists from one object's history, in RabbitMQ's format.
 
-use super::Point;
+use super::Series;
 use serde_json::{Map, Value, json};
 use std::collections::VecDeque;
 
-/// Maximum number of samples per value in a response. This exceeds the number of rounds, to allow
+/// Maximum number of samples per value in a response. This exceeds the number retained, to allow
 /// finer steps.
 const SAMPLES_SHOWN_MAX: u64 = 1000;
 
@@ -13,17 +13,19 @@ const SAMPLES_SHOWN_MAX: u64 = 1000;
 pub(crate) struct Range {
     pub(crate) age_ms: u64,
     pub(crate) step_ms: u64,
+    /// Whether to report the time of the oldest measurement.
+    pub(crate) with_oldest: bool,
 }
 
 /// The retained samples of one object.
 pub(crate) struct History<'a> {
     rounds: &'a VecDeque<u64>,
-    points: Option<&'a VecDeque<Point>>,
+    series: Option<&'a Series>,
 }
 
 impl<'a> History<'a> {
-    pub(super) fn new(rounds: &'a VecDeque<u64>, points: Option<&'a VecDeque<Point>>) -> Self {
-        Self { rounds, points }
+    pub(super) fn new(rounds: &'a VecDeque<u64>, series: Option<&'a Series>) -> Self {
+        Self { rounds, series }
     }
 
     /// Returns the `*_details` object of the value at `index`: its rate, and its samples if `range`
@@ -49,7 +51,7 @@ impl<'a> History<'a> {
 
     /// Returns the value at `time`, or `None` before the object's first sample.
     fn at(&self, time: u64, index: usize) -> Option<u64> {
-        let points = self.points?;
+        let points = &self.series?.points;
         let after = points.partition_point(|point| point.at <= time);
         let values = &points.get(after.checked_sub(1)?)?.values;
         Some(values.get(index).copied().unwrap_or(0))
@@ -70,6 +72,12 @@ impl<'a> History<'a> {
         }
         let shown = samples.iter().map(|(time, value)| json!({"sample": value, "timestamp": time}));
         fields.insert("samples".to_owned(), shown.collect());
+        if range.with_oldest {
+            // Older samples are padding. The time is in a `timestamp` field, which a merge with the
+            // peers' responses does not sum.
+            let oldest = self.series.map_or(last, |series| series.since);
+            fields.insert("leveret_oldest".to_owned(), json!({"timestamp": oldest}));
+        }
     }
 }
 
@@ -81,11 +89,12 @@ fn per_second(now: u64, then: u64, ms: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::samples::Point;
 
-    fn history(points: &[(u64, u64)]) -> (VecDeque<u64>, VecDeque<Point>) {
+    fn history(points: &[(u64, u64)]) -> (VecDeque<u64>, Series) {
         let rounds = (1..=4).map(|n| n * 5000).collect();
         let point = |(at, value): &(u64, u64)| Point { at: *at, values: Box::new([*value]) };
-        (rounds, points.iter().map(point).collect())
+        (rounds, Series { points: points.iter().map(point).collect(), ..Series::default() })
     }
 
     #[test]
@@ -97,17 +106,17 @@ mod tests {
             (&[(20_000, 50)], 0.0),
             (&[], 0.0),
         ] {
-            let (rounds, points) = history(points);
-            let history = History::new(&rounds, Some(&points));
+            let (rounds, series) = history(points);
+            let history = History::new(&rounds, Some(&series));
             assert_eq!(history.details(0, None), json!({"rate": rate}));
         }
     }
 
     #[test]
     fn samples_are_the_values_at_multiples_of_the_step() {
-        let (rounds, points) = history(&[(5000, 10), (20_000, 40)]);
-        let range = Some(Range { age_ms: 10_000, step_ms: 10_000 });
-        let details = History::new(&rounds, Some(&points)).details(0, range);
+        let (rounds, series) = history(&[(5000, 10), (20_000, 40)]);
+        let range = Some(Range { age_ms: 10_000, step_ms: 10_000, with_oldest: false });
+        let details = History::new(&rounds, Some(&series)).details(0, range);
         let samples =
             json!([{"sample": 40, "timestamp": 20_000}, {"sample": 10, "timestamp": 10_000}]);
         assert_eq!(details["samples"], samples);

@@ -167,6 +167,9 @@ async fn rates_and_samples_come_from_sampling_rounds() {
     assert_eq!(stats["publish_details"]["rate"], 10.0);
     assert_eq!(stats["publish_details"]["samples"][1], json!({"sample": 10, "timestamp": 5000}));
     assert_eq!(queue["messages_details"], json!({"rate": 10.0}), "no samples were requested");
+    let queue =
+        fake.get("/api/queues/%2F/q?lengths_age=60&lengths_incr=5&leveret_oldest=true").await;
+    assert_eq!(queue["messages_details"]["leveret_oldest"], json!({"timestamp": 5000}));
     let overview = fake.get("/api/overview").await;
     assert_eq!(overview["queue_totals"]["messages_details"]["rate"], 10.0);
     fake.call("DELETE", "/api/reset", None).await;
