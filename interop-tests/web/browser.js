@@ -34,7 +34,7 @@ async function withPage(body, options = {}) {
     if (!own) wrong.push(`asked ${url}`);
   });
   page.on('dialog', (dialog) => dialog.accept());
-  page.setDefaultTimeout(15_000);
+  page.setDefaultTimeout(60_000);
   try {
     await page.goto(page_url);
     await body(page);

@@ -23,7 +23,7 @@ macro_rules! files {
     };
 }
 
-const FILES: [(&str, &str, &str); 20] = files![
+const FILES: [(&str, &str, &str); 35] = files![
     ("/", HTML, "index.html"),
     ("/api/index.html", HTML, "api.html"),
     // RabbitMQ 3.x serves rabbitmqadmin here. The script calls `leveret admin` if it is installed.
@@ -31,20 +31,35 @@ const FILES: [(&str, &str, &str); 20] = files![
     ("/cli/rabbitmqadmin", "text/x-shellscript; charset=utf-8", "rabbitmqadmin.sh"),
     ("/web/icon.svg", "image/svg+xml", "icon.svg"),
     ("/web/style.css", "text/css; charset=utf-8", "style.css"),
+    ("/web/access.js", SCRIPT, "access.js"),
     ("/web/api.js", SCRIPT, "api.js"),
     ("/web/app.js", SCRIPT, "app.js"),
+    ("/web/bindings.js", SCRIPT, "bindings.js"),
+    ("/web/channel.js", SCRIPT, "channel.js"),
     ("/web/chart.js", SCRIPT, "chart.js"),
     ("/web/clients.js", SCRIPT, "clients.js"),
+    ("/web/dead-letters.js", SCRIPT, "dead-letters.js"),
+    ("/web/definitions.js", SCRIPT, "definitions.js"),
     ("/web/dom.js", SCRIPT, "dom.js"),
     ("/web/drawing.js", SCRIPT, "drawing.js"),
     ("/web/exchanges.js", SCRIPT, "exchanges.js"),
+    ("/web/guided.js", SCRIPT, "guided.js"),
+    ("/web/json.js", SCRIPT, "json.js"),
+    ("/web/message.js", SCRIPT, "message.js"),
     ("/web/node.js", SCRIPT, "node.js"),
     ("/web/overview.js", SCRIPT, "overview.js"),
     ("/web/people.js", SCRIPT, "people.js"),
+    ("/web/publish.js", SCRIPT, "publish.js"),
     ("/web/queue.js", SCRIPT, "queue.js"),
     ("/web/queues.js", SCRIPT, "queues.js"),
+    ("/web/route.js", SCRIPT, "route.js"),
     ("/web/rules.js", SCRIPT, "rules.js"),
+    ("/web/session.js", SCRIPT, "session.js"),
+    ("/web/settings.js", SCRIPT, "settings.js"),
     ("/web/topology.js", SCRIPT, "topology.js"),
+    ("/web/upsert.js", SCRIPT, "upsert.js"),
+    ("/web/user.js", SCRIPT, "user.js"),
+    ("/web/vhost.js", SCRIPT, "vhost.js"),
 ];
 
 pub(crate) fn router() -> Router {

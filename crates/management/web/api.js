@@ -1,6 +1,12 @@
 // Asks the management API. The login is kept for as long as the tab is open; nothing else is kept.
 
+import { parse } from "./json.js";
+
 const KEY = "leveret-login";
+const READ_TIMEOUT_MS = 60000;
+
+// The nodes that responses have left out since this set was last cleared.
+export const missingNodes = new Set();
 
 export function loggedIn() {
   return sessionStorage.getItem(KEY) !== null;
@@ -41,35 +47,40 @@ function inWords(reason) {
   return `${what}: ${word}`.replaceAll("_", " ");
 }
 
-// The JSON of an answer; null where there is none.
-export async function ask(method, path, body) {
-  let response;
-  try {
-    response = await fetch(`api/${path}`, {
-      method,
-      // The browser must not ask for a password of its own.
-      credentials: "omit",
-      headers: { authorization: `Basic ${sessionStorage.getItem(KEY)}`, "content-type": "application/json" },
-      body: body === undefined ? undefined : JSON.stringify(body),
-    });
-  } catch {
-    throw new ApiError(0, "The broker is not responding.");
-  }
-  const text = await response.text();
-  let json = null;
-  try {
-    json = text === "" ? null : JSON.parse(text);
-  } catch {
-    json = null;
-  }
+// The response itself, if it is a success. A file is sent as it is.
+export async function request(method, path, body, signal) {
+  // A browser resolves these segments, so the request would reach another object.
+  if (/(^|\/)\.\.?(\/|$)/.test(path.split("?")[0])) throw new ApiError(400, "A browser cannot address the names “.” and “..”. Use leveret ctl.");
+  const response = await fetch(`api/${path}`, {
+    method,
+    signal,
+    // The browser must not ask for a password of its own.
+    credentials: "omit",
+    headers: { authorization: `Basic ${sessionStorage.getItem(KEY)}`, "content-type": "application/json" },
+    body: body === undefined || body instanceof Blob ? body : JSON.stringify(body),
+  }).catch(unreachable);
+  for (const name of response.headers.get("leveret-missing-nodes")?.split(", ") ?? []) missingNodes.add(name);
   if (!response.ok) {
-    const reason = json?.reason ?? json?.error ?? response.statusText;
-    throw new ApiError(response.status, inWords(reason));
+    const json = await response.json().catch(() => null);
+    throw new ApiError(response.status, inWords(json?.reason ?? json?.error ?? response.statusText));
   }
-  return json;
+  return response;
 }
 
-export const get = (path) => ask("GET", path);
+function unreachable() {
+  throw new ApiError(0, "The broker is not responding.");
+}
+
+// The JSON of an answer; null where there is none.
+export async function ask(method, path, body, signal) {
+  const text = await (await request(method, path, body, signal)).text().catch(unreachable);
+  return text === "" ? null : parse(text);
+}
+
+export const get = (path) => ask("GET", path, undefined, AbortSignal.timeout(READ_TIMEOUT_MS));
+
+// Like `get`, but null if the object does not exist.
+export const find = (path) => get(path).catch((error) => { if (error.status === 404) return null; throw error; });
 
 // Names as segments of a path.
 export const path = (...names) => names.map(encodeURIComponent).join("/");

@@ -1,7 +1,7 @@
 // The frame of the page: who is logged in, where one is, and what is asked anew every few seconds.
 
-import { get, loggedIn, logIn, logOut } from "./api.js";
-import { bytes, h } from "./dom.js";
+import { get, loggedIn, logIn, logOut, missingNodes } from "./api.js";
+import { bytes, h, plural } from "./dom.js";
 import * as overview from "./overview.js";
 import * as queues from "./queues.js";
 import * as queue from "./queue.js";
@@ -11,25 +11,42 @@ import * as clients from "./clients.js";
 import * as people from "./people.js";
 import * as rules from "./rules.js";
 import * as node from "./node.js";
+import * as channel from "./channel.js";
+import * as definitions from "./definitions.js";
+import * as user from "./user.js";
+import * as vhost from "./vhost.js";
+import { currentRoute, href, remember } from "./route.js";
+import { may, selectedVhost, selectVhost, session } from "./session.js";
 
 // The broker looks at its counters every five seconds; lists change at once.
 const REFRESH_MS = 3000;
+// A refresh that takes longer marks the figures as out of date.
+const STALE_MS = 10000;
 
 const places = [
   ["", "Overview"], ["queues", "Queues"], ["exchanges", "Exchanges"], ["topology", "Topology"], ["connections", "Connections"], ["channels", "Channels"],
   ["users", "Users", "administrator"], ["vhosts", "Virtual hosts"], ["policies", "Policies"], ["definitions", "Definitions", "administrator"], ["nodes", "Nodes", "monitoring"],
 ];
 
-const views = {
-  "": overview.view, queues: queues.view, queue: queue.view, exchanges: exchanges.list, exchange: exchanges.one, topology: topology.view,
-  connections: clients.connections, connection: clients.connection, channels: clients.channels,
-  users: people.users, vhosts: people.vhosts, policies: rules.policies, definitions: rules.definitions, nodes: node.list, node: node.one,
-};
+// The pages of each section, by the number of names in the address.
+const views = new Map(Object.entries({
+  "": [overview.view], queues: [queues.view, queues.view, queue.view], exchanges: [exchanges.list, exchanges.list, exchanges.one], topology: [topology.view],
+  connections: [clients.connections, clients.connection], channels: [clients.channels, channel.view], users: [people.users, user.view], vhosts: [people.vhosts, vhost.view],
+  policies: [rules.policies, rules.policies, rules.policies], definitions: [definitions.view], nodes: [node.list, node.one],
+}));
+
+// The sections whose first name is a virtual host, and all whose first page follows the selector.
+const IN_VHOST = ["queues", "exchanges", "policies"];
+const SCOPED = [...IN_VHOST, "", "topology", "connections", "channels", "definitions"];
+
+const notFound = () => ({ node: h("div", {}, h("h1", {}, "Page not found"), h("p", {}, h("a", { href: "#/" }, "Go to the overview"))), update: async () => {} });
 
 const app = document.getElementById("app");
 let current = null;
 let timer = null;
 let round = 0;
+// When the page's figures were fetched; null before the first time.
+let updated = null;
 // Whether the user may see how nodes are.
 let watches = false;
 
@@ -41,6 +58,7 @@ const theme = (name) => {
 function login(problem) {
   clearTimeout(timer);
   current = null;
+  round += 1;
   const user = h("input", { name: "user", autocomplete: "username", required: true, autofocus: true });
   const password = h("input", { name: "password", type: "password", autocomplete: "current-password" });
   const form = h("form", { class: "box", onsubmit: async (event) => {
@@ -60,9 +78,36 @@ const alarms = h("div");
 let health = null;
 const cluster = h("span", { class: "soft cluster" });
 const counts = {};
+const paused = h("span", { class: "tag warn", hidden: true }, "Paused while text is selected");
+const selector = h("select", { "aria-label": "Selected virtual host", onchange: () => {
+  selectVhost(selector.value);
+  const { section, names } = currentRoute();
+  // An object belongs to one virtual host, so its page gives way to the list.
+  if (names.length && SCOPED.includes(section)) location.hash = href(section);
+  else {
+    remember({ vhost: null, page: null });
+    show();
+  }
+} });
+
+function showVhosts() {
+  const selected = selectedVhost() ?? "";
+  const names = [...new Set(["", ...session.vhosts, selected])];
+  // Replacing the options would close the open list.
+  if (JSON.stringify(names) !== JSON.stringify([...selector.options].map(({ value }) => value))) {
+    selector.replaceChildren(...names.map((name) => h("option", { value: name }, name || "All")));
+  }
+  if (selector.value !== selected) selector.value = selected;
+}
+
+async function loadVhosts() {
+  const all = await get("vhosts?columns=name,default_queue_type");
+  session.vhosts = all.map(({ name }) => name);
+  session.queueTypes = new Map(all.map(({ name, default_queue_type: type }) => [name, type]));
+}
 
 function frame(who) {
-  const may = (needed) => !needed || who.tags.includes("administrator") || (needed === "monitoring" && who.tags.includes("monitoring"));
+  Object.assign(session, { name: who.name, tags: who.tags });
   watches = may("monitoring");
   const link = ([place, name, needed]) => may(needed) && h("a", { href: `#/${place}`, "data-place": place }, name, (counts[place] = h("span", { class: "soft number" })));
   // Where one sees why.
@@ -70,29 +115,28 @@ function frame(who) {
   const toggle = () => theme(document.documentElement.dataset.theme === "dark" ? "light" : "dark");
   app.replaceChildren(h("div", { class: "frame" },
     h("header", { class: "bar" },
-      h("a", { class: "brand", href: "#/" }, h("img", { src: "web/icon.svg", alt: "" }), "leveret"), cluster, health, h("span", { class: "grow" }),
-      h("span", { class: "soft user" }, who.name),
+      h("a", { class: "brand", href: "#/" }, h("img", { src: "web/icon.svg", alt: "" }), "leveret"), cluster, health, paused, h("span", { class: "grow" }),
+      h("label", { class: "selector soft" }, h("span", {}, "Virtual host"), selector), h("span", { class: "soft user" }, who.name),
       h("button", { class: "plain", type: "button", onclick: toggle, title: "Toggle dark mode", "aria-label": "Toggle dark mode" }, "◐"),
       h("button", { class: "plain", type: "button", onclick: () => { logOut(); login(); } }, "Log out")),
     h("div", { class: "side" }, h("nav", { "aria-label": "Main menu" }, places.map(link).filter(Boolean))), main));
 }
 
-// #/queue/%2F/jobs?x=y: the view, its names and what else is asked.
-function place() {
-  const [path, query = ""] = location.hash.replace(/^#\/?/, "").split("?");
-  const [name, ...names] = path.split("/").map(decodeURIComponent);
-  return { name, names, query: new URLSearchParams(query) };
-}
-
 function show() {
-  const { name, names, query } = place();
-  const view = views[name] ?? views[""];
-  round += 1;
+  const { section, names, query } = currentRoute();
+  const view = views.get(section)?.[names.length] ?? notFound;
+  if (view === views.get(section)?.[0] && SCOPED.includes(section)) {
+    selectVhost(names[0] ?? query.get("vhost") ?? selectedVhost());
+    if (names.length === 0) remember({ vhost: selectedVhost() });
+  } else if (IN_VHOST.includes(section) && selectedVhost() !== null) selectVhost(names[0]);
+  showVhosts();
+  updated = null;
   current = view(names, query, refresh);
-  document.title = `${[name, ...names.slice(-1)].filter(Boolean).join(" ") || "overview"} · leveret`;
+  const title = places.find(([place]) => place === section)?.[1].toLowerCase() ?? "not found";
+  document.title = [names[1], names[0] ?? (SCOPED.includes(section) && selectedVhost()), title, "leveret"].filter(Boolean).join(" · ");
   main.replaceChildren(alarms, current.node);
   for (const link of document.querySelectorAll(".side a")) {
-    const here = link.dataset.place === name || link.dataset.place === `${name}s`;
+    const here = link.dataset.place === section;
     if (!here) link.removeAttribute("aria-current");
     else {
       link.setAttribute("aria-current", "page");
@@ -105,18 +149,27 @@ function show() {
 
 async function refresh() {
   clearTimeout(timer);
-  const mine = round;
+  if (!current) return;
+  const mine = round += 1;
+  const slow = setTimeout(() => mine === round && outdate("The broker is slow to respond."), STALE_MS);
   try {
     // What somebody is selecting, to copy it, stays.
-    const selecting = getSelection().type === "Range" && main.contains(getSelection().anchorNode);
-    const [overview] = await Promise.all([get("overview"), selecting || current?.update()]);
+    const selecting = updated !== null && getSelection().type === "Range" && !getSelection().isCollapsed && main.contains(getSelection().anchorNode);
+    paused.hidden = !selecting;
+    missingNodes.clear();
+    const scope = selectedVhost();
+    const [overview, scopeTotals, found] = await Promise.all([
+      get("overview"), scope === null ? null : vhost.countObjects(scope).catch(() => ({})), alarmed(), loadVhosts(), selecting || current.update(),
+    ]);
     if (mine !== round) return;
+    if (!selecting) updated = new Date();
     current.node.hidden = false;
+    current.node.classList.remove("stale");
     cluster.textContent = overview.cluster_name;
-    const totals = overview.object_totals ?? {};
+    showVhosts();
+    const totals = scopeTotals ?? overview.object_totals ?? {};
     for (const name of ["queues", "exchanges", "connections", "channels"]) if (counts[name]) counts[name].textContent = totals[name] ?? "";
-    const found = await alarmed();
-    warn(found);
+    warn(missingNodes.size ? [...found, `The figures are incomplete: ${[...missingNodes].join(", ")} did not respond.`] : found);
     feel(found.length === 0, found.length === 0 ? "no alarms" : found.length === 1 ? "1 alarm" : `${found.length} alarms`);
   } catch (error) {
     if (mine !== round) return;
@@ -126,12 +179,24 @@ async function refresh() {
       logOut();
       return login(refused.message);
     }
+    const found = error.status === 0 ? null : await alarmed().catch(() => null);
+    if (mine !== round) return;
     // Of what is not there, nothing can be shown or done.
-    current.node.hidden = error.status === 404;
-    warn([error.message]);
-    if (error.status === 0) feel(false, "no response");
+    current.node.hidden = error.status === 404 || (error.status === 401 && updated === null);
+    outdate(error.message, found);
+  } finally {
+    clearTimeout(slow);
   }
   if (mine === round) timer = setTimeout(refresh, document.hidden ? 5 * REFRESH_MS : REFRESH_MS);
+}
+
+// Marks the page's figures as out of date. `found` are the alarms, if they are known.
+function outdate(reason, found = null) {
+  const since = updated && !current.node.hidden ? ` The figures below are from ${updated.toLocaleTimeString("en-GB")}.` : "";
+  current.node.classList.add("stale");
+  warn([reason + since, ...found ?? []]);
+  if (found === null) feel(false, "no response");
+  else feel(found.length === 0, found.length === 0 ? "no alarms" : plural(found.length, "alarm"));
 }
 
 // Says how the broker is, in the bar.
@@ -169,6 +234,8 @@ function wrong(node) {
 async function start() {
   try {
     frame(await get("whoami"));
+    await loadVhosts();
+    if (!session.vhosts.includes(selectedVhost())) selectVhost(null);
     show();
   } catch (error) {
     logOut();
@@ -181,7 +248,9 @@ try { kept = localStorage.getItem("leveret-theme"); } catch { /* A private windo
 document.documentElement.dataset.theme = kept ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");
 // The hash is the place, so the link to the content must not change it.
 document.querySelector(".skip").addEventListener("click", (event) => { event.preventDefault(); main.focus(); });
-addEventListener("hashchange", () => loggedIn() && show());
+addEventListener("hashchange", () => current && show());
+addEventListener("leveret-refresh", refresh);
+addEventListener("visibilitychange", () => document.hidden || refresh());
 addEventListener("keydown", (event) => {
   if (event.key !== "/" || /^(INPUT|TEXTAREA|SELECT)$/.test(event.target.tagName)) return;
   const search = document.querySelector("input[type=search]");

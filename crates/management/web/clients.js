@@ -1,44 +1,59 @@
 // Connections and channels of clients.
 
-import { ask, get, path } from "./api.js";
-import { bytes, danger, duration, facts, h, number, pairs, rate, table, tag } from "./dom.js";
-import { clientLink, paged, queueLink } from "./queues.js";
+import { ask, find, get, path } from "./api.js";
+import { consumersOf, prefetch } from "./channel.js";
+import { dataRates, range } from "./chart.js";
+import { box, bytes, danger, duration, facts, h, number, pairs, rate, table, tag } from "./dom.js";
+import { dateTime } from "./message.js";
+import { channelLink, clientLink, paged, queueLink } from "./queues.js";
+import { describe, heading } from "./route.js";
 
 const state = (name) => tag(name ?? "", name === "running" ? "good" : name === "blocked" || name === "blocking" ? "bad" : "warn");
 
 export function connections(_names, query) {
   return paged("Connections", "connections", [
-    { title: "Name", sort: "name", cell: (c) => clientLink(c.name, c.user_provided_name) },
+    { title: "Name", sort: "user_provided_name", cell: (c) => clientLink(c.name, c.user_provided_name) },
     { title: "User", sort: "user", minor: true, cell: (c) => c.user },
     { title: "Virtual host", sort: "vhost", minor: true, cell: (c) => c.vhost },
+    { title: "Node", sort: "node", minor: true, nodes: true, cell: (c) => c.node },
     { title: "State", sort: "state", cell: (c) => state(c.state) },
     { title: "TLS", sort: "ssl", minor: true, cell: (c) => (c.ssl ? "yes" : "no") },
     { title: "Client library", minor: true, cell: (c) => [c.client_properties?.product, c.client_properties?.version].filter(Boolean).join(" ") },
     { title: "Channels", sort: "channels", number: true, minor: true, cell: (c) => number(c.channels) },
     { title: "From client", sort: "recv_oct_details.rate", number: true, cell: (c) => `${bytes(c.recv_oct_details?.rate)}/s` },
     { title: "To client", sort: "send_oct_details.rate", number: true, minor: true, cell: (c) => `${bytes(c.send_oct_details?.rate)}/s` },
-    { title: "Connected for", sort: "connected_at", minor: true, cell: (c) => duration(Date.now() - c.connected_at) },
+    { title: "Connected", sort: "connected_at", minor: true, cell: (c) => `${duration(Math.max(0, Date.now() - c.connected_at))} ago` },
   ], null, { query, empty: "No connections are visible to this user." });
 }
 
 export function connection([name]) {
-  const title = h("h1", {}, name);
+  const title = h("div", {}, h("h1", {}, name));
+  const library = h("div");
+  const traffic = dataRates();
+  const question = async () => {
+    const { vhost, user, user_provided_name: given } = await get(`connections/${path(name)}`);
+    return `Close ${describe("connection", given ? `${given} (${name})` : name, vhost)} of user “${user}”? Its unacknowledged messages are requeued.`;
+  };
   const about = h("div");
   const list = table(channelColumns, { empty: "No channels." });
   const node = h("div", {},
     h("div", { class: "head" }, h("a", { class: "link", href: "#/connections" }, "Connections"), title, h("span", { class: "grow" }),
-      danger("Close", "Close this connection? Most clients reconnect automatically.", async () => { await ask("DELETE", `connections/${path(name)}`); location.hash = "#/connections"; return "Connection closed."; })),
-    h("section", { class: "box" }, h("h2", {}, "Details"), about), h("section", { class: "box flush" }, list.node));
+      danger("Close", question, async () => { await ask("DELETE", `connections/${path(name)}`); location.hash = "#/connections"; return "Connection closed."; })),
+    h("div", { class: "row" }, box("Details", about), traffic.node), box("Channels", h("div", { class: "box flush" }, list.node)), box("Client", library));
   async function update() {
-    const [c, channels] = await Promise.all([get(`connections/${path(name)}`), get(`connections/${path(name)}/channels`)]);
+    const [c, channels] = await Promise.all([get(`connections/${path(name)}?${range()}`), get(`connections/${path(name)}/channels`)]);
     const { capabilities, ...client } = c.client_properties ?? {};
-    title.textContent = c.user_provided_name || name;
+    title.replaceChildren(heading(c.user_provided_name || name, c.vhost));
+    traffic.update(c);
     about.replaceChildren(facts([
-      ["Addresses", name], ["User", c.user], ["Virtual host", c.vhost], ["State", state(c.state)], ["Protocol", c.protocol], ["Authentication", c.auth_mechanism],
-      ["TLS", c.ssl ? `${c.ssl_protocol} ${c.ssl_cipher}` : "no"], ["Connected at", new Date(c.connected_at).toLocaleString()], ["Heartbeat", `${c.timeout} s`],
-      ["Maximum frame size", bytes(c.frame_max)], ["Received", bytes(c.recv_oct)], ["Sent", bytes(c.send_oct)], ["Client properties", pairs(client)],
-      ["Capabilities", Object.keys(capabilities ?? {}).filter((name) => capabilities[name]).map((name) => tag(name.replaceAll("_", " ")))],
+      ["Addresses", name], ["User", c.user], ["Node", c.node], ["State", state(c.state)], ["Protocol", c.protocol], ["SASL mechanism", c.auth_mechanism],
+      ["TLS", c.ssl ? `${c.ssl_protocol} ${c.ssl_cipher}` : "no"], ["Connected at", dateTime(c.connected_at)], ["Heartbeat", c.timeout ? `${c.timeout} s` : "disabled"],
+      ["Frame max", `${number(c.frame_max)} bytes`], ["Channel limit", number(c.channel_max)], ["From client", bytes(c.recv_oct)], ["To client", bytes(c.send_oct)],
       ["Consumes from", await consumed(channels)],
+    ]));
+    library.replaceChildren(facts([
+      ["Client properties", pairs(client)],
+      ["Capabilities", Object.keys(capabilities ?? {}).filter((name) => capabilities[name]).map((name) => tag(name))],
     ]));
     list.show(channels);
   }
@@ -47,22 +62,25 @@ export function connection([name]) {
 
 // The queues from which the first channels consume, each once.
 async function consumed(channels) {
-  const asked = channels.filter((channel) => channel.consumer_count > 0).slice(0, 10);
-  const consumers = (await Promise.all(asked.map((channel) => get(`channels/${path(channel.name)}`)))).flatMap((channel) => channel.consumer_details ?? []);
+  const consuming = channels.filter((channel) => channel.consumer_count > 0);
+  const asked = consuming.slice(0, 10);
+  const consumers = await consumersOf((await Promise.all(asked.map((channel) => find(`channels/${path(channel.name)}`)))).filter(Boolean));
   const queues = new Map(consumers.map(({ queue }) => [path(queue.vhost, queue.name), queue]));
-  return queues.size ? [...queues.values()].map((queue) => h("div", {}, queueLink(queue.vhost, queue.name))) : "none";
+  const more = consuming.length > asked.length ? h("div", { class: "soft" }, `on the first ${asked.length} of ${number(consuming.length)} consuming channels`) : "";
+  return consuming.length ? [[...queues.values()].map((queue) => h("div", {}, queueLink(queue.vhost, queue.name))), more] : "none";
 }
 
 const channelColumns = [
-  { title: "Channel", sort: "name", cell: ({ name, connection_details: client = {} }) => clientLink(client.name ?? "", client.user_provided_name, name) },
+  { title: "Channel", sort: "connection_details.user_provided_name", cell: ({ name, connection_details: client = {} }) => channelLink(name, client.user_provided_name) },
   { title: "User", sort: "user", minor: true, cell: (c) => c.user },
-  { title: "Mode", minor: true, cell: (c) => [c.confirm ? tag("confirms") : "", c.transactional ? tag("transactions") : ""] },
+  { title: "Virtual host", sort: "vhost", minor: true, cell: (c) => c.vhost },
+  { title: "Mode", minor: true, cell: (c) => [c.confirm ? tag("confirm") : "", c.transactional ? tag("transactional") : ""] },
   { title: "Consumers", sort: "consumer_count", number: true, minor: true, cell: (c) => number(c.consumer_count) },
-  { title: "Prefetch", sort: "prefetch_count", number: true, minor: true, cell: (c) => number(c.prefetch_count) },
+  { title: "Prefetch", sort: "prefetch_count", number: true, minor: true, cell: (c) => prefetch(c.prefetch_count) },
   { title: "Unacked", sort: "messages_unacknowledged", number: true, cell: (c) => number(c.messages_unacknowledged) },
   { title: "Unconfirmed", sort: "messages_unconfirmed", number: true, minor: true, cell: (c) => number(c.messages_unconfirmed) },
-  { title: "In /s", number: true, cell: (c) => rate(c.message_stats?.publish_details?.rate) },
-  { title: "Out /s", number: true, cell: (c) => rate(c.message_stats?.deliver_get_details?.rate) },
+  { title: "Publish /s", sort: "message_stats.publish_details.rate", number: true, cell: (c) => rate(c.message_stats?.publish_details?.rate) },
+  { title: "Deliver /s", sort: "message_stats.deliver_get_details.rate", number: true, minor: true, cell: (c) => rate(c.message_stats?.deliver_get_details?.rate) },
 ];
 
 export function channels(_names, query) {

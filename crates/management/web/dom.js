@@ -1,5 +1,7 @@
 // Elements, tables, forms and notes. Text always goes in as text, so names of queues cannot be markup.
 
+import { isObject, parse } from "./json.js";
+
 export function h(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(attributes)) {
@@ -23,6 +25,8 @@ export const box = (title, ...children) => h("section", { class: "box" }, title 
 
 export const number = (value) => (value === undefined || value === null ? "" : Number(value).toLocaleString("en"));
 
+export const plural = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
+
 export function rate(value) {
   const n = Number(value ?? 0);
   return n === 0 ? "0" : Math.abs(n) < 10 ? n.toFixed(1) : Math.round(n).toLocaleString("en");
@@ -40,7 +44,7 @@ export function bytes(value) {
 export function duration(ms) {
   const seconds = Math.floor(ms / 1000);
   for (const [name, size] of [["d", 86400], ["h", 3600], ["min", 60]]) {
-    if (seconds >= 2 * size) return `${Math.floor(seconds / size)} ${name}`;
+    if (seconds >= 2 * size) return `${Math.round(seconds / size)} ${name}`;
   }
   return `${seconds} s`;
 }
@@ -99,16 +103,38 @@ export function table(columns, { empty = "No items.", onsort, cards } = {}) {
   };
 }
 
+// Previous and Next for a paginated list. `fetch` gets a function that requests a page by its query string.
+export function pager(size, changed) {
+  let page = 1;
+  const at = h("span", { class: "soft number" });
+  const turn = (text, step) => h("button", { type: "button", onclick: () => { page = Math.max(1, page + step); changed(); } }, text);
+  const [before, after] = [turn("Previous", -1), turn("Next", 1)];
+  const node = h("div", { class: "pages", hidden: true }, at, before, after);
+  async function fetch(request) {
+    const answer = await request(`page=${page}&page_size=${size}`).catch((error) => {
+      if (page > 1 && error.status === 400) return null;
+      throw error;
+    });
+    if (answer === null) { page = 1; return fetch(request); }
+    node.hidden = answer.page_count <= 1;
+    at.textContent = `${number((answer.page - 1) * size + 1)} to ${number((answer.page - 1) * size + answer.item_count)} of ${number(answer.filtered_count)}`;
+    before.disabled = answer.page <= 1;
+    after.disabled = answer.page >= answer.page_count;
+    return answer;
+  }
+  return { node, fetch };
+}
+
 // A form. Fields: { name, label, type, value, options, wide, placeholder, json }; an option is a value, or a value and its text.
-// A field with `json`, an example, is an object. `submit` gets the values by name; what goes wrong is told beside the button.
+// `suggest` returns completions. A field with `json`, an example, is an object. `submit` gets the values by name; what goes wrong is told beside the button.
 export function form(fields, action, submit, kind = "main") {
-  const field = ({ name, label, type = "text", value = "", options, wide, json, ...rest }) => {
+  const field = ({ name, label, type = "text", value = "", options, wide, json, suggest, ...rest }) => {
     if (json) Object.assign(rest, { "data-json": json, placeholder: json, spellcheck: "false" });
     if (type === "checkbox") return h("label", { class: "check" }, h("input", { type, name, checked: value === true, ...rest }), label);
     const input = options
       ? h("select", { name }, options.map((option) => [option, option].flat()).map(([option, ...text]) => h("option", { value: option, selected: option === value }, text[0])))
       : type === "textarea" ? h("textarea", { name, ...rest }, value) : h("input", { type, name, value, ...rest });
-    return h("label", { class: `field ${wide ? "wide" : ""}` }, label, input);
+    return [h("label", { class: `field ${wide ? "wide" : ""}` }, label, input), suggest && suggestions(input, suggest)];
   };
   const button = h("button", { class: kind, type: "submit" }, action);
   const problem = h("span", { class: "problem", role: "status" });
@@ -122,27 +148,32 @@ export function form(fields, action, submit, kind = "main") {
   return node;
 }
 
+let nLists = 0;
+
+function suggestions(input, suggest) {
+  const list = h("datalist", { id: `suggestions-${nLists += 1}` });
+  input.setAttribute("list", list.id);
+  input.autocomplete = "off";
+  input.addEventListener("focus", () => list.replaceChildren(...suggest().map((value) => h("option", { value }))));
+  return list;
+}
+
 function entered(input) {
   if (input.type === "checkbox") return input.checked;
   const example = input.dataset.json;
   if (!example) return input.value;
   try {
-    const value = JSON.parse(input.value || "{}");
-    if (value && typeof value === "object" && !Array.isArray(value)) return value;
+    const value = parse(input.value || "{}");
+    if (isObject(value)) return value;
   } catch { /* The same is wrong with it. */ }
   input.focus();
   throw new Error(`“${input.value}” is not a JSON object. Example: ${example}`);
 }
 
-// A button that puts these values into a folded form, for whoever wants to change them.
-export function change(part, values) {
-  return h("button", { type: "button", onclick: () => {
-    part.open = true;
-    const { elements } = part.querySelector("form");
-    for (const [name, value] of Object.entries(values)) if (elements[name]) elements[name].value = value;
-    part.scrollIntoView({ block: "nearest" });
-    elements[0].focus();
-  } }, "Edit");
+export function download(blob, name) {
+  const url = URL.createObjectURL(blob);
+  h("a", { href: url, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(url), 60000);
 }
 
 export const fold = (title, ...children) => h("details", { class: "box" }, h("summary", {}, title), ...children);
@@ -154,7 +185,7 @@ export function note(text, kind = "") {
   document.querySelector(".note")?.remove();
   document.body.append(h("div", { class: `note ${kind}`, role: "status" }, text));
   clearTimeout(noteTimer);
-  noteTimer = setTimeout(() => document.querySelector(".note")?.remove(), kind ? 8000 : 3500);
+  noteTimer = setTimeout(() => document.querySelector(".note")?.remove(), kind ? 8000 : Math.max(3500, 70 * text.length));
 }
 
 // Does something; what it returns or what goes wrong is told.
@@ -169,7 +200,7 @@ export async function tell(work, wrong = (text) => note(text, "bad")) {
   }
 }
 
-// A button that does something after a question.
+// A button that does something after a question. A function as the question can fetch current figures first.
 export function danger(text, question, work) {
-  return h("button", { class: "bad", type: "button", onclick: async () => { if (confirm(question)) await tell(work); } }, text);
+  return h("button", { class: "bad", type: "button", onclick: () => tell(async () => confirm(typeof question === "function" ? await question() : question) && work()) }, text);
 }

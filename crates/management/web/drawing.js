@@ -19,16 +19,13 @@ const BELOW = { text: 22, none: 14, step: 18, deepest: 5 };
 const cut = (text, n) => (text.length > n ? `${text.slice(0, Math.max(0, n - 1))}…` : text);
 const mean = (numbers) => numbers.reduce((sum, n) => sum + n, 0) / numbers.length;
 
-// Columns are lists of boxes { id, name, note, href, kind }; arrows are { from, to, text, rate, names }.
+// Columns are lists of boxes { id, name, note, href, kind }; arrows are { from, to, text, rate, names, kind }.
 export function draw(area, title, columns, arrows) {
   // Whoever went elsewhere meanwhile.
   if (!area.isConnected) return;
   const boxes = new Set(columns.flat().map(({ id }) => id));
   const drawn = arrows.filter(({ from, to }) => boxes.has(from) && boxes.has(to));
-  const style = getComputedStyle(area);
-  const room = area.clientWidth - parseFloat(style.paddingLeft) - parseFloat(style.paddingRight);
-  const least = columns.length * (BOX.width + GAP.least) - GAP.least;
-  const { width, height, parts } = room < least ? below(room, columns, drawn) : beside(room, columns, drawn);
+  const { width, height, parts } = (fits(area, columns.length) ? beside : below)(roomIn(area), columns, drawn);
   const drawing = svg("svg", { viewBox: `0 0 ${width} ${height}`, width, height, role: "img", "aria-label": title },
     svg("defs", {}, svg("marker", { id: "head", viewBox: "0 0 8 8", refX: 7, refY: 4, markerWidth: 7, markerHeight: 7, markerUnits: "userSpaceOnUse", orient: "auto" }, svg("path", { d: "M0 0L8 4L0 8z" }))), parts);
   // Whoever has the focus keeps it.
@@ -36,6 +33,14 @@ export function draw(area, title, columns, arrows) {
   area.replaceChildren(drawing);
   if (focused) area.querySelector(`a[href="${CSS.escape(focused)}"]`)?.focus({ preventScroll: true });
 }
+
+function roomIn(area) {
+  const style = getComputedStyle(area);
+  return area.clientWidth - parseFloat(style.paddingLeft) - parseFloat(style.paddingRight);
+}
+
+// Whether this many columns are drawn side by side.
+export const fits = (area, nColumns) => roomIn(area) >= nColumns * (BOX.width + GAP.least) - GAP.least;
 
 function beside(room, columns, arrows) {
   const gap = Math.min(Math.max((room - 2 * AROUND - columns.length * BOX.width) / Math.max(1, columns.length - 1), GAP.least), GAP.most);
@@ -107,15 +112,15 @@ function said({ text, rate: messages }, room) {
   return [text && cut(text, Math.floor(room / LETTER) - (messages > 0 ? 8 : 0)), messages > 0 && `${rate(messages)}/s`].filter(Boolean).join(" · ");
 }
 
-function line({ text, rate: messages, names }, way, written) {
-  const path = svg("path", { class: messages > 0 ? "live" : "", "marker-end": "url(#head)", "stroke-width": 1.2 + Math.log10(1 + (messages || 0)) * 0.7, d: way });
+function line({ text, rate: messages, names, kind = "" }, way, written) {
+  const path = svg("path", { class: messages > 0 ? "live" : kind, "marker-end": "url(#head)", "stroke-width": 1.2 + Math.log10(1 + (messages || 0)) * 0.7, d: way });
   return svg("g", { class: "arrow" }, path, written || "", svg("title", {}, names || text || ""));
 }
 
 function block({ name, note, href, kind = "" }, x, y, width) {
   const inside = [
     svg("rect", { x, y: y - BOX.height / 2, width, height: BOX.height, rx: 6 }),
-    svg("text", { x: x + 10, y: note ? y - 2 : y + 4 }, cut(name, Math.floor((width - 20) / 6.5))), note ? svg("text", { class: "note-of", x: x + 10, y: y + 11 }, cut(note, Math.floor((width - 20) / 5))) : "", svg("title", {}, name),
+    svg("text", { x: x + 10, y: note ? y - 2 : y + 4 }, cut(name, Math.floor((width - 20) / 6.9))), note ? svg("text", { class: "note-of", x: x + 10, y: y + 11 }, cut(note, Math.floor((width - 20) / 5))) : "", svg("title", {}, name),
   ];
   return href ? svg("a", { href, class: `block ${kind}` }, inside) : svg("g", { class: `block ${kind}` }, inside);
 }

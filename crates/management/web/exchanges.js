@@ -1,35 +1,39 @@
 // Exchanges, and one of them with a drawing of what leads to it and from it.
 
-import { ask, get, path } from "./api.js";
-import { rates, RANGE } from "./chart.js";
-import { danger, facts, fold, form, h, pairs, rate } from "./dom.js";
+import { ask, get, path, request } from "./api.js";
+import { bindingForm, bindingTable } from "./bindings.js";
+import { range, rates } from "./chart.js";
+import { box, danger, facts, fold, form, h, number, pairs, rate, tag } from "./dom.js";
 import { draw } from "./drawing.js";
+import { guide } from "./guided.js";
+import { delayedMessages, publishForm } from "./publish.js";
 import { features, paged } from "./queues.js";
-import { publishForm } from "./queue.js";
-import { exchangeBox, grouped, passed, queueBox } from "./topology.js";
+import { describe, exchangeLabel as shownName, exchangeLink, heading, linkTo } from "./route.js";
+import { vhostField } from "./session.js";
+import { exchangeArguments } from "./settings.js";
+import { exchangeBox, grouped, namedQueues, queueBox } from "./topology.js";
 
-const shownName = (name) => name || "(default)";
-const pathName = (name) => name || "amq.default";
 const KINDS = ["direct", "fanout", "topic", "headers", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random", "x-recent-history", "x-delayed-message", "x-message-deduplication"];
 
 export function list(_names, query, refresh) {
   const columns = [
-    { title: "Name", sort: "name", cell: (x) => h("a", { href: `#/exchange/${path(x.vhost, pathName(x.name))}` }, shownName(x.name)) },
+    { title: "Name", sort: "name", cell: (x) => [exchangeLink(x.vhost, x.name), h("div", { class: "soft narrow" }, x.vhost)] },
     { title: "Virtual host", sort: "vhost", minor: true, cell: (x) => x.vhost },
     { title: "Type", sort: "type", cell: (x) => x.type },
     { title: "Features", minor: true, cell: features },
-    { title: "In /s", sort: "message_stats.publish_in_details.rate", number: true, cell: (x) => rate(x.message_stats?.publish_in_details?.rate) },
-    { title: "Out /s", sort: "message_stats.publish_out_details.rate", number: true, cell: (x) => rate(x.message_stats?.publish_out_details?.rate) },
+    { title: "Rate in /s", sort: "message_stats.publish_in_details.rate", number: true, cell: (x) => rate(x.message_stats?.publish_in_details?.rate) },
+    { title: "Rate out /s", sort: "message_stats.publish_out_details.rate", number: true, minor: true, cell: (x) => rate(x.message_stats?.publish_out_details?.rate) },
   ];
   const add = form([
-    { name: "vhost", label: "Virtual host", value: "/" }, { name: "name", label: "Name", required: true }, { name: "type", label: "Type", options: KINDS },
+    vhostField(), { name: "name", label: "Name", required: true }, { name: "type", label: "Type", options: KINDS },
     { name: "arguments", label: "Arguments (JSON)", json: '{"alternate-exchange": "unrouted"}', wide: true },
-    { name: "durable", label: "durable", type: "checkbox", value: true }, { name: "internal", label: "internal", type: "checkbox" },
+    { name: "durable", label: "Durable", type: "checkbox", value: true }, { name: "auto_delete", label: "Auto delete", type: "checkbox" }, { name: "internal", label: "Internal", type: "checkbox" },
   ], "Add exchange", async ({ vhost, name, ...rest }) => {
-    await ask("PUT", `exchanges/${path(vhost, name)}`, rest);
+    const { status } = await request("PUT", `exchanges/${path(vhost, name)}`, rest);
     refresh();
-    return `Exchange ${name} declared.`;
+    return status === 201 ? `Added ${describe("exchange", name, vhost)}.` : `The ${describe("exchange", name, vhost)} already exists and was not changed.`;
   });
+  guide(add, "arguments", () => exchangeArguments(add.elements.type.value));
   return paged("Exchanges", "exchanges", columns, "name,vhost,type,durable,auto_delete,internal,arguments,policy,message_stats", { query, extra: fold("Add an exchange", add) });
 }
 
@@ -39,42 +43,46 @@ export function one([vhost, segment], _query, refresh) {
   const head = h("span");
   const about = h("div");
   const drawing = h("div", { class: "bindings" });
-  const traffic = rates([["publish_in", "in"], ["publish_out", "out (to queues)"]]);
-  const bind = form([
-    { name: "kind", label: "Destination type", options: ["queue", "exchange"] }, { name: "destination", label: "Name", required: true }, { name: "key", label: "Routing key" },
-    { name: "arguments", label: "Arguments (JSON)", json: '{"x-match": "all"}' },
-  ], "Bind", async ({ kind, destination, key, arguments: args }) => {
-    await ask("POST", `bindings/${path(vhost)}/e/${path(name)}/${kind[0]}/${path(destination)}`, { routing_key: key, arguments: args });
-    refresh();
-    return "Binding added.";
-  });
+  const traffic = rates([["publish_in", "Publish (in)"], ["publish_out", "Publish (out)"]]);
+  const outgoing = bindingTable(`${here}/bindings/source`, "destination", refresh);
+  const incoming = bindingTable(`${here}/bindings/destination`, "source", refresh);
+  const incomingBox = box("Bindings to this exchange", incoming.node);
+  incomingBox.hidden = true;
+  const delayed = delayedMessages(vhost, segment, refresh);
+  const publish = fold("Publish a message", publishForm(vhost, segment, null, refresh));
+  let delays = false;
+  const question = () => `Delete ${describe("exchange", name, vhost)} with its bindings${delays ? " and its delayed messages" : ""}?`;
   const node = h("div", {},
-    h("div", { class: "head" }, h("a", { class: "link", href: "#/exchanges" }, "Exchanges"), h("h1", {}, shownName(name)), head, h("span", { class: "grow" }),
-      name && !name.startsWith("amq.") ? danger("Delete", `Delete exchange ${name} and its bindings?`, async () => { await ask("DELETE", here); location.hash = "#/exchanges"; }) : ""),
-    h("section", { class: "box" }, h("h2", {}, "Bindings"), drawing),
+    h("div", { class: "head" }, h("a", { class: "link", href: "#/exchanges" }, "Exchanges"), heading(shownName(name), vhost), head, h("span", { class: "grow" }),
+      name && !name.startsWith("amq.") ? danger("Delete", question, async () => { await ask("DELETE", here); location.hash = "#/exchanges"; return `Deleted ${describe("exchange", name, vhost)}.`; }) : ""),
+    h("section", { class: "box" }, h("h2", {}, "Routing"), drawing),
     h("div", { class: "row" }, h("section", { class: "box" }, h("h2", {}, "Details"), about), traffic.node),
-    name ? fold("Add a binding", bind) : "", fold("Publish a message", publishForm(vhost, segment, "", refresh)));
+    box("Bindings from this exchange", outgoing.node), name ? fold("Add a binding", bindingForm({ vhost, source: name }, refresh)) : "", incomingBox, delayed.node, publish);
   async function update() {
-    const [exchange, from, to] = await Promise.all([get(`${here}?${RANGE}`), get(`${here}/bindings/source`), name ? get(`${here}/bindings/destination`) : []]);
-    head.replaceChildren(...features(exchange));
-    about.replaceChildren(facts([["Virtual host", vhost], ["Type", exchange.type], ["Arguments", pairs(exchange.arguments)], ["Policy", exchange.policy || "none"], ["Declared by", exchange.user_who_performed_action]]));
+    const [exchange, from, to] = await Promise.all([get(`${here}?${range()}`), outgoing.update(), incoming.update()]);
+    delays = exchange.type === "x-delayed-message";
+    incomingBox.hidden = to.items.length === 0;
+    publish.hidden = exchange.internal;
+    head.replaceChildren(tag(exchange.type), ...features(exchange));
+    about.replaceChildren(facts([
+      ["Type", exchange.type], ["Arguments", pairs(exchange.arguments)],
+      ["Policy", exchange.policy ? linkTo(exchange.policy, "policies", vhost, exchange.policy) : "none"], ["Declared by", exchange.user_who_performed_action],
+    ]));
     traffic.update(exchange);
-    await flow(drawing, vhost, exchange, to, from);
+    await Promise.all([flow(drawing, vhost, exchange, to, from), delays && delayed.update()]);
   }
   return { node, update };
 }
 
 // At most so many on each side are drawn; the rest is counted.
-const DRAWN = 40;
+const DRAWN = 12;
 
+// The arrows carry no rates, because the broker does not count messages per binding.
 async function flow(area, vhost, exchange, to, from) {
-  const after = from.slice(0, DRAWN);
-  const queues = new Map((await named(vhost, after.filter((b) => b.destination_type === "queue").map((b) => b.destination))).map((queue) => [queue.name, queue]));
-  const arrows = [...Map.groupBy(after, (b) => `${b.destination_type}/${b.destination}`)].flatMap(([id, group]) => {
-    const queue = group[0].destination_type === "queue" && queues.get(group[0].destination);
-    return grouped(group, `to-${id}`, queue?.message_stats?.publish_details?.rate).map((arrow) => ({ ...arrow, from: "here" }));
-  });
-  const before = grouped(to.slice(0, DRAWN), "here", passed(arrows, "here"));
+  const after = from.items.slice(0, DRAWN);
+  const queues = new Map((await namedQueues(vhost, after.filter((b) => b.destination_type === "queue").map((b) => b.destination))).map((queue) => [queue.name, queue]));
+  const arrows = [...Map.groupBy(after, (b) => `${b.destination_type}/${b.destination}`)].flatMap(([id, group]) => grouped(group, `to-${id}`).map((arrow) => ({ ...arrow, from: "here" })));
+  const before = grouped(to.items.slice(0, DRAWN), "here");
   const boxes = arrows.map(({ to: id }) => {
     const [, kind, name] = /^to-(\w+)\/(.*)$/s.exec(id);
     return { ...(kind === "queue" ? queueBox(vhost, queues.get(name) ?? { name }) : exchangeBox(vhost, name)), id };
@@ -82,14 +90,6 @@ async function flow(area, vhost, exchange, to, from) {
   const here = { ...exchangeBox(vhost, exchange.name, exchange), id: "here", href: null, kind: "centre exchange" };
   const left = before.map(({ from: id }) => exchangeBox(vhost, id.slice("exchange/".length)));
   draw(area, `Bindings of ${shownName(exchange.name)}`, [...(left.length ? [left] : []), [here], ...(boxes.length ? [boxes] : [])], [...before, ...arrows]);
-  const more = Math.max(0, to.length - DRAWN) + Math.max(0, from.length - DRAWN);
-  if (more) area.append(h("p", { class: "soft" }, `and ${more} more bindings`));
-}
-
-// The queues of these names, in one answer.
-async function named(vhost, names) {
-  if (names.length === 0) return [];
-  const pattern = `^(${[...new Set(names)].map((name) => name.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&")).join("|")})$`;
-  const asked = new URLSearchParams({ page: 1, page_size: DRAWN, use_regex: true, name: pattern, columns: "name,type,messages_ready,consumers,message_stats.publish_details.rate" });
-  return (await get(`queues/${path(vhost)}?${asked}`)).items;
+  const more = to.filtered_count + from.filtered_count - Math.min(to.items.length, DRAWN) - after.length;
+  if (more) area.append(h("p", { class: "soft" }, `and ${number(more)} more in the tables below`));
 }

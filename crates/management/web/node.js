@@ -23,11 +23,11 @@ function state(node) {
 export function list() {
   const count = h("span", { class: "soft" });
   const nodes = table([
-    { title: "Name", cell: (n) => h("a", { href: `#/node/${path(n.name)}` }, n.name) },
+    { title: "Name", cell: (n) => h("a", { href: `#/nodes/${path(n.name)}` }, n.name) },
     { title: "State", cell: state },
     { title: "Queue leaders", number: true, nodes: true, cell: (n) => number(n.leveret_cluster?.queues_led) },
     { title: "Replicas", number: true, nodes: true, cell: (n) => number(n.leveret_cluster?.replicas ?? n.leveret_cluster?.copies) },
-    { title: "Connections", number: true, cell: (n) => number(n.sockets_used) },
+    { title: "Sockets", number: true, cell: (n) => number(n.sockets_used) },
     { title: "Memory", number: true, cell: (n) => (n.running ? bytes(n.mem_used) : "") },
     { title: "Disk free", number: true, cell: (n) => (n.running ? bytes(n.disk_free) : "") },
     { title: "Uptime", number: true, cell: (n) => (n.running ? duration(n.uptime) : "") },

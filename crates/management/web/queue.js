@@ -1,11 +1,18 @@
 // One queue: how it does, who consumes, what is in it; and what can be done with it.
 
 import { ask, get, path } from "./api.js";
-import { lengths, RANGE, rates } from "./chart.js";
-import { bytes, box, danger, facts, fold, form, h, note, number, pairs, stat, table, tag } from "./dom.js";
-import { clientLink, features } from "./queues.js";
+import { bindingForm, bindingTable } from "./bindings.js";
+import { consumerTable } from "./channel.js";
+import { lengths, range, rates } from "./chart.js";
+import { deadLetterRoute } from "./dead-letters.js";
+import { bytes, box, danger, download, facts, fold, form, h, note, number, pairs, plural, stat, tag } from "./dom.js";
+import { messageView } from "./message.js";
+import { publishForm } from "./publish.js";
+import { features, stateTag } from "./queues.js";
+import { describe, exchangeLink, heading, linkTo } from "./route.js";
+import { may } from "./session.js";
 
-// Of each payload.
+// Of each payload, in a peek. A message that is removed is shown whole, since no other copy remains.
 const SHOWN_BYTES = 50000;
 
 // Nobody sees that somebody has looked; what is taken out is got as any client would.
@@ -18,45 +25,53 @@ export function view([vhost, name], _query, refresh) {
   const stats = h("div", { class: "stats" });
   const about = h("div");
   const waiting = lengths();
-  const traffic = rates([["publish", "published"], ["deliver_get", "delivered"], ["ack", "acknowledged"], ["redeliver", "redelivered"]]);
-  const consumers = table([
-    { title: "Client", cell: ({ channel_details: channel = {} }) => clientLink(channel.connection_name ?? "", channel.user_provided_name, channel.name) },
-    { title: "Consumer tag", minor: true, cell: (c) => h("span", { class: "mono" }, c.consumer_tag) },
-    { title: "Manual ack", minor: true, cell: (c) => (c.ack_required ? "yes" : "no") },
-    { title: "Prefetch", number: true, cell: (c) => number(c.prefetch_count) },
-    { title: "Active", cell: (c) => (c.active ? "yes" : "waiting") },
-  ], { empty: "No consumers." });
-  const bindings = table([
-    { title: "Exchange", cell: (b) => h("a", { href: `#/exchange/${path(vhost, b.source || "amq.default")}` }, b.source || "(default)") },
-    { title: "Routing key and arguments", cell: (b) => [h("span", { class: "mono" }, b.routing_key), pairs(b.arguments, "")] },
-    { title: "", cell: (b) => b.source && danger("Unbind", `Remove the binding from ${b.source}?`, async () => {
-      await ask("DELETE", `bindings/${path(vhost)}/e/${path(b.source)}/q/${path(name)}/${path(b.properties_key)}`);
-      refresh();
-    }) },
-  ]);
+  const traffic = rates([["publish", "Publish"], ["deliver_get", "Deliver / get"], ["ack", "Consumer ack"], ["redeliver", "Redelivered"]]);
+  const consumers = consumerTable("channel");
+  const bindings = bindingTable(`${here}/bindings`, "source", refresh);
+  const findings = h("div");
+  const full = describe("queue", name, vhost);
+  const counts = () => get(`${here}?columns=messages,messages_ready,consumers`);
+  const amount = (count, noun) => (count === undefined ? `an unknown number of ${noun}s` : plural(count, noun));
+  const purge = danger("Purge", async () => `Purge ${amount((await counts()).messages_ready, "ready message")} from ${full}?`,
+    async () => { await ask("DELETE", `${here}/contents`); refresh(); return "Queue purged."; });
+  const remove = danger("Delete", async () => {
+    const { messages, consumers } = await counts();
+    return `Delete ${full}? It has ${amount(messages, "message")} and ${amount(consumers, "consumer")}.`;
+  }, async () => { await ask("DELETE", here); location.hash = "#/queues"; return `Deleted ${full}.`; });
+  const moving = may("policymaker") ? move(vhost, name, refresh) : h("div");
   const node = h("div", {},
-    h("div", { class: "head" }, h("a", { class: "link", href: "#/queues" }, "Queues"), h("h1", {}, name), head, h("span", { class: "grow" }),
-      h("span", { class: "buttons" }, danger("Purge", `Purge all ready messages from ${name}?`, async () => { await ask("DELETE", `${here}/contents`); refresh(); return "Queue purged."; }),
-      danger("Delete", `Delete queue ${name} and all its messages?`, async () => { await ask("DELETE", here); location.hash = "#/queues"; return `Queue ${name} deleted.`; }))),
-    stats, h("div", { class: "row" }, waiting.node, traffic.node),
-    messages(here), publish(vhost, name, refresh), move(vhost, name, refresh),
+    h("div", { class: "head" }, h("a", { class: "link", href: "#/queues" }, "Queues"), heading(name, vhost), head, h("span", { class: "grow" }),
+      h("span", { class: "buttons" }, purge, remove)),
+    stats, findings, h("div", { class: "row" }, waiting.node, traffic.node),
+    messages(vhost, name, refresh), fold("Publish a message", publishForm(vhost, "amq.default", name, refresh)), moving,
     box("Consumers", h("div", { class: "box flush" }, consumers.node)),
-    h("div", { class: "row" }, h("section", { class: "box" }, h("h2", {}, "Details"), about), box("Bindings", h("div", { class: "box flush" }, bindings.node))),
-    fold("Add a binding", bind(vhost, name, refresh)));
+    box("Bindings", bindings.node), fold("Add a binding", bindingForm({ vhost, destination: name, destination_type: "queue" }, refresh)), box("Details", about));
   async function update() {
-    const [queue, bound] = await Promise.all([get(`${here}?${RANGE}`), get(`${here}/bindings`)]);
-    head.replaceChildren(...features(queue));
+    const [queue, explanation] = await Promise.all([get(`${here}?${range()}`), get(`leveret/${here}/explanation`).catch(() => null), bindings.update()]);
+    const isStream = queue.type === "stream";
+    purge.hidden = moving.hidden = isStream;
+    head.replaceChildren(stateTag(queue), tag(queue.type), ...features(queue));
+    // A queue that is down has no figures.
+    const figure = (label, value, format = number) => stat(label, value === undefined ? "–" : format(value));
     stats.replaceChildren(
-      stat("Ready", number(queue.messages_ready)), stat("Unacknowledged", number(queue.messages_unacknowledged)),
-      stat("Consumers", number(queue.consumers)), stat("Message bytes", bytes(queue.message_bytes)), stat("Memory", bytes(queue.memory)));
+      figure("Ready", queue.messages_ready), figure("Unacked", queue.messages_unacknowledged),
+      queue.messages_delayed > 0 ? figure("Delayed", queue.messages_delayed) : "", queue.messages_dlx > 0 ? figure("Pending dead letters", queue.messages_dlx) : "",
+      figure("Total", queue.messages), figure("Consumers", queue.consumers), figure("Message body bytes", queue.message_bytes, bytes), figure("Memory", queue.memory, bytes));
+    findings.replaceChildren(...(explanation?.findings ?? []).filter(({ cause }) => !(isStream && cause === "no_consumer"))
+      .map(({ problem, advice }) => h("div", { class: "cause" }, problem, " ", h("span", { class: "soft" }, advice))));
+    const route = deadLetterRoute(queue);
     about.replaceChildren(facts([
-      ["Virtual host", queue.vhost], ["Type", queue.type], ["State", queue.state], ["Node", queue.node], ["Followers", placed(queue)], ["Arguments", pairs(queue.arguments)],
-      ["Policy", queue.policy || "none"], ["Operator policy", queue.operator_policy || "none"], ["Effective policy", pairs(queue.effective_policy_definition)],
+      ["Type", queue.type], ["State", queue.state], ["Leader", queue.node], [queue.slave_nodes ? "Mirrors" : "Followers", placed(queue)], ["Arguments", pairs(queue.arguments)],
+      ["Policy", queue.policy ? linkTo(queue.policy, "policies", vhost, queue.policy) : "none"], ["Operator policy", queue.operator_policy || "none"],
+      ["Effective policy definition", pairs(queue.effective_policy_definition)],
+      ["Dead letter exchange", route ? [exchangeLink(vhost, route.exchange), route.key === undefined ? "" : ` with routing key ${route.key}`] : "none"],
+      ...(queue.delivery_limit === undefined ? [] : [["Delivery limit", queue.delivery_limit]]),
+      ...(queue.consumers > 0 ? [["Consumer capacity", `${Math.round(100 * queue.consumer_capacity)}%`]] : []),
+      ...(queue.owner_pid_details ? [["Exclusive owner", linkTo(queue.owner_pid_details.name, "connections", queue.owner_pid_details.name)]] : []),
     ]));
     waiting.update(queue);
     traffic.update(queue);
     consumers.show(queue.consumer_details ?? []);
-    bindings.show(bound);
   }
   return { node, update };
 }
@@ -69,47 +84,27 @@ function placed(queue) {
   return others.map((node) => tag(ready.includes(node) ? node : `${node}: not in sync`, ready.includes(node) ? "good" : "warn"));
 }
 
-function bind(vhost, name, refresh) {
-  return form([{ name: "source", label: "From exchange", required: true }, { name: "key", label: "Routing key" }, { name: "arguments", label: "Arguments (JSON)", json: '{"x-match": "all"}' }], "Bind",
-    async ({ source, key, arguments: args }) => {
-      await ask("POST", `bindings/${path(vhost)}/e/${path(source)}/q/${path(name)}`, { routing_key: key, arguments: args });
-      refresh();
-      return "Binding added.";
-    }, "");
-}
-
-function messages(here) {
+function messages(vhost, name, refresh) {
+  const here = `queues/${path(vhost, name)}`;
   const found = h("div");
-  const show = (message) => h("div", { class: "message" },
-    facts([["Exchange", message.exchange || "(default)"], ["Routing key", message.routing_key], ["Redelivered", message.redelivered ? "yes" : "no"],
-      ["Properties", pairs(message.properties)], ["Payload", `${number(message.payload_bytes)} bytes, ${message.payload_encoding}`]]),
-    h("div", { class: "payload mono" }, message.payload));
+  const save = (got) => download(new Blob(got.map((message) => `${JSON.stringify(message)}\n`), { type: "application/x-ndjson" }), `${name}.jsonl`);
   return fold("Get messages", form([
-    { name: "count", label: "Count", type: "number", required: true, min: 1, max: 1000, value: 5 },
-    { name: "ackmode", label: "Mode", options: MODES }, { name: "encoding", label: "Payload encoding", options: ["auto", "base64"] },
+    { name: "count", label: "Messages", type: "number", required: true, min: 1, max: 1000, value: 5 },
+    { name: "ackmode", label: "Ack mode", options: MODES }, { name: "encoding", label: "Encoding", options: ["auto", "base64"] },
   ], "Show messages", async ({ count, ackmode, encoding }) => {
-    const got = ackmode === LOOK
-      ? await get(`leveret/${here}/messages?${new URLSearchParams({ count, encoding, truncate: SHOWN_BYTES })}`)
-      : await ask("POST", `${here}/get`, { count: Number(count), ackmode, encoding, truncate: SHOWN_BYTES });
-    found.replaceChildren(...(got.length ? got.map(show) : [h("p", { class: "empty" }, "The queue is empty.")]));
+    const removes = ackmode !== LOOK;
+    const effect = ackmode === "ack_requeue_false" ? "This page will hold the only copy." : "They go to its dead letter exchange, or are dropped if it has none.";
+    if (removes && !confirm(`Remove up to ${plural(Number(count), "message")} from ${describe("queue", name, vhost)}? ${effect}`)) return;
+    const got = removes
+      ? await ask("POST", `${here}/get`, { count: Number(count), ackmode, encoding })
+      : await get(`leveret/${here}/messages?${new URLSearchParams({ count, encoding, truncate: SHOWN_BYTES })}`);
+    const left = got.at(-1)?.message_count ?? 0;
+    const summary = h("div", { class: "line" }, h("span", { class: "soft" }, `${removes ? "Removed" : "Showing"} ${plural(got.length, "message")}; ${number(left)} more ready.`),
+      removes ? h("button", { type: "button", onclick: () => save(got) }, "Download") : null);
+    found.replaceChildren(...(got.length ? [summary, ...got.map((message) => messageView(vhost, message))] : [h("p", { class: "empty" }, "The queue has no ready messages.")]));
+    if (removes) refresh();
   }), found);
 }
-
-export function publishForm(vhost, exchange, key, refresh) {
-  return form([
-    { name: "key", label: "Routing key", value: key }, { name: "persistent", label: "persistent", type: "checkbox", value: true },
-    { name: "headers", label: "Headers (JSON)", json: '{"tries": 1}' }, { name: "properties", label: "Other properties (JSON)", json: '{"expiration": "60000"}' },
-    { name: "payload", label: "Payload", type: "textarea", wide: true },
-  ], "Publish", async ({ key: routing_key, persistent, headers, properties, payload }) => {
-    const all = { ...properties, headers, delivery_mode: persistent ? 2 : 1 };
-    const { routed } = await ask("POST", `exchanges/${path(vhost, exchange)}/publish`, { properties: all, routing_key, payload, payload_encoding: "string" });
-    refresh();
-    if (!routed) throw new Error("The message was published but not routed to any queue.");
-    return "Message published.";
-  });
-}
-
-const publish = (vhost, name, refresh) => fold("Publish a message", publishForm(vhost, "amq.default", name, refresh));
 
 // Moving: dead letters back to where they died, or everything elsewhere.
 function move(vhost, name, refresh) {
@@ -125,7 +120,7 @@ function move(vhost, name, refresh) {
       facts([["State", work.error ? `${work.state}: ${work.error}` : counted], ["Scanned", `${number(work.looked)} of ${number(work.total)}`],
         [work.dry_run ? "Would be moved" : "Moved", `${number(work.moved)}${Object.entries(work.moved_to).map(([to, n]) => `; to ${to}: ${number(n)}`).join("")}`],
         ["Skipped", number(work.passed)], ["Failed", number(work.failed)]]),
-      h("ul", {}, failures), work.state === "running" ? danger("Cancel", "Cancel this move? Messages already moved stay in their new queue.", () => ask("DELETE", `leveret/redrives/${id}`)) : "");
+      h("ul", {}, failures), work.state === "running" ? danger("Cancel", `Cancel the move from ${describe("queue", name, vhost)}? Messages already moved stay in their new queue.`, () => ask("DELETE", `leveret/redrives/${id}`)) : "");
     if (work.state === "running") watching = setTimeout(() => watch(id).catch((error) => note(error.message, "bad")), 500);
     else refresh();
   }

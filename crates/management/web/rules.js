@@ -1,66 +1,61 @@
-// Policies, and definitions up and down.
+// Policies and operator policies.
 
-import { ask, get, path } from "./api.js";
-import { box, change, danger, fold, form, h, note, number, pairs, table, tell } from "./dom.js";
+import { ask, find, get, path, request } from "./api.js";
+import { box, danger, h, pairs, table } from "./dom.js";
+import { guide } from "./guided.js";
+import { describe, heading } from "./route.js";
+import { may, scoped, selectedVhost, vhostField } from "./session.js";
+import { policyKeys } from "./settings.js";
+import { upsert } from "./upsert.js";
 
-export function policies(_names, _query, refresh) {
+const KINDS = { policies: "policy", "operator-policies": "operator policy" };
+const APPLY_TO = [["queues", "Queues"], ["exchanges", "Exchanges"], ["all", "Exchanges and queues"], ["classic_queues", "Classic queues"], ["quorum_queues", "Quorum queues"], ["streams", "Streams"]];
+
+export function policies([, wanted], _query, refresh) {
+  const all = { policies: [], "operator-policies": [] };
+  const mayChange = (kind) => may(kind === "policies" ? "policymaker" : "administrator");
   const columns = (kind) => [
-    { title: "Name", cell: (p) => p.name }, { title: "Virtual host", cell: (p) => p.vhost }, { title: "Pattern", cell: (p) => h("span", { class: "mono" }, p.pattern) },
-    { title: "Applies to", cell: (p) => p["apply-to"] }, { title: "Definition", cell: (p) => pairs(p.definition) },
+    { title: "Name", cell: (p) => (kind === "policies" && p.name === wanted ? h("mark", {}, p.name) : p.name) },
+    { title: "Virtual host", cell: (p) => p.vhost }, { title: "Pattern", cell: (p) => h("span", { class: "mono" }, p.pattern) },
+    { title: "Apply to", cell: (p) => p["apply-to"] }, { title: "Definition", cell: (p) => pairs(p.definition) },
     { title: "Priority", number: true, cell: (p) => p.priority },
-    { title: "", cell: (p) => [
-      change(set, { ...p, kind, definition: JSON.stringify(p.definition) }),
-      danger("Delete", `Delete policy ${p.name}?`, async () => { await ask("DELETE", `${kind}/${path(p.vhost, p.name)}`); refresh(); }),
-    ] },
+    { title: "", cell: (p) => (mayChange(kind) ? [
+      set.editButton({ ...p, kind }),
+      danger("Delete", `Delete ${describe(KINDS[kind], p.name, p.vhost)}?`, async () => { await ask("DELETE", `${kind}/${path(p.vhost, p.name)}`); refresh(); }),
+    ] : "") },
   ];
   const own = table(columns("policies"), { cards: true, empty: "No policies. A policy applies settings to all matching queues or exchanges, including existing ones." });
   const operator = table(columns("operator-policies"), { cards: true, empty: "No operator policies. An operator policy sets limits that clients and other policies cannot exceed." });
-  const set = fold("Set a policy", form([
-    { name: "kind", label: "Kind", options: ["policies", "operator-policies"] }, { name: "vhost", label: "Virtual host", value: "/" }, { name: "name", label: "Name", required: true },
-    { name: "pattern", label: "Pattern", value: "^" }, { name: "apply-to", label: "Applies to", options: ["queues", "exchanges", "all", "classic_queues", "quorum_queues", "streams"] },
-    { name: "priority", label: "Priority", type: "number", value: 0 }, { name: "definition", label: "Definition (JSON)", type: "textarea", json: '{"max-length": 100000}', required: true, wide: true },
-  ], "Set policy", async ({ kind, vhost, name, priority, ...rest }) => {
-    await ask("PUT", `${kind}/${path(vhost, name)}`, { ...rest, priority: Number(priority) });
-    refresh();
-    return `Policy ${name} saved.`;
-  }));
-  const node = h("div", {}, h("div", { class: "head" }, h("h1", {}, "Policies")), h("div", { class: "box flush" }, own.node),
-    box("Operator policies", h("div", { class: "box flush" }, operator.node)), set);
+  const set = upsert({
+    title: "Set a policy",
+    action: "Set policy",
+    fields: [
+      { name: "kind", label: "Kind", options: Object.entries(KINDS).filter(([kind]) => kind === "policies" || mayChange(kind)) }, vhostField(), { name: "name", label: "Name", required: true },
+      { name: "pattern", label: "Pattern", value: "^" }, { name: "apply-to", label: "Apply to", options: APPLY_TO },
+      { name: "priority", label: "Priority", type: "number", value: 0 }, { name: "definition", label: "Definition (JSON)", type: "textarea", json: '{"max-length": 100000}', required: true, wide: true },
+    ],
+    keys: ["kind", "vhost", "name"],
+    listed: ({ kind, vhost, name }) => all[kind].find((p) => p.vhost === vhost && p.name === name),
+    fetch: ({ kind, vhost, name }) => find(`${kind}/${path(vhost, name)}`),
+    values: (p) => ({ pattern: p.pattern, "apply-to": p["apply-to"], priority: `${p.priority}`, definition: JSON.stringify(p.definition) }),
+    describe: ({ kind, vhost, name }) => describe(KINDS[kind], name, vhost),
+    async save({ kind, vhost, name, priority, ...rest }) {
+      const { headers } = await request("PUT", `${kind}/${path(vhost, name)}`, { ...rest, priority: priority || 0 });
+      refresh();
+      const warning = headers.get("leveret-warning");
+      return `Saved ${describe(KINDS[kind], name, vhost)}.${warning ? ` Warning: ${warning}.` : ""}`;
+    },
+  });
+  const inputs = set.node.querySelector("form");
+  inputs.before(h("p", { class: "soft" }, "Only the matching policy with the highest priority applies. A policy does not apply at all to a queue whose type does not support one of its keys."));
+  guide(inputs, "definition", () => policyKeys(inputs.elements.kind.value, inputs.elements["apply-to"].value));
+  const node = h("div", {}, h("div", { class: "head" }, heading("Policies", selectedVhost())), h("div", { class: "box flush" }, own.node),
+    box("Operator policies", h("div", { class: "box flush" }, operator.node)), mayChange("policies") ? set.node : null);
   async function update() {
-    const [mine, theirs] = await Promise.all([get("policies"), get("operator-policies")]);
-    own.show(mine);
-    operator.show(theirs);
-  }
-  return { node, update };
-}
-
-function exported(text) {
-  try { return JSON.parse(text); } catch { throw new Error("This file is not valid JSON. Choose a definitions file exported by leveret or RabbitMQ."); }
-}
-
-export function definitions() {
-  const summary = h("p", { class: "soft" });
-  const download = async () => {
-    const all = await get("definitions");
-    const url = URL.createObjectURL(new Blob([`${JSON.stringify(all, null, 2)}\n`], { type: "application/json" }));
-    h("a", { href: url, download: `leveret-${new Date().toISOString().slice(0, 10)}.json` }).click();
-    setTimeout(() => URL.revokeObjectURL(url), 10000);
-  };
-  const file = h("input", { type: "file", accept: "application/json,.json", "aria-label": "Definitions file" });
-  const upload = h("button", { class: "main", type: "button", onclick: () => tell(async () => {
-    if (!file.files.length) throw new Error("Choose a file first.");
-    await ask("POST", "definitions", exported(await file.files[0].text()));
-    note("Definitions imported.");
-    await update();
-  }) }, "Import");
-  const node = h("div", {}, h("div", { class: "head" }, h("h1", {}, "Definitions")),
-    box("Export", summary, h("button", { type: "button", onclick: () => tell(download) }, "Download")),
-    box("Import", h("p", { class: "soft" }, "Import a file exported by RabbitMQ or leveret. Existing queues and exchanges are not changed. Virtual host settings, users, permissions and policies in the file replace those of the same name."), h("div", { class: "head" }, file, upload)));
-  async function update() {
-    const all = await get("definitions");
-    const names = { vhosts: "virtual hosts", users: "users", permissions: "permissions", policies: "policies", exchanges: "exchanges", queues: "queues", bindings: "bindings" };
-    const counted = Object.entries(names).filter(([key]) => all[key]?.length).map(([key, name]) => `${name} (${number(all[key].length)})`);
-    summary.textContent = `The export contains no messages. It includes: ${counted.join(", ")}.`;
+    [all.policies, all["operator-policies"]] = await Promise.all([get(scoped("policies")), get(scoped("operator-policies"))]);
+    own.show(all.policies);
+    operator.show(all["operator-policies"]);
+    set.load();
   }
   return { node, update };
 }

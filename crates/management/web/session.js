@@ -1,0 +1,42 @@
+// State that all pages share: the logged-in user, the known virtual hosts and the selected one.
+
+import { path } from "./api.js";
+
+const VHOST_KEY = "leveret-vhost";
+
+/**
+ * `queueTypes` holds the default queue type of each virtual host.
+ * @type {{ name: string, tags: string[], vhosts: string[], queueTypes: Map<string, string> }}
+ */
+export const session = { name: "", tags: [], vhosts: [], queueTypes: new Map() };
+
+/**
+ * @param {string} [tag]
+ * @returns {boolean} whether the user has the rights of the tag
+ */
+export const may = (tag) => !tag || session.tags.includes("administrator") || session.tags.includes(tag);
+
+/** @returns {string | null} the selected virtual host, or null for all */
+export const selectedVhost = () => sessionStorage.getItem(VHOST_KEY);
+
+/** @param {string | null} vhost */
+export function selectVhost(vhost) {
+  if (vhost) sessionStorage.setItem(VHOST_KEY, vhost);
+  else sessionStorage.removeItem(VHOST_KEY);
+}
+
+/** @returns {string} the virtual host for a page or form that needs exactly one */
+export const defaultVhost = () => selectedVhost() ?? (session.vhosts.includes("/") ? "/" : session.vhosts[0] ?? "/");
+
+/**
+ * @param {string} resource a list of the HTTP API, such as "queues"
+ * @returns {string} its path for the selected virtual host
+ */
+export function scoped(resource) {
+  const vhost = selectedVhost();
+  if (vhost === null) return resource;
+  return ["connections", "channels"].includes(resource) ? path("vhosts", vhost, resource) : path(resource, vhost);
+}
+
+/** @returns {object} a form field for a virtual host */
+export const vhostField = () => ({ name: "vhost", label: "Virtual host", value: defaultVhost(), required: true, suggest: () => session.vhosts });
