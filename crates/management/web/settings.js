@@ -30,7 +30,7 @@ const QUEUE_SETTINGS = [
   { key: "delayed-retry-min", label: "Minimum retry delay", type: "ms", kinds: QUEUES, operator: true, help: "The delay before the first retry. Needs delayed retry." },
   { key: "delayed-retry-max", label: "Maximum retry delay", type: "ms", kinds: QUEUES, operator: true, help: "The longest delay before a retry. Needs delayed retry." },
   { key: "delayed-retry-limit", label: "Retry limit", type: "number", kinds: ["classic"], only: "argument", help: "Failed deliveries before a message is dead-lettered. Needs delayed retry." },
-  { key: "visibility-timeout", label: "Visibility timeout", type: "ms", kinds: QUEUES, help: "A delivery that is not acknowledged in time is requeued as a failed attempt. The channel stays open." },
+  { key: "visibility-timeout", label: "Visibility timeout", type: "ms", kinds: QUEUES, operator: true, help: "A delivery that is not acknowledged in time is requeued as a failed attempt. The channel stays open." },
   { key: "consumer-timeout", label: "Consumer timeout", type: "ms", kinds: QUEUES, help: "A consumer that holds a delivery for longer is cancelled, or its channel is closed." },
   { key: "message-group-header", label: "Message group header", type: "text", kinds: QUEUES, help: "Messages with the same value of this header are delivered in order, one at a time." },
   { key: "single-active-consumer", label: "Single active consumer", type: "boolean", kinds: QUEUES, only: "argument", help: "Delivers to one consumer at a time and fails over to the next." },
