@@ -18,6 +18,7 @@ use leveret_engine::view::{PeerRequest, PeerResponse};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::de::IgnoredAny;
 use serde_json::Value;
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -266,6 +267,7 @@ pub(crate) fn merge(to: &mut Value, more: Value) {
         (Value::Object(to), Value::Object(more)) => {
             for (key, value) in more {
                 match to.get_mut(&key) {
+                    Some(Value::Array(own)) if key == "samples" => merge_samples(own, value),
                     // Averages are summed like their samples; timestamps are not.
                     Some(own) if key != "timestamp" => merge(own, value),
                     Some(_) => {}
@@ -273,18 +275,7 @@ pub(crate) fn merge(to: &mut Value, more: Value) {
                 }
             }
         }
-        (Value::Array(to), Value::Array(more)) => {
-            for (nth, value) in more.into_iter().enumerate() {
-                let at = value.get("timestamp");
-                let is_same = |own: &Value| at.is_some() && own.get("timestamp") == at;
-                // The samples of two nodes are usually aligned, or one round apart.
-                let nearby = nth.saturating_sub(1).min(to.len());
-                match (nearby..to.len()).chain(0..nearby).find(|n| is_same(&to[*n])) {
-                    Some(n) => merge(&mut to[n], value),
-                    None => to.push(value),
-                }
-            }
-        }
+        (Value::Array(to), Value::Array(more)) => to.extend(more),
         (Value::Number(to), Value::Number(more)) => {
             let whole = to.as_u64().zip(more.as_u64()).map(|(a, b)| a.saturating_add(b).into());
             let sum = || {
@@ -298,6 +289,19 @@ pub(crate) fn merge(to: &mut Value, more: Value) {
         (to @ Value::Null, more) => *to = more,
         _ => {}
     }
+}
+
+/// Sums the samples of the times that both lists have. Nodes sample at different moments, so one
+/// list can be a step ahead, and a sum that lacks a node would show as a dip and a spike.
+fn merge_samples(to: &mut Vec<Value>, more: Value) {
+    let Value::Array(more) = more else { return };
+    let mut by_time: HashMap<_, _> =
+        more.into_iter().map(|sample| (sample["timestamp"].as_u64(), sample)).collect();
+    to.retain_mut(|own| {
+        let Some(other) = by_time.remove(&own["timestamp"].as_u64()) else { return false };
+        merge(own, other);
+        true
+    });
 }
 
 #[cfg(test)]
@@ -316,14 +320,14 @@ mod tests {
             &mut sum,
             json!({
                 "publish": 2,
-                "publish_details": {"rate": 2.0, "samples": [{"sample": 4, "timestamp": 10}]},
+                "publish_details": {"rate": 2.0, "samples": [{"sample": 6, "timestamp": 15}, {"sample": 4, "timestamp": 10}]},
                 "listeners": ["b"],
                 "get": 7,
             }),
         );
         let wanted = json!({
             "publish": 3,
-            "publish_details": {"rate": 3.5, "samples": [{"sample": 5, "timestamp": 10}, {"sample": 2, "timestamp": 5}]},
+            "publish_details": {"rate": 3.5, "samples": [{"sample": 5, "timestamp": 10}]},
             "listeners": ["a", "b"],
             "get": 7,
         });
