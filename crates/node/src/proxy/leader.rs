@@ -19,7 +19,7 @@ use leveret_cluster::ids::{Epoch, NodeId};
 use leveret_cluster::rare::Rare;
 use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest, ProxyResponse};
 use leveret_engine::view::DeleteConditions;
-use leveret_engine::{Command, DeleteCause, Effects, Queue, QueueId, Resumed, Timestamp};
+use leveret_engine::{Command, DeleteCause, Effects, Queue, QueueId, Resumed, SeqRange, Timestamp};
 
 use self::consumers::ConsumerHandler;
 use self::deliveries::DeliverySender;
@@ -261,21 +261,11 @@ impl LeaderProxy {
                 self.handle_apply(from, (request, queue), *command, turn.now);
             }
             ProxyRequest::StoodDown { queue, reign: epoch, had } => {
-                let Some(cell) = self.state.queues().get(queue) else { return };
-                self.executor.with_queue(&cell, turn, |_, _| {
-                    if let Some(driver) = cell.replica.lock().as_mut() {
-                        driver.note_previous_leader(epoch, &had);
-                    }
-                });
-                self.executor.poll_replica(&cell, turn);
+                self.handle_stood_down(queue, epoch, &had, turn)
             }
             ProxyRequest::DeleteIf { request, queue, if_unused, if_empty } => {
-                self.handle_delete_if(
-                    from,
-                    (request, queue),
-                    DeleteConditions { if_unused, if_empty },
-                    turn,
-                );
+                let only = DeleteConditions { if_unused, if_empty };
+                self.handle_delete_if(from, (request, queue), only, turn);
             }
             ProxyRequest::Counts { request, queue } => {
                 self.handle_counts(from, (request, queue), Queue::renew, turn)
@@ -284,6 +274,22 @@ impl LeaderProxy {
                 self.handle_counts(from, (request, queue), Queue::touch, turn)
             }
         }
+    }
+
+    fn handle_stood_down(
+        &self,
+        queue: QueueId,
+        epoch: Epoch,
+        had: &[SeqRange],
+        turn: &mut Turn<'_>,
+    ) {
+        let Some(cell) = self.state.queues().get(queue) else { return };
+        self.executor.with_queue(&cell, turn, |_, _| {
+            if let Some(driver) = cell.replica.lock().as_mut() {
+                driver.note_previous_leader(epoch, had);
+            }
+        });
+        self.executor.poll_replica(&cell, turn);
     }
 
     fn purge_once(
