@@ -63,6 +63,7 @@ pub use topology::{Examined, Topology, TopologyConfig, Vhost};
 // The queue half.
 pub mod annotation;
 pub mod block;
+pub mod browse;
 pub mod dead_letter;
 pub mod drops;
 pub mod firehose;

@@ -6,6 +6,7 @@ mod admin;
 mod cluster;
 mod diagnostics;
 mod redrive;
+mod workbench;
 
 use crate::auth::{LoginCounts, LoginRequest, LoginResult, User};
 use crate::command::{Command, Outcome};
@@ -31,13 +32,19 @@ pub use diagnostics::{
     Backlogs, ConsumerFlow, ConsumerState, Drained, FollowerState, FollowerView, GroupFlow, Lag,
     QueueFlow, ReplicaLogView,
 };
-pub use leveret_codec::{Properties, PropertiesWriter, Table, Value};
+pub use leveret_codec::{
+    Properties, PropertiesWriter, Table, TableView, TableWriter, Value, ValueView,
+};
 pub use redrive::{
     PutMessage, REDRIVE_FAILURES_KEPT, Redrive, RedriveFailure, RedriveState, RedriveView,
 };
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
+pub use workbench::{
+    JobDetails, JobScope, MessageFilter, QueueOutline, Replay, Replayed, Scan, Scanned, Visitor,
+    Workbench, WorkbenchError,
+};
 
 /// A boxed future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -274,6 +281,10 @@ pub trait Proposer: Send + Sync {
     }
     /// Starts a redrive and returns its id, or `None` if too many are running.
     fn redrive(&self, wanted: Redrive) -> Option<u64>;
+    /// Returns the operations on chosen messages, if the broker has them.
+    fn workbench(&self) -> Option<Arc<dyn Workbench>> {
+        None
+    }
     /// Returns the current time of the process clock.
     fn now(&self) -> Timestamp;
     /// Returns the running and recently finished redrives, oldest first.

@@ -25,7 +25,7 @@
 //! | `node` | `Node` | construction and entry points |
 //! | `client` | `ClientSession`, `NodeBroker`, `ClientServices` | client connections |
 //! | `commit` | `GroupCommit` | group commit, checkpoints, recovery |
-//! | `views` | `NodeViews`, `QueueAdmin` | the management API's view |
+//! | `views` | `NodeViews`, `QueueAdmin`, `QueueBrowser` | the management API's view |
 //! | `metadata` | `MetadataApplier`, `TransientSync` | Raft state machine, transient topology |
 //! | `dispatch` | `Dispatcher` | drains the work list of a turn |
 //! | `routing` | `Router`, `DeadLetterRouter` | messages that the node publishes itself |
@@ -98,4 +98,4 @@ pub use renamed::Session;
 pub use renamed::{CopiesError, Load, OldCopy, Sealed, SlowWork, Taken, Untold};
 pub use state::{ChunkLoad, Endpoints, Leads, Membership};
 pub use stats::{Span, Spans, Step, distribution};
-pub use views::Peeked;
+pub use views::{Peeked, QueueBrowser};

@@ -47,7 +47,7 @@ use crate::state::{
     Turn,
 };
 use crate::stats::{Spans, Stats};
-use crate::views::{NodeViews, Peeked, QueueAdmin};
+use crate::views::{NodeViews, Peeked, QueueAdmin, QueueBrowser};
 
 /// A lease that ends within this many milliseconds may have lapsed by the time it is checked.
 const LEASE_MARGIN_MS: u64 = 500;
@@ -162,7 +162,7 @@ impl Node {
             &executor, &replicas, &leader, &origin, &coordinator, &router, &dispatcher,
         );
         let views = NodeViews::new(&state, &stats, &auth);
-        let admin = QueueAdmin::new(&state, &executor, &dispatcher);
+        let admin = QueueAdmin::new(&state, &executor, &dispatcher, now);
         let commit =
             GroupCommit::new(&state, &remote, &executor, &replicas, &leader, &origin, &dispatcher);
         let clients = ClientServices::new(
@@ -377,6 +377,11 @@ impl Node {
     /// Removes a delayed message from its queue. Returns whether it was still waiting there.
     pub fn cancel_delayed(&self, queue: QueueId, id: u64, now: Timestamp) -> bool {
         self.admin.cancel_delayed(queue, id, now)
+    }
+
+    /// Returns the entry point for scanning queues and for removing chosen messages.
+    pub fn browser(&self) -> &QueueBrowser {
+        self.admin.browser()
     }
 
     /// Returns ready messages of a queue that this node leads, starting at `from`, without taking

@@ -2,6 +2,7 @@
 //! request.
 
 mod admin;
+mod browser;
 mod name;
 mod replicas;
 
@@ -24,6 +25,7 @@ use crate::stats::{Counters, Stats};
 
 pub use self::admin::Peeked;
 pub(crate) use self::admin::{QueueAdmin, admin_message};
+pub use self::browser::QueueBrowser;
 pub(crate) use self::name::{NamedConfig, cluster_name};
 
 /// The node as the management API reads it.

@@ -7,6 +7,7 @@ mod assign;
 pub mod consumers;
 pub mod credit;
 pub mod failover;
+mod hold;
 mod in_order;
 mod peek;
 mod remote_credit;

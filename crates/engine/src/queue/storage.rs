@@ -16,6 +16,7 @@ mod marks;
 pub mod ops;
 pub mod paging;
 pub mod recovery;
+pub(crate) mod slice;
 mod slot;
 pub mod sparse;
 mod usage;

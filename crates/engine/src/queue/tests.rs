@@ -1,6 +1,7 @@
 //! Queue tests: one scenario per rule, and property tests against a reference model.
 
 mod annotations;
+mod browse;
 mod deduplication;
 mod disk;
 mod dispatch;

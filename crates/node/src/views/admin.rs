@@ -8,6 +8,7 @@ use leveret_engine::{
     with_returns,
 };
 
+use super::QueueBrowser;
 use crate::dispatch::Dispatcher;
 use crate::executor::QueueExecutor;
 use crate::state::{NodeState, Peers, Removal, Turn};
@@ -21,6 +22,7 @@ pub(crate) struct QueueAdmin {
     peers: Arc<Peers>,
     executor: Arc<QueueExecutor>,
     dispatcher: Arc<Dispatcher>,
+    browser: QueueBrowser,
 }
 
 /// One page of peeked messages.
@@ -40,13 +42,19 @@ impl QueueAdmin {
         state: &Arc<NodeState>,
         executor: &Arc<QueueExecutor>,
         dispatcher: &Arc<Dispatcher>,
+        now: Timestamp,
     ) -> Arc<Self> {
         Arc::new(Self {
             state: Arc::clone(state),
             peers: Arc::clone(state.peers()),
             executor: Arc::clone(executor),
             dispatcher: Arc::clone(dispatcher),
+            browser: QueueBrowser::new(state, executor, dispatcher, now),
         })
+    }
+
+    pub(crate) fn browser(&self) -> &QueueBrowser {
+        &self.browser
     }
 
     /// Returns up to `n` ready messages of a queue that this node leads, starting at `from` or at

@@ -5,7 +5,6 @@ use super::take::{clip_piece, delivery};
 use crate::ids::{ConsumerId, Seq};
 use crate::queue::effects::{Budget, Delivery};
 use crate::queue::{Effects, Queue};
-use std::ops::Range;
 
 impl Queue {
     /// Appends ready messages to `out`, one per entry and in delivery order, starting at `from` or
@@ -49,9 +48,7 @@ impl Queue {
         let behind = levels.filter(|(_, level)| from.is_none_or(|at| level.priority <= at.level()));
         let mut ready = behind.filter_map(|(at, level)| {
             let from = from.filter(|from| from.level() == level.priority).map_or(0, Seq::index);
-            let shown = |range: Range<u64>| range.start.max(from)..range.end.min(level.visible());
-            let range = level.ready_ranges().map(shown).find(|range| !range.is_empty())?;
-            Some((at, range.start))
+            Some((at, level.first_ready(from..level.visible())?.start))
         });
         ready.next()
     }

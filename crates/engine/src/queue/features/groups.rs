@@ -10,7 +10,7 @@
 //! otherwise bring that message back after its successor was delivered.
 //!
 //! *Invariant:* a ready message is indexed if and only if it lies before its level's cursor. An
-//! unacknowledged or delayed message is either indexed or `unread`.
+//! unacknowledged, held or delayed message is either indexed or `unread`.
 
 mod index;
 mod key;
@@ -85,8 +85,9 @@ impl LookAhead {
         let mut unread = RangeSet::new();
         for level in levels {
             let delayed = level.marks.iter().flat_map(|marks| marks.delayed());
-            for range in level.unacked_ranges().into_iter().chain(delayed.map(|(at, _)| at..at + 1))
-            {
+            let delayed = delayed.map(|(at, _)| at..at + 1);
+            let held = level.marks.iter().flat_map(|marks| marks.held.iter());
+            for range in level.unacked_ranges().into_iter().chain(delayed).chain(held) {
                 let first = rank_of(Seq::new(level.priority, range.start));
                 unread.insert(first..first + (range.end - range.start));
             }

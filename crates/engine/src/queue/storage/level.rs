@@ -5,7 +5,7 @@
 //!
 //! - *ready*: in `returned`, or in `read..next`;
 //! - *done*: marked as done in its slot, or its slot is gone;
-//! - *outstanding*: neither of these, that is, assigned, taken or parked.
+//! - *outstanding*: neither of these, that is, assigned, taken, parked or held.
 //!
 //! A position that is not done is *live*.
 
@@ -51,6 +51,8 @@ pub(in crate::queue) struct Level {
     returned: RangeSet,
     /// Redelivery and parking state. Usually absent.
     pub(in crate::queue) marks: Option<Box<Marks>>,
+    /// The arrival time of the last record, or a later time.
+    pub(in crate::queue) last_arrival: Timestamp,
     /// Whether any record may have an expiry.
     any_expires: bool,
     /// `None` until the level has had a chunk.
@@ -158,6 +160,7 @@ impl Level {
         let (n, first) = (block.len(), self.next);
         self.any_expires |= block.any_expires();
         self.next += u64::from(n);
+        self.last_arrival = at;
         if block.byte_len() < COPY_BELOW
             && let Some(tail) = self.slots.back_mut()
             && tail.end() == first
@@ -351,7 +354,7 @@ impl Level {
         self.unacked_parts(0..self.next)
     }
 
-    /// Returns the parts of `all` that are outstanding and not parked.
+    /// Returns the parts of `all` that are outstanding and neither parked nor held.
     pub(in crate::queue) fn unacked_parts(&self, all: Range<u64>) -> Vec<Range<u64>> {
         let (mut parts, mut taken) = (Vec::new(), RangeSet::new());
         self.outstanding_parts(all.clone(), &mut parts);
@@ -360,7 +363,8 @@ impl Level {
         }
         parts.into_iter().for_each(|part| taken.insert(part));
         let parked = self.marks.iter().flat_map(|marks| marks.parked_parts(&all)).flatten();
-        parked.for_each(|part| _ = taken.remove(part));
+        let held = self.marks.iter().flat_map(|marks| marks.held.iter());
+        parked.chain(held).for_each(|part| _ = taken.remove(part));
         taken.iter().collect()
     }
 

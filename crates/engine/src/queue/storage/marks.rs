@@ -23,6 +23,8 @@ pub(in crate::queue) struct Marks {
     /// Live positions of delayed messages, with their due times. Durable.
     delayed: BTreeMap<u64, Timestamp>,
     pub(in crate::queue) annotations: Annotations,
+    /// Live positions that are held while their messages are copied to another queue.
+    pub(in crate::queue) held: RangeSet,
 }
 
 impl Marks {
@@ -33,6 +35,7 @@ impl Marks {
             && self.returns.is_empty()
             && self.delayed.is_empty()
             && self.annotations.is_empty()
+            && self.held.is_empty()
             && self.dead.iter().all(|(_, dead)| dead.is_empty())
     }
 
@@ -98,10 +101,12 @@ impl Marks {
         self.delayed.range(range.clone()).map(|(at, until)| (*at, *until))
     }
 
-    /// Whether any position of a range is parked.
+    /// Whether any position of a range is parked or held.
     pub(super) fn has_parked(&self, range: &Range<u64>) -> bool {
         let is_in = |dead: &RangeSet| dead.leading_run(range.clone()) != (range.end, false);
-        self.delayed_in(range).next().is_some() || self.dead.iter().any(|(_, dead)| is_in(dead))
+        self.delayed_in(range).next().is_some()
+            || is_in(&self.held)
+            || self.dead.iter().any(|(_, dead)| is_in(dead))
     }
 
     /// Returns the dead-letter parts and the delayed parts of a range.
@@ -167,6 +172,9 @@ impl Marks {
         }
         if !self.failed.is_empty() {
             self.failed.remove(range.clone());
+        }
+        if !self.held.is_empty() {
+            self.held.remove(range.clone());
         }
         for (_, dead) in &mut self.dead {
             dead.remove(range.clone());

@@ -320,6 +320,7 @@ impl Queue {
             let redelivered = recovery.delivered.is_none() && !self.is_stream();
             recovered.gone.iter().for_each(|range| recovered.level.restore_done(range));
             self.ready += recovered.level.finish_restore(recovered.next, redelivered);
+            recovered.level.last_arrival = now;
             self.levels.push(recovered.level);
         }
         for range in recovery.delivered.into_iter().flatten() {

@@ -430,3 +430,18 @@ fn order_holds_through_a_visibility_timeout_and_an_annotated_delay() {
     queue.settle(2, 1, Settlement::Ack);
     assert_eq!(queue.take(2), [2]);
 }
+
+#[test]
+fn held_message_blocks_its_group_until_it_is_released_or_removed() {
+    let mut queue = Grouped::plain();
+    queue.publish("aabbcc");
+    let Bench { queue: inner, now, fx } = &mut queue.bench;
+    inner.hold(&[Seq(0), Seq(2)], *now, fx);
+    assert_eq!(inner.delete_ready(&[Seq(4)], *now, fx), 1);
+    queue.consume(1, 0);
+    assert_eq!(queue.take(1), [6]);
+    let Bench { queue: inner, now, fx } = &mut queue.bench;
+    inner.release_held(&[Seq(0)], *now, fx);
+    assert_eq!(inner.remove_held(&[Seq(2)], *now, fx), 1);
+    assert_eq!(queue.take(1), [1, 4]);
+}

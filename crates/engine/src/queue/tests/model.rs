@@ -17,6 +17,8 @@ pub(super) enum State {
     Taken(u64),
     /// Requeued with a delay that ends at this time.
     Delayed(u64),
+    /// Being copied to another queue.
+    Held,
     Acked,
     Expired,
     Dropped,
@@ -51,7 +53,7 @@ impl Message {
     pub(super) fn is_live(&self) -> bool {
         matches!(
             self.state,
-            State::Ready | State::Assigned(_) | State::Taken(_) | State::Delayed(_)
+            State::Ready | State::Assigned(_) | State::Taken(_) | State::Delayed(_) | State::Held
         )
     }
 }
@@ -580,6 +582,25 @@ impl Model {
                 self.die(at, State::Rejected, DeathReason::Rejected);
             }
         }
+    }
+
+    /// Holds, releases or removes chosen messages.
+    pub(super) fn set_chosen(&mut self, ids: &[u64], state: State, now: u64) {
+        if ids.is_empty() {
+            return;
+        }
+        for id in ids {
+            let message = self.message(*id);
+            (message.state, message.is_settling) = (state, state == State::Acked);
+        }
+        if let Some(groups) = self.groups.as_mut().filter(|_| state == State::Acked) {
+            groups.is_paused |= groups.has_started && groups.has_log;
+        }
+        if state == State::Ready {
+            self.drop_excess();
+        }
+        self.expire(now);
+        self.assign(now);
     }
 
     pub(super) fn purge(&mut self) -> u64 {

@@ -1,6 +1,7 @@
 //! Runs random steps on a queue and on the reference model, and compares them after each step.
 
 mod annotations;
+mod chosen;
 mod durable;
 
 use super::disk::Disk;
@@ -54,6 +55,7 @@ enum Step {
     /// Rests a consumer for this many milliseconds, as after a visibility timeout.
     Rest(usize, u64),
     Purge,
+    Chosen(chosen::Chosen),
     Wait(u64),
     MaxLength(Option<u64>),
     MayDeliver(bool),
@@ -119,6 +121,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (0usize..6, prop_oneof![1 => Just(0), 3 => 1u64..60])
             .prop_map(|(who, ms)| Step::Rest(who, ms)),
         1 => Just(Step::Purge),
+        6 => chosen::chosen().prop_map(Step::Chosen),
         2 => (1u64..40).prop_map(Step::Wait),
         1 => prop_oneof![Just(None), (0u64..10).prop_map(Some)].prop_map(Step::MaxLength),
         1 => any::<bool>().prop_map(Step::MayDeliver),
@@ -205,6 +208,8 @@ struct Harness {
     awake: BTreeSet<u64>,
     /// The unacknowledged messages in delivery order: (consumer, position, number).
     taken: Vec<(u64, Seq, u64)>,
+    /// The held messages: (position, number).
+    held: Vec<(Seq, u64)>,
     unconfirmed: u64,
     n_deaths: usize,
 }
@@ -232,6 +237,7 @@ impl Harness {
             n_recovered: 0,
             awake: BTreeSet::new(),
             taken: Vec::new(),
+            held: Vec::new(),
             unconfirmed: 0,
             n_deaths: 0,
         };
@@ -305,6 +311,7 @@ impl Harness {
             Step::Purge => {
                 assert_eq!(self.queue.purge(&mut self.fx), self.model.purge());
             }
+            Step::Chosen(step) => self.chosen_step(*step),
             Step::Wait(ms) => {
                 self.now += ms;
                 self.queue.tick(self.at(), &mut self.fx);
@@ -582,7 +589,7 @@ impl Harness {
         let own = |n, bytes, model: (u64, u64)| (n, if estimated { model.1 } else { bytes });
         assert_eq!(own(counts.ready, counts.ready_bytes, ready), ready);
         let unacked = model.sum(|state| match state {
-            State::Taken(_) => true,
+            State::Taken(_) | State::Held => true,
             State::Assigned(by) => !model.is_no_ack(by),
             _ => false,
         });
@@ -591,6 +598,7 @@ impl Harness {
             model.sum(|state| matches!(state, State::Assigned(by) if model.is_no_ack(by)));
         assert_eq!(counts.in_flight, in_flight.0);
         self.check_stats();
+        self.check_scan();
         self.check_consumers();
         self.check_annotations();
         self.check_deaths();
@@ -709,7 +717,10 @@ impl Harness {
         self.model.settings.max_length_bytes = None;
         self.queue.set_settings(self.model.settings.clone(), self.at(), &mut self.fx);
         self.model.expire(self.now);
-        for step in [Step::MayDeliver(true), Step::CreditLimit(0), Step::Visible, Step::Durable] {
+        let release = Step::Chosen(chosen::Chosen::Release(u16::MAX));
+        for step in
+            [Step::MayDeliver(true), Step::CreditLimit(0), Step::Visible, Step::Durable, release]
+        {
             self.step(&step);
             self.check();
         }
@@ -722,6 +733,8 @@ impl Harness {
         self.consume(true, 0, 9, false);
         let mut rounds = 0;
         loop {
+            // The model never waits for a load, so a freed group must not overtake one.
+            self.answer_loads();
             self.mark_durable();
             self.answer_loads();
             self.check();

@@ -12,6 +12,7 @@
 //! | `ledger`, `routes` | checks of what clients observe |
 //! | `watch`, `rest` | checks inside the nodes: after each event, and at rest |
 //! | `receipts` | runs with receipts and visibility timeouts |
+//! | `workbench` | runs with an operator who removes chosen messages |
 //! | `planted` | the bugs that the simulator must find |
 //!
 //! `LEVERET_SEED` sets the first seed, and `LEVERET_SEEDS` the number of seeds. A single seed that
@@ -32,6 +33,7 @@ mod scene;
 mod socket;
 mod user;
 mod watch;
+mod workbench;
 
 use std::hash::Hasher;
 use std::io::Write;

@@ -4,6 +4,7 @@ use super::{Level, Slot};
 use crate::block::{BLOCK_TARGET, Block};
 use crate::queue::stats::Amount;
 use crate::queue::storage::ops::encode::HOLES_IN_A_ROW_MAX;
+use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use std::ops::Range;
 use std::sync::Arc;
@@ -62,6 +63,9 @@ impl Level {
     /// Makes every live, unparked message ready again, and returns their amount. A hidden message
     /// stays hidden unless a later one is visible.
     pub(in crate::queue) fn requeue_all(&mut self, redelivered: bool) -> Amount {
+        if let Some(marks) = &mut self.marks {
+            marks.held = RangeSet::new();
+        }
         let visible = self.visible;
         let amount = self.finish_restore(self.next, redelivered);
         self.visible = visible;

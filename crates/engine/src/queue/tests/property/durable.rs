@@ -197,6 +197,7 @@ impl Harness {
         self.credit = Arc::new(ChannelCredit::new(limit));
         self.awake.clear();
         self.taken.clear();
+        self.held.clear();
         (self.unconfirmed, self.n_deaths, self.n_refused) = (0, 0, 0);
         self.on_disk.live = ids.iter().copied().collect();
         assert_eq!(self.mode, Mode::Durable);

@@ -538,6 +538,16 @@ impl Ledger {
         }
     }
 
+    /// An operator has removed a message.
+    pub(super) fn removed(&mut self, (queue, number): (usize, usize)) {
+        self.messages[number].fates[queue].is_acked = true;
+    }
+
+    /// Later messages overtake a message that an operator holds.
+    pub(super) fn held(&mut self, (queue, number): (usize, usize)) {
+        self.messages[number].fates[queue].may_repeat = true;
+    }
+
     pub(super) fn purge_started(&mut self, queue: usize) {
         self.queues[queue].n_open_purges += 1;
     }

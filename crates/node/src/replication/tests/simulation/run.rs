@@ -58,7 +58,7 @@ impl Run {
     }
 
     /// Connects the clients, which declare and bind the queues.
-    fn set_up(&mut self) {
+    pub(super) fn set_up(&mut self) {
         self.users.resize_with(self.n_seats(), || None);
         (0..self.n_seats()).for_each(|seat| self.reconnect(seat));
         let (scene, mut scripts) = (&mut self.scene, [Vec::new(), Vec::new()]);
@@ -75,7 +75,7 @@ impl Run {
         });
     }
 
-    fn step(&mut self) {
+    pub(super) fn step(&mut self) {
         if self.scene.world.random.random_ratio(1, self.scene.plan.steps_per_fault) {
             self.fail(None);
         } else {

@@ -1,0 +1,186 @@
+//! Reads a queue block by block without changing it.
+//!
+//! Taking a [`Slice`] is the only step under the queue's lock. The reader of a paged-out block
+//! decodes a private copy of its chunk, so the queue loads and evicts nothing on its behalf.
+
+use super::checkpoint::ChunkId;
+use super::chunk::read_chunk;
+use super::level::Level;
+use super::ops::ReturnCounts;
+use crate::block::Block;
+use crate::browse::{BrowsedMessage, Cursor, Era};
+use crate::ids::Seq;
+use crate::queue::Queue;
+use crate::time::Timestamp;
+use crate::wire::{Corrupt, Reader};
+use bytes::Bytes;
+use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
+
+/// The messages of one block that were ready at one moment.
+#[derive(Debug)]
+pub struct Slice {
+    /// The position of the block's first record.
+    first: Seq,
+    /// The number of records in the block.
+    n: u32,
+    content: Content,
+    runs: Vec<Run>,
+    arrived: RangeInclusive<Timestamp>,
+    from_stream: bool,
+}
+
+#[derive(Debug)]
+enum Content {
+    Loaded(Arc<Block>),
+    PagedOut(ChunkId),
+}
+
+/// Consecutive ready messages with the same delivery history.
+#[derive(Debug)]
+struct Run {
+    positions: Range<u64>,
+    redelivered: bool,
+    returns: ReturnCounts,
+}
+
+impl Queue {
+    /// Returns the position after the last deliverable message of each priority.
+    #[must_use]
+    pub fn level_ends(&self) -> Vec<Seq> {
+        self.levels.iter().map(|level| Seq::new(level.priority, level.visible())).collect()
+    }
+
+    /// Returns the first block's worth of ready messages at or after `from` in scan order. `until`
+    /// is a result of [`Self::level_ends`]; messages that have arrived since are left out.
+    #[must_use]
+    pub fn slice(&self, from: Seq, until: &[Seq]) -> Option<Slice> {
+        let mut levels = self.levels.iter().filter(|level| level.priority <= from.level());
+        levels.find_map(|level| {
+            let end = until.iter().find(|end| end.level() == level.priority)?.index();
+            let start = if level.priority == from.level() { from.index() } else { 0 };
+            first_slice(level, start..end.min(level.visible()), self.is_stream())
+        })
+    }
+
+    /// Whether the queue has other replicas.
+    #[must_use]
+    pub fn has_replicas(&self) -> bool {
+        self.replica.is_replicated
+    }
+}
+
+fn first_slice(level: &Level, mut range: Range<u64>, from_stream: bool) -> Option<Slice> {
+    loop {
+        // The ready positions of a stream include holes.
+        let start = level.live_from(level.first_ready(range.clone())?.start)?;
+        let mut slots = level.slots_from(start);
+        let slot = slots.next()?;
+        let runs = ready_runs(level, start..range.end.min(slot.end()));
+        if runs.is_empty() {
+            range.start = slot.end();
+            continue;
+        }
+        let first = Seq::new(level.priority, slot.first());
+        let content = match (&slot.block, slot.stored_gcn()) {
+            (Some(block), _) => Content::Loaded(Arc::clone(block)),
+            (None, Some(gcn)) => Content::PagedOut(ChunkId { first, gcn }),
+            (None, None) => unreachable!("a live block is in memory or in a stored chunk"),
+        };
+        let latest = slots.next().map_or(level.last_arrival, |next| next.arrived_at());
+        let arrived = slot.arrived_at()..=latest.max(slot.arrived_at());
+        return Some(Slice { first, n: slot.n, content, runs, arrived, from_stream });
+    }
+}
+
+fn ready_runs(level: &Level, range: Range<u64>) -> Vec<Run> {
+    let (mut live, mut runs) = (Vec::new(), Vec::new());
+    level.live_parts(range, &mut live);
+    for mut part in live {
+        while let Some(ready) = level.first_ready(part.clone()) {
+            let marks = level.marks.as_deref();
+            let (end, redelivered) =
+                marks.map_or((ready.end, false), |marks| marks.redelivered(ready.clone()));
+            let (end, returns) = marks.map_or_else(
+                || (end, ReturnCounts::default()),
+                |marks| marks.equal_returns(ready.start..end),
+            );
+            runs.push(Run { positions: ready.start..end, redelivered, returns });
+            part.start = end;
+        }
+    }
+    runs
+}
+
+impl Slice {
+    /// Returns the position at which the scan continues.
+    #[must_use]
+    pub fn end(&self) -> Seq {
+        self.first.plus(self.n.into())
+    }
+
+    /// Passes over up to `n` messages, and returns how many that were.
+    pub fn skip(&mut self, n: u64) -> u64 {
+        let mut left = n;
+        self.runs.retain_mut(|Run { positions, .. }| {
+            let skipped = left.min(positions.end - positions.start);
+            positions.start += skipped;
+            left -= skipped;
+            positions.start < positions.end
+        });
+        n - left
+    }
+
+    /// Returns the chunk that must be passed to [`Self::load`] before [`Self::messages`], if any.
+    #[must_use]
+    pub fn chunk(&self) -> Option<ChunkId> {
+        match self.content {
+            Content::PagedOut(id) if !self.runs.is_empty() => Some(id),
+            Content::PagedOut(_) | Content::Loaded(_) => None,
+        }
+    }
+
+    /// Decodes the bytes of [`Self::chunk`].
+    ///
+    /// # Errors
+    ///
+    /// If they are corrupt or do not hold the slice's messages.
+    pub fn load(&mut self, data: &Bytes) -> Result<(), Corrupt> {
+        let mut reader = Reader::sharing(data);
+        let (first, block) = read_chunk(&mut reader, None)?;
+        if first != self.first || block.len() != self.n || !reader.is_at_end() {
+            return Err(reader.corrupt("chunk has the wrong positions"));
+        }
+        let mut positions = self.runs.iter().flat_map(|run| run.positions.clone());
+        if block.holes() > 0 && positions.any(|at| block.is_hole((at - first.index()) as u32)) {
+            return Err(reader.corrupt("chunk lacks a live message"));
+        }
+        self.content = Content::Loaded(Arc::new(block));
+        Ok(())
+    }
+
+    /// Returns the messages in order.
+    ///
+    /// # Panics
+    ///
+    /// If [`Self::chunk`] has not been loaded.
+    pub fn messages(&self, era: Era) -> impl Iterator<Item = BrowsedMessage<'_>> {
+        let positions =
+            self.runs.iter().flat_map(|run| run.positions.clone().map(move |at| (at, run)));
+        positions.map(move |(at, run)| {
+            let Content::Loaded(block) = &self.content else {
+                panic!("read a slice whose chunk is not loaded")
+            };
+            let record = block.record((at - self.first.index()) as u32);
+            let stamped = record.expires_at().filter(|_| self.from_stream);
+            BrowsedMessage {
+                cursor: Cursor { era, seq: Seq::new(self.first.level(), at) },
+                record,
+                redelivered: !self.from_stream && (run.redelivered || record.redelivered()),
+                returns: if self.from_stream { ReturnCounts::default() } else { run.returns },
+                arrived: stamped.map_or_else(|| self.arrived.clone(), |at| at..=at),
+                from_stream: self.from_stream,
+            }
+        })
+    }
+}

@@ -1,0 +1,196 @@
+//! [`QueueBrowser`]: scans the queues that this node leads, and removes chosen messages from them.
+
+use std::sync::Arc;
+
+use leveret_engine::browse::{Cursor, Era, START, Slice};
+use leveret_engine::view::{QueueOutline, Scan, Scanned, Visitor, WorkbenchError};
+use leveret_engine::{ChunkId, Effects, Queue, QueueId, Seq, Timestamp};
+use leveret_store::MessageStore;
+
+use crate::dispatch::Dispatcher;
+use crate::executor::QueueExecutor;
+use crate::state::{NodeState, QueueCell, Turn, chunk_key};
+
+/// The workbench's access to queues. Each call locks a queue for one block or one batch at a time.
+pub struct QueueBrowser {
+    state: Arc<NodeState>,
+    executor: Arc<QueueExecutor>,
+    dispatcher: Arc<Dispatcher>,
+    /// The start of this process, which delimits the eras of unreplicated queues.
+    started: Timestamp,
+}
+
+impl QueueBrowser {
+    pub(super) fn new(
+        state: &Arc<NodeState>,
+        executor: &Arc<QueueExecutor>,
+        dispatcher: &Arc<Dispatcher>,
+        started: Timestamp,
+    ) -> Self {
+        let (state, executor) = (Arc::clone(state), Arc::clone(executor));
+        Self { state, executor, dispatcher: Arc::clone(dispatcher), started }
+    }
+
+    /// Returns the current era, counts and ends of a queue.
+    ///
+    /// # Errors
+    /// If this node does not lead the queue.
+    pub fn outline(&self, queue: QueueId) -> Result<QueueOutline, WorkbenchError> {
+        let cell = self.cell(queue)?;
+        let queue = cell.queue.lock();
+        Ok(QueueOutline {
+            era: self.era(&queue)?,
+            counts: queue.counts(),
+            ends: queue.level_ends(),
+        })
+    }
+
+    /// Visits ready messages in order until `visit` breaks. Paged-out blocks are read from `store`
+    /// one at a time and bypass the queue. `visit` runs without a lock.
+    ///
+    /// # Errors
+    /// If this node does not lead the queue, the cursor is stale, or a chunk is unreadable.
+    pub fn scan(
+        &self,
+        scan: &Scan,
+        store: &dyn MessageStore,
+        visit: Visitor<'_>,
+    ) -> Result<Scanned, WorkbenchError> {
+        let outline = self.outline(scan.queue)?;
+        let until = scan.until.clone().unwrap_or_else(|| outline.ends.clone());
+        let Cursor { era, mut seq } = scan.from.unwrap_or(Cursor { era: outline.era, seq: START });
+        let (mut n_to_skip, mut n_visited, mut unreadable) = (scan.skip, 0, None);
+        let only = scan.only.as_deref();
+        while let Some(from) = only.map_or(Some(seq), |only| only.next_from(seq)) {
+            let cell = self.cell(scan.queue)?;
+            let Some(mut slice) = self.slice(&cell, Cursor { era, seq: from }, &until)? else {
+                break;
+            };
+            let n_skipped = slice.skip(n_to_skip);
+            if let Some(chunk) = slice.chunk()
+                && let Err(reason) = load(&mut slice, chunk, &cell, store)
+            {
+                // The chunk may have been rewritten or dropped since the slice was taken.
+                if unreadable.replace(chunk) != Some(chunk) {
+                    continue;
+                }
+                let text = format!("cannot read messages from disk: {reason}");
+                return Err(WorkbenchError::Unavailable(text));
+            }
+            n_to_skip -= n_skipped;
+            for message in
+                slice.messages(era).filter(|it| only.is_none_or(|only| only.contains(it)))
+            {
+                if visit(&message).is_break() {
+                    return Ok(Scanned { outline, n_visited, next: Some(message.cursor) });
+                }
+                n_visited += 1;
+            }
+            seq = slice.end();
+        }
+        Ok(Scanned { outline, n_visited, next: None })
+    }
+
+    /// Holds those of the `chosen` messages that are ready, and returns their positions in
+    /// ascending order. The caller must pass each to [`Self::remove_held`] or
+    /// [`Self::release_held`].
+    ///
+    /// # Errors
+    /// If this node does not lead the queue in `era`, or the queue is paused.
+    pub fn hold(
+        &self,
+        (queue, era): (QueueId, Era),
+        chosen: &[Seq],
+        now: Timestamp,
+    ) -> Result<Vec<Seq>, WorkbenchError> {
+        self.change(&self.cell(queue)?, now, |queue, fx| {
+            self.check_removable(queue, era).map(|()| queue.hold(chosen, now, fx))
+        })
+    }
+
+    /// Purges those of the `chosen` messages that are ready, and returns their number.
+    ///
+    /// # Errors
+    /// As [`Self::hold`].
+    pub fn delete(
+        &self,
+        (queue, era): (QueueId, Era),
+        chosen: &[Seq],
+        now: Timestamp,
+    ) -> Result<u64, WorkbenchError> {
+        self.change(&self.cell(queue)?, now, |queue, fx| {
+            self.check_removable(queue, era).map(|()| queue.delete_ready(chosen, now, fx))
+        })
+    }
+
+    /// Removes held messages, and returns their number. It is lower if a leader change has ended
+    /// their hold.
+    pub fn remove_held(&self, queue: QueueId, held: &[Seq], now: Timestamp) -> u64 {
+        let Some(cell) = self.state.queues().get(queue) else { return 0 };
+        self.change(&cell, now, |queue, fx| queue.remove_held(held, now, fx))
+    }
+
+    /// Makes held messages ready again. Other positions are ignored.
+    pub fn release_held(&self, queue: QueueId, held: &[Seq], now: Timestamp) {
+        if let Some(cell) = self.state.queues().get(queue) {
+            self.change(&cell, now, |queue, fx| queue.release_held(held, now, fx));
+        }
+    }
+
+    fn cell(&self, queue: QueueId) -> Result<Arc<QueueCell>, WorkbenchError> {
+        let cell = self.state.queues().get(queue).ok_or(WorkbenchError::QueueGone)?;
+        if self.state.peers().leads(queue) { Ok(cell) } else { Err(WorkbenchError::NotLeader) }
+    }
+
+    fn era(&self, queue: &Queue) -> Result<Era, WorkbenchError> {
+        match (queue.is_leader(), queue.has_replicas()) {
+            (false, _) => Err(WorkbenchError::NotLeader),
+            (true, true) => Ok(Era::replicated(queue.id())),
+            (true, false) => Ok(Era::local(queue.id(), self.started)),
+        }
+    }
+
+    fn check_era(&self, queue: &Queue, era: Era) -> Result<(), WorkbenchError> {
+        if self.era(queue)? == era { Ok(()) } else { Err(WorkbenchError::Stale) }
+    }
+
+    fn check_removable(&self, queue: &Queue, era: Era) -> Result<(), WorkbenchError> {
+        self.check_era(queue, era)?;
+        if queue.can_remove_chosen() { Ok(()) } else { Err(WorkbenchError::Paused) }
+    }
+
+    fn slice(
+        &self,
+        cell: &QueueCell,
+        from: Cursor,
+        until: &[Seq],
+    ) -> Result<Option<Slice>, WorkbenchError> {
+        let queue = cell.queue.lock();
+        self.check_era(&queue, from.era).map(|()| queue.slice(from.seq, until))
+    }
+
+    fn change<R>(
+        &self,
+        cell: &Arc<QueueCell>,
+        now: Timestamp,
+        work: impl FnOnce(&mut Queue, &mut Effects) -> R,
+    ) -> R {
+        let mut turn = Turn::new(now);
+        let result = self.executor.with_queue(cell, &mut turn, work);
+        // A `basic.get` may be waiting for a paged-out head that is no longer the head.
+        self.executor.retry_gets(cell, &mut turn);
+        self.dispatcher.finish(&mut turn);
+        result
+    }
+}
+
+fn load(
+    slice: &mut Slice,
+    chunk: ChunkId,
+    cell: &QueueCell,
+    store: &dyn MessageStore,
+) -> Result<(), String> {
+    let slot = cell.journal.slot().ok_or("the queue has no stored data")?;
+    let data = store.read_chunk(&chunk_key(slot, chunk)).map_err(|error| error.to_string())?;
+    slice.load(&data).map_err(|error| error.to_string())
+}
