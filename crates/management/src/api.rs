@@ -24,6 +24,7 @@ mod stats;
 mod status;
 mod users;
 mod vhosts;
+mod workbench;
 
 use crate::State;
 use crate::audit;
@@ -309,6 +310,11 @@ fn leveret_routes() -> Router<App> {
         .route("/leveret/redrives", get(redrives::list).post(redrives::start))
         .route("/leveret/redrives/{id}", get(redrives::one).delete(redrives::cancel))
         .route("/leveret/queues/{vhost}/{name}/messages", get(messages::peek).post(redrives::put))
+        .route("/leveret/queues/{vhost}/{name}/messages/{id}", get(workbench::one))
+        .route("/leveret/queues/{vhost}/{name}/messages/{id}/replay", post(workbench::replay::post))
+        .route("/leveret/queues/{vhost}/{name}/browse", get(workbench::browse))
+        .route("/leveret/queues/{vhost}/{name}/summary", get(workbench::summary))
+        .route("/leveret/queues/{vhost}/{name}/export", get(workbench::export::get))
         .route("/leveret/exchanges/{vhost}/{name}/delayed", get(delayed::list))
         .route("/leveret/exchanges/{vhost}/{name}/delayed/{id}", delete(delayed::cancel))
         .route("/leveret/maintenance", put(maintenance::drain).delete(maintenance::revive))

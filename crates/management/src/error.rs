@@ -3,7 +3,7 @@
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use leveret_engine::BrokerError;
-use leveret_engine::view::ReplicaChangeError;
+use leveret_engine::view::{ReplicaChangeError, WorkbenchError};
 use serde_json::{Value, json};
 
 /// An error response.
@@ -186,6 +186,22 @@ impl From<ReplicaChangeError> for ApiError {
         match error {
             ReplicaChangeError::Refused(reason) => Self::bad_request(reason),
             ReplicaChangeError::Broker(error) => error.into(),
+        }
+    }
+}
+
+impl From<WorkbenchError> for ApiError {
+    fn from(error: WorkbenchError) -> Self {
+        let reason = error.to_string();
+        match error {
+            WorkbenchError::QueueGone | WorkbenchError::MessageGone => Self::missing(reason),
+            WorkbenchError::Stale | WorkbenchError::NotCounted(_) => {
+                Self::new(StatusCode::CONFLICT, "conflict", reason)
+            }
+            WorkbenchError::NotLeader | WorkbenchError::Paused | WorkbenchError::Unavailable(_) => {
+                Self::unavailable(reason)
+            }
+            WorkbenchError::Refused(_) => Self::bad_request(reason),
         }
     }
 }

@@ -4,3 +4,4 @@ pub(crate) mod backend;
 pub(crate) mod control;
 mod internal_client;
 pub(crate) mod process_view;
+mod workbench;

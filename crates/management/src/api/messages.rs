@@ -11,6 +11,7 @@ use crate::list::{JsonStream, Key, LISTING, Rows};
 use axum::extract::{Path, Query, State};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use leveret_engine::QueueMeta;
 use leveret_engine::auth::Resource;
 use leveret_engine::error::Permission;
 use leveret_engine::limits::NAME_BYTES_MAX;
@@ -33,14 +34,14 @@ const NOT_IMPLEMENTED: u16 = 540;
 const PEEK_COUNT_MAX: u32 = 10_000;
 
 /// The memory for the messages of all gets and peeks, until they are written.
-static FETCHED: MemoryBudget = MemoryBudget::mib(512);
+pub(super) static FETCHED: MemoryBudget = MemoryBudget::mib(512);
 
 /// The amount at which the backend ends a get, which is reserved while the size is unknown.
-const FETCH_BYTES: usize = 64 * 1024 * 1024;
+pub(super) const FETCH_BYTES: usize = 64 * 1024 * 1024;
 
 /// How payloads are encoded in responses.
 #[derive(Clone, Copy)]
-enum Encoding {
+pub(super) enum Encoding {
     /// As a string if the payload is valid UTF-8, otherwise as base64.
     Auto,
     Base64,
@@ -149,13 +150,7 @@ pub(super) async fn peek(
     request: ApiRequest,
     caller: Caller,
 ) -> ApiResult {
-    let queue = queues::find(&app, &caller, &vhost, &name)?;
-    // A peek removes nothing, so read permission on its exchange is enough for a backing queue.
-    let source = Resource::Queue(&name);
-    let source = source.owning_exchange().map_or(source, Resource::Exchange);
-    let user = caller.user();
-    caller.authorize(|| app.read(|it| it.check(user, &vhost, Permission::Read, source))).await?;
-    queues::check_not_exclusive(&queue)?;
+    let queue = find_readable(&app, &caller, &vhost, &name).await?;
     let encoding = encoding(query.encoding.as_deref().unwrap_or("auto"))?;
     if let Some(node) = queues::remote_leader(&app, &queue) {
         return app.forward(&node, &caller, &request, Vec::new()).await;
@@ -171,6 +166,23 @@ pub(super) async fn peek(
         ApiError::unavailable("timed out reading messages from disk; request fewer messages")
     })?;
     reply_messages(seen, encoding, reservation).await
+}
+
+/// Returns a queue whose messages the caller may read without removing them.
+pub(super) async fn find_readable(
+    app: &App,
+    caller: &Caller,
+    vhost: &str,
+    name: &str,
+) -> Result<Arc<QueueMeta>, ApiError> {
+    let queue = queues::find(app, caller, vhost, name)?;
+    // Nothing is removed, so read permission on its exchange is enough for a backing queue.
+    let source = Resource::Queue(name);
+    let source = source.owning_exchange().map_or(source, Resource::Exchange);
+    let user = caller.user();
+    caller.authorize(|| app.read(|it| it.check(user, vhost, Permission::Read, source))).await?;
+    queues::check_not_exclusive(&queue)?;
+    Ok(queue)
 }
 
 /// Checks the vhost first, so that a missing or hidden one is reported before the objects in it.
@@ -193,7 +205,7 @@ fn settle(word: &str) -> Result<AdminAckMode, ApiError> {
     })
 }
 
-fn encoding(word: &str) -> Result<Encoding, ApiError> {
+pub(super) fn encoding(word: &str) -> Result<Encoding, ApiError> {
     match word {
         "auto" => Ok(Encoding::Auto),
         "base64" => Ok(Encoding::Base64),
@@ -216,7 +228,7 @@ pub fn message_json(message: &AdminMessage) -> Value {
     to_json(message, Encoding::Auto)
 }
 
-fn to_json(message: &AdminMessage, encoding: Encoding) -> Value {
+pub(super) fn to_json(message: &AdminMessage, encoding: Encoding) -> Value {
     let text = match encoding {
         Encoding::Auto => str::from_utf8(&message.body).ok(),
         Encoding::Base64 => None,
@@ -290,8 +302,12 @@ fn payload(fields: &Fields) -> Result<Vec<u8>, ApiError> {
     let Some(Value::String(payload)) = fields.get("payload") else {
         return Err(ApiError::bad_request("payload_not_string"));
     };
-    match fields.required_text("payload_encoding")? {
-        "string" => Ok(payload.clone().into_bytes()),
+    decode_payload(payload, fields.required_text("payload_encoding")?)
+}
+
+pub(super) fn decode_payload(payload: &str, encoding: &str) -> Result<Vec<u8>, ApiError> {
+    match encoding {
+        "string" => Ok(payload.as_bytes().to_vec()),
         "base64" => {
             STANDARD.decode(payload).map_err(|_| ApiError::bad_value("not_base64", payload))
         }

@@ -1,8 +1,10 @@
-//! `/leveret/redrives`: moves messages out of a queue, either to a given queue or, for dead
-//! letters, back to their original queue.
+//! `/leveret/redrives`: jobs that delete selected messages of a queue, or move them to a given
+//! queue or, for dead letters, back to their original queue.
 //!
 //! RabbitMQ has no equivalent; its web UI moves whole queues with a shovel.
 
+use super::workbench::filter::{Filter, check_reason};
+use super::workbench::{check_not_stream, find_workbench, parse_ids};
 use super::{ApiResult, App, no_content, reply};
 use crate::aggregate::{self, ApiRequest};
 use crate::body::{Document, Fields, RequestBody};
@@ -16,9 +18,12 @@ use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_engine::auth::Resource;
+use leveret_engine::browse::MessageId;
 use leveret_engine::error::Permission;
 use leveret_engine::limits::NAME_BYTES_MAX;
-use leveret_engine::view::{PutMessage, Redrive, RedriveFailure, RedriveState, RedriveView};
+use leveret_engine::view::{
+    JobDetails, JobScope, PutMessage, Redrive, RedriveFailure, RedriveState, RedriveView,
+};
 use leveret_engine::{BrokerError, QueueMeta, Timestamp};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
@@ -27,6 +32,9 @@ use std::sync::Arc;
 /// the exchange and the routing key.
 const PUT_OVERHEAD_BYTES: usize = 136 * 1024;
 
+/// The maximum number of ids in a job's request.
+const IDS_MAX: usize = 1000;
+
 /// The threads that decode imported messages.
 static DECODING: Workers = Workers::new(2);
 
@@ -34,8 +42,11 @@ pub(super) async fn list(State(app): State<App>, request: ApiRequest, caller: Ca
     caller.require_policymaker()?;
     let mut peers = app.gather(&caller, &request).await;
     let all = app.propose.redrives();
-    let mut seen: Value =
-        all.iter().filter(|view| is_visible(&app, &caller, view)).map(to_json).collect();
+    let mut seen: Value = all
+        .iter()
+        .filter(|view| is_visible(&app, &caller, view))
+        .map(|view| to_json(&app, view))
+        .collect();
     for part in peers.take_values() {
         aggregate::merge(&mut seen, part);
     }
@@ -67,7 +78,7 @@ pub(super) async fn one(
     }
     let all = app.propose.redrives();
     let view = all.iter().find(|view| view.id == id && is_visible(&app, &caller, view));
-    reply(to_json(view.ok_or_else(ApiError::not_found)?))
+    reply(to_json(&app, view.ok_or_else(ApiError::not_found)?))
 }
 
 pub(super) async fn cancel(
@@ -100,29 +111,50 @@ pub(super) async fn start(
 ) -> ApiResult {
     caller.require_policymaker()?;
     let fields = body.fields().await?;
-    let wanted = caller.authorize(|| parse_redrive(&app, &caller, &fields)).await?;
+    let (wanted, scope) = caller.authorize(|| parse_redrive(&app, &caller, &fields)).await?;
     let queue = super::queues::find(&app, &caller, &wanted.vhost, &wanted.queue)?;
+    check_not_stream(&queue)?;
     if let Some(node) = super::queues::remote_leader(&app, &queue) {
         return app.forward(&node, &caller, &request, fields.to_bytes()).await;
     }
-    let id = app.propose.redrive(wanted).ok_or_else(|| {
-        ApiError::bad_request("too many redrives are running; wait for one to finish or cancel one")
-    })?;
+    super::queues::check_leader(&app, &queue)?;
+    let is_plain = SCOPE_FIELDS.iter().all(|key| fields.get(key).is_none());
+    let id = match find_workbench(&app) {
+        Err(_) if is_plain => app.propose.redrive(wanted).ok_or_else(|| {
+            let reason = "too many redrives are running; wait for one to finish or cancel one";
+            ApiError::bad_request(reason)
+        })?,
+        workbench => workbench?.start(wanted, scope)?,
+    };
     let all = app.propose.redrives();
-    let view = all.iter().find(|view| view.id == id).map_or(Value::Null, to_json);
+    let view = all.iter().find(|view| view.id == id).map(|view| to_json(&app, view));
     Ok((StatusCode::ACCEPTED, axum::Json(view)).into_response())
 }
 
 const FIELDS: [&str; 9] =
     ["vhost", "queue", "to", "died_in", "reason", "older_than", "rate", "limit", "dry_run"];
 
-fn parse_redrive(app: &App, caller: &Caller, fields: &Fields) -> Result<Redrive, ApiError> {
-    if let Some(unknown) = fields.0.keys().find(|key| !FIELDS.contains(&key.as_str())) {
-        let reason = format!("unknown field {unknown}; valid fields are {}", FIELDS.join(", "));
-        return Err(ApiError::bad_request(reason));
-    }
-    let (vhost, queue) = (fields.required_text("vhost")?, fields.required_text("queue")?);
-    let to = fields.text("to")?;
+/// The fields that make up a [`JobScope`].
+const SCOPE_FIELDS: [&str; 4] = ["action", "filter", "ids", "counted"];
+
+/// Fails if the body has a field that is not in `known`.
+pub(super) fn check_known(fields: &Fields, known: &[&str]) -> Result<(), ApiError> {
+    let Some(unknown) = fields.0.keys().find(|key| !known.contains(&key.as_str())) else {
+        return Ok(());
+    };
+    let reason = format!("unknown field {unknown}; valid fields are {}", known.join(", "));
+    Err(ApiError::bad_request(reason))
+}
+
+/// Checks that the caller may take messages out of a queue and, if `publishes`, put them into `to`
+/// or into the queues that they came from.
+pub(super) fn check_access(
+    app: &App,
+    caller: &Caller,
+    (vhost, queue): (&str, &str),
+    to: Option<&str>,
+    publishes: bool,
+) -> Result<(), ApiError> {
     app.read(|topology| {
         caller.require_policymaker_in(topology, vhost)?;
         caller.check_objects_visible(topology, vhost)?;
@@ -131,39 +163,76 @@ fn parse_redrive(app: &App, caller: &Caller, fields: &Fields) -> Result<Redrive,
                 return Err(ApiError::not_found().or_missing("queue_not_found"));
             }
         }
+        let check = |permission, on| topology.check(caller.user(), vhost, permission, on);
         // Moving a message needs the same permission as publishing to the default exchange.
-        let write = topology.check(caller.user(), vhost, Permission::Write, Resource::Exchange(""));
-        let read = topology.check(caller.user(), vhost, Permission::Read, Resource::Queue(queue));
-        write.and(read)?;
+        let write =
+            if publishes { check(Permission::Write, Resource::Exchange("")) } else { Ok(()) };
+        write.and(check(Permission::Read, Resource::Queue(queue)))?;
         caller.check_can_connect(topology, vhost)?;
         if let Some(source) = topology.queue(vhost, queue) {
             super::queues::check_not_exclusive(source)?;
         }
         to.and_then(|to| topology.queue(vhost, to)).map_or(Ok(()), |to| check_target(to))
-    })?;
+    })
+}
+
+fn parse_redrive(
+    app: &App,
+    caller: &Caller,
+    fields: &Fields,
+) -> Result<(Redrive, JobScope), ApiError> {
+    check_known(fields, &[&FIELDS[..], &SCOPE_FIELDS].concat())?;
+    let (vhost, queue) = (fields.required_text("vhost")?, fields.required_text("queue")?);
+    let (to, scope) = (fields.text("to")?, parse_scope(fields, app.propose.now())?);
+    check_access(app, caller, (vhost, queue), to, !scope.deletes)?;
     if to == Some(queue) {
         return Err(ApiError::bad_request("the target queue must differ from the source queue"));
     }
-    let positive = |key: &str| match fields.integer(key)? {
-        None => Ok(None),
-        Some(n @ 1..) => Ok(Some(n as u64)),
-        Some(n) => Err(ApiError::bad_request(format!("{key} must be at least 1, got {n}"))),
-    };
-    let older = positive("older_than")?;
+    let older = positive(fields, "older_than")?;
     let now = app.propose.now();
     let text = |key: &str| Ok::<_, ApiError>(fields.text(key)?.map(Arc::from));
-    Ok(Redrive {
+    let wanted = Redrive {
         user: Arc::clone(caller.user()),
         vhost: vhost.into(),
         queue: queue.into(),
         to: to.map(Arc::from),
         died_in: text("died_in")?,
-        reason: text("reason")?,
+        reason: fields.text("reason")?.map(check_reason).transpose()?.map(Arc::from),
         before: older.map(|seconds| Timestamp(now.0.saturating_sub(seconds.saturating_mul(1000)))),
-        rate: positive("rate")?.map(|rate| u32::try_from(rate).unwrap_or(u32::MAX)),
-        limit: positive("limit")?,
+        rate: positive(fields, "rate")?.map(|rate| u32::try_from(rate).unwrap_or(u32::MAX)),
+        limit: positive(fields, "limit")?,
         dry_run: fields.flag("dry_run")?,
-    })
+    };
+    Ok((wanted, scope))
+}
+
+fn parse_scope(fields: &Fields, now: Timestamp) -> Result<JobScope, ApiError> {
+    let deletes = match (fields.text("action")?, fields.get("to")) {
+        (None, _) | (Some("redrive"), None) | (Some("move"), Some(_)) => false,
+        (Some("delete"), None) => true,
+        _ => {
+            let reason = "action must be move with `to`, or redrive or delete without it";
+            return Err(ApiError::bad_request(reason));
+        }
+    };
+    let filter = fields.get("filter").map(|filter| Filter::parse(filter, now)).transpose()?;
+    let ids = fields.string_list("ids")?;
+    let ids = ids.map(|ids| parse_ids(ids.iter().map(|id| &**id), IDS_MAX)).transpose()?;
+    let counted = positive(fields, "counted")?;
+    if deletes && ids.is_none() && counted.is_none() && !fields.flag("dry_run")? {
+        let reason = "a delete needs `ids`, or `counted` with the id of its completed dry run";
+        return Err(ApiError::bad_request(reason));
+    }
+    let filter = filter.map(|filter| Arc::new(filter) as _);
+    Ok(JobScope { deletes, filter, ids: ids.map(Arc::from), counted })
+}
+
+fn positive(fields: &Fields, key: &str) -> Result<Option<u64>, ApiError> {
+    match fields.integer(key)? {
+        None => Ok(None),
+        Some(n @ 1..) => Ok(Some(n as u64)),
+        Some(n) => Err(ApiError::bad_request(format!("{key} must be at least 1, got {n}"))),
+    }
 }
 
 /// Fails if messages may not be put directly into the queue, because it belongs to a connection or
@@ -175,7 +244,17 @@ fn check_target(queue: &QueueMeta) -> Result<(), ApiError> {
     super::queues::check_not_exclusive(queue)
 }
 
-fn to_json(view: &RedriveView) -> Value {
+fn to_json(app: &App, view: &RedriveView) -> Value {
+    let details = app.propose.workbench().and_then(|workbench| workbench.details(view.id));
+    let JobDetails { scope, n_deleted, n_missing, failed_ids } = details.unwrap_or_default();
+    let action = match view.wanted.to {
+        Some(_) => "move",
+        None if scope.deletes => "delete",
+        None => "redrive",
+    };
+    let filter = scope.filter.and_then(|filter| serde_json::from_str::<Value>(filter.text()).ok());
+    let failures = view.failures.iter().enumerate();
+    let failures = failures.map(|(at, failure)| failure_json(failure, failed_ids.get(at)));
     let (state, error) = match &view.state {
         RedriveState::Running => ("running", None),
         RedriveState::Done => ("done", None),
@@ -207,12 +286,18 @@ fn to_json(view: &RedriveView) -> Value {
         "moved": view.moved.values().sum::<u64>(),
         "moved_to": targets,
         "failed": view.failed,
-        "failures": view.failures.iter().map(failure_json).collect::<Vec<_>>(),
+        "failures": failures.collect::<Vec<_>>(),
+        "action": action,
+        "filter": filter,
+        "counted": scope.counted,
+        "deleted": n_deleted,
+        "missing": n_missing,
     })
 }
 
-fn failure_json(failure: &RedriveFailure) -> Value {
+fn failure_json(failure: &RedriveFailure, id: Option<&MessageId>) -> Value {
     json!({
+        "id": id.map(MessageId::to_string),
         "position": failure.position,
         "message_id": failure.message_id,
         "queue": failure.queue.as_deref(),

@@ -61,6 +61,18 @@ async fn invalid_redrive_is_rejected() {
             "{body}"
         );
     }
+    for (key, value, reason) in [
+        ("reason", json!("rejectd"), "unknown reason rejectd"),
+        ("action", json!("move"), "action must be"),
+        ("action", json!("delete"), "a delete needs `ids`, or `counted`"),
+        ("filter", json!({"bdy": "x"}), "invalid filter"),
+        ("ids", json!(["7"]), "'7' is not a message id"),
+        ("ids", json!([]), "ids must have between 1 and 1000"),
+    ] {
+        let body = json!({"vhost": "/", "queue": "dead", key: value});
+        let reply = fake.call("POST", PATH, Some(body)).await;
+        assert!(reply.body["reason"].as_str().unwrap().starts_with(reason), "{}", reply.body);
+    }
     let reply = fake.call("POST", PATH, Some(json!({"vhost": "/", "que": "dead"}))).await;
     assert!(reply.body["reason"].as_str().unwrap().starts_with("unknown field que"));
     assert!(fake.redrives.lock().unwrap().is_empty());

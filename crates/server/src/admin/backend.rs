@@ -1,7 +1,7 @@
 //! [`AdminBackend`]: applies the management API's changes to the node and waits for their results.
 
 use crate::admin::internal_client;
-use crate::admin::internal_client::redrive::Redrives;
+use crate::admin::workbench::NodeWorkbench;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::config::vhost_defaults::VhostDefaults;
@@ -9,10 +9,11 @@ use leveret_engine::auth::{LoginRequest, LoginResult, User};
 use leveret_engine::command::Outcome;
 use leveret_engine::view::{
     AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, BoxFuture,
-    DeleteConditions, Proposer, PutMessage, Redrive, RedriveView, Registry,
+    DeleteConditions, JobScope, Proposer, PutMessage, Redrive, RedriveView, Registry, Workbench,
 };
 use leveret_engine::{AuthError, BrokerError, Command, ConnectionId, QueueId, Timestamp};
 use leveret_node::Node;
+use leveret_store::MessageStore;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -33,19 +34,25 @@ const UNACKNOWLEDGED_TEXT: &str = "the change was not acknowledged by every node
 pub(crate) struct AdminBackend {
     pub(crate) node: Arc<Node>,
     pub(crate) clock: Arc<Clock>,
-    redrives: Redrives,
+    workbench: Arc<NodeWorkbench>,
     vhost_defaults: VhostDefaults,
     message_bytes_max: usize,
 }
 
 impl AdminBackend {
-    pub(crate) fn new(node: Arc<Node>, clock: Arc<Clock>, config: &Config) -> Self {
-        let redrives = Redrives::new(Arc::clone(&node), Arc::clone(&clock));
+    pub(crate) fn new(
+        node: Arc<Node>,
+        clock: Arc<Clock>,
+        store: &Arc<dyn MessageStore>,
+        config: &Config,
+    ) -> Self {
+        let (store, frame_max) = (Arc::downgrade(store), config.amqp.frame_max);
+        let workbench = NodeWorkbench::new(Arc::clone(&node), Arc::clone(&clock), store, frame_max);
         let message_bytes_max = config.amqp.max_message_size.0 as usize;
         Self {
             node,
             clock,
-            redrives,
+            workbench: Arc::new(workbench),
             vhost_defaults: VhostDefaults::new(config),
             message_bytes_max,
         }
@@ -216,7 +223,11 @@ impl Proposer for AdminBackend {
     }
 
     fn redrive(&self, wanted: Redrive) -> Option<u64> {
-        self.redrives.begin(wanted)
+        self.workbench.start(wanted, JobScope::default()).ok()
+    }
+
+    fn workbench(&self) -> Option<Arc<dyn Workbench>> {
+        Some(Arc::clone(&self.workbench) as _)
     }
 
     fn now(&self) -> Timestamp {
@@ -224,11 +235,11 @@ impl Proposer for AdminBackend {
     }
 
     fn redrives(&self) -> Vec<RedriveView> {
-        self.redrives.views()
+        self.workbench.views()
     }
 
     fn cancel_redrive(&self, id: u64) -> bool {
-        self.redrives.cancel(id)
+        self.workbench.cancel(id)
     }
 
     fn close_connection(&self, id: ConnectionId, reason: &str) -> bool {

@@ -3,8 +3,7 @@
 //! All but peek go through a [`leveret_frontend::InternalClient`], so permissions, limits and
 //! errors are the same as for an AMQP client. This module contains no broker rule.
 
-pub(crate) mod redrive;
-mod session;
+pub(super) mod session;
 
 use crate::clock::Clock;
 use leveret_engine::Settlement;

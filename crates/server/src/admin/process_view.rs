@@ -99,6 +99,10 @@ impl ProcessView {
     pub(crate) fn readings(&self) -> Readings {
         self.last.lock().0
     }
+
+    pub(crate) fn message_store(&self) -> &Arc<dyn MessageStore> {
+        &self.store
+    }
 }
 
 impl NodeView for ProcessView {

@@ -217,11 +217,16 @@ impl Server {
 
     /// Returns the state behind the management API and the metrics.
     fn management_state(&self, config: &Config) -> State {
-        let (node, clock) = (&self.node, &self.clock);
+        let (node, clock, store) = (&self.node, &self.clock, self.live.view.message_store());
         State {
             registry: Arc::clone(node) as _,
             node: Arc::clone(&self.live.view) as _,
-            propose: Arc::new(AdminBackend::new(Arc::clone(node), Arc::clone(clock), config)),
+            propose: Arc::new(AdminBackend::new(
+                Arc::clone(node),
+                Arc::clone(clock),
+                store,
+                config,
+            )),
             cluster: Arc::new(ClusterView {
                 node: Arc::clone(node),
                 consensus: Arc::clone(&self.raft.consensus),

@@ -3,7 +3,9 @@
 use crate::body::Fields;
 use crate::error::ApiError;
 use crate::json;
-use leveret_engine::view::{Properties, PropertiesWriter, Table};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use leveret_engine::view::{Properties, PropertiesWriter, Table, TableView, TableWriter};
 use serde_json::{Map, Value, json};
 
 /// Converts encoded properties to JSON, omitting those that are not set.
@@ -43,8 +45,13 @@ pub(in crate::api) fn to_json(bytes: &[u8]) -> Value {
     if fields.is_empty() { json!([]) } else { Value::Object(fields) }
 }
 
-/// Encodes the `properties` field of a request body. Unknown keys are ignored.
+/// Encodes the `properties` field of a request body. Unknown keys are ignored. The field
+/// `properties_base64` of an exported message takes precedence, because it keeps the AMQP types.
 pub(super) fn read(fields: &Fields) -> Result<Vec<u8>, ApiError> {
+    if let Some(text) = fields.text("properties_base64")? {
+        let bytes = STANDARD.decode(text).ok().filter(|it| Properties::new(it).check().is_ok());
+        return bytes.ok_or_else(|| ApiError::bad_request("properties_base64 is invalid"));
+    }
     let given = match fields.get("properties") {
         Some(Value::Object(given)) => given,
         // RabbitMQ renders an empty object as an empty list, and clients send that back.
@@ -82,6 +89,81 @@ pub(super) fn read(fields: &Fields) -> Result<Vec<u8>, ApiError> {
     writer.to_bytes().map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
+/// Applies `changes` to encoded properties. A `null` removes a property or a header. Properties and
+/// headers that are not named keep their bytes.
+pub(in crate::api) fn edit(original: &[u8], changes: &Value) -> Result<Vec<u8>, ApiError> {
+    let Value::Object(changes) = changes else {
+        return Err(ApiError::bad_request("properties is not an object"));
+    };
+    let old = Properties::new(original);
+    let headers = match changes.get("headers") {
+        None => old.headers().map(|headers| headers.as_bytes().to_vec()),
+        Some(Value::Null) => None,
+        Some(Value::Object(new)) => Some(edit_headers(old.headers().unwrap_or_default(), new)?),
+        Some(_) => return Err(ApiError::bad_value("not_a_table", "headers")),
+    };
+    let mut edit = Edit { changes, known: vec!["headers"] };
+    let writer = PropertiesWriter {
+        content_type: edit.apply("content_type", old.content_type(), text)?,
+        content_encoding: edit.apply("content_encoding", old.content_encoding(), text)?,
+        headers: headers.as_deref(),
+        delivery_mode: edit.apply("delivery_mode", old.delivery_mode(), number)?,
+        priority: edit.apply("priority", old.priority(), number)?,
+        correlation_id: edit.apply("correlation_id", old.correlation_id(), text)?,
+        reply_to: edit.apply("reply_to", old.reply_to(), text)?,
+        expiration: edit.apply("expiration", old.expiration(), text)?,
+        message_id: edit.apply("message_id", old.message_id(), text)?,
+        timestamp: edit.apply("timestamp", old.timestamp(), number)?,
+        type_: edit.apply("type", old.type_(), text)?,
+        user_id: edit.apply("user_id", old.user_id(), text)?,
+        app_id: edit.apply("app_id", old.app_id(), text)?,
+        cluster_id: edit.apply("cluster_id", old.cluster_id(), text)?,
+    };
+    if let Some(unknown) = changes.keys().find(|key| !edit.known.contains(&key.as_str())) {
+        let known = edit.known.join(", ");
+        let reason = format!("unknown property {unknown}; valid properties are {known}");
+        return Err(ApiError::bad_request(reason));
+    }
+    writer.to_bytes().map_err(|error| ApiError::bad_request(error.to_string()))
+}
+
+/// The changes to a message's properties, and the names that have been looked up in them.
+struct Edit<'a> {
+    changes: &'a Map<String, Value>,
+    known: Vec<&'static str>,
+}
+
+impl<'a> Edit<'a> {
+    fn apply<T>(
+        &mut self,
+        key: &'static str,
+        old: Option<T>,
+        read: impl FnOnce(&'a Map<String, Value>, &str) -> Result<Option<T>, ApiError>,
+    ) -> Result<Option<T>, ApiError> {
+        self.known.push(key);
+        match self.changes.get(key) {
+            None => Ok(old),
+            Some(Value::Null) => Ok(None),
+            Some(_) => read(self.changes, key),
+        }
+    }
+}
+
+fn edit_headers(old: TableView<'_>, changes: &Map<String, Value>) -> Result<Vec<u8>, ApiError> {
+    let mut set = changes.clone();
+    set.retain(|_, value| !value.is_null());
+    let set = json::to_table(&set);
+    set.check().map_err(|error| ApiError::bad_request(error.to_string()))?;
+    let is_changed = |key| str::from_utf8(key).is_ok_and(|key| changes.contains_key(key));
+    let mut bytes = Vec::new();
+    let mut writer = TableWriter::new(&mut bytes);
+    for field in old.fields().map_while(Result::ok).filter(|field| !is_changed(field.key)) {
+        writer.copy(&field);
+    }
+    set.write_to(&mut writer);
+    Ok(bytes)
+}
+
 fn text<'a>(given: &'a Map<String, Value>, key: &str) -> Result<Option<&'a [u8]>, ApiError> {
     match given.get(key) {
         None => Ok(None),
@@ -96,4 +178,33 @@ fn number<N: TryFrom<u64>>(given: &Map<String, Value>, key: &str) -> Result<Opti
         Some(value) => value.as_u64().and_then(|number| N::try_from(number).ok()),
     };
     number.map(Some).ok_or_else(|| ApiError::bad_value("not_int", key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use leveret_engine::view::Value as Field;
+
+    fn encode(headers: &[(&str, Field)], rest: PropertiesWriter<'_>) -> Vec<u8> {
+        let fields = headers.iter().map(|(key, value)| ((*key).to_owned(), value.clone()));
+        let headers = Table(fields.collect()).to_bytes();
+        PropertiesWriter { headers: Some(&headers), ..rest }.to_bytes().unwrap()
+    }
+
+    #[test]
+    fn edit_changes_only_the_named_properties_and_headers() {
+        let kept = ("kept", Field::Short(7));
+        let rest = PropertiesWriter { message_id: Some(b"\xff"), ..PropertiesWriter::default() };
+        let headers = [("gone", true.into()), kept.clone(), ("set", 1.into())];
+        let original = encode(&headers, PropertiesWriter { expiration: Some(b"5"), ..rest });
+        assert_eq!(edit(&original, &json!({})).unwrap(), original);
+        let changes =
+            json!({"expiration": null, "priority": 2, "headers": {"gone": null, "set": "x"}});
+        let rest = PropertiesWriter { priority: Some(2), ..rest };
+        assert_eq!(edit(&original, &changes).unwrap(), encode(&[kept, ("set", "x".into())], rest));
+        for wrong in [json!({"prio": 1}), json!({"priority": 256}), json!({"headers": 1}), json!(1)]
+        {
+            assert!(edit(&original, &wrong).is_err(), "{wrong}");
+        }
+    }
 }

@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::task::{Poll, Waker, ready};
 
 /// An open internal connection with one channel. Dropping it disconnects.
-pub(super) struct InternalSession {
+pub(in crate::admin) struct InternalSession {
     session: ClientSession<InternalClient>,
     clock: Arc<Clock>,
 }
 
 impl InternalSession {
     /// Opens `vhost` and a channel as `user`. With `confirm`, publisher confirms are on.
-    pub(super) async fn open(
+    pub(in crate::admin) async fn open(
         node: &Arc<Node>,
         clock: &Arc<Clock>,
         user: &Arc<User>,
@@ -36,18 +36,24 @@ impl InternalSession {
     }
 
     /// Queues a request. It is processed during the next wait for a response or a confirm.
-    pub(super) fn submit(&mut self, request: Request) {
+    pub(in crate::admin) fn submit(&mut self, request: Request) {
         self.session.protocol_mut().submit(request);
     }
 
     /// Publishes a message directly to a queue, at once. It takes the next confirm tag.
-    pub(super) fn put(&mut self, queue: QueueId, address: &[u8], properties: &[u8], body: &[u8]) {
+    pub(in crate::admin) fn put(
+        &mut self,
+        queue: QueueId,
+        address: &[u8],
+        properties: &[u8],
+        body: &[u8],
+    ) {
         let put = Put { queue, address, properties, body };
         self.session.put(InternalClient::CHANNEL, &put, self.clock.now());
     }
 
     /// Fetches one message, or `None` if the queue has no ready message.
-    pub(super) async fn get(
+    pub(in crate::admin) async fn get(
         &mut self,
         queue: &Arc<str>,
         no_ack: bool,
@@ -59,17 +65,17 @@ impl InternalSession {
     }
 
     /// Waits for the next publisher confirm.
-    pub(super) async fn next_confirm(&mut self) -> Result<Confirmation, AdminError> {
+    pub(in crate::admin) async fn next_confirm(&mut self) -> Result<Confirmation, AdminError> {
         self.wait_for(InternalClient::next_confirm).await
     }
 
     /// Returns whether the mandatory message that was just confirmed was returned as unroutable.
-    pub(super) fn was_returned(&mut self) -> bool {
+    pub(in crate::admin) fn was_returned(&mut self) -> bool {
         matches!(self.session.protocol_mut().next_response(), Some(Response::Returned))
     }
 
     /// Closes the connection, and waits until the node has processed all earlier requests.
-    pub(super) async fn close(mut self) {
+    pub(in crate::admin) async fn close(mut self) {
         // An error has closed the channel as well, and the caller's results remain valid.
         let _closed = self.call(Request::Close).await;
     }

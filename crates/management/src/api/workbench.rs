@@ -1,0 +1,387 @@
+//! The reading routes of the workbench, below `/leveret/queues/V/Q`: `browse`, `summary` and
+//! `messages/ID`. None of them changes the queue.
+//!
+//! The queue's leader serves each request with one scan of bounded time and size. The response has
+//! a cursor for the next request, so the server keeps no state and a client cancels by stopping.
+
+pub(super) mod export;
+pub(super) mod filter;
+mod json_path;
+pub(super) mod replay;
+mod summary;
+
+use self::filter::Filter;
+use self::summary::Summary;
+use super::messages::{self, Encoding, FETCH_BYTES, FETCHED};
+use super::{ApiResult, App, queues};
+use crate::aggregate::ApiRequest;
+use crate::budget::{Reservation, Workers};
+use crate::caller::Caller;
+use crate::error::ApiError;
+use axum::body::Bytes;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse as _, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use leveret_engine::browse::{BrowsedMessage, Cursor, MessageId, Selection};
+use leveret_engine::view::{
+    AdminMessage, MessageFilter as _, Properties, Scan, Scanned, ValueView, Workbench,
+    WorkbenchError,
+};
+use leveret_engine::{QueueMeta, Seq};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// The threads that scan queues.
+static SCANNING: Workers = Workers::new(2);
+
+/// The time after which a scan ends, in milliseconds. A peer must respond within three seconds.
+const SCAN_MS: u64 = 1000;
+
+const PAGE_MESSAGES_DEFAULT: usize = 50;
+const PAGE_MESSAGES_MAX: usize = 1000;
+
+/// The size of a page's JSON at which it ends. The last message may exceed it.
+const PAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The maximum number of ids in a query string.
+const QUERY_IDS_MAX: usize = 100;
+
+/// The headers in which a consumer explains why it rejected a message.
+const REASON_HEADER: &str = "x-dead-letter-reason";
+const DESCRIPTION_HEADER: &str = "x-dead-letter-description";
+
+/// The query parameters of the reading routes.
+#[derive(Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ScanQuery {
+    filter: Option<String>,
+    ids: Option<String>,
+    from: Option<String>,
+    until: Option<String>,
+    #[serde(default)]
+    skip: u64,
+    count: Option<usize>,
+    truncate: Option<usize>,
+    encoding: Option<String>,
+    /// Whether messages have `properties_base64`.
+    #[serde(default)]
+    lossless: bool,
+}
+
+type MaybeQuery = Result<Query<ScanQuery>, QueryRejection>;
+
+fn parse_query(query: MaybeQuery) -> Result<ScanQuery, ApiError> {
+    query.map(|Query(query)| query).map_err(|error| ApiError::bad_request(error.body_text()))
+}
+
+pub(super) async fn browse(
+    State(app): State<App>,
+    Path((vhost, name)): Path<(String, String)>,
+    request: ApiRequest,
+    caller: Caller,
+    query: MaybeQuery,
+) -> ApiResult {
+    page(&app, &caller, (&vhost, &name), &request, parse_query(query)?).await
+}
+
+/// Returns one page of messages, from this node or from the queue's leader.
+async fn page(
+    app: &App,
+    caller: &Caller,
+    (vhost, name): (&str, &str),
+    request: &ApiRequest,
+    query: ScanQuery,
+) -> ApiResult {
+    let queue = messages::find_readable(app, caller, vhost, name).await?;
+    if let Some(node) = queues::remote_leader(app, &queue) {
+        return app.forward(&node, caller, request, Vec::new()).await;
+    }
+    let count = query.count.unwrap_or(PAGE_MESSAGES_DEFAULT);
+    if !(1..=PAGE_MESSAGES_MAX).contains(&count) {
+        let reason = format!("count must be between 1 and {PAGE_MESSAGES_MAX}, got {count}");
+        return Err(ApiError::bad_request(reason));
+    }
+    let (scanner, format) = (Scanner::new(app, &queue, &query)?, Format::of(&query)?);
+    let reservation = FETCHED.reserve(FETCH_BYTES).await?;
+    let work = move || {
+        let (mut text, mut n) = (String::from("{\"messages\":["), 0);
+        let scanned = scanner.run(|message| {
+            text.push_str(if n == 0 { "" } else { "," });
+            text.push_str(&format.to_json(message).to_string());
+            n += 1;
+            n < count && text.len() < PAGE_BYTES_MAX
+        })?;
+        // The remaining fields continue the object.
+        text.push_str("],");
+        text.push_str(&progress_json(&scanned).to_string()[1..]);
+        Ok(text)
+    };
+    Ok(reply_text(SCANNING.run(work).await?, reservation))
+}
+
+pub(super) async fn summary(
+    State(app): State<App>,
+    Path((vhost, name)): Path<(String, String)>,
+    request: ApiRequest,
+    caller: Caller,
+    query: MaybeQuery,
+) -> ApiResult {
+    let queue = messages::find_readable(&app, &caller, &vhost, &name).await?;
+    if let Some(node) = queues::remote_leader(&app, &queue) {
+        return app.forward(&node, &caller, &request, Vec::new()).await;
+    }
+    let scanner = Scanner::new(&app, &queue, &parse_query(query)?)?;
+    let work = move || {
+        let mut summary = Summary::default();
+        let scanned = scanner.run(|message| {
+            summary.add(message);
+            true
+        })?;
+        let mut all = summary.into_json();
+        crate::aggregate::merge(&mut all, progress_json(&scanned));
+        Ok(all)
+    };
+    super::reply(SCANNING.run(work).await?)
+}
+
+pub(super) async fn one(
+    State(app): State<App>,
+    Path((vhost, name, id)): Path<(String, String, String)>,
+    request: ApiRequest,
+    caller: Caller,
+    query: MaybeQuery,
+) -> ApiResult {
+    let queue = messages::find_readable(&app, &caller, &vhost, &name).await?;
+    if let Some(node) = queues::remote_leader(&app, &queue) {
+        return app.forward(&node, &caller, &request, Vec::new()).await;
+    }
+    let (id, format) = (parse_id(&id)?, Format::of(&parse_query(query)?)?);
+    let reservation = FETCHED.reserve(FETCH_BYTES).await?;
+    let text = read_one(&app, &queue, id, move |it| format.to_json(it).to_string()).await?;
+    Ok(reply_text(text, reservation))
+}
+
+/// Returns the result of `read` on the message with this id, in a queue that this node leads.
+async fn read_one<T: Send + 'static>(
+    app: &App,
+    queue: &QueueMeta,
+    id: MessageId,
+    read: impl Fn(&BrowsedMessage<'_>) -> T + Send + 'static,
+) -> Result<T, ApiError> {
+    let mut scanner = Scanner::new(app, queue, &ScanQuery::default())?;
+    scanner.scan.only = Some(Arc::new(Selection::of_ids(&[id])));
+    let work = move || {
+        let mut found = None;
+        scanner.run(|message| found.replace(read(message)).is_none())?;
+        Ok(found.ok_or(WorkbenchError::MessageGone)?)
+    };
+    SCANNING.run(work).await
+}
+
+/// A scan that is ready to run on a blocking thread.
+struct Scanner {
+    app: App,
+    workbench: Arc<dyn Workbench>,
+    scan: Scan,
+    filter: Option<Filter>,
+}
+
+impl Scanner {
+    fn new(app: &App, queue: &QueueMeta, query: &ScanQuery) -> Result<Self, ApiError> {
+        queues::check_leader(app, queue)?;
+        let filter = query.filter.as_deref().filter(|text| !text.is_empty());
+        let filter = filter.map(|text| Filter::parse_text(text, app.propose.now())).transpose()?;
+        let invalid = |key| ApiError::bad_request(format!("{key} is not from an earlier response"));
+        let from = query.from.as_deref().map(|it| Cursor::parse(it).ok_or_else(|| invalid("from")));
+        let until = query.until.as_deref().map(|it| parse_ends(it).ok_or_else(|| invalid("until")));
+        let ids = query.ids.as_deref().map(|ids| parse_ids(ids.split(','), QUERY_IDS_MAX));
+        let scan = Scan {
+            queue: queue.id,
+            from: from.transpose()?,
+            skip: query.skip,
+            until: until.transpose()?,
+            only: ids.transpose()?.map(|ids| Arc::new(Selection::of_ids(&ids))),
+        };
+        if scan.skip > 0 && scan.only.is_some() {
+            return Err(ApiError::bad_request("skip and ids exclude each other"));
+        }
+        Ok(Self { app: Arc::clone(app), workbench: find_workbench(app)?, scan, filter })
+    }
+
+    /// Passes the matching messages to `take` while it returns true, for [`SCAN_MS`] at most.
+    fn run(&self, mut take: impl FnMut(&BrowsedMessage<'_>) -> bool) -> Result<Scanned, ApiError> {
+        let deadline = self.app.propose.now().plus(SCAN_MS);
+        let mut goes_on = true;
+        let scanned = self.workbench.scan(&self.scan, &mut |message| {
+            if !goes_on {
+                return ControlFlow::Break(());
+            }
+            let matches = self.filter.as_ref().is_none_or(|filter| filter.matches(message));
+            goes_on = (!matches || take(message)) && self.app.propose.now() < deadline;
+            ControlFlow::Continue(())
+        });
+        Ok(scanned?)
+    }
+}
+
+/// The way in which messages are written.
+#[derive(Clone, Copy)]
+struct Format {
+    encoding: Encoding,
+    body_bytes_max: usize,
+    is_lossless: bool,
+}
+
+impl Format {
+    fn of(query: &ScanQuery) -> Result<Self, ApiError> {
+        Ok(Self {
+            encoding: messages::encoding(query.encoding.as_deref().unwrap_or("auto"))?,
+            body_bytes_max: query.truncate.unwrap_or(usize::MAX),
+            is_lossless: query.lossless,
+        })
+    }
+
+    fn to_json(self, message: &BrowsedMessage<'_>) -> Value {
+        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+        let (record, body) = (message.record, message.record.body().bytes());
+        let shown = AdminMessage {
+            redelivered: message.redelivered,
+            exchange: text(record.exchange()),
+            routing_key: text(record.routing_key()),
+            message_count: 0,
+            properties: message.properties().into_owned(),
+            body: truncate(body, self.body_bytes_max).to_vec(),
+            body_bytes: body.len() as u64,
+        };
+        let death = message.death().map(|death| {
+            json!({
+                "queue": death.queue,
+                "reason": death.reason,
+                "exchange": text(death.exchange),
+                "routing_key": text(death.routing_key),
+                "time": death.at.map(|at| at.0),
+            })
+        });
+        let mut all = json!({
+            "id": message.id().to_string(),
+            "time": message.time().start().0,
+            "death": death,
+            "dead_letter_reason": header_text(message, REASON_HEADER).map(text),
+            "dead_letter_description": header_text(message, DESCRIPTION_HEADER).map(text),
+            "truncated": shown.body.len() < body.len(),
+        });
+        if message.from_stream {
+            all["offset"] = message.cursor.seq.index().into();
+        }
+        let mut common = messages::to_json(&shown, self.encoding);
+        common.as_object_mut().map(|fields| fields.shift_remove("message_count"));
+        crate::aggregate::merge(&mut all, common);
+        if self.is_lossless {
+            all["properties_base64"] = STANDARD.encode(&shown.properties).into();
+        }
+        all
+    }
+}
+
+/// Returns at most `bytes_max` bytes of a body. Text is not cut inside a character.
+fn truncate(body: &[u8], bytes_max: usize) -> &[u8] {
+    let Some(kept) = body.get(..bytes_max).filter(|kept| kept.len() < body.len()) else {
+        return body;
+    };
+    match str::from_utf8(kept) {
+        Err(error) if error.error_len().is_none() => &kept[..error.valid_up_to()],
+        _ => kept,
+    }
+}
+
+fn header_text<'a>(message: &BrowsedMessage<'a>, name: &str) -> Option<&'a [u8]> {
+    Properties::new(message.record.properties()).headers()?.get(name).and_then(ValueView::as_bytes)
+}
+
+/// Returns the fields that tell how far a scan got.
+fn progress_json(Scanned { outline, n_visited, next }: &Scanned) -> Value {
+    let ends: Vec<_> = outline.ends.iter().map(|end| format!("{:x}", end.0)).collect();
+    json!({
+        "next": next.map(|cursor| cursor.to_string()),
+        "until": ends.join("-"),
+        "scanned": n_visited,
+        "ready": outline.counts.ready,
+        "unacked": outline.counts.unacked,
+        "delayed": outline.counts.delayed,
+    })
+}
+
+fn parse_ends(text: &str) -> Option<Vec<Seq>> {
+    let ends = text.split_terminator('-').map(|end| u64::from_str_radix(end, 16).ok().map(Seq));
+    // A queue has one end per priority.
+    ends.collect::<Option<Vec<_>>>().filter(|ends| ends.len() <= 256)
+}
+
+fn parse_id(text: &str) -> Result<MessageId, ApiError> {
+    let reason = || format!("'{text}' is not a message id; browse the queue to see its ids");
+    MessageId::parse(text).ok_or_else(|| ApiError::bad_request(reason()))
+}
+
+pub(super) fn parse_ids<'a>(
+    texts: impl Iterator<Item = &'a str>,
+    n_max: usize,
+) -> Result<Vec<MessageId>, ApiError> {
+    let ids = texts.take(n_max + 1).map(parse_id).collect::<Result<Vec<_>, _>>()?;
+    if ids.is_empty() || ids.len() > n_max {
+        return Err(ApiError::bad_request(format!("ids must have between 1 and {n_max} entries")));
+    }
+    Ok(ids)
+}
+
+pub(super) fn find_workbench(app: &App) -> Result<Arc<dyn Workbench>, ApiError> {
+    let missing = || ApiError::bad_request("this broker cannot browse or select messages");
+    app.propose.workbench().ok_or_else(missing)
+}
+
+/// Fails for a stream, whose messages leave only by retention.
+pub(super) fn check_not_stream(queue: &QueueMeta) -> Result<(), ApiError> {
+    if queue.settings.stream.is_none() {
+        return Ok(());
+    }
+    Err(ApiError::bad_request("the messages of a stream can only be browsed and exported"))
+}
+
+/// Returns a JSON response that keeps its share of `reservation` until it is written.
+fn reply_text(text: String, mut reservation: Reservation) -> Response {
+    struct Reserved {
+        text: String,
+        _reservation: Reservation,
+    }
+    impl AsRef<[u8]> for Reserved {
+        fn as_ref(&self) -> &[u8] {
+            self.text.as_bytes()
+        }
+    }
+    reservation.shrink_to(text.capacity());
+    let body = Bytes::from_owner(Reserved { text, _reservation: reservation });
+    ([(CONTENT_TYPE, "application/json")], body).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn truncation_keeps_text_valid() {
+        assert_eq!(truncate("aü".as_bytes(), 2), b"a");
+        assert_eq!(truncate(b"\xff\xfe\xfd", 2), b"\xff\xfe");
+        assert_eq!(truncate(b"a\xc3", 2), b"a\xc3");
+    }
+
+    #[test]
+    fn number_of_ids_is_limited() {
+        let id = "0".repeat(32);
+        let parse = |n| parse_ids(std::iter::repeat_n(&*id, n), QUERY_IDS_MAX).is_ok();
+        assert_eq!([0, 1, QUERY_IDS_MAX, QUERY_IDS_MAX + 1].map(parse), [false, true, true, false]);
+    }
+}

@@ -1,0 +1,78 @@
+//! `/leveret/queues/V/Q/messages/ID/replay`: edits one message and sends it to a queue.
+
+use super::{check_not_stream, find_workbench, parse_id, read_one};
+use crate::aggregate::ApiRequest;
+use crate::api::messages::{self, properties};
+use crate::api::{ApiResult, App, queues, redrives, reply};
+use crate::body::{Fields, RequestBody};
+use crate::caller::Caller;
+use crate::error::ApiError;
+use axum::extract::{Path, State};
+use leveret_engine::auth::User;
+use leveret_engine::view::{Properties, Replay};
+use serde_json::json;
+use std::sync::Arc;
+
+const FIELDS: [&str; 5] = ["to", "payload", "payload_encoding", "properties", "keep"];
+
+pub(in crate::api) async fn post(
+    State(app): State<App>,
+    Path((vhost, name, id)): Path<(String, String, String)>,
+    request: ApiRequest,
+    caller: Caller,
+    body: RequestBody,
+) -> ApiResult {
+    caller.require_policymaker()?;
+    let check = |to| redrives::check_access(&app, &caller, (&vhost, &name), to, true);
+    caller.authorize(|| check(None)).await?;
+    let source = queues::find(&app, &caller, &vhost, &name)?;
+    check_not_stream(&source)?;
+    let (id, fields) = (parse_id(&id)?, body.fields().await?);
+    redrives::check_known(&fields, &FIELDS)?;
+    let to = fields.text("to")?;
+    // A 404 would say that the message is gone.
+    if let Some(to) = to.filter(|to| app.read(|topology| topology.queue(&vhost, to).is_none())) {
+        return Err(ApiError::bad_request(format!("no queue '{to}' in vhost '{vhost}'")));
+    }
+    caller.authorize(|| check(to)).await?;
+    if let Some(node) = queues::remote_leader(&app, &source) {
+        return app.forward(&node, &caller, &request, fields.to_bytes()).await;
+    }
+    let original = read_one(&app, &source, id, |it| it.record.properties().to_vec()).await?;
+    let properties = fields.get("properties").map(|changes| properties::edit(&original, changes));
+    let (properties, body) = (properties.transpose()?, edited_body(&app, &fields)?);
+    if properties.is_some() || body.is_some() {
+        check_user_id(caller.user(), properties.as_deref().unwrap_or(&original))?;
+    }
+    let (user, to) = (Arc::clone(caller.user()), to.map(Arc::from));
+    let keeps_original = fields.flag("keep")?;
+    let replay = Replay { user, source, id, to, properties, body, keeps_original };
+    let replayed = find_workbench(&app)?.replay(replay).await?;
+    reply(json!({"queue": &*replayed.queue, "removed": replayed.is_removed}))
+}
+
+fn edited_body(app: &App, fields: &Fields) -> Result<Option<Vec<u8>>, ApiError> {
+    let Some(payload) = fields.text("payload")? else { return Ok(None) };
+    let encoding = fields.text("payload_encoding")?.unwrap_or("string");
+    let (body, bytes_max) =
+        (messages::decode_payload(payload, encoding)?, app.propose.message_bytes_max());
+    if bytes_max != 0 && body.len() > bytes_max {
+        let reason = format!("the payload exceeds amqp.max_message_size ({bytes_max} bytes)");
+        return Err(ApiError::bad_request(reason));
+    }
+    Ok(Some(body))
+}
+
+/// Fails if an edited message would claim to be from another user, as a publish would.
+fn check_user_id(user: &User, properties: &[u8]) -> Result<(), ApiError> {
+    let claimed = Properties::new(properties).user_id();
+    if user.operator
+        || user.may_impersonate()
+        || claimed.is_none_or(|it| it == user.name.as_bytes())
+    {
+        return Ok(());
+    }
+    Err(ApiError::bad_request(
+        "an edited message cannot have another user's user_id; set the property to null",
+    ))
+}

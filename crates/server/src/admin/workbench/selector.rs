@@ -1,0 +1,214 @@
+//! [`Selector`]: scans a job's queue, and decides which messages go where.
+
+use super::Broker;
+use super::job::{Job, Plan};
+use leveret_engine::browse::{BrowsedMessage, MessageId, has_deduplication_key};
+use leveret_engine::dead_letter::Death;
+use leveret_engine::view::{Properties, Redrive, RedriveFailure, Scan, WorkbenchError};
+use leveret_engine::{BrokerError, QueueMeta, Seq, Timestamp};
+use leveret_frontend::encode_address;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// The messages published before waiting for confirms; enough for one fsync to cover many.
+const BATCH_COPIES: usize = 256;
+
+/// The messages deleted under one lock of the queue.
+const BATCH_DELETIONS: usize = 1024;
+
+/// The bytes of copies at which a batch ends early.
+const BATCH_BYTES: usize = 8 * 1024 * 1024;
+
+/// The scanning time after which a batch ends, so that a cancel and other jobs get their turn.
+const BATCH_MS: u64 = 100;
+
+/// The selected messages of one stretch of the queue. A dry run's batches are empty.
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) deletions: Vec<Seq>,
+    pub(super) copies: Vec<MessageCopy>,
+    bytes: usize,
+    /// Whether the job has examined all its messages.
+    pub(super) is_last: bool,
+}
+
+/// A message as it is published to its target.
+pub(super) struct MessageCopy {
+    pub(super) id: MessageId,
+    /// The 1-based position among the examined messages.
+    position: u64,
+    pub(super) target: Arc<QueueMeta>,
+    pub(super) address: Vec<u8>,
+    pub(super) properties: Vec<u8>,
+    pub(super) body: Vec<u8>,
+}
+
+pub(super) struct Selector {
+    broker: Arc<Broker>,
+    job: Arc<Job>,
+    scan: Scan,
+    n_examined: u64,
+}
+
+/// The target queue that was looked up last. Neighbouring messages usually share it.
+type LastTarget = Option<Arc<QueueMeta>>;
+
+impl Batch {
+    pub(super) fn len(&self) -> usize {
+        self.deletions.len() + self.copies.len()
+    }
+}
+
+impl MessageCopy {
+    pub(super) fn failure(&self, reason: String) -> (MessageId, RedriveFailure) {
+        (self.id, failure(self.position, &self.properties, Some(&*self.target.name), reason))
+    }
+}
+
+impl Selector {
+    pub(super) fn new(broker: Arc<Broker>, job: Arc<Job>) -> Self {
+        Self { broker, scan: job.plan().scan.clone(), job, n_examined: 0 }
+    }
+
+    /// Scans until a batch is full. It reads the disk.
+    pub(super) fn next_batch(&mut self) -> Result<Batch, WorkbenchError> {
+        let (plan, now) = (self.job.plan(), self.broker.clock.now());
+        let size = if plan.scope.deletes { BATCH_DELETIONS } else { BATCH_COPIES };
+        let size = plan.request.rate.map_or(size, |rate| size.min(rate.max(1) as usize));
+        let (mut batch, mut last_target, mut position) = (Batch::default(), None, self.n_examined);
+        let scanned = self.broker.scan(&self.scan, &mut |message| {
+            let is_late =
+                || position > self.n_examined && self.broker.clock.now().since(now) >= BATCH_MS;
+            let is_full = batch.len() >= size || batch.bytes >= BATCH_BYTES;
+            if is_full || position == plan.n_examined_max || is_late() {
+                return ControlFlow::Break(());
+            }
+            position += 1;
+            let is_selected = is_selected(plan, message, now);
+            self.job.note_examined(!is_selected);
+            if is_selected {
+                self.add(message, position, &mut last_target, &mut batch);
+            }
+            ControlFlow::Continue(())
+        })?;
+        batch.is_last = scanned.next.is_none() || position == plan.n_examined_max;
+        (self.scan.from, self.n_examined) = (scanned.next, position);
+        Ok(batch)
+    }
+
+    fn add(
+        &self,
+        message: &BrowsedMessage<'_>,
+        position: u64,
+        last_target: &mut LastTarget,
+        batch: &mut Batch,
+    ) {
+        let Plan { request, scope, replay, .. } = self.job.plan();
+        let (seq, record) = (message.cursor.seq, message.record);
+        if scope.deletes && request.dry_run {
+            return self.job.note_counted(seq, None);
+        } else if scope.deletes {
+            return batch.deletions.push(seq);
+        }
+        let death = message.death();
+        let properties = replay.as_ref().and_then(|it| it.properties.as_deref());
+        let properties = properties.unwrap_or_else(|| record.properties());
+        let name = request.to.as_deref().or_else(|| death.map(|death| death.queue));
+        let target = name
+            .ok_or_else(|| "not a dead letter: no x-death header".to_owned())
+            .and_then(|name| self.find_target(name, last_target))
+            .and_then(|target| self.check_not_duplicate(target, properties, death));
+        let target = match target {
+            Ok(target) if request.dry_run => return self.job.note_counted(seq, Some(&target.name)),
+            Ok(target) => target,
+            Err(reason) => {
+                let describe = || (message.id(), failure(position, properties, name, reason));
+                return self.job.note_failure(describe);
+            }
+        };
+        // A moved message keeps its exchange and routing key.
+        let returns = |death: &Death<'_>| {
+            request.to.is_none() || replay.is_some() && *target.name == *death.queue
+        };
+        let address = match death.filter(returns) {
+            Some(death) => encode_address(death.exchange, death.routing_key),
+            None => record.address().to_vec(),
+        };
+        let body = replay.as_ref().and_then(|it| it.body.as_deref());
+        let body = body.unwrap_or_else(|| record.body().bytes()).to_vec();
+        batch.bytes += body.len() + properties.len();
+        let (id, properties) = (message.id(), properties.to_vec());
+        batch.copies.push(MessageCopy { id, position, target, address, properties, body });
+    }
+
+    fn find_target(&self, name: &str, last: &mut LastTarget) -> Result<Arc<QueueMeta>, String> {
+        if let Some(target) = last.as_ref().filter(|target| *target.name == *name) {
+            return Ok(Arc::clone(target));
+        }
+        let found = self.broker.node.find_queue(&self.job.plan().request.vhost, name);
+        let target = found.map_err(|error| error.explain())?;
+        // Any publisher can forge the x-death header that names the target.
+        if target.is_backing_queue() {
+            return Err(BrokerError::ReservedName(target.resource()).explain());
+        }
+        Ok(Arc::clone(last.insert(target)))
+    }
+
+    /// Fails if the target may still remember this very message. It would confirm the copy and drop
+    /// it, and the message would be lost.
+    fn check_not_duplicate(
+        &self,
+        target: Arc<QueueMeta>,
+        properties: &[u8],
+        death: Option<Death<'_>>,
+    ) -> Result<Arc<QueueMeta>, String> {
+        let Some(window) = target.settings.deduplication.as_deref() else { return Ok(target) };
+        let remembers = |death: Death<'_>| match (window.ttl, death.at) {
+            // The time of death is rounded down to seconds.
+            (Some(ttl), Some(at)) => self.broker.clock.now() < at.plus(ttl).plus(1000),
+            (ttl, _) => ttl.is_some() || window.size.is_some(),
+        };
+        let has_seen = target.id == self.job.plan().source.id
+            || death.filter(|death| *death.queue == *target.name).is_some_and(remembers);
+        if has_seen && has_deduplication_key(properties) {
+            return Err(format!(
+                "queue '{}' may drop it as a duplicate; replay it with another \
+                 x-deduplication-header",
+                target.name
+            ));
+        }
+        Ok(target)
+    }
+}
+
+fn is_selected(plan: &Plan, message: &BrowsedMessage<'_>, now: Timestamp) -> bool {
+    // A copy would give an expired message a new life. A replay asks for exactly that.
+    if message.is_expired(now) && !plan.scope.deletes && plan.replay.is_none() {
+        return false;
+    }
+    // The scan of a counted job visits only messages that have matched.
+    plan.scope.counted.is_some()
+        || matches_death(&plan.request, message)
+            && plan.scope.filter.as_ref().is_none_or(|filter| filter.matches(message))
+}
+
+fn matches_death(request: &Redrive, message: &BrowsedMessage<'_>) -> bool {
+    let Redrive { died_in, reason, before, .. } = request;
+    died_in.is_none() && reason.is_none() && before.is_none()
+        || message.death().is_some_and(|death| {
+            died_in.as_deref().is_none_or(|queue| queue == death.queue)
+                && reason.as_deref().is_none_or(|reason| reason == death.reason)
+                && before.is_none_or(|before| death.at.is_some_and(|at| at <= before))
+        })
+}
+
+fn failure(
+    position: u64,
+    properties: &[u8],
+    queue: Option<&str>,
+    reason: String,
+) -> RedriveFailure {
+    let id = Properties::new(properties).message_id();
+    let message_id = id.map(|id| String::from_utf8_lossy(id).into_owned());
+    RedriveFailure { position, message_id, queue: queue.map(Arc::from), reason }
+}

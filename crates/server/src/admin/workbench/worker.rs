@@ -1,0 +1,233 @@
+//! Runs a job: deletes or moves each batch that its selector finds.
+//!
+//! A message to move is held, published directly to its target queue, and removed only after the
+//! target's confirm. Otherwise it returns to its position.
+
+use super::Broker;
+use super::job::Job;
+use super::selector::{Batch, MessageCopy, Selector};
+use crate::admin::internal_client::session::InternalSession;
+use leveret_engine::auth::{Decisions, Resource};
+use leveret_engine::view::{AdminError, RedriveState, Registry as _, WorkbenchError};
+use leveret_engine::{Permission, QueueId, Seq};
+use leveret_frontend::Confirmation;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The timeout for the confirms of one batch.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a job waits for a paused queue, and how often it tries.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(15);
+const PAUSE_ATTEMPTS: u32 = 150;
+
+/// Runs a job to its end, and records the outcome in it.
+pub(super) async fn run(broker: Arc<Broker>, job: Arc<Job>) -> Result<(), WorkbenchError> {
+    job.audit(&RedriveState::Running);
+    let outcome = Worker { broker: &broker, job: &job, publisher: None }.run().await;
+    job.end(&outcome, broker.clock.now());
+    outcome
+}
+
+struct Worker<'a> {
+    broker: &'a Arc<Broker>,
+    job: &'a Arc<Job>,
+    /// `None` until the first copy.
+    publisher: Option<Publisher>,
+}
+
+struct Publisher {
+    session: InternalSession,
+    /// The number of publishes so far, which is the confirm tag of the last one.
+    n_published: u64,
+}
+
+/// Messages that are held in their queue. Those that remain are released on drop.
+struct Held<'a> {
+    broker: &'a Broker,
+    queue: QueueId,
+    /// In ascending order.
+    positions: Vec<Seq>,
+}
+
+impl Drop for Held<'_> {
+    fn drop(&mut self) {
+        let Broker { node, clock, .. } = self.broker;
+        node.browser().release_held(self.queue, &self.positions, clock.now());
+    }
+}
+
+impl Worker<'_> {
+    async fn run(mut self) -> Result<(), WorkbenchError> {
+        let (clock, rate) = (&self.broker.clock, self.job.plan().request.rate);
+        let mut selector = Selector::new(Arc::clone(self.broker), Arc::clone(self.job));
+        while !self.job.is_cancelled() {
+            let started = clock.now();
+            check_permissions(self.broker, self.job).await?;
+            let batch;
+            (selector, batch) = next_batch(self.broker, selector).await?;
+            let (n, is_last) = (batch.len() as u64, batch.is_last);
+            if !batch.deletions.is_empty() {
+                self.delete(&batch.deletions).await?;
+            } else if !batch.copies.is_empty() {
+                self.transfer(batch.copies).await?;
+            }
+            if is_last {
+                break;
+            }
+            if let Some(rate) = rate.filter(|_| n > 0) {
+                let due = started.plus(n * 1000 / u64::from(rate).max(1));
+                tokio::time::sleep_until(clock.instant(due)).await;
+            }
+        }
+        if let Some(publisher) = self.publisher {
+            publisher.session.close().await;
+        }
+        Ok(())
+    }
+
+    async fn delete(&mut self, chosen: &[Seq]) -> Result<(), WorkbenchError> {
+        let (Broker { node, clock, .. }, plan) = (&**self.broker, self.job.plan());
+        let source = (plan.source.id, plan.era);
+        let n = after_pause(|| node.browser().delete(source, chosen, clock.now())).await?;
+        self.job.note_deleted(n);
+        self.job.note_missing(chosen.len() as u64 - n);
+        Ok(())
+    }
+
+    async fn transfer(&mut self, mut copies: Vec<MessageCopy>) -> Result<(), WorkbenchError> {
+        let (broker, job) = (&**self.broker, &**self.job);
+        let (Broker { node, clock, .. }, plan) = (broker, job.plan());
+        let publisher = match &mut self.publisher {
+            Some(publisher) => publisher,
+            none @ None => {
+                let (user, vhost) = (&plan.request.user, &plan.request.vhost);
+                let session = InternalSession::open(node, clock, user, vhost, true).await;
+                none.insert(Publisher { session: session.map_err(refused)?, n_published: 0 })
+            }
+        };
+        let chosen: Vec<Seq> = copies.iter().map(|copy| copy.id.cursor.seq).collect();
+        let queue = plan.source.id;
+        let hold = || node.browser().hold((queue, plan.era), &chosen, clock.now());
+        let held = Held { broker, queue, positions: after_pause(hold).await? };
+        copies.retain(|copy| held.positions.binary_search(&copy.id.cursor.seq).is_ok());
+        job.note_missing((chosen.len() - copies.len()) as u64);
+
+        let mut answered = Vec::new();
+        let outcome = publisher.publish(copies, &mut answered).await;
+        let accepted = accepted(broker, job, answered);
+        if plan.replay.as_ref().is_none_or(|replay| !replay.keeps_original) {
+            let n_removed = node.browser().remove_held(queue, &accepted, clock.now());
+            job.note_removed(n_removed);
+            let n_left = accepted.len() as u64 - n_removed;
+            if n_left > 0 && plan.replay.is_none() {
+                return Err(WorkbenchError::Unavailable(format!(
+                    "the queue was deleted or its leader changed; {n_left} of the moved messages \
+                     may also remain in it"
+                )));
+            }
+        }
+        outcome
+    }
+}
+
+impl Publisher {
+    /// Publishes the copies, and appends each to `answered` when it is confirmed or nacked.
+    async fn publish(
+        &mut self,
+        copies: Vec<MessageCopy>,
+        answered: &mut Vec<(MessageCopy, Confirmation)>,
+    ) -> Result<(), WorkbenchError> {
+        let mut pending = Vec::with_capacity(copies.len());
+        for copy in copies {
+            self.session.put(copy.target.id, &copy.address, &copy.properties, &copy.body);
+            self.n_published += 1;
+            pending.push((self.n_published, copy));
+        }
+        let confirms = async {
+            while !pending.is_empty() {
+                let confirm = self.session.next_confirm().await.map_err(refused)?;
+                let covered = pending.extract_if(.., |(tag, _)| confirm.covers(*tag));
+                answered.extend(covered.map(|(_, copy)| (copy, confirm)));
+            }
+            Ok(())
+        };
+        tokio::time::timeout(CONFIRM_TIMEOUT, confirms).await.unwrap_or_else(|_| {
+            let text = "the queues did not confirm within a minute; the unconfirmed messages stay, \
+                        and their copies may still arrive";
+            Err(WorkbenchError::Unavailable(text.to_owned()))
+        })
+    }
+}
+
+/// Records the answers, and returns the positions of the messages whose copies are in their targets.
+fn accepted(broker: &Broker, job: &Job, answered: Vec<(MessageCopy, Confirmation)>) -> Vec<Seq> {
+    let mut accepted = Vec::new();
+    for (copy, confirm) in answered {
+        let target = &copy.target;
+        // A deleted queue confirms its publishes too.
+        let found = broker.node.find_queue(&target.vhost, &target.name);
+        let problem = match confirm {
+            Confirmation::Nack { .. } => "is full and rejects publishes",
+            Confirmation::Ack { .. } if found.is_ok_and(|found| found.id == target.id) => {
+                job.note_moved(&target.name);
+                accepted.push(copy.id.cursor.seq);
+                continue;
+            }
+            Confirmation::Ack { .. } => "was deleted",
+        };
+        job.note_failure(|| copy.failure(format!("queue '{}' {problem}", target.name)));
+    }
+    accepted
+}
+
+async fn next_batch(
+    broker: &Broker,
+    mut selector: Selector,
+) -> Result<(Selector, Batch), WorkbenchError> {
+    let _turn = broker.scanning.acquire().await;
+    let scan = move || selector.next_batch().map(|batch| (selector, batch));
+    let joined = tokio::task::spawn_blocking(scan).await;
+    joined.map_err(|error| WorkbenchError::Unavailable(error.to_string()))?
+}
+
+/// Checks that the user still has the permissions with which the job was started.
+async fn check_permissions(broker: &Broker, job: &Job) -> Result<(), WorkbenchError> {
+    let (request, deletes) = (&job.plan().request, job.plan().scope.deletes);
+    let user = &request.user;
+    if user.expires_at().is_some_and(|at| at <= broker.clock.now()) {
+        return Err(WorkbenchError::Refused("the user's token has expired".to_owned()));
+    }
+    loop {
+        let mut checked = Ok(());
+        broker.node.with_topology(&mut |topology| {
+            let check = |permission, on| topology.check(user, &request.vhost, permission, on);
+            checked = check(Permission::Read, Resource::Queue(&request.queue));
+            if checked.is_ok() && !deletes {
+                checked = check(Permission::Write, Resource::Exchange(""));
+            }
+        });
+        let Err(error) = checked else { return Ok(()) };
+        // An external backend is asked again once its decision has expired.
+        let inquiry = user.decisions().and_then(Decisions::inquire);
+        inquiry.ok_or_else(|| WorkbenchError::Refused(error.explain()))?.await;
+    }
+}
+
+/// Repeats `attempt` while the queue is paused, for [`PAUSE_TIMEOUT`] at most.
+async fn after_pause<T>(
+    attempt: impl Fn() -> Result<T, WorkbenchError>,
+) -> Result<T, WorkbenchError> {
+    for _ in 0..PAUSE_ATTEMPTS {
+        match attempt() {
+            Err(WorkbenchError::Paused) => {}
+            result => return result,
+        }
+        tokio::time::sleep(PAUSE_TIMEOUT / PAUSE_ATTEMPTS).await;
+    }
+    attempt()
+}
+
+fn refused(error: AdminError) -> WorkbenchError {
+    WorkbenchError::Refused(error.text)
+}
