@@ -45,3 +45,4 @@ mod tls;
 mod traces;
 mod waiting;
 mod wakeups;
+mod workbench;

@@ -9,7 +9,7 @@
 //! | `users` | users, permissions, user limits |
 //! | `policies` | policies, parameters, vhost limits |
 //! | `replicas` | cluster status, queue replicas |
-//! | `messages`, `redrive` | publishing, reading and moving messages |
+//! | `messages`, `redrive`, `workbench` | publishing, searching, moving and deleting messages |
 //! | `node`, `report` | node status and health checks |
 //! | `maintenance` | `drain`, `revive` and the waits before them |
 //! | `local` | verbs that need the control socket |
@@ -25,6 +25,7 @@ mod help;
 mod list;
 mod local;
 mod maintenance;
+mod message_filter;
 mod messages;
 mod node;
 mod password;
@@ -37,6 +38,7 @@ mod resources;
 mod selection;
 mod table;
 mod users;
+mod workbench;
 
 pub use self::help::VERB_GROUPS;
 pub(crate) use self::node::{blocking_alarms, format_bytes};
@@ -99,7 +101,8 @@ struct Options {
     /// Accepted for rabbitmqctl's sake; node names of both kinds work.
     #[arg(short = 'l', long, hide = true, global = true)]
     longnames: bool,
-    /// Timeout in seconds. Does not apply to redrives, `import_definitions` or `sync_queue`.
+    /// Timeout in seconds. Does not apply to the verbs that scan a queue, `import_definitions` or
+    /// `sync_queue`.
     #[arg(short, long, value_name = "SECONDS", default_value_t = 60, global = true)]
     timeout: u64,
 }
@@ -137,6 +140,8 @@ enum Verb {
     Message(messages::MessageVerb),
     #[command(flatten)]
     Redrive(redrive::RedriveVerb),
+    #[command(flatten)]
+    Workbench(workbench::WorkbenchVerb),
 }
 
 impl Verb {
@@ -144,7 +149,7 @@ impl Verb {
     /// messages or definitions.
     fn ignores_timeout(&self) -> bool {
         match self {
-            Self::Redrive(_) => true,
+            Self::Redrive(_) | Self::Workbench(_) => true,
             Self::Resource(verb) => {
                 matches!(verb, resources::ResourceVerb::ImportDefinitions { .. })
             }
@@ -229,6 +234,7 @@ pub fn run(mut args: CtlArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
                 Verb::Maintenance(verb) => verb.run(&args.options).await,
                 Verb::Message(verb) => verb.run(&args.options).await,
                 Verb::Redrive(verb) => verb.run(&args.options).await,
+                Verb::Workbench(verb) => verb.run(&args.options).await,
             }
         };
         if ignores_timeout {

@@ -1,6 +1,7 @@
 //! Verbs that publish, read and cancel individual messages.
 
 use super::table::Table;
+use super::workbench::print_note;
 use super::{Options, path_segment};
 use anyhow::{Context, bail};
 use clap::{Subcommand, ValueEnum};
@@ -28,7 +29,8 @@ pub(super) enum MessageVerb {
     },
     /// Publish the messages in a JSON Lines file to a queue.
     ///
-    /// Use this to restore the messages in the set-aside directory of a data directory.
+    /// Use this to restore the output of `export_messages`, or the messages in the set-aside
+    /// directory of a data directory.
     PublishFile {
         /// Name of the queue.
         queue: String,
@@ -38,7 +40,8 @@ pub(super) enum MessageVerb {
     },
     /// Show the next messages of a queue without changing it.
     ///
-    /// Messages appear in delivery order and are not marked as redelivered.
+    /// Messages appear in delivery order and are not marked as redelivered. At most 10,000 are
+    /// shown; `browse` reaches all of them and can filter.
     Peek {
         /// Name of the queue.
         queue: String,
@@ -121,14 +124,14 @@ impl MessageVerb {
                 options.print_info(&format!("Peeking at messages in queue {queue} ..."));
                 let path = format!("/api/leveret/queues/{vhost}/{}/messages", path_segment(queue));
                 let messages = options.target.get(&format!("{path}?count={count}")).await?;
-                options.print_table(&Table::from_json(&messages, &COLUMNS));
+                print_messages(options, &messages, *count);
                 Ok(())
             }
             Self::Get { queue, count, ackmode } => {
                 let body = json!({"count": count, "ackmode": ackmode.name(), "encoding": "auto"});
                 let path = format!("/api/queues/{vhost}/{}/get", path_segment(queue));
                 let messages = options.target.call(Method::POST, &path, Some(&body)).await?;
-                options.print_table(&Table::from_json(&messages, &COLUMNS));
+                print_messages(options, &messages, *count);
                 Ok(())
             }
             Self::ListDelayed { exchange } => {
@@ -146,6 +149,20 @@ impl MessageVerb {
                 options.target.call(Method::DELETE, &path, None).await.map(drop)
             }
         }
+    }
+}
+
+/// Prints messages, and a note if one of the broker's limits has cut the list short.
+fn print_messages(options: &Options, messages: &Value, n_requested: u32) {
+    options.print_table(&Table::from_json(messages, &COLUMNS));
+    let all = messages.as_array().map(Vec::as_slice).unwrap_or_default();
+    let n_left = all.last().and_then(|last| last["message_count"].as_u64()).unwrap_or_default();
+    if all.len() < n_requested as usize && n_left > 0 {
+        print_note(&format!(
+            "one request returns only {} messages, and the queue has {n_left} more; use `browse` \
+             or `export_messages` to see all",
+            all.len()
+        ));
     }
 }
 
@@ -177,7 +194,7 @@ fn delayed(vhost: &str, exchange: &str) -> String {
 }
 
 // rabbitmq: rabbitmqadmin get
-const COLUMNS: [&str; 7] = [
+const COLUMNS: [&str; 8] = [
     "routing_key",
     "exchange",
     "message_count",
@@ -185,6 +202,7 @@ const COLUMNS: [&str; 7] = [
     "payload_bytes",
     "properties",
     "redelivered",
+    "payload_encoding",
 ];
 
 #[cfg(test)]

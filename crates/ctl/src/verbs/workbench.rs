@@ -1,0 +1,293 @@
+//! Verbs that search a queue without changing it, and that edit and replay one message.
+
+use super::message_filter::{MessageFilter, without_nulls};
+use super::request::parse_json;
+use super::table::{Format, Table};
+use super::{Options, path_segment};
+use crate::output::print_json;
+use crate::progress;
+use anyhow::{Context as _, bail};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clap::Subcommand;
+use leveret_client::escape;
+use leveret_client::http::Method;
+use serde_json::{Value, json};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal as _, Write as _};
+use std::path::PathBuf;
+
+/// The most messages that the broker returns at once.
+const PAGE_MESSAGES_MAX: usize = 1000;
+
+const COLUMNS: [&str; 10] = [
+    "id",
+    "routing_key",
+    "died_in=death.queue",
+    "reason=death.reason",
+    "dead_letter_reason",
+    "dead_letter_description",
+    "payload",
+    "payload_encoding",
+    "payload_bytes",
+    "redelivered",
+];
+
+/// Verbs for searching and repairing messages.
+#[derive(Debug, Subcommand)]
+#[command(rename_all = "snake_case")]
+pub(super) enum WorkbenchVerb {
+    /// Search the ready messages of a queue without changing it.
+    ///
+    /// `--formatter json` shows the properties and headers too.
+    Browse {
+        /// Name of the queue.
+        queue: String,
+        /// Maximum number of messages to show.
+        #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
+        count: u32,
+        /// Start at this message id, or at the cursor that an earlier call printed.
+        #[arg(long, value_name = "ID")]
+        from: Option<String>,
+        /// Pass over this many messages first, whether they match or not.
+        #[arg(long, value_name = "N", default_value_t = 0)]
+        skip: u64,
+        /// Show at most this many bytes of each body [default: all].
+        #[arg(long, value_name = "BYTES")]
+        truncate: Option<u64>,
+        #[command(flatten)]
+        filter: MessageFilter,
+    },
+    /// Count the dead letters of a queue by source queue and reason.
+    SummarizeMessages {
+        /// Name of the queue.
+        queue: String,
+        #[command(flatten)]
+        filter: MessageFilter,
+    },
+    /// Write messages to standard output as JSON Lines, without removing them.
+    ///
+    /// `publish_file` publishes such a file, with the exact bodies and header types.
+    ExportMessages {
+        /// Name of the queue.
+        queue: String,
+        #[command(flatten)]
+        filter: MessageFilter,
+    },
+    /// Edit one message and send it back to its original queue.
+    ///
+    /// The message is removed only after that queue has accepted the copy.
+    ReplayMessage {
+        /// Name of the queue that holds the message.
+        queue: String,
+        /// Id of the message, as shown by `browse`.
+        id: String,
+        /// Send the message to this queue instead.
+        #[arg(long, value_name = "QUEUE")]
+        to: Option<String>,
+        /// Replace the body with this text.
+        #[arg(long, value_name = "TEXT")]
+        payload: Option<String>,
+        /// Replace the body with the contents of this file.
+        #[arg(long = "payload-file", value_name = "FILE", conflicts_with = "payload")]
+        payload_file: Option<PathBuf>,
+        /// The properties and headers to change, such as `{"headers": {"x": 1, "y": null}}`; `null`
+        /// removes one.
+        #[arg(long, value_name = "JSON")]
+        properties: Option<String>,
+        /// Leave the original message in its queue.
+        #[arg(long)]
+        keep: bool,
+    },
+}
+
+impl WorkbenchVerb {
+    pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
+        match self {
+            Self::Browse { queue, count, from, skip, truncate, filter } => {
+                options.print_info(&format!("Browsing messages in queue {queue} ..."));
+                let mut pages = Pages::new(options, queue, "browse", filter)?;
+                (pages.from, pages.skip) = (from.clone(), *skip);
+                browse(pages, *count as usize, *truncate).await
+            }
+            Self::SummarizeMessages { queue, filter } => {
+                options.print_info(&format!("Summarizing messages in queue {queue} ..."));
+                summarize(Pages::new(options, queue, "summary", filter)?).await
+            }
+            Self::ExportMessages { queue, filter } => {
+                export(Pages::new(options, queue, "browse", filter)?).await
+            }
+            Self::ReplayMessage { queue, id, to, payload, payload_file, properties, keep } => {
+                let payload = match payload_file {
+                    Some(file) => Some(
+                        std::fs::read(file)
+                            .with_context(|| format!("cannot read {}", file.display()))?,
+                    ),
+                    None => payload.clone().map(String::into_bytes),
+                };
+                let properties = properties.as_deref().map(|it| parse_json("properties", it));
+                let body = without_nulls([
+                    ("to", json!(to)),
+                    ("payload", json!(payload.map(|bytes| STANDARD.encode(bytes)))),
+                    ("payload_encoding", json!("base64")),
+                    ("properties", json!(properties.transpose()?)),
+                    ("keep", json!(keep)),
+                ]);
+                replay(options, queue, id, &body.into()).await
+            }
+        }
+    }
+}
+
+async fn browse(mut pages: Pages<'_>, count: usize, truncate: Option<u64>) -> anyhow::Result<()> {
+    let truncate = truncate.map(|bytes| format!("&truncate={bytes}")).unwrap_or_default();
+    let mut messages = Vec::new();
+    while messages.len() < count && !pages.is_done {
+        let n = (count - messages.len()).min(PAGE_MESSAGES_MAX);
+        messages
+            .extend(take_list(&mut pages.next(&format!("count={n}{truncate}")).await?, "messages"));
+    }
+    let (options, next) = (pages.options, pages.from.take());
+    drop(pages);
+    if options.formatter == Format::Json {
+        print_json(&Value::Array(messages).to_string());
+    } else {
+        options.print_table(&Table::from_json(&messages.into(), &COLUMNS));
+    }
+    if let Some(next) = next {
+        print_note(&format!("the queue has further messages; continue with --from {next}"));
+    }
+    Ok(())
+}
+
+async fn summarize(mut pages: Pages<'_>) -> anyhow::Result<()> {
+    const NAMES: [&str; 3] = ["queue", "reason", "dead_letter_reason"];
+    let number = |value: &Value| value.as_u64().unwrap_or_default();
+    let (mut groups, mut n_other) = (BTreeMap::<_, Value>::new(), 0);
+    while !pages.is_done {
+        let mut page = pages.next("").await?;
+        n_other += number(&page["other"]);
+        for mut group in take_list(&mut page, "groups") {
+            let key = NAMES.map(|name| group[name].to_string());
+            if let Some(earlier) = groups.get(&key) {
+                for sum in ["count", "bytes"] {
+                    group[sum] = (number(&group[sum]) + number(&earlier[sum])).into();
+                }
+            }
+            groups.insert(key, group);
+        }
+    }
+    let options = pages.options;
+    drop(pages);
+    let mut groups = Vec::from_iter(groups.into_values());
+    groups.sort_by_key(|group| Reverse(number(&group["count"])));
+    let columns = ["died_in=queue", "reason", "dead_letter_reason", "count", "bytes"];
+    options.print_table(&Table::from_json(&groups.into(), &columns));
+    if n_other > 0 {
+        print_note(&format!("{n_other} messages are in further groups; narrow the selection"));
+    }
+    Ok(())
+}
+
+async fn export(mut pages: Pages<'_>) -> anyhow::Result<()> {
+    pages.shows_progress &= !io::stdout().is_terminal();
+    while !pages.is_done {
+        let mut page = pages.next(&format!("count={PAGE_MESSAGES_MAX}&lossless=true")).await?;
+        let line = |message: &Value| format!("{}\n", escape::json(&message.to_string()));
+        let lines: String = take_list(&mut page, "messages").iter().map(line).collect();
+        // Unlike a listing, an export must not be cut short without an error.
+        let mut out = io::stdout();
+        let written = out.write_all(lines.as_bytes()).and_then(|()| out.flush());
+        written.context("cannot write the messages")?;
+    }
+    Ok(())
+}
+
+async fn replay(options: &Options, queue: &str, id: &str, body: &Value) -> anyhow::Result<()> {
+    let path = format!("{}/messages/{}/replay", queue_path(options, queue), path_segment(id));
+    let replayed = options.target.call(Method::POST, &path, Some(body)).await?;
+    let target = replayed["queue"].as_str().unwrap_or_default();
+    options.print_info(&format!("Message replayed to queue {target}"));
+    if replayed["removed"] != true && body["keep"] != true {
+        bail!("the copy is in queue {target}, but the original may remain in queue {queue}");
+    }
+    Ok(())
+}
+
+/// The successive requests of one scan. It ends where the queue ended at the first request.
+struct Pages<'a> {
+    options: &'a Options,
+    /// The path with the parameters that all requests share.
+    path: String,
+    from: Option<String>,
+    skip: u64,
+    until: Option<String>,
+    n_scanned: u64,
+    is_done: bool,
+    shows_progress: bool,
+}
+
+impl<'a> Pages<'a> {
+    fn new(
+        options: &'a Options,
+        queue: &str,
+        route: &str,
+        filter: &MessageFilter,
+    ) -> anyhow::Result<Self> {
+        let conditions = path_segment(&Value::Object(filter.to_json()?).to_string());
+        let mut path = format!("{}/{route}?filter={conditions}", queue_path(options, queue));
+        if !filter.ids.is_empty() {
+            path += &format!("&ids={}", path_segment(&filter.ids.join(",")));
+        }
+        Ok(Self {
+            options,
+            path,
+            from: None,
+            skip: 0,
+            until: None,
+            n_scanned: 0,
+            is_done: false,
+            shows_progress: progress::is_interactive() && !options.quiet && !options.silent,
+        })
+    }
+
+    async fn next(&mut self, parameters: &str) -> anyhow::Result<Value> {
+        let mut path =
+            format!("{}&skip={}&{parameters}", self.path, std::mem::take(&mut self.skip));
+        for (key, value) in [("from", &self.from), ("until", &self.until)] {
+            path.extend(value.as_deref().map(|value| format!("&{key}={}", path_segment(value))));
+        }
+        let page = self.options.target.get(&path).await?;
+        let text = |key: &str| page[key].as_str().map(str::to_owned);
+        (self.from, self.until) = (text("next"), self.until.take().or_else(|| text("until")));
+        self.is_done = self.from.is_none();
+        self.n_scanned += page["scanned"].as_u64().unwrap_or_default();
+        if self.shows_progress {
+            progress::overwrite_line(&format!("{} of {} examined", self.n_scanned, page["ready"]));
+        }
+        Ok(page)
+    }
+}
+
+impl Drop for Pages<'_> {
+    fn drop(&mut self) {
+        if self.shows_progress {
+            progress::overwrite_line("");
+        }
+    }
+}
+
+fn take_list(page: &mut Value, key: &str) -> Vec<Value> {
+    page.get_mut(key).and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default()
+}
+
+fn queue_path(options: &Options, queue: &str) -> String {
+    format!("/api/leveret/queues/{}/{}", path_segment(&options.vhost), path_segment(queue))
+}
+
+/// Prints a remark on standard error, where it does not disturb machine-readable output.
+pub(super) fn print_note(text: &str) {
+    // A closed terminal is not an error.
+    let _ = writeln!(io::stderr(), "note: {}", escape::line(text));
+}

@@ -1,0 +1,345 @@
+//! Tests the workbench: searching, exporting, deleting, moving and replaying chosen messages.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
+use std::ops::Range;
+use std::process::{Command, Output};
+
+use leveret_tests::codec::{PropertiesWriter, Table, Value as Field};
+use leveret_tests::node::cluster;
+use leveret_tests::{
+    Broker, Client, Folder, Management, Options, Outgoing, TIMEOUT, eventually, leveret, mirrored,
+};
+use serde_json::{Value, json};
+
+const JOBS: &str = "/api/leveret/redrives";
+
+#[derive(Clone, Copy)]
+struct Api(Management);
+
+impl Api {
+    #[track_caller]
+    fn expect(self, status: u16, method: &str, path: &str, body: &Value) -> Value {
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let (actual, answer) = self.0.request(method, path, &body);
+        assert_eq!(actual, status, "{method} {path}: {answer}");
+        answer
+    }
+
+    fn declare(self, queue: &str, arguments: Value) {
+        let body = json!({"durable": true, "arguments": arguments});
+        self.expect(201, "PUT", &format!("/api/queues/%2F/{queue}"), &body);
+    }
+
+    /// Returns all matching messages, page by page.
+    fn browse(self, queue: &str, filter: &Value) -> Vec<Value> {
+        let (mut all, mut from) = (Vec::new(), String::new());
+        loop {
+            let query = format!("browse?count=1000&filter={}{from}", encoded(filter));
+            let page = self.0.get(&path(queue, &query));
+            all.extend(page["messages"].as_array().unwrap().iter().cloned());
+            let Some(next) = page["next"].as_str() else { return all };
+            from = format!("&from={next}");
+        }
+    }
+
+    /// Returns the numbers of all messages; those of redelivered ones are negative.
+    fn numbers(self, queue: &str) -> Vec<i64> {
+        let signed = |it: &Value| if it["redelivered"] == true { -number(it) } else { number(it) };
+        self.browse(queue, &json!({})).iter().map(signed).collect()
+    }
+
+    fn id(self, queue: &str, n: i64) -> String {
+        self.browse(queue, &json!({"json": {"n": n}}))[0]["id"].as_str().unwrap().to_owned()
+    }
+
+    fn start(self, queue: &str, fields: &Value) -> Value {
+        self.expect(202, "POST", JOBS, &job(queue, fields))["id"].clone()
+    }
+
+    fn wait(self, id: &Value) -> Value {
+        eventually("the job ends", TIMEOUT, || {
+            Some(self.0.get(&format!("{JOBS}/{id}"))).filter(|job| job["state"] != "running")
+        })
+    }
+
+    fn run(self, queue: &str, fields: &Value) -> Value {
+        self.wait(&self.start(queue, fields))
+    }
+
+    #[track_caller]
+    fn replay(self, status: u16, queue: &str, id: &str, edit: &Value) -> Value {
+        self.expect(status, "POST", &path(queue, &format!("messages/{id}/replay")), edit)
+    }
+}
+
+fn start(folder: &Folder) -> Option<(Broker, Api)> {
+    let broker =
+        folder.broker(Options::default().set("LEVERET_RESOURCES_MESSAGE_MEMORY", "4194304"))?;
+    let api = Api(Management(broker.management()));
+    Some((broker, api))
+}
+
+fn path(queue: &str, rest: &str) -> String {
+    format!("/api/leveret/queues/%2F/{queue}/{rest}")
+}
+
+fn encoded(filter: &Value) -> String {
+    filter.to_string().bytes().map(|byte| format!("%{byte:02X}")).collect()
+}
+
+fn job(queue: &str, fields: &Value) -> Value {
+    let mut body = fields.clone();
+    (body["vhost"], body["queue"]) = ("/".into(), queue.into());
+    body
+}
+
+fn number(message: &Value) -> i64 {
+    let body: Value = serde_json::from_str(message["payload"].as_str().unwrap()).unwrap();
+    body["n"].as_i64().unwrap()
+}
+
+/// Publishes persistent JSON messages with a number and its parity, padded to about `bytes`.
+fn publish(broker: &Broker, queue: &str, numbers: Range<i64>, bytes: usize) {
+    let mut client = Client::connect(broker);
+    client.confirms(1);
+    let mut headers = Table::new();
+    headers.insert("small", Field::Short(7));
+    headers.insert("raw", Field::ByteArray(vec![0xff, 0]));
+    headers.insert("x-deduplication-header", "same");
+    let headers = headers.to_bytes();
+    let properties =
+        PropertiesWriter { delivery_mode: Some(2), headers: Some(&headers), ..Default::default() };
+    for n in numbers.clone() {
+        let body = format!(r#"{{"n":{n},"odd":{},"pad":"{}"}}"#, n % 2 == 1, "x".repeat(bytes));
+        client.publish_later(1, &Outgoing::new("", queue, body).with(&properties));
+    }
+    client.flush_publishes();
+    client.all_confirmed(1, 1, numbers.count() as u64);
+}
+
+fn ctl(folder: &Folder, arguments: &[&str]) -> Output {
+    let mut command = Command::new(leveret());
+    command.arg("ctl").arg("--data-dir").arg(folder.data()).args(arguments).output().unwrap()
+}
+
+#[track_caller]
+fn ctl_ok(folder: &Folder, arguments: &[&str]) -> String {
+    let output = ctl(folder, arguments);
+    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn dead_letter_is_found_fixed_and_replayed() {
+    let folder = Folder::new("workbench");
+    let Some((broker, api)) = start(&folder) else { return };
+    api.declare("dead", json!({}));
+    api.declare("jobs", json!({"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}));
+    publish(&broker, "jobs", 1..6, 0);
+    let reject = json!({"count": 5, "ackmode": "reject_requeue_false", "encoding": "auto"});
+    api.expect(200, "POST", "/api/queues/%2F/jobs/get", &reject);
+    publish(&broker, "dead", 6..7, 0);
+    let before = api.numbers("dead");
+
+    let summary = ctl_ok(&folder, &["summarize_messages", "dead", "-s"]);
+    assert!(summary.starts_with("jobs\trejected\t\t5\t"), "{summary}");
+    let found = ctl_ok(&folder, &["browse", "dead", "-s", "--field", "n=3", "--died-in", "jobs"]);
+    let id = found.split('\t').next().unwrap();
+    assert_eq!((found.lines().count(), id), (1, &*api.id("dead", 3)));
+    assert_eq!(number(&api.0.get(&path("dead", &format!("messages/{id}")))), 3);
+
+    api.replay(400, "dead", &api.id("dead", 6), &json!({}));
+    api.replay(400, "dead", id, &json!({"to": "none"}));
+    api.replay(400, "dead", id, &json!({"properties": {"expiration": "soon"}}));
+    api.replay(400, "dead", id, &json!({"properties": {"user_id": "another"}}));
+    api.replay(400, "dead", id, &json!({"properties": {"headers": {"a": "x".repeat(140_000)}}}));
+    assert_eq!(api.numbers("dead"), before);
+    let changes = r#"{"headers": {"fixed": true, "raw": null}}"#;
+    ctl_ok(
+        &folder,
+        &["replay_message", "dead", id, "--payload", r#"{"n":33}"#, "--properties", changes],
+    );
+    let mut client = Client::connect(&broker);
+    let fixed = client.get(1, "jobs", true).unwrap();
+    let headers = Table::try_from(fixed.headers()).unwrap();
+    assert_eq!((&*fixed.text(), headers.get("small")), (r#"{"n":33}"#, Some(&Field::Short(7))));
+    assert_eq!((headers.get("fixed"), headers.get("raw")), (Some(&Field::Bool(true)), None));
+    api.replay(404, "dead", id, &json!({}));
+    assert_eq!(api.numbers("dead"), [&before[..2], &before[3..]].concat());
+    let log = broker.log();
+    assert!(log.lines().any(|line| line.contains("replay") && line.contains("moved=1")), "{log}");
+}
+
+#[test]
+fn deletion_touches_only_the_counted_messages() {
+    let folder = Folder::new("workbench");
+    let Some((broker, api)) = start(&folder) else { return };
+    api.declare("q", json!({"x-queue-type": "quorum"}));
+    publish(&broker, "q", 1..7, 0);
+    let mut consumer = Client::connect(&broker);
+    let held = consumer.get(1, "q", false).unwrap();
+    let mut request =
+        json!({"action": "delete", "filter": {"json": {"odd": true}}, "dry_run": true});
+    let count = api.run("q", &request);
+    assert_eq!((&count["deleted"], api.numbers("q")), (&json!(2), vec![2, 3, 4, 5, 6]));
+
+    // Neither a requeued nor a new message was counted.
+    consumer.nack(1, held.delivery_tag, false, true);
+    assert_eq!(consumer.counts(1, "q").0, 6);
+    publish(&broker, "q", 7..8, 0);
+    (request["dry_run"], request["counted"]) = (false.into(), count["id"].clone());
+    api.expect(409, "POST", JOBS, &job("q", &json!({"action": "delete", "counted": count["id"]})));
+    assert_eq!(api.run("q", &request)["deleted"], 2);
+    assert_eq!(api.numbers("q"), [-1, 2, 4, 6, 7]);
+    assert_eq!(api.run("q", &request)["missing"], 2);
+
+    let too_many = json!({"action": "delete", "ids": vec![api.id("q", 2); 1001]});
+    api.expect(400, "POST", JOBS, &job("q", &too_many));
+
+    let refused = ctl(&folder, &["delete_messages", "q", "--field", "odd=false"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("would delete 3 messages"));
+    ctl_ok(&folder, &["delete_messages", "q", "--id", &api.id("q", 4), "--yes"]);
+    assert_eq!(api.numbers("q"), [-1, 2, 6, 7]);
+}
+
+#[test]
+fn message_stays_unless_its_target_stores_the_copy() {
+    let folder = Folder::new("workbench");
+    let Some((broker, api)) = start(&folder) else { return };
+    api.declare("q", json!({}));
+    api.declare("small", json!({"x-max-length": 2, "x-overflow": "reject-publish"}));
+    publish(&broker, "q", 1..8, 0);
+    let moved = api.run("q", &json!({"to": "small", "filter": {"json": {"odd": true}}}));
+    assert_eq!((&moved["moved"], &moved["failed"]), (&json!(2), &json!(2)));
+    assert_eq!(moved["failures"][0]["id"], api.id("q", 5));
+    assert_eq!((api.numbers("q"), api.numbers("small")), (vec![2, 4, 5, 6, 7], vec![1, 3]));
+
+    api.declare("unique", json!({"x-message-deduplication": true}));
+    publish(&broker, "unique", 1..2, 0);
+    api.replay(400, "unique", &api.id("unique", 1), &json!({"to": "unique"}));
+    api.replay(200, "unique", &api.id("unique", 1), &json!({"to": "q", "keep": true}));
+    assert_eq!((api.numbers("unique"), api.numbers("q").len()), (vec![1], 6));
+}
+
+#[test]
+fn paged_out_queue_is_searched_and_thinned_across_a_restart() {
+    let folder = Folder::new("workbench");
+    let Some((broker, api)) = start(&folder) else { return };
+    api.declare("q", json!({}));
+    publish(&broker, "q", 0..400, 50_000);
+    let old_id = api.id("q", 300);
+    broker.kill();
+    let Some((_broker, api)) = start(&folder) else { return };
+    let resident = || api.0.get("/api/queues/%2F/q")["messages_ram"].as_u64().unwrap();
+    eventually("most messages are paged out", TIMEOUT, || (resident() < 100).then_some(()));
+    // An unreplicated queue may reuse positions after a restart.
+    api.expect(404, "GET", &path("q", &format!("messages/{old_id}")), &Value::Null);
+    api.expect(409, "GET", &path("q", &format!("browse?from={old_id}")), &Value::Null);
+    let page = api.0.get(&path("q", "browse?skip=390&count=1"));
+    assert_eq!(number(&page["messages"][0]), 390);
+    let page = api.0.get(&path("q", "browse?count=1000"));
+    assert!(page["next"].is_string(), "20 MB do not fit into one page");
+    assert!(resident() < 100);
+
+    ctl_ok(&folder, &["delete_messages", "q", "--field", "odd=true", "--yes"]);
+    let left = api.browse("q", &json!({}));
+    assert!(left.iter().map(number).eq((0..400).step_by(2)));
+}
+
+#[test]
+fn export_of_a_stream_is_lossless_and_can_be_published() {
+    let folder = Folder::new("workbench");
+    let Some((broker, api)) = start(&folder) else { return };
+    api.declare("log", json!({"x-queue-type": "stream"}));
+    api.declare("copy", json!({}));
+    publish(&broker, "log", 0..1200, 0);
+    let mut client = Client::connect(&broker);
+    client.confirms(1);
+    client.publish_confirmed(1, &Outgoing::new("", "log", [0xff, 0xfe]));
+    let exported = api.0.get(&path("log", "export"));
+    let lines: Vec<_> = exported.as_str().unwrap().lines().collect();
+    assert_eq!(ctl_ok(&folder, &["export_messages", "log"]).lines().collect::<Vec<_>>(), lines);
+    assert_eq!(lines.len(), 1201);
+    assert!(lines[1200].contains(r#""offset":1200"#), "{}", lines[1200]);
+
+    let file = folder.path().join("last.jsonl");
+    std::fs::write(&file, lines[1199..].join("\n")).unwrap();
+    ctl_ok(&folder, &["publish_file", "copy", file.to_str().unwrap()]);
+    let headers = Table::try_from(client.get(1, "copy", true).unwrap().headers()).unwrap();
+    assert_eq!(headers.get("raw"), Some(&Field::ByteArray(vec![0xff, 0])));
+    assert_eq!(client.get(1, "copy", true).unwrap().body[..], [0xff, 0xfe]);
+    api.expect(400, "POST", JOBS, &job("log", &json!({"to": "copy"})));
+    for query in ["count=0", "count=1001", "from=x", "until=z", "filter=x", "ids=1", "limit=1"] {
+        api.expect(400, "GET", &path("log", &format!("browse?{query}")), &Value::Null);
+    }
+}
+
+#[test]
+fn jobs_are_limited_cancelled_and_stopped_by_a_lost_permission() {
+    let folder = Folder::new("workbench");
+    let Some((broker, api)) = start(&folder) else { return };
+    api.declare("q", json!({}));
+    api.declare("other", json!({}));
+    publish(&broker, "q", 0..5000, 0);
+    api.expect(201, "PUT", "/api/users/u", &json!({"password": "p", "tags": "policymaker"}));
+    let permit = |status, write: &str, read: &str| {
+        let patterns = json!({"configure": "", "write": write, "read": read});
+        api.expect(status, "PUT", "/api/permissions/%2F/u", &patterns);
+    };
+    let slow = job("q", &json!({"to": "other", "rate": 1}));
+    let start_as_user = || api.0.send_as("u:p", "POST", JOBS, &slow.to_string());
+    permit(201, "", "^q$");
+    assert_eq!(start_as_user().0, 401);
+    assert_eq!(api.0.request_as("u:p", "GET", &path("other", "browse")).0, 401);
+    permit(204, ".*", "^q$");
+    let own = start_as_user().1["id"].clone();
+    let others = Vec::from_iter((1..8).map(|_| api.start("q", &slow)));
+    api.expect(400, "POST", JOBS, &slow);
+    permit(204, "", "^q$");
+    assert_eq!(api.wait(&own)["state"], "failed");
+    for id in &others {
+        api.expect(204, "DELETE", &format!("{JOBS}/{id}"), &Value::Null);
+    }
+    assert!(others.iter().all(|id| api.wait(id)["state"] == "cancelled"));
+    // Jobs that compete for the same messages move each one once.
+    let mut all = [api.numbers("other"), api.numbers("q")].concat();
+    all.sort_unstable();
+    assert!(all.into_iter().eq(0..5000));
+
+    let count = json!({"to": "other", "limit": 3, "dry_run": true});
+    (0..50).for_each(|_| assert_eq!(api.run("q", &count)["moved"], 3));
+    assert_eq!(api.0.get(JOBS).as_array().unwrap().len(), 50);
+}
+
+#[test]
+fn any_node_serves_the_workbench_and_ids_survive_a_failover() {
+    let Some(mut nodes) = cluster() else { return };
+    mirrored::declare(&nodes);
+    let (queue, leader) = (mirrored::QUEUE, mirrored::wait_in_sync(&nodes));
+    let (other, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let api = Api(nodes[other].http());
+    api.declare("target", json!({"x-queue-type": "quorum"}));
+    nodes[leader].wait_for_queue("target");
+    publish(nodes[third].broker(), queue, 1..9, 0);
+    let ids = [2, 4, 6].map(|n| api.id(queue, n));
+    assert_eq!(api.run(queue, &json!({"to": "target", "ids": [ids[0]]}))["moved"], 1);
+    assert_eq!(api.numbers(queue), [1, 3, 4, 5, 6, 7, 8]);
+    assert_eq!(api.0.get(&path(queue, "export")).as_str().unwrap().lines().count(), 7);
+    assert_eq!(api.0.get(&path(queue, "summary"))["matched"], 7);
+    let count = api.run(queue, &json!({"action": "delete", "dry_run": true}));
+    // This confirm shows that the mirrors have the removal too.
+    publish(nodes[third].broker(), queue, 9..10, 0);
+
+    nodes[leader].kill();
+    mirrored::wait_for_failover(&nodes, leader);
+    // These confirms show that both queues have a working leader.
+    publish(nodes[third].broker(), queue, 10..11, 0);
+    publish(nodes[third].broker(), "target", 11..12, 0);
+    let stale = job(queue, &json!({"action": "delete", "counted": count["id"]}));
+    api.expect(409, "POST", JOBS, &stale);
+    let deleted = api.run(queue, &json!({"action": "delete", "ids": ids[..2]}));
+    assert_eq!((&deleted["deleted"], &deleted["missing"]), (&json!(1), &json!(1)), "{deleted}");
+    Api(nodes[third].http()).replay(200, queue, &ids[2], &json!({"to": "target"}));
+    let numbers = |queue| Vec::from_iter(api.numbers(queue).into_iter().map(i64::abs));
+    assert_eq!((numbers(queue), numbers("target")), (vec![1, 3, 5, 7, 8, 9, 10], vec![2, 11, 6]));
+}
