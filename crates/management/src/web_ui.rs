@@ -23,7 +23,7 @@ macro_rules! files {
     };
 }
 
-const FILES: [(&str, &str, &str); 35] = files![
+const FILES: [(&str, &str, &str); 42] = files![
     ("/", HTML, "index.html"),
     ("/api/index.html", HTML, "api.html"),
     // RabbitMQ 3.x serves rabbitmqadmin here. The script calls `leveret admin` if it is installed.
@@ -43,7 +43,9 @@ const FILES: [(&str, &str, &str); 35] = files![
     ("/web/dom.js", SCRIPT, "dom.js"),
     ("/web/drawing.js", SCRIPT, "drawing.js"),
     ("/web/exchanges.js", SCRIPT, "exchanges.js"),
+    ("/web/filter.js", SCRIPT, "filter.js"),
     ("/web/guided.js", SCRIPT, "guided.js"),
+    ("/web/jobs.js", SCRIPT, "jobs.js"),
     ("/web/json.js", SCRIPT, "json.js"),
     ("/web/message.js", SCRIPT, "message.js"),
     ("/web/node.js", SCRIPT, "node.js"),
@@ -52,14 +54,19 @@ const FILES: [(&str, &str, &str); 35] = files![
     ("/web/publish.js", SCRIPT, "publish.js"),
     ("/web/queue.js", SCRIPT, "queue.js"),
     ("/web/queues.js", SCRIPT, "queues.js"),
+    ("/web/replay.js", SCRIPT, "replay.js"),
+    ("/web/results.js", SCRIPT, "results.js"),
     ("/web/route.js", SCRIPT, "route.js"),
     ("/web/rules.js", SCRIPT, "rules.js"),
+    ("/web/scan.js", SCRIPT, "scan.js"),
     ("/web/session.js", SCRIPT, "session.js"),
     ("/web/settings.js", SCRIPT, "settings.js"),
+    ("/web/summary.js", SCRIPT, "summary.js"),
     ("/web/topology.js", SCRIPT, "topology.js"),
     ("/web/upsert.js", SCRIPT, "upsert.js"),
     ("/web/user.js", SCRIPT, "user.js"),
     ("/web/vhost.js", SCRIPT, "vhost.js"),
+    ("/web/workbench.js", SCRIPT, "workbench.js"),
 ];
 
 pub(crate) fn router() -> Router {

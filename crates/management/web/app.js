@@ -15,6 +15,7 @@ import * as channel from "./channel.js";
 import * as definitions from "./definitions.js";
 import * as user from "./user.js";
 import * as vhost from "./vhost.js";
+import * as workbench from "./workbench.js";
 import { currentRoute, href, remember } from "./route.js";
 import { may, selectedVhost, selectVhost, session } from "./session.js";
 
@@ -30,7 +31,7 @@ const places = [
 
 // The pages of each section, by the number of names in the address.
 const views = new Map(Object.entries({
-  "": [overview.view], queues: [queues.view, queues.view, queue.view], exchanges: [exchanges.list, exchanges.list, exchanges.one], topology: [topology.view],
+  "": [overview.view], queues: [queues.view, queues.view, queue.view, workbench.view], exchanges: [exchanges.list, exchanges.list, exchanges.one], topology: [topology.view],
   connections: [clients.connections, clients.connection], channels: [clients.channels, channel.view], users: [people.users, user.view], vhosts: [people.vhosts, vhost.view],
   policies: [rules.policies, rules.policies, rules.policies], definitions: [definitions.view], nodes: [node.list, node.one],
 }));

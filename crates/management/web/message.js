@@ -22,7 +22,7 @@ const REASONS = new Map([
 ]);
 
 /** Headers that the timeline shows or that repeat it. */
-const DEATH_HEADER = /^x-(death|(first|last)-death-(queue|reason|exchange)|dead-letter-(reason|description))$/;
+export const DEATH_HEADER = /^x-(death|(first|last)-death-(queue|reason|exchange)|dead-letter-(reason|description))$/;
 
 /**
  * @param {number} ms since the epoch

@@ -5,11 +5,12 @@ import { bindingForm, bindingTable } from "./bindings.js";
 import { consumerTable } from "./channel.js";
 import { lengths, range, rates } from "./chart.js";
 import { deadLetterRoute } from "./dead-letters.js";
-import { bytes, box, danger, download, facts, fold, form, h, note, number, pairs, plural, stat, tag } from "./dom.js";
+import { bytes, box, danger, download, facts, fold, form, h, number, pairs, plural, stat, tag } from "./dom.js";
+import { JobPanel } from "./jobs.js";
 import { messageView } from "./message.js";
 import { publishForm } from "./publish.js";
 import { features, stateTag } from "./queues.js";
-import { describe, exchangeLink, heading, linkTo } from "./route.js";
+import { describe, exchangeLink, heading, href, linkTo } from "./route.js";
 import { may } from "./session.js";
 
 // Of each payload, in a peek. A message that is removed is shown whole, since no other copy remains.
@@ -41,7 +42,7 @@ export function view([vhost, name], _query, refresh) {
   const moving = may("policymaker") ? move(vhost, name, refresh) : h("div");
   const node = h("div", {},
     h("div", { class: "head" }, h("a", { class: "link", href: "#/queues" }, "Queues"), heading(name, vhost), head, h("span", { class: "grow" }),
-      h("span", { class: "buttons" }, purge, remove)),
+      h("span", { class: "buttons" }, h("a", { class: "button", href: href("queues", vhost, name, "messages") }, "Browse messages"), purge, remove)),
     stats, findings, h("div", { class: "row" }, waiting.node, traffic.node),
     messages(vhost, name, refresh), fold("Publish a message", publishForm(vhost, "amq.default", name, refresh)), moving,
     box("Consumers", h("div", { class: "box flush" }, consumers.node)),
@@ -108,31 +109,16 @@ function messages(vhost, name, refresh) {
 
 // Moving: dead letters back to where they died, or everything elsewhere.
 function move(vhost, name, refresh) {
-  const state = h("div");
-  let watching = null;
-  async function watch(id) {
-    clearTimeout(watching);
-    const work = await get(`leveret/redrives/${id}`);
-    const failures = [...Map.groupBy(work.failures, ({ reason }) => reason)].map(([reason, those]) =>
-      h("li", {}, `${reason}: message ${those.slice(0, 5).map((f) => f.position + (f.message_id ? ` (${f.message_id})` : "")).join(", ")}${those.length > 5 ? " and others" : ""}`));
-    const counted = work.dry_run && work.state === "done" ? "dry run finished; clear “dry run” to move the messages" : work.state;
-    state.replaceChildren(
-      facts([["State", work.error ? `${work.state}: ${work.error}` : counted], ["Scanned", `${number(work.looked)} of ${number(work.total)}`],
-        [work.dry_run ? "Would be moved" : "Moved", `${number(work.moved)}${Object.entries(work.moved_to).map(([to, n]) => `; to ${to}: ${number(n)}`).join("")}`],
-        ["Skipped", number(work.passed)], ["Failed", number(work.failed)]]),
-      h("ul", {}, failures), work.state === "running" ? danger("Cancel", `Cancel the move from ${describe("queue", name, vhost)}? Messages already moved stay in their new queue.`, () => ask("DELETE", `leveret/redrives/${id}`)) : "");
-    if (work.state === "running") watching = setTimeout(() => watch(id).catch((error) => note(error.message, "bad")), 500);
-    else refresh();
-  }
+  const jobs = new JobPanel(vhost, name, refresh);
   return fold("Move messages", h("p", { class: "soft" }, "Without a target queue, dead letters return to the queue that first dead-lettered them, and other messages stay. A message is removed only after the target has confirmed it."), form([
-    { name: "to", label: "Target queue", placeholder: "original queue" }, { name: "died_in", label: "Dead-lettered from queue" },
-    { name: "reason", label: "Dead-letter reason", options: [["", "any"], "rejected", "expired", "maxlen", "delivery_limit"] },
-    { name: "older_than", label: "Minimum age as dead letter (s)", type: "number", min: 1 }, { name: "rate", label: "Rate limit (messages/s)", type: "number", min: 1 },
-    { name: "limit", label: "Maximum messages", type: "number", min: 1 }, { name: "dry_run", label: "dry run", type: "checkbox", value: true },
+    { name: "to", label: "Target queue", placeholder: "original queue" }, { name: "died_in", label: "Source queue" },
+    { name: "reason", label: "Reason", options: [["", "any"], "rejected", "expired", "maxlen", "delivery_limit"] },
+    { name: "older_than", label: "Older than (s)", type: "number", min: 1 }, { name: "rate", label: "Rate limit (messages/s)", type: "number", min: 1 },
+    { name: "limit", label: "Maximum messages", type: "number", min: 1 }, { name: "dry_run", label: "Dry run", type: "checkbox", value: true },
   ], "Move", async (values) => {
-    const wanted = { vhost, queue: name, dry_run: values.dry_run };
-    for (const key of ["to", "died_in", "reason"]) if (values[key]) wanted[key] = values[key];
-    for (const key of ["older_than", "rate", "limit"]) if (values[key]) wanted[key] = Number(values[key]);
-    await watch((await ask("POST", "leveret/redrives", wanted)).id);
-  }), state);
+    const given = (key) => Number(values[key]) || undefined;
+    const filter = { died_in: values.died_in || undefined, reason: values.reason || undefined, older_than: given("older_than") };
+    const wanted = { action: values.to ? "move" : "redrive", to: values.to || undefined, filter, rate: given("rate"), limit: given("limit") };
+    await jobs.propose(wanted, { asDialog: !values.dry_run });
+  }), jobs.node);
 }
