@@ -22,7 +22,7 @@ pub(crate) fn describe(reason: &Value, path: &str) -> String {
         text.truncate(text.floor_char_boundary(REASON_BYTES_MAX));
         text.push('…');
     }
-    if text.contains('_') && text.chars().all(|c| c.is_ascii_lowercase() || c == '_') {
+    if text.chars().all(|c| c.is_ascii_lowercase() || c == '_') {
         return describe_atom(&text, path);
     }
     let text = replace_terms(&text);
@@ -220,6 +220,8 @@ mod tests {
         assert_eq!(missing, "user \"anna\" or virtual host '/' does not exist");
         let missing = describe(&json!("queue_not_found"), "/queues/v/q/get?a=b");
         assert_eq!(missing, "there is no such queue: 'q' in virtual host 'v'");
+        let missing = describe(&json!("unsupported"), "/api/feature-flags/x/enable");
+        assert_eq!(missing, "there is no feature flag x");
     }
 
     #[test]
