@@ -196,6 +196,7 @@ fn deletion_touches_only_the_counted_messages() {
     let too_many = json!({"action": "delete", "ids": vec![api.id("q", 2); 1001]});
     api.expect(400, "POST", JOBS, &job("q", &too_many));
 
+    assert!(!ctl(&folder, &["delete_messages", "q", "--body", "", "--yes"]).status.success());
     let refused = ctl(&folder, &["delete_messages", "q", "--field", "odd=false"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("would delete 3 messages"));
     ctl_ok(&folder, &["delete_messages", "q", "--id", &api.id("q", 4), "--yes"]);
@@ -296,6 +297,10 @@ fn jobs_are_limited_cancelled_and_stopped_by_a_lost_permission() {
     let others = Vec::from_iter((1..8).map(|_| api.start("q", &slow)));
     api.expect(400, "POST", JOBS, &slow);
     permit(204, "", "^q$");
+    assert_eq!(api.wait(&own)["state"], "failed");
+    permit(204, ".*", "^q$");
+    let own = start_as_user().1["id"].clone();
+    api.expect(204, "PUT", "/api/users/u", &json!({"password": "p", "tags": "management"}));
     assert_eq!(api.wait(&own)["state"], "failed");
     for id in &others {
         api.expect(204, "DELETE", &format!("{JOBS}/{id}"), &Value::Null);

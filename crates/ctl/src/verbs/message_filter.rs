@@ -37,8 +37,9 @@ pub(super) struct MessageFilter {
     /// Select messages with this property, such as `message_id=42`; may be repeated.
     #[arg(long = "property", value_name = "NAME[=VALUE]")]
     properties: Vec<String>,
+    // An empty text, as from an unset shell variable, would select every message.
     /// Select messages whose body contains this text.
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     body: Option<String>,
     /// Select messages with this field in their JSON body, such as `order.id=42`; may be repeated.
     #[arg(long = "field", value_name = "PATH[=VALUE]")]

@@ -243,6 +243,7 @@ fn finish(options: &Options, view: Value) -> anyhow::Result<()> {
     }
     match view["state"].as_str() {
         Some("failed") => bail!("{}", view["error"].as_str().unwrap_or("the redrive failed")),
+        Some("cancelled") => bail!("the job was cancelled before it finished"),
         _ if view["failed"] != 0 => bail!("{} messages could not be moved", view["failed"]),
         _ if view["looked"] == 0 && view["missing"].as_u64() > Some(0) => {
             bail!("the selected messages are no longer ready")

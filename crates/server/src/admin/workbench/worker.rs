@@ -7,7 +7,7 @@ use super::Broker;
 use super::job::Job;
 use super::selector::{Batch, MessageCopy, Selector};
 use crate::admin::internal_client::session::InternalSession;
-use leveret_engine::auth::{Decisions, Resource};
+use leveret_engine::auth::{Decisions, Resource, User};
 use leveret_engine::view::{AdminError, RedriveState, Registry as _, WorkbenchError};
 use leveret_engine::{Permission, QueueId, Seq};
 use leveret_frontend::Confirmation;
@@ -198,6 +198,9 @@ async fn check_permissions(broker: &Broker, job: &Job) -> Result<(), WorkbenchEr
     if user.expires_at().is_some_and(|at| at <= broker.clock.now()) {
         return Err(WorkbenchError::Refused("the user's token has expired".to_owned()));
     }
+    if has_lost_tag(broker, user) {
+        return Err(WorkbenchError::Refused("the user is no longer a policymaker".to_owned()));
+    }
     loop {
         let mut checked = Ok(());
         broker.node.with_topology(&mut |topology| {
@@ -212,6 +215,20 @@ async fn check_permissions(broker: &Broker, job: &Job) -> Result<(), WorkbenchEr
         let inquiry = user.decisions().and_then(Decisions::inquire);
         inquiry.ok_or_else(|| WorkbenchError::Refused(error.explain()))?.await;
     }
+}
+
+/// Returns whether a stored user no longer has a tag that allows jobs. The tags from a token or an
+/// external backend hold until the login expires.
+fn has_lost_tag(broker: &Broker, user: &User) -> bool {
+    let mut has_lost = false;
+    if !user.operator && user.grant.is_none() {
+        broker.node.with_topology(&mut |topology| {
+            has_lost = topology
+                .user(&user.name)
+                .is_some_and(|now| !now.has_tag("policymaker") && !now.has_tag("administrator"));
+        });
+    }
+    has_lost
 }
 
 /// Repeats `attempt` while the queue is paused, for [`PAUSE_TIMEOUT`] at most.
