@@ -38,8 +38,8 @@ fn unacked_messages_of_a_killed_client_are_redelivered_in_order() {
     for number in 1..=101 {
         let message = client.next_message(1);
         assert_eq!(message.number(), number);
-        // The victim had no prefetch limit, so the last message was sent to it too.
-        assert!(message.redelivered, "{number}");
+        // The last message was assigned to the victim, which may have died before it was sent.
+        assert!(message.redelivered || number == 101, "{number}");
         client.ack(1, message.delivery_tag, false);
     }
     bystander.finish();
