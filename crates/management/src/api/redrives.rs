@@ -167,7 +167,9 @@ pub(super) fn check_access(
         // Moving a message needs the same permission as publishing to the default exchange.
         let write =
             if publishes { check(Permission::Write, Resource::Exchange("")) } else { Ok(()) };
-        write.and(check(Permission::Read, Resource::Queue(queue)))?;
+        // Both checks run, so that an external backend is asked for both in one round.
+        let read = check(Permission::Read, Resource::Queue(queue));
+        write.and(read)?;
         caller.check_can_connect(topology, vhost)?;
         if let Some(source) = topology.queue(vhost, queue) {
             super::queues::check_not_exclusive(source)?;

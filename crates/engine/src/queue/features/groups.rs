@@ -143,7 +143,7 @@ impl LookAhead {
 
     fn cursor(&self, priority: u8) -> Seq {
         let known = self.cursors.iter().find(|cursor| cursor.level() == priority);
-        known.copied().unwrap_or(Seq::new(priority, 0))
+        known.copied().unwrap_or_else(|| Seq::new(priority, 0))
     }
 }
 

@@ -1,4 +1,4 @@
-//! [`Job`]: the plan and the progress of one redrive, move, deletion or replay, and its audit lines.
+//! [`Job`]: the plan, progress and audit lines of one redrive, move, deletion or replay.
 
 use leveret_engine::browse::{Era, MessageId, Selection};
 use leveret_engine::view::{

@@ -160,7 +160,7 @@ impl Publisher {
     }
 }
 
-/// Records the answers, and returns the positions of the messages whose copies are in their targets.
+/// Records the answers, and returns the positions of the messages whose copies were accepted.
 fn accepted(broker: &Broker, job: &Job, answered: Vec<(MessageCopy, Confirmation)>) -> Vec<Seq> {
     let mut accepted = Vec::new();
     for (copy, confirm) in answered {

@@ -124,7 +124,7 @@ impl Run {
         // but reads wait for the next memory check, which the server runs ten times per second.
         let journal = node.state().journal();
         let awaits_check = journal.has_memory_pressure() && journal.has_throttled_loads();
-        let limit = self.scene.plan.memory_bytes.or(awaits_check.then_some(usize::MAX));
+        let limit = self.scene.plan.memory_bytes.or_else(|| awaits_check.then_some(usize::MAX));
         limit.inspect(|bytes| node.limit_memory(*bytes));
         let lease_until = node.state().lease_until().0;
         if lease_until > 0 && lease_until + CLOSE_CLIENTS_AFTER_MS <= self.scene.world.now {
