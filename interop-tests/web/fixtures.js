@@ -27,6 +27,20 @@ async function api(method, path, body, login = 'guest:guest') {
 }
 
 /**
+ * Waits until the API lists a virtual host's channel, which it does some time after the channel opens.
+ * @param {string} vhost
+ * @returns {Promise<any>} the first channel
+ */
+async function listedChannel(vhost) {
+  for (const deadline = Date.now() + 20000; ;) {
+    const [channel] = await api('GET', `vhosts/${vhost}/channels`);
+    if (channel?.connection_details) return channel;
+    assert.ok(Date.now() < deadline, `no channel is listed in ${vhost}`);
+    await new Promise((resolve) => { setTimeout(resolve, 50); });
+  }
+}
+
+/**
  * @typedef {object} Scene
  * @property {Page} page logged in as guest
  * @property {string} vhost
@@ -87,4 +101,4 @@ const status = (page, text) => page.getByRole('status').getByText(text).first().
  */
 const button = (scope, name) => scope.getByRole('button', { name, exact: true });
 
-module.exports = { answering, api, button, inVhost, status };
+module.exports = { answering, api, button, inVhost, listedChannel, status };

@@ -3,7 +3,7 @@
 const { after, test } = require('node:test');
 const assert = require('node:assert');
 const { closeBrowser, go, logIn, picture, unfold } = require('./browser.js');
-const { api, button, inVhost } = require('./fixtures.js');
+const { api, button, inVhost, listedChannel } = require('./fixtures.js');
 
 after(closeBrowser);
 
@@ -13,7 +13,7 @@ test('links of RabbitMQ and of earlier releases open the same pages, whatever th
   const name = '<img src=x> 50% a/b?c#d';
   await channel.assertQueue(name);
   await channel.assertExchange(name, 'direct');
-  const [{ name: channelName, connection_details: connection }] = await api('GET', 'vhosts/links/channels');
+  const { name: channelName, connection_details: connection } = await listedChannel('links');
   const { node } = await api('GET', 'overview');
   for (const [sections, names, title] of [
     [['queues', 'queue'], ['links', name], `${name} in virtual host links`],
@@ -65,7 +65,7 @@ test('connections and channels are found by their client-provided name', () => i
     await page.getByRole('link', { name: 'client of search' }).waitFor();
   }
   // As in a cluster where another node leads the queue.
-  const [listed] = await api('GET', 'vhosts/search/channels');
+  const listed = await listedChannel('search');
   await page.route('**/api/channels/*', (route) => route.fulfill({ json: { ...listed, consumer_details: [] } }));
   await page.getByRole('link', { name: 'client of search' }).click();
   await page.getByRole('row', { name: 'q the-consumer yes no 17' }).waitFor();
@@ -154,7 +154,7 @@ test('the pages of single objects fit a small screen', () => inVhost('small', as
   await channel.assertQueue(name, { deadLetterExchange: 'amq.topic' });
   await channel.bindQueue(name, 'amq.topic', name);
   await channel.consume(name, () => {});
-  const [{ name: channelName, connection_details: connection }] = await api('GET', 'vhosts/small/channels');
+  const { name: channelName, connection_details: connection } = await listedChannel('small');
   for (const names of [['queues', 'small', name], ['exchanges', 'small', 'amq.topic'], ['connections', connection.name], ['channels', channelName], ['users', 'guest'], ['vhosts', 'small']]) {
     await open('nowhere');
     await heading(page, 'Page not found');
