@@ -5,6 +5,7 @@
 mod admin;
 mod cluster;
 mod diagnostics;
+mod links;
 mod redrive;
 mod workbench;
 
@@ -35,6 +36,7 @@ pub use diagnostics::{
 pub use leveret_codec::{
     Properties, PropertiesWriter, Table, TableView, TableWriter, Value, ValueView,
 };
+pub use links::{LinkCounts, LinkId, LinkKind, LinkState, LinkView, Links};
 pub use redrive::{
     PutMessage, REDRIVE_FAILURES_KEPT, Redrive, RedriveFailure, RedriveState, RedriveView,
 };
@@ -283,6 +285,10 @@ pub trait Proposer: Send + Sync {
     fn redrive(&self, wanted: Redrive) -> Option<u64>;
     /// Returns the operations on chosen messages, if the broker has them.
     fn workbench(&self) -> Option<Arc<dyn Workbench>> {
+        None
+    }
+    /// Returns the shovels and federation links, if the broker runs them.
+    fn links(&self) -> Option<Arc<dyn Links>> {
         None
     }
     /// Returns the current time of the process clock.

@@ -18,6 +18,7 @@ const CODEC: &str = "leveret-codec";
 const CTL: &str = "leveret-ctl";
 const ENGINE: &str = "leveret-engine";
 const FRONTEND: &str = "leveret-frontend";
+const LINKS: &str = "leveret-links";
 const MANAGEMENT: &str = "leveret-management";
 const NODE: &str = "leveret-node";
 const PERF: &str = "leveret-perf";
@@ -25,7 +26,7 @@ const PROTOCOL: &str = "leveret-protocol";
 const SERVER: &str = "leveret-server";
 const STORE: &str = "leveret-store";
 
-const LAYERS: [Layer; 16] = [
+const LAYERS: [Layer; 17] = [
     Layer { package: CODEC, may_use: &[], reason: "the codec is independent of broker state" },
     Layer { package: STORE, may_use: &[], reason: "the store sees slots and bytes, not AMQP" },
     Layer {
@@ -39,6 +40,11 @@ const LAYERS: [Layer; 16] = [
         reason: "the contract depends on neither the node nor a client protocol",
     },
     Layer { package: CLIENT, may_use: &[CODEC], reason: "a client knows only the wire format" },
+    Layer {
+        package: LINKS,
+        may_use: &[CLIENT, ENGINE, CODEC],
+        reason: "a link is a client of both brokers, with no other access to the node",
+    },
     Layer {
         package: PERF,
         may_use: &[CLIENT, CODEC, STORE],
@@ -72,7 +78,8 @@ const LAYERS: [Layer; 16] = [
     Layer {
         package: SERVER,
         may_use: &[
-            CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, CLIENT, PERF, CTL,
+            CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, CLIENT, LINKS, PERF,
+            CTL,
         ],
         reason: "the binary may see all, but not the tests or the development commands",
     },

@@ -1,0 +1,90 @@
+//! The status of shovels and federation links.
+
+use crate::parameter::ParameterValue;
+use crate::time::Timestamp;
+use std::sync::Arc;
+
+/// The links that one node runs or reports.
+pub trait Links: Send + Sync {
+    /// Returns the links that are placed on this node, including stopped ones, sorted by id.
+    fn list(&self) -> Vec<LinkView>;
+    /// Closes a link's connections and starts it again without delay. Returns false if the link is
+    /// not placed on this node. A stopped link stays stopped.
+    fn restart(&self, id: &LinkId) -> bool;
+}
+
+/// The kinds of link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum LinkKind {
+    /// A shovel that a parameter defines.
+    DynamicShovel,
+    /// A shovel that the configuration defines.
+    StaticShovel,
+    /// A link from an upstream to a federated exchange.
+    FederatedExchange,
+    /// A link from an upstream to a federated queue.
+    FederatedQueue,
+}
+
+/// The identity of a link in the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LinkId {
+    /// The kind of link.
+    pub kind: LinkKind,
+    /// The vhost of the parameter. Empty for a static shovel.
+    pub vhost: Arc<str>,
+    /// The name of the shovel, or of the federated exchange or queue.
+    pub name: Arc<str>,
+    /// The name of the upstream. Empty for a shovel.
+    pub upstream: Arc<str>,
+    /// The name of the exchange or queue at the upstream. Empty for a shovel.
+    pub upstream_resource: Arc<str>,
+}
+
+/// The state of a link. No text contains credentials.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LinkState {
+    /// The link is connecting or declaring.
+    Starting,
+    /// The link forwards messages.
+    Running,
+    /// The link is connected, but its destination accepts no messages, for this reason.
+    Blocked(Arc<str>),
+    /// The last attempt failed with this error, and the link waits for the next one.
+    Failed(Arc<str>),
+    /// The link does not run until an operator acts. The text gives the reason and the remedy.
+    Stopped(Arc<str>),
+}
+
+/// The counters of a link since it was placed on this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LinkCounts {
+    /// Messages that the destination has accepted, as far as the ack mode can tell.
+    pub forwarded: u64,
+    /// Body bytes of those messages.
+    pub forwarded_bytes: u64,
+    /// Messages that were received and are not yet forwarded.
+    pub pending: u64,
+    /// Messages that the destination nacked or returned.
+    pub refused: u64,
+    /// Attempts that ended with an error.
+    pub failures: u64,
+    /// Messages left until a shovel deletes itself.
+    pub remaining: Option<u64>,
+}
+
+/// A snapshot of a link.
+#[derive(Clone, Debug, PartialEq)]
+pub struct LinkView {
+    /// The identity.
+    pub id: LinkId,
+    /// The current state.
+    pub state: LinkState,
+    /// The time of the last change of state.
+    pub since: Timestamp,
+    /// The counters.
+    pub counts: LinkCounts,
+    /// Further fields of the status, under RabbitMQ's names, such as `src_uri`, `dest_queue`, `uri`
+    /// and `consumer_tag`. URIs have no credentials.
+    pub fields: Vec<(&'static str, ParameterValue)>,
+}

@@ -1,0 +1,41 @@
+//! The interface through which a link reaches the broker that runs it.
+
+use std::sync::Arc;
+
+use leveret_engine::view::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::LinkError;
+
+/// A byte stream that carries one AMQP 0-9-1 connection.
+pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
+
+/// The permissions of a connection to the local broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Identity {
+    /// Those of the user who defined the link. For a local URI without credentials.
+    Owner,
+    /// Those of the user that the handshake logs in. For a local URI with credentials.
+    Login,
+    /// All permissions in the link's vhost. For the downstream side of federation, which a policy
+    /// authorises.
+    Downstream,
+}
+
+/// The broker that runs a link. Each link has its own value, which knows the link's owner.
+pub trait Host: Send + Sync {
+    /// Opens a connection to the local broker without a socket. The caller starts with the protocol
+    /// header, and authenticates with SASL `PLAIN` for [`Identity::Login`] and with `EXTERNAL`
+    /// otherwise.
+    fn connect(&self, identity: Identity) -> BoxFuture<'_, Result<Box<dyn Transport>, LinkError>>;
+    /// Returns the cluster name.
+    fn cluster_name(&self) -> String;
+    /// Returns an id that all nodes of the cluster share and that survives a change of its name.
+    fn cluster_id(&self) -> String;
+    /// Returns the node name.
+    fn node_name(&self) -> Arc<str>;
+    /// Returns the wall-clock time, in milliseconds since the Unix epoch.
+    fn unix_millis(&self) -> u64;
+}

@@ -1,0 +1,16 @@
+//! Shovels and federation: AMQP 0-9-1 clients inside the broker that move messages between brokers.
+//!
+//! A [`Link`] makes one attempt to connect and forward. It reaches its own broker through [`Host`],
+//! which the server implements, and reports through [`LinkStatus`].
+
+#![forbid(unsafe_code)]
+
+mod error;
+mod host;
+mod link;
+mod status;
+
+pub use error::LinkError;
+pub use host::{Host, Identity, Transport};
+pub use link::{Ending, Link, LinkContext, StopSignal};
+pub use status::LinkStatus;
