@@ -14,7 +14,8 @@ BINARY = os.environ.get("LEVERET_BIN")
 SECRET = "what all nodes know"
 
 # Below those that the system gives to connections, which might take one before its broker does, or while that is down.
-PORTS = iter(random.sample(range(16_000, 25_000), 9_000))
+FIRST_PORT, LAST_PORT = map(int, os.environ.get("LEVERET_TEST_PORTS", "16000-24999").split("-"))
+PORTS = iter(random.sample(range(FIRST_PORT, LAST_PORT + 1), LAST_PORT + 1 - FIRST_PORT))
 
 
 def free_port():
