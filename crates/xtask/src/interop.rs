@@ -13,12 +13,16 @@ use crate::broker::{Address, Broker};
 use crate::checkout::Checkout;
 use crate::process::{self, Ended};
 use crate::tally::Tally;
+use crate::test;
 
 /// Timeout for `run prepare`, which downloads or compiles dependencies once.
 const PREPARE_LIMIT: Duration = Duration::from_mins(20);
 
 /// Timeout for one suite's tests.
 const RUN_LIMIT: Duration = Duration::from_mins(4);
+
+/// Timeout for the suite `links`, which may start and kill dozens of RabbitMQ nodes.
+const LINKS_RUN_LIMIT: Duration = Duration::from_mins(30);
 
 /// Number of log lines shown for a failed suite.
 const LOG_LINES: usize = 80;
@@ -63,6 +67,12 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
 struct Suite {
     name: String,
     run: PathBuf,
+}
+
+impl Suite {
+    fn run_limit(&self) -> Duration {
+        if self.name == "links" { LINKS_RUN_LIMIT } else { RUN_LIMIT }
+    }
 }
 
 fn choose(folder: &Path, names: &[String]) -> anyhow::Result<Vec<Suite>> {
@@ -137,13 +147,20 @@ fn run_one(
     address: &Address,
     log: &Path,
 ) -> anyhow::Result<(Tally, Option<String>)> {
-    let ended = process::logged(&mut command(&program.run, address), log, RUN_LIMIT)?;
+    let limit = program.run_limit();
+    let ended = process::logged(&mut command(&program.run, address), log, limit)?;
     let output = std::fs::read(log).with_context(|| format!("{} is gone", log.display()))?;
-    let read = Tally::read(&String::from_utf8_lossy(&output));
+    let output = String::from_utf8_lossy(&output);
+    let omissions = left_out(&output);
+    for &what in &omissions {
+        test::leave_out(what.to_owned());
+    }
+    let read = Tally::read(&output);
     let mut tally = read.unwrap_or_default();
     let problem = match ended {
-        Ended::TimedOut => Some(format!("timed out after {} s", RUN_LIMIT.as_secs())),
+        Ended::TimedOut => Some(format!("timed out after {} s", limit.as_secs())),
         Ended::Exited(status) if !status.success() => Some(status.to_string()),
+        Ended::Exited(_) if read.is_none() && !omissions.is_empty() => None,
         Ended::Exited(_) if read.is_none() => Some("no test counts in its output".to_owned()),
         Ended::Exited(_) if tally.passed == 0 => Some("no test passed".to_owned()),
         Ended::Exited(_) if tally.failed > 0 => Some("tests failed".to_owned()),
@@ -154,6 +171,11 @@ fn run_one(
         tally.failed = 1;
     }
     Ok((tally, problem))
+}
+
+/// Returns the checks that a suite reports as impossible on this machine.
+fn left_out(output: &str) -> Vec<&str> {
+    output.lines().filter_map(|line| line.strip_prefix("LEFT OUT: ")).collect()
 }
 
 fn command(run: &Path, address: &Address) -> Command {
@@ -176,5 +198,16 @@ pub(crate) fn print_log_tail(log: &Path) {
     let lines: Vec<&str> = text.lines().collect();
     for line in &lines[lines.len().saturating_sub(LOG_LINES)..] {
         println!("    {line}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lines_that_start_with_the_label_are_omissions() {
+        let output = "..ss\nLEFT OUT: 2 tests\nE assert 'LEFT OUT: x'\n2 passed, 2 skipped in 1s";
+        assert_eq!(left_out(output), ["2 tests"]);
     }
 }
