@@ -6,9 +6,9 @@ mod definitions;
 mod delayed;
 mod diagnosis;
 mod exchanges;
-mod federation;
 mod health;
 mod limits;
+mod links;
 mod maintenance;
 mod messages;
 mod node;
@@ -65,6 +65,7 @@ pub(crate) fn router(state: App) -> Router {
         .merge(object_routes())
         .merge(user_routes())
         .merge(policy_routes())
+        .merge(link_routes())
         .merge(leveret_routes())
         .merge(health::routes())
         .method_not_allowed_fallback(async || ApiError::method_not_allowed())
@@ -292,15 +293,25 @@ fn policy_routes() -> Router<App> {
             "/parameters/{component}/{vhost}/{name}",
             get(parameters::one).put(parameters::put).delete(parameters::delete),
         )
-        .route("/shovels", get(shovels::shovels))
-        .route("/shovels/{vhost}", get(shovels::shovels_in))
-        .route("/federation-links", get(federation::list))
-        .route("/federation-links/{vhost}", get(federation::list_in))
         .route("/global-parameters", get(parameters::globals))
         .route(
             "/global-parameters/{name}",
             get(parameters::global).put(parameters::put_global).delete(parameters::delete_global),
         )
+}
+
+fn link_routes() -> Router<App> {
+    use links::{federation, shovels};
+    Router::new()
+        .route("/shovels", get(shovels::list))
+        .route("/shovels/{vhost}", get(shovels::list))
+        .route("/shovels/vhost/{vhost}/{name}", get(shovels::one).delete(shovels::delete))
+        .route("/shovels/vhost/{vhost}/{name}/restart", delete(shovels::restart))
+        .route("/federation-links", get(federation::list))
+        .route("/federation-links/{vhost}", get(federation::list))
+        .route("/federation-links/state/down", get(federation::list_down))
+        .route("/federation-links/{vhost}/state/down", get(federation::list_down))
+        .route("/federation-links/vhost/{vhost}/{id}/{node}/restart", delete(federation::restart))
 }
 
 /// Routes that RabbitMQ does not have.

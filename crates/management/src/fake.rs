@@ -18,9 +18,9 @@ use leveret_engine::view::{
     AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, Alarm,
     BoxFuture, ChannelFlows, ChannelView, Cluster, ConnectionView, ConsumerView,
     DelayedMessageView, DeleteConditions, Distribution, ExchangeTotals, FollowerState,
-    FollowerView, Lag, ListenerView, MessageStats, NodeView, PeerAlarm, Proposer, PutMessage,
-    QueueFlow, QueueMetrics, Redrive, RedriveState, RedriveView, Registry, ReplicaLogView,
-    Resources, RoutedTotals, Standalone, StoreView, Totals, VhostTotals,
+    FollowerView, Lag, LinkId, LinkView, Links, ListenerView, MessageStats, NodeView, PeerAlarm,
+    Proposer, PutMessage, QueueFlow, QueueMetrics, Redrive, RedriveState, RedriveView, Registry,
+    ReplicaLogView, Resources, RoutedTotals, Standalone, StoreView, Totals, VhostTotals,
 };
 use leveret_engine::{
     AuthError, BrokerError, Command, ConnectionId, DeathCount, DeathReason, QueueCounts, QueueId,
@@ -47,6 +47,7 @@ pub(crate) struct Fake {
     /// The messages appended directly to queues.
     pub(crate) put: Mutex<Vec<PutMessage>>,
     pub(crate) redrives: Mutex<Vec<RedriveView>>,
+    pub(crate) links: Arc<FakeLinks>,
     pub(crate) samples: Arc<Samples>,
     pub(crate) cluster: Mutex<Arc<dyn Cluster>>,
 }
@@ -73,6 +74,7 @@ impl Fake {
             published: Mutex::default(),
             put: Mutex::default(),
             redrives: Mutex::default(),
+            links: Arc::default(),
             samples: Arc::default(),
             cluster: Mutex::new(Arc::new(Standalone)),
         })
@@ -401,6 +403,10 @@ impl Proposer for Fake {
         Box::pin(async { Ok(()) })
     }
 
+    fn links(&self) -> Option<Arc<dyn Links>> {
+        Some(self.links.clone())
+    }
+
     fn now(&self) -> Timestamp {
         Timestamp(1_000_000_000)
     }
@@ -454,6 +460,24 @@ impl Proposer for Fake {
 
     fn close_connection(&self, id: ConnectionId, reason: &str) -> bool {
         self.closed.lock().unwrap().push((id, reason.to_owned()));
+        true
+    }
+}
+
+/// The shovels and federation links of a [`Fake`].
+#[derive(Default)]
+pub(crate) struct FakeLinks {
+    pub(crate) placed: Mutex<Vec<LinkView>>,
+    pub(crate) restarted: Mutex<Vec<LinkId>>,
+}
+
+impl Links for FakeLinks {
+    fn list(&self) -> Vec<LinkView> {
+        self.placed.lock().unwrap().clone()
+    }
+
+    fn restart(&self, id: &LinkId) -> bool {
+        self.restarted.lock().unwrap().push(id.clone());
         true
     }
 }

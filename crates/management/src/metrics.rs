@@ -2,9 +2,9 @@
 //!
 //! Each node reports only its own values, so the sum over all nodes is the cluster total.
 //!
-//! `node`, `objects`, `flows`, `global`, `cluster`, `replication` and `leveret` define the metrics
-//! and add them to a [`Scrape`]. It wraps each family in a `collector` and encodes it with the
-//! `prometheus` crate.
+//! `node`, `objects`, `flows`, `global`, `cluster`, `replication`, `links` and `leveret` define the
+//! metrics and add them to a [`Scrape`]. It wraps each family in a `collector` and encodes it with
+//! the `prometheus` crate.
 
 mod cluster;
 mod collector;
@@ -14,6 +14,7 @@ mod encoding;
 mod flows;
 mod global;
 mod leveret;
+mod links;
 mod node;
 mod objects;
 mod replication;
@@ -173,6 +174,7 @@ fn render(state: &State, selection: &Selection) -> String {
     objects::collect(state, selection, &totals, &mut scrape);
     flows::collect(state, selection, &totals, &mut scrape);
     replication::collect(state, selection, &mut scrape);
+    links::collect(state, selection, &mut scrape);
     cluster::topology(state, selection, &mut scrape);
     if selection.groups.is_none() {
         scrape.add(&ProcessCollector::for_self());

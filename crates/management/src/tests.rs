@@ -5,6 +5,7 @@ mod bounds;
 mod cluster;
 mod docs;
 mod guards;
+mod links;
 mod messages;
 mod redrives;
 
@@ -489,7 +490,7 @@ async fn disable_stats_omits_queue_statistics() {
 }
 
 #[tokio::test]
-async fn shovel_is_stored_and_reported_as_terminated() {
+async fn shovel_is_validated_and_stored() {
     let fake = Fake::new();
     let value = json!({"value": {"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://"}});
     let reply = fake.call("PUT", "/api/parameters/shovel/%2F/move", Some(value)).await;
@@ -501,8 +502,7 @@ async fn shovel_is_stored_and_reported_as_terminated() {
     let reason = refused["reason"].as_str().unwrap();
     assert!(reason.contains("Key \"src-uri\" not found in no"), "{reason}");
     let shovels = fake.get("/api/shovels").await;
-    assert_eq!((&shovels[0]["name"], &shovels[0]["state"]), (&json!("move"), &json!("terminated")));
-    assert_eq!(fake.get("/api/shovels/%2F").await, shovels);
+    assert_eq!(shovels[0]["name"], "move");
     // An invalid shovel in a definitions file is skipped, and the rest is imported.
     let to_web = json!({"src-uri": "amqp://", "src-queue": "q", "dest-uri": "http://there"});
     let to_web = json!({"component": "shovel", "vhost": "/", "name": "web", "value": to_web});
@@ -510,35 +510,6 @@ async fn shovel_is_stored_and_reported_as_terminated() {
     expect(&fake, "POST", "/api/definitions", Some(file), 204).await;
     assert_eq!(fake.get("/api/queues/%2F/q").await["name"], "q");
     assert_eq!(fake.get("/api/shovels").await, shovels);
-    expect(&fake, "GET", "/api/shovels/none", None, 404).await;
-}
-
-#[tokio::test]
-async fn federation_links_report_an_error() {
-    let fake = Fake::new();
-    let upstream =
-        json!({"value": {"uri": ["amqp://me:secret@there/v", "amqp://b"], "queue": "t"}});
-    let path = "/api/parameters/federation-upstream/%2F/up";
-    expect(&fake, "PUT", path, Some(upstream), 201).await;
-    expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({})), 201).await;
-    expect(&fake, "PUT", "/api/exchanges/%2F/x", Some(json!({})), 201).await;
-    assert_eq!(fake.get("/api/federation-links").await, json!([]), "no policy names the upstream");
-    for (definition, found) in [
-        (json!({"federation-upstream-set": "all"}), json!([{"exchange": "x"}, {"queue": "q"}])),
-        (json!({"federation-upstream": "other"}), json!([])),
-        (json!({"federation-upstream-pattern": "^u"}), json!([{"exchange": "x"}, {"queue": "q"}])),
-    ] {
-        let policy = json!({"pattern": "^[qx]$", "definition": definition});
-        fake.call("PUT", "/api/policies/%2F/p", Some(policy)).await;
-        assert_eq!(fake.get("/api/federation-links?columns=exchange,queue").await, found);
-    }
-    let links = fake.get("/api/federation-links/%2F").await;
-    assert_eq!(
-        (&links[1]["uri"], &links[1]["upstream_queue"]),
-        (&json!("amqp://there/v"), &json!("t"))
-    );
-    assert!(links[0]["error"].as_str().unwrap().starts_with("leveret does not run federation"));
-    expect(&fake, "GET", "/api/federation-links/none", None, 404).await;
 }
 
 #[tokio::test]

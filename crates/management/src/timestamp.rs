@@ -5,10 +5,21 @@ use time::UtcDateTime;
 
 /// Formats a timestamp. One beyond the year 9999 is shown as the end of that year.
 pub(crate) fn rfc3339(at: Timestamp) -> String {
-    let nanoseconds = i128::from(at.0) * 1_000_000;
-    let at = UtcDateTime::from_unix_timestamp_nanos(nanoseconds).unwrap_or(UtcDateTime::MAX);
+    let at = to_utc(at);
     let (hour, minute, second, ms) = at.as_hms_milli();
     format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}+00:00", at.date())
+}
+
+/// Formats a timestamp as RabbitMQ does in the status of a link: `2026-12-01 4:03:42`, in UTC.
+pub(crate) fn date_and_time(at: Timestamp) -> String {
+    let at = to_utc(at);
+    let (hour, minute, second) = at.as_hms();
+    format!("{} {hour}:{minute:02}:{second:02}", at.date())
+}
+
+fn to_utc(at: Timestamp) -> UtcDateTime {
+    let nanoseconds = i128::from(at.0) * 1_000_000;
+    UtcDateTime::from_unix_timestamp_nanos(nanoseconds).unwrap_or(UtcDateTime::MAX)
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ const ERLANG_COUNTERS: [&str; 21] = [
     "queue_index_journal_write_count",
 ];
 
-/// The RabbitMQ plugins whose features are built in.
+/// The RabbitMQ plugins whose features are built in, other than those of shovels and federation.
 pub const PLUGINS: [&str; 7] = [
     "rabbitmq_consistent_hash_exchange",
     "rabbitmq_delayed_message_exchange",
@@ -57,6 +57,18 @@ pub const PLUGINS: [&str; 7] = [
     "rabbitmq_random_exchange",
     "rabbitmq_recent_history_exchange",
 ];
+
+/// The plugins of shovels and federation. They are apart because the length of [`PLUGINS`] is part
+/// of its released type.
+const LINK_PLUGINS: [&str; 4] = [
+    "rabbitmq_federation",
+    "rabbitmq_federation_management",
+    "rabbitmq_shovel",
+    "rabbitmq_shovel_management",
+];
+
+/// The type of the exchange that a downstream broker declares for a federation link.
+const FEDERATION_UPSTREAM: &str = "x-federation-upstream";
 
 /// The overview fields that are merged across all nodes.
 const MERGED_FIELDS: [&str; 6] =
@@ -182,13 +194,32 @@ fn churn(app: &App, totals: &Totals, query: &ListQuery) -> Value {
 }
 
 fn exchange_types() -> Vec<Value> {
-    ExchangeKind::ALL
-        .iter()
-        .map(|kind| {
-            let name = kind.name();
-            json!({"name": name, "description": format!("AMQP {name} exchange, as per the AMQP specification"), "enabled": true})
-        })
-        .collect()
+    let names = ExchangeKind::ALL.iter().map(|kind| kind.name());
+    let ordinary = names.filter(|name| *name != FEDERATION_UPSTREAM).map(|name| {
+        let description = format!("AMQP {name} exchange, as per the AMQP specification");
+        json!({"name": name, "description": description, "enabled": true})
+    });
+    // rabbitmq: forms do not offer a type that has an `internal_purpose`
+    let helper = json!({
+        "name": FEDERATION_UPSTREAM,
+        "description": "Federation upstream helper exchange",
+        "internal_purpose": "federation",
+        "enabled": true,
+    });
+    ordinary.chain([helper]).collect()
+}
+
+fn plugins() -> Vec<&'static str> {
+    let mut names: Vec<_> = PLUGINS.into_iter().chain(LINK_PLUGINS).collect();
+    names.sort_unstable();
+    names
+}
+
+/// Returns the broker and its plugins as Erlang applications, where some tools look for a plugin.
+fn applications(node: &dyn NodeView) -> Value {
+    let version = node.product_version();
+    let application = |name| json!({"name": name, "description": "leveret", "version": version});
+    ["rabbit"].into_iter().chain(plugins()).map(application).collect()
 }
 
 fn listeners(node: &dyn NodeView) -> Value {
@@ -382,11 +413,11 @@ fn node(app: &App, query: &ListQuery) -> Value {
             {"name": "PLAIN", "description": "SASL PLAIN authentication mechanism", "enabled": true},
             {"name": "AMQPLAIN", "description": "QPid AMQPLAIN mechanism", "enabled": true},
         ],
-        "applications": [{"name": "rabbit", "description": "leveret", "version": node.product_version()}],
+        "applications": applications(node),
         "contexts": contexts(node),
         "log_files": [],
         "config_files": [],
-        "enabled_plugins": PLUGINS,
+        "enabled_plugins": plugins(),
         "partitions": [],
         "cluster_links": [],
         "net_ticktime": 60,

@@ -172,7 +172,7 @@ async fn standalone_broker_has_no_cluster_metrics() {
 }
 
 /// A cluster whose peer is another fake broker, which is reached through its router.
-struct WithPeer(Arc<Fake>);
+pub(super) struct WithPeer(pub(super) Arc<Fake>);
 
 impl Cluster for WithPeer {
     fn members(&self) -> Vec<MemberView> {
@@ -185,7 +185,10 @@ impl Cluster for WithPeer {
         _node: &'a str,
         question: PeerRequest,
     ) -> BoxFuture<'a, Result<PeerResponse, PeerRequestError>> {
-        let mut request = Request::get(&question.path).extension(Client::Node(1));
+        let mut request = Request::builder()
+            .method(&*question.method)
+            .uri(&question.path)
+            .extension(Client::Node(1));
         for (name, value) in question.headers {
             request = request.header(name, value);
         }

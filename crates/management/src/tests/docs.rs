@@ -3,11 +3,13 @@
 //! With `LEVERET_UPDATE_DOCS=1`, the tests rewrite those parts instead.
 
 use super::cluster::clustered;
+use super::links::link;
 use super::{add_user, expect, permit};
 use crate::fake::{Fake, send};
 use crate::router;
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
+use leveret_engine::view::{LinkKind, LinkState};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -67,6 +69,7 @@ fn leveret_families(text: &str) -> BTreeMap<String, Family> {
 async fn metrics_page_lists_every_leveret_metric() {
     let fake = clustered();
     expect(&fake, "PUT", "/api/queues/%2F/q", None, 201).await;
+    fake.links.placed.lock().unwrap().push(link(LinkKind::DynamicShovel, "s", LinkState::Running));
     let aggregated = leveret_families(&fake.scrape("/metrics").await);
     let per_object = leveret_families(&fake.scrape("/metrics/per-object").await);
     assert!(aggregated.keys().eq(per_object.keys()));

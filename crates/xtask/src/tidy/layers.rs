@@ -78,8 +78,8 @@ const LAYERS: [Layer; 17] = [
     Layer {
         package: SERVER,
         may_use: &[
-            CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, CLIENT, LINKS, PERF,
-            CTL,
+            CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, CLIENT, LINKS,
+            PERF, CTL,
         ],
         reason: "the binary may see all, but not the tests or the development commands",
     },

@@ -1,0 +1,195 @@
+//! The status of shovels and federation links, merged across the cluster.
+//!
+//! Each node reports the links that are placed on it. While a link moves, two nodes may report it
+//! or none; `merge` gives it one row either way.
+
+pub(super) mod federation;
+mod merge;
+pub(super) mod shovels;
+
+use super::{ApiResult, App, no_content};
+use crate::aggregate::ApiRequest;
+use crate::caller::Caller;
+use crate::error::ApiError;
+use crate::json;
+use crate::links::{Phase, local_links};
+use crate::list::ListQuery;
+use crate::timestamp::date_and_time;
+use leveret_engine::topology::Topology;
+use leveret_engine::view::{LinkCounts, LinkId, LinkKind, LinkState, LinkView};
+use merge::Merged;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+use std::collections::HashSet;
+
+/// The `reason` of a link that is defined, but that no node reports.
+const UNREPORTED: &str = "no node reports this link; it is starting or moving to another node";
+
+/// One of the two lists of links.
+struct Listing {
+    /// The path of the list for all vhosts.
+    path: &'static str,
+    kinds: [LinkKind; 2],
+    /// Returns the links that are defined, on whichever node they are placed.
+    defined: fn(&App) -> Vec<LinkId>,
+    /// Returns the fields that are specific to the list.
+    to_json: fn(&App, &LinkView) -> Value,
+}
+
+/// The part of a list that a request selects.
+#[derive(Default)]
+struct Scope {
+    vhost: Option<String>,
+    only_down: bool,
+}
+
+impl Listing {
+    /// Returns the links in `scope` that the caller may see.
+    async fn reply(
+        &'static self,
+        app: App,
+        request: ApiRequest,
+        caller: Caller,
+        query: ListQuery,
+        scope: Scope,
+    ) -> ApiResult {
+        caller.require_monitoring()?;
+        let mut path = self.path.to_owned();
+        if let Some(vhost) = &scope.vhost {
+            app.check_vhost_exists(vhost)?;
+            path = format!("{path}/{}", utf8_percent_encode(vhost, NON_ALPHANUMERIC));
+        }
+        // Peers send their whole lists, because a query applies only after duplicates are removed.
+        let mut peers = app.gather(&caller, &request.for_path(&path)).await;
+        let parts = std::mem::take(&mut peers.parts);
+        let rows = move |_: &ListQuery| {
+            let vhosts = app.read(|topology| visible_vhosts(topology, &caller, &scope));
+            let is_wanted =
+                |id: &LinkId| self.kinds.contains(&id.kind) && vhosts.contains(&*id.vhost);
+            let mut merged = Merged::default();
+            for link in local_links(&app).iter().filter(|link| is_wanted(&link.id)) {
+                merged.add(&self.row(&app, link, app.node.name()).to_string());
+            }
+            parts.iter().for_each(|part| merged.add_list(part));
+            if !request.local_only {
+                let node = if app.cluster.members().is_empty() { app.node.name() } else { "" };
+                for id in (self.defined)(&app).into_iter().filter(is_wanted) {
+                    merged.add_fallback(&self.unreported_row(&app, id, node).to_string());
+                }
+            }
+            merged.into_rows(|phase| !scope.only_down || phase.is_down())
+        };
+        query.reply_with(peers, rows).await
+    }
+
+    fn row(&self, app: &App, link: &LinkView, node: &str) -> Value {
+        let mut row = (self.to_json)(app, link);
+        for (name, value) in &link.fields {
+            row[*name] = json::parameter(value);
+        }
+        row["node"] = json!(node);
+        row["timestamp"] = json!(date_and_time(link.since));
+        match &link.state {
+            LinkState::Running => row["blocked_status"] = json!("running"),
+            LinkState::Blocked(reason) => {
+                row["blocked_status"] = json!("blocked");
+                row["reason"] = json!(&**reason);
+            }
+            LinkState::Starting | LinkState::Failed(_) | LinkState::Stopped(_) => {}
+        }
+        let counts = &link.counts;
+        row["forwarded"] = json!(counts.forwarded);
+        row["forwarded_bytes"] = json!(counts.forwarded_bytes);
+        row["pending"] = json!(counts.pending);
+        row["refused"] = json!(counts.refused);
+        row["failures"] = json!(counts.failures);
+        row["leveret_state"] = json!(Phase::of(&link.state).name());
+        row["leveret_since"] = json!(link.since.0);
+        row
+    }
+
+    fn unreported_row(&self, app: &App, id: LinkId, node: &str) -> Value {
+        let link = LinkView {
+            id,
+            state: LinkState::Starting,
+            since: app.propose.now(),
+            counts: LinkCounts::default(),
+            fields: Vec::new(),
+        };
+        let mut row = self.row(app, &link, node);
+        row["reason"] = json!(UNREPORTED);
+        row
+    }
+}
+
+/// Returns the vhosts in `scope` whose links the caller may see. The empty name stands for static
+/// shovels, which only administrators see.
+// rabbitmq: rabbitmq_shovel_management
+fn visible_vhosts(topology: &Topology, caller: &Caller, scope: &Scope) -> HashSet<String> {
+    let names = topology.vhosts().map(|vhost| &**vhost.name());
+    names
+        .filter(|name| caller.can_list_objects(topology, name))
+        .chain(caller.is_administrator().then_some(""))
+        .filter(|name| scope.vhost.as_deref().is_none_or(|wanted| wanted == *name))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Restarts the link that `is_wanted` selects, on the node that runs it.
+async fn restart(
+    app: &App,
+    request: &ApiRequest,
+    caller: &Caller,
+    listing: &Listing,
+    is_wanted: impl Fn(&LinkId) -> bool,
+) -> ApiResult {
+    if let Some(link) = local_links(app).into_iter().find(|link| is_wanted(&link.id)) {
+        if let LinkState::Stopped(reason) = &link.state {
+            return Err(ApiError::bad_request(format!("the link is stopped: {reason}")));
+        }
+        if app.propose.links().is_some_and(|links| links.restart(&link.id)) {
+            return no_content();
+        }
+    }
+    if let Some(response) = app.broadcast_find(caller, request).await {
+        return Ok(response);
+    }
+    if !request.local_only && (listing.defined)(app).iter().any(is_wanted) {
+        return Err(ApiError::unavailable(format!("{UNREPORTED}; try again")));
+    }
+    Err(ApiError::not_found())
+}
+
+/// Returns a URI without its login and its query, which may hold the password of a key.
+fn without_credentials(uri: &str) -> String {
+    let Some((scheme, rest)) = uri.split_once("://") else { return String::new() };
+    match rest.rsplit_once('@') {
+        // The `@` is in the query, or the `?` is in the password, so neither side is safe.
+        Some((login, _)) if login.contains('?') => format!("{scheme}://***"),
+        split => {
+            let address = split.map_or(rest, |(_, address)| address);
+            format!("{scheme}://{}", address.split('?').next().unwrap_or_default())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uri_loses_its_login_and_its_query() {
+        for (uri, shown) in [
+            ("amqp://", "amqp://"),
+            ("amqp:///shop", "amqp:///shop"),
+            ("amqp://me:secret@host:5673/%2F", "amqp://host:5673/%2F"),
+            ("amqp://me:se/cr@et@host", "amqp://host"),
+            ("amqps://me:secret@host/v?password=secret", "amqps://host/v"),
+            ("amqps://host?password=a@secret", "amqps://***"),
+            ("amqp://me:secret?@host", "amqp://***"),
+            ("me:secret@host", ""),
+        ] {
+            assert_eq!(without_credentials(uri), shown, "{uri}");
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! `/federation-links`: lists and restarts the links of federated exchanges and queues.
+// rabbitmq: rabbitmq_federation_management, seen with 4.3
+
+use super::{Listing, Scope, without_credentials};
+use crate::aggregate::ApiRequest;
+use crate::api::{ApiResult, App, parameters};
+use crate::caller::Caller;
+use crate::error::ApiError;
+use crate::links::Phase;
+use crate::list::ListQuery;
+use axum::extract::{Path, State};
+use leveret_engine::view::{LinkId, LinkKind, LinkState, LinkView};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+static LINKS: Listing = Listing {
+    path: "/api/federation-links",
+    kinds: [LinkKind::FederatedExchange, LinkKind::FederatedQueue],
+    defined,
+    to_json,
+};
+
+pub(in crate::api) async fn list(
+    State(app): State<App>,
+    vhost: Option<Path<String>>,
+    request: ApiRequest,
+    caller: Caller,
+    query: ListQuery,
+) -> ApiResult {
+    let scope = Scope { vhost: vhost.map(|Path(vhost)| vhost), only_down: false };
+    LINKS.reply(app, request, caller, query, scope).await
+}
+
+/// Lists the links that are neither running nor starting.
+pub(in crate::api) async fn list_down(
+    State(app): State<App>,
+    vhost: Option<Path<String>>,
+    request: ApiRequest,
+    caller: Caller,
+    query: ListQuery,
+) -> ApiResult {
+    let scope = Scope { vhost: vhost.map(|Path(vhost)| vhost), only_down: true };
+    LINKS.reply(app, request, caller, query, scope).await
+}
+
+/// Restarts a link. `node` may be any member, because the link may have moved since it was listed.
+pub(in crate::api) async fn restart(
+    State(app): State<App>,
+    Path((vhost, wanted, node)): Path<(String, String, String)>,
+    request: ApiRequest,
+    caller: Caller,
+) -> ApiResult {
+    parameters::allow(&app, &caller, &vhost)?;
+    if !app.has_node(&node) {
+        return Err(ApiError::not_found());
+    }
+    let is_wanted = |id: &LinkId| {
+        LINKS.kinds.contains(&id.kind) && *id.vhost == *vhost && short_id(id) == wanted
+    };
+    super::restart(&app, &request, &caller, &LINKS, is_wanted).await
+}
+
+fn defined(_app: &App) -> Vec<LinkId> {
+    Vec::new()
+}
+
+fn to_json(app: &App, link: &LinkView) -> Value {
+    let id = &link.id;
+    let kind = type_name(id);
+    let mut row = json!({
+        "type": kind,
+        "vhost": &*id.vhost,
+        "upstream": &*id.upstream,
+        "id": short_id(id),
+        "status": Phase::of(&link.state).federation_status(),
+    });
+    row[kind] = json!(&*id.name);
+    row[format!("upstream_{kind}")] = json!(&*id.upstream_resource);
+    if let LinkState::Failed(error) | LinkState::Stopped(error) = &link.state {
+        row["error"] = json!(&**error);
+    }
+    // Clients need these fields in every state. The link's own fields replace them.
+    if !link.fields.iter().any(|(name, _)| *name == "uri") {
+        row["uri"] = json!(first_uri(app, id).unwrap_or_default());
+    }
+    if id.kind == LinkKind::FederatedQueue {
+        row["consumer_tag"] = json!(format!("federation-link-{}", id.upstream));
+    }
+    row
+}
+
+fn type_name(id: &LinkId) -> &'static str {
+    if id.kind == LinkKind::FederatedQueue { "queue" } else { "exchange" }
+}
+
+/// Returns the `id` of a link, which is the same on every node and differs between vhosts.
+fn short_id(id: &LinkId) -> String {
+    let mut digest = Sha256::new();
+    for part in [type_name(id), &*id.vhost, &*id.name, &*id.upstream, &*id.upstream_resource] {
+        digest.update((part.len() as u64).to_be_bytes());
+        digest.update(part);
+    }
+    let number = digest.finalize().iter().take(8).fold(0, |n, byte| (n << 8) | u64::from(*byte));
+    format!("{number:016x}")
+}
+
+/// Returns the first URI of a link's upstream, without credentials.
+fn first_uri(app: &App, id: &LinkId) -> Option<String> {
+    app.read(|topology| {
+        let upstream = topology.vhost(&id.vhost)?.parameter("federation-upstream", &id.upstream)?;
+        let uris = upstream.get("uri")?;
+        let first = uris.as_list().map_or(Some(uris), <[_]>::first)?;
+        first.as_str().map(without_credentials)
+    })
+}

@@ -1,0 +1,129 @@
+//! `/shovels`: lists, restarts and deletes shovels.
+// rabbitmq: rabbitmq_shovel_management, seen with 4.3
+
+use super::{Listing, Scope, without_credentials};
+use crate::aggregate::ApiRequest;
+use crate::api::{ApiResult, App, no_content, parameters};
+use crate::caller::Caller;
+use crate::error::ApiError;
+use crate::links::Phase;
+use crate::list::ListQuery;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::IntoResponse as _;
+use leveret_engine::command::Command;
+use leveret_engine::parameter::ParameterValue;
+use leveret_engine::view::{LinkId, LinkKind, LinkState, LinkView};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// The parameter component of dynamic shovels.
+const COMPONENT: &str = "shovel";
+
+static SHOVELS: Listing = Listing {
+    path: "/api/shovels",
+    kinds: [LinkKind::DynamicShovel, LinkKind::StaticShovel],
+    defined,
+    to_json,
+};
+
+pub(in crate::api) async fn list(
+    State(app): State<App>,
+    vhost: Option<Path<String>>,
+    request: ApiRequest,
+    caller: Caller,
+    query: ListQuery,
+) -> ApiResult {
+    let scope = Scope { vhost: vhost.map(|Path(vhost)| vhost), ..Scope::default() };
+    SHOVELS.reply(app, request, caller, query, scope).await
+}
+
+/// Returns a shovel's parameter, without the credentials in its URIs.
+pub(in crate::api) async fn one(
+    State(app): State<App>,
+    Path((vhost, name)): Path<(String, String)>,
+    caller: Caller,
+    query: ListQuery,
+) -> ApiResult {
+    caller.require_monitoring()?;
+    let is_wanted = |it: &Value| it["component"] == COMPONENT && it["name"] == *name;
+    let found = app.read_vhost(&caller, &vhost, |topology| {
+        parameters::of_vhost(topology.vhost(&vhost)?).find(is_wanted)
+    })?;
+    let mut parameter = found.ok_or_else(ApiError::not_found)?;
+    for key in ["src-uri", "dest-uri"] {
+        parameter["value"].get_mut(key).into_iter().for_each(remove_credentials);
+    }
+    query.reply_one(&parameter)
+}
+
+/// Deletes a shovel. Succeeds if it does not exist.
+pub(in crate::api) async fn delete(
+    State(app): State<App>,
+    Path((vhost, name)): Path<(String, String)>,
+    caller: Caller,
+) -> ApiResult {
+    parameters::allow(&app, &caller, &vhost)?;
+    let is_protected = app.read(|topology| {
+        let value = topology.vhost(&vhost).and_then(|vhost| vhost.parameter(COMPONENT, &name));
+        value.and_then(|value| value.get("internal")) == Some(&ParameterValue::Bool(true))
+    });
+    if is_protected {
+        return Ok((StatusCode::METHOD_NOT_ALLOWED, "Protected").into_response());
+    }
+    let (vhost, component, name) = (vhost.into(), COMPONENT.into(), name.into());
+    app.propose(&caller, Command::DeleteParameter { vhost, component, name }).await?;
+    no_content()
+}
+
+pub(in crate::api) async fn restart(
+    State(app): State<App>,
+    Path((vhost, name)): Path<(String, String)>,
+    request: ApiRequest,
+    caller: Caller,
+) -> ApiResult {
+    parameters::allow(&app, &caller, &vhost)?;
+    let wanted = dynamic_id(vhost.into(), name.into());
+    super::restart(&app, &request, &caller, &SHOVELS, |id| *id == wanted).await
+}
+
+/// Returns the dynamic shovels. They come from the parameters, so a shovel is listed as soon as it
+/// is defined: scripts take its absence to mean that it has moved its messages.
+fn defined(app: &App) -> Vec<LinkId> {
+    app.read(|topology| {
+        let of_vhosts = topology.vhosts().flat_map(|vhost| {
+            let shovels = vhost.parameters().filter(|(component, ..)| &***component == COMPONENT);
+            shovels.map(move |(_, name, _)| dynamic_id(Arc::clone(vhost.name()), Arc::clone(name)))
+        });
+        of_vhosts.collect()
+    })
+}
+
+fn dynamic_id(vhost: Arc<str>, name: Arc<str>) -> LinkId {
+    let (upstream, upstream_resource) = (Arc::default(), Arc::default());
+    LinkId { kind: LinkKind::DynamicShovel, vhost, name, upstream, upstream_resource }
+}
+
+fn to_json(_: &App, link: &LinkView) -> Value {
+    let mut row = json!({"name": &*link.id.name, "type": "static"});
+    if link.id.kind == LinkKind::DynamicShovel {
+        row["type"] = json!("dynamic");
+        row["vhost"] = json!(&*link.id.vhost);
+    }
+    row["state"] = json!(Phase::of(&link.state).shovel_state());
+    if let LinkState::Failed(reason) | LinkState::Stopped(reason) = &link.state {
+        row["reason"] = json!(&**reason);
+    }
+    let remaining = link.counts.remaining.map_or_else(|| json!("unlimited"), Value::from);
+    row["remaining_unacked"] = remaining.clone();
+    row["remaining"] = remaining;
+    row
+}
+
+fn remove_credentials(uris: &mut Value) {
+    match uris {
+        Value::String(uri) => *uri = without_credentials(uri),
+        Value::Array(uris) => uris.iter_mut().for_each(remove_credentials),
+        _ => {}
+    }
+}
