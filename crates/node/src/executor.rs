@@ -121,6 +121,7 @@ impl QueueExecutor {
             if turn.fx.delete.take().is_some() {
                 turn.deletes.extend(self.deletions.decide_deletion(cell));
             }
+            self.state.queues().demand().note_changed(cell, &queue);
             // A queue whose deletion is decided must not expire again, but its replica still has to
             // resend entries and notice the end of the lease.
             let mut deadline = queue.next_deadline().filter(|_| !cell.is_deleting());

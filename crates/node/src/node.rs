@@ -43,8 +43,8 @@ use crate::remote::RemoteClients;
 use crate::replication::ReplicaManager;
 use crate::routing::{DeadLetterRouter, Router};
 use crate::state::{
-    ChunkLoad, Endpoints, Leads, Membership, NodeState, Peers, Removal, Sender, StateConfig, Timer,
-    Turn,
+    ChunkLoad, DemandObserver, DemandWatch, Endpoints, Leads, Membership, NodeState, Peers,
+    Removal, Sender, StateConfig, Timer, Turn,
 };
 use crate::stats::{Spans, Stats};
 use crate::views::{NodeViews, Peeked, QueueAdmin, QueueBrowser};
@@ -382,6 +382,11 @@ impl Node {
     /// Returns the entry point for scanning queues and for removing chosen messages.
     pub fn browser(&self) -> &QueueBrowser {
         self.admin.browser()
+    }
+
+    /// Reports to `observer` whether a federated queue should pull. Only its leader has demand.
+    pub fn watch_demand(&self, queue: QueueId, observer: DemandObserver) -> DemandWatch {
+        DemandWatch::new(&self.state, queue, observer)
     }
 
     /// Returns ready messages of a queue that this node leads, starting at `from`, without taking

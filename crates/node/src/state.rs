@@ -4,6 +4,7 @@
 
 mod connections;
 mod consumer;
+mod demand;
 mod disk;
 mod exchanges;
 mod id_map;
@@ -47,6 +48,7 @@ use self::timers::Timers;
 pub use self::connections::Endpoints;
 pub(crate) use self::connections::{ConnectionDetails, ConnectionHandle, SentTotals};
 pub(crate) use self::consumer::{ProxyConsumer, decode_delivery, weight};
+pub use self::demand::{DemandObserver, DemandWatch};
 pub(crate) use self::exchanges::ExchangeCell;
 pub(crate) use self::id_map::IdMap;
 pub(crate) use self::ids::{first_id, is_created_by, node_of_id, producer_channel, producer_of};

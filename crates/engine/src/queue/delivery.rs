@@ -6,6 +6,7 @@
 mod assign;
 pub mod consumers;
 pub mod credit;
+mod demand;
 pub mod failover;
 mod hold;
 mod in_order;

@@ -3,6 +3,7 @@
 mod annotations;
 mod browse;
 mod deduplication;
+mod demand;
 mod disk;
 mod dispatch;
 mod golden;

@@ -2,6 +2,7 @@
 
 mod backpressure;
 mod credit;
+mod demand;
 mod elections;
 mod failover;
 mod leftovers;

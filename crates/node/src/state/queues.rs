@@ -13,6 +13,7 @@ use leveret_engine::{
 use leveret_frontend::Counts;
 use parking_lot::{Mutex, RwLock};
 
+use super::demand::{DemandCell, DemandObservers};
 use super::id_map::IdMap;
 use super::journal::JournalState;
 use super::replica::ReplicaCell;
@@ -32,6 +33,8 @@ pub(crate) struct QueueCell {
     pub(crate) deleting: AtomicBool,
     /// Whether the [`UsageLedger`] has the queue's current figures. Written under its lock.
     pub(crate) is_measured: AtomicBool,
+    /// The demand that federation links last received.
+    pub(crate) demand: DemandCell,
     /// Which messages are stored on disk while the queue has a log, if any.
     pub(crate) persistence: Option<Persistence>,
     /// The queue's slot and checkpoint progress.
@@ -67,6 +70,7 @@ impl QueueCell {
             armed: Armed::default(),
             deleting: AtomicBool::new(false),
             is_measured: AtomicBool::new(false),
+            demand: DemandCell::default(),
             persistence,
             journal: JournalState::default(),
             replica: ReplicaCell::default(),
@@ -81,6 +85,7 @@ impl QueueCell {
             armed: Armed::default(),
             deleting: AtomicBool::new(false),
             is_measured: AtomicBool::new(false),
+            demand: DemandCell::default(),
             persistence: None,
             journal: JournalState::default(),
             replica: ReplicaCell::default(),
@@ -164,6 +169,7 @@ pub(crate) struct QueueTable {
     deleted: Mutex<DeletedQueues>,
     churn: Churn,
     usage: UsageLedger,
+    demand: DemandObservers,
     /// Whether durable queues are stored on disk.
     is_persistent: bool,
     /// Whether this node is a cluster member.
@@ -184,6 +190,7 @@ impl QueueTable {
         let cell = Arc::new(QueueCell::new(meta, self.is_persistent, self.clustered, now));
         self.cells.write().insert(meta.id, Arc::clone(&cell));
         self.usage.request(meta.id);
+        self.demand.note_added(&cell);
         cell
     }
 
@@ -219,6 +226,11 @@ impl QueueTable {
     #[inline]
     pub(crate) fn usage(&self) -> &UsageLedger {
         &self.usage
+    }
+
+    #[inline]
+    pub(crate) fn demand(&self) -> &DemandObservers {
+        &self.demand
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -102,7 +102,7 @@ impl Queue {
     /// Returns the hidden messages that consumers have room for and will receive as soon as they
     /// are replicated. Bytes are estimated from the average size. Room under a channel's shared
     /// limit does not count, because another queue may use it.
-    fn claimed_hidden(&self) -> Amount {
+    pub(in crate::queue) fn claimed_hidden(&self) -> Amount {
         // Hidden messages may turn out to wait for their groups, and only a drop corrects that.
         let may_claim = !self.has_groups() || self.settings.overflow == Overflow::DropHead;
         let waits = may_claim && self.replica.delivery_enabled && self.has_ready_consumer();
