@@ -5,12 +5,19 @@
 
 #![forbid(unsafe_code)]
 
+pub mod amqp;
+pub mod endpoint;
 mod error;
 mod host;
 mod link;
+pub mod shovel;
 mod status;
+#[cfg(test)]
+mod testing;
+pub mod transfer;
 
 pub use error::LinkError;
 pub use host::{Host, Identity, Transport};
 pub use link::{Ending, Link, LinkContext, StopSignal};
+pub use shovel::Shovel;
 pub use status::LinkStatus;

@@ -1,0 +1,383 @@
+//! An asynchronous AMQP 0-9-1 client connection.
+//!
+//! A connection has no task: it reads, writes and sends heartbeats while one of its futures is
+//! polled. It uses one channel for messages, and one for requests so that a refused request does
+//! not interrupt the messages.
+
+mod control;
+mod handshake;
+mod request;
+mod wire;
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use leveret_codec::amqp::{AMQPClass, channel, confirm, connection};
+use leveret_codec::{Frame, Table, put_method};
+use tokio::time::{Sleep, sleep, timeout};
+
+use control::Control;
+pub(crate) use request::short;
+pub use request::{Binding, Reply, Request, table_of};
+use wire::Wire;
+
+use crate::endpoint::{Endpoint, Endpoints};
+use crate::{Host, LinkError};
+
+/// The time for which a broker may leave a request unanswered. The connection then fails.
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The time limit of an orderly close. The stream is then dropped.
+pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The maximum length of a peer's text in an error. The rest is cut off.
+const TEXT_CHARS_MAX: usize = 400;
+
+/// The maximum number of endpoints whose failures an error lists.
+const FAILURES_SHOWN_MAX: usize = 4;
+
+/// The reply code for a missing queue or exchange.
+pub const NOT_FOUND: u16 = 404;
+
+/// The channel that carries messages.
+pub(crate) const DATA_CHANNEL: u16 = 1;
+
+/// Whether a connection reads its stream. Time limits run only while it does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reading {
+    On,
+    Suspended,
+}
+
+/// An open connection. Its errors name the link's side and the URI.
+pub struct Connection {
+    wire: Wire,
+    control: Control,
+    reply_timer: Option<Pin<Box<Sleep>>>,
+    endpoint: Endpoint,
+    role: &'static str,
+    server_properties: Table,
+    frame_max: u32,
+    is_broken: bool,
+}
+
+impl Connection {
+    /// Connects to the first endpoint that accepts the login, trying each once. `role` is the
+    /// link's side, for errors, and `name` the connection name that the broker shows.
+    ///
+    /// # Errors
+    /// Fails with the reasons of all endpoints.
+    pub async fn open(
+        host: &dyn Host,
+        endpoints: &Endpoints,
+        role: &'static str,
+        name: &str,
+    ) -> Result<Self, LinkError> {
+        let mut failures = Vec::new();
+        for endpoint in endpoints.rotation() {
+            match Box::pin(Self::open_one(host, endpoint, role, name)).await {
+                Ok(connection) => return Ok(connection),
+                Err(error) => failures.push(describe(error, role, endpoint)),
+            }
+        }
+        if let [only] = &failures[..] {
+            return Err(only.clone());
+        }
+        let mut texts: Vec<_> = failures.iter().map(ToString::to_string).collect();
+        // The text stays the same from one attempt to the next.
+        texts.sort();
+        if texts.len() > FAILURES_SHOWN_MAX {
+            texts.truncate(FAILURES_SHOWN_MAX);
+            texts.push(format!("and {} more", failures.len() - FAILURES_SHOWN_MAX));
+        }
+        Err(LinkError::new(texts.join("; ")))
+    }
+
+    async fn open_one(
+        host: &dyn Host,
+        endpoint: &Endpoint,
+        role: &'static str,
+        name: &str,
+    ) -> Result<Self, LinkError> {
+        let limit = endpoint.options().connect_timeout;
+        let late = |step| LinkError::new(format!("{step} timed out after {limit:?}"));
+        let stream =
+            timeout(limit, endpoint.dial(host)).await.map_err(|_| late("connecting"))??;
+        let mut wire = Wire::new(stream);
+        let agreed = timeout(limit, handshake::run(&mut wire, endpoint, name)).await;
+        let agreed = agreed.map_err(|_| late("the AMQP handshake"))??;
+        wire.start_heartbeats(agreed.heartbeat_seconds);
+        Ok(Self {
+            wire,
+            control: Control::new(agreed.channel_max),
+            reply_timer: None,
+            endpoint: endpoint.clone(),
+            role,
+            server_properties: agreed.server_properties,
+            frame_max: agreed.frame_max,
+            is_broken: false,
+        })
+    }
+
+    /// Returns the endpoint that accepted the connection.
+    #[must_use]
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    /// Returns the properties that the broker sent in `connection.start`.
+    #[must_use]
+    pub fn server_properties(&self) -> &Table {
+        &self.server_properties
+    }
+
+    /// Sends a request and returns the reply.
+    ///
+    /// # Errors
+    /// Fails if the broker refuses the request. The connection survives a channel error.
+    pub async fn call(&mut self, request: Request) -> Result<Reply, LinkError> {
+        self.start_call(&[request]);
+        self.finish_call().await
+    }
+
+    /// Sends requests in order, without waiting for each reply.
+    ///
+    /// # Errors
+    /// As for [`Self::call`]. The requests after a refused one have no effect.
+    pub async fn call_all(&mut self, requests: Vec<Request>) -> Result<(), LinkError> {
+        self.start_call(&requests);
+        self.finish_call().await.map(drop)
+    }
+
+    /// Returns a queue's counts, or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// As for [`Self::call`].
+    pub async fn find_queue(&mut self, name: &str) -> Result<Option<Reply>, LinkError> {
+        match self.call(Request::CheckQueue { name: name.to_owned() }).await {
+            Err(error) if error.reply_code() == Some(NOT_FOUND) => Ok(None),
+            other => other.map(Some),
+        }
+    }
+
+    /// Declares a durable queue, unless a queue of that name exists.
+    ///
+    /// # Errors
+    /// As for [`Self::call`].
+    pub async fn ensure_queue(
+        &mut self,
+        name: &str,
+        arguments: &Table,
+    ) -> Result<Reply, LinkError> {
+        match self.find_queue(name).await? {
+            Some(reply) => Ok(reply),
+            None => self.call(Request::durable_queue(name, arguments)).await,
+        }
+    }
+
+    /// Runs `work` and keeps the connection alive meanwhile.
+    ///
+    /// # Errors
+    /// Fails, and drops `work`, if the connection fails first.
+    pub async fn during<T>(&mut self, work: impl Future<Output = T>) -> Result<T, LinkError> {
+        let mut work = pin!(work);
+        poll_fn(|cx| match work.as_mut().poll(cx) {
+            Poll::Ready(value) => Poll::Ready(Ok(value)),
+            Poll::Pending => {
+                if self.poll_idle(cx)? {
+                    cx.waker().wake_by_ref();
+                }
+                Poll::Pending
+            }
+        })
+        .await
+    }
+
+    /// Closes the connection, and waits up to [`CLOSE_TIMEOUT`] until the broker has processed all
+    /// frames. Dropping a socket with unread input could discard the last acks.
+    pub async fn close(mut self) {
+        // A blocked connection is not read, so it would never be answered.
+        if !self.is_broken && self.control.blocked_reason().is_none() {
+            let _ = timeout(CLOSE_TIMEOUT, self.say_goodbye()).await;
+        }
+    }
+
+    async fn say_goodbye(&mut self) -> Result<(), LinkError> {
+        if self.control.is_open(DATA_CHANNEL) {
+            let close = channel::Close { reply_code: 200, ..Default::default() };
+            self.send(&AMQPClass::Channel(channel::AMQPMethod::Close(close)));
+            self.wait(|control| (!control.is_open(DATA_CHANNEL)).then_some(())).await?;
+        }
+        let close = connection::Close { reply_code: 200, ..Default::default() };
+        let close = AMQPClass::Connection(connection::AMQPMethod::Close(close));
+        put_method(&mut self.wire.output, 0, &close);
+        self.wait(|control| control.is_closed().then_some(())).await?;
+        self.wire.shut_down().await;
+        Ok(())
+    }
+
+    /// Opens [`DATA_CHANNEL`] for consuming. From then on, its closure fails the connection.
+    pub(crate) async fn open_for_consuming(&mut self) -> Result<(), LinkError> {
+        self.open_data_channel(Vec::new()).await
+    }
+
+    /// Opens [`DATA_CHANNEL`] in confirm mode. From then on, its closure fails the connection.
+    pub(crate) async fn open_for_publishing(&mut self) -> Result<(), LinkError> {
+        let select = confirm::AMQPMethod::Select(confirm::Select { nowait: false });
+        self.open_data_channel(vec![AMQPClass::Confirm(select)]).await
+    }
+
+    async fn open_data_channel(&mut self, setup: Vec<AMQPClass>) -> Result<(), LinkError> {
+        self.control.start(DATA_CHANNEL, setup, &mut self.wire.output);
+        self.finish_call().await?;
+        self.control.protect_data_channel();
+        Ok(())
+    }
+
+    /// Starts a call, whose result [`Self::take_reply`] returns.
+    pub(crate) fn start_call(&mut self, requests: &[Request]) {
+        match requests.iter().map(Request::to_method).collect() {
+            Ok(methods) => {
+                self.control.start(self.control.request_channel(), methods, &mut self.wire.output);
+            }
+            Err(error) => self.control.reject(error),
+        }
+    }
+
+    pub(crate) fn take_reply(&mut self) -> Option<Result<Reply, LinkError>> {
+        Some(self.control.take_result()?.map_err(|error| self.describe(error)))
+    }
+
+    async fn finish_call(&mut self) -> Result<Reply, LinkError> {
+        self.wait(Control::take_result).await?.map_err(|error| self.describe(error))
+    }
+
+    async fn wait<T>(
+        &mut self,
+        mut check: impl FnMut(&mut Control) -> Option<T>,
+    ) -> Result<T, LinkError> {
+        poll_fn(|cx| {
+            let has_progressed = self.poll_idle(cx)?;
+            if let Some(value) = check(&mut self.control) {
+                return Poll::Ready(Ok(value));
+            }
+            if has_progressed {
+                cx.waker().wake_by_ref();
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    fn poll_idle(&mut self, cx: &mut Context<'_>) -> Result<bool, LinkError> {
+        self.poll_step(cx, Reading::On, |_| Ok(()))
+    }
+
+    /// Reads and writes once, and passes the frames of class basic and their content to `handle`.
+    /// Returns whether anything happened. If not, the task is woken when it can.
+    pub(crate) fn poll_step(
+        &mut self,
+        cx: &mut Context<'_>,
+        reading: Reading,
+        handle: impl FnMut(Frame<'_>) -> Result<(), LinkError>,
+    ) -> Result<bool, LinkError> {
+        self.try_step(cx, reading, handle).map_err(|error| {
+            self.is_broken |= self.control.is_closed();
+            // Sends the close-ok, if the stream takes it at once.
+            let _ = self.wire.poll_write(cx);
+            self.describe(error)
+        })
+    }
+
+    fn try_step(
+        &mut self,
+        cx: &mut Context<'_>,
+        reading: Reading,
+        mut handle: impl FnMut(Frame<'_>) -> Result<(), LinkError>,
+    ) -> Result<bool, LinkError> {
+        let has_progressed =
+            self.wire.poll_io(cx, reading).inspect_err(|_| self.is_broken = true)?;
+        let mut is_answering = false;
+        while reading == Reading::On && !self.control.is_closed() {
+            let next = self.wire.next_frame().inspect_err(|_| self.is_broken = true)?;
+            let Some((frame, output)) = next else { break };
+            is_answering |= frame.channel != 0;
+            if self.control.passes(frame, output)? {
+                handle(frame)?;
+            }
+        }
+        // A reply may be queued behind deliveries, and a blocked connection is not read.
+        let is_due = self.control.awaits_reply() && self.control.blocked_reason().is_none();
+        if is_answering || !is_due || reading == Reading::Suspended {
+            self.reply_timer = None;
+        } else {
+            let timer = self.reply_timer.get_or_insert_with(|| Box::pin(sleep(REPLY_TIMEOUT)));
+            if timer.as_mut().poll(cx).is_ready() {
+                self.is_broken = true;
+                return Err(LinkError::new(format!("no reply to a request in {REPLY_TIMEOUT:?}")));
+            }
+        }
+        Ok(has_progressed || is_answering)
+    }
+
+    /// Buffers a method for [`DATA_CHANNEL`].
+    pub(crate) fn send(&mut self, method: &AMQPClass) {
+        self.control.note_sent(method);
+        put_method(&mut self.wire.output, DATA_CHANNEL, method);
+    }
+
+    /// Returns the buffer of unsent frames. The caller appends whole frames only.
+    pub(crate) fn output(&mut self) -> &mut BytesMut {
+        &mut self.wire.output
+    }
+
+    /// Returns whether the stream has accepted all buffered frames.
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.wire.is_flushed()
+    }
+
+    /// Returns whether frames can still be sent on [`DATA_CHANNEL`].
+    pub(crate) fn is_usable(&self) -> bool {
+        !self.is_broken && self.control.is_open(DATA_CHANNEL)
+    }
+
+    pub(crate) fn frame_max(&self) -> u32 {
+        self.frame_max
+    }
+
+    /// Returns the broker's reason, while it accepts no messages.
+    pub(crate) fn blocked_reason(&self) -> Option<&str> {
+        self.control.blocked_reason()
+    }
+
+    pub(crate) fn describe(&self, error: LinkError) -> LinkError {
+        describe(error, self.role, &self.endpoint)
+    }
+}
+
+/// Names the side in an error, and removes the URI's user name, which brokers quote in refusals.
+fn describe(error: LinkError, role: &str, endpoint: &Endpoint) -> LinkError {
+    let text = error.to_string().replace(&format!("user '{}'", endpoint.login().0), "the user");
+    let error = match error.reply_code() {
+        Some(code) => LinkError::closed(code, text),
+        None => LinkError::new(text),
+    };
+    error.context(format_args!("{role} {endpoint}"))
+}
+
+/// Shortens a peer's text and escapes its control characters.
+pub(crate) fn printable(text: &str) -> String {
+    let short: String = text.chars().take(TEXT_CHARS_MAX).collect();
+    leveret_client::escape::line(&short).into_owned()
+}
+
+/// Returns the error for input that breaks the protocol.
+pub(crate) fn violation(reason: impl std::fmt::Display) -> LinkError {
+    LinkError::new(format!("AMQP 0-9-1 protocol violation: {reason}"))
+}
+
+#[cfg(test)]
+mod tests;

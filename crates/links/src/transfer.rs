@@ -1,0 +1,140 @@
+//! Forwards messages from a consumer at one broker to a publisher at another.
+//!
+//! A message stays in memory until the destination confirms it, in every ack mode; the mode decides
+//! only when the source is told. A refused message is published again from memory, because
+//! requeueing it would count against the source's delivery limit.
+
+mod calls;
+mod consumer;
+mod intake;
+mod publisher;
+mod rewrite;
+mod session;
+mod window;
+
+use std::time::Duration;
+
+use leveret_codec::Table;
+use tokio::sync::watch;
+
+pub use calls::{Caller, Calls, calls};
+pub use intake::MESSAGE_BYTES_MAX;
+pub(crate) use rewrite::copy_properties;
+pub use rewrite::{Delivery, Outgoing, Rewrite, Verdict};
+pub use window::{WINDOW_BYTES_MAX, WINDOW_MESSAGES_MAX};
+
+use crate::amqp::{Connection, Request};
+use crate::{Ending, LinkContext, LinkError};
+use consumer::Consumer;
+use session::Session;
+
+/// The moment at which a message is acknowledged at the source.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AckMode {
+    /// After the destination has confirmed it. A failure may duplicate messages but loses none.
+    #[default]
+    OnConfirm,
+    /// After it has been written to the destination's connection.
+    OnPublish,
+    /// On delivery.
+    NoAck,
+}
+
+impl AckMode {
+    /// Parses the value of `ack-mode`.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        [Self::OnConfirm, Self::OnPublish, Self::NoAck].into_iter().find(|mode| mode.name() == text)
+    }
+
+    /// Returns the value of `ack-mode`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::OnConfirm => "on-confirm",
+            Self::OnPublish => "on-publish",
+            Self::NoAck => "no-ack",
+        }
+    }
+}
+
+/// The number of messages after which a transfer is complete. It must be positive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    /// This many, however long they take to arrive.
+    Exactly(u64),
+    /// This many, or fewer if the queue becomes empty.
+    AtMost(u64),
+}
+
+/// The settings of a transfer.
+#[derive(Default)]
+pub struct Transfer {
+    /// The source queue.
+    pub queue: String,
+    /// The consumer tag. The broker chooses one if it is empty.
+    pub consumer_tag: String,
+    /// The consumer's arguments.
+    pub consumer_arguments: Table,
+    /// The maximum number of unacknowledged messages, or 0 for no limit.
+    pub prefetch: u16,
+    /// The ack mode. A [`Self::limit`] needs acks, so it turns `NoAck` into `OnPublish`.
+    pub ack_mode: AckMode,
+    /// Whether the destination is a single queue. A message that does not reach it is retried.
+    pub mandatory: bool,
+    /// The request that restores the destination after it has returned a message.
+    pub redeclare: Option<Request>,
+    /// While this is false, acks are withheld, so that the source stops at the prefetch limit.
+    pub active: Option<watch::Receiver<bool>>,
+    /// The time for which [`Self::active`] must be false before the consumer is cancelled and the
+    /// acks are sent. With `None` it is never cancelled, which preserves an auto-delete queue.
+    pub linger: Option<Duration>,
+    /// Requests to send to the source meanwhile.
+    pub calls: Option<Calls>,
+    /// The number of messages to move. The transfer counts `LinkCounts::remaining` down.
+    pub limit: Option<Limit>,
+    /// The time after which the transfer is complete.
+    pub duration: Option<Duration>,
+}
+
+impl Transfer {
+    /// Forwards messages until a stop is requested or a limit is reached, and closes both
+    /// connections. Keeps the link's state and counters up to date.
+    ///
+    /// # Errors
+    /// Fails if a connection fails, the source cancels the consumer, or `hook` fails.
+    pub async fn run(
+        mut self,
+        cx: &LinkContext,
+        mut source: Connection,
+        mut destination: Connection,
+        hook: &mut dyn Rewrite,
+    ) -> Result<Ending, LinkError> {
+        if self.limit.is_some() && self.ack_mode == AckMode::NoAck {
+            self.ack_mode = AckMode::OnPublish;
+        }
+        let setup = async {
+            let consumer = Consumer::new(&self)?;
+            source.during(destination.open_for_publishing()).await??;
+            destination.during(source.open_for_consuming()).await??;
+            Ok::<_, LinkError>(consumer)
+        };
+        let outcome = tokio::select! {
+            biased;
+            () = cx.stop.requested() => Err(Ok(Ending::Stopped)),
+            consumer = setup => consumer.map_err(Err),
+        };
+        match outcome {
+            Ok(consumer) => {
+                Box::pin(Session::new(self, cx, consumer, source, destination, hook).run()).await
+            }
+            Err(ending) => {
+                tokio::join!(source.close(), destination.close());
+                ending
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,154 @@
+//! Assembles the frames of deliveries into messages.
+//!
+//! Hot path: small messages share an allocation.
+
+use bytes::BytesMut;
+use leveret_codec::{Frame, FrameKind, Properties, decode_content_header, decode_deliver};
+
+use super::window::{Message, Window};
+use super::{Delivery, Outgoing, Rewrite, Verdict};
+use crate::LinkError;
+use crate::amqp::violation;
+
+/// The maximum size of a message body, which is also RabbitMQ's. A larger one fails the attempt.
+pub const MESSAGE_BYTES_MAX: u64 = 512 << 20;
+
+/// The size of an allocation that small messages share.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// The size of a content header frame without its properties.
+const HEADER_FRAME_BYTES: usize = 20;
+
+/// The next frame of a delivery.
+#[derive(Clone, Copy)]
+enum Expected {
+    Deliver,
+    Header,
+    Body { n_bytes_left: usize },
+}
+
+pub(super) struct Intake<'a> {
+    hook: &'a mut dyn Rewrite,
+    destination_frame_max: usize,
+    /// The number of messages to accept. Later ones stay unacknowledged.
+    quota: u64,
+    expected: Expected,
+    tag: u64,
+    is_redelivered: bool,
+    address: Vec<u8>,
+    outgoing: Outgoing,
+    /// The lengths of the outgoing address and properties, unless the message is not forwarded.
+    layout: Option<(usize, usize)>,
+    chunk: BytesMut,
+}
+
+impl<'a> Intake<'a> {
+    pub(super) fn new(hook: &'a mut dyn Rewrite, destination_frame_max: u32, quota: u64) -> Self {
+        Self {
+            hook,
+            destination_frame_max: destination_frame_max as usize,
+            quota,
+            expected: Expected::Deliver,
+            tag: 0,
+            is_redelivered: false,
+            address: Vec::new(),
+            outgoing: Outgoing::default(),
+            layout: None,
+            chunk: BytesMut::new(),
+        }
+    }
+
+    /// Returns whether a message has partly arrived.
+    pub(super) fn is_busy(&self) -> bool {
+        !matches!(self.expected, Expected::Deliver)
+    }
+
+    /// Handles a basic.deliver or a content frame, and adds a complete message to the window.
+    pub(super) fn accept(
+        &mut self,
+        frame: Frame<'_>,
+        window: &mut Window,
+    ) -> Result<(), LinkError> {
+        let n_bytes_left = match (self.expected, frame.kind) {
+            (Expected::Deliver, FrameKind::METHOD) => return self.on_deliver(frame.payload),
+            (Expected::Header, FrameKind::HEADER) => self.on_header(frame.payload, window)?,
+            (Expected::Body { n_bytes_left }, FrameKind::BODY) => {
+                let rest = n_bytes_left.checked_sub(frame.payload.len());
+                let rest = rest.ok_or_else(|| violation("a body exceeds its announced size"))?;
+                if self.layout.is_some() {
+                    self.chunk.extend_from_slice(frame.payload);
+                }
+                rest
+            }
+            _ => return Err(violation("content frames are out of order")),
+        };
+        self.expected = Expected::Body { n_bytes_left };
+        if n_bytes_left == 0 {
+            self.expected = Expected::Deliver;
+            let message = self.layout.map(|layout| Message::new(self.chunk.split(), layout));
+            if self.chunk.capacity() == 0 {
+                // Even an empty remainder would keep a large allocation alive.
+                self.chunk = BytesMut::new();
+            }
+            if window.n_received() < self.quota {
+                window.push(self.tag, message);
+            }
+        }
+        Ok(())
+    }
+
+    fn on_deliver(&mut self, payload: &[u8]) -> Result<(), LinkError> {
+        let deliver = decode_deliver(payload).map_err(violation)?;
+        // An ack of multiple messages relies on this order.
+        if deliver.delivery_tag <= self.tag {
+            return Err(violation("delivery tags do not increase"));
+        }
+        (self.tag, self.is_redelivered) = (deliver.delivery_tag, deliver.redelivered);
+        self.address.clear();
+        self.address.extend_from_slice(deliver.address);
+        self.expected = Expected::Header;
+        Ok(())
+    }
+
+    /// Applies the hook and stores the address and the properties. Returns the size of the body.
+    fn on_header(&mut self, payload: &[u8], window: &Window) -> Result<usize, LinkError> {
+        let header = decode_content_header(payload).map_err(violation)?;
+        if header.body_size > MESSAGE_BYTES_MAX {
+            let size = header.body_size;
+            let text = format!("a message of {size} bytes exceeds {MESSAGE_BYTES_MAX} bytes");
+            return Err(LinkError::new(text));
+        }
+        let body_bytes = header.body_size as usize;
+        let (exchange, rest) = self.address[1..].split_at(self.address[0].into());
+        let delivery = Delivery {
+            exchange,
+            routing_key: &rest[1..],
+            redelivered: self.is_redelivered,
+            properties: Properties::new(header.properties),
+        };
+        self.outgoing.clear();
+        self.layout = None;
+        if window.n_received() >= self.quota
+            || self.hook.rewrite(&delivery, &mut self.outgoing)? == Verdict::Skip
+        {
+            return Ok(body_bytes);
+        }
+        let [address, properties] = self.outgoing.or(&self.address, header.properties);
+        if properties.len() + HEADER_FRAME_BYTES > self.destination_frame_max {
+            return Err(LinkError::new(format!(
+                "a message has {} bytes of properties, too many for the destination's frame_max {}",
+                properties.len(),
+                self.destination_frame_max
+            )));
+        }
+        let n_bytes = address.len() + properties.len() + body_bytes;
+        if self.chunk.capacity() < n_bytes {
+            let is_small = n_bytes <= CHUNK_BYTES / 4;
+            self.chunk = BytesMut::with_capacity(if is_small { CHUNK_BYTES } else { n_bytes });
+        }
+        self.chunk.extend_from_slice(address);
+        self.chunk.extend_from_slice(properties);
+        self.layout = Some((address.len(), properties.len()));
+        Ok(body_bytes)
+    }
+}

@@ -1,0 +1,201 @@
+//! Publishes the window's messages, reads their confirms and retries refused ones.
+//!
+//! Hot path.
+
+use std::pin::Pin;
+use std::task::Context;
+use std::time::Duration;
+
+use leveret_codec::{
+    FRAME_OVERHEAD, Frame, FrameKind, Method, decode_method, put_body, put_content_header,
+    put_publish,
+};
+use tokio::time::{Sleep, sleep};
+
+use super::window::{Outcome, Window};
+use super::{AckMode, Transfer};
+use crate::LinkError;
+use crate::amqp::{Connection, DATA_CHANNEL, Request, violation};
+
+/// The size of one write to the destination.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// The delay before a refused message is published again. It doubles with each refusal in a row.
+pub(super) const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
+
+/// The longest delay between two retries.
+pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
+
+/// The number of messages that are published one at a time after a refusal. In a batch, a nearly
+/// full queue could accept a message after refusing an earlier one.
+pub(super) const SINGLE_STEPS: u64 = 100;
+
+/// The ways in which a destination refuses a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    Nack,
+    Return,
+}
+
+/// The steps from a refusal to the retry.
+enum Retry {
+    None,
+    /// Waiting for the confirms of the other messages in flight.
+    Settling,
+    Sleeping(Pin<Box<Sleep>>),
+    Redeclaring,
+}
+
+pub(super) struct Publisher {
+    is_mandatory: bool,
+    /// Whether a nacked message is retried. An exchange may have passed it to other queues, and
+    /// only `on-confirm` accepts the duplicates that a retry causes there.
+    retries_nacks: bool,
+    redeclare: Option<Request>,
+    /// The number of body bytes already buffered of a message that is larger than a batch.
+    body_offset: Option<usize>,
+    /// A return does not identify its message, so the confirms up to this one are distrusted.
+    returned_upto: u64,
+    retry: Retry,
+    delay: Duration,
+    /// The number of messages accepted since the last refusal.
+    streak: u64,
+    refusal: Option<Refusal>,
+}
+
+impl Publisher {
+    pub(super) fn new(transfer: &Transfer) -> Self {
+        Self {
+            is_mandatory: transfer.mandatory,
+            retries_nacks: transfer.mandatory || transfer.ack_mode == AckMode::OnConfirm,
+            redeclare: transfer.redeclare.clone(),
+            body_offset: None,
+            returned_upto: 0,
+            retry: Retry::None,
+            delay: RETRY_DELAY_MIN,
+            streak: u64::MAX,
+            refusal: None,
+        }
+    }
+
+    /// Buffers the next batch, once the stream has taken the previous one.
+    pub(super) fn publish(&mut self, window: &mut Window, destination: &mut Connection) {
+        if !destination.is_flushed() {
+            return;
+        }
+        window.mark_written();
+        if destination.blocked_reason().is_some() {
+            return;
+        }
+        let in_flight_max = match self.retry {
+            Retry::None => self.streak.saturating_sub(SINGLE_STEPS).max(1),
+            _ => 0,
+        };
+        let frame_max = destination.frame_max();
+        let piece_bytes = frame_max as usize - FRAME_OVERHEAD;
+        let out = destination.output();
+        while out.len() < BATCH_BYTES
+            && (self.body_offset.is_some() || window.n_in_flight() < in_flight_max)
+            && let Some(message) = window.next_waiting()
+        {
+            let body = message.body();
+            let start = self.body_offset.take().unwrap_or_else(|| {
+                put_publish(out, DATA_CHANNEL, message.address(), self.is_mandatory);
+                put_content_header(out, DATA_CHANNEL, body.len() as u64, message.properties());
+                0
+            });
+            let end = body.len().min(start + piece_bytes);
+            put_body(out, DATA_CHANNEL, frame_max, &body[start..end]);
+            if end == body.len() {
+                window.mark_published();
+            } else {
+                self.body_offset = Some(end);
+            }
+        }
+    }
+
+    /// Handles a frame from the destination.
+    pub(super) fn accept(
+        &mut self,
+        frame: Frame<'_>,
+        window: &mut Window,
+    ) -> Result<(), LinkError> {
+        if frame.kind != FrameKind::METHOD {
+            // The content of a returned message, of which the window has a copy.
+            return Ok(());
+        }
+        // A return repeats the routing key, which may not be UTF-8 and so cannot be decoded.
+        if let [0, 60, 0, 50, ..] = frame.payload {
+            self.returned_upto = window.n_published();
+            return Ok(());
+        }
+        match decode_method(frame.payload).map_err(violation)? {
+            Method::Ack { delivery_tag, multiple } => {
+                window.settle(delivery_tag, multiple, |sequence| self.on_ack(sequence))
+            }
+            Method::Nack { delivery_tag, multiple, .. } => {
+                window.settle(delivery_tag, multiple, |_| self.refuse(Refusal::Nack))
+            }
+            _ => Err(violation("unexpected method on a publishing channel")),
+        }
+    }
+
+    fn on_ack(&mut self, sequence: u64) -> Outcome {
+        if sequence <= self.returned_upto {
+            return self.refuse(Refusal::Return);
+        }
+        self.delay = RETRY_DELAY_MIN;
+        if matches!(self.retry, Retry::None) {
+            self.streak = self.streak.saturating_add(1);
+        }
+        Outcome::Accepted
+    }
+
+    fn refuse(&mut self, refusal: Refusal) -> Outcome {
+        if refusal == Refusal::Nack && !self.retries_nacks {
+            return Outcome::Dropped;
+        }
+        (self.retry, self.streak, self.refusal) = (Retry::Settling, 0, Some(refusal));
+        Outcome::Retried
+    }
+
+    /// Advances a retry. Returns whether it has taken a step.
+    pub(super) fn poll_retry(
+        &mut self,
+        cx: &mut Context<'_>,
+        window: &mut Window,
+        destination: &mut Connection,
+    ) -> bool {
+        match &mut self.retry {
+            Retry::Settling if window.n_in_flight() == 0 && self.body_offset.is_none() => {
+                window.rewind();
+                self.retry = Retry::Sleeping(Box::pin(sleep(self.delay)));
+                self.delay = (self.delay * 2).min(RETRY_DELAY_MAX);
+            }
+            Retry::Sleeping(timer) => {
+                if timer.as_mut().poll(cx).is_pending() {
+                    return false;
+                }
+                self.retry = Retry::None;
+                if let (Some(Refusal::Return), Some(request)) = (self.refusal, &self.redeclare) {
+                    destination.start_call(std::slice::from_ref(request));
+                    self.retry = Retry::Redeclaring;
+                }
+            }
+            // If the declaration has failed, the message is returned again.
+            Retry::Redeclaring if destination.take_reply().is_some() => self.retry = Retry::None,
+            _ => return false,
+        }
+        true
+    }
+
+    /// Returns the last refusal, until a message has been accepted after it.
+    pub(super) fn refusal(&self) -> Option<Refusal> {
+        self.refusal.filter(|_| self.streak == 0)
+    }
+
+    /// Returns whether the buffered frames end inside a message.
+    pub(super) fn is_inside_message(&self) -> bool {
+        self.body_offset.is_some()
+    }
+}

@@ -1,0 +1,431 @@
+//! The loop of a transfer. Each round reads once from each broker, then publishes, acknowledges and
+//! reports for the whole batch.
+
+use std::future::{pending, poll_fn};
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use leveret_codec::{Frame, FrameKind, put_nack};
+use leveret_engine::view::LinkState;
+use tokio::sync::watch;
+use tokio::time::{Sleep, sleep};
+
+use super::calls::Responder;
+use super::consumer::Consumer;
+use super::intake::Intake;
+use super::publisher::{Publisher, Refusal};
+use super::window::{Tally, Window};
+use super::{AckMode, Calls, Limit, Rewrite, Transfer};
+use crate::amqp::{Connection, DATA_CHANNEL, Reading, Request, printable};
+use crate::{Ending, LinkContext, LinkError};
+
+/// The period of the checks for an idle source and a stalled destination. An idle transfer without
+/// a limit has no timer.
+const TICK: Duration = Duration::from_millis(250);
+
+/// The number of ticks without a confirm after which the link shows as blocked, and an ending
+/// transfer gives up its messages.
+const STALL_TICKS: u32 = 40;
+
+/// The number of ticks for which a link still shows as blocked after a refusal. Without it, a slow
+/// consumer of a full queue would change the state for every message.
+const REFUSAL_TICKS: u32 = 4;
+
+/// The number of rounds after which the task yields to the runtime.
+const ROUNDS_PER_YIELD: u32 = 4;
+
+type Timer = Option<Pin<Box<Sleep>>>;
+
+/// The state of the link, without the texts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Condition {
+    Starting,
+    Running,
+    Blocked,
+    Refused(Refusal),
+    Stalled,
+}
+
+/// The origin of the call that the source has yet to answer.
+enum Call {
+    Forwarded(Responder),
+    /// The check for an empty queue, sent after this many deliveries.
+    Probe(u64),
+}
+
+/// The demand for messages, according to [`Transfer::active`].
+enum Demand {
+    Active,
+    /// None, but the consumer stays until the timer expires.
+    Lingering(Timer),
+    Paused,
+}
+
+pub(super) struct Session<'a> {
+    link: &'a LinkContext,
+    settings: Transfer,
+    source: Connection,
+    destination: Connection,
+    consumer: Consumer,
+    intake: Intake<'a>,
+    window: Window,
+    publisher: Publisher,
+    calls: Option<Calls>,
+    call: Option<Call>,
+    demand: Demand,
+    /// Whether all messages of the limit have been received.
+    is_exhausted: bool,
+    has_source_failed: bool,
+    /// The result, once the transfer only drains its window.
+    ending: Option<Result<Ending, LinkError>>,
+    deadline: Timer,
+    tick: Timer,
+    n_received_at_tick: u64,
+    n_stalled_ticks: u32,
+    /// The recent refusal, and the number of ticks for which it is still shown.
+    refusal: Option<(Refusal, u32)>,
+    condition: Condition,
+    n_pending_reported: u64,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(
+        mut settings: Transfer,
+        link: &'a LinkContext,
+        consumer: Consumer,
+        source: Connection,
+        destination: Connection,
+        hook: &'a mut dyn Rewrite,
+    ) -> Self {
+        let is_active = settings.active.as_ref().is_none_or(|active| *active.borrow());
+        Self {
+            link,
+            consumer,
+            intake: Intake::new(hook, destination.frame_max(), quota(settings.limit)),
+            window: Window::new(settings.ack_mode),
+            publisher: Publisher::new(&settings),
+            calls: settings.calls.take(),
+            call: None,
+            demand: if is_active { Demand::Active } else { Demand::Paused },
+            is_exhausted: false,
+            has_source_failed: false,
+            ending: None,
+            deadline: settings.duration.map(|duration| Box::pin(sleep(duration))),
+            tick: None,
+            n_received_at_tick: 0,
+            n_stalled_ticks: 0,
+            refusal: None,
+            condition: Condition::Starting,
+            n_pending_reported: 0,
+            settings,
+            source,
+            destination,
+        }
+    }
+
+    pub(super) async fn run(mut self) -> Result<Ending, LinkError> {
+        let link = self.link;
+        let _pending = ClearPending(link);
+        let mut active = self.settings.active.take();
+        let mut stop = pin!(link.stop.requested());
+        let mut n_rounds = 0_u32;
+        let result = loop {
+            if let Some(active) = &mut active {
+                self.follow(*active.borrow_and_update());
+            }
+            self.advance();
+            if let Some(result) = self.result() {
+                break result;
+            }
+            n_rounds = n_rounds.wrapping_add(1);
+            if n_rounds.is_multiple_of(ROUNDS_PER_YIELD) {
+                tokio::task::yield_now().await;
+            }
+            tokio::select! {
+                biased;
+                () = &mut stop, if self.ending.is_none() => self.end(Ok(Ending::Stopped)),
+                () = changed(&mut active) => {}
+                round = poll_fn(|cx| self.poll_round(cx)) => {
+                    if let Err(error) = round {
+                        break Err(error);
+                    }
+                }
+            }
+        };
+        self.close(&result).await;
+        result
+    }
+
+    /// Performs the IO and fires the timers. Fails if the destination has failed.
+    fn poll_round(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), LinkError>> {
+        let (publisher, window) = (&mut self.publisher, &mut self.window);
+        let mut has_progressed =
+            self.destination.poll_step(cx, Reading::On, |frame| publisher.accept(frame, window))?;
+        if self.publisher.poll_retry(cx, &mut self.window, &mut self.destination) {
+            has_progressed = true;
+            if self.source.is_usable() {
+                self.window.ack_overtakers(self.ack_end(), self.source.output());
+            }
+        }
+        has_progressed |= self.poll_source(cx) | self.poll_calls(cx) | self.poll_timers(cx);
+        if has_progressed { Poll::Ready(Ok(())) } else { Poll::Pending }
+    }
+
+    fn poll_source(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.has_source_failed && !self.source.is_usable() {
+            return false;
+        }
+        let is_reading = !self.has_source_failed && !self.window.is_full();
+        let reading = if is_reading { Reading::On } else { Reading::Suspended };
+        let (intake, consumer, window) = (&mut self.intake, &mut self.consumer, &mut self.window);
+        let step = self.source.poll_step(cx, reading, |frame| match frame {
+            Frame { kind: FrameKind::METHOD, payload, .. } if !is_deliver(payload) => {
+                consumer.accept(payload)
+            }
+            _ => intake.accept(frame, window),
+        });
+        step.unwrap_or_else(|error| {
+            self.has_source_failed = true;
+            self.end(Err(error));
+            true
+        })
+    }
+
+    fn poll_calls(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.call.is_some() {
+            let Some(result) = self.source.take_reply() else { return false };
+            match self.call.take() {
+                Some(Call::Forwarded(responder)) => drop(responder.send(result)),
+                Some(Call::Probe(n_received)) if n_received == self.window.n_received() => {
+                    self.is_exhausted |= result.is_ok_and(|reply| reply.n_messages == 0);
+                }
+                _ => {}
+            }
+            return true;
+        }
+        let calls = self.calls.as_mut().filter(|_| self.ending.is_none());
+        let Some((requests, responder)) = calls.and_then(|calls| calls.poll_next(cx)) else {
+            return false;
+        };
+        self.source.start_call(&requests);
+        self.call = Some(Call::Forwarded(responder));
+        true
+    }
+
+    fn poll_timers(&mut self, cx: &mut Context<'_>) -> bool {
+        if fires(&mut self.deadline, cx) {
+            self.end(Ok(Ending::Completed));
+        } else if let Demand::Lingering(timer) = &mut self.demand
+            && fires(timer, cx)
+        {
+            self.demand = Demand::Paused;
+        } else if fires(&mut self.tick, cx) {
+            self.on_tick();
+        } else {
+            return false;
+        }
+        true
+    }
+
+    fn on_tick(&mut self) {
+        self.n_stalled_ticks = self.n_stalled_ticks.saturating_add(1);
+        self.refusal = self.refusal.and_then(|(kind, n)| Some((kind, n.checked_sub(1)?)));
+        let n_received = self.window.n_received();
+        let is_idle = std::mem::replace(&mut self.n_received_at_tick, n_received) == n_received
+            && !self.intake.is_busy()
+            && self.window.n_pending() == 0;
+        if !is_idle || !self.consumer.is_active() || self.ending.is_some() {
+            return;
+        }
+        if matches!(self.settings.limit, Some(Limit::AtMost(_))) && self.call.is_none() {
+            self.source.start_call(&[Request::CheckQueue { name: self.consumer.queue().into() }]);
+            self.call = Some(Call::Probe(n_received));
+        } else if n_received > self.consumer.ack_end() {
+            self.consumer.replace(n_received, &mut self.source);
+        }
+    }
+
+    fn follow(&mut self, is_active: bool) {
+        if is_active {
+            self.demand = Demand::Active;
+        } else if matches!(self.demand, Demand::Active) {
+            let timer = self.settings.linger.map(|linger| Box::pin(sleep(linger)));
+            self.demand = Demand::Lingering(timer);
+        }
+    }
+
+    /// Starts draining. The first reason is the result.
+    fn end(&mut self, result: Result<Ending, LinkError>) {
+        self.ending.get_or_insert(result);
+    }
+
+    /// Buffers the frames that the last round has made due, and updates the status.
+    fn advance(&mut self) {
+        let n_received = self.window.n_received();
+        self.is_exhausted |= n_received >= quota(self.settings.limit);
+        self.publisher.publish(&mut self.window, &mut self.destination);
+        if self.source.is_usable() {
+            if self.is_exhausted || self.ending.is_some() || matches!(self.demand, Demand::Paused) {
+                self.consumer.cancel(&mut self.source);
+            } else if matches!(self.demand, Demand::Active) {
+                self.consumer.start(n_received, &mut self.source);
+            }
+            self.window.ack_prefix(self.ack_end(), self.source.output());
+        }
+        self.report_counts();
+        self.report_condition();
+        let needs_tick = self.window.n_pending() > 0
+            || self.refusal.is_some()
+            || self.ending.is_some()
+            || n_received > self.consumer.ack_end()
+            || matches!(self.settings.limit, Some(Limit::AtMost(_)));
+        if needs_tick && self.tick.is_none() {
+            self.tick = Some(Box::pin(sleep(TICK)));
+        }
+    }
+
+    /// Returns the position up to which messages may be acknowledged now.
+    fn ack_end(&self) -> u64 {
+        // A window full of withheld acks would keep the cancel-ok from being read.
+        let withholds = !matches!(self.demand, Demand::Active)
+            && !self.consumer.is_gone()
+            && !self.window.is_full_of_entries();
+        if withholds { 0 } else { self.consumer.ack_end() }
+    }
+
+    fn report_counts(&mut self) {
+        let (tally, n_pending) = (std::mem::take(&mut self.window.tally), self.window.n_pending());
+        let has_settled = tally.n_forwarded + tally.n_refused > 0;
+        if has_settled || (n_pending == 0 && self.ending.is_none()) {
+            self.n_stalled_ticks = 0;
+        }
+        if tally == Tally::default() && n_pending == self.n_pending_reported {
+            return;
+        }
+        self.n_pending_reported = n_pending;
+        self.link.status.count(|counts| {
+            counts.forwarded += tally.n_forwarded;
+            counts.forwarded_bytes += tally.forwarded_bytes;
+            counts.refused += tally.n_refused;
+            counts.pending = n_pending;
+            counts.remaining = counts.remaining.map(|n| n.saturating_sub(tally.n_acked));
+        });
+    }
+
+    fn report_condition(&mut self) {
+        if let Some(refusal) = self.publisher.refusal() {
+            self.refusal = Some((refusal, REFUSAL_TICKS));
+        }
+        let tag = self.consumer.take_confirmed_tag();
+        if let Some(tag) = &tag {
+            self.link.status.set_field("consumer_tag", printable(tag.as_str()).as_str().into());
+        }
+        let has_started = self.condition != Condition::Starting
+            || tag.is_some()
+            || matches!(self.demand, Demand::Paused);
+        let condition = match self.refusal {
+            _ if !has_started => return,
+            _ if self.destination.blocked_reason().is_some() => Condition::Blocked,
+            Some((refusal, _)) => Condition::Refused(refusal),
+            None if self.n_stalled_ticks >= STALL_TICKS => Condition::Stalled,
+            None => Condition::Running,
+        };
+        if std::mem::replace(&mut self.condition, condition) == condition {
+            return;
+        }
+        let reason = match condition {
+            Condition::Starting | Condition::Running => {
+                return self.link.status.set_state(LinkState::Running);
+            }
+            Condition::Blocked => {
+                let reason = self.destination.blocked_reason().unwrap_or_default();
+                format!("the broker blocks publishers: {reason}")
+            }
+            Condition::Refused(Refusal::Nack) => {
+                "the broker nacks messages: a queue is full or unavailable".to_owned()
+            }
+            Condition::Refused(Refusal::Return) => {
+                "the broker returns messages: the queue does not exist".to_owned()
+            }
+            Condition::Stalled => format!("no confirm for {:?}", TICK * STALL_TICKS),
+        };
+        let reason = self.destination.describe(LinkError::new(reason));
+        self.link.status.set_state(LinkState::Blocked(reason.to_string().into()));
+    }
+
+    /// Returns the result, once nothing is left to wait for.
+    fn result(&self) -> Option<Result<Ending, LinkError>> {
+        if self.is_exhausted && self.consumer.is_gone() && self.window.is_empty() {
+            return Some(Ok(Ending::Completed));
+        }
+        let ending = self.ending.as_ref()?;
+        let is_source_done = self.has_source_failed || self.consumer.is_gone();
+        let is_drained = is_source_done && self.window.n_pending() == 0;
+        // The source still has these messages, so waiting could only avoid duplicates.
+        let is_pointless = self.settings.ack_mode == AckMode::OnConfirm
+            && (!self.source.is_usable()
+                || self.destination.blocked_reason().is_some()
+                || (self.publisher.refusal().is_some() && self.window.n_in_flight() == 0));
+        (is_drained || is_pointless || self.n_stalled_ticks >= STALL_TICKS).then(|| ending.clone())
+    }
+
+    /// Acknowledges everything that has been forwarded, and closes both connections.
+    async fn close(mut self, result: &Result<Ending, LinkError>) {
+        if self.source.is_usable() {
+            self.consumer.cancel(&mut self.source);
+            self.window.ack_prefix(u64::MAX, self.source.output());
+            self.window.ack_overtakers(u64::MAX, self.source.output());
+            // Every attempt may fail on the same message. RabbitMQ 4.3 counts a closed channel
+            // against a quorum queue's delivery limit, but not a nack.
+            let is_repeatable = |error: &LinkError| {
+                self.has_source_failed || matches!(error.reply_code(), Some(400..500))
+            };
+            if result.as_ref().is_err_and(is_repeatable)
+                && let Some(tag) = self.window.last_unacked_tag()
+            {
+                put_nack(self.source.output(), DATA_CHANNEL, tag, true, true);
+            }
+        }
+        self.report_counts();
+        let is_inside_message = self.publisher.is_inside_message();
+        let destination = self.destination;
+        tokio::join!(self.source.close(), async {
+            if !is_inside_message {
+                destination.close().await;
+            }
+        });
+    }
+}
+
+/// Resets the count of pending messages when a transfer ends or is dropped.
+struct ClearPending<'a>(&'a LinkContext);
+
+impl Drop for ClearPending<'_> {
+    fn drop(&mut self) {
+        self.0.status.count(|counts| counts.pending = 0);
+    }
+}
+
+fn quota(limit: Option<Limit>) -> u64 {
+    limit.map_or(u64::MAX, |(Limit::Exactly(n) | Limit::AtMost(n))| n)
+}
+
+fn is_deliver(payload: &[u8]) -> bool {
+    matches!(payload, [0, 60, 0, 60, ..])
+}
+
+/// Polls a timer, and removes it when it fires.
+fn fires(timer: &mut Timer, cx: &mut Context<'_>) -> bool {
+    timer.take_if(|timer| timer.as_mut().poll(cx).is_ready()).is_some()
+}
+
+/// Waits for a change. The last value stays in force once the sender is gone.
+async fn changed(active: &mut Option<watch::Receiver<bool>>) {
+    if let Some(active) = active
+        && active.changed().await.is_ok()
+    {
+        return;
+    }
+    pending().await
+}
