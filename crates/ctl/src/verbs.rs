@@ -8,6 +8,7 @@
 //! | `resources` | vhosts, queues, connections, definitions |
 //! | `users` | users, permissions, user limits |
 //! | `policies` | policies, parameters, vhost limits |
+//! | `links` | shovels and federation |
 //! | `replicas` | cluster status, queue replicas |
 //! | `messages`, `redrive`, `workbench` | publishing, searching, moving and deleting messages |
 //! | `node`, `report` | node status and health checks |
@@ -22,6 +23,7 @@ mod app;
 mod columns;
 mod compat;
 mod help;
+mod links;
 mod list;
 mod local;
 mod maintenance;
@@ -121,6 +123,8 @@ enum Verb {
     User(users::UserVerb),
     #[command(flatten)]
     Policy(policies::PolicyVerb),
+    #[command(flatten)]
+    Link(links::LinkVerb),
     #[command(flatten)]
     Node(node::NodeVerb),
     #[command(flatten)]
@@ -226,6 +230,7 @@ pub fn run(mut args: CtlArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
                 Verb::Replica(verb) => verb.run(&args.options).await,
                 Verb::User(verb) => verb.run(&args.options).await,
                 Verb::Policy(verb) => verb.run(&args.options).await,
+                Verb::Link(verb) => verb.run(&args.options).await,
                 Verb::Node(verb) => verb.run(&args.options).await,
                 Verb::Local(verb) => verb.run(&args.options).await,
                 Verb::App(verb) => verb.run(&args.options).await,

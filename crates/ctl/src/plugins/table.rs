@@ -23,10 +23,6 @@ impl Support {
 
 const OTHER_PROTOCOL: Support = Missing("move its clients to AMQP 0-9-1, or keep them on RabbitMQ");
 const STREAM: Support = Missing("use streams over AMQP 0-9-1 instead of the stream protocol");
-const SHOVEL: Support =
-    Missing("shovels are stored but do not run; run them on the RabbitMQ at their other end");
-const FEDERATION: Support =
-    Missing("federation links are stored but do not run; use a shovel on the other RabbitMQ");
 const DISCOVERY: Support = Missing("use classic, DNS or Kubernetes discovery, or cluster.seeds");
 const ADD_ON: Support = Unneeded("it only adds to another plugin; remove it from the list");
 const UNKNOWN: Support = Missing("Erlang plugins cannot be loaded; check whether clients need it");
@@ -44,11 +40,11 @@ const PLUGINS: [(&str, Support); 51] = [
     ("rabbitmq_consistent_hash_exchange", BuiltIn),
     ("rabbitmq_delayed_message_exchange", BuiltIn),
     ("rabbitmq_event_exchange", BuiltIn),
-    ("rabbitmq_exchange_federation", FEDERATION),
-    ("rabbitmq_federation", FEDERATION),
-    ("rabbitmq_federation_common", ADD_ON),
-    ("rabbitmq_federation_management", FEDERATION),
-    ("rabbitmq_federation_prometheus", ADD_ON),
+    ("rabbitmq_exchange_federation", BuiltIn),
+    ("rabbitmq_federation", BuiltIn),
+    ("rabbitmq_federation_common", BuiltIn),
+    ("rabbitmq_federation_management", BuiltIn),
+    ("rabbitmq_federation_prometheus", BuiltIn),
     ("rabbitmq_jms_topic_exchange", Missing("use a topic or headers exchange")),
     ("rabbitmq_management", BuiltIn),
     ("rabbitmq_management_agent", BuiltIn),
@@ -63,13 +59,13 @@ const PLUGINS: [(&str, Support); 51] = [
     ("rabbitmq_peer_discovery_etcd", DISCOVERY),
     ("rabbitmq_peer_discovery_k8s", BuiltIn),
     ("rabbitmq_prometheus", BuiltIn),
-    ("rabbitmq_queue_federation", FEDERATION),
+    ("rabbitmq_queue_federation", BuiltIn),
     ("rabbitmq_random_exchange", BuiltIn),
     ("rabbitmq_recent_history_exchange", BuiltIn),
     ("rabbitmq_sharding", Missing("bind the queues to a consistent hash exchange")),
-    ("rabbitmq_shovel", SHOVEL),
-    ("rabbitmq_shovel_management", SHOVEL),
-    ("rabbitmq_shovel_prometheus", ADD_ON),
+    ("rabbitmq_shovel", BuiltIn),
+    ("rabbitmq_shovel_management", BuiltIn),
+    ("rabbitmq_shovel_prometheus", BuiltIn),
     ("rabbitmq_stomp", OTHER_PROTOCOL),
     ("rabbitmq_stream", STREAM),
     ("rabbitmq_stream_common", ADD_ON),
@@ -100,6 +96,12 @@ pub(super) fn built_in() -> impl Iterator<Item = &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn plugins_of_shovels_and_federation_are_built_in() {
+        let is_link = |name: &&str| name.contains("shovel") || name.contains("federation");
+        assert_eq!(built_in().filter(is_link).count(), 9);
+    }
 
     #[test]
     fn table_is_sorted_and_agrees_with_the_management_api() {

@@ -180,6 +180,18 @@ pub const VERB_GROUPS: &[(&str, &[&str])] = &[
             "clear_global_parameter",
         ],
     ),
+    (
+        "Shovels and federation",
+        &[
+            "shovel_status",
+            "restart_shovel",
+            "start_shovel",
+            "delete_shovel",
+            "federation_status",
+            "restart_federation_link",
+            "start_federation_upstream",
+        ],
+    ),
     ("Definitions", &["export_definitions", "import_definitions"]),
     ("Feature flags", &["list_feature_flags", "enable_feature_flag", "list_deprecated_features"]),
 ];

@@ -131,7 +131,7 @@ fn escaped(text: &str) -> String {
 }
 
 /// Formats a value as an Erlang term.
-fn term(value: &Value) -> String {
+pub(super) fn term(value: &Value) -> String {
     match value {
         Value::Null => "undefined".to_owned(),
         Value::String(text) => binary(text),
