@@ -290,3 +290,18 @@ tests:
             exp_annotations:
               summary: 'A follower on b lags more than 10 s behind a'
               description: 'Find the queue with /metrics/detailed?family=queue_replication_metrics, and run `leveret ctl explain_queue QUEUE`.'
+
+  - interval: 1m
+    input_series:
+      - {series: 'leveret_links{instance="a",kind="dynamic_shovel",state="running"}', values: 2x19 1x60}
+      - {series: 'leveret_links{instance="a",kind="dynamic_shovel",state="failed"}', values: 0x19 1 0 1 0 1 0 1}
+      - {series: 'leveret_links{instance="a",kind="dynamic_shovel",state="starting"}', values: 0x19 0 1 0 1 0 1 0}
+    alert_rule_test:
+      - {alertname: LeveretShovelOrFederationDown, eval_time: 24m, exp_alerts: []}
+      - alertname: LeveretShovelOrFederationDown
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, kind: dynamic_shovel}
+            exp_annotations:
+              summary: 'A link (dynamic_shovel) on a moves no messages'
+              description: '`leveret ctl shovel_status` and `leveret ctl federation_status` give the reason.'

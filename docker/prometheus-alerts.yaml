@@ -95,6 +95,15 @@ groups:
           summary: '{{ $labels.instance }} is still in maintenance mode'
           description: 'Run `leveret ctl revive` on it, or restart it.'
 
+      - alert: LeveretShovelOrFederationDown
+        # The states are summed, so that a change between them does not restart the wait.
+        expr: sum without (state) (leveret_links{state!="running"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A link ({{ $labels.kind }}) on {{ $labels.instance }} moves no messages'
+          description: '`leveret ctl shovel_status` and `leveret ctl federation_status` give the reason.'
+
   - name: leveret-cluster
     rules:
       - alert: LeveretNoMajority
