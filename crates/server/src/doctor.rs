@@ -9,6 +9,7 @@
 //! | `directory` | finds the deployments in a directory, with `compose` and `dockerfile` |
 //! | `deployment` | loads the files and variables of one deployment |
 //! | `features` | judges definitions, plugins and cluster sizes from either source |
+//! | `links` | judges shovels and federation |
 //! | `report` | collects and prints the findings |
 
 mod broker;
@@ -17,6 +18,7 @@ mod deployment;
 mod directory;
 mod dockerfile;
 mod features;
+mod links;
 mod report;
 
 #[cfg(test)]
@@ -37,7 +39,8 @@ const NOT_EXAMINED: u8 = 3;
 /// Report what works, differs or is unsupported if leveret replaces a RabbitMQ.
 ///
 /// Reads a running RabbitMQ with GET requests, or a directory with its configuration, definitions,
-/// compose files and Dockerfiles. Changes nothing, and prints no credentials.
+/// compose files and Dockerfiles. Changes nothing, and prints no credentials. On a running leveret,
+/// it also reports the shovels and federation links that are failing or stopped.
 ///
 /// Exits with 0 if nothing is unsupported, 1 if something is, 2 for a usage error, and 3 if the
 /// source cannot be examined.

@@ -1,6 +1,7 @@
-//! Examines a running RabbitMQ. Every request is a GET, and long lists are read in pages.
+//! Examines a running RabbitMQ or leveret with GET requests. Long lists are read in pages.
 
 use super::features::{self, Evidence, entries, label, text};
+use super::links;
 use super::report::Report;
 use crate::config::Config;
 use crate::startup::new_topology;
@@ -35,17 +36,22 @@ pub(super) async fn examine(target: &Target, report: &mut Report) -> anyhow::Res
     let nodes = get(target, "/api/nodes?columns=name,enabled_plugins").await?;
     let nodes = nodes.as_array().context("the response has no list of nodes")?;
     features::cluster(nodes.len(), report);
-    if nodes.len() > 1 {
+    let is_leveret = text(&overview, "erlang_full_version").starts_with("leveret");
+    if nodes.len() > 1 && !is_leveret {
         let summary = "leveret nodes cannot join a RabbitMQ cluster";
         report.differs("cluster", summary, "form a new cluster, and use `leveret migrate`");
     }
     let plugins = nodes.iter().flat_map(|node| entries(node, "enabled_plugins"));
     let plugins: Vec<&str> = plugins.filter_map(Value::as_str).collect();
     plugins.iter().for_each(|name| features::plugin(name, Evidence::RunningBroker, report));
-    if plugins.iter().any(|name| name.contains("shovel")) {
-        // Static shovels are not among the definitions.
+    if is_leveret {
+        let shovel = |row: &Value| links::shovel_status(row, report);
+        for_each_item(target, "/api/shovels?sort=vhost", shovel).await?;
+        let federation = |row: &Value| links::federation_status(row, report);
+        for_each_item(target, "/api/federation-links?sort=vhost", federation).await?;
+    } else if plugins.iter().any(|name| name.contains("shovel")) {
         match get(target, "/api/shovels").await {
-            Ok(Value::Array(all)) => all.iter().for_each(|it| features::shovel(&label(it), report)),
+            Ok(Value::Array(all)) => all.iter().for_each(|row| links::shovel_status(row, report)),
             _ => report.skip("static shovels: /api/shovels is not available"),
         }
     }
@@ -53,7 +59,8 @@ pub(super) async fn examine(target: &Target, report: &mut Report) -> anyhow::Res
     let path = "/api/connections?columns=protocol,user,auth_mechanism,ssl_protocol";
     for_each_item(target, path, |item| connection(item, report)).await?;
     let path = "/api/queues?columns=name,vhost,type,arguments,messages,exclusive";
-    for_each_item(target, path, |item| queue(item, report)).await?;
+    let judge = if is_leveret { features::queue } else { queue };
+    for_each_item(target, path, |item| judge(item, report)).await?;
     report.skip("clients that are not connected now");
     report.skip(
         "the configuration, including TLS and authentication backends, which the API does not \

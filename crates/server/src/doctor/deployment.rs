@@ -183,8 +183,6 @@ fn settings(merged: &mut Merged, report: &mut Report) {
         } else if key.starts_with("management.oauth_") {
             let next = "log in to the web UI with a password; the API accepts tokens";
             report.differs("authentication", "the web UI has no single sign-on", next).at(key);
-        } else if key == "rabbitmq_shovel.shovels" {
-            features::shovel(&key, report);
         } else {
             let next = "none, unless you rely on one; the log goes to standard error";
             report.differs("configuration", "these settings have no effect", next).at(key);

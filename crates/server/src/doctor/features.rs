@@ -1,5 +1,6 @@
 //! Judges the features that a deployment uses: definitions, plugins and the size of its cluster.
 
+use super::links;
 use super::report::{Report, Status};
 use leveret_ctl::plugins::{Support, support};
 use leveret_engine::Topology;
@@ -19,7 +20,7 @@ pub(super) const TUNING: [&str; 8] = [
 ];
 
 /// The parts of the names of plugins whose use shows in definitions or in the configuration.
-const SEEN_IN_USE: [&str; 5] = ["federation", "jms", "peer_discovery", "sharding", "shovel"];
+const SEEN_IN_USE: [&str; 3] = ["jms", "peer_discovery", "sharding"];
 
 /// The parts of the names of plugins whose use shows in a running broker's connections.
 const PROTOCOLS: [&str; 5] = ["amqp1_0", "mqtt", "stomp", "stream", "web_amqp"];
@@ -110,7 +111,7 @@ pub(super) fn definitions(
     for entry in entries(&document, "policies") {
         policy(field(entry, "definition"), &label(entry), report);
     }
-    entries(&document, "parameters").iter().for_each(|entry| parameter(entry, report));
+    entries(&document, "parameters").iter().for_each(|entry| parameter(entry, &notes, report));
     Some(topology)
 }
 
@@ -157,7 +158,7 @@ pub(super) fn queue(entry: &Value, report: &mut Report) {
 fn policy(definition: &Value, name: &str, report: &mut Report) {
     for key in keys(definition) {
         match key {
-            _ if key.starts_with("federation-upstream") => federation(name, report),
+            _ if key.starts_with("federation-upstream") => links::federation(name, report),
             "shards-per-node" => {
                 let next = "declare the queues, and bind them to a consistent hash exchange";
                 report.lacks("policies", "shards-per-node creates no queues", next).at(name);
@@ -175,24 +176,17 @@ fn policy(definition: &Value, name: &str, report: &mut Report) {
     }
 }
 
-fn parameter(entry: &Value, report: &mut Report) {
+fn parameter(entry: &Value, notes: &[DefinitionNote], report: &mut Report) {
     match text(entry, "component") {
-        "shovel" => shovel(&label(entry), report),
-        "federation-upstream" | "federation-upstream-set" => federation(&label(entry), report),
+        "shovel" | "federation-upstream" | "federation-upstream-set" => {
+            let name = Some(text(entry, "name"));
+            let mut skipped = notes.iter().filter(|it| it.section == "parameters" && !it.is_fatal);
+            let note = skipped.find(|note| note.name.as_deref() == name);
+            links::parameter(entry, note.map(|note| &*note.reason), report);
+        }
         "operator_policy" => policy(&field(entry, "value")["definition"], &label(entry), report),
         _ => {}
     }
-}
-
-pub(super) fn shovel(name: &str, report: &mut Report) {
-    let next = "run them on the RabbitMQ at their other end; `leveret ctl redrive` moves messages \
-                within a broker";
-    report.lacks("shovels", "shovels do not run", next).at(name);
-}
-
-fn federation(name: &str, report: &mut Report) {
-    let next = "run a shovel on the RabbitMQ at the other end instead";
-    report.lacks("federation", "federation links do not run", next).at(name);
 }
 
 fn tuning(topic: &'static str, key: &str, name: &str, report: &mut Report) {
@@ -209,7 +203,7 @@ pub(super) fn label(entry: &Value) -> String {
 }
 
 /// Returns a field as an import finds it: in any letter case.
-fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
+pub(super) fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
     let mut fields = object.as_object().into_iter().flatten();
     fields.find(|(key, _)| key.eq_ignore_ascii_case(name)).map_or(&Value::Null, |(_, value)| value)
 }
