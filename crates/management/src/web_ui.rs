@@ -23,7 +23,7 @@ macro_rules! files {
     };
 }
 
-const FILES: [(&str, &str, &str); 42] = files![
+const FILES: [(&str, &str, &str); 44] = files![
     ("/", HTML, "index.html"),
     ("/api/index.html", HTML, "api.html"),
     // RabbitMQ 3.x serves rabbitmqadmin here. The script calls `leveret admin` if it is installed.
@@ -47,6 +47,8 @@ const FILES: [(&str, &str, &str); 42] = files![
     ("/web/guided.js", SCRIPT, "guided.js"),
     ("/web/jobs.js", SCRIPT, "jobs.js"),
     ("/web/json.js", SCRIPT, "json.js"),
+    ("/web/link-forms.js", SCRIPT, "link-forms.js"),
+    ("/web/links.js", SCRIPT, "links.js"),
     ("/web/message.js", SCRIPT, "message.js"),
     ("/web/node.js", SCRIPT, "node.js"),
     ("/web/overview.js", SCRIPT, "overview.js"),

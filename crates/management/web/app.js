@@ -10,6 +10,7 @@ import * as topology from "./topology.js";
 import * as clients from "./clients.js";
 import * as people from "./people.js";
 import * as rules from "./rules.js";
+import * as links from "./links.js";
 import * as node from "./node.js";
 import * as channel from "./channel.js";
 import * as definitions from "./definitions.js";
@@ -26,18 +27,18 @@ const STALE_MS = 10000;
 
 const places = [
   ["", "Overview"], ["queues", "Queues"], ["exchanges", "Exchanges"], ["topology", "Topology"], ["connections", "Connections"], ["channels", "Channels"],
-  ["users", "Users", "administrator"], ["vhosts", "Virtual hosts"], ["policies", "Policies"], ["definitions", "Definitions", "administrator"], ["nodes", "Nodes", "monitoring"],
+  ["users", "Users", "administrator"], ["vhosts", "Virtual hosts"], ["policies", "Policies"], ["links", "Links", "monitoring"], ["definitions", "Definitions", "administrator"], ["nodes", "Nodes", "monitoring"],
 ];
 
 // The pages of each section, by the number of names in the address.
 const views = new Map(Object.entries({
   "": [overview.view], queues: [queues.view, queues.view, queue.view, workbench.view], exchanges: [exchanges.list, exchanges.list, exchanges.one], topology: [topology.view],
   connections: [clients.connections, clients.connection], channels: [clients.channels, channel.view], users: [people.users, user.view], vhosts: [people.vhosts, vhost.view],
-  policies: [rules.policies, rules.policies, rules.policies], definitions: [definitions.view], nodes: [node.list, node.one],
+  policies: [rules.policies, rules.policies, rules.policies], links: [links.view, links.view, links.view], definitions: [definitions.view], nodes: [node.list, node.one],
 }));
 
 // The sections whose first name is a virtual host, and all whose first page follows the selector.
-const IN_VHOST = ["queues", "exchanges", "policies"];
+const IN_VHOST = ["queues", "exchanges", "policies", "links"];
 const SCOPED = [...IN_VHOST, "", "topology", "connections", "channels", "definitions"];
 
 const notFound = () => ({ node: h("div", {}, h("h1", {}, "Page not found"), h("p", {}, h("a", { href: "#/" }, "Go to the overview"))), update: async () => {} });

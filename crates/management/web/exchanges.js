@@ -6,6 +6,7 @@ import { range, rates } from "./chart.js";
 import { box, danger, facts, fold, form, h, number, pairs, rate, tag } from "./dom.js";
 import { draw } from "./drawing.js";
 import { guide } from "./guided.js";
+import { federationBox } from "./links.js";
 import { delayedMessages, publishForm } from "./publish.js";
 import { features, paged } from "./queues.js";
 import { describe, exchangeLabel as shownName, exchangeLink, heading, linkTo } from "./route.js";
@@ -49,6 +50,7 @@ export function one([vhost, segment], _query, refresh) {
   const incomingBox = box("Bindings to this exchange", incoming.node);
   incomingBox.hidden = true;
   const delayed = delayedMessages(vhost, segment, refresh);
+  const federation = federationBox("exchange", vhost, name, refresh);
   const publish = fold("Publish a message", publishForm(vhost, segment, null, refresh));
   let delays = false;
   const question = () => `Delete ${describe("exchange", name, vhost)} with its bindings${delays ? " and its delayed messages" : ""}?`;
@@ -56,7 +58,7 @@ export function one([vhost, segment], _query, refresh) {
     h("div", { class: "head" }, h("a", { class: "link", href: "#/exchanges" }, "Exchanges"), heading(shownName(name), vhost), head, h("span", { class: "grow" }),
       name && !name.startsWith("amq.") ? danger("Delete", question, async () => { await ask("DELETE", here); location.hash = "#/exchanges"; return `Deleted ${describe("exchange", name, vhost)}.`; }) : ""),
     h("section", { class: "box" }, h("h2", {}, "Routing"), drawing),
-    h("div", { class: "row" }, h("section", { class: "box" }, h("h2", {}, "Details"), about), traffic.node),
+    h("div", { class: "row" }, h("section", { class: "box" }, h("h2", {}, "Details"), about), traffic.node), federation.node,
     box("Bindings from this exchange", outgoing.node), name ? fold("Add a binding", bindingForm({ vhost, source: name }, refresh)) : "", incomingBox, delayed.node, publish);
   async function update() {
     const [exchange, from, to] = await Promise.all([get(`${here}?${range()}`), outgoing.update(), incoming.update()]);
@@ -69,7 +71,7 @@ export function one([vhost, segment], _query, refresh) {
       ["Policy", exchange.policy ? linkTo(exchange.policy, "policies", vhost, exchange.policy) : "none"], ["Declared by", exchange.user_who_performed_action],
     ]));
     traffic.update(exchange);
-    await Promise.all([flow(drawing, vhost, exchange, to, from), delays && delayed.update()]);
+    await Promise.all([flow(drawing, vhost, exchange, to, from), delays && delayed.update(), federation.update(exchange)]);
   }
   return { node, update };
 }

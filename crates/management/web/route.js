@@ -6,6 +6,7 @@ import { h } from "./dom.js";
 /** Other names of sections, which links from earlier releases and from RabbitMQ use. */
 const ALIASES = new Map([
   ["queue", "queues"], ["exchange", "exchanges"], ["connection", "connections"], ["node", "nodes"], ["limits", "vhosts"],
+  ["shovels", "links"], ["dynamic-shovels", "links"], ["federation", "links"], ["federation-upstreams", "links"],
 ]);
 
 /**

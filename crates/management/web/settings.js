@@ -50,6 +50,13 @@ const QUEUE_SETTINGS = [
 /** @type {Setting} */
 const ALTERNATE_EXCHANGE = { key: "alternate-exchange", label: "Alternate exchange", type: "text", help: "Receives the messages that match no binding." };
 
+/** @type {Setting[]} A policy may have only one of them. */
+const FEDERATION_KEYS = [
+  { key: "federation-upstream", label: "Federation upstream", type: "text", help: "Receives messages from the upstream of this name." },
+  { key: "federation-upstream-set", label: "Federation upstream set", type: "text", help: "Receives messages from the upstreams of this set. The set all has every upstream." },
+  { key: "federation-upstream-pattern", label: "Federation upstream pattern", type: "text", help: "Receives messages from the upstreams whose names match this regular expression." },
+];
+
 /** @type {Setting[]} */
 const EXCHANGE_SETTINGS = [
   ALTERNATE_EXCHANGE,
@@ -101,6 +108,6 @@ export const exchangeArguments = (kind) => EXCHANGE_SETTINGS.filter((setting) =>
 export function policyKeys(owner, applyTo) {
   const kind = { classic_queues: "classic", quorum_queues: "quorum", streams: "stream" }[applyTo];
   const ofQueues = applyTo === "exchanges" ? [] : QUEUE_SETTINGS.filter((setting) => setting.only !== "argument" && supports(setting, kind));
-  const all = [...ofQueues.map(withKinds), ...(["exchanges", "all"].includes(applyTo) ? [ALTERNATE_EXCHANGE] : [])];
+  const all = [...ofQueues.map(withKinds), ...(["exchanges", "all"].includes(applyTo) ? [ALTERNATE_EXCHANGE] : []), ...(kind === "stream" ? [] : FEDERATION_KEYS)];
   return all.filter((setting) => owner === "policies" || setting.operator);
 }
