@@ -7,7 +7,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
-/// The best row of each link so far, by vhost, name, upstream and id.
+/// The best row of each link so far, by its key.
 #[derive(Default)]
 pub(super) struct Merged(BTreeMap<[String; 4], LinkRow>);
 
@@ -52,6 +52,7 @@ struct LinkRow {
     upstream: String,
     #[serde(default)]
     id: String,
+    node: String,
     leveret_state: Phase,
     leveret_since: u64,
     #[serde(skip)]
@@ -67,7 +68,9 @@ impl LinkRow {
     }
 
     fn key(&self) -> [String; 4] {
-        [&self.vhost, &self.name, &self.upstream, &self.id].map(String::clone)
+        // A static shovel has no vhost, and runs on every node that defines it.
+        let instance = if self.vhost.is_empty() { &self.node } else { &self.id };
+        [&self.vhost, &self.name, &self.upstream, instance].map(String::clone)
     }
 
     fn rank(&self) -> (bool, u64) {
@@ -90,5 +93,29 @@ impl Row for LinkRow {
 
     fn text(&self) -> Option<&[u8]> {
         Some(self.text.as_bytes())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn nodes_of(list: &Value) -> Vec<Value> {
+        let mut merged = Merged::default();
+        merged.add_list(list.to_string().as_bytes());
+        merged.into_rows(|_| true).into_values().map(|row| row["node"].clone()).collect()
+    }
+
+    #[test]
+    fn static_shovel_has_a_row_per_node() {
+        let on = |node| json!({"name": "s", "node": node, "leveret_state": "running", "leveret_since": 1});
+        assert_eq!(nodes_of(&json!([on("b"), on("a")])), ["a", "b"]);
+    }
+
+    #[test]
+    fn rows_of_release_0_1_0_are_ignored() {
+        let old = json!([{"name": "s", "vhost": "/", "node": "a", "state": "terminated"}]);
+        assert!(nodes_of(&old).is_empty());
     }
 }
