@@ -59,6 +59,10 @@ Examples:
   leveret migrate --from http://guest:guest@old:15672
   leveret migrate --from http://guest:guest@old:15672 --amqp amqp://guest:guest@old:5672";
 
+const LINKS_STOPPED: &str = "New and changed shovels and federation upstreams are stopped. Once the \
+    old broker no longer runs them, start them with `leveret ctl start_shovel` and \
+    `leveret ctl start_federation_upstream`.";
+
 /// Runs `leveret migrate`.
 ///
 /// # Errors
@@ -73,11 +77,16 @@ pub fn run(mut args: MigrateArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
         let mut definitions = fetch(&from, "/api/definitions", Value::is_object).await?;
         let exchanges = fetch(&from, "/api/exchanges", Value::is_array).await?;
         add_internal_exchanges(&mut definitions, &exchanges);
-        let import = args.target.call(Method::POST, "/api/definitions", Some(&definitions));
+        // The old broker still runs its shovels and federation links.
+        let import =
+            args.target.call(Method::POST, "/api/definitions?links=stopped", Some(&definitions));
         let detail = async || progress::object_counts(&args.target).await;
         let import = progress::shown("Definitions", import, detail).await;
         import.context("cannot import the definitions of the old broker")?;
         print_line(&import_summary(&definitions));
+        if has_links(&definitions) {
+            print_line(LINKS_STOPPED);
+        }
         if let Some(uri) = &args.amqp {
             return move_messages(args, &from, uri).await;
         }
@@ -111,6 +120,11 @@ fn add_internal_exchanges(definitions: &mut Value, exchanges: &Value) {
             known.push(exchange.clone());
         }
     }
+}
+
+fn has_links(definitions: &Value) -> bool {
+    let mut parameters = definitions["parameters"].as_array().into_iter().flatten();
+    parameters.any(|it| matches!(it["component"].as_str(), Some("shovel" | "federation-upstream")))
 }
 
 fn import_summary(definitions: &Value) -> String {

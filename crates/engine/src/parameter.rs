@@ -2,8 +2,11 @@
 //! serialized as plain JSON in human-readable formats, and with a type tag in others.
 
 pub(crate) mod links;
+pub mod owner;
 mod serial;
+pub mod uris;
 
+pub use links::check as check_link;
 use std::sync::Arc;
 
 /// A JSON value.

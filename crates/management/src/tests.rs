@@ -5,6 +5,7 @@ mod bounds;
 mod cluster;
 mod docs;
 mod guards;
+mod link_owners;
 mod links;
 mod messages;
 mod redrives;
@@ -495,8 +496,6 @@ async fn shovel_is_validated_and_stored() {
     let value = json!({"value": {"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://"}});
     let reply = fake.call("PUT", "/api/parameters/shovel/%2F/move", Some(value)).await;
     assert_eq!(reply.status, StatusCode::CREATED);
-    let warning = reply.headers["leveret-warning"].to_str().unwrap();
-    assert!(warning.starts_with("leveret does not run shovels"), "{warning}");
     let value = Some(json!({"value": {}}));
     let refused = expect(&fake, "PUT", "/api/parameters/shovel/%2F/no", value, 400).await;
     let reason = refused["reason"].as_str().unwrap();

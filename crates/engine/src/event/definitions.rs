@@ -5,7 +5,7 @@ use super::Event;
 use super::changes::{AppliedCommand, put_names, put_vhost};
 use crate::auth::Pattern;
 use crate::command::{Command, Outcome, PolicySpec, UserLimit};
-use crate::parameter::ParameterValue;
+use crate::parameter::{ParameterValue, owner, uris};
 use crate::queue_meta::QueueMeta;
 use leveret_codec::{TableWriter, ValueView};
 use std::sync::Arc;
@@ -181,7 +181,8 @@ impl AppliedCommand<'_> {
             Command::PutParameter { vhost, component, name, value } => {
                 self.event("parameter.set", |headers| {
                     put_parameter_name(headers, component, vhost, name);
-                    put_parameter(headers, "value", value);
+                    let redacted = owner::is_owned(component).then(|| uris::redacted(value));
+                    put_parameter(headers, "value", redacted.as_ref().unwrap_or(value));
                 })
             }
             Command::DeleteParameter { vhost, component, name } => {

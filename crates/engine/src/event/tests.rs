@@ -119,3 +119,17 @@ fn side_effects_are_attributed_to_the_internal_user() {
     let expected = expected.map(|(key, user)| (key.to_owned(), user.to_owned()));
     assert_eq!(events.iter().map(by).collect::<Vec<_>>(), expected);
 }
+
+#[test]
+fn parameter_event_of_a_link_has_no_credentials_and_no_owner() {
+    use crate::parameter::{ParameterValue, owner::Owner};
+    let value = ParameterValue::Object(vec![("uri".into(), "amqp://me:secret@there".into())]);
+    let command = Command::PutParameter {
+        vhost: "v".into(),
+        component: "federation-upstream".into(),
+        name: "up".into(),
+        value: Owner::Operator.claim(&value, Timestamp(1)),
+    };
+    let events = apply_and_collect_events(&mut with_vhost(), &command);
+    assert_eq!(field(&events[0].1, "value"), Some("{uri=amqp://there}"));
+}

@@ -140,16 +140,16 @@ pub(crate) type Object = [(Arc<str>, ParameterValue)];
 ///
 /// # Errors
 /// [`BrokerError::Validation`] with one line per problem.
-pub(crate) fn check(
-    component: &str,
-    name: &str,
-    value: &ParameterValue,
-) -> Result<(), BrokerError> {
+pub fn check(component: &str, name: &str, value: &ParameterValue) -> Result<(), BrokerError> {
+    if !super::owner::is_owned(component) {
+        return Ok(());
+    }
+    // The error texts quote parts of the value.
+    let value = &super::uris::redacted(value);
     let errors = match component {
         SHOVEL => shovel(name, value),
         UPSTREAM => object(value).map(|value| fields(name, value, &[UPSTREAMS, UPSTREAM_OPTIONS])),
-        UPSTREAM_SET => upstream_set(name, value),
-        _ => return Ok(()),
+        _ => upstream_set(name, value),
     };
     match errors.unwrap_or_else(|error| vec![error]) {
         errors if errors.is_empty() => Ok(()),

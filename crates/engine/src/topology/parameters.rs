@@ -13,7 +13,7 @@ pub(super) const POLICY: &str = "policy";
 pub(super) const OPERATOR_POLICY: &str = "operator_policy";
 const VHOST_LIMITS: &str = "vhost-limits";
 
-/// The components that are only stored, for the tools that read them.
+/// The components that are stored as they are, for the links that they define.
 const STORED: [&str; 3] = [links::UPSTREAM, links::UPSTREAM_SET, links::SHOVEL];
 
 impl Topology {

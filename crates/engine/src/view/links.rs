@@ -11,6 +11,14 @@ pub trait Links: Send + Sync {
     /// Closes a link's connections and starts it again without delay. Returns false if the link is
     /// not placed on this node. A stopped link stays stopped.
     fn restart(&self, id: &LinkId) -> bool;
+    /// Returns the links that this node knows of, on whichever node they are placed, sorted.
+    fn defined(&self) -> Vec<LinkId> {
+        self.list().into_iter().map(|link| link.id).collect()
+    }
+    /// Returns the sums of the counters of this node's links, including removed and moved ones.
+    fn totals(&self) -> LinkCounts {
+        LinkCounts::default()
+    }
 }
 
 /// The kinds of link.

@@ -16,7 +16,7 @@ use crate::list::{JsonObject, Key, LISTING, Rows};
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderValue, header};
-use import::{DryRun, Reporting, import_document};
+use import::{DryRun, ImportedLinks, Reporting, import_document};
 use leveret_engine::QueueMeta;
 use leveret_engine::auth::User;
 use leveret_engine::command::Destination;
@@ -198,21 +198,35 @@ fn without_field(rows: Rows, key: &'static str) -> Rows {
     })
 }
 
-pub(super) async fn import(State(app): State<App>, caller: Caller, body: RequestBody) -> ApiResult {
+/// The query parameters of an import.
+#[derive(Deserialize)]
+pub(super) struct ImportQuery {
+    #[serde(default)]
+    links: ImportedLinks,
+}
+
+pub(super) async fn import(
+    State(app): State<App>,
+    caller: Caller,
+    Query(query): Query<ImportQuery>,
+    body: RequestBody,
+) -> ApiResult {
     caller.require_administrator()?;
-    import_body(&app, &caller, None, body).await
+    import_body(&app, &caller, None, query.links, body).await
 }
 
 async fn import_body(
     app: &App,
     caller: &Caller,
     vhost: Option<Arc<str>>,
+    links: ImportedLinks,
     body: RequestBody,
 ) -> ApiResult {
     // The reservation of the text stands for the commands until they are committed.
     let text = body.bytes().await.map_err(map_parse_error)?;
     let document = Bytes::clone(&text);
-    let imported = import_document(app, caller.user(), vhost, document, Reporting::Api).await;
+    let imported =
+        import_document(app, caller.user(), vhost, document, Reporting::Api, links).await;
     imported.map_err(map_parse_error)?;
     no_content()
 }
@@ -233,7 +247,9 @@ fn map_parse_error(error: ApiError) -> ApiError {
 pub(crate) async fn import_bytes(app: &App, document: &[u8]) -> Result<(), String> {
     let document = Bytes::copy_from_slice(document);
     let operator = User::operator().into();
-    let imported = import_document(app, &operator, None, document, Reporting::File).await;
+    let imported =
+        import_document(app, &operator, None, document, Reporting::File, ImportedLinks::Started)
+            .await;
     imported.map_err(|error| error.reason())
 }
 
@@ -266,9 +282,10 @@ pub(super) async fn import_vhost(
     State(app): State<App>,
     Path(vhost): Path<String>,
     caller: Caller,
+    Query(query): Query<ImportQuery>,
     body: RequestBody,
 ) -> ApiResult {
     caller.require_administrator()?;
     app.read_vhost(&caller, &vhost, |_| ()).map_err(|error| error.or_missing("vhost_not_found"))?;
-    import_body(&app, &caller, Some(vhost.into()), body).await
+    import_body(&app, &caller, Some(vhost.into()), query.links, body).await
 }

@@ -1,7 +1,7 @@
 //! `/parameters` and `/global-parameters`.
 
-use super::policies::with_warning;
-use super::{ApiResult, App, shovels};
+use super::link_owners::{self, ParameterName};
+use super::{ApiResult, App};
 use crate::body::RequestBody;
 use crate::caller::{Caller, check_exists};
 use crate::error::ApiError;
@@ -9,6 +9,7 @@ use crate::json;
 use crate::list::{ListQuery, Rows};
 use axum::extract::{Path, State};
 use leveret_engine::command::Command;
+use leveret_engine::parameter::owner;
 use leveret_engine::topology::{Topology, Vhost};
 use serde_json::{Value, json};
 
@@ -31,9 +32,9 @@ pub(super) fn select(app: &App, caller: &Caller, keep: impl Fn(&Value) -> bool) 
 /// policies.
 pub(super) fn of_vhost(vhost: &Vhost) -> impl Iterator<Item = Value> {
     let to_json = move |component: &str, name: &str, value: Value| json!({"vhost": &**vhost.name(), "component": component, "name": name, "value": value});
-    let stored = vhost.parameters();
-    let stored = stored
-        .map(move |(component, name, value)| to_json(component, name, json::parameter(value)));
+    let stored = vhost.parameters().map(move |(component, name, value)| {
+        to_json(component, name, json::parameter(&owner::without(value)))
+    });
     let limits = Some(super::limits::of_vhost(vhost)).filter(|limits| !limits.is_empty());
     let limits = limits.map(|limits| to_json(VHOST_LIMITS, "limits", Value::Object(limits)));
     stored.chain(limits).chain(vhost.operator_policies().map(move |policy| {
@@ -121,18 +122,11 @@ pub(super) async fn put(
     if component == "policy" {
         return Err(ApiError::bad_request("policies may not be set using this method"));
     }
-    let command = Command::PutParameter {
-        vhost: vhost.into(),
-        component: component.into(),
-        name: name.into(),
-        value: json::to_parameter(fields.0.get("value").unwrap_or(&Value::Null)),
-    };
-    let warning = shovels::no_effect_warning(&command);
-    let response = app.put(&caller, command).await?;
-    Ok(match warning {
-        Some(warning) => with_warning(response, warning),
-        None => response,
-    })
+    let value = json::to_parameter(fields.0.get("value").unwrap_or(&Value::Null));
+    let parameter = ParameterName { vhost: &vhost, component: &component, name: &name };
+    let value = link_owners::for_put(&app, &caller, parameter, value).await?;
+    let (vhost, component, name) = (vhost.into(), component.into(), name.into());
+    app.put(&caller, Command::PutParameter { vhost, component, name, value }).await
 }
 
 pub(super) async fn delete(

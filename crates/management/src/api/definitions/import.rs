@@ -5,7 +5,8 @@
 
 use super::is_reserved;
 use super::notes::{DefinitionNote, Notes, syntax_error};
-use crate::api::{App, limits, policies, shovels, users, vhosts};
+use crate::api::link_owners::{self, ParameterName};
+use crate::api::{App, limits, policies, users, vhosts};
 use crate::body::{Document, Fields};
 use crate::budget::Workers;
 use crate::error::ApiError;
@@ -16,12 +17,13 @@ use leveret_engine::auth::{HashAlgorithm, User};
 use leveret_engine::command::{
     BindingSpec, Command, Destination, PermissionSpec, TopicPermissionSpec,
 };
+use leveret_engine::parameter::owner::{self, Owner};
 use leveret_engine::policy::PolicyOwner;
 use leveret_engine::topology::{Topology, Vhost};
 use leveret_engine::view::BoxFuture;
 use leveret_engine::{BrokerError, Outcome, QueueKind, Timestamp};
+use serde::Deserialize;
 use serde_json::{Map, Value};
-use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -72,6 +74,16 @@ pub(super) enum Reporting {
     All,
 }
 
+/// The state in which an import stores new and changed shovels and upstreams.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum ImportedLinks {
+    #[default]
+    Started,
+    /// For links that still run on another broker.
+    Stopped,
+}
+
 /// Imports a document on behalf of `user`. Entries without a vhost go to `vhost`.
 pub(super) async fn import_document(
     app: &App,
@@ -79,21 +91,21 @@ pub(super) async fn import_document(
     vhost: Option<Arc<str>>,
     document: Bytes,
     reporting: Reporting,
+    links: ImportedLinks,
 ) -> Result<(), ApiError> {
     let (state, acting) = (Arc::clone(app), Arc::clone(user));
     let validate = move || {
         let topology = state.read(Topology::deferred_clone)();
+        let owner = (Owner::of(&acting, &topology), state.propose.now());
         let mut dry_run = DryRun::new(topology, acting, vhost, state.node.default_queue_type());
         dry_run.hasher = Some(state.hashing.clone());
+        dry_run.link_owner = (links == ImportedLinks::Started).then_some(owner);
         dry_run.run(&document, reporting)
     };
     let (sections, skipped) = VALIDATING.run(validate).await?;
     for note in skipped {
         tracing::warn!("skipping imported definition at {note}");
     }
-    let commands = sections.iter().flat_map(|section| section.rounds.iter().flatten());
-    let warnings: BTreeSet<&str> = commands.filter_map(shovels::no_effect_warning).collect();
-    warnings.into_iter().for_each(|warning| tracing::warn!("{warning}"));
     let mut done: Vec<&str> = Vec::new();
     for Section { name, rounds } in sections {
         for commands in rounds {
@@ -138,6 +150,8 @@ pub(super) struct DryRun {
     hashed_with: HashAlgorithm,
     /// The hasher for plaintext passwords. Without one, they are ignored.
     hasher: Option<PasswordHasher>,
+    /// The owner of new and changed links, and the time of the import. Without one, they are stopped.
+    link_owner: Option<(Owner, Timestamp)>,
 }
 
 impl DryRun {
@@ -148,7 +162,8 @@ impl DryRun {
         default_queue_type: Option<QueueKind>,
     ) -> Self {
         let hashed_with = HashAlgorithm::default();
-        Self { topology, user, vhost, default_queue_type, hashed_with, hasher: None }
+        let (hasher, link_owner) = (None, None);
+        Self { topology, user, vhost, default_queue_type, hashed_with, hasher, link_owner }
     }
 
     /// Returns the topology with the documents applied.
@@ -230,11 +245,9 @@ impl DryRun {
             Err(BrokerError::NotFound(missing)) if matches!(command, Command::Bind(_)) => {
                 Ok(Some(format!("{missing} does not exist")))
             }
-            // LavinMQ's shovels can target an HTTP server. Shovels do not run here, so an invalid
-            // one is skipped.
-            Err(BrokerError::Validation(reason))
-                if shovels::no_effect_warning(command).is_some() =>
-            {
+            // LavinMQ's shovels can target an HTTP server. Such a link cannot run here, but the
+            // rest of the file is usable.
+            Err(BrokerError::Validation(reason)) if is_link(command) => {
                 Ok(Some(reason.to_string()))
             }
             applied => applied.map(|_| None).map_err(import_error),
@@ -317,12 +330,19 @@ impl DryRun {
 
     fn parameter(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
         entry.require(&["value"])?;
-        Ok(vec![Command::PutParameter {
-            vhost: self.vhost_of(entry)?,
-            component: entry.required_text("component")?.into(),
-            name: entry.required_text("name")?.into(),
-            value: json::to_parameter(entry.get("value").unwrap_or(&Value::Null)),
-        }])
+        let vhost = self.vhost_of(entry)?;
+        let (component, name) = (entry.required_text("component")?, entry.required_text("name")?);
+        let value = json::to_parameter(entry.get("value").unwrap_or(&Value::Null));
+        let (parameter, owner) =
+            (ParameterName { vhost: &vhost, component, name }, &self.link_owner);
+        let value = link_owners::for_import(&self.topology, owner.as_ref(), parameter, value);
+        let (component, name) = (component.into(), name.into());
+        Ok(Vec::from_iter(value.map(|value| Command::PutParameter {
+            vhost,
+            component,
+            name,
+            value,
+        })))
     }
 
     fn policy(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
@@ -376,6 +396,10 @@ impl DryRun {
             arguments: entry.arguments()?,
         })])
     }
+}
+
+fn is_link(command: &Command) -> bool {
+    matches!(command, Command::PutParameter { component, .. } if owner::is_owned(component))
 }
 
 /// Folds the names of an entry's own fields, which would otherwise be ignored. Keys within
