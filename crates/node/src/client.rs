@@ -108,6 +108,17 @@ impl ClientServices {
         self.config.get(&self.state)
     }
 
+    /// Returns the configuration for a connection from `peer`. An authenticated peer within this
+    /// process logs in by the EXTERNAL mechanism and has no heartbeats.
+    pub(crate) fn config_for(&self, peer: &Peer) -> Arc<ConnectionConfig> {
+        let mut config = self.connection_config();
+        if peer.known.is_some() {
+            let config = Arc::make_mut(&mut config);
+            (config.mechanisms, config.heartbeat) = (vec![Mechanism::External], 0);
+        }
+        config
+    }
+
     /// Registers a connection and returns its session.
     pub(crate) fn open_session<P: Protocol>(
         self: &Arc<Self>,
@@ -150,8 +161,6 @@ impl ClientServices {
             known: Some(Arc::clone(user)),
         };
         let endpoints = Endpoints { local: Arc::from("management"), tls: None };
-        let mut config = ConnectionConfig::clone(&self.state.connection_config());
-        (config.mechanisms, config.heartbeat) = (vec![Mechanism::External], 0);
-        self.open_session(Arc::new(config), peer, endpoints, now)
+        self.open_session(self.config_for(&peer), peer, endpoints, now)
     }
 }

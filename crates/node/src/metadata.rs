@@ -134,6 +134,9 @@ impl StateMachine for MetadataApplier {
                 if may_change_epochs(command, &changes) {
                     self.deletions.abort_superseded(&mut self.state.topology().write());
                 }
+                if may_move_links(command, &changes) {
+                    self.state.link_watch().note_placement();
+                }
                 let mut is_fenced = false;
                 self.transient
                     .change_transients(now, |update| is_fenced = update.cluster_changed(command));
@@ -174,6 +177,7 @@ impl StateMachine for MetadataApplier {
         });
         verified?;
         self.recent.note_snapshot();
+        self.state.link_watch().note_placement();
         self.mirroring.request_scan();
         self.dedup.sharing().refetch_keys();
         self.backlog.follow_now(&metadata_changes.touched, now);
@@ -378,5 +382,14 @@ fn may_change_epochs(command: &ClusterCommand, changes: &MetadataChanges) -> boo
     match command {
         ClusterCommand::Alter(_) => changes.notices.iter().any(is_move),
         _ => !changes.touched.is_empty(),
+    }
+}
+
+/// Returns whether a command may have changed the members, a queue's leader or the feature level.
+fn may_move_links(command: &ClusterCommand, changes: &MetadataChanges) -> bool {
+    match command {
+        ClusterCommand::NoteDurable { .. } | ClusterCommand::NoteLog { .. } => false,
+        ClusterCommand::Alter(_) => may_change_epochs(command, changes),
+        _ => true,
     }
 }

@@ -217,7 +217,7 @@ impl Node {
         endpoints: Endpoints,
         now: Timestamp,
     ) -> ClientSession<P> {
-        self.clients.open_session(self.clients.connection_config(), peer, endpoints, now)
+        self.clients.open_session(self.clients.config_for(&peer), peer, endpoints, now)
     }
 
     /// Opens a session within this process for a user who has authenticated elsewhere, such as over
@@ -377,6 +377,11 @@ impl Node {
     /// Removes a delayed message from its queue. Returns whether it was still waiting there.
     pub fn cancel_delayed(&self, queue: QueueId, id: u64, now: Timestamp) -> bool {
         self.admin.cancel_delayed(queue, id, now)
+    }
+
+    /// Returns the flag for changes that concern shovels and federation links.
+    pub fn link_watch(&self) -> &crate::state::LinkWatch {
+        self.state.link_watch()
     }
 
     /// Returns the entry point for scanning queues and for removing chosen messages.

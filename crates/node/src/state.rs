@@ -23,6 +23,7 @@ mod replies;
 mod timers;
 mod turn;
 mod usage;
+mod watch;
 mod work;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -75,6 +76,7 @@ pub(crate) use self::turn::{
     DEDUP_CHANNEL, DrainTurn, LocalMail, ProxyWork, Turn, is_deduplicated, post,
 };
 pub(crate) use self::usage::Usage;
+pub use self::watch::LinkWatch;
 pub(crate) use self::work::count_visits;
 #[cfg(test)]
 pub(crate) use self::work::take_visits;
@@ -108,6 +110,7 @@ pub(crate) struct NodeState {
     replies: Replies,
     timers: Timers,
     ids: Ids,
+    link_watch: LinkWatch,
     /// The runner for work that must not stall the other tasks of its thread.
     blocking_runner: OnceLock<fn(&mut dyn FnMut())>,
     /// The topology's routing version, readable without its lock.
@@ -148,6 +151,7 @@ impl NodeState {
             replies: Replies::default(),
             timers: Timers::default(),
             ids: Ids::new(membership),
+            link_watch: LinkWatch::default(),
             lease_until: AtomicU64::new(0),
             n_interruptions: AtomicU64::new(0),
             disk: DiskProgress::default(),
@@ -262,6 +266,11 @@ impl NodeState {
     #[inline]
     pub(crate) fn ids(&self) -> &Ids {
         &self.ids
+    }
+
+    /// Returns the flag for changes that concern shovels and federation links.
+    pub(crate) fn link_watch(&self) -> &LinkWatch {
+        &self.link_watch
     }
 
     /// Sets the dispatcher for [`Self::finish`], once, when the node is built.

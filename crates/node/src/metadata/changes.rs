@@ -119,6 +119,7 @@ impl ChangeHandler {
         by: Option<&Arc<str>>,
         now: Timestamp,
     ) -> Option<FollowUp> {
+        self.state.link_watch().note_change(&change);
         match change {
             Change::QueueAdded(queue) => {
                 self.state.queues().add(&queue, now);
