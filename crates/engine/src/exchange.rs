@@ -8,6 +8,7 @@ pub mod deduplication;
 pub mod delay;
 pub(crate) mod direct;
 pub(crate) mod fanout;
+pub mod federation;
 pub(crate) mod hash;
 pub(crate) mod headers;
 pub(crate) mod history;

@@ -1,6 +1,7 @@
 //! Policies and operator policies, and how they are matched to queues and exchanges. `keys`
 //! validates a definition, and `merge` combines policies with queue arguments.
 
+pub mod federation;
 mod keys;
 pub(crate) mod merge;
 

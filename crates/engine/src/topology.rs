@@ -10,6 +10,7 @@
 //! non-durable queues are the exception.
 
 mod access;
+mod binding_watch;
 mod bindings;
 mod clone;
 mod consensus;
@@ -40,6 +41,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 pub use access::Examined;
+pub use binding_watch::{BindingChanges, BindingPattern, BindingWatch};
 pub use bindings::Binding;
 pub use exchanges::exchange_kind;
 pub use versions::{RouteDependencies, RouteVersions};

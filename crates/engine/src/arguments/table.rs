@@ -302,17 +302,19 @@ rows! {
         "alternate-exchange", C | Q | S, Text, "a valid alternate exchange name",
     );
 
-    /// No effect. Federation links do not run.
+    /// Federates the exchange or queue from the upstream with this name.
     FEDERATION_UPSTREAM = Row::policy_only(
         "federation-upstream", C | Q | S, Text, "a valid federation upstream name",
     );
 
-    /// No effect. Federation links do not run.
+    /// Federates the exchange or queue from every upstream whose name matches this regular
+    /// expression.
     FEDERATION_UPSTREAM_PATTERN = Row::policy_only(
         "federation-upstream-pattern", C | Q | S, Text, "a valid federation upstream pattern",
     );
 
-    /// No effect. Federation links do not run.
+    /// Federates the exchange or queue from the upstreams of this set. The set `all` has every
+    /// upstream of the vhost.
     FEDERATION_UPSTREAM_SET = Row::policy_only(
         "federation-upstream-set", C | Q | S, Text, "a valid federation upstream set name",
     );

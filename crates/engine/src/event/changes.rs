@@ -221,11 +221,11 @@ fn put_queue(headers: &mut TableWriter<'_>, queue: &QueueMeta, node: &str) {
 
 fn put_exchange(headers: &mut TableWriter<'_>, exchange: &Exchange) {
     put_names(headers, &exchange.vhost, &exchange.name);
-    headers.string("type", exchange.kind.name());
+    headers.string("type", exchange.type_name());
     headers.bool("durable", exchange.durable);
     headers.bool("auto_delete", exchange.auto_delete);
     headers.bool("internal", exchange.internal);
-    put_arguments(headers, "arguments", &exchange.arguments);
+    put_arguments(headers, "arguments", &exchange.declared_arguments());
     let policy = exchange.policy.as_ref().map_or("", |policy| &policy.name);
     headers.string("policy", policy);
 }

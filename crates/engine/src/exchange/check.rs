@@ -1,7 +1,7 @@
 //! Validates exchange arguments and bindings per exchange type, with RabbitMQ's error texts.
 
 use super::consistent_hash::{HASH_HEADER, HASH_PROPERTY, HashOn};
-use super::{Exchange, ExchangeKind, deduplication, headers, history};
+use super::{Exchange, ExchangeKind, deduplication, federation, headers, history};
 use crate::error::{ArgumentError, BrokerError, term};
 use crate::settings::QueueKind;
 use leveret_codec::{Table, Value};
@@ -29,6 +29,7 @@ pub(crate) fn declare(kind: ExchangeKind, arguments: &Table) -> Result<(), Broke
         ExchangeKind::Deduplication => deduplication_arguments(arguments),
         ExchangeKind::DelayedMessage => declare(require_delayed_kind(arguments)?, arguments),
         ExchangeKind::RecentHistory => history_length(arguments),
+        ExchangeKind::Fanout if federation::is_marked(arguments) => max_hops(arguments),
         ExchangeKind::Direct
         | ExchangeKind::Fanout
         | ExchangeKind::Headers
@@ -107,6 +108,15 @@ fn deduplication_arguments(arguments: &Table) -> Result<(), BrokerError> {
         Some(_) => Err(invalid(
             "Invalid argument, 'x-cache-persistence' must be either 'disk' or 'memory'",
         )),
+    }
+}
+
+// rabbitmq: x-federation-upstream, validate
+fn max_hops(arguments: &Table) -> Result<(), BrokerError> {
+    match arguments.get(federation::MAX_HOPS) {
+        Some(Value::Long(_) | Value::LongUpper(_)) => Ok(()),
+        Some(_) => Err(invalid("Argument x-max-hops must be of type long")),
+        None => Err(invalid("Argument x-max-hops missing")),
     }
 }
 

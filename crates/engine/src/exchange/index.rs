@@ -3,6 +3,7 @@
 use super::consistent_hash::ConsistentHashIndex;
 use super::direct::DirectIndex;
 use super::fanout::FanoutIndex;
+use super::federation::{self, FederationIndex};
 use super::headers::HeadersIndex;
 use super::modulus_hash::ModulusHashIndex;
 use super::random::RandomIndex;
@@ -20,6 +21,7 @@ pub(crate) enum Index {
     ByName,
     Direct(DirectIndex),
     Fanout(FanoutIndex),
+    Federation(Box<FederationIndex>),
     Headers(Box<HeadersIndex>),
     Topic(Box<TopicIndex>),
     ConsistentHash(Box<ConsistentHashIndex>),
@@ -32,6 +34,9 @@ impl Index {
     pub(crate) fn new(kind: ExchangeKind, arguments: &Table) -> Self {
         match kind {
             ExchangeKind::Direct => Self::Direct(DirectIndex::default()),
+            ExchangeKind::Fanout if federation::is_marked(arguments) => {
+                Self::Federation(Box::new(FederationIndex::new(arguments)))
+            }
             ExchangeKind::Fanout | ExchangeKind::Deduplication | ExchangeKind::RecentHistory => {
                 Self::Fanout(FanoutIndex::default())
             }
@@ -56,6 +61,7 @@ impl Index {
             Self::ByName => {}
             Self::Direct(index) => index.add(key, target),
             Self::Fanout(index) => index.add(target),
+            Self::Federation(index) => index.targets.add(target),
             Self::Headers(index) => return index.add(arguments, target),
             Self::Topic(index) => index.add(key, target),
             Self::ConsistentHash(index) => index.add(key, destination, target),
@@ -70,6 +76,7 @@ impl Index {
             Self::ByName => {}
             Self::Direct(index) => index.remove(key, target),
             Self::Fanout(index) => index.remove(target),
+            Self::Federation(index) => index.targets.remove(target),
             Self::Headers(index) => index.remove(number),
             Self::Topic(index) => index.remove(key, target),
             Self::ConsistentHash(index) => index.remove(key, target),
@@ -86,7 +93,7 @@ impl Index {
             | Self::Fanout(_)
             | Self::Topic(_)
             | Self::ModulusHash(_) => true,
-            Self::Headers(_) | Self::Random(_) => false,
+            Self::Federation(_) | Self::Headers(_) | Self::Random(_) => false,
             Self::ConsistentHash(index) => index.depends_only_on_keys(),
         }
     }
@@ -103,6 +110,11 @@ impl Index {
                 return keys.len() > 1;
             }
             Self::Fanout(index) => index.route(&mut out.targets),
+            Self::Federation(index) => {
+                if index.limit.admits(message.headers) {
+                    index.targets.route(&mut out.targets);
+                }
+            }
             Self::Headers(index) => return index.route(message.headers, &mut out.targets),
             Self::Topic(index) => {
                 let mut repeated = keys.len() > 1;

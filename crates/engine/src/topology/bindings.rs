@@ -1,6 +1,7 @@
 //! Adds, removes and lists bindings. The cost of adding or removing one does not depend on how many
 //! exist.
 
+use super::binding_watch::{BindingPattern, BindingWatch};
 use super::vhost::Vhost;
 use super::{Changes, Topology};
 use crate::command::{BindingSpec, Change, Destination, Outcome};
@@ -28,6 +29,12 @@ struct Identity {
     key: Arc<[u8]>,
     /// The encoded arguments, sorted by key. `None` is an empty table.
     arguments: Option<Arc<[u8]>>,
+}
+
+impl Identity {
+    fn pattern(&self) -> BindingPattern {
+        BindingPattern { key: self.key.clone(), arguments: self.arguments.clone() }
+    }
 }
 
 #[derive(Debug)]
@@ -95,6 +102,14 @@ impl Vhost {
         self.listed(numbers)
     }
 
+    /// Subscribes to the bindings from an exchange, if it exists.
+    #[must_use]
+    pub fn watch_bindings(&self, exchange: &str) -> Option<BindingWatch> {
+        let entry = self.exchanges.get(exchange)?;
+        let existing = entry.outgoing.iter().filter_map(|&slot| self.bindings.slots.get(slot));
+        Some(entry.watches.add(existing.map(|binding| binding.identity.pattern())))
+    }
+
     fn listed<'a>(&'a self, numbers: &'a [u32]) -> impl Iterator<Item = Binding> + 'a {
         numbers.iter().filter_map(|&number| self.binding(self.bindings.slots.get(number)?))
     }
@@ -144,6 +159,7 @@ impl Vhost {
         let Identity { source, target, .. } = identity;
         let Some(from) = self.exchanges.at_mut(source) else { return false };
         from.unused = false;
+        from.watches.note(|| identity.pattern(), 1);
         let number = from.index.add(spec, target);
         let at_source = from.outgoing.len() as u32;
         let at_target = self.incoming_mut(target).map_or(0, |list| list.len() as u32);
@@ -172,9 +188,10 @@ impl Vhost {
         let BindingEntry { identity, number, at_source, at_target } =
             self.bindings.slots.remove(slot)?;
         self.bindings.by_identity.remove(&identity);
-        let Identity { source, target, key, .. } = identity;
+        let Identity { source, target, .. } = identity;
         if let Some(from) = self.exchanges.at_mut(source) {
-            from.index.remove(&key, number, target);
+            from.watches.note(|| identity.pattern(), -1);
+            from.index.remove(&identity.key, number, target);
             let moved = swap_remove(&mut from.outgoing, at_source);
             if let Some(moved) = moved.and_then(|moved| self.bindings.slots.get_mut(moved)) {
                 moved.at_source = at_source;

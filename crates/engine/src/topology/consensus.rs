@@ -274,6 +274,7 @@ impl Topology {
             Command::PutVhost(spec) => self.check_vhost_limit(&spec.name).map(|()| None),
             other => {
                 self.admit_record(other)?;
+                super::patterns::check_federation(other)?;
                 super::patterns::check_budget(other).map(|()| None)
             }
         }

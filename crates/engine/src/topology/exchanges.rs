@@ -1,12 +1,13 @@
 //! Declaring and deleting exchanges.
 
 use super::access::Examined;
+use super::binding_watch::Watches;
 use super::vhost::{ExchangeEntry, Vhost};
 use super::{Changes, Topology};
 use crate::arguments::{compare_flag, compare_name, compare_table_value};
 use crate::command::{Change, ExchangeDeclare, Outcome, QueueDeclare};
 use crate::error::{ArgumentError, BrokerError, ResourceKind, ResourceName, term};
-use crate::exchange::{Exchange, ExchangeKind, Index, check, history};
+use crate::exchange::{Exchange, ExchangeKind, Index, check, federation, history};
 use crate::names;
 use crate::policy::Policy;
 use crate::settings::QueueKind;
@@ -111,6 +112,7 @@ impl Vhost {
             unused: false,
             outgoing: Vec::new(),
             incoming: Vec::new(),
+            watches: Watches::default(),
         };
         self.exchanges.insert(meta.name.clone(), entry);
         meta
@@ -156,6 +158,17 @@ fn check_equivalent(exchange: &Exchange, declare: &ExchangeDeclare) -> Result<()
     compare_table_value(ALTERNATE, &resource, &exchange.arguments, &declare.arguments)
 }
 
+/// Compares the parts of a declare that Raft apply cannot, because release 0.1.0 does not.
+fn check_declared_type(exchange: &Exchange, declare: &ExchangeDeclare) -> Result<(), BrokerError> {
+    let (current, received) = (exchange.type_name(), declare.type_name());
+    if current != federation::TYPE && received != federation::TYPE {
+        return Ok(());
+    }
+    let resource = exchange.resource();
+    compare_name("type", &resource, &term::atom(current), &term::atom(received))?;
+    compare_table_value(federation::MAX_HOPS, &resource, &exchange.arguments, &declare.arguments)
+}
+
 /// Checks that clients may delete an exchange with this name.
 pub(super) fn check_deletable(vhost: &Arc<str>, name: &Arc<str>) -> Result<(), BrokerError> {
     if name.is_empty() {
@@ -188,6 +201,7 @@ impl Topology {
         if let Some(exchange) = vhost.exchange(&declare.name)
             && vhost.exchange_deletion(&declare.name).is_none()
         {
+            check_declared_type(exchange, declare)?;
             check_equivalent(exchange, declare)?;
             return Ok(Examined::Existing(exchange.clone()));
         }

@@ -9,6 +9,7 @@ use crate::auth::{Pattern, fill_topic_pattern};
 use crate::command::Command;
 use crate::error::BrokerError;
 use crate::parameter::ParameterValue;
+use crate::policy::federation;
 use std::sync::Arc;
 
 /// The key of the pattern in a policy that is set as a parameter.
@@ -56,6 +57,18 @@ pub(super) fn check_budget(command: &Command) -> Result<(), BrokerError> {
         Command::PutPolicy(spec) | Command::PutOperatorPolicy(spec) => check(&spec.pattern),
         Command::PutParameter { component, value, .. } if is_policy(component) => {
             value.get(PATTERN).and_then(ParameterValue::as_str).map_or(Ok(()), check)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Rejects a policy whose federation keys conflict or have a malformed pattern.
+pub(super) fn check_federation(command: &Command) -> Result<(), BrokerError> {
+    match command {
+        Command::PutPolicy(spec) => federation::check(&spec.definition),
+        Command::PutParameter { component, value, .. } if &**component == POLICY => {
+            let definition = value.get("definition").and_then(ParameterValue::as_object);
+            definition.map_or(Ok(()), federation::check)
         }
         _ => Ok(()),
     }

@@ -4,6 +4,7 @@ mod access;
 mod consensus;
 mod declare;
 mod exchanges;
+mod federation;
 mod model;
 mod patterns;
 mod policies;

@@ -3,6 +3,7 @@
 
 mod names;
 
+use super::binding_watch::Watches;
 use super::bindings::Bindings;
 use crate::auth::{Permissions, TopicPermissions};
 use crate::command::Command;
@@ -90,6 +91,7 @@ pub(super) struct ExchangeEntry {
     pub(super) unused: bool,
     pub(super) outgoing: Vec<u32>,
     pub(super) incoming: Vec<u32>,
+    pub(super) watches: Watches,
 }
 
 impl Vhost {

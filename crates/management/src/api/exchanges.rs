@@ -23,11 +23,11 @@ pub(super) fn definition_json(exchange: &Exchange) -> Value {
     json!({
         "name": &*exchange.name,
         "vhost": &*exchange.vhost,
-        "type": exchange.kind.name(),
+        "type": exchange.type_name(),
         "durable": exchange.durable,
         "auto_delete": exchange.auto_delete,
         "internal": exchange.internal,
-        "arguments": json::table(&exchange.arguments),
+        "arguments": json::table(&exchange.declared_arguments()),
     })
 }
 
@@ -157,7 +157,7 @@ pub(super) fn spec(
         None => Ok(default),
         Some(_) => fields.flag(key),
     };
-    Ok(ExchangeDeclare {
+    let declare = ExchangeDeclare {
         vhost: vhost.into(),
         name: strip(name).into(),
         kind: fields.text("type")?.unwrap_or("direct").into(),
@@ -166,7 +166,8 @@ pub(super) fn spec(
         internal: flag("internal", false)?,
         arguments: fields.arguments()?,
         user: user.clone(),
-    })
+    };
+    Ok(declare.with_stored_type())
 }
 
 pub(super) async fn put(

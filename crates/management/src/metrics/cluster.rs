@@ -52,7 +52,7 @@ fn exchanges(state: &State, selection: &Selection, count: Count) -> Vec<(Labels,
         let seen = topology.vhosts().filter(|vhost| selection.includes_vhost(vhost.name()));
         let series = seen.flat_map(|vhost| {
             vhost.exchanges().map(move |exchange| {
-                let (name, kind) = (&*exchange.name, exchange.kind.name());
+                let (name, kind) = (&*exchange.name, exchange.type_name());
                 let labels = labels(&[("vhost", vhost.name()), ("exchange", name), ("type", kind)]);
                 (labels, count(vhost, exchange) as u64)
             })
