@@ -8,6 +8,7 @@
 pub mod amqp;
 pub mod endpoint;
 mod error;
+pub mod federation;
 mod host;
 mod link;
 pub mod shovel;

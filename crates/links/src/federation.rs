@@ -1,0 +1,6 @@
+//! Federation: links that bring the messages of an upstream exchange or queue to a local one.
+
+pub mod received_from;
+mod upstream;
+
+pub use upstream::{Selected, Upstream, Upstreams, federates, federates_exchange};
