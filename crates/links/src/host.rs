@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_engine::topology::BindingWatch;
 use leveret_engine::view::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -30,6 +31,10 @@ pub trait Host: Send + Sync {
     /// header, and authenticates with SASL `PLAIN` for [`Identity::Login`] and with `EXTERNAL`
     /// otherwise.
     fn connect(&self, identity: Identity) -> BoxFuture<'_, Result<Box<dyn Transport>, LinkError>>;
+    /// Subscribes to the bindings from an exchange of the link's vhost, if that exchange exists.
+    fn watch_bindings(&self, _exchange: &str) -> Option<BindingWatch> {
+        None
+    }
     /// Returns the cluster name.
     fn cluster_name(&self) -> String;
     /// Returns an id that all nodes of the cluster share and that survives a change of its name.

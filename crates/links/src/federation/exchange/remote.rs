@@ -1,0 +1,142 @@
+//! Requests to the upstream that look up, claim and delete a link's resources.
+
+use std::time::Duration;
+
+use super::names::{Names, Suffix};
+use super::route::internal_purpose;
+use crate::LinkError;
+use crate::amqp::{Connection, NOT_FOUND, Reply, Request};
+use crate::transfer::Caller;
+
+pub(super) const ACCESS_REFUSED: u16 = 403;
+const RESOURCE_LOCKED: u16 = 405;
+pub(super) const PRECONDITION_FAILED: u16 = 406;
+
+/// The time between two tries to take a lock, or to find a queue without consumers.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The number of those tries.
+const TRIES_MAX: usize = 20;
+
+/// The upstream, before or during a transfer.
+pub(super) enum Remote<'a> {
+    Connection(&'a mut Connection),
+    Transfer(Caller),
+}
+
+impl Remote<'_> {
+    pub(super) async fn call(&mut self, request: Request) -> Result<Reply, LinkError> {
+        match self {
+            Self::Connection(connection) => connection.call(request).await,
+            Self::Transfer(caller) => caller.call(request).await,
+        }
+    }
+
+    /// Sends requests without waiting for each reply.
+    pub(super) async fn call_all(&mut self, requests: Vec<Request>) -> Result<(), LinkError> {
+        match self {
+            _ if requests.is_empty() => Ok(()),
+            Self::Connection(connection) => connection.call_all(requests).await,
+            Self::Transfer(caller) => caller.call_all(requests).await,
+        }
+    }
+
+    pub(super) async fn find_queue(&mut self, names: &Names) -> Result<Option<Reply>, LinkError> {
+        self.find(Request::CheckQueue { name: names.queue() }).await
+    }
+
+    pub(super) async fn has_exchange(&mut self, name: String) -> Result<bool, LinkError> {
+        Ok(self.find(Request::CheckExchange { name }).await?.is_some())
+    }
+
+    async fn find(&mut self, check: Request) -> Result<Option<Reply>, LinkError> {
+        match self.call(check).await {
+            Err(error) if error.reply_code() == Some(NOT_FOUND) => Ok(None),
+            other => other.map(Some),
+        }
+    }
+
+    /// Like [`Self::find_queue`], but first gives the upstream a moment to remove the consumer of a
+    /// connection that has just closed.
+    pub(super) async fn find_released_queue(
+        &mut self,
+        names: &Names,
+    ) -> Result<Option<Reply>, LinkError> {
+        for _ in 1..TRIES_MAX {
+            match self.find_queue(names).await? {
+                Some(queue) if queue.n_consumers > 0 => tokio::time::sleep(RETRY_INTERVAL).await,
+                released => return Ok(released),
+            }
+        }
+        self.find_queue(names).await
+    }
+
+    /// Keeps other brokers with the same cluster name from choosing a queue, until [`Self::unlock`]
+    /// or the end of the connection.
+    pub(super) async fn lock(&mut self, names: &Names) -> Result<(), LinkError> {
+        let declare = Request::DeclareQueue {
+            name: names.lock(),
+            durable: false,
+            exclusive: true,
+            auto_delete: false,
+            arguments: internal_purpose(),
+        };
+        let mut n_tries = 1;
+        loop {
+            let Err(error) = self.call(declare.clone()).await else { return Ok(()) };
+            match error.reply_code() {
+                Some(RESOURCE_LOCKED) if n_tries < TRIES_MAX => n_tries += 1,
+                Some(RESOURCE_LOCKED) => {
+                    return Err(error.context("another link is declaring the upstream queue"));
+                }
+                // A queue limit, or permissions for RabbitMQ's names only, must not stop the link.
+                Some(ACCESS_REFUSED | PRECONDITION_FAILED) => return Ok(()),
+                _ => return Err(error),
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    pub(super) async fn unlock(&mut self, names: &Names) -> Result<(), LinkError> {
+        match self.call(Request::DeleteQueue { name: names.lock() }).await {
+            Err(error) if error.reply_code() == Some(ACCESS_REFUSED) => Ok(()),
+            other => other.map(drop),
+        }
+    }
+
+    /// Chooses the queue of a broker whose cluster name may not be unique: the one with RabbitMQ's
+    /// name, unless this broker already has its own, or another broker consumes from it.
+    pub(super) async fn claim(
+        &mut self,
+        shared: &Names,
+        cluster_id: &str,
+    ) -> Result<Names, LinkError> {
+        let own = shared.of_broker(cluster_id);
+        for names in [&own, &own.interim()] {
+            match self.find_queue(names).await {
+                Ok(None) => {}
+                Ok(Some(_)) => return Ok(own.clone()),
+                Err(error) if error.reply_code() == Some(ACCESS_REFUSED) => {
+                    return Ok(shared.clone());
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        // With the marker, a consumer is that of a connection which this link has lost.
+        let is_taken = self.find_queue(shared).await?.is_some_and(|queue| queue.n_consumers > 0)
+            && !self.has_exchange(shared.marker(cluster_id)).await?;
+        Ok(if is_taken { own } else { shared.clone() })
+    }
+
+    /// Deletes the internal exchanges of a queue, so that it receives no more messages.
+    pub(super) async fn disconnect(&mut self, names: &Names) -> Result<(), LinkError> {
+        let delete = |suffix| Request::DeleteExchange { name: names.exchange(suffix) };
+        self.call_all(vec![delete(Suffix::A), delete(Suffix::B)]).await
+    }
+
+    /// Deletes a queue and its internal exchanges. A marker is deleted with them.
+    pub(super) async fn delete(&mut self, names: &Names) -> Result<(), LinkError> {
+        self.disconnect(names).await?;
+        self.call(Request::DeleteQueue { name: names.queue() }).await.map(drop)
+    }
+}

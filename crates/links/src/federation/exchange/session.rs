@@ -1,0 +1,268 @@
+//! One pair of connections of an exchange's link: it declares the queue and its route, and then
+//! forwards messages while it follows the local bindings.
+//!
+//! A queue can be neither renamed nor given other arguments. It is *retired* instead: the link
+//! routes to its successor, forwards the messages that are left, and deletes it.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{MissedTickBehavior, sleep, timeout};
+
+use super::ExchangeLink;
+use super::bindings::Hop;
+use super::forward::Forward;
+use super::names::Names;
+use super::remote::{ACCESS_REFUSED, PRECONDITION_FAILED, Remote};
+use super::route::{InternalType, Layout, Route};
+use crate::amqp::{Connection, NOT_FOUND};
+use crate::endpoint::Endpoint;
+use crate::transfer::{self, Transfer};
+use crate::{LinkContext, LinkError, StopSignal};
+
+/// The time between two checks of the route and of the cluster name.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The time between two checks whether a retired queue is empty.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The time in which a session that has ended by itself settles its messages.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The most bindings for which waiting messages are delayed. A link with more forwards while it
+/// replaces them.
+pub(super) const BLOCKING_PATTERNS_MAX: usize = 1000;
+
+/// The connections of a session, and its plan.
+pub(super) struct Session<'a> {
+    link: &'a ExchangeLink,
+    cx: &'a LinkContext,
+    upstream: Connection,
+    downstream: Connection,
+    hop: Hop,
+    plan: Plan,
+}
+
+/// The work of a session after its declares.
+struct Plan {
+    route: Route,
+    is_established: bool,
+    /// The queue to consume from.
+    queue: Names,
+    is_retired: bool,
+    /// The names whose lock the session holds.
+    locked: Option<Names>,
+}
+
+/// The queues of a session.
+struct Queues {
+    /// The queue that is to receive new messages.
+    current: Names,
+    has_backlog: bool,
+    retired: Option<Names>,
+}
+
+impl<'a> Session<'a> {
+    /// Connects and declares. Returns `None` if it has deleted a retired queue, after which a new
+    /// session takes the next step.
+    pub(super) async fn open(
+        link: &'a ExchangeLink,
+        cx: &'a LinkContext,
+        internal_type: InternalType,
+    ) -> Result<Option<Self>, LinkError> {
+        let local = Endpoint::downstream(&link.exchange.vhost).into();
+        let name = link.connection_name();
+        let mut downstream = Connection::open(&*cx.host, &local, "downstream", &name).await?;
+        let mut upstream = downstream.during(link.connect(cx)).await??;
+        let hop = link.hop(cx, &upstream);
+        cx.status.set_field("uri", upstream.endpoint().to_string().as_str().into());
+        link.warn_of_equal_names(&hop, upstream.endpoint());
+        let mut remote = Remote::Connection(&mut upstream);
+        let plan = downstream.during(prepare(link, cx, &hop, internal_type, &mut remote)).await??;
+        let Some(plan) = plan else {
+            upstream.close().await;
+            downstream.close().await;
+            return Ok(None);
+        };
+        Ok(Some(Self { link, cx, upstream, downstream, hop, plan }))
+    }
+
+    /// Forwards messages until a stop is requested or a new session is needed.
+    pub(super) async fn run(self) -> Result<(), LinkError> {
+        let Self { link, cx, upstream, downstream, hop, plan } = self;
+        let (caller, calls) = transfer::calls();
+        let transfer = Transfer {
+            queue: plan.queue.queue(),
+            prefetch: link.upstream.prefetch_count,
+            ack_mode: link.upstream.ack_mode,
+            calls: Some(calls),
+            ..Transfer::default()
+        };
+        let (stop, signal) = StopSignal::channel();
+        let (host, status) = (Arc::clone(&cx.host), Arc::clone(&cx.status));
+        let inner = LinkContext { id: cx.id.clone(), host, status, stop: signal };
+        let (cluster_name, uri) = (hop.cluster_name.clone(), upstream.endpoint().to_string());
+        let mut forward = Forward::new(hop, uri, link.upstream.trust_user_id);
+        let mut transfer = pin!(transfer.run(&inner, upstream, downstream, &mut forward));
+        let followed = tokio::select! {
+            biased;
+            () = cx.stop.requested() => Ok(()),
+            ended = &mut transfer => return ended.map(drop),
+            followed = plan.follow(cx, &cluster_name, Remote::Transfer(caller)) => followed,
+        };
+        stop.send_replace(true);
+        // The upstream requeues the messages that are not settled in time.
+        let settled = timeout(SETTLE_TIMEOUT, transfer).await;
+        match followed {
+            Err(error) if error.reply_code() == Some(NOT_FOUND) => {
+                let (vhost, exchange) = (&*cx.id.vhost, &*cx.id.name);
+                tracing::warn!(vhost, exchange, %error, "declaring the federation link again");
+                Ok(())
+            }
+            Err(error) => Err(error),
+            Ok(()) => settled.map_or(Ok(()), |ended| ended.map(drop)),
+        }
+    }
+}
+
+impl Plan {
+    /// Keeps the route up to date. Returns when the retired queue is empty or the cluster is
+    /// renamed.
+    async fn follow(
+        mut self,
+        cx: &LinkContext,
+        cluster_name: &str,
+        mut remote: Remote<'_>,
+    ) -> Result<(), LinkError> {
+        if !self.is_established {
+            self.route.establish(&mut remote).await?;
+        }
+        // The consumer now shows that the queue is taken, unless it is that of a retired queue.
+        if let Some(names) = self.locked.as_ref().filter(|_| !self.is_retired) {
+            remote.unlock(names).await?;
+        }
+        let mut checks =
+            tokio::time::interval(if self.is_retired { DRAIN_INTERVAL } else { CHECK_INTERVAL });
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        checks.reset();
+        loop {
+            let is_due = tokio::select! {
+                _ = checks.tick() => true,
+                () = self.route.changed() => false,
+            };
+            if !is_due {
+                self.route.update(&mut remote).await?;
+            } else if self.is_retired {
+                if remote.find_queue(&self.queue).await?.is_none_or(|it| it.n_messages == 0) {
+                    return Ok(());
+                }
+            } else if cx.host.cluster_name() != cluster_name {
+                return Ok(());
+            } else {
+                self.route.check(&mut remote).await?;
+            }
+        }
+    }
+}
+
+/// Declares the queue and its route. Returns `None` if it has deleted a retired queue.
+async fn prepare(
+    link: &ExchangeLink,
+    cx: &LinkContext,
+    hop: &Hop,
+    internal_type: InternalType,
+    remote: &mut Remote<'_>,
+) -> Result<Option<Plan>, LinkError> {
+    let Some(watch) = cx.host.watch_bindings(&link.exchange.name) else {
+        // The link of a deleted exchange is about to be stopped, which is no failure.
+        sleep(Duration::from_secs(1)).await;
+        return Err(LinkError::new("the federated exchange does not exist"));
+    };
+    let (shared, cluster_id) = (link.names(hop), super::id_for_claim(cx, hop));
+    let names = match &cluster_id {
+        Some(id) => {
+            remote.lock(&shared).await?;
+            remote.claim(&shared, id).await?
+        }
+        None => shared.clone(),
+    };
+    let Queues { current, has_backlog, retired } = declare_queues(link, &names, remote).await?;
+    let layout = Layout {
+        hop: hop.clone(),
+        source: link.source.clone(),
+        declare_source: link.declare_source(),
+        names: current.clone(),
+        marker: cluster_id.as_ref().map(|id| current.marker(id)),
+        internal_type,
+    };
+    let mut route = Route::new(layout, watch)?;
+    let is_established =
+        retired.is_some() || !has_backlog || route.n_patterns() <= BLOCKING_PATTERNS_MAX;
+    if is_established {
+        route.establish(remote).await?;
+    }
+    let locked = cluster_id.map(|_| shared);
+    let Some(retired) = retired else {
+        link.memory.lock().queue = Some(names);
+        return Ok(Some(Plan { route, is_established, queue: current, is_retired: false, locked }));
+    };
+    remote.disconnect(&retired).await?;
+    // A message that was routed just before may not have reached the queue yet.
+    sleep(DRAIN_INTERVAL).await;
+    if remote.find_queue(&retired).await?.is_some_and(|queue| queue.n_messages > 0) {
+        return Ok(Some(Plan { route, is_established, queue: retired, is_retired: true, locked }));
+    }
+    remote.delete(&retired).await?;
+    Ok(None)
+}
+
+/// Declares the queue that is to receive new messages, and finds the oldest one to retire.
+async fn declare_queues(
+    link: &ExchangeLink,
+    names: &Names,
+    remote: &mut Remote<'_>,
+) -> Result<Queues, LinkError> {
+    let interim = names.interim();
+    let queue = match remote.call(link.declare_queue(names)).await {
+        Ok(queue) => queue,
+        Err(error) if error.reply_code() == Some(PRECONDITION_FAILED) => {
+            // The arguments have changed, unless the queue is missing or is another link's.
+            if remote.find_released_queue(names).await?.is_none_or(|it| it.n_consumers > 0) {
+                return Err(error);
+            }
+            if remote.find_queue(&interim).await?.is_none() {
+                remote.call(link.declare_queue(&interim)).await?;
+            }
+            return Ok(Queues {
+                current: interim,
+                has_backlog: true,
+                retired: Some(names.clone()),
+            });
+        }
+        Err(error) => return Err(error),
+    };
+    if queue.n_consumers > 0 {
+        link.warn_of_other_consumer(names);
+    }
+    let mut queues =
+        Queues { current: names.clone(), has_backlog: queue.n_messages > 0, retired: None };
+    let previous = link.memory.lock().queue.clone().filter(|previous| previous != names);
+    if let Some(previous) = previous {
+        // With a consumer, it now belongs to another broker that has the old cluster name.
+        if remote.find_released_queue(&previous).await?.is_some_and(|it| it.n_consumers == 0) {
+            queues.retired = Some(previous);
+            return Ok(queues);
+        }
+    }
+    match remote.find_released_queue(&interim).await {
+        Ok(Some(queue)) if queue.n_consumers > 0 => {
+            let name = interim.queue();
+            return Err(LinkError::new(format!("upstream queue '{name}' still has a consumer")));
+        }
+        Ok(found) => queues.retired = found.map(|_| interim),
+        Err(error) if error.reply_code() == Some(ACCESS_REFUSED) => {}
+        Err(error) => return Err(error),
+    }
+    Ok(queues)
+}
