@@ -81,6 +81,10 @@ impl Shovel {
 
     async fn attempt(&self, cx: &LinkContext) -> Result<Ending, LinkError> {
         let definition = &self.definition;
+        if definition.consumer_arguments.contains_key("x-stream-offset") {
+            // Each attempt reads a stream from the same offset, so an unfinished count starts over.
+            cx.status.count(|counts| counts.remaining = counts.remaining.filter(|&n| n == 0));
+        }
         if let DeleteAfter::Count(n) = definition.delete_after {
             cx.status.count(|counts| counts.remaining = counts.remaining.or(Some(n)));
         }

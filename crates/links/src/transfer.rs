@@ -76,7 +76,7 @@ pub struct Transfer {
     pub consumer_tag: String,
     /// The consumer's arguments.
     pub consumer_arguments: Table,
-    /// The maximum number of unacknowledged messages, or 0 for no limit.
+    /// The maximum number of unacknowledged messages. 0 stands for the largest value.
     pub prefetch: u16,
     /// The ack mode. A [`Self::limit`] needs acks, so it turns `NoAck` into `OnPublish`.
     pub ack_mode: AckMode,

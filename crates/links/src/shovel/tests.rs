@@ -232,6 +232,16 @@ async fn queue_length_is_counted_once_and_survives_a_reconnect() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn count_of_a_stream_starts_over_with_its_offset() {
+    let arguments = ("src-consumer-args", object(&[("x-stream-offset", "first".into())]));
+    let shovel = between_queues(&[arguments, ("src-delete-after", 9.into())]).unwrap();
+    let mut harness = harness();
+    harness.cx.status.count(|counts| counts.remaining = Some(2));
+    let (_attempt, mut source, _destination) = start(&mut harness, shovel).await;
+    assert_eq!(source.until_consume().await[1], Seen::Qos(9));
+}
+
+#[tokio::test(start_paused = true)]
 async fn nothing_to_move_completes_without_consuming() {
     for delete_after in [0.into(), "queue-length".into()] {
         let shovel = between_queues(&[("src-delete-after", delete_after)]).unwrap();

@@ -175,7 +175,7 @@ impl Script {
             Method::Ack { delivery_tag: tag, multiple } => {
                 return Some(Seen::Ack { tag, multiple });
             }
-            Method::Nack { delivery_tag: tag, multiple: true, requeue: true } => {
+            Method::Nack { delivery_tag: tag, requeue: true, .. } => {
                 return Some(Seen::Requeue { tag });
             }
             Method::Other(AMQPClass::Channel(channel::AMQPMethod::CloseOk(_))) => {

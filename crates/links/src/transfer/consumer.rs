@@ -38,8 +38,6 @@ impl Consumer {
     pub(super) fn new(transfer: &Transfer) -> Result<Self, LinkError> {
         let arguments = &transfer.consumer_arguments;
         arguments.check().map_err(|error| LinkError::new(format!("invalid arguments: {error}")))?;
-        // A stream is not changed by a delivery, and a new consumer would start at the old offset.
-        let limit = transfer.limit.filter(|_| !arguments.contains_key("x-stream-offset"));
         Ok(Self {
             method: basic::Consume {
                 queue: short(&transfer.queue)?,
@@ -48,8 +46,8 @@ impl Consumer {
                 arguments: arguments.into(),
                 ..Default::default()
             },
-            prefetch: transfer.prefetch,
-            quota: limit.map(|(Limit::Exactly(n) | Limit::AtMost(n))| n),
+            prefetch: if transfer.prefetch == 0 { u16::MAX } else { transfer.prefetch },
+            quota: transfer.limit.map(|(Limit::Exactly(n) | Limit::AtMost(n))| n),
             state: State::Idle,
             n_unanswered_cancels: 0,
             ack_end: u64::MAX,
@@ -82,8 +80,7 @@ impl Consumer {
     fn consume(&mut self, consumer_tag: ShortString, n_received: u64, source: &mut Connection) {
         let mut prefetch_count = self.prefetch;
         if let Some(quota) = self.quota {
-            let most = if self.prefetch == 0 { u16::MAX } else { self.prefetch };
-            prefetch_count = quota.saturating_sub(n_received).clamp(1, most.into()) as u16;
+            prefetch_count = quota.saturating_sub(n_received).clamp(1, self.prefetch.into()) as u16;
             self.next_ack_end = quota.saturating_sub(prefetch_count.into());
         }
         if !self.method.no_ack {

@@ -1,14 +1,21 @@
 //! Assembles the frames of deliveries into messages.
 //!
+//! A broker closes a connection that is not read for 30 s, which counts against the delivery limit
+//! of all its unacknowledged messages and deletes its exclusive queues. Before that happens the
+//! intake starts *shedding*: it reads on, keeps only the delivery tags, and requeues those messages
+//! once the window has drained.
+//!
 //! Hot path: small messages share an allocation.
 
 use bytes::BytesMut;
-use leveret_codec::{Frame, FrameKind, Properties, decode_content_header, decode_deliver};
+use leveret_codec::{
+    Frame, FrameKind, Properties, decode_content_header, decode_deliver, put_nack,
+};
 
-use super::window::{Message, Window};
+use super::window::{Message, WINDOW_MESSAGES_MAX, Window};
 use super::{Delivery, Outgoing, Rewrite, Verdict};
 use crate::LinkError;
-use crate::amqp::violation;
+use crate::amqp::{DATA_CHANNEL, violation};
 
 /// The maximum size of a message body, which is also RabbitMQ's. A larger one fails the attempt.
 pub const MESSAGE_BYTES_MAX: u64 = 512 << 20;
@@ -27,6 +34,16 @@ enum Expected {
     Body { n_bytes_left: usize },
 }
 
+/// The fate of the message that is arriving.
+#[derive(Clone, Copy)]
+enum Fate {
+    /// It is forwarded, with an address and properties of these lengths.
+    Stored((usize, usize)),
+    Skipped,
+    /// It stays unacknowledged and is not added to the window.
+    Left,
+}
+
 pub(super) struct Intake<'a> {
     hook: &'a mut dyn Rewrite,
     destination_frame_max: usize,
@@ -37,9 +54,11 @@ pub(super) struct Intake<'a> {
     is_redelivered: bool,
     address: Vec<u8>,
     outgoing: Outgoing,
-    /// The lengths of the outgoing address and properties, unless the message is not forwarded.
-    layout: Option<(usize, usize)>,
+    fate: Fate,
     chunk: BytesMut,
+    is_stream: bool,
+    /// While shedding, the tags of the discarded messages.
+    shed: Option<Vec<u64>>,
 }
 
 impl<'a> Intake<'a> {
@@ -53,14 +72,45 @@ impl<'a> Intake<'a> {
             is_redelivered: false,
             address: Vec::new(),
             outgoing: Outgoing::default(),
-            layout: None,
+            fate: Fate::Left,
             chunk: BytesMut::new(),
+            is_stream: false,
+            shed: None,
         }
     }
 
     /// Returns whether a message has partly arrived.
     pub(super) fn is_busy(&self) -> bool {
         !matches!(self.expected, Expected::Deliver)
+    }
+
+    /// Returns whether the source is a stream, judging by its first message.
+    pub(super) fn is_stream(&self) -> bool {
+        self.is_stream
+    }
+
+    /// Returns whether the source may be read.
+    pub(super) fn has_room(&self, window: &Window) -> bool {
+        self.shed.as_ref().map_or(!window.is_full(), |tags| tags.len() < WINDOW_MESSAGES_MAX)
+    }
+
+    /// Starts shedding, except for a stream, which does not deliver a requeued message again.
+    pub(super) fn start_shedding(&mut self) {
+        if !self.is_stream {
+            self.shed.get_or_insert_default();
+        }
+    }
+
+    pub(super) fn is_shedding(&self) -> bool {
+        self.shed.is_some()
+    }
+
+    /// Requeues the discarded messages. Their nacks must precede the window's acks, or the source
+    /// would use that credit for newer messages.
+    pub(super) fn stop_shedding(&mut self, out: &mut BytesMut) {
+        for tag in self.shed.take().unwrap_or_default() {
+            put_nack(out, DATA_CHANNEL, tag, false, true);
+        }
     }
 
     /// Handles a basic.deliver or a content frame, and adds a complete message to the window.
@@ -75,7 +125,7 @@ impl<'a> Intake<'a> {
             (Expected::Body { n_bytes_left }, FrameKind::BODY) => {
                 let rest = n_bytes_left.checked_sub(frame.payload.len());
                 let rest = rest.ok_or_else(|| violation("a body exceeds its announced size"))?;
-                if self.layout.is_some() {
+                if matches!(self.fate, Fate::Stored(_)) {
                     self.chunk.extend_from_slice(frame.payload);
                 }
                 rest
@@ -85,13 +135,16 @@ impl<'a> Intake<'a> {
         self.expected = Expected::Body { n_bytes_left };
         if n_bytes_left == 0 {
             self.expected = Expected::Deliver;
-            let message = self.layout.map(|layout| Message::new(self.chunk.split(), layout));
+            match self.fate {
+                Fate::Stored(layout) => {
+                    window.push(self.tag, Some(Message::new(self.chunk.split(), layout)));
+                }
+                Fate::Skipped => window.push(self.tag, None),
+                Fate::Left => {}
+            }
             if self.chunk.capacity() == 0 {
                 // Even an empty remainder would keep a large allocation alive.
                 self.chunk = BytesMut::new();
-            }
-            if window.n_received() < self.quota {
-                window.push(self.tag, message);
             }
         }
         Ok(())
@@ -127,10 +180,20 @@ impl<'a> Intake<'a> {
             properties: Properties::new(header.properties),
         };
         self.outgoing.clear();
-        self.layout = None;
-        if window.n_received() >= self.quota
-            || self.hook.rewrite(&delivery, &mut self.outgoing)? == Verdict::Skip
-        {
+        if window.n_received() == 0 {
+            let headers = delivery.properties.headers().unwrap_or_default();
+            self.is_stream = headers.get("x-stream-offset").is_some();
+        }
+        self.fate = Fate::Left;
+        if let Some(tags) = &mut self.shed {
+            tags.push(self.tag);
+            return Ok(body_bytes);
+        }
+        if window.n_received() >= self.quota {
+            return Ok(body_bytes);
+        }
+        if self.hook.rewrite(&delivery, &mut self.outgoing)? == Verdict::Skip {
+            self.fate = Fate::Skipped;
             return Ok(body_bytes);
         }
         let [address, properties] = self.outgoing.or(&self.address, header.properties);
@@ -148,7 +211,7 @@ impl<'a> Intake<'a> {
         }
         self.chunk.extend_from_slice(address);
         self.chunk.extend_from_slice(properties);
-        self.layout = Some((address.len(), properties.len()));
+        self.fate = Fate::Stored((address.len(), properties.len()));
         Ok(body_bytes)
     }
 }

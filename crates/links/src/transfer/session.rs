@@ -32,6 +32,9 @@ const STALL_TICKS: u32 = 40;
 /// consumer of a full queue would change the state for every message.
 const REFUSAL_TICKS: u32 = 4;
 
+/// The number of ticks without reading the source after which the intake starts shedding.
+const SHED_TICKS: u32 = 60;
+
 /// The number of rounds after which the task yields to the runtime.
 const ROUNDS_PER_YIELD: u32 = 4;
 
@@ -83,6 +86,7 @@ pub(super) struct Session<'a> {
     tick: Timer,
     n_received_at_tick: u64,
     n_stalled_ticks: u32,
+    n_suspended_ticks: u32,
     /// The recent refusal, and the number of ticks for which it is still shown.
     refusal: Option<(Refusal, u32)>,
     condition: Condition,
@@ -115,6 +119,7 @@ impl<'a> Session<'a> {
             tick: None,
             n_received_at_tick: 0,
             n_stalled_ticks: 0,
+            n_suspended_ticks: 0,
             refusal: None,
             condition: Condition::Starting,
             n_pending_reported: 0,
@@ -176,7 +181,10 @@ impl<'a> Session<'a> {
         if self.has_source_failed && !self.source.is_usable() {
             return false;
         }
-        let is_reading = !self.has_source_failed && !self.window.is_full();
+        let is_reading = !self.has_source_failed && self.intake.has_room(&self.window);
+        if is_reading {
+            self.n_suspended_ticks = 0;
+        }
         let reading = if is_reading { Reading::On } else { Reading::Suspended };
         let (intake, consumer, window) = (&mut self.intake, &mut self.consumer, &mut self.window);
         let step = self.source.poll_step(cx, reading, |frame| match frame {
@@ -230,6 +238,10 @@ impl<'a> Session<'a> {
 
     fn on_tick(&mut self) {
         self.n_stalled_ticks = self.n_stalled_ticks.saturating_add(1);
+        self.n_suspended_ticks = self.n_suspended_ticks.saturating_add(1);
+        if self.n_suspended_ticks >= SHED_TICKS && self.settings.ack_mode != AckMode::NoAck {
+            self.intake.start_shedding();
+        }
         self.refusal = self.refusal.and_then(|(kind, n)| Some((kind, n.checked_sub(1)?)));
         let n_received = self.window.n_received();
         let is_idle = std::mem::replace(&mut self.n_received_at_tick, n_received) == n_received
@@ -241,7 +253,7 @@ impl<'a> Session<'a> {
         if matches!(self.settings.limit, Some(Limit::AtMost(_))) && self.call.is_none() {
             self.source.start_call(&[Request::CheckQueue { name: self.consumer.queue().into() }]);
             self.call = Some(Call::Probe(n_received));
-        } else if n_received > self.consumer.ack_end() {
+        } else if n_received > self.credit_end() {
             self.consumer.replace(n_received, &mut self.source);
         }
     }
@@ -271,6 +283,11 @@ impl<'a> Session<'a> {
             } else if matches!(self.demand, Demand::Active) {
                 self.consumer.start(n_received, &mut self.source);
             }
+            if self.intake.is_shedding() && self.window.n_pending() == 0 && !self.intake.is_busy() {
+                self.intake.stop_shedding(self.source.output());
+                // The source does not count as idle before it has had time to deliver them again.
+                self.n_received_at_tick = u64::MAX;
+            }
             self.window.ack_prefix(self.ack_end(), self.source.output());
         }
         self.report_counts();
@@ -278,7 +295,7 @@ impl<'a> Session<'a> {
         let needs_tick = self.window.n_pending() > 0
             || self.refusal.is_some()
             || self.ending.is_some()
-            || n_received > self.consumer.ack_end()
+            || n_received > self.credit_end()
             || matches!(self.settings.limit, Some(Limit::AtMost(_)));
         if needs_tick && self.tick.is_none() {
             self.tick = Some(Box::pin(sleep(TICK)));
@@ -291,7 +308,13 @@ impl<'a> Session<'a> {
         let withholds = !matches!(self.demand, Demand::Active)
             && !self.consumer.is_gone()
             && !self.window.is_full_of_entries();
-        if withholds { 0 } else { self.consumer.ack_end() }
+        if withholds || self.intake.is_shedding() { 0 } else { self.credit_end() }
+    }
+
+    /// Returns the position up to which acks keep the source within the limit. A stream is not
+    /// changed by a surplus delivery, and its consumer cannot be replaced without a new offset.
+    fn credit_end(&self) -> u64 {
+        if self.intake.is_stream() { u64::MAX } else { self.consumer.ack_end() }
     }
 
     fn report_counts(&mut self) {
@@ -374,6 +397,7 @@ impl<'a> Session<'a> {
     async fn close(mut self, result: &Result<Ending, LinkError>) {
         if self.source.is_usable() {
             self.consumer.cancel(&mut self.source);
+            self.intake.stop_shedding(self.source.output());
             self.window.ack_prefix(u64::MAX, self.source.output());
             self.window.ack_overtakers(u64::MAX, self.source.output());
             // Every attempt may fail on the same message. RabbitMQ 4.3 counts a closed channel

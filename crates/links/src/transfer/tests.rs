@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_codec::amqp::{AMQPClass, basic, channel, connection};
-use leveret_codec::{put_body, put_content_header, put_deliver, put_return};
+use leveret_codec::{PropertiesWriter, put_body, put_content_header, put_deliver, put_return};
 use leveret_engine::view::{LinkKind, LinkState};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -230,6 +230,41 @@ async fn blocked_destination_stops_the_source_at_the_byte_limit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn long_block_sheds_the_surplus_unless_the_source_is_a_stream() {
+    let offset = Table(vec![("x-stream-offset".into(), 0.into())]).to_bytes();
+    let of_stream = PropertiesWriter { headers: Some(&offset), ..Default::default() };
+    for (properties, is_stream) in [(vec![0, 0], false), (of_stream.to_bytes().unwrap(), true)] {
+        let mut rig = Rig::start(Transfer::default()).await;
+        rig.block();
+        let (body, n_held) = (vec![1; 1 << 20], (WINDOW_BYTES_MAX >> 20) as u64);
+        for _ in 0..n_held + 3 {
+            rig.source.deliver("x", "k", &properties, &body);
+        }
+        sleep(14 * SECOND).await;
+        assert!(rig.source.change(|script| !script.output.is_empty()));
+        sleep(2 * SECOND).await;
+        assert_eq!(rig.source.change(|script| script.output.is_empty()), !is_stream);
+        if is_stream {
+            continue;
+        }
+        // The message that had partly arrived is kept too.
+        let n_held = n_held + 1;
+        assert_eq!(rig.harness.cx.status.counts().pending, n_held);
+        rig.unblock();
+        for sequence in 1..=n_held {
+            assert_eq!(rig.source.quiet().await, []);
+            rig.destination.published().await;
+            rig.destination.confirm(sequence, false);
+        }
+        let requeued = [1, 2].map(|n| Seen::Requeue { tag: n_held + n });
+        let events = rig.source.quiet().await;
+        assert_eq!((&events[..2], &events[2..]), (&requeued[..], &[upto(n_held)][..]));
+        rig.deliver([9]);
+        assert_eq!(rig.arrived().await, [9]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn stalled_destination_stops_the_source_at_the_message_limit() {
     let mut rig = Rig::start(Transfer::default()).await;
     rig.deliver([0]);
@@ -424,7 +459,7 @@ async fn inactive_transfer_withholds_acks_and_cancels_after_lingering() {
     let mut rig = Rig::start_with(transfer, Script::default()).await;
     assert_eq!((rig.source.quiet().await, rig.harness.state()), (vec![], LinkState::Running));
     gate.send_replace(true);
-    assert_eq!(rig.source.quiet().await, [Seen::Qos(0), consume("")]);
+    assert_eq!(rig.source.quiet().await, [Seen::Qos(u16::MAX), consume("")]);
     for number in [1, 2] {
         gate.send_replace(false);
         rig.deliver([number]);
@@ -439,7 +474,7 @@ async fn inactive_transfer_withholds_acks_and_cancels_after_lingering() {
     sleep(SECOND).await;
     assert_eq!(rig.source.quiet().await, [Seen::Cancel, upto(2)]);
     gate.send_replace(true);
-    assert_eq!(rig.source.quiet().await, [Seen::Qos(0), consume("")]);
+    assert_eq!(rig.source.quiet().await, [Seen::Qos(u16::MAX), consume("")]);
 }
 
 #[tokio::test(start_paused = true)]
