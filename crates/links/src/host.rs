@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use leveret_engine::QueueId;
 use leveret_engine::topology::BindingWatch;
 use leveret_engine::view::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::watch;
 
 use crate::LinkError;
 
@@ -34,6 +36,11 @@ pub trait Host: Send + Sync {
     /// Subscribes to the bindings from an exchange of the link's vhost, if that exchange exists.
     fn watch_bindings(&self, _exchange: &str) -> Option<BindingWatch> {
         None
+    }
+    /// Subscribes to whether a queue that this node leads should pull from its upstreams. The value
+    /// reflects a publish before that is confirmed. It ends the host's previous subscription.
+    fn demand(&self, _queue: QueueId) -> watch::Receiver<bool> {
+        watch::Sender::new(false).subscribe()
     }
     /// Returns the cluster name.
     fn cluster_name(&self) -> String;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use leveret_codec::amqp::AMQPClass;
 use leveret_codec::{Table, put_ack, put_delivery, put_method, put_nack};
+use leveret_engine::QueueId;
 use leveret_engine::view::{BoxFuture, LinkId, LinkKind, LinkState};
 use parking_lot::Mutex;
 use tokio::io::DuplexStream;
@@ -31,7 +32,7 @@ const STREAM_BYTES: usize = 64 << 10;
 /// The wall-clock time of [`FakeHost`], in milliseconds.
 pub(crate) const NOW_MILLIS: u64 = 1_700_000_000_000;
 
-pub(crate) struct FakeHost(mpsc::Sender<(Identity, DuplexStream)>);
+pub(crate) struct FakeHost(mpsc::Sender<(Identity, DuplexStream)>, watch::Receiver<bool>);
 
 impl Host for FakeHost {
     fn connect(&self, identity: Identity) -> BoxFuture<'_, Result<Box<dyn Transport>, LinkError>> {
@@ -40,6 +41,10 @@ impl Host for FakeHost {
             self.0.send((identity, theirs)).await.map_err(|_| LinkError::new("no broker"))?;
             Ok(Box::new(ours) as Box<dyn Transport>)
         })
+    }
+
+    fn demand(&self, _queue: QueueId) -> watch::Receiver<bool> {
+        self.1.clone()
     }
 
     fn cluster_name(&self) -> String {
@@ -63,6 +68,8 @@ impl Host for FakeHost {
 pub(crate) struct Harness {
     pub(crate) cx: Arc<LinkContext>,
     pub(crate) stop: watch::Sender<bool>,
+    /// The demand of every queue, which starts as false.
+    pub(crate) demand: watch::Sender<bool>,
     streams: mpsc::Receiver<(Identity, DuplexStream)>,
 }
 
@@ -77,9 +84,10 @@ impl Harness {
             upstream: "".into(),
             upstream_resource: "".into(),
         };
-        let host = Arc::new(FakeHost(sender));
+        let demand = watch::Sender::new(false);
+        let host = Arc::new(FakeHost(sender, demand.subscribe()));
         let cx = Arc::new(LinkContext { id, host, status: Arc::default(), stop: signal });
-        Self { cx, stop, streams }
+        Self { cx, stop, demand, streams }
     }
 
     /// Runs one attempt.

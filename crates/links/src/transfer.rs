@@ -10,6 +10,7 @@ mod intake;
 mod publisher;
 mod rewrite;
 mod session;
+mod surplus;
 mod window;
 
 use std::time::Duration;
@@ -89,6 +90,9 @@ pub struct Transfer {
     /// The time for which [`Self::active`] must be false before the consumer is cancelled and the
     /// acks are sent. With `None` it is never cancelled, which preserves an auto-delete queue.
     pub linger: Option<Duration>,
+    /// The size of the messages that may be published ahead of [`Self::active`]. Further ones wait
+    /// until it is true and all earlier ones are confirmed.
+    pub surplus_bytes_max: Option<u64>,
     /// Requests to send to the source meanwhile.
     pub calls: Option<Calls>,
     /// The number of messages to move. The transfer counts `LinkCounts::remaining` down.

@@ -12,6 +12,7 @@ use leveret_codec::{
 };
 use tokio::time::{Sleep, sleep};
 
+use super::surplus::Surplus;
 use super::window::{Outcome, Window};
 use super::{AckMode, Transfer};
 use crate::LinkError;
@@ -61,6 +62,7 @@ pub(super) struct Publisher {
     /// The number of messages accepted since the last refusal.
     streak: u64,
     refusal: Option<Refusal>,
+    surplus: Surplus,
 }
 
 impl Publisher {
@@ -75,6 +77,7 @@ impl Publisher {
             delay: RETRY_DELAY_MIN,
             streak: u64::MAX,
             refusal: None,
+            surplus: Surplus::new(transfer.surplus_bytes_max),
         }
     }
 
@@ -97,6 +100,8 @@ impl Publisher {
         while out.len() < BATCH_BYTES
             && (self.body_offset.is_some() || window.n_in_flight() < in_flight_max)
             && let Some(message) = window.next_waiting()
+            && (self.body_offset.is_some()
+                || self.surplus.admit(message.properties().len() + message.body().len()))
         {
             let body = message.body();
             let start = self.body_offset.take().unwrap_or_else(|| {
@@ -112,6 +117,18 @@ impl Publisher {
                 self.body_offset = Some(end);
             }
         }
+    }
+
+    /// Records that the destination has demand, and so has used up all confirmed messages.
+    pub(super) fn note_demand(&mut self, window: &Window) {
+        if window.n_in_flight() == 0 && !self.is_inside_message() {
+            self.surplus.clear();
+        }
+    }
+
+    /// Returns whether the remaining messages only wait for demand.
+    pub(super) fn awaits_demand(&self, window: &Window) -> bool {
+        self.surplus.is_full() && window.n_in_flight() == 0
     }
 
     /// Handles a frame from the destination.

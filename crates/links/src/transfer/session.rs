@@ -276,11 +276,16 @@ impl<'a> Session<'a> {
     fn advance(&mut self) {
         let n_received = self.window.n_received();
         self.is_exhausted |= n_received >= quota(self.settings.limit);
+        let has_demand = matches!(self.demand, Demand::Active);
+        if has_demand {
+            self.publisher.note_demand(&self.window);
+        }
         self.publisher.publish(&mut self.window, &mut self.destination);
         if self.source.is_usable() {
             if self.is_exhausted || self.ending.is_some() || matches!(self.demand, Demand::Paused) {
                 self.consumer.cancel(&mut self.source);
-            } else if matches!(self.demand, Demand::Active) {
+            } else if has_demand && self.window.n_pending() == 0 {
+                // A new consumer has a whole prefetch count, on top of the pending messages.
                 self.consumer.start(n_received, &mut self.source);
             }
             if self.intake.is_shedding() && self.window.n_pending() == 0 && !self.intake.is_busy() {
@@ -320,7 +325,8 @@ impl<'a> Session<'a> {
     fn report_counts(&mut self) {
         let (tally, n_pending) = (std::mem::take(&mut self.window.tally), self.window.n_pending());
         let has_settled = tally.n_forwarded + tally.n_refused > 0;
-        if has_settled || (n_pending == 0 && self.ending.is_none()) {
+        let is_idle = n_pending == 0 || self.publisher.awaits_demand(&self.window);
+        if has_settled || (is_idle && self.ending.is_none()) {
             self.n_stalled_ticks = 0;
         }
         if tally == Tally::default() && n_pending == self.n_pending_reported {
@@ -389,6 +395,7 @@ impl<'a> Session<'a> {
         let is_pointless = self.settings.ack_mode == AckMode::OnConfirm
             && (!self.source.is_usable()
                 || self.destination.blocked_reason().is_some()
+                || self.publisher.awaits_demand(&self.window)
                 || (self.publisher.refusal().is_some() && self.window.n_in_flight() == 0));
         (is_drained || is_pointless || self.n_stalled_ticks >= STALL_TICKS).then(|| ending.clone())
     }

@@ -1,0 +1,193 @@
+//! The link of a federated queue, which pulls from an upstream queue while the local consumers are
+//! idle.
+//!
+//! The link is a consumer of negative priority. The upstream therefore serves its own consumers
+//! first, and a link in the opposite direction does not count it as demand.
+// rabbitmq: federated queues
+
+mod headers;
+mod source;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_codec::{Table, Value};
+use leveret_engine::parameter::ParameterValue;
+use leveret_engine::view::BoxFuture;
+use leveret_engine::{QueueId, QueueKind, QueueMeta};
+
+use self::headers::VisitRecorder;
+use self::source::{Lifetime, UpstreamQueue};
+use super::{Selected, Upstream};
+use crate::amqp::Connection;
+use crate::endpoint::Endpoint;
+use crate::transfer::{AckMode, Transfer};
+use crate::{Ending, Link, LinkContext, LinkError};
+
+/// The `x-priority` of the link's consumer.
+const CONSUMER_PRIORITY: i64 = -1;
+
+/// How long the link stays subscribed without demand. Busy consumers end and renew their demand
+/// with every batch, which must not cost a cancel and a consume each time.
+const LINGER: Duration = Duration::from_millis(50);
+
+/// The properties of a federated queue that its links depend on. A link must be replaced when they
+/// change.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FederatedQueue {
+    id: QueueId,
+    vhost: Arc<str>,
+    name: Arc<str>,
+    durable: bool,
+    auto_delete: bool,
+    arguments: Table,
+    /// One link's share of `max-length`.
+    room_messages: Option<u64>,
+    /// One link's share of `max-length-bytes`.
+    room_bytes: Option<u64>,
+}
+
+impl FederatedQueue {
+    /// Describes a queue that has `n_links` links. Returns `None` if it cannot be federated: it is
+    /// a stream, exclusive, or internal to an exchange or to another link.
+    #[must_use]
+    pub fn new(queue: &QueueMeta, n_links: usize) -> Option<Self> {
+        let is_internal = queue.is_backing_queue()
+            || queue.arguments.get("x-internal-purpose").and_then(Value::as_bytes).is_some();
+        if is_internal || queue.kind == QueueKind::Stream || queue.exclusive_owner.is_some() {
+            return None;
+        }
+        let share = |limit: u64| limit / n_links.max(1) as u64;
+        Some(Self {
+            id: queue.id,
+            vhost: Arc::clone(&queue.vhost),
+            name: Arc::clone(&queue.name),
+            durable: queue.durable,
+            auto_delete: queue.auto_delete,
+            arguments: queue.arguments.clone(),
+            room_messages: queue.settings.max_length.map(share),
+            room_bytes: queue.settings.max_length_bytes.map(share),
+        })
+    }
+}
+
+/// The link from one upstream to a federated queue. It must run on the queue's leader.
+#[derive(Debug)]
+pub struct QueueLink {
+    queue: FederatedQueue,
+    upstream: Upstream,
+    source: UpstreamQueue,
+    connection_name: String,
+}
+
+impl QueueLink {
+    /// Creates the link from an upstream that the policy named `policy` selects.
+    ///
+    /// # Errors
+    /// If the upstream's definition is invalid.
+    pub fn new(
+        queue: FederatedQueue,
+        selected: &Selected,
+        policy: &str,
+    ) -> Result<Self, LinkError> {
+        let upstream = Upstream::new(selected, &queue.vhost)?;
+        let source = UpstreamQueue {
+            name: selected.queue(&queue.name).to_owned(),
+            durable: queue.durable,
+            auto_delete: queue.auto_delete,
+            arguments: queue.arguments.clone(),
+        };
+        Ok(Self { connection_name: upstream.connection_name(policy), queue, upstream, source })
+    }
+
+    /// Connects to the upstream and to the local broker, and declares the upstream queue.
+    async fn connect(
+        &self,
+        cx: &LinkContext,
+    ) -> Result<(Connection, Connection, Lifetime), LinkError> {
+        let (host, name) = (&*cx.host, &self.connection_name);
+        let local = Endpoint::downstream(&self.queue.vhost).into();
+        let mut downstream = Connection::open(host, &local, "downstream", name).await?;
+        let upstream = async {
+            let endpoints = &self.upstream.endpoints;
+            let mut upstream = Connection::open(host, endpoints, "upstream", name).await?;
+            cx.status.set_field("uri", upstream.endpoint().to_string().as_str().into());
+            check_priorities(&upstream)?;
+            let lifetime = self.source.prepare(&mut upstream).await?;
+            Ok::<_, LinkError>((upstream, lifetime))
+        };
+        let (upstream, lifetime) = downstream.during(upstream).await??;
+        Ok((upstream, downstream, lifetime))
+    }
+
+    fn transfer(&self, cx: &LinkContext, lifetime: Lifetime) -> Transfer {
+        let FederatedQueue { id, room_messages, room_bytes, .. } = self.queue;
+        let is_auto_delete = lifetime == Lifetime::AutoDelete;
+        // Only the acks that wait for confirms bound the surplus exactly.
+        let needs_bound = is_auto_delete || room_messages.is_some() || room_bytes.is_some();
+        let ack_mode = if needs_bound { AckMode::OnConfirm } else { self.upstream.ack_mode };
+        let linger = match (is_auto_delete, ack_mode) {
+            (true, _) => None,
+            (false, AckMode::NoAck) => Some(Duration::ZERO),
+            (false, _) => Some(LINGER),
+        };
+        let mut consumer_arguments = Table::default();
+        consumer_arguments.insert("x-priority", Value::Long(CONSUMER_PRIORITY));
+        Transfer {
+            queue: self.source.name.clone(),
+            consumer_tag: self.upstream.consumer_tag.to_string(),
+            consumer_arguments,
+            prefetch: prefetch(self.upstream.prefetch_count, room_messages),
+            ack_mode,
+            mandatory: true,
+            active: Some(cx.host.demand(id)),
+            linger,
+            surplus_bytes_max: room_bytes,
+            ..Transfer::default()
+        }
+    }
+}
+
+impl Link for QueueLink {
+    fn run<'a>(&'a self, cx: &'a LinkContext) -> BoxFuture<'a, Result<Ending, LinkError>> {
+        Box::pin(async move {
+            let (upstream, downstream, lifetime) = tokio::select! {
+                connected = self.connect(cx) => connected?,
+                () = cx.stop.requested() => return Ok(Ending::Stopped),
+            };
+            let (uri, queue) = (upstream.endpoint().to_string(), Arc::clone(&self.queue.name));
+            let mut recorder = VisitRecorder::new(uri, queue, self.upstream.trust_user_id);
+            self.transfer(cx, lifetime).run(cx, upstream, downstream, &mut recorder).await
+        })
+    }
+
+    fn reconnect_delay(&self) -> Option<Duration> {
+        Some(self.upstream.reconnect_delay)
+    }
+
+    fn fields(&self) -> Vec<(&'static str, ParameterValue)> {
+        vec![
+            ("uri", self.upstream.endpoints.first().to_string().as_str().into()),
+            ("consumer_tag", ParameterValue::String(Arc::clone(&self.upstream.consumer_tag))),
+        ]
+    }
+}
+
+/// Refuses an upstream that would ignore the link's negative priority.
+fn check_priorities(upstream: &Connection) -> Result<(), LinkError> {
+    let capabilities = upstream.server_properties().get("capabilities").and_then(Value::as_table);
+    if capabilities.and_then(|all| all.get("consumer_priorities")?.as_bool()) == Some(true) {
+        return Ok(());
+    }
+    let error = LinkError::new("the broker has no consumer priorities, which federation needs");
+    Err(error.context(format_args!("upstream {}", upstream.endpoint())))
+}
+
+/// Lowers a prefetch count, of which 0 is unlimited, so that the surplus fits into the queue.
+fn prefetch(configured: u16, room_messages: Option<u64>) -> u16 {
+    let Some(room) = room_messages else { return configured };
+    let room = u16::try_from(room).unwrap_or(u16::MAX).max(1);
+    if configured == 0 { room } else { configured.min(room) }
+}
