@@ -146,6 +146,12 @@ pub trait Broker {
     /// settlements, and is dropped if the queue's leader is unreachable.
     fn rest(&mut self, _queue: QueueId, _consumer: ConsumerId, _ms: u64) {}
 
+    /// Returns whether the node is shutting down. The deliveries that it then takes back from its
+    /// clients do not count as failed.
+    fn is_shutting_down(&self) -> bool {
+        false
+    }
+
     /// Reports, for the metrics, that `n` deliveries have exceeded their visibility timeout.
     fn count_visibility_timeouts(&mut self, _n: u64) {}
 

@@ -447,6 +447,10 @@ impl Broker for NodeBroker<'_, '_> {
         self.services.origin.settles().rest(queue, consumer, ms, self.turn);
     }
 
+    fn is_shutting_down(&self) -> bool {
+        self.services.state.connections().is_shutting_down()
+    }
+
     fn count_visibility_timeouts(&mut self, n: u64) {
         self.services.stats.add_visibility_timeouts(n);
     }

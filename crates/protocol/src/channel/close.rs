@@ -78,7 +78,12 @@ impl Channel {
             transaction.rollback(&mut self.unacked);
         }
         self.credit = None;
-        self.requeue_all(Settlement::RequeueFailed, context);
+        let how = if context.broker.is_shutting_down() {
+            Settlement::Requeue
+        } else {
+            Settlement::RequeueFailed
+        };
+        self.requeue_all(how, context);
         self.publisher.close(&mut context.shared.client);
         self.transaction = None;
         self.stats.flush();

@@ -97,7 +97,9 @@ impl<B: Broker> Context<'_, B> {
     #[cold]
     fn requeue_settlement(&self, queue: QueueId) -> Settlement {
         let topology = self.broker.topology();
-        if topology.queue_by_id(queue).is_some_and(|meta| meta.limits_requeues()) {
+        if topology.queue_by_id(queue).is_some_and(|meta| meta.limits_requeues())
+            && !self.broker.is_shutting_down()
+        {
             Settlement::RequeueFailed
         } else {
             Settlement::Requeue

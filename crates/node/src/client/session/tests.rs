@@ -232,6 +232,26 @@ fn idle_client_gets_a_short_silence_at_shutdown() {
 }
 
 #[test]
+fn shutdown_is_not_a_failed_delivery() {
+    for (is_shutdown, n_left) in [(true, 1), (false, 0)] {
+        let node = Standalone::new();
+        let (queue, mut client) =
+            (node.queue("q", &[("x-requeue-limit", 0.into())]), node.connect());
+        publish(&mut client, b'q', KIB);
+        consume(&mut client);
+        client.flush(node.now);
+        assert_eq!(client.n_received, 1);
+        if is_shutdown {
+            node.node.close_all_for_shutdown("shutdown");
+        } else {
+            node.node.close_all("closed by an operator");
+        }
+        client.flush(node.now);
+        assert_eq!(n_ready(&node, queue), n_left);
+    }
+}
+
+#[test]
 fn graceful_close_cancels_many_consumers_in_steps() {
     thread_local!(static N_STEPS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) });
     for (channel, close) in [(1, (20, 40)), (0, (10, 50))] {
