@@ -76,10 +76,10 @@ pub(super) enum ReplicaVerb {
         #[arg(value_enum)]
         strategy: Strategy,
         /// Regular expression that the virtual host's name must match.
-        #[arg(long, default_value = ".*")]
+        #[arg(long = "vhost-pattern", alias = "vhost_pattern", default_value = ".*")]
         vhost_pattern: String,
         /// Regular expression that the queue's name must match.
-        #[arg(long, default_value = ".*")]
+        #[arg(long = "queue-pattern", alias = "queue_pattern", default_value = ".*")]
         queue_pattern: String,
     },
     /// Remove all quorum queue replicas from a node.
@@ -435,6 +435,16 @@ fn status_text(nodes: &Value, name: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn grow_takes_its_patterns_with_hyphens_or_underscores() {
+        let command = ReplicaVerb::augment_subcommands(clap::Command::new("ctl"));
+        for flag in ["--queue-pattern", "--vhost-pattern", "--queue_pattern", "--vhost_pattern"] {
+            let parsed =
+                command.clone().try_get_matches_from(["ctl", "grow", "n", "all", flag, "^a"]);
+            assert!(parsed.is_ok(), "{flag}");
+        }
+    }
 
     #[test]
     fn stream_replicas_are_writer_replica_or_noproc() {
