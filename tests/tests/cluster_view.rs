@@ -82,6 +82,11 @@ fn every_node_reports_cluster_wide_queues_connections_and_totals() {
         let consumers = node.http().get("/api/consumers");
         let details = &consumers[0]["channel_details"];
         assert_eq!(details["connection_name"], connections[0]["name"], "{consumers}");
+        let name = details["name"].as_str().unwrap().replace(' ', "%20").replace('>', "%3E");
+        let path = format!("/api/channels/{name}");
+        wait_for_response("a channel lists its remote consumer", node, &path, |channel| {
+            channel["consumer_details"] == consumers
+        });
         let all = node.http().get("/api/nodes");
         assert_eq!(names(&all), ["rabbit@n1", "rabbit@n2", "rabbit@n3"]);
         let other = node.http().get("/api/nodes/rabbit@n3");

@@ -117,6 +117,12 @@ impl ApiRequest {
         }
     }
 
+    /// Like [`Self::for_path`], but the request goes to the peers even if this one came from a
+    /// peer. The handler of `path` must not call this, or nodes would ask each other for ever.
+    pub(crate) fn for_path_on_peers(&self, path: &str) -> Self {
+        Self { local_only: false, ..self.for_path(path) }
+    }
+
     fn to_peer_request(&self, caller: &Caller, part: bool, body: Vec<u8>) -> PeerRequest {
         let mut headers = Vec::new();
         if !caller.user().operator {

@@ -31,6 +31,9 @@ const NO_TLS_IN_LISTS: Value = Value::Null;
 const CONNECTION_ID: &str = "leveret_number";
 /// The path of the list of all connections.
 const CONNECTIONS: &str = "/api/connections";
+
+/// The path at which a peer lists the consumers of its queues.
+const CONSUMERS: &str = "/api/consumers";
 /// The field that carries the client-provided connection name.
 const CLIENT_NAME: &str = "user_provided_name";
 
@@ -412,12 +415,35 @@ pub(super) async fn channel(
     for key in ["publishes", "deliveries"] {
         value[key] = json!([]);
     }
-    value["consumer_details"] = consumer_rows(&app, |consumer| {
+    let local = consumer_rows(&app, |consumer| {
         consumer.channel.connection == connection.id && number == consumer.channel.number
-    })
-    .into_values()
-    .collect();
+    });
+    let mut consumers: Vec<Value> = local.into_values().collect();
+    if consumers.len() < channel.consumers as usize {
+        consumers.extend(remote_consumers(&app, &caller, &request, &channel).await);
+    }
+    value["consumer_details"] = consumers.into();
     query.reply_one(&value)
+}
+
+/// Returns the consumers that a local channel has on queues that other nodes lead.
+async fn remote_consumers(
+    app: &App,
+    caller: &Caller,
+    request: &ApiRequest,
+    channel: &ChannelView,
+) -> Vec<Value> {
+    let parts = app.gather(caller, &request.for_path_on_peers(CONSUMERS)).await.parts;
+    let is_own = |consumer: &Value| {
+        let details = &consumer["channel_details"];
+        details[CONNECTION_ID] == channel.key.connection.0
+            && details["number"] == channel.key.number
+    };
+    let all = parts.iter().flat_map(|part| Rows::split(part).into_values());
+    let mut consumers: Vec<Value> = all.filter(is_own).collect();
+    let connections = ConnectionIndex::new(app, caller, &[]);
+    consumers.iter_mut().for_each(|consumer| connections.fill_details(consumer));
+    consumers
 }
 
 /// Returns the consumers of local queues that match `keep`.
