@@ -41,12 +41,13 @@ static DECODING: Workers = Workers::new(2);
 pub(super) async fn list(State(app): State<App>, request: ApiRequest, caller: Caller) -> ApiResult {
     caller.require_policymaker()?;
     let mut peers = app.gather(&caller, &request).await;
-    let all = app.propose.redrives();
-    let mut seen: Value = all
-        .iter()
-        .filter(|view| is_visible(&app, &caller, view))
-        .map(|view| to_json(&app, view))
-        .collect();
+    let mut seen = Vec::new();
+    for view in app.propose.redrives() {
+        if is_visible(&app, &caller, &view).await {
+            seen.push(to_json(&app, &view));
+        }
+    }
+    let mut seen = Value::Array(seen);
     for part in peers.take_values() {
         aggregate::merge(&mut seen, part);
     }
@@ -76,9 +77,7 @@ pub(super) async fn one(
     if let Some(response) = forward_if_remote(&app, id, &caller, &request).await {
         return Ok(response);
     }
-    let all = app.propose.redrives();
-    let view = all.iter().find(|view| view.id == id && is_visible(&app, &caller, view));
-    reply(to_json(&app, view.ok_or_else(ApiError::not_found)?))
+    reply(to_json(&app, &find(&app, &caller, id).await?))
 }
 
 pub(super) async fn cancel(
@@ -91,16 +90,36 @@ pub(super) async fn cancel(
     if let Some(response) = forward_if_remote(&app, id, &caller, &request).await {
         return Ok(response);
     }
-    let all = app.propose.redrives();
-    let found = all.iter().any(|view| view.id == id && is_visible(&app, &caller, view));
-    if !found || !app.propose.cancel_redrive(id) {
+    find(&app, &caller, id).await?;
+    if !app.propose.cancel_redrive(id) {
         return Err(ApiError::not_found());
     }
     no_content()
 }
 
-fn is_visible(app: &App, caller: &Caller, view: &RedriveView) -> bool {
-    app.read(|topology| caller.require_policymaker_in(topology, &view.wanted.vhost).is_ok())
+/// Returns a job of this node that the caller may see.
+async fn find(app: &App, caller: &Caller, id: u64) -> Result<RedriveView, ApiError> {
+    match app.propose.redrives().into_iter().find(|view| view.id == id) {
+        Some(view) if is_visible(app, caller, &view).await => Ok(view),
+        _ => Err(ApiError::not_found()),
+    }
+}
+
+/// Whether the caller may see and cancel a job: as its starter, as an administrator, or with read
+/// permission on its queue. A job's filter and failures tell of the queue's messages.
+async fn is_visible(app: &App, caller: &Caller, view: &RedriveView) -> bool {
+    let Redrive { user, vhost, queue, .. } = &view.wanted;
+    let is_starter = user.name == *caller.name() && !user.operator;
+    let check = || {
+        app.read(|topology| {
+            caller.require_policymaker_in(topology, vhost)?;
+            if !is_starter && !caller.is_administrator() {
+                topology.check(caller.user(), vhost, Permission::Read, Resource::Queue(queue))?;
+            }
+            Ok::<_, ApiError>(())
+        })
+    };
+    caller.authorize(check).await.is_ok()
 }
 
 pub(super) async fn start(

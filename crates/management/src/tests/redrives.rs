@@ -41,6 +41,40 @@ async fn redrive_is_started_listed_and_cancelled() {
 }
 
 #[tokio::test]
+async fn job_is_visible_to_its_starter_to_administrators_and_to_readers_of_its_queue() {
+    let fake = with_queues(&["dead"]).await;
+    let permit = async |user: &str, read: &str| {
+        let patterns = json!({"configure": "", "write": ".*", "read": read});
+        fake.call("PUT", &format!("/api/permissions/%2F/{user}"), Some(patterns)).await;
+    };
+    let users = [
+        ("stranger", "policymaker", "^other$", false),
+        ("starter", "policymaker", "^dead$", true),
+        ("reader", "policymaker", "^dead$", true),
+        ("admin", "administrator", "^other$", true),
+    ];
+    for (user, tags, read, _) in users {
+        let body = json!({"password": "p", "tags": tags});
+        fake.call("PUT", &format!("/api/users/{user}"), Some(body)).await;
+        permit(user, read).await;
+    }
+    for _ in users {
+        let body = json!({"vhost": "/", "queue": "dead"});
+        assert_eq!(fake.call_as("starter:p", "POST", PATH, Some(body)).await.status, 202);
+    }
+    permit("starter", "^other$").await;
+    for (id, (user, _, _, may)) in (1..).zip(users) {
+        let (login, job) = (format!("{user}:p"), format!("{PATH}/{id}"));
+        let listed = fake.call_as(&login, "GET", PATH, None).await.body.as_array().unwrap().len();
+        let shown = fake.call_as(&login, "GET", &job, None).await.status.as_u16();
+        let cancelled = fake.call_as(&login, "DELETE", &job, None).await.status.as_u16();
+        let expected = if may { (users.len(), 200, 204) } else { (0, 404, 404) };
+        assert_eq!((listed, shown, cancelled), expected, "{user}");
+    }
+    assert_eq!(fake.get(&format!("{PATH}/1")).await["state"], "running");
+}
+
+#[tokio::test]
 async fn invalid_redrive_is_rejected() {
     let fake = with_queues(&["dead"]).await;
     for (body, status, reason) in [
