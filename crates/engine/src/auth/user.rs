@@ -71,11 +71,11 @@ impl User {
         self.tags.iter().any(|own| &**own == tag)
     }
 
-    /// Returns whether the user may publish with another user's `user-id`.
+    /// Returns whether the user may publish with another user's `user-id`. The operator may.
     // rabbitmq: tag impersonator
     #[must_use]
     pub fn may_impersonate(&self) -> bool {
-        self.has_tag("impersonator")
+        self.operator || self.has_tag("impersonator")
     }
 
     pub(crate) fn check_password(&self, password: &[u8]) -> Result<(), AuthError> {

@@ -66,10 +66,7 @@ fn edited_body(app: &App, fields: &Fields) -> Result<Option<Vec<u8>>, ApiError> 
 /// Fails if an edited message would claim to be from another user, as a publish would.
 fn check_user_id(user: &User, properties: &[u8]) -> Result<(), ApiError> {
     let claimed = Properties::new(properties).user_id();
-    if user.operator
-        || user.may_impersonate()
-        || claimed.is_none_or(|it| it == user.name.as_bytes())
-    {
+    if user.may_impersonate() || claimed.is_none_or(|it| it == user.name.as_bytes()) {
         return Ok(());
     }
     Err(ApiError::bad_request(
