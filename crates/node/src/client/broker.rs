@@ -641,6 +641,7 @@ fn flush_publishes(
     let settled = batch.settles.get(..early).unwrap_or_default();
     let needs_backpressure = services.executor.with_queue(&batch.cell, turn, |queue, fx| {
         if !settled.is_empty() {
+            services.origin.settles().annotate_if_leader(queue, settled, now, fx);
             queue.settle(settled, now, fx);
         }
         queue.publish(incoming, now, fx);

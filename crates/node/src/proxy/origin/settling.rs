@@ -135,7 +135,7 @@ impl SettleForwarder {
 
     /// Applies the annotations for `settles`. On a follower they wait, as the settlements do.
     #[inline]
-    fn annotate_if_leader(
+    pub(crate) fn annotate_if_leader(
         &self,
         queue: &mut Queue,
         settles: &[Settle],
