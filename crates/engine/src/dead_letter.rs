@@ -14,7 +14,7 @@ use crate::settings::{DeadLetterStrategy, DeadLetterTarget, QueueKind};
 use std::sync::Arc;
 
 pub use crate::renamed::dead_letter::*;
-pub use origin::{Death, first_death};
+pub use origin::{Death, first_death, may_come_from};
 pub use republish::Republished;
 
 /// A run of one queue's messages to publish to its dead-letter exchange.

@@ -1,8 +1,14 @@
-//! Reads a message's first death from its `x-death` header, so that a redrive can send it back.
+//! Reads a message's first death from its `x-death` header, so that a redrive can send it back, and
+//! checks that header against the topology, because publishers can write it too.
 
 use super::republish::{X_DEATH, tables, text};
+use crate::exchange::RouteDecision;
+use crate::record::Record;
+use crate::router::{Routable, Routed};
+use crate::settings::DeadLetterTarget;
 use crate::time::Timestamp;
-use leveret_codec::{Properties, ValueView};
+use crate::topology::Vhost;
+use leveret_codec::{Properties, TableView, ValueView};
 
 /// One entry of `x-death`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +53,58 @@ pub fn first_death(properties: &[u8]) -> Option<Death<'_>> {
     };
     let all = tables(deaths).filter_map(read);
     all.reduce(|before, next| if before.at < next.at { before } else { next })
+}
+
+/// Returns whether the dead-letter routes of `vhost` could have brought a message here from the
+/// queue `origin`, by way of the queues in its `x-death`.
+///
+/// Dead-lettering puts its own entry first and keeps those of the publisher. The first entry
+/// therefore counts if the message came through that queue's dead-letter exchange, or through the
+/// default exchange, whose publishers may write to every queue anyway. A later entry counts if its
+/// queue dead-letters into the queue of an earlier one that counts.
+#[must_use]
+pub fn may_come_from(record: &Record<'_>, origin: &str, vhost: &Vhost) -> bool {
+    let headers = Properties::new(record.properties()).headers().unwrap_or_default();
+    let Some(ValueView::Array(deaths)) = headers.get(X_DEATH) else { return false };
+    let mut passed: Vec<&str> = Vec::new();
+    for death in tables(deaths) {
+        let name = text(death, "queue").and_then(|name| str::from_utf8(name).ok());
+        let name = name.unwrap_or_default();
+        let target = vhost.queue(name).and_then(|queue| queue.settings.dead_letter.as_ref());
+        let counts = if passed.is_empty() {
+            record.exchange().is_empty()
+                || target.is_some_and(|target| target.exchange.as_bytes() == record.exchange())
+        } else {
+            target.is_some_and(|target| reaches(record, (death, target), &passed, vhost))
+        };
+        match counts {
+            true if name == origin => return true,
+            true if !passed.contains(&name) => passed.push(name),
+            false if passed.is_empty() => return false,
+            _ => {}
+        }
+    }
+    false
+}
+
+/// Whether the dead letter of `death` would be routed from `target` to one of `queues`.
+fn reaches(
+    record: &Record<'_>,
+    (death, target): (TableView<'_>, &DeadLetterTarget),
+    queues: &[&str],
+    vhost: &Vhost,
+) -> bool {
+    let keys: Vec<&[u8]> = match (&target.routing_key, death.get("routing-keys")) {
+        (Some(key), _) => vec![key.as_bytes()],
+        (None, Some(ValueView::Array(keys))) => {
+            keys.iter().map_while(Result::ok).filter_map(ValueView::as_bytes).collect()
+        }
+        (None, _) => return false,
+    };
+    let (message, mut routed) = (Routable::from_record(record, &keys), Routed::new(0));
+    !keys.is_empty()
+        && vhost.route(&target.exchange, &message, |_| RouteDecision::Route, &mut routed)
+        && vhost.routed(&routed).any(|queue| queues.contains(&&*queue.name))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ mod declare;
 mod exchanges;
 mod federation;
 mod model;
+mod origins;
 mod patterns;
 mod policies;
 mod records;
