@@ -68,6 +68,8 @@ struct Report {
     /// The dead letters with a reason, and the visibility timeouts of the last processes.
     n_reasons: u64,
     n_timeouts: u64,
+    /// The dead letters that exceeded a delivery or requeue limit.
+    n_over_limit: u64,
     /// The events and the final state, and a hash of all frames and commit records; if requested.
     trace: String,
     digest: u64,
@@ -109,6 +111,22 @@ fn invariants_hold_with_message_groups() {
 }
 
 #[test]
+fn invariants_hold_with_a_requeue_limit() {
+    let (first, n) = (env_number("LEVERET_SEED", 0), env_number("LEVERET_SEEDS", 100));
+    let (mut failures, mut n_over_limit) = (String::new(), 0);
+    for seed in first..first + n {
+        let report = simulate_with(seed, n == 1, Plan::add_requeue_limits);
+        n_over_limit += report.n_over_limit;
+        if let Some(violation) = report.violation {
+            failures += &format!("{}seed {seed}: {violation}\n", report.trace);
+        }
+    }
+    assert!(failures.is_empty(), "run a single seed to see its trace\n{failures}");
+    eprintln!("{n_over_limit} messages exceed the limit");
+    assert!(n < 100 || n_over_limit > n / 4, "the runs exercise too little");
+}
+
+#[test]
 fn same_seed_reproduces_the_run_byte_for_byte() {
     for seed in 0..10 {
         assert_eq!(simulate(seed, true), simulate(seed, true));
@@ -139,7 +157,7 @@ fn simulate_with(seed: u64, traces: bool, adjust: impl FnOnce(&mut Plan)) -> Rep
     let mut report = Report { violation, ..Report::default() };
     if let Some(Run { scene: Scene { plan, world, ledger, .. }, .. }) = run {
         report.n_confirmed = ledger.n_confirmed();
-        report.n_reasons = ledger.n_reasons;
+        (report.n_reasons, report.n_over_limit) = (ledger.n_reasons, ledger.n_over_limit);
         let nodes = (0..world.len()).filter_map(|at| world.node(at));
         report.n_timeouts = nodes.map(|node| node.visibility_timeouts()).sum();
         if traces {

@@ -68,6 +68,8 @@ pub(super) struct Ledger {
     pub(super) reset_at: u64,
     /// The number of dead letters that had a reason.
     pub(super) n_reasons: u64,
+    /// The number of dead letters that had exceeded a delivery or requeue limit.
+    pub(super) n_over_limit: u64,
     messages: Vec<Message>,
     queues: Vec<QueueState>,
     /// The last first-time delivery for each consumer and publisher.
@@ -157,6 +159,7 @@ impl Ledger {
             stalled_until: 0,
             reset_at: 0,
             n_reasons: 0,
+            n_over_limit: 0,
             messages: Vec::new(),
             queues: vec![QueueState::default(); plan.queues.len()],
             last: BTreeMap::new(),
@@ -304,6 +307,14 @@ impl Ledger {
         if fate.may_repeat || state.is_unclean {
             return;
         }
+        // A fault or a leader move can lose a requeue, or take its message from the client first.
+        let lifetime = Hold { since: message.sent_at, consumer: None, ..hold };
+        let is_calm = state.keeps(lifetime, self.disturbed_until)
+            && message.sent_at > self.reset_at + MOVED_AFTER_MS;
+        assert!(
+            !plan.has(Feature::RequeueLimit) || !is_calm || fate.n_requeues <= DELIVERY_LIMIT,
+            "D13: {name} delivers {number} beyond its requeue limit"
+        );
         // Each consumer of a stream reads all of it.
         if plan.kind != Kind::Stream {
             assert!(
@@ -394,6 +405,7 @@ impl Ledger {
         assert!(message.may_reach(queue), "D2: {number} was not published to {}", plan.name);
         let fate = &mut message.fates[queue];
         fate.is_dead = true;
+        self.n_over_limit += u64::from(death == Death::DeliveryLimit);
         let has_reason = match death {
             Death::Rejected => fate.is_rejected,
             Death::Expired => plan.has(Feature::Expiry) && self.now >= message.sent_at + TTL_MS,

@@ -72,6 +72,9 @@ pub(super) enum Feature {
     Groups,
     /// The queue has a visibility timeout. No seed selects it.
     TimesOut,
+    /// The queue has a requeue limit of [`DELIVERY_LIMIT`], and its clients requeue with a nack. No
+    /// seed selects it.
+    RequeueLimit,
 }
 
 #[derive(Clone, Debug)]
@@ -230,6 +233,15 @@ impl Plan {
         }
     }
 
+    /// Gives a requeue limit to all shared queues that can have one, and makes requeues frequent.
+    pub(super) fn add_requeue_limits(&mut self) {
+        self.actions.extend([Action::Requeue; 24]);
+        let shared = self.shared_queues();
+        for queue in self.queues[shared].iter_mut().filter(|queue| queue.kind != Kind::Stream) {
+            queue.features.push(Feature::RequeueLimit);
+        }
+    }
+
     /// Returns the maximum length of the fault phase, in milliseconds. It is usually too short for
     /// a publish to time out.
     pub(super) fn fault_phase_ms(&self) -> u64 {
@@ -337,6 +349,7 @@ impl QueuePlan {
                     ("x-delayed-retry-min", 300.into()),
                 ],
                 Feature::TimesOut => vec![("x-visibility-timeout", (VISIBILITY_MS as i32).into())],
+                Feature::RequeueLimit => vec![("x-requeue-limit", (DELIVERY_LIMIT as i32).into())],
                 Feature::SingleActive => vec![("x-single-active-consumer", true.into())],
                 Feature::Groups => vec![("x-message-group-header", GROUP_HEADER.into())],
                 Feature::Deduplicates => {

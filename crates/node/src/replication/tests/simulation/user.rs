@@ -241,16 +241,18 @@ impl User {
             let only_acks = queue == DEAD || matches!(plan.kind, Kind::Stream | Kind::Exclusive);
             let how = if only_acks { Settled::Ack } else { how };
             trace!(scene, "c{} settles {number} of {} with {how:?}", self.name, plan.name);
-            let (id, requeue) = match how {
-                Settled::Ack => ((60, 80), false),
-                Settled::Reject | Settled::Requeue => ((60, 90), how == Settled::Requeue),
+            let requeue = how == Settled::Requeue;
+            let (id, bits) = match how {
+                Settled::Ack => ((60, 80), 0),
+                Settled::Requeue if plan.has(Feature::RequeueLimit) => ((60, 120), 0b10),
+                Settled::Reject | Settled::Requeue => ((60, 90), requeue.into()),
             };
             let receipt = self.receipts.remove(&tag).filter(|_| how != Settled::Ack);
             if let Some(receipt) = &receipt {
                 receipts::annotate(&mut self.socket, CONSUMING, receipt, number);
             }
             scene.ledger.annotated((queue, number), how, receipt.is_some());
-            self.socket.method(CONSUMING, id, &[Arg::LongLong(tag), Arg::Bits(requeue.into())]);
+            self.socket.method(CONSUMING, id, &[Arg::LongLong(tag), Arg::Bits(bits)]);
             scene.ledger.settled((queue, number), how);
             if requeue && self.get.is_some() {
                 self.unread_requeues.push((queue, number));
