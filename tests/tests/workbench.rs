@@ -348,3 +348,84 @@ fn any_node_serves_the_workbench_and_ids_survive_a_failover() {
     let numbers = |queue| Vec::from_iter(api.numbers(queue).into_iter().map(i64::abs));
     assert_eq!((numbers(queue), numbers("target")), (vec![1, 3, 5, 7, 8, 9, 10], vec![2, 11, 6]));
 }
+
+#[test]
+fn delayed_retry_is_listed_and_deleted_but_not_moved() {
+    let folder = Folder::new("workbench");
+    let Some((broker, api)) = start(&folder) else { return };
+    api.declare("q", json!({"x-delayed-retry-type": "all", "x-delayed-retry-min": 3_600_000}));
+    api.declare("other", json!({}));
+    publish(&broker, "q", 1..3, 0);
+    let mut consumer = Client::connect(&broker);
+    let first = consumer.get(1, "q", false).unwrap();
+    consumer.nack(1, first.delivery_tag, false, true);
+    assert_eq!((consumer.counts(1, "q").0, api.numbers("q")), (1, vec![-1, 2]));
+    let delayed = api.browse("q", &json!({"delayed": true}));
+    assert!(delayed.len() == 1 && delayed[0]["delayed_until"].is_u64(), "{delayed:?}");
+    assert!(api.0.get(&path("q", "explanation")).to_string().contains("delete_messages"));
+
+    let moved = api.run("q", &json!({"to": "other"}));
+    assert_eq!([&moved["total"], &moved["moved"], &moved["failed"]], [2, 1, 1], "{moved}");
+    api.expect(400, "DELETE", "/api/queues/%2F/q?if-empty=true", &Value::Null);
+    ctl_ok(&folder, &["delete_messages", "q", "--delayed", "--yes"]);
+    api.expect(204, "DELETE", "/api/queues/%2F/q?if-empty=true", &Value::Null);
+}
+
+#[test]
+fn forged_x_death_does_not_steer_a_redrive() {
+    let folder = Folder::new("workbench");
+    let Some((_broker, api)) = start(&folder) else { return };
+    let to_dead = json!({"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"});
+    api.declare("dead", json!({}));
+    api.declare("jobs", to_dead.clone());
+    api.declare("secret", to_dead);
+    let death = json!({"queue": "secret", "reason": "rejected", "routing-keys": ["k"]});
+    let message = json!({
+        "routing_key": "jobs", "payload": r#"{"n":1}"#, "payload_encoding": "string",
+        "properties": {"headers": {"x-death": [death]}},
+    });
+    api.expect(200, "POST", "/api/exchanges/%2F/amq.default/publish", &message);
+    let reject = json!({"count": 1, "ackmode": "reject_requeue_false", "encoding": "auto"});
+    api.expect(200, "POST", "/api/queues/%2F/jobs/get", &reject);
+    let redriven = api.run("dead", &json!({}));
+    let reason = redriven["failures"][0]["reason"].as_str().unwrap_or_default();
+    assert!(reason.contains("no dead-letter route"), "{redriven}");
+    api.replay(400, "dead", &api.id("dead", 1), &json!({}));
+    assert_eq!(api.run("dead", &json!({"to": "jobs"}))["moved"], 1);
+    assert_eq!(api.numbers("secret"), [0; 0]);
+}
+
+#[test]
+fn operator_restores_an_export_with_a_user_id() {
+    let folder = Folder::new("workbench");
+    let Some((broker, api)) = start(&folder) else { return };
+    api.declare("q", json!({}));
+    let mut client = Client::connect(&broker);
+    client.confirms(1);
+    let properties = PropertiesWriter { user_id: Some(b"guest"), ..Default::default() };
+    client.publish_confirmed(1, &Outgoing::new("", "q", "m").with(&properties));
+    let file = folder.path().join("q.jsonl");
+    std::fs::write(&file, ctl_ok(&folder, &["export_messages", "q"])).unwrap();
+    ctl_ok(&folder, &["publish_file", "q", file.to_str().unwrap()]);
+    assert_eq!(api.browse("q", &json!({"properties": {"user_id": "guest"}})).len(), 2);
+}
+
+#[test]
+fn job_ends_at_its_limit_and_a_cancelled_one_fails_its_command() {
+    let folder = Folder::new("workbench");
+    let Some((broker, api)) = start(&folder) else { return };
+    api.declare("q", json!({}));
+    api.declare("other", json!({}));
+    publish(&broker, "q", 1..500, 0);
+    let limited = api.run("q", &json!({"to": "other", "limit": 2}));
+    assert_eq!((&limited["state"], api.numbers("other")), (&json!("done"), vec![1, 2]));
+    let output = std::thread::scope(|scope| {
+        let command =
+            scope.spawn(|| ctl(&folder, &["redrive", "q", "--to", "other", "--rate", "1"]));
+        let id = eventually("the job starts", TIMEOUT, || api.0.get(JOBS)[1]["id"].as_u64());
+        api.expect(204, "DELETE", &format!("{JOBS}/{id}"), &Value::Null);
+        command.join().unwrap()
+    });
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("cancelled"), "{output:?}");
+}

@@ -1,8 +1,8 @@
 //! Browsing: names the messages of a queue, and reads them without changing it.
 //!
-//! A scan visits the ready messages by priority, highest first, and then by position. A
-//! [`MessageId`] names one message: an [`Era`], a position and a digest of the content. Positions
-//! are not reused within an era, so an id never names another message.
+//! A scan visits the ready messages and delayed retries by priority, highest first, and then by
+//! position. A [`MessageId`] names one message: an [`Era`], a position and a digest of the content.
+//! Positions are not reused within an era, so an id never names another message.
 
 mod selection;
 
@@ -98,7 +98,7 @@ impl fmt::Display for MessageId {
     }
 }
 
-/// A ready message that a scan visits.
+/// A message that a scan visits.
 #[derive(Clone, Debug)]
 pub struct BrowsedMessage<'a> {
     /// The message's place.
@@ -113,6 +113,8 @@ pub struct BrowsedMessage<'a> {
     pub arrived: RangeInclusive<Timestamp>,
     /// Whether the queue is a stream, in which the index of the position is the offset.
     pub from_stream: bool,
+    /// The end of its delay, if it waits for a delayed retry instead of being ready.
+    pub delayed_until: Option<Timestamp>,
 }
 
 impl<'a> BrowsedMessage<'a> {

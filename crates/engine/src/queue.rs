@@ -389,8 +389,9 @@ impl Queue {
         }
     }
 
-    /// Removes all ready messages and returns their number. Unacknowledged messages stay.
-    // rabbitmq: queue.purge
+    /// Removes all ready messages and delayed retries, and returns their number. Unacknowledged
+    /// messages stay.
+    // rabbitmq: queue.purge; delayed retries seen with 4.3
     pub fn purge(&mut self, fx: &mut Effects) -> u64 {
         if !self.replica.is_leader {
             return 0;
@@ -398,10 +399,15 @@ impl Queue {
         if self.settings.delays_for.is_some() {
             return self.cancel_all_delayed(fx);
         }
-        let n = self.ready.n;
+        let n = self.ready.n + self.n_delayed_retries();
         let mut ranges = Vec::new();
         for level in &self.levels {
-            for range in level.ready_ranges() {
+            let delayed = level.marks.iter().flat_map(|marks| marks.delayed());
+            let mut all =
+                Vec::from_iter(level.ready_ranges().chain(delayed.map(|(at, _)| at..at + 1)));
+            all.sort_unstable_by_key(|range| range.start);
+            for run in all.chunk_by(|one, next| one.end == next.start) {
+                let range = run[0].start..run[run.len() - 1].end;
                 push_seq_ranges(level.priority, range, &mut ranges);
             }
         }

@@ -33,10 +33,12 @@ export function view([vhost, name], _query, refresh) {
   const federation = federationBox("queue", vhost, name, refresh);
   const findings = h("div");
   const full = describe("queue", name, vhost);
-  const counts = () => get(`${here}?columns=messages,messages_ready,consumers`);
+  const counts = () => get(`${here}?columns=messages,messages_ready,messages_delayed,consumers`);
   const amount = (count, noun) => (count === undefined ? `an unknown number of ${noun}s` : plural(count, noun));
-  const purge = danger("Purge", async () => `Purge ${amount((await counts()).messages_ready, "ready message")} from ${full}?`,
-    async () => { await ask("DELETE", `${here}/contents`); refresh(); return "Queue purged."; });
+  const purge = danger("Purge", async () => {
+    const { messages_ready: ready, messages_delayed: delayed } = await counts();
+    return `Purge ${amount(ready, "ready message")}${delayed > 0 ? ` and ${plural(delayed, "delayed message")}` : ""} from ${full}?`;
+  }, async () => { await ask("DELETE", `${here}/contents`); refresh(); return "Queue purged."; });
   const remove = danger("Delete", async () => {
     const { messages, consumers } = await counts();
     return `Delete ${full}? It has ${amount(messages, "message")} and ${amount(consumers, "consumer")}.`;

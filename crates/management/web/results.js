@@ -79,14 +79,14 @@ export class ResultList {
    * @returns {HTMLElement}
    */
   #row(message) {
-    const { id, time, death, properties, dead_letter_reason: cause } = message;
+    const { id, time, death, properties, dead_letter_reason: cause, delayed_until: due } = message;
     const { text, isBase64 } = readPayload(message);
     const body = h("div");
     const details = h("details", { ontoggle: () => details.open && this.#expand(message, body) },
       h("summary", { class: "cells" },
         h("span", { class: "soft" }, time === null ? "" : dateTime(time)),
         h("span", { class: "link" }, properties.message_id ?? (message.offset === undefined ? "(none)" : `offset ${message.offset}`)),
-        h("span", {}, death ? [death.queue, " ", tag(death.reason)] : message.routing_key, cause ? tag(cause, "warn") : null),
+        h("span", {}, death ? [death.queue, " ", tag(death.reason)] : message.routing_key, cause ? tag(cause, "warn") : null, due ? tag(`delayed until ${dateTime(due)}`) : null),
         h("span", { class: "mono" }, isBase64 ? tag("base64") : null, text)),
       body);
     const box = h("input", { type: "checkbox", value: id, "aria-label": `Select ${properties.message_id ?? "message"}`, onchange: () => this.#select([id], box.checked) });

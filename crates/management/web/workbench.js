@@ -82,10 +82,11 @@ class Workbench {
 
   async update() {
     const { vhost, queue: name } = this.#source;
-    const queue = await get(`${path("queues", vhost, name)}?columns=type,messages,messages_ready`);
-    const unlisted = queue.messages - queue.messages_ready;
+    const queue = await get(`${path("queues", vhost, name)}?columns=type,messages,messages_ready,messages_delayed`);
+    const delayed = queue.messages_delayed ?? 0;
+    const unlisted = queue.messages - queue.messages_ready - delayed;
     this.#counts.textContent = queue.messages === undefined ? "The queue is down"
-      : `${number(queue.messages_ready)} ready${unlisted > 0 ? `; ${number(unlisted)} unacked or delayed, which are not listed` : ""}`;
+      : `${number(queue.messages_ready)} ready${delayed > 0 ? `, ${number(delayed)} delayed` : ""}${unlisted > 0 ? `; ${number(unlisted)} unacked, which are not listed` : ""}`;
     const isFirst = this.#isStream === null;
     this.#isStream = queue.type === "stream";
     this.#changers.hidden = this.#isStream || !may("policymaker");
@@ -114,7 +115,7 @@ class Workbench {
   #showScope() {
     const nSelected = this.#results.selected.size;
     const isFiltered = [...this.#query.keys()].some((key) => key !== "position");
-    const all = `${isFiltered ? "All matches" : "All ready messages"}${this.#query.has("position") ? ", from position 1" : ""}`;
+    const all = `${isFiltered ? "All matches" : "All listed messages"}${this.#query.has("position") ? ", from position 1" : ""}`;
     this.#scope.textContent = nSelected ? `${number(nSelected)} selected` : all;
   }
 

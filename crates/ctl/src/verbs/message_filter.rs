@@ -25,6 +25,9 @@ pub(super) struct MessageFilter {
     /// Select messages that were dead-lettered, timestamped or enqueued within this many seconds.
     #[arg(long = "newer-than", value_name = "SECONDS")]
     newer_than: Option<u64>,
+    /// Select messages that wait for a delayed retry.
+    #[arg(long)]
+    delayed: bool,
     /// Select messages with this routing key, now or before they were dead-lettered.
     #[arg(long = "routing-key", value_name = "KEY")]
     routing_key: Option<String>,
@@ -55,6 +58,7 @@ impl MessageFilter {
             ("dead_letter_reason", json!(self.dead_letter_reason)),
             ("older_than", json!(self.older_than)),
             ("newer_than", json!(self.newer_than)),
+            ("delayed", json!(self.delayed.then_some(true))),
             ("routing_key", json!(self.routing_key)),
             ("exchange", json!(self.exchange)),
             ("headers", entries(&self.headers)?),

@@ -88,7 +88,7 @@ pub(super) enum ResourceVerb {
     },
     /// Delete all ready messages of a queue.
     ///
-    /// Unacknowledged messages are not affected.
+    /// Delayed retries are removed too. Unacknowledged messages are not affected.
     PurgeQueue {
         /// Name of the queue.
         name: String,

@@ -21,7 +21,7 @@ use std::path::PathBuf;
 /// The most messages that the broker returns at once.
 const PAGE_MESSAGES_MAX: usize = 1000;
 
-const COLUMNS: [&str; 10] = [
+const COLUMNS: [&str; 11] = [
     "id",
     "routing_key",
     "died_in=death.queue",
@@ -32,13 +32,14 @@ const COLUMNS: [&str; 10] = [
     "payload_encoding",
     "payload_bytes",
     "redelivered",
+    "delayed_until",
 ];
 
 /// Verbs for searching and repairing messages.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 pub(super) enum WorkbenchVerb {
-    /// Search the ready messages of a queue without changing it.
+    /// Search the ready messages and delayed retries of a queue without changing it.
     ///
     /// `--formatter json` shows the properties and headers too.
     Browse {
@@ -264,7 +265,8 @@ impl<'a> Pages<'a> {
         self.is_done = self.from.is_none();
         self.n_scanned += page["scanned"].as_u64().unwrap_or_default();
         if self.shows_progress {
-            progress::overwrite_line(&format!("{} of {} examined", self.n_scanned, page["ready"]));
+            let total: u64 = ["ready", "delayed"].iter().filter_map(|key| page[key].as_u64()).sum();
+            progress::overwrite_line(&format!("{} of {total} examined", self.n_scanned));
         }
         Ok(page)
     }

@@ -13,8 +13,9 @@ use std::sync::Arc;
 
 /// Operations on the messages of the queues that this node leads. The caller checks permissions.
 pub trait Workbench: Send + Sync {
-    /// Visits ready messages in order until `visit` breaks, which leaves that message to the next
-    /// scan. Changes nothing. It reads the disk, so call it on a blocking thread.
+    /// Visits ready messages and delayed retries in order until `visit` breaks, which leaves that
+    /// message to the next scan. Changes nothing. It reads the disk, so call it on a blocking
+    /// thread.
     ///
     /// # Errors
     /// If the queue is not led here, the cursor is stale, or a chunk is unreadable.
@@ -48,7 +49,7 @@ pub struct Scan {
     pub queue: QueueId,
     /// The place to start at; `None` is the head.
     pub from: Option<Cursor>,
-    /// The number of ready messages to pass over first, without reading them.
+    /// The number of messages to pass over first, without reading them.
     pub skip: u64,
     /// The [`QueueOutline::ends`] to stop at; `None` is the current ones.
     pub until: Option<Vec<Seq>>,

@@ -30,7 +30,7 @@ use leveret_engine::view::{
     AdminMessage, MessageFilter as _, Properties, Scan, Scanned, ValueView, Workbench,
     WorkbenchError,
 };
-use leveret_engine::{QueueMeta, Seq};
+use leveret_engine::{QueueMeta, Seq, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
@@ -215,17 +215,27 @@ impl Scanner {
 
     /// Passes the matching messages to `take` while it returns true, for [`SCAN_MS`] at most.
     fn run(&self, mut take: impl FnMut(&BrowsedMessage<'_>) -> bool) -> Result<Scanned, ApiError> {
-        let deadline = self.app.propose.now().plus(SCAN_MS);
-        let mut goes_on = true;
-        let scanned = self.workbench.scan(&self.scan, &mut |message| {
-            if !goes_on {
-                return ControlFlow::Break(());
-            }
-            let matches = self.filter.as_ref().is_none_or(|filter| filter.matches(message));
-            goes_on = (!matches || take(message)) && self.app.propose.now() < deadline;
-            ControlFlow::Continue(())
-        });
-        Ok(scanned?)
+        let visit = |message: &BrowsedMessage<'_>| {
+            self.filter.as_ref().is_some_and(|filter| !filter.matches(message)) || take(message)
+        };
+        let mut visit = time_limited(|| self.app.propose.now(), visit);
+        Ok(self.workbench.scan(&self.scan, &mut visit)?)
+    }
+}
+
+/// Returns a visitor that accepts messages until `visit` has returned false or [`SCAN_MS`] have
+/// passed. It always accepts the first one, so that a series of scans makes progress.
+fn time_limited(
+    now: impl Fn() -> Timestamp,
+    mut visit: impl FnMut(&BrowsedMessage<'_>) -> bool,
+) -> impl FnMut(&BrowsedMessage<'_>) -> ControlFlow<()> {
+    let (deadline, mut goes_on) = (now().plus(SCAN_MS), true);
+    move |message| {
+        if !goes_on {
+            return ControlFlow::Break(());
+        }
+        goes_on = visit(message) && now() < deadline;
+        ControlFlow::Continue(())
     }
 }
 
@@ -273,6 +283,7 @@ impl Format {
             "death": death,
             "dead_letter_reason": header_text(message, REASON_HEADER).map(text),
             "dead_letter_description": header_text(message, DESCRIPTION_HEADER).map(text),
+            "delayed_until": message.delayed_until.map(|at| at.0),
             "truncated": shown.body.len() < body.len(),
         });
         if message.from_stream {
@@ -376,6 +387,22 @@ mod tests {
         assert_eq!(truncate("aü".as_bytes(), 2), b"a");
         assert_eq!(truncate(b"\xff\xfe\xfd", 2), b"\xff\xfe");
         assert_eq!(truncate(b"a\xc3", 2), b"a\xc3");
+    }
+
+    #[test]
+    fn scan_ends_after_a_second_and_visits_at_least_one_message() {
+        let n_visited = |ms_each| {
+            let now = std::cell::Cell::new(Timestamp(0));
+            filter::tests::with_message(&leveret_engine::Table::new(), |message| {
+                let slow = |_: &BrowsedMessage<'_>| {
+                    now.set(now.get().plus(ms_each));
+                    true
+                };
+                let mut visit = time_limited(|| now.get(), slow);
+                (0..1000).take_while(|_| visit(message).is_continue()).count()
+            })
+        };
+        assert_eq!([0, 100, 5000].map(n_visited), [1000, 10, 1]);
     }
 
     #[test]

@@ -26,9 +26,15 @@ pub(super) fn limits(settings: &QueueSettings, flow: &QueueFlow, findings: &mut 
         ));
     }
     if flow.counts.delayed > 0 {
+        let advice = if settings.delays_for.is_some() {
+            "Wait until they are due, or remove one with `leveret ctl cancel_delayed`."
+        } else {
+            "Wait for the delay to end, or list them with `leveret ctl browse QUEUE --delayed` and \
+             remove them with `delete_messages` or `purge_queue`."
+        };
         findings.push(Cause::MessagesDelayed.finding(
             format!("A delay holds back {}.", count(flow.counts.delayed, "message")),
-            "None; they become ready when their delay ends.",
+            advice,
         ));
     }
 }

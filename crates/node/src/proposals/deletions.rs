@@ -116,12 +116,12 @@ impl Deletions {
             let is_decided =
                 conditions != DeleteConditions::default() && may_delete(&queue, conditions);
             cell.deleting.fetch_or(is_decided, Ordering::Relaxed);
-            (queue.counts(), is_decided)
+            (delete_counts(&queue, conditions), is_decided)
         };
         if is_decided {
             self.state.topology().write().mark_queue_deleting(meta.id, delete_command(meta));
         }
-        Counts { ready: counts.ready, consumers: counts.consumers }
+        counts
     }
 
     /// Returns a queue to service after a client's delete has failed.
@@ -166,8 +166,15 @@ pub(crate) fn check_delete(
 
 /// Whether a queue meets the conditions of a delete.
 pub(crate) fn may_delete(queue: &Queue, conditions: DeleteConditions) -> bool {
+    check_delete(delete_counts(queue, conditions), conditions).is_ok()
+}
+
+/// Returns the counts that decide a delete. For `if-empty`, delayed retries count as ready. The
+/// client never sees that sum, because any such message refuses the delete.
+pub(crate) fn delete_counts(queue: &Queue, conditions: DeleteConditions) -> Counts {
+    let n_delayed = if conditions.if_empty { queue.n_delayed_retries() } else { 0 };
     let counts = queue.counts();
-    check_delete(Counts { ready: counts.ready, consumers: counts.consumers }, conditions).is_ok()
+    Counts { ready: counts.ready + n_delayed, consumers: counts.consumers }
 }
 
 /// Returns the command that deletes exactly this queue, and no later one of the same name.

@@ -31,7 +31,7 @@ use self::waiting::WaitingOrigins;
 use super::confirms::ConfirmRelay;
 use super::table::ProxyTable;
 use crate::executor::QueueExecutor;
-use crate::proposals::{PeerAcks, may_delete};
+use crate::proposals::{PeerAcks, delete_counts, may_delete};
 use crate::remote::RemoteClients;
 use crate::replication::ReplicaManager;
 use crate::state::{NodeState, Peers, Removal, Turn, declare_counts, queue_of};
@@ -377,7 +377,7 @@ impl LeaderProxy {
             return self.waiting.add(queue, from);
         }
         let decide = |queue: &mut Queue, fx: &mut Effects| {
-            let counts = queue.counts();
+            let counts = delete_counts(queue, only);
             let response = ProxyResponse::Counts(Some((counts.ready, counts.consumers)));
             if !may_delete(queue, only) {
                 // A repeat must not delete the queue of a client that is told of a refusal.

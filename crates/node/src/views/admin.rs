@@ -81,7 +81,7 @@ impl QueueAdmin {
         Peeked { messages, ready, next }
     }
 
-    /// Removes the ready messages of a queue and returns their number.
+    /// Removes the ready messages and delayed retries of a queue, and returns their number.
     ///
     /// # Errors
     /// If the queue does not exist, is a stream, or is in the middle of a failover.

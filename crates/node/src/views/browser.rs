@@ -45,8 +45,8 @@ impl QueueBrowser {
         })
     }
 
-    /// Visits ready messages in order until `visit` breaks. Paged-out blocks are read from `store`
-    /// one at a time and bypass the queue. `visit` runs without a lock.
+    /// Visits ready messages and delayed retries in order until `visit` breaks. Paged-out blocks
+    /// are read from `store` one at a time and bypass the queue. `visit` runs without a lock.
     ///
     /// # Errors
     /// If this node does not lead the queue, the cursor is stale, or a chunk is unreadable.
@@ -108,7 +108,7 @@ impl QueueBrowser {
         })
     }
 
-    /// Purges those of the `chosen` messages that are ready, and returns their number.
+    /// Purges those of the `chosen` messages that are ready or delayed, and returns their number.
     ///
     /// # Errors
     /// As [`Self::hold`].
@@ -119,7 +119,7 @@ impl QueueBrowser {
         now: Timestamp,
     ) -> Result<u64, WorkbenchError> {
         self.change(&self.cell(queue)?, now, |queue, fx| {
-            self.check_removable(queue, era).map(|()| queue.delete_ready(chosen, now, fx))
+            self.check_removable(queue, era).map(|()| queue.delete_chosen(chosen, now, fx))
         })
     }
 

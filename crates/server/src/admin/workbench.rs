@@ -100,8 +100,9 @@ impl NodeWorkbench {
             }
             None => scope.ids.as_deref().map(|ids| Arc::new(Selection::of_ids(ids))),
         };
-        let n_examined_max = request.limit.unwrap_or(u64::MAX).min(EXAMINED_MAX);
-        let total = only.as_ref().map_or(outline.counts.ready, |only| only.len());
+        let n_examined_max = examined_max(request.limit);
+        let n_retries = if source.is_backing_queue() { 0 } else { outline.counts.delayed };
+        let total = only.as_ref().map_or(outline.counts.ready + n_retries, |only| only.len());
         let from = Some(Cursor { era: outline.era, seq: START });
         Ok(Plan {
             scan: Scan { queue: source.id, from, skip: 0, until: Some(outline.ends), only },
@@ -180,5 +181,21 @@ impl Broker {
     fn scan(&self, scan: &Scan, visit: Visitor<'_>) -> Result<Scanned, WorkbenchError> {
         let stopped = || WorkbenchError::Unavailable("the broker is shutting down".to_owned());
         self.node.browser().scan(scan, &*self.store.upgrade().ok_or_else(stopped)?, visit)
+    }
+}
+
+/// Returns the number of examined messages at which a job with this `limit` ends.
+fn examined_max(limit: Option<u64>) -> u64 {
+    limit.unwrap_or(u64::MAX).min(EXAMINED_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_request_raises_the_limit_on_examined_messages() {
+        let limits = [None, Some(EXAMINED_MAX + 1), Some(3)];
+        assert_eq!(limits.map(examined_max), [10_000_000, 10_000_000, 3]);
     }
 }

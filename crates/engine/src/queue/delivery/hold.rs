@@ -20,7 +20,7 @@ use crate::time::Timestamp;
 use std::ops::Range;
 
 impl Queue {
-    /// Whether [`Self::hold`] and [`Self::delete_ready`] take effect. They do not in a stream, nor
+    /// Whether [`Self::hold`] and [`Self::delete_chosen`] take effect. They do not in a stream, nor
     /// while the messages of a missing consumer may count as ready.
     #[must_use]
     pub fn can_remove_chosen(&self) -> bool {
@@ -88,12 +88,17 @@ impl Queue {
         n
     }
 
-    /// Purges those of the `chosen` messages that are ready, and returns their number.
-    pub fn delete_ready(&mut self, chosen: &[Seq], now: Timestamp, fx: &mut Effects) -> u64 {
+    /// Purges those of the `chosen` messages that are ready or wait for a delayed retry, and
+    /// returns their number.
+    pub fn delete_chosen(&mut self, chosen: &[Seq], now: Timestamp, fx: &mut Effects) -> u64 {
         if !self.can_remove_chosen() {
             return 0;
         }
-        let (ranges, n) = self.seq_ranges(&self.parts(chosen, first_deliverable));
+        let mut parts = self.parts(chosen, first_deliverable);
+        if self.n_delayed_retries() > 0 {
+            parts.extend(self.parts(chosen, first_delayed));
+        }
+        let (ranges, n) = self.seq_ranges(&parts);
         if n > 0 {
             self.report_drop(DropCause::Purged, n, fx);
             self.emit(Op::Purge(ranges.into()), fx);
@@ -139,6 +144,10 @@ impl Queue {
 
 fn first_deliverable(level: &Level, range: Range<u64>) -> Option<Range<u64>> {
     level.first_ready(range.start..range.end.min(level.visible()))
+}
+
+fn first_delayed(level: &Level, range: Range<u64>) -> Option<Range<u64>> {
+    level.first_delayed(&range).map(|(at, _)| at..at + 1)
 }
 
 fn first_held(level: &Level, mut range: Range<u64>) -> Option<Range<u64>> {

@@ -326,9 +326,8 @@ impl Queue {
 
     /// Requeues a message at a later time.
     fn delay(&mut self, at: usize, position: u64, until: Timestamp, fx: &mut Effects) {
-        let range = seq_range(self.levels[at].priority, &(position..position + 1));
         self.stats.requeued += 1;
-        self.emit(Op::Delay { range, until }, fx);
+        self.park_retry(at, position, until, fx);
     }
 
     /// Records failed deliveries if the queue has a dead-letter exchange, since only dead letters

@@ -2,7 +2,7 @@
 //! queue, and a delay replaces the backoff of the next requeue.
 
 use crate::annotation::{Annotation, Reason};
-use crate::ids::{Seq, SeqRange};
+use crate::ids::Seq;
 use crate::limits::QUEUE_REASON_BYTES_MAX;
 use crate::queue::features::deduplication::SeenKey;
 use crate::queue::storage::annotations::{
@@ -33,7 +33,9 @@ impl Queue {
         if is_dead || !level.is_live(index) {
             return;
         }
-        if let Some(delay) = annotation.delay_ms {
+        // The settlement of a delayed or held message is ignored, and would leave its delay behind.
+        if let Some(delay) = annotation.delay_ms.filter(|_| !level.has_parked(&(index..index + 1)))
+        {
             level.marks.get_or_insert_default().annotations.set_delay(index, now.plus(delay));
         }
         let Some(reason) = &annotation.reason else { return };
@@ -95,11 +97,9 @@ impl Queue {
     /// Applies the annotated delays of ready messages, which a leader change has requeued before
     /// their consumer did.
     pub(in crate::queue) fn delay_ready(&mut self, at: usize, range: Range<u64>, fx: &mut Effects) {
-        let level = &mut self.levels[at];
-        let (priority, Some(marks)) = (level.priority, &mut level.marks) else { return };
+        let Some(marks) = &mut self.levels[at].marks else { return };
         for (index, until) in marks.annotations.take_delays(range) {
-            let range = SeqRange { first: Seq::new(priority, index), n: 1 };
-            self.emit(Op::Delay { range, until }, fx);
+            self.park_retry(at, index, until, fx);
         }
     }
 

@@ -1,7 +1,8 @@
 //! Queue length limits and overflow behaviour.
 //!
-//! Only ready messages count, less those that consumers would already have but for pending
-//! replication.
+//! Ready messages count, less those that consumers would already have but for pending replication.
+//! Delayed retries count too, but only ready messages are dropped.
+// rabbitmq: delayed retries seen with 4.3
 
 use crate::block::Block;
 use crate::queue::delivery::consumers::Consumer;
@@ -28,8 +29,10 @@ impl Queue {
             self.is_rejecting = self.should_reject();
             return;
         }
-        let max_n = self.settings.max_length.unwrap_or(u64::MAX);
-        let max_bytes = self.settings.max_length_bytes.unwrap_or(u64::MAX);
+        let delayed = self.delayed_retries();
+        let max_n = self.settings.max_length.unwrap_or(u64::MAX).saturating_sub(delayed.n);
+        let max_bytes =
+            self.settings.max_length_bytes.unwrap_or(u64::MAX).saturating_sub(delayed.bytes);
         if self.ready.n <= max_n && self.ready.bytes <= max_bytes || self.awaits_group_holders() {
             return;
         }
@@ -84,13 +87,14 @@ impl Queue {
             self.is_rejecting = self.should_reject();
             return self.is_rejecting.then_some(0);
         }
-        let (n_offered, ready) = (block.len() - first, self.ready - self.claimed_hidden());
+        let n_offered = block.len() - first;
+        let counted = self.ready - self.claimed_hidden() + self.delayed_retries();
         let mut n = self.settings.max_length.map_or(n_offered, |max| {
-            let room = max.saturating_sub(ready.n);
+            let room = max.saturating_sub(counted.n);
             room.min(n_offered.into()) as u32
         });
         if let Some(max) = self.settings.max_length_bytes {
-            let fits = |at: &u32| ready.bytes + block.body_bytes(first..at + 1) <= max;
+            let fits = |at: &u32| counted.bytes + block.body_bytes(first..at + 1) <= max;
             let offered = first..first + n;
             if !offered.clone().next_back().is_some_and(|last| fits(&last)) {
                 n = offered.take_while(fits).count() as u32;
@@ -130,7 +134,7 @@ impl Queue {
         if self.settings.quorum_consumers && self.settings.overflow != Overflow::DropHead {
             return self.should_reject();
         }
-        let Amount { n, bytes } = self.ready;
+        let Amount { n, bytes } = self.ready + self.delayed_retries();
         self.settings.max_length.is_some_and(|max| n >= max)
             || self.settings.max_length_bytes.is_some_and(|max| bytes + bytes / n.max(1) > max)
     }

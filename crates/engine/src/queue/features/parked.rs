@@ -1,7 +1,7 @@
 //! Parked messages: stored in the queue, but neither ready nor unacknowledged.
 //!
 //! - A dead letter is parked until its targets confirm it.
-//! - A returned message is parked until its delayed retry.
+//! - A returned message is parked until its delayed retry, or until it expires.
 //! - A message of a delayed message exchange is parked until it is due.
 //!
 //! *Invariant:* which messages are parked, and why, is durable state in the marks of their level.
@@ -18,6 +18,7 @@ use crate::exchange::delay::delay_of;
 use crate::ids::{QueueId, Seq, SeqRange};
 use crate::limits::{DELAYED_MESSAGES_MAX, DELAYED_RETRY_STEP_MESSAGES};
 use crate::queue::stats::Amount;
+use crate::queue::storage::level::Level;
 use crate::queue::storage::ops::{DropReason, Op};
 use crate::queue::{Effects, Queue, positions, push_seq_ranges, seq_range};
 use crate::record::Record;
@@ -233,6 +234,58 @@ impl Queue {
     pub(super) fn has_pending_dead_letters(&self) -> bool {
         self.settings.dead_letter_strategy == DeadLetterStrategy::AtMostOnce
             && self.parked.as_ref().is_some_and(|parked| parked.dead.n > 0)
+    }
+
+    /// Returns the number of requeued messages that wait for their delay to end. The messages of a
+    /// delayed message exchange are not among them.
+    #[must_use]
+    pub fn n_delayed_retries(&self) -> u64 {
+        self.delayed_retries().n
+    }
+
+    #[inline]
+    pub(in crate::queue) fn delayed_retries(&self) -> Amount {
+        let parked = self.parked.as_ref().filter(|_| self.settings.delays_for.is_none());
+        parked.map(|parked| parked.delayed).unwrap_or_default()
+    }
+
+    /// Parks a requeued message until `until`, or until it expires. If it is paged out and may
+    /// expire first, its chunk is requested for [`Self::shorten_retries`].
+    pub(in crate::queue) fn park_retry(
+        &mut self,
+        at: usize,
+        index: u64,
+        until: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let level = &mut self.levels[at];
+        let earliest = level.slot(index).and_then(|slot| slot.paged_out_expiry());
+        if earliest.is_some_and(|earliest| earliest < until) {
+            level.request_chunks(index, 1, &mut fx.loads);
+        }
+        let until = expiry_of(level, index).map_or(until, |expiry| expiry.min(until));
+        let range = seq_range(level.priority, &(index..index + 1));
+        self.emit(Op::Delay { range, until }, fx);
+    }
+
+    /// Ends the delayed retries in a loaded chunk no later than their messages expire.
+    pub(in crate::queue) fn shorten_retries(
+        &mut self,
+        at: usize,
+        chunk: &Range<u64>,
+        fx: &mut Effects,
+    ) {
+        let level = &self.levels[at];
+        if self.n_delayed_retries() == 0 || !level.any_expires() {
+            return;
+        }
+        let delayed = level.marks.iter().flat_map(|marks| marks.delayed_in(chunk));
+        let late = delayed.filter(|(index, until)| {
+            expiry_of(level, *index).is_some_and(|expiry| expiry < *until)
+        });
+        for (index, until) in Vec::from_iter(late) {
+            self.park_retry(at, index, until, fx);
+        }
     }
 
     /// Returns the delays of a block's messages as (count, milliseconds) runs. Empty unless the
@@ -463,4 +516,10 @@ impl Queue {
         let any = !parked.due.is_empty() || !parked.dead_letters.is_empty();
         self.parked = any.then(|| Box::new(parked));
     }
+}
+
+/// Returns the expiry of a message, if it has one and is in memory.
+fn expiry_of(level: &Level, index: u64) -> Option<Timestamp> {
+    let piece = level.piece(index..index + 1)?;
+    piece.block.expires_at(piece.first)
 }

@@ -288,6 +288,11 @@ impl Level {
         self.returned.iter().chain(ahead)
     }
 
+    /// Returns the first delayed position of `range`, and its due time.
+    pub(in crate::queue) fn first_delayed(&self, range: &Range<u64>) -> Option<(u64, Timestamp)> {
+        self.marks.as_ref().filter(|_| !range.is_empty())?.delayed_in(range).next()
+    }
+
     /// Returns all live positions.
     pub(in crate::queue) fn live_ranges(&self) -> RangeSet {
         let mut live = RangeSet::new();
@@ -368,7 +373,8 @@ impl Level {
         taken.iter().collect()
     }
 
-    fn has_parked(&self, range: &Range<u64>) -> bool {
+    /// Whether any position of a range is parked or held.
+    pub(in crate::queue) fn has_parked(&self, range: &Range<u64>) -> bool {
         self.marks.as_ref().is_some_and(|marks| marks.has_parked(range))
     }
 

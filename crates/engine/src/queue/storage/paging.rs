@@ -325,6 +325,7 @@ impl Queue {
         if !self.replica.is_leader {
             return here;
         }
+        self.shorten_retries(at, &range, fx);
         self.resume_after_load(now, fx);
         self.limit_read_letters(id.first, data.map_or(0, Bytes::len));
         here

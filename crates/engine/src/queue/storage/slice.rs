@@ -17,7 +17,7 @@ use bytes::Bytes;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-/// The messages of one block that were ready at one moment.
+/// The messages of one block that were ready, or waited for a delayed retry, at one moment.
 #[derive(Debug)]
 pub struct Slice {
     /// The position of the block's first record.
@@ -36,12 +36,13 @@ enum Content {
     PagedOut(ChunkId),
 }
 
-/// Consecutive ready messages with the same delivery history.
+/// Consecutive messages with the same delivery history.
 #[derive(Debug)]
 struct Run {
     positions: Range<u64>,
     redelivered: bool,
     returns: ReturnCounts,
+    delayed_until: Option<Timestamp>,
 }
 
 impl Queue {
@@ -51,15 +52,17 @@ impl Queue {
         self.levels.iter().map(|level| Seq::new(level.priority, level.visible())).collect()
     }
 
-    /// Returns the first block's worth of ready messages at or after `from` in scan order. `until`
-    /// is a result of [`Self::level_ends`]; messages that have arrived since are left out.
+    /// Returns the first block's worth of ready messages and delayed retries at or after `from` in
+    /// scan order. `until` is a result of [`Self::level_ends`]; messages that have arrived since
+    /// are left out.
     #[must_use]
     pub fn slice(&self, from: Seq, until: &[Seq]) -> Option<Slice> {
         let mut levels = self.levels.iter().filter(|level| level.priority <= from.level());
         levels.find_map(|level| {
             let end = until.iter().find(|end| end.level() == level.priority)?.index();
             let start = if level.priority == from.level() { from.index() } else { 0 };
-            first_slice(level, start..end.min(level.visible()), self.is_stream())
+            let listing = Listing { level, has_retries: self.n_delayed_retries() > 0 };
+            first_slice(listing, start..end.min(level.visible()), self.is_stream())
         })
     }
 
@@ -70,13 +73,32 @@ impl Queue {
     }
 }
 
-fn first_slice(level: &Level, mut range: Range<u64>, from_stream: bool) -> Option<Slice> {
+/// The messages of a level that a scan visits.
+#[derive(Clone, Copy)]
+struct Listing<'a> {
+    level: &'a Level,
+    /// Whether its delayed messages are retries, and not those of a delayed message exchange.
+    has_retries: bool,
+}
+
+impl Listing<'_> {
+    /// Returns the first ready part of `range`, or an earlier delayed retry with its due time.
+    fn first(self, range: Range<u64>) -> Option<(Range<u64>, Option<Timestamp>)> {
+        let delayed = self.level.first_delayed(&range).filter(|_| self.has_retries);
+        let ready = self.level.first_ready(range.start..delayed.map_or(range.end, |(at, _)| at));
+        let delayed = delayed.map(|(at, until)| (at..at + 1, Some(until)));
+        ready.map(|ready| (ready, None)).or(delayed)
+    }
+}
+
+fn first_slice(listing: Listing<'_>, mut range: Range<u64>, from_stream: bool) -> Option<Slice> {
+    let level = listing.level;
     loop {
         // The ready positions of a stream include holes.
-        let start = level.live_from(level.first_ready(range.clone())?.start)?;
+        let start = level.live_from(listing.first(range.clone())?.0.start)?;
         let mut slots = level.slots_from(start);
         let slot = slots.next()?;
-        let runs = ready_runs(level, start..range.end.min(slot.end()));
+        let runs = runs_of(listing, start..range.end.min(slot.end()));
         if runs.is_empty() {
             range.start = slot.end();
             continue;
@@ -93,19 +115,20 @@ fn first_slice(level: &Level, mut range: Range<u64>, from_stream: bool) -> Optio
     }
 }
 
-fn ready_runs(level: &Level, range: Range<u64>) -> Vec<Run> {
-    let (mut live, mut runs) = (Vec::new(), Vec::new());
+fn runs_of(listing: Listing<'_>, range: Range<u64>) -> Vec<Run> {
+    let (level, mut live, mut runs) = (listing.level, Vec::new(), Vec::new());
     level.live_parts(range, &mut live);
     for mut part in live {
-        while let Some(ready) = level.first_ready(part.clone()) {
+        while let Some((listed, delayed_until)) = listing.first(part.clone()) {
             let marks = level.marks.as_deref();
             let (end, redelivered) =
-                marks.map_or((ready.end, false), |marks| marks.redelivered(ready.clone()));
+                marks.map_or((listed.end, false), |marks| marks.redelivered(listed.clone()));
             let (end, returns) = marks.map_or_else(
                 || (end, ReturnCounts::default()),
-                |marks| marks.equal_returns(ready.start..end),
+                |marks| marks.equal_returns(listed.start..end),
             );
-            runs.push(Run { positions: ready.start..end, redelivered, returns });
+            let redelivered = redelivered || delayed_until.is_some();
+            runs.push(Run { positions: listed.start..end, redelivered, returns, delayed_until });
             part.start = end;
         }
     }
@@ -180,6 +203,7 @@ impl Slice {
                 returns: if self.from_stream { ReturnCounts::default() } else { run.returns },
                 arrived: stamped.map_or_else(|| self.arrived.clone(), |at| at..=at),
                 from_stream: self.from_stream,
+                delayed_until: run.delayed_until,
             }
         })
     }

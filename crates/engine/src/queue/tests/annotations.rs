@@ -9,7 +9,9 @@ use crate::queue::effects::Effects;
 use crate::queue::storage::annotations::{decode_reasons, encode_reason, reason_memory};
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::queue::{Settle, Settlement};
-use crate::settings::{DeadLetterStrategy, Deduplication, DelayedRetry, QueueSettings, RetryKind};
+use crate::settings::{
+    DeadLetterStrategy, Deduplication, DelayedRetry, Overflow, QueueSettings, RetryKind,
+};
 
 /// Returns a durable queue whose consumer 1 holds the messages 0 to `n - 1`.
 fn delivered(n: u64, set: impl FnOnce(&mut QueueSettings)) -> Bench {
@@ -133,4 +135,32 @@ fn annotations_apply_to_the_deliveries_of_an_earlier_leader() {
     assert_eq!((dead_letters(&mut bench), bench.ready()), (vec!["0: bad".to_owned()], 0));
     bench.tick(50);
     assert_eq!(bench.get(), Some(-1));
+}
+
+#[test]
+fn delayed_messages_count_towards_the_length_limit() {
+    let limited = |overflow| {
+        let mut bench = delivered(2, |it| (it.max_length, it.overflow) = (Some(3), overflow));
+        bench.cancel(1);
+        (0..2).for_each(|index| annotate(&mut bench, index, None, Some(50)));
+        bench.settle(1, 0, 2, Settlement::Requeue);
+        bench.publish(2..5);
+        assert!(bench.queue.flow().is_full);
+        (dead_letters(&mut bench), bench.get(), bench.get())
+    };
+    assert_eq!(limited(Overflow::RejectPublish), (vec![], Some(2), None));
+    assert_eq!(limited(Overflow::DropHead), (vec!["2".into(), "3".into()], Some(4), None));
+}
+
+#[test]
+fn late_delay_for_a_delayed_message_does_not_affect_its_next_requeue() {
+    let mut bench = delivered(1, |_| {});
+    for delay_ms in [50, 500] {
+        annotate(&mut bench, 0, None, Some(delay_ms));
+        bench.settle(1, 0, 1, Settlement::Requeue);
+    }
+    bench.tick(50);
+    assert_eq!(bench.take(1).len(), 1);
+    bench.settle(1, 0, 1, Settlement::Requeue);
+    assert_eq!(bench.take(1).len(), 1);
 }

@@ -11,7 +11,7 @@ use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use bytes::Bytes;
 
-/// Returns the position and number of each ready message. Redelivered ones are negative.
+/// Returns the position and number of each listed message. Redelivered ones are negative.
 pub(super) fn scan(queue: &Queue, disk: &Disk) -> Vec<(Seq, i64)> {
     let (mut from, ends, mut all) = (START, queue.level_ends(), Vec::new());
     while let Some(mut slice) = queue.slice(from, &ends) {
@@ -87,7 +87,7 @@ fn held_message_is_neither_delivered_nor_settled_by_clients() {
     bench.settle(0, 1, 1, Settlement::Requeue);
     bench.consume(spec(1));
     assert_eq!(bench.take_numbers(1), [1, 3]);
-    assert_eq!(bench.queue.delete_ready(&[Seq(0), Seq(1)], bench.now, &mut bench.fx), 0);
+    assert_eq!(bench.queue.delete_chosen(&[Seq(0), Seq(1)], bench.now, &mut bench.fx), 0);
     bench.queue.release_held(&[Seq(0), Seq(1)], bench.now, &mut bench.fx);
     assert_eq!(bench.take_numbers(1), [2]);
 }
@@ -97,10 +97,20 @@ fn pause_ends_a_hold_and_a_late_release_leaves_the_new_delivery_alone() {
     let mut bench = with_messages(3);
     bench.queue.hold(&[Seq(0), Seq(1)], bench.now, &mut bench.fx);
     bench.queue.pause();
-    assert_eq!(bench.queue.delete_ready(&[Seq(2)], bench.now, &mut bench.fx), 0);
+    assert_eq!(bench.queue.delete_chosen(&[Seq(2)], bench.now, &mut bench.fx), 0);
     bench.queue.set_delivery_enabled(true, bench.now, &mut bench.fx);
     assert_eq!(bench.get(), Some(-1));
     bench.queue.release_held(&[Seq(0)], bench.now, &mut bench.fx);
     assert_eq!(bench.queue.remove_held(&[Seq(0), Seq(1)], bench.now, &mut bench.fx), 1);
     assert_eq!((numbers(&bench), bench.queue.counts().unacked), (vec![-3], 1));
+}
+
+#[test]
+fn messages_of_a_delayed_exchange_are_neither_listed_nor_chosen() {
+    let delays_for = Some("later".into());
+    let mut bench = Bench::new(QueueSettings { delays_for, ..QueueSettings::default() });
+    bench.publish(1..3);
+    assert_eq!((bench.queue.counts().delayed, bench.queue.n_delayed_retries()), (2, 0));
+    assert_eq!(numbers(&bench), [0; 0]);
+    assert_eq!(bench.queue.delete_chosen(&[Seq(0)], bench.now, &mut bench.fx), 0);
 }

@@ -437,11 +437,56 @@ fn held_message_blocks_its_group_until_it_is_released_or_removed() {
     queue.publish("aabbcc");
     let Bench { queue: inner, now, fx } = &mut queue.bench;
     inner.hold(&[Seq(0), Seq(2)], *now, fx);
-    assert_eq!(inner.delete_ready(&[Seq(4)], *now, fx), 1);
+    assert_eq!(inner.delete_chosen(&[Seq(4)], *now, fx), 1);
     queue.consume(1, 0);
     assert_eq!(queue.take(1), [6]);
     let Bench { queue: inner, now, fx } = &mut queue.bench;
     inner.release_held(&[Seq(0)], *now, fx);
     assert_eq!(inner.remove_held(&[Seq(2)], *now, fx), 1);
     assert_eq!(queue.take(1), [1, 4]);
+}
+
+#[test]
+fn removing_a_delayed_retry_frees_its_group_once_that_is_durable() {
+    for is_purged in [true, false] {
+        let mut queue = Grouped::new(with_retry());
+        queue.publish("a");
+        queue.consume(1, 0);
+        assert_eq!(queue.take(1), [1]);
+        queue.settle(1, 1, Settlement::Requeue);
+        let Bench { queue: inner, now, fx } = &mut queue.bench;
+        let n = if is_purged { inner.purge(fx) } else { inner.delete_chosen(&[Seq(0)], *now, fx) };
+        assert_eq!((n, inner.n_messages(), inner.next_deadline()), (1, 0, None));
+        queue.publish("a");
+        assert_eq!(queue.take(1), [0; 0]);
+        queue.sync();
+        assert_eq!(queue.take(1), [2]);
+        queue.restart();
+        assert_eq!(queue.bench.queue.n_messages(), 1);
+    }
+}
+
+#[test]
+fn delayed_retry_expires_on_time_and_frees_its_group() {
+    for is_paged_out in [false, true] {
+        let mut queue = Grouped::new(QueueSettings { dead_letter: dead_letter(), ..with_retry() });
+        let large = Draft { len: 300_000, ..Draft::default() };
+        let expires_at = Some(queue.bench.now.0 + RETRY_MS / 2);
+        queue.publish_like("a", Draft { expires_at, ..large });
+        queue.publish_like("a", large);
+        queue.consume(1, 0);
+        assert_eq!(queue.take(1), [1]);
+        if is_paged_out {
+            queue.page_out();
+            assert!(queue.bench.queue.levels[0].needs_load(0));
+        }
+        queue.settle(1, 1, Settlement::Requeue);
+        assert_eq!(queue.take(1), [0; 0]);
+        queue.bench.tick(RETRY_MS / 2 - 1);
+        assert_eq!(queue.bench.queue.counts().delayed, 1);
+        queue.bench.tick(1);
+        assert_eq!(queue.bench.deaths(), [(1, "expired")]);
+        queue.sync();
+        assert_eq!(queue.take(1), [2]);
+    }
 }

@@ -45,11 +45,20 @@ pub(super) struct Message {
     pub(super) op: u64,
     pub(super) state: State,
     pub(super) group: Option<u8>,
-    /// Whether it was settled or delivered without an ack, and that is not durable yet.
+    /// Whether it has left while it blocked its group, and that is not durable yet.
     pub(super) is_settling: bool,
 }
 
 impl Message {
+    fn is_delayed(&self) -> bool {
+        matches!(self.state, State::Delayed(_))
+    }
+
+    /// Whether it is ready or delayed.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.state == State::Ready || self.is_delayed()
+    }
+
     pub(super) fn is_live(&self) -> bool {
         matches!(
             self.state,
@@ -333,7 +342,11 @@ impl Model {
         (n, bytes.min(n * each))
     }
 
-    /// Returns the count and bytes that the length limits apply to.
+    fn delayed(&self) -> (u64, u64) {
+        self.sum(|state| matches!(state, State::Delayed(_)))
+    }
+
+    /// Returns the count and bytes of the ready messages that the length limits apply to.
     fn length(&self, claimed_hidden: (u64, u64)) -> (u64, u64) {
         let (n, bytes) = self.sum(|state| state == State::Ready);
         (n.saturating_sub(claimed_hidden.0), bytes.saturating_sub(claimed_hidden.1))
@@ -341,6 +354,7 @@ impl Model {
 
     fn fits(&self, message: &Message, claimed_hidden: (u64, u64)) -> bool {
         let (n, bytes) = self.length(claimed_hidden);
+        let (n, bytes) = (n + self.delayed().0, bytes + self.delayed().1);
         self.settings.max_length.is_none_or(|max| n < max)
             && self.settings.max_length_bytes.is_none_or(|max| bytes + message.bytes <= max)
     }
@@ -349,11 +363,12 @@ impl Model {
         if self.settings.overflow != Overflow::DropHead {
             return;
         }
-        let claimed_hidden = self.claimed_hidden();
+        let (claimed_hidden, (n_delayed, delayed_bytes)) = (self.claimed_hidden(), self.delayed());
+        let max_n = self.settings.max_length.map(|max| max.saturating_sub(n_delayed));
+        let max_bytes = self.settings.max_length_bytes.map(|max| max.saturating_sub(delayed_bytes));
         loop {
             let (n, bytes) = self.length(claimed_hidden);
-            let over = self.settings.max_length.is_some_and(|max| n > max)
-                || self.settings.max_length_bytes.is_some_and(|max| bytes > max);
+            let over = max_n.is_some_and(|max| n > max) || max_bytes.is_some_and(|max| bytes > max);
             let head = (0..=u8::MAX).rev().find_map(|level| self.head_of(level));
             match head {
                 Some(at) if over => self.die(at, State::Dropped, DeathReason::MaxLength),
@@ -574,6 +589,7 @@ impl Model {
                     self.die(at, State::OverLimit, DeathReason::DeliveryLimit);
                 } else {
                     let due = message.requeue_at.take().filter(|at| *at > now);
+                    let due = due.map(|due| due.min(message.expires.unwrap_or(due)));
                     message.state = due.map_or(State::Ready, State::Delayed);
                     message.redelivered = true;
                 }
@@ -591,7 +607,8 @@ impl Model {
         }
         for id in ids {
             let message = self.message(*id);
-            (message.state, message.is_settling) = (state, state == State::Acked);
+            let is_settling = state == State::Acked || message.is_delayed();
+            (message.state, message.is_settling) = (state, is_settling);
         }
         if let Some(groups) = self.groups.as_mut().filter(|_| state == State::Acked) {
             groups.is_paused |= groups.has_started && groups.has_log;
@@ -605,8 +622,8 @@ impl Model {
 
     pub(super) fn purge(&mut self) -> u64 {
         let mut n = 0;
-        for message in self.messages.iter_mut().filter(|m| m.state == State::Ready) {
-            message.state = State::Purged;
+        for message in self.messages.iter_mut().filter(|m| m.is_waiting()) {
+            (message.state, message.is_settling) = (State::Purged, message.is_delayed());
             n += 1;
         }
         n

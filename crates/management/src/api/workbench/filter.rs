@@ -18,7 +18,7 @@ const CONDITIONS_MAX: usize = 32;
 const TEXT_BYTES_MAX: usize = 8192;
 
 const KEYS: &str = "headers, properties, routing_key, exchange, died_in, reason, \
-                    dead_letter_reason, older_than, newer_than, body, json";
+                    dead_letter_reason, older_than, newer_than, delayed, body, json";
 
 /// Returns the value of a property as text, if it is set.
 type Property = for<'a> fn(Properties<'a>) -> Option<Cow<'a, [u8]>>;
@@ -59,6 +59,7 @@ enum Condition {
     DeadLetterReason(String),
     NotAfter(Timestamp),
     After(Timestamp),
+    Delayed(bool),
     Body(Box<Finder<'static>>),
     Json(JsonPath, Option<String>),
 }
@@ -124,6 +125,9 @@ impl Condition {
             "dead_letter_reason" => Self::DeadLetterReason(text()?.to_owned()),
             "older_than" => Self::NotAfter(ago()?),
             "newer_than" => Self::After(ago()?),
+            "delayed" => {
+                Self::Delayed(value.as_bool().ok_or_else(|| invalid("delayed is not a boolean"))?)
+            }
             "body" => Self::Body(Box::new(Finder::new(text()?).into_owned())),
             "headers" | "properties" | "json" => {
                 return Err(invalid(&format!("{key} is not an object")));
@@ -170,6 +174,7 @@ impl Condition {
                 record.exchange() == name.as_bytes()
                     || message.death().is_some_and(|death| death.exchange == name.as_bytes())
             }
+            Self::Delayed(is_delayed) => message.delayed_until.is_some() == *is_delayed,
             Self::DiedIn(queue) => message.death().is_some_and(|death| death.queue == queue),
             Self::Reason(reason) => message.death().is_some_and(|death| death.reason == reason),
             Self::DeadLetterReason(reason) => {
@@ -268,6 +273,7 @@ pub(super) mod tests {
             returns: ReturnCounts::default(),
             arrived: Timestamp(900_000)..=Timestamp(950_000),
             from_stream: false,
+            delayed_until: None,
         })
     }
 

@@ -2,8 +2,8 @@
 
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::view::Registry;
-use leveret_engine::{Annotation, Delivery, QueueId, Reason, Settlement};
-use leveret_frontend::Broker;
+use leveret_engine::{Annotation, BrokerError, Delivery, QueueId, Reason, Settlement};
+use leveret_frontend::{Answer, Broker, Call};
 
 use super::{text, wait_for_leader, wait_in_sync};
 use crate::testing::amqp::Amqp;
@@ -75,6 +75,53 @@ fn reason_reaches_the_dead_letter_from_any_node() {
         settle(&mut world, &mut client, (queue, &delivery), Settlement::Reject);
         assert_dead_letter_has_the_reason(&mut world, dead);
     }
+}
+
+#[test]
+fn delayed_message_refuses_a_delete_if_empty_until_it_is_purged_on_all_replicas() {
+    for machine in 0..2 {
+        let (mut world, queue, _) = queues();
+        let mut client = consumer(&mut world, machine, queue);
+        let delivery = deliver(&mut world, &mut client, queue);
+        settle(&mut world, &mut client, (queue, &delivery), Settlement::Requeue);
+        let meta = world.node(machine).unwrap().state().queue_meta(queue).unwrap();
+        let mut operator = Client::new(world.node(machine).unwrap(), world.time());
+        let mut ask = |world: &mut World, call| {
+            operator.call(call);
+            world.run_until("a response", |_| operator.has_response());
+            operator.answer()
+        };
+        let delete = || Call::DeleteQueue { queue: meta.clone(), if_unused: false, if_empty: true };
+        let refusal = ask(&mut world, delete());
+        assert!(matches!(refusal, Answer::Deleted(Err(BrokerError::NotEmpty(_)))), "{refusal:?}");
+        assert!(matches!(ask(&mut world, Call::Purge { queue }), Answer::Purged(Ok(1))));
+        world.run_for(1000);
+        for replica in 0..3 {
+            let cell = world.node(replica).unwrap().state().queues().get(queue).unwrap();
+            assert_eq!(cell.queue.lock().n_messages(), 0);
+        }
+        assert!(matches!(ask(&mut world, delete()), Answer::Deleted(Ok(0))));
+    }
+}
+
+#[test]
+fn annotation_applies_to_a_settlement_in_one_batch_with_a_publish() {
+    let mut world = World::new(3, 331);
+    let queue = world.declare(0, "main");
+    let node = world.node(0).unwrap().clone();
+    let mut client = Amqp::connect(&node, world.time());
+    client.publish("", "main", &[]);
+    client.method(1, (60, 70), b"\0\0\x04main\0");
+    client.flush(world.time());
+    assert_eq!(client.n_received, 1);
+    let cell = node.state().queues().get(queue).unwrap();
+    let position = cell.queue.lock().unacked_ranges()[0].first;
+    let annotation = Annotation { reason: None, delay_ms: Some(DELAY_MS) };
+    Client::new(&node, world.time()).broker(|broker| broker.annotate(queue, position, annotation));
+    client.method(1, (60, 90), &[0, 0, 0, 0, 0, 0, 0, 1, 1]);
+    client.publish("", "main", &[]).flush(world.time());
+    let counts = cell.queue.lock().counts();
+    assert_eq!((counts.ready, counts.delayed), (1, 1));
 }
 
 #[test]

@@ -3,8 +3,10 @@
 use super::Broker;
 use super::job::{Job, Plan};
 use leveret_engine::browse::{BrowsedMessage, MessageId, has_deduplication_key};
-use leveret_engine::dead_letter::Death;
-use leveret_engine::view::{Properties, Redrive, RedriveFailure, Scan, WorkbenchError};
+use leveret_engine::dead_letter::{Death, may_come_from};
+use leveret_engine::view::{
+    Properties, Redrive, RedriveFailure, Registry as _, Scan, WorkbenchError,
+};
 use leveret_engine::{BrokerError, QueueMeta, Seq, Timestamp};
 use leveret_frontend::encode_address;
 use std::ops::ControlFlow;
@@ -117,6 +119,7 @@ impl Selector {
         let target = name
             .ok_or_else(|| "not a dead letter: no x-death header".to_owned())
             .and_then(|name| self.find_target(name, last_target))
+            .and_then(|target| self.check_movable(message, target))
             .and_then(|target| self.check_not_duplicate(target, properties, death));
         let target = match target {
             Ok(target) if request.dry_run => return self.job.note_counted(seq, Some(&target.name)),
@@ -152,6 +155,33 @@ impl Selector {
             return Err(BrokerError::ReservedName(target.resource()).explain());
         }
         Ok(Arc::clone(last.insert(target)))
+    }
+
+    /// Fails for a delayed retry, and if only an unconfirmed `x-death` names the target.
+    fn check_movable(
+        &self,
+        message: &BrowsedMessage<'_>,
+        target: Arc<QueueMeta>,
+    ) -> Result<Arc<QueueMeta>, String> {
+        if message.delayed_until.is_some() {
+            return Err("it waits for a delayed retry, and can only be exported or deleted".into());
+        }
+        let mut is_confirmed = self.job.plan().request.to.is_some();
+        if !is_confirmed {
+            self.broker.node.with_topology(&mut |topology| {
+                let vhost = topology.vhost(&target.vhost);
+                is_confirmed =
+                    vhost.is_some_and(|it| may_come_from(&message.record, &target.name, it));
+            });
+        }
+        if is_confirmed {
+            return Ok(target);
+        }
+        Err(format!(
+            "its x-death header names queue '{}', but no dead-letter route leads here from that \
+             queue; if the header is genuine, name the target with --to",
+            target.name
+        ))
     }
 
     /// Fails if the target may still remember this very message. It would confirm the copy and drop

@@ -144,20 +144,41 @@ impl Publisher {
             self.n_published += 1;
             pending.push((self.n_published, copy));
         }
-        let confirms = async {
-            while !pending.is_empty() {
-                let confirm = self.session.next_confirm().await.map_err(refused)?;
-                let covered = pending.extract_if(.., |(tag, _)| confirm.covers(*tag));
-                answered.extend(covered.map(|(_, copy)| (copy, confirm)));
-            }
-            Ok(())
-        };
-        tokio::time::timeout(CONFIRM_TIMEOUT, confirms).await.unwrap_or_else(|_| {
-            let text = "the queues did not confirm within a minute; the unconfirmed messages stay, \
-                        and their copies may still arrive";
-            Err(WorkbenchError::Unavailable(text.to_owned()))
-        })
+        await_confirms(&mut self.session, pending, answered).await
     }
+}
+
+/// A source of publisher confirms.
+trait Confirms {
+    async fn next(&mut self) -> Result<Confirmation, AdminError>;
+}
+
+impl Confirms for InternalSession {
+    async fn next(&mut self) -> Result<Confirmation, AdminError> {
+        self.next_confirm().await
+    }
+}
+
+/// Moves each of the `pending` publishes, which come with their tags, to `answered` when it is
+/// confirmed or nacked. Fails after [`CONFIRM_TIMEOUT`].
+async fn await_confirms<T>(
+    source: &mut impl Confirms,
+    mut pending: Vec<(u64, T)>,
+    answered: &mut Vec<(T, Confirmation)>,
+) -> Result<(), WorkbenchError> {
+    let confirms = async {
+        while !pending.is_empty() {
+            let confirm = source.next().await.map_err(refused)?;
+            let covered = pending.extract_if(.., |(tag, _)| confirm.covers(*tag));
+            answered.extend(covered.map(|(_, copy)| (copy, confirm)));
+        }
+        Ok(())
+    };
+    tokio::time::timeout(CONFIRM_TIMEOUT, confirms).await.unwrap_or_else(|_| {
+        let text = "the queues did not confirm within a minute; the unconfirmed messages stay, \
+                    and their copies may still arrive";
+        Err(WorkbenchError::Unavailable(text.to_owned()))
+    })
 }
 
 /// Records the answers, and returns the positions of the messages whose copies were accepted.
@@ -247,4 +268,48 @@ async fn after_pause<T>(
 
 fn refused(error: AdminError) -> WorkbenchError {
     WorkbenchError::Refused(error.text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+    use tokio::sync::mpsc;
+    use tokio::time::timeout;
+
+    const MARGIN: Duration = Duration::from_millis(500);
+
+    impl Confirms for mpsc::Receiver<Confirmation> {
+        async fn next(&mut self) -> Result<Confirmation, AdminError> {
+            Ok(self.recv().await.unwrap())
+        }
+    }
+
+    /// Returns the output of a future that must end after `wait`, and not sooner.
+    async fn ends_after<T>(wait: Duration, future: impl Future<Output = T>) -> T {
+        let mut future = std::pin::pin!(future);
+        assert!(timeout(wait - MARGIN, &mut future).await.is_err(), "it ends too soon");
+        timeout(2 * MARGIN, future).await.expect("it ends in time")
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_for_confirms_ends_after_a_minute_and_keeps_the_answers_so_far() {
+        let ((sender, mut confirms), mut answered) = (mpsc::channel(1), Vec::new());
+        let ack = Confirmation::Ack { tag: 2, multiple: false };
+        sender.send(ack).await.unwrap();
+        let waiting = await_confirms(&mut confirms, vec![(1, 'a'), (2, 'b')], &mut answered);
+        let error = ends_after(Duration::from_secs(60), waiting).await.unwrap_err();
+        assert!(error.to_string().contains("did not confirm"), "{error}");
+        assert_eq!(answered, [('b', ack)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn job_waits_fifteen_seconds_for_a_paused_queue() {
+        let paused = || Err::<(), _>(WorkbenchError::Paused);
+        assert_eq!(ends_after(Duration::from_secs(15), after_pause(paused)).await, paused());
+        let n_attempts = Cell::new(0);
+        let resumes =
+            || if n_attempts.replace(n_attempts.get() + 1) < 3 { paused() } else { Ok(()) };
+        assert_eq!((after_pause(resumes).await, n_attempts.get()), (Ok(()), 4));
+    }
 }

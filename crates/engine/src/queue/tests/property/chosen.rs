@@ -32,9 +32,9 @@ fn pick(candidates: &mut Vec<(Seq, u64)>, bits: u16) -> (Vec<Seq>, Vec<u64>) {
 }
 
 impl Harness {
-    /// Checks that a scan finds the model's deliverable messages, in order and with their flags.
+    /// Checks that a scan finds the deliverable and delayed messages in order, with their flags.
     pub(super) fn check_scan(&self) {
-        let is_shown = |it: &&Message| it.state == State::Ready && it.op <= self.model.visible_op;
+        let is_shown = |it: &&Message| it.is_waiting() && it.op <= self.model.visible_op;
         let mut expected: Vec<_> = self.model.messages.iter().filter(is_shown).collect();
         expected.sort_by_key(|message| Reverse(message.level));
         let signed = |it: &&Message| if it.redelivered { -(it.id as i64) } else { it.id as i64 };
@@ -49,20 +49,24 @@ impl Harness {
         let (numbers, state) = match step {
             Chosen::Delete(bits) => {
                 let (mut seqs, numbers) = pick(&mut ready, bits);
-                // Messages that are not ready must stay.
+                // Outstanding messages must stay.
                 seqs.extend(
                     self.taken.iter().map(|it| it.1).chain(self.held.iter().map(|it| it.0)),
                 );
-                let n = self.queue.delete_ready(&seqs, now, &mut self.fx);
+                let n = self.queue.delete_chosen(&seqs, now, &mut self.fx);
                 assert_eq!(n, numbers.len() as u64);
                 (numbers, State::Purged)
             }
             Chosen::Hold(bits) => {
-                let (seqs, numbers) = pick(&mut ready, bits);
+                let (chosen, numbers) = pick(&mut ready, bits);
+                // Delayed messages cannot be held.
+                let (seqs, numbers): (Vec<_>, Vec<_>) = std::iter::zip(chosen.clone(), numbers)
+                    .filter(|(_, number)| self.model.message(*number).state == State::Ready)
+                    .unzip();
                 if seqs.is_empty() {
                     return;
                 }
-                assert_eq!(self.queue.hold(&seqs, now, &mut self.fx).len(), seqs.len());
+                assert_eq!(self.queue.hold(&chosen, now, &mut self.fx).len(), seqs.len());
                 self.held.extend(seqs.into_iter().zip(numbers.iter().copied()));
                 (numbers, State::Held)
             }

@@ -29,6 +29,8 @@ struct Operator {
     ids: HashMap<usize, Vec<MessageId>>,
     /// The queue in which the ledger tracks each message: for a dead letter, its source.
     origins: HashMap<MessageId, usize>,
+    /// Whether the last scan that showed a message found it delayed.
+    is_delayed: HashMap<MessageId, bool>,
     holds: Vec<Hold>,
     n_removed: u64,
 }
@@ -93,7 +95,7 @@ impl Operator {
         }
     }
 
-    /// Returns the id and number of each ready message, or of the selected ones.
+    /// Returns the id and number of each ready or delayed message, or of the selected ones.
     fn scan(
         &mut self,
         scene: &Scene,
@@ -108,6 +110,7 @@ impl Operator {
             let index = |name| scene.plan.queues.iter().position(|it| it.name == name);
             let origin = message.death().and_then(|death| index(death.queue));
             self.origins.insert(message.id(), origin.unwrap_or(queue));
+            self.is_delayed.insert(message.id(), message.delayed_until.is_some());
             seen.push((message.id(), scene.ledger.number(message.record.body().bytes())));
             ControlFlow::Continue(())
         });
@@ -128,7 +131,7 @@ impl Operator {
         let random = &mut scene.world.random;
         let ids = Vec::from_iter(self.ids[&queue].choose_multiple(random, 3).copied());
         let deletes = random.random();
-        let messages = self.scan(scene, machine, (queue, id), Some(&ids)).unwrap();
+        let mut messages = self.scan(scene, machine, (queue, id), Some(&ids)).unwrap();
         let Some(era) = messages.first().map(|(message, _)| message.cursor.era) else { return };
         let chosen = Vec::from_iter(messages.iter().map(|(it, _)| it.cursor.seq));
         let (node, now) = (Arc::clone(scene.world.running(machine).unwrap()), scene.world.time());
@@ -141,8 +144,9 @@ impl Operator {
                 .for_each(|(it, number)| scene.ledger.removed((self.origins[it], *number)));
             self.n_removed += n;
         } else if let Ok(held) = node.browser().hold((id, era), &chosen, now) {
+            messages.retain(|(it, _)| !self.is_delayed[it]);
             trace!(scene, "machine {machine} holds {messages:?} in queue {queue}");
-            assert_eq!(held.len(), chosen.len());
+            assert_eq!(held.len(), messages.len());
             messages.iter().for_each(|(_, number)| scene.ledger.held((queue, *number)));
             self.holds.push(Hold { machine, node: Arc::downgrade(&node), queue, id, messages });
         }
