@@ -24,6 +24,7 @@ mod http;
 mod http_memory;
 mod kill;
 mod limits;
+mod links;
 mod local_safety;
 mod memory;
 mod migrate;

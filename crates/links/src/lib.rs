@@ -11,8 +11,11 @@ mod error;
 pub mod federation;
 mod host;
 mod link;
+pub mod placement;
+pub mod plan;
 pub mod shovel;
 mod status;
+pub mod supervisor;
 #[cfg(test)]
 mod testing;
 pub mod transfer;

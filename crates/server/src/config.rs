@@ -23,6 +23,7 @@ mod plugins;
 mod rabbitmq;
 pub(crate) mod reference;
 pub(crate) mod reload;
+mod shovels;
 pub(crate) mod tls;
 mod traces;
 mod unsupported;
@@ -51,6 +52,7 @@ pub use network::Network;
 pub use new_vhosts::{NewLimits, NewPolicy, NewUser, NewVhosts};
 pub use oauth2::{OAuth2, OAuthProvider, ResourceServer};
 pub use password_hashing::PasswordHashing;
+pub use shovels::ShovelSettings;
 pub use tls::{CrlCheck, ListenerTls, SanLogin, SanType};
 pub use traces::Traces;
 pub use values::{ByteSize, MemoryWatermark, Secret};
@@ -104,6 +106,10 @@ pub struct Config {
     pub definitions: Definitions,
     /// Limits, operator policies and users to apply to each newly created vhost.
     pub new_vhosts: NewVhosts,
+    /// Static shovels by name, such as `[shovels.orders]`, each with the keys of a shovel parameter
+    /// and optionally `src-declarations` and `dest-declarations`. They run on every node that
+    /// defines them. In `advanced.config`: the setting `shovels` of `rabbitmq_shovel`.
+    pub shovels: BTreeMap<String, ShovelSettings>,
     /// Broker-wide limits on the number of objects. Creating an object beyond a limit fails.
     pub limits: Limits,
     /// Clustering. `leveret cluster init` creates a cluster and `leveret cluster join` joins one;
@@ -130,6 +136,7 @@ impl Config {
     pub fn without_secrets(&self) -> Self {
         let mut masked = self.clone();
         masked.auth.http.redact();
+        masked.shovels.values_mut().for_each(ShovelSettings::redact);
         formation::mask_secrets(&mut masked.cluster_formation);
         let secrets = [
             &mut masked.amqp.tls.password,

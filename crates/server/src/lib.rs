@@ -10,6 +10,7 @@
 //! | [`storage`] | the data directory and the message store's threads |
 //! | `cluster` | cluster membership, discovery and graceful stop |
 //! | `admin` | the management API's backend and the control socket |
+//! | `links` | runs shovels and federation links, and connects them to the node |
 //! | [`monitor`] | alarms, timers, logging, trace export and the event webhook |
 //! | `auth` | the chain of authentication backends, with the HTTP, LDAP and cache backends |
 //! | `doctor` | reports how a RabbitMQ deployment would run on leveret |
@@ -31,6 +32,7 @@ mod doctor;
 mod erlang;
 #[cfg(test)]
 mod generated_docs;
+mod links;
 pub mod monitor;
 pub mod net;
 mod oauth2;

@@ -21,6 +21,7 @@ use crate::clock::Clock;
 use crate::cluster::mutual_tls::MutualTls;
 use crate::cluster::{GracefulStop, Maintenance, MajorityWatch};
 use crate::config::Config;
+use crate::links::LinkService;
 use crate::net::listener::accept::ConnectionSlots;
 use crate::net::tls::Acceptors;
 use crate::oauth2::Keys;
@@ -81,6 +82,7 @@ pub struct Server {
     stopping: Option<GracefulStop>,
     majority: Arc<MajorityWatch>,
     maintenance: Arc<Maintenance>,
+    links: LinkService,
     /// The stores are declared before `data_dir`, so that they close before its lock is released.
     storage: Storage,
     raft: metadata::RaftHandle,
@@ -213,6 +215,8 @@ impl Server {
     /// of connections that did not close within the timeout.
     pub async fn shutdown(mut self) -> usize {
         self.accepting.shutdown().await;
+        // Links settle their messages in flight while their queues are still served here.
+        self.links.shutdown().await;
         if let Some(stopping) = &self.stopping {
             stopping.drain().await;
         }

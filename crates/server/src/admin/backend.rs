@@ -9,7 +9,8 @@ use leveret_engine::auth::{LoginRequest, LoginResult, User};
 use leveret_engine::command::Outcome;
 use leveret_engine::view::{
     AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, BoxFuture,
-    DeleteConditions, JobScope, Proposer, PutMessage, Redrive, RedriveView, Registry, Workbench,
+    DeleteConditions, JobScope, Links, Proposer, PutMessage, Redrive, RedriveView, Registry,
+    Workbench,
 };
 use leveret_engine::{AuthError, BrokerError, Command, ConnectionId, QueueId, Timestamp};
 use leveret_node::Node;
@@ -35,6 +36,7 @@ pub(crate) struct AdminBackend {
     pub(crate) node: Arc<Node>,
     pub(crate) clock: Arc<Clock>,
     workbench: Arc<NodeWorkbench>,
+    links: Arc<dyn Links>,
     vhost_defaults: VhostDefaults,
     message_bytes_max: usize,
 }
@@ -44,6 +46,7 @@ impl AdminBackend {
         node: Arc<Node>,
         clock: Arc<Clock>,
         store: &Arc<dyn MessageStore>,
+        links: Arc<dyn Links>,
         config: &Config,
     ) -> Self {
         let (store, frame_max) = (Arc::downgrade(store), config.amqp.frame_max);
@@ -53,6 +56,7 @@ impl AdminBackend {
             node,
             clock,
             workbench: Arc::new(workbench),
+            links,
             vhost_defaults: VhostDefaults::new(config),
             message_bytes_max,
         }
@@ -228,6 +232,10 @@ impl Proposer for AdminBackend {
 
     fn workbench(&self) -> Option<Arc<dyn Workbench>> {
         Some(Arc::clone(&self.workbench) as _)
+    }
+
+    fn links(&self) -> Option<Arc<dyn Links>> {
+        Some(Arc::clone(&self.links))
     }
 
     fn now(&self) -> Timestamp {

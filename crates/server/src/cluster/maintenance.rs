@@ -148,7 +148,8 @@ impl Maintenance {
     fn close_clients(&self) -> u64 {
         let mut clients = self.node.connections();
         clients.retain(|client| self.is_on() && &*client.peer != INTERNAL_PEER);
-        for client in &clients {
+        // Links close their own connections, after they have settled the messages in flight.
+        for client in clients.iter().filter(|client| !crate::links::is_link(&client.peer)) {
             self.node.close_connection(client.id, CLOSE_TEXT);
         }
         clients.len() as u64

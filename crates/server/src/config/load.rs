@@ -551,6 +551,7 @@ fn validate(config: &Config) -> Result<(), ConfigError> {
     let unusable =
         |key, reason: &str| Err(ConfigError::Unusable { key, reason: reason.to_owned() });
     super::tls::validate(config)?;
+    super::shovels::validate(config)?;
     if !config.amqp.trusted_proxies.is_empty() && !config.amqp.proxy_protocol {
         return unusable("amqp.trusted_proxies", "requires amqp.proxy_protocol = true");
     }

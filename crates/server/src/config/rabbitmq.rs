@@ -18,6 +18,7 @@ mod lines;
 mod new_vhosts;
 mod oauth2;
 mod settings;
+mod shovels;
 mod terms;
 mod tls;
 
@@ -84,7 +85,8 @@ pub(super) fn read(
     arguments.iter().try_for_each(|argument| reader.add_argument(argument))?;
 
     let Reader { settings, mut found, .. } = reader;
-    let translated = translate(&settings, memory_total)?;
+    let mut translated = translate(&settings, memory_total)?;
+    translated.table.extend(std::mem::take(&mut found.table));
     found.restrictions = restrictions(&settings, &translated.without_effect);
     found.without_effect.splice(..0, translated.without_effect);
     Ok(Translated { table: translated.table, ..found })
@@ -137,12 +139,27 @@ impl Reader<'_> {
         let entries = erlang::parse_config(&file.text)
             .map_err(|error| origin(error.line).error(error.to_string()))?;
         for erlang::Entry { application, name, value, line } in entries {
-            match terms::key_of(&application, &name) {
-                Some(key) => terms::apply(&mut self.settings, &key, &value, &origin(line))?,
+            match key_of(&application, &name) {
+                Some(key) => self.add_term(&key, &value, &origin(line))?,
                 None => self.found.without_effect.push(format!("{application}.{name}")),
             }
         }
         self.found.files.push(file.path);
+        Ok(())
+    }
+
+    /// Replaces a setting, which is a result of [`key_of`].
+    fn add_term(
+        &mut self,
+        key: &str,
+        term: &erlang::Term,
+        origin: &Origin,
+    ) -> Result<(), ConfigError> {
+        if key != shovels::SETTING {
+            return terms::apply(&mut self.settings, key, term, origin);
+        }
+        let all = shovels::convert(term, &mut self.found.without_effect);
+        self.found.table.insert("shovels".to_owned(), all.map_err(|it| origin.error(it))?.into());
         Ok(())
     }
 
@@ -159,7 +176,7 @@ impl Reader<'_> {
         };
         let origin = Origin::variable(variable);
         for pair in words.chunks(2) {
-            let Some(key) = terms::key_of(application, &pair[0]) else {
+            let Some(key) = key_of(application, &pair[0]) else {
                 self.found.without_effect.push(format!("{application}.{}", pair[0]));
                 continue;
             };
@@ -168,12 +185,19 @@ impl Reader<'_> {
                 origin.error(format!("{flag} expects pairs of a name and an Erlang term"))
             })?;
             if !self.found.from_arguments.contains(&key) {
-                terms::apply(&mut self.settings, &key, &term, &origin)?;
+                self.add_term(&key, &term, &origin)?;
                 self.found.from_arguments.push(key);
             }
         }
         Ok(())
     }
+}
+
+/// Returns the key of an application's setting, if it can matter. Static shovels have no
+/// `rabbitmq.conf` keys.
+fn key_of(application: &str, name: &str) -> Option<String> {
+    let full_name = Some(format!("{application}.{name}"));
+    full_name.filter(|it| it == shovels::SETTING).or_else(|| terms::key_of(application, name))
 }
 
 fn translate(settings: &Settings, memory_total: Option<u64>) -> Result<Translated, ConfigError> {

@@ -19,7 +19,7 @@ use tracing::{info, warn};
 
 /// The keys and sections that take effect without a restart. Connection settings apply to new
 /// connections.
-const RELOADABLE: [&str; 27] = [
+const RELOADABLE: [&str; 28] = [
     "log.level",
     "tls",
     "amqp.tls",
@@ -47,6 +47,7 @@ const RELOADABLE: [&str; 27] = [
     "ignore_unsupported",
     "management.proxy_protocol",
     "management.trusted_proxies",
+    "shovels",
 ];
 
 /// The reason why a reload changed nothing.

@@ -27,7 +27,7 @@ use leveret_frontend::{ConnectionEnd, Protocol};
 use leveret_node::{ClientSession, Endpoints, Node, OutputState};
 use leveret_protocol::Connection;
 use socket2::SockRef;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::rustls::ServerConnection;
@@ -110,6 +110,8 @@ impl Transport for TcpStream {
     }
 }
 
+impl Transport for DuplexStream {}
+
 impl Transport for Socket {
     fn look(&self, room: &mut [u8]) -> Option<usize> {
         read_directly(self.io(), room)
@@ -185,42 +187,29 @@ pub async fn serve_protocol<P: Protocol, S: Transport>(
     let clock = Arc::clone(&context.clock);
     let (client, endpoints) = peer.describe();
     let session = span.in_scope(|| context.node.open_session::<P>(client, endpoints, clock.now()));
-    let mut task = Task {
-        stream,
-        send_timer: SendTimer::new(session.send_timeout_ms()),
-        session,
-        clock,
-        pending: Vec::new(),
-        has_pending_frames: false,
-        unflushed: false,
-        timer: Deadline::default(),
-        lingers_until: None,
-        handshake: Some(SpanFields::default()),
-        busy: false,
+    let mut task = Task::new(stream, session, clock);
+    let end = task.run(Some(&peer), &span).await;
+    task.finish(&end, &span).await;
+    span.in_scope(|| log_end(&peer, task.session.protocol(), &end));
+}
+
+/// Serves a client within this process, which does its own logging. The connection also ends when
+/// `hang_up` completes, because a blocked session does not read the end of the stream.
+pub(crate) async fn serve_in_process(
+    stream: DuplexStream,
+    session: ClientSession<Connection>,
+    clock: Arc<Clock>,
+    span: Span,
+    hang_up: impl Future<Output = ()>,
+) {
+    let mut task = Task::new(stream, session, clock);
+    // The client may be waiting for this thread, and stops reading while its destination is blocked.
+    (task.may_spin, task.send_timer) = (false, SendTimer::new(None));
+    let end = tokio::select! {
+        end = task.run(None, &span) => end,
+        () = hang_up => End::Closed,
     };
-    let end = poll_fn(|cx| {
-        // Entered once per poll, however many messages the poll handles.
-        let _entered = span.enter();
-        // A panic closes only this connection.
-        catch_unwind(AssertUnwindSafe(|| task.poll(&peer, &span, cx)))
-            .unwrap_or(Poll::Ready(End::Panicked))
-    })
-    .await;
-    if matches!(end, End::Eof | End::Io(_)) {
-        let finish = poll_fn(|cx| {
-            let _entered = span.enter();
-            let finish = || task.session.finish_input(task.clock.now(), cx.waker());
-            let is_done = catch_unwind(AssertUnwindSafe(finish)).unwrap_or(true);
-            if is_done { Poll::Ready(()) } else { Poll::Pending }
-        });
-        _ = timeout(Duration::from_millis(BUFFERED_INPUT_WAIT_MS), finish).await;
-    }
-    let _entered = span.enter();
-    let now = task.clock.now();
-    if catch_unwind(AssertUnwindSafe(|| task.session.disconnect(now))).is_err() {
-        error!(client = %peer.remote, "panic while releasing the resources of a connection");
-    }
-    log_end(&peer, task.session.protocol(), &end);
+    task.finish(&end, &span).await;
 }
 
 /// The reason why the task ended.
@@ -256,10 +245,58 @@ struct Task<P: Protocol, S> {
     handshake: Option<SpanFields>,
     /// Whether the last read acknowledged at least [`BUSY_ACKS`] messages.
     busy: bool,
+    /// Whether to spin for the input of a busy client.
+    may_spin: bool,
 }
 
 impl<P: Protocol, S: Transport> Task<P, S> {
-    fn poll(&mut self, peer: &Peer, span: &Span, cx: &mut task::Context<'_>) -> Poll<End> {
+    fn new(stream: S, session: ClientSession<P>, clock: Arc<Clock>) -> Self {
+        Self {
+            stream,
+            send_timer: SendTimer::new(session.send_timeout_ms()),
+            session,
+            clock,
+            pending: Vec::new(),
+            has_pending_frames: false,
+            unflushed: false,
+            timer: Deadline::default(),
+            lingers_until: None,
+            handshake: Some(SpanFields::default()),
+            busy: false,
+            may_spin: true,
+        }
+    }
+
+    /// Serves the client until the connection ends. With a `peer`, logs when it is open.
+    fn run(&mut self, peer: Option<&Peer>, span: &Span) -> impl Future<Output = End> {
+        poll_fn(move |cx| {
+            // Entered once per poll, however many messages the poll handles.
+            let _entered = span.enter();
+            // A panic closes only this connection.
+            catch_unwind(AssertUnwindSafe(|| self.poll(peer, span, cx)))
+                .unwrap_or(Poll::Ready(End::Panicked))
+        })
+    }
+
+    /// Handles the input that a vanished client has left, and releases the session's resources.
+    async fn finish(&mut self, end: &End, span: &Span) {
+        if matches!(end, End::Eof | End::Io(_)) {
+            let finish = poll_fn(|cx| {
+                let _entered = span.enter();
+                let finish = || self.session.finish_input(self.clock.now(), cx.waker());
+                let is_done = catch_unwind(AssertUnwindSafe(finish)).unwrap_or(true);
+                if is_done { Poll::Ready(()) } else { Poll::Pending }
+            });
+            _ = timeout(Duration::from_millis(BUFFERED_INPUT_WAIT_MS), finish).await;
+        }
+        let _entered = span.enter();
+        let now = self.clock.now();
+        if catch_unwind(AssertUnwindSafe(|| self.session.disconnect(now))).is_err() {
+            error!("panic while releasing the resources of a connection");
+        }
+    }
+
+    fn poll(&mut self, peer: Option<&Peer>, span: &Span, cx: &mut task::Context<'_>) -> Poll<End> {
         for _ in 0..ROUNDS {
             let now = self.clock.now();
             let wanted_read = self.session.wants_read(now);
@@ -275,7 +312,9 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             }
             if self.handshake.is_some() && self.session.is_open() {
                 self.handshake = None;
-                log_open(peer, self.session.protocol());
+                if let Some(peer) = peer {
+                    log_open(peer, self.session.protocol());
+                }
             }
             if self.session.is_closed() && self.poll_close(cx, now) {
                 return Poll::Ready(End::Closed);
@@ -373,7 +412,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             return None;
         }
         self.busy = false;
-        if workers::has_waiting_tasks() {
+        if !self.may_spin || workers::has_waiting_tasks() {
             return None;
         }
         for _ in 0..SPIN_READS {

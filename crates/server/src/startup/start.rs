@@ -18,6 +18,7 @@ use crate::cluster::{
 };
 use crate::config::Config;
 use crate::config::formation::Formation;
+use crate::links::LinkService;
 use crate::monitor::alarms::Thresholds;
 use crate::monitor::traces::{self, Exporter};
 use crate::monitor::webhook::{self, WebhookClient};
@@ -128,6 +129,7 @@ impl Server {
         // Serve peers, clients and local commands.
         server.serve_peers(&state);
         server.serve_listeners(&config, listeners, &state)?;
+        server.links.start(&server.raft.consensus, server.maintenance.listeners());
         let routes = server.control_router(state, cluster, sources);
         drop(router.send_replace(routes.merge(app.router())));
         app.set_state(AppState::Running);
@@ -165,6 +167,7 @@ impl Server {
         let transport = cluster.map(|cluster| Arc::clone(&cluster.transport));
         let majority = MajorityWatch::new(&node, &raft.consensus, transport.clone(), &clock);
         let maintenance = Maintenance::new(&node, &raft.consensus, &majority, &clock);
+        let links = LinkService::new(&node, &clock, &view, &info, live_config.subscribe());
         Self {
             node,
             clock,
@@ -181,6 +184,7 @@ impl Server {
             stopping,
             majority,
             maintenance,
+            links,
             storage,
             raft,
             data_dir,
@@ -225,6 +229,7 @@ impl Server {
                 Arc::clone(node),
                 Arc::clone(clock),
                 store,
+                self.links.view(),
                 config,
             )),
             cluster: Arc::new(ClusterView {

@@ -16,8 +16,6 @@ const PIPE_BYTES: usize = 128;
 
 const CHANNEL_OPEN_OK: &[u8] = &[1, 0, 1, 0, 0, 0, 8, 0, 20, 0, 11, 0, 0, 0, 0, 0xce];
 
-impl Transport for DuplexStream {}
-
 /// Like TLS, this transport accepts bytes that its socket has no room for.
 impl Transport for BufWriter<DuplexStream> {}
 

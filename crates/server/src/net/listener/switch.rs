@@ -40,6 +40,11 @@ impl ListenerSwitch {
         self.wait_for(|state| state.is_suspended).await;
     }
 
+    /// Waits until the switch is no longer in the position `is_suspended`.
+    pub(crate) async fn wait_until_moved(&self, is_suspended: bool) {
+        self.wait_for(move |state| state.is_suspended != is_suspended).await;
+    }
+
     /// Waits until every listener has followed the switch.
     pub(crate) async fn wait_until_applied(&self) {
         self.wait_for(|it| if it.is_suspended { it.n_open == 0 } else { it.n_closed == 0 }).await;

@@ -1,0 +1,289 @@
+//! Derives the links that a node should run from the topology and the configuration. It does no IO.
+
+mod definition;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_engine::parameter::owner::{self, Owner};
+use leveret_engine::parameter::{ParameterValue, uris};
+use leveret_engine::policy::Policy;
+use leveret_engine::topology::Vhost;
+use leveret_engine::view::{LinkId, LinkKind};
+use leveret_engine::{Exchange, QueueId, QueueMeta, Topology};
+
+pub use self::definition::{Definition, StaticShovel};
+use crate::federation::{FederatedQueue, Selected, Upstreams, federates, federates_exchange};
+use crate::placement::Placement;
+
+/// The parameter component of shovels.
+pub const SHOVEL: &str = "shovel";
+const UPSTREAM: &str = "federation-upstream";
+const UPSTREAM_SET: &str = "federation-upstream-set";
+
+/// The links of a cluster, as one node sees them.
+#[derive(Default)]
+pub struct Plan {
+    /// The links that are placed on this node.
+    pub here: BTreeMap<LinkId, Wanted>,
+    /// The links that are placed on another node, or on none.
+    pub elsewhere: BTreeSet<LinkId>,
+    /// The time that other nodes get to stop the links that this plan starts.
+    pub start_delay: Duration,
+}
+
+/// A link that is placed on this node.
+#[derive(Clone)]
+pub struct Wanted {
+    /// The definition. The link is replaced when it changes.
+    pub definition: Definition,
+    /// The account behind a local URI without credentials. The link is replaced when it changes.
+    pub owner: Option<Owner>,
+    /// A digest of the owner's permissions for the local URIs. The link reconnects when it changes,
+    /// because a consumer's permission is checked only when it subscribes.
+    pub access: u64,
+    /// The reason why the link must not run.
+    pub halt: Option<Arc<str>>,
+}
+
+/// A copy of everything that defines links, so that the plan is made without the topology lock.
+pub struct Definitions {
+    vhosts: Vec<VhostLinks>,
+    statics: Arc<BTreeMap<String, StaticShovel>>,
+}
+
+struct VhostLinks {
+    name: Arc<str>,
+    shovels: Parameters,
+    upstreams: Parameters,
+    sets: Parameters,
+    exchanges: Vec<Arc<Exchange>>,
+    queues: Vec<Arc<QueueMeta>>,
+}
+
+type Parameters = BTreeMap<Arc<str>, Parameter>;
+
+struct Parameter {
+    /// The stored value.
+    value: ParameterValue,
+    owner: Option<Owner>,
+    /// See [`Wanted::access`]. 0 without a local URI.
+    access: u64,
+}
+
+impl Definitions {
+    /// Copies the definitions. It visits the queues and exchanges only of vhosts that have both an
+    /// upstream and a federation policy.
+    #[must_use]
+    pub fn read(topology: &Topology, statics: &Arc<BTreeMap<String, StaticShovel>>) -> Self {
+        let vhosts = topology.vhosts().filter_map(|vhost| VhostLinks::read(topology, vhost));
+        Self { vhosts: vhosts.collect(), statics: Arc::clone(statics) }
+    }
+
+    /// Returns whether no link is defined.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.vhosts.is_empty() && self.statics.is_empty()
+    }
+
+    /// Places the links. `leads` says whether this node is the leader of a queue.
+    #[must_use]
+    pub fn plan(&self, placement: &Placement, leads: &dyn Fn(QueueId) -> bool) -> Plan {
+        let mut planner = Planner { plan: Plan::default(), placement, leads };
+        for (name, shovel) in self.statics.iter() {
+            planner.add(shovel_id(LinkKind::StaticShovel, "", name), true, || Wanted {
+                definition: Definition::StaticShovel(shovel.clone()),
+                owner: Some(Owner::Operator),
+                access: 0,
+                halt: None,
+            });
+        }
+        for vhost in &self.vhosts {
+            planner.add_shovels(vhost);
+            planner.add_federation(vhost);
+        }
+        planner.plan
+    }
+}
+
+impl VhostLinks {
+    fn read(topology: &Topology, vhost: &Vhost) -> Option<Self> {
+        let name = vhost.name();
+        let of = |wanted: &'static str| vhost.parameters().filter(move |it| &***it.0 == wanted);
+        let (mut exchanges, mut queues) = (Vec::new(), Vec::new());
+        if of(UPSTREAM).next().is_some() && vhost.policies().any(|policy| federates(policy)) {
+            exchanges.extend(vhost.exchanges().filter(|it| federates_exchange(it)).cloned());
+            let has_policy =
+                |queue: &&Arc<QueueMeta>| queue.policy.as_deref().is_some_and(federates);
+            queues.extend(vhost.queues().filter(has_policy).cloned());
+        }
+        if exchanges.is_empty() && queues.is_empty() && of(SHOVEL).next().is_none() {
+            return None;
+        }
+        let upstream_vhosts: Vec<String> =
+            of(UPSTREAM).flat_map(|it| uris::local_vhosts(UPSTREAM, name, it.2)).collect();
+        let read = |component| {
+            let copy = |(_, key, value): (_, &Arc<str>, &ParameterValue)| {
+                let own_vhosts = uris::local_vhosts(component, name, value);
+                let vhosts = if component == UPSTREAM_SET { &upstream_vhosts } else { &own_vhosts };
+                let owner = Owner::read(value);
+                let access = access_digest(topology, owner.as_ref(), vhosts);
+                (Arc::clone(key), Parameter { value: value.clone(), owner, access })
+            };
+            of(component).map(copy).collect()
+        };
+        let (shovels, upstreams, sets) = (read(SHOVEL), read(UPSTREAM), read(UPSTREAM_SET));
+        Some(Self { name: Arc::clone(name), shovels, upstreams, sets, exchanges, queues })
+    }
+
+    /// Returns the upstreams and sets without their owners.
+    fn selection(&self) -> Upstreams {
+        let mut all = Vec::new();
+        for (component, parameters) in [(UPSTREAM, &self.upstreams), (UPSTREAM_SET, &self.sets)] {
+            let copies = parameters.iter().map(|(name, it)| (name, owner::without(&it.value)));
+            all.extend(copies.map(|(name, value)| (Arc::from(component), name, value)));
+        }
+        Upstreams::new(all.iter().map(|(component, name, value)| (component, *name, value)))
+    }
+
+    /// Completes a federation link. `key` is the upstream's key for the name of its resource.
+    fn federated(&self, id: &LinkId, key: &str, policy: &Policy, definition: Definition) -> Wanted {
+        let upstream = &self.upstreams[&id.upstream];
+        let named = upstream.value.get(key).and_then(ParameterValue::as_str).unwrap_or(&id.name);
+        // A set that names another resource must not use the permissions of the upstream's owner.
+        let author = if *named == *id.upstream_resource {
+            Some(upstream)
+        } else {
+            policy.get(UPSTREAM_SET).and_then(|set| self.sets.get(set.as_str()?))
+        };
+        let not_started = || not_started("start_federation_upstream", &self.name, &id.upstream);
+        Wanted {
+            definition,
+            owner: author.and_then(|author| author.owner.clone()),
+            access: author.map_or(0, |author| author.access),
+            halt: upstream.owner.is_none().then(not_started),
+        }
+    }
+}
+
+struct Planner<'a> {
+    plan: Plan,
+    placement: &'a Placement,
+    leads: &'a dyn Fn(QueueId) -> bool,
+}
+
+impl Planner<'_> {
+    /// Adds a link. Of two with the same id, which a set can yield, the first counts.
+    fn add(&mut self, id: LinkId, is_here: bool, wanted: impl FnOnce() -> Wanted) {
+        if !is_here {
+            self.plan.elsewhere.insert(id);
+            return;
+        }
+        self.plan.here.entry(id).or_insert_with(|| {
+            let wanted = wanted();
+            Wanted { halt: wanted.halt.or_else(|| self.placement.halt.clone()), ..wanted }
+        });
+    }
+
+    fn add_shovels(&mut self, vhost: &VhostLinks) {
+        for (name, shovel) in &vhost.shovels {
+            let id = shovel_id(LinkKind::DynamicShovel, &vhost.name, name);
+            let is_here = self.placement.holds(&id);
+            self.add(id, is_here, || Wanted {
+                definition: Definition::Shovel(shovel.value.clone()),
+                owner: shovel.owner.clone(),
+                access: shovel.access,
+                halt: shovel
+                    .owner
+                    .is_none()
+                    .then(|| not_started("start_shovel", &vhost.name, name)),
+            });
+        }
+    }
+
+    fn add_federation(&mut self, vhost: &VhostLinks) {
+        let upstreams = vhost.selection();
+        let mut by_policy: HashMap<Arc<str>, Arc<[Arc<Selected>]>> = HashMap::new();
+        let mut select = |policy: &Policy| {
+            let selected = || upstreams.select(policy).into_iter().map(Arc::new).collect();
+            Arc::clone(by_policy.entry(Arc::clone(&policy.name)).or_insert_with(selected))
+        };
+        let link_id = |kind, name: &Arc<str>, selected: &Selected, resource: &str| LinkId {
+            kind,
+            vhost: Arc::clone(&vhost.name),
+            name: Arc::clone(name),
+            upstream: Arc::clone(&selected.name),
+            upstream_resource: resource.into(),
+        };
+        for (exchange, policy) in
+            vhost.exchanges.iter().filter_map(|it| Some((it, it.policy.as_ref()?)))
+        {
+            for selected in select(policy).iter() {
+                let resource = selected.exchange(&exchange.name);
+                let id = link_id(LinkKind::FederatedExchange, &exchange.name, selected, resource);
+                let definition = Definition::Exchange(Arc::clone(exchange), Arc::clone(selected));
+                let wanted = || vhost.federated(&id, "exchange", policy, definition);
+                self.add(id.clone(), self.placement.holds(&id), wanted);
+            }
+        }
+        for (queue, policy) in vhost.queues.iter().filter_map(|it| Some((it, it.policy.as_ref()?)))
+        {
+            let (all, is_here) = (select(policy), (self.leads)(queue.id));
+            let Some(federated) = FederatedQueue::new(queue, all.len()) else { continue };
+            for selected in all.iter() {
+                let resource = selected.queue(&queue.name);
+                let id = link_id(LinkKind::FederatedQueue, &queue.name, selected, resource);
+                let definition = Definition::Queue(
+                    federated.clone(),
+                    Arc::clone(selected),
+                    Arc::clone(&policy.name),
+                );
+                self.add(id.clone(), is_here, || vhost.federated(&id, "queue", policy, definition));
+            }
+        }
+    }
+}
+
+pub(crate) fn shovel_id(kind: LinkKind, vhost: &str, name: &str) -> LinkId {
+    let (upstream, upstream_resource) = (Arc::default(), Arc::default());
+    LinkId { kind, vhost: vhost.into(), name: name.into(), upstream, upstream_resource }
+}
+
+/// See [`Wanted::access`].
+fn access_digest(topology: &Topology, owner: Option<&Owner>, vhosts: &[String]) -> u64 {
+    let (Some(Owner::User(name)), [_, ..]) = (owner, vhosts) else { return 0 };
+    let mut digest = DefaultHasher::new();
+    topology.user(name).map(|user| &user.tags).hash(&mut digest);
+    for vhost in vhosts.iter().filter_map(|vhost| topology.vhost(vhost)) {
+        let spec = vhost.permissions_of(name).map(|permissions| permissions.spec());
+        spec.map(|it| [it.configure, it.write, it.read]).hash(&mut digest);
+        for topic in vhost.topic_permissions().filter(|topic| topic.spec.user == *name) {
+            [&topic.spec.exchange, &topic.spec.write, &topic.spec.read].hash(&mut digest);
+        }
+    }
+    digest.finish()
+}
+
+/// Returns the reason and the remedy for a parameter without an owner.
+fn not_started(verb: &str, vhost: &str, name: &str) -> Arc<str> {
+    let (vhost, name) = (shell_word(vhost), shell_word(name));
+    format!(
+        "it was stored by leveret 0.1.0 or `leveret migrate` and may be running elsewhere; to start \
+         it here, run `leveret ctl {verb} -p {vhost} {name}`"
+    )
+    .into()
+}
+
+/// Quotes a name for a shell, because the operator pastes the command and any policymaker can have
+/// chosen the name.
+fn shell_word(text: &str) -> String {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-".contains(letter);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', "'\\''"))
+}

@@ -1,0 +1,165 @@
+//! Tests the plan against a real topology.
+
+use leveret_engine::command::{
+    ApplyTo, PermissionSpec, PolicySpec, QueueDeclare, UserSpec, VhostSpec,
+};
+use leveret_engine::view::Table;
+use leveret_engine::{Command, ConnectionId, Timestamp, TopologyConfig};
+
+use super::*;
+
+struct Broker(Topology);
+
+fn object(fields: &[(&str, &str)]) -> ParameterValue {
+    ParameterValue::Object(fields.iter().map(|(key, it)| ((*key).into(), (*it).into())).collect())
+}
+
+fn user(name: &str) -> Option<Owner> {
+    Some(Owner::User(name.into()))
+}
+
+impl Broker {
+    fn new() -> Self {
+        let mut broker = Self(Topology::new(TopologyConfig::default()));
+        for name in ["/", "other"] {
+            broker
+                .apply(Command::PutVhost(VhostSpec { name: name.into(), ..VhostSpec::default() }));
+        }
+        broker.apply(Command::PutUser(UserSpec {
+            name: "ann".into(),
+            password: None,
+            tags: vec![],
+        }));
+        broker
+    }
+
+    fn apply(&mut self, command: Command) {
+        self.0.apply(&command, Timestamp(0)).unwrap();
+    }
+
+    fn put(&mut self, component: &str, name: &str, owner: Option<Owner>, value: ParameterValue) {
+        let value = owner.map_or(value.clone(), |owner| owner.claim(&value, Timestamp(1)));
+        let (component, name) = (component.into(), name.into());
+        self.apply(Command::PutParameter { vhost: "/".into(), component, name, value });
+    }
+
+    fn put_shovel(&mut self, name: &str, owner: Option<Owner>, uri: &str) {
+        let value = object(&[("src-uri", uri), ("src-queue", "q"), ("dest-uri", "amqp://there")]);
+        self.put(SHOVEL, name, owner, value);
+    }
+
+    fn federate(&mut self, pattern: &str, definition: &[(&str, &str)]) {
+        self.apply(Command::PutPolicy(PolicySpec {
+            vhost: "/".into(),
+            name: "p".into(),
+            pattern: pattern.into(),
+            apply_to: ApplyTo::All,
+            priority: 0,
+            definition: object(definition).as_object().unwrap().to_vec(),
+        }));
+    }
+
+    fn declare(&mut self, name: &str, exclusive_owner: Option<ConnectionId>) {
+        self.apply(Command::DeclareQueue(QueueDeclare {
+            vhost: "/".into(),
+            name: name.into(),
+            server_named: false,
+            durable: exclusive_owner.is_none(),
+            exclusive_owner,
+            auto_delete: false,
+            arguments: Table::new(),
+            user: "ann".into(),
+            id: None,
+        }));
+    }
+
+    fn permit(&mut self, vhost: &str, read: &str) {
+        let (configure, write, read) = ("".into(), "".into(), read.into());
+        let (user, vhost) = ("ann".into(), vhost.into());
+        self.apply(Command::SetPermission(PermissionSpec { user, vhost, configure, write, read }));
+    }
+
+    fn definitions(&self) -> Definitions {
+        Definitions::read(&self.0, &Arc::default())
+    }
+
+    fn links(&self) -> Vec<Wanted> {
+        self.definitions().plan(&Placement::default(), &|_| true).here.into_values().collect()
+    }
+}
+
+#[test]
+fn policy_federates_all_but_exclusive_queues_and_the_default_exchange() {
+    let mut broker = Broker::new();
+    broker.declare("q", None);
+    broker.declare("q-mine", Some(ConnectionId(1)));
+    broker.put(UPSTREAM, "up", user("ann"), object(&[("uri", "amqp://there")]));
+    assert!(broker.definitions().is_empty());
+    broker.federate("^(q.*|amq.topic|)$", &[(UPSTREAM_SET, "all")]);
+    let names = |ids: Vec<&LinkId>| Vec::from_iter(ids.iter().map(|id| id.name.to_string()));
+    let plan = broker.definitions().plan(&Placement::default(), &|_| true);
+    assert_eq!(names(plan.here.keys().collect()), ["amq.topic", "q"]);
+    let plan = broker.definitions().plan(&Placement::default(), &|_| false);
+    assert_eq!(names(plan.elsewhere.iter().collect()), ["q"], "it follows its queue's leader");
+}
+
+#[test]
+fn link_without_an_owner_names_the_command_that_starts_it() {
+    let mut broker = Broker::new();
+    broker.put_shovel("it's old", None, "amqp://");
+    broker.put(UPSTREAM, "up", None, object(&[("uri", "amqp://there")]));
+    broker.put(
+        UPSTREAM_SET,
+        "set",
+        user("ann"),
+        ParameterValue::List(vec![object(&[("upstream", "up")])]),
+    );
+    broker.federate("^amq.topic$", &[(UPSTREAM_SET, "set")]);
+    let halts: Vec<_> = broker.links().into_iter().map(|link| link.halt.unwrap()).collect();
+    assert!(halts[0].ends_with(r"`leveret ctl start_shovel -p / 'it'\''s old'`"), "{}", halts[0]);
+    assert!(halts[1].ends_with("`leveret ctl start_federation_upstream -p / up`"), "{}", halts[1]);
+}
+
+#[test]
+fn set_that_names_another_resource_brings_its_own_owner() {
+    let mut broker = Broker::new();
+    let upstream = object(&[("uri", "amqp:///other"), ("exchange", "public")]);
+    broker.put(UPSTREAM, "up", Some(Owner::Operator), upstream);
+    broker.federate("^amq.topic$", &[(UPSTREAM_SET, "set")]);
+    let set = ParameterValue::List(vec![
+        object(&[("upstream", "up"), ("exchange", "private")]),
+        object(&[("upstream", "up"), ("ack-mode", "no-ack")]),
+    ]);
+    for author in [user("ann"), None] {
+        broker.put(UPSTREAM_SET, "set", author.clone(), set.clone());
+        let owners: Vec<_> = broker.links().into_iter().map(|link| link.owner).collect();
+        assert_eq!(owners, [author, Some(Owner::Operator)]);
+    }
+}
+
+#[test]
+fn access_changes_only_with_permissions_that_a_local_uri_uses() {
+    let mut broker = Broker::new();
+    broker.put_shovel("local", user("ann"), "amqp://");
+    broker.put_shovel("remote", user("ann"), "amqp://there");
+    let mut changed_by = |vhost: &str, read: &str| {
+        let before = broker.links();
+        broker.permit(vhost, read);
+        Vec::from_iter(before.iter().zip(broker.links()).map(|(a, b)| a.access != b.access))
+    };
+    assert_eq!(changed_by("/", ".*"), [true, false]);
+    assert_eq!(changed_by("other", ".*"), [false, false]);
+    assert_eq!(changed_by("/", ""), [true, false]);
+}
+
+#[test]
+fn unrelated_policy_key_does_not_redefine_an_exchange_link() {
+    let mut broker = Broker::new();
+    broker.put(UPSTREAM, "up", user("ann"), object(&[("uri", "amqp://there")]));
+    broker.federate("^amq.topic$", &[(UPSTREAM, "up")]);
+    let before = broker.links().remove(0).definition;
+    broker.federate("^amq.topic$", &[(UPSTREAM, "up"), ("alternate-exchange", "x")]);
+    assert!(broker.links()[0].definition == before);
+    broker.put(UPSTREAM, "up", user("ann"), object(&[("uri", "amqp://elsewhere")]));
+    assert!(broker.links()[0].definition != before);
+}

@@ -1,0 +1,311 @@
+//! [`Supervisor`]: starts and stops the links of one node so that they match a [`Plan`].
+//!
+//! Each start of a link is a new task, which first waits for the previous task with the same id. Two
+//! definitions of a link therefore never run at once, and nor do a link and its cleanup.
+
+mod backoff;
+mod log;
+mod task;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_engine::Timestamp;
+use leveret_engine::parameter::ParameterValue;
+use leveret_engine::parameter::owner::Owner;
+use leveret_engine::view::{BoxFuture, LinkCounts, LinkId, LinkState, LinkView, Links};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tracing::warn;
+
+use self::task::{Instance, Task};
+use crate::plan::{Definition, Plan, Wanted};
+use crate::{Host, Link, LinkError, StopSignal};
+
+/// The most links that run on one node. Further ones are stopped until others are removed.
+pub const LINKS_MAX: usize = 10_000;
+
+/// The process around the supervisor.
+pub trait Environment: Send + Sync {
+    /// Returns the local broker as a link with this owner reaches it.
+    fn host(&self, id: &LinkId, owner: Option<&Owner>) -> Arc<dyn Host>;
+    /// Returns the runtime for the tasks of links.
+    ///
+    /// # Errors
+    /// Fails if its threads cannot be started.
+    fn runtime(&self) -> Result<Handle, LinkError>;
+    /// Deletes the parameter of a completed shovel, unless its value is no longer `value`.
+    fn delete_shovel<'a>(
+        &'a self,
+        id: &'a LinkId,
+        value: &'a ParameterValue,
+    ) -> BoxFuture<'a, Result<(), LinkError>>;
+    /// Returns the current time.
+    fn now(&self) -> Timestamp;
+    /// Returns a random number.
+    fn random(&self) -> u32;
+    /// Creates a link.
+    ///
+    /// # Errors
+    /// As [`Definition::build`].
+    fn build(&self, definition: &Definition) -> Result<Arc<dyn Link>, LinkError> {
+        definition.build()
+    }
+}
+
+/// Runs the links of one node.
+pub struct Supervisor {
+    environment: Arc<dyn Environment>,
+    links_max: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    entries: BTreeMap<LinkId, Entry>,
+    elsewhere: BTreeSet<LinkId>,
+    /// The latest task of each link, including links that have left. It may have ended.
+    tasks: BTreeMap<LinkId, Task>,
+    /// The links that have left but may still count messages.
+    retired: Vec<Arc<Instance>>,
+    /// The counters of the other links that have left.
+    retired_counts: LinkCounts,
+    n_over_limit: usize,
+    is_shut_down: bool,
+}
+
+/// A link that is placed on this node.
+struct Entry {
+    wanted: Wanted,
+    instance: Result<Arc<Instance>, LinkError>,
+    activity: Activity,
+}
+
+enum Activity {
+    /// Neither started nor stopped yet.
+    New,
+    /// Dropping the sender stops the task.
+    Started {
+        _stop: watch::Sender<bool>,
+    },
+    Stopped {
+        reason: Arc<str>,
+        since: Timestamp,
+    },
+}
+
+impl Supervisor {
+    /// Creates a supervisor that runs at most `links_max` links.
+    #[must_use]
+    pub fn new(environment: Arc<dyn Environment>, links_max: usize) -> Self {
+        Self { environment, links_max, state: Mutex::default() }
+    }
+
+    /// Starts, replaces and stops links. It does not wait for any of them.
+    pub fn apply(&self, Plan { here, elsewhere, start_delay }: Plan) {
+        let state = &mut *self.state.lock();
+        if state.is_shut_down {
+            return;
+        }
+        let mut old = std::mem::take(&mut state.entries);
+        for (id, wanted) in here {
+            let entry = match old.remove(&id) {
+                Some(entry) if entry.is_defined_by(&wanted) => entry.update(wanted),
+                replaced => {
+                    state.retired.extend(replaced.and_then(|entry| entry.instance.ok()));
+                    let instance = Instance::new(&self.environment, &id, &wanted);
+                    Entry { wanted, instance, activity: Activity::New }
+                }
+            };
+            state.entries.insert(id, entry);
+        }
+        for (id, entry) in old {
+            let is_removed = !elsewhere.contains(&id);
+            self.retire(state, id, entry, is_removed);
+        }
+        state.elsewhere = elsewhere;
+        self.start_or_stop(state, start_delay);
+        state.forget_ended();
+    }
+
+    /// Stops all links for good. Those that take longer than `limit` are dropped.
+    pub async fn shutdown(&self, limit: Duration) {
+        let tasks = {
+            let mut state = self.state.lock();
+            state.is_shut_down = true;
+            let since = self.environment.now();
+            let reason = Arc::from("this node is shutting down");
+            for entry in state.entries.values_mut() {
+                entry.activity = Activity::Stopped { reason: Arc::clone(&reason), since };
+            }
+            std::mem::take(&mut state.tasks)
+        };
+        let all_ended = async {
+            for task in tasks.into_values() {
+                task.ended().await;
+            }
+        };
+        if tokio::time::timeout(limit, all_ended).await.is_err() {
+            warn!("a link did not stop in time; its unconfirmed messages may be forwarded again");
+        }
+    }
+
+    /// Stops a link that is no longer placed here. Only a link that ran here is cleaned up: the
+    /// resources of a stopped one may belong to another broker.
+    fn retire(&self, state: &mut State, id: LinkId, entry: Entry, is_removed: bool) {
+        let is_started = entry.is_started();
+        let Ok(instance) = entry.instance else { return };
+        if is_started {
+            log::left(&id, is_removed);
+            if is_removed && let Ok(runtime) = self.environment.runtime() {
+                let task = Task::clean_up(&runtime, state.tasks.remove(&id), &instance);
+                state.tasks.insert(id, task);
+            }
+        }
+        state.retired.push(instance);
+    }
+
+    fn start_or_stop(&self, state: &mut State, delay: Duration) {
+        let keeps_running = |entry: &&Entry| entry.is_started() && entry.wanted.halt.is_none();
+        let mut n_started = state.entries.values().filter(keeps_running).count();
+        let (now, mut n_over_limit) = (self.environment.now(), 0);
+        let over_limit: Arc<str> =
+            format!("this node runs {} links already, which is its limit", self.links_max).into();
+        for (id, entry) in &mut state.entries {
+            let reason = match (&entry.wanted.halt, &entry.instance) {
+                (Some(reason), _) => Arc::clone(reason),
+                (None, Err(error)) => error.to_string().into(),
+                (None, Ok(_)) if entry.is_started() => continue,
+                (None, Ok(_)) if n_started >= self.links_max => {
+                    n_over_limit += 1;
+                    entry.stop(&over_limit, now);
+                    continue;
+                }
+                (None, Ok(instance)) => match self.start(&mut state.tasks, instance, delay) {
+                    Ok(activity) => {
+                        (entry.activity, n_started) = (activity, n_started + 1);
+                        continue;
+                    }
+                    Err(error) => error.to_string().into(),
+                },
+            };
+            if entry.stop(&reason, now) {
+                log::stopped(id, &reason);
+            }
+        }
+        if std::mem::replace(&mut state.n_over_limit, n_over_limit) == 0 && n_over_limit > 0 {
+            warn!("{n_over_limit} shovels or federation links are stopped: {over_limit}");
+        }
+    }
+
+    fn start(
+        &self,
+        tasks: &mut BTreeMap<LinkId, Task>,
+        instance: &Arc<Instance>,
+        delay: Duration,
+    ) -> Result<Activity, LinkError> {
+        let runtime = self.environment.runtime()?;
+        let (sender, stop) = StopSignal::channel();
+        let task = Task::run(&runtime, tasks.remove(instance.id()), instance, delay, stop);
+        tasks.insert(instance.id().clone(), task);
+        Ok(Activity::Started { _stop: sender })
+    }
+}
+
+impl Links for Supervisor {
+    fn list(&self) -> Vec<LinkView> {
+        self.state.lock().entries.iter().map(|(id, entry)| entry.view(id)).collect()
+    }
+
+    fn restart(&self, id: &LinkId) -> bool {
+        let state = &mut *self.state.lock();
+        let Some(entry) = state.entries.get_mut(id) else { return false };
+        if let (true, Ok(instance)) = (entry.is_started(), &entry.instance)
+            && let Ok(activity) = self.start(&mut state.tasks, instance, Duration::ZERO)
+        {
+            entry.activity = activity;
+        }
+        true
+    }
+
+    fn defined(&self) -> Vec<LinkId> {
+        let state = self.state.lock();
+        let mut ids: Vec<_> = state.entries.keys().chain(&state.elsewhere).cloned().collect();
+        ids.sort();
+        ids
+    }
+
+    fn totals(&self) -> LinkCounts {
+        let state = self.state.lock();
+        let current = state.entries.values().filter_map(|entry| entry.instance.as_ref().ok());
+        let mut totals = state.retired_counts;
+        current.chain(&state.retired).for_each(|instance| add(&mut totals, instance.counts()));
+        totals
+    }
+}
+
+impl State {
+    fn forget_ended(&mut self) {
+        self.tasks.retain(|_, task| !task.has_ended());
+        // Each task of an instance has a reference to it.
+        for instance in self.retired.extract_if(.., |instance| Arc::strong_count(instance) == 1) {
+            add(&mut self.retired_counts, LinkCounts { pending: 0, ..instance.counts() });
+        }
+    }
+}
+
+impl Entry {
+    fn is_defined_by(&self, wanted: &Wanted) -> bool {
+        self.wanted.owner == wanted.owner && self.wanted.definition == wanted.definition
+    }
+
+    fn is_started(&self) -> bool {
+        matches!(self.activity, Activity::Started { .. })
+    }
+
+    /// Stops the link if its owner's permissions have changed, so that it is started again.
+    fn update(self, wanted: Wanted) -> Self {
+        let reconnects = self.is_started() && self.wanted.access != wanted.access;
+        let activity = if reconnects { Activity::New } else { self.activity };
+        Self { wanted, instance: self.instance, activity }
+    }
+
+    /// Stops the link. Returns false if it is stopped for this reason already.
+    fn stop(&mut self, reason: &Arc<str>, now: Timestamp) -> bool {
+        let is_new =
+            !matches!(&self.activity, Activity::Stopped { reason: old, .. } if old == reason);
+        if is_new {
+            self.activity = Activity::Stopped { reason: Arc::clone(reason), since: now };
+        }
+        is_new
+    }
+
+    fn view(&self, id: &LinkId) -> LinkView {
+        let mut view = self.instance.as_ref().map_or_else(
+            |_| LinkView {
+                id: id.clone(),
+                state: LinkState::Starting,
+                since: Timestamp(0),
+                counts: LinkCounts::default(),
+                fields: Vec::new(),
+            },
+            |instance| instance.view(),
+        );
+        if let Activity::Stopped { reason, since } = &self.activity {
+            (view.state, view.since) = (LinkState::Stopped(Arc::clone(reason)), *since);
+        }
+        view
+    }
+}
+
+fn add(totals: &mut LinkCounts, counts: LinkCounts) {
+    totals.forwarded += counts.forwarded;
+    totals.forwarded_bytes += counts.forwarded_bytes;
+    totals.pending += counts.pending;
+    totals.refused += counts.refused;
+    totals.failures += counts.failures;
+}

@@ -1,0 +1,195 @@
+//! The `[shovels]` section: static shovels, in the keys of a shovel parameter.
+
+use super::{Config, ConfigError};
+use leveret_engine::ParameterValue;
+use leveret_engine::parameter::{self, uris};
+use leveret_links::amqp::{Binding, Request, table_of};
+use leveret_links::plan::{Definition, SHOVEL, StaticShovel};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// The keys of the declarations at the source and at the destination.
+pub(super) const DECLARATIONS: [&str; 2] = ["src-declarations", "dest-declarations"];
+
+/// The methods that a declaration can name, with their fields.
+const METHODS: [(&str, &[&str]); 8] = [
+    ("queue.declare", &["queue", "passive", "durable", "exclusive", "auto_delete", "arguments"]),
+    ("queue.delete", &["queue"]),
+    ("queue.bind", &["queue", "exchange", "routing_key", "arguments"]),
+    ("queue.unbind", &["queue", "exchange", "routing_key", "arguments"]),
+    (
+        "exchange.declare",
+        &["exchange", "type", "passive", "durable", "auto_delete", "internal", "arguments"],
+    ),
+    ("exchange.delete", &["exchange"]),
+    ("exchange.bind", &["destination", "source", "routing_key", "arguments"]),
+    ("exchange.unbind", &["destination", "source", "routing_key", "arguments"]),
+];
+
+/// The settings of a static shovel. Its `Debug` form has no credentials.
+#[derive(Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(transparent)]
+pub struct ShovelSettings(
+    #[schemars(with = "BTreeMap<String, serde_json::Value>")] pub ParameterValue,
+);
+
+impl fmt::Debug for ShovelSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        uris::redacted(&self.0).fmt(f)
+    }
+}
+
+impl ShovelSettings {
+    /// Removes the credentials and queries of the URIs.
+    pub(super) fn redact(&mut self) {
+        self.0 = uris::redacted(&self.0);
+    }
+
+    fn parse(&self, name: &str) -> Result<StaticShovel, String> {
+        let mut fields = self.0.as_object().ok_or("expected a table")?.to_vec();
+        fields.retain(|(key, _)| !DECLARATIONS.contains(&&**key));
+        let value = ParameterValue::Object(fields);
+        parameter::check_link(SHOVEL, name, &value).map_err(|error| error.explain())?;
+        let [source, destination] = DECLARATIONS.map(|key| {
+            let parsed = self.0.get(key).map(declarations).transpose();
+            parsed.map_err(|reason| format!("{key}: {reason}"))
+        });
+        let declarations = match (source?, destination?) {
+            (None, None) => None,
+            (source, destination) => {
+                Some((source.unwrap_or_default(), destination.unwrap_or_default()))
+            }
+        };
+        Ok(StaticShovel { value, declarations })
+    }
+}
+
+impl Config {
+    /// Returns the static shovels. An invalid one, which loading refuses, is logged and left out.
+    pub(crate) fn static_shovels(&self) -> BTreeMap<String, StaticShovel> {
+        let parse = |(name, settings): (&String, &ShovelSettings)| {
+            let log =
+                |reason: &String| tracing::error!("static shovel '{name}' is invalid: {reason}");
+            Some((name.clone(), settings.parse(name).inspect_err(log).ok()?))
+        };
+        self.shovels.iter().filter_map(parse).collect()
+    }
+}
+
+/// Checks the static shovels. One that needs AMQP 1.0 is valid, and is reported as stopped.
+pub(super) fn validate(config: &Config) -> Result<(), ConfigError> {
+    for (name, settings) in &config.shovels {
+        let protocols = ["src-protocol", "dest-protocol"].map(|key| settings.0.get(key)?.as_str());
+        let built = settings.parse(name).and_then(|shovel| {
+            match Definition::StaticShovel(shovel).build() {
+                Err(error) if !protocols.contains(&Some("amqp10")) => Err(error.to_string()),
+                _ => Ok(()),
+            }
+        });
+        built.map_err(|reason| ConfigError::Unusable {
+            key: "shovels",
+            reason: format!("'{name}': {reason}"),
+        })?;
+    }
+    Ok(())
+}
+
+fn declarations(list: &ParameterValue) -> Result<Vec<Request>, String> {
+    list.as_list().ok_or("expected a list")?.iter().map(declaration).collect()
+}
+
+fn declaration(value: &ParameterValue) -> Result<Request, String> {
+    let method = value.get("method").and_then(ParameterValue::as_str).unwrap_or_default();
+    let Some((_, known)) = METHODS.iter().find(|(name, _)| *name == method) else {
+        let all = METHODS.map(|(name, _)| name).join(", ");
+        return Err(format!("the method is '{method}', expected one of {all}"));
+    };
+    let mut keys = value.as_object().into_iter().flatten().map(|(key, _)| &**key);
+    if let Some(key) = keys.find(|key| *key != "method" && !known.contains(key)) {
+        return Err(format!("{method} has no field '{key}', expected {}", known.join(", ")));
+    }
+    let wrong = |key: &str, kind: &str| format!("{method}: {key} must be {kind}");
+    let text = |key| match value.get(key) {
+        Some(text) => text.as_str().map(str::to_owned).ok_or_else(|| wrong(key, "a string")),
+        None => Ok(if key == "type" { "direct" } else { "" }.to_owned()),
+    };
+    let flag = |key| {
+        value
+            .get(key)
+            .map_or(Some(false), ParameterValue::as_bool)
+            .ok_or_else(|| wrong(key, "true or false"))
+    };
+    let arguments = value.get("arguments").map(table_of).transpose();
+    let arguments =
+        arguments.map_err(|error| format!("{method}: arguments: {error}"))?.unwrap_or_default();
+    let binding = |source, destination| {
+        let (source, destination, routing_key) =
+            (text(source)?, text(destination)?, text("routing_key")?);
+        Ok::<_, String>(Binding { source, destination, routing_key, arguments: arguments.clone() })
+    };
+    let (durable, auto_delete) = (flag("durable")?, flag("auto_delete")?);
+    Ok(match (method, flag("passive")?) {
+        ("queue.declare", true) => Request::CheckQueue { name: text("queue")? },
+        ("queue.declare", false) => {
+            let (name, exclusive) = (text("queue")?, flag("exclusive")?);
+            Request::DeclareQueue { name, durable, exclusive, auto_delete, arguments }
+        }
+        ("queue.delete", _) => Request::DeleteQueue { name: text("queue")? },
+        ("queue.bind", _) => Request::BindQueue(binding("exchange", "queue")?),
+        ("queue.unbind", _) => Request::UnbindQueue(binding("exchange", "queue")?),
+        ("exchange.declare", true) => Request::CheckExchange { name: text("exchange")? },
+        ("exchange.declare", false) => {
+            let (name, kind, internal) = (text("exchange")?, text("type")?, flag("internal")?);
+            Request::DeclareExchange { name, kind, durable, auto_delete, internal, arguments }
+        }
+        ("exchange.delete", _) => Request::DeleteExchange { name: text("exchange")? },
+        ("exchange.bind", _) => Request::BindExchange(binding("source", "destination")?),
+        _ => Request::UnbindExchange(binding("source", "destination")?),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SHOVEL: &str = "[shovels.out]\nsrc-uri = 'amqp://'\nsrc-queue = 'q'\n\
+                          dest-uri = ['amqps://me:secret@there?password=secret']\n";
+
+    fn config(more: &str) -> Config {
+        toml::from_str(&format!("{SHOVEL}{more}")).unwrap()
+    }
+
+    #[test]
+    fn invalid_shovel_is_refused_by_name() {
+        for (more, expected) in [
+            ("dest_uri = 'amqp://me:secret@there'", "Unrecognised terms"),
+            ("ack-mode = 'maybe'", "ack-mode should be one of"),
+            ("src-declarations = 1", "src-declarations: expected a list"),
+            ("src-declarations = [{ method = 'basic.get' }]", "expected one of queue.declare"),
+            ("dest-declarations = [{ method = 'queue.bind', key = 'k' }]", "has no field 'key'"),
+            (
+                "src-declarations = [{ method = 'queue.declare', durable = 1 }]",
+                "must be true or false",
+            ),
+        ] {
+            let error = validate(&config(more)).unwrap_err().to_string();
+            assert!(error.starts_with("shovels: 'out': ") && error.contains(expected), "{error}");
+            assert!(!error.contains("secret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn dumps_have_no_credentials() {
+        let config = config("");
+        validate(&config).unwrap();
+        assert!(config.static_shovels()["out"].declarations.is_none());
+        for dump in [
+            format!("{:?}", config.shovels),
+            toml::to_string(&config.without_secrets().shovels).unwrap(),
+        ] {
+            assert!(dump.contains("amqps://there") && !dump.contains("secret"), "{dump}");
+        }
+    }
+}

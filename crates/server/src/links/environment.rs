@@ -1,0 +1,60 @@
+//! The supervisor's view of this process.
+
+use super::host::{LinkHost, LocalBroker};
+use super::runtime::LinkRuntime;
+use leveret_engine::parameter::owner::Owner;
+use leveret_engine::view::{BoxFuture, LinkId};
+use leveret_engine::{BrokerError, Command, ParameterValue, Timestamp};
+use leveret_links::plan::SHOVEL;
+use leveret_links::supervisor::Environment;
+use leveret_links::{Host, LinkError};
+use std::sync::Arc;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+pub(super) struct Process {
+    pub(super) broker: Arc<LocalBroker>,
+    pub(super) runtime: LinkRuntime,
+}
+
+impl Environment for Process {
+    fn host(&self, id: &LinkId, owner: Option<&Owner>) -> Arc<dyn Host> {
+        Arc::new(LinkHost::new(&self.broker, id, owner))
+    }
+
+    fn runtime(&self) -> Result<Handle, LinkError> {
+        self.runtime.handle()
+    }
+
+    fn delete_shovel<'a>(
+        &'a self,
+        id: &'a LinkId,
+        value: &'a ParameterValue,
+    ) -> BoxFuture<'a, Result<(), LinkError>> {
+        Box::pin(async move {
+            let is_current = self.broker.read(|topology| {
+                topology.vhost(&id.vhost).and_then(|it| it.parameter(SHOVEL, &id.name))
+                    == Some(value)
+            });
+            if !is_current {
+                return Ok(());
+            }
+            let (vhost, name) = (Arc::clone(&id.vhost), Arc::clone(&id.name));
+            let command = Command::DeleteParameter { vhost, component: SHOVEL.into(), name };
+            let (sender, receiver) = oneshot::channel();
+            // The receiver is gone after a shutdown.
+            let done = Box::new(move |outcome| drop(sender.send(outcome)));
+            self.broker.node.propose_acked(command, self.now(), done);
+            let outcome = receiver.await.unwrap_or(Err(BrokerError::ShuttingDown));
+            outcome.map(drop).map_err(|error| LinkError::new(error.explain()))
+        })
+    }
+
+    fn now(&self) -> Timestamp {
+        self.broker.clock.now()
+    }
+
+    fn random(&self) -> u32 {
+        u32::from_le_bytes(crate::startup::random())
+    }
+}

@@ -1,0 +1,249 @@
+//! [`Host`] for the links of this node: connections to the local broker, and their permissions.
+
+use crate::admin::process_view::ProcessView;
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::net::connection_task::serve_in_process;
+use crate::startup::{Protocol, ServerInfo};
+use leveret_engine::parameter::owner::Owner;
+use leveret_engine::view::{BoxFuture, LinkId, NodeView as _, Registry as _};
+use leveret_engine::{Topology, User};
+use leveret_frontend::Peer;
+use leveret_links::{Host, Identity, LinkError, Transport};
+use leveret_node::{Endpoints, Node};
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::sync::{oneshot, watch};
+use tracing::info_span;
+
+/// The start of the peer address of a link's connection. A number follows.
+const PEER_PREFIX: &str = "link:";
+
+/// The most bytes in transit in each direction of a connection, which is one read of its task.
+const PIPE_BYTES: usize = 256 * 1024;
+
+/// How long the input that a dropped link has left is still read, if the node takes it.
+const HANG_UP_DELAY: Duration = Duration::from_millis(500);
+
+/// The user name of the downstream side of federation links.
+const DOWNSTREAM_USER: &str = "rmq-federation";
+
+/// Returns whether a connection's peer address is that of a link.
+pub(crate) fn is_link(peer: &str) -> bool {
+    peer.starts_with(PEER_PREFIX)
+}
+
+/// The parts of the broker that all links share.
+pub(super) struct LocalBroker {
+    pub(super) node: Arc<Node>,
+    pub(super) clock: Arc<Clock>,
+    pub(super) config: watch::Receiver<Arc<Config>>,
+    view: Arc<ProcessView>,
+    /// Whether plain AMQP is served on a loopback address.
+    listens_on_loopback: bool,
+    n_connections: AtomicU64,
+    /// Each open connection holds a receiver.
+    open: watch::Sender<()>,
+}
+
+impl LocalBroker {
+    pub(super) fn new(
+        node: &Arc<Node>,
+        clock: &Arc<Clock>,
+        view: &Arc<ProcessView>,
+        info: &ServerInfo,
+        config: watch::Receiver<Arc<Config>>,
+    ) -> Self {
+        let mut amqp = info.listeners.iter().filter(|(protocol, _)| *protocol == Protocol::Amqp);
+        Self {
+            node: Arc::clone(node),
+            clock: Arc::clone(clock),
+            config,
+            view: Arc::clone(view),
+            listens_on_loopback: amqp
+                .any(|(_, at)| at.ip().is_loopback() || at.ip().is_unspecified()),
+            n_connections: AtomicU64::new(0),
+            open: watch::Sender::new(()),
+        }
+    }
+
+    /// Runs `read` under the topology's lock.
+    pub(super) fn read<R>(&self, read: impl Fn(&Topology) -> R) -> R {
+        let mut result = None;
+        self.node.with_topology(&mut |topology| result = Some(read(topology)));
+        #[expect(clippy::expect_used, reason = "with_topology always calls its closure")]
+        result.expect("with_topology must call its closure")
+    }
+
+    /// Waits until no link has a connection to the node.
+    pub(super) async fn connections_closed(&self) {
+        self.open.closed().await;
+    }
+
+    /// Opens a connection, and serves it on a task of the current runtime. Without a `user`, it
+    /// logs in like any client.
+    fn connect(&self, user: Option<Arc<User>>, loopback: bool) -> Pipe {
+        let number = self.n_connections.fetch_add(1, Ordering::Relaxed) + 1;
+        let (address, local) = (format!("{PEER_PREFIX}{number}"), self.view.name());
+        let span = info_span!(
+            "client",
+            connection = format!("{address} -> {local}"),
+            connection_name = tracing::field::Empty,
+            user = tracing::field::Empty,
+            vhost = tracing::field::Empty,
+        );
+        let certificate_name = user.as_ref().map(|user| Arc::clone(&user.name));
+        let peer = Peer { address: address.into(), loopback, certificate_name, known: user };
+        let endpoints = Endpoints { local: local.into(), tls: None };
+        let session = self.node.open_session(peer, endpoints, self.clock.now());
+        let ((stream, served), (alive, dropped)) =
+            (tokio::io::duplex(PIPE_BYTES), oneshot::channel());
+        let hang_up = async {
+            let _dropped = dropped.await;
+            tokio::time::sleep(HANG_UP_DELAY).await;
+        };
+        let serve = serve_in_process(served, session, Arc::clone(&self.clock), span, hang_up);
+        let open = self.open.subscribe();
+        tokio::spawn(async move {
+            serve.await;
+            drop(open);
+        });
+        Pipe { stream, _alive: alive }
+    }
+}
+
+/// The broker as one link sees it.
+pub(super) struct LinkHost {
+    pub(super) broker: Arc<LocalBroker>,
+    pub(super) id: LinkId,
+    owner: Option<Owner>,
+}
+
+impl LinkHost {
+    pub(super) fn new(broker: &Arc<LocalBroker>, id: &LinkId, owner: Option<&Owner>) -> Self {
+        Self { broker: Arc::clone(broker), id: id.clone(), owner: owner.cloned() }
+    }
+
+    /// Returns the owner as it is defined now.
+    fn owner(&self) -> Result<User, LinkError> {
+        let text = match &self.owner {
+            Some(Owner::Operator) => return Ok(User::operator()),
+            Some(Owner::User(name)) => match self.broker.read(|it| it.user(name).cloned()) {
+                Some(user) => return Ok(Arc::unwrap_or_clone(user)),
+                None => format!(
+                    "user '{name}', who defined this link, no longer exists; set the parameter again \
+                     as another user"
+                ),
+            },
+            Some(Owner::External(name)) => format!(
+                "user '{name}', who defined this link, had permissions from a token or an external \
+                 backend, which a link cannot keep; put a user name and password in the local URI"
+            ),
+            None => format!(
+                "the upstream set that names '{}' has no owner; set it again with `leveret ctl \
+                 set_parameter federation-upstream-set`",
+                self.id.upstream_resource
+            ),
+        };
+        Err(LinkError::new(text))
+    }
+
+    /// Returns whether a login counts as local. For anybody but the operator it does only where a
+    /// URI with `localhost` would get the same treatment.
+    fn is_loopback(&self) -> bool {
+        let broker = &self.broker;
+        self.owner == Some(Owner::Operator)
+            || (broker.listens_on_loopback && !broker.config.borrow().amqp.proxy_protocol)
+    }
+}
+
+impl Host for LinkHost {
+    fn connect(&self, identity: Identity) -> BoxFuture<'_, Result<Box<dyn Transport>, LinkError>> {
+        Box::pin(async move {
+            let mut user = match identity {
+                Identity::Login => None,
+                Identity::Owner => Some(self.owner()?),
+                Identity::Downstream => {
+                    Some(User { name: DOWNSTREAM_USER.into(), ..User::operator() })
+                }
+            };
+            // An administrator could give itself this tag.
+            if let Some(user) = user.as_mut().filter(|user| user.has_tag("administrator")) {
+                user.tags.push("impersonator".into());
+            }
+            Ok(Box::new(self.broker.connect(user.map(Arc::new), self.is_loopback())) as _)
+        })
+    }
+
+    fn cluster_name(&self) -> String {
+        self.broker.view.cluster_name()
+    }
+
+    fn cluster_id(&self) -> String {
+        let LocalBroker { node, view, .. } = &*self.broker;
+        // Standalone brokers on one host, or in containers, often have the same name.
+        let standalone = || format!("{:x}", view.message_store().id().0);
+        node.membership().map_or_else(standalone, |_| view.cluster_id())
+    }
+
+    fn node_name(&self) -> Arc<str> {
+        self.broker.view.name().into()
+    }
+
+    fn unix_millis(&self) -> u64 {
+        let clock = &self.broker.clock;
+        clock.now().0.saturating_add_signed(clock.wall_offset().ms())
+    }
+}
+
+/// A link's end of a connection.
+struct Pipe {
+    stream: DuplexStream,
+    /// Tells the broker's end when this one is dropped.
+    _alive: oneshot::Sender<()>,
+}
+
+impl AsyncRead for Pipe {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for Pipe {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

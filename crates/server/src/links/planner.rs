@@ -1,0 +1,131 @@
+//! Passes a new plan to the supervisor whenever the definitions or this node's standing change.
+
+use super::host::LocalBroker;
+use crate::net::listener::switch::ListenerSwitch;
+use leveret_cluster::RaftConsensus;
+use leveret_cluster::metadata::{FeatureLevel, NodeInfo, NodeRole, NodeState};
+use leveret_links::placement::Placement;
+use leveret_links::plan::{Definitions, Plan};
+use leveret_links::supervisor::Supervisor;
+use leveret_node::Leads;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The shortest pause between two plans. The changes during a pause make one plan.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+
+/// The ratio of a pause to the time that the last plan took. It keeps planning at about 5% of a
+/// core, however many federated queues are declared and deleted.
+const PAUSE_FACTOR: u64 = 20;
+
+/// The longest pause, which bounds the delay of a failover.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// How often a cluster node with links checks its lease, which expires without an event.
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The time that another node gets to stop a link that moves here.
+const HANDOVER_DELAY: Duration = Duration::from_secs(1);
+
+const MAINTENANCE: &str = "this node is in maintenance mode; `leveret ctl revive` ends it";
+const WITNESS: &str = "this node is a witness";
+const NO_LEASE: &str = "this node cannot reach a majority of its cluster";
+const LEVEL_0: &str = "links need feature level 1, which the cluster reaches once all its nodes are \
+                       upgraded and `cluster.feature_level_max` allows it";
+
+pub(super) struct Planner {
+    pub(super) broker: Arc<LocalBroker>,
+    pub(super) supervisor: Arc<Supervisor>,
+    pub(super) consensus: Arc<RaftConsensus>,
+    pub(super) listeners: Arc<ListenerSwitch>,
+}
+
+impl Planner {
+    /// Runs until it is dropped. Without links, only a change of a parameter, a policy or the
+    /// configuration wakes it.
+    pub(super) async fn run(self) {
+        let (node, clock, mut config) =
+            (&self.broker.node, &self.broker.clock, self.broker.config.clone());
+        // The placement of the last plan, if that had links.
+        let mut last: Option<Placement> = None;
+        let mut is_first = true;
+        loop {
+            let started = clock.now();
+            let statics = Arc::new(config.borrow_and_update().static_shovels());
+            node.link_watch().set_has_links(true);
+            let definitions = self.broker.read(|topology| Definitions::read(topology, &statics));
+            node.link_watch().set_has_links(!definitions.is_empty());
+            let is_in_maintenance = self.listeners.is_suspended();
+            let placement = (!definitions.is_empty()).then(|| self.placement(is_in_maintenance));
+            if placement.is_some() || last.is_some() {
+                let may_move = is_first || last.is_some() && last != placement;
+                self.apply(definitions, placement.clone().unwrap_or_default(), may_move).await;
+            }
+            (last, is_first) = (placement, false);
+            let pause = Duration::from_millis(clock.now().since(started) * PAUSE_FACTOR);
+            sleep(pause.clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            tokio::select! {
+                () = poll_fn(|cx| node.link_watch().poll_changed(cx.waker())) => {}
+                Ok(()) = config.changed() => {}
+                () = self.listeners.wait_until_moved(is_in_maintenance) => {}
+                () = self.placement_changed(last.as_ref(), is_in_maintenance) => {}
+            }
+        }
+    }
+
+    /// Makes a plan and applies it. `may_move` says that other nodes may be running its links.
+    async fn apply(&self, definitions: Definitions, placement: Placement, may_move: bool) {
+        let (node, supervisor) = (Arc::clone(&self.broker.node), Arc::clone(&self.supervisor));
+        let waits = may_move && placement.members.len() > 1;
+        let start_delay = if waits { HANDOVER_DELAY } else { Duration::ZERO };
+        // Matching patterns and comparing many links is too slow for the thread of other tasks.
+        let applied = tokio::task::spawn_blocking(move || {
+            let plan = definitions.plan(&placement, &|queue| node.leader_of(queue) == Leads::Here);
+            supervisor.apply(Plan { start_delay, ..plan });
+        });
+        if let Err(error) = applied.await {
+            tracing::error!(%error, "cannot update the shovels and federation links");
+        }
+    }
+
+    /// Waits until the placement differs from `last`, in a cluster with links.
+    async fn placement_changed(&self, last: Option<&Placement>, is_in_maintenance: bool) {
+        let Some(last) = last.filter(|_| self.broker.node.membership().is_some()) else {
+            return std::future::pending().await;
+        };
+        while self.placement(is_in_maintenance) == *last {
+            sleep(LEASE_CHECK_INTERVAL).await;
+        }
+    }
+
+    fn placement(&self, is_in_maintenance: bool) -> Placement {
+        let node = &self.broker.node;
+        let Some(me) = node.membership() else {
+            let halt = is_in_maintenance.then(|| MAINTENANCE.into());
+            return Placement { halt, ..Placement::default() };
+        };
+        let has_lease =
+            self.broker.clock.now() < self.consensus.lease_until() && node.is_synced_with_peers();
+        let can_run = |it: &NodeInfo| it.role == NodeRole::Data && it.state == NodeState::Up;
+        node.with_metadata(|metadata| {
+            let own = metadata.node(me.node);
+            let halt = [
+                (metadata.feature_level() < FeatureLevel::V1, LEVEL_0),
+                (own.is_some_and(|own| own.role == NodeRole::Witness), WITNESS),
+                (
+                    is_in_maintenance || own.is_some_and(|it| it.state == NodeState::Draining),
+                    MAINTENANCE,
+                ),
+                (!has_lease || !own.is_some_and(can_run), NO_LEASE),
+            ];
+            let members = metadata.nodes().filter(|(_, node)| can_run(node));
+            Placement {
+                me: me.node.0,
+                members: members.map(|(id, _)| id.0).collect(),
+                halt: halt.into_iter().find_map(|(applies, reason)| applies.then(|| reason.into())),
+            }
+        })
+    }
+}
