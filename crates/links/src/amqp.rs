@@ -298,6 +298,9 @@ impl Connection {
         reading: Reading,
         mut handle: impl FnMut(Frame<'_>) -> Result<(), LinkError>,
     ) -> Result<bool, LinkError> {
+        if self.is_broken || self.control.is_closed() {
+            return Err(LinkError::new("the connection is closed"));
+        }
         let has_progressed =
             self.wire.poll_io(cx, reading).inspect_err(|_| self.is_broken = true)?;
         let mut is_answering = false;

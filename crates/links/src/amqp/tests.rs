@@ -164,6 +164,20 @@ async fn frames_and_unsent_output_are_bounded() {
     assert!(error.to_string().ends_with("does not read its connection"), "{error}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn unsolicited_replies_fail_the_connection() {
+    let close_ok = AMQPClass::Connection(connection::AMQPMethod::CloseOk(connection::CloseOk {}));
+    let open_ok = AMQPClass::Channel(channel::AMQPMethod::OpenOk(channel::OpenOk {}));
+    for (channel, method, expected) in
+        [(0, close_ok, "the connection is closed"), (2, open_ok, "a reply without a request")]
+    {
+        let (mut connection, peer) = connected("amqp://").await;
+        peer.send(channel, method);
+        let error = connection.during(sleep(SECOND)).await.unwrap_err();
+        assert!(error.to_string().ends_with(expected), "{error}");
+    }
+}
+
 #[test]
 fn arguments_that_amqp_cannot_encode_are_rejected() {
     let object = |key: &str, value| ParameterValue::Object(vec![(key.into(), value)]);
