@@ -40,6 +40,7 @@ mod proxy_protocol;
 mod redrive;
 mod reload;
 mod restart;
+mod shovels;
 mod shutdown;
 mod streams;
 mod tls;
