@@ -55,33 +55,9 @@ impl Names {
         Self { base: self.base.clone(), tag: format!("{} ({tag})", self.tag) }
     }
 
+    /// Returns the name of the queue. The end of too long a name is replaced by its digest.
     pub(super) fn queue(&self) -> String {
-        self.with("")
-    }
-
-    pub(super) fn exchange(&self, suffix: Suffix) -> String {
-        format!("{} {suffix:?}", self.queue())
-    }
-
-    /// Returns the name of the exchange that marks the queue as used by this broker.
-    pub(super) fn marker(&self, cluster_id: &str) -> String {
-        self.with(&format!(" owner {}", digest(cluster_id)))
-    }
-
-    /// Returns the name of the exclusive queue that a link holds while it chooses its queue.
-    pub(super) fn lock(&self) -> String {
-        self.with(" lock")
-    }
-
-    /// Returns the text that distinguishes the bindings of an internal exchange when they propagate
-    /// further. RabbitMQ does not count equal propagated bindings, so one unbind would remove all.
-    pub(super) fn label(&self, suffix: Suffix) -> String {
-        format!("{suffix:?}{}", self.tag)
-    }
-
-    /// Appends `ending` to the queue name, and replaces the end of too long a result by its digest.
-    fn with(&self, ending: &str) -> String {
-        let mut name = format!("{}{}{ending}", self.base, self.tag);
+        let mut name = format!("{}{}", self.base, self.tag);
         if name.len() > QUEUE_BYTES_MAX {
             let digest = digest(&name);
             while name.len() + 1 + digest.len() > QUEUE_BYTES_MAX {
@@ -90,6 +66,26 @@ impl Names {
             name = format!("{name} {digest}");
         }
         name
+    }
+
+    pub(super) fn exchange(&self, suffix: Suffix) -> String {
+        format!("{} {suffix:?}", self.queue())
+    }
+
+    /// Returns the name of the exchange that marks the queue as used by this broker.
+    pub(super) fn marker(&self, cluster_id: &str) -> String {
+        format!("federation-owner: {}", digest(&format!("{} {cluster_id}", self.queue())))
+    }
+
+    /// Returns the name of the exclusive queue that a link holds while it chooses its queue.
+    pub(super) fn lock(&self) -> String {
+        format!("federation-lock: {}", digest(&self.queue()))
+    }
+
+    /// Returns the text that distinguishes the bindings of an internal exchange when they propagate
+    /// further. RabbitMQ does not count equal propagated bindings, so one unbind would remove all.
+    pub(super) fn label(&self, suffix: Suffix) -> String {
+        format!("{suffix:?}{}", self.tag)
     }
 }
 

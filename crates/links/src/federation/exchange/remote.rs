@@ -12,7 +12,7 @@ pub(super) const ACCESS_REFUSED: u16 = 403;
 const RESOURCE_LOCKED: u16 = 405;
 pub(super) const PRECONDITION_FAILED: u16 = 406;
 
-/// The time between two tries to take a lock, or to find a queue without consumers.
+/// The time between two tries to take a lock, or to see a change of consumers.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The number of those tries.
@@ -62,18 +62,27 @@ impl Remote<'_> {
         &mut self,
         names: &Names,
     ) -> Result<Option<Reply>, LinkError> {
+        self.find_queue_when(names, |queue| queue.n_consumers == 0).await
+    }
+
+    async fn find_queue_when(
+        &mut self,
+        names: &Names,
+        is_expected: fn(&Reply) -> bool,
+    ) -> Result<Option<Reply>, LinkError> {
         for _ in 1..TRIES_MAX {
             match self.find_queue(names).await? {
-                Some(queue) if queue.n_consumers > 0 => tokio::time::sleep(RETRY_INTERVAL).await,
-                released => return Ok(released),
+                Some(queue) if !is_expected(&queue) => tokio::time::sleep(RETRY_INTERVAL).await,
+                found => return Ok(found),
             }
         }
         self.find_queue(names).await
     }
 
     /// Keeps other brokers with the same cluster name from choosing a queue, until [`Self::unlock`]
-    /// or the end of the connection.
-    pub(super) async fn lock(&mut self, names: &Names) -> Result<(), LinkError> {
+    /// or the end of the connection. Returns false if the user's permissions cover only RabbitMQ's
+    /// names, in which case the link cannot mark a queue as its own.
+    pub(super) async fn lock(&mut self, names: &Names) -> Result<bool, LinkError> {
         let declare = Request::DeclareQueue {
             name: names.lock(),
             durable: false,
@@ -83,25 +92,25 @@ impl Remote<'_> {
         };
         let mut n_tries = 1;
         loop {
-            let Err(error) = self.call(declare.clone()).await else { return Ok(()) };
+            let Err(error) = self.call(declare.clone()).await else { return Ok(true) };
             match error.reply_code() {
                 Some(RESOURCE_LOCKED) if n_tries < TRIES_MAX => n_tries += 1,
                 Some(RESOURCE_LOCKED) => {
                     return Err(error.context("another link is declaring the upstream queue"));
                 }
-                // A queue limit, or permissions for RabbitMQ's names only, must not stop the link.
-                Some(ACCESS_REFUSED | PRECONDITION_FAILED) => return Ok(()),
+                Some(ACCESS_REFUSED) => return Ok(false),
+                // A queue limit must not stop a link whose queue exists.
+                Some(PRECONDITION_FAILED) => return Ok(true),
                 _ => return Err(error),
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    pub(super) async fn unlock(&mut self, names: &Names) -> Result<(), LinkError> {
-        match self.call(Request::DeleteQueue { name: names.lock() }).await {
-            Err(error) if error.reply_code() == Some(ACCESS_REFUSED) => Ok(()),
-            other => other.map(drop),
-        }
+    /// Releases the lock of `names`, once the link's consumer shows that `queue` is taken.
+    pub(super) async fn unlock(&mut self, names: &Names, queue: &Names) -> Result<(), LinkError> {
+        self.find_queue_when(queue, |queue| queue.n_consumers > 0).await?;
+        self.call(Request::DeleteQueue { name: names.lock() }).await.map(drop)
     }
 
     /// Chooses the queue of a broker whose cluster name may not be unique: the one with RabbitMQ's
@@ -113,19 +122,23 @@ impl Remote<'_> {
     ) -> Result<Names, LinkError> {
         let own = shared.of_broker(cluster_id);
         for names in [&own, &own.interim()] {
-            match self.find_queue(names).await {
-                Ok(None) => {}
-                Ok(Some(_)) => return Ok(own.clone()),
-                Err(error) if error.reply_code() == Some(ACCESS_REFUSED) => {
-                    return Ok(shared.clone());
-                }
-                Err(error) => return Err(error),
+            if self.find_queue(names).await?.is_some() {
+                return Ok(own.clone());
             }
         }
         // With the marker, a consumer is that of a connection which this link has lost.
         let is_taken = self.find_queue(shared).await?.is_some_and(|queue| queue.n_consumers > 0)
             && !self.has_exchange(shared.marker(cluster_id)).await?;
-        Ok(if is_taken { own } else { shared.clone() })
+        if !is_taken {
+            return Ok(shared.clone());
+        }
+        tracing::warn!(
+            taken = shared.queue(),
+            queue = own.queue(),
+            "another broker with this cluster name uses the upstream queue, so the federation link \
+             declares its own"
+        );
+        Ok(own)
     }
 
     /// Deletes the internal exchanges of a queue, so that it receives no more messages.

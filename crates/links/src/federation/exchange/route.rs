@@ -142,12 +142,7 @@ impl Route {
         if let Some(marker) = self.layout.marker.clone() {
             let declare = internal_exchange(marker.clone(), "fanout", internal_purpose());
             let bind = Request::BindExchange(bind(marker, names.exchange(new)));
-            match remote.call_all(vec![declare, bind]).await {
-                Err(error) if error.reply_code() == Some(ACCESS_REFUSED) => {
-                    self.layout.marker = None;
-                }
-                other => other?,
-            }
+            remote.call_all(vec![declare, bind]).await?;
         }
         for patterns in self.patterns.all().chunks(BATCH_MAX) {
             self.send(remote, patterns, Request::BindExchange).await?;

@@ -135,12 +135,12 @@ impl Plan {
         cluster_name: &str,
         mut remote: Remote<'_>,
     ) -> Result<(), LinkError> {
+        // While a retired queue drains, only the lock shows that its successor is taken.
+        if let Some(names) = self.locked.as_ref().filter(|_| !self.is_retired) {
+            remote.unlock(names, &self.queue).await?;
+        }
         if !self.is_established {
             self.route.establish(&mut remote).await?;
-        }
-        // The consumer now shows that the queue is taken, unless it is that of a retired queue.
-        if let Some(names) = self.locked.as_ref().filter(|_| !self.is_retired) {
-            remote.unlock(names).await?;
         }
         let mut checks =
             tokio::time::interval(if self.is_retired { DRAIN_INTERVAL } else { CHECK_INTERVAL });
@@ -179,12 +179,13 @@ async fn prepare(
         sleep(Duration::from_secs(1)).await;
         return Err(LinkError::new("the federated exchange does not exist"));
     };
-    let (shared, cluster_id) = (link.names(hop), super::id_for_claim(cx, hop));
+    let shared = link.names(hop);
+    let cluster_id = match super::id_for_claim(cx, hop) {
+        Some(id) if remote.lock(&shared).await? => Some(id),
+        _ => None,
+    };
     let names = match &cluster_id {
-        Some(id) => {
-            remote.lock(&shared).await?;
-            remote.claim(&shared, id).await?
-        }
+        Some(id) => remote.claim(&shared, id).await?,
         None => shared.clone(),
     };
     let Queues { current, has_backlog, retired } = declare_queues(link, &names, remote).await?;
