@@ -293,6 +293,67 @@ fn runtime_settings_can_be_shown_and_changed() {
     assert!(status.success(), "{log}");
 }
 
+/// Waits until the only row of a status verb has `value` under `key`, and returns the row.
+fn await_link(data: &Path, verb: &[&str], key: &str, value: impl Into<Value>) -> Value {
+    let value = value.into();
+    eventually(&format!("{verb:?} shows {key} {value}"), TIMEOUT, || {
+        let rows = ctl(data, &[verb, &["--formatter", "json"]].concat());
+        Some(serde_json::from_str::<Value>(&rows).unwrap()[0].clone()).filter(|it| it[key] == value)
+    })
+}
+
+#[test]
+fn shovel_is_watched_restarted_and_deleted() {
+    let folder = Folder::new("shovel-verbs");
+    let Some(broker) = folder.open() else { return };
+    let data = folder.data();
+    let mut client = Client::connect(&broker);
+    client.confirms(1);
+    client.call(1, durable("from"));
+    publish(&mut client, "from", 3);
+    let value = r#"{"src-uri": "amqp://", "src-queue": "from", "dest-uri": "amqp://",
+        "dest-queue": "to", "internal": true}"#;
+    ctl(&data, &["set_parameter", "shovel", "move", value]);
+    let row = await_link(&data, &["shovel_status"], "forwarded", 3);
+    assert_eq!([&row["state"], &row["source_queue"]], ["running", "from"]);
+    for verb in ["restart_shovel", "start_shovel"] {
+        ctl(&data, &[verb, "move"]);
+        await_link(&data, &["shovel_status"], "state", "running");
+    }
+    let with_data = |arguments: &[&str]| {
+        run(&[&["ctl", "--data-dir", data.to_str().unwrap()], arguments].concat())
+    };
+    assert!(text(&with_data(&["delete_shovel", "move"]).stderr).contains("--force"));
+    ctl(&data, &["delete_shovel", "move", "--force"]);
+    await_link(&data, &["shovel_status"], "name", Value::Null);
+    for verb in ["restart_shovel", "start_shovel", "delete_shovel", "restart_federation_link"] {
+        assert_eq!(with_data(&[verb, "move"]).status.code(), Some(69), "{verb}");
+    }
+}
+
+#[test]
+fn failing_federation_link_is_reported_without_its_password() {
+    let folder = Folder::new("federation-verbs");
+    let Some(broker) = folder.open() else { return };
+    let data = folder.data();
+    Client::connect(&broker).call(1, durable("q"));
+    let value = format!(r#"{{"uri": "amqp://nobody:s3cret@{}"}}"#, broker.amqp());
+    ctl(&data, &["set_parameter", "federation-upstream", "old", &value]);
+    ctl(&data, &["set_policy", "federate", "^q$", r#"{"federation-upstream": "old"}"#]);
+    let down = ["federation_status", "--only-down"];
+    let row = await_link(&data, &down, "queue", "q");
+    let maps = ctl(&data, &down);
+    assert!(maps.contains("status => error,type => queue") && !maps.contains("s3cret"), "{maps}");
+
+    let doctor = run(&["doctor", &format!("http://guest:guest@{}", broker.management())]);
+    let report = text(&doctor.stdout);
+    assert_eq!(doctor.status.code(), Some(1), "{report}{}", text(&doctor.stderr));
+    assert!(report.contains("[federation] failing: ") && !report.contains("s3cret"), "{report}");
+
+    ctl(&data, &["restart_federation_link", row["id"].as_str().unwrap()]);
+    assert!(!ctl(&data, &["start_federation_upstream", "old"]).contains("s3cret"));
+}
+
 #[test]
 fn missing_broker_error_names_the_socket_path() {
     let error = fails(&["ctl", "--data-dir", "/nonexistent", "status"]);
