@@ -18,7 +18,7 @@ use leveret_engine::view::{
     AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, Alarm,
     BoxFuture, ChannelFlows, ChannelView, Cluster, ConnectionView, ConsumerView,
     DelayedMessageView, DeleteConditions, Distribution, ExchangeTotals, FollowerState,
-    FollowerView, Lag, LinkId, LinkView, Links, ListenerView, MessageStats, NodeView, PeerAlarm,
+    FollowerView, Lag, LinkCounts, LinkId, LinkView, Links, ListenerView, MessageStats, NodeView, PeerAlarm,
     Proposer, PutMessage, QueueFlow, QueueMetrics, Redrive, RedriveState, RedriveView, Registry,
     ReplicaLogView, Resources, RoutedTotals, Standalone, StoreView, Totals, VhostTotals,
 };
@@ -468,6 +468,9 @@ impl Proposer for Fake {
 #[derive(Default)]
 pub(crate) struct FakeLinks {
     pub(crate) placed: Mutex<Vec<LinkView>>,
+    /// The links that are placed on other nodes.
+    pub(crate) elsewhere: Mutex<Vec<LinkId>>,
+    pub(crate) totals: Mutex<LinkCounts>,
     pub(crate) restarted: Mutex<Vec<LinkId>>,
 }
 
@@ -479,6 +482,15 @@ impl Links for FakeLinks {
     fn restart(&self, id: &LinkId) -> bool {
         self.restarted.lock().unwrap().push(id.clone());
         true
+    }
+
+    fn defined(&self) -> Vec<LinkId> {
+        let placed = self.list().into_iter().map(|link| link.id);
+        placed.chain(self.elsewhere.lock().unwrap().clone()).collect()
+    }
+
+    fn totals(&self) -> LinkCounts {
+        *self.totals.lock().unwrap()
     }
 }
 

@@ -159,37 +159,3 @@ async fn restart(
     }
     Err(ApiError::not_found())
 }
-
-/// Returns a URI without its login and its query, which may hold the password of a key.
-fn without_credentials(uri: &str) -> String {
-    let Some((scheme, rest)) = uri.split_once("://") else { return String::new() };
-    match rest.rsplit_once('@') {
-        // The `@` is in the query, or the `?` is in the password, so neither side is safe.
-        Some((login, _)) if login.contains('?') => format!("{scheme}://***"),
-        split => {
-            let address = split.map_or(rest, |(_, address)| address);
-            format!("{scheme}://{}", address.split('?').next().unwrap_or_default())
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn uri_loses_its_login_and_its_query() {
-        for (uri, shown) in [
-            ("amqp://", "amqp://"),
-            ("amqp:///shop", "amqp:///shop"),
-            ("amqp://me:secret@host:5673/%2F", "amqp://host:5673/%2F"),
-            ("amqp://me:se/cr@et@host", "amqp://host"),
-            ("amqps://me:secret@host/v?password=secret", "amqps://host/v"),
-            ("amqps://host?password=a@secret", "amqps://***"),
-            ("amqp://me:secret?@host", "amqp://***"),
-            ("me:secret@host", ""),
-        ] {
-            assert_eq!(without_credentials(uri), shown, "{uri}");
-        }
-    }
-}

@@ -56,23 +56,12 @@ pub(super) fn collect(state: &State, selection: &Selection, scrape: &mut Scrape)
     links.retain(|link| selection.includes_vhost(&link.id.vhost));
     let help = "Shovels and federation links on this node, by state";
     scrape.series(Kind::Gauge, "leveret_links", help, states(&links, selection));
-    let counts = selection.counted(totals(&links), &links, |link| link.counts);
+    let totals = state.propose.links().map(|links| links.totals()).unwrap_or_default();
+    let counts = selection.counted(totals, &links, |link| link.counts);
     scrape.objects(&COUNTS, &counts, selection.labels(&links, link_labels).as_deref());
     if selection.groups.is_none() {
         rabbitmq_counts(&links, scrape);
     }
-}
-
-fn totals(links: &[LinkView]) -> LinkCounts {
-    let mut sum = LinkCounts::default();
-    for LinkView { counts, .. } in links {
-        sum.forwarded += counts.forwarded;
-        sum.forwarded_bytes += counts.forwarded_bytes;
-        sum.pending += counts.pending;
-        sum.refused += counts.refused;
-        sum.failures += counts.failures;
-    }
-    sum
 }
 
 /// Returns a series per link, or else per kind and state.

@@ -239,6 +239,11 @@ async fn link_that_no_node_reports_is_starting() {
     expect(&fake, "DELETE", "/api/shovels/vhost/%2F/move/restart", None, 503).await;
     place(&fake, [shovel("move", LinkState::Running)]);
     assert_eq!(fake.get("/api/shovels?columns=state").await, json!([{"state": "running"}]));
+
+    let moving = link(LinkKind::FederatedQueue, "q", LinkState::Running);
+    fake.links.elsewhere.lock().unwrap().push(moving.id);
+    let rows = fake.get("/api/federation-links?columns=queue,status,uri").await;
+    assert_eq!(rows, json!([{"queue": "q", "status": "starting", "uri": ""}]));
 }
 
 #[tokio::test]
@@ -294,6 +299,14 @@ async fn metrics_count_links_by_state_and_list_each_link() {
     let fake = Fake::new();
     let queue = link(LinkKind::FederatedQueue, "q", LinkState::Failed("refused".into()));
     place(&fake, in_every_state(LinkKind::DynamicShovel).into_iter().chain([queue]));
+    *fake.links.totals.lock().unwrap() = LinkCounts {
+        forwarded: 30,
+        forwarded_bytes: 300,
+        pending: 18,
+        refused: 12,
+        failures: 6,
+        remaining: None,
+    };
     assert_lines(
         &fake.scrape("/metrics").await,
         &[

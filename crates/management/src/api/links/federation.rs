@@ -1,7 +1,7 @@
 //! `/federation-links`: lists and restarts the links of federated exchanges and queues.
 // rabbitmq: rabbitmq_federation_management, seen with 4.3
 
-use super::{Listing, Scope, without_credentials};
+use super::{Listing, Scope};
 use crate::aggregate::ApiRequest;
 use crate::api::{ApiResult, App, parameters};
 use crate::caller::Caller;
@@ -9,6 +9,7 @@ use crate::error::ApiError;
 use crate::links::Phase;
 use crate::list::ListQuery;
 use axum::extract::{Path, State};
+use leveret_engine::parameter::uris::redacted;
 use leveret_engine::view::{LinkId, LinkKind, LinkState, LinkView};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -60,8 +61,8 @@ pub(in crate::api) async fn restart(
     super::restart(&app, &request, &caller, &LINKS, is_wanted).await
 }
 
-fn defined(_app: &App) -> Vec<LinkId> {
-    Vec::new()
+fn defined(app: &App) -> Vec<LinkId> {
+    app.propose.links().map(|links| links.defined()).unwrap_or_default()
 }
 
 fn to_json(app: &App, link: &LinkView) -> Value {
@@ -108,8 +109,9 @@ fn short_id(id: &LinkId) -> String {
 fn first_uri(app: &App, id: &LinkId) -> Option<String> {
     app.read(|topology| {
         let upstream = topology.vhost(&id.vhost)?.parameter("federation-upstream", &id.upstream)?;
+        let upstream = redacted(upstream);
         let uris = upstream.get("uri")?;
         let first = uris.as_list().map_or(Some(uris), <[_]>::first)?;
-        first.as_str().map(without_credentials)
+        first.as_str().map(str::to_owned)
     })
 }

@@ -1,11 +1,12 @@
 //! `/shovels`: lists, restarts and deletes shovels.
 // rabbitmq: rabbitmq_shovel_management, seen with 4.3
 
-use super::{Listing, Scope, without_credentials};
+use super::{Listing, Scope};
 use crate::aggregate::ApiRequest;
 use crate::api::{ApiResult, App, no_content, parameters};
 use crate::caller::Caller;
 use crate::error::ApiError;
+use crate::json;
 use crate::links::Phase;
 use crate::list::ListQuery;
 use axum::extract::{Path, State};
@@ -13,6 +14,7 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use leveret_engine::command::Command;
 use leveret_engine::parameter::ParameterValue;
+use leveret_engine::parameter::uris::redacted;
 use leveret_engine::view::{LinkId, LinkKind, LinkState, LinkView};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -46,15 +48,11 @@ pub(in crate::api) async fn one(
     query: ListQuery,
 ) -> ApiResult {
     caller.require_monitoring()?;
-    let is_wanted = |it: &Value| it["component"] == COMPONENT && it["name"] == *name;
     let found = app.read_vhost(&caller, &vhost, |topology| {
-        parameters::of_vhost(topology.vhost(&vhost)?).find(is_wanted)
+        topology.vhost(&vhost)?.parameter(COMPONENT, &name).map(redacted)
     })?;
-    let mut parameter = found.ok_or_else(ApiError::not_found)?;
-    for key in ["src-uri", "dest-uri"] {
-        parameter["value"].get_mut(key).into_iter().for_each(remove_credentials);
-    }
-    query.reply_one(&parameter)
+    let value = json::parameter(&found.ok_or_else(ApiError::not_found)?);
+    query.reply_one(&json!({"vhost": vhost, "component": COMPONENT, "name": name, "value": value}))
 }
 
 /// Deletes a shovel. Succeeds if it does not exist.
@@ -118,12 +116,4 @@ fn to_json(_: &App, link: &LinkView) -> Value {
     row["remaining_unacked"] = remaining.clone();
     row["remaining"] = remaining;
     row
-}
-
-fn remove_credentials(uris: &mut Value) {
-    match uris {
-        Value::String(uri) => *uri = without_credentials(uri),
-        Value::Array(uris) => uris.iter_mut().for_each(remove_credentials),
-        _ => {}
-    }
 }
