@@ -265,6 +265,7 @@ class RabbitMQ(Node):
             "management.tcp.port": self.http,
             "collect_statistics_interval": 1000,
             "log.console": "true",
+            "log.console.use_colors": "off",
             "log.file": "false"}
         if seed:
             settings["cluster_formation.peer_discovery_backend"] = "classic_config"
