@@ -8,7 +8,7 @@ import time
 
 import pika
 import pytest
-from brokers import PATIENCE_SECONDS, own_brokers
+from brokers import PATIENCE_SECONDS, own_brokers, wait_for
 from routes import EXCHANGE, LINK, QUEUE, ROUTING_KEY, Kind, Route
 
 PROPERTIES = {
@@ -150,6 +150,33 @@ def test_a_federated_exchange_puts_its_hop_before_earlier_ones(link):
     route = link(Kind.EXCHANGE, {"max-hops": 2})
     arrived = carry(route, headers={"x-received-from": [EARLIER_HOP]})
     assert arrived["headers"] == {"x-received-from": [received_from_exchange(route), EARLIER_HOP]}
+
+
+def test_exchanges_that_federate_each_other_return_no_message_to_its_origin(link):
+    route = link(Kind.EXCHANGE, {"max-hops": 3})
+    east, west = route.source[0], route.destination[0]
+    upstream = {"uri": west.uri(route.vhost), "max-hops": 3}
+    east.api(f"parameters/federation-upstream/{route.vhost}/back", "PUT", {"value": upstream})
+    policy = {"pattern": f"^{EXCHANGE}$", "apply-to": "exchanges", "definition": {"federation-upstream": "back"}}
+    east.api(f"policies/{route.vhost}/back", "PUT", policy)
+    with east.connect(route.vhost) as at_east, west.connect(route.vhost) as at_west:
+        channels = {"east": at_east.channel(), "west": at_west.channel()}
+        for name, channel in channels.items():
+            channel.confirm_delivery()
+            channel.queue_declare(name, durable=True)
+            channel.queue_bind(name, EXCHANGE, "both")
+            channel.queue_bind(name, EXCHANGE, f"only.{name}")
+        # Bindings propagate in order, so `both` is bound remotely once the later key is.
+        for name, other in (("east", "west"), ("west", "east")):
+            probe = functools.partial(channels[other].basic_publish, EXCHANGE, f"only.{name}", b"probe", mandatory=True)
+            wait_for(f"the bindings of {name}", lambda probe=probe: probe() is None)
+        arrivals = {
+            name: channel.consume(name, True, inactivity_timeout=PATIENCE_SECONDS) for name, channel in channels.items()}
+        assert [next(each)[2] for each in arrivals.values()] == [b"probe", b"probe"]
+        # A message that came back would precede the next one from the other side.
+        for origin in ("east", "west", "east"):
+            channels[origin].basic_publish(EXCHANGE, "both", origin.encode())
+            assert [next(each)[2] for each in arrivals.values()] == [origin.encode()] * 2
 
 
 @pytest.mark.parametrize("trusted", [False, True], ids=["default", "trust-user-id"])
