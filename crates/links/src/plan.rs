@@ -113,7 +113,7 @@ impl Definitions {
 impl VhostLinks {
     fn read(topology: &Topology, vhost: &Vhost) -> Option<Self> {
         let name = vhost.name();
-        let of = |wanted: &'static str| vhost.parameters().filter(move |it| &***it.0 == wanted);
+        let of = |wanted: &'static str| vhost.parameters().filter(move |it| &**it.0 == wanted);
         let (mut exchanges, mut queues) = (Vec::new(), Vec::new());
         if of(UPSTREAM).next().is_some() && vhost.policies().any(|policy| federates(policy)) {
             exchanges.extend(vhost.exchanges().filter(|it| federates_exchange(it)).cloned());

@@ -18,9 +18,9 @@ use leveret_engine::view::{
     AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, Alarm,
     BoxFuture, ChannelFlows, ChannelView, Cluster, ConnectionView, ConsumerView,
     DelayedMessageView, DeleteConditions, Distribution, ExchangeTotals, FollowerState,
-    FollowerView, Lag, LinkCounts, LinkId, LinkView, Links, ListenerView, MessageStats, NodeView, PeerAlarm,
-    Proposer, PutMessage, QueueFlow, QueueMetrics, Redrive, RedriveState, RedriveView, Registry,
-    ReplicaLogView, Resources, RoutedTotals, Standalone, StoreView, Totals, VhostTotals,
+    FollowerView, Lag, LinkCounts, LinkId, LinkView, Links, ListenerView, MessageStats, NodeView,
+    PeerAlarm, Proposer, PutMessage, QueueFlow, QueueMetrics, Redrive, RedriveState, RedriveView,
+    Registry, ReplicaLogView, Resources, RoutedTotals, Standalone, StoreView, Totals, VhostTotals,
 };
 use leveret_engine::{
     AuthError, BrokerError, Command, ConnectionId, DeathCount, DeathReason, QueueCounts, QueueId,

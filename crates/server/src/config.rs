@@ -578,6 +578,7 @@ pub enum ClusterRole {
 impl Default for Config {
     fn default() -> Self {
         Self {
+            shovels: BTreeMap::new(),
             data_dir: PathBuf::from("./data"),
             node_name: String::new(),
             cluster_name: String::new(),

@@ -6,11 +6,13 @@ use crate::config::Config;
 use crate::net::connection_task::serve_in_process;
 use crate::startup::{Protocol, ServerInfo};
 use leveret_engine::parameter::owner::Owner;
+use leveret_engine::topology::BindingWatch;
 use leveret_engine::view::{BoxFuture, LinkId, NodeView as _, Registry as _};
-use leveret_engine::{Topology, User};
+use leveret_engine::{QueueId, Topology, User};
 use leveret_frontend::Peer;
 use leveret_links::{Host, Identity, LinkError, Transport};
-use leveret_node::{Endpoints, Node};
+use leveret_node::{DemandWatch, Endpoints, Node};
+use parking_lot::Mutex;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -122,11 +124,18 @@ pub(super) struct LinkHost {
     pub(super) broker: Arc<LocalBroker>,
     pub(super) id: LinkId,
     owner: Option<Owner>,
+    /// The subscription of a federated queue's link.
+    demand: Mutex<Option<DemandWatch>>,
 }
 
 impl LinkHost {
     pub(super) fn new(broker: &Arc<LocalBroker>, id: &LinkId, owner: Option<&Owner>) -> Self {
-        Self { broker: Arc::clone(broker), id: id.clone(), owner: owner.cloned() }
+        Self {
+            broker: Arc::clone(broker),
+            id: id.clone(),
+            owner: owner.cloned(),
+            demand: Mutex::new(None),
+        }
     }
 
     /// Returns the owner as it is defined now.
@@ -178,6 +187,19 @@ impl Host for LinkHost {
             }
             Ok(Box::new(self.broker.connect(user.map(Arc::new), self.is_loopback())) as _)
         })
+    }
+
+    fn watch_bindings(&self, exchange: &str) -> Option<BindingWatch> {
+        self.broker.read(|topology| topology.vhost(&self.id.vhost)?.watch_bindings(exchange))
+    }
+
+    fn demand(&self, queue: QueueId) -> watch::Receiver<bool> {
+        let (sender, receiver) = watch::channel(false);
+        let report = Box::new(move |has_demand| {
+            sender.send_replace(has_demand);
+        });
+        *self.demand.lock() = Some(self.broker.node.watch_demand(queue, report));
+        receiver
     }
 
     fn cluster_name(&self) -> String {
