@@ -86,6 +86,7 @@ pub type Ended = (ExitStatus, String);
 struct Process {
     child: Child,
     scratch: PathBuf,
+    data_dir: PathBuf,
     log: PathBuf,
 }
 
@@ -313,7 +314,7 @@ impl Broker {
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
         let process = self.process.as_ref().unwrap_or_else(|| panic!("the broker is external"));
-        process.scratch.join("data")
+        process.data_dir.clone()
     }
 
     /// Returns whether the process is still running.
@@ -377,7 +378,7 @@ impl Process {
         let program = leveret();
         let here = || Command::new(&program);
         let mut command = options.machine.map_or_else(here, |machine| machine.command(&program));
-        command.arg("serve").arg("--data-dir").arg(data_dir);
+        command.arg("serve").arg("--data-dir").arg(&data_dir);
         command.args(["--amqp-listen", &amqp.to_string()]);
         command.args(["--management-listen", &management.to_string()]);
         command.args(["--prometheus-listen", &options.address(Listener::Prometheus).to_string()]);
@@ -393,7 +394,7 @@ impl Process {
         let child = command
             .spawn()
             .unwrap_or_else(|error| panic!("cannot start {}: {error}", program.display()));
-        Self { child, scratch, log }
+        Self { child, scratch, data_dir, log }
     }
 
     fn log(&self) -> String {

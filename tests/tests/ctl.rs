@@ -12,7 +12,9 @@ use leveret_tests::{
 use serde_json::Value;
 
 fn run(arguments: &[&str]) -> Output {
-    Command::new(leveret()).args(arguments).output().unwrap()
+    // The Erlang cookie of an installed RabbitMQ would make ctl look for other nodes.
+    let no_cookie = ["HOME", "LEVERET_CONTAINER_VOLUME"].map(|name| (name, "/nonexistent"));
+    Command::new(leveret()).args(arguments).envs(no_cookie).output().unwrap()
 }
 
 #[track_caller]

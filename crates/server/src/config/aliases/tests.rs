@@ -83,10 +83,12 @@ fn renaming_a_key_in_the_file_is_not_a_change_on_reload() {
 
 #[test]
 fn output_with_former_names_loads_unchanged() {
-    let (config, _) = load("alias-output", CURRENT, &[]);
+    // The Erlang cookie of an installed RabbitMQ would add settings that the output lacks.
+    let no_cookie = [(crate::config::data_location::VOLUME, "/nonexistent")];
+    let (config, _) = load("alias-output", CURRENT, &no_cookie);
     let mut table = Table::try_from(&config).unwrap();
     add_former_names(&mut table);
     assert_eq!(table["notices"]["webhook"]["url"].as_str(), Some("current"));
     assert_eq!(table["traces"]["share"].as_float(), Some(0.25));
-    assert_eq!(load("alias-input", &table.to_string(), &[]), (config, Vec::new()));
+    assert_eq!(load("alias-input", &table.to_string(), &no_cookie), (config, Vec::new()));
 }
