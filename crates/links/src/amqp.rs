@@ -39,8 +39,14 @@ const TEXT_CHARS_MAX: usize = 400;
 /// The maximum number of endpoints whose failures an error lists.
 const FAILURES_SHOWN_MAX: usize = 4;
 
+/// The reply code for a missing permission.
+pub const ACCESS_REFUSED: u16 = 403;
+
 /// The reply code for a missing queue or exchange.
 pub const NOT_FOUND: u16 = 404;
+
+/// The reply code for a request that conflicts with a resource or a limit.
+pub const PRECONDITION_FAILED: u16 = 406;
 
 /// The channel that carries messages.
 pub(crate) const DATA_CHANNEL: u16 = 1;

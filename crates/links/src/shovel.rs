@@ -7,17 +7,25 @@ mod stamp;
 use std::time::Duration;
 
 use leveret_codec::Table;
+use leveret_engine::Timestamp;
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::view::BoxFuture;
+use tokio::time::sleep;
 
-use crate::amqp::{Binding, Connection, Request};
-use crate::transfer::{Limit, Transfer};
+use crate::amqp::{ACCESS_REFUSED, Binding, Connection, Reply, Request};
+use crate::transfer::{Limit, Progress, Transfer};
 use crate::{Ending, Link, LinkContext, LinkError};
 use definition::{Definition, DeleteAfter, Origin, Target};
 use stamp::Stamp;
 
-/// The reply code for a missing permission.
-const ACCESS_REFUSED: u16 = 403;
+/// The age up to which a definition cannot have run on another node or in an earlier process.
+const NEW_FOR_MILLIS: u64 = 5_000;
+
+/// The time that a source may take to drop a lost connection: three heartbeats of 10 s, and a margin.
+const LOST_CONSUMER_WAIT: Duration = Duration::from_secs(35);
+
+/// The time between two checks for that consumer.
+const LOST_CONSUMER_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A dynamic or static shovel.
 #[derive(Debug)]
@@ -25,6 +33,8 @@ pub struct Shovel {
     definition: Definition,
     source_declarations: Vec<Request>,
     destination_declarations: Vec<Request>,
+    defined_at: Option<Timestamp>,
+    progress: Progress,
 }
 
 /// The connections of an attempt, once both sides are declared.
@@ -49,11 +59,13 @@ impl Shovel {
                 return Err(LinkError::new(format!("{key} is empty")));
             }
         }
-        Ok(Self {
-            definition,
-            source_declarations: Vec::new(),
-            destination_declarations: Vec::new(),
-        })
+        Ok(Self::of(definition, Vec::new(), Vec::new()))
+    }
+
+    /// Sets the time at which the parameter was stored.
+    #[must_use]
+    pub fn defined_at(self, defined_at: Option<Timestamp>) -> Self {
+        Self { defined_at, ..self }
     }
 
     /// Creates a static shovel from a value with the keys of a dynamic one. It declares only the
@@ -76,15 +88,21 @@ impl Shovel {
             return Err(LinkError::new("the source neither names nor declares a queue"));
         }
         (definition.source.is_predeclared, definition.destination.is_predeclared) = (true, true);
-        Ok(Self { definition, source_declarations: source, destination_declarations: destination })
+        Ok(Self::of(definition, source, destination))
+    }
+
+    fn of(definition: Definition, source: Vec<Request>, destination: Vec<Request>) -> Self {
+        Self {
+            definition,
+            source_declarations: source,
+            destination_declarations: destination,
+            defined_at: None,
+            progress: Progress::default(),
+        }
     }
 
     async fn attempt(&self, cx: &LinkContext) -> Result<Ending, LinkError> {
         let definition = &self.definition;
-        if definition.consumer_arguments.contains_key("x-stream-offset") {
-            // Each attempt reads a stream from the same offset, so an unfinished count starts over.
-            cx.status.count(|counts| counts.remaining = counts.remaining.filter(|&n| n == 0));
-        }
         if let DeleteAfter::Count(n) = definition.delete_after {
             cx.status.count(|counts| counts.remaining = counts.remaining.or(Some(n)));
         }
@@ -112,6 +130,7 @@ impl Shovel {
             redeclare: self.redeclaration(),
             limit,
             duration: definition.duration,
+            progress: self.progress.clone(),
             ..Transfer::default()
         };
         let mut stamp = Stamp::new(definition, cx, source.endpoint(), destination.endpoint());
@@ -179,7 +198,7 @@ impl Shovel {
     ) -> Result<String, LinkError> {
         let Definition { source: side, origin, delete_after, .. } = &self.definition;
         let last_declared = declare_all(connection, &self.source_declarations).await?;
-        let reply = match origin {
+        let mut reply = match origin {
             Origin::Queue(name) if side.is_predeclared => {
                 let name = if name.is_empty() { last_declared } else { name.clone() };
                 connection.call(Request::CheckQueue { name }).await?
@@ -198,10 +217,18 @@ impl Shovel {
             }
         };
         if *delete_after == DeleteAfter::QueueLength {
+            if self.may_have_run_before(cx) {
+                reply = outwait_lost_consumer(connection, reply).await?;
+            }
             let length = Some(reply.n_messages.into());
             cx.status.count(|counts| counts.remaining = counts.remaining.or(length));
         }
         Ok(reply.queue)
+    }
+
+    fn may_have_run_before(&self, cx: &LinkContext) -> bool {
+        let is_old = |at: Timestamp| cx.host.unix_millis().saturating_sub(at.0) > NEW_FOR_MILLIS;
+        cx.status.counts().failures > 0 || self.defined_at.is_some_and(is_old)
     }
 
     /// Returns the request that restores a deleted destination queue, if the shovel declares it.
@@ -239,6 +266,22 @@ impl Link for Shovel {
         let names = names.map(|name| (name.field, name.value));
         sides.into_iter().chain(names).map(|(field, value)| (field, value.into())).collect()
     }
+}
+
+/// Waits while a queue has a consumer that may be this shovel's own, on a lost connection. The queue
+/// would seem empty although that consumer's messages are about to return.
+async fn outwait_lost_consumer(
+    connection: &mut Connection,
+    mut queue: Reply,
+) -> Result<Reply, LinkError> {
+    for _ in 0..LOST_CONSUMER_WAIT.as_millis() / LOST_CONSUMER_INTERVAL.as_millis() {
+        if queue.n_consumers == 0 {
+            break;
+        }
+        connection.during(sleep(LOST_CONSUMER_INTERVAL)).await?;
+        queue = connection.call(Request::CheckQueue { name: queue.queue }).await?;
+    }
+    Ok(queue)
 }
 
 /// Sends declarations in order, and returns the name of the last queue among them.

@@ -7,6 +7,7 @@
 mod calls;
 mod consumer;
 mod intake;
+mod progress;
 mod publisher;
 mod rewrite;
 mod session;
@@ -15,11 +16,12 @@ mod window;
 
 use std::time::Duration;
 
-use leveret_codec::Table;
+use leveret_codec::{Table, Value};
 use tokio::sync::watch;
 
 pub use calls::{Caller, Calls, calls};
 pub use intake::MESSAGE_BYTES_MAX;
+pub use progress::Progress;
 pub(crate) use rewrite::copy_properties;
 pub use rewrite::{Delivery, Outgoing, Rewrite, Verdict};
 pub use window::{WINDOW_BYTES_MAX, WINDOW_MESSAGES_MAX};
@@ -27,6 +29,7 @@ pub use window::{WINDOW_BYTES_MAX, WINDOW_MESSAGES_MAX};
 use crate::amqp::{Connection, Request};
 use crate::{Ending, LinkContext, LinkError};
 use consumer::Consumer;
+use progress::STREAM_OFFSET;
 use session::Session;
 
 /// The moment at which a message is acknowledged at the source.
@@ -99,6 +102,8 @@ pub struct Transfer {
     pub limit: Option<Limit>,
     /// The time after which the transfer is complete.
     pub duration: Option<Duration>,
+    /// The state that the link's earlier transfers have left.
+    pub progress: Progress,
 }
 
 impl Transfer {
@@ -116,6 +121,9 @@ impl Transfer {
     ) -> Result<Ending, LinkError> {
         if self.limit.is_some() && self.ack_mode == AckMode::NoAck {
             self.ack_mode = AckMode::OnPublish;
+        }
+        if let Some(offset) = self.progress.stream_offset() {
+            self.consumer_arguments.insert(STREAM_OFFSET, Value::Long(offset));
         }
         let setup = async {
             let consumer = Consumer::new(&self)?;

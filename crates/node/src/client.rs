@@ -38,6 +38,9 @@ pub(crate) use self::broker::NodeBroker;
 pub use self::leased::OutputState;
 pub use self::session::ClientSession;
 
+/// The least `frame_max` that a link's connection within this process is offered.
+const LINK_FRAME_BYTES: u32 = 1 << 20;
+
 /// The parts of the node that client sessions call. Each session holds a reference to it.
 pub(crate) struct ClientServices {
     state: Arc<NodeState>,
@@ -110,11 +113,21 @@ impl ClientServices {
 
     /// Returns the configuration for a connection from `peer`. An authenticated peer within this
     /// process logs in by the EXTERNAL mechanism and has no heartbeats.
-    pub(crate) fn config_for(&self, peer: &Peer) -> Arc<ConnectionConfig> {
+    fn config_for(&self, peer: &Peer) -> Arc<ConnectionConfig> {
         let mut config = self.connection_config();
         if peer.known.is_some() {
             let config = Arc::make_mut(&mut config);
             (config.mechanisms, config.heartbeat) = (vec![Mechanism::External], 0);
+        }
+        config
+    }
+
+    /// Like [`Self::config_for`], for a peer that sends frames. One within this process is a link,
+    /// which adds headers to messages that may have filled a frame already.
+    pub(crate) fn framed_config_for(&self, peer: &Peer) -> Arc<ConnectionConfig> {
+        let mut config = self.config_for(peer);
+        if peer.known.is_some() && (1..LINK_FRAME_BYTES).contains(&config.frame_max) {
+            Arc::make_mut(&mut config).frame_max = LINK_FRAME_BYTES;
         }
         config
     }

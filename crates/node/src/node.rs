@@ -217,11 +217,10 @@ impl Node {
         endpoints: Endpoints,
         now: Timestamp,
     ) -> ClientSession<P> {
-        self.clients.open_session(self.clients.config_for(&peer), peer, endpoints, now)
+        self.clients.open_session(self.clients.framed_config_for(&peer), peer, endpoints, now)
     }
 
-    /// Opens a session within this process for a user who has authenticated elsewhere, such as over
-    /// HTTP. It logs in by the EXTERNAL mechanism and has no heartbeats.
+    /// Opens a session within this process, without heartbeats, for an authenticated user.
     pub fn open_internal_session<P: Protocol>(
         &self,
         user: &Arc<User>,

@@ -23,7 +23,7 @@ use self::source::{Lifetime, UpstreamQueue};
 use super::{Selected, Upstream};
 use crate::amqp::Connection;
 use crate::endpoint::Endpoint;
-use crate::transfer::{AckMode, Transfer};
+use crate::transfer::{AckMode, Progress, Transfer};
 use crate::{Ending, Link, LinkContext, LinkError};
 
 /// The `x-priority` of the link's consumer.
@@ -80,6 +80,7 @@ pub struct QueueLink {
     upstream: Upstream,
     source: UpstreamQueue,
     connection_name: String,
+    progress: Progress,
 }
 
 impl QueueLink {
@@ -99,7 +100,8 @@ impl QueueLink {
             auto_delete: queue.auto_delete,
             arguments: queue.arguments.clone(),
         };
-        Ok(Self { connection_name: upstream.connection_name(policy), queue, upstream, source })
+        let connection_name = upstream.connection_name(policy);
+        Ok(Self { queue, upstream, source, connection_name, progress: Progress::default() })
     }
 
     /// Connects to the upstream and to the local broker, and declares the upstream queue.
@@ -145,6 +147,7 @@ impl QueueLink {
             active: Some(cx.host.demand(id)),
             linger,
             surplus_bytes_max: room_bytes,
+            progress: self.progress.clone(),
             ..Transfer::default()
         }
     }

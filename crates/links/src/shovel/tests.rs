@@ -232,13 +232,28 @@ async fn queue_length_is_counted_once_and_survives_a_reconnect() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn count_of_a_stream_starts_over_with_its_offset() {
-    let arguments = ("src-consumer-args", object(&[("x-stream-offset", "first".into())]));
-    let shovel = between_queues(&[arguments, ("src-delete-after", 9.into())]).unwrap();
+async fn resumed_move_waits_for_the_messages_of_its_lost_consumer() {
+    let at_age = |millis| {
+        let shovel = between_queues(&[("src-delete-after", "queue-length".into())]).unwrap();
+        shovel.defined_at(Some(Timestamp(NOW_MILLIS - millis)))
+    };
+    let second = Duration::from_secs(1);
     let mut harness = harness();
-    harness.cx.status.count(|counts| counts.remaining = Some(2));
-    let (_attempt, mut source, _destination) = start(&mut harness, shovel).await;
-    assert_eq!(source.until_consume().await[1], Seen::Qos(9));
+    let (attempt, mut source, _destination) = start(&mut harness, at_age(60_000)).await;
+    source.change(|script| script.n_consumers = 1);
+    sleep(LOST_CONSUMER_WAIT - second).await;
+    assert!(!attempt.is_finished());
+    source.change(|script| (script.n_consumers, script.n_messages) = (0, 4));
+    assert!(source.until_consume().await.contains(&Seen::Qos(4)));
+
+    // The consumers of an application do not delay a new shovel, and an old one only for a while.
+    for (age, wait) in [(0, second), (60_000, LOST_CONSUMER_WAIT + second)] {
+        let mut harness = self::harness();
+        let (attempt, source, _destination) = start(&mut harness, at_age(age)).await;
+        source.change(|script| script.n_consumers = 1);
+        sleep(wait).await;
+        assert!(attempt.is_finished());
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -25,7 +25,10 @@ pub(crate) struct Script {
     pub(crate) tuned: connection::TuneOk,
     pub(crate) rule: Rule,
     pub(crate) n_messages: u32,
+    pub(crate) n_consumers: u32,
     pub(crate) is_reading: bool,
+    /// Whether basic.consume is answered with 406.
+    pub(crate) refuses_consumers: bool,
     /// Whether the methods of an open connection are answered.
     pub(crate) is_answering: bool,
     pub(crate) n_heartbeats: u32,
@@ -42,7 +45,9 @@ impl Default for Script {
             tuned: connection::TuneOk::default(),
             rule: Box::new(|_| None),
             n_messages: 0,
+            n_consumers: 0,
             is_reading: true,
+            refuses_consumers: false,
             is_answering: true,
             n_heartbeats: 0,
             output: BytesMut::new(),
@@ -190,9 +195,12 @@ impl Script {
             other => panic!("unexpected {other:?}"),
         };
         let (event, mut reply) = self.answer(method);
-        if let Some(Seen::Request(request)) = &event
-            && let Some(reply_code) = (self.rule)(request)
-        {
+        let refusal = match &event {
+            Some(Seen::Request(request)) => (self.rule)(request),
+            Some(Seen::Consume { .. }) => self.refuses_consumers.then_some(406),
+            _ => None,
+        };
+        if let Some(reply_code) = refusal {
             let reply_text = "REFUSED - by the script".into();
             let close = channel::Close { reply_code, reply_text, ..Default::default() };
             reply = AMQPClass::Channel(channel::AMQPMethod::Close(close));
@@ -231,7 +239,7 @@ impl Script {
                 (Some(Seen::Cancel), Basic(B::CancelOk(basic::CancelOk { consumer_tag })))
             }
             Queue(method) => {
-                let (request, reply) = answer_queue(method, self.n_messages);
+                let (request, reply) = answer_queue(method, self.n_messages, self.n_consumers);
                 (Some(Seen::Request(request)), Queue(reply))
             }
             Exchange(method) => {
@@ -247,12 +255,16 @@ fn named(name: &ShortString, default: &str) -> ShortString {
     if name.as_str().is_empty() { default.into() } else { name.clone() }
 }
 
-fn answer_queue(method: queue::AMQPMethod, message_count: u32) -> (Request, queue::AMQPMethod) {
+fn answer_queue(
+    method: queue::AMQPMethod,
+    message_count: u32,
+    consumer_count: u32,
+) -> (Request, queue::AMQPMethod) {
     use queue::AMQPMethod as Q;
     match method {
         Q::Declare(m) => {
             let queue = named(&m.queue, "amq.gen-1");
-            let reply = Q::DeclareOk(queue::DeclareOk { queue, message_count, consumer_count: 0 });
+            let reply = Q::DeclareOk(queue::DeclareOk { queue, message_count, consumer_count });
             let queue::Declare { durable, exclusive, auto_delete, .. } = m;
             let (name, arguments) = (m.queue.into(), m.arguments.into());
             let request = match m.passive {

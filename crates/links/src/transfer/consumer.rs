@@ -126,7 +126,8 @@ impl Consumer {
                 self.state = State::Idle;
                 let queue = printable(self.method.queue.as_str());
                 return Err(LinkError::new(format!(
-                    "the broker cancelled the consumer: queue '{queue}' is deleted or unavailable"
+                    "the broker cancelled the consumer: it timed out, or queue '{queue}' is deleted \
+                     or unavailable"
                 )));
             }
             _ => return Err(violation("unexpected method on a consuming channel")),

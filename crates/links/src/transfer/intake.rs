@@ -12,6 +12,7 @@ use leveret_codec::{
     Frame, FrameKind, Properties, decode_content_header, decode_deliver, put_nack,
 };
 
+use super::progress::STREAM_OFFSET;
 use super::window::{Message, WINDOW_MESSAGES_MAX, Window};
 use super::{Delivery, Outgoing, Rewrite, Verdict};
 use crate::LinkError;
@@ -56,13 +57,20 @@ pub(super) struct Intake<'a> {
     outgoing: Outgoing,
     fate: Fate,
     chunk: BytesMut,
-    is_stream: bool,
+    /// Whether the source is a stream. Unless that is ruled out, the first message decides.
+    is_stream: Option<bool>,
+    stream_offset: Option<i64>,
     /// While shedding, the tags of the discarded messages.
     shed: Option<Vec<u64>>,
 }
 
 impl<'a> Intake<'a> {
-    pub(super) fn new(hook: &'a mut dyn Rewrite, destination_frame_max: u32, quota: u64) -> Self {
+    pub(super) fn new(
+        hook: &'a mut dyn Rewrite,
+        destination_frame_max: u32,
+        quota: u64,
+        may_be_stream: bool,
+    ) -> Self {
         Self {
             hook,
             destination_frame_max: destination_frame_max as usize,
@@ -74,7 +82,8 @@ impl<'a> Intake<'a> {
             outgoing: Outgoing::default(),
             fate: Fate::Left,
             chunk: BytesMut::new(),
-            is_stream: false,
+            is_stream: (!may_be_stream).then_some(false),
+            stream_offset: None,
             shed: None,
         }
     }
@@ -84,9 +93,8 @@ impl<'a> Intake<'a> {
         !matches!(self.expected, Expected::Deliver)
     }
 
-    /// Returns whether the source is a stream, judging by its first message.
     pub(super) fn is_stream(&self) -> bool {
-        self.is_stream
+        self.is_stream == Some(true)
     }
 
     /// Returns whether the source may be read.
@@ -96,7 +104,7 @@ impl<'a> Intake<'a> {
 
     /// Starts shedding, except for a stream, which does not deliver a requeued message again.
     pub(super) fn start_shedding(&mut self) {
-        if !self.is_stream {
+        if !self.is_stream() {
             self.shed.get_or_insert_default();
         }
     }
@@ -137,9 +145,13 @@ impl<'a> Intake<'a> {
             self.expected = Expected::Deliver;
             match self.fate {
                 Fate::Stored(layout) => {
-                    window.push(self.tag, Some(Message::new(self.chunk.split(), layout)));
+                    window.push(
+                        self.tag,
+                        self.stream_offset,
+                        Some(Message::new(self.chunk.split(), layout)),
+                    );
                 }
-                Fate::Skipped => window.push(self.tag, None),
+                Fate::Skipped => window.push(self.tag, self.stream_offset, None),
                 Fate::Left => {}
             }
             if self.chunk.capacity() == 0 {
@@ -180,9 +192,10 @@ impl<'a> Intake<'a> {
             properties: Properties::new(header.properties),
         };
         self.outgoing.clear();
-        if window.n_received() == 0 {
+        if self.is_stream != Some(false) {
             let headers = delivery.properties.headers().unwrap_or_default();
-            self.is_stream = headers.get("x-stream-offset").is_some();
+            self.stream_offset = headers.get(STREAM_OFFSET).and_then(|offset| offset.as_i64());
+            self.is_stream.get_or_insert(self.stream_offset.is_some());
         }
         self.fate = Fate::Left;
         if let Some(tags) = &mut self.shed {

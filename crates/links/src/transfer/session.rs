@@ -17,7 +17,7 @@ use super::intake::Intake;
 use super::publisher::{Publisher, Refusal};
 use super::window::{Tally, Window};
 use super::{AckMode, Calls, Limit, Rewrite, Transfer};
-use crate::amqp::{Connection, DATA_CHANNEL, Reading, Request, printable};
+use crate::amqp::{Connection, DATA_CHANNEL, PRECONDITION_FAILED, Reading, Request, printable};
 use crate::{Ending, LinkContext, LinkError};
 
 /// The period of the checks for an idle source and a stalled destination. An idle transfer without
@@ -106,7 +106,12 @@ impl<'a> Session<'a> {
         Self {
             link,
             consumer,
-            intake: Intake::new(hook, destination.frame_max(), quota(settings.limit)),
+            intake: Intake::new(
+                hook,
+                destination.frame_max(),
+                quota(settings.limit),
+                settings.progress.may_be_stream(),
+            ),
             window: Window::new(settings.ack_mode),
             publisher: Publisher::new(&settings),
             calls: settings.calls.take(),
@@ -323,6 +328,9 @@ impl<'a> Session<'a> {
     }
 
     fn report_counts(&mut self) {
+        if let Some(offset) = self.window.next_stream_offset() {
+            self.settings.progress.set_stream_offset(offset);
+        }
         let (tally, n_pending) = (std::mem::take(&mut self.window.tally), self.window.n_pending());
         let has_settled = tally.n_forwarded + tally.n_refused > 0;
         let is_idle = n_pending == 0 || self.publisher.awaits_demand(&self.window);
@@ -400,6 +408,18 @@ impl<'a> Session<'a> {
         (is_drained || is_pointless || self.n_stalled_ticks >= STALL_TICKS).then(|| ending.clone())
     }
 
+    /// Tells the next transfer about the reply code with which a broker has ended this one.
+    fn note_ending(&self, reply_code: Option<u16>) {
+        let progress = &self.settings.progress;
+        progress.set_rejected(!self.has_source_failed && matches!(reply_code, Some(400..500)));
+        let has_refused_consumer = self.has_source_failed
+            && reply_code == Some(PRECONDITION_FAILED)
+            && self.condition == Condition::Starting;
+        if has_refused_consumer && progress.stream_offset().is_some() {
+            progress.rule_out_stream();
+        }
+    }
+
     /// Acknowledges everything that has been forwarded, and closes both connections.
     async fn close(mut self, result: &Result<Ending, LinkError>) {
         if self.source.is_usable() {
@@ -407,17 +427,14 @@ impl<'a> Session<'a> {
             self.intake.stop_shedding(self.source.output());
             self.window.ack_prefix(u64::MAX, self.source.output());
             self.window.ack_overtakers(u64::MAX, self.source.output());
-            // Every attempt may fail on the same message. RabbitMQ 4.3 counts a closed channel
-            // against a quorum queue's delivery limit, but not a nack.
-            let is_repeatable = |error: &LinkError| {
-                self.has_source_failed || matches!(error.reply_code(), Some(400..500))
-            };
-            if result.as_ref().is_err_and(is_repeatable)
-                && let Some(tag) = self.window.last_unacked_tag()
-            {
-                put_nack(self.source.output(), DATA_CHANNEL, tag, true, true);
+            // Every attempt may fail in the same way. RabbitMQ 4.3 counts a closed channel against
+            // a quorum queue's delivery limit, but not a nack. Tag 0 covers all deliveries.
+            let can_requeue = self.settings.ack_mode != AckMode::NoAck && !self.intake.is_stream();
+            if can_requeue && (result.is_err() || self.window.has_unacked()) {
+                put_nack(self.source.output(), DATA_CHANNEL, 0, true, true);
             }
         }
+        self.note_ending(result.as_ref().err().and_then(LinkError::reply_code));
         self.report_counts();
         let is_inside_message = self.publisher.is_inside_message();
         let destination = self.destination;

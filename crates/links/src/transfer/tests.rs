@@ -16,6 +16,7 @@ use crate::testing::{Harness, Peer, Script, Seen};
 
 const SECOND: Duration = Duration::from_secs(1);
 const NO_PROPERTIES: &[u8] = &[0, 0];
+const REQUEUE_ALL: Seen = Seen::Requeue { tag: 0 };
 
 struct Rig {
     harness: Harness,
@@ -89,6 +90,12 @@ fn only(tag: u64) -> Seen {
     Seen::Ack { tag, multiple: false }
 }
 
+/// Returns the properties of a stream's message.
+fn at_offset(offset: i64) -> Vec<u8> {
+    let headers = Table(vec![("x-stream-offset".into(), Value::Long(offset))]).to_bytes();
+    PropertiesWriter { headers: Some(&headers), ..Default::default() }.to_bytes().unwrap()
+}
+
 fn consume(tag: &str) -> Seen {
     Seen::Consume { queue: String::new(), tag: tag.into(), no_ack: false, arguments: Table::new() }
 }
@@ -127,7 +134,7 @@ async fn confirms_out_of_order_never_ack_an_unconfirmed_message() {
     rig.destination.confirm(1, false);
     assert_eq!(rig.source.quiet().await, [upto(3)]);
     drop(rig.destination);
-    assert_eq!(rig.source.quiet().await, [Seen::Cancel, only(5), Seen::Closed]);
+    assert_eq!(rig.source.quiet().await, [Seen::Cancel, only(5), REQUEUE_ALL, Seen::Closed]);
     let error = rig.task.await.unwrap().unwrap_err();
     assert_eq!(error.to_string(), "destination amqp://: the peer closed the connection");
     assert_eq!(rig.harness.cx.status.counts().pending, 0);
@@ -231,9 +238,7 @@ async fn blocked_destination_stops_the_source_at_the_byte_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn long_block_sheds_the_surplus_unless_the_source_is_a_stream() {
-    let offset = Table(vec![("x-stream-offset".into(), 0.into())]).to_bytes();
-    let of_stream = PropertiesWriter { headers: Some(&offset), ..Default::default() };
-    for (properties, is_stream) in [(vec![0, 0], false), (of_stream.to_bytes().unwrap(), true)] {
+    for (properties, is_stream) in [(vec![0, 0], false), (at_offset(0), true)] {
         let mut rig = Rig::start(Transfer::default()).await;
         rig.block();
         let (body, n_held) = (vec![1; 1 << 20], (WINDOW_BYTES_MAX >> 20) as u64);
@@ -292,7 +297,7 @@ async fn message_larger_than_the_window_is_reframed_for_the_destination() {
     rig.destination.confirm(1, false);
     assert_eq!(rig.source.quiet().await, [upto(1)]);
     rig.source.deliver("x", "k", &[0; 5000], b"");
-    assert_eq!(rig.source.quiet().await, [Seen::Cancel, Seen::Closed]);
+    assert_eq!(rig.source.quiet().await, [Seen::Cancel, REQUEUE_ALL, Seen::Closed]);
     assert!(rig.error().await.contains("too many for the destination's frame_max 4096"));
 }
 
@@ -319,7 +324,7 @@ async fn stop_does_not_wait_for_a_blocked_or_silent_destination() {
         }
         rig.harness.stop.send_replace(true);
         sleep(wait).await;
-        assert_eq!(rig.source.quiet().await, [Seen::Cancel, Seen::Closed]);
+        assert_eq!(rig.source.quiet().await, [Seen::Cancel, REQUEUE_ALL, Seen::Closed]);
         assert_eq!(rig.task.await.unwrap(), Ok(Ending::Stopped));
     }
 }
@@ -339,17 +344,71 @@ async fn acked_messages_are_still_published_after_the_source_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rejected_publish_returns_the_messages_with_a_nack() {
-    let mut rig = Rig::start(Transfer::default()).await;
+async fn rejected_publish_is_requeued_and_the_next_attempt_publishes_one_at_a_time() {
+    let progress = Progress::default();
+    let transfer = || Transfer { progress: progress.clone(), ..Transfer::default() };
+    let mut rig = Rig::start(transfer()).await;
     rig.deliver(1..=3);
     assert_eq!(rig.arrived().await, [1, 2, 3]);
     let reply_text = "ACCESS_REFUSED - no write permission".into();
     let close = channel::Close { reply_code: 403, reply_text, ..Default::default() };
     rig.destination.confirm(1, false);
     rig.destination.send(DATA_CHANNEL, AMQPClass::Channel(channel::AMQPMethod::Close(close)));
-    let events = [Seen::Cancel, upto(1), Seen::Requeue { tag: 3 }, Seen::Closed];
+    let events = [Seen::Cancel, upto(1), REQUEUE_ALL, Seen::Closed];
     assert_eq!(rig.source.quiet().await, events);
     assert!(rig.error().await.ends_with("403 ACCESS_REFUSED - no write permission"));
+
+    let mut rig = Rig::start(transfer()).await;
+    rig.deliver(2..=3);
+    assert_eq!(rig.arrived().await, [2]);
+    rig.destination.confirm(1, false);
+    assert_eq!(rig.arrived().await, [3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_resumes_at_its_first_unconfirmed_message() {
+    let progress = Progress::default();
+    let subscribe = async || {
+        let transfer = Transfer { progress: progress.clone(), ..Transfer::default() };
+        let mut rig = Rig::start_with(transfer, Script::default()).await;
+        let Some(Seen::Consume { arguments, .. }) = rig.source.until_consume().await.pop() else {
+            unreachable!()
+        };
+        (rig, arguments.get("x-stream-offset").and_then(Value::as_i64))
+    };
+    let mut expected = None;
+    for (offsets, confirmed, next) in [([7, 9, 12], [1, 3], 9), ([9, 12, 13], [1, 2], 13)] {
+        let (mut rig, offset) = subscribe().await;
+        assert_eq!(offset, expected);
+        for offset in offsets {
+            rig.source.deliver("", "k", &at_offset(offset), &[0]);
+        }
+        assert_eq!(rig.arrived().await.len(), 3);
+        confirmed.into_iter().for_each(|sequence| rig.destination.confirm(sequence, false));
+        rig.source.quiet().await;
+        drop(rig.destination);
+        assert_eq!(rig.source.quiet().await, [Seen::Cancel, Seen::Closed]);
+        expected = Some(next);
+    }
+    assert_eq!(subscribe().await.1, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn queue_that_refuses_an_offset_is_no_longer_taken_for_a_stream() {
+    let progress = Progress::default();
+    progress.set_stream_offset(7);
+    let transfer = || Transfer { progress: progress.clone(), ..Transfer::default() };
+    let rig = Rig::start_with(transfer(), Script::default()).await;
+    rig.source.change(|script| script.refuses_consumers = true);
+    assert!(rig.error().await.contains("406"));
+
+    let mut rig = Rig::start_with(transfer(), Script::default()).await;
+    assert_eq!(rig.source.until_consume().await[1], consume(""));
+    rig.source.deliver("", "k", &at_offset(7), &[0]);
+    assert_eq!(rig.arrived().await, [0]);
+    drop(rig.destination);
+    assert_eq!(rig.source.quiet().await, [Seen::Cancel, REQUEUE_ALL, Seen::Closed]);
+    assert_eq!(progress.stream_offset(), None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -77,6 +77,7 @@ enum Stage {
 
 struct Entry {
     tag: u64,
+    stream_offset: Option<i64>,
     message: Message,
     stage: Stage,
     is_acked: bool,
@@ -101,6 +102,7 @@ pub(super) struct Window {
     n_in_flight: u64,
     n_pending: u64,
     pending_bytes: usize,
+    last_stream_offset: Option<i64>,
     pub(super) tally: Tally,
 }
 
@@ -110,13 +112,14 @@ impl Window {
     }
 
     /// Adds a delivery. `None` is a skipped message.
-    pub(super) fn push(&mut self, tag: u64, message: Option<Message>) {
+    pub(super) fn push(&mut self, tag: u64, stream_offset: Option<i64>, message: Option<Message>) {
+        self.last_stream_offset = stream_offset;
         let stage = if message.is_some() { Stage::Waiting } else { Stage::Done };
         self.n_pending += u64::from(message.is_some());
         let message = message.unwrap_or_default();
         self.pending_bytes += message.bytes.len();
         let is_acked = self.mode == AckMode::NoAck;
-        self.entries.push_back(Entry { tag, message, stage, is_acked });
+        self.entries.push_back(Entry { tag, stream_offset, message, stage, is_acked });
     }
 
     /// Returns the next message to publish. It stays the same until [`Self::mark_published`].
@@ -224,6 +227,10 @@ impl Window {
     /// Appends an ack for each message before position `end` that has overtaken an unconfirmed one,
     /// so that it is not forwarded again after a failure. Takes time linear in the window.
     pub(super) fn ack_overtakers(&mut self, end: u64, out: &mut BytesMut) {
+        if self.last_stream_offset.is_some() {
+            // The next transfer reads these again, and counts them then.
+            return;
+        }
         for (entry, _) in self.entries.iter_mut().zip(self.first..end) {
             if entry.stage == Stage::Done && !entry.is_acked {
                 entry.is_acked = true;
@@ -233,8 +240,14 @@ impl Window {
         }
     }
 
-    pub(super) fn last_unacked_tag(&self) -> Option<u64> {
-        self.entries.iter().rfind(|entry| !entry.is_acked).map(|entry| entry.tag)
+    pub(super) fn has_unacked(&self) -> bool {
+        self.entries.iter().any(|entry| !entry.is_acked)
+    }
+
+    /// Returns the offset from which the source, if it is a stream, has yet to be forwarded.
+    pub(super) fn next_stream_offset(&self) -> Option<i64> {
+        let after_last = self.last_stream_offset?.saturating_add(1);
+        self.entries.front().map_or(Some(after_last), |entry| entry.stream_offset)
     }
 
     pub(super) fn is_full(&self) -> bool {

@@ -3,10 +3,7 @@
 use leveret_codec::Table;
 
 use crate::LinkError;
-use crate::amqp::{Connection, Request};
-
-const ACCESS_REFUSED: u16 = 403;
-const PRECONDITION_FAILED: u16 = 406;
+use crate::amqp::{ACCESS_REFUSED, Connection, PRECONDITION_FAILED, Request};
 
 /// The upstream queue. The flags and arguments are those of the federated queue.
 #[derive(Debug)]

@@ -218,7 +218,7 @@ async fn messages_beyond_the_byte_limit_wait_in_the_link_for_demand() {
     bench.demand(false).await;
     bench.down.confirm(4, true);
     bench.harness.stop.send_replace(true);
-    assert_eq!(bench.up.quiet().await, [ack(4), Seen::Closed]);
+    assert_eq!(bench.up.quiet().await, [ack(4), Seen::Requeue { tag: 0 }, Seen::Closed]);
     assert_eq!(bench.task.await.unwrap(), Ok(Ending::Stopped));
 }
 
