@@ -205,6 +205,45 @@ fn restarted_downstream_receives_what_was_published_meanwhile() {
 }
 
 #[test]
+fn downstream_keeps_its_queue_when_its_default_name_changes() {
+    let Some(upstream) = Broker::own(&Options::default()) else { return };
+    let folder = Folder::new("federation-renamed");
+    let node = |name: &str| Options { node_name: Some(name.into()), ..Options::default() };
+    let downstream = folder.broker(node("rabbit@old")).unwrap();
+    let (up, down) = (Site::new(&upstream, "v"), Site::new(&downstream, "v"));
+    down.bind("k");
+    down.follow(up, json!({}));
+    up.expect_keys(&["k"]);
+    downstream.kill();
+    up.publish("k", "meanwhile");
+
+    let downstream = folder.broker(node("rabbit@new")).unwrap();
+    let down = Site { broker: &downstream, vhost: "v" };
+    assert_eq!(down.receive_until("meanwhile"), ["meanwhile:1"]);
+    down.follow(up, json!({"prefetch-count": 5}));
+    up.publish("k", "later");
+    assert_eq!(down.receive_until("later").pop().unwrap(), "later:1");
+    let [queue] = &up.resources("queues")[..] else { panic!("one queue") };
+    assert_eq!(queue["name"], "federation: x -> rabbit@old");
+}
+
+#[test]
+fn message_whose_headers_fill_a_frame_passes_a_link() {
+    let Some(broker) = Broker::own(&named("site")) else { return };
+    let (up, down) = (Site::new(&broker, "up"), Site::new(&broker, "down"));
+    down.bind("k");
+    down.follow(up, json!({}));
+    up.expect_keys(&["k"]);
+    let message = json!({
+        "properties": {"headers": {"padding": "x".repeat(131_000)}},
+        "routing_key": "k", "payload": "large", "payload_encoding": "string",
+    });
+    up.send("POST", "exchanges", "/x/publish", &message);
+    up.publish("k", "next");
+    assert_eq!(down.receive_until("next"), ["large:1", "next:1"]);
+}
+
+#[test]
 fn changed_queue_arguments_keep_the_waiting_messages() {
     let Some(broker) = Broker::own(&named("site")) else { return };
     let (up, down) = (Site::new(&broker, "up"), Site::new(&broker, "down"));

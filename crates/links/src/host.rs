@@ -44,6 +44,11 @@ pub trait Host: Send + Sync {
     }
     /// Returns the cluster name.
     fn cluster_name(&self) -> String;
+    /// Returns the name in the link's upstream queue: the cluster name, except that a default one
+    /// stays as it was when the upstream was defined.
+    fn downstream_name(&self) -> String {
+        self.cluster_name()
+    }
     /// Returns an id that all nodes of the cluster share and that survives a change of its name.
     fn cluster_id(&self) -> String;
     /// Returns the node name.

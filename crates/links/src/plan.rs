@@ -3,6 +3,7 @@
 mod definition;
 #[cfg(test)]
 mod tests;
+mod upstream_queues;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,6 +18,7 @@ use leveret_engine::view::{LinkId, LinkKind};
 use leveret_engine::{Exchange, QueueId, QueueMeta, Topology};
 
 pub use self::definition::{Definition, StaticShovel};
+pub use self::upstream_queues::UpstreamQueues;
 use crate::federation::{FederatedQueue, Selected, Upstreams, federates, federates_exchange};
 use crate::placement::Placement;
 
@@ -34,6 +36,8 @@ pub struct Plan {
     pub elsewhere: BTreeSet<LinkId>,
     /// The time that other nodes get to stop the links that this plan starts.
     pub start_delay: Duration,
+    /// The upstreams of the exchange links on all nodes.
+    pub upstream_queues: UpstreamQueues,
 }
 
 /// A link that is placed on this node.
@@ -154,17 +158,19 @@ impl VhostLinks {
     fn federated(&self, id: &LinkId, key: &str, policy: &Policy, definition: Definition) -> Wanted {
         let upstream = &self.upstreams[&id.upstream];
         let named = upstream.value.get(key).and_then(ParameterValue::as_str).unwrap_or(&id.name);
-        // A set that names another resource must not use the permissions of the upstream's owner.
-        let author = if *named == *id.upstream_resource {
-            Some(upstream)
-        } else {
-            policy.get(UPSTREAM_SET).and_then(|set| self.sets.get(set.as_str()?))
-        };
+        let (mut owner, mut access) = (upstream.owner.as_ref(), upstream.access);
+        // The set then chooses the resource and the upstream the broker, so neither author may gain
+        // the permissions of the other.
+        if *named != *id.upstream_resource {
+            let set = policy.get(UPSTREAM_SET).and_then(|set| self.sets.get(set.as_str()?));
+            owner = owner.and_then(|owner| owner.lesser(set?.owner.as_ref()?));
+            access = access.wrapping_add(set.map_or(0, |set| set.access));
+        }
         let not_started = || not_started("start_federation_upstream", &self.name, &id.upstream);
         Wanted {
             definition,
-            owner: author.and_then(|author| author.owner.clone()),
-            access: author.map_or(0, |author| author.access),
+            owner: owner.cloned(),
+            access,
             halt: upstream.owner.is_none().then(not_started),
         }
     }
@@ -225,6 +231,7 @@ impl Planner<'_> {
             for selected in select(policy).iter() {
                 let resource = selected.exchange(&exchange.name);
                 let id = link_id(LinkKind::FederatedExchange, &exchange.name, selected, resource);
+                self.plan.upstream_queues.add(&id, selected);
                 let definition = Definition::Exchange(Arc::clone(exchange), Arc::clone(selected));
                 let wanted = || vhost.federated(&id, "exchange", policy, definition);
                 self.add(id.clone(), self.placement.holds(&id), wanted);
@@ -270,10 +277,12 @@ fn access_digest(topology: &Topology, owner: Option<&Owner>, vhosts: &[String]) 
 
 /// Returns the reason and the remedy for a parameter without an owner.
 fn not_started(verb: &str, vhost: &str, name: &str) -> Arc<str> {
+    let option = if vhost.starts_with('-') { "--vhost=" } else { "-p " };
+    let separator = if name.starts_with('-') { "-- " } else { "" };
     let (vhost, name) = (shell_word(vhost), shell_word(name));
     format!(
-        "it was stored by leveret 0.1.0 or `leveret migrate` and may be running elsewhere; to start \
-         it here, run `leveret ctl {verb} -p {vhost} {name}`"
+        "it was stored by leveret 0.1.0 or imported stopped, and may be running elsewhere; to start \
+         it here, run `leveret ctl {verb} {option}{vhost} {separator}{name}`"
     )
     .into()
 }

@@ -106,7 +106,7 @@ impl Supervisor {
     }
 
     /// Starts, replaces and stops links. It does not wait for any of them.
-    pub fn apply(&self, Plan { here, elsewhere, start_delay }: Plan) {
+    pub fn apply(&self, Plan { here, elsewhere, start_delay, upstream_queues }: Plan) {
         let state = &mut *self.state.lock();
         if state.is_shut_down {
             return;
@@ -124,7 +124,8 @@ impl Supervisor {
             state.entries.insert(id, entry);
         }
         for (id, entry) in old {
-            let is_removed = !elsewhere.contains(&id);
+            let is_removed = !elsewhere.contains(&id)
+                && !upstream_queues.has_successor(&id, &entry.wanted.definition);
             self.retire(state, id, entry, is_removed);
         }
         state.elsewhere = elsewhere;

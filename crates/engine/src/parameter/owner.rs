@@ -7,11 +7,14 @@ use super::ParameterValue::{self, Integer, List, Object};
 use super::links::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 use crate::auth::User;
 use crate::time::Timestamp;
-use crate::topology::Topology;
+use crate::topology::{Topology, Vhost};
 use std::sync::Arc;
 
 /// The reserved key.
 const KEY: &str = "leveret-owner";
+
+/// The field of an upstream's record that holds its [`downstream_name`].
+const DOWNSTREAM: &str = "downstream";
 
 /// The account whose permissions a link has in the local broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +54,15 @@ impl Owner {
         }
     }
 
+    /// Returns the owner whose permissions are within those of both, if one of the two is.
+    #[must_use]
+    pub fn lesser<'a>(&'a self, other: &'a Self) -> Option<&'a Self> {
+        match (self, other) {
+            (Self::Operator, lesser) | (lesser, Self::Operator) => Some(lesser),
+            _ => (self == other).then_some(self),
+        }
+    }
+
     /// Returns `value` as it is stored for this owner. `now` distinguishes it from an equal value
     /// that was deleted earlier.
     #[must_use]
@@ -67,6 +79,32 @@ impl Owner {
         for_each_object(&mut value, |fields| fields.push((KEY.into(), record.clone())));
         value
     }
+}
+
+/// Returns the time at which a stored value was claimed.
+#[must_use]
+pub fn since(value: &ParameterValue) -> Option<Timestamp> {
+    match record(value)?.get("since")? {
+        Integer(since) => Some(Timestamp(since.cast_unsigned())),
+        _ => None,
+    }
+}
+
+/// Returns the cluster name from the time when the first of a vhost's upstreams was defined. A default
+/// cluster name changes with the nodes, and the queues at the upstreams must not change with it.
+#[must_use]
+pub fn downstream_name(vhost: &Vhost) -> Option<&str> {
+    let mut upstreams = vhost.parameters().filter(|(component, ..)| &***component == UPSTREAM);
+    upstreams.find_map(|(.., value)| record(value)?.get(DOWNSTREAM)?.as_str())
+}
+
+/// Adds the [`downstream_name`] to an upstream that has just been claimed.
+pub fn set_downstream_name(value: &mut ParameterValue, name: &str) {
+    for_each_object(value, |fields| {
+        for (_, record) in fields.iter_mut().filter(|(key, _)| &**key == KEY) {
+            for_each_object(record, |record| record.push((DOWNSTREAM.into(), name.into())));
+        }
+    });
 }
 
 /// Returns whether the parameters of a component have owners.

@@ -21,12 +21,13 @@ use parking_lot::Mutex;
 
 use self::bindings::Hop;
 use self::names::{Address, Names};
-use self::remote::{ACCESS_REFUSED, PRECONDITION_FAILED, Remote};
+use self::remote::Remote;
 use self::route::InternalType;
 use self::session::Session;
 use super::{Selected, Upstream};
-use crate::amqp::{Connection, Request};
+use crate::amqp::{ACCESS_REFUSED, Connection, PRECONDITION_FAILED, Request};
 use crate::endpoint::Endpoint;
+use crate::transfer::Progress;
 use crate::{Ending, Link, LinkContext, LinkError};
 
 const COMMAND_INVALID: u16 = 503;
@@ -38,6 +39,7 @@ pub struct ExchangeLink {
     /// The name of the upstream exchange.
     source: String,
     memory: Mutex<Memory>,
+    progress: Progress,
 }
 
 /// The state that lasts for all attempts on one node.
@@ -59,7 +61,8 @@ impl ExchangeLink {
             return Err(LinkError::new("the default exchange cannot be an upstream exchange"));
         }
         let upstream = Upstream::new(selected, &exchange.vhost)?;
-        Ok(Self { exchange: exchange.clone(), upstream, source, memory: Mutex::default() })
+        let (memory, progress) = Default::default();
+        Ok(Self { exchange: exchange.clone(), upstream, source, memory, progress })
     }
 
     async fn attempt(&self, cx: &LinkContext) -> Result<Ending, LinkError> {
@@ -87,9 +90,9 @@ impl ExchangeLink {
         let mut upstream = self.connect(cx).await?;
         let hop = self.hop(cx, &upstream);
         let mut remote = Remote::Connection(&mut upstream);
-        let shared = self.names(&hop);
+        let shared = self.names(cx, &hop);
         let mut all: Vec<_> = self.memory.lock().queue.clone().into_iter().collect();
-        match id_for_claim(cx, &hop) {
+        match id_for_claim(cx) {
             None => all.push(shared),
             Some(id) => {
                 all.push(shared.of_broker(&id));
@@ -134,10 +137,10 @@ impl ExchangeLink {
         }
     }
 
-    fn names(&self, hop: &Hop) -> Names {
+    fn names(&self, cx: &LinkContext, hop: &Hop) -> Names {
         let upstream = Address { vhost: &hop.upstream_vhost, exchange: &self.source };
         let downstream = Address { vhost: &hop.vhost, exchange: &hop.exchange };
-        Names::new(upstream, &hop.cluster_name, downstream)
+        Names::new(upstream, &cx.host.downstream_name(), downstream)
     }
 
     fn declare_source(&self) -> Request {
@@ -223,8 +226,8 @@ impl Link for ExchangeLink {
 
 /// Returns the id with which a link claims its queue, if the cluster name is a node name. That is
 /// the default, so all brokers on one host may have it.
-fn id_for_claim(cx: &LinkContext, hop: &Hop) -> Option<String> {
-    hop.cluster_name.contains('@').then(|| cx.host.cluster_id())
+fn id_for_claim(cx: &LinkContext) -> Option<String> {
+    cx.host.downstream_name().contains('@').then(|| cx.host.cluster_id())
 }
 
 /// Returns whether a broker has refused an exchange type. RabbitMQ 4 changed the reply code.

@@ -39,7 +39,9 @@ impl Definition {
     /// Fails if the definition cannot run, for example because it needs AMQP 1.0.
     pub fn build(&self) -> Result<Arc<dyn Link>, LinkError> {
         Ok(match self {
-            Self::Shovel(value) => Arc::new(Shovel::new(&owner::without(value))?),
+            Self::Shovel(value) => {
+                Arc::new(Shovel::new(&owner::without(value))?.defined_at(owner::since(value)))
+            }
             Self::StaticShovel(StaticShovel { value, declarations }) => {
                 match declarations.clone() {
                     Some((source, destination)) => {

@@ -115,26 +115,50 @@ fn link_without_an_owner_names_the_command_that_starts_it() {
         ParameterValue::List(vec![object(&[("upstream", "up")])]),
     );
     broker.federate("^amq.topic$", &[(UPSTREAM_SET, "set")]);
-    let halts: Vec<_> = broker.links().into_iter().map(|link| link.halt.unwrap()).collect();
+    broker.put_shovel("-x", None, "amqp://");
+    let mut halts: Vec<_> = broker.links().into_iter().map(|link| link.halt.unwrap()).collect();
+    assert!(halts.remove(0).ends_with("`leveret ctl start_shovel -p / -- -x`"));
     assert!(halts[0].ends_with(r"`leveret ctl start_shovel -p / 'it'\''s old'`"), "{}", halts[0]);
     assert!(halts[1].ends_with("`leveret ctl start_federation_upstream -p / up`"), "{}", halts[1]);
 }
 
 #[test]
-fn set_that_names_another_resource_brings_its_own_owner() {
+fn set_that_names_another_resource_has_no_more_permissions_than_either_author() {
     let mut broker = Broker::new();
     let upstream = object(&[("uri", "amqp:///other"), ("exchange", "public")]);
-    broker.put(UPSTREAM, "up", Some(Owner::Operator), upstream);
     broker.federate("^amq.topic$", &[(UPSTREAM_SET, "set")]);
     let set = ParameterValue::List(vec![
         object(&[("upstream", "up"), ("exchange", "private")]),
         object(&[("upstream", "up"), ("ack-mode", "no-ack")]),
     ]);
-    for author in [user("ann"), None] {
-        broker.put(UPSTREAM_SET, "set", author.clone(), set.clone());
+    let operator = || Some(Owner::Operator);
+    for (of_upstream, of_set, expected) in [
+        (operator(), user("ann"), user("ann")),
+        (user("ann"), operator(), user("ann")),
+        (user("ann"), user("ann"), user("ann")),
+        (user("ann"), user("admin"), None),
+        (operator(), None, None),
+    ] {
+        broker.put(UPSTREAM, "up", of_upstream.clone(), upstream.clone());
+        broker.put(UPSTREAM_SET, "set", of_set, set.clone());
         let owners: Vec<_> = broker.links().into_iter().map(|link| link.owner).collect();
-        assert_eq!(owners, [author, Some(Owner::Operator)]);
+        assert_eq!(owners, [expected, of_upstream]);
     }
+}
+
+#[test]
+fn upstream_with_the_same_address_takes_over_the_queue() {
+    let mut broker = Broker::new();
+    for (name, uri) in [("a", "amqp://a:1@there"), ("b", "amqp://b:2@there"), ("c", "amqp://far")] {
+        broker.put(UPSTREAM, name, user("ann"), object(&[("uri", uri)]));
+    }
+    let mut plan_with = |upstream| {
+        broker.federate("^amq.topic$", &[(UPSTREAM, upstream)]);
+        broker.definitions().plan(&Placement::default(), &|_| true)
+    };
+    let (id, removed) = plan_with("a").here.pop_first().unwrap();
+    assert!(plan_with("b").upstream_queues.has_successor(&id, &removed.definition));
+    assert!(!plan_with("c").upstream_queues.has_successor(&id, &removed.definition));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::net::connection_task::serve_in_process;
 use crate::startup::{Protocol, ServerInfo};
-use leveret_engine::parameter::owner::Owner;
+use leveret_engine::parameter::owner::{self, Owner};
 use leveret_engine::topology::BindingWatch;
 use leveret_engine::view::{BoxFuture, LinkId, NodeView as _, Registry as _};
 use leveret_engine::{QueueId, Topology, User};
@@ -154,8 +154,8 @@ impl LinkHost {
                  backend, which a link cannot keep; put a user name and password in the local URI"
             ),
             None => format!(
-                "the upstream set that names '{}' has no owner; set it again with `leveret ctl \
-                 set_parameter federation-upstream-set`",
+                "the upstream set that names '{}' and its upstream were not defined by the same \
+                 user; set both as one user, or put a user name and password in the local URI",
                 self.id.upstream_resource
             ),
         };
@@ -204,6 +204,16 @@ impl Host for LinkHost {
 
     fn cluster_name(&self) -> String {
         self.broker.view.cluster_name()
+    }
+
+    fn downstream_name(&self) -> String {
+        let is_configured = !self.broker.config.borrow().cluster_name.is_empty();
+        let stored = self.broker.read(|topology| {
+            let is_default = !is_configured && topology.global_parameter("cluster_name").is_none();
+            let vhost = topology.vhost(&self.id.vhost).filter(|_| is_default)?;
+            owner::downstream_name(vhost).map(str::to_owned)
+        });
+        stored.unwrap_or_else(|| self.cluster_name())
     }
 
     fn cluster_id(&self) -> String {

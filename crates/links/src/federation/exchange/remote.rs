@@ -5,12 +5,10 @@ use std::time::Duration;
 use super::names::{Names, Suffix};
 use super::route::internal_purpose;
 use crate::LinkError;
-use crate::amqp::{Connection, NOT_FOUND, Reply, Request};
+use crate::amqp::{ACCESS_REFUSED, Connection, NOT_FOUND, PRECONDITION_FAILED, Reply, Request};
 use crate::transfer::Caller;
 
-pub(super) const ACCESS_REFUSED: u16 = 403;
 const RESOURCE_LOCKED: u16 = 405;
-pub(super) const PRECONDITION_FAILED: u16 = 406;
 
 /// The time between two tries to take a lock, or to see a change of consumers.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

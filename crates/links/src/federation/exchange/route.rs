@@ -16,9 +16,9 @@ use leveret_engine::topology::BindingWatch;
 
 use super::bindings::{Difference, Hop, Pattern, Patterns};
 use super::names::{Names, Suffix};
-use super::remote::{ACCESS_REFUSED, Remote};
+use super::remote::Remote;
 use crate::LinkError;
-use crate::amqp::{Binding, NOT_FOUND, Request};
+use crate::amqp::{ACCESS_REFUSED, Binding, NOT_FOUND, Request};
 
 /// The most binds and unbinds that wait for their replies.
 pub(super) const BATCH_MAX: usize = 256;

@@ -14,9 +14,9 @@ use super::ExchangeLink;
 use super::bindings::Hop;
 use super::forward::Forward;
 use super::names::Names;
-use super::remote::{ACCESS_REFUSED, PRECONDITION_FAILED, Remote};
+use super::remote::Remote;
 use super::route::{InternalType, Layout, Route};
-use crate::amqp::{Connection, NOT_FOUND};
+use crate::amqp::{ACCESS_REFUSED, Connection, NOT_FOUND, PRECONDITION_FAILED};
 use crate::endpoint::Endpoint;
 use crate::transfer::{self, Transfer};
 use crate::{LinkContext, LinkError, StopSignal};
@@ -97,6 +97,7 @@ impl<'a> Session<'a> {
             prefetch: link.upstream.prefetch_count,
             ack_mode: link.upstream.ack_mode,
             calls: Some(calls),
+            progress: link.progress.clone(),
             ..Transfer::default()
         };
         let (stop, signal) = StopSignal::channel();
@@ -179,8 +180,8 @@ async fn prepare(
         sleep(Duration::from_secs(1)).await;
         return Err(LinkError::new("the federated exchange does not exist"));
     };
-    let shared = link.names(hop);
-    let cluster_id = match super::id_for_claim(cx, hop) {
+    let shared = link.names(cx, hop);
+    let cluster_id = match super::id_for_claim(cx) {
         Some(id) if remote.lock(&shared).await? => Some(id),
         _ => None,
     };

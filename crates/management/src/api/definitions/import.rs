@@ -5,7 +5,7 @@
 
 use super::is_reserved;
 use super::notes::{DefinitionNote, Notes, syntax_error};
-use crate::api::link_owners::{self, ParameterName};
+use crate::api::link_owners::{self, Author, ParameterName};
 use crate::api::{App, limits, policies, users, vhosts};
 use crate::body::{Document, Fields};
 use crate::budget::Workers;
@@ -96,10 +96,10 @@ pub(super) async fn import_document(
     let (state, acting) = (Arc::clone(app), Arc::clone(user));
     let validate = move || {
         let topology = state.read(Topology::deferred_clone)();
-        let owner = (Owner::of(&acting, &topology), state.propose.now());
+        let author = Author::new(&state, Owner::of(&acting, &topology));
         let mut dry_run = DryRun::new(topology, acting, vhost, state.node.default_queue_type());
         dry_run.hasher = Some(state.hashing.clone());
-        dry_run.link_owner = (links == ImportedLinks::Started).then_some(owner);
+        dry_run.link_author = (links == ImportedLinks::Started).then_some(author);
         dry_run.run(&document, reporting)
     };
     let (sections, skipped) = VALIDATING.run(validate).await?;
@@ -150,8 +150,8 @@ pub(super) struct DryRun {
     hashed_with: HashAlgorithm,
     /// The hasher for plaintext passwords. Without one, they are ignored.
     hasher: Option<PasswordHasher>,
-    /// The owner of new and changed links, and the time of the import. Without one, they are stopped.
-    link_owner: Option<(Owner, Timestamp)>,
+    /// The author of new and changed links. Without one, they are stopped.
+    link_author: Option<Author>,
 }
 
 impl DryRun {
@@ -162,8 +162,8 @@ impl DryRun {
         default_queue_type: Option<QueueKind>,
     ) -> Self {
         let hashed_with = HashAlgorithm::default();
-        let (hasher, link_owner) = (None, None);
-        Self { topology, user, vhost, default_queue_type, hashed_with, hasher, link_owner }
+        let (hasher, link_author) = (None, None);
+        Self { topology, user, vhost, default_queue_type, hashed_with, hasher, link_author }
     }
 
     /// Returns the topology with the documents applied.
@@ -333,9 +333,9 @@ impl DryRun {
         let vhost = self.vhost_of(entry)?;
         let (component, name) = (entry.required_text("component")?, entry.required_text("name")?);
         let value = json::to_parameter(entry.get("value").unwrap_or(&Value::Null));
-        let (parameter, owner) =
-            (ParameterName { vhost: &vhost, component, name }, &self.link_owner);
-        let value = link_owners::for_import(&self.topology, owner.as_ref(), parameter, value);
+        let (parameter, author) =
+            (ParameterName { vhost: &vhost, component, name }, &self.link_author);
+        let value = link_owners::for_import(&self.topology, author.as_ref(), parameter, value);
         let (component, name) = (component.into(), name.into());
         Ok(Vec::from_iter(value.map(|value| Command::PutParameter {
             vhost,
