@@ -287,7 +287,13 @@ impl<'a> Session<'a> {
         }
         self.publisher.publish(&mut self.window, &mut self.destination);
         if self.source.is_usable() {
-            if self.is_exhausted || self.ending.is_some() || matches!(self.demand, Demand::Paused) {
+            // If this node fails, only the consumer tells its successor that the queue is not empty.
+            let keeps_consumer = matches!(self.settings.limit, Some(Limit::AtMost(_)))
+                && self.window.n_pending() > 0;
+            if (self.is_exhausted && !keeps_consumer)
+                || self.ending.is_some()
+                || matches!(self.demand, Demand::Paused)
+            {
                 self.consumer.cancel(&mut self.source);
             } else if has_demand && self.window.n_pending() == 0 {
                 // A new consumer has a whole prefetch count, on top of the pending messages.

@@ -504,6 +504,20 @@ async fn upper_limit_completes_once_the_queue_is_empty() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn upper_limit_keeps_its_consumer_until_all_messages_are_confirmed() {
+    let mut rig =
+        Rig::start(Transfer { limit: Some(Limit::AtMost(2)), ..Default::default() }).await;
+    rig.deliver(1..=2);
+    assert_eq!(rig.arrived().await, [1, 2]);
+    rig.destination.confirm(1, false);
+    sleep(5 * SECOND).await;
+    assert_eq!(rig.source.quiet().await, []);
+    rig.destination.confirm(2, false);
+    assert_eq!(rig.source.quiet().await, [Seen::Cancel, upto(2), Seen::Closed]);
+    assert_eq!(rig.task.await.unwrap(), Ok(Ending::Completed));
+}
+
+#[tokio::test(start_paused = true)]
 async fn duration_completes_the_transfer() {
     let rig = Rig::start(Transfer { duration: Some(60 * SECOND), ..Transfer::default() }).await;
     sleep(59 * SECOND).await;
