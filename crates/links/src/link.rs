@@ -16,8 +16,8 @@ pub trait Link: Send + Sync {
     /// ack mode protects.
     fn run<'a>(&'a self, cx: &'a LinkContext) -> BoxFuture<'a, Result<Ending, LinkError>>;
 
-    /// Deletes the link's resources at the other broker, once its definition has been removed. It is
-    /// not called when the link is redefined or moves to another node.
+    /// Deletes the link's resources at the other broker, once its definition has been removed. It
+    /// is not called when the link is redefined or moves to another node.
     fn clean_up<'a>(&'a self, _cx: &'a LinkContext) -> BoxFuture<'a, Result<(), LinkError>> {
         Box::pin(std::future::ready(Ok(())))
     }

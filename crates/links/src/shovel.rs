@@ -21,7 +21,8 @@ use stamp::Stamp;
 /// The age up to which a definition cannot have run on another node or in an earlier process.
 const NEW_FOR_MILLIS: u64 = 5_000;
 
-/// The time that a source may take to drop a lost connection: three heartbeats of 10 s, and a margin.
+/// The time that a source may take to drop a lost connection: three heartbeats of 10 s, and a
+/// margin.
 const LOST_CONSUMER_WAIT: Duration = Duration::from_secs(35);
 
 /// The time between two checks for that consumer.
@@ -268,8 +269,8 @@ impl Link for Shovel {
     }
 }
 
-/// Waits while a queue has a consumer that may be this shovel's own, on a lost connection. The queue
-/// would seem empty although that consumer's messages are about to return.
+/// Waits while a queue has a consumer that may be this shovel's own, on a lost connection. The
+/// queue would seem empty although that consumer's messages are about to return.
 async fn outwait_lost_consumer(
     connection: &mut Connection,
     mut queue: Reply,

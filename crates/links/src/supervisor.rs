@@ -1,7 +1,7 @@
 //! [`Supervisor`]: starts and stops the links of one node so that they match a [`Plan`].
 //!
-//! Each start of a link is a new task, which first waits for the previous task with the same id. Two
-//! definitions of a link therefore never run at once, and nor do a link and its cleanup.
+//! Each start of a link is a new task, which first waits for the previous task with the same id.
+//! Two definitions of a link therefore never run at once, and nor do a link and its cleanup.
 
 mod backoff;
 mod log;

@@ -1,7 +1,8 @@
 //! The owner of a shovel, an upstream or an upstream set.
 //!
-//! It is stored in the parameter's value, or in each member of a set, under a key that 0.1.0 refuses
-//! from clients. A value without an owner is not run. See `docs/internals/decisions/024-links.md`.
+//! It is stored in the parameter's value, or in each member of a set, under a key that 0.1.0
+//! refuses from clients. A value without an owner is not run. See
+//! `docs/internals/decisions/024-links.md`.
 
 use super::ParameterValue::{self, Integer, List, Object};
 use super::links::{SHOVEL, UPSTREAM, UPSTREAM_SET};
@@ -90,8 +91,9 @@ pub fn since(value: &ParameterValue) -> Option<Timestamp> {
     }
 }
 
-/// Returns the cluster name from the time when the first of a vhost's upstreams was defined. A default
-/// cluster name changes with the nodes, and the queues at the upstreams must not change with it.
+/// Returns the cluster name from the time when the first of a vhost's upstreams was defined. A
+/// default cluster name changes with the nodes, and the queues at the upstreams must not change
+/// with it.
 #[must_use]
 pub fn downstream_name(vhost: &Vhost) -> Option<&str> {
     let mut upstreams = vhost.parameters().filter(|(component, ..)| &***component == UPSTREAM);

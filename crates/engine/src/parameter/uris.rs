@@ -25,7 +25,8 @@ pub fn local_vhosts(component: &str, vhost: &str, value: &ParameterValue) -> Vec
         _ => return Vec::new(),
     };
     let values = keys.iter().filter_map(|key| value.get(key));
-    let uris = values.flat_map(|value| value.as_list().unwrap_or(std::slice::from_ref(value)));
+    let uris =
+        values.flat_map(|value| value.as_list().unwrap_or_else(|| std::slice::from_ref(value)));
     uris.filter_map(|uri| local_vhost(uri.as_str()?, default)).collect()
 }
 

@@ -64,7 +64,7 @@ impl Upstream {
         let uri = value.get("uri").ok_or_else(|| LinkError::new("the upstream has no uri"))?;
         let default_tag = || format!("federation-link-{name}").into();
         let prefetch_count = integer(value, "prefetch-count", 0)?;
-        let ack_mode = text("ack-mode").map_or(Some(AckMode::default()), AckMode::parse);
+        let ack_mode = text("ack-mode").map_or_else(|| Some(AckMode::default()), AckMode::parse);
         Ok(Self {
             name: Arc::clone(name),
             endpoints: Endpoints::parse(uri)?.with_default_vhost(local_vhost),

@@ -38,7 +38,7 @@ impl Broker {
     }
 
     fn put(&mut self, component: &str, name: &str, owner: Option<Owner>, value: ParameterValue) {
-        let value = owner.map_or(value.clone(), |owner| owner.claim(&value, Timestamp(1)));
+        let value = owner.map_or_else(|| value.clone(), |owner| owner.claim(&value, Timestamp(1)));
         let (component, name) = (component.into(), name.into());
         self.apply(Command::PutParameter { vhost: "/".into(), component, name, value });
     }

@@ -53,8 +53,8 @@ pub(super) struct Filter {
     logged: Option<LinkState>,
     /// The errors since the link was last healthy.
     errors: Vec<Arc<str>>,
-    /// Whether the link has recovered and then failed in the same way. Further recoveries are logged
-    /// only once they last.
+    /// Whether the link has recovered and then failed in the same way. Further recoveries are
+    /// logged only once they last.
     is_flapping: bool,
 }
 

@@ -180,8 +180,8 @@ impl Runner {
         }
     }
 
-    /// Makes attempts until the link completes, is stopped or must not reconnect. Returns whether it
-    /// has completed.
+    /// Makes attempts until the link completes, is stopped or must not reconnect. Returns whether
+    /// it has completed.
     async fn forward(&self, mut delay: Duration) -> bool {
         let mut history = History::default();
         while self.pause(delay).await {

@@ -99,7 +99,9 @@ impl<'a> Intake<'a> {
 
     /// Returns whether the source may be read.
     pub(super) fn has_room(&self, window: &Window) -> bool {
-        self.shed.as_ref().map_or(!window.is_full(), |tags| tags.len() < WINDOW_MESSAGES_MAX)
+        self.shed
+            .as_ref()
+            .map_or_else(|| !window.is_full(), |tags| tags.len() < WINDOW_MESSAGES_MAX)
     }
 
     /// Starts shedding, except for a stream, which does not deliver a requeued message again.
@@ -195,7 +197,7 @@ impl<'a> Intake<'a> {
         if self.is_stream != Some(false) {
             let headers = delivery.properties.headers().unwrap_or_default();
             self.stream_offset = headers.get(STREAM_OFFSET).and_then(|offset| offset.as_i64());
-            self.is_stream.get_or_insert(self.stream_offset.is_some());
+            self.is_stream.get_or_insert_with(|| self.stream_offset.is_some());
         }
         self.fate = Fate::Left;
         if let Some(tags) = &mut self.shed {

@@ -28,8 +28,8 @@ pub(super) const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
 pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// The number of messages that are published one at a time after a refusal. In a batch, a nearly
-/// full queue could accept a message after refusing an earlier one, and the messages before one that
-/// closes the channel would arrive again with every attempt.
+/// full queue could accept a message after refusing an earlier one, and the messages before one
+/// that closes the channel would arrive again with every attempt.
 pub(super) const SINGLE_STEPS: u64 = 100;
 
 /// The ways in which a destination refuses a message.

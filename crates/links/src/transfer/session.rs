@@ -287,7 +287,8 @@ impl<'a> Session<'a> {
         }
         self.publisher.publish(&mut self.window, &mut self.destination);
         if self.source.is_usable() {
-            // If this node fails, only the consumer tells its successor that the queue is not empty.
+            // If this node fails, only the consumer tells its successor that the queue is not
+            // empty.
             let keeps_consumer = matches!(self.settings.limit, Some(Limit::AtMost(_)))
                 && self.window.n_pending() > 0;
             if (self.is_exhausted && !keeps_consumer)

@@ -1,4 +1,5 @@
-//! Sets the owners of shovel and federation parameters. An owner that a client supplies is replaced.
+//! Sets the owners of shovel and federation parameters. An owner that a client supplies is
+//! replaced.
 
 use super::App;
 use crate::caller::Caller;

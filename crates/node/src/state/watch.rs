@@ -1,4 +1,5 @@
-//! Tells the server when the shovels and federation links that this node should run may have changed.
+//! Tells the server when the shovels and federation links that this node should run may have
+//! changed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};

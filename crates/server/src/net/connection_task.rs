@@ -203,7 +203,8 @@ pub(crate) async fn serve_in_process(
     hang_up: impl Future<Output = ()>,
 ) {
     let mut task = Task::new(stream, session, clock);
-    // The client may be waiting for this thread, and stops reading while its destination is blocked.
+    // The client may be waiting for this thread, and stops reading while its destination is
+    // blocked.
     (task.may_spin, task.send_timer) = (false, SendTimer::new(None));
     let end = tokio::select! {
         end = task.run(None, &span) => end,

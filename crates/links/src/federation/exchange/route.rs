@@ -5,8 +5,9 @@
 //! ```
 //!
 //! AMQP cannot list bindings, so a link that connects does not know which ones are stale. It binds
-//! the unused internal exchange, and only then deletes the other. A message that passes both reaches
-//! the queue once. The exchanges that exist show which one is in use, so the link stores nothing.
+//! the unused internal exchange, and only then deletes the other. A message that passes both
+//! reaches the queue once. The exchanges that exist show which one is in use, so the link stores
+//! nothing.
 
 use std::future::poll_fn;
 

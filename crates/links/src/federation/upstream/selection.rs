@@ -83,8 +83,8 @@ impl Upstreams {
         self.select_by(&policy.definition)
     }
 
-    /// Like [`Self::select`], for a policy's definition. If release 0.1.0 has stored it with several
-    /// of the keys, a name overrides a pattern, and a pattern a set.
+    /// Like [`Self::select`], for a policy's definition. If release 0.1.0 has stored it with
+    /// several of the keys, a name overrides a pattern, and a pattern a set.
     #[must_use]
     pub fn select_by(&self, definition: &[(Arc<str>, ParameterValue)]) -> Vec<Selected> {
         let text = |key: &str| definition.iter().find(|(name, _)| &**name == key)?.1.as_str();
