@@ -124,7 +124,7 @@ def federate(guide, applications):
     upstream, policies, status = guide.blocks["1. Federate the queues"]
     for block in (upstream, policies):
         applications.wait_for("the commands", lambda block=block: guide.run(block) is not None)
-    applications.wait_for("both links to run", lambda: len(re.findall(r"\brunning\b", guide.run(status))) == 2)
+    applications.wait_for("both links to run", lambda: guide.run(status).count(",status => running") == 2)
     assert guide.new.api("queues/%2F/orders")["effective_policy_definition"].items() >= MIRRORING.items()
     assert n_ready(guide.new, "orders") == n_ready(guide.new, "audit") == 0
 
