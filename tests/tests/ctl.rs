@@ -354,6 +354,9 @@ fn failing_federation_link_is_reported_without_its_password() {
 
     ctl(&data, &["restart_federation_link", row["id"].as_str().unwrap()]);
     assert!(!ctl(&data, &["start_federation_upstream", "old"]).contains("s3cret"));
+    let report = ctl(&data, &["report"]);
+    assert!(report.contains(&format!("amqp://{}", broker.amqp())), "{report}");
+    assert!(!report.contains("s3cret"), "{report}");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use leveret_codec::SHORT_STRING_MAX;
-use leveret_engine::parameter::ParameterValue;
+use leveret_engine::parameter::{ParameterValue, uris};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 pub(crate) use options::{Mechanism, Options};
@@ -205,15 +205,12 @@ impl PartialEq for Endpoints {
 
 impl Eq for Endpoints {}
 
-/// Returns a URI without its credentials and query, or a placeholder if it is malformed.
-#[must_use]
-pub fn redact(uri: &str) -> String {
-    parse(uri).map_or_else(|_| "(invalid URI)".to_owned(), |endpoint| endpoint.redacted)
-}
-
 /// The error for an `@` that suggests a password with an unencoded `/`, `?` or `#`. Reading such a
 /// URI by the rules would show parts of the password as the port and the vhost.
 const STRAY_AT: &str = "percent-encode '/', '?', '#' and '@' in the credentials and the vhost";
+
+/// The error for a vhost or file name that other errors would quote with the password in it.
+const STRAY_PASSWORD: &str = "the query must start with '?' and separate its parameters with '&'";
 
 fn parse(uri: &str) -> Result<Endpoint, String> {
     let (scheme, rest) = uri.split_once("://").unwrap_or_default();
@@ -227,6 +224,12 @@ fn parse(uri: &str) -> Result<Endpoint, String> {
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     if fragment.contains('@') || (!authority.is_empty() && path.contains('@')) {
         return Err(STRAY_AT.into());
+    }
+    if uris::has_password_parameter(path) {
+        return Err(STRAY_PASSWORD.into());
+    }
+    if uris::path_may_have_password(path, query) {
+        return Err("the vhost looks like a login; percent-encode its ':' and '/'".into());
     }
     let options = Options::parse(query)?;
     let (login, host_and_port) = authority.rsplit_once('@').unwrap_or(("", authority));
@@ -246,7 +249,7 @@ fn parse(uri: &str) -> Result<Endpoint, String> {
         _ if user.is_some() && password.is_some() => Address::Local(Identity::Login),
         _ => Address::Local(Identity::Owner),
     };
-    let redacted = format!("{scheme}://{host_and_port}{path}");
+    let redacted = uris::without_credentials(&format!("{scheme}://{host_and_port}{path}"));
     let redacted = leveret_client::escape::line(&redacted).into_owned();
     Ok(Endpoint { address, user, password, vhost: vhost(path)?, options, redacted })
 }
@@ -259,8 +262,9 @@ fn split_host(text: &str) -> Result<(String, Option<u16>), String> {
             .ok_or("the IPv6 address is malformed")?,
         None => text.split_at(text.find(':').unwrap_or(text.len())),
     };
+    let is_plain = text.starts_with('[') || uris::is_address(host);
     let host = decode(host, "the host")?;
-    if host.len() > SHORT_STRING_MAX || host.contains(|c: char| c.is_control() || c == ' ') {
+    if host.len() > SHORT_STRING_MAX || !is_plain {
         return Err("the host is malformed".into());
     }
     if port.is_empty() {

@@ -57,6 +57,7 @@ pub(crate) use definitions::import_bytes as import_definitions;
 pub use definitions::{DefinitionNote, dry_run_definitions, examine_definitions};
 pub use messages::message_json;
 pub use node::PLUGINS;
+pub use parameters::redact_parameters;
 pub use policies::WARNING;
 
 pub(crate) fn router(state: App) -> Router {

@@ -44,7 +44,7 @@ mod fake;
 mod tests;
 
 pub use api::{DefinitionNote, examine_definitions};
-pub use api::{PLUGINS, WARNING, dry_run_definitions, message_json};
+pub use api::{PLUGINS, WARNING, dry_run_definitions, message_json, redact_parameters};
 pub use hashing::PasswordHasher;
 #[expect(deprecated, reason = "re-exports the deprecated aliases")]
 pub use renamed::{Hashing, ROUND_EVERY, rehearse_definitions};

@@ -191,9 +191,14 @@ function upstreamColumns(refresh) {
 
 /**
  * @param {string} uri
- * @returns {string} the URI with the passwords of the user and of a TLS key masked
+ * @returns {string} the URI with the passwords of the user and of a TLS key masked, or only its scheme if it is malformed
  */
-const withoutPasswords = (uri) => uri.replace(/([?&]password=)[^&]*/gi, "$1***").replace(/^([^/]*\/\/[^:]*):.*@/s, "$1:***@");
+function withoutPasswords(uri) {
+  const masked = uri.replace(/^([^/]*\/\/[^:]*):.*@/s, "$1:***@").replace(/(password(=|%3D))[^&]*/gi, "$1***");
+  const isWellFormed = /^\w+:\/\/([^@/?]*@)?(\[[\da-f:.]+\]|[\p{L}\w.~-]*)(:[0-5]?\d{1,4}|:6[0-5]\d{3})?(\/[^/?#]*)?(\?[^:#]*)?$/iu.test(masked);
+  // The first replacement cannot tell the end of a login from an "@" in the password of a key.
+  return isWellFormed && !/password=.*@/is.test(uri) ? masked : `${uri.match(/^\w+:\/\//)?.[0] ?? ""}***`;
+}
 
 /**
  * @param {Link} link

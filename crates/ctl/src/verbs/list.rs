@@ -210,8 +210,18 @@ fn resolve_columns<'a>(given: &'a [String], defaults: &[&'a str]) -> Vec<&'a str
 
 impl ListVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
+        self.run_edited(options, |_| {}).await
+    }
+
+    /// Prints the list after `edit` has changed the API's response.
+    pub(super) async fn run_edited(
+        &self,
+        options: &Options,
+        edit: fn(&mut Value),
+    ) -> anyhow::Result<()> {
         let listing = self.listing(&options.vhost);
         let mut list = options.target.get(&listing.path).await?;
+        edit(&mut list);
         self.adapt(&mut list, options).await?;
         let unknown = columns::unknown(&listing.path, &listing.columns, &list);
         if !unknown.is_empty() {

@@ -6,6 +6,7 @@ use super::local::LocalVerb;
 use super::node::NodeVerb;
 use super::replicas::ReplicaVerb;
 use crate::output::print_line;
+use leveret_management::redact_parameters;
 
 /// Prints the report. A failed section prints its error and does not stop the rest: a vhost may
 /// have been deleted meanwhile, and the configuration is unavailable over `--url`.
@@ -42,7 +43,11 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
 
 async fn section(list: &ListVerb, options: &Options) {
     print_line("");
-    print_error(list.run(options).await);
+    print_error(match list {
+        // Reports are passed on to others.
+        ListVerb::ListParameters => list.run_edited(options, redact_parameters).await,
+        _ => list.run(options).await,
+    });
 }
 
 fn print_error(result: anyhow::Result<()>) {

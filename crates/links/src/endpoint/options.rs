@@ -4,7 +4,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use super::{STRAY_AT, decode};
+use leveret_engine::parameter::uris;
+
+use super::{STRAY_AT, STRAY_PASSWORD, decode};
 
 /// The default time limit for connecting, and again for the AMQP handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -76,6 +78,9 @@ impl Options {
             let is_free_text = matches!(key, "cacertfile" | "certfile" | "keyfile" | "password");
             if parameter.contains('@') && !is_free_text {
                 return Err(STRAY_AT.into());
+            }
+            if is_free_text && key != "password" && uris::has_password_parameter(value) {
+                return Err(STRAY_PASSWORD.into());
             }
             if !value.is_empty() {
                 options.set(key, value)?;

@@ -9,7 +9,7 @@ use crate::json;
 use crate::list::{ListQuery, Rows};
 use axum::extract::{Path, State};
 use leveret_engine::command::Command;
-use leveret_engine::parameter::owner;
+use leveret_engine::parameter::{owner, uris};
 use leveret_engine::topology::{Topology, Vhost};
 use serde_json::{Value, json};
 
@@ -45,6 +45,15 @@ pub(super) fn of_vhost(vhost: &Vhost) -> impl Iterator<Item = Value> {
         }
         to_json(OPERATOR_POLICY, &policy.name, value)
     }))
+}
+
+/// Removes the credentials from the shovels and upstreams in a response of `/api/parameters`.
+pub fn redact_parameters(list: &mut Value) {
+    let is_link = |it: &&mut Value| it["component"].as_str().is_some_and(owner::is_owned);
+    for parameter in list.as_array_mut().into_iter().flatten().filter(is_link) {
+        let value = uris::redacted(&json::to_parameter(&parameter["value"]));
+        parameter["value"] = json::parameter(&value);
+    }
 }
 
 /// Checks that the caller may change a component. Operator policies and limits restrain
