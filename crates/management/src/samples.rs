@@ -8,6 +8,7 @@ mod history;
 pub(crate) use history::{History, Range};
 
 use crate::counters::{self, Lengths};
+use leveret_engine::view::{LinkId, LinkState};
 use leveret_engine::view::{NodeView, QueueMetrics, Registry};
 use leveret_engine::{ChannelKey, ConnectionId, QueueId, Timestamp};
 use std::collections::{HashMap, VecDeque};
@@ -58,7 +59,11 @@ pub(crate) enum Subject {
 
 /// The recent samples of all objects on this node.
 #[derive(Default)]
-pub struct Samples(Mutex<Retained>);
+pub struct Samples {
+    retained: Mutex<Retained>,
+    /// The links that no node reported in their last listing, with the first time of that state.
+    pub(crate) unreported_links: Mutex<HashMap<LinkId, (LinkState, Timestamp)>>,
+}
 
 #[derive(Default)]
 struct Retained {
@@ -134,7 +139,7 @@ impl Samples {
 
     fn lock(&self) -> MutexGuard<'_, Retained> {
         // A panic under the lock cannot leave a partial sample, so poisoning is ignored.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.retained.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

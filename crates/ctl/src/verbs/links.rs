@@ -208,7 +208,10 @@ async fn restart_federation_link(options: &Options, id: &str) -> anyhow::Result<
     let [vhost, id, node] =
         ["vhost", "id", "node"].map(|key| path_segment(link[key].as_str().unwrap_or_default()));
     if node.is_empty() {
-        return Err(Failure::unavailable("the link is moving to another node; try again").into());
+        return Err(Failure::unavailable(
+            "no node runs the link; `federation_status` gives the reason",
+        )
+        .into());
     }
     let path = format!("/api/federation-links/vhost/{vhost}/{id}/{node}/restart");
     delete(path).send(options).await.map(drop)

@@ -49,6 +49,34 @@ pub struct LinkId {
     pub upstream_resource: Arc<str>,
 }
 
+impl LinkId {
+    /// Returns the reason and the remedy for this link if its parameter has no owner.
+    #[must_use]
+    pub fn not_started(&self) -> String {
+        let (verb, name) = match self.kind {
+            LinkKind::DynamicShovel | LinkKind::StaticShovel => ("start_shovel", &self.name),
+            _ => ("start_federation_upstream", &self.upstream),
+        };
+        let option = if self.vhost.starts_with('-') { "--vhost=" } else { "-p " };
+        let separator = if name.starts_with('-') { "-- " } else { "" };
+        let (vhost, name) = (shell_word(&self.vhost), shell_word(name));
+        format!(
+            "it was stored by leveret 0.1.0 or imported stopped, and may be running elsewhere; to \
+             start it here, run `leveret ctl {verb} {option}{vhost} {separator}{name}`"
+        )
+    }
+}
+
+/// Quotes a name for a shell, because the operator pastes the command and any policymaker can have
+/// chosen the name.
+fn shell_word(text: &str) -> String {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-".contains(letter);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', "'\\''"))
+}
+
 /// The state of a link. No text contains credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkState {

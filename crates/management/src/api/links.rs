@@ -6,6 +6,7 @@
 pub(super) mod federation;
 mod merge;
 pub(super) mod shovels;
+mod unreported;
 
 use super::{ApiResult, App, no_content};
 use crate::aggregate::ApiRequest;
@@ -21,9 +22,8 @@ use merge::Merged;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use std::collections::HashSet;
-
-/// The `reason` of a link that is defined, but that no node reports.
-const UNREPORTED: &str = "no node reports this link; it is starting or moving to another node";
+use std::sync::PoisonError;
+use unreported::MOVING;
 
 /// One of the two lists of links.
 struct Listing {
@@ -72,10 +72,7 @@ impl Listing {
             }
             parts.iter().for_each(|part| merged.add_list(part));
             if !request.local_only {
-                let node = if app.cluster.members().is_empty() { app.node.name() } else { "" };
-                for id in (self.defined)(&app).into_iter().filter(is_wanted) {
-                    merged.add_fallback(&self.unreported_row(&app, id, node).to_string());
-                }
+                self.add_unreported(&app, &mut merged, is_wanted);
             }
             merged.into_rows(|phase| !scope.only_down || phase.is_down())
         };
@@ -108,17 +105,28 @@ impl Listing {
         row
     }
 
-    fn unreported_row(&self, app: &App, id: LinkId, node: &str) -> Value {
-        let link = LinkView {
-            id,
-            state: LinkState::Starting,
-            since: app.propose.now(),
-            counts: LinkCounts::default(),
-            fields: Vec::new(),
-        };
-        let mut row = self.row(app, &link, node);
-        row["reason"] = json!(UNREPORTED);
-        row
+    /// Adds a row for each wanted link that has none.
+    fn add_unreported(&self, app: &App, merged: &mut Merged, is_wanted: impl Fn(&LinkId) -> bool) {
+        let node = if app.cluster.members().is_empty() { app.node.name() } else { "" };
+        let (obstacle, now) = (unreported::obstacle(app), app.propose.now());
+        let defined = (self.defined)(app);
+        let mut seen = app.samples.unreported_links.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_defined: HashSet<_> = defined.iter().collect();
+        seen.retain(|id, _| !self.kinds.contains(&id.kind) || is_defined.contains(id));
+        for id in defined.iter().filter(|id| is_wanted(id)) {
+            let state = unreported::state(app, id, obstacle.as_deref());
+            let earlier = seen.remove(id).filter(|(old, _)| *old == state);
+            let since = earlier.map_or(now, |(_, since)| since);
+            let (counts, fields) = (LinkCounts::default(), Vec::new());
+            let link = LinkView { id: id.clone(), state, since, counts, fields };
+            let mut row = self.row(app, &link, node);
+            if link.state == LinkState::Starting {
+                row["reason"] = json!(MOVING);
+            }
+            if merged.add_fallback(&row.to_string()) {
+                seen.insert(link.id, (link.state, since));
+            }
+        }
     }
 }
 
@@ -145,7 +153,7 @@ async fn restart(
 ) -> ApiResult {
     if let Some(link) = local_links(app).into_iter().find(|link| is_wanted(&link.id)) {
         if let LinkState::Stopped(reason) = &link.state {
-            return Err(ApiError::bad_request(format!("the link is stopped: {reason}")));
+            return Err(stopped(reason));
         }
         if app.propose.links().is_some_and(|links| links.restart(&link.id)) {
             return no_content();
@@ -154,8 +162,14 @@ async fn restart(
     if let Some(response) = app.broadcast_find(caller, request).await {
         return Ok(response);
     }
-    if !request.local_only && (listing.defined)(app).iter().any(is_wanted) {
-        return Err(ApiError::unavailable(format!("{UNREPORTED}; try again")));
-    }
-    Err(ApiError::not_found())
+    let defined = if request.local_only { Vec::new() } else { (listing.defined)(app) };
+    let id = defined.into_iter().find(is_wanted).ok_or_else(ApiError::not_found)?;
+    Err(match unreported::state(app, &id, unreported::obstacle(app).as_deref()) {
+        LinkState::Stopped(reason) => stopped(&reason),
+        _ => ApiError::unavailable(format!("{MOVING}; try again")),
+    })
+}
+
+fn stopped(reason: &str) -> ApiError {
+    ApiError::bad_request(format!("the link is stopped: {reason}"))
 }

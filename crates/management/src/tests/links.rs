@@ -4,7 +4,9 @@ use super::cluster::{WithPeer, clustered};
 use super::{add_user, expect, permit};
 use crate::fake::Fake;
 use leveret_engine::Timestamp;
-use leveret_engine::view::{LinkCounts, LinkId, LinkKind, LinkState, LinkView};
+use leveret_engine::view::{
+    Cluster, LinkCounts, LinkId, LinkKind, LinkState, LinkView, MemberView,
+};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -229,9 +231,80 @@ async fn link_that_two_nodes_report_has_one_row() {
     assert_eq!(down, json!([{"queue": "c"}]));
 }
 
+/// A cluster with a given feature level, which this node may be cut off from.
+struct Standing {
+    members: Vec<MemberView>,
+    level: u8,
+    isolation: Option<&'static str>,
+}
+
+impl Cluster for Standing {
+    fn members(&self) -> Vec<MemberView> {
+        self.members.clone()
+    }
+
+    fn feature_level(&self) -> u8 {
+        self.level
+    }
+
+    fn isolation(&self) -> Option<String> {
+        self.isolation.map(str::to_owned)
+    }
+}
+
+fn set_standing(fake: &Fake, level: u8, isolation: Option<&'static str>) {
+    let mut cluster = fake.cluster.lock().unwrap();
+    *cluster = Arc::new(Standing { members: cluster.members(), level, isolation });
+}
+
+#[tokio::test]
+async fn unreported_link_names_its_obstacle_and_keeps_its_time() {
+    let fake = clustered();
+    define_shovel(&fake, "move", Value::Null).await;
+    let row = async || fake.get("/api/shovels").await[0].clone();
+    for (level, isolation, reason) in
+        [(0, None, "links need feature level 1"), (1, Some("no majority"), "no majority")]
+    {
+        set_standing(&fake, level, isolation);
+        let first = row().await;
+        assert_eq!(first["leveret_state"], "stopped");
+        assert!(first["reason"].as_str().unwrap().starts_with(reason), "{first}");
+        assert_ne!(first["leveret_since"], 7, "the state has changed");
+        // The fake's clock stands still, so the record is made older instead.
+        fake.samples
+            .unreported_links
+            .lock()
+            .unwrap()
+            .values_mut()
+            .for_each(|it| it.1 = Timestamp(7));
+        assert_eq!(row().await["leveret_since"], 7);
+        expect(&fake, "DELETE", "/api/shovels/vhost/%2F/move/restart", None, 400).await;
+    }
+    place(&fake, [shovel("move", LinkState::Running)]);
+    assert_eq!(row().await["leveret_state"], "running");
+    assert!(fake.samples.unreported_links.lock().unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn unreported_link_without_an_owner_names_its_start_command() {
+    let fake = clustered();
+    let upstream = json!({
+        "vhost": "/", "component": "federation-upstream", "name": "up", "value": {"uri": "amqp://a"},
+    });
+    let definitions = Some(json!({"parameters": [upstream]}));
+    expect(&fake, "POST", "/api/definitions?links=stopped", definitions, 204).await;
+    let id = link(LinkKind::FederatedQueue, "q", LinkState::Running).id;
+    fake.links.elsewhere.lock().unwrap().push(id);
+    let rows = fake.get("/api/federation-links/state/down").await;
+    let error = rows[0]["error"].as_str().unwrap();
+    assert!(error.starts_with("links need feature level 1"), "{error}");
+    assert!(error.ends_with("`leveret ctl start_federation_upstream -p / up`"), "{error}");
+}
+
 #[tokio::test]
 async fn link_that_no_node_reports_is_starting() {
     let fake = clustered();
+    set_standing(&fake, 1, None);
     define_shovel(&fake, "move", Value::Null).await;
     let reply = fake.call("GET", "/api/shovels?columns=name,node,state", None).await;
     assert_eq!(reply.body, json!([{"name": "move", "node": "", "state": "starting"}]));

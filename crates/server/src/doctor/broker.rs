@@ -45,6 +45,7 @@ pub(super) async fn examine(target: &Target, report: &mut Report) -> anyhow::Res
     let plugins: Vec<&str> = plugins.filter_map(Value::as_str).collect();
     plugins.iter().for_each(|name| features::plugin(name, Evidence::RunningBroker, report));
     if is_leveret {
+        links::await_status(report);
         let shovel = |row: &Value| links::shovel_status(row, report);
         for_each_item(target, "/api/shovels?sort=vhost", shovel).await?;
         let federation = |row: &Value| links::federation_status(row, report);

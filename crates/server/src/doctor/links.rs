@@ -38,10 +38,16 @@ pub(super) fn federation(name: &str, report: &mut Report) {
     report.works(FEDERATION, "federated exchanges and queues").at(name);
 }
 
+/// Retracts the verdicts that definitions work, because on a leveret only running links do.
+pub(super) fn await_status(report: &mut Report) {
+    report.retract_works(SHOVELS);
+    report.retract_works(FEDERATION);
+}
+
 /// Judges a row of `/api/shovels`.
 pub(super) fn shovel_status(row: &Value, report: &mut Report) {
-    // Static shovels are not among the definitions.
-    if text(row, "type") == "static" {
+    // RabbitMQ's static shovels are not among the definitions.
+    if text(row, "type") == "static" && text(row, "leveret_state").is_empty() {
         shovel(&label(row), ["src_protocol", "dest_protocol"].map(|key| text(row, key)), report);
     }
     state(SHOVELS, row, &label(row), report);
@@ -57,7 +63,7 @@ pub(super) fn federation_status(row: &Value, report: &mut Report) {
     state(FEDERATION, row, &name, report);
 }
 
-/// Reports a link of a running leveret that moves no messages.
+/// Judges a link of a running leveret.
 fn state(topic: &'static str, row: &Value, name: &str, report: &mut Report) {
     let reason = [text(row, "reason"), text(row, "error")].concat();
     let (restart, start) = if topic == SHOVELS {
@@ -66,6 +72,9 @@ fn state(topic: &'static str, row: &Value, name: &str, report: &mut Report) {
         ("restart_federation_link", "start_federation_upstream")
     };
     let found = match text(row, "leveret_state") {
+        "running" if topic == SHOVELS => return shovel(name, ["", ""], report),
+        "running" => return federation(name, report),
+        "starting" => return report.skip(&format!("{topic}: {name} is starting")),
         "failed" => {
             let next = format!(
                 "correct the cause or the definition; `leveret ctl {restart}` retries at once"
@@ -125,6 +134,9 @@ mod tests {
     #[test]
     fn links_that_move_no_messages_are_reported_with_the_remedy() {
         let mut report = Report::new("");
+        shovel("failed", ["", ""], &mut report);
+        federation("old", &mut report);
+        await_status(&mut report);
         for (state, reason) in
             [("running", ""), ("stopped", "run start_shovel"), ("blocked", "disk")]
         {
@@ -144,6 +156,7 @@ mod tests {
             ),
             ("unsupported | stopped: run start_shovel | stopped", "`leveret ctl start_shovel`"),
             ("differs | blocked: disk | blocked", "alarm"),
+            ("works | shovels over AMQP 0-9-1 | running", ""),
         ];
         let found = findings(&report);
         assert_eq!(found.len(), expected.len(), "{found:?}");

@@ -83,6 +83,11 @@ impl Report {
         Objects(self.findings.entry(finding).or_default())
     }
 
+    /// Removes the findings that a topic works.
+    pub(super) fn retract_works(&mut self, topic: &str) {
+        self.findings.retain(|it, _| it.status != Status::Works || it.topic != topic);
+    }
+
     /// Records a part of the deployment that the verdicts do not cover.
     pub(super) fn skip(&mut self, text: &str) {
         self.not_examined.insert(without_logins(text));

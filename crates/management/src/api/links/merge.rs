@@ -27,11 +27,10 @@ impl Merged {
         rows.into_iter().flatten().for_each(|row| self.add(row.get()));
     }
 
-    /// Adds a row unless its link has one.
-    pub(super) fn add_fallback(&mut self, text: &str) {
-        if let Some(row) = LinkRow::parse(text) {
-            self.0.entry(row.key()).or_insert(row);
-        }
+    /// Adds a row unless its link has one, and returns whether it did.
+    pub(super) fn add_fallback(&mut self, text: &str) -> bool {
+        let row = LinkRow::parse(text).filter(|row| !self.0.contains_key(&row.key()));
+        row.map(|row| self.0.insert(row.key(), row)).is_some()
     }
 
     /// Returns the rows whose state satisfies `keep`.

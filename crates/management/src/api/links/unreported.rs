@@ -1,0 +1,38 @@
+//! Explains the links that are defined, but that no node reports.
+
+use crate::api::App;
+use leveret_engine::parameter::owner::Owner;
+use leveret_engine::view::{LinkId, LinkKind, LinkState};
+
+/// The reason of an unreported link that nothing keeps from running.
+pub(super) const MOVING: &str =
+    "no node reports this link; it is starting or moving to another node";
+
+const LEVEL_0: &str = "links need feature level 1, which the cluster reaches once all its nodes are \
+                       upgraded and `cluster.feature_level_max` allows it";
+
+/// Returns the reason why no link can run, as far as this node can tell.
+pub(super) fn obstacle(app: &App) -> Option<String> {
+    let is_level_0 = app.cluster.feature_level() == 0 && !app.cluster.members().is_empty();
+    is_level_0.then(|| LEVEL_0.to_owned()).or_else(|| app.cluster.isolation())
+}
+
+/// Returns the state of an unreported link, given the result of [`obstacle`].
+pub(super) fn state(app: &App, id: &LinkId, obstacle: Option<&str>) -> LinkState {
+    let (component, name) = match id.kind {
+        LinkKind::DynamicShovel | LinkKind::StaticShovel => ("shovel", &id.name),
+        _ => ("federation-upstream", &id.upstream),
+    };
+    let lacks_owner = app.read(|topology| {
+        let value = topology.vhost(&id.vhost).and_then(|vhost| vhost.parameter(component, name));
+        value.is_some_and(|value| Owner::read(value).is_none())
+    });
+    match (obstacle, lacks_owner.then(|| id.not_started())) {
+        (None, None) => LinkState::Starting,
+        (Some(obstacle), None) => LinkState::Stopped(obstacle.into()),
+        (None, Some(remedy)) => LinkState::Stopped(remedy.into()),
+        (Some(obstacle), Some(remedy)) => {
+            LinkState::Stopped(format!("{obstacle}; also, {remedy}").into())
+        }
+    }
+}
