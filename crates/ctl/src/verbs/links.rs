@@ -149,8 +149,14 @@ async fn restart_shovel(options: &Options, name: &str) -> anyhow::Result<()> {
 async fn delete_shovel(options: &Options, name: &str, force: bool) -> anyhow::Result<()> {
     let vhost = &options.vhost;
     options.print_info(&format!("Deleting shovel {name} in vhost {vhost}"));
-    let (path, value) = read_parameter(options, "shovel", name).await?;
-    if value["internal"] == true && !force {
+    let rest = format!("{}/{}", path_segment(vhost), path_segment(name));
+    let path = format!("/api/parameters/shovel/{rest}");
+    let Some(parameter) = options.target.call_optional(Method::GET, &path).await? else {
+        // This fails with an explanation if the shovel is static.
+        options.target.call_optional(Method::DELETE, &format!("/api/shovels/vhost/{rest}")).await?;
+        return Err(not_found(options, "shovel", name));
+    };
+    if parameter["value"]["internal"] == true && !force {
         let text = format!(
             "Cannot delete protected shovel '{name}' in virtual host '{vhost}' without --force"
         );

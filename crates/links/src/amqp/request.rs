@@ -23,6 +23,8 @@ pub enum Request {
     CheckQueue { name: String },
     /// `queue.delete`.
     DeleteQueue { name: String },
+    /// `queue.purge`.
+    PurgeQueue { name: String },
     /// `exchange.declare`.
     DeclareExchange {
         name: String,
@@ -101,6 +103,9 @@ impl Request {
             Self::DeleteQueue { ref name } => {
                 let delete = queue::Delete { queue: short(name)?, ..Default::default() };
                 AMQPClass::Queue(Q::Delete(delete))
+            }
+            Self::PurgeQueue { ref name } => {
+                AMQPClass::Queue(Q::Purge(queue::Purge { queue: short(name)?, nowait }))
             }
             Self::DeclareExchange {
                 ref name,

@@ -143,7 +143,7 @@ fn visible_vhosts(topology: &Topology, caller: &Caller, scope: &Scope) -> HashSe
         .collect()
 }
 
-/// Restarts the link that `is_wanted` selects, on the node that runs it.
+/// Restarts the link that `is_wanted` selects, on each node that runs it.
 async fn restart(
     app: &App,
     request: &ApiRequest,
@@ -152,6 +152,9 @@ async fn restart(
     is_wanted: impl Fn(&LinkId) -> bool,
 ) -> ApiResult {
     if let Some(link) = local_links(app).into_iter().find(|link| is_wanted(&link.id)) {
+        if link.id.kind == LinkKind::StaticShovel {
+            app.peer_responses(caller, request).await;
+        }
         if let LinkState::Stopped(reason) = &link.state {
             return Err(stopped(reason));
         }

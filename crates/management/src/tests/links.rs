@@ -347,6 +347,31 @@ async fn restart_reaches_the_node_of_the_link() {
 }
 
 #[tokio::test]
+async fn static_shovel_is_restarted_on_every_node_and_cannot_be_deleted() {
+    let (fake, peer) = two_nodes();
+    let fixed = |name| link(LinkKind::StaticShovel, name, LinkState::Failed("refused".into()));
+    place(&fake, [fixed("both")]);
+    place(&peer, [fixed("both"), fixed("there")]);
+    for node in [&fake, &peer] {
+        add_user(node, "pol", "policymaker").await;
+        permit(node, "pol", ".*").await;
+    }
+    for name in ["both", "there"] {
+        let path = format!("/api/shovels/vhost/%2F/{name}");
+        let refusal = expect(&fake, "DELETE", &path, None, 400).await;
+        assert!(refusal["reason"].as_str().unwrap().contains("is static"), "{refusal}");
+        let path = format!("{path}/restart");
+        assert_eq!(fake.call_as("pol:pw", "DELETE", &path, None).await.status.as_u16(), 404);
+        expect(&fake, "DELETE", &path, None, 204).await;
+    }
+    assert_eq!(restarted(&fake), ["both"]);
+    assert_eq!(restarted(&peer), ["both", "there"]);
+    expect(&fake, "DELETE", "/api/shovels/vhost/%2F/none", None, 204).await;
+    define_shovel(&fake, "both", Value::Null).await;
+    expect(&fake, "DELETE", "/api/shovels/vhost/%2F/both", None, 204).await;
+}
+
+#[tokio::test]
 async fn node_lists_the_plugins_of_links() {
     let node = &Fake::new().get("/api/nodes").await[0];
     let has = |list: &str, is_it: &dyn Fn(&Value) -> bool| {

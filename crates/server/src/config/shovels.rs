@@ -14,9 +14,10 @@ use std::fmt;
 pub(super) const DECLARATIONS: [&str; 2] = ["src-declarations", "dest-declarations"];
 
 /// The methods that a declaration can name, with their fields.
-const METHODS: [(&str, &[&str]); 8] = [
+const METHODS: [(&str, &[&str]); 10] = [
     ("queue.declare", &["queue", "passive", "durable", "exclusive", "auto_delete", "arguments"]),
     ("queue.delete", &["queue"]),
+    ("queue.purge", &["queue"]),
     ("queue.bind", &["queue", "exchange", "routing_key", "arguments"]),
     ("queue.unbind", &["queue", "exchange", "routing_key", "arguments"]),
     (
@@ -26,6 +27,7 @@ const METHODS: [(&str, &[&str]); 8] = [
     ("exchange.delete", &["exchange"]),
     ("exchange.bind", &["destination", "source", "routing_key", "arguments"]),
     ("exchange.unbind", &["destination", "source", "routing_key", "arguments"]),
+    ("basic.qos", &["prefetch_size", "prefetch_count", "global"]),
 ];
 
 /// The settings of a static shovel. Its `Debug` form has no credentials.
@@ -97,10 +99,15 @@ pub(super) fn validate(config: &Config) -> Result<(), ConfigError> {
 }
 
 fn declarations(list: &ParameterValue) -> Result<Vec<Request>, String> {
-    list.as_list().ok_or("expected a list")?.iter().map(declaration).collect()
+    list.as_list()
+        .ok_or("expected a list")?
+        .iter()
+        .filter_map(|it| declaration(it).transpose())
+        .collect()
 }
 
-fn declaration(value: &ParameterValue) -> Result<Request, String> {
+/// Returns `None` for `basic.qos`, because the shovel sets its own prefetch count afterwards.
+fn declaration(value: &ParameterValue) -> Result<Option<Request>, String> {
     let method = value.get("method").and_then(ParameterValue::as_str).unwrap_or_default();
     let Some((_, known)) = METHODS.iter().find(|(name, _)| *name == method) else {
         let all = METHODS.map(|(name, _)| name).join(", ");
@@ -130,7 +137,9 @@ fn declaration(value: &ParameterValue) -> Result<Request, String> {
         Ok::<_, String>(Binding { source, destination, routing_key, arguments: arguments.clone() })
     };
     let (durable, auto_delete) = (flag("durable")?, flag("auto_delete")?);
-    Ok(match (method, flag("passive")?) {
+    Ok(Some(match (method, flag("passive")?) {
+        ("basic.qos", _) => return Ok(None),
+        ("queue.purge", _) => Request::PurgeQueue { name: text("queue")? },
         ("queue.declare", true) => Request::CheckQueue { name: text("queue")? },
         ("queue.declare", false) => {
             let (name, exclusive) = (text("queue")?, flag("exclusive")?);
@@ -147,7 +156,7 @@ fn declaration(value: &ParameterValue) -> Result<Request, String> {
         ("exchange.delete", _) => Request::DeleteExchange { name: text("exchange")? },
         ("exchange.bind", _) => Request::BindExchange(binding("source", "destination")?),
         _ => Request::UnbindExchange(binding("source", "destination")?),
-    })
+    }))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use crate::api::{ApiResult, App, no_content, parameters};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
-use crate::links::Phase;
+use crate::links::{Phase, local_links};
 use crate::list::ListQuery;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -55,13 +55,28 @@ pub(in crate::api) async fn one(
     query.reply_one(&json!({"vhost": vhost, "component": COMPONENT, "name": name, "value": value}))
 }
 
-/// Deletes a shovel. Succeeds if it does not exist.
+/// Deletes a shovel. Succeeds if it does not exist, and fails if it is static.
 pub(in crate::api) async fn delete(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
+    request: ApiRequest,
     caller: Caller,
 ) -> ApiResult {
     parameters::allow(&app, &caller, &vhost)?;
+    let may_be_static = may_be_static(&app, &caller, &vhost, &name);
+    if may_be_static && local_links(&app).iter().any(|link| is_static(&link.id, &name)) {
+        return Err(ApiError::bad_request(format!(
+            "shovel '{name}' is static; remove it from the configuration of {} and send SIGHUP",
+            app.node.name()
+        )));
+    }
+    // A peer asks only whether the shovel is static here.
+    if request.local_only {
+        return Err(ApiError::not_found());
+    }
+    if may_be_static && let Some(refusal) = app.broadcast_find(&caller, &request).await {
+        return Ok(refusal);
+    }
     let is_protected = app.read(|topology| {
         let value = topology.vhost(&vhost).and_then(|vhost| vhost.parameter(COMPONENT, &name));
         value.and_then(|value| value.get("internal")) == Some(&ParameterValue::Bool(true))
@@ -81,8 +96,23 @@ pub(in crate::api) async fn restart(
     caller: Caller,
 ) -> ApiResult {
     parameters::allow(&app, &caller, &vhost)?;
-    let wanted = dynamic_id(vhost.into(), name.into());
-    super::restart(&app, &request, &caller, &SHOVELS, |id| *id == wanted).await
+    let may_be_static = may_be_static(&app, &caller, &vhost, &name);
+    let dynamic = dynamic_id(vhost.into(), name.as_str().into());
+    let is_wanted = |id: &LinkId| *id == dynamic || (may_be_static && is_static(id, &name));
+    super::restart(&app, &request, &caller, &SHOVELS, is_wanted).await
+}
+
+/// Returns whether a name can mean a static shovel. Those have no vhost, so a dynamic shovel of the
+/// same name takes precedence, and only administrators see them.
+fn may_be_static(app: &App, caller: &Caller, vhost: &str, name: &str) -> bool {
+    caller.is_administrator()
+        && app.read(|topology| {
+            topology.vhost(vhost).is_some_and(|vhost| vhost.parameter(COMPONENT, name).is_none())
+        })
+}
+
+fn is_static(id: &LinkId, name: &str) -> bool {
+    id.kind == LinkKind::StaticShovel && *id.name == *name
 }
 
 /// Returns the dynamic shovels. They come from the parameters, so a shovel is listed as soon as it

@@ -41,8 +41,8 @@ pub(super) fn convert(term: &Term, without_effect: &mut Vec<String>) -> Result<T
     Ok(shovels)
 }
 
-/// Returns a shovel and its ignored keys.
-fn shovel(term: &Term) -> Result<(Table, Vec<&str>), String> {
+/// Returns a shovel and the paths of its ignored keys.
+fn shovel(term: &Term) -> Result<(Table, Vec<String>), String> {
     let (mut top, mut out) = (Properties::of(term)?, Table::new());
     let is_legacy = !top.0.iter().any(|(key, _)| *key == "source");
     let names = if is_legacy { ["sources", "destinations"] } else { ["source", "destination"] };
@@ -76,8 +76,11 @@ fn shovel(term: &Term) -> Result<(Table, Vec<&str>), String> {
             *keyword = keyword.replace('_', "-");
         }
     }
-    let ignored = [top, source, destination].into_iter().flat_map(|rest| rest.0);
-    Ok((out, ignored.map(|(key, _)| key).collect()))
+    let mut ignored: Vec<_> = top.0.iter().map(|(key, _)| (*key).to_owned()).collect();
+    for (name, rest) in names.into_iter().zip([source, destination]) {
+        ignored.extend(rest.0.iter().map(|(key, _)| format!("{name}.{key}")));
+    }
+    Ok((out, ignored))
 }
 
 /// Converts the keys that both sides have. Returns false for AMQP 1.0, which has no further ones.
@@ -272,6 +275,20 @@ mod tests {
             if arguments.contains_key("alternate-exchange")));
         let binding = Binding { source: "x".to_owned(), ..Binding::default() };
         assert_eq!((&source[2], destination), (&Request::BindQueue(binding), vec![]));
+    }
+
+    #[test]
+    fn purge_and_qos_are_accepted_and_a_misplaced_key_has_its_path() {
+        let loaded = load(
+            r#"{source, [{uris, ["amqp://"]}, {queue, <<"q">>}, {ack_mode, no_ack},
+                         {declarations, [{'basic.qos', [{prefetch_count, 5}]},
+                                         {'queue.purge', [{queue, <<"q">>}]}]}]},
+               {destination, [{uris, ["amqp://"]}]}"#,
+        );
+        let loaded = loaded.unwrap();
+        assert!(loaded.warnings.concat().contains("rabbitmq_shovel.shovels.first.source.ack_mode"));
+        let (source, _) = loaded.config.static_shovels()["first"].declarations.clone().unwrap();
+        assert_eq!(source, [Request::PurgeQueue { name: "q".to_owned() }]);
     }
 
     #[test]
