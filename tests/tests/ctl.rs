@@ -360,6 +360,33 @@ fn failing_federation_link_is_reported_without_its_password() {
 }
 
 #[test]
+fn link_that_cannot_run_is_stored_with_a_warning() {
+    let folder = Folder::new("link-warning");
+    let Some(_broker) = folder.open() else { return };
+    let data = folder.data();
+    let shovel = |more: &str| {
+        format!(r#"{{"src-uri": "amqp:///%2F?heartbeat=x", "src-queue": "q", {more}}}"#)
+    };
+    for (component, value, reason) in [
+        ("shovel", shovel(r#""dest-uri": "amqp://", "dest-queue": "to""#), None),
+        (
+            "shovel",
+            shovel(r#""dest-uri": "amqp:///me:s3cret@host""#),
+            Some("dest-uri: invalid URI"),
+        ),
+        ("federation-upstream", r#"{"uri": "amqp://a amqp://b"}"#.into(), Some("several URIs")),
+    ] {
+        let set = ["set_parameter", component, "n", &value];
+        let output = run(&[&["ctl", "--data-dir", data.to_str().unwrap()], &set[..]].concat());
+        let warning = text(&output.stderr);
+        assert!(output.status.success() && !warning.contains("s3cret"), "{warning}");
+        assert_eq!(warning.contains("is stored, but cannot run"), reason.is_some(), "{warning}");
+        assert!(warning.contains(reason.unwrap_or_default()), "{warning}");
+    }
+    assert!(ctl(&data, &["list_parameters"]).contains("amqp://a amqp://b"));
+}
+
+#[test]
 fn missing_broker_error_names_the_socket_path() {
     let error = fails(&["ctl", "--data-dir", "/nonexistent", "status"]);
     assert!(error.contains("/nonexistent/leveret.sock"), "{error}");

@@ -291,6 +291,10 @@ pub trait Proposer: Send + Sync {
     fn links(&self) -> Option<Arc<dyn Links>> {
         None
     }
+    /// Returns the reason why a valid parameter defines a shovel or upstream that can never run.
+    fn link_defect(&self, _component: &str, _value: &crate::ParameterValue) -> Option<String> {
+        None
+    }
     /// Returns the current time of the process clock.
     fn now(&self) -> Timestamp;
     /// Returns the running and recently finished redrives, oldest first.

@@ -219,6 +219,9 @@ fn parse(uri: &str) -> Result<Endpoint, String> {
         "amqps" => true,
         _ => return Err("it must start with amqp:// or amqps://".into()),
     };
+    if ["amqp://", "amqps://"].iter().any(|scheme| rest.to_ascii_lowercase().contains(scheme)) {
+        return Err("one string has several URIs; write them as a list".into());
+    }
     let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -231,8 +234,8 @@ fn parse(uri: &str) -> Result<Endpoint, String> {
     if uris::path_may_have_password(path, query) {
         return Err("the vhost looks like a login; percent-encode its ':' and '/'".into());
     }
-    let options = Options::parse(query)?;
     let (login, host_and_port) = authority.rsplit_once('@').unwrap_or(("", authority));
+    let options = Options::parse(query, host_and_port.is_empty())?;
     let (user, password) = match login.split_once(':') {
         Some((user, password)) => (user, Some(decode(password, "the password")?)),
         None => (login, None),

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod amqp;
+mod defect;
 pub mod endpoint;
 mod error;
 pub mod federation;
@@ -20,6 +21,7 @@ pub mod supervisor;
 mod testing;
 pub mod transfer;
 
+pub use defect::defect;
 pub use error::LinkError;
 pub use host::{Host, Identity, Transport};
 pub use link::{Ending, Link, LinkContext, StopSignal};

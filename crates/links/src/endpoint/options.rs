@@ -70,8 +70,9 @@ impl Default for Options {
 
 impl Options {
     /// Parses a query. As in RabbitMQ, unknown parameters are ignored and the first of a repeated
-    /// parameter wins, except that `auth_mechanism` forms a list.
-    pub(super) fn parse(query: &str) -> Result<Self, String> {
+    /// parameter wins, except that `auth_mechanism` forms a list. A local URI may have invalid
+    /// values, because RabbitMQ does not read its query.
+    pub(super) fn parse(query: &str, is_local: bool) -> Result<Self, String> {
         let mut options = Self::default();
         for parameter in query.rsplit('&') {
             let (key, value) = parameter.split_once('=').unwrap_or((parameter, ""));
@@ -82,8 +83,11 @@ impl Options {
             if is_free_text && key != "password" && uris::has_password_parameter(value) {
                 return Err(STRAY_PASSWORD.into());
             }
-            if !value.is_empty() {
-                options.set(key, value)?;
+            if !value.is_empty()
+                && let Err(error) = options.set(key, value)
+                && !is_local
+            {
+                return Err(error);
             }
         }
         Ok(options)

@@ -25,6 +25,7 @@ fn uri_without_a_host_is_local_and_needs_a_password_to_name_a_user() {
         ("amqp://", Identity::Owner, "/", "amqp://"),
         ("amqp:///", Identity::Owner, "/", "amqp:///"),
         ("amqp:///%2f?heartbeat=1", Identity::Owner, "/", "amqp:///%2f"),
+        ("amqp:///v?heartbeat=x", Identity::Owner, "v", "amqp:///v"),
         ("amqp:///a@b", Identity::Owner, "a@b", "amqp:///a@b"),
         ("amqp://admin@/v", Identity::Owner, "v", "amqp:///v"),
         ("amqp://:@/v", Identity::Owner, "v", "amqp:///v"),

@@ -134,8 +134,18 @@ pub(super) async fn put(
     let value = json::to_parameter(fields.0.get("value").unwrap_or(&Value::Null));
     let parameter = ParameterName { vhost: &vhost, component: &component, name: &name };
     let value = link_owners::for_put(&app, &caller, parameter, value).await?;
+    // RabbitMQ refuses such a value, but programs may rely on 0.1.0, which stores it.
+    let warning = app.propose.link_defect(&component, &value).map(|reason| {
+        let name = name.escape_debug();
+        format!("{component} '{name}' is stored, but cannot run: {reason}")
+    });
     let (vhost, component, name) = (vhost.into(), component.into(), name.into());
-    app.put(&caller, Command::PutParameter { vhost, component, name, value }).await
+    let response =
+        app.put(&caller, Command::PutParameter { vhost, component, name, value }).await?;
+    Ok(match warning {
+        Some(warning) => super::policies::with_warning(response, &warning),
+        None => response,
+    })
 }
 
 pub(super) async fn delete(

@@ -277,7 +277,7 @@ async fn check_matching_cost(app: &App, spec: &PolicySpec) -> Result<(), ApiErro
 }
 
 /// Adds a warning header to the response and logs the warning.
-fn with_warning(mut response: Response, warning: &str) -> Response {
+pub(super) fn with_warning(mut response: Response, warning: &str) -> Response {
     tracing::warn!("{warning}");
     if let Ok(warning) = HeaderValue::from_bytes(warning.as_bytes()) {
         response.headers_mut().insert(WARNING, warning);

@@ -12,7 +12,9 @@ use leveret_engine::view::{
     DeleteConditions, JobScope, Links, Proposer, PutMessage, Redrive, RedriveView, Registry,
     Workbench,
 };
-use leveret_engine::{AuthError, BrokerError, Command, ConnectionId, QueueId, Timestamp};
+use leveret_engine::{
+    AuthError, BrokerError, Command, ConnectionId, ParameterValue, QueueId, Timestamp,
+};
 use leveret_node::Node;
 use leveret_store::MessageStore;
 use std::sync::Arc;
@@ -236,6 +238,10 @@ impl Proposer for AdminBackend {
 
     fn links(&self) -> Option<Arc<dyn Links>> {
         Some(Arc::clone(&self.links))
+    }
+
+    fn link_defect(&self, component: &str, value: &ParameterValue) -> Option<String> {
+        leveret_links::defect(component, value).map(|error| error.to_string())
     }
 
     fn now(&self) -> Timestamp {
