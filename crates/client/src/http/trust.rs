@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio_rustls::rustls::{ClientConfig, Error, InconsistentKeys, RootCertStore, crypto};
 
 /// The verification of a server's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,8 +121,45 @@ impl Roots {
                 .with_custom_certificate_verifier(Arc::new(NoVerification(provider))),
         };
         Ok(match identity {
-            Some(Identity { chain, key }) => builder.with_client_auth_cert(chain, key)?,
+            Some(identity) => {
+                let resolver = SingleCertAndKey::from(certified_key(identity)?);
+                builder.with_client_cert_resolver(Arc::new(resolver))
+            }
             None => builder.with_no_client_auth(),
         })
+    }
+}
+
+/// Pairs a certificate with its key. Certificates of every X.509 version are accepted, because
+/// their verification is up to the server.
+fn certified_key(Identity { chain, key }: Identity) -> Result<CertifiedKey, Error> {
+    let key = crypto::ring::default_provider().key_provider.load_private_key(key)?;
+    let certified = CertifiedKey::new(chain, key);
+    // rustls parses only version 3 to compare the keys, but every version embeds the key verbatim.
+    let own = certified.end_entity_cert()?;
+    let is_in_own = |public: &[u8]| own.windows(public.len()).any(|part| part == public);
+    if certified.key.public_key().is_some_and(|public| !is_in_own(&public)) {
+        return Err(InconsistentKeys::KeyMismatch.into());
+    }
+    Ok(certified)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rcgen::{CertificateParams, KeyPair};
+    use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
+
+    #[test]
+    fn version_1_certificate_is_accepted_with_its_own_key_only() {
+        let [own, other] = [(); 2].map(|()| KeyPair::generate().unwrap());
+        let mut der = CertificateParams::default().self_signed(&own).unwrap().der().to_vec();
+        let version = der.windows(5).position(|field| field == [0xa0, 3, 2, 1, 2]).unwrap();
+        der[version + 4] = 0;
+        for (key, is_accepted) in [(own, true), (other, false)] {
+            let key = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
+            let identity = Identity { chain: vec![der.clone().into()], key };
+            assert_eq!(Trust::AnyCertificate.client_config(Some(identity)).is_ok(), is_accepted);
+        }
     }
 }
