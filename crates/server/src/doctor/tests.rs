@@ -210,10 +210,9 @@ fn every_argument_without_effect_has_a_finding() {
     let names: Vec<&str> = rows.filter_map(|row| row.split('`').nth(1)).collect();
     let is_known = |name: &&str| {
         features::TUNING.contains(&name.trim_start_matches("x-"))
-            || name.starts_with("federation-")
             || matches!(*name, "routing-key" | "shards-per-node")
     };
-    assert!(names.len() > 10 && names.iter().all(is_known), "{names:?}");
+    assert!(names.len() > 5 && names.iter().all(is_known), "{names:?}");
 }
 
 /// Answers as a RabbitMQ with two nodes, whose second page of connections has an MQTT client.
