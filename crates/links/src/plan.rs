@@ -166,12 +166,11 @@ impl VhostLinks {
             owner = owner.and_then(|owner| owner.lesser(set?.owner.as_ref()?));
             access = access.wrapping_add(set.map_or(0, |set| set.access));
         }
-        let not_started = || not_started("start_federation_upstream", &self.name, &id.upstream);
         Wanted {
             definition,
             owner: owner.cloned(),
             access,
-            halt: upstream.owner.is_none().then(not_started),
+            halt: upstream.owner.is_none().then(|| id.not_started().into()),
         }
     }
 }
@@ -199,14 +198,11 @@ impl Planner<'_> {
         for (name, shovel) in &vhost.shovels {
             let id = shovel_id(LinkKind::DynamicShovel, &vhost.name, name);
             let is_here = self.placement.holds(&id);
-            self.add(id, is_here, || Wanted {
+            self.add(id.clone(), is_here, || Wanted {
                 definition: Definition::Shovel(shovel.value.clone()),
                 owner: shovel.owner.clone(),
                 access: shovel.access,
-                halt: shovel
-                    .owner
-                    .is_none()
-                    .then(|| not_started("start_shovel", &vhost.name, name)),
+                halt: shovel.owner.is_none().then(|| id.not_started().into()),
             });
         }
     }
@@ -273,26 +269,4 @@ fn access_digest(topology: &Topology, owner: Option<&Owner>, vhosts: &[String]) 
         }
     }
     digest.finish()
-}
-
-/// Returns the reason and the remedy for a parameter without an owner.
-fn not_started(verb: &str, vhost: &str, name: &str) -> Arc<str> {
-    let option = if vhost.starts_with('-') { "--vhost=" } else { "-p " };
-    let separator = if name.starts_with('-') { "-- " } else { "" };
-    let (vhost, name) = (shell_word(vhost), shell_word(name));
-    format!(
-        "it was stored by leveret 0.1.0 or imported stopped, and may be running elsewhere; to start \
-         it here, run `leveret ctl {verb} {option}{vhost} {separator}{name}`"
-    )
-    .into()
-}
-
-/// Quotes a name for a shell, because the operator pastes the command and any policymaker can have
-/// chosen the name.
-fn shell_word(text: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-".contains(letter);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', "'\\''"))
 }

@@ -92,6 +92,12 @@ pub enum LinkState {
     Stopped(Arc<str>),
 }
 
+impl LinkState {
+    /// The reason why links are stopped in a cluster at feature level 0.
+    pub const NEEDS_LEVEL_1: &str = "links need feature level 1, which the cluster reaches once all \
+                                     its nodes are upgraded and `cluster.feature_level_max` allows it";
+}
+
 /// The counters of a link since it was placed on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkCounts {

@@ -4,6 +4,7 @@ use super::host::LocalBroker;
 use crate::net::listener::switch::ListenerSwitch;
 use leveret_cluster::RaftConsensus;
 use leveret_cluster::metadata::{FeatureLevel, NodeInfo, NodeRole, NodeState};
+use leveret_engine::view::LinkState;
 use leveret_links::placement::Placement;
 use leveret_links::plan::{Definitions, Plan};
 use leveret_links::supervisor::Supervisor;
@@ -32,8 +33,6 @@ const HANDOVER_DELAY: Duration = Duration::from_secs(1);
 const MAINTENANCE: &str = "this node is in maintenance mode; `leveret ctl revive` ends it";
 const WITNESS: &str = "this node is a witness";
 const NO_LEASE: &str = "this node cannot reach a majority of its cluster";
-const LEVEL_0: &str = "links need feature level 1, which the cluster reaches once all its nodes are \
-                       upgraded and `cluster.feature_level_max` allows it";
 
 pub(super) struct Planner {
     pub(super) broker: Arc<LocalBroker>,
@@ -112,7 +111,7 @@ impl Planner {
         node.with_metadata(|metadata| {
             let own = metadata.node(me.node);
             let halt = [
-                (metadata.feature_level() < FeatureLevel::V1, LEVEL_0),
+                (metadata.feature_level() < FeatureLevel::V1, LinkState::NEEDS_LEVEL_1),
                 (own.is_some_and(|own| own.role == NodeRole::Witness), WITNESS),
                 (
                     is_in_maintenance || own.is_some_and(|it| it.state == NodeState::Draining),

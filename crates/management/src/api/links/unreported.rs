@@ -8,13 +8,10 @@ use leveret_engine::view::{LinkId, LinkKind, LinkState};
 pub(super) const MOVING: &str =
     "no node reports this link; it is starting or moving to another node";
 
-const LEVEL_0: &str = "links need feature level 1, which the cluster reaches once all its nodes are \
-                       upgraded and `cluster.feature_level_max` allows it";
-
 /// Returns the reason why no link can run, as far as this node can tell.
 pub(super) fn obstacle(app: &App) -> Option<String> {
     let is_level_0 = app.cluster.feature_level() == 0 && !app.cluster.members().is_empty();
-    is_level_0.then(|| LEVEL_0.to_owned()).or_else(|| app.cluster.isolation())
+    is_level_0.then(|| LinkState::NEEDS_LEVEL_1.to_owned()).or_else(|| app.cluster.isolation())
 }
 
 /// Returns the state of an unreported link, given the result of [`obstacle`].
