@@ -77,6 +77,11 @@ impl Consumer {
         self.send_cancel(old, source);
     }
 
+    /// Lowers the prefetch count of later consumers.
+    pub(super) fn limit_prefetch(&mut self, n: u64) {
+        self.prefetch = n.clamp(1, self.prefetch.into()) as u16;
+    }
+
     fn consume(&mut self, consumer_tag: ShortString, n_received: u64, source: &mut Connection) {
         let mut prefetch_count = self.prefetch;
         if let Some(quota) = self.quota {

@@ -212,6 +212,7 @@ impl<'a> Session<'a> {
                 Some(Call::Forwarded(responder)) => drop(responder.send(result)),
                 Some(Call::Probe(n_received)) if n_received == self.window.n_received() => {
                     self.is_exhausted |= result.is_ok_and(|reply| reply.n_messages == 0);
+                    self.release_acks(n_received);
                 }
                 _ => {}
             }
@@ -224,6 +225,16 @@ impl<'a> Session<'a> {
         self.source.start_call(&requests);
         self.call = Some(Call::Forwarded(responder));
         true
+    }
+
+    /// Frees the withheld acks if the source has messages but delivers none. With message groups it
+    /// waits for those acks, and a prefetch count of their number leaves the later ones free.
+    fn release_acks(&mut self, n_received: u64) {
+        let n_withheld = n_received.saturating_sub(self.credit_end());
+        if n_withheld > 0 && !self.is_exhausted && self.ending.is_none() {
+            self.consumer.limit_prefetch(n_withheld);
+            self.consumer.replace(n_received, &mut self.source);
+        }
     }
 
     fn poll_timers(&mut self, cx: &mut Context<'_>) -> bool {

@@ -504,6 +504,24 @@ async fn upper_limit_completes_once_the_queue_is_empty() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn upper_limit_releases_the_acks_for_which_the_source_waits() {
+    let mut rig =
+        Rig::start(Transfer { limit: Some(Limit::AtMost(9)), ..Default::default() }).await;
+    rig.source.set_n_messages(7);
+    rig.deliver(1..=2);
+    assert_eq!(rig.arrived().await, [1, 2]);
+    rig.destination.confirm(2, true);
+    sleep(SECOND).await;
+    let mut events = rig.source.quiet().await;
+    events.retain(|event| !matches!(event, Seen::Request(_)));
+    assert_eq!(events, [Seen::Qos(2), consume(""), Seen::Cancel, upto(2)]);
+    rig.deliver(3..=4);
+    assert_eq!(rig.arrived().await, [3, 4]);
+    rig.destination.confirm(4, true);
+    assert!(rig.source.quiet().await.contains(&upto(4)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn upper_limit_keeps_its_consumer_until_all_messages_are_confirmed() {
     let mut rig =
         Rig::start(Transfer { limit: Some(Limit::AtMost(2)), ..Default::default() }).await;
