@@ -59,7 +59,9 @@ impl FederatedQueue {
         if is_internal || queue.kind == QueueKind::Stream || queue.exclusive_owner.is_some() {
             return None;
         }
-        let share = |limit: u64| limit / n_links.max(1) as u64;
+        // Delayed retries may take half of a limit while the queue still has demand.
+        let n_halves = if queue.settings.delayed_retry.is_some() { 2 } else { 1 };
+        let share = |limit: u64| limit / n_halves / n_links.max(1) as u64;
         Some(Self {
             id: queue.id,
             vhost: Arc::clone(&queue.vhost),

@@ -27,6 +27,14 @@ impl Queue {
         if may_reject && self.is_full() {
             return false;
         }
+        // Links pull at most the other half, and `drop-head` would discard any more.
+        let delayed = self.delayed_retries();
+        let fills_half = |used: u64, max: Option<u64>| max.is_some_and(|max| used > max / 2);
+        if fills_half(delayed.n, self.settings.max_length)
+            || fills_half(delayed.bytes, self.settings.max_length_bytes)
+        {
+            return false;
+        }
         let has_credit = |consumer: &Consumer| {
             consumer.spec.channel_credit.as_ref().is_none_or(|credit| credit.admits_no_ack())
         };

@@ -6,7 +6,7 @@ use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::delivery::failover::ConsumerWait;
 use crate::queue::delivery::settle::Settlement;
-use crate::settings::QueueSettings;
+use crate::settings::{DelayedRetry, QueueSettings, RetryKind};
 use std::sync::Arc;
 
 fn classic_and_quorum() -> [Bench; 2] {
@@ -32,6 +32,24 @@ fn demand_needs_an_empty_queue_and_a_consumer_with_room() {
         bench.cancel(1);
         assert!(!bench.queue.has_demand());
     }
+}
+
+#[test]
+fn delayed_retries_that_fill_half_of_a_length_limit_end_demand() {
+    let retry = DelayedRetry { kind: RetryKind::All, min: 100, max: 100, multiplier: 0, jitter: 0 };
+    let (max_length, delayed_retry) = (Some(4), Some(Box::new(retry)));
+    let settings =
+        QueueSettings { max_length, delayed_retry, counts_deliveries: true, ..<_>::default() };
+    let mut bench = Bench::new(settings);
+    bench.consume(spec(1));
+    bench.publish(0..3);
+    bench.take(1);
+    bench.settle(1, 0, 2, Settlement::RequeueFailed);
+    assert!(bench.queue.has_demand());
+    bench.settle(1, 2, 1, Settlement::RequeueFailed);
+    assert!(!bench.queue.has_demand());
+    bench.tick(100);
+    assert!(bench.queue.has_demand());
 }
 
 #[test]
