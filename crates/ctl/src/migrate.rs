@@ -61,7 +61,8 @@ Examples:
 
 const LINKS_STOPPED: &str = "New and changed shovels and federation upstreams are stopped. Once the \
     old broker no longer runs them, start them with `leveret ctl start_shovel` and \
-    `leveret ctl start_federation_upstream`.";
+    `leveret ctl start_federation_upstream`. A federated exchange takes over its upstream queue only \
+    if this broker has the old one's cluster name; see `leveret ctl set_cluster_name`.";
 
 /// Runs `leveret migrate`.
 ///
