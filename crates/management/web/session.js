@@ -35,7 +35,7 @@ export const defaultVhost = () => selectedVhost() ?? (session.vhosts.includes("/
 export function scoped(resource) {
   const vhost = selectedVhost();
   if (vhost === null) return resource;
-  return ["connections", "channels"].includes(resource) ? path("vhosts", vhost, resource) : path(resource, vhost);
+  return ["connections", "channels"].includes(resource) ? path("vhosts", vhost, resource) : path(...resource.split("/"), vhost);
 }
 
 /** @returns {object} a form field for a virtual host */
