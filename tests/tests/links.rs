@@ -191,6 +191,7 @@ fn static_shovel_declares_follows_a_reload_and_pauses_for_maintenance() {
     write("other");
     broker.signal(Signal::HUP);
     wait_for_status(&broker, "other");
+    client.close();
     ctl(&broker, &["drain"]);
     wait_for_status(&broker, "maintenance mode");
     ctl(&broker, &["revive"]);
