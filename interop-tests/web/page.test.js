@@ -21,7 +21,7 @@ test('a wrong password is refused with a reason, the right one opens the overvie
   await logIn(page, 'guest', 'wrong');
   await page.getByRole('alert').getByText('Incorrect user name or password').waitFor();
   await logIn(page, 'guest', 'guest');
-  await page.getByRole('heading', { level: 1 }).first().waitFor();
+  await page.getByRole('navigation').locator('[aria-current]').waitFor();
   assert.match(await page.title(), /overview/);
   await page.getByRole('button', { name: 'Log out' }).click();
   await page.getByRole('button', { name: 'Log in' }).waitFor();
