@@ -10,6 +10,7 @@ mod defect;
 pub mod endpoint;
 mod error;
 pub mod federation;
+mod hash;
 mod host;
 mod link;
 pub mod placement;

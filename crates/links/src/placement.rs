@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use leveret_engine::view::LinkId;
 
+use crate::hash::fnv1a;
+
 /// A node's view of where links run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
@@ -26,13 +28,10 @@ impl Placement {
     }
 }
 
-/// FNV-1a. Nodes of different releases must agree, so neither this nor [`mix`] may change.
+/// Nodes of different releases must agree, so neither this nor [`mix`] may change.
 fn hash(id: &LinkId) -> u64 {
     let parts = [&id.vhost, &id.name, &id.upstream, &id.upstream_resource];
-    let bytes = parts.into_iter().flat_map(|part| part.bytes().chain([0]));
-    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    })
+    fnv1a(parts.into_iter().flat_map(|part| part.bytes().chain([0])))
 }
 
 /// The finaliser of SplitMix64. It is a bijection, so two members never tie.

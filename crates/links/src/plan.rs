@@ -13,6 +13,7 @@ use std::time::Duration;
 use leveret_engine::parameter::owner::{self, Owner};
 use leveret_engine::parameter::{ParameterValue, uris};
 use leveret_engine::policy::Policy;
+use leveret_engine::policy::federation::{UPSTREAM, UPSTREAM_SET};
 use leveret_engine::topology::Vhost;
 use leveret_engine::view::{LinkId, LinkKind};
 use leveret_engine::{Exchange, QueueId, QueueMeta, Topology};
@@ -24,8 +25,6 @@ use crate::placement::Placement;
 
 /// The parameter component of shovels.
 pub const SHOVEL: &str = "shovel";
-const UPSTREAM: &str = "federation-upstream";
-const UPSTREAM_SET: &str = "federation-upstream-set";
 
 /// The links of a cluster, as one node sees them.
 #[derive(Default)]

@@ -3,6 +3,8 @@
 
 use leveret_codec::SHORT_STRING_MAX;
 
+use crate::hash::fnv1a;
+
 /// The length of the longest queue name that leaves room for a [`Suffix`].
 const QUEUE_BYTES_MAX: usize = SHORT_STRING_MAX - " A".len();
 
@@ -89,10 +91,9 @@ impl Names {
     }
 }
 
-/// Returns the 64-bit FNV-1a hash in hexadecimal. Upstreams store it, so it must not change.
+/// Returns the hash in hexadecimal. Upstreams store it, so it must not change.
 fn digest(text: &str) -> String {
-    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    format!("{:016x}", text.bytes().fold(0xcbf2_9ce4_8422_2325, step))
+    format!("{:016x}", fnv1a(text.bytes()))
 }
 
 #[cfg(test)]
