@@ -1,7 +1,5 @@
 //! A host whose connections end at scripted brokers, for unit tests with paused time.
 
-#![allow(dead_code, reason = "each kind of link uses a part of it")]
-
 mod broker;
 
 use std::sync::Arc;

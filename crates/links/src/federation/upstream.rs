@@ -25,10 +25,6 @@ pub struct Upstream {
     pub name: Arc<str>,
     /// The URIs. One without a vhost means the vhost of the parameter.
     pub endpoints: Endpoints,
-    /// The upstream exchange, if its name differs from that of the federated one.
-    pub exchange: Option<Arc<str>>,
-    /// The upstream queue, if its name differs from that of the federated one.
-    pub queue: Option<Arc<str>>,
     /// The consumer tag of a queue's link.
     pub consumer_tag: Arc<str>,
     /// The most unacknowledged messages of a link.
@@ -68,8 +64,6 @@ impl Upstream {
         Ok(Self {
             name: Arc::clone(name),
             endpoints: Endpoints::parse(uri)?.with_default_vhost(local_vhost),
-            exchange: text("exchange").map(Arc::from),
-            queue: text("queue").map(Arc::from),
             consumer_tag: text("consumer-tag").map_or_else(default_tag, Arc::from),
             prefetch_count: prefetch_count.map_or(DEFAULT_PREFETCH_COUNT, saturate),
             reconnect_delay: reconnect_delay(value)?,

@@ -10,7 +10,6 @@ use leveret_engine::auth::Pattern;
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::policy::Policy;
 use leveret_engine::policy::federation::{KEYS, UPSTREAM, UPSTREAM_PATTERN, UPSTREAM_SET};
-use leveret_engine::topology::Vhost;
 
 /// The implicit set of all upstreams. It hides a defined set of this name.
 const ALL: &str = "all";
@@ -47,12 +46,6 @@ pub struct Selected {
 }
 
 impl Upstreams {
-    /// Copies the definitions of a vhost.
-    #[must_use]
-    pub fn of(vhost: &Vhost) -> Self {
-        Self::new(vhost.parameters())
-    }
-
     /// Copies the definitions from a list of components, names and values.
     pub fn new<'a>(
         parameters: impl IntoIterator<Item = (&'a Arc<str>, &'a Arc<str>, &'a ParameterValue)>,
@@ -68,12 +61,6 @@ impl Upstreams {
             definitions.insert(Arc::clone(name), value.clone());
         }
         all
-    }
-
-    /// Returns whether no upstream is defined.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.upstreams.is_empty()
     }
 
     /// Returns the upstreams of a policy, without the undefined ones. A set may name one upstream
