@@ -124,9 +124,13 @@ impl Supervisor {
             state.entries.insert(id, entry);
         }
         for (id, entry) in old {
-            let is_removed = !elsewhere.contains(&id)
-                && !upstream_queues.has_successor(&id, &entry.wanted.definition);
-            self.retire(state, id, entry, is_removed);
+            let is_removed = !elsewhere.contains(&id);
+            if entry.is_started() {
+                log::left(&id, is_removed);
+            }
+            let cleans_up =
+                is_removed && !upstream_queues.has_successor(&id, &entry.wanted.definition);
+            self.retire(state, id, entry, cleans_up);
         }
         state.elsewhere = elsewhere;
         self.start_or_stop(state, start_delay);
@@ -157,15 +161,15 @@ impl Supervisor {
 
     /// Stops a link that is no longer placed here. Only a link that ran here is cleaned up: the
     /// resources of a stopped one may belong to another broker.
-    fn retire(&self, state: &mut State, id: LinkId, entry: Entry, is_removed: bool) {
+    fn retire(&self, state: &mut State, id: LinkId, entry: Entry, cleans_up: bool) {
         let is_started = entry.is_started();
         let Ok(instance) = entry.instance else { return };
-        if is_started {
-            log::left(&id, is_removed);
-            if is_removed && let Ok(runtime) = self.environment.runtime() {
-                let task = Task::clean_up(&runtime, state.tasks.remove(&id), &instance);
-                state.tasks.insert(id, task);
-            }
+        if is_started
+            && cleans_up
+            && let Ok(runtime) = self.environment.runtime()
+        {
+            let task = Task::clean_up(&runtime, state.tasks.remove(&id), &instance);
+            state.tasks.insert(id, task);
         }
         state.retired.push(instance);
     }
