@@ -127,7 +127,7 @@ impl Run {
             }
             Step::FailOver(n_kept) => {
                 self.queue.fail_over();
-                // Without groups, a length limit may have dropped the consumers' messages by now.
+                // Without groups, a length limit can drop the requeued messages.
                 self.held.truncate(if self.queue.bench.queue.has_groups() { n_kept } else { 0 });
                 for id in CONSUMERS {
                     let own = self.held.iter().filter(|(by, _)| *by == id);
