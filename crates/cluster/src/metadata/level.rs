@@ -21,10 +21,12 @@ pub struct FeatureLevel(pub u8);
 impl FeatureLevel {
     /// The formats and rules of leveret 0.1.0.
     pub const V0: Self = Self(0);
-    /// The formats and rules of the release after 0.1.0.
+    /// The formats and rules of leveret 0.2.0.
     pub const V1: Self = Self(1);
+    /// The formats and rules of the release after 0.2.0.
+    pub const V2: Self = Self(2);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self::V1;
+    pub const SUPPORTED: Self = Self::V2;
 }
 
 impl fmt::Display for FeatureLevel {
