@@ -18,6 +18,7 @@ mod parked;
 mod peek;
 mod property;
 mod released;
+mod released_level_1;
 mod rules;
 mod steps;
 mod storage;

@@ -5,7 +5,7 @@
 //! `leveret-cluster` include this module too.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The contents of one golden file.
 pub(crate) struct Golden(BTreeMap<String, Vec<u8>>);
@@ -16,13 +16,12 @@ impl Golden {
     /// With `LEVERET_WRITE_FIXTURES` set, a missing file is created from `encoded`. An existing
     /// file is never overwritten.
     pub(crate) fn check(file: &str, encoded: &[(String, Vec<u8>)]) -> Self {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(file);
+        let path = path_of(file);
         if std::env::var_os("LEVERET_WRITE_FIXTURES").is_some() && !path.exists() {
             let lines = encoded.iter().map(|(name, bytes)| format!("{name} {}\n", hex(bytes)));
             std::fs::write(&path, lines.collect::<String>()).unwrap();
         }
-        let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{file}: {error}"));
-        let golden = Self(text.lines().map(parse_line).collect());
+        let golden = Self::load(file);
         for (name, bytes) in encoded {
             assert_eq!(hex(bytes), hex(golden.bytes(name)), "{file}: `{name}` has changed");
         }
@@ -30,10 +29,25 @@ impl Golden {
         golden
     }
 
+    /// Loads `file`, for a test that only reads the released bytes.
+    pub(crate) fn load(file: &str) -> Self {
+        let text = std::fs::read_to_string(path_of(file));
+        Self(
+            text.unwrap_or_else(|error| panic!("{file}: {error}"))
+                .lines()
+                .map(parse_line)
+                .collect(),
+        )
+    }
+
     /// Returns the released bytes of one sample.
     pub(crate) fn bytes(&self, name: &str) -> &[u8] {
         self.0.get(name).unwrap_or_else(|| panic!("the release has no sample `{name}`"))
     }
+}
+
+fn path_of(file: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(file)
 }
 
 fn parse_line(line: &str) -> (String, Vec<u8>) {
