@@ -1,24 +1,34 @@
-//! The formats of 0.1.0 (peer protocol 3, feature level 0): the released bytes decode to the
-//! expected values, and the same values still encode to the released bytes. The sample lists are
-//! frozen with the golden files, so they name the variants of that release only; a later release
-//! gets lists and files of its own.
+//! The formats of 0.1.0 (peer protocol 3, feature level 0) and 0.2.0 (protocol 4, level 1): the
+//! released bytes decode to the expected values, and the same values still encode to the released
+//! bytes. The sample lists are frozen with the golden files, so they name the variants of one
+//! release only; [`level_1`] has those that 0.2.0 added.
 
 mod engine_types;
 mod frames;
 #[path = "../../engine/src/queue/tests/golden.rs"]
 mod golden;
+pub(crate) mod level_1;
 mod metadata;
 mod stored;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use golden::Golden;
+pub(crate) use golden::Golden;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The peer protocol version of 0.1.0.
-pub(crate) const PROTOCOL: u16 = 3;
+/// A release that has golden files.
+#[derive(Clone, Copy)]
+pub(crate) struct Release {
+    /// The prefix of its files.
+    version: &'static str,
+    /// Its newest peer protocol version.
+    pub(crate) protocol: u16,
+}
+
+pub(crate) const V0_1: Release = Release { version: "0.1.0", protocol: 3 };
+pub(crate) const V0_2: Release = Release { version: "0.2.0", protocol: 4 };
 
 /// Golden lines are named after the variant or type in 0.1.0: file, current name, released name.
 const RELEASED_NAMES: [(&str, &str, &str); 10] = [
@@ -34,33 +44,41 @@ const RELEASED_NAMES: [(&str, &str, &str); 10] = [
     ("raft-responses", "NotLeader", "NotLeading"),
 ];
 
-/// Asserts that `samples` encode to the lines of the golden `file`, and that those lines decode to
-/// `samples`.
-pub(crate) fn check<T: Debug>(
-    file: &str,
-    samples: &[T],
-    encode: impl Fn(&T) -> Vec<u8>,
-    decode: impl Fn(&[u8]) -> T,
-) {
-    let encoded: Vec<_> =
-        names(file, samples).into_iter().zip(samples.iter().map(&encode)).collect();
-    let golden = Golden::check(&format!("0.1.0-{file}.hex"), &encoded);
-    for ((name, _), sample) in encoded.iter().zip(samples) {
-        let decoded = decode(golden.bytes(name));
-        // Not every type has `PartialEq`, and not every `Debug` shows all bytes: compare both ways.
-        assert_eq!(format!("{decoded:?}"), format!("{sample:?}"), "{file}: {name}");
-        assert_eq!(encode(&decoded), golden.bytes(name), "{file}: {name}");
+impl Release {
+    /// Asserts that `samples` encode to the lines of the golden `file`, and that those lines decode to
+    /// `samples`.
+    pub(crate) fn check<T: Debug>(
+        self,
+        file: &str,
+        samples: &[T],
+        encode: impl Fn(&T) -> Vec<u8>,
+        decode: impl Fn(&[u8]) -> T,
+    ) {
+        let encoded: Vec<_> =
+            names(file, samples).into_iter().zip(samples.iter().map(&encode)).collect();
+        let golden = Golden::check(&format!("{}-{file}.hex", self.version), &encoded);
+        for ((name, _), sample) in encoded.iter().zip(samples) {
+            let decoded = decode(golden.bytes(name));
+            // Not every type has `PartialEq`, and not every `Debug` shows all bytes: compare both ways.
+            assert_eq!(format!("{decoded:?}"), format!("{sample:?}"), "{file}: {name}");
+            assert_eq!(encode(&decoded), golden.bytes(name), "{file}: {name}");
+        }
     }
-}
 
-/// Like [`check`], for a type that is embedded in frames or log entries as plain postcard.
-fn check_embedded<T: Debug + Serialize + DeserializeOwned>(file: &str, samples: &[T]) {
-    let decode = |bytes: &[u8]| {
-        let (value, rest) = postcard::take_from_bytes(bytes).unwrap();
-        assert!(rest.is_empty(), "{file}: trailing bytes");
-        value
-    };
-    check(file, samples, |sample| postcard::to_extend(sample, Vec::new()).unwrap(), decode);
+    /// Like [`Self::check`], for a type that is embedded in frames or log entries as plain postcard.
+    fn check_embedded<T: Debug + Serialize + DeserializeOwned>(self, file: &str, samples: &[T]) {
+        let decode = |bytes: &[u8]| {
+            let (value, rest) = postcard::take_from_bytes(bytes).unwrap();
+            assert!(rest.is_empty(), "{file}: trailing bytes");
+            value
+        };
+        self.check(
+            file,
+            samples,
+            |sample| postcard::to_extend(sample, Vec::new()).unwrap(),
+            decode,
+        );
+    }
 }
 
 /// Names each sample after its variant, and numbers samples of the same variant.

@@ -15,7 +15,7 @@ use leveret_engine::{
     StreamSettings, Table, Timestamp, Topology, TopologyConfig, Value,
 };
 
-use super::check_embedded;
+use super::V0_1;
 
 fn queue() -> ResourceName {
     ResourceName { kind: ResourceKind::Queue, vhost: "v".into(), name: "q".into() }
@@ -77,7 +77,7 @@ fn commands_keep_their_released_bytes() {
         let default_queue_type = Some(kind);
         Command::PutVhost(VhostSpec { name: "v".into(), default_queue_type, ..Default::default() })
     }));
-    check_embedded("commands", &all);
+    V0_1.check_embedded("commands", &all);
 }
 
 /// A queue with every setting present, a policy and an operator policy.
@@ -145,7 +145,7 @@ fn outcomes_keep_their_released_bytes() {
         Outcome::Bound { created: true },
         Outcome::Unbound { existed: true },
     ];
-    check_embedded("outcomes", &all);
+    V0_1.check_embedded("outcomes", &all);
 }
 
 fn simple_errors() -> Vec<BrokerError> {
@@ -239,5 +239,5 @@ fn nested_errors() -> Vec<BrokerError> {
 
 #[test]
 fn broker_errors_keep_their_released_bytes() {
-    check_embedded("errors", &[simple_errors(), nested_errors()].concat());
+    V0_1.check_embedded("errors", &[simple_errors(), nested_errors()].concat());
 }

@@ -1,5 +1,6 @@
-//! Every frame of peer protocol 3, header and checksum included, with every variant nested in it.
-//! Neighbouring fields have different values, so that swapping two of them changes the bytes.
+//! Every frame of peer protocol 3, header and checksum included, with every variant nested in it,
+//! and the same frames in protocol 4. Neighbouring fields have different values, so that swapping
+//! two of them changes the bytes.
 
 use leveret_engine::{
     BrokerError, ChannelKey, Command, ConnectionId, ConsumerId, HandOver, OpIndex, Outcome,
@@ -8,7 +9,7 @@ use leveret_engine::{
 
 use super::metadata::isr_change;
 use super::stored::{AT, PRODUCER, entries};
-use super::{PROTOCOL, check};
+use super::{Release, V0_1, V0_2};
 use crate::ids::{ConfigVersion, Epoch, Incarnation, NodeId, Position, ReplicaId};
 use crate::metadata::{MetadataEvent, TimedEvent};
 use crate::replication::{
@@ -33,18 +34,31 @@ fn check_frames<T: std::fmt::Debug + Clone>(
     wrap: impl Fn(T) -> Frame,
     unwrap: impl Fn(Frame) -> Option<T>,
 ) {
+    for release in [V0_1, V0_2] {
+        check_frames_of(release, file, samples, &wrap, &unwrap);
+    }
+}
+
+/// Checks `samples` as whole frames, in the protocol of `release`.
+pub(super) fn check_frames_of<T: std::fmt::Debug + Clone>(
+    release: Release,
+    file: &str,
+    samples: &[T],
+    wrap: impl Fn(T) -> Frame,
+    unwrap: impl Fn(Frame) -> Option<T>,
+) {
     let encode = |sample: &T| {
         let mut bytes = Vec::new();
-        wrap(sample.clone()).encode_as(PROTOCOL, STREAM, &mut bytes).unwrap();
+        wrap(sample.clone()).encode_as(release.protocol, STREAM, &mut bytes).unwrap();
         bytes
     };
     let decode = |bytes: &[u8]| {
         let (frame, stream, length) =
-            Frame::decode_as(PROTOCOL, bytes, PAYLOAD_BYTES_MAX).unwrap().unwrap();
+            Frame::decode_as(release.protocol, bytes, PAYLOAD_BYTES_MAX).unwrap().unwrap();
         assert_eq!((stream, length), (STREAM, bytes.len()));
         unwrap(frame).unwrap()
     };
-    check(file, samples, encode, decode);
+    release.check(file, samples, encode, decode);
 }
 
 fn handshake() -> Vec<Frame> {
@@ -171,7 +185,7 @@ fn replica_messages_keep_their_released_bytes() {
     check_frames("replica-messages", &all, |message| Frame::Copies(vec![message]), unwrap);
 }
 
-fn subscriber() -> Box<RemoteConsumerSpec> {
+pub(super) fn subscriber() -> Box<RemoteConsumerSpec> {
     Box::new(RemoteConsumerSpec {
         id: CONSUMER,
         channel: ChannelKey { connection: ConnectionId(5), number: 1, incarnation: 2 },

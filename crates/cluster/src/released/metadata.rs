@@ -3,7 +3,7 @@
 
 use leveret_engine::QueueId;
 
-use super::check_embedded;
+use super::V0_1;
 use crate::ids::{ConfigVersion, DataDirId, Epoch, Incarnation, NodeId, ReplicaId};
 use crate::metadata::{
     ClusterCommand, HaMode, Handover, IsrChange, LeaderLocator, LeaderRef, NodeInfo, NodeRole,
@@ -50,7 +50,7 @@ fn cluster_commands_keep_their_released_bytes() {
         C::NoteLog { node, last: 1 << 33 },
         C::Damaged { queue, node, rid: ReplicaId(8) },
     ];
-    check_embedded("cluster-commands", &all);
+    V0_1.check_embedded("cluster-commands", &all);
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn node_records_keep_their_released_bytes() {
         n_leaders: 7,
     };
     let states = [NodeState::Fenced, NodeState::Up, NodeState::Draining, NodeState::Stopped];
-    check_embedded("node-records", &states.map(assignment));
+    V0_1.check_embedded("node-records", &states.map(assignment));
 }
 
 #[test]
@@ -100,5 +100,5 @@ fn queue_records_keep_their_released_bytes() {
         (HaMode::Nodes(vec!["n".into()]), Handover::Settled, LeaderLocator::Balanced),
         (HaMode::AtFirst(3), Handover::Settled, LeaderLocator::ClientLocal),
     ];
-    check_embedded("queue-records", &variants.map(assignment));
+    V0_1.check_embedded("queue-records", &variants.map(assignment));
 }

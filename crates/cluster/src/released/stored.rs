@@ -2,7 +2,7 @@
 
 use leveret_engine::OpIndex;
 
-use super::check;
+use super::V0_1;
 use crate::ids::{Epoch, Incarnation, Position, ProducerId, ReplicaId};
 use crate::replication::stored::{
     CheckpointHead, LogWrite, ReplicaIdentity, SnapshotChunk, SnapshotPayload, decode_writes,
@@ -37,7 +37,7 @@ fn log_writes_keep_their_released_bytes() {
         encode_writes(std::slice::from_ref(write), &mut bytes);
         bytes
     };
-    check("log-writes", &all, encode, |bytes| decode_writes(bytes).unwrap().remove(0));
+    V0_1.check("log-writes", &all, encode, |bytes| decode_writes(bytes).unwrap().remove(0));
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn checkpoint_heads_keep_their_released_bytes() {
         bytes
     };
     let head = CheckpointHead { life: IDENTITY, base: AT, sessions: vec![(PRODUCER, 77)] };
-    check("checkpoint-heads", &[head], encode, |bytes| CheckpointHead::read(bytes).unwrap().0);
+    V0_1.check("checkpoint-heads", &[head], encode, |bytes| CheckpointHead::read(bytes).unwrap().0);
 }
 
 #[test]
@@ -68,5 +68,5 @@ fn sync_parts_keep_their_released_bytes() {
     let all =
         [SnapshotPayload::Chunk(chunk), SnapshotPayload::Gone, state, SnapshotPayload::Begins];
     let encode = |part: &SnapshotPayload| part.to_bytes().to_vec();
-    check("sync-parts", &all, encode, |bytes| SnapshotPayload::read(bytes).unwrap());
+    V0_1.check("sync-parts", &all, encode, |bytes| SnapshotPayload::read(bytes).unwrap());
 }

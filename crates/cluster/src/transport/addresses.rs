@@ -229,6 +229,15 @@ mod tests {
     }
 
     #[test]
+    fn introductions_and_connection_kinds_keep_their_released_bytes() {
+        use ConnectionKind::{Bulk, Calls, Control, Frames, Streams};
+        let bytes = postcard::to_extend(&introduction("a:1", &[(PEER, "b:2")]), Vec::new());
+        assert_eq!(bytes.unwrap(), b"\x03a:1\x01\x02\x03b:2");
+        let kinds = [Calls, Frames, Streams, ConnectionKind::Introduction, Control, Bulk];
+        assert_eq!(kinds.map(|kind| kind as u32), [1, 2, 3, 4, 5, 6]);
+    }
+
+    #[test]
     fn every_known_address_is_dialled_in_turn() {
         let book = AddressBook::default();
         book.record(PEER, "old:1");

@@ -3,6 +3,7 @@
 mod group;
 mod level;
 mod released;
+mod released_state;
 mod replay;
 mod suite;
 mod unreadable;

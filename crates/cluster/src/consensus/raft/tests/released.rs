@@ -1,5 +1,6 @@
-//! The Raft requests and responses of 0.1.0, as whole frames. Entries and snapshots are opaque
-//! here; the tests of `consensus::encoding` have their golden files.
+//! The Raft requests and responses of 0.1.0 and 0.2.0, as whole frames. Entries and snapshots are
+//! opaque here; [`super::released_state`] and the tests of `consensus::encoding` have their golden
+//! files.
 
 use std::fmt::Debug;
 
@@ -10,25 +11,31 @@ use crate::consensus::encoding::{StoredLogId, StoredVote};
 use crate::consensus::raft::messages::{
     JoinRequest, JoinResponse, RaftRequest, RaftResponse, frame, read,
 };
-use crate::ids::NodeId;
+use crate::ids::{Incarnation, NodeId};
+use crate::liveness::{HealthReport, Partitions};
 use crate::metadata::NodeRole;
-use crate::released::{PROTOCOL, check};
+use crate::released::{Release, V0_1, V0_2};
 use crate::wire::{Frame, OpaqueBytes, PAYLOAD_BYTES_MAX};
 
 const VOTE: StoredVote = StoredVote { term: 300, node: 2, committed: true };
 const LAST: Option<StoredLogId> = Some(StoredLogId { term: 7, node: 3, index: 100_000 });
 
-fn check_messages<T: Debug + Serialize + DeserializeOwned>(file: &str, samples: &[T]) {
+fn check_messages<T: Debug + Serialize + DeserializeOwned>(
+    release: Release,
+    file: &str,
+    samples: &[T],
+) {
     let encode = |sample: &T| {
         let mut bytes = Vec::new();
-        frame(sample).unwrap().encode_as(PROTOCOL, 9, &mut bytes).unwrap();
+        frame(sample).unwrap().encode_as(release.protocol, 9, &mut bytes).unwrap();
         bytes
     };
     let decode = |bytes: &[u8]| {
-        let (frame, ..) = Frame::decode_as(PROTOCOL, bytes, PAYLOAD_BYTES_MAX).unwrap().unwrap();
+        let (frame, ..) =
+            Frame::decode_as(release.protocol, bytes, PAYLOAD_BYTES_MAX).unwrap().unwrap();
         read(&frame).unwrap().unwrap()
     };
-    check(file, samples, encode, decode);
+    release.check(file, samples, encode, decode);
 }
 
 #[test]
@@ -50,7 +57,9 @@ fn raft_requests_keep_their_released_bytes() {
         RaftRequest::TransferLeader(3),
         RaftRequest::AwaitApplied(300),
     ];
-    check_messages("raft-requests", &all);
+    for release in [V0_1, V0_2] {
+        check_messages(release, "raft-requests", &all);
+    }
 }
 
 #[test]
@@ -72,5 +81,22 @@ fn raft_responses_keep_their_released_bytes() {
         RaftResponse::Done,
         RaftResponse::HeartbeatAck { number: 300, commit_index: Some(5) },
     ];
-    check_messages("raft-responses", &all);
+    for release in [V0_1, V0_2] {
+        check_messages(release, "raft-responses", &all);
+    }
+}
+
+#[test]
+fn health_reports_keep_their_released_bytes() {
+    let report = HealthReport { linked: vec![NodeId(1), NodeId(300)], is_disk_stalled: true };
+    let request = RaftRequest::Health { incarnation: Incarnation(4), report };
+    check_messages(V0_2, "added-raft-requests", &[request]);
+    let partitions =
+        || Partitions { pairs: vec![(NodeId(1), NodeId(3)), (NodeId(2), NodeId(300))] };
+    let responses = [
+        RaftResponse::Partitions(Some(partitions())),
+        RaftResponse::Partitions(None),
+        RaftResponse::RelayedPartitions(partitions()),
+    ];
+    check_messages(V0_2, "added-raft-responses", &responses);
 }

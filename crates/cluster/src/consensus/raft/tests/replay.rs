@@ -1,5 +1,5 @@
-//! A recorded Raft log at feature level 0 must lead to the state that 0.1.0 derives from it, after
-//! every entry.
+//! The recorded Raft log of a feature level must lead to the state that its release derives from
+//! it, after every entry.
 //!
 //! Placement and elections run inside apply. If this test fails, builds would disagree about
 //! leaders and epochs: make the changed rule depend on `Metadata::feature_level`, and leave the
@@ -12,17 +12,19 @@ use std::path::Path;
 use super::*;
 use crate::consensus::encoding::{self, Batch};
 
-/// The variants of `ClusterCommand` at level 0.
-const N_CLUSTER_COMMANDS: usize = 16;
+/// Each recorded level, with the number of its variants of `ClusterCommand`.
+const LEVELS: [(u8, usize); 2] = [(0, 16), (1, 19)];
 
 fn fixture(name: &str) -> Vec<u8> {
     std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(name)).unwrap()
 }
 
-/// A seeded random walk over joins, failures, policies and queues, recorded with 0.1.0. Each batch
-/// has one command.
-fn recorded_log() -> Vec<Batch> {
-    let batches: Vec<Vec<u8>> = postcard::from_bytes(&fixture("level-0-log.bin")).unwrap();
+/// A seeded random walk over joins, failures, policies and queues, recorded with the level's
+/// release. Each batch has one command. The log of level 1 begins at level 0, and also has
+/// mirrored non-durable queues, federation exchanges, links and patterns.
+fn recorded_log(level: u8) -> Vec<Batch> {
+    let batches: Vec<Vec<u8>> =
+        postcard::from_bytes(&fixture(&format!("level-{level}-log.bin"))).unwrap();
     batches.iter().map(|bytes| Batch::decode(bytes).unwrap()).collect()
 }
 
@@ -42,33 +44,41 @@ fn apply(state: &mut RaftState, batch: &Batch) -> (bool, String) {
     (is_applied, format!("{sign}{:08x}", crc32c::crc32c(&snapshot_bytes(state))))
 }
 
-/// Replays the log; `between` may replace the state after each entry.
-fn replay(mut between: impl FnMut(&mut RaftState)) {
-    let (log, golden) = (recorded_log(), String::from_utf8(fixture("level-0-states.txt")).unwrap());
+/// Replays a level's log; `between` may replace the state after each entry.
+fn replay((level, n_cluster_commands): (u8, usize), mut between: impl FnMut(&mut RaftState)) {
+    let log = recorded_log(level);
+    let golden = String::from_utf8(fixture(&format!("level-{level}-states.txt"))).unwrap();
     assert_eq!(golden.split_whitespace().count(), log.len());
     let mut state = RaftState::new(TopologyConfig::default());
     let mut applied = HashSet::new();
     for (index, (batch, expected)) in log.iter().zip(golden.split_whitespace()).enumerate() {
         let (is_applied, found) = apply(&mut state, batch);
         let change = &batch.changes()[0].change;
-        assert_eq!(found, expected, "entry {index} has another effect than in 0.1.0: {change:?}");
+        assert_eq!(
+            found, expected,
+            "entry {index} of level {level} has another effect: {change:?}"
+        );
         if let (true, MetadataEntry::Cluster(command)) = (is_applied, change) {
             applied.insert(discriminant(command));
         }
         between(&mut state);
     }
-    assert_eq!(applied.len(), N_CLUSTER_COMMANDS);
+    assert_eq!(applied.len(), n_cluster_commands);
 }
 
 #[test]
 fn a_recorded_log_leads_to_the_recorded_states() {
-    replay(|_| {});
+    for level in LEVELS {
+        replay(level, |_| {});
+    }
 }
 
 #[test]
 fn a_snapshot_at_any_entry_loads_and_leads_to_the_same_states() {
-    replay(|state| {
-        let (read, ..) = encoding::read_snapshot(&snapshot_bytes(state)).unwrap();
-        *state = RaftState::from_snapshot(TopologyConfig::default(), &read).unwrap();
-    });
+    for level in LEVELS {
+        replay(level, |state| {
+            let (read, ..) = encoding::read_snapshot(&snapshot_bytes(state)).unwrap();
+            *state = RaftState::from_snapshot(TopologyConfig::default(), &read).unwrap();
+        });
+    }
 }
