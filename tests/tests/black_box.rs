@@ -17,6 +17,7 @@ mod docker;
 mod docker_volume;
 mod durability;
 mod faults;
+mod feature_level;
 mod federated_queues;
 mod federation;
 mod formation;

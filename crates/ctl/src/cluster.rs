@@ -76,8 +76,8 @@ enum Verb {
     },
     /// Set `cluster.feature_level_max` on this node until its next start or SIGHUP.
     ///
-    /// The cluster feature level does not rise above the lowest limit of any node. Once it has
-    /// risen, nodes cannot be rolled back.
+    /// The feature level of a cluster does not rise above the lowest limit of any node, and that of
+    /// a standalone broker rises to its limit at once. After a rise, nodes cannot be rolled back.
     FeatureLevelMax {
         /// The highest feature level that this node allows.
         level: u8,
@@ -140,11 +140,12 @@ impl Verb {
                 format!("node {node} is the Raft leader")
             }
             Self::FeatureLevelMax { level } => {
-                let current =
-                    target.call(Method::GET, STATUS, None).await?["feature_level"].as_u64();
+                let status = target.call(Method::GET, STATUS, None).await?;
+                let current = status["feature_level"].as_u64();
                 if let Some(current) = current.filter(|current| *current > u64::from(*level)) {
+                    let subject = if status["cluster"].is_null() { "broker" } else { "cluster" };
                     bail!(
-                        "the cluster is already at feature level {current}, which cannot be lowered"
+                        "the {subject} is already at feature level {current}, which cannot be lowered"
                     );
                 }
                 post(CONFIGURATION, json!({"cluster": {"feature_level_max": level}})).await?;
@@ -199,7 +200,9 @@ fn format_status(status: &Value) -> String {
         } else {
             "to enable clustering, start it with `cluster.listen` and `cluster.secret`"
         };
-        return format!("this broker belongs to no cluster; {next}");
+        let mut lines = vec![format!("this broker belongs to no cluster; {next}")];
+        lines.extend(feature_level(status));
+        return lines.join("\n");
     }
     let mut lines =
         vec![format!("cluster {}, this is node {}", text(&status["cluster"]), status["node"])];

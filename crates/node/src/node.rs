@@ -567,7 +567,7 @@ impl Node {
         self.state.peers().membership()
     }
 
-    /// Returns the feature level that this node has applied; always `V0` on a standalone node.
+    /// Returns the feature level that this node has applied; a standalone node has one too.
     /// Nodes learn of a rise at different times, so it limits what a node writes and sends, never
     /// what it accepts.
     #[inline]

@@ -44,7 +44,7 @@ impl MetadataProposer {
         now: Timestamp,
         done: ProposalCallback,
     ) -> Option<ProposalResult> {
-        let may_mirror = self.state.peers().feature_level() >= FeatureLevel::V1;
+        let may_mirror = self.state.peers().is_cluster_at(FeatureLevel::V1);
         let may_have_old_peers = !may_mirror && self.state.peers().membership().is_some();
         if let Some(key) = command.new_policy_key().filter(|_| may_have_old_peers) {
             let text = format!("{key} needs feature level 1, and the cluster is at level 0");

@@ -500,9 +500,9 @@ pub struct Cluster {
     /// `data`, or `witness` for a node that votes in Raft but stores no messages. With a witness,
     /// two data nodes tolerate the loss of one.
     pub role: ClusterRole,
-    /// Highest feature level that this node allows the cluster to reach; 255 means no limit. Set it
-    /// to 0 on any one node during an upgrade to keep a rollback to 0.1.0 possible. It never lowers
-    /// the level.
+    /// Highest feature level that this broker, or its cluster, may reach; 255 means no limit. Set
+    /// it before the first start of a new release to keep a rollback possible: 1 for 0.2.0, and 0
+    /// for 0.1.0. In a cluster, one node is enough. It never lowers the level.
     pub feature_level_max: u8,
     /// Mutual TLS between nodes. A node whose certificate is not signed by a listed CA is rejected.
     /// Set all three files on all nodes, or on none. SIGHUP reads them again; turning TLS on or off

@@ -3,6 +3,7 @@
 mod definitions;
 mod delivered;
 mod error;
+mod level;
 mod listeners;
 mod messages;
 mod metadata;
@@ -194,11 +195,6 @@ impl Server {
     #[must_use]
     pub fn node(&self) -> &Arc<Node> {
         &self.node
-    }
-
-    /// Applies `cluster.feature_level_max`.
-    pub(crate) fn set_feature_level_max(&self, max: u8) {
-        self.raft.consensus.set_feature_level_max(leveret_cluster::metadata::FeatureLevel(max));
     }
 
     /// Waits until the broker needs a restart to join or leave a cluster.

@@ -164,6 +164,9 @@ impl RaftConsensus {
     /// Replays the log, commits the bootstrap commands on a new node, and registers a cluster
     /// member. Blocks until that is done, which for a member requires a majority.
     ///
+    /// A new log starts at the highest allowed feature level. The level of a standalone broker's
+    /// existing log stays until the caller commits [`ClusterCommand::RaiseFeatureLevel`].
+    ///
     /// # Errors
     /// [`OpenError`].
     pub fn open(opening: RaftOptions) -> Result<OpenedRaft, OpenError> {
@@ -216,6 +219,12 @@ impl RaftConsensus {
     /// never lowers the level.
     pub fn set_feature_level_max(&self, max: FeatureLevel) {
         self.shared.level.set_max(max);
+    }
+
+    /// Returns the limit of [`RaftConsensus::set_feature_level_max`].
+    #[doc(hidden)]
+    pub fn feature_level_max(&self) -> FeatureLevel {
+        self.shared.level.report().max
     }
 
     /// Returns the members that keep the feature level below [`FeatureLevel::SUPPORTED`]. Queries
@@ -456,8 +465,8 @@ impl RaftThread {
         Ok(members.voter_ids().eq([self.me]))
     }
 
-    /// Elects this sole voter, replays the log, and commits the bootstrap commands if the state is
-    /// empty.
+    /// Elects this sole voter, replays the log, and commits the feature level and the bootstrap
+    /// commands if the state is empty.
     async fn bootstrap(
         &self,
         leader: &LeaderClient,
@@ -480,10 +489,15 @@ impl RaftThread {
             .await
             .map_err(storage_error)?;
         if self.shared.is_empty() {
-            let commands = first.commands.iter().cloned().map(MetadataEntry::Topology).collect();
-            let results = proposals::commit_now(leader, &self.shared, commands, first.now);
+            // One entry, because a log with only the level would no longer count as empty.
+            let commands = first.commands.iter().cloned().map(MetadataEntry::Topology);
+            let changes = self.shared.level.first_entry().into_iter().chain(commands).collect();
+            let results = proposals::commit_now(leader, &self.shared, changes, first.now);
             for result in results.await.map_err(storage_error)? {
-                result.into_topology().outcome.map_err(OpenError::First)?;
+                match result {
+                    ApplyResult::Topology(it) => it.outcome.map(drop).map_err(OpenError::First)?,
+                    ApplyResult::Cluster(it) => it.map(drop).map_err(storage_error)?,
+                }
             }
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! The cluster feature level: which formats and apply rules the members of a cluster may use.
+//! The feature level: which formats and apply rules a standalone broker, or the members of a
+//! cluster, may use.
 //!
 //! `docs/operating/upgrading.md` describes the levels and the rules for changing a format.
 

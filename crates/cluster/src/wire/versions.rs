@@ -3,34 +3,46 @@
 //! Every version can carry the frames of the versions before it, with the same payload bytes.
 
 use super::Frame;
+use super::dedup::DedupMessage;
 use super::proxy::{ProxyEvent, ProxyRequest, ProxyResponse, SettleAction};
+use super::routing::Body;
 use crate::metadata::FeatureLevel;
 use crate::replication::ReplicaMessage;
 
 /// The oldest protocol version that this build speaks, and the only one of leveret 0.1.0.
 pub const VERSION: u16 = 3;
 
+/// The newest protocol version of leveret 0.2.0.
+const VERSION_4: u16 = 4;
+
+/// The protocol version of feature level 2. Offering it shows that a node can read that level's
+/// ops, records and Raft commands, which frames carry as opaque bytes.
+const VERSION_5: u16 = 5;
+
 /// The newest protocol version that this build speaks.
-pub const VERSION_MAX: u16 = 4;
+pub const VERSION_MAX: u16 = VERSION_5;
 
 impl FeatureLevel {
     /// Returns the protocol version that every member supports at this level. A node with an older
     /// one is refused.
     #[must_use]
     pub fn protocol_version(self) -> u16 {
-        if self == Self::V0 { VERSION } else { VERSION_MAX }
+        match self {
+            Self::V0 => VERSION,
+            Self::V1 => VERSION_4,
+            _ => VERSION_5,
+        }
     }
 }
 
 impl Frame {
     /// Returns the oldest protocol version that can carry this frame.
     ///
-    /// The variants of version 3 are listed, so a variant that is appended to one of these enums
-    /// needs version 4 without a change here. A new variant of any other type inside a frame needs
-    /// a case of its own.
+    /// The matches have no wildcard, so a new variant does not compile until it has a version. A
+    /// new variant of any other type inside a frame needs a case of its own.
     #[must_use]
     pub fn min_version(&self) -> u16 {
-        let is_v3 = match self {
+        match self {
             Self::Hello(_)
             | Self::Proof(_)
             | Self::Refused(_)
@@ -41,67 +53,96 @@ impl Frame {
             | Self::Agreement(_)
             | Self::Notified(_)
             | Self::Alarm(_)
-            | Self::Knows { .. } => true,
-            Self::Copies(messages) => messages.iter().all(is_v3_message),
-            Self::Ask(_, request) => is_v3_request(request),
-            Self::Tell(event) => is_v3_event(event),
-            _ => false,
-        };
-        if is_v3 { VERSION } else { VERSION_MAX }
+            | Self::Knows { .. } => VERSION,
+            Self::LevelQuery | Self::LevelReport(_) => VERSION_4,
+            Self::Copies(messages) => messages.iter().map(of_message).max().unwrap_or(VERSION),
+            Self::Ask(_, request) => of_request(request),
+            Self::Tell(event) => of_event(event),
+            Self::Dedup(message) => of_dedup(message),
+            Self::Routing(routing) => of_routing(&routing.body),
+        }
     }
 }
 
-fn is_v3_message(message: &ReplicaMessage) -> bool {
+fn of_message(message: &ReplicaMessage) -> u16 {
     use ReplicaMessage as M;
-    matches!(
-        message,
-        M::Append(_) | M::Ack(_) | M::Conflict(_) | M::Stale(_) | M::Part(_) | M::PartAck(_)
-    )
+    match message {
+        M::Append(_) | M::Ack(_) | M::Conflict(_) | M::Stale(_) | M::Part(_) | M::PartAck(_) => {
+            VERSION
+        }
+    }
 }
 
-fn is_v3_request(request: &ProxyRequest) -> bool {
-    if let ProxyRequest::Settle { settles, .. } = request {
-        use SettleAction::{Ack, Reject, RejectFailed, Requeue, RequeueFailed};
-        let is_v3 = |how| matches!(how, Ack | Requeue | RequeueFailed | Reject | RejectFailed);
-        return settles.iter().all(|settled| is_v3(settled.how));
+fn of_request(request: &ProxyRequest) -> u16 {
+    use ProxyRequest as R;
+    match request {
+        R::Settle { settles, .. } => {
+            settles.iter().map(|settled| of_action(settled.how)).max().unwrap_or(VERSION)
+        }
+        R::Publish { .. }
+        | R::EndSession { .. }
+        | R::Consume { .. }
+        | R::Cancel { .. }
+        | R::Finish { .. }
+        | R::Room { .. }
+        | R::Get { .. }
+        | R::Purge { .. }
+        | R::Apply { .. }
+        | R::Counts { .. }
+        | R::StoodDown { .. }
+        | R::Credit { .. }
+        | R::HeldUp { .. }
+        | R::PutBack { .. } => VERSION,
+        R::Resume { .. }
+        | R::Roster { .. }
+        | R::DeleteIf { .. }
+        | R::PassiveCounts { .. }
+        | R::Annotate { .. }
+        | R::Rest { .. } => VERSION_4,
     }
-    matches!(
-        request,
-        ProxyRequest::Publish { .. }
-            | ProxyRequest::EndSession { .. }
-            | ProxyRequest::Consume { .. }
-            | ProxyRequest::Cancel { .. }
-            | ProxyRequest::Finish { .. }
-            | ProxyRequest::Room { .. }
-            | ProxyRequest::Get { .. }
-            | ProxyRequest::Purge { .. }
-            | ProxyRequest::Apply { .. }
-            | ProxyRequest::Counts { .. }
-            | ProxyRequest::StoodDown { .. }
-            | ProxyRequest::Credit { .. }
-            | ProxyRequest::HeldUp { .. }
-            | ProxyRequest::PutBack { .. }
-    )
 }
 
-fn is_v3_event(event: &ProxyEvent) -> bool {
-    if let ProxyEvent::Answer { told: response, .. } = event {
-        use ProxyResponse::{Applied, Consuming, Counts, Finished, Got, Purged};
-        return matches!(
-            response,
-            Consuming(_) | Finished | Got(_) | Purged(_) | Applied(_) | Counts(_)
-        );
+fn of_action(action: SettleAction) -> u16 {
+    use SettleAction::{Ack, Reject, RejectFailed, Requeue, RequeueFailed};
+    match action {
+        Ack | Requeue | RequeueFailed | Reject | RejectFailed => VERSION,
     }
-    matches!(
-        event,
-        ProxyEvent::Settled { .. }
-            | ProxyEvent::Missing { .. }
-            | ProxyEvent::Leads { .. }
-            | ProxyEvent::Deliver { .. }
-            | ProxyEvent::Cancelled { .. }
-            | ProxyEvent::Reply { .. }
-            | ProxyEvent::Recall { .. }
-    )
+}
+
+fn of_event(event: &ProxyEvent) -> u16 {
+    use ProxyEvent as E;
+    match event {
+        E::Answer { told: response, .. } => of_response(response),
+        E::Settled { .. }
+        | E::Missing { .. }
+        | E::Leads { .. }
+        | E::Deliver { .. }
+        | E::Cancelled { .. }
+        | E::Reply { .. }
+        | E::Recall { .. } => VERSION,
+        E::RollCall { .. } => VERSION_4,
+    }
+}
+
+fn of_response(response: &ProxyResponse) -> u16 {
+    use ProxyResponse::{Applied, Consuming, Counts, Finished, Got, Purged};
+    match response {
+        Consuming(_) | Finished | Got(_) | Purged(_) | Applied(_) | Counts(_) => VERSION,
+    }
+}
+
+fn of_dedup(message: &DedupMessage) -> u16 {
+    use DedupMessage::{Fetch, Page, Remember, Remembered, Resync};
+    match message {
+        Remember { .. } | Remembered { .. } | Resync | Fetch { .. } | Page { .. } => VERSION_4,
+    }
+}
+
+fn of_routing(body: &Body) -> u16 {
+    use Body::{Ack, Delta, Doomed, State, Status};
+    match body {
+        Delta(_) | State { .. } | Status { .. } | Ack { .. } | Doomed { .. } => VERSION_4,
+    }
 }
 
 #[cfg(test)]
@@ -118,8 +159,9 @@ mod tests {
         let check = |theirs| offers(VERSION, VERSION_MAX).check(&theirs, Timestamp(1_000_000));
         assert_eq!(check(offers(3, 3)), Ok(3));
         assert_eq!(check(offers(3, 4)), Ok(4));
-        assert_eq!(check(offers(4, 5)), Ok(4));
-        for theirs in [offers(1, 2), offers(5, 6), offers(4, 3)] {
+        assert_eq!(check(offers(3, 5)), Ok(5));
+        assert_eq!(check(offers(4, 6)), Ok(5));
+        for theirs in [offers(1, 2), offers(6, 7), offers(4, 3)] {
             assert!(matches!(check(theirs), Err(HandshakeRefusal::Version { .. })));
         }
     }
@@ -127,7 +169,7 @@ mod tests {
     #[test]
     fn a_frame_is_read_only_in_the_version_of_its_connection() {
         let frame = Frame::Knows { upto: 7 };
-        for (version, other) in [(3, 4), (4, 3)] {
+        for (version, other) in [(3, 4), (4, 3), (4, 5), (5, 4)] {
             let mut bytes = Vec::new();
             frame.encode_as(version, 0, &mut bytes).unwrap();
             let read = |version| Frame::decode_as(version, &bytes, PAYLOAD_BYTES_MAX);
@@ -142,5 +184,12 @@ mod tests {
         let refused = Frame::LevelQuery.encode_as(3, 0, &mut bytes);
         assert_eq!(refused, Err(WireError::NeedsVersion { kind: 15, needs: 4, version: 3 }));
         assert_eq!(bytes, [1]);
+        assert_eq!(Frame::LevelQuery.encode_as(4, 0, &mut bytes), Ok(()));
+    }
+
+    #[test]
+    fn each_level_has_its_own_protocol_version() {
+        let levels = (0..=FeatureLevel::SUPPORTED.0).map(FeatureLevel);
+        assert!(levels.map(FeatureLevel::protocol_version).eq(VERSION..=VERSION_MAX));
     }
 }

@@ -1,5 +1,5 @@
-//! Cluster metrics: `leveret_cluster_*`, which a standalone broker omits, and RabbitMQ's
-//! cluster-wide `rabbitmq_cluster_*`.
+//! Cluster metrics: `leveret_cluster_*`, of which a standalone broker has only the feature level,
+//! and RabbitMQ's cluster-wide `rabbitmq_cluster_*`.
 
 use super::Selection;
 use super::collector::{Labels, labels};
@@ -68,6 +68,8 @@ pub(super) fn collect(state: &State, scrape: &mut Scrape) {
     let unreachable = count(|member| !member.connected);
     let help = "Number of peers in the cluster the current node cannot reach.";
     scrape.gauge("unreachable_cluster_peers_count", help, unreachable);
+    let help = "Feature level that this node has applied, in a cluster or standalone";
+    scrape.gauge("leveret_cluster_feature_level", help, u64::from(state.cluster.feature_level()));
     if members.is_empty() {
         return;
     }
@@ -91,11 +93,6 @@ pub(super) fn collect(state: &State, scrape: &mut Scrape) {
             raft_leader,
         ),
         ("leveret_cluster_leads_agreement", "Alias of leveret_cluster_raft_leader", raft_leader),
-        (
-            "leveret_cluster_feature_level",
-            "Cluster feature level that this node has applied",
-            u64::from(state.cluster.feature_level()),
-        ),
         (
             "leveret_cluster_has_majority",
             "1 if this node is in contact with a majority of the cluster, otherwise 0",

@@ -167,8 +167,10 @@ async fn node_without_a_majority_says_so_everywhere() {
 }
 
 #[tokio::test]
-async fn standalone_broker_has_no_cluster_metrics() {
-    assert!(!Fake::new().scrape("/metrics").await.contains("leveret_cluster_"));
+async fn standalone_broker_has_no_cluster_metrics_except_the_feature_level() {
+    let text = Fake::new().scrape("/metrics").await;
+    let found: Vec<_> = text.lines().filter(|line| line.starts_with("leveret_cluster_")).collect();
+    assert_eq!(found, ["leveret_cluster_feature_level 0"]);
 }
 
 /// A cluster whose peer is another fake broker, which is reached through its router.

@@ -5,7 +5,7 @@ use crate::testing::World;
 
 /// Three nodes, of which node 2 is low on memory.
 fn alarmed(level: FeatureLevel) -> World {
-    let mut world = if level == FeatureLevel::V0 { World::at_v0(3, 1) } else { World::new(3, 1) };
+    let mut world = if level == FeatureLevel::V0 { World::at_v0(3, 1) } else { World::at_v1(3, 1) };
     world.node(2).unwrap().set_alarm(Some("low on memory".into()));
     world.pump();
     world.run_for(3 * SILENCE_MS);

@@ -256,6 +256,6 @@ impl KeySharing {
     }
 
     fn shares_keys(&self) -> bool {
-        self.peers.membership().is_some() && self.peers.feature_level() >= FeatureLevel::V1
+        self.peers.is_cluster_at(FeatureLevel::V1)
     }
 }

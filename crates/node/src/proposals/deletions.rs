@@ -66,7 +66,7 @@ impl Deletions {
             self.clear_deleting(deletion.queue);
             return None;
         }
-        let is_guarded = is_committed && self.peers.feature_level() >= FeatureLevel::V1;
+        let is_guarded = is_committed && self.peers.is_cluster_at(FeatureLevel::V1);
         let is_guarded = is_guarded && !Regression::MoveCancelsConsumers.is_planted();
         let command = if is_guarded { guarded } else { bare };
         topology.mark_queue_deleting(deletion.queue, command.clone()).then_some(command)
@@ -139,7 +139,7 @@ impl Deletions {
     /// Notifies the peers that a committed queue is about to be deleted. This precedes the answer
     /// to the cancel that caused it.
     fn announce_deletion(&self, Deletion { queue, epoch }: Deletion) {
-        if epoch != Epoch::default() && self.peers.feature_level() >= FeatureLevel::V1 {
+        if epoch != Epoch::default() && self.peers.is_cluster_at(FeatureLevel::V1) {
             for node in self.peers.connected_nodes() {
                 self.peers.send_routing(node, Body::Doomed { queue, epoch });
             }

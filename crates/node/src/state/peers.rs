@@ -87,10 +87,7 @@ pub(crate) struct Peers {
 
 impl Peers {
     pub(crate) fn new(membership: Option<Membership>, metadata: Metadata) -> Self {
-        // A standalone broker's metadata has a higher level if its data directory came from a
-        // cluster.
-        let level = membership.map_or(FeatureLevel::V0, |_| metadata.feature_level());
-        let feature_level = AtomicU8::new(level.0);
+        let feature_level = AtomicU8::new(metadata.feature_level().0);
         Self {
             membership,
             metadata: RwLock::new(metadata),
@@ -103,11 +100,9 @@ impl Peers {
     }
 
     fn note_feature_level(&self, metadata: &Metadata) {
-        if self.membership.is_some() {
-            let level = metadata.feature_level();
-            let before = self.feature_level.swap(level.0, Ordering::AcqRel);
-            assert!(before <= level.0, "the feature level fell from {before} to {level}");
-        }
+        let level = metadata.feature_level();
+        let before = self.feature_level.swap(level.0, Ordering::AcqRel);
+        assert!(before <= level.0, "the feature level fell from {before} to {level}");
     }
 
     /// Locks the cluster metadata for reading.
@@ -188,14 +183,20 @@ impl Peers {
         (reply, changes)
     }
 
-    /// Returns the feature level that this node has applied, without locking. It is always `V0` on
-    /// a standalone broker.
+    /// Returns the feature level that this node has applied, without locking. A standalone broker
+    /// has one too.
     ///
     /// The level can rise while the node runs, and other nodes may learn of it earlier or later. It
     /// therefore limits what a node writes and sends, never what it accepts.
     #[inline]
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         FeatureLevel(self.feature_level.load(Ordering::Acquire))
+    }
+
+    /// Returns whether this node is a member of a cluster at `level` or above.
+    #[inline]
+    pub(crate) fn is_cluster_at(&self, level: FeatureLevel) -> bool {
+        self.membership.is_some() && self.feature_level() >= level
     }
 
     /// Runs `read` on the cluster metadata.
@@ -283,7 +284,7 @@ impl Peers {
     /// Returns whether all nodes understand [`ProxyRequest::Resume`], [`ProxyRequest::Roster`] and
     /// [`ProxyEvent::RollCall`].
     pub(crate) fn uses_rosters(&self) -> bool {
-        self.feature_level() >= FeatureLevel::V1
+        self.is_cluster_at(FeatureLevel::V1)
     }
 
     /// Returns whether all nodes understand [`ProxyRequest::Annotate`], [`ProxyRequest::Rest`] and
@@ -380,7 +381,7 @@ impl Peers {
     /// paused or fenced.
     pub(crate) fn seems_isolated(&self, now: Timestamp) -> bool {
         let silent_ms = now.since(Timestamp(self.heard_at.load(Ordering::Relaxed)));
-        self.feature_level() >= FeatureLevel::V1 && ISOLATED_MS.contains(&silent_ms)
+        self.is_cluster_at(FeatureLevel::V1) && ISOLATED_MS.contains(&silent_ms)
     }
 
     /// Returns the peers for which [`Self::reaches`] holds.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use leveret_cluster::LocalConsensus;
-use leveret_cluster::metadata::Metadata;
+use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata, MetadataChanges};
 use leveret_engine::auth::{HashAlgorithm, PasswordHash};
 use leveret_engine::topology::default_commands;
 use leveret_engine::{
@@ -31,6 +31,14 @@ pub(crate) struct Standalone {
 
 impl Standalone {
     pub(crate) fn new() -> Self {
+        Self::at_level(FeatureLevel::SUPPORTED)
+    }
+
+    /// Creates a broker that is held at `level`.
+    pub(crate) fn at_level(level: FeatureLevel) -> Self {
+        let mut metadata = Metadata::default();
+        let raise = ClusterCommand::RaiseFeatureLevel { level, members: Vec::new() };
+        metadata.apply(&raise, &mut MetadataChanges::default()).unwrap();
         let (now, mut topology) = (Timestamp(1_000_000), topology());
         let password = PasswordHash::new(HashAlgorithm::default(), b"guest", [0; 4]);
         for command in default_commands(&"/".into(), &"guest".into(), password, Vec::new()) {
@@ -43,7 +51,7 @@ impl Standalone {
             connection_max: None,
             login_failures_max: None,
             topology,
-            metadata: Metadata::default(),
+            metadata,
             membership: None,
             meta: Arc::new(LocalConsensus::default()),
             keeps_messages: true,

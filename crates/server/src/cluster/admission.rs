@@ -109,6 +109,7 @@ async fn join_cluster(
         record: record.as_ref(),
         count_messages: &|| super::count_messages(&control.node),
         reset: None,
+        level_max: control.level_max(),
     };
     match joiner.join(&target).await? {
         Some(joined) => control.become_node(&joined),

@@ -6,8 +6,9 @@ use super::routes::Rejection;
 use super::standing::{FOUND, Member, REMOVE, REPLACE, Removal, Role};
 use super::start::ClusterSettings;
 use leveret_cluster::JoinError;
-use leveret_cluster::metadata::MetadataError;
+use leveret_cluster::metadata::{FeatureLevel, MetadataError};
 use leveret_cluster::transport::HandshakeError;
+use leveret_ctl::control_api::STATUS;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +38,8 @@ pub(super) struct Joiner<'a> {
     /// Counts the messages. Clients of a running broker may publish between attempts.
     pub(super) count_messages: &'a (dyn Fn() -> u64 + Sync),
     pub(super) reset: Option<Reset>,
+    /// The feature level at which the node is held.
+    pub(super) level_max: FeatureLevel,
 }
 
 /// A failed attempt to join.
@@ -105,6 +108,9 @@ impl Joiner<'_> {
             return Ok(None);
         }
         self.check_nothing_is_lost().map_err(Setback::Final)?;
+        if self.reset.is_none() && self.record.is_none() && matches!(role, Some(Role::Member(_))) {
+            check_level(self.settings, &address, self.level_max).await.map_err(Setback::Final)?;
+        }
         let retry = |reason: String| Setback::Retry(Rejection::new(reason));
         match role {
             Some(Role::Member(_)) | None => {
@@ -149,6 +155,27 @@ impl Joiner<'_> {
         } else {
             Ok(())
         }
+    }
+}
+
+/// Refuses to take a standalone broker that is held at `max` into a cluster above that level, from
+/// which it could not be rolled back. If the member at `address` does not answer, the join itself
+/// reports why.
+pub(super) async fn check_level(
+    settings: &ClusterSettings,
+    address: &str,
+    max: FeatureLevel,
+) -> Result<(), Rejection> {
+    if max >= FeatureLevel::SUPPORTED {
+        return Ok(());
+    }
+    let status = remote::get::<Value>(settings, address, STATUS).await.unwrap_or_default();
+    match status["feature_level"].as_u64().filter(|_| !status["cluster"].is_null()) {
+        Some(level) if level > u64::from(max.0) => Err(Rejection::new(format!(
+            "the cluster is at feature level {level}, and this broker is held at level {max}: \
+             remove cluster.feature_level_max to join, which rules out a rollback"
+        ))),
+        _ => Ok(()),
     }
 }
 

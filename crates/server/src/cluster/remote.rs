@@ -79,7 +79,16 @@ pub(super) async fn standing(
     address: &str,
     rank: Option<Rank>,
 ) -> Result<Standing, CallError> {
-    request(settings, address, STANDING, json!(rank), STANDING_TIMEOUT).await
+    request(settings, address, STANDING, Some(json!(rank)), STANDING_TIMEOUT).await
+}
+
+/// Reads a control route of the node at `address`.
+pub(super) async fn get<T: DeserializeOwned>(
+    settings: &ClusterSettings,
+    address: &str,
+    path: &str,
+) -> Result<T, CallError> {
+    request(settings, address, path, None, STANDING_TIMEOUT).await
 }
 
 /// Asks the node at `address` to change its cluster's membership.
@@ -89,29 +98,38 @@ pub(super) async fn change<T: DeserializeOwned>(
     path: &str,
     body: impl Serialize,
 ) -> Result<T, CallError> {
-    request(settings, address, path, json!(body), CHANGE_TIMEOUT).await
+    request(settings, address, path, Some(json!(body)), CHANGE_TIMEOUT).await
 }
 
 async fn request<T: DeserializeOwned>(
     settings: &ClusterSettings,
     address: &str,
     path: &str,
-    body: Value,
+    body: Option<Value>,
     within: Duration,
 ) -> Result<T, CallError> {
     let stream = open_control_stream(&settings.identity, address).await?;
-    let exchanged = tokio::time::timeout(within, post(stream, path, body)).await;
+    let exchanged = tokio::time::timeout(within, exchange(stream, path, body)).await;
     let failed = |reason| CallError::Failed { address: address.to_owned(), reason };
     exchanged.map_err(|_| failed("timed out".into()))?.map_err(|error| failed(error.to_string()))
 }
 
-async fn post<T: DeserializeOwned>(stream: Stream, path: &str, body: Value) -> anyhow::Result<T> {
+/// Sends a POST request, or a GET request if there is no body.
+async fn exchange<T: DeserializeOwned>(
+    stream: Stream,
+    path: &str,
+    body: Option<Value>,
+) -> anyhow::Result<T> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     // The connection task ends when `sender` is dropped. Its errors surface in the request.
     tokio::spawn(connection);
-    let request = Request::post(path).header(header::HOST, "node");
+    let (request, body) = match body {
+        Some(body) => (Request::post(path), Body::from(body.to_string())),
+        None => (Request::get(path), Body::empty()),
+    };
+    let request = request.header(header::HOST, "node");
     let request = request.header(header::CONTENT_TYPE, "application/json");
-    let response = sender.send_request(request.body(Body::from(body.to_string()))?).await?;
+    let response = sender.send_request(request.body(body)?).await?;
     let status = response.status();
     let body = to_bytes(Body::new(response.into_body()), RESPONSE_BYTES_MAX).await?;
     if !status.is_success() {

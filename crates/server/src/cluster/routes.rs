@@ -1,5 +1,6 @@
 //! The control socket routes behind `leveret cluster`.
 
+use super::joining::check_level;
 use super::membership::{self, MemberRecord, MembershipFileError};
 use super::start::ClusterSettings;
 use super::view::{count_unlisted_queues, describe_refusal, name_of};
@@ -128,6 +129,7 @@ async fn join(
              `leveret cluster init` and join the other nodes to this one"
         ));
     }
+    check_level(settings, &seed, control.level_max()).await?;
     let joined = settings.join(&seed).await.map_err(|error| Rejection::new(error.to_string()))?;
     control.become_node(&joined)
 }
@@ -290,9 +292,29 @@ impl ClusterControl {
         }
     }
 
+    /// Returns the highest feature level that this broker has or may reach.
+    pub(super) fn level_max(&self) -> FeatureLevel {
+        self.node.feature_level().max(self.consensus.feature_level_max())
+    }
+
+    fn standalone_status(&self) -> Value {
+        let (level, max) = (self.node.feature_level(), self.consensus.feature_level_max());
+        let blocker = (self.level_max() < FeatureLevel::SUPPORTED).then(|| {
+            let reason = LevelBlocker::Held(max).to_string();
+            json!({"node": null, "name": "this broker", "reason": reason})
+        });
+        json!({
+            "cluster": null,
+            "ready": self.settings.is_some(),
+            "feature_level": level.0,
+            "feature_level_supported": FeatureLevel::SUPPORTED.0,
+            "feature_level_blockers": blocker.as_slice(),
+        })
+    }
+
     async fn status(&self) -> Value {
         let Some(record) = &self.record else {
-            return json!({"cluster": null, "ready": self.settings.is_some()});
+            return self.standalone_status();
         };
         let blockers = self.consensus.feature_level_blockers().await;
         let blocker = |(id, blocker): &(NodeId, LevelBlocker)| {

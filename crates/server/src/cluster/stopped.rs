@@ -17,6 +17,7 @@ use crate::storage::data_dir::DataDir;
 use axum::Router;
 use axum::extract::{Json, State};
 use axum::routing::post;
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_ctl::control_api::{
     APP_STOPPED, AppState, JOIN_CLUSTER, Named, RESET, ResetRequest, START_APP,
 };
@@ -36,6 +37,7 @@ struct Stopped {
     app: Arc<App>,
     settings: Option<ClusterSettings>,
     data_dir: DataDir,
+    level_max: FeatureLevel,
     /// Whether the node has neither a cluster nor messages. It is read without the lock.
     is_empty: AtomicBool,
     /// Held for a whole request, so that requests take effect one at a time.
@@ -62,7 +64,9 @@ pub(crate) async fn run(
     let settings = bound.as_ref().map(|(settings, _)| settings.clone());
     let is_empty = AtomicBool::new(record.is_none() && n_messages == 0);
     let node = Mutex::new(StoppedNode { record, n_messages, reset: None });
-    let stopped = Arc::new(Stopped { app: Arc::clone(&app), settings, data_dir, is_empty, node });
+    let level_max = FeatureLevel(config.cluster.feature_level_max);
+    let stopped =
+        Arc::new(Stopped { app: Arc::clone(&app), settings, data_dir, level_max, is_empty, node });
     let router = Router::new()
         .route(STANDING, post(standing))
         .route(RESET, post(reset))
@@ -123,8 +127,8 @@ async fn join_cluster(
     // A failed join must not leave a reset behind: the script meant this node to stay a member.
     let reset = node.reset.take();
     let (settings, record) = (stopped.settings()?, node.record.as_ref());
-    let n_messages = node.n_messages;
-    let joiner = Joiner { settings, record, count_messages: &|| n_messages, reset };
+    let (n_messages, level_max) = (node.n_messages, stopped.level_max);
+    let joiner = Joiner { settings, record, count_messages: &|| n_messages, reset, level_max };
     let Some(joined) = joiner.join(&target).await? else {
         return Ok(Json(json!({"already_member": true})));
     };

@@ -74,10 +74,12 @@ pub(super) fn open(
     Ok(OpenedMetadata { state, incarnation, raft: RaftHandle { consensus, store } })
 }
 
-/// Reads the topology from a data directory that no broker is using.
+/// Reads the topology from a data directory that no broker is using. The feature level stays,
+/// even if the log is empty.
 pub(crate) fn read_topology(data_dir: &Path) -> Result<Topology, StartError> {
-    let OpenedMetadata { state, .. } =
-        open(&Config::default(), data_dir, None, Clock::start().now())?;
+    let mut config = Config::default();
+    config.cluster.feature_level_max = FeatureLevel::V0.0;
+    let OpenedMetadata { state, .. } = open(&config, data_dir, None, Clock::start().now())?;
     Ok(state.topology)
 }
 

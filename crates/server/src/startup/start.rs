@@ -124,6 +124,7 @@ impl Server {
         server.start_lease_watch();
         let state = server.management_state(&config);
         definitions::load(&state, &config.definitions).await?;
+        server.start_feature_level(config.cluster.feature_level_max).await?;
         server.start_timers(&state);
 
         // Serve peers, clients and local commands.

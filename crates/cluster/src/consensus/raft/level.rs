@@ -1,5 +1,5 @@
-//! Raises the cluster feature level once every member supports it, and reports which members hold
-//! it back.
+//! Raises the cluster feature level to the highest one that every member supports and allows, and
+//! reports which members hold it back.
 //!
 //! An older build cannot decode the command that raises the level, even if applying it has no
 //! effect. The command must therefore enter the log only at a position where it succeeds, or a node
@@ -83,6 +83,13 @@ impl LocalLevel {
         }
     }
 
+    /// Returns the entry that takes a new Raft log to the highest allowed level, unless that is 0.
+    pub(super) fn first_entry(&self) -> Option<MetadataEntry> {
+        let level = allowed_by(self.report());
+        let raise = ClusterCommand::RaiseFeatureLevel { level, members: Vec::new() };
+        (level > FeatureLevel::V0).then_some(MetadataEntry::Cluster(raise))
+    }
+
     /// Waits while the level is being raised, if `batch` adds or registers a node. Hold the guard
     /// until it is appended.
     pub(super) async fn admit(&self, batch: &Batch) -> Option<RwLockReadGuard<'_, ()>> {
@@ -93,9 +100,11 @@ impl LocalLevel {
 /// The result of asking every member what it supports.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
-    /// The members that allow the highest level of this build.
-    ready: Vec<(NodeId, Incarnation)>,
-    /// All other members, in order of id.
+    /// The level that the cluster can rise to now, if it is above the current one.
+    target: Option<FeatureLevel>,
+    /// The members that were asked, in order of id.
+    members: Vec<(NodeId, Incarnation)>,
+    /// The members that do not allow the highest level of this build, in order of id.
     pub(super) blockers: Vec<(NodeId, LevelBlocker)>,
 }
 
@@ -103,10 +112,10 @@ impl Survey {
     /// Queries every member. Returns `None` if the level is already the highest one, or the state
     /// is not available.
     pub(super) async fn take(shared: &Shared, transport: &Arc<Transport>) -> Option<Self> {
-        let members = shared.with_metadata(|metadata| {
+        let (current, members) = shared.with_metadata(|metadata| {
             let members = metadata.nodes().map(|(id, node)| (id, node.clone()));
-            let can_rise = metadata.feature_level() < FeatureLevel::SUPPORTED;
-            can_rise.then(|| members.collect::<Vec<_>>())
+            let current = metadata.feature_level();
+            (current < FeatureLevel::SUPPORTED).then(|| (current, members.collect::<Vec<_>>()))
         })??;
         let mut queries = JoinSet::new();
         for (id, node) in members {
@@ -114,17 +123,20 @@ impl Survey {
             queries.spawn(async move {
                 let is_own = id == transport.identity().node;
                 let report = if is_own { Ok(own) } else { request(&transport, id).await };
-                (id, node.incarnation, blocker(&node, report))
+                (id, node.incarnation, limit(&node, current, report))
             });
         }
-        let mut survey = Self::default();
+        let (mut survey, mut lowest) = (Self::default(), FeatureLevel::SUPPORTED);
         while let Some(result) = queries.join_next().await {
-            match result.ok()? {
-                (id, incarnation, None) => survey.ready.push((id, incarnation)),
-                (id, _, Some(blocker)) => survey.blockers.push((id, blocker)),
+            let (id, incarnation, limit) = result.ok()?;
+            survey.members.push((id, incarnation));
+            if let Some((level, blocker)) = limit {
+                lowest = lowest.min(level);
+                survey.blockers.push((id, blocker));
             }
         }
-        survey.ready.sort_unstable();
+        survey.target = (lowest > current).then_some(lowest);
+        survey.members.sort_unstable();
         survey.blockers.sort_unstable_by_key(|(id, _)| *id);
         Some(survey)
     }
@@ -138,18 +150,32 @@ async fn request(transport: &Transport, node: NodeId) -> Result<LevelReport, Lev
     }
 }
 
-/// Returns why a member blocks the level, if it does. A report counts only if it comes from the
+/// Returns the highest level that a member accepts now and the reason for that limit, or `None` if
+/// it accepts the highest level of this build. A report allows a rise only if it comes from the
 /// incarnation that the Raft state lists as up.
-fn blocker(node: &NodeInfo, report: Result<LevelReport, LevelBlocker>) -> Option<LevelBlocker> {
+fn limit(
+    node: &NodeInfo,
+    current: FeatureLevel,
+    report: Result<LevelReport, LevelBlocker>,
+) -> Option<(FeatureLevel, LevelBlocker)> {
     let is_up = node.state == NodeState::Up;
-    match report {
-        Err(LevelBlocker::Unreachable) if !is_up => Some(LevelBlocker::NotUp),
-        Err(blocker) => Some(blocker),
-        Ok(it) if it.supported < FeatureLevel::SUPPORTED => Some(LevelBlocker::OlderRelease),
-        Ok(it) if it.max < FeatureLevel::SUPPORTED => Some(LevelBlocker::Held(it.max)),
-        Ok(it) if !is_up || it.incarnation != node.incarnation => Some(LevelBlocker::NotUp),
-        Ok(_) => None,
+    let report = match report {
+        Err(LevelBlocker::Unreachable) if !is_up => return Some((current, LevelBlocker::NotUp)),
+        Err(blocker) => return Some((current, blocker)),
+        Ok(report) => report,
+    };
+    let allowed = allowed_by(report);
+    if allowed > current && (!is_up || report.incarnation != node.incarnation) {
+        return Some((current, LevelBlocker::NotUp));
     }
+    let is_held = report.max < report.supported;
+    let blocker = if is_held { LevelBlocker::Held(report.max) } else { LevelBlocker::OlderRelease };
+    (allowed < FeatureLevel::SUPPORTED).then_some((allowed, blocker))
+}
+
+/// Returns the highest level that both this build and the reporting process allow.
+fn allowed_by(report: LevelReport) -> FeatureLevel {
+    report.supported.min(report.max).min(FeatureLevel::SUPPORTED)
 }
 
 /// Runs on every member, and raises the level while that member is the Raft leader.
@@ -197,7 +223,7 @@ impl LevelRaiser {
         }
     }
 
-    /// Raises the level if this node is the Raft leader and every member allows it.
+    /// Raises the level if this node is the Raft leader and every member allows a higher one.
     pub(super) async fn check(&mut self) {
         if !self.handler.is_leader() {
             return;
@@ -205,7 +231,7 @@ impl LevelRaiser {
         let Some(survey) = Survey::take(&self.handler.shared, &self.transport).await else {
             return;
         };
-        if survey.blockers.is_empty() {
+        if survey.target.is_some() {
             // A failed attempt is repeated at the next check, here or on the next leader.
             let _ = timeout(RAISE_TIMEOUT, self.raise()).await;
         }
@@ -219,13 +245,9 @@ impl LevelRaiser {
         let _no_arrivals = self.handler.shared.level.gate.write().await;
         // Once this empty entry is applied, so is every join and registration before it.
         self.append(None).await?;
-        let Survey { ready, blockers } =
+        let Survey { target, members, .. } =
             Survey::take(&self.handler.shared, &self.transport).await?;
-        if !blockers.is_empty() {
-            return None;
-        }
-        let level = FeatureLevel::SUPPORTED;
-        self.append(Some(ClusterCommand::RaiseFeatureLevel { level, members: ready })).await
+        self.append(Some(ClusterCommand::RaiseFeatureLevel { level: target?, members })).await
     }
 
     /// Appends to the log of this leader and waits until the entry is applied. It is never
@@ -245,6 +267,37 @@ mod tests {
     use super::*;
     use crate::ids::DataDirId;
     use crate::metadata::{Metadata, MetadataChanges, NodeRole};
+
+    fn blocker(node: &NodeInfo, report: Result<LevelReport, LevelBlocker>) -> Option<LevelBlocker> {
+        limit(node, FeatureLevel::V0, report).map(|(_, blocker)| blocker)
+    }
+
+    #[test]
+    fn a_member_limits_the_level_by_its_release_or_its_hold_whichever_is_lower() {
+        use LevelBlocker::{Held, NotUp, OlderRelease};
+        let [v0, v1, later] = [0, 1, u8::MAX].map(FeatureLevel);
+        let (mut metadata, node) = (Metadata::default(), NodeId(1));
+        for command in [
+            ClusterCommand::AddNode { name: "a".into(), addresses: vec![], role: NodeRole::Data },
+            ClusterCommand::Register { node, store: DataDirId(1), durable: 0 },
+        ] {
+            metadata.apply(&command, &mut MetadataChanges::default()).unwrap();
+        }
+        for (incarnation, supported, max, expected) in [
+            (1, later, later, None),
+            (1, later, FeatureLevel::SUPPORTED, None),
+            (1, later, v1, Some((v1, Held(v1)))),
+            (1, v1, later, Some((v1, OlderRelease))),
+            (1, v1, v1, Some((v1, OlderRelease))),
+            (1, v1, v0, Some((v0, Held(v0)))),
+            // A process that has not registered does not allow even a lower level.
+            (0, v1, later, Some((v0, NotUp))),
+            (0, later, v1, Some((v0, NotUp))),
+        ] {
+            let report = LevelReport { incarnation: Incarnation(incarnation), supported, max };
+            assert_eq!(limit(metadata.node(node).unwrap(), v0, Ok(report)), expected, "{report:?}");
+        }
+    }
 
     #[test]
     fn only_a_report_of_the_current_incarnation_of_a_running_node_counts() {

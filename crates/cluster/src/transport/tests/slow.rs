@@ -101,7 +101,7 @@ async fn frame_connection_survives_a_slow_link_and_closes_on_a_stalled_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_calls_use_their_own_connection_unless_the_peer_is_older() {
-    for (version, has_bulk) in [(VERSION_MAX, true), (VERSION, false)] {
+    for (version, has_bulk) in [(VERSION_MAX, true), (4, true), (VERSION, false)] {
         let (caller, called) =
             (Transport::offering(identity(1), version), start(identity(2)).await);
         caller.set_call_handler(Arc::new(Echo));

@@ -95,7 +95,7 @@ impl ProducerPositions {
     }
 
     fn stores_position_of(&self, producer: ProducerId) -> bool {
-        self.peers.feature_level() >= FeatureLevel::V1 && self.peers.is_foreign(producer.channel)
+        self.peers.is_cluster_at(FeatureLevel::V1) && self.peers.is_foreign(producer.channel)
     }
 
     /// The positions for a checkpoint of an unreplicated queue. The caller holds the queue's lock.

@@ -115,13 +115,32 @@ fn frames_for_nodes_that_are_not_connected_are_dropped() {
 
 #[test]
 fn every_node_follows_the_feature_level_and_keeps_it_over_a_restart() {
-    let mut world = crate::testing::World::at_v0(2, 1);
-    assert_eq!(world.node(0).unwrap().feature_level(), FeatureLevel::V0);
-    world.raise_feature_level();
-    world.run_for(50);
-    world.crash(1, 0);
-    world.start(1);
-    for index in 0..2 {
-        assert_eq!(world.node(index).unwrap().feature_level(), FeatureLevel::V1);
+    use crate::testing::World;
+    for (mut world, from, to) in [
+        (World::at_v0(2, 1), FeatureLevel::V0, FeatureLevel::V1),
+        (World::at_v0(2, 1), FeatureLevel::V0, FeatureLevel::V2),
+        (World::at_v1(2, 1), FeatureLevel::V1, FeatureLevel::V2),
+    ] {
+        assert_eq!(world.node(0).unwrap().feature_level(), from);
+        world.raise_feature_level_to(to);
+        world.run_for(50);
+        world.crash(1, 0);
+        world.start(1);
+        for index in 0..2 {
+            assert_eq!(world.node(index).unwrap().feature_level(), to);
+        }
     }
+}
+
+#[test]
+fn a_standalone_node_has_a_feature_level_that_enables_no_cluster_behaviour() {
+    let broker = crate::testing::amqp::Standalone::at_level(FeatureLevel::V1);
+    let (node, level) = (&broker.node, FeatureLevel::V2);
+    assert_eq!(node.feature_level(), FeatureLevel::V1);
+    let raise = ClusterCommand::RaiseFeatureLevel { level, members: Vec::new() };
+    node.propose_cluster_command(raise, broker.now, Box::new(|decided| assert!(decided.is_ok())));
+    assert_eq!(node.feature_level(), level);
+    let peers = node.state().peers();
+    assert!(!peers.is_cluster_at(FeatureLevel::V0) && !peers.uses_rosters());
+    assert!(!peers.seems_isolated(Timestamp(ISOLATED_MS.start)));
 }

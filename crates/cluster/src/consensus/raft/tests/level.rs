@@ -1,5 +1,5 @@
 //! The feature level in clusters of real Raft nodes over loopback. An older release is a node that
-//! offers only protocol version 3 and never raises the level.
+//! offers only that release's protocol versions and allows only its level.
 
 mod leases;
 
@@ -19,9 +19,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, PartialEq)]
 enum Release {
+    /// 0.1.0.
     Old,
+    /// 0.2.0.
+    Previous,
+    /// This build, held at level 0.
     Held,
     New,
+}
+
+impl Release {
+    /// Returns the newest protocol version and the highest level.
+    fn limits(self) -> (u16, FeatureLevel) {
+        match self {
+            Self::Old => (VERSION, FeatureLevel::V0),
+            Self::Previous => (4, FeatureLevel::V1),
+            Self::Held => (VERSION_MAX, FeatureLevel::V0),
+            Self::New => (VERSION_MAX, FeatureLevel(u8::MAX)),
+        }
+    }
 }
 
 /// The nodes are numbered from 1, as in the cluster. Node 3 is a witness.
@@ -99,7 +115,7 @@ impl Cluster {
 
     fn start_on(&mut self, node: u64, release: Release, listener: TcpListener) {
         let _in_runtime = self.runtime.enter();
-        let version = if release == Release::Old { VERSION } else { VERSION_MAX };
+        let (version, max) = release.limits();
         let transport = Transport::offering(identity(7, node, &format!("n{node}")), version);
         transport.listen(listener);
         let host = &mut self.machines[node as usize - 1];
@@ -120,7 +136,6 @@ impl Cluster {
             member: Some(member),
             failed: Box::new(move |reason| drop(sender.send(reason))),
         };
-        let max = if release == Release::New { FeatureLevel(u8::MAX) } else { FeatureLevel::V0 };
         let OpenedRaft { state, consensus, .. } =
             RaftConsensus::open_with_level_max(opening, max).unwrap();
         let node = Arc::new(Node { state: Mutex::new(state), panics: AtomicBool::new(false) });
@@ -165,6 +180,12 @@ impl Cluster {
         }
     }
 
+    fn wait_for_level(&self, level: FeatureLevel) {
+        for node in 1..=self.machines.len() as u64 {
+            self.wait("the level rises", async || (self.level(node) == level).then_some(()));
+        }
+    }
+
     /// Returns a transport that calls node 1 and handles no calls.
     fn caller(&self, identity: Identity, version: u16) -> Arc<Transport> {
         let _in_runtime = self.runtime.enter();
@@ -195,11 +216,11 @@ impl CallHandler for NoopHandler {
 }
 
 #[test]
-fn a_new_cluster_is_at_level_1_before_any_node_has_started() {
+fn a_new_cluster_is_at_the_highest_level_before_any_node_has_started() {
     let mut cluster = Cluster::new(1, Release::New);
-    assert_eq!(cluster.level(1), FeatureLevel::V1);
+    assert_eq!(cluster.level(1), FeatureLevel::SUPPORTED);
     cluster.add(Release::New);
-    assert_eq!(cluster.level(2), FeatureLevel::V1);
+    assert_eq!(cluster.level(2), FeatureLevel::SUPPORTED);
 }
 
 #[test]
@@ -216,23 +237,44 @@ fn the_level_rises_only_when_every_member_is_up_upgraded_and_not_held() {
     cluster.assert_blocked_by(2, LevelBlocker::Held(FeatureLevel::V0));
     // A held cluster of new nodes admits an old one again.
     cluster.restart(3, Release::Old);
-    cluster.running(2).consensus.set_feature_level_max(FeatureLevel::V1);
+    cluster.running(2).consensus.set_feature_level_max(FeatureLevel::SUPPORTED);
     cluster.assert_blocked_by(3, LevelBlocker::OlderRelease);
     cluster.stop(3);
     cluster.assert_blocked_by(3, LevelBlocker::Unreachable);
     cluster.restart(3, Release::New);
-    let has_risen = |node| cluster.level(node) == FeatureLevel::V1;
-    cluster.wait("the level rises", async || (1..=3).all(has_risen).then_some(()));
+    cluster.wait_for_level(FeatureLevel::SUPPORTED);
+}
+
+#[test]
+fn the_level_rises_to_the_highest_one_that_all_members_allow() {
+    let mut cluster = Cluster::new(3, Release::Held);
+    cluster.restart(3, Release::Previous);
+    let allow = |cluster: &Cluster, max| {
+        (1..=2).for_each(|node| cluster.running(node).consensus.set_feature_level_max(max));
+    };
+    allow(&cluster, FeatureLevel::SUPPORTED);
+    cluster.wait_for_level(FeatureLevel::V1);
+    allow(&cluster, FeatureLevel::V1);
+    cluster.restart(3, Release::New);
+    let held = [1, 2].map(|node| (NodeId(node), LevelBlocker::Held(FeatureLevel::V1)));
+    cluster.wait("only the holds remain", async || {
+        (cluster.running(1).consensus.feature_level_blockers().await == held).then_some(())
+    });
+    assert_eq!(cluster.level(1), FeatureLevel::V1);
+    allow(&cluster, FeatureLevel::SUPPORTED);
+    cluster.wait_for_level(FeatureLevel::SUPPORTED);
 }
 
 #[test]
 fn an_older_release_cannot_join_once_the_level_has_risen() {
     let cluster = Cluster::new(1, Release::New);
-    let old = cluster.caller(identity(0, 0, "old"), VERSION);
-    let join = JoinRequest { name: "old".into(), address: "".into(), role: NodeRole::Data };
-    let response = cluster.request(&old, &RaftRequest::Join(join));
-    let is_clear = |text: &str| text.contains("feature level 1") && text.contains("upgrade");
-    assert!(matches!(&response, RaftResponse::Refused(text) if is_clear(text)), "{response:?}");
+    for release in [Release::Old, Release::Previous] {
+        let old = cluster.caller(identity(0, 0, "old"), release.limits().0);
+        let join = JoinRequest { name: "old".into(), address: "".into(), role: NodeRole::Data };
+        let response = cluster.request(&old, &RaftRequest::Join(join));
+        let is_clear = |text: &str| text.contains("feature level 2") && text.contains("upgrade");
+        assert!(matches!(&response, RaftResponse::Refused(text) if is_clear(text)), "{response:?}");
+    }
     assert_eq!(cluster.running(1).node.state.lock().metadata.nodes().count(), 1);
 }
 
@@ -292,7 +334,32 @@ fn a_directory_that_leaves_its_cluster_keeps_the_level_in_its_snapshot() {
     cluster.stop(1);
     let store = &cluster.host(1).store;
     for _ in 0..2 {
-        assert_eq!(open(store).node.state.lock().metadata.feature_level(), FeatureLevel::V1);
+        let level = open(store).node.state.lock().metadata.feature_level();
+        assert_eq!(level, FeatureLevel::SUPPORTED);
     }
-    assert_eq!(store.snapshot().unwrap().unwrap().data[..2], [4, 1]);
+    assert_eq!(store.snapshot().unwrap().unwrap().data[1], FeatureLevel::SUPPORTED.0);
+}
+
+#[test]
+fn a_standalone_log_starts_at_the_allowed_level_and_opening_it_never_raises_that() {
+    for level in (0..=FeatureLevel::SUPPORTED.0).map(FeatureLevel) {
+        let store = Arc::new(TestStore::default());
+        for max in [level, FeatureLevel(u8::MAX), FeatureLevel::V0] {
+            let opening = RaftOptions {
+                store: Arc::clone(&store) as _,
+                config: TopologyConfig::default(),
+                first: first(),
+                now: NOW,
+                member: None,
+                failed: Box::new(drop),
+            };
+            let OpenedRaft { state, .. } =
+                RaftConsensus::open_with_level_max(opening, max).unwrap();
+            assert_eq!(state.metadata.feature_level(), level);
+            assert!(state.topology.user("guest").is_some());
+        }
+        let log = store.read(0, u64::MAX).unwrap();
+        let is_readable_by_0_1_0 = log.iter().all(|(_, entry)| entry[0] == 1);
+        assert_eq!(is_readable_by_0_1_0, level == FeatureLevel::V0);
+    }
 }
