@@ -7,10 +7,11 @@
 #![expect(clippy::print_stdout, reason = "command-line program")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
+use leveret_engine::queue::storage::ops::encode::write_group;
 use leveret_engine::{
     Block, Body, Budget, ChannelKey, ConnectionId, ConsumerId, ConsumerSpec, Delivery, Effects,
     LogMode, NewRecord, OpIndex, Persistence, PublishBatch, Queue, QueueId, QueueSettings,
-    SeqRange, Settle, Settlement, Timestamp, Visibility, encode_ops,
+    SeqRange, Settle, Settlement, Timestamp, Visibility,
 };
 use std::hint::black_box;
 use std::sync::Arc;
@@ -60,7 +61,7 @@ impl Case {
     fn new(settings: QueueSettings, consumers: u64, prefetch: u16, ack_every: Option<u32>) -> Self {
         let batch = batch(settings.max_priority.map_or(1, |max| max + 1));
         let mut case = Self {
-            queue: Queue::new(QueueId(1), "/".into(), "q".into(), settings, Timestamp(1)),
+            queue: Queue::create(QueueId(1), "/".into(), "q".into(), settings, Timestamp(1)),
             consumers: (1..=consumers).map(ConsumerId).collect(),
             batch,
             ack_every,
@@ -104,7 +105,7 @@ impl Case {
     fn write(&mut self) {
         if let Some(written) = &mut self.written {
             written.clear();
-            encode_ops(&self.fx.ops, written);
+            write_group(&self.queue.take_ops(), written);
             black_box(written);
         }
         self.fx.clear();

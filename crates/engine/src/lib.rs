@@ -9,7 +9,7 @@
 //! - [`Topology`] holds all metadata and routes a message to queues. It changes only through
 //!   [`Command`]s, so nodes that apply the same commands have the same state.
 //! - [`Queue`] stores messages as a log of [`Block`]s and assigns them to consumers. Its messages
-//!   change only through [`Op`]s, which the node stores and replicates.
+//!   change only through ops, which the node stores and replicates.
 //!
 //! The modules below are listed in reading order.
 
@@ -67,6 +67,7 @@ pub mod browse;
 pub mod dead_letter;
 pub mod drops;
 pub mod firehose;
+mod format;
 pub mod queue;
 pub mod record;
 pub mod seq;
@@ -75,6 +76,8 @@ mod wire;
 pub use annotation::{Annotation, Reason};
 pub use block::{BLOCK_TARGET, Block};
 pub use dead_letter::{DeadLetter, DeathCount, DeathReason, Republished};
+#[doc(hidden)]
+pub use format::QueueFormat;
 pub use queue::delivery::consumers::{ConsumerSpec, HandOver};
 pub use queue::delivery::credit::ChannelCredit;
 pub use queue::delivery::failover::{ConsumerWait, Resumed};
@@ -103,6 +106,9 @@ mod trace_context;
 pub mod view;
 
 pub use trace_context::{TraceContext, TraceSampler};
+
+// The stored forms of earlier releases.
+mod legacy;
 
 // Old names of renamed items.
 mod renamed;

@@ -2,7 +2,7 @@
 //! Hot path.
 //!
 //! A queue does no IO. Time is an argument, and work for the caller is returned in [`Effects`]. The
-//! set of stored messages changes only through [`Op`]s that the queue emits (see [`storage::ops`]).
+//! set of stored messages changes only through ops that the queue emits (see [`storage::ops`]).
 //!
 //! ```text
 //!  publish ─▶ ready ──assign──▶ assigned ──take──▶ unacked ──settle──▶ done
@@ -37,6 +37,7 @@ mod tests;
 
 use crate::drops::DropCause;
 use crate::error::{BrokerError, ResourceName};
+use crate::format::QueueFormat;
 use crate::ids::{ConsumerId, QueueId, Seq, SeqRange};
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
@@ -57,7 +58,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use storage::level::Level;
 use storage::log::LogState;
-use storage::ops::{DropReason, Op, ReturnCounts};
+use storage::ops::{DropReason, QueueOp, ReturnCounts};
 use storage::paging::DiskState;
 
 pub use crate::renamed::queue::*;
@@ -122,6 +123,10 @@ pub struct Queue {
     consumer_left: bool,
     /// Whether the queue is deleted. A publish that raced with the deletion is dropped.
     closed: bool,
+    /// The newest format that the queue may write.
+    format: QueueFormat,
+    /// Whether ops go to [`Effects::ops`], in their released type, instead of [`Queue::take_ops`].
+    has_released_ops: bool,
 }
 
 /// A read-only view of a consumer, for management.
@@ -137,8 +142,9 @@ pub struct ConsumerView<'a> {
 
 impl Queue {
     /// Creates an empty queue that is its own leader, has delivery enabled and emits no ops.
+    #[doc(hidden)]
     #[must_use]
-    pub fn new(
+    pub fn create(
         id: QueueId,
         vhost: Arc<str>,
         name: Arc<str>,
@@ -181,7 +187,13 @@ impl Queue {
             consumer_wait: ConsumerWait::None,
             consumer_left: false,
             closed: false,
+            format: QueueFormat::Legacy,
+            has_released_ops: false,
         }
+    }
+
+    pub(crate) fn with_released_ops(self) -> Self {
+        Self { has_released_ops: true, ..self }
     }
 
     /// Returns the queue's id.
@@ -413,7 +425,7 @@ impl Queue {
         }
         if n > 0 {
             self.report_drop(DropCause::Purged, n, fx);
-            self.emit(Op::Purge(ranges.into_boxed_slice()), fx);
+            self.emit(QueueOp::Purge(ranges.into_boxed_slice()), fx);
         }
         n
     }

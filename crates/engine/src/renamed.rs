@@ -4,6 +4,8 @@
 
 #![expect(missing_docs, reason = "the deprecation note names the documented item")]
 
+pub(crate) mod queue_ops;
+
 use crate::auth::{Grant, User};
 use crate::block::Block;
 use crate::command::{Applied, BindingSpec, Change, Command};
@@ -84,6 +86,7 @@ pub(crate) mod latency {
 }
 
 pub(crate) mod ops {
+    pub use super::queue_ops::{LoggedOp, Op};
     pub use crate::queue::storage::ops::DiskFootprint as Trace;
     pub use crate::queue::storage::ops::LogMode as Log;
     pub use crate::queue::storage::ops::Persistence as Keep;
@@ -94,7 +97,8 @@ pub(crate) mod ops {
 }
 
 pub(crate) mod encode {
-    pub use crate::queue::storage::ops::encode::decode_ops_from as decode_ops_of;
+    pub use super::queue_ops::decode_ops_from as decode_ops_of;
+    pub use super::queue_ops::{decode_ops, decode_ops_from, encode_op, encode_ops, encode_ops_to};
     pub use crate::queue::storage::ops::encode::find_chunk as chunk_of;
     #[deprecated(note = "renamed to `LoggedChunk`")]
     pub type WholeBlock = crate::queue::storage::ops::encode::LoggedChunk;

@@ -26,7 +26,7 @@ use std::task::Waker;
 use foldhash::HashSet;
 use leveret_cluster::limits::Limits;
 use leveret_engine::Timestamp;
-use leveret_engine::queue::storage::ops::Op;
+use leveret_engine::queue::storage::ops::QueueOp;
 use leveret_engine::queue::storage::ops::encode::WrittenBodies;
 use leveret_store::{Batch, Gcn, Slot, StoreError};
 
@@ -361,7 +361,7 @@ fn spliceable_bytes(entries: &[Entry], bodies: &WrittenBodies) -> usize {
         Content::Replica { .. } => &[],
     });
     let shared = ops.flat_map(|logged| match &logged.op {
-        Op::Publish { block, .. } => block.shared_bodies(),
+        QueueOp::Publish { block, .. } => block.shared_bodies(),
         _ => &[],
     });
     shared.map(|body| body.len()).filter(|len| bodies.splices(*len)).sum()

@@ -102,20 +102,21 @@ impl QueueExecutor {
         }
         let (result, deadline) = {
             let mut queue = cell.queue.lock();
+            queue.raise_format(self.peers.queue_format());
             if cell.replica.is_present() && turn.now >= self.state.lease_until() {
                 self.replica_log.stop_delivery(cell, &mut queue, turn.now, &mut turn.fx);
             }
             let result = work(&mut queue, &mut turn.fx);
             self.state.queues().usage().note_changed(cell);
             count_visits(1);
-            if !turn.fx.ops.is_empty() {
+            if !queue.emitted_ops().is_empty() {
                 if !turn.fx.dead_letters.is_empty() {
                     turn.hold.get_or_insert_with(|| self.state.journal().hold());
                 }
                 if cell.replica.is_present() {
                     self.replica_log.log_ops(cell, &mut queue, turn.now, &mut turn.fx);
                 } else {
-                    self.state.journal().append(cell, &mut turn.fx.ops);
+                    self.state.journal().append(cell, queue.take_ops());
                 }
             }
             if turn.fx.delete.take().is_some() {

@@ -165,7 +165,8 @@ pub struct Effects {
     pub due: Vec<DueMessage>,
     /// Consumers that the queue cancelled.
     pub cancelled: Vec<(ConnectionId, ChannelKey, ConsumerId)>,
-    /// Ops to store and to replicate, if the queue keeps a log.
+    /// Ops to store and to replicate, if the queue keeps a log and comes from
+    /// [`Queue::new`](crate::queue::Queue::new).
     pub ops: Vec<LoggedOp>,
     /// Chunks to read and pass to [`Queue::chunk_loaded`](crate::queue::Queue::chunk_loaded). A
     /// pending load is never requested twice.

@@ -3,7 +3,7 @@
 use super::effects::{ConfirmRun, PublishBatch, confirms_for};
 use super::features::expiry::{expired_by, first_expiry};
 use super::storage::ops::ReturnCause;
-use super::{ConfirmOutcome, DropReason, Effects, Op, Queue};
+use super::{ConfirmOutcome, DropReason, Effects, QueueOp, Queue};
 use crate::block::Block;
 use crate::dead_letter::{DeadLetter, DeathReason};
 use crate::drops::DropCause;
@@ -245,13 +245,13 @@ impl Queue {
             self.latency.on_published(first, now);
         }
         let (keys, delays) = (self.keys_in(&block), self.delays_in(&block));
-        self.emit(Op::Publish { first, at: now, block: Arc::new(block) }, fx);
+        self.emit(QueueOp::Publish { first, at: now, block: Arc::new(block) }, fx);
         if !keys.is_empty() {
             self.remember(first, keys, now, fx);
         }
         for _ in 0..failures.min(FAILURES_COUNTED_MAX) {
             let from = ReturnCause::OtherQueue;
-            self.emit(Op::Return { range: SeqRange { first, n: 1 }, from }, fx);
+            self.emit(QueueOp::Return { range: SeqRange { first, n: 1 }, from }, fx);
         }
         self.park_published(first, &delays, now, fx);
     }

@@ -1,6 +1,6 @@
 //! Leader and follower roles of a queue replica, and the transitions between them.
 //!
-//! A follower changes only through [`Queue::apply`]. It serves no consumers, expires nothing,
+//! A follower changes only through [`Queue::apply_op`]. It serves no consumers, expires nothing,
 //! enforces no limits and emits no ops.
 
 use super::storage::level::Level;
@@ -104,9 +104,10 @@ impl Queue {
     /// leader.
     pub fn reset(&mut self, log: LogMode, now: Timestamp, fx: &mut Effects) {
         let (vhost, name) = (self.vhost.clone(), self.name.clone());
-        let empty = Self::new(self.id, vhost, name, self.settings.clone(), now);
+        let empty = Self::create(self.id, vhost, name, self.settings.clone(), now);
         let before = std::mem::replace(self, empty);
         (self.consumers, self.stats) = (before.consumers, before.stats);
+        (self.format, self.has_released_ops) = (before.format, before.has_released_ops);
         (self.last_used, self.groups) = (before.last_used, before.groups);
         self.replica.always_parks_dead_letters = before.replica.always_parks_dead_letters;
         (self.consumer_wait, self.consumer_left) = (before.consumer_wait, before.consumer_left);

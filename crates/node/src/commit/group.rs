@@ -6,8 +6,8 @@ use std::sync::Arc;
 use foldhash::HashSet;
 use leveret_cluster::ids::Position;
 use leveret_cluster::replication::WriteTicket;
-use leveret_engine::queue::storage::ops::encode::{LoggedChunk, WrittenBodies, encode_ops_to};
-use leveret_engine::queue::storage::ops::{LoggedOp, OpIndex};
+use leveret_engine::queue::storage::ops::encode::{LoggedChunk, WrittenBodies, write_group_to};
+use leveret_engine::queue::storage::ops::{EmittedOp, OpIndex};
 use leveret_store::{Batch, Gcn, Slot, Splice, StoreError};
 
 use super::encode::{WrittenCheckpoint, encode_producers, encode_replica_writes, slot_of};
@@ -154,14 +154,14 @@ impl SealedGroup {
     fn encode(
         &mut self,
         cell: &Arc<QueueCell>,
-        ops: &[LoggedOp],
+        ops: &[EmittedOp],
         bodies: &mut WrittenBodies,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
     ) -> Result<Vec<LoggedChunk>, StoreError> {
         let record = &mut self.batch.record;
         let (start, spliced_before) = (record.len(), bodies.spliced_bytes());
         record.extend_from_slice(&[0; ENTRY_HEAD]);
-        let chunks = encode_ops_to(record, bodies, ops);
+        let chunks = write_group_to(record, bodies, ops);
         let len = record.len() - start - ENTRY_HEAD;
         if len == 0 {
             record.truncate(start);

@@ -57,7 +57,7 @@ impl<'a> QuarantinedReplica<'a> {
         let mut queue = {
             let live = found.cell.queue.lock();
             let (vhost, name) = (Arc::clone(live.vhost()), Arc::clone(live.name()));
-            Queue::new(live.id(), vhost, name, QueueSettings::default(), BEFORE_ANY_EXPIRY)
+            Queue::create(live.id(), vhost, name, QueueSettings::default(), BEFORE_ANY_EXPIRY)
         };
         let (mut recovery, _) = found.finish(true)?;
         recovery.unpark_all();

@@ -10,9 +10,9 @@ use leveret_cluster::replication::stored::{
 };
 use leveret_engine::queue::storage::checkpoint::{ChunkId, ChunkMeta};
 use leveret_engine::queue::storage::ops::encode::{
-    CommitRecordReader, LoggedChunk, decode_ops_from,
+    CommitRecordReader, LoggedChunk, read_ops_from,
 };
-use leveret_engine::queue::storage::ops::{Op, OpIndex};
+use leveret_engine::queue::storage::ops::{QueueOp, OpIndex};
 use leveret_engine::queue::storage::recovery::Recovery;
 use leveret_engine::{QueueId, Seq};
 use leveret_store::{ChunkIndex, ChunkKey, Gcn, MessageStore, Slot, StoreError};
@@ -131,7 +131,7 @@ impl StoredQueue {
     fn replay_entry(&mut self, index: OpIndex, entry: &Entry) -> Result<(), String> {
         self.recovery.note_op_index(index);
         for (index, op) in decode_entry(index, entry)? {
-            self.recovery.replay(index, op);
+            self.recovery.replay_op(index, op);
         }
         Ok(())
     }
@@ -187,10 +187,10 @@ impl StoredQueue {
             return Ok((last, Relocation::Impossible));
         }
         let Some(encoded) = bytes.strip_prefix(&[REPLICA_ENTRY]) else {
-            for op in decode_ops_from(record, at..at + bytes.len()) {
+            for op in read_ops_from(record, at..at + bytes.len()) {
                 let (index, op) = op.map_err(|error| error.to_string())?;
                 last = index;
-                self.recovery.replay(index, op);
+                self.recovery.replay_op(index, op);
             }
             return Ok((last, Relocation::Impossible));
         };
@@ -212,7 +212,7 @@ impl StoredQueue {
 fn decode_entry(
     index: OpIndex,
     entry: &Entry,
-) -> Result<impl Iterator<Item = (OpIndex, Op)> + use<>, String> {
+) -> Result<impl Iterator<Item = (OpIndex, QueueOp)> + use<>, String> {
     decode_entry_ops(entry)
         .map(IntoIterator::into_iter)
         .map_err(|error| format!("entry {}: {error}", index.0))

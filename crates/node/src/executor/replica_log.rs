@@ -54,12 +54,12 @@ impl ReplicaLog {
         let mut guard = cell.replica.lock();
         let Some(driver) = guard.as_mut() else {
             // The replica has just been discarded.
-            return fx.ops.clear();
+            return drop(queue.take_ops());
         };
         // Ops that become visible at once can make the queue emit more.
-        while !fx.ops.is_empty() {
+        while !queue.emitted_ops().is_empty() {
             let mut effects = replication::Effects::default();
-            for logged in fx.ops.drain(..) {
+            for logged in queue.take_ops() {
                 driver.append(&logged, now, &mut effects);
             }
             self.apply_replica_effects(cell, driver, queue, effects, now, fx);

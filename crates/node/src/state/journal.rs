@@ -39,7 +39,7 @@ use leveret_cluster::replication::stored::Producers;
 use leveret_cluster::replication::{PublishSet, WriteTicket};
 use leveret_engine::QueueId;
 use leveret_engine::queue::storage::checkpoint::ChunkId;
-use leveret_engine::queue::storage::ops::{DiskFootprint, LoggedOp, Op, OpIndex};
+use leveret_engine::queue::storage::ops::{DiskFootprint, EmittedOp, QueueOp, OpIndex};
 use leveret_store::Slot;
 use parking_lot::{Condvar, Mutex};
 
@@ -163,7 +163,7 @@ pub(crate) struct Entry {
 
 pub(crate) enum Content {
     /// The ops of an unreplicated queue.
-    Ops(Vec<LoggedOp>),
+    Ops(Vec<EmittedOp>),
     /// The writes of a replica, with the last log index and the newest ticket that they cover.
     Replica { writes: Vec<ReplicaWrite>, last: OpIndex, ticket: WriteTicket },
 }
@@ -171,18 +171,18 @@ pub(crate) enum Content {
 impl Journal {
     /// Moves a queue's ops to the open group, or discards them if none needs to be stored. The
     /// caller holds the queue's lock.
-    pub(crate) fn append(&self, cell: &Arc<QueueCell>, ops: &mut Vec<LoggedOp>) {
+    pub(crate) fn append(&self, cell: &Arc<QueueCell>, mut ops: Vec<EmittedOp>) {
         let bytes: usize =
-            ops.iter().filter(|it| it.trace != DiskFootprint::None).map(op_size).sum();
+            ops.iter().filter(|it| it.footprint != DiskFootprint::None).map(op_size).sum();
         if bytes == 0 {
-            return ops.clear();
+            return;
         }
         let waker = {
             let mut open = self.open.lock();
             let entry = open.entry(cell, false);
             match open.entries.get_mut(entry).map(|entry| &mut entry.content) {
-                Some(Content::Ops(known)) if known.is_empty() => std::mem::swap(known, ops),
-                Some(Content::Ops(known)) => known.append(ops),
+                Some(Content::Ops(known)) if known.is_empty() => std::mem::swap(known, &mut ops),
+                Some(Content::Ops(known)) => known.append(&mut ops),
                 Some(Content::Replica { .. }) | None => {}
             }
             if !open.staged.is_empty() {
@@ -192,7 +192,6 @@ impl Journal {
             self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
             open.waker_if_due()
         };
-        ops.clear();
         wake(waker);
     }
 
@@ -435,9 +434,9 @@ fn wake(waker: Option<Waker>) {
 }
 
 /// Estimates the size of an op, both in memory and encoded.
-pub(super) fn op_size(logged: &LoggedOp) -> usize {
+pub(super) fn op_size(logged: &EmittedOp) -> usize {
     match &logged.op {
-        Op::Publish { block, .. } => block.memory() + OP_BYTES,
+        QueueOp::Publish { block, .. } => block.memory() + OP_BYTES,
         _ => OP_BYTES,
     }
 }

@@ -18,7 +18,7 @@ use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest};
 use leveret_cluster::wire::routing::{Body, Routing};
 use leveret_engine::command::Change;
-use leveret_engine::{Command, QueueId, QueueMeta, Timestamp, Topology};
+use leveret_engine::{QueueFormat, Command, QueueId, QueueMeta, Timestamp, Topology};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockUpgradableReadGuard};
 
 use super::ids::{is_created_by, node_of_id};
@@ -291,6 +291,12 @@ impl Peers {
     /// stored reasons. That includes a standalone node.
     pub(crate) fn uses_annotations(&self) -> bool {
         self.membership.is_none() || self.feature_level() >= FeatureLevel::V1
+    }
+
+    /// Returns the newest format that queues may write and send.
+    #[inline]
+    pub(crate) fn queue_format(&self) -> QueueFormat {
+        if self.feature_level() >= FeatureLevel::V2 { QueueFormat::V2 } else { QueueFormat::Legacy }
     }
 
     /// Returns a queue's epoch in the cluster metadata; 0 for a transient queue.

@@ -48,7 +48,7 @@ const _: () = assert!(size_of::<QueueCell>() + 16 <= 512);
 
 impl QueueCell {
     fn new(meta: &QueueMeta, is_persistent: bool, clustered: bool, now: Timestamp) -> Self {
-        let mut queue = Queue::new(
+        let mut queue = Queue::create(
             meta.id,
             Arc::clone(&meta.vhost),
             Arc::clone(&meta.name),

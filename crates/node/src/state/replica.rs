@@ -26,8 +26,8 @@ use leveret_cluster::replication::{
     SnapshotRead, Write, WriteKind, WriteTicket,
 };
 use leveret_engine::queue::Queue;
-use leveret_engine::queue::storage::ops::encode::{LoggedChunk, encode_op};
-use leveret_engine::queue::storage::ops::{LoggedOp, OpIndex};
+use leveret_engine::queue::storage::ops::encode::{LoggedChunk, write_op};
+use leveret_engine::queue::storage::ops::{EmittedOp, OpIndex};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{Confirm, ConfirmOutcome, Effects, SeqRange, Timestamp};
 
@@ -465,7 +465,7 @@ impl ReplicaDriver {
     /// Encodes an op of the queue and appends it to the log.
     pub(crate) fn append(
         &mut self,
-        logged: &LoggedOp,
+        logged: &EmittedOp,
         now: Timestamp,
         effects: &mut replication::Effects,
     ) {
@@ -480,7 +480,7 @@ impl ReplicaDriver {
         }
         // Allocate once; growing the buffer would copy it several times.
         let mut bytes = Vec::with_capacity(op_size(logged));
-        encode_op(logged, &mut bytes);
+        write_op(logged, &mut bytes);
         let op = OpBytes { origin: leadership.take_origin(logged.index), bytes: bytes.into() };
         let index = self.log.append(op, now, effects);
         debug_assert_eq!(index, Ok(logged.index), "log index differs from the queue's op index");

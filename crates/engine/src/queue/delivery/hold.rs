@@ -14,7 +14,7 @@ use super::failover::ConsumerWait;
 use crate::drops::DropCause;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::storage::level::Level;
-use crate::queue::{Effects, Op, Queue, seq_range};
+use crate::queue::{Effects, QueueOp, Queue, seq_range};
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use std::ops::Range;
@@ -80,7 +80,7 @@ impl Queue {
         let (ranges, n) = self.seq_ranges(&parts.concat());
         if n > 0 {
             self.stats.acked += n;
-            self.emit(Op::Ack(ranges.into()), fx);
+            self.emit(QueueOp::Ack(ranges.into()), fx);
             // The look-ahead may not have reached these messages.
             self.block_groups_until_durable();
             self.serve_new_head(now, fx);
@@ -101,7 +101,7 @@ impl Queue {
         let (ranges, n) = self.seq_ranges(&parts);
         if n > 0 {
             self.report_drop(DropCause::Purged, n, fx);
-            self.emit(Op::Purge(ranges.into()), fx);
+            self.emit(QueueOp::Purge(ranges.into()), fx);
             self.serve_new_head(now, fx);
         }
         n

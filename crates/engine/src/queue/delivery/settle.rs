@@ -4,7 +4,7 @@ use super::consumers::Consumers;
 use crate::dead_letter::{DeadLetter, DeathCount};
 use crate::ids::{ConsumerId, SeqRange};
 use crate::queue::storage::ops::{AckRanges, ReturnCause, ReturnCounts};
-use crate::queue::{DropReason, Effects, Op, Queue, positions, seq_range};
+use crate::queue::{DropReason, Effects, QueueOp, Queue, positions, seq_range};
 use crate::settings::{DeadLetterStrategy, DelayedRetry, RetryKind};
 use crate::time::Timestamp;
 use std::ops::Range;
@@ -199,7 +199,7 @@ impl Queue {
     fn emit_acks(&mut self, acked: &mut AckRanges, fx: &mut Effects) {
         if !acked.is_empty() {
             self.stats.acked += acked.iter().map(|range| u64::from(range.n)).sum::<u64>();
-            self.emit(Op::Ack(std::mem::take(acked)), fx);
+            self.emit(QueueOp::Ack(std::mem::take(acked)), fx);
         }
     }
 
@@ -244,7 +244,7 @@ impl Queue {
                 if self.settings.counts_deliveries && self.settings.dead_letter.is_some() {
                     // The dead letter's failure count includes this delivery.
                     let range = seq_range(self.levels[at].priority, &part);
-                    self.emit(Op::Return { range, from: ReturnCause::Failure }, fx);
+                    self.emit(QueueOp::Return { range, from: ReturnCause::Failure }, fx);
                 }
                 self.discard(at, part, DropReason::Rejected, fx);
             }
@@ -278,7 +278,7 @@ impl Queue {
         if counts {
             let returned = seq_range(self.levels[at].priority, &range);
             let from = if failed { ReturnCause::Failure } else { ReturnCause::Consumer };
-            self.emit(Op::Return { range: returned, from }, fx);
+            self.emit(QueueOp::Return { range: returned, from }, fx);
         }
         let limit = self.settings.delivery_limit.filter(|_| counts && failed);
         let retry = self

@@ -6,7 +6,7 @@ use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::effects::{Budget, Delivery};
 use crate::queue::storage::level::{Level, Piece};
 use crate::queue::storage::ops::{AckRanges, ReturnCounts};
-use crate::queue::{Effects, Op, Queue, positions, seq_range};
+use crate::queue::{Effects, QueueOp, Queue, positions, seq_range};
 use crate::time::Timestamp;
 use std::ops::Range;
 
@@ -80,7 +80,7 @@ impl Queue {
         }
         // No-ack deliveries are done immediately.
         if !done.is_empty() {
-            self.emit(Op::Ack(done), fx);
+            self.emit(QueueOp::Ack(done), fx);
         }
     }
 
@@ -113,7 +113,7 @@ impl Queue {
         self.stats.got_no_ack += 1;
         self.sample_get_latency(&delivery, now, fx);
         let range = SeqRange { first: delivery.first_seq, n: 1 };
-        self.emit(Op::Ack(AckRanges::from([range])), fx);
+        self.emit(QueueOp::Ack(AckRanges::from([range])), fx);
         Some((delivery, self.ready.n))
     }
 

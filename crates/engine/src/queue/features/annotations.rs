@@ -4,11 +4,9 @@
 use crate::annotation::{Annotation, Reason};
 use crate::ids::Seq;
 use crate::limits::QUEUE_REASON_BYTES_MAX;
-use crate::queue::features::deduplication::SeenKey;
 use crate::queue::storage::annotations::{
-    Annotations, decode_reasons, encode_reason, reason_memory,
-};
-use crate::queue::storage::ops::{DiskFootprint, Op};
+Annotations, reason_memory};
+use crate::queue::storage::ops::{DiskFootprint, QueueOp};
 use crate::queue::{Effects, Queue};
 use crate::time::Timestamp;
 use std::ops::Range;
@@ -46,7 +44,7 @@ impl Queue {
         let others = self.reason_bytes() - before.map_or(0, reason_memory);
         let fits = others + reason_memory(&reason) <= QUEUE_REASON_BYTES_MAX;
         if is_new && fits && self.settings.dead_letter.is_some() {
-            self.emit(Op::Remember(encode_reason(position, &reason).into()), fx);
+            self.emit(QueueOp::Reason { at: position, reason: reason.into() }, fx);
         }
     }
 
@@ -63,19 +61,16 @@ impl Queue {
         (0..self.levels.len()).filter_map(|at| self.annotations(at)).map(Annotations::memory).sum()
     }
 
-    /// Executes an [`Op::Remember`] that holds reasons, and returns its disk footprint.
-    pub(in crate::queue) fn execute_reasons(&mut self, keys: &[SeenKey]) -> DiskFootprint {
-        let mut footprint = DiskFootprint::None;
-        for (position, reason) in decode_reasons(keys) {
-            let Some(at) = self.level_index(position.level()) else { continue };
-            let (level, index) = (&mut self.levels[at], position.index());
-            // A follower with manual sync lacks the older messages.
-            if level.is_live(index) {
-                footprint = footprint.max(level.footprint(index..index + 1));
-                level.marks.get_or_insert_default().annotations.set_reason(index, reason);
-            }
-        }
-        footprint
+    /// Executes [`QueueOp::Reason`], and returns its disk footprint.
+    pub(in crate::queue) fn execute_reason(&mut self, at: Seq, reason: Reason) -> DiskFootprint {
+        let (level, index) = (self.level_index(at.level()), at.index());
+        // A follower with manual sync lacks the older messages.
+        let Some(level) = level.map(|it| &mut self.levels[it]).filter(|it| it.is_live(index))
+        else {
+            return DiskFootprint::None;
+        };
+        level.marks.get_or_insert_default().annotations.set_reason(index, reason);
+        level.footprint(index..index + 1)
     }
 
     /// Whether an annotation delays the next requeue of any message in a range.

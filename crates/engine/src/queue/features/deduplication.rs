@@ -12,7 +12,7 @@ use crate::ids::{Seq, SeqRange};
 use crate::limits::SEEN_KEYS_MAX;
 use crate::queue::effects::confirms_for;
 use crate::queue::effects::{ConfirmOutcome, ConfirmRun, PublishBatch};
-use crate::queue::storage::ops::{Op, OpIndex};
+use crate::queue::storage::ops::{QueueOp, OpIndex};
 use crate::queue::{Effects, Queue};
 use crate::settings::Deduplication;
 use crate::time::Timestamp;
@@ -98,9 +98,9 @@ impl DeduplicationWindow {
     }
 
     /// Notes an op that a follower is about to apply.
-    pub(in crate::queue) fn note_replicated(&mut self, op: &Op) {
+    pub(in crate::queue) fn note_replicated(&mut self, op: &QueueOp) {
         self.unremembered = match op {
-            Op::Publish { first, at, block } => Some((*first, *at, Arc::clone(block))),
+            QueueOp::Publish { first, at, block } => Some((*first, *at, Arc::clone(block))),
             _ => None,
         };
     }
@@ -271,7 +271,7 @@ impl Queue {
         let one = |(at, key): (u32, Key)| SeenKey { at: first.plus(at.into()), key, until };
         let keys: Box<[SeenKey]> = keys.into_iter().map(one).collect();
         if !keys.is_empty() {
-            self.emit(Op::Remember(keys), fx);
+            self.emit(QueueOp::Remember(keys), fx);
         }
     }
 
@@ -304,7 +304,7 @@ impl Queue {
         }
         let keys = seen.next_repeated(after, log.next, log.durable);
         if !keys.is_empty() {
-            self.emit(Op::Remember(keys.into()), fx);
+            self.emit(QueueOp::Remember(keys.into()), fx);
         }
     }
 

@@ -19,7 +19,7 @@ use crate::ids::{QueueId, Seq, SeqRange};
 use crate::limits::{DELAYED_MESSAGES_MAX, DELAYED_RETRY_STEP_MESSAGES};
 use crate::queue::stats::Amount;
 use crate::queue::storage::level::Level;
-use crate::queue::storage::ops::{DropReason, Op};
+use crate::queue::storage::ops::{DropReason, QueueOp};
 use crate::queue::{Effects, Queue, positions, push_seq_ranges, seq_range};
 use crate::record::Record;
 use crate::seq::RangeSet;
@@ -152,11 +152,11 @@ impl Queue {
     ) {
         self.count_deaths(range.end - range.start, reason, fx);
         let range = seq_range(self.levels[at].priority, &range);
-        self.emit(Op::Die { range, reason }, fx);
+        self.emit(QueueOp::Die { range, reason }, fx);
         self.send_dead_letters(fx);
     }
 
-    /// Executes [`Op::Die`].
+    /// Executes [`QueueOp::Die`].
     pub(in crate::queue) fn execute_die(&mut self, range: SeqRange, reason: DropReason) {
         let Some(at) = self.level_index(range.first.level()) else { return };
         for (part, amount) in self.remove_for_parking(at, positions(range)) {
@@ -168,7 +168,7 @@ impl Queue {
         }
     }
 
-    /// Executes [`Op::Delay`].
+    /// Executes [`QueueOp::Delay`].
     pub(in crate::queue) fn execute_delay(&mut self, range: SeqRange, until: Timestamp) {
         let Some(at) = self.level_index(range.first.level()) else { return };
         for (part, amount) in self.remove_for_parking(at, positions(range)) {
@@ -265,7 +265,7 @@ impl Queue {
         }
         let until = expiry_of(level, index).map_or(until, |expiry| expiry.min(until));
         let range = seq_range(level.priority, &(index..index + 1));
-        self.emit(Op::Delay { range, until }, fx);
+        self.emit(QueueOp::Delay { range, until }, fx);
     }
 
     /// Ends the delayed retries in a loaded chunk no later than their messages expire.
@@ -317,7 +317,7 @@ impl Queue {
         let mut first = first;
         for (n, delay) in delays {
             let range = SeqRange { first, n: *n };
-            self.emit(Op::Delay { range, until: now.plus(*delay) }, fx);
+            self.emit(QueueOp::Delay { range, until: now.plus(*delay) }, fx);
             first = range.end();
         }
     }
@@ -378,7 +378,7 @@ impl Queue {
             return false;
         }
         self.report_drop(DropCause::Purged, 1, fx);
-        self.emit(Op::Purge(Box::new([SeqRange { first: position, n: 1 }])), fx);
+        self.emit(QueueOp::Purge(Box::new([SeqRange { first: position, n: 1 }])), fx);
         true
     }
 
@@ -403,7 +403,7 @@ impl Queue {
         let n = ranges.iter().map(|range| u64::from(range.n)).sum();
         if n > 0 {
             self.report_drop(DropCause::Purged, n, fx);
-            self.emit(Op::Purge(ranges.into_boxed_slice()), fx);
+            self.emit(QueueOp::Purge(ranges.into_boxed_slice()), fx);
         }
         n
     }
@@ -424,7 +424,7 @@ impl Queue {
         }
         for (reason, range) in gone {
             self.report_drop(DropCause::DeadLetterUnroutable, range.n.into(), fx);
-            self.emit(Op::Drop { range, reason }, fx);
+            self.emit(QueueOp::Drop { range, reason }, fx);
         }
     }
 

@@ -1,29 +1,9 @@
-//! The annotations of one level's messages, and the stored form of their reasons.
-//!
-//! A reason is stored as a run of deduplication keys that expired at time 0, in an
-//! [`Op::Remember`](super::ops::Op::Remember) and in checkpoints. No real key has that expiry, and
-//! release 0.1.0 can read such a run, so a standalone broker needs no new format.
-//!
-//! ```text
-//! key: its index in the run u8 | the next 15 bytes of the content, padded with zeros
-//! content: summary length u8 | description length u16, little-endian | summary | description
-//! ```
+//! The annotations of one level's messages.
 
 use crate::annotation::Reason;
-use crate::ids::Seq;
-use crate::queue::features::deduplication::SeenKey;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
 use std::ops::Range;
-
-/// The expiry that marks a key as part of a reason.
-const REASON_MARK: Timestamp = Timestamp(0);
-
-/// The bytes of content in one key.
-const PART_BYTES: usize = 15;
-
-/// The bytes of content that hold the two lengths.
-const LENGTHS_BYTES: usize = 3;
 
 /// The memory of a reason besides its texts, in bytes.
 const ENTRY_BYTES: usize = 96;
@@ -106,41 +86,4 @@ impl Annotations {
 /// Returns the approximate memory of a stored reason, in bytes.
 pub(in crate::queue) fn reason_memory(reason: &Reason) -> usize {
     ENTRY_BYTES + reason.summary().len() + reason.description().len()
-}
-
-/// Whether a key is part of a reason instead of a deduplication key.
-pub(in crate::queue) fn is_reason(key: &SeenKey) -> bool {
-    key.until == REASON_MARK
-}
-
-/// Returns the stored form of the reason of the message at `at`.
-pub(in crate::queue) fn encode_reason(at: Seq, reason: &Reason) -> Vec<SeenKey> {
-    let (summary, description) = (reason.summary().as_bytes(), reason.description().as_bytes());
-    // The limits of a reason keep its lengths and the number of keys within their types.
-    let [low, high] = (description.len() as u16).to_le_bytes();
-    let content = [&[summary.len() as u8, low, high][..], summary, description].concat();
-    let to_key = |(index, part): (usize, &[u8])| {
-        let mut key = [0; 1 + PART_BYTES];
-        key[0] = index as u8;
-        key[1..=part.len()].copy_from_slice(part);
-        SeenKey { at, key, until: REASON_MARK }
-    };
-    content.chunks(PART_BYTES).enumerate().map(to_key).collect()
-}
-
-/// Returns the reasons among `keys`. An incomplete run is none: a deduplicating queue of release
-/// 0.1.0 keeps only one key of each position.
-pub(in crate::queue) fn decode_reasons(keys: &[SeenKey]) -> impl Iterator<Item = (Seq, Reason)> {
-    let continues = |one: &SeenKey, next: &SeenKey| {
-        (one.at, one.until) == (next.at, next.until)
-            && one.key[0].checked_add(1) == Some(next.key[0])
-    };
-    keys.chunk_by(continues).filter_map(|run| {
-        let first = run.first().filter(|first| is_reason(first) && first.key[0] == 0)?;
-        let content: Vec<u8> = run.iter().flat_map(|part| &part.key[1..]).copied().collect();
-        let (&[n_summary, low, high], texts) = content.split_first_chunk::<LENGTHS_BYTES>()?;
-        let (summary, rest) = texts.split_at_checked(n_summary.into())?;
-        let description = rest.get(..usize::from(u16::from_le_bytes([low, high])))?;
-        Some((first.at, Reason::new(summary, description)))
-    })
 }

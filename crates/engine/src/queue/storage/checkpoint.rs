@@ -10,41 +10,46 @@
 //!     dead: first position, length, reason u8
 //!     delayed: distance from the previous position, due time
 //!     gone: distance from the end of the previous range, length
-//!   | reasons and deduplication keys: as in ops
+//!   | deduplication keys: as in ops | parts: see `parts`
 //! ```
 //!
 //! Version 1 has a single return count, that of failed deliveries. A level ends after `returns` in
-//! versions 1 and 2, and after `delayed` in version 3.
-//!
-//! A stream stores its segments under `returns`.
+//! versions 1 and 2, and after `delayed` in version 3. Version 4 has no parts; see `legacy`.
 //!
 //! A chunk without an entry is fully live. An entry without live parts marks a chunk for deletion.
 //! The snapshot state for another replica, whose chunk boundaries differ, has no entries and lists
 //! all finished positions under `gone` instead.
 
-use super::annotations::encode_reason;
+pub(crate) mod parts;
+
 pub use super::chunk::{check_chunk, cut_chunk};
 use super::level::Level;
 use super::ops::encode::{LoggedChunk, read_death, read_seen, reason_to_u8, write_seen};
 use super::ops::{DropReason, OpIndex, ReturnCounts};
 use super::slot::{Durability, Slot};
+use crate::format::QueueFormat;
 use crate::ids::Seq;
+use crate::legacy;
+use crate::legacy::queue::FoldedParts;
 use crate::queue::Queue;
 use crate::queue::features::deduplication::SeenKey;
 pub use crate::renamed::checkpoint::*;
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader, put_varint};
+use parts::Parts;
 use std::ops::Range;
 
 /// The format version, stored in the first byte.
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
 /// The oldest version that can be read.
 const VERSION_OLDEST: u8 = 1;
 /// The first version that stores parked messages.
 const VERSION_PARKED: u8 = 3;
 /// The first version that stores finished ranges.
 const VERSION_GONE: u8 = 4;
+/// The first version that stores parts.
+const VERSION_PARTS: u8 = 5;
 
 /// The replica whose chunks an encoded state refers to.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -260,7 +265,15 @@ impl Queue {
 
     fn write_state(&self, last: OpIndex, chunks: ChunkScope, out: &mut Vec<u8>) {
         out.reserve(usize::try_from(self.checkpoint_cost()).unwrap_or_default());
-        out.push(VERSION);
+        let parts = Parts {
+            reasons: self.reasons().map(|(at, reason)| (at, reason.clone())).collect(),
+            segments: self.stream.as_ref().map(|segments| segments.stored(self.offsets().1)),
+        };
+        let (version, mut folded) = match self.format {
+            QueueFormat::Legacy => (legacy::queue::CHECKPOINT_VERSION, legacy::queue::fold(&parts)),
+            QueueFormat::V2 => (VERSION, FoldedParts::default()),
+        };
+        out.push(version);
         put_varint(out, last.0);
         put_varint(out, self.levels.len() as u64);
         for level in &self.levels {
@@ -272,10 +285,8 @@ impl Queue {
                 ChunkScope::Own => write_entries(level, out),
                 ChunkScope::AnyReplica => put_varint(out, 0),
             }
-            let counts = match &self.stream {
-                Some(segments) => segments.entries(level.next()),
-                None => level.marks.iter().flat_map(|marks| marks.all_returns()).collect(),
-            };
+            let returns = || level.marks.iter().flat_map(|marks| marks.all_returns()).collect();
+            let counts: Vec<_> = folded.counts.take().unwrap_or_else(returns);
             put_varint(out, counts.len() as u64);
             let mut before = 0;
             for (position, returns) in counts {
@@ -290,11 +301,12 @@ impl Queue {
                 ChunkScope::AnyReplica => write_gone(level, out),
             }
         }
-        let n_seen = self.dedup.as_ref().map_or(0, |seen| seen.n_keys());
-        // Reasons go first, so that release 0.1.0 replaces them by the keys of the same positions.
-        let reasons: Vec<_> = self.reasons().flat_map(|(at, it)| encode_reason(at, it)).collect();
-        let (n_keys, seen) = (reasons.len() + n_seen, self.dedup.iter().flat_map(|it| it.all()));
-        write_seen(reasons.into_iter().chain(seen), n_keys, out);
+        let n_keys = folded.keys.len() + self.dedup.as_ref().map_or(0, |seen| seen.n_keys());
+        let seen = self.dedup.iter().flat_map(|it| it.all());
+        write_seen(folded.keys.into_iter().chain(seen), n_keys, out);
+        if version >= VERSION_PARTS {
+            parts.write(out);
+        }
     }
 }
 
@@ -393,6 +405,7 @@ pub(in crate::queue) struct State {
     pub(in crate::queue) last: OpIndex,
     pub(in crate::queue) levels: Vec<LevelState>,
     pub(in crate::queue) seen: Vec<SeenKey>,
+    pub(in crate::queue) parts: Parts,
 }
 
 /// Checks that this build can decode the state of a checkpoint.
@@ -418,8 +431,12 @@ pub(in crate::queue) fn read_state(bytes: &[u8]) -> Result<State, Corrupt> {
         }
         levels.push(level);
     }
-    let seen = if version >= VERSION_PARKED { read_seen(&mut reader)? } else { Vec::new() };
-    let state = State { last, levels, seen };
+    let mut seen = if version >= VERSION_PARKED { read_seen(&mut reader)? } else { Vec::new() };
+    let parts = match version {
+        VERSION_PARTS.. => Parts::read(&mut reader)?,
+        _ => legacy::queue::unfold(&mut seen),
+    };
+    let state = State { last, levels, seen, parts };
     if reader.is_at_end() { Ok(state) } else { Err(reader.corrupt("trailing bytes")) }
 }
 

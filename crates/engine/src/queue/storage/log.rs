@@ -5,16 +5,17 @@
 //! *durable* once it survives a crash. The node decides both and reports them through
 //! [`Queue::mark_visible`] and [`Queue::mark_durable`].
 
-use super::annotations::is_reason;
 use super::level::Level;
 use super::ops::{
-    DiskFootprint, DropReason, LogMode, LoggedOp, Op, OpIndex, Persistence, Visibility,
+    DiskFootprint, DropReason, LogMode, EmittedOp, QueueOp, OpIndex, Persistence, Visibility,
 };
 use crate::block::Block;
+use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::effects::{Confirm, ConfirmOutcome};
 use crate::queue::features::expiry::{expired_by, first_expiry};
 use crate::queue::{Effects, Queue, positions};
+use crate::renamed::queue_ops::LoggedOp;
 use crate::time::Timestamp;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -30,6 +31,8 @@ pub(in crate::queue) struct LogState {
     visibility: Visibility,
     /// The number of batches with persistent messages.
     pub(in crate::queue) writes: u64,
+    /// The ops that the node has not taken yet.
+    emitted: Vec<EmittedOp>,
     /// Published batches that may not be delivered until their op is visible.
     hidden: VecDeque<HiddenBatch>,
     /// Publisher confirms that wait for an op to be visible.
@@ -61,6 +64,7 @@ impl LogState {
             persistence,
             visibility,
             writes: 0,
+            emitted: Vec::new(),
             hidden: VecDeque::new(),
             until_visible: VecDeque::new(),
             until_durable: VecDeque::new(),
@@ -109,8 +113,8 @@ impl LogState {
     }
 
     /// Hides the messages of a publish op, if they must wait to be visible.
-    fn hide(&mut self, index: OpIndex, op: &Op) {
-        if let Op::Publish { first, block, .. } = op
+    fn hide(&mut self, index: OpIndex, op: &QueueOp) {
+        if let QueueOp::Publish { first, block, .. } = op
             && self.visibility == Visibility::WhenVisible
         {
             let (priority, end) = (first.level(), first.index() + u64::from(block.len()));
@@ -150,7 +154,9 @@ impl Queue {
             LogMode::Kept { next, keep: persistence, shown: visibility } => {
                 let visibility =
                     if self.is_stream() { Visibility::WhenVisible } else { visibility };
-                self.log.replace(Box::new(LogState::new(next, persistence, visibility)))
+                let emitted = self.take_ops();
+                let log = LogState { emitted, ..LogState::new(next, persistence, visibility) };
+                self.log.replace(Box::new(log))
             }
         };
         if let Some(before) = before {
@@ -161,6 +167,28 @@ impl Queue {
             level.make_visible(level.next());
         }
         self.assign(now, fx);
+    }
+
+    /// Lets the queue write a newer format. It never returns to an older one.
+    #[doc(hidden)]
+    #[inline]
+    pub fn raise_format(&mut self, format: QueueFormat) {
+        self.format = self.format.max(format);
+    }
+
+    /// Returns the ops that were emitted since [`Self::take_ops`], oldest first.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn emitted_ops(&self) -> &[EmittedOp] {
+        self.log.as_ref().map_or(&[], |log| &log.emitted)
+    }
+
+    /// Takes the ops to store and to replicate. The caller logs them before it unlocks the queue.
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_ops(&mut self) -> Vec<EmittedOp> {
+        self.log.as_mut().map(|log| std::mem::take(&mut log.emitted)).unwrap_or_default()
     }
 
     /// Returns the index of the last emitted op, or `None` without a log.
@@ -243,7 +271,7 @@ impl Queue {
     }
 
     /// Executes an op and logs it. Every change to the leader's stored messages goes through here.
-    pub(in crate::queue) fn emit(&mut self, op: Op, fx: &mut Effects) {
+    pub(in crate::queue) fn emit(&mut self, op: QueueOp, fx: &mut Effects) {
         let Some(log) = &mut self.log else {
             if let Some(block) = self.execute(OpIndex::default(), op).0
                 && let Some(mut block) = Arc::into_inner(block)
@@ -257,7 +285,12 @@ impl Queue {
         log.next = OpIndex(index.0 + 1);
         log.hide(index, &op);
         let (_, footprint) = self.execute(index, op.clone());
-        fx.ops.push(LoggedOp { index, op, trace: footprint });
+        let emitted = EmittedOp { index, op, footprint, format: self.format };
+        match &mut self.log {
+            Some(_) if self.has_released_ops => fx.ops.push(LoggedOp::released(emitted)),
+            Some(log) => log.emitted.push(emitted),
+            None => unreachable!("no op removes the log"),
+        }
     }
 
     /// Whether all messages are persisted regardless of `delivery_mode`. A replicated queue
@@ -277,7 +310,8 @@ impl Queue {
 
     /// Applies an op from the leader on a follower. Changes only the stored messages and their
     /// counters. Published messages are hidden until the op is visible.
-    pub fn apply(&mut self, index: OpIndex, op: Op) {
+    #[doc(hidden)]
+    pub fn apply_op(&mut self, index: OpIndex, op: QueueOp) {
         if let Some(log) = &mut self.log {
             log.next = log.next.max(OpIndex(index.0 + 1));
             log.hide(index, &op);
@@ -310,10 +344,10 @@ impl Queue {
 
     /// Executes an op. Returns the published block if it was copied and can be reused, and the op's
     /// disk footprint.
-    fn execute(&mut self, index: OpIndex, op: Op) -> (Option<Arc<Block>>, DiskFootprint) {
+    fn execute(&mut self, index: OpIndex, op: QueueOp) -> (Option<Arc<Block>>, DiskFootprint) {
         let mut footprint = DiskFootprint::None;
         match op {
-            Op::Publish { first, at, block } => {
+            QueueOp::Publish { first, at, block } => {
                 let n = u64::from(block.len() - block.holes());
                 self.stats.published += n;
                 self.ready.n += n;
@@ -339,12 +373,12 @@ impl Queue {
                 }
                 return (copied, footprint);
             }
-            Op::Ack(ranges) => {
+            QueueOp::Ack(ranges) => {
                 for range in ranges {
                     self.stats.finished += self.finish(range, &mut footprint);
                 }
             }
-            Op::Drop { range, reason } => {
+            QueueOp::Drop { range, reason } => {
                 let n = self.finish(range, &mut footprint);
                 *self.dropped_counter(reason) += n;
                 if let Some(segments) =
@@ -353,7 +387,7 @@ impl Queue {
                     segments.truncated(range.end().index());
                 }
             }
-            Op::Return { range, from } => {
+            QueueOp::Return { range, from } => {
                 if let Some(at) = self.level_index(range.first.level()) {
                     let level = &mut self.levels[at];
                     let marks = level.marks.get_or_insert_default();
@@ -361,25 +395,23 @@ impl Queue {
                     footprint = level.footprint(positions(range));
                 }
             }
-            Op::Die { range, reason } => {
+            QueueOp::Die { range, reason } => {
                 footprint = self.footprint(range);
                 self.execute_die(range, reason);
                 self.remove_from_groups(range, footprint);
             }
-            Op::Delay { range, until } => {
+            QueueOp::Delay { range, until } => {
                 footprint = self.footprint(range);
                 self.execute_delay(range, until);
             }
-            Op::Remember(keys) if keys.first().is_some_and(is_reason) => {
-                footprint = self.execute_reasons(&keys);
-            }
-            Op::Remember(keys) => {
+            QueueOp::Reason { at, reason } => footprint = self.execute_reason(at, *reason),
+            QueueOp::Remember(keys) => {
                 footprint = DiskFootprint::Log;
                 if let Some(seen) = &mut self.dedup {
                     seen.remember_all(index, &keys);
                 }
             }
-            Op::Purge(ranges) => {
+            QueueOp::Purge(ranges) => {
                 for range in ranges {
                     let n = self.finish(range, &mut footprint);
                     self.discarded.get_or_insert_default().purged += n;

@@ -6,8 +6,10 @@
 
 pub mod encode;
 
+use crate::annotation::Reason;
 use crate::block::Block;
 use crate::dead_letter::DeathReason;
+use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::features::deduplication::SeenKey;
 use crate::time::Timestamp;
@@ -26,9 +28,10 @@ pub struct OpIndex(pub u64);
 /// The ranges of an ack. The usual single range needs no allocation.
 pub type AckRanges = SmallVec<[SeqRange; 1]>;
 
-/// A durable change to a queue.
+/// A durable change to a queue. A new variant needs a new [`QueueFormat`].
+#[doc(hidden)]
 #[derive(Clone, Debug)]
-pub enum Op {
+pub enum QueueOp {
     /// Appends all records of a block to one priority level, starting at `first`.
     Publish {
         /// The position of the first record.
@@ -68,11 +71,17 @@ pub enum Op {
         /// The due time.
         until: Timestamp,
     },
-    /// Adds keys to the deduplication window. Keys that expire at time 0 instead encode the
-    /// [`Reason`](crate::Reason) of the message at their position.
+    /// Adds keys to the deduplication window.
     Remember(Box<[SeenKey]>),
     /// Removes purged messages or cancelled delayed messages.
     Purge(Box<[SeqRange]>),
+    /// Sets a consumer's reason for a message, which its dead letter will show.
+    Reason {
+        /// The message.
+        at: Seq,
+        /// The reason, which replaces an earlier one.
+        reason: Box<Reason>,
+    },
 }
 
 /// Why a delivery was returned to the queue.
@@ -138,14 +147,17 @@ impl DropReason {
 }
 
 /// An op that a queue emitted, to be stored and replicated.
+#[doc(hidden)]
 #[derive(Clone, Debug)]
-pub struct LoggedOp {
+pub struct EmittedOp {
     /// The op's index in the log.
     pub index: OpIndex,
     /// The change.
-    pub op: Op,
+    pub op: QueueOp,
     /// The on-disk footprint of the op's messages, which decides whether the op must be written.
-    pub trace: DiskFootprint,
+    pub footprint: DiskFootprint,
+    /// The format in which the op is encoded.
+    pub format: QueueFormat,
 }
 
 /// Where the messages of an op are, or will be, on disk.

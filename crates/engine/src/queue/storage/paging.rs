@@ -7,7 +7,7 @@ use super::checkpoint::{Checkpoint, ChunkId};
 use super::level::Finished;
 use super::ops::DropReason;
 use crate::block::Block;
-use crate::queue::{Effects, Op, Queue, positions, seq_range};
+use crate::queue::{Effects, QueueOp, Queue, positions, seq_range};
 use crate::settings::DeadLetterStrategy;
 use crate::time::Timestamp;
 use bytes::Bytes;
@@ -451,7 +451,7 @@ impl Queue {
         }
         self.dead_letter(at, range.clone(), reason, fx);
         let range = seq_range(self.levels[at].priority, &range);
-        self.emit(Op::Drop { range, reason }, fx);
+        self.emit(QueueOp::Drop { range, reason }, fx);
     }
 
     /// Whether dead letters are parked until their targets confirm them. Besides on request, a

@@ -3,14 +3,15 @@
 //! Recovery does not read chunks. Their descriptors give the message counts, and the checkpoint
 //! lists which messages are still live.
 
-use super::annotations::{decode_reasons, is_reason};
+use super::checkpoint::parts::{Parts, StoredSegments};
 use super::checkpoint::{ChunkId, ChunkMeta, Entry, State, read_state};
 use super::chunk::{CHUNK_BYTES_MIN, ChunkRef, ChunkState, nominal_bytes};
 use super::level::Level;
 use super::marks::Marks;
-use super::ops::{LogMode, Op, OpIndex};
+use super::ops::{LogMode, QueueOp, OpIndex};
 use super::slot::{Durability, Slot};
 use super::usage::ChunkUsage;
+use crate::annotation::Reason;
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::features::deduplication::SeenKey;
@@ -41,6 +42,8 @@ pub struct Recovery {
     delivered: Option<Vec<SeqRange>>,
     /// The replayed publishes, if the queue is a stream.
     batches: Vec<Batch>,
+    /// The segments, if the checkpoint has a part for them.
+    segments: Option<StoredSegments>,
 }
 
 #[derive(Debug)]
@@ -70,8 +73,10 @@ impl Recovery {
     ///
     /// If it is corrupt or has an unknown version.
     pub fn add_checkpoint(&mut self, state: &[u8]) -> Result<(), Corrupt> {
-        let State { last, levels, seen } = read_state(state)?;
-        self.add_keys(&seen);
+        let State { last, levels, seen, parts: Parts { reasons, segments } } = read_state(state)?;
+        self.seen.extend(seen);
+        self.segments = segments;
+        reasons.into_iter().for_each(|(at, reason)| self.set_reason(at, reason));
         self.checkpoint_op = last;
         self.last = self.last.max(last);
         self.has_checkpoint = true;
@@ -133,33 +138,39 @@ impl Recovery {
     }
 
     /// Replays an op from a commit record.
-    pub fn replay(&mut self, index: OpIndex, op: Op) {
+    #[doc(hidden)]
+    pub fn replay_op(&mut self, index: OpIndex, op: QueueOp) {
         self.last = self.last.max(index);
         match op {
-            Op::Publish { first, at, block } => self.publish(index, first, at, &block),
-            Op::Ack(ranges) => ranges.into_iter().for_each(|range| self.done(range)),
-            Op::Purge(ranges) => ranges.into_iter().for_each(|range| self.done(range)),
-            Op::Drop { range, .. } => self.done(range),
-            Op::Return { range, from } => {
+            QueueOp::Publish { first, at, block } => self.publish(index, first, at, &block),
+            QueueOp::Ack(ranges) => ranges.into_iter().for_each(|range| self.done(range)),
+            QueueOp::Purge(ranges) => ranges.into_iter().for_each(|range| self.done(range)),
+            QueueOp::Drop { range, .. } => self.done(range),
+            QueueOp::Return { range, from } => {
                 if let Some(marks) = self.marks_for(index, range) {
                     marks.count_return(positions(range), from);
                 }
             }
-            Op::Remember(keys) if index > self.checkpoint_op => {
+            QueueOp::Remember(keys) if index > self.checkpoint_op => {
                 // A key keeps its position even if its message was never written.
                 for key in &keys {
                     let level = self.level(key.at.level());
                     level.next = level.next.max(key.at.index() + 1);
                 }
-                self.add_keys(&keys);
+                self.seen.extend(keys);
             }
-            Op::Remember(_) => {}
-            Op::Die { range, reason } => {
+            QueueOp::Remember(_) => {}
+            QueueOp::Reason { at, reason } => {
+                if let Some(marks) = self.marks_for(index, SeqRange { first: at, n: 1 }) {
+                    marks.annotations.set_reason(at.index(), *reason);
+                }
+            }
+            QueueOp::Die { range, reason } => {
                 if let Some(marks) = self.marks_for(index, range) {
                     marks.park_dead(positions(range), reason);
                 }
             }
-            Op::Delay { range, until } => {
+            QueueOp::Delay { range, until } => {
                 if let Some(marks) = self.marks_for(index, range) {
                     marks.park_until(positions(range), until);
                 }
@@ -184,13 +195,9 @@ impl Recovery {
         OpIndex(self.last.0 + 1)
     }
 
-    /// Adds deduplication keys, and the reasons that are stored among them.
-    fn add_keys(&mut self, keys: &[SeenKey]) {
-        self.seen.extend(keys.iter().filter(|key| !is_reason(key)));
-        for (position, reason) in decode_reasons(keys) {
-            let marks = self.level(position.level()).level.marks.get_or_insert_default();
-            marks.annotations.set_reason(position.index(), reason);
-        }
+    fn set_reason(&mut self, at: Seq, reason: Reason) {
+        let marks = self.level(at.level()).level.marks.get_or_insert_default();
+        marks.annotations.set_reason(at.index(), reason);
     }
 
     fn publish(&mut self, index: OpIndex, first: Seq, at: Timestamp, block: &Arc<Block>) {
@@ -330,7 +337,7 @@ impl Queue {
         }
         self.recover_seen(&recovery.seen);
         self.rebuild_parked();
-        self.recover_segments(&recovery.batches, now);
+        self.recover_segments(recovery.segments, &recovery.batches, now);
         self.truncate(now, fx);
         self.send_dead_letters(fx);
         self.drop_excess(fx);

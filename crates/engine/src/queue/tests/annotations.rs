@@ -6,7 +6,7 @@ use crate::annotation::{Annotation, Reason};
 use crate::ids::{Seq, SeqRange};
 use crate::limits::{DESCRIPTION_BYTES_MAX, QUEUE_REASON_BYTES_MAX, REASON_BYTES_MAX};
 use crate::queue::effects::Effects;
-use crate::queue::storage::annotations::{decode_reasons, encode_reason, reason_memory};
+use crate::queue::storage::annotations::reason_memory;
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::queue::{Settle, Settlement};
 use crate::settings::{
@@ -52,15 +52,6 @@ fn longest() -> Reason {
 }
 
 #[test]
-fn stored_form_round_trips_and_a_part_of_it_is_no_reason() {
-    let reasons = [(Seq(1), longest()), (Seq(2), Reason::default()), (Seq(2), longest())];
-    let keys: Vec<_> = reasons.iter().flat_map(|(at, it)| encode_reason(*at, it)).collect();
-    assert_eq!(Vec::from_iter(decode_reasons(&keys)), reasons);
-    let one = encode_reason(Seq(1), &longest());
-    assert_eq!(decode_reasons(&one[1..]).count() + decode_reasons(&one[..9]).count(), 0);
-}
-
-#[test]
 fn parked_dead_letters_keep_their_reasons_through_a_restart() {
     for has_checkpoint in [false, true] {
         let mut bench = delivered(4, |settings| {
@@ -72,7 +63,7 @@ fn parked_dead_letters_keep_their_reasons_through_a_restart() {
         explain(&mut bench, 1, "too late");
         assert_eq!(dead_letters(&mut bench), ["0", "1: bad", "2", "3"]);
         let mut disk = Disk::default();
-        disk.emitted(&mut bench.fx.ops);
+        disk.emitted(bench.queue.take_ops());
         if has_checkpoint {
             disk.checkpoint(bench.queue.checkpoint(OpIndex(u64::MAX)));
         }

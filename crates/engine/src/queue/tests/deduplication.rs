@@ -79,7 +79,7 @@ impl Deduplicating {
     }
 
     fn restart(&mut self, checkpoint: bool) {
-        self.disk.emitted(&mut self.bench.fx.ops);
+        self.disk.emitted(self.bench.queue.take_ops());
         if checkpoint {
             let checkpoint = self.bench.queue.checkpoint(OpIndex(u64::MAX));
             self.disk.checkpoint(checkpoint);

@@ -8,8 +8,8 @@ use crate::queue::effects::Effects;
 use crate::queue::storage::checkpoint::{
     Checkpoint, ChunkBytes, ChunkId, ChunkLocation, ChunkMeta,
 };
-use crate::queue::storage::ops::encode::{LoggedChunk, decode_ops, encode_ops};
-use crate::queue::storage::ops::{LogMode, LoggedOp, OpIndex, Persistence, Visibility};
+use crate::queue::storage::ops::encode::{LoggedChunk, read_ops, write_group};
+use crate::queue::storage::ops::{LogMode, EmittedOp, OpIndex, Persistence, Visibility};
 use crate::queue::storage::recovery::Recovery;
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
     /// Ops that are emitted and not yet written.
-    open: Vec<LoggedOp>,
+    open: Vec<EmittedOp>,
     /// Checkpoints that go into the next batch.
     waiting: Vec<Checkpoint>,
     gcn: u64,
@@ -34,8 +34,8 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    pub(super) fn emitted(&mut self, ops: &mut Vec<LoggedOp>) {
-        self.open.append(ops);
+    pub(super) fn emitted(&mut self, ops: Vec<EmittedOp>) {
+        self.open.extend(ops);
     }
 
     pub(super) fn checkpoint(&mut self, checkpoint: Checkpoint) {
@@ -46,7 +46,7 @@ impl Disk {
     pub(super) fn seal(&mut self) -> (Vec<u64>, u64) {
         self.gcn += 1;
         let mut bytes = Vec::new();
-        let logged_chunks = encode_ops(&self.open, &mut bytes);
+        let logged_chunks = write_group(&self.open, &mut bytes);
         self.logged_chunks.extend(logged_chunks.into_iter().map(|block| (block, self.gcn)));
         let last = self.open.last().map(|logged| logged.index);
         self.open.clear();
@@ -110,9 +110,9 @@ impl Disk {
             recovery.add_chunk(id, &self.chunks[&id].0);
         }
         for (_, bytes) in self.records.values() {
-            for op in decode_ops(bytes) {
+            for op in read_ops(bytes) {
                 let (index, op) = op.unwrap();
-                recovery.replay(index, op);
+                recovery.replay_op(index, op);
             }
         }
         recovery

@@ -9,7 +9,7 @@ use crate::limits::{
 };
 use crate::queue::effects::PublishBatch;
 use crate::queue::features::parked::{LetterAnswer, LetterTarget};
-use crate::queue::storage::ops::{LogMode, Op, OpIndex, Persistence, Visibility};
+use crate::queue::storage::ops::{LogMode, QueueOp, OpIndex, Persistence, Visibility};
 use crate::record::{Body, NewRecord};
 use crate::settings::QueueSettings;
 use leveret_codec::{Change, PropertyChanges, TableWriter, rewrite};
@@ -66,7 +66,7 @@ impl Exchange {
     }
 
     fn page_out_all(&mut self) {
-        self.disk.emitted(&mut self.bench.fx.ops);
+        self.disk.emitted(self.bench.queue.take_ops());
         self.disk.checkpoint(self.bench.queue.checkpoint(OpIndex(u64::MAX)));
         self.disk.seal_for(&mut self.bench.queue);
         self.bench.queue.page_out(usize::MAX);
@@ -281,7 +281,7 @@ fn purge_logs_runs_of_delayed_messages_and_spares_those_on_their_way() {
     exchange.pass(1);
     let Bench { queue, fx, .. } = &mut exchange.bench;
     assert_eq!(queue.purge(fx), 999);
-    let Op::Purge(ranges) = &fx.ops.last().unwrap().op else { panic!("no purge") };
+    let QueueOp::Purge(ranges) = &queue.emitted_ops().last().unwrap().op else { panic!("no purge") };
     assert_eq!(ranges.len(), 2);
     assert_eq!((exchange.n_delayed(), exchange.bench.queue.counts().delayed_bytes), (1, 8));
     exchange.pass(1000);

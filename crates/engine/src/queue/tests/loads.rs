@@ -116,7 +116,7 @@ impl Harness {
             }
         }
         self.requested.append(&mut self.fx.loads);
-        self.disk.emitted(&mut self.fx.ops);
+        self.disk.emitted(self.queue.take_ops());
         let requested: BTreeSet<_> = self.requested.iter().collect();
         assert_eq!(requested.len(), self.requested.len(), "chunk requested twice");
         for dead in self.fx.dead_letters.drain(..) {

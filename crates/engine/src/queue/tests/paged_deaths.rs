@@ -18,7 +18,7 @@ fn durable() -> Bench {
 
 fn page_out_all(bench: &mut Bench) -> Disk {
     let mut disk = Disk::default();
-    disk.emitted(&mut bench.fx.ops);
+    disk.emitted(bench.queue.take_ops());
     disk.checkpoint(bench.queue.checkpoint(OpIndex(u64::MAX)));
     disk.seal_for(&mut bench.queue);
     bench.queue.page_out(usize::MAX);
@@ -96,7 +96,7 @@ fn sparse_chunks_of_dead_letters_are_read_once_for_their_rewrite() {
     (0..2).for_each(|_| _ = queue.survey_disk());
     assert!(queue.load_sparse_chunks(&mut { u64::MAX }, &mut fx.loads));
     disk.answer_loads(queue, *now, fx);
-    disk.emitted(&mut fx.ops);
+    disk.emitted(queue.take_ops());
     disk.checkpoint(queue.rewrite_sparse_chunks(&mut { u64::MAX }).unwrap());
     disk.seal_for(queue);
     assert!(!queue.load_sparse_chunks(&mut { u64::MAX }, &mut fx.loads));

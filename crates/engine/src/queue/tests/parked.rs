@@ -36,19 +36,19 @@ impl Fixture {
     }
 
     fn seal(&mut self) {
-        self.disk.emitted(&mut self.bench.fx.ops);
+        self.disk.emitted(self.bench.queue.take_ops());
         self.disk.seal_for(&mut self.bench.queue);
     }
 
     fn checkpoint(&mut self) {
-        self.disk.emitted(&mut self.bench.fx.ops);
+        self.disk.emitted(self.bench.queue.take_ops());
         let checkpoint = self.bench.queue.checkpoint(OpIndex(u64::MAX));
         self.disk.checkpoint(checkpoint);
         self.seal();
     }
 
     fn page_out_all(&mut self) {
-        self.disk.emitted(&mut self.bench.fx.ops);
+        self.disk.emitted(self.bench.queue.take_ops());
         if let Some(checkpoint) = self.bench.queue.page_out(usize::MAX).checkpoint {
             self.disk.checkpoint(checkpoint);
         }
@@ -276,8 +276,8 @@ fn follower_parks_the_same_dead_letters() {
     queue.answer(dead_letters[2].0, true);
     let mut follower = super::support::queue(queue.bench.queue.settings().clone());
     follower.set_delivery_enabled(false, Timestamp(0), &mut Effects::default());
-    for logged in queue.bench.fx.ops.drain(..) {
-        follower.apply(logged.index, logged.op);
+    for logged in queue.bench.queue.take_ops() {
+        follower.apply_op(logged.index, logged.op);
     }
     assert_eq!(follower.counts().dead, 7);
     let mut fx = Effects::default();
@@ -443,7 +443,7 @@ fn new_leader_parks_a_message_whose_delay_was_not_replicated() {
     let block = std::sync::Arc::new(batch(&drafts(1..3)).block);
     bench
         .queue
-        .apply(OpIndex(1), crate::queue::Op::Publish { first: Seq(0), at: bench.now, block });
+        .apply_op(OpIndex(1), crate::queue::QueueOp::Publish { first: Seq(0), at: bench.now, block });
     bench.queue.become_leader(OpIndex(1), bench.now, &mut bench.fx);
     assert_eq!((bench.ready(), bench.queue.counts().delayed), (0, 2));
 }

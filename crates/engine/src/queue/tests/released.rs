@@ -167,7 +167,7 @@ fn group_commits_and_packed_blocks_keep_their_released_bytes() {
 fn queue_with_every_state() -> Bench {
     let retry =
         DelayedRetry { kind: RetryKind::Failed, min: 100, max: 100, multiplier: 0, jitter: 0 };
-    let mut bench = Bench::new(QueueSettings {
+    let mut bench = Bench::released(QueueSettings {
         durable: true,
         max_priority: Some(1),
         counts_deliveries: true,

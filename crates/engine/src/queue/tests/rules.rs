@@ -6,7 +6,7 @@ use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::effects::{Budget, ConfirmOutcome, DeleteCause, Effects};
-use crate::queue::storage::ops::{LogMode, Op, OpIndex, Persistence, ReturnCounts, Visibility};
+use crate::queue::storage::ops::{LogMode, QueueOp, OpIndex, Persistence, ReturnCounts, Visibility};
 use crate::queue::{Settle, Settlement};
 use crate::settings::{Overflow, QueueSettings};
 use crate::time::Timestamp;
@@ -717,7 +717,7 @@ fn rebuilt_queue_continues_at_its_stored_position() {
     bench.publish(1..4);
     let block = Arc::new(batch(&drafts(7..9)).block);
     let first = Seq::new(0, 10);
-    bench.queue.apply(OpIndex(1), Op::Publish { first, at: bench.now, block });
+    bench.queue.apply_op(OpIndex(1), QueueOp::Publish { first, at: bench.now, block });
     bench.queue.skip_to(Seq::new(0, 20));
     bench.queue.mark_all_redelivered();
     bench.publish(9..10);
@@ -748,7 +748,7 @@ fn ops_that_overlap_count_once() {
     bench.publish(1..8);
     for (first, n) in [(2, 2), (5, 1), (1, 5)] {
         let range = SeqRange { first: Seq(first), n };
-        bench.queue.apply(OpIndex(1), Op::Ack([range].into()));
+        bench.queue.apply_op(OpIndex(1), QueueOp::Ack([range].into()));
     }
     assert_eq!((bench.ready(), bench.queue.stats().finished), (2, 5));
     assert_eq!(bench.queue.counts().ready_bytes, 16);

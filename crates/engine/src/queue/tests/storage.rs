@@ -6,7 +6,7 @@ use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::effects::{Budget, Effects};
 use crate::queue::storage::checkpoint::{ChunkId, ChunkMeta, State, read_state};
 use crate::queue::storage::ops::{
-    DropReason, LogMode, Op, OpIndex, Persistence, ReturnCounts, Visibility,
+    DropReason, LogMode, QueueOp, OpIndex, Persistence, ReturnCounts, Visibility,
 };
 use crate::queue::storage::recovery::Recovery;
 use crate::queue::{Queue, Settle, Settlement};
@@ -38,19 +38,19 @@ impl Durable {
     }
 
     fn seal(&mut self) {
-        self.disk.emitted(&mut self.bench.fx.ops);
+        self.disk.emitted(self.bench.queue.take_ops());
         self.disk.seal_for(&mut self.bench.queue);
     }
 
     fn checkpoint(&mut self) {
-        self.disk.emitted(&mut self.bench.fx.ops);
+        self.disk.emitted(self.bench.queue.take_ops());
         let checkpoint = self.bench.queue.checkpoint(EVERYTHING);
         self.disk.checkpoint(checkpoint);
         self.seal();
     }
 
     fn page_out(&mut self, bytes: usize) {
-        self.disk.emitted(&mut self.bench.fx.ops);
+        self.disk.emitted(self.bench.queue.take_ops());
         if let Some(checkpoint) = self.bench.queue.page_out(bytes).checkpoint {
             self.disk.checkpoint(checkpoint);
         }
@@ -202,7 +202,7 @@ fn young_messages_stay_out_of_chunks() {
     let old = durable.bench.queue.last_op().unwrap();
     // Large enough for a block of its own.
     durable.bench.publish_drafts(&[Draft { id: 3, len: 4090, ..Draft::default() }]);
-    durable.disk.emitted(&mut durable.bench.fx.ops);
+    durable.disk.emitted(durable.bench.queue.take_ops());
     let checkpoint = durable.bench.queue.checkpoint(old);
     assert_eq!((checkpoint.chunks.len(), checkpoint.retires), (1, old));
     durable.disk.checkpoint(checkpoint);
@@ -218,7 +218,7 @@ fn checkpoint_retires_everything_when_nothing_is_left() {
     durable.bench.publish(1..9);
     durable.seal();
     assert_eq!(durable.consume_all().len(), 8);
-    durable.disk.emitted(&mut durable.bench.fx.ops);
+    durable.disk.emitted(durable.bench.queue.take_ops());
     let checkpoint = durable.bench.queue.checkpoint(OpIndex(0));
     assert_eq!(Some(checkpoint.retires), durable.bench.queue.last_op());
     assert!(checkpoint.chunks.is_empty() && checkpoint.state.len() < 16);
@@ -562,9 +562,9 @@ proptest! {
         }
         for ((first, n), index) in acks.into_iter().zip(1..) {
             let range = SeqRange { first: Seq(first), n };
-            recovery.replay(OpIndex(index), Op::Drop { range, reason: DropReason::Lost });
+            recovery.replay(OpIndex(index), QueueOp::Drop { range, reason: DropReason::Lost });
             let block = std::sync::Arc::new(batch(&drafts(1..4)).block);
-            let op = Op::Publish { first: Seq(first), at: Timestamp(1), block };
+            let op = QueueOp::Publish { first: Seq(first), at: Timestamp(1), block };
             recovery.replay(OpIndex(index), op);
         }
         let mut queue: Queue = queue(QueueSettings::default());

@@ -45,7 +45,7 @@ impl Bench {
 
     /// Writes all emitted ops and marks them durable.
     fn sync(&mut self) {
-        self.disk.emitted(&mut self.fx.ops);
+        self.disk.emitted(self.queue.take_ops());
         self.disk.seal_for(&mut self.queue);
         if let Some(last) = self.queue.last_op() {
             self.queue.mark_durable(last, self.now, &mut self.fx);
@@ -53,14 +53,14 @@ impl Bench {
     }
 
     fn checkpoint(&mut self) {
-        self.disk.emitted(&mut self.fx.ops);
+        self.disk.emitted(self.queue.take_ops());
         let checkpoint = self.queue.checkpoint(OpIndex(u64::MAX));
         self.disk.checkpoint(checkpoint);
         self.sync();
     }
 
     fn page_out_all(&mut self) {
-        self.disk.emitted(&mut self.fx.ops);
+        self.disk.emitted(self.queue.take_ops());
         if let Some(checkpoint) = self.queue.page_out(usize::MAX).checkpoint {
             self.disk.checkpoint(checkpoint);
         }

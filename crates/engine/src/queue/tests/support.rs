@@ -2,6 +2,7 @@
 
 use crate::annotation::REASON_HEADER;
 use crate::block::Block;
+use crate::format::QueueFormat;
 use crate::ids::{ChannelKey, ConnectionId, ConsumerId, QueueId, Seq, SeqRange};
 use crate::queue::Queue;
 use crate::queue::delivery::consumers::{ConsumerSpec, HandOver};
@@ -16,7 +17,13 @@ use bytes::Bytes;
 pub(super) const ALL: Budget = Budget { records: u32::MAX, bytes: u32::MAX };
 
 pub(super) fn queue(settings: QueueSettings) -> Queue {
-    Queue::new(QueueId(1), "/".into(), "q".into(), settings, Timestamp(1000))
+    queue_in(QueueFormat::V2, settings)
+}
+
+pub(super) fn queue_in(format: QueueFormat, settings: QueueSettings) -> Queue {
+    let mut queue = Queue::create(QueueId(1), "/".into(), "q".into(), settings, Timestamp(1000));
+    queue.raise_format(format);
+    queue
 }
 
 pub(super) const GROUP_HEADER: &str = "g";
@@ -130,6 +137,13 @@ pub(super) struct Bench {
 impl Bench {
     pub(super) fn new(settings: QueueSettings) -> Self {
         Self { queue: queue(settings), now: Timestamp(1000), fx: Effects::default() }
+    }
+
+    /// Returns a queue of the released API, which writes the released formats.
+    pub(super) fn released(settings: QueueSettings) -> Self {
+        let now = Timestamp(1000);
+        let queue = Queue::new(QueueId(1), "/".into(), "q".into(), settings, now);
+        Self { queue, now, fx: Effects::default() }
     }
 
     pub(super) fn publish(&mut self, ids: std::ops::Range<u64>) {

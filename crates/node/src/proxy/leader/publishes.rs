@@ -9,7 +9,7 @@ use std::sync::Arc;
 use leveret_cluster::ids::{NodeId, ProducerId};
 use leveret_cluster::replication::PublishRange;
 use leveret_cluster::wire::proxy::ProxyEvent;
-use leveret_engine::queue::storage::ops::Op;
+use leveret_engine::queue::storage::ops::QueueOp;
 use leveret_engine::settings::QueueSettings;
 use leveret_engine::{
     Block, ConfirmOutcome, ConfirmRun, Effects, PublishBatch, Queue, QueueId, Timestamp,
@@ -120,7 +120,7 @@ impl PublishReceiver {
                         let part = part_of(&mut block, first, &numbers);
                         publish_numbered(queue, &cell, (producer, numbers.start), part, now, fx);
                     }
-                    self.remote.positions().store_position(&cell, producer, fx);
+                    self.remote.positions().store_position(&cell, producer, queue, fx);
                     Receipt::Accepted(answers)
                 }
                 Err(Gap) => Receipt::Gap,
@@ -217,7 +217,7 @@ fn publish_run(
     let (n, channel) = (block.len(), producer_channel(producer));
     let confirm = ConfirmRun { first_record: 0, n, channel, first_tag: first };
     let incoming = PublishBatch { block, confirms: SmallVec::from_iter([confirm]) };
-    let (ops, settled) = (fx.ops.len(), fx.settled.len());
+    let (ops, settled) = (queue.emitted_ops().len(), fx.settled.len());
     queue.publish(incoming, now, fx);
     let mut driver = cell.replica.lock();
     let Some(driver) = driver.as_mut() else { return };
@@ -230,8 +230,8 @@ fn publish_run(
         })
     };
     let mut number = first;
-    for logged in &fx.ops[ops..] {
-        if let Op::Publish { block, .. } = &logged.op {
+    for logged in &queue.emitted_ops()[ops..] {
+        if let QueueOp::Publish { block, .. } = &logged.op {
             while is_rejected(number) {
                 number += 1;
             }

@@ -13,9 +13,9 @@ use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::rare::Rare;
 use leveret_cluster::replication::PublishSet;
 use leveret_cluster::replication::stored::Producers;
-use leveret_engine::queue::storage::ops::{DiskFootprint, Op};
+use leveret_engine::queue::storage::ops::{DiskFootprint, QueueOp};
 use leveret_engine::seq::RangeSet;
-use leveret_engine::{ConfirmOutcome, Effects, QueueId};
+use leveret_engine::{ConfirmOutcome, Effects, Queue, QueueId};
 
 use super::{ProducerProgress, ProducerTable};
 use crate::state::{NodeState, Peers, QueueCell, node_of_id, producer_channel};
@@ -65,9 +65,9 @@ impl ProducerPositions {
         })
     }
 
-    /// Stages a producer's new position in the same commit record as the publish ops in `fx`. The
-    /// caller holds the queue's lock.
-    pub(crate) fn store_position(&self, cell: &QueueCell, producer: ProducerId, fx: &Effects) {
+    /// Stages a producer's new position in the same commit record as the publish ops that
+    /// `queue` has emitted.
+    pub(crate) fn store_position(&self, cell: &QueueCell, producer: ProducerId, queue: &Queue, fx: &Effects) {
         if cell.replica.is_present() || cell.persistence.is_none() {
             return;
         }
@@ -79,10 +79,10 @@ impl ProducerPositions {
         for refused in answers.filter(|it| it.outcome == ConfirmOutcome::Rejected) {
             progress.refused.insert(refused.first_tag..refused.first_tag + u64::from(refused.n));
         }
-        let is_persistent = fx
-            .ops
+        let is_persistent = queue
+            .emitted_ops()
             .iter()
-            .any(|it| matches!(it.op, Op::Publish { .. }) && it.trace != DiskFootprint::None);
+            .any(|it| matches!(it.op, QueueOp::Publish { .. }) && it.footprint != DiskFootprint::None);
         if is_persistent
             && self.stores_position_of(producer)
             && !Regression::ForgetsPositions.is_planted()

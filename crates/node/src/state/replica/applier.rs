@@ -6,8 +6,8 @@ use leveret_cluster::ids::Position;
 use leveret_cluster::replication::{Entry, OpLog, Payload};
 use leveret_engine::Corrupt;
 use leveret_engine::queue::Queue;
-use leveret_engine::queue::storage::ops::encode::{LoggedChunk, decode_ops};
-use leveret_engine::queue::storage::ops::{Op, OpIndex};
+use leveret_engine::queue::storage::ops::encode::{LoggedChunk, read_ops};
+use leveret_engine::queue::storage::ops::{QueueOp, OpIndex};
 use smallvec::SmallVec;
 
 /// Applies entries, and tells the queue which commit records hold their blocks.
@@ -40,7 +40,7 @@ impl EntryApplier {
                 return;
             };
             for (index, op) in ops {
-                queue.apply(index, op);
+                queue.apply_op(index, op);
             }
             queue.skip_op(index);
             *applied = index;
@@ -66,10 +66,10 @@ impl EntryApplier {
 }
 
 /// Decodes the ops of a log entry.
-pub(crate) fn decode_entry_ops(entry: &Entry) -> Result<SmallVec<[(OpIndex, Op); 1]>, Corrupt> {
+pub(crate) fn decode_entry_ops(entry: &Entry) -> Result<SmallVec<[(OpIndex, QueueOp); 1]>, Corrupt> {
     let bytes: &[u8] = match &entry.payload {
         Payload::Op(op) => &op.bytes,
         Payload::EpochStart | Payload::SessionEnd(_) => &[],
     };
-    decode_ops(bytes).collect()
+    read_ops(bytes).collect()
 }

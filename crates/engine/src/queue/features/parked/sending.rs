@@ -16,7 +16,7 @@ use crate::dead_letter::DeadLetter;
 use crate::exchange::delay::DueMessage;
 use crate::ids::{QueueId, Seq, SeqRange};
 use crate::limits::DEAD_LETTERS_SENT_MAX;
-use crate::queue::storage::ops::{DropReason, Op};
+use crate::queue::storage::ops::{DropReason, QueueOp};
 use crate::queue::{Effects, Queue};
 use crate::settings::DeadLetterTarget;
 use crate::time::Timestamp;
@@ -127,7 +127,7 @@ impl Queue {
             self.report_drop(cause, 1, fx);
         }
         self.count_confirmed_dead_letter(reason, fx);
-        self.emit(Op::Drop { range: SeqRange { first: position, n: 1 }, reason }, fx);
+        self.emit(QueueOp::Drop { range: SeqRange { first: position, n: 1 }, reason }, fx);
     }
 
     /// Returns the reason with which a parked message will leave the queue.

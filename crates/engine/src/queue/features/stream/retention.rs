@@ -7,7 +7,7 @@
 mod stored;
 
 use super::LEVEL;
-use crate::queue::{DropReason, Effects, Op, Queue, push_seq_ranges};
+use crate::queue::{DropReason, Effects, QueueOp, Queue, push_seq_ranges};
 use crate::settings::StreamSettings;
 use crate::time::Timestamp;
 use std::collections::VecDeque;
@@ -113,7 +113,7 @@ impl Queue {
         let mut ranges = Vec::new();
         push_seq_ranges(LEVEL, first..end, &mut ranges);
         for range in ranges {
-            self.emit(Op::Drop { range, reason: DropReason::Truncated }, fx);
+            self.emit(QueueOp::Drop { range, reason: DropReason::Truncated }, fx);
         }
     }
 

@@ -10,6 +10,7 @@
 //!   die: range, reason u8
 //!   delay: range, time
 //!   remember: number of keys, each: level u8, position, key of 16 bytes, time
+//!   reason: level u8, position, then length and text of the summary and of the description
 //!   publish chunk: time, the chunk
 //!   publish chunk with shared bodies: time, offset of the bodies in the commit record,
 //!     their length, the chunk without them
@@ -26,12 +27,17 @@ mod tests;
 
 pub use crate::renamed::encode::*;
 pub use bodies::{CommitRecordReader, WrittenBodies};
-pub(in crate::queue) use decode::{checked_range, read_death, read_seen};
-pub use decode::{decode_ops, decode_ops_from, find_chunk, find_publish};
+pub(in crate::queue) use decode::{checked_range, read_death, read_message_reason, read_seen};
+pub use decode::{find_chunk, find_publish};
+#[doc(hidden)]
+pub use decode::{read_ops, read_ops_from};
 
-use super::{DiskFootprint, DropReason, LoggedOp, Op, OpIndex, ReturnCause};
+use super::{DiskFootprint, DropReason, EmittedOp, QueueOp, OpIndex, ReturnCause};
+use crate::annotation::Reason;
 use crate::block::Block;
+use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
+use crate::legacy;
 use crate::queue::features::deduplication::SeenKey;
 use crate::queue::storage::chunk::{write_chunk, write_chunk_head};
 use crate::time::Timestamp;
@@ -57,6 +63,8 @@ const REMEMBER: u8 = 9;
 const PUBLISH_CHUNK: u8 = 10;
 const PUBLISH_CHUNK_SHARED: u8 = 11;
 const RETURN_OTHER_QUEUE: u8 = 12;
+/// From [`QueueFormat::V2`] on.
+const REASON: u8 = 13;
 
 /// Blocks of at least this many bytes are written in chunk format. Smaller ones are better merged
 /// with their neighbours first.
@@ -85,22 +93,24 @@ pub struct LoggedChunk {
 /// Transient messages are omitted. So are messages that a later op of the group finishes, along
 /// with that op; the group must therefore be written atomically. Returns the blocks that were
 /// encoded as chunks, for [`Queue::note_logged_chunk`](crate::queue::Queue::note_logged_chunk).
-pub fn encode_ops(ops: &[LoggedOp], out: &mut Vec<u8>) -> Vec<LoggedChunk> {
+#[doc(hidden)]
+pub fn write_group(ops: &[EmittedOp], out: &mut Vec<u8>) -> Vec<LoggedChunk> {
     encode_all(ops, None, out)
 }
 
-/// Like [`encode_ops`], but appends to a commit record and refers to large bodies that other queues
-/// have already written there. Decode with [`decode_ops_from`].
-pub fn encode_ops_to(
+/// Like [`write_group`], but appends to a commit record and refers to large bodies that other queues
+/// have already written there. Decode with [`read_ops_from`].
+#[doc(hidden)]
+pub fn write_group_to(
     record: &mut Vec<u8>,
     bodies: &mut WrittenBodies,
-    ops: &[LoggedOp],
+    ops: &[EmittedOp],
 ) -> Vec<LoggedChunk> {
     encode_all(ops, Some(bodies), record)
 }
 
 fn encode_all(
-    ops: &[LoggedOp],
+    ops: &[EmittedOp],
     bodies: Option<&mut WrittenBodies>,
     out: &mut Vec<u8>,
 ) -> Vec<LoggedChunk> {
@@ -108,7 +118,7 @@ fn encode_all(
     out.push(VERSION);
     let mut writer =
         Writer { out, before: 0, elision: Elision::find(ops), chunks: Vec::new(), bodies };
-    for logged in ops.iter().filter(|logged| logged.trace != DiskFootprint::None) {
+    for logged in ops.iter().filter(|logged| logged.footprint != DiskFootprint::None) {
         writer.op(logged);
     }
     let chunks = writer.chunks;
@@ -119,19 +129,20 @@ fn encode_all(
 }
 
 /// Appends the complete encoding of one op, including transient messages, for replication. Decode
-/// with [`decode_ops`]; [`find_chunk`] locates a block encoded as a chunk.
-pub fn encode_op(logged: &LoggedOp, out: &mut Vec<u8>) {
+/// with [`read_ops`]; [`find_chunk`] locates a block encoded as a chunk.
+#[doc(hidden)]
+pub fn write_op(logged: &EmittedOp, out: &mut Vec<u8>) {
     out.push(VERSION);
     let elision = Elision::default();
     let mut writer = Writer { out, before: 0, elision, chunks: Vec::new(), bodies: None };
     match &logged.op {
-        Op::Publish { first, at, block }
+        QueueOp::Publish { first, at, block }
             if block.holes() == 0 && block.total_bytes() >= CHUNK_BYTES_THRESHOLD =>
         {
             writer.publish_chunk(logged.index, *first, *at, block);
         }
-        Op::Publish { first, at, block } => writer.publish_whole(logged.index, *first, *at, block),
-        _ => writer.op(&LoggedOp { trace: DiskFootprint::Chunk, ..logged.clone() }),
+        QueueOp::Publish { first, at, block } => writer.publish_whole(logged.index, *first, *at, block),
+        _ => writer.op(&EmittedOp { footprint: DiskFootprint::Chunk, ..logged.clone() }),
     }
 }
 
@@ -146,12 +157,12 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    fn op(&mut self, logged: &LoggedOp) {
+    fn op(&mut self, logged: &EmittedOp) {
         match &logged.op {
-            Op::Publish { first, at, block } => self.publish(logged.index, *first, *at, block),
-            Op::Ack(ranges) => self.ranges(ACK, logged, ranges),
-            Op::Purge(ranges) => self.ranges(PURGE, logged, ranges),
-            Op::Drop { range, reason } => {
+            QueueOp::Publish { first, at, block } => self.publish(logged.index, *first, *at, block),
+            QueueOp::Ack(ranges) => self.ranges(ACK, logged, ranges),
+            QueueOp::Purge(ranges) => self.ranges(PURGE, logged, ranges),
+            QueueOp::Drop { range, reason } => {
                 if let Some(range) = self.written_part(logged, *range) {
                     self.head(DROP, logged.index);
                     self.range(range);
@@ -160,7 +171,7 @@ impl Writer<'_> {
             }
             // A return could be elided if its message is finished later in the group, but that is
             // too rare to matter.
-            Op::Return { range, from } => {
+            QueueOp::Return { range, from } => {
                 let kind = match from {
                     ReturnCause::Consumer => REQUEUE,
                     ReturnCause::Failure => RETURN,
@@ -169,21 +180,30 @@ impl Writer<'_> {
                 self.head(kind, logged.index);
                 self.range(*range);
             }
-            Op::Die { range, reason } => {
+            QueueOp::Die { range, reason } => {
                 self.head(DIE, logged.index);
                 self.range(*range);
                 self.out.push(reason_to_u8(*reason));
             }
-            Op::Delay { range, until } => {
+            QueueOp::Delay { range, until } => {
                 self.head(DELAY, logged.index);
                 self.range(*range);
                 put_varint(self.out, until.0);
             }
-            Op::Remember(keys) => {
-                self.head(REMEMBER, logged.index);
-                write_seen(keys.iter().copied(), keys.len(), self.out);
+            QueueOp::Remember(keys) => self.remember(logged.index, keys),
+            QueueOp::Reason { at, reason } if logged.format == QueueFormat::Legacy => {
+                self.remember(logged.index, &legacy::queue::keys_of(*at, reason));
+            }
+            QueueOp::Reason { at, reason } => {
+                self.head(REASON, logged.index);
+                write_message_reason(*at, reason, self.out);
             }
         }
+    }
+
+    fn remember(&mut self, index: OpIndex, keys: &[SeenKey]) {
+        self.head(REMEMBER, index);
+        write_seen(keys.iter().copied(), keys.len(), self.out);
     }
 
     fn publish(&mut self, index: OpIndex, first: Seq, at: Timestamp, block: &Block) {
@@ -263,15 +283,15 @@ impl Writer<'_> {
     }
 
     /// Returns the part of a range whose removal must be written.
-    fn written_part(&self, logged: &LoggedOp, range: SeqRange) -> Option<SeqRange> {
-        if logged.trace == DiskFootprint::Chunk {
+    fn written_part(&self, logged: &EmittedOp, range: SeqRange) -> Option<SeqRange> {
+        if logged.footprint == DiskFootprint::Chunk {
             Some(range)
         } else {
             self.elision.written_part(range)
         }
     }
 
-    fn ranges(&mut self, kind: u8, logged: &LoggedOp, ranges: &[SeqRange]) {
+    fn ranges(&mut self, kind: u8, logged: &EmittedOp, ranges: &[SeqRange]) {
         let known = ranges.iter().filter_map(|range| self.written_part(logged, *range));
         let known: SmallVec<[SeqRange; 4]> = known.collect();
         if !known.is_empty() {
@@ -318,5 +338,15 @@ pub(in crate::queue) fn write_seen(
         put_varint(out, seen.at.index());
         out.extend_from_slice(&seen.key);
         put_varint(out, seen.until.0);
+    }
+}
+
+/// Appends the position of a message and a consumer's reason for it.
+pub(in crate::queue) fn write_message_reason(at: Seq, reason: &Reason, out: &mut Vec<u8>) {
+    out.push(at.level());
+    put_varint(out, at.index());
+    for text in [reason.summary(), reason.description()] {
+        put_varint(out, text.len() as u64);
+        out.extend_from_slice(text.as_bytes());
     }
 }

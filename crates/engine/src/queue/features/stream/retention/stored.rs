@@ -1,23 +1,16 @@
-//! Stores a stream's segments in its checkpoints, and rebuilds them in recovery. Chunks cannot
-//! serve for that, because they merge batches across segment boundaries.
+//! Lists a stream's segments for its checkpoints, and rebuilds them in recovery.
 //!
-//! A stream counts no returns, so the entries take the place of the return counts. Release 0.1.0
-//! accepts them there and carries them along.
-//!
-//! | position | first number | second number |
-//! |---|---|---|
-//! | the last of a segment | its bytes | its last arrival in seconds since the epoch, rounded up |
-//! | the one before the last batch, unless a segment ends there | 0 | 0 |
-//!
-//! Later messages are accounted for from their replayed ops, or else estimated from their blocks.
+//! Messages after the checkpoint are accounted for from their replayed ops, or else estimated from
+//! their blocks.
 
 use super::{LEVEL, Segment, Segments};
 use crate::block::Block;
 use crate::ids::Seq;
+use crate::legacy;
 use crate::limits::STREAM_SEGMENTS_STORED_MAX;
 use crate::queue::Queue;
+use crate::queue::storage::checkpoint::parts::{StoredSegment, StoredSegments};
 use crate::queue::storage::level::Level;
-use crate::queue::storage::ops::ReturnCounts;
 use crate::record;
 use crate::time::Timestamp;
 use std::ops::Range;
@@ -41,50 +34,36 @@ impl Batch {
 }
 
 impl Segments {
-    /// Returns the checkpoint entries, by position, of a stream whose next position is `next`.
-    pub(in crate::queue) fn entries(&self, next: u64) -> Vec<(u64, ReturnCounts)> {
-        let entry = |end: u64, bytes: u64, last_at: Timestamp| {
-            let saturated = |n| u32::try_from(n).unwrap_or(u32::MAX);
-            let (all, failed) = (saturated(bytes), saturated(last_at.0.div_ceil(1000)));
-            (end.saturating_sub(1), ReturnCounts { all, failed })
-        };
+    /// Returns the stored form for a stream whose next position is `next`.
+    pub(in crate::queue) fn stored(&self, next: u64) -> StoredSegments {
         let per_entry = self.full.len().div_ceil(STREAM_SEGMENTS_STORED_MAX);
-        let (mut entries, mut bytes) = (Vec::new(), 0);
-        for (at, segment) in self.full.iter().enumerate() {
-            bytes += segment.bytes;
+        let (mut segments, mut bytes) = (Vec::new(), 0);
+        for (at, Segment { bytes: own, last_at, .. }) in self.full.iter().copied().enumerate() {
+            bytes += own;
             if (at + 1).is_multiple_of(per_entry) || at + 1 == self.full.len() {
-                entries.push(entry(self.end(at), std::mem::take(&mut bytes), segment.last_at));
+                let bytes = std::mem::take(&mut bytes);
+                segments.push(StoredSegment { end: self.end(at), bytes, last_at });
             }
         }
-        if self.open.bytes > 0 {
-            if self.last_batch > self.open.first {
-                entries.push(entry(self.last_batch, 0, Timestamp(0)));
-            }
-            entries.push(entry(next, self.open.bytes, self.open.last_at));
-        }
-        entries
+        let Segment { first, bytes, last_at } = self.open;
+        segments.extend((bytes > 0).then_some(StoredSegment { end: next, bytes, last_at }));
+        let is_inside = bytes > 0 && self.last_batch > first;
+        StoredSegments { segments, last_batch: if is_inside { self.last_batch } else { 0 } }
     }
 
-    /// Restores the entries of a stream that starts at `first`. Returns the position after the
-    /// last segment.
-    fn restore(
-        &mut self,
-        mut first: u64,
-        entries: impl Iterator<Item = (u64, ReturnCounts)>,
-    ) -> u64 {
-        let mut last_batch = 0;
-        for (last, ReturnCounts { all: bytes, failed: seconds }) in entries {
-            if bytes == 0 {
-                last_batch = last + 1;
+    /// Restores the segments of a stream that now starts at `first`. Returns the position after the
+    /// last one.
+    fn restore(&mut self, mut first: u64, stored: StoredSegments) -> u64 {
+        for StoredSegment { end, bytes, last_at } in stored.segments {
+            // Retention has removed the segment since the checkpoint.
+            if end <= first {
                 continue;
             }
-            let last_at = Timestamp(u64::from(seconds) * 1000);
-            let segment = Segment { first, bytes: bytes.into(), last_at };
-            let before = std::mem::replace(&mut self.open, segment);
+            let before = std::mem::replace(&mut self.open, Segment { first, bytes, last_at });
             self.full.extend((before.bytes > 0).then_some(before));
-            self.bytes += segment.bytes;
-            self.last_batch = last_batch.max(first);
-            first = last + 1;
+            self.bytes += bytes;
+            self.last_batch = stored.last_batch.max(first);
+            first = end;
         }
         first
     }
@@ -111,15 +90,14 @@ impl Segments {
 }
 
 impl Queue {
-    /// Rebuilds the segments after recovery, from the checkpoint's entries and the replayed
-    /// publishes.
-    pub(in crate::queue) fn recover_segments(&mut self, replayed: &[Batch], now: Timestamp) {
+    /// Rebuilds the segments after recovery, from the checkpoint and the replayed publishes.
+    pub(in crate::queue) fn recover_segments(&mut self, stored: Option<StoredSegments>, replayed: &[Batch], now: Timestamp) {
         let Some(settings) = self.settings.stream.as_deref().copied() else { return };
         let (mut segments, (mut end, next)) = (Segments::default(), self.offsets());
         if let Some(level) = self.level_index(LEVEL).and_then(|at| self.levels.get_mut(at)) {
-            if let Some(marks) = level.marks.take() {
-                end = segments.restore(end, marks.all_returns());
-            }
+            let marks = level.marks.take();
+            let counts = marks.iter().flat_map(|marks| marks.all_returns());
+            end = segments.restore(end, stored.unwrap_or_else(|| legacy::queue::segments_in(counts)));
             for Batch { positions, bytes, at } in replayed {
                 if positions.start >= end && positions.end <= next {
                     segments.estimate(level, end..positions.start, settings.segment_bytes, *at);

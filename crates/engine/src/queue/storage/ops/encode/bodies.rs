@@ -122,7 +122,7 @@ impl<'a> CommitRecordReader<'a> {
     }
 
     /// Takes the list of chunks read so far. It matches the result of
-    /// [`encode_ops_to`](super::encode_ops_to).
+    /// [`write_group_to`](super::write_group_to).
     pub fn take_chunks(&mut self) -> Vec<LoggedChunk> {
         std::mem::take(&mut self.chunks)
     }

@@ -2,37 +2,41 @@
 
 use super::{
     ACK, CommitRecordReader, DELAY, DIE, DROP, LoggedChunk, PUBLISH, PUBLISH_CHUNK,
-    PUBLISH_CHUNK_SHARED, PURGE, REMEMBER, REQUEUE, RETURN, RETURN_OTHER_QUEUE, VERSION,
+    PUBLISH_CHUNK_SHARED, PURGE, REASON, REMEMBER, REQUEUE, RETURN, RETURN_OTHER_QUEUE, VERSION,
 };
+use crate::annotation::Reason;
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
+use crate::legacy;
 use crate::queue::features::deduplication::SeenKey;
 use crate::queue::storage::chunk::{read_chunk, read_chunk_head};
-use crate::queue::storage::ops::{DropReason, Op, OpIndex, ReturnCause};
+use crate::queue::storage::ops::{DropReason, QueueOp, OpIndex, ReturnCause};
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Decodes the output of [`encode_ops`](super::encode_ops), in log order. A publish may arrive as
+/// Decodes the output of [`write_group`](super::write_group), in log order. A publish may arrive as
 /// several parts with the same index, and with holes for omitted messages. Iteration ends after the
 /// first error.
-pub fn decode_ops(bytes: &[u8]) -> impl Iterator<Item = Result<(OpIndex, Op), Corrupt>> + '_ {
+#[doc(hidden)]
+pub fn read_ops(bytes: &[u8]) -> impl Iterator<Item = Result<(OpIndex, QueueOp), Corrupt>> + '_ {
     let (mut ops, mut none) = (Ops::new(bytes), CommitRecordReader::default());
     std::iter::from_fn(move || ops.read(&mut none))
 }
 
-/// Like [`decode_ops`], for the output of [`encode_ops_to`](super::encode_ops_to) at `location` in
+/// Like [`read_ops`], for the output of [`write_group_to`](super::write_group_to) at `location` in
 /// a commit record.
-pub fn decode_ops_from(
+#[doc(hidden)]
+pub fn read_ops_from(
     record: &mut CommitRecordReader<'_>,
     location: Range<usize>,
-) -> impl Iterator<Item = Result<(OpIndex, Op), Corrupt>> {
+) -> impl Iterator<Item = Result<(OpIndex, QueueOp), Corrupt>> {
     let mut ops = Ops::new(record.begin(location));
     std::iter::from_fn(move || ops.read(record))
 }
 
-/// Locates the chunk in the output of [`encode_op`](super::encode_op), if the op publishes a block
+/// Locates the chunk in the output of [`write_op`](super::write_op), if the op publishes a block
 /// in chunk format.
 #[must_use]
 pub fn find_chunk(op: &[u8]) -> Option<LoggedChunk> {
@@ -48,7 +52,7 @@ pub fn find_chunk(op: &[u8]) -> Option<LoggedChunk> {
 }
 
 /// Returns the time and the number of positions of the publish in the output of
-/// [`encode_op`](super::encode_op), or `None` for any other op. Reads only the first bytes.
+/// [`write_op`](super::write_op), or `None` for any other op. Reads only the first bytes.
 #[must_use]
 pub fn find_publish(op: &[u8]) -> Option<(Timestamp, u32)> {
     let mut reader = Reader::new(op);
@@ -81,7 +85,7 @@ impl<'a> Ops<'a> {
     fn read(
         &mut self,
         record: &mut CommitRecordReader<'_>,
-    ) -> Option<Result<(OpIndex, Op), Corrupt>> {
+    ) -> Option<Result<(OpIndex, QueueOp), Corrupt>> {
         if self.failed || self.reader.is_at_end() {
             return None;
         }
@@ -95,7 +99,7 @@ fn read_op(
     reader: &mut Reader<'_>,
     before: &mut Option<u64>,
     record: &mut CommitRecordReader<'_>,
-) -> Result<(OpIndex, Op), Corrupt> {
+) -> Result<(OpIndex, QueueOp), Corrupt> {
     let last = match before {
         Some(last) => *last,
         None => {
@@ -117,25 +121,30 @@ fn read_op(
             published(first, at, block, reader)?
         }
         PUBLISH_CHUNK_SHARED => read_chunk_shared(reader, record)?,
-        ACK => Op::Ack(read_ranges(reader)?.collect::<Result<_, _>>()?),
+        ACK => QueueOp::Ack(read_ranges(reader)?.collect::<Result<_, _>>()?),
         DROP => {
             let range = read_range(reader)?;
-            Op::Drop { range, reason: read_reason(reader)? }
+            QueueOp::Drop { range, reason: read_reason(reader)? }
         }
-        DIE => Op::Die { range: read_range(reader)?, reason: read_death(reader)? },
-        REMEMBER => Op::Remember(read_seen(reader)?.into_boxed_slice()),
-        DELAY => Op::Delay { range: read_range(reader)?, until: Timestamp(reader.varint()?) },
+        DIE => QueueOp::Die { range: read_range(reader)?, reason: read_death(reader)? },
+        REMEMBER => legacy::queue::op_of(read_seen(reader)?.into_boxed_slice())
+            .ok_or_else(|| reader.corrupt("incomplete reason"))?,
+        REASON => {
+ let (at, reason) = read_message_reason(reader)?;
+ QueueOp::Reason { at, reason: reason.into() }
+}
+        DELAY => QueueOp::Delay { range: read_range(reader)?, until: Timestamp(reader.varint()?) },
         RETURN => returned(reader, ReturnCause::Failure)?,
         REQUEUE => returned(reader, ReturnCause::Consumer)?,
         RETURN_OTHER_QUEUE => returned(reader, ReturnCause::OtherQueue)?,
-        PURGE => Op::Purge(read_ranges(reader)?.collect::<Result<_, _>>()?),
+        PURGE => QueueOp::Purge(read_ranges(reader)?.collect::<Result<_, _>>()?),
         _ => return Err(reader.corrupt("unknown op kind")),
     };
     Ok((OpIndex(index), op))
 }
 
-fn returned(reader: &mut Reader<'_>, from: ReturnCause) -> Result<Op, Corrupt> {
-    Ok(Op::Return { range: read_range(reader)?, from })
+fn returned(reader: &mut Reader<'_>, from: ReturnCause) -> Result<QueueOp, Corrupt> {
+    Ok(QueueOp::Return { range: read_range(reader)?, from })
 }
 
 /// Decodes the output of [`write_seen`](super::write_seen).
@@ -143,8 +152,7 @@ pub(in crate::queue) fn read_seen(reader: &mut Reader<'_>) -> Result<Vec<SeenKey
     let n = reader.count(19)?;
     let mut keys = Vec::with_capacity(n);
     for _ in 0..n {
-        let (level, first) = (reader.byte()?, reader.varint()?);
-        let at = checked_range(reader, level, first, 1)?.first;
+        let at = read_position(reader)?;
         let mut key = [0; 16];
         for byte in &mut key {
             *byte = reader.byte()?;
@@ -152,6 +160,20 @@ pub(in crate::queue) fn read_seen(reader: &mut Reader<'_>) -> Result<Vec<SeenKey
         keys.push(SeenKey { at, key, until: Timestamp(reader.varint()?) });
     }
     Ok(keys)
+}
+
+/// Decodes the output of [`write_message_reason`](super::write_message_reason).
+pub(in crate::queue) fn read_message_reason(
+    reader: &mut Reader<'_>,
+) -> Result<(Seq, Reason), Corrupt> {
+    let at = read_position(reader)?;
+    let mut text = || reader.count(1).and_then(|len| reader.take(len));
+    Ok((at, Reason::new(text()?, text()?)))
+}
+
+fn read_position(reader: &mut Reader<'_>) -> Result<Seq, Corrupt> {
+    let (level, index) = (reader.byte()?, reader.varint()?);
+    Ok(checked_range(reader, level, index, 1)?.first)
 }
 
 fn reason_from_u8(reason: u8) -> Option<DropReason> {
@@ -181,7 +203,7 @@ pub(in crate::queue) fn read_death(reader: &mut Reader<'_>) -> Result<DropReason
     }
 }
 
-fn read_publish(reader: &mut Reader<'_>) -> Result<Op, Corrupt> {
+fn read_publish(reader: &mut Reader<'_>) -> Result<QueueOp, Corrupt> {
     let level = reader.byte()?;
     let first = reader.varint()?;
     let at = Timestamp(reader.varint()?);
@@ -193,7 +215,7 @@ fn read_publish(reader: &mut Reader<'_>) -> Result<Op, Corrupt> {
 fn read_chunk_shared(
     reader: &mut Reader<'_>,
     record: &mut CommitRecordReader<'_>,
-) -> Result<Op, Corrupt> {
+) -> Result<QueueOp, Corrupt> {
     let at = Timestamp(reader.varint()?);
     let found = record.bodies(reader.varint()?, reader.varint()?);
     let found = found.ok_or_else(|| reader.corrupt("shared bodies are outside the record"))?;
@@ -207,11 +229,11 @@ fn read_chunk_shared(
     published(first, at, block, reader)
 }
 
-fn published(first: Seq, at: Timestamp, block: Block, reader: &Reader<'_>) -> Result<Op, Corrupt> {
+fn published(first: Seq, at: Timestamp, block: Block, reader: &Reader<'_>) -> Result<QueueOp, Corrupt> {
     if block.holes() == block.len() {
         return Err(reader.corrupt("publish op has no messages"));
     }
-    Ok(Op::Publish { first, at, block: Arc::new(block) })
+    Ok(QueueOp::Publish { first, at, block: Arc::new(block) })
 }
 
 fn read_ranges<'a, 'b>(

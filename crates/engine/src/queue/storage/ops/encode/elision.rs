@@ -3,7 +3,7 @@
 
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
-use crate::queue::storage::ops::{LoggedOp, Op};
+use crate::queue::storage::ops::{EmittedOp, QueueOp};
 use crate::seq::RangeSet;
 use smallvec::SmallVec;
 use std::ops::Range;
@@ -24,15 +24,15 @@ struct ElisionLevel {
 }
 
 impl Elision {
-    pub(super) fn find(ops: &[LoggedOp]) -> Self {
+    pub(super) fn find(ops: &[EmittedOp]) -> Self {
         let mut elision = Self::default();
         for logged in ops {
             match &logged.op {
-                Op::Publish { first, .. } => elision.published(*first),
-                Op::Ack(ranges) => ranges.iter().for_each(|range| elision.done(*range)),
-                Op::Purge(ranges) => ranges.iter().for_each(|range| elision.done(*range)),
-                Op::Drop { range, .. } => elision.done(*range),
-                Op::Return { .. } | Op::Die { .. } | Op::Delay { .. } | Op::Remember(_) => {}
+                QueueOp::Publish { first, .. } => elision.published(*first),
+                QueueOp::Ack(ranges) => ranges.iter().for_each(|range| elision.done(*range)),
+                QueueOp::Purge(ranges) => ranges.iter().for_each(|range| elision.done(*range)),
+                QueueOp::Drop { range, .. } => elision.done(*range),
+                QueueOp::Return { .. } | QueueOp::Die { .. } | QueueOp::Delay { .. } | QueueOp::Remember(_) | QueueOp::Reason { .. } => {}
             }
         }
         elision

@@ -54,7 +54,7 @@ fn step() -> impl Strategy<Value = Step> {
 /// A minimal queue model that tracks positions and the expected written state.
 #[derive(Default)]
 struct Model {
-    ops: Vec<LoggedOp>,
+    ops: Vec<EmittedOp>,
     next: [u64; 2],
     index: u64,
     /// The live messages: the body if persistent, and whether the publish was written.
@@ -63,9 +63,9 @@ struct Model {
 }
 
 impl Model {
-    fn push(&mut self, op: Op, trace: DiskFootprint) {
+    fn push(&mut self, op: QueueOp, footprint: DiskFootprint) {
         self.index += 1;
-        self.ops.push(LoggedOp { index: OpIndex(self.index), op, trace });
+        self.ops.push(EmittedOp { index: OpIndex(self.index), op, footprint, format: QueueFormat::V2 });
     }
 
     fn publish(&mut self, level: u8, bodies: &[(bool, Vec<u8>)]) {
@@ -75,8 +75,8 @@ impl Model {
         }
         self.next[usize::from(level)] += bodies.len() as u64;
         let block = block(bodies);
-        let trace = if block.any_persistent() { DiskFootprint::Log } else { DiskFootprint::None };
-        self.push(Op::Publish { first, at: Timestamp(7), block: Arc::new(block) }, trace);
+        let footprint = if block.any_persistent() { DiskFootprint::Log } else { DiskFootprint::None };
+        self.push(QueueOp::Publish { first, at: Timestamp(7), block: Arc::new(block) }, footprint);
     }
 
     fn finish(&mut self, level: u8, at: u64, n: u64, how: u8) {
@@ -86,26 +86,26 @@ impl Model {
             return;
         }
         let range = SeqRange { first: Seq::new(level, start), n };
-        let mut trace = DiskFootprint::None;
+        let mut footprint = DiskFootprint::None;
         for seq in (0..u64::from(n)).map(|n| range.first.plus(n)) {
             if let Some((Some(_), written)) = self.live.remove(&seq) {
-                trace = DiskFootprint::Log;
+                footprint = DiskFootprint::Log;
                 if written {
                     self.expected.done.insert(seq);
                 }
             }
         }
         let op = match how {
-            0 => Op::Ack(AckRanges::from([range])),
-            1 => Op::Drop { range, reason: DropReason::Expired },
-            _ => Op::Purge(Box::new([range])),
+            0 => QueueOp::Ack(AckRanges::from([range])),
+            1 => QueueOp::Drop { range, reason: DropReason::Expired },
+            _ => QueueOp::Purge(Box::new([range])),
         };
-        self.push(op, trace);
+        self.push(op, footprint);
     }
 
     fn seal(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        encode_ops(&self.ops, &mut bytes);
+        write_group(&self.ops, &mut bytes);
         self.ops.clear();
         for (seq, (body, written)) in &mut self.live {
             if let Some(body) = body.as_ref().filter(|_| !*written) {
@@ -119,12 +119,12 @@ impl Model {
 
 fn read(bytes: &[u8], effect: &mut Effect) {
     let mut before = 0;
-    for op in decode_ops(bytes) {
+    for op in read_ops(bytes) {
         let (index, op) = op.unwrap();
         assert!(index.0 >= before);
         before = index.0;
         match op {
-            Op::Publish { first, at, block } => {
+            QueueOp::Publish { first, at, block } => {
                 assert_eq!(at, Timestamp(7));
                 for record in (0..block.len()).filter(|record| !block.is_hole(*record)) {
                     let body = block.record(record).body().bytes().to_vec();
@@ -132,13 +132,13 @@ fn read(bytes: &[u8], effect: &mut Effect) {
                     assert!(before.is_none(), "published twice");
                 }
             }
-            Op::Ack(ranges) => ranges.iter().for_each(|range| note_done(*range, effect)),
-            Op::Purge(ranges) => ranges.iter().for_each(|range| note_done(*range, effect)),
-            Op::Drop { range, reason } => {
+            QueueOp::Ack(ranges) => ranges.iter().for_each(|range| note_done(*range, effect)),
+            QueueOp::Purge(ranges) => ranges.iter().for_each(|range| note_done(*range, effect)),
+            QueueOp::Drop { range, reason } => {
                 assert_eq!(reason, DropReason::Expired);
                 note_done(range, effect);
             }
-            Op::Return { .. } | Op::Die { .. } | Op::Delay { .. } | Op::Remember(_) => {}
+            QueueOp::Return { .. } | QueueOp::Die { .. } | QueueOp::Delay { .. } | QueueOp::Remember(_) => {}
         }
     }
 }
@@ -175,8 +175,8 @@ proptest! {
     fn decoding_arbitrary_bytes_terminates(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let mut versioned = vec![VERSION];
         versioned.extend_from_slice(&bytes);
-        prop_assert!(decode_ops(&bytes).take(1000).count() < 1000);
-        prop_assert!(decode_ops(&versioned).take(1000).count() < 1000);
+        prop_assert!(read_ops(&bytes).take(1000).count() < 1000);
+        prop_assert!(read_ops(&versioned).take(1000).count() < 1000);
     }
 
     #[test]
@@ -202,8 +202,8 @@ proptest! {
                 bytes.truncate(at);
             }
         }
-        for (_, op) in decode_ops(&bytes).map_while(Result::ok) {
-            if let Op::Publish { block, .. } = op {
+        for (_, op) in read_ops(&bytes).map_while(Result::ok) {
+            if let QueueOp::Publish { block, .. } = op {
                 let n: usize = (0..block.len()).map(|at| block.record(at).body().len()).sum();
                 prop_assert!(n <= bytes.len());
             }
@@ -211,22 +211,22 @@ proptest! {
     }
 }
 
-fn logged(index: u64, op: Op, trace: DiskFootprint) -> LoggedOp {
-    LoggedOp { index: OpIndex(index), op, trace }
+fn logged(index: u64, op: QueueOp, footprint: DiskFootprint) -> EmittedOp {
+    EmittedOp { index: OpIndex(index), op, footprint, format: QueueFormat::V2 }
 }
 
-fn publish(first: u64, n: usize, persistent: bool) -> Op {
+fn publish(first: u64, n: usize, persistent: bool) -> QueueOp {
     let bodies = vec![(persistent, b"body".to_vec()); n];
-    Op::Publish { first: Seq(first), at: Timestamp(1), block: Arc::new(block(&bodies)) }
+    QueueOp::Publish { first: Seq(first), at: Timestamp(1), block: Arc::new(block(&bodies)) }
 }
 
-fn ack(first: u64, n: u32) -> Op {
-    Op::Ack(AckRanges::from([SeqRange { first: Seq(first), n }]))
+fn ack(first: u64, n: u32) -> QueueOp {
+    QueueOp::Ack(AckRanges::from([SeqRange { first: Seq(first), n }]))
 }
 
-fn encoded(ops: &[LoggedOp]) -> Vec<u8> {
+fn encoded(ops: &[EmittedOp]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    encode_ops(ops, &mut bytes);
+    write_group(ops, &mut bytes);
     bytes
 }
 
@@ -249,8 +249,8 @@ fn ack_of_a_message_in_a_chunk_is_written_even_if_its_publishing_is_not() {
         logged(2, ack(0, 2), DiskFootprint::Chunk),
     ];
     let bytes = encoded(&ops);
-    let read: Vec<_> = decode_ops(&bytes).map(Result::unwrap).collect();
-    assert!(matches!(&read[..], [(OpIndex(2), Op::Ack(ranges))] if ranges[0].n == 2));
+    let read: Vec<_> = read_ops(&bytes).map(Result::unwrap).collect();
+    assert!(matches!(&read[..], [(OpIndex(2), QueueOp::Ack(ranges))] if ranges[0].n == 2));
 }
 
 #[test]
@@ -260,8 +260,8 @@ fn ack_is_clipped_to_messages_of_earlier_groups() {
         logged(9, ack(3, 4), DiskFootprint::Log),
     ];
     let bytes = encoded(&ops);
-    let read: Vec<_> = decode_ops(&bytes).map(Result::unwrap).collect();
-    let [(OpIndex(9), Op::Ack(ranges))] = &read[..] else { panic!("{read:?}") };
+    let read: Vec<_> = read_ops(&bytes).map(Result::unwrap).collect();
+    let [(OpIndex(9), QueueOp::Ack(ranges))] = &read[..] else { panic!("{read:?}") };
     assert_eq!(ranges[..], [SeqRange { first: Seq(3), n: 2 }]);
 }
 
@@ -275,17 +275,17 @@ fn small_persistent_message_costs_few_bytes_beside_its_record() {
 fn return_causes_round_trip() {
     let range = SeqRange { first: Seq(3), n: 2 };
     let all = [ReturnCause::Consumer, ReturnCause::Failure, ReturnCause::OtherQueue];
-    let ops = all.map(|from| logged(8, Op::Return { range, from }, DiskFootprint::Log));
+    let ops = all.map(|from| logged(8, QueueOp::Return { range, from }, DiskFootprint::Log));
     let bytes = encoded(&ops);
-    let read = decode_ops(&bytes).map(Result::unwrap).map(|(_, op)| match op {
-        Op::Return { range: read, from } if read == range => from,
+    let read = read_ops(&bytes).map(Result::unwrap).map(|(_, op)| match op {
+        QueueOp::Return { range: read, from } if read == range => from,
         other => panic!("{other:?}"),
     });
     assert_eq!(read.collect::<Vec<_>>(), all);
 }
 
 /// Builds a publish op for persistent messages with these shared bodies.
-fn publish_shared(bodies: &[&Bytes]) -> LoggedOp {
+fn publish_shared(bodies: &[&Bytes]) -> EmittedOp {
     let mut block = Block::new();
     for body in bodies {
         block.push(&NewRecord {
@@ -299,7 +299,7 @@ fn publish_shared(bodies: &[&Bytes]) -> LoggedOp {
     }
     logged(
         1,
-        Op::Publish { first: Seq(0), at: Timestamp(1), block: Arc::new(block) },
+        QueueOp::Publish { first: Seq(0), at: Timestamp(1), block: Arc::new(block) },
         DiskFootprint::Log,
     )
 }
@@ -311,16 +311,16 @@ fn shared_bodies_are_written_once_per_commit_record() {
     let (mut record, mut written) = (Vec::new(), WrittenBodies::default());
     let mut chunks = Vec::new();
     let ends = queues.clone().map(|bodies| {
-        chunks.extend(encode_ops_to(&mut record, &mut written, &[publish_shared(&bodies)]));
+        chunks.extend(write_group_to(&mut record, &mut written, &[publish_shared(&bodies)]));
         record.len()
     });
     assert!((2000..2300).contains(&ends[0]) && ends[3] < ends[0] + 500, "{ends:?}");
     assert!(ends[4] > ends[3] + 2000, "in another order they are written again: {ends:?}");
     let (mut read, mut start) = (CommitRecordReader::new(&record), 0);
     let blocks = ends.map(|end| {
-        let ops: Vec<_> = decode_ops_from(&mut read, start..end).collect();
+        let ops: Vec<_> = read_ops_from(&mut read, start..end).collect();
         start = end;
-        let [Ok((OpIndex(1), Op::Publish { block, .. }))] = &ops[..] else { panic!("{ops:?}") };
+        let [Ok((OpIndex(1), QueueOp::Publish { block, .. }))] = &ops[..] else { panic!("{ops:?}") };
         Arc::clone(block)
     });
     for (block, bodies) in blocks.iter().zip(&queues) {
@@ -329,5 +329,5 @@ fn shared_bodies_are_written_once_per_commit_record() {
     assert_eq!(read.take_chunks(), chunks);
     let address = |queue: usize| blocks[queue].shared_bodies()[0].as_ptr();
     assert_eq!(address(1), address(2), "in memory they are shared again");
-    assert!(decode_ops(&record[ends[0]..ends[1]]).any(|op| op.is_err()), "needs the whole record");
+    assert!(read_ops(&record[ends[0]..ends[1]]).any(|op| op.is_err()), "needs the whole record");
 }

@@ -1,0 +1,12 @@
+//! The newest formats in which queues may store and replicate their data.
+
+/// The queue formats of a feature level. A queue reads all of them, whatever its own level.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum QueueFormat {
+    /// The formats of feature levels 0 and 1.
+    #[default]
+    Legacy,
+    /// Feature level 2: the reason op, checkpoint parts and the extension sections of records.
+    V2,
+}

@@ -1,0 +1,105 @@
+//! The parts of a checkpoint: state that only some queues have. New state gets a new kind.
+//!
+//! ```text
+//! number of parts | each: kind u8, then
+//!   reasons: their number, each as in the reason op
+//!   segments: first position of the last batch, their number, each: length, bytes, last arrival
+//! ```
+
+use crate::annotation::Reason;
+use crate::ids::Seq;
+use crate::queue::storage::ops::encode::{read_message_reason, write_message_reason};
+use crate::time::Timestamp;
+use crate::wire::{Corrupt, Reader, put_varint};
+
+const REASONS: u8 = 1;
+const SEGMENTS: u8 = 2;
+
+/// The decoded parts of a checkpoint.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Parts {
+    /// The reasons that consumers gave for messages.
+    pub(crate) reasons: Vec<(Seq, Reason)>,
+    /// `None` unless the queue is a stream.
+    pub(crate) segments: Option<StoredSegments>,
+}
+
+/// The segments of a stream. Chunks cannot serve for them, because they merge batches across
+/// segment boundaries.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StoredSegments {
+    /// Oldest first; the last one is open.
+    pub(crate) segments: Vec<StoredSegment>,
+    /// The first position of the last batch, or 0 if the open segment begins with that batch.
+    pub(crate) last_batch: u64,
+}
+
+/// A segment, which begins where the previous one ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StoredSegment {
+    /// The position after its last message.
+    pub(crate) end: u64,
+    pub(crate) bytes: u64,
+    /// The arrival time of its last message, or a slightly later time.
+    pub(crate) last_at: Timestamp,
+}
+
+impl Parts {
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        let Self { reasons, segments } = self;
+        put_varint(out, u64::from(!reasons.is_empty()) + u64::from(segments.is_some()));
+        if !reasons.is_empty() {
+            out.push(REASONS);
+            put_varint(out, reasons.len() as u64);
+            reasons.iter().for_each(|(at, reason)| write_message_reason(*at, reason, out));
+        }
+        if let Some(segments) = segments {
+            out.push(SEGMENTS);
+            segments.write(out);
+        }
+    }
+
+    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, Corrupt> {
+        let mut parts = Self::default();
+        for _ in 0..reader.count(2)? {
+            match reader.byte()? {
+                REASONS => {
+                    let reasons = (0..reader.count(4)?).map(|_| read_message_reason(reader));
+                    parts.reasons = reasons.collect::<Result<_, _>>()?;
+                }
+                SEGMENTS => parts.segments = Some(StoredSegments::read(reader)?),
+                _ => return Err(reader.corrupt("unknown kind of checkpoint part")),
+            }
+        }
+        Ok(parts)
+    }
+}
+
+impl StoredSegments {
+    fn write(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.last_batch);
+        put_varint(out, self.segments.len() as u64);
+        let mut before = 0;
+        for segment in &self.segments {
+            put_varint(out, segment.end - before);
+            put_varint(out, segment.bytes);
+            put_varint(out, segment.last_at.0);
+            before = segment.end;
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Corrupt> {
+        let mut stored = Self { last_batch: reader.varint()?, segments: Vec::new() };
+        let (mut end, mut total_bytes) = (0u64, 0u64);
+        for _ in 0..reader.count(3)? {
+            end = end.saturating_add(reader.varint()?);
+            let bytes = reader.varint()?;
+            total_bytes = total_bytes.saturating_add(bytes);
+            if end >> Seq::INDEX_BITS != 0 || total_bytes > u64::MAX / 2 {
+                return Err(reader.corrupt("segment out of bounds"));
+            }
+            stored.segments.push(StoredSegment { end, bytes, last_at: Timestamp(reader.varint()?) });
+        }
+        Ok(stored)
+    }
+}
