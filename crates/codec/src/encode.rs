@@ -322,6 +322,16 @@ pub fn put_body(out: &mut BytesMut, channel: u16, frame_max: u32, body: &[u8]) {
     }
 }
 
+/// Appends a message's extension sections in frames of at most `frame_max` bytes.
+#[doc(hidden)]
+pub fn put_sections(out: &mut BytesMut, channel: u16, frame_max: u32, sections: &[u8]) {
+    for piece in sections.chunks(body_frame_max(frame_max)) {
+        out.extend_from_slice(&frame_head(FrameKind::SECTIONS, channel, piece.len()));
+        out.extend_from_slice(piece);
+        out.extend_from_slice(&[FRAME_END]);
+    }
+}
+
 /// Returns the header of a body frame with `len` payload bytes, for bodies written by reference.
 /// The caller writes the payload and [`FRAME_END`] after it.
 #[inline]

@@ -8,6 +8,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
+use crate::record::sections::{SectionKind, Sections, arrival_section};
 use crate::record::{
     self, Body, EXPIRES, FAILURES, FLAGS, HEAD, HOLE_BYTES, NewRecord, PRIORITY, Record,
 };
@@ -80,11 +81,20 @@ impl Block {
 
     /// Appends a record. The caller starts a new block once this one [is full](Self::is_full).
     pub fn push(&mut self, new: &NewRecord<'_>) {
-        let len = new.stored_len();
+        self.push_with(new, Sections::NONE);
+    }
+
+    /// Like [`Self::push`], for a message with extension sections.
+    #[doc(hidden)]
+    pub fn push_with(&mut self, new: &NewRecord<'_>, sections: Sections<'_>) {
+        let len = new.stored_len() + sections.as_bytes().len();
         self.make_room(len);
-        self.bytes.extend_from_slice(&new.head());
+        self.bytes.extend_from_slice(&new.head(len));
         self.bytes.extend_from_slice(new.address);
         self.bytes.extend_from_slice(new.properties);
+        if !sections.is_empty() {
+            self.bytes.extend_from_slice(sections.as_bytes());
+        }
         match new.body {
             Body::Inline(body) => self.bytes.extend_from_slice(body),
             Body::Shared(body) => self.push_body(body.clone()),
@@ -374,7 +384,7 @@ impl Block {
             return;
         }
         if !other.bodies.is_empty() {
-            return self.append_each(other, range);
+            return self.append_each(other, range, &[]);
         }
         self.note_summary(other, &range);
         let from = other.start_of(range.start);
@@ -389,6 +399,12 @@ impl Block {
             end: entry.end - skip_bytes + bytes_base,
             bodies: entry.bodies - skip_bodies + bodies_base,
         }));
+    }
+
+    /// Like [`Self::append_from`], and gives the records that have no arrival time this one.
+    #[cold]
+    pub(crate) fn append_arrived(&mut self, other: &Self, range: Range<u32>, at: Timestamp) {
+        self.append_each(other, range, &arrival_section(at));
     }
 
     /// Updates the summary fields for the records that [`Self::append_from`] is about to copy.
@@ -415,8 +431,9 @@ impl Block {
         }
     }
 
-    /// Copies records one by one, because their shared bodies must be renumbered.
-    fn append_each(&mut self, other: &Self, range: Range<u32>) {
+    /// Copies records one by one, because their shared bodies must be renumbered or they get
+    /// the section `arrival`.
+    fn append_each(&mut self, other: &Self, range: Range<u32>, arrival: &[u8]) {
         for at in range {
             let record = other.record(at);
             self.note_priority(record.priority());
@@ -424,12 +441,20 @@ impl Block {
             self.persistent += u32::from(record.persistent());
             self.holes += u32::from(other.is_hole(at));
             let bytes = &other.bytes[other.span(at)];
-            self.make_room(bytes.len());
+            let has_own =
+                other.is_hole(at) || record.sections().get(SectionKind::ARRIVAL).is_some();
+            let added = if has_own { &[] } else { arrival };
+            let (total, (front, back)) =
+                (bytes.len() + added.len(), bytes.split_at(record.sections_offset()));
+            self.make_room(total);
+            self.bytes.extend_from_slice(&(total as u32).to_le_bytes());
+            self.bytes.extend_from_slice(&front[4..]);
+            self.bytes.extend_from_slice(added);
             if let Body::Shared(body) = record.body() {
-                self.bytes.extend_from_slice(&bytes[..bytes.len() - 4]);
+                self.bytes.extend_from_slice(&back[..back.len() - 4]);
                 self.push_body(body.clone());
             } else {
-                self.bytes.extend_from_slice(bytes);
+                self.bytes.extend_from_slice(back);
             }
             self.push_entry(record.counted_len());
         }
@@ -457,7 +482,7 @@ impl Block {
         while at < bytes.len() {
             let total = bytes.get(at..)?.first_chunk::<4>()?;
             let total = u32::from_le_bytes(*total) as usize;
-            let record = Record::new(bytes.get(at..at.checked_add(total)?)?, &block.bodies)?;
+            let record = Record::checked(bytes.get(at..at.checked_add(total)?)?, &block.bodies)?;
             let body_len = record.body_len();
             if record.is_shared() {
                 let body = block.bodies.get(record.shared_index()?)?;

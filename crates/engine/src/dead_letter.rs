@@ -51,14 +51,15 @@ impl DeadLetter {
         let Some(reason) = reason else { return self };
         debug_assert_eq!(self.n, 1, "a reason belongs to one message");
         let (record, mut block) = (self.block.record(self.first), Block::new());
-        block.push(&NewRecord {
+        let new = NewRecord {
             address: record.whole_address(),
             properties: &reason.write_into(record.properties()),
             persistent: record.persistent(),
             priority: record.priority(),
             expires_at: None,
             body: record.body(),
-        });
+        };
+        block.push_with(&new, record.sections().carried());
         if record.failed_before() {
             block.mark_redelivered(0, record.failures());
         }

@@ -129,6 +129,15 @@ pub const DESCRIPTION_BYTES_MAX: usize = 1024;
 /// out, and every checkpoint repeats them. A reason that does not fit is dropped.
 pub const QUEUE_REASON_BYTES_MAX: usize = if cfg!(test) { 64 << 10 } else { 32 << 20 };
 
+/// The maximum size of the extension sections that a message carries, in bytes. Larger ones are
+/// refused where they are built.
+#[doc(hidden)]
+pub const SECTIONS_BYTES_MAX: usize = 64 << 10;
+
+/// A message that arrives this many milliseconds after the first of its block stores its own
+/// arrival time, at a cost of 10 bytes.
+pub(crate) const ARRIVAL_PRECISION_MS: u64 = 1000;
+
 /// The number of delayed retries that become ready in one step.
 pub const DELAYED_RETRY_STEP_MESSAGES: u64 = 8192;
 

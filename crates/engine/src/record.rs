@@ -7,15 +7,19 @@
 //!     | flags u8 | priority u8
 //! address: exchange, routing key and any hidden keys, as short strings with their length bytes
 //! properties: property flags and values
+//! extension sections, usually none: the bytes that the other lengths leave of the total
 //! body, or the u32 index of one of the block's shared bodies
 //! ```
 //!
 //! In a stream, where nothing expires, `expires` holds the arrival time.
 
 mod keys;
+#[doc(hidden)]
+pub mod sections;
 
 use crate::time::Timestamp;
 use bytes::Bytes;
+use sections::Sections;
 
 /// A body of at least this many bytes is held by reference instead of being copied into the block.
 /// Below it, a copy is cheaper than reference counting and a vectored write.
@@ -127,8 +131,8 @@ impl NewRecord<'_> {
         HEAD + self.address.len() + self.properties.len() + body
     }
 
-    /// Encodes the fixed header.
-    pub(crate) fn head(&self) -> [u8; HEAD] {
+    /// Encodes the fixed header of a record of `total` bytes.
+    pub(crate) fn head(&self, total: usize) -> [u8; HEAD] {
         let mut head = [0; HEAD];
         let mut flags = if self.persistent { PERSISTENT } else { 0 };
         if matches!(self.body, Body::Shared(_)) {
@@ -137,7 +141,7 @@ impl NewRecord<'_> {
         if visible_len(self.address) < self.address.len() {
             flags |= HIDDEN_KEYS;
         }
-        head[0..4].copy_from_slice(&(self.stored_len() as u32).to_le_bytes());
+        head[0..4].copy_from_slice(&(total as u32).to_le_bytes());
         head[4..8].copy_from_slice(&(self.body.len() as u32).to_le_bytes());
         head[EXPIRES].copy_from_slice(&expiry_to_bytes(self.expires_at));
         head[16..20].copy_from_slice(&(self.properties.len() as u32).to_le_bytes());
@@ -157,18 +161,26 @@ pub struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// Wraps the bytes of one record. Returns `None` if their length does not match the header.
+    /// Wraps the bytes of one record. Returns `None` if they are shorter than the header says.
     pub(crate) fn new(bytes: &'a [u8], bodies: &'a [Bytes]) -> Option<Self> {
         let (head, rest) = bytes.split_first_chunk::<HEAD>()?;
         let record = Self { head, rest, bodies };
-        (record.body_start() + record.stored_body_len() == rest.len()).then_some(record)
+        (record.metadata_end() + record.stored_body_len() <= rest.len()).then_some(record)
+    }
+
+    /// Like [`Self::new`], for bytes from outside a block: also validates the sections.
+    pub(crate) fn checked(bytes: &'a [u8], bodies: &'a [Bytes]) -> Option<Self> {
+        let is_valid = |sections: Sections<'_>| {
+            sections.is_empty() || Sections::parse(sections.as_bytes()).is_ok()
+        };
+        Self::new(bytes, bodies).filter(|record| is_valid(record.sections()))
     }
 
     /// Parses the record at the start of stored bytes, and returns it with its length. Returns
     /// `None` if it is truncated or a hole.
     pub(crate) fn stored(bytes: &'a [u8]) -> Option<(Self, usize)> {
         let total = u32::from_le_bytes(*bytes.first_chunk::<4>()?) as usize;
-        let record = Self::new(bytes.get(..total)?, &[])?;
+        let record = Self::checked(bytes.get(..total)?, &[])?;
         (record.head[FLAGS] & !STORED_FLAGS == 0).then_some((record, total))
     }
 
@@ -184,8 +196,25 @@ impl<'a> Record<'a> {
         self.u32_at::<16>() as usize
     }
 
-    fn body_start(&self) -> usize {
+    fn metadata_end(&self) -> usize {
         self.address_len() + self.properties_len()
+    }
+
+    fn body_start(&self) -> usize {
+        self.rest.len() - self.stored_body_len()
+    }
+
+    /// Returns the extension sections.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn sections(&self) -> Sections<'a> {
+        Sections::trusted(self.rest.get(self.metadata_end()..self.body_start()).unwrap_or_default())
+    }
+
+    /// Returns the offset of the sections in the record's bytes.
+    pub(crate) fn sections_offset(&self) -> usize {
+        HEAD + self.metadata_end()
     }
 
     fn stored_body_len(&self) -> usize {
@@ -198,7 +227,7 @@ impl<'a> Record<'a> {
 
     /// Returns the index of this record's body among the block's shared bodies.
     pub(crate) fn shared_index(&self) -> Option<usize> {
-        let at = self.rest.get(self.body_start()..)?.first_chunk::<4>()?;
+        let at = self.rest.last_chunk::<4>()?;
         self.is_shared().then(|| u32::from_le_bytes(*at) as usize)
     }
 
@@ -207,7 +236,7 @@ impl<'a> Record<'a> {
     #[inline]
     pub fn has_same_metadata(&self, other: &Self) -> bool {
         self.head[METADATA] == other.head[METADATA]
-            && self.rest.get(..self.body_start()) == other.rest.get(..other.body_start())
+            && self.rest.get(..self.metadata_end()) == other.rest.get(..other.metadata_end())
     }
 
     /// Returns exchange and routing key as short strings with their length bytes, as
@@ -259,7 +288,7 @@ impl<'a> Record<'a> {
     /// Returns the property flags and values as received.
     #[must_use]
     pub fn properties(&self) -> &'a [u8] {
-        self.rest.get(self.address_len()..self.body_start()).unwrap_or_default()
+        self.rest.get(self.address_len()..self.metadata_end()).unwrap_or_default()
     }
 
     /// Returns the body.

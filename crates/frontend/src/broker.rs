@@ -10,6 +10,7 @@ use leveret_engine::auth::{LoginRequest, LoginResult};
 use leveret_engine::command::Outcome;
 use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::ExchangeCounters;
+use leveret_engine::record::sections::Sections;
 use leveret_engine::topology::RouteVersions;
 use leveret_engine::view::BoxFuture;
 use leveret_engine::{
@@ -79,6 +80,16 @@ pub trait Broker {
         record: &NewRecord<'_>,
         confirm: Option<(ChannelKey, u64)>,
     );
+
+    /// Gives the messages that are published from now on these extension sections. A protocol may
+    /// create sections only from feature level 2 on.
+    ///
+    /// # Panics
+    /// If there are sections, and the implementation predates them.
+    #[doc(hidden)]
+    fn set_sections(&mut self, sections: Sections<'_>) {
+        assert!(sections.is_empty(), "this broker cannot store extension sections");
+    }
 
     /// Asks a stateful exchange (deduplication, recent history) whether it routes this message.
     /// Called during routing.

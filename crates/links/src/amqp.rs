@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use leveret_codec::amqp::{AMQPClass, channel, confirm, connection};
-use leveret_codec::{Frame, Table, put_method};
+use leveret_codec::{Frame, FrameKind, Table, put_method};
 use tokio::time::{Sleep, sleep, timeout};
 
 use control::Control;
@@ -314,6 +314,9 @@ impl Connection {
             let next = self.wire.next_frame().inspect_err(|_| self.is_broken = true)?;
             let Some((frame, output)) = next else { break };
             is_answering |= frame.channel != 0;
+            if frame.kind == FrameKind::SECTIONS && !self.endpoint.is_local() {
+                return Err(violation("a remote broker has sent extension sections"));
+            }
             if self.control.passes(frame, output)? {
                 handle(frame)?;
             }

@@ -22,6 +22,7 @@ mod qos;
 mod queue_methods;
 mod receipts;
 mod reply_to;
+mod sections;
 mod stream_offset;
 mod transaction;
 mod visibility;
@@ -50,6 +51,7 @@ pub(crate) use consume::Consumer;
 use content::Content;
 use receipts::Receipts;
 use reply_to::ReplyConsumer;
+use sections::PendingSections;
 use transaction::Transaction;
 use visibility::Visibility;
 pub(crate) use visibility::VisibilityTimer;
@@ -96,6 +98,8 @@ pub(crate) struct Channel {
     /// The class and method id being handled, for close methods; `(0, 0)` if none.
     method: (u16, u16),
     content: Content,
+    /// `Some` if the connection carries extension sections.
+    sections: Option<Box<PendingSections>>,
     publisher: Publisher,
     /// `Some` in transactional mode, which excludes confirm mode.
     transaction: Option<Box<Transaction>>,
@@ -140,6 +144,7 @@ impl Channel {
             state: State::Opening,
             method: (0, 0),
             content: Content::Method,
+            sections: None,
             publisher: Publisher::new(key),
             transaction: None,
             unacked: Unacked::default(),
@@ -191,6 +196,7 @@ impl Channel {
         if let Some(decisions) = context.shared.client.decisions() {
             decisions.clear_cache();
         }
+        self.sections = context.shared.carries_sections.then(Box::default);
         let user = context.shared.client.user_name.clone();
         self.call(Call::OpenChannel { user }, PendingCall::Open, context)
     }
@@ -234,7 +240,10 @@ impl Channel {
         }
         if frame.kind != FrameKind::METHOD {
             self.method = (0, 0);
-            return Err(ConnectionError::ExpectedMethod.into());
+            let pending = self.sections.as_mut().filter(|_| frame.kind == FrameKind::SECTIONS);
+            let pending = pending.ok_or(ConnectionError::ExpectedMethod)?;
+            pending.add(frame.payload).map_err(ConnectionError::Sections)?;
+            return Ok(0);
         }
         match decode_method(frame.payload) {
             Ok(Method::Publish(publish)) => {

@@ -126,6 +126,13 @@ impl Connection {
         }
     }
 
+    /// Lets messages travel with their extension sections. Call it before any input, and only for a
+    /// peer within the process.
+    #[doc(hidden)]
+    pub fn carry_sections(&mut self) {
+        self.shared.carries_sections = true;
+    }
+
     /// Processes input and returns the number of bytes consumed.
     ///
     /// Input remains if a frame is incomplete or the connection applies backpressure

@@ -3,6 +3,7 @@
 
 use leveret_codec::{DecodeError, ReplyCode, method_id};
 use leveret_engine::annotation::InvalidAnnotation;
+use leveret_engine::record::sections::SectionError;
 use leveret_engine::{BrokerError, ResourceName};
 use leveret_frontend::{ErrorReply, PublishError, format_octets};
 
@@ -102,6 +103,8 @@ pub(crate) enum ConnectionError {
     /// A failed login with this mechanism; sent only to clients with the
     /// `authentication_failure_close` capability.
     LoginRefused(String),
+    /// A connection within the process has sent invalid extension sections.
+    Sections(SectionError),
     /// basic.publish with the `immediate` flag.
     Immediate,
     /// basic.qos with a non-zero `prefetch_size`.
@@ -188,9 +191,10 @@ impl ConnectionError {
     fn code(&self) -> ReplyCode {
         match self {
             Self::Refused(reply) | Self::Undecodable(_, reply) => reply.code,
-            Self::UnknownFrame { .. } | Self::Framing { .. } | Self::BodyTooLong => {
-                ReplyCode::FRAME_ERROR
-            }
+            Self::UnknownFrame { .. }
+            | Self::Framing { .. }
+            | Self::BodyTooLong
+            | Self::Sections(_) => ReplyCode::FRAME_ERROR,
             Self::UnexpectedFrame { .. }
             | Self::ExpectedMethod
             | Self::ExpectedHeader
@@ -236,6 +240,7 @@ impl ConnectionError {
                 "Login was refused using authentication mechanism {mechanism}. For details see \
                  the broker logfile."
             ),
+            Self::Sections(error) => error.to_string(),
             Self::PrefetchSize(size) => format!("prefetch_size!=0 ({size})"),
             Self::ConsumerTagReused(tag) => format!("attempt to reuse consumer tag '{tag}'"),
             Self::ConsumerMax(max) => format!("reached maximum ({max}) of consumers per channel"),

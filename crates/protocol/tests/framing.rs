@@ -39,6 +39,14 @@ fn unknown_frame_type_is_a_frame_error() {
 }
 
 #[test]
+fn client_cannot_send_extension_sections() {
+    ends(
+        "C1: frame 200 16 1 0 0",
+        "code=501 text='FRAME_ERROR - type 200, all octets = <<16,1,0,0>>: unknown_frame'",
+    );
+}
+
+#[test]
 fn unexpected_frame_closes_the_connection() {
     ends("C1: heartbeat", "code=505 text='UNEXPECTED_FRAME - type 8, all octets = <<>>'");
     ends("C: body x", "code=505 text='UNEXPECTED_FRAME - type 3, all octets = <<\"x\">>'");

@@ -2,6 +2,6 @@
 
 pub(crate) mod backend;
 pub(crate) mod control;
-mod internal_client;
+pub(crate) mod internal_client;
 pub(crate) mod process_view;
 mod workbench;

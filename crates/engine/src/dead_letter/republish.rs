@@ -228,14 +228,15 @@ impl Republished<'_> {
 
     /// Appends the message to a block.
     pub fn push_to(&self, block: &mut Block) {
-        block.push(&NewRecord {
+        let new = NewRecord {
             address: &self.address,
             properties: &self.properties,
             persistent: self.record.persistent(),
             priority: self.record.priority(),
             expires_at: None,
             body: self.record.body(),
-        });
+        };
+        block.push_with(&new, self.record.sections().carried());
         if self.redelivered {
             block.mark_redelivered(block.len() - 1, self.failures);
         }

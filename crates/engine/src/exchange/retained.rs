@@ -13,14 +13,15 @@ pub(super) fn republish_block(message: &Record<'_>, properties: &[u8], now: Time
     let given = Properties::new(properties);
     let ttl = given.expiration().and_then(|text| str::from_utf8(text).ok()?.parse().ok());
     let mut block = Block::with_capacity(message.body_len() + properties.len() + 128, 1);
-    block.push(&NewRecord {
+    let new = NewRecord {
         address: message.whole_address(),
         properties,
         persistent: given.delivery_mode() == Some(2),
         priority: message.priority(),
         expires_at: ttl.map(|ttl| now.plus(ttl)),
         body: message.body(),
-    });
+    };
+    block.push_with(&new, message.sections().carried());
     block
 }
 

@@ -3,7 +3,7 @@
 use super::effects::{ConfirmRun, PublishBatch, confirms_for};
 use super::features::expiry::{expired_by, first_expiry};
 use super::storage::ops::ReturnCause;
-use super::{ConfirmOutcome, DropReason, Effects, QueueOp, Queue};
+use super::{ConfirmOutcome, DropReason, Effects, Queue, QueueOp};
 use crate::block::Block;
 use crate::dead_letter::{DeadLetter, DeathReason};
 use crate::drops::DropCause;

@@ -7,6 +7,7 @@
 //! Chunks that are mostly settled are [rewritten](sparse).
 
 pub(super) mod annotations;
+mod arrival;
 pub mod checkpoint;
 mod checkpoint_cost;
 pub(super) mod chunk;

@@ -1,11 +1,13 @@
 //! Queue tests: one scenario per rule, and property tests against a reference model.
 
 mod annotations;
+mod arrival;
 mod browse;
 mod deduplication;
 mod demand;
 mod disk;
 mod dispatch;
+mod formats;
 mod golden;
 mod groups;
 mod in_order;
@@ -20,6 +22,7 @@ mod property;
 mod released;
 mod released_level_1;
 mod rules;
+mod sections;
 mod steps;
 mod storage;
 mod stream;

@@ -97,7 +97,9 @@ impl Control {
                 Ok(true)
             }
             (FrameKind::METHOD, DATA_CHANNEL, [0, 60, ..])
-            | (FrameKind::HEADER | FrameKind::BODY, DATA_CHANNEL, _) => Ok(true),
+            | (FrameKind::HEADER | FrameKind::BODY | FrameKind::SECTIONS, DATA_CHANNEL, _) => {
+                Ok(true)
+            }
             (FrameKind::HEARTBEAT, ..) => Ok(false),
             (FrameKind::METHOD, 0..=REQUEST_CHANNEL, payload) => {
                 match decode_method(payload).map_err(violation)? {

@@ -38,8 +38,8 @@ enum Expected {
 /// The fate of the message that is arriving.
 #[derive(Clone, Copy)]
 enum Fate {
-    /// It is forwarded, with an address and properties of these lengths.
-    Stored((usize, usize)),
+    /// It is forwarded, with sections, an address and properties of these lengths.
+    Stored([usize; 3]),
     Skipped,
     /// It stays unacknowledged and is not added to the window.
     Left,
@@ -53,6 +53,8 @@ pub(super) struct Intake<'a> {
     expected: Expected,
     tag: u64,
     is_redelivered: bool,
+    /// The extension sections of the message, which only the local broker sends.
+    sections: Vec<u8>,
     address: Vec<u8>,
     outgoing: Outgoing,
     fate: Fate,
@@ -78,6 +80,7 @@ impl<'a> Intake<'a> {
             expected: Expected::Deliver,
             tag: 0,
             is_redelivered: false,
+            sections: Vec::new(),
             address: Vec::new(),
             outgoing: Outgoing::default(),
             fate: Fate::Left,
@@ -90,7 +93,7 @@ impl<'a> Intake<'a> {
 
     /// Returns whether a message has partly arrived.
     pub(super) fn is_busy(&self) -> bool {
-        !matches!(self.expected, Expected::Deliver)
+        !matches!(self.expected, Expected::Deliver) || !self.sections.is_empty()
     }
 
     pub(super) fn is_stream(&self) -> bool {
@@ -131,7 +134,15 @@ impl<'a> Intake<'a> {
     ) -> Result<(), LinkError> {
         let n_bytes_left = match (self.expected, frame.kind) {
             (Expected::Deliver, FrameKind::METHOD) => return self.on_deliver(frame.payload),
-            (Expected::Header, FrameKind::HEADER) => self.on_header(frame.payload, window)?,
+            (Expected::Deliver, FrameKind::SECTIONS) => {
+                self.sections.extend_from_slice(frame.payload);
+                return Ok(());
+            }
+            (Expected::Header, FrameKind::HEADER) => {
+                let body_bytes = self.on_header(frame.payload, window)?;
+                self.sections.clear();
+                body_bytes
+            }
             (Expected::Body { n_bytes_left }, FrameKind::BODY) => {
                 let rest = n_bytes_left.checked_sub(frame.payload.len());
                 let rest = rest.ok_or_else(|| violation("a body exceeds its announced size"))?;
@@ -219,14 +230,15 @@ impl<'a> Intake<'a> {
                 self.destination_frame_max
             )));
         }
-        let n_bytes = address.len() + properties.len() + body_bytes;
+        let n_bytes = self.sections.len() + address.len() + properties.len() + body_bytes;
         if self.chunk.capacity() < n_bytes {
             let is_small = n_bytes <= CHUNK_BYTES / 4;
             self.chunk = BytesMut::with_capacity(if is_small { CHUNK_BYTES } else { n_bytes });
         }
+        self.chunk.extend_from_slice(&self.sections);
         self.chunk.extend_from_slice(address);
         self.chunk.extend_from_slice(properties);
-        self.fate = Fate::Stored((address.len(), properties.len()));
+        self.fate = Fate::Stored([self.sections.len(), address.len(), properties.len()]);
         Ok(body_bytes)
     }
 }

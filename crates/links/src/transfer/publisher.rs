@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leveret_codec::{
     FRAME_OVERHEAD, Frame, FrameKind, Method, decode_method, put_body, put_content_header,
-    put_publish,
+    put_publish, put_sections,
 };
 use tokio::time::{Sleep, sleep};
 
@@ -97,6 +97,7 @@ impl Publisher {
         };
         let frame_max = destination.frame_max();
         let piece_bytes = frame_max as usize - FRAME_OVERHEAD;
+        let is_local = destination.endpoint().is_local();
         let out = destination.output();
         while out.len() < BATCH_BYTES
             && (self.body_offset.is_some() || window.n_in_flight() < in_flight_max)
@@ -106,6 +107,9 @@ impl Publisher {
         {
             let body = message.body();
             let start = self.body_offset.take().unwrap_or_else(|| {
+                if is_local {
+                    put_sections(out, DATA_CHANNEL, frame_max, message.sections());
+                }
                 put_publish(out, DATA_CHANNEL, message.address(), self.is_mandatory);
                 put_content_header(out, DATA_CHANNEL, body.len() as u64, message.properties());
                 0

@@ -22,22 +22,31 @@ pub const WINDOW_BYTES_MAX: usize = 16 << 20;
 /// every prefetch count.
 pub const WINDOW_MESSAGES_MAX: usize = 1 << 16;
 
-/// A message as it is published: the encoded address, the properties and the body.
+/// A message as it is published: the extension sections, the encoded address, the properties and
+/// the body.
 #[derive(Default)]
 pub(super) struct Message {
     bytes: Bytes,
+    address_at: u32,
     properties_at: u32,
     body_at: u32,
 }
 
 impl Message {
-    pub(super) fn new(bytes: BytesMut, (address_len, properties_len): (usize, usize)) -> Self {
-        let body_at = (address_len + properties_len) as u32;
-        Self { bytes: bytes.freeze(), properties_at: address_len as u32, body_at }
+    /// Takes the lengths of the parts that precede the body.
+    pub(super) fn new(bytes: BytesMut, lengths: [usize; 3]) -> Self {
+        let [address_at, address_len, properties_len] = lengths.map(|len| len as u32);
+        let properties_at = address_at + address_len;
+        let body_at = properties_at + properties_len;
+        Self { bytes: bytes.freeze(), address_at, properties_at, body_at }
+    }
+
+    pub(super) fn sections(&self) -> &[u8] {
+        &self.bytes[..self.address_at as usize]
     }
 
     pub(super) fn address(&self) -> &[u8] {
-        &self.bytes[..self.properties_at as usize]
+        &self.bytes[self.address_at as usize..self.properties_at as usize]
     }
 
     pub(super) fn properties(&self) -> &[u8] {

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use leveret_engine::record::sections::Sections;
 use leveret_engine::{Block, ChannelKey, ConfirmRun, NewRecord, PublishBatch, QueueId, Settle};
 use smallvec::SmallVec;
 
@@ -39,14 +40,19 @@ impl QueueBatch {
     }
 
     #[inline]
-    fn push(&mut self, record: &NewRecord<'_>, confirm: Option<(ChannelKey, u64)>) {
+    fn push(
+        &mut self,
+        record: &NewRecord<'_>,
+        sections: Sections<'_>,
+        confirm: Option<(ChannelKey, u64)>,
+    ) {
         if self.block.is_empty() && self.hint > 0 {
             self.block = Block::with_capacity(self.hint, self.records);
         }
         if let Some((channel, tag)) = confirm {
             self.note_confirm(channel, tag);
         }
-        self.block.push(record);
+        self.block.push_with(record, sections);
     }
 
     #[inline]
@@ -117,12 +123,13 @@ impl Batches {
         &mut self,
         queue: QueueId,
         record: &NewRecord<'_>,
+        sections: Sections<'_>,
         confirm: Option<(ChannelKey, u64)>,
         find: impl FnOnce(QueueId) -> Option<Arc<QueueCell>>,
     ) -> Push<'_> {
         self.published = true;
         let Some(batch) = self.batch(queue, find) else { return Push::Gone };
-        batch.push(record, confirm);
+        batch.push(record, sections, confirm);
         if batch.block.is_full() { self.last_is_full() } else { Push::Room }
     }
 

@@ -11,6 +11,7 @@ use leveret_engine::auth::{LoginRequest, LoginResult};
 use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::record::sections::{Sections, SectionsBuf};
 use leveret_engine::topology::RouteVersions;
 use leveret_engine::view::{BoxFuture, DeleteConditions};
 use leveret_engine::{
@@ -38,6 +39,8 @@ pub(crate) struct NodeBroker<'n, 's> {
     handle: &'n Arc<ConnectionHandle>,
     batches: &'n mut Batches,
     turn: &'n mut Turn<'s>,
+    /// The extension sections of the message that is being published.
+    sections: SectionsBuf,
 }
 
 impl<'n, 's> NodeBroker<'n, 's> {
@@ -47,7 +50,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
         batches: &'n mut Batches,
         turn: &'n mut Turn<'s>,
     ) -> Self {
-        Self { services, handle, batches, turn }
+        Self { services, handle, batches, turn, sections: SectionsBuf::default() }
     }
 
     /// Applies all batches to their queues, with one or two locks per queue.
@@ -368,7 +371,9 @@ impl Broker for NodeBroker<'_, '_> {
         confirm: Option<(ChannelKey, u64)>,
     ) {
         let services = self.services;
-        match self.batches.publish(queue, record, confirm, |id| services.state.queues().get(id)) {
+        match self.batches.publish(queue, record, self.sections.view(), confirm, |id| {
+            services.state.queues().get(id)
+        }) {
             Push::Room => {}
             Push::Full(batch) => flush_publishes(services, self.handle, self.turn, batch),
             Push::Gone => {
@@ -380,8 +385,14 @@ impl Broker for NodeBroker<'_, '_> {
         }
     }
 
+    fn set_sections(&mut self, sections: Sections<'_>) {
+        self.sections = sections.into();
+    }
+
     fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> RouteDecision {
-        self.services.router.pass(exchange, record.properties, self.turn.now, || block_of(record))
+        self.services
+            .router
+            .pass(exchange, record.properties, self.turn.now, || block_of(record, &self.sections))
     }
 
     fn screen(
@@ -390,9 +401,9 @@ impl Broker for NodeBroker<'_, '_> {
         record: &NewRecord<'_>,
         screening: &mut Screening,
     ) -> RouteDecision {
-        self.services
-            .router
-            .screen(exchange, record.properties, screening, self.turn.now, || block_of(record))
+        self.services.router.screen(exchange, record.properties, screening, self.turn.now, || {
+            block_of(record, &self.sections)
+        })
     }
 
     fn track(
@@ -459,8 +470,7 @@ impl Broker for NodeBroker<'_, '_> {
         if self.services.state.replies().is_of_other_vhost(token, self.handle.opened_vhost()) {
             return false;
         }
-        let mut block = Block::new();
-        block.push(record);
+        let block = block_of(record, &self.sections);
         match self.services.state.replies().find(token) {
             Some(channel) => self.services.origin.replies().reply_to(channel, block),
             None => self.services.origin.replies().reply_remote(token, &block, self.handle),
@@ -611,9 +621,9 @@ impl Wake for ChannelWaker {
     }
 }
 
-fn block_of(record: &NewRecord<'_>) -> Block {
+fn block_of(record: &NewRecord<'_>, sections: &SectionsBuf) -> Block {
     let mut block = Block::with_capacity(record.stored_len(), 1);
-    block.push(record);
+    block.push_with(record, sections.view());
     block
 }
 

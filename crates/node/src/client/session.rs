@@ -9,9 +9,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Waker;
 
+use leveret_engine::record::sections::Sections;
 use leveret_engine::{Budget, Delivery, Timestamp};
 use leveret_frontend::{
-    Answer, ConnectionEnd, ConnectionInfo, ConnectionState, Event, Output, Protocol, Put, Watchers,
+    Answer, Broker as _, ConnectionEnd, ConnectionInfo, ConnectionState, Event, Output, Protocol,
+    Put, Watchers,
 };
 
 use super::ClientServices;
@@ -186,7 +188,23 @@ impl<P: Protocol> ClientSession<P> {
     /// Publishes a message directly to a queue, bypassing exchanges. It is for clients within the
     /// process.
     pub fn put(&mut self, channel: u16, put: &Put<'_>, now: Timestamp) {
-        self.turn(now, |connection, broker, out| connection.put(channel, put, now, broker, out));
+        self.put_with(channel, put, Sections::NONE, now);
+    }
+
+    /// Like [`Self::put`], for a message with extension sections.
+    #[doc(hidden)]
+    pub fn put_with(
+        &mut self,
+        channel: u16,
+        put: &Put<'_>,
+        sections: Sections<'_>,
+        now: Timestamp,
+    ) {
+        self.turn(now, |connection, broker, out| {
+            broker.set_sections(sections);
+            connection.put(channel, put, now, broker, out);
+            broker.set_sections(Sections::NONE);
+        });
     }
 
     /// Returns the protocol state machine.

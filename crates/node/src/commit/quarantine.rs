@@ -8,7 +8,7 @@ use std::sync::Arc;
 use leveret_engine::queue::storage::ops::LogMode;
 use leveret_engine::settings::QueueSettings;
 use leveret_engine::view::AdminMessage;
-use leveret_engine::{Effects, Queue};
+use leveret_engine::{Effects, Queue, QueueFormat};
 use leveret_store::{MessageStore, ReadError, Slot, StoreError};
 
 use super::group::SealedGroup;
@@ -40,7 +40,8 @@ impl SealedGroup {
             return Ok(Vec::new());
         }
         let find = |slot, _| self.quarantined.get(&slot).cloned();
-        let found = scan_store(store, &find, &mut |_, _, _| {})?.queues.into_iter();
+        let found =
+            scan_store(store, QueueFormat::Legacy, &find, &mut |_, _, _| {})?.queues.into_iter();
         let replicas = found.map(|(slot, found)| QuarantinedReplica::new(store, slot, found));
         let mut replicas = replicas.collect::<Result<Vec<_>, _>>()?;
         replicas.retain(|replica| replica.queue.counts().ready > 0);

@@ -158,10 +158,15 @@ impl QueueRecovery {
             Some(cell)
         };
         let mut report = Recovered::default();
-        let scan = scan_store(store, &find, &mut |gcn, bytes, queues| {
-            report.records += 1;
-            self.checkpoints.window().add(gcn, bytes, queues);
-        })?;
+        let scan = scan_store(
+            store,
+            self.state.peers().queue_format(),
+            &find,
+            &mut |gcn, bytes, queues| {
+                report.records += 1;
+                self.checkpoints.window().add(gcn, bytes, queues);
+            },
+        )?;
         for &(slot, id) in &scan.unclaimed {
             match id.filter(|id| self.state.topology().read().is_future_queue_id(*id)) {
                 Some(id) => self.state.journal().quarantine_undeclared(slot, id),

@@ -9,12 +9,10 @@ use leveret_cluster::replication::stored::{
     CheckpointHead, LogWrite, Producers, ReplicaRecovery, decode_writes,
 };
 use leveret_engine::queue::storage::checkpoint::{ChunkId, ChunkMeta};
-use leveret_engine::queue::storage::ops::encode::{
-    CommitRecordReader, LoggedChunk, read_ops_from,
-};
-use leveret_engine::queue::storage::ops::{QueueOp, OpIndex};
+use leveret_engine::queue::storage::ops::encode::{CommitRecordReader, LoggedChunk, read_ops_from};
+use leveret_engine::queue::storage::ops::{OpIndex, QueueOp};
 use leveret_engine::queue::storage::recovery::Recovery;
-use leveret_engine::{QueueId, Seq};
+use leveret_engine::{QueueFormat, QueueId, Seq};
 use leveret_store::{ChunkIndex, ChunkKey, Gcn, MessageStore, Slot, StoreError};
 
 use super::encode::is_note;
@@ -86,8 +84,13 @@ pub(crate) type StoredReplica = Option<(ReplicaRecovery, OpIndex)>;
 
 impl StoredQueue {
     /// Decodes a checkpoint, given the `version` of its header and the `bytes` after the queue id.
-    fn from_checkpoint(cell: Arc<QueueCell>, version: u8, bytes: &[u8]) -> Result<Self, String> {
-        let (mut recovery, mut replica, mut state) = (Recovery::default(), None, bytes);
+    fn from_checkpoint(
+        cell: Arc<QueueCell>,
+        version: u8,
+        bytes: &[u8],
+        format: QueueFormat,
+    ) -> Result<Self, String> {
+        let (mut recovery, mut replica, mut state) = (Recovery::in_format(format), None, bytes);
         if version == VERSION_REPLICA {
             let (head, rest) = CheckpointHead::read(bytes).map_err(|error| error.to_string())?;
             recovery.keep_transient();
@@ -232,13 +235,15 @@ impl StoreScan {
         &mut self,
         slot: Slot,
         bytes: &[u8],
+        format: QueueFormat,
         find: &dyn Fn(Slot, QueueId) -> Option<Arc<QueueCell>>,
     ) -> Result<(), String> {
         let (version, id, rest) = split_head(bytes)?;
         let id = (version != VERSION_INCOMING).then_some(id);
         match id.and_then(|id| find(slot, id)) {
             Some(cell) => {
-                self.queues.insert(slot, StoredQueue::from_checkpoint(cell, version, rest)?);
+                self.queues
+                    .insert(slot, StoredQueue::from_checkpoint(cell, version, rest, format)?);
             }
             None => self.unclaimed.push((slot, id)),
         }
@@ -250,12 +255,13 @@ impl StoreScan {
 /// number, size and ops of those queues.
 pub(super) fn scan_store(
     store: &dyn MessageStore,
+    format: QueueFormat,
     find: &dyn Fn(Slot, QueueId) -> Option<Arc<QueueCell>>,
     each_record: &mut dyn FnMut(Gcn, u64, Vec<Ops>),
 ) -> Result<StoreScan, RecoveryError> {
     let (mut scan, mut failed) = (StoreScan::default(), None);
     store.checkpoints(&mut |slot, bytes| {
-        if let Err(what) = scan.add_checkpoint(slot, bytes, find) {
+        if let Err(what) = scan.add_checkpoint(slot, bytes, format, find) {
             failed.get_or_insert(RecoveryError::Checkpoint { slot, what });
         }
     })?;

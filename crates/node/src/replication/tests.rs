@@ -11,6 +11,7 @@ mod majority;
 mod positions;
 mod resent;
 mod scale;
+mod sections;
 mod simulation;
 mod sparse;
 mod stalled;

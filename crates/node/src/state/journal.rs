@@ -39,7 +39,7 @@ use leveret_cluster::replication::stored::Producers;
 use leveret_cluster::replication::{PublishSet, WriteTicket};
 use leveret_engine::QueueId;
 use leveret_engine::queue::storage::checkpoint::ChunkId;
-use leveret_engine::queue::storage::ops::{DiskFootprint, EmittedOp, QueueOp, OpIndex};
+use leveret_engine::queue::storage::ops::{DiskFootprint, EmittedOp, OpIndex, QueueOp};
 use leveret_store::Slot;
 use parking_lot::{Condvar, Mutex};
 
@@ -437,6 +437,9 @@ fn wake(waker: Option<Waker>) {
 pub(super) fn op_size(logged: &EmittedOp) -> usize {
     match &logged.op {
         QueueOp::Publish { block, .. } => block.memory() + OP_BYTES,
+        QueueOp::Reason { reason, .. } => {
+            reason.summary().len() + reason.description().len() + OP_BYTES
+        }
         _ => OP_BYTES,
     }
 }

@@ -18,7 +18,7 @@ use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest};
 use leveret_cluster::wire::routing::{Body, Routing};
 use leveret_engine::command::Change;
-use leveret_engine::{QueueFormat, Command, QueueId, QueueMeta, Timestamp, Topology};
+use leveret_engine::{Command, QueueFormat, QueueId, QueueMeta, Timestamp, Topology};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockUpgradableReadGuard};
 
 use super::ids::{is_created_by, node_of_id};

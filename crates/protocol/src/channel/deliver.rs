@@ -14,7 +14,7 @@ use leveret_engine::{
 use leveret_frontend::{Delivered, MessageCounters, Output, Run};
 
 use crate::channel::stream_offset::OffsetProperties;
-use crate::channel::{Channel, Consumer};
+use crate::channel::{Channel, Consumer, sections};
 use crate::connection::shared::Shared;
 
 /// The channel and consumer that a delivery is encoded for.
@@ -38,10 +38,10 @@ impl Channel {
         let first_tag = self.next_delivery_tag;
         let consumer_tag = consumer.tag.as_bytes();
         let target = DeliveryTarget { channel: self.key.number, frame_max, consumer_tag };
-        let mut counted = if consumer.has_receipts {
-            self.put_with_receipts(&target, delivery, consumer.no_ack, out)
+        let mut counted = if self.sections.is_some() {
+            self.put_with_sections(&target, consumer, delivery, out)
         } else {
-            self.put_records(&target, delivery, out)
+            self.put_run(&target, consumer, delivery, out)
         };
         if consumer.no_ack {
             counted.deliver_no_ack = u64::from(delivery.n);
@@ -63,6 +63,36 @@ impl Channel {
             stats.redeliver += counted.redeliver;
         });
         counted
+    }
+
+    /// Encodes messages, each after its extension sections.
+    fn put_with_sections(
+        &mut self,
+        target: &DeliveryTarget<'_>,
+        consumer: &Consumer,
+        delivery: &Delivery,
+        out: &mut Output,
+    ) -> MessageCounters {
+        let (mut rest, mut counted) = (delivery.clone(), MessageCounters::default());
+        while let Some(run) = sections::next_run(&mut rest, target.channel, target.frame_max, out) {
+            counted.add(&self.put_run(target, consumer, &run, out));
+        }
+        counted
+    }
+
+    #[inline]
+    fn put_run(
+        &mut self,
+        target: &DeliveryTarget<'_>,
+        consumer: &Consumer,
+        delivery: &Delivery,
+        out: &mut Output,
+    ) -> MessageCounters {
+        if consumer.has_receipts {
+            self.put_with_receipts(target, delivery, consumer.no_ack, out)
+        } else {
+            self.put_records(target, delivery, out)
+        }
     }
 
     fn put_records(

@@ -89,7 +89,8 @@ impl Connection {
         let plain = match frame.kind {
             FrameKind::METHOD => frame.payload.len() >= METHOD_MIN,
             FrameKind::HEADER => frame.payload.len() >= HEADER_MIN,
-            kind => kind == FrameKind::BODY,
+            FrameKind::BODY => true,
+            kind => kind == FrameKind::SECTIONS && self.shared.carries_sections,
         };
         if !plain {
             self.fail_on_frame_kind(frame, now, broker, out);

@@ -28,6 +28,8 @@ pub(crate) struct Shared {
     pub(crate) client: ClientState,
     pub(crate) config: Arc<ConnectionConfig>,
     pub(crate) capabilities: Capabilities,
+    /// Whether messages travel with their extension sections.
+    pub(crate) carries_sections: bool,
     /// The negotiated frame size limit; 0 means unlimited.
     pub(crate) frame_max: u32,
     /// The negotiated channel limit; 0 means unlimited.
@@ -58,6 +60,7 @@ impl Shared {
             frame_max: config.initial_frame_max.unwrap_or(crate::limits::INITIAL_FRAME_MAX),
             config,
             capabilities: Capabilities::default(),
+            carries_sections: false,
             channel_max: 0,
             consumers: BTreeMap::new(),
             buffered_bytes: 0,

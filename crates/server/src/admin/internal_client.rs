@@ -3,17 +3,18 @@
 //! All but peek go through a [`leveret_frontend::InternalClient`], so permissions, limits and
 //! errors are the same as for an AMQP client. This module contains no broker rule.
 
-pub(super) mod session;
+pub(crate) mod session;
 
 use crate::clock::Clock;
 use leveret_engine::Settlement;
 use leveret_engine::auth::User;
+use leveret_engine::record::sections::Sections;
 use leveret_engine::view::{
     AdminAckMode, AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
     PutMessage,
 };
 use leveret_frontend::internal::{FetchedMessage, Publish, Request};
-use leveret_frontend::{Confirmation, encode_address};
+use leveret_frontend::{Confirmation, Put, encode_address};
 use leveret_node::Node;
 use session::InternalSession;
 use std::sync::Arc;
@@ -78,7 +79,8 @@ pub(crate) async fn put(
         let operator = Arc::new(User::operator());
         let mut session = InternalSession::open(node, clock, &operator, vhost, true).await?;
         for PutMessage { exchange, routing_key, properties, body } in &messages {
-            session.put(queue.id, &encode_address(exchange, routing_key), properties, body);
+            let address = &encode_address(exchange, routing_key);
+            session.put(&Put { queue: queue.id, address, properties, body }, Sections::NONE);
         }
         let mut unconfirmed: Vec<u64> = (1..=messages.len() as u64).collect();
         while !unconfirmed.is_empty() {

@@ -12,6 +12,7 @@ use leveret_engine::{QueueId, Topology, User};
 use leveret_frontend::Peer;
 use leveret_links::{Host, Identity, LinkError, Transport};
 use leveret_node::{DemandWatch, Endpoints, Node};
+use leveret_protocol::Connection;
 use parking_lot::Mutex;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -102,7 +103,8 @@ impl LocalBroker {
         let certificate_name = user.as_ref().map(|user| Arc::clone(&user.name));
         let peer = Peer { address: address.into(), loopback, certificate_name, known: user };
         let endpoints = Endpoints { local: local.into(), tls: None };
-        let session = self.node.open_session(peer, endpoints, self.clock.now());
+        let mut session = self.node.open_session::<Connection>(peer, endpoints, self.clock.now());
+        session.protocol_mut().carry_sections();
         let ((stream, served), (alive, dropped)) =
             (tokio::io::duplex(PIPE_BYTES), oneshot::channel());
         let hang_up = async {

@@ -1,5 +1,7 @@
 //! Tests in-process brokers over loopback sockets.
 
+mod sections;
+
 use super::*;
 use crate::config::Config;
 use leveret_engine::auth::{Credentials, LoginProtocol, LoginRequest};

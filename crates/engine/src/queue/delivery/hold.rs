@@ -14,7 +14,7 @@ use super::failover::ConsumerWait;
 use crate::drops::DropCause;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::storage::level::Level;
-use crate::queue::{Effects, QueueOp, Queue, seq_range};
+use crate::queue::{Effects, Queue, QueueOp, seq_range};
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use std::ops::Range;

@@ -4,7 +4,7 @@ use super::consumers::Consumers;
 use crate::dead_letter::{DeadLetter, DeathCount};
 use crate::ids::{ConsumerId, SeqRange};
 use crate::queue::storage::ops::{AckRanges, ReturnCause, ReturnCounts};
-use crate::queue::{DropReason, Effects, QueueOp, Queue, positions, seq_range};
+use crate::queue::{DropReason, Effects, Queue, QueueOp, positions, seq_range};
 use crate::settings::{DeadLetterStrategy, DelayedRetry, RetryKind};
 use crate::time::Timestamp;
 use std::ops::Range;

@@ -6,7 +6,7 @@ use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::effects::{Budget, Delivery};
 use crate::queue::storage::level::{Level, Piece};
 use crate::queue::storage::ops::{AckRanges, ReturnCounts};
-use crate::queue::{Effects, QueueOp, Queue, positions, seq_range};
+use crate::queue::{Effects, Queue, QueueOp, positions, seq_range};
 use crate::time::Timestamp;
 use std::ops::Range;
 

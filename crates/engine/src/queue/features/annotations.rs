@@ -4,8 +4,7 @@
 use crate::annotation::{Annotation, Reason};
 use crate::ids::Seq;
 use crate::limits::QUEUE_REASON_BYTES_MAX;
-use crate::queue::storage::annotations::{
-Annotations, reason_memory};
+use crate::queue::storage::annotations::{Annotations, reason_memory};
 use crate::queue::storage::ops::{DiskFootprint, QueueOp};
 use crate::queue::{Effects, Queue};
 use crate::time::Timestamp;

@@ -12,7 +12,7 @@ use crate::ids::{Seq, SeqRange};
 use crate::limits::SEEN_KEYS_MAX;
 use crate::queue::effects::confirms_for;
 use crate::queue::effects::{ConfirmOutcome, ConfirmRun, PublishBatch};
-use crate::queue::storage::ops::{QueueOp, OpIndex};
+use crate::queue::storage::ops::{OpIndex, QueueOp};
 use crate::queue::{Effects, Queue};
 use crate::settings::Deduplication;
 use crate::time::Timestamp;

@@ -153,10 +153,10 @@ impl Queue {
 
     /// Builds a checkpoint that flushes the slots selected by `wanted(priority, slot)`.
     pub(super) fn checkpoint_of(&mut self, wanted: impl Fn(u8, &Slot) -> bool) -> Checkpoint {
-        let may_grow = !self.replica.is_replicated;
+        let (may_grow, format) = (!self.replica.is_replicated, self.format);
         self.checkpoint_with(|level, number, chunks| {
             let priority = level.priority;
-            level.flush(number, may_grow, |slot| wanted(priority, slot), chunks);
+            level.flush(number, may_grow, format, |slot| wanted(priority, slot), chunks);
         })
     }
 

@@ -4,11 +4,13 @@
 //! A chunk holds every record of its block that was live at the flush, including transient ones.
 //! The queue's checkpoint lists which of them survive a restart.
 
+use super::arrival::Arrival;
 use super::checkpoint::{ChunkBytes, ChunkMeta, StoredChunk};
 use super::ops::encode::checked_range;
 use super::slot::{Durability, Slot};
 use super::usage::{ChunkUsage, Stage};
 use crate::block::Block;
+use crate::format::QueueFormat;
 use crate::ids::Seq;
 use crate::record;
 use crate::time::Timestamp;
@@ -104,19 +106,19 @@ impl Slot {
     }
 
     /// Merges two neighbouring slots whose blocks are in memory.
-    pub(in crate::queue) fn join(self, next: &Self) -> Self {
+    pub(in crate::queue) fn join(self, next: &Self, format: QueueFormat) -> Self {
         let gap = (next.first - self.end()) as u32;
         let n = self.n + gap + next.n;
         let room = self.total_bytes() + next.total_bytes() + gap as usize * record::HEAD;
         let mut block = Block::with_capacity(room, n as usize);
-        self.copy_live(&mut block);
+        self.copy_live(Arrival::OWN, &mut block);
         (0..gap).for_each(|_| block.push_hole());
-        next.copy_live(&mut block);
+        next.copy_live(Arrival::joining(&self, next.at, format), &mut block);
         Self::new(self.first, Arc::new(block), self.at, self.first_op)
     }
 
     /// Appends the live records to `target`, with holes in place of finished ones.
-    fn copy_live(&self, target: &mut Block) {
+    fn copy_live(&self, arrival: Arrival, target: &mut Block) {
         let Some(block) = &self.block else { return };
         let mut parts = Vec::new();
         self.live_parts(&self.positions(), &mut parts);
@@ -124,7 +126,7 @@ impl Slot {
         for part in parts {
             let records = self.records(&part);
             (at..records.start).for_each(|_| target.push_hole());
-            target.append_from(block, records.clone());
+            arrival.copy(block, records.clone(), target);
             at = records.end;
         }
         (at..self.n).for_each(|_| target.push_hole());
@@ -133,6 +135,7 @@ impl Slot {
     /// Builds the chunk for the block and marks the slot as flushed.
     pub(in crate::queue) fn flush(&mut self, priority: u8, checkpoint: u64) -> Option<StoredChunk> {
         let block = self.block.clone()?;
+        self.forget_done_arrivals();
         let kept = self.live_records();
         let first = Seq::new(priority, self.first);
         let data = match self.logged_at.as_deref().filter(|_| self.is_fully_durable()) {
@@ -199,6 +202,7 @@ impl Slot {
 
     /// Evicts the block and returns the bytes freed. The chunk must already be stored.
     pub(in crate::queue) fn evict(&mut self) -> usize {
+        self.forget_done_arrivals();
         let before = self.memory();
         let bytes: u64 = {
             let mut parts = Vec::new();

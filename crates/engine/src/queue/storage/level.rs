@@ -14,7 +14,9 @@ mod residence;
 mod restore;
 
 use crate::block::{BLOCK_TARGET, Block};
+use crate::format::QueueFormat;
 use crate::queue::stats::Amount;
+use crate::queue::storage::arrival::Arrival;
 use crate::queue::storage::marks::Marks;
 use crate::queue::storage::ops::DiskFootprint;
 use crate::queue::storage::slot::Slot;
@@ -156,6 +158,7 @@ impl Level {
         block: Arc<Block>,
         at: Timestamp,
         op: u64,
+        format: QueueFormat,
     ) -> Option<Arc<Block>> {
         let (n, first) = (block.len(), self.next);
         self.any_expires |= block.any_expires();
@@ -165,11 +168,12 @@ impl Level {
             && let Some(tail) = self.slots.back_mut()
             && tail.end() == first
             && tail.logged_at.is_none()
+            && let arrival = Arrival::joining(tail, at, format)
             && let Some(own) = tail.own_block()
             && !own.is_full()
             && own.byte_len() + block.byte_len() <= BLOCK_TARGET
         {
-            own.append_from(&block, 0..n);
+            arrival.copy(&block, 0..n, own);
             tail.grow(n);
             return Some(block);
         }
@@ -513,7 +517,7 @@ impl Level {
 
     /// Returns the arrival time of the record at `position`, or a slightly earlier time.
     pub(in crate::queue) fn arrived_at(&self, position: u64) -> Option<Timestamp> {
-        Some(self.slots.get(self.slot_index(position)?)?.arrived_at())
+        Some(self.slots.get(self.slot_index(position)?)?.arrival_of(position))
     }
 
     /// Returns the bytes of memory used by the level's blocks and slots.

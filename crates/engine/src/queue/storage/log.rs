@@ -7,7 +7,7 @@
 
 use super::level::Level;
 use super::ops::{
-    DiskFootprint, DropReason, LogMode, EmittedOp, QueueOp, OpIndex, Persistence, Visibility,
+    DiskFootprint, DropReason, EmittedOp, LogMode, OpIndex, Persistence, QueueOp, Visibility,
 };
 use crate::block::Block;
 use crate::format::QueueFormat;
@@ -358,12 +358,12 @@ impl Queue {
                         log.writes += 1;
                     }
                 }
-                let hidden = self.hides_new();
+                let (hidden, format) = (self.hides_new(), self.format);
                 let level = self.level_for(first.level());
                 debug_assert!(first.index() >= level.next(), "ops applied out of order");
                 let bytes = block.total_bytes() as u64;
                 level.skip_to(first.index());
-                let copied = level.append(block, at, index.0);
+                let copied = level.append(block, at, index.0, format);
                 if !hidden {
                     level.make_visible(level.next());
                 }

@@ -7,7 +7,7 @@ use super::checkpoint::{Checkpoint, ChunkId};
 use super::level::Finished;
 use super::ops::DropReason;
 use crate::block::Block;
-use crate::queue::{Effects, QueueOp, Queue, positions, seq_range};
+use crate::queue::{Effects, Queue, QueueOp, positions, seq_range};
 use crate::settings::DeadLetterStrategy;
 use crate::time::Timestamp;
 use bytes::Bytes;

@@ -8,11 +8,12 @@ use super::checkpoint::{ChunkId, ChunkMeta, Entry, State, read_state};
 use super::chunk::{CHUNK_BYTES_MIN, ChunkRef, ChunkState, nominal_bytes};
 use super::level::Level;
 use super::marks::Marks;
-use super::ops::{LogMode, QueueOp, OpIndex};
+use super::ops::{LogMode, OpIndex, QueueOp};
 use super::slot::{Durability, Slot};
 use super::usage::ChunkUsage;
 use crate::annotation::Reason;
 use crate::block::Block;
+use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::features::deduplication::SeenKey;
 use crate::queue::features::stream::Batch;
@@ -44,6 +45,8 @@ pub struct Recovery {
     batches: Vec<Batch>,
     /// The segments, if the checkpoint has a part for them.
     segments: Option<StoredSegments>,
+    /// The format of the blocks that replayed publishes are merged into.
+    format: QueueFormat,
 }
 
 #[derive(Debug)]
@@ -67,6 +70,13 @@ impl RecoveredLevel {
 }
 
 impl Recovery {
+    /// Creates the recovery of a queue that may write `format`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_format(format: QueueFormat) -> Self {
+        Self { format, ..Self::default() }
+    }
+
     /// Adds the newest checkpoint.
     ///
     /// # Errors
@@ -202,7 +212,7 @@ impl Recovery {
 
     fn publish(&mut self, index: OpIndex, first: Seq, at: Timestamp, block: &Arc<Block>) {
         self.batches.extend(Batch::of(first, at, block));
-        let recovered = self.level(first.level());
+        let (format, recovered) = (self.format, self.level(first.level()));
         let all = first.index()..first.index() + u64::from(block.len());
         recovered.next = recovered.next.max(all.end);
         let mut start = all.start;
@@ -210,7 +220,7 @@ impl Recovery {
             let (end, covered) = recovered.covered.leading_run(start..all.end);
             if !covered {
                 let part = part_of(block, &all, start..end);
-                let from = recovered.level.restore_records(start, part, at, index.0);
+                let from = recovered.level.restore_records(start, part, at, index.0, format);
                 recovered.covered.insert(from..end);
             }
             start = end;

@@ -195,13 +195,15 @@ impl Slice {
                 panic!("read a slice whose chunk is not loaded")
             };
             let record = block.record((at - self.first.index()) as u32);
+            let (earliest, latest) = self.arrived.clone().into_inner();
+            let earliest = record.sections().arrival().unwrap_or(earliest);
             let stamped = record.expires_at().filter(|_| self.from_stream);
             BrowsedMessage {
                 cursor: Cursor { era, seq: Seq::new(self.first.level(), at) },
                 record,
                 redelivered: !self.from_stream && (run.redelivered || record.redelivered()),
                 returns: if self.from_stream { ReturnCounts::default() } else { run.returns },
-                arrived: stamped.map_or_else(|| self.arrived.clone(), |at| at..=at),
+                arrived: stamped.map_or(earliest..=latest.max(earliest), |at| at..=at),
                 from_stream: self.from_stream,
                 delayed_until: run.delayed_until,
             }

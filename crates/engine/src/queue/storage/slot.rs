@@ -48,7 +48,7 @@ pub(in crate::queue) struct Slot {
     /// One bit per record, set if it was finished out of order. Covers at most the records that
     /// existed at allocation; empty until needed.
     pub(in crate::queue) done: Box<[u64]>,
-    /// The arrival time of the first record.
+    /// The arrival time of the first record, or of a later one that was then the first live one.
     pub(in crate::queue) at: Timestamp,
     /// The index of the op that published the first record; 0 without a log.
     pub(in crate::queue) first_op: u64,

@@ -2,6 +2,7 @@
 //! everything unwritten.
 
 use super::support::{number_of, queue};
+use crate::format::QueueFormat;
 use crate::ids::Seq;
 use crate::queue::Queue;
 use crate::queue::effects::Effects;
@@ -9,7 +10,7 @@ use crate::queue::storage::checkpoint::{
     Checkpoint, ChunkBytes, ChunkId, ChunkLocation, ChunkMeta,
 };
 use crate::queue::storage::ops::encode::{LoggedChunk, read_ops, write_group};
-use crate::queue::storage::ops::{LogMode, EmittedOp, OpIndex, Persistence, Visibility};
+use crate::queue::storage::ops::{EmittedOp, LogMode, OpIndex, Persistence, Visibility};
 use crate::queue::storage::recovery::Recovery;
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
@@ -95,7 +96,7 @@ impl Disk {
     }
 
     pub(super) fn recovery(&self) -> Recovery {
-        let mut recovery = Recovery::default();
+        let mut recovery = Recovery::in_format(QueueFormat::V2);
         if let Some(state) = &self.state {
             recovery.add_checkpoint(state).unwrap();
         }

@@ -9,7 +9,7 @@ use crate::limits::{
 };
 use crate::queue::effects::PublishBatch;
 use crate::queue::features::parked::{LetterAnswer, LetterTarget};
-use crate::queue::storage::ops::{LogMode, QueueOp, OpIndex, Persistence, Visibility};
+use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, QueueOp, Visibility};
 use crate::record::{Body, NewRecord};
 use crate::settings::QueueSettings;
 use leveret_codec::{Change, PropertyChanges, TableWriter, rewrite};
@@ -281,7 +281,9 @@ fn purge_logs_runs_of_delayed_messages_and_spares_those_on_their_way() {
     exchange.pass(1);
     let Bench { queue, fx, .. } = &mut exchange.bench;
     assert_eq!(queue.purge(fx), 999);
-    let QueueOp::Purge(ranges) = &queue.emitted_ops().last().unwrap().op else { panic!("no purge") };
+    let QueueOp::Purge(ranges) = &queue.emitted_ops().last().unwrap().op else {
+        panic!("no purge")
+    };
     assert_eq!(ranges.len(), 2);
     assert_eq!((exchange.n_delayed(), exchange.bench.queue.counts().delayed_bytes), (1, 8));
     exchange.pass(1000);

@@ -6,7 +6,9 @@ use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::effects::{Budget, ConfirmOutcome, DeleteCause, Effects};
-use crate::queue::storage::ops::{LogMode, QueueOp, OpIndex, Persistence, ReturnCounts, Visibility};
+use crate::queue::storage::ops::{
+    LogMode, OpIndex, Persistence, QueueOp, ReturnCounts, Visibility,
+};
 use crate::queue::{Settle, Settlement};
 use crate::settings::{Overflow, QueueSettings};
 use crate::time::Timestamp;

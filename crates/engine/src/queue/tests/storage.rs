@@ -6,7 +6,7 @@ use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::effects::{Budget, Effects};
 use crate::queue::storage::checkpoint::{ChunkId, ChunkMeta, State, read_state};
 use crate::queue::storage::ops::{
-    DropReason, LogMode, QueueOp, OpIndex, Persistence, ReturnCounts, Visibility,
+    DropReason, LogMode, OpIndex, Persistence, QueueOp, ReturnCounts, Visibility,
 };
 use crate::queue::storage::recovery::Recovery;
 use crate::queue::{Queue, Settle, Settlement};

@@ -3,8 +3,8 @@
 use leveret_cluster::ids::Epoch;
 use leveret_cluster::replication::stored::{CheckpointHead, LogWrite, encode_writes};
 use leveret_cluster::replication::{Entry, OpBytes, Payload};
-use leveret_engine::QueueId;
 use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::{QueueFormat, QueueId};
 use leveret_store::{Batch, MemoryStore, MessageStore, Slot};
 
 use super::{Bench, drained, numbers};
@@ -79,7 +79,11 @@ fn unreadable_uncommitted_entry_fails_recovery() {
     let head = checkpoint(slot, replica_head(bench.main.id, &CheckpointHead::default()));
     let store = with_batch(&bench, Batch { record: record(slot, &log_with_unknown_op()), ..head });
     let find = |_, id| bench.node.state().queues().get(id);
-    let found = scan_store(&store, &find, &mut |_, _, _| {}).unwrap().queues.remove(&slot).unwrap();
+    let found = scan_store(&store, QueueFormat::V2, &find, &mut |_, _, _| {})
+        .unwrap()
+        .queues
+        .remove(&slot)
+        .unwrap();
     assert!(matches!(found.finish(false), Err(RecoveryError::Entry { .. })));
 }
 

@@ -67,7 +67,13 @@ impl ProducerPositions {
 
     /// Stages a producer's new position in the same commit record as the publish ops that
     /// `queue` has emitted.
-    pub(crate) fn store_position(&self, cell: &QueueCell, producer: ProducerId, queue: &Queue, fx: &Effects) {
+    pub(crate) fn store_position(
+        &self,
+        cell: &QueueCell,
+        producer: ProducerId,
+        queue: &Queue,
+        fx: &Effects,
+    ) {
         if cell.replica.is_present() || cell.persistence.is_none() {
             return;
         }
@@ -79,10 +85,9 @@ impl ProducerPositions {
         for refused in answers.filter(|it| it.outcome == ConfirmOutcome::Rejected) {
             progress.refused.insert(refused.first_tag..refused.first_tag + u64::from(refused.n));
         }
-        let is_persistent = queue
-            .emitted_ops()
-            .iter()
-            .any(|it| matches!(it.op, QueueOp::Publish { .. }) && it.footprint != DiskFootprint::None);
+        let is_persistent = queue.emitted_ops().iter().any(|it| {
+            matches!(it.op, QueueOp::Publish { .. }) && it.footprint != DiskFootprint::None
+        });
         if is_persistent
             && self.stores_position_of(producer)
             && !Regression::ForgetsPositions.is_planted()

@@ -12,7 +12,7 @@ use crate::testing::{Client, World, bodies};
 const DELAY_MS: u64 = 30_000;
 
 /// Returns a mirrored queue on machine 0, and its dead-letter queue on machine 2.
-fn queues() -> (World, QueueId, QueueId) {
+pub(super) fn queues() -> (World, QueueId, QueueId) {
     let mut world = World::new(3, 330);
     let target = [("dead-letter-exchange", text("")), ("dead-letter-routing-key", text("dead"))];
     world.set_policy("main", &[&target[..], &[("ha-mode", text("all"))]].concat());
@@ -21,7 +21,7 @@ fn queues() -> (World, QueueId, QueueId) {
     (world, queue, dead)
 }
 
-fn consumer(world: &mut World, machine: usize, queue: QueueId) -> Client {
+pub(super) fn consumer(world: &mut World, machine: usize, queue: QueueId) -> Client {
     let mut client = Client::new(world.node(machine).unwrap(), world.time());
     let spec = client.spec(1);
     client.consume(queue, spec);
@@ -30,7 +30,7 @@ fn consumer(world: &mut World, machine: usize, queue: QueueId) -> Client {
     client
 }
 
-fn next(world: &mut World, client: &mut Client) -> Delivery {
+pub(super) fn next(world: &mut World, client: &mut Client) -> Delivery {
     let mut taken = Vec::new();
     world.run_until("a delivery", |world| {
         client.now = world.time();

@@ -142,7 +142,8 @@ impl Journal {
     pub(crate) fn quarantine_undeclared(&self, slot: Slot, id: QueueId) {
         tracing::warn!(queue = %id, %slot, "the message store has a queue that the metadata does not know; its messages are set aside");
         let name = format!("unknown-queue-{id}").into();
-        let queue = Queue::create(id, "/".into(), name, QueueSettings::default(), BEFORE_ANY_EXPIRY);
+        let queue =
+            Queue::create(id, "/".into(), name, QueueSettings::default(), BEFORE_ANY_EXPIRY);
         self.open.lock().quarantined.insert(slot, Arc::new(QueueCell::detached(queue)));
     }
 }

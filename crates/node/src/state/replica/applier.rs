@@ -7,7 +7,7 @@ use leveret_cluster::replication::{Entry, OpLog, Payload};
 use leveret_engine::Corrupt;
 use leveret_engine::queue::Queue;
 use leveret_engine::queue::storage::ops::encode::{LoggedChunk, read_ops};
-use leveret_engine::queue::storage::ops::{QueueOp, OpIndex};
+use leveret_engine::queue::storage::ops::{OpIndex, QueueOp};
 use smallvec::SmallVec;
 
 /// Applies entries, and tells the queue which commit records hold their blocks.
@@ -66,7 +66,9 @@ impl EntryApplier {
 }
 
 /// Decodes the ops of a log entry.
-pub(crate) fn decode_entry_ops(entry: &Entry) -> Result<SmallVec<[(OpIndex, QueueOp); 1]>, Corrupt> {
+pub(crate) fn decode_entry_ops(
+    entry: &Entry,
+) -> Result<SmallVec<[(OpIndex, QueueOp); 1]>, Corrupt> {
     let bytes: &[u8] = match &entry.payload {
         Payload::Op(op) => &op.bytes,
         Payload::EpochStart | Payload::SessionEnd(_) => &[],

@@ -2,8 +2,8 @@
 //! and lives as long as the request that it serves.
 
 use crate::clock::Clock;
-use leveret_engine::QueueId;
 use leveret_engine::auth::User;
+use leveret_engine::record::sections::Sections;
 use leveret_engine::view::AdminError;
 use leveret_frontend::internal::{FetchedMessage, Request, Response};
 use leveret_frontend::{Confirmation, InternalClient, Put};
@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::task::{Poll, Waker, ready};
 
 /// An open internal connection with one channel. Dropping it disconnects.
-pub(in crate::admin) struct InternalSession {
+pub(crate) struct InternalSession {
     session: ClientSession<InternalClient>,
     clock: Arc<Clock>,
 }
 
 impl InternalSession {
     /// Opens `vhost` and a channel as `user`. With `confirm`, publisher confirms are on.
-    pub(in crate::admin) async fn open(
+    pub(crate) async fn open(
         node: &Arc<Node>,
         clock: &Arc<Clock>,
         user: &Arc<User>,
@@ -36,24 +36,17 @@ impl InternalSession {
     }
 
     /// Queues a request. It is processed during the next wait for a response or a confirm.
-    pub(in crate::admin) fn submit(&mut self, request: Request) {
+    pub(crate) fn submit(&mut self, request: Request) {
         self.session.protocol_mut().submit(request);
     }
 
     /// Publishes a message directly to a queue, at once. It takes the next confirm tag.
-    pub(in crate::admin) fn put(
-        &mut self,
-        queue: QueueId,
-        address: &[u8],
-        properties: &[u8],
-        body: &[u8],
-    ) {
-        let put = Put { queue, address, properties, body };
-        self.session.put(InternalClient::CHANNEL, &put, self.clock.now());
+    pub(crate) fn put(&mut self, put: &Put<'_>, sections: Sections<'_>) {
+        self.session.put_with(InternalClient::CHANNEL, put, sections, self.clock.now());
     }
 
     /// Fetches one message, or `None` if the queue has no ready message.
-    pub(in crate::admin) async fn get(
+    pub(crate) async fn get(
         &mut self,
         queue: &Arc<str>,
         no_ack: bool,
@@ -65,17 +58,17 @@ impl InternalSession {
     }
 
     /// Waits for the next publisher confirm.
-    pub(in crate::admin) async fn next_confirm(&mut self) -> Result<Confirmation, AdminError> {
+    pub(crate) async fn next_confirm(&mut self) -> Result<Confirmation, AdminError> {
         self.wait_for(InternalClient::next_confirm).await
     }
 
     /// Returns whether the mandatory message that was just confirmed was returned as unroutable.
-    pub(in crate::admin) fn was_returned(&mut self) -> bool {
+    pub(crate) fn was_returned(&mut self) -> bool {
         matches!(self.session.protocol_mut().next_response(), Some(Response::Returned))
     }
 
     /// Closes the connection, and waits until the node has processed all earlier requests.
-    pub(in crate::admin) async fn close(mut self) {
+    pub(crate) async fn close(mut self) {
         // An error has closed the channel as well, and the caller's results remain valid.
         let _closed = self.call(Request::Close).await;
     }

@@ -4,6 +4,7 @@ use super::Broker;
 use super::job::{Job, Plan};
 use leveret_engine::browse::{BrowsedMessage, MessageId, has_deduplication_key};
 use leveret_engine::dead_letter::{Death, may_come_from};
+use leveret_engine::record::sections::{Sections, SectionsBuf};
 use leveret_engine::view::{
     Properties, Redrive, RedriveFailure, Registry as _, Scan, WorkbenchError,
 };
@@ -43,6 +44,7 @@ pub(super) struct MessageCopy {
     pub(super) address: Vec<u8>,
     pub(super) properties: Vec<u8>,
     pub(super) body: Vec<u8>,
+    pub(super) sections: SectionsBuf,
 }
 
 pub(super) struct Selector {
@@ -138,10 +140,20 @@ impl Selector {
             None => record.address().to_vec(),
         };
         let body = replay.as_ref().and_then(|it| it.body.as_deref());
+        // The sections may describe the body, so an edited message has none.
+        let sections = if body.is_some() { Sections::NONE } else { record.sections().carried() };
         let body = body.unwrap_or_else(|| record.body().bytes()).to_vec();
-        batch.bytes += body.len() + properties.len();
-        let (id, properties) = (message.id(), properties.to_vec());
-        batch.copies.push(MessageCopy { id, position, target, address, properties, body });
+        batch.bytes += body.len() + properties.len() + sections.as_bytes().len();
+        let (id, properties, sections) = (message.id(), properties.to_vec(), sections.into());
+        batch.copies.push(MessageCopy {
+            id,
+            position,
+            target,
+            address,
+            properties,
+            body,
+            sections,
+        });
     }
 
     fn find_target(&self, name: &str, last: &mut LastTarget) -> Result<Arc<QueueMeta>, String> {

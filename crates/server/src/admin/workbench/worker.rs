@@ -10,7 +10,7 @@ use crate::admin::internal_client::session::InternalSession;
 use leveret_engine::auth::{Decisions, Resource, User};
 use leveret_engine::view::{AdminError, RedriveState, Registry as _, WorkbenchError};
 use leveret_engine::{Permission, QueueId, Seq};
-use leveret_frontend::Confirmation;
+use leveret_frontend::{Confirmation, Put};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -140,7 +140,8 @@ impl Publisher {
     ) -> Result<(), WorkbenchError> {
         let mut pending = Vec::with_capacity(copies.len());
         for copy in copies {
-            self.session.put(copy.target.id, &copy.address, &copy.properties, &copy.body);
+            let MessageCopy { target, address, properties, body, sections, .. } = &copy;
+            self.session.put(&Put { queue: target.id, address, properties, body }, sections.view());
             self.n_published += 1;
             pending.push((self.n_published, copy));
         }

@@ -7,7 +7,7 @@
 mod stored;
 
 use super::LEVEL;
-use crate::queue::{DropReason, Effects, QueueOp, Queue, push_seq_ranges};
+use crate::queue::{DropReason, Effects, Queue, QueueOp, push_seq_ranges};
 use crate::settings::StreamSettings;
 use crate::time::Timestamp;
 use std::collections::VecDeque;

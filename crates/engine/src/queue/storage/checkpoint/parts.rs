@@ -98,7 +98,11 @@ impl StoredSegments {
             if end >> Seq::INDEX_BITS != 0 || total_bytes > u64::MAX / 2 {
                 return Err(reader.corrupt("segment out of bounds"));
             }
-            stored.segments.push(StoredSegment { end, bytes, last_at: Timestamp(reader.varint()?) });
+            stored.segments.push(StoredSegment {
+                end,
+                bytes,
+                last_at: Timestamp(reader.varint()?),
+            });
         }
         Ok(stored)
     }

@@ -2,6 +2,7 @@
 //! paged out, and which chunks are obsolete.
 
 use super::{Level, Slot};
+use crate::format::QueueFormat;
 use crate::ids::Seq;
 use crate::queue::stats::Amount;
 use crate::queue::storage::checkpoint::{ChunkBytes, ChunkId, ChunkLocation, StoredChunk};
@@ -51,6 +52,7 @@ impl Level {
         &mut self,
         checkpoint: u64,
         may_grow: bool,
+        format: QueueFormat,
         wanted: impl Fn(&Slot) -> bool,
         chunks: &mut Vec<StoredChunk>,
     ) {
@@ -80,7 +82,7 @@ impl Level {
             } else if let Some(joined) =
                 open.take_if(|open| open.is_small() && open.can_merge_with(&slot))
             {
-                open = Some(joined.join(&slot));
+                open = Some(joined.join(&slot, format));
             } else {
                 self.flush_slot(open.replace(slot), checkpoint, chunks);
             }

@@ -2,7 +2,9 @@
 
 use super::{Level, Slot};
 use crate::block::{BLOCK_TARGET, Block};
+use crate::format::QueueFormat;
 use crate::queue::stats::Amount;
+use crate::queue::storage::arrival::Arrival;
 use crate::queue::storage::ops::encode::HOLES_IN_A_ROW_MAX;
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
@@ -34,17 +36,19 @@ impl Level {
         block: Arc<Block>,
         at: Timestamp,
         op: u64,
+        format: QueueFormat,
     ) -> u64 {
         self.any_expires |= block.any_expires();
         let index = self.slots.partition_point(|other| other.first < first);
         if let Some(before) = index.checked_sub(1).and_then(|at| self.slots.get_mut(at))
             && let Some(gap) = first.checked_sub(before.end()).filter(|n| *n < HOLES_IN_A_ROW_MAX)
+            && let arrival = Arrival::joining(before, at, format)
             && let Some(own) = before.own_block()
             && !own.is_full()
             && own.byte_len() + block.byte_len() <= BLOCK_TARGET
         {
             (0..gap).for_each(|_| own.push_hole());
-            own.append_from(&block, 0..block.len());
+            arrival.copy(&block, 0..block.len(), own);
             before.grow(gap as u32 + block.len());
             return first - gap;
         }

@@ -32,7 +32,7 @@ pub use decode::{find_chunk, find_publish};
 #[doc(hidden)]
 pub use decode::{read_ops, read_ops_from};
 
-use super::{DiskFootprint, DropReason, EmittedOp, QueueOp, OpIndex, ReturnCause};
+use super::{DiskFootprint, DropReason, EmittedOp, OpIndex, QueueOp, ReturnCause};
 use crate::annotation::Reason;
 use crate::block::Block;
 use crate::format::QueueFormat;
@@ -141,7 +141,9 @@ pub fn write_op(logged: &EmittedOp, out: &mut Vec<u8>) {
         {
             writer.publish_chunk(logged.index, *first, *at, block);
         }
-        QueueOp::Publish { first, at, block } => writer.publish_whole(logged.index, *first, *at, block),
+        QueueOp::Publish { first, at, block } => {
+            writer.publish_whole(logged.index, *first, *at, block)
+        }
         _ => writer.op(&EmittedOp { footprint: DiskFootprint::Chunk, ..logged.clone() }),
     }
 }

@@ -173,7 +173,9 @@ impl Run {
         loop {
             self.answer_loads();
             self.queue.sync();
-            if self.queue.bench.fx.loads.is_empty() && self.queue.bench.queue.emitted_ops().is_empty() {
+            if self.queue.bench.fx.loads.is_empty()
+                && self.queue.bench.queue.emitted_ops().is_empty()
+            {
                 break;
             }
         }

@@ -91,13 +91,19 @@ impl Segments {
 
 impl Queue {
     /// Rebuilds the segments after recovery, from the checkpoint and the replayed publishes.
-    pub(in crate::queue) fn recover_segments(&mut self, stored: Option<StoredSegments>, replayed: &[Batch], now: Timestamp) {
+    pub(in crate::queue) fn recover_segments(
+        &mut self,
+        stored: Option<StoredSegments>,
+        replayed: &[Batch],
+        now: Timestamp,
+    ) {
         let Some(settings) = self.settings.stream.as_deref().copied() else { return };
         let (mut segments, (mut end, next)) = (Segments::default(), self.offsets());
         if let Some(level) = self.level_index(LEVEL).and_then(|at| self.levels.get_mut(at)) {
             let marks = level.marks.take();
             let counts = marks.iter().flat_map(|marks| marks.all_returns());
-            end = segments.restore(end, stored.unwrap_or_else(|| legacy::queue::segments_in(counts)));
+            end =
+                segments.restore(end, stored.unwrap_or_else(|| legacy::queue::segments_in(counts)));
             for Batch { positions, bytes, at } in replayed {
                 if positions.start >= end && positions.end <= next {
                     segments.estimate(level, end..positions.start, settings.segment_bytes, *at);

@@ -10,7 +10,7 @@ use crate::ids::{Seq, SeqRange};
 use crate::legacy;
 use crate::queue::features::deduplication::SeenKey;
 use crate::queue::storage::chunk::{read_chunk, read_chunk_head};
-use crate::queue::storage::ops::{DropReason, QueueOp, OpIndex, ReturnCause};
+use crate::queue::storage::ops::{DropReason, OpIndex, QueueOp, ReturnCause};
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader};
 use std::ops::Range;
@@ -130,9 +130,9 @@ fn read_op(
         REMEMBER => legacy::queue::op_of(read_seen(reader)?.into_boxed_slice())
             .ok_or_else(|| reader.corrupt("incomplete reason"))?,
         REASON => {
- let (at, reason) = read_message_reason(reader)?;
- QueueOp::Reason { at, reason: reason.into() }
-}
+            let (at, reason) = read_message_reason(reader)?;
+            QueueOp::Reason { at, reason: reason.into() }
+        }
         DELAY => QueueOp::Delay { range: read_range(reader)?, until: Timestamp(reader.varint()?) },
         RETURN => returned(reader, ReturnCause::Failure)?,
         REQUEUE => returned(reader, ReturnCause::Consumer)?,
@@ -229,7 +229,12 @@ fn read_chunk_shared(
     published(first, at, block, reader)
 }
 
-fn published(first: Seq, at: Timestamp, block: Block, reader: &Reader<'_>) -> Result<QueueOp, Corrupt> {
+fn published(
+    first: Seq,
+    at: Timestamp,
+    block: Block,
+    reader: &Reader<'_>,
+) -> Result<QueueOp, Corrupt> {
     if block.holes() == block.len() {
         return Err(reader.corrupt("publish op has no messages"));
     }

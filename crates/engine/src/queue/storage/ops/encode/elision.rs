@@ -32,7 +32,11 @@ impl Elision {
                 QueueOp::Ack(ranges) => ranges.iter().for_each(|range| elision.done(*range)),
                 QueueOp::Purge(ranges) => ranges.iter().for_each(|range| elision.done(*range)),
                 QueueOp::Drop { range, .. } => elision.done(*range),
-                QueueOp::Return { .. } | QueueOp::Die { .. } | QueueOp::Delay { .. } | QueueOp::Remember(_) | QueueOp::Reason { .. } => {}
+                QueueOp::Return { .. }
+                | QueueOp::Die { .. }
+                | QueueOp::Delay { .. }
+                | QueueOp::Remember(_)
+                | QueueOp::Reason { .. } => {}
             }
         }
         elision

@@ -65,7 +65,12 @@ struct Model {
 impl Model {
     fn push(&mut self, op: QueueOp, footprint: DiskFootprint) {
         self.index += 1;
-        self.ops.push(EmittedOp { index: OpIndex(self.index), op, footprint, format: QueueFormat::V2 });
+        self.ops.push(EmittedOp {
+            index: OpIndex(self.index),
+            op,
+            footprint,
+            format: QueueFormat::V2,
+        });
     }
 
     fn publish(&mut self, level: u8, bodies: &[(bool, Vec<u8>)]) {
@@ -75,7 +80,8 @@ impl Model {
         }
         self.next[usize::from(level)] += bodies.len() as u64;
         let block = block(bodies);
-        let footprint = if block.any_persistent() { DiskFootprint::Log } else { DiskFootprint::None };
+        let footprint =
+            if block.any_persistent() { DiskFootprint::Log } else { DiskFootprint::None };
         self.push(QueueOp::Publish { first, at: Timestamp(7), block: Arc::new(block) }, footprint);
     }
 
@@ -138,7 +144,10 @@ fn read(bytes: &[u8], effect: &mut Effect) {
                 assert_eq!(reason, DropReason::Expired);
                 note_done(range, effect);
             }
-            QueueOp::Return { .. } | QueueOp::Die { .. } | QueueOp::Delay { .. } | QueueOp::Remember(_) => {}
+            QueueOp::Return { .. }
+            | QueueOp::Die { .. }
+            | QueueOp::Delay { .. }
+            | QueueOp::Remember(_) => {}
         }
     }
 }
@@ -320,7 +329,9 @@ fn shared_bodies_are_written_once_per_commit_record() {
     let blocks = ends.map(|end| {
         let ops: Vec<_> = read_ops_from(&mut read, start..end).collect();
         start = end;
-        let [Ok((OpIndex(1), QueueOp::Publish { block, .. }))] = &ops[..] else { panic!("{ops:?}") };
+        let [Ok((OpIndex(1), QueueOp::Publish { block, .. }))] = &ops[..] else {
+            panic!("{ops:?}")
+        };
         Arc::clone(block)
     });
     for (block, bodies) in blocks.iter().zip(&queues) {
