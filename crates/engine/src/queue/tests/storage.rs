@@ -562,10 +562,10 @@ proptest! {
         }
         for ((first, n), index) in acks.into_iter().zip(1..) {
             let range = SeqRange { first: Seq(first), n };
-            recovery.replay(OpIndex(index), QueueOp::Drop { range, reason: DropReason::Lost });
+            recovery.replay_op(OpIndex(index), QueueOp::Drop { range, reason: DropReason::Lost });
             let block = std::sync::Arc::new(batch(&drafts(1..4)).block);
             let op = QueueOp::Publish { first: Seq(first), at: Timestamp(1), block };
-            recovery.replay(OpIndex(index), op);
+            recovery.replay_op(OpIndex(index), op);
         }
         let mut queue: Queue = queue(QueueSettings::default());
         let mut fx = Effects::default();

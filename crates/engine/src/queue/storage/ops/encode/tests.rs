@@ -147,7 +147,8 @@ fn read(bytes: &[u8], effect: &mut Effect) {
             QueueOp::Return { .. }
             | QueueOp::Die { .. }
             | QueueOp::Delay { .. }
-            | QueueOp::Remember(_) => {}
+            | QueueOp::Remember(_)
+            | QueueOp::Reason { .. } => {}
         }
     }
 }
