@@ -76,7 +76,7 @@ fn arrival_bounds_contain_every_message_of_a_block() {
     bench.publish(2..3);
     let slice = bench.queue.slice(START, &bench.queue.level_ends()).unwrap();
     let times: Vec<_> = slice.messages(Era::default()).map(|message| message.time()).collect();
-    assert_eq!(times, vec![Timestamp(1000)..=Timestamp(6000); 2]);
+    assert_eq!(times, [1000, 6000].map(|earliest| Timestamp(earliest)..=Timestamp(6000)));
 }
 
 #[test]
