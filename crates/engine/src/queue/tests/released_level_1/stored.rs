@@ -46,7 +46,7 @@ impl History {
     pub(super) fn encode(&self) -> Vec<(String, Vec<u8>)> {
         let mut lines = Vec::new();
         for (name, n_halves) in [("half", 1), ("whole", 2)] {
-            let mut bench = Bench::new((self.settings)());
+            let mut bench = Bench::released((self.settings)());
             bench.now = START;
             bench.queue.set_log(log_from(OpIndex(1)), bench.now, &mut bench.fx);
             let mut ops = Vec::new();
