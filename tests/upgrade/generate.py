@@ -11,15 +11,19 @@ from pathlib import Path
 from archive import FIXTURES, PEER_ADDRESSES, data_files, pack
 from messages import confirming_channel, message, name_of, publish
 from nodes import Broker, curl, form_cluster, running, until
+from operations import MIRRORED, fill_logs
+from probe import LONG_MS
+from probes import Probes
 from workload import connect, leader_when_in_sync, queue_info
 
-# Delays and TTLs that run out after the brokers have ended, and a TTL of ten years, the longest allowed.
-SHORT_MS, LONG_MS = 90_000, 315_360_000_000
+# Delays and TTLs that run out after the brokers have ended.
+SHORT_MS = 300_000
 
-# More than the 64 MiB window of the commit log, and more than the 4 MiB of Raft log that trigger a snapshot.
-FILLER_MIB, RAFT_FILLER_MIB = 80, 5
+# The least time between the two rounds, which tells the ages of stream segments apart.
+GAP_SECONDS = 20
 
-MIRRORED = {"ha-mode": "all", "ha-sync-mode": "automatic"}
+# A check consumes its data, so there is a set of probes for the first start and one for later starts.
+PROBE_SETS = ("opened", "restarted")
 
 
 def dead_letters_to(queue: str) -> dict:
@@ -56,7 +60,6 @@ OTHER_QUEUES = {
     "long-ttl": {"x-message-ttl": LONG_MS, **dead_letters_to("long-ttl.expired")},
     "long-ttl.expired": {},
     "delayed": {},
-    "ha.filler": {},
 }
 EXCHANGES = {
     "direct": {},
@@ -85,6 +88,8 @@ class Scenario:
         self.queues: dict[str, list[dict]] = collections.defaultdict(list)
         self.routes: dict[str, list[str]] = {}
         self.timed: list[dict] = []
+        # No timer runs out before this time.
+        self.first_due = 0.0
 
     def put(self, path: str, body: dict) -> None:
         curl(self.brokers[0].http, path, "PUT", body)
@@ -158,7 +163,9 @@ class Scenario:
         until(lambda: queue_info(self.brokers[0], queue)["messages"] == len(self.queues[queue]))
         send(8, 40)
 
-    def round(self, name: str) -> None:
+    def round(self, name: str, probes: dict[str, Probes]) -> None:
+        for each in probes.values():
+            each.add(self.brokers[0], name, SHORT_MS)
         for queue in WORK_QUEUES:
             self.work(queue, name)
         for exchange, queues in self.routes.items():
@@ -181,16 +188,6 @@ class Scenario:
         until(lambda: queue_info(self.brokers[0], "ha.rejected")["messages"] == len(self.queues["ha.rejected"]))
         for queue in "ha.rejected", "rejecting":
             self.send(message(f"{queue}/{name}/last", "", queue), queue)
-
-    def fill_logs(self) -> None:
-        """Pushes everything so far out of the commit log into chunks and checkpoints, and into a Raft snapshot."""
-        for _ in range(FILLER_MIB):
-            publish(self.channel, message("filler", "", "ha.filler", 1 << 20))
-            self.channel.queue_purge("ha.filler")
-        self.channel.queue_delete("ha.filler")
-        for _ in range(RAFT_FILLER_MIB * 10):
-            self.put("global-parameters/filler", {"value": "f" * 110_000})
-        curl(self.brokers[0].http, "global-parameters/filler", "DELETE")
 
     def change_definitions(self) -> None:
         self.policy("manual", "^manual-sync$", {"ha-mode": "all", "ha-sync-mode": "manual"})
@@ -215,10 +212,15 @@ class Scenario:
         self.define_access()
         self.define_queues()
         self.define_exchanges()
-        self.round("chunks")
-        self.fill_logs()
+        # In a cluster the probes' queues are led by other nodes than their clients use.
+        probes = {prefix: Probes.define(prefix, self.brokers[-1]) for prefix in PROBE_SETS}
+        self.first_due = time.time() + SHORT_MS / 1000
+        self.round("chunks", probes)
+        gap_ends = time.time() + GAP_SECONDS
+        fill_logs(self.brokers[0])
         self.change_definitions()
-        self.round("window")
+        time.sleep(max(0.0, gap_ends - time.time()))
+        self.round("window", probes)
         if len(self.brokers) > 1:
             for queue in "ha.classic", "ha.priority", "ha.deduplicating", "ha.rejected":
                 leader_when_in_sync(self.brokers, queue)
@@ -227,7 +229,8 @@ class Scenario:
         for queue in "priority", "ha.priority":
             self.queues[queue].sort(key=lambda each: -each["properties"]["priority"])
         return {"brokers": len(self.brokers), "definitions": definitions, "queues": self.queues,
-                "routes": self.routes, "routing_key": ROUTING_KEY, "timed": self.timed}
+                "routes": self.routes, "routing_key": ROUTING_KEY, "timed": self.timed,
+                "probes": {prefix: each.rounds for prefix, each in probes.items()}}
 
 
 def generate(target: Path, addresses: list[str | None], killed: bool) -> None:
@@ -241,7 +244,7 @@ def generate(target: Path, addresses: list[str | None], killed: bool) -> None:
             for broker in brokers:
                 (broker.process.kill if killed else broker.process.terminate)()
             assert {broker.process.wait(120) for broker in brokers} == {-9 if killed else 0}
-        assert time.time() < min(each["due"] for each in manifest["timed"]), "a timer ran out before the brokers ended"
+        assert time.time() < scenario.first_due, "a timer ran out before the brokers ended"
         with_chunks = {path.relative_to(folder).parts[0] for path in data_files(folder) if path.suffix == ".chunks"}
         assert len(with_chunks) == len(brokers), "a broker wrote no chunks"
         pack(folder, manifest, target, [name, str(Path.home()) + "/"])

@@ -1,8 +1,8 @@
 """Data directories that a release wrote open with this build, with the same definitions and messages."""
 import fcntl
+import json
 import socket
 import tempfile
-import time
 from pathlib import Path
 
 import pika
@@ -10,10 +10,15 @@ import pytest
 from archive import FIXTURES, PEER_ADDRESSES, unpack
 from messages import assert_queue_holds, confirming_channel, contains, message, publish
 from nodes import Broker, curl, running, until
+from operations import LEVEL, api, await_level, fill_logs
+from probe import TIMER_MARGIN_SECONDS, is_due_soon
+from probes import Probes
 from workload import connect, leader_when_in_sync, queue_info, transfer_leader
 
-# A timer that runs out this soon may do so during the test, so the test waits for it.
-TIMER_MARGIN_SECONDS = 120
+# The older forms of a link's owner, a federation exchange and an ASCII pattern, which no client may see.
+STORED_FORMS = ("leveret-owner", "x-leveret-exchange-type", "(?#ascii")
+
+ALWAYS_RESTARTED = ("0.2.0/standalone-stopped", "0.2.0/cluster-killed")
 
 
 @pytest.fixture
@@ -28,8 +33,17 @@ def peer_addresses():
         yield PEER_ADDRESSES
 
 
+def lasting(definitions):
+    """Leaves out the internal exchanges of federation links, which a link replaces whenever it connects."""
+    exchanges = [each for each in definitions["exchanges"] if not each["name"].startswith("federation: ")]
+    bindings = [each for each in definitions["bindings"] if not each["destination"].startswith("federation: ")]
+    return {**definitions, "exchanges": exchanges, "bindings": bindings}
+
+
 def check_definitions(broker, expected):
-    actual = curl(broker.http, "definitions")
+    actual, expected = curl(broker.http, "definitions"), lasting(expected)
+    assert [form for form in STORED_FORMS if form in json.dumps(actual)] == []
+    actual = lasting(actual)
     for section, entries in expected.items():
         if isinstance(entries, list):
             missing = [entry for entry in entries if not any(contains(each, entry) for each in actual[section])]
@@ -42,7 +56,7 @@ def check_definitions(broker, expected):
 
 
 def check_timed_message(broker, timed):
-    if time.time() + TIMER_MARGIN_SECONDS > timed["due"]:
+    if is_due_soon(timed["due"]):
         until(lambda: queue_info(broker, timed["target"])["messages"], 2 * TIMER_MARGIN_SECONDS)
         in_source, in_target = [], [timed["after"]]
     else:
@@ -82,8 +96,64 @@ def move_leaders(brokers):
         transfer_leader(brokers, queue, next(broker for broker in brokers if broker is not leader))
 
 
-@pytest.mark.parametrize("archive", sorted(FIXTURES.glob("*/*.tar.xz")), ids=lambda path: f"{path.parent.name}/{path.name}")
-def test_released_data_opens_with_its_definitions_and_messages(archive, request):
+def restart(brokers, killed):
+    for broker in brokers:
+        (broker.process.kill if killed else broker.process.terminate)()
+    assert {broker.process.wait(120) for broker in brokers} == {-9 if killed else 0}
+    for broker in brokers:
+        broker.start()
+    for broker in brokers:
+        broker.await_service()
+
+
+def rewrite_and_restart(brokers, killed):
+    """Restarts at the new level with the release's bytes, and again once checkpoints and a Raft snapshot have replaced them.
+
+    One restart is clean and the other follows a kill; `killed` says how the release's brokers ended."""
+    # Without it, federation links depend on the cluster name that is stored with their upstreams.
+    api(brokers[0], "DELETE", "global-parameters", "cluster_name")
+    definitions = curl(brokers[0].http, "definitions")
+    restart(brokers, not killed)
+    fill_logs(brokers[0])
+    restart(brokers, killed)
+    for broker in brokers:
+        check_definitions(broker, definitions)
+
+
+def check_probes(brokers, manifest, prefix):
+    if prefix in manifest.get("probes", {}):
+        probes = Probes(prefix, manifest["probes"][prefix])
+        # The release's leaders were on the last broker.
+        if len(brokers) > 1:
+            probes.move_leaders(brokers, brokers[1])
+        probes.check(brokers[0])
+
+
+def check_messages(brokers, manifest):
+    if len(brokers) > 1:
+        move_leaders(brokers)
+    else:
+        # In a cluster the history does not survive a restart.
+        check_recent_history(brokers[0], manifest["queues"]["via.x-recent-history"])
+    publish_again(brokers[0], manifest)
+    for queue, messages in manifest["queues"].items():
+        assert_queue_holds(brokers[0], queue, messages)
+    for timed in manifest["timed"]:
+        check_timed_message(brokers[0], timed)
+
+
+def cases():
+    """Every archive with restarts. Those are long for most archives, which therefore also run without."""
+    for archive in sorted(FIXTURES.glob("*/*.tar.xz")):
+        name = str(archive.relative_to(FIXTURES)).removesuffix(".tar.xz")
+        is_long = name not in ALWAYS_RESTARTED
+        yield pytest.param(archive, True, id=f"{name}-restarted", marks=pytest.mark.long if is_long else ())
+        if is_long:
+            yield pytest.param(archive, False, id=name)
+
+
+@pytest.mark.parametrize(("archive", "restarts"), list(cases()))
+def test_released_data_opens_with_its_definitions_and_messages(archive, restarts, request):
     # Not `tmp_path`, which pytest keeps: the commit logs take hundreds of megabytes.
     with tempfile.TemporaryDirectory() as name:
         manifest = unpack(archive, Path(name))
@@ -91,13 +161,9 @@ def test_released_data_opens_with_its_definitions_and_messages(archive, request)
         with running([Broker(Path(name), number, address) for number, address in enumerate(addresses, 1)]) as brokers:
             for broker in brokers:
                 check_definitions(broker, manifest["definitions"])
-            if len(brokers) > 1:
-                move_leaders(brokers)
-            else:
-                # In a cluster the history does not survive a restart.
-                check_recent_history(brokers[0], manifest["queues"]["via.x-recent-history"])
-            publish_again(brokers[0], manifest)
-            for queue, messages in manifest["queues"].items():
-                assert_queue_holds(brokers[0], queue, messages)
-            for timed in manifest["timed"]:
-                check_timed_message(brokers[0], timed)
+            await_level(brokers, LEVEL)
+            check_probes(brokers, manifest, "opened")
+            if restarts:
+                rewrite_and_restart(brokers, "killed" in archive.name)
+                check_probes(brokers, manifest, "restarted")
+            check_messages(brokers, manifest)

@@ -1,13 +1,25 @@
 """A cluster of the released version is upgraded, rolled back and upgraded again, node by node and under confirmed load.
 
 LEVERET_RELEASED_BIN names the released broker, LEVERET_BIN this build."""
-import json
 import os
 import time
-from pathlib import Path
 
+import pika
 from messages import assert_queue_holds, confirming_channel, message, publish
 from nodes import BINARY, Broker, curl, form_cluster, free_port, running, until
+from operations import (
+    LEVEL,
+    MIRRORED,
+    assert_release_refuses,
+    await_level,
+    channel_to,
+    feature_level,
+    fill_logs,
+    start_as,
+)
+from probe import deliveries
+from probes import Probes
+from topology_probes import TransientFederationExchanges
 from workload import (
     Flow,
     Workload,
@@ -17,8 +29,6 @@ from workload import (
     transfer_leader,
 )
 
-LEVEL_MAX = "LEVERET_CLUSTER_FEATURE_LEVEL_MAX"
-MIRRORED = {"ha-mode": "all", "ha-sync-mode": "automatic"}
 DEAD_LETTERS = "ha.rejected"
 WORK_QUEUES = {"ha.work": {}, "quorum": {"x-queue-type": "quorum"}, "unmirrored": {}}
 
@@ -32,25 +42,18 @@ def mirror(node, name, pattern):
     curl(node.http, f"policies/%2F/{name}", "PUT", {"pattern": pattern, "apply-to": "queues", "definition": MIRRORED})
 
 
-def feature_level(node):
-    return json.loads(node.cluster("status", "--json"))["feature_level"]
-
-
 def await_replicas(nodes):
-    """Waits as docs/cluster.md asks before a node is stopped."""
+    """Waits as docs/operating/upgrading.md asks before a node is stopped."""
     for queue in "ha.work", DEAD_LETTERS:
         leader_when_in_sync(nodes, queue)
-    until(lambda: all(node.can_be_missed() for node in nodes))
+    # A follower that was slow on a busy machine must keep up for as long as 80 s before it rejoins.
+    until(lambda: all(node.can_be_missed() for node in nodes), 200)
 
 
 def restart(nodes, node, workload, binary, level_max=None):
     await_replicas(nodes)
     node.stop()
-    node.binary = binary
-    node.environment.pop(LEVEL_MAX, None)
-    if level_max is not None:
-        node.environment[LEVEL_MAX] = str(level_max)
-    node.start()
+    start_as(node, binary, level_max)
     node.await_service()
     workload.await_progress()
 
@@ -82,19 +85,49 @@ def check_sync(nodes, source, target, queue):
     assert_queue_holds(target, queue, backlog)
 
 
-def check_release_refuses_data(nodes, node, released):
-    """The released broker exits on data of a higher level, and leaves it intact for this build."""
-    backlog = fill_backlog(node, "kept")
-    await_replicas(nodes)
-    node.stop()
-    node.binary = released
-    node.start()
-    assert node.process.wait(60) > 0, "the released broker must exit with an error"
-    assert "of the format is not known" in Path(node.log.name).read_text()
-    node.binary = BINARY
-    node.start()
-    node.await_service()
-    assert_queue_holds(node, "kept", backlog)
+def check_direct_reply(requester, responder):
+    with channel_to(requester) as asking, channel_to(responder) as answering:
+        queue = answering.queue_declare("", exclusive=True).method.queue
+        replies = []
+        asking.basic_consume("amq.rabbitmq.reply-to", lambda *delivery: replies.append(delivery[3]), auto_ack=True)
+        asking.basic_publish("", queue, b"", pika.BasicProperties(reply_to="amq.rabbitmq.reply-to"), mandatory=True)
+        address = next(deliveries(answering, queue))[1].reply_to
+        answering.queue_declare(address, passive=True)
+        answering.basic_publish("", address, b"reply")
+        until(lambda: asking.connection.process_data_events() or replies)
+        assert replies == [b"reply"]
+
+
+def check_mixed_versions(nodes, source, target, prefix):
+    """Data of level 1 is written through both versions to queues on `source`, and read from `target`, which runs the other."""
+    probes, transient = Probes.define(prefix, source), TransientFederationExchanges(prefix, [])
+    probes.add(target, "through-follower")
+    # The first round reaches some replicas in a snapshot, and the second in log entries.
+    probes.resync(target)
+    probes.add(source, "through-leader")
+    probes.move_leaders(nodes, target)
+    probes.check(target)
+    transient.rounds.append(transient.add(source, "only", 0))
+    transient.check(target)
+    check_direct_reply(source, target)
+
+
+class Backlog:
+    """Data that is written before the nodes change their version, and read afterwards."""
+
+    def __init__(self, nodes, prefix, level, checkpoints):
+        self.nodes = nodes
+        self.probes = Probes.define(prefix, nodes[0]) if level > 0 else Probes(prefix, {})
+        if checkpoints:
+            self.probes.add(nodes[1], "checkpoint")
+            fill_logs(nodes[0])
+        self.probes.add(nodes[1], "window")
+        self.queues = {queue: fill_backlog(nodes[0], queue) for queue in (f"ha.{prefix}", prefix)}
+
+    def check(self):
+        for queue, backlog in self.queues.items():
+            assert_queue_holds(self.nodes[0], queue, backlog)
+        self.probes.check(self.nodes[0])
 
 
 def test_rolling_upgrade_and_rollback_lose_nothing(tmp_path):
@@ -108,41 +141,50 @@ def test_rolling_upgrade_and_rollback_lose_nothing(tmp_path):
         node.binary = released
     with running(nodes):
         form_cluster(nodes)
+        level = feature_level(nodes[0])
         mirror(nodes[0], "ha", r"^ha\.")
         declare(nodes[1], DEAD_LETTERS, {})
         for node, (queue, arguments) in zip(nodes, WORK_QUEUES.items()):
             declare(node, queue, {**arguments, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": DEAD_LETTERS})
         with Workload(nodes, [Flow(queue, DEAD_LETTERS, ("pika",)) for queue in WORK_QUEUES]).running() as workload:
             workload.await_progress()
-            passed("a cluster of the release carries the load")
+            passed(f"a cluster of the release carries the load at feature level {level}")
 
-            restart(nodes, nodes[0], workload, BINARY, level_max=0)
-            check_sync(nodes, nodes[0], nodes[1], "new-to-old")
-            check_sync(nodes, nodes[2], nodes[0], "old-to-new")
-            passed("replica sync in both directions")
+            restart(nodes, nodes[0], workload, BINARY, level_max=level)
+            for source, target, name in (nodes[0], nodes[1], "new-to-old"), (nodes[2], nodes[0], "old-to-new"):
+                check_sync(nodes, source, target, name)
+                if level > 0:
+                    check_mixed_versions(nodes, source, target, name)
+            passed("mixed versions exchange data in both directions")
             for node in nodes[1:]:
-                restart(nodes, node, workload, BINARY, level_max=0)
-            # Written while every node runs this build, and read after the rollback.
-            backlogs = {queue: fill_backlog(nodes[0], queue) for queue in ("ha.backlog", "backlog")}
-            assert [feature_level(node) for node in nodes] == [0, 0, 0]
-            passed("rolling upgrade with the feature level held at 0")
+                restart(nodes, node, workload, BINARY, level_max=level)
+            backlog = Backlog(nodes, "rolled-back", level, checkpoints=True)
+            assert [feature_level(node) for node in nodes] == [level] * 3
+            passed("rolling upgrade with the feature level held")
 
             for node in nodes:
                 restart(nodes, node, workload, released)
-            for queue, backlog in backlogs.items():
-                assert_queue_holds(nodes[0], queue, backlog)
+            backlog.check()
             passed("rolling rollback")
 
+            # The fixtures have the release's checkpoints.
+            backlog = Backlog(nodes, "upgraded", level, checkpoints=False)
             for node in nodes[:2]:
                 restart(nodes, node, workload, BINARY)
-            assert [feature_level(node) for node in nodes[:2]] == [0, 0], "the level rose beside a node of the release"
+            assert [feature_level(node) for node in nodes[:2]] == [level] * 2, "the level rose beside a node of the release"
             restart(nodes, nodes[2], workload, BINARY)
-            until(lambda: all(feature_level(node) > 0 for node in nodes))
+            await_level(nodes, LEVEL)
             workload.await_progress()
-            passed("rolling upgrade; the feature level has risen")
+            check_direct_reply(nodes[0], nodes[1])
+            passed(f"rolling upgrade; the feature level has risen to {LEVEL}")
 
-            check_release_refuses_data(nodes, nodes[0], released)
+            kept = fill_backlog(nodes[0], "kept")
+            await_replicas(nodes)
+            nodes[0].stop()
+            assert_release_refuses(nodes[0], released)
+            assert_queue_holds(nodes[0], "kept", kept)
+            backlog.check()
             workload.await_progress()
-            passed("the release refuses the upgraded data")
+            passed("the release refuses the upgraded data, which stays whole")
             workload.finish()
             passed("nothing confirmed or rejected is lost")
