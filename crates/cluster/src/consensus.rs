@@ -8,9 +8,10 @@ mod state;
 
 use std::sync::Weak;
 
-use leveret_engine::{Applied, BrokerError, Change, Command, Outcome, Timestamp};
+use leveret_engine::{Applied, BrokerError, Change, Command, Outcome, Timestamp, TopologyCommand};
 
 use crate::ids::NodeId;
+pub use crate::legacy::raft::{MetadataEntry, StateSnapshot};
 use crate::metadata::{ClusterCommand, ClusterReply, Metadata, MetadataError};
 
 pub use local::LocalConsensus;
@@ -18,7 +19,7 @@ pub use raft::{
     JoinError, JoinRequest, JoinResponse, LevelBlocker, MemberConfig, OpenError, OpenedRaft,
     RaftConsensus, RaftOptions, RaftStatus, join,
 };
-pub use state::{ApplyResult, MetadataEntry, RaftState, StateSnapshot};
+pub use state::{ApplyResult, DurableState, LogCommand, RaftState};
 
 /// The result of a proposed topology command.
 pub type ProposalResult = Result<Outcome, BrokerError>;
@@ -80,6 +81,9 @@ impl From<Result<Applied, BrokerError>> for TopologyOutcome {
 ///   whatever the transient state is. `apply` uses no clock or randomness except its arguments.
 /// - `offer` and `apply` carry out the side effects of a change (creating queues, cancelling
 ///   consumers) before they return.
+///
+/// Raft calls hidden methods that take the current types. Their defaults convert to the released
+/// types, and refuse a command that has no such form.
 pub trait StateMachine: Send + Sync {
     /// Validates a command from this node. Returns `None` if it has to go through Raft. Otherwise
     /// the command was rejected, or it was transient and has been applied.
@@ -112,6 +116,40 @@ pub trait StateMachine: Send + Sync {
 
     /// Calls `read` with the cluster metadata.
     fn with_metadata(&self, read: &mut dyn FnMut(&Metadata));
+
+    /// [`StateMachine::offer`] for any command.
+    #[doc(hidden)]
+    fn offer_command(&self, command: &TopologyCommand, now: Timestamp) -> Option<TopologyOutcome> {
+        match command.clone().into_legacy() {
+            Ok(command) => self.offer(&command, now),
+            Err(error) => Some(Err(error).into()),
+        }
+    }
+
+    /// [`StateMachine::apply`] for any command. The default panics, which stops the node, instead
+    /// of skipping a committed command.
+    #[doc(hidden)]
+    fn apply_command(&self, command: &LogCommand, from: NodeId, now: Timestamp) -> ApplyResult {
+        match command.clone().into_legacy() {
+            Ok(entry) => self.apply(&entry, from, now),
+            Err(error) => panic!("this state machine cannot apply a committed command: {error}"),
+        }
+    }
+
+    /// [`StateMachine::snapshot`] for any state.
+    #[doc(hidden)]
+    fn durable_state(&self) -> DurableState {
+        DurableState::from_legacy(self.snapshot())
+    }
+
+    /// [`StateMachine::try_restore`] for any state.
+    ///
+    /// # Errors
+    /// As [`StateMachine::try_restore`].
+    #[doc(hidden)]
+    fn install_state(&self, state: &DurableState, now: Timestamp) -> Result<(), String> {
+        self.try_restore(&state.clone().into_legacy().map_err(|error| error.to_string())?, now)
+    }
 }
 
 /// Orders and replicates metadata changes.
@@ -139,4 +177,30 @@ pub trait MetaConsensus: Send + Sync {
 
     /// Proposes a cluster command, stamped with `now`. `done` is called exactly once.
     fn decide(&self, command: ClusterCommand, now: Timestamp, done: ClusterCallback);
+
+    /// [`MetaConsensus::propose`] for any command. The default passes on the command's older form,
+    /// and fails if it has none.
+    #[doc(hidden)]
+    fn propose_command(
+        &self,
+        command: TopologyCommand,
+        now: Timestamp,
+        done: ProposalCallback,
+    ) -> Option<ProposalResult> {
+        match command.into_legacy() {
+            Ok(command) => self.propose(command, now, done),
+            Err(error) => Some(Err(error)),
+        }
+    }
+
+    /// [`MetaConsensus::decide`] for any command whose result is [`ApplyResult::Cluster`]. The
+    /// default fails for all but a [`ClusterCommand`].
+    #[doc(hidden)]
+    fn decide_command(&self, command: LogCommand, now: Timestamp, done: ClusterCallback) {
+        if let LogCommand::Cluster(command) = command {
+            return self.decide(command, now, done);
+        }
+        let error = BrokerError::Internal("this consensus cannot commit the command".into());
+        done(Err(ClusterCommandError::NotAgreed(error)));
+    }
 }

@@ -1,7 +1,7 @@
 //! Clustering for leveret: Raft for metadata, primary-backup replication for queues, and the peer
 //! protocol.
 //!
-//! Every durable topology change is a [`Command`](leveret_engine::Command) proposed through
+//! Every durable topology change is a command that is proposed through
 //! [`MetaConsensus`]. [`RaftConsensus`] applies it once a majority of voters has it on disk; a
 //! standalone broker is a Raft group of one. Transient changes are applied at once, but callers
 //! must always be ready for an asynchronous result.
@@ -19,6 +19,8 @@
 //! | [`transport`] | TCP connections between nodes | network |
 //! | `consensus` (exported here) | Raft, on openraft | disk, network |
 //!
+//! `legacy` converts from and to the formats of earlier feature levels.
+//!
 //! `docs/internals/replication.md` describes the protocols and lists the safety rules R1 to R15.
 //!
 //! *Invariant:* this crate does not speak AMQP.
@@ -27,6 +29,7 @@
 pub mod bugs;
 mod consensus;
 pub mod ids;
+mod legacy;
 pub mod limits;
 pub mod liveness;
 pub mod metadata;
@@ -45,4 +48,6 @@ pub use consensus::{
     OpenError, OpenedRaft, ProposalCallback, ProposalResult, RaftConsensus, RaftOptions, RaftState,
     RaftStatus, StateMachine, StateSnapshot, TopologyOutcome, join,
 };
+#[doc(hidden)]
+pub use consensus::{DurableState, LogCommand};
 pub use renamed::root::*;

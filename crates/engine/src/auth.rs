@@ -17,6 +17,9 @@ pub use grant::Grant;
 pub use login::{Credentials, LoginCounts, LoginProtocol, LoginRequest};
 pub use password::{HashAlgorithm, PasswordError, PasswordHash, SALT_BYTES};
 pub use pattern::Pattern;
+pub(crate) use pattern::PatternText;
+#[doc(hidden)]
+pub use pattern::{Dialect, Dialects};
 pub(crate) use permission::fill_topic_pattern;
 pub use permission::{Permissions, Resource, TopicPermissions};
 pub use token::{TokenError, TokenValidator, WallClockOffset};

@@ -1,6 +1,7 @@
 //! Commands, the only way to change the topology, and their results. Commands are serializable
 //! because they are sent to other nodes and stored in the Raft log and in snapshots.
 
+mod open;
 mod outcome;
 
 use crate::auth::PasswordHash;
@@ -11,10 +12,12 @@ use leveret_codec::Table;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use open::{LinkSpec, TopologyCommand};
 pub use outcome::{Applied, Change, Outcome};
 
-/// One change to the topology. Variants are serialized by position, so new ones must be added at
-/// the end.
+/// One change to the topology. This enum is released and complete; later commands are variants of
+/// `TopologyCommand`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     // ---- vhosts -------------------------------------------------------------------------------

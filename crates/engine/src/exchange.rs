@@ -1,5 +1,5 @@
 //! Exchanges, and the routing of each exchange type. A type consists of a variant of
-//! [`ExchangeKind`], a variant of `Index` and a module.
+//! `ExchangeType`, a variant of `Index` and a module.
 
 pub(crate) mod check;
 pub(crate) mod consistent_hash;
@@ -115,6 +115,40 @@ impl ExchangeKind {
     }
 }
 
+/// The type of an exchange, including those that the released [`ExchangeKind`] cannot name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ExchangeType {
+    Basic(ExchangeKind),
+    /// `x-federation-upstream`.
+    FederationUpstream,
+}
+
+impl ExchangeType {
+    /// Parses a case-sensitive type name.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        match name {
+            federation::TYPE => Some(Self::FederationUpstream),
+            _ => ExchangeKind::parse(name).map(Self::Basic),
+        }
+    }
+
+    /// Returns the type's name on the wire.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Basic(kind) => kind.name(),
+            Self::FederationUpstream => federation::TYPE,
+        }
+    }
+
+    /// Returns the basic type whose bindings this type has.
+    pub(crate) fn kind(self) -> ExchangeKind {
+        match self {
+            Self::Basic(kind) => kind,
+            Self::FederationUpstream => ExchangeKind::Fanout,
+        }
+    }
+}
+
 /// The metadata of an exchange, without its bindings. It is immutable: a policy change replaces it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Exchange {
@@ -122,7 +156,7 @@ pub struct Exchange {
     pub vhost: Arc<str>,
     /// The name, which is empty for the default exchange.
     pub name: Arc<str>,
-    /// The type.
+    /// The basic type. [`Exchange::type_name`] returns the declared one.
     pub kind: ExchangeKind,
     /// Whether the exchange survives a restart.
     pub durable: bool,
@@ -130,7 +164,7 @@ pub struct Exchange {
     pub auto_delete: bool,
     /// Whether the exchange is internal: clients cannot publish to it directly.
     pub internal: bool,
-    /// The declared arguments.
+    /// The arguments, for lookups. [`Exchange::declaration`] has them exactly as declared.
     pub arguments: Table,
     /// The alternate exchange, which receives unroutable messages and need not exist. The argument
     /// overrides the policy.
@@ -142,6 +176,12 @@ pub struct Exchange {
 }
 
 impl Exchange {
+    /// Returns the type that the client has declared. Listings show it instead of [`Self::kind`].
+    #[must_use]
+    pub fn type_name(&self) -> &'static str {
+        self.exchange_type().name()
+    }
+
     /// Returns the resource name used in error texts.
     #[must_use]
     pub fn resource(&self) -> ResourceName {

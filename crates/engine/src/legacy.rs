@@ -4,3 +4,4 @@
 //! that replaced them, so that those releases can read the result.
 
 pub(crate) mod queue;
+pub(crate) mod topology;

@@ -48,6 +48,8 @@ mod slab;
 pub mod topology;
 
 pub use auth::{PeerAddress, Resource, User};
+#[doc(hidden)]
+pub use command::TopologyCommand;
 pub use command::{
     Applied, BindingSpec, Change, Command, Destination, ExchangeDeclare, Outcome, QueueDeclare,
 };

@@ -6,7 +6,9 @@ pub mod owner;
 mod serial;
 pub mod uris;
 
-pub use links::check as check_link;
+pub use crate::legacy::topology::owner::check_link;
+#[doc(hidden)]
+pub use links::check as check_link_value;
 use std::sync::Arc;
 
 /// A JSON value.

@@ -5,7 +5,7 @@ pub mod federation;
 mod keys;
 pub(crate) mod merge;
 
-use crate::auth::Pattern;
+use crate::auth::{Dialect, Pattern, PatternText};
 use crate::command::{ApplyTo, PolicySpec};
 use crate::error::BrokerError;
 use crate::parameter::ParameterValue;
@@ -59,12 +59,16 @@ impl PolicyOwner {
 
 impl Policy {
     /// Validates the definition and compiles the pattern.
-    pub(crate) fn new(spec: &PolicySpec, owner: PolicyOwner) -> Result<Self, BrokerError> {
+    pub(crate) fn new(
+        spec: &PolicySpec,
+        dialect: Dialect,
+        owner: PolicyOwner,
+    ) -> Result<Self, BrokerError> {
         owner.check(&spec.definition)?;
         Ok(Self {
             vhost: spec.vhost.clone(),
             name: spec.name.clone(),
-            pattern: Pattern::from_stored(&spec.pattern)?,
+            pattern: Pattern::from_committed(&PatternText::new(&spec.pattern, dialect))?,
             apply_to: spec.apply_to,
             priority: spec.priority,
             definition: spec.definition.clone(),
@@ -72,13 +76,12 @@ impl Policy {
         })
     }
 
-    /// Returns the policy in the form that commands use.
-    #[must_use]
-    pub fn spec(&self) -> PolicySpec {
+    /// Returns the policy as the user wrote it.
+    pub(crate) fn as_written(&self) -> PolicySpec {
         PolicySpec {
             vhost: self.vhost.clone(),
             name: self.name.clone(),
-            pattern: self.pattern.stored().clone(),
+            pattern: self.pattern.source().clone(),
             apply_to: self.apply_to,
             priority: self.priority,
             definition: self.definition.clone(),

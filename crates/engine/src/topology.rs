@@ -2,7 +2,7 @@
 //! queues and bindings.
 //!
 //! The topology is a deterministic state machine. It changes only through commands
-//! ([`Topology::submit`], [`Topology::apply_committed`]), and the same commands produce the same
+//! (`Topology::submit_command`, `Topology::commit_command`), and the same commands produce the same
 //! state.
 //!
 //! The transient topology (exclusive and non-durable queues, non-durable exchanges and their
@@ -17,7 +17,7 @@ mod consensus;
 mod deleting;
 mod exchanges;
 mod mirrored;
-mod parameters;
+pub(crate) mod parameters;
 mod patterns;
 mod policies;
 mod queues;
@@ -28,7 +28,7 @@ mod versions;
 mod vhost;
 mod vhosts;
 
-use crate::auth::User;
+use crate::auth::{Dialects, User};
 use crate::command::{BindingSpec, Change, Command, Outcome};
 use crate::error::{BrokerError, RecordKind};
 use crate::exchange::Exchange;
@@ -250,6 +250,7 @@ impl Topology {
     fn dispatch(
         &mut self,
         command: &Command,
+        dialects: Dialects,
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
         match command {
@@ -269,13 +270,14 @@ impl Topology {
                 self.ids.durable = self.ids.durable.max(id.0);
                 Ok(Outcome::Done)
             }
-            other => self.dispatch_records(other, changes),
+            other => self.dispatch_records(other, dialects, changes),
         }
     }
 
     fn dispatch_records(
         &mut self,
         command: &Command,
+        dialects: Dialects,
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
         match command {
@@ -285,14 +287,16 @@ impl Topology {
                 self.set_vhost_limit(vhost, *limit, *value, changes)
             }
             Command::SetTracing { vhost, on } => self.set_tracing(vhost, *on, changes),
-            Command::PutPolicy(spec) => self.put_policy(spec, changes),
+            Command::PutPolicy(spec) => self.put_policy(spec, dialects[0], changes),
             Command::DeletePolicy { vhost, name } => self.delete_policy(vhost, name, changes),
-            Command::PutOperatorPolicy(spec) => self.put_operator_policy(spec, changes),
+            Command::PutOperatorPolicy(spec) => {
+                self.put_operator_policy(spec, dialects[0], changes)
+            }
             Command::DeleteOperatorPolicy { vhost, name } => {
                 self.delete_operator_policy(vhost, name, changes)
             }
             Command::PutParameter { vhost, component, name, value } => {
-                self.put_parameter(vhost, component, name, value, changes)
+                self.put_parameter(vhost, component, name, value, dialects[0], changes)
             }
             Command::DeleteParameter { vhost, component, name } => {
                 self.delete_parameter(vhost, component, name, changes)
@@ -301,7 +305,7 @@ impl Topology {
                 self.put_global_parameter(name, value, changes)
             }
             Command::DeleteGlobalParameter { name } => self.delete_global_parameter(name, changes),
-            other => self.dispatch_users(other, changes),
+            other => self.dispatch_users(other, dialects, changes),
         }
     }
 

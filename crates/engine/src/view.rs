@@ -10,7 +10,7 @@ mod redrive;
 mod workbench;
 
 use crate::auth::{LoginCounts, LoginRequest, LoginResult, User};
-use crate::command::{Command, Outcome};
+use crate::command::{Command, Outcome, TopologyCommand};
 use crate::dead_letter::DeathCount;
 use crate::drops::DropTotal;
 use crate::error::{AuthError, BrokerError};
@@ -242,6 +242,18 @@ pub trait Proposer: Send + Sync {
     fn forget_login_counts(&self);
     /// Proposes a command. Resolves once it has been applied.
     fn propose(&self, command: Command) -> BoxFuture<'_, Result<Outcome, BrokerError>>;
+    /// Like [`Self::propose`], for any command. The default passes on the command's older form, and
+    /// fails if it has none.
+    #[doc(hidden)]
+    fn propose_command(
+        &self,
+        command: TopologyCommand,
+    ) -> BoxFuture<'_, Result<Outcome, BrokerError>> {
+        match command.into_legacy() {
+            Ok(command) => self.propose(command),
+            Err(error) => Box::pin(std::future::ready(Err(error))),
+        }
+    }
     /// Deletes a queue for a user and returns how many messages were ready in it.
     fn delete_queue<'a>(
         &'a self,

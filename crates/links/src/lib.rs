@@ -12,6 +12,7 @@ mod error;
 pub mod federation;
 mod hash;
 mod host;
+mod legacy;
 mod link;
 pub mod placement;
 pub mod plan;

@@ -10,13 +10,13 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_engine::parameter::owner::{self, Owner};
+use leveret_engine::parameter::owner::Owner;
 use leveret_engine::parameter::{ParameterValue, uris};
 use leveret_engine::policy::Policy;
 use leveret_engine::policy::federation::{UPSTREAM, UPSTREAM_SET};
 use leveret_engine::topology::Vhost;
 use leveret_engine::view::{LinkId, LinkKind};
-use leveret_engine::{Exchange, QueueId, QueueMeta, Topology};
+use leveret_engine::{Exchange, QueueId, QueueMeta, Timestamp, Topology};
 
 pub use self::definition::{Definition, StaticShovel};
 pub use self::upstream_queues::UpstreamQueues;
@@ -37,6 +37,17 @@ pub struct Plan {
     pub start_delay: Duration,
     /// The upstreams of the exchange links on all nodes.
     pub upstream_queues: UpstreamQueues,
+}
+
+/// A [`Plan`] with the times at which its dynamic shovels were defined.
+#[doc(hidden)]
+#[derive(Default)]
+pub struct Schedule {
+    /// The plan.
+    pub plan: Plan,
+    /// The time of each shovel that is placed on this node and has an owner. The shovel is replaced
+    /// when it changes.
+    pub defined_at: BTreeMap<LinkId, Timestamp>,
 }
 
 /// A link that is placed on this node.
@@ -71,9 +82,9 @@ struct VhostLinks {
 type Parameters = BTreeMap<Arc<str>, Parameter>;
 
 struct Parameter {
-    /// The stored value.
     value: ParameterValue,
     owner: Option<Owner>,
+    since: Option<Timestamp>,
     /// See [`Wanted::access`]. 0 without a local URI.
     access: u64,
 }
@@ -94,9 +105,11 @@ impl Definitions {
     }
 
     /// Places the links. `leads` says whether this node is the leader of a queue.
+    #[doc(hidden)]
     #[must_use]
-    pub fn plan(&self, placement: &Placement, leads: &dyn Fn(QueueId) -> bool) -> Plan {
-        let mut planner = Planner { plan: Plan::default(), placement, leads };
+    pub fn schedule(&self, placement: &Placement, leads: &dyn Fn(QueueId) -> bool) -> Schedule {
+        let (plan, defined_at) = Default::default();
+        let mut planner = Planner { plan, defined_at, placement, leads };
         for (name, shovel) in self.statics.iter() {
             planner.add(shovel_id(LinkKind::StaticShovel, "", name), true, || Wanted {
                 definition: Definition::StaticShovel(shovel.clone()),
@@ -109,7 +122,7 @@ impl Definitions {
             planner.add_shovels(vhost);
             planner.add_federation(vhost);
         }
-        planner.plan
+        Schedule { plan: planner.plan, defined_at: planner.defined_at }
     }
 }
 
@@ -133,9 +146,10 @@ impl VhostLinks {
             let copy = |(_, key, value): (_, &Arc<str>, &ParameterValue)| {
                 let own_vhosts = uris::local_vhosts(component, name, value);
                 let vhosts = if component == UPSTREAM_SET { &upstream_vhosts } else { &own_vhosts };
-                let owner = Owner::read(value);
+                let ownership = vhost.ownership(component, key);
+                let (owner, since) = ownership.map(|it| (it.owner.clone(), it.since)).unzip();
                 let access = access_digest(topology, owner.as_ref(), vhosts);
-                (Arc::clone(key), Parameter { value: value.clone(), owner, access })
+                (Arc::clone(key), Parameter { value: value.clone(), owner, since, access })
             };
             of(component).map(copy).collect()
         };
@@ -143,14 +157,13 @@ impl VhostLinks {
         Some(Self { name: Arc::clone(name), shovels, upstreams, sets, exchanges, queues })
     }
 
-    /// Returns the upstreams and sets without their owners.
+    /// Returns the upstreams and sets.
     fn selection(&self) -> Upstreams {
-        let mut all = Vec::new();
-        for (component, parameters) in [(UPSTREAM, &self.upstreams), (UPSTREAM_SET, &self.sets)] {
-            let copies = parameters.iter().map(|(name, it)| (name, owner::without(&it.value)));
-            all.extend(copies.map(|(name, value)| (Arc::from(component), name, value)));
-        }
-        Upstreams::new(all.iter().map(|(component, name, value)| (component, *name, value)))
+        let all =
+            [(Arc::<str>::from(UPSTREAM), &self.upstreams), (UPSTREAM_SET.into(), &self.sets)];
+        Upstreams::new(all.iter().flat_map(|(component, parameters)| {
+            parameters.iter().map(move |(name, it)| (component, name, &it.value))
+        }))
     }
 
     /// Completes a federation link. `key` is the upstream's key for the name of its resource.
@@ -176,6 +189,7 @@ impl VhostLinks {
 
 struct Planner<'a> {
     plan: Plan,
+    defined_at: BTreeMap<LinkId, Timestamp>,
     placement: &'a Placement,
     leads: &'a dyn Fn(QueueId) -> bool,
 }
@@ -197,6 +211,7 @@ impl Planner<'_> {
         for (name, shovel) in &vhost.shovels {
             let id = shovel_id(LinkKind::DynamicShovel, &vhost.name, name);
             let is_here = self.placement.holds(&id);
+            self.defined_at.extend(shovel.since.filter(|_| is_here).map(|at| (id.clone(), at)));
             self.add(id.clone(), is_here, || Wanted {
                 definition: Definition::Shovel(shovel.value.clone()),
                 owner: shovel.owner.clone(),
@@ -261,10 +276,11 @@ fn access_digest(topology: &Topology, owner: Option<&Owner>, vhosts: &[String]) 
     let mut digest = DefaultHasher::new();
     topology.user(name).map(|user| &user.tags).hash(&mut digest);
     for vhost in vhosts.iter().filter_map(|vhost| topology.vhost(vhost)) {
-        let spec = vhost.permissions_of(name).map(|permissions| permissions.spec());
-        spec.map(|it| [it.configure, it.write, it.read]).hash(&mut digest);
+        let patterns = vhost.permissions_of(name).map(|it| [&it.configure, &it.write, &it.read]);
+        patterns.map(|all| all.map(|it| (it.source(), it.dialect()))).hash(&mut digest);
         for topic in vhost.topic_permissions().filter(|topic| topic.spec.user == *name) {
             [&topic.spec.exchange, &topic.spec.write, &topic.spec.read].hash(&mut digest);
+            topic.dialects().hash(&mut digest);
         }
     }
     digest.finish()

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use self::task::{Instance, Task};
-use crate::plan::{Definition, Plan, Wanted};
+use crate::plan::{Definition, Plan, Schedule, Wanted};
 use crate::{Host, Link, LinkError, StopSignal};
 
 /// The most links that run on one node. Further ones are stopped until others are removed.
@@ -55,6 +55,30 @@ pub trait Environment: Send + Sync {
     fn build(&self, definition: &Definition) -> Result<Arc<dyn Link>, LinkError> {
         definition.build()
     }
+    /// Like [`Self::build`], with the time at which a dynamic shovel was defined. The default lacks
+    /// that time, so a shovel that has moved here does not wait for its earlier consumer.
+    ///
+    /// # Errors
+    /// As [`Self::build`].
+    #[doc(hidden)]
+    fn build_at(
+        &self,
+        definition: &Definition,
+        _defined_at: Option<Timestamp>,
+    ) -> Result<Arc<dyn Link>, LinkError> {
+        self.build(definition)
+    }
+    /// Like [`Self::delete_shovel`], but keeps an equal shovel that was defined at another time.
+    /// The default compares only the value.
+    #[doc(hidden)]
+    fn delete_shovel_at<'a>(
+        &'a self,
+        id: &'a LinkId,
+        value: &'a ParameterValue,
+        _defined_at: Option<Timestamp>,
+    ) -> BoxFuture<'a, Result<(), LinkError>> {
+        self.delete_shovel(id, value)
+    }
 }
 
 /// Runs the links of one node.
@@ -81,6 +105,7 @@ struct State {
 /// A link that is placed on this node.
 struct Entry {
     wanted: Wanted,
+    defined_at: Option<Timestamp>,
     instance: Result<Arc<Instance>, LinkError>,
     activity: Activity,
 }
@@ -106,19 +131,22 @@ impl Supervisor {
     }
 
     /// Starts, replaces and stops links. It does not wait for any of them.
-    pub fn apply(&self, Plan { here, elsewhere, start_delay, upstream_queues }: Plan) {
+    #[doc(hidden)]
+    pub fn follow(&self, Schedule { plan, defined_at }: Schedule) {
+        let Plan { here, elsewhere, start_delay, upstream_queues } = plan;
         let state = &mut *self.state.lock();
         if state.is_shut_down {
             return;
         }
         let mut old = std::mem::take(&mut state.entries);
         for (id, wanted) in here {
+            let defined_at = defined_at.get(&id).copied();
             let entry = match old.remove(&id) {
-                Some(entry) if entry.is_defined_by(&wanted) => entry.update(wanted),
+                Some(entry) if entry.is_defined_by(&wanted, defined_at) => entry.update(wanted),
                 replaced => {
                     state.retired.extend(replaced.and_then(|entry| entry.instance.ok()));
-                    let instance = Instance::new(&self.environment, &id, &wanted);
-                    Entry { wanted, instance, activity: Activity::New }
+                    let instance = Instance::new(&self.environment, &id, &wanted, defined_at);
+                    Entry { wanted, defined_at, instance, activity: Activity::New }
                 }
             };
             state.entries.insert(id, entry);
@@ -264,8 +292,10 @@ impl State {
 }
 
 impl Entry {
-    fn is_defined_by(&self, wanted: &Wanted) -> bool {
-        self.wanted.owner == wanted.owner && self.wanted.definition == wanted.definition
+    fn is_defined_by(&self, wanted: &Wanted, defined_at: Option<Timestamp>) -> bool {
+        self.defined_at == defined_at
+            && self.wanted.owner == wanted.owner
+            && self.wanted.definition == wanted.definition
     }
 
     fn is_started(&self) -> bool {
@@ -276,7 +306,7 @@ impl Entry {
     fn update(self, wanted: Wanted) -> Self {
         let reconnects = self.is_started() && self.wanted.access != wanted.access;
         let activity = if reconnects { Activity::New } else { self.activity };
-        Self { wanted, instance: self.instance, activity }
+        Self { wanted, activity, ..self }
     }
 
     /// Stops the link. Returns false if it is stopped for this reason already.

@@ -39,7 +39,7 @@ use axum::middleware::{Next, from_fn, map_response};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
 use leveret_engine::BrokerError;
-use leveret_engine::command::{Command, Outcome};
+use leveret_engine::command::{Command, Outcome, TopologyCommand};
 use leveret_engine::names::DEFAULT_EXCHANGE_ALIAS;
 use leveret_engine::topology::Topology;
 use leveret_engine::view::MemberView;
@@ -402,12 +402,16 @@ impl State {
     }
 
     /// Proposes a command and attributes it to the caller in events.
-    async fn propose(&self, caller: &Caller, command: Command) -> Result<Outcome, BrokerError> {
-        self.propose.propose(command.with_stored_patterns().by(caller.name())).await
+    async fn propose(
+        &self,
+        caller: &Caller,
+        command: impl Into<TopologyCommand>,
+    ) -> Result<Outcome, BrokerError> {
+        self.propose.propose_command(command.into().by(caller.name())).await
     }
 
     /// Proposes a command that creates or updates an object, and returns 201 or 204.
-    async fn put(&self, caller: &Caller, command: Command) -> ApiResult {
+    async fn put(&self, caller: &Caller, command: impl Into<TopologyCommand>) -> ApiResult {
         outcome_reply(&self.propose(caller, command).await?)
     }
 

@@ -24,7 +24,7 @@ use leveret_engine::view::{
 };
 use leveret_engine::{
     AuthError, BrokerError, Command, ConnectionId, DeathCount, DeathReason, QueueCounts, QueueId,
-    QueueKind, QueueResidence, QueueStats, Stage, Timestamp,
+    QueueKind, QueueResidence, QueueStats, Stage, Timestamp, TopologyCommand,
 };
 use serde_json::Value;
 use std::collections::HashMap;
@@ -354,12 +354,15 @@ impl Proposer for Fake {
     }
 
     fn propose(&self, command: Command) -> BoxFuture<'_, Result<Outcome, BrokerError>> {
+        self.propose_command(TopologyCommand::from_legacy(command))
+    }
+
+    fn propose_command(
+        &self,
+        command: TopologyCommand,
+    ) -> BoxFuture<'_, Result<Outcome, BrokerError>> {
         Box::pin(async move {
-            self.topology
-                .lock()
-                .unwrap()
-                .apply(&command, Timestamp(0))
-                .map(|applied| applied.outcome)
+            self.topology.lock().unwrap().apply_command(&command).map(|applied| applied.outcome)
         })
     }
 

@@ -27,6 +27,7 @@ mod explain;
 mod filter;
 mod hashing;
 mod json;
+mod legacy;
 mod links;
 mod list;
 mod memory;

@@ -15,10 +15,14 @@ use std::sync::{Arc, Weak};
 
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::{ClusterCommand, Metadata, MetadataChanges, MetadataEvent};
-use leveret_cluster::{ApplyResult, MetadataEntry, StateMachine, StateSnapshot, TopologyOutcome};
+use leveret_cluster::{
+    ApplyResult, DurableState, LogCommand, MetadataEntry, StateMachine, StateSnapshot,
+    TopologyOutcome,
+};
 use leveret_engine::command::Outcome;
-use leveret_engine::event::changes::AppliedCommand;
-use leveret_engine::{Applied, BindingSpec, BrokerError, Command, Timestamp, Topology};
+use leveret_engine::{
+    Applied, BindingSpec, BrokerError, Command, Timestamp, Topology, TopologyCommand,
+};
 
 use self::backlog::AssignmentBacklog;
 use self::changes::{ChangeHandler, FollowUp};
@@ -70,9 +74,9 @@ enum CommandSource {
 }
 
 impl StateMachine for MetadataApplier {
-    fn offer(&self, command: &Command, now: Timestamp) -> Option<TopologyOutcome> {
+    fn offer_command(&self, command: &TopologyCommand, now: Timestamp) -> Option<TopologyOutcome> {
         let mut follow_ups = Vec::new();
-        if let Command::DeleteOwned { connection } = *command.inner() {
+        if let Some(&Command::DeleteOwned { connection }) = command.basic().map(Command::inner) {
             // Other clients use the topology between the steps.
             let step = |topology: &mut Topology| topology.delete_owned_step(connection).map(Ok);
             let mut delete_some = || {
@@ -84,46 +88,21 @@ impl StateMachine for MetadataApplier {
             }
         }
         let mut outcome = self.change(command, CommandSource::Local, now, |topology| {
-            let submitted = topology.submit(command, now).transpose()?;
-            let repeats = submitted.is_ok() && self.recent.contains(command);
-            (!repeats || !topology.is_durable_change(command)).then_some(submitted)
+            let submitted = topology.submit_command(command).transpose()?;
+            let repeats = |basic| self.recent.contains(basic) && topology.is_durable_change(basic);
+            (submitted.is_err() || !command.basic().is_some_and(repeats)).then_some(submitted)
         })?;
         outcome.next.append(&mut follow_ups);
         Some(outcome)
     }
 
-    fn apply(&self, entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
+    fn apply_command(&self, command: &LogCommand, from: NodeId, now: Timestamp) -> ApplyResult {
         let _applying = self.backlog.lock();
-        match entry {
-            MetadataEntry::Topology(command)
-                if self.peers.with_metadata(|all| all.supersedes(command)) =>
-            {
-                self.transient
-                    .change_transients(now, |update| update.committed(command, from, None));
-                ApplyResult::Topology(TopologyOutcome::skipped())
+        match command {
+            LogCommand::Topology(command) => {
+                ApplyResult::Topology(self.apply_topology(command, from, now))
             }
-            MetadataEntry::Topology(command) => {
-                let (mut auto_deleted, mut converted) = (None, Vec::new());
-                let outcome =
-                    self.change(command, CommandSource::Committed(from), now, |topology| {
-                        let applied = topology.apply_committed(command, now);
-                        auto_deleted = applied
-                            .as_ref()
-                            .ok()
-                            .and_then(|it| it.prematurely_deleted_exchange(command));
-                        if let (Some(_), Ok(applied)) = (command.mirrored(), &applied) {
-                            converted.clone_from(&applied.changes);
-                        }
-                        Some(applied)
-                    });
-                converted.iter().for_each(|it| self.mirroring.delete_if_revived(command, it, now));
-                if let Some((declare, bindings)) = auto_deleted {
-                    self.redeclare_exchange(declare, bindings, now);
-                }
-                let shutting_down = || Err(BrokerError::ShuttingDown).into();
-                ApplyResult::Topology(outcome.unwrap_or_else(shutting_down))
-            }
-            MetadataEntry::Cluster(command) => {
+            LogCommand::Cluster(command) => {
                 let cause = Cause::of(command, &self.peers.metadata());
                 let (reply, changes) = self.peers.decide(command, &self.state.topology().read());
                 self.delete_lost_queues(command, from, now);
@@ -151,24 +130,18 @@ impl StateMachine for MetadataApplier {
         }
     }
 
-    fn snapshot(&self) -> StateSnapshot {
-        let commands = self.state.topology().read().snapshot_commands();
-        StateSnapshot { commands, metadata: self.peers.metadata().clone() }
+    fn durable_state(&self) -> DurableState {
+        let commands = self.state.topology().read().snapshot();
+        DurableState { commands, metadata: self.peers.metadata().clone() }
     }
 
-    fn restore(&self, state: &StateSnapshot, now: Timestamp) {
-        if let Err(difference) = self.try_restore(state, now) {
-            panic!("the topology differs from the Raft snapshot after installing it: {difference}");
-        }
-    }
-
-    fn try_restore(&self, state: &StateSnapshot, now: Timestamp) -> Result<(), String> {
+    fn install_state(&self, state: &DurableState, now: Timestamp) -> Result<(), String> {
         let _applying = self.backlog.lock();
         let mut metadata_changes = MetadataChanges::default();
         let mut verified = Ok(());
         self.changes.change_quietly(now, |topology| {
             metadata_changes = self.peers.replace(&state.metadata);
-            let steps = install_snapshot(topology, &state.commands, now);
+            let steps = install_snapshot(topology, &state.commands);
             verified = verify_snapshot(topology, &state.commands);
             self.deletions.abort_superseded(topology);
             let repairs =
@@ -192,6 +165,31 @@ impl StateMachine for MetadataApplier {
 
     fn with_metadata(&self, read: &mut dyn FnMut(&Metadata)) {
         read(&self.peers.metadata());
+    }
+
+    // The released methods, which Raft does not call.
+
+    fn offer(&self, command: &Command, now: Timestamp) -> Option<TopologyOutcome> {
+        self.offer_command(&TopologyCommand::from_legacy(command.clone()), now)
+    }
+
+    fn apply(&self, entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
+        self.apply_command(&LogCommand::from_legacy(entry.clone()), from, now)
+    }
+
+    fn snapshot(&self) -> StateSnapshot {
+        let snapshot = self.durable_state().into_legacy();
+        snapshot.unwrap_or_else(|error| panic!("cannot take a snapshot as commands: {error}"))
+    }
+
+    fn restore(&self, state: &StateSnapshot, now: Timestamp) {
+        if let Err(difference) = self.try_restore(state, now) {
+            panic!("the topology differs from the Raft snapshot after installing it: {difference}");
+        }
+    }
+
+    fn try_restore(&self, state: &StateSnapshot, now: Timestamp) -> Result<(), String> {
+        self.install_state(&DurableState::from_legacy(state.clone()), now)
     }
 }
 
@@ -274,6 +272,38 @@ impl MetadataApplier {
         self.mirroring.convert_due(now);
     }
 
+    /// Applies a committed topology command.
+    fn apply_topology(
+        &self,
+        command: &TopologyCommand,
+        from: NodeId,
+        now: Timestamp,
+    ) -> TopologyOutcome {
+        let basic = command.basic();
+        if basic.is_some_and(|basic| self.peers.with_metadata(|all| all.supersedes(basic))) {
+            self.transient.change_transients(now, |update| update.committed(command, from, None));
+            return TopologyOutcome::skipped();
+        }
+        let (mut auto_deleted, mut converted) = (None, Vec::new());
+        let outcome = self.change(command, CommandSource::Committed(from), now, |topology| {
+            let applied = topology.commit_command(command);
+            if let (Some(basic), Ok(applied)) = (basic, &applied) {
+                auto_deleted = applied.prematurely_deleted_exchange(basic);
+                if basic.mirrored().is_some() {
+                    converted.clone_from(&applied.changes);
+                }
+            }
+            Some(applied)
+        });
+        if let Some(basic) = basic {
+            converted.iter().for_each(|it| self.mirroring.delete_if_revived(basic, it, now));
+        }
+        if let Some((declare, bindings)) = auto_deleted {
+            self.redeclare_exchange(declare, bindings, now);
+        }
+        outcome.unwrap_or_else(|| Err(BrokerError::ShuttingDown).into())
+    }
+
     /// Deletes the mirrored non-durable queues that `command` has left without a leader.
     fn delete_lost_queues(&self, command: &ClusterCommand, from: NodeId, now: Timestamp) {
         let lost = {
@@ -282,7 +312,7 @@ impl MetadataApplier {
         };
         for queue in lost {
             self.stats.drops().record_lost_queue(&delete_command(&queue), now);
-            self.apply(&MetadataEntry::Topology(queue.removal()), from, now);
+            self.apply_command(&LogCommand::Topology(queue.removal().into()), from, now);
         }
     }
 
@@ -301,7 +331,7 @@ impl MetadataApplier {
     /// `change` does.
     fn change(
         &self,
-        command: &Command,
+        command: &TopologyCommand,
         source: CommandSource,
         now: Timestamp,
         change: impl FnOnce(&mut Topology) -> Option<Result<Applied, BrokerError>>,
@@ -309,14 +339,14 @@ impl MetadataApplier {
         let (outcome, follow_ups, metadata_changes) = {
             let mut topology = self.state.topology().write();
             let applied = change(&mut topology)?;
-            if let (CommandSource::Committed(_), Ok(applied), Some(_)) =
-                (source, &applied, self.peers.membership())
+            if let (CommandSource::Committed(_), Ok(applied), Some(_), Some(basic)) =
+                (source, &applied, self.peers.membership(), command.basic())
             {
-                self.recent.note_applied(command, applied);
+                self.recent.note_applied(basic, applied);
             }
             let metadata_changes = match (source, &applied) {
                 (CommandSource::Committed(from), Ok(applied)) => {
-                    self.peers.follow((command, &applied.changes), &topology, from)
+                    self.peers.follow((command.basic(), &applied.changes), &topology, from)
                 }
                 _ => MetadataChanges::default(),
             };
@@ -354,14 +384,13 @@ impl MetadataApplier {
                 && let Ok(applied) = &applied
             {
                 let node = &self.events.node_of_events(&applied.changes);
-                let events =
-                    AppliedCommand { command, applied, topology: &topology, node }.events();
+                let events = command.events(applied, &topology, node);
                 follow_ups.extend(events.into_iter().map(FollowUp::Publish));
             }
             let bound = is_own
                 && matches!(&applied, Ok(applied)
                 if matches!(applied.outcome, Outcome::Bound { created: true }));
-            if bound && let Command::Bind(spec) = command.inner() {
+            if bound && let Some(Command::Bind(spec)) = command.basic().map(Command::inner) {
                 follow_ups.extend(self.router.replay_of(&topology, spec).map(FollowUp::Replay));
             }
             (TopologyOutcome::from(applied), follow_ups, metadata_changes)

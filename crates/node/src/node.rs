@@ -8,10 +8,7 @@ use bytes::Bytes;
 use leveret_cluster::ids::{Incarnation, NodeId};
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata};
 use leveret_cluster::wire::Frame;
-use leveret_cluster::{
-    ApplyResult, ClusterCallback, MetaConsensus, MetadataEntry, ProposalCallback, ProposalResult,
-    StateMachine, StateSnapshot, TopologyOutcome,
-};
+use leveret_cluster::{ClusterCallback, MetaConsensus, ProposalCallback, ProposalResult};
 use leveret_engine::auth::{LoginCounts, LoginRequest, TokenValidator, User};
 use leveret_engine::drops::DropTotal;
 use leveret_engine::event::cluster::ClusterEvent;
@@ -21,8 +18,8 @@ use leveret_engine::view::{
     ReplicaLogView, RoutedTotals, Totals, VhostTotals,
 };
 use leveret_engine::{
-    AuthError, BrokerError, Command, ConnectionId, DeathCount, QueueId, QueueMeta, QueueResidence,
-    Seq, Stage, Timestamp, Topology, TraceSampler,
+    AuthError, BrokerError, ConnectionId, DeathCount, QueueId, QueueMeta, QueueResidence, Seq,
+    Stage, Timestamp, Topology, TopologyCommand, TraceSampler,
 };
 use leveret_frontend::{ConnectionConfig, Counts, Peer, Protocol};
 use leveret_store::{Gcn, MessageStore, Slot, StoreError};
@@ -60,6 +57,9 @@ macro_rules! delegate {
         })*
     };
 }
+
+// After the macro, which it uses.
+mod state_machine;
 
 /// The configuration and initial state of a [`Node`].
 pub struct NodeConfig {
@@ -308,19 +308,21 @@ impl Node {
 /// Topology and queue operations.
 impl Node {
     /// Proposes a topology change. Returns the outcome if known at once, or calls `done` later.
-    pub fn propose(
+    #[doc(hidden)]
+    pub fn propose_command(
         &self,
-        command: Command,
+        command: TopologyCommand,
         now: Timestamp,
         done: ProposalCallback,
     ) -> Option<ProposalResult> {
         self.proposer.propose(command, now, done)
     }
 
-    /// Like [`Node::propose`], but reports a transient change only once every node that serves
-    /// clients has acknowledged it. `done` is called exactly once, possibly before this returns.
-    pub fn propose_acked(&self, command: Command, now: Timestamp, done: ProposalCallback) {
-        self.acks.propose_acked(command, now, done);
+    /// Like [`Node::propose_command`], but reports a transient change only once every node that
+    /// serves clients has acknowledged it. `done` is called exactly once, possibly at once.
+    #[doc(hidden)]
+    pub fn propose_and_ack(&self, command: TopologyCommand, at: Timestamp, done: ProposalCallback) {
+        self.acks.propose_acked(command, at, done);
     }
 
     /// Proposes a change of the nodes or the queue assignments, and calls `done` with the outcome.
@@ -755,18 +757,6 @@ impl Node {
     /// Logs the dropped messages that the rate limit has held back. Call it before exiting.
     pub fn flush_drop_log(&self) {
         self.stats.drops().flush_all();
-    }
-}
-
-impl StateMachine for Node {
-    delegate! { applier:
-        fn offer(command: &Command, now: Timestamp) -> Option<TopologyOutcome>;
-        fn apply(entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult;
-        fn snapshot() -> StateSnapshot;
-        fn restore(state: &StateSnapshot, now: Timestamp);
-        fn try_restore(state: &StateSnapshot, now: Timestamp) -> Result<(), String>;
-        fn entry_applied(index: u64, now: Timestamp);
-        fn with_metadata(read: &mut dyn FnMut(&Metadata));
     }
 }
 

@@ -8,9 +8,9 @@ use std::sync::{Arc, Weak};
 
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, IsrChange};
 use leveret_cluster::{
-    ClusterCallback, MetaConsensus, ProposalCallback, ProposalResult, StateMachine,
+    ClusterCallback, LogCommand, MetaConsensus, ProposalCallback, ProposalResult, StateMachine,
 };
-use leveret_engine::{BrokerError, Command, Outcome, Timestamp};
+use leveret_engine::{BrokerError, Command, Outcome, Timestamp, TopologyCommand};
 use parking_lot::Mutex;
 
 use self::isr::IsrProposals;
@@ -40,30 +40,34 @@ impl MetadataProposer {
     /// and calls `done` later.
     pub(crate) fn propose(
         &self,
-        command: Command,
+        command: impl Into<TopologyCommand>,
         now: Timestamp,
         done: ProposalCallback,
     ) -> Option<ProposalResult> {
+        let command: TopologyCommand = command.into();
+        let Some(basic) = command.basic() else {
+            return self.meta.propose_command(command, now, done);
+        };
         let may_mirror = self.state.peers().is_cluster_at(FeatureLevel::V1);
         let may_have_old_peers = !may_mirror && self.state.peers().membership().is_some();
-        if let Some(key) = command.new_policy_key().filter(|_| may_have_old_peers) {
+        if let Some(key) = basic.new_policy_key().filter(|_| may_have_old_peers) {
             let text = format!("{key} needs feature level 1, and the cluster is at level 0");
             return Some(Err(BrokerError::Validation(text.into())));
         }
         let (pending, mirrored) = {
             let topology = self.state.topology().read();
-            let mirrored = may_mirror.then(|| topology.mirrored_declare(&command)).flatten();
-            (topology.pending_deletion(&command), mirrored)
+            let mirrored = may_mirror.then(|| topology.mirrored_declare(basic)).flatten();
+            (topology.pending_deletion(basic), mirrored)
         };
         // A conversion must not outlast the deletion of its queue.
-        if pending.is_some() && command.mirrored().is_some() {
+        if pending.is_some() && basic.mirrored().is_some() {
             return Some(Ok(Outcome::Done));
         }
         if let Some(deletion) = pending {
             self.declare_after(deletion, command, now, done);
             return None;
         }
-        self.meta.propose(mirrored.unwrap_or(command), now, done)
+        self.meta.propose_command(mirrored.map_or(command, Into::into), now, done)
     }
 
     /// Proposes a change to the members or queue assignments, and calls `done` with the outcome.
@@ -73,7 +77,7 @@ impl MetadataProposer {
         now: Timestamp,
         done: ClusterCallback,
     ) {
-        self.meta.decide(command, now, done);
+        self.meta.decide_command(LogCommand::Cluster(command), now, done);
     }
 
     /// Proposes an ISR change, unless it is pending. Its leader sees the outcome in the assignment,
@@ -87,7 +91,7 @@ impl MetadataProposer {
     fn declare_after(
         &self,
         deletion: Command,
-        declare: Command,
+        declare: TopologyCommand,
         now: Timestamp,
         done: ProposalCallback,
     ) {
@@ -97,11 +101,11 @@ impl MetadataProposer {
             (Ok(_), None) => done(Err(BrokerError::ShuttingDown)),
             (Err(error), _) => done(Err(error)),
         };
-        self.propose_then(deletion, now, Box::new(then));
+        self.propose_then(deletion.into(), now, Box::new(then));
     }
 
     /// Like [`Self::propose`], but calls `done` for an immediate outcome too.
-    fn propose_then(&self, command: Command, now: Timestamp, done: ProposalCallback) {
+    fn propose_then(&self, command: TopologyCommand, now: Timestamp, done: ProposalCallback) {
         let slot = Arc::new(Mutex::new(Some(done)));
         let call = move |outcome| {
             let done = slot.lock().take();

@@ -2,12 +2,12 @@
 
 use std::task::Waker;
 
-use leveret_cluster::ClusterCallback;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::ClusterCommand;
 use leveret_cluster::wire::Frame;
-use leveret_engine::Timestamp;
+use leveret_cluster::{ClusterCallback, ProposalCallback, ProposalResult};
 use leveret_engine::event::cluster::ClusterEvent;
+use leveret_engine::{Command, Timestamp, TopologyCommand};
 use leveret_store::MessageStore;
 
 use crate::{
@@ -181,5 +181,24 @@ impl SealedGroup {
         store: &'a dyn MessageStore,
     ) -> Result<Vec<QuarantinedReplica<'a>>, RecoveryError> {
         self.quarantined_replicas(store)
+    }
+}
+
+/// The entry points that take a released [`Command`].
+impl Node {
+    /// Proposes a topology change. Returns the outcome if known at once, or calls `done` later.
+    pub fn propose(
+        &self,
+        command: Command,
+        now: Timestamp,
+        done: ProposalCallback,
+    ) -> Option<ProposalResult> {
+        self.propose_command(TopologyCommand::from_legacy(command), now, done)
+    }
+
+    /// Like [`Node::propose`], but reports a transient change only once every node that serves
+    /// clients has acknowledged it. `done` is called exactly once, possibly before this returns.
+    pub fn propose_acked(&self, command: Command, now: Timestamp, done: ProposalCallback) {
+        self.propose_and_ack(TopologyCommand::from_legacy(command), now, done);
     }
 }

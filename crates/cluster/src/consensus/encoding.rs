@@ -7,11 +7,12 @@
 
 use std::sync::Arc;
 
-use leveret_engine::{Command, Timestamp};
+use leveret_engine::{Command, Timestamp, TopologyCommand};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::state::{MetadataEntry, StateSnapshot};
+use super::state::DurableState;
+use crate::legacy::raft::{self as legacy, StoredChange};
 use crate::metadata::{ClusterCommand, FeatureLevel, Metadata};
 
 /// The format version of everything except snapshots.
@@ -21,8 +22,12 @@ const VERSION: u8 = 1;
 /// different number makes 0.1.0 report a newer format instead of corruption.
 const ENTRY_WITH_LEVEL: u8 = 2;
 
+/// The version of an entry with a [`StoredChange::Current`]. Its layout is that of [`VERSION`] too,
+/// and the number has the same purpose for 0.2.0.
+const ENTRY_WITH_CURRENT: u8 = 3;
+
 /// The version of snapshots above feature level 0: the level, followed by the layout of
-/// [`SNAPSHOT_VERSION`].
+/// [`SNAPSHOT_VERSION`]. The level decides the form of the topology commands.
 const SNAPSHOT_WITH_LEVEL: u8 = 4;
 
 /// The version of snapshots at feature level 0. Version 1 has only topology commands, and version 2
@@ -50,13 +55,16 @@ pub(super) enum FormatError {
     /// They are empty, or have trailing bytes.
     #[error("malformed bytes: wrong length")]
     Length,
+    /// The state has no form at its own feature level.
+    #[error("cannot encode the state at its feature level: {0}")]
+    TooNew(String),
 }
 
 /// A change with its proposer's timestamp.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct StampedEntry {
     pub(super) at: Timestamp,
-    pub(super) change: MetadataEntry,
+    pub(super) change: StoredChange,
 }
 
 /// Identifies a batch, for deduplication. A proposer resends a batch whose outcome it does not
@@ -171,7 +179,7 @@ impl Batch {
     /// Decodes a legacy batch of the kind [`COMMANDS`].
     fn decode_commands(bytes: &[u8]) -> Result<Self, FormatError> {
         let commands: Vec<(Timestamp, Command)> = decode_sequence(bytes)?;
-        let stamped = |(at, command)| StampedEntry { at, change: MetadataEntry::Topology(command) };
+        let stamped = |(at, command)| StampedEntry { at, change: StoredChange::Topology(command) };
         let mut waiting = commands.into_iter().map(stamped);
         Self::collect(BatchId::default(), &mut waiting, usize::MAX, usize::MAX)
     }
@@ -187,7 +195,7 @@ impl Batch {
     /// Returns whether the batch only records log watermarks.
     pub(super) fn has_only_watermarks(&self) -> bool {
         let is_watermark = |one: &StampedEntry| {
-            matches!(one.change, MetadataEntry::Cluster(ClusterCommand::NoteLog { .. }))
+            matches!(one.change, StoredChange::Cluster(ClusterCommand::NoteLog { .. }))
         };
         self.changes.iter().all(is_watermark)
     }
@@ -196,18 +204,25 @@ impl Batch {
     pub(super) fn adds_or_registers_node(&self) -> bool {
         use ClusterCommand::{AddNode, Register};
         let adds_node = |one: &StampedEntry| {
-            matches!(one.change, MetadataEntry::Cluster(AddNode { .. } | Register { .. }))
+            matches!(one.change, StoredChange::Cluster(AddNode { .. } | Register { .. }))
         };
         self.changes.iter().any(adds_node)
     }
 
+    /// Returns the format version of the batch's entry.
+    fn version(&self) -> u8 {
+        if self.changes.iter().any(|one| matches!(one.change, StoredChange::Current(_))) {
+            ENTRY_WITH_CURRENT
+        } else if self.raises_to().is_some() {
+            ENTRY_WITH_LEVEL
+        } else {
+            VERSION
+        }
+    }
+
     /// Returns the feature level that the batch raises the cluster to, if any.
     fn raises_to(&self) -> Option<FeatureLevel> {
-        let level = |one: &StampedEntry| match one.change {
-            MetadataEntry::Cluster(ClusterCommand::RaiseFeatureLevel { level, .. }) => Some(level),
-            _ => None,
-        };
-        self.changes.iter().filter_map(level).max()
+        self.changes.iter().filter_map(|one| one.change.raises_to()).max()
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
@@ -217,6 +232,11 @@ impl Batch {
 
 fn supported(level: FeatureLevel) -> Result<FeatureLevel, FormatError> {
     if level <= FeatureLevel::SUPPORTED { Ok(level) } else { Err(FormatError::Level(level)) }
+}
+
+/// Appends values to `out`, without their number.
+fn encode_sequence<T: Serialize>(values: &[T], out: Vec<u8>) -> Result<Vec<u8>, FormatError> {
+    Ok(values.iter().try_fold(out, |out, value| postcard::to_extend(value, out))?)
 }
 
 /// Decodes values until the input ends.
@@ -232,8 +252,7 @@ fn decode_sequence<T: DeserializeOwned>(mut rest: &[u8]) -> Result<Vec<T>, Forma
 
 /// Encodes a log entry.
 pub(super) fn entry(log_id: StoredLogId, body: &EntryBody) -> Result<Vec<u8>, FormatError> {
-    let raises = matches!(body, EntryBody::Changes(batch) if batch.raises_to().is_some());
-    let version = if raises { ENTRY_WITH_LEVEL } else { VERSION };
+    let version = if let EntryBody::Changes(batch) = body { batch.version() } else { VERSION };
     let mut out = postcard::to_extend(&log_id, vec![version])?;
     match body {
         EntryBody::Blank => out.push(BLANK),
@@ -250,8 +269,10 @@ pub(super) fn entry(log_id: StoredLogId, body: &EntryBody) -> Result<Vec<u8>, Fo
 }
 
 pub(super) fn read_entry(bytes: &[u8]) -> Result<(StoredLogId, EntryBody), FormatError> {
-    let bytes =
-        strip_version(bytes, ENTRY_WITH_LEVEL).or_else(|_| strip_version(bytes, VERSION))?;
+    let bytes = match bytes {
+        [ENTRY_WITH_LEVEL | ENTRY_WITH_CURRENT, rest @ ..] => rest,
+        _ => strip_version(bytes, VERSION)?,
+    };
     let (log_id, rest): (StoredLogId, _) = postcard::take_from_bytes(bytes)?;
     let (kind, rest) = rest.split_first().ok_or(FormatError::Length)?;
     let body = match *kind {
@@ -275,7 +296,7 @@ pub(super) fn read_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FormatE
 
 /// Encodes a snapshot.
 pub(super) fn snapshot(
-    state: &StateSnapshot,
+    state: &DurableState,
     applied: &[BatchId],
     watermarks: &WatermarkList,
 ) -> Result<Vec<u8>, FormatError> {
@@ -286,16 +307,18 @@ pub(super) fn snapshot(
     };
     let mut out = postcard::to_extend(&extras, head)?;
     out = postcard::to_extend(watermarks, out)?;
-    for command in &state.commands {
-        out = postcard::to_extend(command, out)?;
+    if legacy::has_older_forms(state.metadata.feature_level()) {
+        let older = state.commands.iter().cloned().map(TopologyCommand::into_legacy);
+        let older: Result<Vec<_>, _> = older.collect();
+        return encode_sequence(&older.map_err(|it| FormatError::TooNew(it.to_string()))?, out);
     }
-    Ok(out)
+    encode_sequence(&state.commands, out)
 }
 
 /// Decodes a snapshot into the state, each node's last applied batch, and the log watermarks.
 pub(super) fn read_snapshot(
     bytes: &[u8],
-) -> Result<(StateSnapshot, Vec<BatchId>, WatermarkList), FormatError> {
+) -> Result<(DurableState, Vec<BatchId>, WatermarkList), FormatError> {
     let mut level = FeatureLevel::V0;
     let ((extras, watermarks), rest) = match bytes.split_first() {
         Some((&SNAPSHOT_WITH_LEVEL, [found, rest @ ..])) => {
@@ -312,7 +335,12 @@ pub(super) fn read_snapshot(
     };
     let SnapshotExtras { metadata, applied } = extras;
     let metadata = metadata.with_feature_level(level);
-    Ok((StateSnapshot { commands: decode_sequence(rest)?, metadata }, applied, watermarks))
+    let commands = if legacy::has_older_forms(level) {
+        decode_sequence(rest)?.into_iter().map(TopologyCommand::from_legacy).collect()
+    } else {
+        decode_sequence(rest)?
+    };
+    Ok((DurableState { commands, metadata }, applied, watermarks))
 }
 
 fn strip_version(bytes: &[u8], version: u8) -> Result<&[u8], FormatError> {

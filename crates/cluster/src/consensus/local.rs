@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use leveret_engine::{BrokerError, Command, Timestamp};
+use leveret_engine::{BrokerError, Command, Timestamp, TopologyCommand};
 
 use super::{
-    ClusterCallback, ClusterCommandError, MetaConsensus, MetadataEntry, ProposalCallback,
+    ClusterCallback, ClusterCommandError, LogCommand, MetaConsensus, ProposalCallback,
     ProposalResult, StateMachine, TopologyOutcome,
 };
 use crate::ids::NodeId;
@@ -36,28 +36,41 @@ impl MetaConsensus for LocalConsensus {
         &self,
         command: Command,
         now: Timestamp,
+        done: ProposalCallback,
+    ) -> Option<ProposalResult> {
+        self.propose_command(TopologyCommand::from_legacy(command), now, done)
+    }
+
+    fn propose_command(
+        &self,
+        command: TopologyCommand,
+        now: Timestamp,
         _done: ProposalCallback,
     ) -> Option<ProposalResult> {
         let Some(machine) = self.machine() else { return Some(Err(BrokerError::ShuttingDown)) };
-        let apply = |command: Command| {
-            let offered = machine.offer(&command, now);
+        let apply = |command: TopologyCommand| {
+            let offered = machine.offer_command(&command, now);
             offered.unwrap_or_else(|| {
                 machine
-                    .apply(&MetadataEntry::Topology(command), STANDALONE_NODE, now)
+                    .apply_command(&LogCommand::Topology(command), STANDALONE_NODE, now)
                     .into_topology()
             })
         };
         let TopologyOutcome { outcome, mut next } = apply(command);
         while let Some(command) = next.pop() {
-            next.extend(apply(command).next);
+            next.extend(apply(command.into()).next);
         }
         Some(outcome)
     }
 
     fn decide(&self, command: ClusterCommand, now: Timestamp, done: ClusterCallback) {
+        self.decide_command(LogCommand::Cluster(command), now, done);
+    }
+
+    fn decide_command(&self, command: LogCommand, now: Timestamp, done: ClusterCallback) {
         let Some(machine) = self.machine() else {
             return done(Err(ClusterCommandError::NotAgreed(BrokerError::ShuttingDown)));
         };
-        done(machine.apply(&MetadataEntry::Cluster(command), STANDALONE_NODE, now).into_cluster());
+        done(machine.apply_command(&command, STANDALONE_NODE, now).into_cluster());
     }
 }

@@ -31,7 +31,7 @@ use std::sync::{Arc, OnceLock, Weak, mpsc};
 use std::thread::{JoinHandle, ThreadId};
 
 use leveret_engine::view::RaftView;
-use leveret_engine::{BrokerError, Command, Timestamp, TopologyConfig};
+use leveret_engine::{BrokerError, Command, Timestamp, TopologyCommand, TopologyConfig};
 use leveret_store::MetaStore;
 use openraft::{BasicNode, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
@@ -46,10 +46,11 @@ use self::network::{Network, TRANSFER_TIMEOUT};
 use self::proposals::Proposals;
 use self::shared::Shared;
 use super::{
-    ApplyResult, ClusterCallback, MetaConsensus, MetadataEntry, ProposalCallback, ProposalResult,
+    ApplyResult, ClusterCallback, LogCommand, MetaConsensus, ProposalCallback, ProposalResult,
     RaftState, StateMachine,
 };
 use crate::ids::{DataDirId, Incarnation, NodeId};
+use crate::legacy::raft::StoredChange;
 use crate::liveness::{HealthReport, Partitions};
 use crate::metadata::{ClusterCommand, ClusterReply, FeatureLevel, NodeRole};
 use crate::transport::Transport;
@@ -309,6 +310,15 @@ impl MetaConsensus for RaftConsensus {
         now: Timestamp,
         done: ProposalCallback,
     ) -> Option<ProposalResult> {
+        self.propose_command(TopologyCommand::from_legacy(command), now, done)
+    }
+
+    fn propose_command(
+        &self,
+        command: TopologyCommand,
+        now: Timestamp,
+        done: ProposalCallback,
+    ) -> Option<ProposalResult> {
         let Some(machine) = self.machine.get().and_then(Weak::upgrade) else {
             return Some(Err(BrokerError::ShuttingDown));
         };
@@ -316,6 +326,10 @@ impl MetaConsensus for RaftConsensus {
     }
 
     fn decide(&self, command: ClusterCommand, now: Timestamp, done: ClusterCallback) {
+        self.decide_command(LogCommand::Cluster(command), now, done);
+    }
+
+    fn decide_command(&self, command: LogCommand, now: Timestamp, done: ClusterCallback) {
         self.proposals.decide(command, now, done);
     }
 }
@@ -490,8 +504,12 @@ impl RaftThread {
             .map_err(storage_error)?;
         if self.shared.is_empty() {
             // One entry, because a log with only the level would no longer count as empty.
-            let commands = first.commands.iter().cloned().map(MetadataEntry::Topology);
-            let changes = self.shared.level.first_entry().into_iter().chain(commands).collect();
+            let raise = self.shared.level.first_entry();
+            let level = raise.as_ref().and_then(StoredChange::raises_to).unwrap_or_default();
+            let commands = first.commands.iter().cloned().map(TopologyCommand::from_legacy);
+            let stored = commands.map(|it| StoredChange::new(LogCommand::Topology(it), level));
+            let changes = raise.map(Ok).into_iter().chain(stored).collect::<Result<_, _>>();
+            let changes = changes.map_err(OpenError::First)?;
             let results = proposals::commit_now(leader, &self.shared, changes, first.now);
             for result in results.await.map_err(storage_error)? {
                 match result {

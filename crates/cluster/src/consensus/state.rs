@@ -1,23 +1,25 @@
 //! The Raft log's entries and state. One log orders the changes of both the topology and the
 //! cluster metadata.
 
-use leveret_engine::{BrokerError, Command, Timestamp, Topology, TopologyConfig};
+use leveret_engine::{BrokerError, Command, Topology, TopologyCommand, TopologyConfig};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterCommandError, ClusterResult, TopologyOutcome};
 use crate::ids::NodeId;
 use crate::metadata::{ClusterCommand, ClusterReply, Metadata, MetadataChanges, MetadataError};
 
-/// One change in the Raft log. Variants are encoded by position, so add new ones at the end.
+/// One change in the Raft log. Variants are encoded by position, so add new ones at the end. A new
+/// cluster command is such a variant, because [`ClusterCommand`] is released and cannot grow.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum MetadataEntry {
+pub enum LogCommand {
     /// A change of the topology.
-    Topology(Command),
+    Topology(TopologyCommand),
     /// A change of the cluster metadata.
     Cluster(ClusterCommand),
 }
 
-/// The result of applying a [`MetadataEntry`].
+/// The result of applying a change in the Raft log.
 #[derive(Debug)]
 pub enum ApplyResult {
     /// The result of a topology command.
@@ -49,10 +51,11 @@ fn wrong_kind() -> BrokerError {
 }
 
 /// A snapshot of the durable state.
+#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct StateSnapshot {
+pub struct DurableState {
     /// The commands that rebuild the topology from an empty one.
-    pub commands: Vec<Command>,
+    pub commands: Vec<TopologyCommand>,
     /// The cluster metadata.
     pub metadata: Metadata,
 }
@@ -100,48 +103,56 @@ impl RaftState {
     /// Rebuilds the state from a snapshot.
     pub(super) fn from_snapshot(
         config: TopologyConfig,
-        state: &StateSnapshot,
+        state: &DurableState,
     ) -> Result<Self, SnapshotRefused> {
         let mut topology = Topology::new(config);
         for (number, command) in (1..).zip(&state.commands) {
             let refused =
                 |error: BrokerError| SnapshotRefused { number, reason: error.to_string() };
-            topology.apply_committed(command, Timestamp(0)).map_err(refused)?;
+            topology.commit_command(command).map_err(refused)?;
         }
         Ok(Self { topology, metadata: state.metadata.clone() })
     }
 
     /// Applies a committed entry. Queue assignments are updated for a topology change before the
     /// next entry is applied.
-    pub fn apply(&mut self, entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
-        let mut changes = MetadataChanges::default();
-        match entry {
-            MetadataEntry::Topology(command) if self.metadata.supersedes(command) => {
-                ApplyResult::Topology(TopologyOutcome::skipped())
+    #[doc(hidden)]
+    pub fn apply_command(&mut self, command: &LogCommand, from: NodeId) -> ApplyResult {
+        match command {
+            LogCommand::Topology(command) => {
+                ApplyResult::Topology(self.apply_topology(command, from))
             }
-            MetadataEntry::Topology(command) => {
-                let applied = self.topology.apply_committed(command, now);
-                if let Ok(applied) = &applied {
-                    self.metadata.apply_topology_changes(&applied.changes, from, &mut changes);
-                    self.metadata.place_mirrored(command, &self.topology, from, &mut changes);
-                }
-                ApplyResult::Topology(applied.into())
-            }
-            MetadataEntry::Cluster(command) => {
+            LogCommand::Cluster(command) => {
+                let mut changes = MetadataChanges::default();
                 let reply =
                     self.metadata.apply_with_topology(command, &self.topology, &mut changes);
                 for queue in self.metadata.lost_queues(command, &self.topology) {
-                    self.apply(&MetadataEntry::Topology(queue.removal()), from, now);
+                    self.apply_topology(&queue.removal().into(), from);
                 }
                 ApplyResult::Cluster(reply)
             }
         }
     }
 
+    fn apply_topology(&mut self, command: &TopologyCommand, from: NodeId) -> TopologyOutcome {
+        if command.basic().is_some_and(|basic| self.metadata.supersedes(basic)) {
+            return TopologyOutcome::skipped();
+        }
+        let applied = self.topology.commit_command(command);
+        if let Ok(applied) = &applied {
+            let mut changes = MetadataChanges::default();
+            self.metadata.apply_topology_changes(&applied.changes, from, &mut changes);
+            if let Some(basic) = command.basic() {
+                self.metadata.place_mirrored(basic, &self.topology, from, &mut changes);
+            }
+        }
+        applied.into()
+    }
+
     /// Returns a snapshot of the durable state.
+    #[doc(hidden)]
     #[must_use]
-    pub fn snapshot(&self) -> StateSnapshot {
-        let (commands, metadata) = (self.topology.snapshot_commands(), self.metadata.clone());
-        StateSnapshot { commands, metadata }
+    pub fn durable_state(&self) -> DurableState {
+        DurableState { commands: self.topology.snapshot(), metadata: self.metadata.clone() }
     }
 }

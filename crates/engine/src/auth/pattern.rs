@@ -1,23 +1,25 @@
 //! Regular expressions in RabbitMQ's dialect (PCRE, unanchored). They are compiled once, within a
 //! budget, and the work per match is bounded.
 
-mod ascii;
+pub(crate) mod ascii;
 mod cost;
+mod dialect;
 mod syntax_error;
 
 use crate::error::BrokerError;
 use crate::limits::{FILTER_STEPS_MAX, PATTERN_BYTES_MAX, REGEX_BACKTRACK_MAX, REGEX_BYTES_MAX};
 use cost::Cost;
 use fancy_regex::{Expr, Regex, RegexBuilder};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::borrow::Cow;
 use std::sync::Arc;
+
+pub(crate) use dialect::PatternText;
+pub use dialect::{Dialect, Dialects};
 
 /// A compiled pattern and its source.
 #[derive(Clone, Debug)]
 pub struct Pattern {
     source: Arc<str>,
-    stored: Arc<str>,
+    dialect: Dialect,
     matcher: Matcher,
 }
 
@@ -39,9 +41,9 @@ impl Pattern {
     /// # Errors
     /// [`BrokerError::InvalidPattern`] if it is malformed or exceeds the budget.
     pub fn new(source: &str) -> Result<Self, BrokerError> {
-        let stored = Self::stored_form(source);
-        Self::check_budget(&stored)?;
-        Self::from_stored(&stored)
+        let text = PatternText::new(source, Dialect::Ascii);
+        Self::check_budget(&text)?;
+        Self::from_committed(&text)
     }
 
     /// Compiles a permission pattern. An empty pattern matches only the empty name.
@@ -50,7 +52,11 @@ impl Pattern {
     /// # Errors
     /// As [`Self::new`].
     pub fn for_permission(source: &str) -> Result<Self, BrokerError> {
-        if source.is_empty() { Self::from_stored_permission(source) } else { Self::new(source) }
+        if source.is_empty() {
+            Ok(Self::empty_permission(Dialect::Ascii))
+        } else {
+            Self::new(source)
+        }
     }
 
     /// Compiles the name filters of one request. Together they have the budget of one pattern, and
@@ -62,52 +68,43 @@ impl Pattern {
         let mut total = Cost::default();
         let mut all = Vec::new();
         for source in sources {
-            let stored = Self::stored_form(source);
-            total = add_cost(total, &stored)?;
-            all.push(stored);
+            let text = PatternText::new(source, Dialect::Ascii);
+            total = add_cost(total, &text)?;
+            all.push(text);
         }
         let backtracks = total.backtracks_within(FILTER_STEPS_MAX).min(REGEX_BACKTRACK_MAX);
-        all.iter().map(|stored| Self::compile(stored, backtracks)).collect()
+        all.iter().map(|text| Self::compile(text, backtracks)).collect()
     }
 
-    /// Returns the form of `source` that commands carry. It spells out the ASCII classes, so that
-    /// every release gives it the same meaning.
-    #[must_use]
-    pub fn stored_form(source: &str) -> Cow<'_, str> {
-        if source.len() > PATTERN_BYTES_MAX { source.into() } else { ascii::encode(source) }
-    }
-
-    /// Returns a pattern of a command as the user wrote it.
-    #[must_use]
-    pub fn source_of(stored: &str) -> Cow<'_, str> {
-        if stored.len() > STORED_BYTES_SHOWN_MAX { stored.into() } else { ascii::decode(stored) }
-    }
-
-    /// Checks that a pattern in its stored form is within the budget, without compiling it.
-    pub(crate) fn check_budget(stored: &str) -> Result<(), BrokerError> {
-        add_cost(Cost::default(), stored).map(drop)
+    /// Checks that a pattern is within the budget, without compiling it.
+    pub(crate) fn check_budget(text: &PatternText) -> Result<(), BrokerError> {
+        add_cost(Cost::default(), text).map(drop)
     }
 
     /// Compiles the pattern of a committed command. This is a rule of Raft apply, so neither the
     /// patterns that it accepts nor the names that they match may change.
-    pub(crate) fn from_stored(stored: &str) -> Result<Self, BrokerError> {
-        Self::compile(stored, REGEX_BACKTRACK_MAX)
+    pub(crate) fn from_committed(text: &PatternText) -> Result<Self, BrokerError> {
+        Self::compile(text, REGEX_BACKTRACK_MAX)
     }
 
-    /// Like [`Self::from_stored`], for a permission.
-    pub(crate) fn from_stored_permission(stored: &str) -> Result<Self, BrokerError> {
-        if stored.is_empty() {
-            return Ok(Self { source: "".into(), stored: "".into(), matcher: Matcher::EmptyName });
+    /// Like [`Self::from_committed`], for a permission.
+    pub(crate) fn from_committed_permission(text: &PatternText) -> Result<Self, BrokerError> {
+        if text.regex.is_empty() {
+            return Ok(Self::empty_permission(text.dialect));
         }
-        Self::from_stored(stored)
+        Self::from_committed(text)
     }
 
-    fn compile(stored: &str, backtracks_max: usize) -> Result<Self, BrokerError> {
-        let matcher = match stored {
+    fn empty_permission(dialect: Dialect) -> Self {
+        Self { source: "".into(), dialect, matcher: Matcher::EmptyName }
+    }
+
+    fn compile(text: &PatternText, backtracks_max: usize) -> Result<Self, BrokerError> {
+        let matcher = match &*text.regex {
             ".*" | "^.*" | "^.*$" | ".*$" | "^" | "$" => Matcher::Everything,
-            _ => Matcher::Regex(Arc::new(build(stored, backtracks_max)?)),
+            _ => Matcher::Regex(Arc::new(build(text, backtracks_max)?)),
         };
-        Ok(Self { source: Self::source_of(stored).into(), stored: stored.into(), matcher })
+        Ok(Self { source: text.source.as_str().into(), dialect: text.dialect, matcher })
     }
 
     /// Returns the pattern as the user wrote it.
@@ -116,9 +113,11 @@ impl Pattern {
         &self.source
     }
 
-    /// Returns the pattern in the form that commands carry.
-    pub(crate) fn stored(&self) -> &Arc<str> {
-        &self.stored
+    /// Returns the dialect of [`Self::source`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dialect(&self) -> Dialect {
+        self.dialect
     }
 
     /// Returns whether the pattern occurs in `text`. A search that exceeds the backtracking limit
@@ -139,44 +138,28 @@ impl Pattern {
     }
 }
 
-/// The length of the longest stored form: a source of [`PATTERN_BYTES_MAX`] bytes of `\b`.
-const STORED_BYTES_SHOWN_MAX: usize = 36 * PATTERN_BYTES_MAX;
-
 impl PartialEq for Pattern {
     fn eq(&self, other: &Self) -> bool {
-        self.stored == other.stored
-    }
-}
-
-impl Serialize for Pattern {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.stored.serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Pattern {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let stored = Arc::<str>::deserialize(deserializer)?;
-        Self::from_stored(&stored).map_err(serde::de::Error::custom)
+        self.source == other.source && self.dialect == other.dialect
     }
 }
 
 /// Adds the cost of a pattern to `before`, and fails if the sum exceeds the budget.
-fn add_cost(before: Cost, stored: &str) -> Result<Cost, BrokerError> {
-    if stored.len() > PATTERN_BYTES_MAX {
-        return Err(refusal(stored, Pattern::TOO_LARGE));
+fn add_cost(before: Cost, text: &PatternText) -> Result<Cost, BrokerError> {
+    if text.regex.len() > PATTERN_BYTES_MAX {
+        return Err(refusal(text, Pattern::TOO_LARGE));
     }
-    let tree = Expr::parse_tree(&escape_pcre_literals(stored));
-    let tree = tree.map_err(|error| malformed(stored, &error))?;
+    let tree = Expr::parse_tree(&escape_pcre_literals(&text.regex));
+    let tree = tree.map_err(|error| malformed(text, &error))?;
     let total = before.plus(Cost::of(&tree.expr));
-    if total.is_within_budget() { Ok(total) } else { Err(refusal(stored, Pattern::TOO_LARGE)) }
+    if total.is_within_budget() { Ok(total) } else { Err(refusal(text, Pattern::TOO_LARGE)) }
 }
 
-fn build(stored: &str, backtracks_max: usize) -> Result<Regex, BrokerError> {
-    if stored.len() > PATTERN_BYTES_MAX {
-        return Err(refusal(stored, Pattern::TOO_LARGE));
+fn build(text: &PatternText, backtracks_max: usize) -> Result<Regex, BrokerError> {
+    if text.regex.len() > PATTERN_BYTES_MAX {
+        return Err(refusal(text, Pattern::TOO_LARGE));
     }
-    RegexBuilder::new(&escape_pcre_literals(stored))
+    RegexBuilder::new(&escape_pcre_literals(&text.regex))
         .backtrack_limit(backtracks_max)
         .delegate_size_limit(REGEX_BYTES_MAX)
         .delegate_dfa_size_limit(REGEX_BYTES_MAX)
@@ -185,26 +168,26 @@ fn build(stored: &str, backtracks_max: usize) -> Result<Regex, BrokerError> {
             fancy_regex::Error::CompileError(fancy_regex::CompileError::InnerError(inner))
                 if inner.size_limit().is_some() =>
             {
-                refusal(stored, Pattern::TOO_LARGE)
+                refusal(text, Pattern::TOO_LARGE)
             }
-            _ => malformed(stored, &error),
+            _ => malformed(text, &error),
         })
 }
 
 /// Returns the error for a pattern that does not compile, in PCRE's words if they are known.
-fn malformed(stored: &str, error: &fancy_regex::Error) -> BrokerError {
-    let source = Pattern::source_of(stored);
-    match syntax_error::diagnose(&source) {
+fn malformed(text: &PatternText, error: &fancy_regex::Error) -> BrokerError {
+    match syntax_error::diagnose(&text.source) {
         Some((reason, at)) => {
-            BrokerError::InvalidPattern { pattern: source.into(), reason: reason.into(), at }
+            let pattern = text.source.as_str().into();
+            BrokerError::InvalidPattern { pattern, reason: reason.into(), at }
         }
-        None => refusal(stored, &error.to_string()),
+        None => refusal(text, &error.to_string()),
     }
 }
 
 /// Returns the error for a pattern. It quotes only the start of an overlong one.
-fn refusal(stored: &str, reason: &str) -> BrokerError {
-    let pattern: String = Pattern::source_of(stored).chars().take(PATTERN_BYTES_MAX).collect();
+fn refusal(text: &PatternText, reason: &str) -> BrokerError {
+    let pattern: String = text.source.chars().take(PATTERN_BYTES_MAX).collect();
     BrokerError::InvalidPattern { pattern: pattern.into(), reason: reason.into(), at: 0 }
 }
 

@@ -1,6 +1,6 @@
 //! A user's permissions in a vhost: three patterns for resource names, and patterns for topics.
 
-use super::Pattern;
+use super::{Dialect, Dialects, Pattern, PatternText};
 use crate::command::{PermissionSpec, TopicPermissionSpec};
 use crate::error::{BrokerError, Permission, ResourceKind};
 use crate::exchange::{delay, history};
@@ -62,13 +62,16 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    pub(crate) fn new(spec: &PermissionSpec) -> Result<Self, BrokerError> {
+    pub(crate) fn new(spec: &PermissionSpec, dialects: Dialects) -> Result<Self, BrokerError> {
+        let compile = |source: &str, dialect| {
+            Pattern::from_committed_permission(&PatternText::new(source, dialect))
+        };
         Ok(Self {
             user: spec.user.clone(),
             vhost: spec.vhost.clone(),
-            configure: Pattern::from_stored_permission(&spec.configure)?,
-            write: Pattern::from_stored_permission(&spec.write)?,
-            read: Pattern::from_stored_permission(&spec.read)?,
+            configure: compile(&spec.configure, dialects[0])?,
+            write: compile(&spec.write, dialects[1])?,
+            read: compile(&spec.read, dialects[2])?,
         })
     }
 
@@ -82,15 +85,19 @@ impl Permissions {
         }
     }
 
-    /// Returns the record in the form that commands use.
-    #[must_use]
-    pub fn spec(&self) -> PermissionSpec {
+    /// Returns the dialects of the three patterns.
+    pub(crate) fn dialects(&self) -> Dialects {
+        [&self.configure, &self.write, &self.read].map(Pattern::dialect)
+    }
+
+    /// Returns the record as the user wrote it.
+    pub(crate) fn as_written(&self) -> PermissionSpec {
         PermissionSpec {
             user: self.user.clone(),
             vhost: self.vhost.clone(),
-            configure: self.configure.stored().clone(),
-            write: self.write.stored().clone(),
-            read: self.read.stored().clone(),
+            configure: self.configure.source().clone(),
+            write: self.write.source().clone(),
+            read: self.read.source().clone(),
         }
     }
 }
@@ -102,6 +109,7 @@ impl Permissions {
 pub struct TopicPermissions {
     /// The record as it was set, before substitution.
     pub spec: TopicPermissionSpec,
+    dialects: Dialects,
     write: TopicPattern,
     read: TopicPattern,
 }
@@ -110,18 +118,26 @@ pub struct TopicPermissions {
 enum TopicPattern {
     Fixed(Pattern),
     /// Still contains `{client_id}`.
-    PerClient(Arc<str>),
+    PerClient(PatternText),
 }
 
 const CLIENT_ID: &str = "{client_id}";
 
 impl TopicPermissions {
-    pub(crate) fn new(spec: &TopicPermissionSpec) -> Result<Self, BrokerError> {
+    pub(crate) fn new(spec: &TopicPermissionSpec, dialects: Dialects) -> Result<Self, BrokerError> {
         Ok(Self {
-            write: TopicPattern::new(&spec.write, spec)?,
-            read: TopicPattern::new(&spec.read, spec)?,
+            write: TopicPattern::new(&spec.write, dialects[0], spec)?,
+            read: TopicPattern::new(&spec.read, dialects[1], spec)?,
             spec: spec.clone(),
+            dialects,
         })
+    }
+
+    /// Returns the dialects of the patterns in [`Self::spec`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dialects(&self) -> Dialects {
+        self.dialects
     }
 
     /// Returns whether a key is allowed. `client_id` is the client's identifier in protocols that
@@ -136,16 +152,20 @@ impl TopicPermissions {
 }
 
 /// Substitutes the user and the vhost of `spec` in one of its patterns.
-pub(crate) fn fill_topic_pattern(pattern: &str, spec: &TopicPermissionSpec) -> String {
-    pattern.replace("{username}", &spec.user).replace("{vhost}", &spec.vhost)
+pub(crate) fn fill_topic_pattern(text: &PatternText, spec: &TopicPermissionSpec) -> PatternText {
+    text.fill("{username}", &spec.user).fill("{vhost}", &spec.vhost)
 }
 
 impl TopicPattern {
-    fn new(source: &str, spec: &TopicPermissionSpec) -> Result<Self, BrokerError> {
-        let filled = fill_topic_pattern(source, spec);
-        let pattern = Pattern::from_stored_permission(&filled)?;
-        if filled.contains(CLIENT_ID) {
-            return Ok(Self::PerClient(filled.into()));
+    fn new(
+        source: &str,
+        dialect: Dialect,
+        spec: &TopicPermissionSpec,
+    ) -> Result<Self, BrokerError> {
+        let filled = fill_topic_pattern(&PatternText::new(source, dialect), spec);
+        let pattern = Pattern::from_committed_permission(&filled)?;
+        if filled.has_variable(CLIENT_ID) {
+            return Ok(Self::PerClient(filled));
         }
         Ok(Self::Fixed(pattern))
     }
@@ -153,9 +173,10 @@ impl TopicPattern {
     fn matches(&self, key: &str, client_id: Option<&str>) -> bool {
         match self {
             Self::Fixed(pattern) => pattern.matches(key),
-            Self::PerClient(source) => {
-                let filled = source.replace(CLIENT_ID, client_id.unwrap_or(CLIENT_ID));
-                Pattern::from_stored_permission(&filled).is_ok_and(|pattern| pattern.matches(key))
+            Self::PerClient(text) => {
+                let filled = text.fill(CLIENT_ID, client_id.unwrap_or(CLIENT_ID));
+                Pattern::from_committed_permission(&filled)
+                    .is_ok_and(|pattern| pattern.matches(key))
             }
         }
     }
@@ -166,14 +187,14 @@ mod tests {
     use super::*;
 
     fn topic(write: &str) -> TopicPermissions {
-        TopicPermissions::new(&TopicPermissionSpec {
+        let spec = TopicPermissionSpec {
             user: "u".into(),
             vhost: "v".into(),
             exchange: "t".into(),
             write: write.into(),
             read: String::new().into(),
-        })
-        .unwrap()
+        };
+        TopicPermissions::new(&spec, Dialect::ALL_ASCII).unwrap()
     }
 
     #[test]

@@ -3,13 +3,16 @@
 // rabbitmq: event exchange plugin
 
 use super::{Event, definitions};
-use crate::command::{Applied, BindingSpec, Change, Command, Destination, Outcome};
+use crate::command::{
+    Applied, BindingSpec, Change, Command, Destination, Outcome, TopologyCommand,
+};
 use crate::error::term;
 use crate::exchange::Exchange;
 use crate::queue_meta::QueueMeta;
 use crate::settings::QueueKind;
 use crate::topology::{INTERNAL_USER, Topology, Vhost};
 use leveret_codec::{Table, TableWriter};
+use std::borrow::Cow;
 use std::sync::Arc;
 
 pub use crate::renamed::changes::*;
@@ -31,10 +34,26 @@ pub struct AppliedCommand<'a> {
     pub node: &'a str,
 }
 
-impl AppliedCommand<'_> {
-    /// Returns the command's events, in order.
+impl TopologyCommand {
+    /// Returns the events of the applied command, in order. The arguments are the fields of
+    /// [`AppliedCommand`].
     #[must_use]
-    pub fn events(&self) -> Vec<Event> {
+    pub fn events(&self, applied: &Applied, topology: &Topology, node: &str) -> Vec<Event> {
+        AppliedCommand { command: &self.for_events(), applied, topology, node }.collect_events()
+    }
+
+    /// Returns the basic command that has the same events.
+    fn for_events(&self) -> Cow<'_, Command> {
+        match self {
+            Self::Basic(command) | Self::WithDialects { command, .. } => Cow::Borrowed(command),
+            Self::By { user, command } => Cow::Owned(command.for_events().into_owned().by(user)),
+            Self::PutLink(spec) => Cow::Owned(spec.unowned()),
+        }
+    }
+}
+
+impl AppliedCommand<'_> {
+    fn collect_events(&self) -> Vec<Event> {
         let command = self.command.inner();
         let mut events = Vec::new();
         let deleting = match command {
@@ -225,7 +244,7 @@ fn put_exchange(headers: &mut TableWriter<'_>, exchange: &Exchange) {
     headers.bool("durable", exchange.durable);
     headers.bool("auto_delete", exchange.auto_delete);
     headers.bool("internal", exchange.internal);
-    put_arguments(headers, "arguments", &exchange.declared_arguments());
+    put_arguments(headers, "arguments", &exchange.declaration().arguments);
     let policy = exchange.policy.as_ref().map_or("", |policy| &policy.name);
     headers.string("policy", policy);
 }

@@ -3,7 +3,6 @@
 
 use super::Event;
 use super::changes::{AppliedCommand, put_names, put_vhost};
-use crate::auth::Pattern;
 use crate::command::{Command, Outcome, PolicySpec, UserLimit};
 use crate::parameter::{ParameterValue, owner, uris};
 use crate::queue_meta::QueueMeta;
@@ -181,7 +180,7 @@ impl AppliedCommand<'_> {
             Command::PutParameter { vhost, component, name, value } => {
                 self.event("parameter.set", |headers| {
                     put_parameter_name(headers, component, vhost, name);
-                    let redacted = owner::is_owned(component).then(|| uris::redacted(value));
+                    let redacted = owner::is_owned(component).then(|| uris::without_secrets(value));
                     put_parameter(headers, "value", redacted.as_ref().unwrap_or(value));
                 })
             }
@@ -212,10 +211,10 @@ pub(super) fn put_user(headers: &mut TableWriter<'_>, user: &Arc<str>, vhost: &A
 
 fn put_patterns(headers: &mut TableWriter<'_>, configure: Option<&str>, write: &str, read: &str) {
     if let Some(configure) = configure {
-        headers.string("configure", Pattern::source_of(configure).as_bytes());
+        headers.string("configure", configure.as_bytes());
     }
-    headers.string("write", Pattern::source_of(write).as_bytes());
-    headers.string("read", Pattern::source_of(read).as_bytes());
+    headers.string("write", write.as_bytes());
+    headers.string("read", read.as_bytes());
 }
 
 fn put_limit(headers: &mut TableWriter<'_>, name: &str, value: Option<u64>) {
@@ -225,7 +224,7 @@ fn put_limit(headers: &mut TableWriter<'_>, name: &str, value: Option<u64>) {
 }
 
 fn put_policy(headers: &mut TableWriter<'_>, spec: &PolicySpec) {
-    headers.string("pattern", Pattern::source_of(&spec.pattern).as_bytes());
+    headers.string("pattern", spec.pattern.as_bytes());
     headers.string("apply-to", spec.apply_to.name());
     headers.long("priority", spec.priority);
     headers.table("definition", |table| {

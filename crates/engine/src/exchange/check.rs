@@ -1,7 +1,7 @@
 //! Validates exchange arguments and bindings per exchange type, with RabbitMQ's error texts.
 
 use super::consistent_hash::{HASH_HEADER, HASH_PROPERTY, HashOn};
-use super::{Exchange, ExchangeKind, deduplication, federation, headers, history};
+use super::{Exchange, ExchangeKind, ExchangeType, deduplication, federation, headers, history};
 use crate::error::{ArgumentError, BrokerError, term};
 use crate::settings::QueueKind;
 use leveret_codec::{Table, Value};
@@ -23,13 +23,19 @@ pub(crate) struct BindingCheck<'a> {
 ///
 /// # Errors
 /// [`BrokerError::InvalidArgument`].
-pub(crate) fn declare(kind: ExchangeKind, arguments: &Table) -> Result<(), BrokerError> {
+pub(crate) fn declare(exchange_type: ExchangeType, arguments: &Table) -> Result<(), BrokerError> {
+    match exchange_type {
+        ExchangeType::Basic(kind) => declare_kind(kind, arguments),
+        ExchangeType::FederationUpstream => max_hops(arguments),
+    }
+}
+
+fn declare_kind(kind: ExchangeKind, arguments: &Table) -> Result<(), BrokerError> {
     match kind {
         ExchangeKind::ConsistentHash => hash_arguments(arguments),
         ExchangeKind::Deduplication => deduplication_arguments(arguments),
-        ExchangeKind::DelayedMessage => declare(require_delayed_kind(arguments)?, arguments),
+        ExchangeKind::DelayedMessage => declare_kind(require_delayed_kind(arguments)?, arguments),
         ExchangeKind::RecentHistory => history_length(arguments),
-        ExchangeKind::Fanout if federation::is_marked(arguments) => max_hops(arguments),
         ExchangeKind::Direct
         | ExchangeKind::Fanout
         | ExchangeKind::Headers
@@ -197,7 +203,7 @@ mod tests {
     fn consistent_hash_accepts_one_hash_source() {
         let declare = |fields: &[(&str, Value)]| {
             let table = Table(fields.iter().map(|(k, v)| ((*k).into(), v.clone())).collect());
-            error_text(declare(ExchangeKind::ConsistentHash, &table))
+            error_text(declare_kind(ExchangeKind::ConsistentHash, &table))
         };
         assert_eq!(declare(&[]), "fine");
         assert_eq!(declare(&[("hash-header", text("h"))]), "fine");
@@ -232,7 +238,7 @@ mod tests {
     fn delayed_exchange_requires_an_underlying_type() {
         let declare = |kind: Option<Value>| {
             let fields = kind.into_iter().map(|kind| (DELAYED_TYPE.to_owned(), kind)).collect();
-            error_text(declare(ExchangeKind::DelayedMessage, &Table(fields)))
+            error_text(declare_kind(ExchangeKind::DelayedMessage, &Table(fields)))
         };
         for kind in ["direct", "fanout", "topic", "headers", "x-consistent-hash", "x-random"] {
             assert_eq!(declare(Some(text(kind))), "fine");
@@ -246,8 +252,9 @@ mod tests {
 
     #[test]
     fn sizes_and_lengths_are_positive() {
-        let one =
-            |kind, name: &str, value| error_text(declare(kind, &Table(vec![(name.into(), value)])));
+        let one = |kind, name: &str, value| {
+            error_text(declare_kind(kind, &Table(vec![(name.into(), value)])))
+        };
         let history = |value| one(ExchangeKind::RecentHistory, history::LENGTH, value);
         assert_eq!(history(Value::Long(5)), "fine");
         let invalid = "'x-recent-history-length' must be a positive integer";
@@ -260,7 +267,8 @@ mod tests {
             assert!(size(value).ends_with("'x-cache-size' must be an integer greater than 0"));
         }
         assert!(
-            error_text(declare(ExchangeKind::Deduplication, &Table::new())).starts_with("Missing")
+            error_text(declare_kind(ExchangeKind::Deduplication, &Table::new()))
+                .starts_with("Missing")
         );
     }
 

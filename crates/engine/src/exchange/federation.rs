@@ -1,15 +1,10 @@
 //! The `x-federation-upstream` exchange, which a downstream's federation link declares. It is a
 //! fanout that drops the messages which have made too many hops or come from that downstream. Hot
 //! path.
-//!
-//! It is stored and replicated as a fanout with a marker argument, which release 0.1.0 can read.
 // rabbitmq: rabbit_federation_upstream_exchange
 
 use super::fanout::FanoutIndex;
-use super::{Exchange, ExchangeKind};
-use crate::command::ExchangeDeclare;
 use leveret_codec::{Table, TableView, Value, ValueView};
-use std::borrow::Cow;
 
 /// The name of the exchange type.
 pub const TYPE: &str = "x-federation-upstream";
@@ -25,9 +20,6 @@ pub const DOWNSTREAM_VHOST: &str = "x-downstream-vhost";
 
 /// The message header with one table for each link that the message has passed, newest first.
 pub const RECEIVED_FROM: &str = "x-received-from";
-
-/// The argument that holds [`TYPE`] in the stored form.
-const MARKER: &str = "x-leveret-exchange-type";
 
 /// The rule that decides whether a message may pass one more link.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,48 +54,6 @@ impl HopLimit {
         hop.get("cluster-name") == Some(ValueView::LongString(name))
             && hop.get("vhost") == Some(ValueView::LongString(vhost))
     }
-}
-
-impl ExchangeDeclare {
-    /// Converts a declare of type [`TYPE`] to its stored form. Call it on a declare from a client.
-    #[must_use]
-    pub fn with_stored_type(mut self) -> Self {
-        if &*self.kind == TYPE {
-            self.kind = ExchangeKind::Fanout.name().into();
-            self.arguments.insert(MARKER, TYPE);
-        }
-        self
-    }
-
-    /// Returns the type that the client has declared.
-    pub(crate) fn type_name(&self) -> &str {
-        let is_fanout = &*self.kind == ExchangeKind::Fanout.name();
-        if is_fanout && is_marked(&self.arguments) { TYPE } else { &self.kind }
-    }
-}
-
-impl Exchange {
-    /// Returns the type that the client has declared. Listings show it instead of [`Self::kind`].
-    #[must_use]
-    pub fn type_name(&self) -> &'static str {
-        let is_fanout = self.kind == ExchangeKind::Fanout;
-        if is_fanout && is_marked(&self.arguments) { TYPE } else { self.kind.name() }
-    }
-
-    /// Returns the arguments that the client has declared.
-    #[must_use]
-    pub fn declared_arguments(&self) -> Cow<'_, Table> {
-        let mut arguments = Cow::Borrowed(&self.arguments);
-        if self.type_name() == TYPE {
-            arguments.to_mut().remove(MARKER);
-        }
-        arguments
-    }
-}
-
-/// Returns whether these are the stored arguments of an exchange of type [`TYPE`].
-pub(super) fn is_marked(arguments: &Table) -> bool {
-    arguments.get(MARKER).and_then(Value::as_str) == Some(TYPE)
 }
 
 /// All destinations, and the rule for the messages that reach them.

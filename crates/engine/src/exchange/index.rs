@@ -3,13 +3,13 @@
 use super::consistent_hash::ConsistentHashIndex;
 use super::direct::DirectIndex;
 use super::fanout::FanoutIndex;
-use super::federation::{self, FederationIndex};
+use super::federation::FederationIndex;
 use super::headers::HeadersIndex;
 use super::modulus_hash::ModulusHashIndex;
 use super::random::RandomIndex;
 use super::targets::Target;
 use super::topic::TopicIndex;
-use super::{ExchangeKind, check};
+use super::{ExchangeKind, ExchangeType, check};
 use crate::command::BindingSpec;
 use crate::router::{Routable, Routed};
 use leveret_codec::Table;
@@ -31,12 +31,18 @@ pub(crate) enum Index {
 
 impl Index {
     /// Creates the empty index of an exchange.
-    pub(crate) fn new(kind: ExchangeKind, arguments: &Table) -> Self {
-        match kind {
-            ExchangeKind::Direct => Self::Direct(DirectIndex::default()),
-            ExchangeKind::Fanout if federation::is_marked(arguments) => {
+    pub(crate) fn new(exchange_type: ExchangeType, arguments: &Table) -> Self {
+        match exchange_type {
+            ExchangeType::Basic(kind) => Self::of_kind(kind, arguments),
+            ExchangeType::FederationUpstream => {
                 Self::Federation(Box::new(FederationIndex::new(arguments)))
             }
+        }
+    }
+
+    fn of_kind(kind: ExchangeKind, arguments: &Table) -> Self {
+        match kind {
+            ExchangeKind::Direct => Self::Direct(DirectIndex::default()),
             ExchangeKind::Fanout | ExchangeKind::Deduplication | ExchangeKind::RecentHistory => {
                 Self::Fanout(FanoutIndex::default())
             }
@@ -46,7 +52,8 @@ impl Index {
                 Self::ConsistentHash(Box::new(ConsistentHashIndex::new(arguments)))
             }
             ExchangeKind::DelayedMessage => {
-                Self::new(check::delayed_kind(arguments).unwrap_or(ExchangeKind::Direct), arguments)
+                let kind = check::delayed_kind(arguments).unwrap_or(ExchangeKind::Direct);
+                Self::of_kind(kind, arguments)
             }
             ExchangeKind::ModulusHash => Self::ModulusHash(Box::default()),
             // All queues count as local, so both types choose among all bindings.

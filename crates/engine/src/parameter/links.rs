@@ -145,7 +145,7 @@ pub fn check(component: &str, name: &str, value: &ParameterValue) -> Result<(), 
         return Ok(());
     }
     // The error texts quote parts of the value.
-    let value = &super::uris::redacted(value);
+    let value = &super::uris::without_secrets(value);
     let errors = match component {
         SHOVEL => shovel(name, value),
         UPSTREAM => object(value).map(|value| fields(name, value, &[UPSTREAMS, UPSTREAM_OPTIONS])),

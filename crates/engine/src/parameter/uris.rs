@@ -3,15 +3,17 @@
 
 use super::ParameterValue;
 use super::links::{SHOVEL, UPSTREAM};
-use super::owner;
 use percent_encoding::percent_decode_str;
 use std::net::Ipv6Addr;
 
-/// Returns a value for events and error texts: without its owner, and without the credentials and
-/// query of any URI. A malformed URI may lose more than that.
+pub use crate::legacy::topology::owner::redacted;
+
+/// Returns a value for events and error texts, without the credentials and query of any URI. A
+/// malformed URI may lose more than that.
+#[doc(hidden)]
 #[must_use]
-pub fn redacted(value: &ParameterValue) -> ParameterValue {
-    let mut value = owner::without(value);
+pub fn without_secrets(value: &ParameterValue) -> ParameterValue {
+    let mut value = value.clone();
     redact(&mut value, false);
     value
 }
@@ -140,10 +142,10 @@ mod tests {
             ("me:se://cret@there", "***"),
         ] {
             let list = |uri: &str| object("src-uri", ParameterValue::List(vec![uri.into()]));
-            assert_eq!(redacted(&list(uri)), list(expected));
+            assert_eq!(without_secrets(&list(uri)), list(expected));
         }
         let name = object("src-queue", "a@b?".into());
-        assert_eq!(redacted(&name), name);
+        assert_eq!(without_secrets(&name), name);
     }
 
     #[test]

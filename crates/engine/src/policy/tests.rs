@@ -18,11 +18,11 @@ fn spec(definition: &[(&str, ParameterValue)]) -> PolicySpec {
 }
 
 fn policy(definition: &[(&str, ParameterValue)]) -> Policy {
-    Policy::new(&spec(definition), PolicyOwner::User).unwrap()
+    Policy::new(&spec(definition), Dialect::Ascii, PolicyOwner::User).unwrap()
 }
 
 fn refused(definition: &[(&str, ParameterValue)], owner: PolicyOwner) -> String {
-    Policy::new(&spec(definition), owner).unwrap_err().explain()
+    Policy::new(&spec(definition), Dialect::Ascii, owner).unwrap_err().explain()
 }
 
 fn n(value: i64) -> ParameterValue {
@@ -125,7 +125,7 @@ fn operator_policy_supplies_default_promotion_keys() {
     let promote = |value: &'static str| ("ha-promote-on-failure", value.into());
     let all = || ("ha-mode", "all".into());
     let merged = |user: &[_], operator: &[_]| {
-        let operator = Policy::new(&spec(operator), PolicyOwner::Operator).unwrap();
+        let operator = Policy::new(&spec(operator), Dialect::Ascii, PolicyOwner::Operator).unwrap();
         let definition = effective_definition(Some(&policy(user)), Some(&operator));
         definition.into_iter().find(|(key, _)| &**key == "ha-promote-on-failure").unwrap().1
     };
@@ -161,7 +161,7 @@ fn policy_applies_only_if_the_queue_type_supports_every_key() {
 fn apply_to_restricts_matching_resources() {
     let with = |apply_to| {
         let spec = PolicySpec { apply_to, ..spec(&[("max-length-bytes", n(1))]) };
-        let policy = Policy::new(&spec, PolicyOwner::User).unwrap();
+        let policy = Policy::new(&spec, Dialect::Ascii, PolicyOwner::User).unwrap();
         let kinds = [QueueKind::Classic, QueueKind::Quorum, QueueKind::Stream];
         (kinds.map(|kind| policy.applies_to_queue("q", kind)), policy.applies_to_exchange("x"))
     };
@@ -178,7 +178,7 @@ fn highest_priority_matching_policy_wins() {
     let mut set = PolicySet::default();
     let mut put = |name: &str, priority, definition: &[(&str, ParameterValue)]| {
         let spec = PolicySpec { name: name.into(), priority, ..spec(definition) };
-        set.put(Policy::new(&spec, PolicyOwner::User).unwrap())
+        set.put(Policy::new(&spec, Dialect::Ascii, PolicyOwner::User).unwrap())
     };
     assert!(put("low", 1, &[("max-length", n(2))]));
     assert!(put("high", 5, &[("max-length", n(1)), ("delivery-limit", n(3))]));
@@ -196,7 +196,7 @@ fn highest_priority_matching_policy_wins() {
 fn smallest_limit_wins() {
     let user = policy(&[("max-length", n(10)), ("message-ttl", n(50))]);
     let spec = spec(&[("max-length", n(20)), ("message-ttl", n(40)), ("expires", n(7))]);
-    let operator = Policy::new(&spec, PolicyOwner::Operator).unwrap();
+    let operator = Policy::new(&spec, Dialect::Ascii, PolicyOwner::Operator).unwrap();
     let arguments = [("x-max-length", Value::Int(15)), ("x-expires", Value::Int(9))];
     let settings = settings(&arguments, QueueKind::Classic, Some(&user), Some(&operator));
     assert_eq!(settings.max_length, Some(10));
@@ -298,7 +298,8 @@ fn ha_mode_with_more_replicas_wins() {
         vec![("ha-mode", "nodes".into()), ("ha-params", ParameterValue::List(names))]
     };
     let merged = |user: Vec<(&str, ParameterValue)>, operator: Vec<(&str, ParameterValue)>| {
-        let operator = Policy::new(&spec(&operator), PolicyOwner::Operator).unwrap();
+        let operator =
+            Policy::new(&spec(&operator), Dialect::Ascii, PolicyOwner::Operator).unwrap();
         let definition = effective_definition(Some(&policy(&user)), Some(&operator));
         let get = |key: &str| definition.iter().find(|(k, _)| &**k == key).map(|(_, v)| v.clone());
         (get("ha-mode").unwrap(), get("ha-params"))
@@ -310,7 +311,8 @@ fn ha_mode_with_more_replicas_wins() {
     let two = Some(nodes(&["a", "b"])[1].1.clone());
     assert_eq!(merged(nodes(&["a", "b"]), nodes(&["c"])), ("nodes".into(), two));
     let sync = |mode: &'static str| [all(), vec![("ha-sync-mode", mode.into())]].concat();
-    let operator = Policy::new(&spec(&sync("manual")), PolicyOwner::Operator).unwrap();
+    let operator =
+        Policy::new(&spec(&sync("manual")), Dialect::Ascii, PolicyOwner::Operator).unwrap();
     let definition = effective_definition(Some(&policy(&sync("automatic"))), Some(&operator));
     assert!(definition.contains(&("ha-sync-mode".into(), "manual".into())));
 }

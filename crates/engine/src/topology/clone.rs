@@ -1,20 +1,19 @@
 //! Clones a topology, for a dry run of commands that must all succeed or change nothing.
 
 use super::Topology;
-use crate::time::Timestamp;
 
 impl Topology {
     /// Captures the current state and returns a closure that builds the clone. The closure does not
     /// need the original, so the caller can release its lock first.
     pub fn deferred_clone(&self) -> impl FnOnce() -> Self + Send + use<> {
         let config = self.config.clone();
-        let mut commands = self.snapshot_commands();
-        commands.extend(self.transient_commands(|_| true));
+        let mut commands = self.snapshot();
+        commands.extend(self.transient_commands(|_| true).into_iter().map(Into::into));
         move || {
             let mut clone = Self::new(config);
             for command in &commands {
                 // The commands are in dependency order, so they succeed.
-                let _result = clone.execute(command, Timestamp(0));
+                let _result = clone.execute_command(command);
             }
             clone
         }
@@ -25,6 +24,7 @@ impl Topology {
 mod tests {
     use super::*;
     use crate::command::{BindingSpec, Command, Destination, QueueDeclare};
+    use crate::time::Timestamp;
     use crate::topology::{TopologyConfig, default_commands};
     use leveret_codec::Table;
 

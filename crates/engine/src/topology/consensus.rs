@@ -6,18 +6,19 @@
 //! entry. A [mirrored](Command::Mirrored) non-durable queue counts as durable topology.
 //!
 //! *Invariant:* the effect of a committed command on the durable topology depends only on the
-//! durable topology, never on transient state, the configuration or a limit. [`Topology::submit`]
-//! therefore makes all such checks before the command is proposed.
+//! durable topology, never on transient state, the configuration or a limit.
+//! [`Topology::submit_command`] therefore makes all such checks before the command is proposed.
 
 use super::vhost::Vhost;
 use super::{Changes, Topology};
 use crate::arguments::compare_flag;
+use crate::auth::{Dialect, Dialects};
 use crate::command::{
     Applied, BindingSpec, Change, Command, Destination, ExchangeDeclare, Outcome, QueueDeclare,
+    TopologyCommand,
 };
 use crate::error::{BrokerError, RecordKind, ResourceName};
 use crate::parameter::links;
-use crate::time::Timestamp;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -115,15 +116,30 @@ impl Topology {
     ///
     /// Returns `Some` if the command was transient or changed nothing, and has been applied.
     /// Returns `None` if it changes the durable topology: the caller proposes it to Raft, and calls
-    /// [`Topology::apply_committed`] once it is committed.
+    /// [`Topology::commit_command`] once it is committed.
     ///
     /// # Errors
     /// Any error that RabbitMQ would return, except for permissions, which the caller checks
     /// ([`Topology::check`]). The topology is then unchanged.
-    pub fn submit(
+    #[doc(hidden)]
+    pub fn submit_command(
+        &mut self,
+        command: &TopologyCommand,
+    ) -> Result<Option<Applied>, BrokerError> {
+        match command {
+            TopologyCommand::Basic(command) => self.submit_basic(command, Dialect::ALL_ASCII),
+            TopologyCommand::By { command, .. } => self.submit_command(command),
+            TopologyCommand::WithDialects { command, dialects } => {
+                self.submit_basic(command, *dialects)
+            }
+            TopologyCommand::PutLink(spec) => self.admit_record(&spec.unowned()).map(|()| None),
+        }
+    }
+
+    fn submit_basic(
         &mut self,
         command: &Command,
-        now: Timestamp,
+        dialects: Dialects,
     ) -> Result<Option<Applied>, BrokerError> {
         let (mirrored, command) = (command.mirrored(), command.inner());
         if mirrored.is_some_and(|queue| queue.is_some() || self.lacks_backing_queue(command)) {
@@ -131,10 +147,10 @@ impl Topology {
             return Ok(None);
         }
         let no_op_outcome = if mirrored.is_some() || self.changes_durable_topology(command) {
-            self.admit(command)?
+            self.admit(command, dialects)?
         } else {
             self.admit_transient(command)?;
-            return self.execute(command, now).map(Some);
+            return self.execute_basic(command, dialects).map(Some);
         };
         match no_op_outcome {
             Some(outcome) => Ok(Some(Applied { outcome, changes: Vec::new() })),
@@ -145,30 +161,48 @@ impl Topology {
         }
     }
 
-    /// Applies a committed command atomically. `now` is the command's timestamp, which is the same
-    /// on every node.
+    /// Applies a committed command atomically. No command depends on the time.
     ///
     /// # Errors
     /// If earlier commands have made this one invalid. The topology is then unchanged.
-    pub fn apply_committed(
-        &mut self,
-        command: &Command,
-        now: Timestamp,
-    ) -> Result<Applied, BrokerError> {
-        self.reservations.end(command.inner());
-        self.execute(command, now)
+    #[doc(hidden)]
+    pub fn commit_command(&mut self, command: &TopologyCommand) -> Result<Applied, BrokerError> {
+        if let Some(basic) = command.basic() {
+            self.reservations.end(basic.inner());
+        }
+        self.execute_command(command)
     }
 
-    /// Executes a command without admission checks. No command depends on the time.
-    pub(super) fn execute(
+    /// Executes a command without admission checks, such as one from a peer or a snapshot.
+    ///
+    /// # Errors
+    /// If the command conflicts with the local state, for example because the name is taken.
+    #[doc(hidden)]
+    pub fn execute_command(&mut self, command: &TopologyCommand) -> Result<Applied, BrokerError> {
+        let mut changes = Changes::default();
+        let outcome = match command {
+            TopologyCommand::Basic(command) => {
+                return self.execute_basic(command, Dialect::ALL_ASCII);
+            }
+            TopologyCommand::By { command, .. } => return self.execute_command(command),
+            TopologyCommand::WithDialects { command, dialects } => {
+                return self.execute_basic(command, *dialects);
+            }
+            TopologyCommand::PutLink(spec) => self.put_link(spec, &mut changes)?,
+        };
+        self.note_changes(None, &changes);
+        Ok(Applied { outcome, changes: changes.0 })
+    }
+
+    fn execute_basic(
         &mut self,
         command: &Command,
-        _now: Timestamp,
+        dialects: Dialects,
     ) -> Result<Applied, BrokerError> {
         let mut changes = Changes::default();
         let outcome = match command.mirrored() {
             Some(queue) => self.declare_mirrored(command.inner(), queue, &mut changes)?,
-            None => self.dispatch(command.inner(), &mut changes)?,
+            None => self.dispatch(command.inner(), dialects, &mut changes)?,
         };
         self.note_changes(super::changed_binding(command, &outcome), &changes);
         Ok(Applied { outcome, changes: changes.0 })
@@ -177,17 +211,18 @@ impl Topology {
     /// Submits a command and commits it immediately, for a topology without a Raft log.
     ///
     /// # Errors
-    /// As [`Topology::submit`].
-    pub fn apply(&mut self, command: &Command, now: Timestamp) -> Result<Applied, BrokerError> {
-        let mut applied = match self.submit(command, now)? {
+    /// As [`Topology::submit_command`].
+    #[doc(hidden)]
+    pub fn apply_command(&mut self, command: &TopologyCommand) -> Result<Applied, BrokerError> {
+        let mut applied = match self.submit_command(command)? {
             Some(applied) => applied,
-            None => self.apply_committed(command, now)?,
+            None => self.commit_command(command)?,
         };
         let mut at = 0;
         while let Some(change) = applied.changes.get(at) {
             at += 1;
             let Some(next) = change.follow_up_command() else { continue };
-            applied.changes.extend(self.apply_committed(&next, now)?.changes);
+            applied.changes.extend(self.commit_command(&next.into())?.changes);
         }
         applied.changes.retain(|change| change.follow_up_command().is_none());
         Ok(applied)
@@ -254,7 +289,7 @@ impl Topology {
 
     /// Runs the admission checks of a durable command before it is proposed. Returns the outcome if
     /// the command would change nothing.
-    fn admit(&self, command: &Command) -> Result<Option<Outcome>, BrokerError> {
+    fn admit(&self, command: &Command, dialects: Dialects) -> Result<Option<Outcome>, BrokerError> {
         match command {
             Command::DeclareQueue(declare) => self.admit_queue(declare),
             Command::DeclareExchange(declare) => self.admit_exchange(declare),
@@ -275,7 +310,7 @@ impl Topology {
             other => {
                 self.admit_record(other)?;
                 super::patterns::check_federation(other)?;
-                super::patterns::check_budget(other).map(|()| None)
+                super::patterns::check_budget(other, dialects).map(|()| None)
             }
         }
     }

@@ -7,7 +7,7 @@ use super::{Changes, Topology};
 use crate::arguments::{compare_flag, compare_name, compare_table_value};
 use crate::command::{Change, ExchangeDeclare, Outcome, QueueDeclare};
 use crate::error::{ArgumentError, BrokerError, ResourceKind, ResourceName, term};
-use crate::exchange::{Exchange, ExchangeKind, Index, check, federation, history};
+use crate::exchange::{Exchange, ExchangeKind, ExchangeType, Index, check, federation, history};
 use crate::names;
 use crate::policy::Policy;
 use crate::settings::QueueKind;
@@ -34,8 +34,12 @@ pub(super) const PREDECLARED: [(&str, ExchangeKind, bool); 7] = [
 /// [`BrokerError::InvalidExchangeType`] for an empty name, [`BrokerError::UnknownExchangeType`] for
 /// one that does not exist.
 pub fn exchange_kind(name: &str) -> Result<ExchangeKind, BrokerError> {
-    match ExchangeKind::parse(name) {
-        Some(kind) => Ok(kind),
+    parse_type(name).map(ExchangeType::kind)
+}
+
+fn parse_type(name: &str) -> Result<ExchangeType, BrokerError> {
+    match ExchangeType::parse(name) {
+        Some(exchange_type) => Ok(exchange_type),
         None if name.is_empty() => Err(BrokerError::InvalidExchangeType(name.into())),
         None => Err(BrokerError::UnknownExchangeType(name.into())),
     }
@@ -103,8 +107,11 @@ impl Vhost {
 
     fn add_exchange(&mut self, meta: Exchange) -> Arc<Exchange> {
         let meta = Arc::new(meta);
-        let index =
-            if meta.is_default() { Index::ByName } else { Index::new(meta.kind, &meta.arguments) };
+        let index = if meta.is_default() {
+            Index::ByName
+        } else {
+            Index::new(meta.exchange_type(), &meta.arguments)
+        };
         let entry = ExchangeEntry {
             meta: meta.clone(),
             index,
@@ -149,8 +156,10 @@ pub(super) fn backing_declare(name: String, exchange: &ExchangeDeclare) -> Queue
 
 fn check_equivalent(exchange: &Exchange, declare: &ExchangeDeclare) -> Result<(), BrokerError> {
     let resource = exchange.resource();
+    // Raft apply compares only the basic types; see `check_declared_type`.
+    let received = ExchangeType::parse(&declare.kind).map_or(&*declare.kind, |it| it.kind().name());
     // rabbitmq: a type is an atom, so it gets its own quotes if it contains a dash
-    let (current, received) = (term::atom(exchange.kind.name()), term::atom(&declare.kind));
+    let (current, received) = (term::atom(exchange.kind.name()), term::atom(received));
     compare_name("type", &resource, &current, &received)?;
     compare_flag("durable", &resource, exchange.durable, declare.durable)?;
     compare_flag("auto_delete", &resource, exchange.auto_delete, declare.auto_delete)?;
@@ -160,7 +169,7 @@ fn check_equivalent(exchange: &Exchange, declare: &ExchangeDeclare) -> Result<()
 
 /// Compares the parts of a declare that Raft apply cannot, because release 0.1.0 does not.
 fn check_declared_type(exchange: &Exchange, declare: &ExchangeDeclare) -> Result<(), BrokerError> {
-    let (current, received) = (exchange.type_name(), declare.type_name());
+    let (current, received) = (exchange.type_name(), &*declare.kind);
     if current != federation::TYPE && received != federation::TYPE {
         return Ok(());
     }
@@ -196,7 +205,8 @@ impl Topology {
         if declare.name.is_empty() {
             return Err(BrokerError::DefaultExchange);
         }
-        let kind = exchange_kind(&declare.kind)?;
+        let exchange_type = parse_type(&declare.kind)?;
+        declare.check_reserved_argument()?;
         let vhost = self.require_vhost(&declare.vhost)?;
         if let Some(exchange) = vhost.exchange(&declare.name)
             && vhost.exchange_deletion(&declare.name).is_none()
@@ -208,7 +218,7 @@ impl Topology {
         names::check(ResourceKind::Exchange, &declare.vhost, &declare.name)?;
         match declare.arguments.get(ALTERNATE) {
             None | Some(Value::LongString(_)) => {
-                check::declare(kind, &declare.arguments)?;
+                check::declare(exchange_type, &declare.arguments)?;
                 Ok(Examined::Absent)
             }
             Some(other) => {
@@ -229,20 +239,14 @@ impl Topology {
             check_equivalent(exchange, declare)?;
             return Ok(Outcome::ExchangeDeclared { created: false });
         }
-        let kind = exchange_kind(&declare.kind)?;
+        let exchange_type = parse_type(&declare.kind)?;
         let vhost = self.vhost_mut(&declare.vhost)?;
         let policy = vhost.policies.for_exchange(&declare.name).cloned();
         let meta = vhost.add_exchange(Exchange {
             vhost: vhost.info.name.clone(),
-            name: declare.name.clone(),
-            kind,
-            durable: declare.durable,
-            auto_delete: declare.auto_delete,
-            internal: declare.internal,
-            arguments: declare.arguments.clone(),
             alternate: alternate(&declare.arguments, policy.as_deref()),
             policy,
-            created_by: declare.user.clone(),
+            ..Exchange::new(exchange_type, declare)
         });
         self.n_exchanges += 1;
         if let Some(name) = meta.backing_queue() {

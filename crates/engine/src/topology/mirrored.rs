@@ -206,11 +206,12 @@ impl Exchange {
     /// Returns whether the exchange has exactly the type, flags and arguments of a declare.
     #[must_use]
     pub fn is_defined_by(&self, declare: &ExchangeDeclare) -> bool {
-        *declare.kind == *self.kind.name()
+        let own = self.declaration();
+        declare.kind == own.kind
             && (declare.durable, declare.auto_delete, declare.internal)
-                == (self.durable, self.auto_delete, self.internal)
+                == (own.durable, own.auto_delete, own.internal)
             // As bytes, since a NaN is not equal to itself.
-            && declare.arguments.to_bytes() == self.arguments.to_bytes()
+            && declare.arguments.to_bytes() == own.arguments.to_bytes()
     }
 }
 

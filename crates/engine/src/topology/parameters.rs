@@ -3,18 +3,29 @@
 // rabbitmq: runtime parameters
 
 use super::{Changes, Topology, VhostLimits};
-use crate::command::{ApplyTo, Change, Outcome, PolicySpec, VhostLimit};
+use crate::auth::Dialect;
+use crate::command::{ApplyTo, Change, LinkSpec, Outcome, PolicySpec, VhostLimit};
 use crate::error::BrokerError;
+use crate::parameter::owner::{Ownership, is_owned};
 use crate::parameter::{ParameterValue, links};
 use crate::policy::{term, term_pairs};
 use std::sync::Arc;
 
 pub(super) const POLICY: &str = "policy";
-pub(super) const OPERATOR_POLICY: &str = "operator_policy";
+const OPERATOR_POLICY: &str = "operator_policy";
 const VHOST_LIMITS: &str = "vhost-limits";
 
-/// The components that are stored as they are, for the links that they define.
-const STORED: [&str; 3] = [links::UPSTREAM, links::UPSTREAM_SET, links::SHOVEL];
+/// The key of the pattern in a policy that is set as a parameter.
+pub(crate) const PATTERN: &str = "pattern";
+
+/// A stored shovel, upstream or upstream set.
+#[derive(Debug)]
+pub(super) struct LinkParameter {
+    /// The user's JSON.
+    pub(super) value: ParameterValue,
+    /// `None` for a link that is stored stopped.
+    pub(super) ownership: Option<Ownership>,
+}
 
 impl Topology {
     /// Returns the global parameters, sorted by name.
@@ -34,24 +45,51 @@ impl Topology {
         component: &Arc<str>,
         name: &Arc<str>,
         value: &ParameterValue,
+        dialect: Dialect,
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
         match &**component {
-            POLICY => self.put_policy(&policy(vhost, name, value)?, changes),
-            OPERATOR_POLICY => self.put_operator_policy(&policy(vhost, name, value)?, changes),
+            POLICY => self.put_policy(&policy(vhost, name, value)?, dialect, changes),
+            OPERATOR_POLICY => {
+                self.put_operator_policy(&policy(vhost, name, value)?, dialect, changes)
+            }
             VHOST_LIMITS => {
                 check_limits(value)?;
                 let had = self.put_vhost_limits(vhost, value, changes)?;
                 Ok(Outcome::Put { created: !had })
             }
-            other if !STORED.contains(&other) => Err(unknown_component(other)),
             _ => {
-                let key = (component.clone(), name.clone());
-                let old = self.vhost_mut(vhost)?.parameters.insert(key, value.clone());
-                changes.push(Change::ParametersChanged { vhost: Some(vhost.clone()) });
-                Ok(Outcome::Put { created: old.is_none() })
+                let link = LinkParameter { value: value.clone(), ownership: None };
+                self.store_link(vhost, component, name, link, changes)
             }
         }
+    }
+
+    pub(super) fn put_link(
+        &mut self,
+        spec: &LinkSpec,
+        changes: &mut Changes,
+    ) -> Result<Outcome, BrokerError> {
+        let (value, ownership) = (spec.value.clone(), Some(spec.ownership.clone()));
+        let link = LinkParameter { value, ownership };
+        self.store_link(&spec.vhost, &spec.component, &spec.name, link, changes)
+    }
+
+    fn store_link(
+        &mut self,
+        vhost: &Arc<str>,
+        component: &Arc<str>,
+        name: &Arc<str>,
+        link: LinkParameter,
+        changes: &mut Changes,
+    ) -> Result<Outcome, BrokerError> {
+        if !is_owned(component) {
+            return Err(unknown_component(component));
+        }
+        let key = (component.clone(), name.clone());
+        let old = self.vhost_mut(vhost)?.parameters.insert(key, link);
+        changes.push(Change::ParametersChanged { vhost: Some(vhost.clone()) });
+        Ok(Outcome::Put { created: old.is_none() })
     }
 
     pub(super) fn delete_parameter(
@@ -120,6 +158,11 @@ impl Topology {
     }
 }
 
+/// Returns whether the parameters of a component are policies.
+pub(crate) fn is_policy(component: &str) -> bool {
+    matches!(component, POLICY | OPERATOR_POLICY)
+}
+
 fn unknown_component(component: &str) -> BrokerError {
     BrokerError::Validation(format!("component {component} not found").into())
 }
@@ -168,7 +211,7 @@ fn policy(
     Ok(PolicySpec {
         vhost: vhost.clone(),
         name: name.clone(),
-        pattern: text("pattern").ok_or_else(|| missing("pattern"))?.into(),
+        pattern: text(PATTERN).ok_or_else(|| missing(PATTERN))?.into(),
         apply_to,
         priority: value.get("priority").and_then(ParameterValue::as_i64).unwrap_or(0),
         definition: definition.ok_or_else(|| missing("definition"))?.to_vec(),

@@ -3,6 +3,7 @@
 use super::exchanges::alternate;
 use super::vhost::Vhost;
 use super::{Changes, Topology};
+use crate::auth::Dialect;
 use crate::command::{Change, Outcome, PolicySpec};
 use crate::error::BrokerError;
 use crate::exchange::Exchange;
@@ -13,9 +14,10 @@ impl Topology {
     pub(super) fn put_policy(
         &mut self,
         spec: &PolicySpec,
+        dialect: Dialect,
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
-        let policy = Policy::new(spec, PolicyOwner::User)?;
+        let policy = Policy::new(spec, dialect, PolicyOwner::User)?;
         let vhost = self.vhost_mut(&spec.vhost)?;
         if vhost.policy(&spec.name).is_some_and(|known| **known == policy) {
             return Ok(Outcome::Put { created: false });
@@ -28,9 +30,10 @@ impl Topology {
     pub(super) fn put_operator_policy(
         &mut self,
         spec: &PolicySpec,
+        dialect: Dialect,
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
-        let policy = Policy::new(spec, PolicyOwner::Operator)?;
+        let policy = Policy::new(spec, dialect, PolicyOwner::Operator)?;
         let vhost = self.vhost_mut(&spec.vhost)?;
         if vhost.operator_policy(&spec.name).is_some_and(|known| **known == policy) {
             return Ok(Outcome::Put { created: false });

@@ -4,22 +4,25 @@ use super::Topology;
 use super::exchanges::predeclared;
 use super::mirrored::mirrored;
 use super::vhost::Vhost;
-use crate::auth::User;
+use crate::auth::{Dialect, User};
 use crate::command::{
-    BindingSpec, Command, ExchangeDeclare, QueueDeclare, UserLimit, UserSpec, VhostLimit, VhostSpec,
+    BindingSpec, Command, PolicySpec, QueueDeclare, TopologyCommand, UserLimit, UserSpec,
+    VhostLimit, VhostSpec,
 };
 use crate::exchange::Exchange;
 use crate::ids::QueueId;
 use crate::names;
+use crate::policy::Policy;
 use crate::queue_meta::QueueMeta;
 use std::sync::Arc;
 
 impl Topology {
     /// Returns the commands that rebuild the durable topology from an empty one, in dependency
     /// order.
+    #[doc(hidden)]
     #[must_use]
-    pub fn snapshot_commands(&self) -> Vec<Command> {
-        let mut out = Vec::new();
+    pub fn snapshot(&self) -> Vec<TopologyCommand> {
+        let mut out = Snapshot::default();
         for user in self.users.values() {
             user.snapshot(&mut out);
         }
@@ -30,12 +33,26 @@ impl Topology {
             vhost.snapshot(&mut out);
         }
         out.push(Command::SetNextQueue(QueueId(self.ids.durable)));
-        out
+        out.0
+    }
+}
+
+/// The commands of a snapshot so far.
+#[derive(Default)]
+struct Snapshot(Vec<TopologyCommand>);
+
+impl Snapshot {
+    fn push(&mut self, command: impl Into<TopologyCommand>) {
+        self.0.push(command.into());
+    }
+
+    fn extend(&mut self, commands: impl IntoIterator<Item = impl Into<TopologyCommand>>) {
+        self.0.extend(commands.into_iter().map(Into::into));
     }
 }
 
 impl User {
-    fn snapshot(&self, out: &mut Vec<Command>) {
+    fn snapshot(&self, out: &mut Snapshot) {
         out.push(Command::PutUser(UserSpec {
             name: self.name.clone(),
             password: self.password.clone(),
@@ -54,7 +71,7 @@ impl User {
 }
 
 impl Vhost {
-    fn snapshot(&self, out: &mut Vec<Command>) {
+    fn snapshot(&self, out: &mut Snapshot) {
         self.snapshot_info(out);
         self.snapshot_records(out);
         self.snapshot_exchanges(out);
@@ -87,31 +104,32 @@ impl Vhost {
         }
     }
 
-    fn snapshot_info(&self, out: &mut Vec<Command>) {
+    fn snapshot_info(&self, out: &mut Snapshot) {
         out.push(Command::PutVhost(VhostSpec { default_queue_type: None, ..self.spec() }));
         if self.info.tracing {
             out.push(Command::SetTracing { vhost: self.info.name.clone(), on: true });
         }
     }
 
-    fn snapshot_records(&self, out: &mut Vec<Command>) {
-        out.extend(self.permissions().map(|record| Command::SetPermission(record.spec())));
-        out.extend(
-            self.topic_permissions().map(|record| Command::SetTopicPermission(record.spec.clone())),
-        );
-        out.extend(self.policies().map(|policy| Command::PutPolicy(policy.spec())));
-        out.extend(
-            self.operator_policies().map(|policy| Command::PutOperatorPolicy(policy.spec())),
-        );
-        out.extend(self.parameters().map(|(component, name, value)| Command::PutParameter {
-            vhost: self.info.name.clone(),
-            component: component.clone(),
-            name: name.clone(),
-            value: value.clone(),
-        }));
+    fn snapshot_records(&self, out: &mut Snapshot) {
+        for record in self.permissions() {
+            let command = Command::SetPermission(record.as_written());
+            out.push(TopologyCommand::with_dialects(command, record.dialects()));
+        }
+        for record in self.topic_permissions() {
+            let command = Command::SetTopicPermission(record.spec.clone());
+            out.push(TopologyCommand::with_dialects(command, record.dialects()));
+        }
+        out.extend(self.policies().map(|it| put_policy(it, Command::PutPolicy)));
+        out.extend(self.operator_policies().map(|it| put_policy(it, Command::PutOperatorPolicy)));
+        for ((component, name), link) in &self.parameters {
+            let (vhost, component, name) = (self.name().clone(), component.clone(), name.clone());
+            let (value, ownership) = (link.value.clone(), link.ownership.clone());
+            out.push(TopologyCommand::put_parameter(vhost, component, name, value, ownership));
+        }
     }
 
-    fn snapshot_exchanges(&self, out: &mut Vec<Command>) {
+    fn snapshot_exchanges(&self, out: &mut Snapshot) {
         let predeclared =
             |name: &str| predeclared(&self.info.name).any(|(known, ..)| known == name);
         for slot in self.exchanges.sorted_slots() {
@@ -131,7 +149,7 @@ impl Vhost {
         }
     }
 
-    fn snapshot_queues(&self, out: &mut Vec<Command>) {
+    fn snapshot_queues(&self, out: &mut Snapshot) {
         for slot in self.queues.sorted_slots() {
             let Some(entry) = self.queues.at(slot) else { continue };
             let queue = &entry.meta;
@@ -142,7 +160,7 @@ impl Vhost {
         }
     }
 
-    fn snapshot_bindings(&self, out: &mut Vec<Command>) {
+    fn snapshot_bindings(&self, out: &mut Snapshot) {
         let mut bindings: Vec<_> = self.bindings().filter(|binding| binding.durable).collect();
         bindings.sort_by_cached_key(|binding| {
             let arguments: Arc<[u8]> = binding.arguments.to_bytes().into();
@@ -157,23 +175,6 @@ impl Vhost {
                 arguments: binding.arguments,
             })
         }));
-    }
-}
-
-impl Exchange {
-    /// Returns the declare that recreates the exchange.
-    #[must_use]
-    pub fn declaration(&self) -> ExchangeDeclare {
-        ExchangeDeclare {
-            vhost: self.vhost.clone(),
-            name: self.name.clone(),
-            kind: self.kind.name().into(),
-            durable: self.durable,
-            auto_delete: self.auto_delete,
-            internal: self.internal,
-            arguments: self.arguments.clone(),
-            user: self.created_by.clone(),
-        }
     }
 }
 
@@ -193,6 +194,12 @@ impl QueueMeta {
             id: Some(self.id),
         }
     }
+}
+
+/// Returns the command that recreates a policy or an operator policy.
+fn put_policy(policy: &Policy, put: fn(PolicySpec) -> Command) -> TopologyCommand {
+    let dialects = [policy.pattern.dialect(), Dialect::Ascii, Dialect::Ascii];
+    TopologyCommand::with_dialects(put(policy.as_written()), dialects)
 }
 
 /// Returns the command that recreates an exchange.

@@ -4,26 +4,12 @@
 use super::snapshot::{declare, declare_exchange};
 use super::{QueueIds, Topology};
 use crate::command::{Applied, BindingSpec, Change, Command, Destination, Outcome};
-use crate::error::BrokerError;
 use crate::queue_meta::QueueMeta;
-use crate::time::Timestamp;
 
 impl Topology {
     /// Makes transient queue ids unique in the cluster. `boot` counts the starts of all nodes.
     pub fn init_transient_ids(&mut self, boot: u32) {
         self.ids.transient = QueueIds::new(boot).transient;
-    }
-
-    /// Applies a transient command from a peer.
-    ///
-    /// # Errors
-    /// If the command conflicts with the local state, for example because the name is taken.
-    pub fn apply_from_peer(
-        &mut self,
-        command: &Command,
-        now: Timestamp,
-    ) -> Result<Applied, BrokerError> {
-        self.execute(command, now)
     }
 
     /// Returns the command to send to peers before a binding: the declare of its transient

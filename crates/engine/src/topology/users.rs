@@ -1,7 +1,7 @@
 //! Creates, changes and deletes users and their permissions.
 
 use super::{Changes, Topology, no_record};
-use crate::auth::{PeerAddress, Permissions, TopicPermissions, User};
+use crate::auth::{Dialects, PeerAddress, Permissions, TopicPermissions, User};
 use crate::command::{
     Change, Command, Outcome, PermissionSpec, TopicPermissionSpec, UserLimit, UserSpec,
 };
@@ -73,6 +73,7 @@ impl Topology {
     pub(super) fn dispatch_users(
         &mut self,
         command: &Command,
+        dialects: Dialects,
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
         match command {
@@ -90,9 +91,9 @@ impl Topology {
                     UserLimit::Connections => user.max_connections = *value,
                 })
             }
-            Command::SetPermission(spec) => self.set_permission(spec, changes),
+            Command::SetPermission(spec) => self.set_permission(spec, dialects, changes),
             Command::ClearPermission { user, vhost } => self.clear_permission(user, vhost, changes),
-            Command::SetTopicPermission(spec) => self.set_topic_permission(spec, changes),
+            Command::SetTopicPermission(spec) => self.set_topic_permission(spec, dialects, changes),
             Command::ClearTopicPermission { user, vhost, exchange } => {
                 self.clear_topic_permission(user, vhost, exchange.as_deref(), changes)
             }
@@ -160,10 +161,11 @@ impl Topology {
     fn set_permission(
         &mut self,
         spec: &PermissionSpec,
+        dialects: Dialects,
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
         self.check_user(&spec.user)?;
-        let permissions = Arc::new(Permissions::new(spec)?);
+        let permissions = Arc::new(Permissions::new(spec, dialects)?);
         let vhost = self.vhost_mut(&spec.vhost)?;
         let created = vhost.permissions.insert(spec.user.clone(), permissions).is_none();
         changes.push(permission_changed(&spec.user, &spec.vhost));
@@ -187,10 +189,11 @@ impl Topology {
     fn set_topic_permission(
         &mut self,
         spec: &TopicPermissionSpec,
+        dialects: Dialects,
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
         self.check_user(&spec.user)?;
-        let permissions = Arc::new(TopicPermissions::new(spec)?);
+        let permissions = Arc::new(TopicPermissions::new(spec, dialects)?);
         let vhost = self.vhost_mut(&spec.vhost)?;
         let records = vhost.topic_permissions.entry(spec.user.clone()).or_default();
         let created = records.insert(spec.exchange.clone(), permissions).is_none();

@@ -5,12 +5,14 @@ mod names;
 
 use super::binding_watch::Watches;
 use super::bindings::Bindings;
+use super::parameters::LinkParameter;
 use crate::auth::{Permissions, TopicPermissions};
 use crate::command::Command;
 use crate::exchange::targets::Target;
 use crate::exchange::{Exchange, Index, RouteDecision, delay, history};
 use crate::ids::QueueId;
 use crate::parameter::ParameterValue;
+use crate::parameter::owner::Ownership;
 use crate::policy::{Policy, PolicySet};
 use crate::queue_meta::QueueMeta;
 use crate::router::{Routable, Routed};
@@ -40,7 +42,7 @@ pub struct Vhost {
     pub(super) policies: PolicySet,
     pub(super) operator_policies: PolicySet,
     /// Keyed by component and name.
-    pub(super) parameters: BTreeMap<(Arc<str>, Arc<str>), ParameterValue>,
+    pub(super) parameters: BTreeMap<(Arc<str>, Arc<str>), LinkParameter>,
     /// Keyed by user.
     pub(super) permissions: BTreeMap<Arc<str>, Arc<Permissions>>,
     /// Keyed by user, then by exchange.
@@ -196,13 +198,20 @@ impl Vhost {
 
     /// Returns the runtime parameters as (component, name, value), excluding policies and limits.
     pub fn parameters(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<str>, &ParameterValue)> {
-        self.parameters.iter().map(|((component, name), value)| (component, name, value))
+        self.parameters.iter().map(|((component, name), link)| (component, name, &link.value))
     }
 
     /// Looks up a runtime parameter.
     #[must_use]
     pub fn parameter(&self, component: &str, name: &str) -> Option<&ParameterValue> {
-        self.parameters.get(&(component.into(), name.into()))
+        Some(&self.parameters.get(&(component.into(), name.into()))?.value)
+    }
+
+    /// Looks up the owner of a link's parameter. A link that is stored stopped has none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ownership(&self, component: &str, name: &str) -> Option<&Ownership> {
+        self.parameters.get(&(component.into(), name.into()))?.ownership.as_ref()
     }
 
     /// Returns the permissions, sorted by user.

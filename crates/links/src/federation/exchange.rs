@@ -144,13 +144,14 @@ impl ExchangeLink {
     }
 
     fn declare_source(&self) -> Request {
+        let declare = self.exchange.declaration();
         Request::DeclareExchange {
             name: self.source.clone(),
-            kind: self.exchange.type_name().to_owned(),
+            kind: declare.kind.to_string(),
             durable: self.exchange.durable,
             auto_delete: self.exchange.auto_delete,
             internal: self.exchange.internal,
-            arguments: self.exchange.declared_arguments().into_owned(),
+            arguments: declare.arguments,
         }
     }
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use leveret_engine::Exchange;
-use leveret_engine::parameter::{ParameterValue, owner};
+use leveret_engine::parameter::ParameterValue;
+use leveret_engine::{Exchange, Timestamp};
 
 use crate::amqp::Request;
 use crate::federation::{ExchangeLink, FederatedQueue, QueueLink, Selected};
@@ -12,7 +12,7 @@ use crate::{Link, LinkError, Shovel};
 /// The definition of a link. It has no `Debug`, because its URIs have credentials.
 #[derive(Clone)]
 pub enum Definition {
-    /// The stored value of a shovel parameter.
+    /// The value of a shovel parameter.
     Shovel(ParameterValue),
     /// A shovel from the configuration.
     StaticShovel(StaticShovel),
@@ -33,15 +33,14 @@ pub struct StaticShovel {
 }
 
 impl Definition {
-    /// Creates the link.
+    /// Creates the link. `defined_at` is the time at which a dynamic shovel was defined.
     ///
     /// # Errors
     /// Fails if the definition cannot run, for example because it needs AMQP 1.0.
-    pub fn build(&self) -> Result<Arc<dyn Link>, LinkError> {
+    #[doc(hidden)]
+    pub fn build_at(&self, defined_at: Option<Timestamp>) -> Result<Arc<dyn Link>, LinkError> {
         Ok(match self {
-            Self::Shovel(value) => {
-                Arc::new(Shovel::new(&owner::without(value))?.defined_at(owner::since(value)))
-            }
+            Self::Shovel(value) => Arc::new(Shovel::new(value)?.defined_at(defined_at)),
             Self::StaticShovel(StaticShovel { value, declarations }) => {
                 match declarations.clone() {
                     Some((source, destination)) => {

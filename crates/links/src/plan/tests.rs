@@ -187,3 +187,15 @@ fn unrelated_policy_key_does_not_redefine_an_exchange_link() {
     broker.put(UPSTREAM, "up", user("ann"), object(&[("uri", "amqp://elsewhere")]));
     assert!(broker.links()[0].definition != before);
 }
+
+#[test]
+fn schedule_has_the_users_value_and_the_time_beside_it() {
+    let mut broker = Broker::new();
+    broker.put_shovel("s", Some(Owner::Operator), "amqp://");
+    let id = shovel_id(LinkKind::DynamicShovel, "/", "s");
+    let schedule = broker.definitions().schedule(&Placement::default(), &|_| true);
+    let value = broker.0.vhost("/").unwrap().parameter(SHOVEL, "s").unwrap();
+    assert_eq!(value.as_object().unwrap().len(), 3);
+    assert!(schedule.plan.here[&id].definition == Definition::Shovel(value.clone()));
+    assert_eq!(schedule.defined_at, [(id, Timestamp(1))].into());
+}

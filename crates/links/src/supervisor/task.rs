@@ -39,6 +39,8 @@ pub(super) struct Instance {
     environment: Arc<dyn Environment>,
     /// The parameter to delete on completion, for a dynamic shovel.
     parameter: Option<ParameterValue>,
+    /// The time at which that parameter was set.
+    defined_at: Option<Timestamp>,
     status: Arc<LinkStatus>,
     /// The time of the last change of state, in milliseconds.
     since: AtomicU64,
@@ -50,8 +52,9 @@ impl Instance {
         environment: &Arc<dyn Environment>,
         id: &LinkId,
         wanted: &Wanted,
+        defined_at: Option<Timestamp>,
     ) -> Result<Arc<Self>, LinkError> {
-        let build = AssertUnwindSafe(|| environment.build(&wanted.definition));
+        let build = AssertUnwindSafe(|| environment.build_at(&wanted.definition, defined_at));
         Ok(Arc::new(Self {
             id: id.clone(),
             link: catch_unwind(build).unwrap_or_else(|_| Err(panicked()))?,
@@ -61,6 +64,7 @@ impl Instance {
                 Definition::Shovel(value) => Some(value.clone()),
                 _ => None,
             },
+            defined_at,
             status: Arc::default(),
             since: AtomicU64::new(environment.now().0),
             is_completed: AtomicBool::new(false),
@@ -245,7 +249,8 @@ impl Runner {
     /// again on another node.
     async fn delete_parameter(&self, value: &ParameterValue) {
         let (environment, mut history) = (&self.instance.environment, History::default());
-        while let Err(error) = environment.delete_shovel(&self.cx.id, value).await {
+        let defined_at = self.instance.defined_at;
+        while let Err(error) = environment.delete_shovel_at(&self.cx.id, value, defined_at).await {
             let text = format!("it has moved all its messages, but cannot be deleted yet: {error}");
             let state = LinkState::Failed(text.into());
             self.log(&mut history, &state);

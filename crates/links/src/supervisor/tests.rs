@@ -165,6 +165,19 @@ async fn redefined_link_starts_after_the_old_one_has_stopped() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn equal_shovel_that_was_defined_again_is_replaced() {
+    let it = Fixture::new();
+    let follow = |at| {
+        let defined_at = [(id("s"), Timestamp(at))].into();
+        it.supervisor.follow(Schedule { plan: plan(&[("s", "same")]), defined_at });
+        it.events(9)
+    };
+    assert_eq!(follow(1).await, ["run same"]);
+    assert!(follow(1).await.is_empty());
+    assert_eq!(follow(2).await, ["stopped same", "run same"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_a_removed_link_that_ran_is_cleaned_up() {
     let it = Fixture::new();
     let mut first = plan(&[("a", "removed"), ("b", "moved"), ("c", "halted")]);

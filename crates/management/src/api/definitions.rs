@@ -102,7 +102,7 @@ fn export_all(topology: &Topology, version: &str, cluster: &str) -> JsonObject {
     let mut document = new_document(version, "cluster");
     document.list("users", topology.users().map(super::users::to_json).collect());
     document.list("vhosts", topology.vhosts().map(vhost_json).collect());
-    let permissions = topology.permissions().map(|p| super::permissions::to_json(&p.spec()));
+    let permissions = topology.permissions().map(|p| super::permissions::to_json(p));
     document.list("permissions", permissions.collect());
     let topics = topology.vhosts().flat_map(|vhost| vhost.topic_permissions());
     let topics = topics.map(|p| super::permissions::topic_json(&p.spec));

@@ -20,14 +20,15 @@ use std::sync::Arc;
 
 /// Returns the fields that declare an exchange, as a definitions file has them.
 pub(super) fn definition_json(exchange: &Exchange) -> Value {
+    let declare = exchange.declaration();
     json!({
         "name": &*exchange.name,
         "vhost": &*exchange.vhost,
-        "type": exchange.type_name(),
+        "type": &*declare.kind,
         "durable": exchange.durable,
         "auto_delete": exchange.auto_delete,
         "internal": exchange.internal,
-        "arguments": json::table(&exchange.declared_arguments()),
+        "arguments": json::table(&declare.arguments),
     })
 }
 
@@ -157,7 +158,7 @@ pub(super) fn spec(
         None => Ok(default),
         Some(_) => fields.flag(key),
     };
-    let declare = ExchangeDeclare {
+    Ok(ExchangeDeclare {
         vhost: vhost.into(),
         name: strip(name).into(),
         kind: fields.text("type")?.unwrap_or("direct").into(),
@@ -166,8 +167,7 @@ pub(super) fn spec(
         internal: flag("internal", false)?,
         arguments: fields.arguments()?,
         user: user.clone(),
-    };
-    Ok(declare.with_stored_type())
+    })
 }
 
 pub(super) async fn put(

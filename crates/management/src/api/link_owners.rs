@@ -1,13 +1,13 @@
-//! Sets the owners of shovel and federation parameters. An owner that a client supplies is
-//! replaced.
+//! Sets the owners of shovel and federation parameters.
 
 use super::App;
 use crate::caller::Caller;
 use crate::error::ApiError;
-use leveret_engine::parameter::owner::{self, Owner};
+use crate::legacy;
+use leveret_engine::parameter::owner::{self, Owner, Ownership};
 use leveret_engine::parameter::uris;
 use leveret_engine::policy::federation::UPSTREAM;
-use leveret_engine::{BrokerError, ParameterValue, Timestamp, Topology};
+use leveret_engine::{BrokerError, ParameterValue, Timestamp, Topology, TopologyCommand};
 
 /// The name of a parameter.
 #[derive(Clone, Copy)]
@@ -30,34 +30,40 @@ impl Author {
         Self { owner, now: app.propose.now(), cluster_name: app.node.cluster_name() }
     }
 
-    fn claim(
-        &self,
-        topology: &Topology,
-        parameter: ParameterName<'_>,
-        value: &ParameterValue,
-    ) -> ParameterValue {
-        let mut value = self.owner.claim(value, self.now);
-        if parameter.component == UPSTREAM {
+    fn claim(&self, topology: &Topology, parameter: ParameterName<'_>) -> Ownership {
+        let downstream_name = (parameter.component == UPSTREAM).then(|| {
             let earlier = topology.vhost(parameter.vhost).and_then(|it| owner::downstream_name(it));
-            owner::set_downstream_name(&mut value, earlier.unwrap_or(&self.cluster_name));
-        }
-        value
+            earlier.unwrap_or(&self.cluster_name).into()
+        });
+        Ownership { owner: self.owner.clone(), since: self.now, downstream_name }
     }
 }
 
 impl ParameterName<'_> {
-    /// Returns the stored value if it has the same definition as `value`.
+    /// Returns the command that sets the parameter.
+    pub(super) fn put(
+        self,
+        value: ParameterValue,
+        ownership: Option<Ownership>,
+    ) -> TopologyCommand {
+        let (vhost, component, name) = (self.vhost.into(), self.component.into(), self.name.into());
+        TopologyCommand::put_parameter(vhost, component, name, value, ownership)
+    }
+
+    /// Returns the stored value and its owner if it has the same definition as `value`.
     fn unchanged<'t>(
         self,
         topology: &'t Topology,
         value: &ParameterValue,
-    ) -> Option<&'t ParameterValue> {
-        let stored = topology.vhost(self.vhost)?.parameter(self.component, self.name)?;
-        owner::is_same_definition(stored, value).then_some(stored)
+    ) -> Option<(&'t ParameterValue, Option<&'t Ownership>)> {
+        let vhost = topology.vhost(self.vhost)?;
+        let stored = vhost.parameter(self.component, self.name)?;
+        owner::is_equal(stored, value).then(|| (stored, vhost.ownership(self.component, self.name)))
     }
 }
 
-/// Returns the value to store for a `PUT`. Repeating the request does not disturb a running link.
+/// Returns the value and the owner to store for a `PUT`. Repeating the request does not disturb a
+/// running link.
 ///
 /// # Errors
 /// Fails if a local URI names a vhost that the caller cannot open.
@@ -66,10 +72,11 @@ pub(super) async fn for_put(
     caller: &Caller,
     parameter: ParameterName<'_>,
     value: ParameterValue,
-) -> Result<ParameterValue, ApiError> {
+) -> Result<(ParameterValue, Option<Ownership>), ApiError> {
     if !owner::is_owned(parameter.component) {
-        return Ok(value);
+        return Ok((value, None));
     }
+    let value = legacy::link_value(&value);
     let user = caller.user();
     let vhosts = uris::local_vhosts(parameter.component, parameter.vhost, &value);
     for vhost in vhosts.iter().filter(|_| !user.operator) {
@@ -82,25 +89,23 @@ pub(super) async fn for_put(
     }
     let author = Author::new(app, app.read(|topology| Owner::of(user, topology)));
     Ok(app.read(|topology| match parameter.unchanged(topology, &value) {
-        Some(stored) if Owner::read(stored).as_ref() == Some(&author.owner) => stored.clone(),
-        _ => author.claim(topology, parameter, &value),
+        Some((stored, Some(it))) if it.owner == author.owner => (stored.clone(), Some(it.clone())),
+        _ => (value.clone(), Some(author.claim(topology, parameter))),
     }))
 }
 
-/// Returns the value to store for an import, or `None` if the link is defined that way already. It
-/// then keeps its owner, or stays stopped. Without an `author`, the link is stored stopped.
+/// Returns the command for an import, or `None` if the link is defined that way already. It then
+/// keeps its owner, or stays stopped. Without an `author`, the link is stored stopped.
 pub(super) fn for_import(
     topology: &Topology,
     author: Option<&Author>,
     parameter: ParameterName<'_>,
     value: ParameterValue,
-) -> Option<ParameterValue> {
+) -> Option<TopologyCommand> {
     if !owner::is_owned(parameter.component) {
-        return Some(value);
+        return Some(parameter.put(value, None));
     }
-    let claimed = || match author {
-        Some(author) => author.claim(topology, parameter, &value),
-        None => owner::without(&value),
-    };
-    parameter.unchanged(topology, &value).is_none().then(claimed)
+    let value = legacy::link_value(&value);
+    let is_changed = parameter.unchanged(topology, &value).is_none();
+    is_changed.then(|| parameter.put(value, author.map(|it| it.claim(topology, parameter))))
 }

@@ -32,9 +32,9 @@ pub(super) fn select(app: &App, caller: &Caller, keep: impl Fn(&Value) -> bool) 
 /// policies.
 pub(super) fn of_vhost(vhost: &Vhost) -> impl Iterator<Item = Value> {
     let to_json = move |component: &str, name: &str, value: Value| json!({"vhost": &**vhost.name(), "component": component, "name": name, "value": value});
-    let stored = vhost.parameters().map(move |(component, name, value)| {
-        to_json(component, name, json::parameter(&owner::without(value)))
-    });
+    let stored = vhost
+        .parameters()
+        .map(move |(component, name, value)| to_json(component, name, json::parameter(value)));
     let limits = Some(super::limits::of_vhost(vhost)).filter(|limits| !limits.is_empty());
     let limits = limits.map(|limits| to_json(VHOST_LIMITS, "limits", Value::Object(limits)));
     stored.chain(limits).chain(vhost.operator_policies().map(move |policy| {
@@ -51,7 +51,7 @@ pub(super) fn of_vhost(vhost: &Vhost) -> impl Iterator<Item = Value> {
 pub fn redact_parameters(list: &mut Value) {
     let is_link = |it: &&mut Value| it["component"].as_str().is_some_and(owner::is_owned);
     for parameter in list.as_array_mut().into_iter().flatten().filter(is_link) {
-        let value = uris::redacted(&json::to_parameter(&parameter["value"]));
+        let value = uris::without_secrets(&json::to_parameter(&parameter["value"]));
         parameter["value"] = json::parameter(&value);
     }
 }
@@ -133,15 +133,13 @@ pub(super) async fn put(
     }
     let value = json::to_parameter(fields.0.get("value").unwrap_or(&Value::Null));
     let parameter = ParameterName { vhost: &vhost, component: &component, name: &name };
-    let value = link_owners::for_put(&app, &caller, parameter, value).await?;
+    let (value, ownership) = link_owners::for_put(&app, &caller, parameter, value).await?;
     // RabbitMQ refuses such a value, but programs may rely on 0.1.0, which stores it.
     let warning = app.propose.link_defect(&component, &value).map(|reason| {
         let name = name.escape_debug();
         format!("{component} '{name}' is stored, but cannot run: {reason}")
     });
-    let (vhost, component, name) = (vhost.into(), component.into(), name.into());
-    let response =
-        app.put(&caller, Command::PutParameter { vhost, component, name, value }).await?;
+    let response = app.put(&caller, parameter.put(value, ownership)).await?;
     Ok(match warning {
         Some(warning) => super::policies::with_warning(response, &warning),
         None => response,

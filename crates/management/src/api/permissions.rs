@@ -7,17 +7,17 @@ use crate::error::{ApiError, code_points};
 use crate::list::{ListQuery, Rows};
 use axum::extract::{Path, State};
 use leveret_engine::BrokerError;
-use leveret_engine::auth::{Pattern, Permissions};
+use leveret_engine::auth::Permissions;
 use leveret_engine::command::{Command, PermissionSpec, TopicPermissionSpec};
 use serde_json::{Value, json};
 
-pub(super) fn to_json(spec: &PermissionSpec) -> Value {
+pub(super) fn to_json(permissions: &Permissions) -> Value {
     json!({
-        "user": &*spec.user,
-        "vhost": &*spec.vhost,
-        "configure": Pattern::source_of(&spec.configure),
-        "write": Pattern::source_of(&spec.write),
-        "read": Pattern::source_of(&spec.read),
+        "user": &*permissions.user,
+        "vhost": &*permissions.vhost,
+        "configure": &**permissions.configure.source(),
+        "write": &**permissions.write.source(),
+        "read": &**permissions.read.source(),
     })
 }
 
@@ -26,15 +26,13 @@ pub(super) fn topic_json(spec: &TopicPermissionSpec) -> Value {
         "user": &*spec.user,
         "vhost": &*spec.vhost,
         "exchange": &*spec.exchange,
-        "write": Pattern::source_of(&spec.write),
-        "read": Pattern::source_of(&spec.read),
+        "write": &*spec.write,
+        "read": &*spec.read,
     })
 }
 
 fn select(app: &App, keep: impl Fn(&Permissions) -> bool) -> Rows {
-    app.read(|topology| {
-        topology.permissions().filter(|p| keep(p)).map(|p| to_json(&p.spec())).collect()
-    })
+    app.read(|topology| topology.permissions().filter(|p| keep(p)).map(|p| to_json(p)).collect())
 }
 
 fn select_topics(app: &App, keep: impl Fn(&TopicPermissionSpec) -> bool) -> Rows {
@@ -90,8 +88,8 @@ pub(super) async fn one(
     query: ListQuery,
 ) -> ApiResult {
     caller.require_administrator()?;
-    let found = app
-        .read(|topology| topology.vhost(&vhost)?.permissions_of(&user).map(|p| to_json(&p.spec())));
+    let found =
+        app.read(|topology| topology.vhost(&vhost)?.permissions_of(&user).map(|p| to_json(p)));
     query.reply_one(&found.ok_or_else(ApiError::not_found)?)
 }
 

@@ -21,7 +21,9 @@ fn definitions(value: &Value) -> Value {
 fn owner(fake: &Arc<Fake>) -> Option<Owner> {
     let state = fake.state();
     crate::caller::read(&*state.registry, |topology| {
-        Owner::read(topology.vhost("/").unwrap().parameter("shovel", "s").unwrap())
+        let vhost = topology.vhost("/").unwrap();
+        assert!(vhost.parameter("shovel", "s").unwrap().get("leveret-owner").is_none());
+        vhost.ownership("shovel", "s").map(|it| it.owner.clone())
     })
 }
 

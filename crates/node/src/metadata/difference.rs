@@ -5,31 +5,28 @@ use std::collections::HashMap;
 
 use leveret_cluster::bugs::Regression;
 use leveret_engine::command::VhostSpec;
-use leveret_engine::{Applied, Command, Timestamp, Topology};
+use leveret_engine::{Applied, Command, Topology, TopologyCommand};
 
 /// Changes the durable topology into the one that the commands in `wanted` build, and returns the
 /// applied commands. A refused command is skipped; [`verify_snapshot`] detects the difference.
 pub(super) fn install_snapshot(
     topology: &mut Topology,
-    wanted: &[Command],
-    now: Timestamp,
-) -> Vec<(Command, Applied)> {
+    wanted: &[TopologyCommand],
+) -> Vec<(TopologyCommand, Applied)> {
     let mut steps = Vec::new();
-    let mut run = |topology: &mut Topology, commands: Vec<Command>| {
+    let mut run = |topology: &mut Topology, commands: Vec<TopologyCommand>| {
         for command in commands {
-            steps.extend(
-                topology.apply_from_peer(&command, now).ok().map(|applied| (command, applied)),
-            );
+            steps.extend(topology.execute_command(&command).ok().map(|applied| (command, applied)));
         }
     };
-    let present = topology.snapshot_commands();
+    let present = topology.snapshot();
     run(topology, removals(&present, wanted));
     if Regression::SnapshotDropsBindings.is_planted() {
         run(topology, additions(&present, wanted));
         return steps;
     }
     // Compare again: a removal also removes bindings, permissions and an exchange's own queue.
-    run(topology, additions(&topology.snapshot_commands(), wanted));
+    run(topology, additions(&topology.snapshot(), wanted));
     steps
 }
 
@@ -37,23 +34,26 @@ pub(super) fn install_snapshot(
 ///
 /// # Errors
 /// The subject of the first difference.
-pub(super) fn verify_snapshot(topology: &Topology, wanted: &[Command]) -> Result<(), String> {
+pub(super) fn verify_snapshot(
+    topology: &Topology,
+    wanted: &[TopologyCommand],
+) -> Result<(), String> {
     if Regression::SnapshotDropsBindings.is_planted() {
         return Ok(());
     }
-    let present = topology.snapshot_commands();
+    let present = topology.snapshot();
     let (has, wants) = (by_subject(&present), by_subject(wanted));
     let differs = |subject: &String| !are_same(has.get(subject), wants.get(subject));
     wanted.iter().chain(&present).map(subject).find(differs).map_or(Ok(()), Err)
 }
 
 /// Returns the commands that remove everything absent from `wanted`, dependents first.
-fn removals(present: &[Command], wanted: &[Command]) -> Vec<Command> {
+fn removals(present: &[TopologyCommand], wanted: &[TopologyCommand]) -> Vec<TopologyCommand> {
     let wanted = by_subject(wanted);
     let mut commands = Vec::new();
     for command in present.iter().rev().filter(|it| !wanted.contains_key(&subject(it))) {
-        if let Command::PutVhost(spec @ VhostSpec { protected: true, .. }) = command {
-            commands.push(Command::PutVhost(VhostSpec { protected: false, ..spec.clone() }));
+        if let Some(Command::PutVhost(spec @ VhostSpec { protected: true, .. })) = command.basic() {
+            commands.push(Command::PutVhost(VhostSpec { protected: false, ..spec.clone() }).into());
         }
         commands.extend(inverse(command));
     }
@@ -61,26 +61,26 @@ fn removals(present: &[Command], wanted: &[Command]) -> Vec<Command> {
 }
 
 /// Returns the commands of `wanted` that add or change something, in order.
-fn additions(present: &[Command], wanted: &[Command]) -> Vec<Command> {
+fn additions(present: &[TopologyCommand], wanted: &[TopologyCommand]) -> Vec<TopologyCommand> {
     let (before, after) = (by_subject(present), by_subject(wanted));
-    let is_needed = |command: &&Command| {
+    let is_needed = |command: &&TopologyCommand| {
         let subject = subject(command);
         // A snapshot clears the default queue type of a vhost while it declares the queues.
-        matches!(command, Command::PutVhost(_))
+        matches!(command.basic(), Some(Command::PutVhost(_)))
             || !are_same(before.get(&subject), after.get(&subject))
     };
     wanted.iter().filter(is_needed).cloned().collect()
 }
 
 /// Equality in which a NaN among the arguments equals itself.
-fn are_same(a: Option<&Vec<&Command>>, b: Option<&Vec<&Command>>) -> bool {
-    let has_nan = |it: Option<&Vec<&Command>>| it.cloned().as_ref() != it;
+fn are_same(a: Option<&Vec<&TopologyCommand>>, b: Option<&Vec<&TopologyCommand>>) -> bool {
+    let has_nan = |it: Option<&Vec<&TopologyCommand>>| it.cloned().as_ref() != it;
     a == b || has_nan(a) && format!("{a:?}") == format!("{b:?}")
 }
 
 /// Groups commands by their [`subject`].
-fn by_subject(commands: &[Command]) -> HashMap<String, Vec<&Command>> {
-    let mut by_subject: HashMap<String, Vec<&Command>> = HashMap::new();
+fn by_subject(commands: &[TopologyCommand]) -> HashMap<String, Vec<&TopologyCommand>> {
+    let mut by_subject: HashMap<String, Vec<&TopologyCommand>> = HashMap::new();
     for command in commands {
         by_subject.entry(subject(command)).or_default().push(command);
     }
@@ -90,7 +90,17 @@ fn by_subject(commands: &[Command]) -> HashMap<String, Vec<&Command>> {
 /// Returns the identity of the object that a snapshot command describes. An object that can be
 /// updated in place is identified by its name. One that must be deleted and recreated also includes
 /// its id (a queue) or its whole definition (an exchange or binding).
-fn subject(command: &Command) -> String {
+fn subject(command: &TopologyCommand) -> String {
+    match command {
+        TopologyCommand::Basic(command) | TopologyCommand::WithDialects { command, .. } => {
+            basic_subject(command)
+        }
+        TopologyCommand::By { command, .. } => subject(command),
+        TopologyCommand::PutLink(spec) => basic_subject(&spec.unowned()),
+    }
+}
+
+fn basic_subject(command: &Command) -> String {
     match command {
         Command::PutVhost(spec) => format!("vhost {:?}", spec.name),
         Command::SetTracing { vhost, .. } => format!("tracing {vhost:?}"),
@@ -116,7 +126,17 @@ fn subject(command: &Command) -> String {
 }
 
 /// Returns the command that undoes a snapshot command.
-fn inverse(command: &Command) -> Option<Command> {
+fn inverse(command: &TopologyCommand) -> Option<TopologyCommand> {
+    match command {
+        TopologyCommand::Basic(command) | TopologyCommand::WithDialects { command, .. } => {
+            basic_inverse(command).map(Into::into)
+        }
+        TopologyCommand::By { command, .. } => inverse(command),
+        TopologyCommand::PutLink(spec) => basic_inverse(&spec.unowned()).map(Into::into),
+    }
+}
+
+fn basic_inverse(command: &Command) -> Option<Command> {
     Some(match command.clone() {
         Command::PutVhost(VhostSpec { name, .. }) => Command::DeleteVhost { name },
         Command::SetTracing { vhost, .. } => Command::SetTracing { vhost, on: false },
@@ -152,7 +172,7 @@ fn inverse(command: &Command) -> Option<Command> {
             Command::DeleteQueue { vhost, name, id }
         }
         Command::Bind(spec) => Command::Unbind(spec),
-        Command::Mirrored { command, .. } => return inverse(&command),
+        Command::Mirrored { command, .. } => return basic_inverse(&command),
         _ => return None,
     })
 }
@@ -160,7 +180,8 @@ fn inverse(command: &Command) -> Option<Command> {
 #[cfg(test)]
 mod tests {
     use leveret_engine::command::{ApplyTo, BindingSpec, Destination, PolicySpec, QueueDeclare};
-    use leveret_engine::{Table, TopologyConfig};
+    use leveret_engine::parameter::owner::Owner;
+    use leveret_engine::{ParameterValue, Table, Timestamp, TopologyConfig};
 
     use super::*;
 
@@ -218,10 +239,10 @@ mod tests {
     /// other than `PutVhost`.
     fn steps_between(from: &[Command], to: &[Command]) -> Vec<Command> {
         let (mut from, to) = (topology_of(from), topology_of(to));
-        let steps = install_snapshot(&mut from, &to.snapshot_commands(), NOW);
-        assert_eq!(from.snapshot_commands(), to.snapshot_commands());
-        assert_eq!(verify_snapshot(&from, &to.snapshot_commands()), Ok(()));
-        let commands = steps.into_iter().map(|(command, _)| command);
+        let steps = install_snapshot(&mut from, &to.snapshot());
+        assert_eq!(from.snapshot(), to.snapshot());
+        assert_eq!(verify_snapshot(&from, &to.snapshot()), Ok(()));
+        let commands = steps.into_iter().map(|(command, _)| command.into_legacy().unwrap());
         commands.filter(|command| !matches!(command, Command::PutVhost(_))).collect()
     }
 
@@ -239,6 +260,30 @@ mod tests {
         assert!(done.contains(&Command::DeleteVhost { name: "v".into() }));
         // The vhost is updated in place, not recreated with its contents.
         assert!(!done.iter().any(|c| matches!(c, Command::DeleteQueue { .. })), "{done:?}");
+    }
+
+    #[test]
+    fn owner_and_dialect_are_updated_in_place() {
+        let link = |owner: Option<Owner>| {
+            let value = ParameterValue::Object(vec![("uri".into(), "amqp://".into())]);
+            let value = owner.map_or_else(|| value.clone(), |owner| owner.claim(&value, NOW));
+            let (vhost, component, name) = ("/".into(), "federation-upstream".into(), "u".into());
+            Command::PutParameter { vhost, component, name, value }
+        };
+        let Command::PutPolicy(spec) = policy("p", 1) else { unreachable!() };
+        let unicode = Command::PutPolicy(PolicySpec { pattern: r"^\w$".into(), ..spec });
+        for (one, other) in [
+            (link(None), link(Some(Owner::Operator))),
+            (link(Some(Owner::Operator)), link(Some(Owner::User("ann".into())))),
+            (unicode.clone(), unicode.with_stored_patterns()),
+        ] {
+            let with = |command: &Command| [vhost("/", ""), command.clone()];
+            for (from, to) in [(&one, &other), (&other, &one)] {
+                assert_eq!(steps_between(&with(from), &with(to)), std::slice::from_ref(to));
+                assert!(steps_between(&with(from), &with(from)).is_empty());
+                assert_eq!(steps_between(&with(from), &[vhost("/", "")]).len(), 1);
+            }
+        }
     }
 
     #[test]

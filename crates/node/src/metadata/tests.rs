@@ -4,6 +4,7 @@ mod backing_queues;
 mod convergence;
 mod deletions;
 mod expiry;
+mod federation;
 mod fencing;
 mod mirroring;
 mod names;

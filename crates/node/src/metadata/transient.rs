@@ -18,7 +18,7 @@ use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::TransientUpdate;
 use leveret_cluster::wire::routing::LogPosition;
 use leveret_engine::{
-    Applied, Change, Command, Destination, QueueId, QueueMeta, Timestamp, Topology,
+    Applied, Change, Command, Destination, QueueId, QueueMeta, Timestamp, Topology, TopologyCommand,
 };
 use parking_lot::Mutex;
 
@@ -72,7 +72,7 @@ impl RegistryUpdate<'_> {
     /// peers.
     fn reconcile(&mut self) {
         let n_contested = self.state.registry.n_contested();
-        let changes = self.state.registry.reconcile(self.topology, self.now);
+        let changes = self.state.registry.reconcile(self.topology);
         self.state.gossip.owes_acks |= self.state.registry.n_contested() < n_contested;
         if let Some(delta) = self.state.registry.close_batch() {
             let number = self.sync.acks.next_number();
@@ -84,7 +84,11 @@ impl RegistryUpdate<'_> {
     }
 
     /// Records a command that a client of this node has applied to the routing table.
-    pub(crate) fn local(&mut self, command: &Command, applied: &Applied) {
+    pub(crate) fn local(&mut self, command: &TopologyCommand, applied: &Applied) {
+        let Some(command) = command.basic() else {
+            assert!(applied.changes.is_empty(), "only a basic command can be transient");
+            return;
+        };
         self.state.registry.record_local(self.topology, command, applied);
         if !self.state.registry.is_replicated() {
             let mut commands = applied.peer_commands(command, |queue| self.owns(queue));
@@ -103,7 +107,12 @@ impl RegistryUpdate<'_> {
 
     /// Records a committed topology command that was proposed on `from`. `applied` is `None` if it
     /// was refused or skipped.
-    pub(crate) fn committed(&mut self, command: &Command, from: NodeId, applied: Option<&Applied>) {
+    pub(crate) fn committed(
+        &mut self,
+        command: &TopologyCommand,
+        from: NodeId,
+        applied: Option<&Applied>,
+    ) {
         self.advance(Registry::count_command);
         if let Some(applied) = applied {
             let is_own = from == self.me.node;
@@ -151,7 +160,7 @@ impl RegistryUpdate<'_> {
 
     /// Records the `steps` that installed a Raft snapshot. Resynchronizes with the peers, because
     /// the skipped entries may have fenced this node.
-    pub(super) fn restored(&mut self, steps: &[(Command, Applied)]) {
+    pub(super) fn restored(&mut self, steps: &[(TopologyCommand, Applied)]) {
         self.advance(Registry::count_command);
         for (command, applied) in steps {
             self.state.registry.record_committed(self.topology, (command, false), applied);
@@ -216,9 +225,8 @@ impl RegistryUpdate<'_> {
     fn send_all(&self, node: NodeId) {
         let commands = self.topology.transient_commands(|queue| self.owns(queue));
         let number = self.sync.acks.last_sent();
-        self.sync
-            .peers
-            .send_frame(node, Frame::Transient(TransientUpdate { all: true, number, commands }));
+        let update = TransientUpdate { all: true, number, commands };
+        self.sync.peers.send_frame(node, Frame::Transient(update.into_legacy()));
     }
 
     /// At feature level 0, notifies the peers of this node's queues that were added or removed
@@ -352,12 +360,10 @@ impl TransientSync {
             return;
         }
         let number = self.acks.next_number();
+        let update = TransientUpdate { all: false, number, commands: commands.to_vec() };
+        let frame = Frame::Transient(update.into_legacy());
         for node in self.peers.reached_nodes() {
-            let commands = commands.to_vec();
-            self.peers.send_frame(
-                node,
-                Frame::Transient(TransientUpdate { all: false, number, commands }),
-            );
+            self.peers.send_frame(node, frame.clone());
         }
     }
 
@@ -368,7 +374,7 @@ impl TransientSync {
         received: TransientUpdate,
         now: Timestamp,
     ) {
-        let TransientUpdate { all, number, commands } = received;
+        let TransientUpdate { all, number, commands } = received.into_current();
         let mut is_adopted = false;
         self.change_transients(now, |update| {
             // If this node is already at level 1, the peer soon will be, and then sends its full

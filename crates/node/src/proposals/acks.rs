@@ -12,7 +12,7 @@ use leveret_cluster::ids::NodeId;
 use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_cluster::{ProposalCallback, ProposalResult};
-use leveret_engine::{ChannelKey, Command, QueueDeclare, QueueMeta, Timestamp};
+use leveret_engine::{ChannelKey, QueueDeclare, QueueMeta, Timestamp, TopologyCommand};
 use leveret_frontend::{Answer, Declared, Event};
 use parking_lot::Mutex;
 
@@ -198,9 +198,15 @@ impl PeerAcks {
 
     /// Like [`MetadataProposer::propose`], but reports a transient change only once every node that
     /// serves clients has applied it. `done` is called exactly once, possibly before this returns.
-    pub(crate) fn propose_acked(&self, command: Command, now: Timestamp, done: ProposalCallback) {
+    pub(crate) fn propose_acked(
+        &self,
+        command: TopologyCommand,
+        now: Timestamp,
+        done: ProposalCallback,
+    ) {
         let (me, before) = (self.me.clone(), self.last_sent());
-        let waits = !self.state.topology().read().is_durable_change(&command);
+        let is_transient = |basic| !self.state.topology().read().is_durable_change(basic);
+        let waits = command.basic().is_some_and(is_transient);
         let then = move |outcome| match me.upgrade().filter(|_| waits) {
             Some(me) => me.report_once_acked(before, done, outcome),
             None => done(outcome),

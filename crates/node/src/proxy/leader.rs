@@ -331,7 +331,7 @@ impl LeaderProxy {
             let told = executed.note_change(from, request, ProxyResponse::Applied(outcome));
             peers.send_event(from, ProxyEvent::Answer { request, queue, told });
         };
-        self.acks.propose_acked(command, now, Box::new(done));
+        self.acks.propose_acked(command.into(), now, Box::new(done));
     }
 
     fn handle_counts(

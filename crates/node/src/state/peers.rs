@@ -134,14 +134,16 @@ impl Peers {
     /// Updates the cluster metadata after a topology command. The caller holds the topology's lock.
     pub(crate) fn follow(
         &self,
-        (command, changed): (&Command, &[Change]),
+        (command, changed): (Option<&Command>, &[Change]),
         topology: &Topology,
         from: NodeId,
     ) -> MetadataChanges {
         let mut changes = MetadataChanges::default();
         self.update(changed.len() > Limits::get().queues_per_step, |metadata| {
             metadata.apply_topology_changes(changed, from, &mut changes);
-            metadata.place_mirrored(command, topology, from, &mut changes);
+            if let Some(command) = command {
+                metadata.place_mirrored(command, topology, from, &mut changes);
+            }
         });
         changes
     }
@@ -306,6 +308,7 @@ impl Peers {
 
     pub(crate) fn send_routing(&self, to: NodeId, body: Body) {
         let Some(me) = self.membership() else { return };
+        let body = body.for_level(self.feature_level());
         let frame =
             Frame::Routing(Routing { from: me.node, incarnation: me.incarnation, to, body });
         if self.reaches(to) {

@@ -6,13 +6,13 @@ use std::sync::{Arc, OnceLock, Weak};
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::{ClusterCommand, ClusterReply, Metadata, MetadataError};
 use leveret_cluster::{
-    ApplyResult, ClusterCallback, ClusterCommandError, MetaConsensus, MetadataEntry,
-    ProposalCallback, ProposalResult, RaftState, StateMachine,
+    ApplyResult, ClusterCallback, ClusterCommandError, LogCommand, MetaConsensus, ProposalCallback,
+    ProposalResult, RaftState, StateMachine,
 };
 use leveret_engine::auth::{HashAlgorithm, PasswordHash};
 use leveret_engine::limits::TopologyLimits;
 use leveret_engine::topology::{Topology, TopologyConfig, default_commands};
-use leveret_engine::{BrokerError, Command, QueueId, Timestamp};
+use leveret_engine::{BrokerError, Command, QueueId, Timestamp, TopologyCommand};
 use parking_lot::Mutex;
 
 /// The callback that receives a proposal's outcome.
@@ -23,7 +23,7 @@ pub(super) enum Waiting {
 
 /// An entry that a node has proposed.
 pub(super) struct Proposal {
-    pub(super) entry: MetadataEntry,
+    pub(super) entry: LogCommand,
     pub(super) from: NodeId,
     pub(super) at: Timestamp,
     pub(super) waiting: Option<Waiting>,
@@ -32,7 +32,7 @@ pub(super) struct Proposal {
 /// A committed entry.
 #[derive(Clone)]
 pub(super) struct LogEntry {
-    pub(super) entry: MetadataEntry,
+    pub(super) entry: LogCommand,
     pub(super) from: NodeId,
     pub(super) at: Timestamp,
 }
@@ -56,7 +56,7 @@ impl SimLog {
         let mut log = Self { entries: Vec::new(), state, unclean: BTreeSet::new() };
         let password = PasswordHash::new(HashAlgorithm::default(), b"guest", [0; 4]);
         for command in default_commands(&"/".into(), &"guest".into(), password, Vec::new()) {
-            log.add(MetadataEntry::Topology(command), NodeId(0), Timestamp(0));
+            log.add(LogCommand::Topology(command.into()), NodeId(0), Timestamp(0));
         }
         log
     }
@@ -67,14 +67,14 @@ impl SimLog {
         command: ClusterCommand,
         at: Timestamp,
     ) -> Result<ClusterReply, MetadataError> {
-        match self.add(MetadataEntry::Cluster(command), NodeId(0), at) {
+        match self.add(LogCommand::Cluster(command), NodeId(0), at) {
             ApplyResult::Cluster(reply) => reply,
             ApplyResult::Topology(_) => unreachable!("a cluster command has a cluster result"),
         }
     }
 
-    pub(super) fn add(&mut self, entry: MetadataEntry, from: NodeId, at: Timestamp) -> ApplyResult {
-        let result = self.state.apply(&entry, from, at);
+    pub(super) fn add(&mut self, entry: LogCommand, from: NodeId, at: Timestamp) -> ApplyResult {
+        let result = self.state.apply_command(&entry, from);
         let unclean = self.state.metadata.queues().filter(|(_, record)| record.lineage > 0);
         self.unclean.extend(unclean.map(|(queue, _)| queue));
         self.entries.push(LogEntry { entry, from, at });
@@ -83,10 +83,10 @@ impl SimLog {
 
     /// Returns a copy of the committed state, for a starting process.
     pub(super) fn copy_state(&self) -> (Topology, Metadata) {
-        let state = self.state.snapshot();
+        let state = self.state.durable_state();
         let mut topology = topology();
         for command in &state.commands {
-            let _ = topology.apply_committed(command, Timestamp(0));
+            let _ = topology.commit_command(command);
         }
         (topology, state.metadata)
     }
@@ -109,7 +109,7 @@ impl SimConsensus {
         Arc::new(Self { node, machine, proposals, waiting, held })
     }
 
-    fn enqueue(&self, entry: MetadataEntry, at: Timestamp, waiting: Option<Waiting>) {
+    fn enqueue(&self, entry: LogCommand, at: Timestamp, waiting: Option<Waiting>) {
         self.proposals.lock().push(Proposal { entry, from: self.node, at, waiting });
     }
 
@@ -117,14 +117,14 @@ impl SimConsensus {
     /// `holds`, the result of a topology change waits for [`Self::release_results`].
     pub(super) fn apply(&self, index: usize, committed: &LogEntry, holds: bool) {
         let Some(machine) = self.machine.get().and_then(Weak::upgrade) else { return };
-        let result = machine.apply(&committed.entry, committed.from, committed.at);
+        let result = machine.apply_command(&committed.entry, committed.from, committed.at);
         machine.entry_applied(index as u64, committed.at);
         let waiting = self.waiting.lock().remove(&index);
         match (result, waiting) {
             (ApplyResult::Topology(applied), waiting) => {
                 if committed.from == self.node {
                     for command in applied.next {
-                        self.enqueue(MetadataEntry::Topology(command), committed.at, None);
+                        self.enqueue(LogCommand::Topology(command.into()), committed.at, None);
                     }
                 }
                 match waiting {
@@ -178,11 +178,20 @@ impl MetaConsensus for SimConsensus {
         now: Timestamp,
         done: ProposalCallback,
     ) -> Option<ProposalResult> {
+        self.propose_command(TopologyCommand::from_legacy(command), now, done)
+    }
+
+    fn propose_command(
+        &self,
+        command: TopologyCommand,
+        now: Timestamp,
+        done: ProposalCallback,
+    ) -> Option<ProposalResult> {
         let Some(machine) = self.machine.get().and_then(Weak::upgrade) else {
             return Some(Err(BrokerError::ShuttingDown));
         };
-        let Some(applied) = machine.offer(&command, now) else {
-            self.enqueue(MetadataEntry::Topology(command), now, Some(Waiting::Topology(done)));
+        let Some(applied) = machine.offer_command(&command, now) else {
+            self.enqueue(LogCommand::Topology(command), now, Some(Waiting::Topology(done)));
             return None;
         };
         for command in applied.next {
@@ -192,6 +201,10 @@ impl MetaConsensus for SimConsensus {
     }
 
     fn decide(&self, command: ClusterCommand, now: Timestamp, done: ClusterCallback) {
-        self.enqueue(MetadataEntry::Cluster(command), now, Some(Waiting::Cluster(done)));
+        self.decide_command(LogCommand::Cluster(command), now, done);
+    }
+
+    fn decide_command(&self, command: LogCommand, now: Timestamp, done: ClusterCallback) {
+        self.enqueue(command, now, Some(Waiting::Cluster(done)));
     }
 }

@@ -11,7 +11,7 @@ use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 use std::task::Waker;
 
-use leveret_cluster::MetadataEntry;
+use leveret_cluster::LogCommand;
 use leveret_cluster::ids::{DataDirId, Incarnation, NodeId};
 use leveret_cluster::liveness::{Controller, LEASE_MS};
 use leveret_cluster::metadata::{ClusterCommand, ClusterReply, FeatureLevel, Metadata, NodeRole};
@@ -392,7 +392,7 @@ impl World {
     pub(crate) fn change_policy(&mut self, prefix: &str, definition: &[(&str, ParameterValue)]) {
         self.note(format!("policy {definition:?}"));
         let (from, now) = (self.machines[0].id, self.time());
-        self.log.add(MetadataEntry::Topology(policy(prefix, definition)), from, now);
+        self.log.add(LogCommand::Topology(policy(prefix, definition).into()), from, now);
         self.broadcast_entries();
     }
 
@@ -633,8 +633,8 @@ impl World {
             process.consensus.waiting.lock().insert(number, waiting);
         }
         match &entry {
-            MetadataEntry::Cluster(command) if self.traces => self.note(format!("{command:?}")),
-            MetadataEntry::Topology(command) if self.traces && self.detail.is_some() => {
+            LogCommand::Cluster(command) if self.traces => self.note(format!("{command:?}")),
+            LogCommand::Topology(command) if self.traces && self.detail.is_some() => {
                 self.note(format!("{of} commits {command:?}"))
             }
             _ => {}

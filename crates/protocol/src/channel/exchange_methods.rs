@@ -66,8 +66,7 @@ impl Channel {
             internal: method.internal,
             arguments,
             user: context.shared.client.user_name.clone(),
-        }
-        .with_stored_type();
+        };
         let examined = {
             let topology = context.broker.topology();
             let user = context.access(&topology).user()?;

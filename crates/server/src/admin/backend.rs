@@ -14,6 +14,7 @@ use leveret_engine::view::{
 };
 use leveret_engine::{
     AuthError, BrokerError, Command, ConnectionId, ParameterValue, QueueId, Timestamp,
+    TopologyCommand,
 };
 use leveret_node::Node;
 use leveret_store::MessageStore;
@@ -64,7 +65,7 @@ impl AdminBackend {
         }
     }
 
-    async fn propose_and_wait(&self, command: Command) -> Result<Outcome, BrokerError> {
+    async fn propose_and_wait(&self, command: TopologyCommand) -> Result<Outcome, BrokerError> {
         self.propose_and_wait_or(command, || {}).await
     }
 
@@ -72,7 +73,7 @@ impl AdminBackend {
     /// fails, even if the request has been dropped by then.
     async fn propose_and_wait_or(
         &self,
-        command: Command,
+        command: TopologyCommand,
         on_error: impl FnOnce() + Send + 'static,
     ) -> Result<Outcome, BrokerError> {
         let (sender, receiver) = oneshot::channel();
@@ -83,7 +84,7 @@ impl AdminBackend {
             // The request may have been dropped.
             let _ = sender.send(outcome);
         });
-        self.node.propose_acked(command, self.clock.now(), done);
+        self.node.propose_and_ack(command, self.clock.now(), done);
         let outcome = async { receiver.await.unwrap_or(Err(BrokerError::ShuttingDown)) };
         if self.node.membership().is_none() {
             return outcome.await;
@@ -93,9 +94,9 @@ impl AdminBackend {
     }
 
     /// Applies a command. If it creates a vhost, also applies the `new_vhosts` defaults.
-    async fn change(&self, command: Command) -> Result<Outcome, BrokerError> {
-        let vhost = match command.inner() {
-            Command::PutVhost(spec) => Some(Arc::clone(&spec.name)),
+    async fn change(&self, command: TopologyCommand) -> Result<Outcome, BrokerError> {
+        let vhost = match command.basic().map(Command::inner) {
+            Some(Command::PutVhost(spec)) => Some(Arc::clone(&spec.name)),
             _ => None,
         };
         let outcome = self.propose_and_wait(command).await?;
@@ -113,7 +114,7 @@ impl AdminBackend {
             self.node
                 .with_topology(&mut |topology| user_exists = topology.user(&user.name).is_some());
         }
-        if !user_exists && let Err(error) = self.propose_and_wait(command).await {
+        if !user_exists && let Err(error) = self.propose_and_wait(command.into()).await {
             warn!(vhost, %error, "cannot apply a `new_vhosts` default to the new vhost");
         }
     }
@@ -144,7 +145,7 @@ impl AdminBackend {
                 node.abort_deletion(queue.id, clock.now());
             }
         };
-        self.propose_and_wait_or(command.by(user), on_error).await?;
+        self.propose_and_wait_or(command.by(user).into(), on_error).await?;
         Ok(counts.ready)
     }
 }
@@ -175,6 +176,13 @@ impl Proposer for AdminBackend {
     }
 
     fn propose(&self, command: Command) -> BoxFuture<'_, Result<Outcome, BrokerError>> {
+        self.propose_command(TopologyCommand::from_legacy(command))
+    }
+
+    fn propose_command(
+        &self,
+        command: TopologyCommand,
+    ) -> BoxFuture<'_, Result<Outcome, BrokerError>> {
         Box::pin(self.change(command))
     }
 

@@ -39,21 +39,21 @@ pub struct ShovelSettings(
 
 impl fmt::Debug for ShovelSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        uris::redacted(&self.0).fmt(f)
+        uris::without_secrets(&self.0).fmt(f)
     }
 }
 
 impl ShovelSettings {
     /// Removes the credentials and queries of the URIs.
     pub(super) fn redact(&mut self) {
-        self.0 = uris::redacted(&self.0);
+        self.0 = uris::without_secrets(&self.0);
     }
 
     fn parse(&self, name: &str) -> Result<StaticShovel, String> {
         let mut fields = self.0.as_object().ok_or("expected a table")?.to_vec();
         fields.retain(|(key, _)| !DECLARATIONS.contains(&&**key));
         let value = ParameterValue::Object(fields);
-        parameter::check_link(SHOVEL, name, &value).map_err(|error| error.explain())?;
+        parameter::check_link_value(SHOVEL, name, &value).map_err(|error| error.explain())?;
         let [source, destination] = DECLARATIONS.map(|key| {
             let parsed = self.0.get(key).map(declarations).transpose();
             parsed.map_err(|reason| format!("{key}: {reason}"))
@@ -85,7 +85,7 @@ pub(super) fn validate(config: &Config) -> Result<(), ConfigError> {
     for (name, settings) in &config.shovels {
         let protocols = ["src-protocol", "dest-protocol"].map(|key| settings.0.get(key)?.as_str());
         let built = settings.parse(name).and_then(|shovel| {
-            match Definition::StaticShovel(shovel).build() {
+            match Definition::StaticShovel(shovel).build_at(None) {
                 Err(error) if !protocols.contains(&Some("amqp10")) => Err(error.to_string()),
                 _ => Ok(()),
             }

@@ -46,7 +46,7 @@ impl VhostDefaults {
         {
             commands.extend(user(self.hashing, vhost, (name, entry)));
         }
-        commands.into_iter().map(Command::with_stored_patterns).collect()
+        commands
     }
 }
 

@@ -5,9 +5,9 @@ use super::runtime::LinkRuntime;
 use leveret_engine::parameter::owner::Owner;
 use leveret_engine::view::{BoxFuture, LinkId};
 use leveret_engine::{BrokerError, Command, ParameterValue, Timestamp};
-use leveret_links::plan::SHOVEL;
+use leveret_links::plan::{Definition, SHOVEL};
 use leveret_links::supervisor::Environment;
-use leveret_links::{Host, LinkError};
+use leveret_links::{Host, Link, LinkError};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -31,10 +31,21 @@ impl Environment for Process {
         id: &'a LinkId,
         value: &'a ParameterValue,
     ) -> BoxFuture<'a, Result<(), LinkError>> {
+        self.delete_shovel_at(id, value, None)
+    }
+
+    fn delete_shovel_at<'a>(
+        &'a self,
+        id: &'a LinkId,
+        value: &'a ParameterValue,
+        defined_at: Option<Timestamp>,
+    ) -> BoxFuture<'a, Result<(), LinkError>> {
         Box::pin(async move {
             let is_current = self.broker.read(|topology| {
-                topology.vhost(&id.vhost).and_then(|it| it.parameter(SHOVEL, &id.name))
-                    == Some(value)
+                let Some(vhost) = topology.vhost(&id.vhost) else { return false };
+                let since = vhost.ownership(SHOVEL, &id.name).map(|it| it.since);
+                vhost.parameter(SHOVEL, &id.name) == Some(value)
+                    && (defined_at.is_none() || defined_at == since)
             });
             if !is_current {
                 return Ok(());
@@ -44,10 +55,18 @@ impl Environment for Process {
             let (sender, receiver) = oneshot::channel();
             // The receiver is gone after a shutdown.
             let done = Box::new(move |outcome| drop(sender.send(outcome)));
-            self.broker.node.propose_acked(command, self.now(), done);
+            self.broker.node.propose_and_ack(command.into(), self.now(), done);
             let outcome = receiver.await.unwrap_or(Err(BrokerError::ShuttingDown));
             outcome.map(drop).map_err(|error| LinkError::new(error.explain()))
         })
+    }
+
+    fn build_at(
+        &self,
+        definition: &Definition,
+        defined_at: Option<Timestamp>,
+    ) -> Result<Arc<dyn Link>, LinkError> {
+        definition.build_at(defined_at)
     }
 
     fn now(&self) -> Timestamp {

@@ -6,7 +6,7 @@ use leveret_cluster::RaftConsensus;
 use leveret_cluster::metadata::{FeatureLevel, NodeInfo, NodeRole, NodeState};
 use leveret_engine::view::LinkState;
 use leveret_links::placement::Placement;
-use leveret_links::plan::{Definitions, Plan};
+use leveret_links::plan::Definitions;
 use leveret_links::supervisor::Supervisor;
 use leveret_node::Leads;
 use std::future::poll_fn;
@@ -81,8 +81,10 @@ impl Planner {
         let start_delay = if waits { HANDOVER_DELAY } else { Duration::ZERO };
         // Matching patterns and comparing many links is too slow for the thread of other tasks.
         let applied = tokio::task::spawn_blocking(move || {
-            let plan = definitions.plan(&placement, &|queue| node.leader_of(queue) == Leads::Here);
-            supervisor.apply(Plan { start_delay, ..plan });
+            let leads = |queue| node.leader_of(queue) == Leads::Here;
+            let mut schedule = definitions.schedule(&placement, &leads);
+            schedule.plan.start_delay = start_delay;
+            supervisor.follow(schedule);
         });
         if let Err(error) = applied.await {
             tracing::error!(%error, "cannot update the shovels and federation links");

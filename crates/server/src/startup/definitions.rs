@@ -4,7 +4,7 @@ use super::metadata::{FOLDER, initial_commands, topology_config};
 use crate::config::files::has_extension;
 use crate::config::{Config, Definitions};
 use leveret_engine::command::{UserSpec, VhostSpec};
-use leveret_engine::{BrokerError, Command, Timestamp, Topology};
+use leveret_engine::{BrokerError, Command, Topology};
 use leveret_management::{DefinitionNote, State, decode_text, examine_definitions};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -67,7 +67,7 @@ pub(super) async fn load(state: &State, config: &Definitions) -> Result<(), Defi
     if config.skip_if_unchanged {
         let command =
             Command::PutGlobalParameter { name: HASH.into(), value: hash.as_str().into() };
-        state.propose.propose(command).await.map_err(DefinitionsError::Hash)?;
+        state.propose.propose_command(command.into()).await.map_err(DefinitionsError::Hash)?;
     }
     Ok(())
 }
@@ -105,7 +105,7 @@ pub(crate) fn new_topology(config: &Config) -> Topology {
     if config.definitions.create_default_user {
         for command in initial_commands(config) {
             // The start reports an invalid default.
-            let _ = topology.apply(&command, Timestamp(0));
+            let _ = topology.apply_command(&command);
         }
     }
     topology
@@ -124,7 +124,7 @@ pub(crate) fn assume_referenced_objects(topology: &mut Topology, document: &[u8]
         });
         for command in vhost.into_iter().chain(user) {
             // An invalid name is reported later, by the import that uses it.
-            let _ = topology.apply(&command, Timestamp(0));
+            let _ = topology.apply_command(&command.into());
         }
     }
 }

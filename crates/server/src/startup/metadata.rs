@@ -14,7 +14,7 @@ use leveret_engine::command::{PermissionSpec, VhostSpec};
 use leveret_engine::limits::TopologyLimits;
 use leveret_engine::time::Timestamp;
 use leveret_engine::topology::{TopologyConfig, default_commands};
-use leveret_engine::{Command, Topology};
+use leveret_engine::{Command, Topology, TopologyCommand};
 use leveret_store::{MetaStore, RocksMeta};
 use std::path::Path;
 use std::sync::Arc;
@@ -58,13 +58,14 @@ pub(super) fn open(
     let opening = RaftOptions {
         config: topology_config(config, store.starts()),
         store: Arc::clone(&store) as _,
-        first: initial_commands(config),
+        first: Vec::new(),
         now,
         member,
         failed: Box::new(exit_on_failure),
     };
     let level_max = FeatureLevel(config.cluster.feature_level_max);
-    let opened = RaftConsensus::open_with_level_max(opening, level_max);
+    let opening = opening.with_bootstrap(initial_commands(config));
+    let opened = opening.and_then(|it| RaftConsensus::open_with_level_max(it, level_max));
     let opened = opened.map_err(|error| match error {
         OpenError::First(reason) => StartError::Defaults(reason),
         other => StartError::Agreement(other),
@@ -102,7 +103,7 @@ pub(super) fn topology_config(config: &Config, starts: u64) -> TopologyConfig {
 /// Returns the commands that initialise a new broker. There are none if definitions files are
 /// configured, unless `definitions.create_default_user` is set.
 // rabbitmq: with load_definitions there is no default user
-pub(super) fn initial_commands(config: &Config) -> Vec<Command> {
+pub(super) fn initial_commands(config: &Config) -> Vec<TopologyCommand> {
     if !config.definitions.load.is_empty() && !config.definitions.create_default_user {
         return Vec::new();
     }
@@ -140,7 +141,7 @@ pub(super) fn initial_commands(config: &Config) -> Vec<Command> {
             read: read.as_str().into(),
         })
     }));
-    commands.into_iter().map(Command::with_stored_patterns).collect()
+    commands.into_iter().map(Into::into).collect()
 }
 
 /// Exits the process. A failed write is not retried, because the kernel may have dropped the dirty

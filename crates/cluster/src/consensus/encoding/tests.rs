@@ -11,6 +11,7 @@ use leveret_engine::{ConnectionId, ParameterValue, QueueId, QueueKind};
 use leveret_engine::{Table, Topology, TopologyConfig, Value};
 
 use super::*;
+use crate::consensus::StateSnapshot;
 use crate::ids::{ConfigVersion, DataDirId, Epoch, Incarnation, NodeId, ReplicaId};
 use crate::metadata::{ClusterCommand, IsrChange, MetadataChanges, NodeRole, SyncMode};
 
@@ -241,8 +242,8 @@ fn metadata() -> Metadata {
 }
 
 fn batch() -> Batch {
-    let commands = samples().into_iter().map(MetadataEntry::Topology);
-    let changes = commands.chain(cluster_commands().into_iter().map(MetadataEntry::Cluster));
+    let commands = samples().into_iter().map(StoredChange::Topology);
+    let changes = commands.chain(cluster_commands().into_iter().map(StoredChange::Cluster));
     let mut stamped = changes.map(|change| StampedEntry { at: AT, change });
     Batch::collect(BATCH_ID, &mut stamped, usize::MAX, usize::MAX).unwrap()
 }
@@ -283,7 +284,7 @@ fn legacy_command_entries_decode() {
     let (log_id, body) = read_entry(&legacy_fixture("v1-commands.bin")).unwrap();
     let EntryBody::Changes(read) = body else { panic!("{body:?}") };
     assert_eq!((log_id, read.batch_id()), (LOG_ID, BatchId::default()));
-    let stamped = |command| StampedEntry { at: AT, change: MetadataEntry::Topology(command) };
+    let stamped = |command| StampedEntry { at: AT, change: StoredChange::Topology(command) };
     let expected: Vec<_> = samples().into_iter().map(stamped).collect();
     // Compare the debug output, because NaN does not equal itself.
     assert_eq!(format!("{:?}", read.changes()), format!("{expected:?}"));
@@ -296,14 +297,20 @@ fn legacy_command_entries_decode() {
 #[test]
 fn version_1_snapshots_decode() {
     let (state, applied, watermarks) = read_snapshot(&legacy_fixture("v1-snapshot.bin")).unwrap();
-    assert_eq!(format!("{:?}", state.commands), format!("{:?}", samples()));
+    assert_eq!(
+        format!("{:?}", state.clone().into_legacy().unwrap().commands),
+        format!("{:?}", samples())
+    );
     assert_eq!((state.metadata, applied, watermarks), (Metadata::default(), vec![], vec![]));
 }
 
 #[test]
 fn version_2_snapshots_decode_without_watermarks() {
     let (state, applied, watermarks) = read_snapshot(&legacy_fixture("v2-snapshot.bin")).unwrap();
-    assert_eq!(format!("{:?}", state.commands), format!("{:?}", samples()));
+    assert_eq!(
+        format!("{:?}", state.clone().into_legacy().unwrap().commands),
+        format!("{:?}", samples())
+    );
     assert_eq!((state.metadata, applied, watermarks), (metadata(), vec![BATCH_ID], vec![]));
 }
 
@@ -325,12 +332,16 @@ fn entries_round_trip_and_match_fixtures() {
 
 #[test]
 fn snapshots_and_votes_round_trip_and_match_fixtures() {
-    let state = StateSnapshot { commands: samples(), metadata: metadata() };
+    let state =
+        DurableState::from_legacy(StateSnapshot { commands: samples(), metadata: metadata() });
     let watermarks = vec![(1, 70), (300, 1 << 33)];
     let bytes = golden("v3-snapshot.bin", &snapshot(&state, &[BATCH_ID], &watermarks).unwrap());
     let (read, applied, again) = read_snapshot(&bytes).unwrap();
     assert_eq!(again, watermarks);
-    assert_eq!(format!("{:?}", read.commands), format!("{:?}", samples()));
+    assert_eq!(
+        format!("{:?}", read.clone().into_legacy().unwrap().commands),
+        format!("{:?}", samples())
+    );
     assert_eq!((read.metadata, applied), (state.metadata, vec![BATCH_ID]));
     let header = SnapshotHeader { last: Some(LOG_ID), members_at: None, members: members() };
     let bytes = golden("v1-header.bin", &value_bytes(&header));
@@ -343,7 +354,7 @@ fn snapshots_and_votes_round_trip_and_match_fixtures() {
 #[test]
 fn watermark_entries_round_trip_and_match_fixtures() {
     let note = ClusterCommand::NoteLog { node: NodeId(2), last: 1 << 33 };
-    let mut notes = [StampedEntry { at: AT, change: MetadataEntry::Cluster(note) }].into_iter();
+    let mut notes = [StampedEntry { at: AT, change: StoredChange::Cluster(note) }].into_iter();
     let batch = Batch::collect(BATCH_ID, &mut notes, 1, usize::MAX).unwrap();
     let bytes =
         golden("v1-note-log.bin", &entry(LOG_ID, &EntryBody::Changes(batch.clone())).unwrap());
@@ -369,7 +380,7 @@ fn unknown_format_version_is_rejected() {
 fn truncated_or_padded_entry_is_rejected() {
     let whole = entry(LOG_ID, &EntryBody::Changes(batch())).unwrap();
     let one = |n| {
-        let stamped = |command| StampedEntry { at: AT, change: MetadataEntry::Topology(command) };
+        let stamped = |command| StampedEntry { at: AT, change: StoredChange::Topology(command) };
         let mut few = samples().into_iter().take(n).map(stamped);
         let few = Batch::collect(BATCH_ID, &mut few, usize::MAX, usize::MAX).unwrap();
         entry(LOG_ID, &EntryBody::Changes(few)).unwrap().len()
@@ -387,7 +398,7 @@ fn truncated_or_padded_entry_is_rejected() {
 #[test]
 fn batch_respects_change_and_byte_limits() {
     let stamped =
-        |command| StampedEntry { at: Timestamp(0), change: MetadataEntry::Topology(command) };
+        |command| StampedEntry { at: Timestamp(0), change: StoredChange::Topology(command) };
     let mut waiting = samples().into_iter().map(stamped);
     let all = waiting.len();
     let three = Batch::collect(BATCH_ID, &mut waiting, 3, usize::MAX).unwrap();

@@ -20,9 +20,10 @@ use super::proposals::Proposals;
 use super::quorum::confirm_leadership;
 use super::shared::Shared;
 use super::types::{Config, RaftDataError, stored_vote, vote};
+use crate::consensus::LogCommand;
 use crate::consensus::encoding::{Batch, BatchId, StampedEntry};
-use crate::consensus::state::MetadataEntry;
 use crate::ids::NodeId;
+use crate::legacy::raft::StoredChange;
 use crate::liveness::{Controller, LEASE_MS};
 use crate::metadata::{ClusterCommand, ClusterReply, FeatureLevel};
 use crate::transport::{BoxFuture, CallHandler, Clock};
@@ -241,7 +242,7 @@ impl RequestHandler {
             .changes()
             .iter()
             .filter_map(|stamped| {
-                let MetadataEntry::Cluster(ClusterCommand::Register {
+                let StoredChange::Cluster(ClusterCommand::Register {
                     node, durable: found, ..
                 }) = stamped.change
                 else {
@@ -252,7 +253,7 @@ impl RequestHandler {
                     .shared
                     .with_metadata(|metadata| metadata.node(node).map(|node| node.incarnation))??;
                 let note = ClusterCommand::NoteDurable { node, incarnation, durable };
-                let change = MetadataEntry::Cluster(note);
+                let change = StoredChange::Cluster(note);
                 (found < durable).then_some(StampedEntry { at: stamped.at, change })
             })
             .collect();
@@ -314,7 +315,7 @@ impl RequestHandler {
             let _ = sender.send(result);
         });
         let now: Timestamp = (self.clock)();
-        self.proposals.decide(command, now, done);
+        self.proposals.decide(LogCommand::Cluster(command), now, done);
         match receiver.await {
             Ok(result) => result.map_err(|error| error.to_string()),
             Err(_) => Err("the node is shutting down".into()),

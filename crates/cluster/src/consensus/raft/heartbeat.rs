@@ -15,8 +15,8 @@ use super::health;
 use super::messages::{self, RaftResponse};
 use super::network::Network;
 use crate::consensus::encoding::{Batch, StampedEntry};
-use crate::consensus::state::MetadataEntry;
 use crate::ids::{Incarnation, NodeId};
+use crate::legacy::raft::StoredChange;
 use crate::liveness::{Controller, HEARTBEAT_MS, LEASE_MS, Lease};
 use crate::metadata::{ClusterCommand, NodeInfo};
 use crate::wire::Frame;
@@ -199,7 +199,7 @@ impl HeartbeatTask {
         }
         let this = Arc::clone(self);
         tokio::spawn(async move {
-            let changes = commands.into_iter().map(MetadataEntry::Cluster);
+            let changes = commands.into_iter().map(StoredChange::Cluster);
             let mut stamped = changes.map(|change| StampedEntry { at: now, change });
             let batch_id = this.handler.shared.unnumbered_batch_id();
             let batch = Batch::collect(batch_id, &mut stamped, usize::MAX, usize::MAX);

@@ -19,8 +19,8 @@ use tracing::{info, warn};
 use super::handler::RequestHandler;
 use super::shared::Shared;
 use crate::consensus::encoding::{Batch, StampedEntry};
-use crate::consensus::state::MetadataEntry;
 use crate::ids::{Incarnation, NodeId};
+use crate::legacy::raft::StoredChange;
 use crate::metadata::{ClusterCommand, FeatureLevel, NodeInfo, NodeState};
 use crate::transport::{CallError, Transport};
 use crate::wire::{Frame, LevelReport};
@@ -84,10 +84,10 @@ impl LocalLevel {
     }
 
     /// Returns the entry that takes a new Raft log to the highest allowed level, unless that is 0.
-    pub(super) fn first_entry(&self) -> Option<MetadataEntry> {
+    pub(super) fn first_entry(&self) -> Option<StoredChange> {
         let level = allowed_by(self.report());
         let raise = ClusterCommand::RaiseFeatureLevel { level, members: Vec::new() };
-        (level > FeatureLevel::V0).then_some(MetadataEntry::Cluster(raise))
+        (level > FeatureLevel::V0).then_some(StoredChange::Cluster(raise))
     }
 
     /// Waits while the level is being raised, if `batch` adds or registers a node. Hold the guard
@@ -255,7 +255,7 @@ impl LevelRaiser {
     async fn append(&self, command: Option<ClusterCommand>) -> Option<()> {
         let at = (self.handler.clock)();
         let mut changes =
-            command.map(|it| StampedEntry { at, change: MetadataEntry::Cluster(it) }).into_iter();
+            command.map(|it| StampedEntry { at, change: StoredChange::Cluster(it) }).into_iter();
         let batch_id = self.handler.shared.unnumbered_batch_id();
         let batch = Batch::collect(batch_id, &mut changes, usize::MAX, usize::MAX).ok()?;
         self.handler.raft.client_write(batch).await.ok().map(drop)

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leveret_engine::view::RaftView;
-use leveret_engine::{BrokerError, Command, Timestamp};
+use leveret_engine::{BrokerError, Timestamp, TopologyCommand};
 use openraft::{BasicNode, LogId, RaftMetrics};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -19,13 +19,13 @@ use super::barrier::ApplyBarrier;
 use super::leader::{LeaderClient, WriteError};
 use super::shared::Shared;
 use crate::consensus::encoding::{Batch, StampedEntry};
-use crate::consensus::state::{ApplyResult, MetadataEntry};
+use crate::consensus::state::{ApplyResult, LogCommand};
 use crate::consensus::{
     ClusterCallback, ClusterCommandError, ProposalCallback, ProposalResult, StateMachine,
     TopologyOutcome,
 };
 use crate::ids::NodeId;
-use crate::metadata::ClusterCommand;
+use crate::legacy::raft::StoredChange;
 
 /// The most commands in one group. Later entries, and so leases, wait while a group is
 /// applied.
@@ -71,7 +71,8 @@ struct Inner {
 }
 
 struct Pending {
-    stamped: StampedEntry,
+    command: LogCommand,
+    at: Timestamp,
     waiter: Waiter,
 }
 
@@ -91,9 +92,8 @@ impl Waiter {
 }
 
 impl Pending {
-    fn new(command: Command, at: Timestamp, done: ProposalCallback) -> Self {
-        let stamped = StampedEntry { at, change: MetadataEntry::Topology(command) };
-        Self { stamped, waiter: Waiter::Topology(done) }
+    fn new(command: TopologyCommand, at: Timestamp, done: ProposalCallback) -> Self {
+        Self { command: LogCommand::Topology(command), at, waiter: Waiter::Topology(done) }
     }
 }
 
@@ -102,11 +102,11 @@ impl Proposals {
     pub(super) fn propose(
         self: &Arc<Self>,
         machine: &Arc<dyn StateMachine>,
-        command: Command,
+        command: TopologyCommand,
         now: Timestamp,
         done: ProposalCallback,
     ) -> Option<ProposalResult> {
-        match machine.offer(&command, now) {
+        match machine.offer_command(&command, now) {
             Some(TopologyOutcome { outcome, next }) if next.is_empty() => Some(outcome),
             Some(applied) => {
                 self.finish(Some(machine), applied, now, done);
@@ -120,9 +120,8 @@ impl Proposals {
     }
 
     /// Queues a cluster command.
-    pub(super) fn decide(&self, command: ClusterCommand, now: Timestamp, done: ClusterCallback) {
-        let stamped = StampedEntry { at: now, change: MetadataEntry::Cluster(command) };
-        self.push(Pending { stamped, waiter: Waiter::Cluster(done) });
+    pub(super) fn decide(&self, command: LogCommand, now: Timestamp, done: ClusterCallback) {
+        self.push(Pending { command, at: now, waiter: Waiter::Cluster(done) });
     }
 
     fn push(&self, pending: Pending) {
@@ -153,8 +152,8 @@ impl Proposals {
         done: ProposalCallback,
     ) {
         let TopologyOutcome { outcome, mut next } = applied;
-        while let (Some(machine), Some(command)) = (machine, next.pop()) {
-            if let Some(applied) = machine.offer(&command, now) {
+        while let (Some(machine), Some(command)) = (machine, next.pop().map(Into::into)) {
+            if let Some(applied) = machine.offer_command(&command, now) {
                 next.extend(applied.next);
                 continue;
             }
@@ -292,11 +291,19 @@ impl Proposals {
         shared: &Arc<Shared>,
         group: Vec<Pending>,
     ) -> Result<(), String> {
-        let split = |Pending { stamped, waiter }| (stamped.at, (stamped, waiter));
-        let (times, pairs): (Vec<_>, Vec<_>) = group.into_iter().map(split).unzip();
-        let (stamps, waiters): (Vec<_>, Vec<_>) = pairs.into_iter().unzip();
-        let mut waiting = times.into_iter().zip(waiters);
-        let mut stamps = stamps.into_iter();
+        // The level never falls, so the form that it allows now is still allowed at the commit.
+        let level = shared.feature_level().unwrap_or_default();
+        let (mut stamps, mut waiting) = (Vec::new(), Vec::new());
+        for Pending { command, at, waiter } in group {
+            match StoredChange::new(command, level) {
+                Ok(change) => {
+                    stamps.push(StampedEntry { at, change });
+                    waiting.push((at, waiter));
+                }
+                Err(error) => waiter.refuse(error),
+            }
+        }
+        let (mut stamps, mut waiting) = (stamps.into_iter(), waiting.into_iter());
         while stamps.len() > 0 {
             let (batch_id, receiver) = shared.next_batch();
             let batch = Batch::collect(batch_id, &mut stamps, GROUP_COMMANDS_MAX, GROUP_BYTES_MAX);
@@ -342,7 +349,7 @@ impl Proposals {
 pub(super) async fn commit_now(
     leader: &LeaderClient,
     shared: &Shared,
-    changes: Vec<MetadataEntry>,
+    changes: Vec<StoredChange>,
     at: Timestamp,
 ) -> Result<Vec<ApplyResult>, WriteError> {
     let mut stamps = changes.into_iter().map(|change| StampedEntry { at, change });

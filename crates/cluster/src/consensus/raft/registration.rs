@@ -154,7 +154,7 @@ impl RaftThread {
         now: Timestamp,
     ) -> Result<ClusterReply, OpenError> {
         let result = loop {
-            let changes = vec![MetadataEntry::Cluster(command.clone())];
+            let changes = vec![StoredChange::Cluster(command.clone())];
             match proposals::commit_now(leader, &self.shared, changes, now).await {
                 // The command reached this node inside a snapshot, which has no results.
                 Err(WriteError::Unknown) => {}

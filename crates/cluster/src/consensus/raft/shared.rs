@@ -19,8 +19,9 @@ use super::types::RaftDataError;
 use super::watermarks::LogWatermarks;
 use crate::consensus::StateMachine;
 use crate::consensus::encoding::{self, Batch, BatchId};
-use crate::consensus::state::{ApplyResult, MetadataEntry, RaftState, StateSnapshot};
+use crate::consensus::state::{ApplyResult, DurableState, RaftState};
 use crate::ids::NodeId;
+use crate::legacy::raft::StoredChange;
 use crate::metadata::{ClusterCommand, FeatureLevel, Metadata};
 
 /// The least log growth between snapshots, in bytes. Replaying that much takes under 100 ms. If the
@@ -282,7 +283,7 @@ impl Shared {
     fn record_fenced(&self, batch: &Batch) {
         use ClusterCommand::Fence;
         for stamped in batch.changes() {
-            if let MetadataEntry::Cluster(Fence { node, lease_over: false, .. }) = stamped.change {
+            if let StoredChange::Cluster(Fence { node, lease_over: false, .. }) = stamped.change {
                 #[expect(
                     clippy::disallowed_methods,
                     reason = "leases expire by the local monotonic clock"
@@ -320,7 +321,9 @@ impl Shared {
         let changes = batch.changes().iter();
         let machine = match &mut *self.target.lock() {
             Target::Replaying(state) => {
-                return Ok(changes.map(|one| state.apply(&one.change, from, one.at)).collect());
+                return Ok(changes
+                    .map(|one| state.apply_command(&one.change.read(), from))
+                    .collect());
             }
             Target::Unattached => return Err(ApplyError::Unattached),
             Target::Machine(machine) => machine.upgrade(),
@@ -330,7 +333,8 @@ impl Shared {
             // The node has shut down, along with all waiters. The changes remain in the log.
             return Ok(Vec::new());
         };
-        let apply = || changes.map(|one| machine.apply(&one.change, from, one.at)).collect();
+        let apply =
+            || changes.map(|one| machine.apply_command(&one.change.read(), from, one.at)).collect();
         // openraft does not notice a panicked task, so waiters would hang. The error stops the
         // node, so state that the panic left inconsistent is never used.
         catch_unwind(AssertUnwindSafe(apply)).map_err(|_| ApplyError::Panicked)
@@ -338,10 +342,10 @@ impl Shared {
 
     pub(super) fn state(&self) -> Result<SnapshotSource, ApplyError> {
         let state = match &*self.target.lock() {
-            Target::Replaying(state) => Some(state.snapshot()),
+            Target::Replaying(state) => Some(state.durable_state()),
             _ => None,
         };
-        let state = state.or_else(|| self.machine().map(|machine| machine.snapshot()));
+        let state = state.or_else(|| self.machine().map(|machine| machine.durable_state()));
         let applied = self.applied.lock().values().copied().collect();
         Ok(SnapshotSource {
             state: state.ok_or(ApplyError::Unattached)?,
@@ -376,7 +380,7 @@ impl Shared {
         }
         if let Some(machine) = machine {
             let now = Timestamp(self.last_at.load(Ordering::Relaxed));
-            machine.try_restore(&state, now).map_err(RaftDataError::Diverged)?;
+            machine.install_state(&state, now).map_err(RaftDataError::Diverged)?;
         }
         *self.applied.lock() =
             applied.into_iter().map(|batch_id| (batch_id.node, batch_id)).collect();
@@ -412,7 +416,7 @@ impl Shared {
 
 /// The contents of a snapshot, before encoding.
 pub(super) struct SnapshotSource {
-    pub(super) state: StateSnapshot,
+    pub(super) state: DurableState,
     pub(super) applied: Vec<BatchId>,
     pub(super) watermarks: encoding::WatermarkList,
 }

@@ -10,7 +10,7 @@ use openraft::{BasicNode, EntryPayload, Membership};
 use super::shared::Shared;
 use super::types::{RaftMembership, read_entry, snapshot_header, snapshot_meta, stored_log_id};
 use super::{FOUNDER, OpenError, storage_error};
-use crate::consensus::StateSnapshot;
+use crate::consensus::DurableState;
 use crate::consensus::encoding::{self, StoredVote};
 use crate::metadata::Metadata;
 
@@ -35,11 +35,11 @@ pub(super) fn convert_to_standalone(
     }
     let Some(end) = last else { return Ok(()) };
     // Drop the peers, their replicas and their batch ids.
-    let StateSnapshot { commands, metadata } = shared.state().map_err(storage_error)?.state;
+    let DurableState { commands, metadata } = shared.state().map_err(storage_error)?.state;
     // The feature level stays: the message store may have formats of that level, which an older
     // release must not open.
     let metadata = Metadata::default().with_feature_level(metadata.feature_level());
-    let state = StateSnapshot { commands, metadata };
+    let state = DurableState { commands, metadata };
     let data = encoding::snapshot(&state, &[], &Vec::new()).map_err(storage_error)?;
     let me =
         Membership::new(vec![[FOUNDER].into()], BTreeMap::from([(FOUNDER, BasicNode::default())]));

@@ -1,5 +1,6 @@
 //! Single-node Raft: durability, results and shutdown.
 
+mod forms;
 mod group;
 mod level;
 mod released;
@@ -21,7 +22,8 @@ use leveret_store::{MemoryMeta, MetaError, MetaKey, MetaSnapshot};
 
 use super::*;
 use crate::consensus::{
-    ApplyResult, ClusterCommandError, ClusterResult, MetadataEntry, StateSnapshot, TopologyOutcome,
+    ApplyResult, ClusterCommandError, ClusterResult, DurableState, MetadataEntry, StateSnapshot,
+    TopologyOutcome,
 };
 use crate::metadata::{Metadata, MetadataError};
 use leveret_engine::Topology;
@@ -115,7 +117,8 @@ impl StateMachine for Node {
         self.state.lock().snapshot()
     }
     fn restore(&self, state: &StateSnapshot, _now: Timestamp) {
-        *self.state.lock() = RaftState::from_snapshot(TopologyConfig::default(), state).unwrap();
+        let state = DurableState::from_legacy(state.clone());
+        *self.state.lock() = RaftState::from_snapshot(TopologyConfig::default(), &state).unwrap();
     }
     fn with_metadata(&self, read: &mut dyn FnMut(&Metadata)) {
         read(&self.state.lock().metadata);

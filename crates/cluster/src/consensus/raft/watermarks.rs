@@ -13,7 +13,7 @@ use openraft::EntryPayload;
 use parking_lot::Mutex;
 
 use super::types::RaftEntry;
-use crate::consensus::MetadataEntry;
+use crate::legacy::raft::StoredChange;
 use crate::metadata::ClusterCommand;
 
 /// The watermarks that this node knows.
@@ -42,7 +42,7 @@ impl LogWatermarks {
         self.advance_own(entry.log_id.index);
         let EntryPayload::Normal(batch) = &entry.payload else { return };
         for stamped in batch.changes() {
-            if let MetadataEntry::Cluster(ClusterCommand::NoteLog { node, last }) = stamped.change {
+            if let StoredChange::Cluster(ClusterCommand::NoteLog { node, last }) = stamped.change {
                 self.record(node.0, last);
             }
         }

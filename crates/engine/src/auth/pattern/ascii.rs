@@ -1,26 +1,28 @@
 //! Gives `\w`, `\d`, `\s` and `\b` the ASCII meaning that they have in RabbitMQ.
 //!
 //! The regex library reads them as Unicode classes, which match more and are several hundred times
-//! larger. They are therefore spelled out before a pattern is compiled or proposed. A leading
-//! comment lists the offsets of the replacements, so that the source can be restored:
+//! larger. They are therefore spelled out before a pattern is compiled. A leading comment lists the
+//! offsets of the replacements:
 //!
 //! ```text
-//! ^\w{1,64}$    is stored as    (?#ascii 1)^[[:word:]]{1,64}$
+//! ^\w{1,64}$    is compiled as    (?#ascii 1)^[[:word:]]{1,64}$
 //! ```
 //!
 //! A few other escapes that the library lacks or reads differently are spelled out in the same way.
-//! The stored form is an ordinary pattern that every release accepts and matches alike.
+//!
+//! *Invariant:* the result never changes. Raft apply compiles it, the comment counts towards the
+//! length limit there, and feature levels 0 and 1 store it.
 
 use std::borrow::Cow;
 
-const COMMENT_START: &str = "(?#ascii";
+pub(crate) const COMMENT_START: &str = "(?#ascii";
 
 /// An escape and its ASCII spelling.
 type Replacement = (&'static str, &'static str);
 
 /// The replacements outside a character class. No spelling is a prefix of another, in this table or
 /// in [`INSIDE_CLASS`].
-const OUTSIDE_CLASS: [Replacement; 13] = [
+pub(crate) const OUTSIDE_CLASS: [Replacement; 13] = [
     (r"\w", "[[:word:]]"),
     (r"\W", "[[:^word:]]"),
     (r"\d", "[[:digit:]]"),
@@ -38,7 +40,7 @@ const OUTSIDE_CLASS: [Replacement; 13] = [
 
 /// The replacements inside a character class. A preceding hyphen is escaped, or it would form a
 /// range with the bracket.
-const INSIDE_CLASS: [Replacement; 14] = [
+pub(crate) const INSIDE_CLASS: [Replacement; 14] = [
     (r"\w", "[:word:]"),
     (r"\W", "[:^word:]"),
     (r"\d", "[:digit:]"),
@@ -55,8 +57,8 @@ const INSIDE_CLASS: [Replacement; 14] = [
     (r"-\S", r"\-[:^space:]"),
 ];
 
-/// Returns the stored form of `source`, which is `source` itself if it has none of the escapes.
-pub(super) fn encode(source: &str) -> Cow<'_, str> {
+/// Returns the translation of `source`, which is `source` itself if it has none of the escapes.
+pub(crate) fn encode(source: &str) -> Cow<'_, str> {
     let (mut offsets, mut body) = (String::new(), String::new());
     let (mut rest, mut in_class) = (source, false);
     while !rest.is_empty() {
@@ -85,9 +87,9 @@ pub(super) fn encode(source: &str) -> Cow<'_, str> {
     }
 }
 
-/// Returns the escape at the start of `rest` if it has braces, such as `\p{L}`. Stored patterns can
-/// have it only inside a class, because their other braces are literal.
-fn braced_escape(rest: &str) -> Option<&str> {
+/// Returns the escape at the start of `rest` if it has braces, such as `\p{L}`. A translation can
+/// have it only inside a class, because its other braces are literal.
+pub(crate) fn braced_escape(rest: &str) -> Option<&str> {
     let [b'\\', b'p' | b'P' | b'x', b'{', name @ ..] = rest.as_bytes() else { return None };
     let len = name.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_').count();
     rest.get(..len + 4).filter(|escape| escape.ends_with('}'))
@@ -115,75 +117,5 @@ fn token_len(rest: &str, in_class: &mut bool) -> usize {
             1
         }
         _ => chars(1),
-    }
-}
-
-/// Returns the source of a stored pattern. A text that [`encode`] cannot have produced is its own
-/// source, so a forged comment does not disguise what a pattern matches.
-pub(super) fn decode(stored: &str) -> Cow<'_, str> {
-    match restore(stored) {
-        Some(source) if encode(&source) == stored => source.into(),
-        _ => stored.into(),
-    }
-}
-
-fn restore(stored: &str) -> Option<String> {
-    let (offsets, body) = stored.strip_prefix(COMMENT_START)?.split_once(')')?;
-    let (mut source, mut copied) = (String::new(), 0);
-    for offset in offsets.split_whitespace() {
-        let offset: usize = offset.parse().ok()?;
-        source.push_str(body.get(copied..offset)?);
-        let rest = body.get(offset..)?;
-        let mut all = OUTSIDE_CLASS.iter().chain(&INSIDE_CLASS);
-        let (escape, len) = match all.find(|(_, spelling)| rest.starts_with(spelling)) {
-            Some((escape, spelling)) => (*escape, spelling.len()),
-            None => braced_escape(rest.strip_prefix('[')?).map(|it| (it, it.len() + 2))?,
-        };
-        source.push_str(escape);
-        copied = offset + len;
-    }
-    source.push_str(body.get(copied..)?);
-    Some(source)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-
-    #[test]
-    fn only_class_escapes_are_spelled_out() {
-        for (source, stored) in [
-            (r"^\w{1,64}$", "(?#ascii 1)^[[:word:]]{1,64}$"),
-            (r"[.-\d]\S", r"(?#ascii 2 14)[.\-[:digit:]][[:^space:]]"),
-            (r"\p{L}+[\p{N}]", r"(?#ascii 0)[\p{L}]+[\p{N}]"),
-            (r"[]\w]", "(?#ascii 2)[][:word:]]"),
-            (r"\\w[\b](?#\d)", r"\\w[\b](?#\d)"),
-        ] {
-            assert_eq!(encode(source), stored);
-            assert_eq!(decode(stored), source);
-        }
-    }
-
-    #[test]
-    fn forged_comment_is_shown() {
-        for stored in [r"(?#ascii 1)\[[:word:]]", "(?#ascii 9)a", "(?#ascii 0)[:word:]"] {
-            assert_eq!(decode(stored), stored);
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn source_survives_encoding(source in r"([\[\]^:ü()-]|\\[wWdsbBhZ<\\]|\\p\{L\}|\[:word:\]|\(\?#){0,12}") {
-            let stored = encode(&source);
-            prop_assert_eq!(decode(&stored), source.as_str());
-        }
-
-        #[test]
-        fn any_text_decodes(offsets in "( [0-9]){0,3}", body in r"(ü|\[\[:word:\]\]|.){0,6}") {
-            let stored = format!("{COMMENT_START}{offsets}){body}");
-            let source = decode(&stored);
-            prop_assert!(source == stored || encode(&source) == stored);
-        }
     }
 }

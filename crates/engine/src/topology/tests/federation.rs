@@ -11,7 +11,7 @@ fn upstream_exchange(max_hops: Option<Value>) -> Command {
     let mut arguments = table(&[(DOWNSTREAM_NAME, "down".into()), (DOWNSTREAM_VHOST, "v".into())]);
     arguments.0.extend(max_hops.map(|hops| (MAX_HOPS.to_owned(), hops)));
     let declare = ExchangeDeclare { arguments, ..exchange("link", TYPE) };
-    Command::DeclareExchange(declare.with_stored_type())
+    Command::DeclareExchange(declare)
 }
 
 fn error_of(topology: &mut Topology, command: &Command) -> String {
@@ -58,14 +58,14 @@ fn upstream_exchange_drops_messages_at_the_hop_limit_or_from_its_downstream() {
 }
 
 #[test]
-fn upstream_exchange_is_stored_as_a_fanout_and_shown_under_its_own_type() {
+fn upstream_exchange_keeps_its_type_and_arguments_in_a_snapshot() {
     let mut original = topology();
     apply_all(&mut original, [upstream_exchange(Some(Value::Long(1)))]);
     let restored = original.deferred_clone()();
     let exchange = restored.exchange("/", "link").unwrap();
-    assert_eq!(&*exchange.declaration().kind, "fanout");
+    assert_eq!(&*exchange.declaration().kind, TYPE);
     assert_eq!(exchange.type_name(), TYPE);
-    let arguments = exchange.declared_arguments();
+    let arguments = exchange.declaration().arguments;
     let names: Vec<_> = arguments.iter().map(|(name, _)| name).collect();
     assert_eq!(names, [DOWNSTREAM_NAME, DOWNSTREAM_VHOST, MAX_HOPS]);
 }

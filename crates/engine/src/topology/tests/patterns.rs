@@ -33,10 +33,10 @@ fn log_entries_of_the_first_release_keep_their_outcome() {
 }
 
 #[test]
-fn stored_form_is_ascii_and_survives_a_snapshot() {
+fn users_pattern_is_ascii_and_survives_a_snapshot() {
     let mut topology = topology();
     topology.queues(&["u", "ü"]);
-    topology.apply_ok(put_policy(r"^\w{1,64}$").with_stored_patterns());
+    topology.apply_command(&put_policy(r"^\w{1,64}$").into()).unwrap();
     for topology in [&topology.deferred_clone()(), &topology] {
         assert!(has_policy(topology, "u") && !has_policy(topology, "ü"));
         let policy = topology.vhost("/").unwrap().policy("p").unwrap();

@@ -11,7 +11,7 @@ use crate::body::{Document, Fields};
 use crate::budget::Workers;
 use crate::error::ApiError;
 use crate::hashing::PasswordHasher;
-use crate::{decode_text, json};
+use crate::{decode_text, json, legacy};
 use axum::body::Bytes;
 use leveret_engine::auth::{HashAlgorithm, User};
 use leveret_engine::command::{
@@ -21,7 +21,7 @@ use leveret_engine::parameter::owner::{self, Owner};
 use leveret_engine::policy::PolicyOwner;
 use leveret_engine::topology::{Topology, Vhost};
 use leveret_engine::view::BoxFuture;
-use leveret_engine::{BrokerError, Outcome, QueueKind, Timestamp};
+use leveret_engine::{BrokerError, Outcome, QueueKind, TopologyCommand};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::future::poll_fn;
@@ -53,14 +53,14 @@ const SECTIONS: [(&str, Reader); 10] = [
 ];
 
 /// Converts one entry of a section into commands.
-type Reader = fn(&DryRun, &Fields) -> Result<Vec<Command>, ApiError>;
+type Reader = fn(&DryRun, &Fields) -> Result<Vec<TopologyCommand>, ApiError>;
 
 /// The commands that one section produces.
 pub(super) struct Section {
     name: &'static str,
     /// `rounds[n]` holds the nth command of every entry. An entry's commands depend on each other,
     /// so the rounds run in sequence.
-    rounds: Vec<Vec<Command>>,
+    rounds: Vec<Vec<TopologyCommand>>,
 }
 
 /// How a dry run reports invalid input.
@@ -125,8 +125,12 @@ pub(super) async fn import_document(
 }
 
 /// Proposes independent commands concurrently, so that they can share disk writes.
-async fn propose_all(app: &App, user: &Arc<str>, commands: Vec<Command>) -> Result<(), ApiError> {
-    let propose = |command: Command| app.propose.propose(command.by(user));
+async fn propose_all(
+    app: &App,
+    user: &Arc<str>,
+    commands: Vec<TopologyCommand>,
+) -> Result<(), ApiError> {
+    let propose = |command: TopologyCommand| app.propose.propose_command(command.by(user));
     let mut commands = commands.into_iter().peekable();
     while commands.peek().is_some() {
         let batch = commands.by_ref().take(IN_FLIGHT_MAX);
@@ -215,10 +219,9 @@ impl DryRun {
         &mut self,
         read: Reader,
         entry: &Fields,
-        rounds: &mut Vec<Vec<Command>>,
+        rounds: &mut Vec<Vec<TopologyCommand>>,
     ) -> Result<Option<String>, ApiError> {
         for (nth, command) in read(self, entry)?.into_iter().enumerate() {
-            let command = command.with_stored_patterns();
             if let Some(reason) = self.apply(&command)? {
                 return Ok(Some(reason));
             }
@@ -231,18 +234,20 @@ impl DryRun {
     }
 
     /// Applies one command to the copy. Returns the reason if it is skipped.
-    fn apply(&mut self, command: &Command) -> Result<Option<String>, ApiError> {
-        if let Command::Bind(BindingSpec { vhost, destination, .. }) = command
+    fn apply(&mut self, command: &TopologyCommand) -> Result<Option<String>, ApiError> {
+        if let Some(Command::Bind(BindingSpec { vhost, destination, .. })) = command.basic()
             && let Destination::Queue(name) = destination
             && let Some(queue) = self.topology.queue(vhost, name)
             && (queue.exclusive_owner.is_some() || queue.is_backing_queue())
         {
             return Ok(Some(format!("{} is exclusive or internal", queue.resource())));
         }
-        match self.topology.apply(command, Timestamp(0)) {
+        match self.topology.apply_command(command) {
             // rabbitmq: as 3.10. 4.3 rejects such bindings, even in its own exports, which contain
             // the bindings of exclusive queues but not the queues.
-            Err(BrokerError::NotFound(missing)) if matches!(command, Command::Bind(_)) => {
+            Err(BrokerError::NotFound(missing))
+                if matches!(command.basic(), Some(Command::Bind(_))) =>
+            {
                 Ok(Some(format!("{missing} does not exist")))
             }
             // LavinMQ's shovels can target an HTTP server. Such a link cannot run here, but the
@@ -254,7 +259,7 @@ impl DryRun {
         }
     }
 
-    fn user(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
+    fn user(&self, entry: &Fields) -> Result<Vec<TopologyCommand>, ApiError> {
         let name = entry.required_text("name")?;
         let password = entry.get("password").and_then(Value::as_str);
         let made = self.hasher.as_ref().zip(password).map(|(with, it)| with.hash_blocking(it));
@@ -275,7 +280,7 @@ impl DryRun {
             let value = limits::value(key, value).map_err(ApiError::bad_request)?;
             commands.push(Command::SetUserLimit { user: name.into(), limit, value });
         }
-        Ok(commands)
+        Ok(commands.into_iter().map(Into::into).collect())
     }
 
     fn vhost_of(&self, entry: &Fields) -> Result<Arc<str>, ApiError> {
@@ -286,7 +291,7 @@ impl DryRun {
         }
     }
 
-    fn vhost(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
+    fn vhost(&self, entry: &Fields) -> Result<Vec<TopologyCommand>, ApiError> {
         let name = entry.required_text("name")?;
         // Newer files have the description inside `metadata`, older ones at the top level.
         let mut all = match entry.get("metadata") {
@@ -305,78 +310,78 @@ impl DryRun {
             let on = entry.flag("tracing")?;
             commands.push(Command::SetTracing { vhost: name.into(), on });
         }
-        Ok(commands)
+        Ok(commands.into_iter().map(Into::into).collect())
     }
 
-    fn permission(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
-        Ok(vec![Command::SetPermission(PermissionSpec {
-            user: entry.required_text("user")?.into(),
-            vhost: self.vhost_of(entry)?,
-            configure: entry.required_text("configure")?.into(),
-            write: entry.required_text("write")?.into(),
-            read: entry.required_text("read")?.into(),
-        })])
+    fn permission(&self, entry: &Fields) -> Result<Vec<TopologyCommand>, ApiError> {
+        Ok(vec![
+            Command::SetPermission(PermissionSpec {
+                user: entry.required_text("user")?.into(),
+                vhost: self.vhost_of(entry)?,
+                configure: entry.required_text("configure")?.into(),
+                write: entry.required_text("write")?.into(),
+                read: entry.required_text("read")?.into(),
+            })
+            .into(),
+        ])
     }
 
-    fn topic_permission(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
-        Ok(vec![Command::SetTopicPermission(TopicPermissionSpec {
-            user: entry.required_text("user")?.into(),
-            vhost: self.vhost_of(entry)?,
-            exchange: entry.required_text("exchange")?.into(),
-            write: entry.required_text("write")?.into(),
-            read: entry.required_text("read")?.into(),
-        })])
+    fn topic_permission(&self, entry: &Fields) -> Result<Vec<TopologyCommand>, ApiError> {
+        Ok(vec![
+            Command::SetTopicPermission(TopicPermissionSpec {
+                user: entry.required_text("user")?.into(),
+                vhost: self.vhost_of(entry)?,
+                exchange: entry.required_text("exchange")?.into(),
+                write: entry.required_text("write")?.into(),
+                read: entry.required_text("read")?.into(),
+            })
+            .into(),
+        ])
     }
 
-    fn parameter(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
+    fn parameter(&self, entry: &Fields) -> Result<Vec<TopologyCommand>, ApiError> {
         entry.require(&["value"])?;
         let vhost = self.vhost_of(entry)?;
         let (component, name) = (entry.required_text("component")?, entry.required_text("name")?);
         let value = json::to_parameter(entry.get("value").unwrap_or(&Value::Null));
         let (parameter, author) =
             (ParameterName { vhost: &vhost, component, name }, &self.link_author);
-        let value = link_owners::for_import(&self.topology, author.as_ref(), parameter, value);
-        let (component, name) = (component.into(), name.into());
-        Ok(Vec::from_iter(value.map(|value| Command::PutParameter {
-            vhost,
-            component,
-            name,
-            value,
-        })))
+        let command = link_owners::for_import(&self.topology, author.as_ref(), parameter, value);
+        Ok(Vec::from_iter(command))
     }
 
-    fn policy(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
+    fn policy(&self, entry: &Fields) -> Result<Vec<TopologyCommand>, ApiError> {
         let vhost = self.vhost_of(entry)?;
         let name = entry.required_text("name")?;
         let spec = policies::spec(PolicyOwner::User, (&vhost, name), entry)
             .map_err(|error| error.with_context(&format!("vhost: \"{vhost}\" key: \"{name}\"")))?;
-        Ok(vec![Command::PutPolicy(spec)])
+        Ok(vec![Command::PutPolicy(spec).into()])
     }
 
-    fn exchange(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
+    fn exchange(&self, entry: &Fields) -> Result<Vec<TopologyCommand>, ApiError> {
         let (vhost, name) = (self.vhost_of(entry)?, entry.required_text("name")?);
         let exists = |v: &Vhost| v.exchange(name).is_some();
         if is_reserved(name) || self.vhost_matches(&vhost, exists) {
             return Ok(Vec::new());
         }
         let declare = crate::api::exchanges::spec(&vhost, name, entry, true, &self.user.name)?;
-        Ok(vec![Command::DeclareExchange(declare)])
+        Ok(vec![Command::DeclareExchange(legacy::imported_exchange(declare)).into()])
     }
 
-    fn queue(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
+    fn queue(&self, entry: &Fields) -> Result<Vec<TopologyCommand>, ApiError> {
         let (vhost, name) = (self.vhost_of(entry)?, entry.required_text("name")?);
         if name.starts_with("amq.") || self.vhost_matches(&vhost, |v| v.queue(name).is_some()) {
             return Ok(Vec::new());
         }
         let declare = crate::api::queues::spec(&vhost, name, entry, true, &self.user.name)?;
-        Ok(vec![Command::DeclareQueue(declare)])
+        Ok(vec![Command::DeclareQueue(declare).into()])
     }
 
     fn vhost_matches(&self, vhost: &str, test: impl FnOnce(&Vhost) -> bool) -> bool {
         self.topology.vhost(vhost).is_some_and(test)
     }
 
-    fn binding(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
+    fn binding(&self, entry: &Fields) -> Result<Vec<TopologyCommand>, ApiError> {
         let source = entry.required_text("source")?;
         let name: Arc<str> = entry.required_text("destination")?.into();
         let vhost = self.vhost_of(entry)?;
@@ -388,18 +393,26 @@ impl DryRun {
         if source.is_empty() {
             return Ok(Vec::new());
         }
-        Ok(vec![Command::Bind(BindingSpec {
-            vhost,
-            source: source.into(),
-            destination,
-            key: entry.text("routing_key")?.unwrap_or_default().as_bytes().into(),
-            arguments: entry.arguments()?,
-        })])
+        Ok(vec![
+            Command::Bind(BindingSpec {
+                vhost,
+                source: source.into(),
+                destination,
+                key: entry.text("routing_key")?.unwrap_or_default().as_bytes().into(),
+                arguments: entry.arguments()?,
+            })
+            .into(),
+        ])
     }
 }
 
-fn is_link(command: &Command) -> bool {
-    matches!(command, Command::PutParameter { component, .. } if owner::is_owned(component))
+fn is_link(command: &TopologyCommand) -> bool {
+    match command {
+        TopologyCommand::Basic(Command::PutParameter { component, .. }) => {
+            owner::is_owned(component)
+        }
+        other => matches!(other, TopologyCommand::PutLink(_)),
+    }
 }
 
 /// Folds the names of an entry's own fields, which would otherwise be ignored. Keys within
@@ -444,14 +457,14 @@ fn import_error(error: BrokerError) -> ApiError {
     }
 }
 
-fn global_parameter(entry: &Fields) -> Result<Vec<Command>, ApiError> {
+fn global_parameter(entry: &Fields) -> Result<Vec<TopologyCommand>, ApiError> {
     let name = entry.required_text("name")?;
     // rabbitmq: another cluster's ID is not imported
     if name == "internal_cluster_id" {
         return Ok(Vec::new());
     }
     let value = json::to_parameter(entry.get("value").unwrap_or(&Value::Null));
-    Ok(vec![Command::PutGlobalParameter { name: name.into(), value }])
+    Ok(vec![Command::PutGlobalParameter { name: name.into(), value }.into()])
 }
 
 /// Returns the hashing algorithm that a file implies. RabbitMQ before 3.6 used MD5 and did not name

@@ -9,7 +9,7 @@ use crate::error::ApiError;
 use crate::links::Phase;
 use crate::list::ListQuery;
 use axum::extract::{Path, State};
-use leveret_engine::parameter::uris::redacted;
+use leveret_engine::parameter::uris::without_secrets;
 use leveret_engine::view::{LinkId, LinkKind, LinkState, LinkView};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -109,7 +109,7 @@ fn short_id(id: &LinkId) -> String {
 fn first_uri(app: &App, id: &LinkId) -> Option<String> {
     app.read(|topology| {
         let upstream = topology.vhost(&id.vhost)?.parameter("federation-upstream", &id.upstream)?;
-        let upstream = redacted(upstream);
+        let upstream = without_secrets(upstream);
         let uris = upstream.get("uri")?;
         let first = uris.as_list().map_or(Some(uris), <[_]>::first)?;
         first.as_str().map(str::to_owned)

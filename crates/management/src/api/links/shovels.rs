@@ -14,7 +14,7 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use leveret_engine::command::Command;
 use leveret_engine::parameter::ParameterValue;
-use leveret_engine::parameter::uris::redacted;
+use leveret_engine::parameter::uris::without_secrets;
 use leveret_engine::view::{LinkId, LinkKind, LinkState, LinkView};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -49,7 +49,7 @@ pub(in crate::api) async fn one(
 ) -> ApiResult {
     caller.require_monitoring()?;
     let found = app.read_vhost(&caller, &vhost, |topology| {
-        topology.vhost(&vhost)?.parameter(COMPONENT, &name).map(redacted)
+        topology.vhost(&vhost)?.parameter(COMPONENT, &name).map(without_secrets)
     })?;
     let value = json::parameter(&found.ok_or_else(ApiError::not_found)?);
     query.reply_one(&json!({"vhost": vhost, "component": COMPONENT, "name": name, "value": value}))

@@ -1,7 +1,6 @@
 //! Explains the links that are defined, but that no node reports.
 
 use crate::api::App;
-use leveret_engine::parameter::owner::Owner;
 use leveret_engine::view::{LinkId, LinkKind, LinkState};
 
 /// The reason of an unreported link that nothing keeps from running.
@@ -21,8 +20,9 @@ pub(super) fn state(app: &App, id: &LinkId, obstacle: Option<&str>) -> LinkState
         _ => ("federation-upstream", &id.upstream),
     };
     let lacks_owner = app.read(|topology| {
-        let value = topology.vhost(&id.vhost).and_then(|vhost| vhost.parameter(component, name));
-        value.is_some_and(|value| Owner::read(value).is_none())
+        topology.vhost(&id.vhost).is_some_and(|vhost| {
+            vhost.parameter(component, name).is_some() && vhost.ownership(component, name).is_none()
+        })
     });
     match (obstacle, lacks_owner.then(|| id.not_started())) {
         (None, None) => LinkState::Starting,

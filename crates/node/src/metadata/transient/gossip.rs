@@ -94,7 +94,7 @@ impl TransientSync {
         let opens_link = matches!(body, Body::State { opens_link: true, .. }) && from == via;
         // A node still at feature level 0 ignores the message, and later requests the full set.
         if self.transients.lock().registry.is_replicated() {
-            self.handle_routing((from, incarnation), body, now);
+            self.handle_routing((from, incarnation), body.into_current(), now);
         }
         if opens_link {
             self.coordinator.inbound_link_up(from, now);

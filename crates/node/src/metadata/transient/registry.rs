@@ -25,7 +25,7 @@ use leveret_cluster::wire::routing::{
 };
 use leveret_engine::{
     Applied, BindingSpec, Change, Command, Destination, Exchange, Outcome, QueueId, QueueMeta,
-    Timestamp, Topology,
+    Timestamp, Topology, TopologyCommand,
 };
 
 use self::key::Key;
@@ -258,10 +258,10 @@ impl Registry {
     pub(super) fn record_committed(
         &mut self,
         topology: &Topology,
-        (command, is_own): (&Command, bool),
+        (command, is_own): (&TopologyCommand, bool),
         applied: &Applied,
     ) {
-        let command = command.inner();
+        let command = command.basic().map(Command::inner);
         for change in &applied.changes {
             match change {
                 Change::ExchangeRemoved(exchange) if ends_bindings(command, exchange) => {
@@ -270,8 +270,7 @@ impl Registry {
                 }
                 // The entries of a converted queue or exchange must not bring it back.
                 Change::ExchangeRemoved(exchange)
-                    if !exchange.durable
-                        && matches!(command, Command::CollectExchange { name, .. } if *name == exchange.name) =>
+                    if !exchange.durable && collects(command, exchange) =>
                 {
                     let key = Key::exchange(&exchange.vhost, &exchange.name);
                     self.retract_current(tags(self.set.at(&key)));
@@ -288,7 +287,7 @@ impl Registry {
             }
         }
         // A durable end may have been replaced by a non-durable one since the command was proposed.
-        if let Command::Bind(spec) | Command::Unbind(spec) = command
+        if let Some(Command::Bind(spec) | Command::Unbind(spec)) = command
             && !topology.has_durable_ends(spec)
         {
             self.set.dirty.insert(Key::binding(spec));
@@ -399,15 +398,20 @@ impl Registry {
     }
 }
 
+/// Returns whether a Raft command is the auto-delete of an exchange.
+fn collects(command: Option<&Command>, exchange: &Exchange) -> bool {
+    matches!(command, Some(Command::CollectExchange { name, .. }) if *name == exchange.name)
+}
+
 /// Returns whether a Raft command that removed an exchange also ends its transient bindings
 /// permanently. An auto-delete does not, so a concurrent binding survives it.
-fn ends_bindings(command: &Command, removed: &Exchange) -> bool {
+fn ends_bindings(command: Option<&Command>, removed: &Exchange) -> bool {
     match command {
-        Command::DeleteExchange { name, .. } => {
+        Some(Command::DeleteExchange { name, .. }) => {
             (removed.durable || removed.kind.delays()) && *name == removed.name
         }
         // A committed exchange has taken the name.
-        Command::DeclareExchange(declare) => declare.name == removed.name,
+        Some(Command::DeclareExchange(declare)) => declare.name == removed.name,
         _ => false,
     }
 }

@@ -10,13 +10,14 @@ impl World {
     /// Installs a Raft snapshot on a running machine, in place of the entries that it has not
     /// applied.
     pub(crate) fn install_snapshot(&mut self, of: usize) {
-        let (state, upto, now) = (self.log.state.snapshot(), self.log.entries.len(), self.time());
+        let (state, upto, now) =
+            (self.log.state.durable_state(), self.log.entries.len(), self.time());
         let process = self.machines[of].process.as_mut();
         let Some(process) = process.filter(|it| it.missed.is_none() && it.n_applied < upto) else {
             return;
         };
         process.n_applied = upto;
-        process.node.try_restore(&state, now).unwrap();
+        process.node.install_state(&state, now).unwrap();
         process.node.entry_applied(upto as u64 - 1, now);
         process.consensus.fail_waiting();
         Rare::RaftSnapshotInstalled.reached();

@@ -40,6 +40,7 @@ use crate::consensus::raft::types::{
 };
 use crate::consensus::{ApplyResult, MetadataEntry, RaftState};
 use crate::ids::{DataDirId, Incarnation, NodeId};
+use crate::legacy::raft::StoredChange;
 use crate::metadata::{ClusterCommand, NodeRole};
 
 const NODES: u64 = 3;
@@ -248,7 +249,7 @@ impl Group {
             if raft.current_leader().await != Some(node) {
                 continue;
             }
-            let changes = commands.iter().cloned().map(MetadataEntry::Topology).collect();
+            let changes = commands.iter().cloned().map(StoredChange::Topology).collect();
             let leader = LeaderClient { raft, network: Network(None), me: node };
             let committed = commit_now(&leader, &self.shared[&node], changes, NOW);
             if let Ok(Ok(results)) = tokio::time::timeout(TIMEOUT, committed).await {
@@ -393,7 +394,7 @@ fn member_state_converts_to_standalone() {
         }
         let leader = group.raft(1).current_leader().await.unwrap();
         let client = LeaderClient { raft: group.raft(leader), network: Network(None), me: leader };
-        let note = MetadataEntry::Cluster(ClusterCommand::NoteLog { node: NodeId(3), last: 5 });
+        let note = StoredChange::Cluster(ClusterCommand::NoteLog { node: NodeId(3), last: 5 });
         commit_now(&client, &group.shared[&leader], vec![note], NOW).await.unwrap();
         let last = group.raft(leader).metrics().borrow().last_log_index;
         for node in 1..=NODES {
@@ -432,7 +433,7 @@ fn store_with_membership(members: Membership<u64, BasicNode>) -> MemoryMeta {
     }
     let end = log_id(StoredLogId { term: 1, node: 1, index: 9 });
     let header = snapshot_header(Some(end), &RaftMembership::new(Some(end), members)).unwrap();
-    let data = encoding::snapshot(&state.snapshot(), &[], &Vec::new()).unwrap();
+    let data = encoding::snapshot(&state.durable_state(), &[], &Vec::new()).unwrap();
     let (mark, stored_vote) =
         (stored_log_id(&end), StoredVote { term: 2, node: 1, committed: false });
     let store = MemoryMeta::default();
@@ -516,7 +517,7 @@ fn node_fenced_early_counts_as_serving_until_its_lease_expires() {
             ClusterCommand::Register { node, store, durable: 0 },
             ClusterCommand::Fence { node, incarnation, lease_over: false },
         ];
-        let changes = commands.into_iter().map(MetadataEntry::Cluster);
+        let changes = commands.into_iter().map(StoredChange::Cluster);
         let mut stamps = changes.map(|change| StampedEntry { at: NOW, change });
         let batch_id = shared.unnumbered_batch_id();
         let batch = Batch::collect(batch_id, &mut stamps, usize::MAX, usize::MAX).unwrap();
@@ -539,7 +540,7 @@ fn watermarks_survive_a_snapshot_and_restart() {
         let leader = group.raft(1).current_leader().await.unwrap();
         let last_index = group.raft(leader).metrics().borrow().last_log_index.unwrap();
         let note = ClusterCommand::NoteLog { node: NodeId(3), last: last_index + 1 };
-        for change in [MetadataEntry::Topology(declare("q")), MetadataEntry::Cluster(note)] {
+        for change in [StoredChange::Topology(declare("q")), StoredChange::Cluster(note)] {
             let raft = group.raft(leader);
             let client = LeaderClient { raft, network: Network(None), me: leader };
             commit_now(&client, &group.shared[&leader], vec![change], NOW).await.unwrap();

@@ -287,7 +287,7 @@ fn an_older_release_that_connected_before_the_rise_cannot_register_after_it() {
     cluster.wait("the level rises", async || (cluster.level(1) == FeatureLevel::V1).then_some(()));
     let register = ClusterCommand::Register { node: NodeId(2), store: DataDirId(2), durable: 0 };
     let mut changes =
-        [StampedEntry { at: NOW, change: MetadataEntry::Cluster(register) }].into_iter();
+        [StampedEntry { at: NOW, change: StoredChange::Cluster(register) }].into_iter();
     let batch = Batch::collect(BatchId::default(), &mut changes, 1, usize::MAX).unwrap();
     let response = cluster.request(&old, &RaftRequest::Propose(batch.bytes().into()));
     let is_clear = |text: &str| text.contains("feature level 1");

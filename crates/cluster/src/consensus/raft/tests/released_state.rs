@@ -18,7 +18,7 @@ const BATCH_ID: BatchId = BatchId { node: 1, start: 300, number: 1 << 40 };
 /// The names of the log's entries, in order.
 const ENTRIES: [&str; 3] = ["entry.join", "entry.raise", "entry.definitions"];
 
-fn log() -> [Vec<MetadataEntry>; 3] {
+fn log() -> [Vec<StoredChange>; 3] {
     let (name, addresses) = ("n".into(), vec!["h:1".into()]);
     let join = [
         ClusterCommand::AddNode { name, addresses, role: NodeRole::Data },
@@ -37,20 +37,26 @@ fn log() -> [Vec<MetadataEntry>; 3] {
     ];
     let definitions = [objects, links(), patterns()].concat();
     [
-        join.map(MetadataEntry::Cluster).into(),
-        vec![MetadataEntry::Cluster(raise)],
-        definitions.into_iter().map(MetadataEntry::Topology).collect(),
+        join.map(StoredChange::Cluster).into(),
+        vec![StoredChange::Cluster(raise)],
+        definitions.into_iter().map(at_level_1).collect(),
     ]
 }
 
-fn encode_entry(index: u64, changes: Vec<MetadataEntry>) -> Vec<u8> {
+/// Converts a command to its current form, and proposes that at level 1.
+fn at_level_1(command: Command) -> StoredChange {
+    let command = LogCommand::Topology(TopologyCommand::from_legacy(command));
+    StoredChange::new(command, FeatureLevel::V1).unwrap()
+}
+
+fn encode_entry(index: u64, changes: Vec<StoredChange>) -> Vec<u8> {
     let mut stamped = changes.into_iter().map(|change| StampedEntry { at: AT, change });
     let batch = Batch::collect(BATCH_ID, &mut stamped, usize::MAX, usize::MAX).unwrap();
     encoding::entry(StoredLogId { term: 7, node: 1, index }, &EntryBody::Changes(batch)).unwrap()
 }
 
 fn encode_snapshot(state: &RaftState) -> Vec<u8> {
-    encoding::snapshot(&state.snapshot(), &[BATCH_ID], &vec![(1, 70)]).unwrap()
+    encoding::snapshot(&state.durable_state(), &[BATCH_ID], &vec![(1, 70)]).unwrap()
 }
 
 /// Applies encoded entries, all of whose changes must take effect.
@@ -59,8 +65,8 @@ fn replay<'a>(entries: impl IntoIterator<Item = &'a [u8]>) -> RaftState {
     for bytes in entries {
         let (_, body) = encoding::read_entry(bytes).unwrap();
         let EntryBody::Changes(batch) = body else { panic!("{body:?}") };
-        for StampedEntry { at, change } in batch.changes() {
-            match state.apply(change, NODE, *at) {
+        for StampedEntry { change, .. } in batch.changes() {
+            match state.apply_command(&change.read(), NODE) {
                 ApplyResult::Topology(it) => assert!(it.outcome.is_ok(), "{change:?}: {it:?}"),
                 ApplyResult::Cluster(reply) => assert!(reply.is_ok(), "{change:?}: {reply:?}"),
             }

@@ -29,17 +29,18 @@ fn recorded_log(level: u8) -> Vec<Batch> {
 }
 
 fn snapshot_bytes(state: &RaftState) -> Vec<u8> {
-    encoding::snapshot(&state.snapshot(), &[], &Vec::new()).unwrap()
+    encoding::snapshot(&state.durable_state(), &[], &Vec::new()).unwrap()
 }
 
 /// Applies a batch. Returns whether it took effect, and its line of the golden file: that flag and
 /// the checksum of a snapshot.
 fn apply(state: &mut RaftState, batch: &Batch) -> (bool, String) {
     let [stamped] = batch.changes() else { panic!("{batch:?}") };
-    let is_applied = match state.apply(&stamped.change, NodeId(batch.batch_id().node), stamped.at) {
-        ApplyResult::Topology(applied) => applied.outcome.is_ok(),
-        ApplyResult::Cluster(reply) => reply.is_ok(),
-    };
+    let is_applied =
+        match state.apply_command(&stamped.change.read(), NodeId(batch.batch_id().node)) {
+            ApplyResult::Topology(applied) => applied.outcome.is_ok(),
+            ApplyResult::Cluster(reply) => reply.is_ok(),
+        };
     let sign = if is_applied { '+' } else { '-' };
     (is_applied, format!("{sign}{:08x}", crc32c::crc32c(&snapshot_bytes(state))))
 }
@@ -58,7 +59,7 @@ fn replay((level, n_cluster_commands): (u8, usize), mut between: impl FnMut(&mut
             found, expected,
             "entry {index} of level {level} has another effect: {change:?}"
         );
-        if let (true, MetadataEntry::Cluster(command)) = (is_applied, change) {
+        if let (true, StoredChange::Cluster(command)) = (is_applied, change) {
             applied.insert(discriminant(command));
         }
         between(&mut state);

@@ -12,8 +12,8 @@ const LOG_ID: StoredLogId = StoredLogId { term: 1, node: 1, index: 9 };
 fn snapshot_with_a_refused_command() -> Vec<u8> {
     let mut commands = first();
     commands.push(Command::DeclareQueue(QueueDeclare { vhost: "gone".into(), ..queue("q") }));
-    encoding::snapshot(&StateSnapshot { commands, ..StateSnapshot::default() }, &[], &Vec::new())
-        .unwrap()
+    let state = StateSnapshot { commands, ..StateSnapshot::default() };
+    encoding::snapshot(&DurableState::from_legacy(state), &[], &Vec::new()).unwrap()
 }
 
 fn start_error(store: &Arc<TestStore>) -> String {
@@ -52,8 +52,8 @@ async fn a_refused_snapshot_from_the_leader_is_not_stored_and_stops_the_node() {
 #[test]
 fn a_snapshot_of_a_higher_feature_level_stops_the_start() {
     let metadata = Metadata::default().with_feature_level(FeatureLevel(200));
-    let data = encoding::snapshot(&StateSnapshot { commands: first(), metadata }, &[], &Vec::new())
-        .unwrap();
+    let state = DurableState::from_legacy(StateSnapshot { commands: first(), metadata });
+    let data = encoding::snapshot(&state, &[], &Vec::new()).unwrap();
     let error = start_error(&store_with_snapshot(data));
     assert!(error.contains("the cluster is at feature level 200"), "{error}");
 }
@@ -61,7 +61,7 @@ fn a_snapshot_of_a_higher_feature_level_stops_the_start() {
 #[test]
 fn a_log_that_raises_the_level_too_far_stops_the_start() {
     let raise = ClusterCommand::RaiseFeatureLevel { level: FeatureLevel(200), members: Vec::new() };
-    let mut changes = [StampedEntry { at: NOW, change: MetadataEntry::Cluster(raise) }].into_iter();
+    let mut changes = [StampedEntry { at: NOW, change: StoredChange::Cluster(raise) }].into_iter();
     let batch = Batch::collect(BatchId::default(), &mut changes, 1, usize::MAX).unwrap();
     let entry =
         encoding::entry(StoredLogId { index: 0, ..LOG_ID }, &EntryBody::Changes(batch)).unwrap();

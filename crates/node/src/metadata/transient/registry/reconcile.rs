@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use leveret_cluster::wire::routing::{Entry, Item};
-use leveret_engine::{BindingSpec, Change, Command, Destination, QueueId, Timestamp, Topology};
+use leveret_engine::{BindingSpec, Change, Command, Destination, QueueId, Topology};
 
 use super::key::Key;
 use super::{Registry, queue_id, tags};
@@ -16,7 +16,7 @@ use crate::state::is_created_by;
 impl Registry {
     /// Installs and removes queues, exchanges and bindings until no key is dirty. Returns the
     /// changes to the routing table.
-    pub(crate) fn reconcile(&mut self, topology: &mut Topology, now: Timestamp) -> Vec<Change> {
+    pub(crate) fn reconcile(&mut self, topology: &mut Topology) -> Vec<Change> {
         let mut changes = Vec::new();
         while let Some(key) = self.set.dirty.pop_first() {
             let obsolete =
@@ -35,7 +35,8 @@ impl Registry {
             };
             // A step can be refused, for example if its vhost does not exist yet. The key becomes
             // dirty again when that changes.
-            if let Some(Ok(applied)) = step.map(|command| topology.apply_from_peer(&command, now)) {
+            if let Some(Ok(applied)) = step.map(|command| topology.execute_command(&command.into()))
+            {
                 self.note_effects(&applied.changes);
                 changes.extend(applied.changes);
             }

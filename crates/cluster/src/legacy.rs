@@ -1,0 +1,5 @@
+//! The formats of earlier feature levels. Data is converted as it is read, and written in an older
+//! form only while the feature level requires it.
+
+pub(crate) mod raft;
+mod transient;

@@ -1,0 +1,125 @@
+//! [`TopologyCommand`]: the open set of commands. New commands are added here, because
+//! [`Command`] is a released enum that cannot grow.
+
+use super::Command;
+use crate::auth::{Dialect, Dialects};
+use crate::parameter::ParameterValue;
+use crate::parameter::owner::Ownership;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// One change to the topology, as the Raft log and snapshots store it from feature level 2 on.
+/// Variants are serialized by position, so new ones must be added at the end.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum TopologyCommand {
+    /// A command whose patterns, parameter values and exchange types are as the user wrote them.
+    /// Its patterns are [`Dialect::Ascii`], and a link that it defines has no owner.
+    Basic(Command),
+    /// Wraps a command that has no [basic](Self::basic) part with the user who issued it.
+    By {
+        /// The acting user.
+        user: Arc<str>,
+        /// The wrapped command.
+        command: Box<Self>,
+    },
+    /// Sets a permission or a policy with a pattern in another dialect.
+    WithDialects {
+        /// The command.
+        command: Command,
+        /// The dialect of each of its patterns.
+        dialects: Dialects,
+    },
+    /// Sets a shovel, an upstream or an upstream set together with its owner.
+    PutLink(LinkSpec),
+}
+
+/// The definition of a shovel, an upstream or an upstream set that has an owner.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LinkSpec {
+    /// The vhost.
+    pub vhost: Arc<str>,
+    /// The parameter's component.
+    pub component: Arc<str>,
+    /// The parameter's name.
+    pub name: Arc<str>,
+    /// The user's JSON.
+    pub value: ParameterValue,
+    /// The owner.
+    pub ownership: Ownership,
+}
+
+impl From<Command> for TopologyCommand {
+    fn from(command: Command) -> Self {
+        Self::Basic(command)
+    }
+}
+
+impl TopologyCommand {
+    /// Returns the command that sets a parameter. A link without `ownership` is stored stopped.
+    #[must_use]
+    pub fn put_parameter(
+        vhost: Arc<str>,
+        component: Arc<str>,
+        name: Arc<str>,
+        value: ParameterValue,
+        ownership: Option<Ownership>,
+    ) -> Self {
+        match ownership {
+            Some(ownership) => Self::PutLink(LinkSpec { vhost, component, name, value, ownership }),
+            None => Command::PutParameter { vhost, component, name, value }.into(),
+        }
+    }
+
+    /// Returns the shortest form of a command with these dialects, so that equal commands compare
+    /// as equal.
+    pub(crate) fn with_dialects(command: Command, dialects: Dialects) -> Self {
+        if dialects == Dialect::ALL_ASCII {
+            Self::Basic(command)
+        } else {
+            Self::WithDialects { command, dialects }
+        }
+    }
+
+    /// Attributes the command to `user`.
+    #[must_use]
+    pub fn by(self, user: &Arc<str>) -> Self {
+        match self {
+            Self::Basic(command) => Self::Basic(command.by(user)),
+            Self::WithDialects { command, dialects } => {
+                Self::WithDialects { command: command.by(user), dialects }
+            }
+            other => Self::By { user: Arc::clone(user), command: Box::new(other) },
+        }
+    }
+
+    /// Returns the user who issued the command, if any.
+    #[must_use]
+    pub fn actor(&self) -> Option<&Arc<str>> {
+        match self {
+            Self::By { user, .. } => Some(user),
+            other => other.basic()?.actor(),
+        }
+    }
+
+    /// Returns the [`Command`] that this one consists of, with its wrappers. Only such commands can
+    /// be transient.
+    #[must_use]
+    pub fn basic(&self) -> Option<&Command> {
+        match self {
+            Self::Basic(command) | Self::WithDialects { command, .. } => Some(command),
+            Self::By { command, .. } => command.basic(),
+            Self::PutLink(_) => None,
+        }
+    }
+}
+
+impl LinkSpec {
+    /// Returns the command that sets the same parameter without an owner.
+    #[must_use]
+    pub fn unowned(&self) -> Command {
+        let Self { vhost, component, name, value, .. } = self.clone();
+        Command::PutParameter { vhost, component, name, value }
+    }
+}
