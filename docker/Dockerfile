@@ -5,6 +5,7 @@
 # The build needs BuildKit, the default builder since Docker 23.
 # BUILD_IMAGE compiles the binary. BASE_IMAGE runs it and is Debian or Ubuntu.
 # BINARY names an image with a prebuilt binary at /leveret, which skips compilation.
+# LEVERET_COMMIT is the commit that `leveret --version` shows; the build context has no repository.
 ARG BUILD_IMAGE=rust:1.95-bookworm
 ARG BASE_IMAGE=debian:bookworm-slim
 ARG BINARY=build
@@ -19,6 +20,7 @@ COPY . .
 # The cache keeps RocksDB and the other dependencies from one build to the next. cargo compares file times, which
 # differ between checkouts, so `touch` makes it recompile the workspace's own crates.
 ARG TARGETARCH
+ARG LEVERET_COMMIT
 RUN --mount=type=cache,id=leveret-registry,target=/usr/local/cargo/registry,sharing=locked \
     --mount=type=cache,id=leveret-target-${TARGETARCH},target=/source/target,sharing=locked \
     find crates -name '*.rs' -exec touch {} + \

@@ -48,6 +48,7 @@ mod shutdown;
 mod streams;
 mod tls;
 mod traces;
+mod version;
 mod waiting;
 mod wakeups;
 mod workbench;

@@ -63,7 +63,8 @@ enum Verb {
     /// Show the nodes of the cluster and its feature level.
     ///
     /// The `votes` column is `leads` for the Raft leader and `yes` for other voters. `leads` counts
-    /// the queues that a node leads, and `copies` counts its queue replicas.
+    /// the queues that a node leads, and `copies` counts its queue replicas. `version` is
+    /// `unknown` for a node that does not answer, or that runs 0.2.0 or older.
     Status {
         /// Print the status as JSON.
         #[arg(long)]
@@ -201,6 +202,7 @@ fn format_status(status: &Value) -> String {
             "to enable clustering, start it with `cluster.listen` and `cluster.secret`"
         };
         let mut lines = vec![format!("this broker belongs to no cluster; {next}")];
+        lines.extend(build(status).map(|build| format!("this node runs leveret {build}")));
         lines.extend(feature_level(status));
         return lines.join("\n");
     }
@@ -209,9 +211,11 @@ fn format_status(status: &Value) -> String {
     if status["leader"].is_null() {
         lines.push("no Raft leader: a majority of the voters is not connected".into());
     }
+    lines.extend(build(status).map(|build| format!("this node runs leveret {build}")));
     lines.extend(feature_level(status));
     lines.push(String::new());
-    let headers = ["node", "name", "address", "role", "state", "votes", "leads", "copies"];
+    let headers =
+        ["node", "name", "address", "role", "state", "votes", "leads", "copies", "version"];
     let mut rows = vec![headers.map(str::to_owned)];
     for node in status["nodes"].as_array().into_iter().flatten() {
         let votes = match (node["votes"] == true, node["leads_agreement"] == true) {
@@ -226,10 +230,17 @@ fn format_status(status: &Value) -> String {
         let cells =
             ["node", "name", "address", "role", "leads", "copies"].map(|key| text(&node[key]));
         let [number, name, address, role, leads, copies] = cells;
-        rows.push([number, name, address, role, state.into(), votes.into(), leads, copies]);
+        let (state, votes) = (state.into(), votes.into());
+        let version = build(node).unwrap_or_else(|| "unknown".into());
+        rows.push([number, name, address, role, state, votes, leads, copies, version]);
     }
     lines.extend(layout::columns(rows, 6));
     lines.join("\n")
+}
+
+/// Formats the version and commit of the broker or of a member, if the status has them.
+fn build(of: &Value) -> Option<String> {
+    Some(format!("{} ({})", of["version"].as_str()?, of["commit"].as_str()?))
 }
 
 /// Formats the feature level and the nodes that block its increase. Returns no lines for a broker
@@ -285,6 +296,15 @@ mod tests {
         }));
         assert!(text.contains("feature level 0 (this node supports level 1)"), "{text}");
         assert!(text.contains("held back by rabbit@2, which runs an older release"), "{text}");
+    }
+
+    #[test]
+    fn status_shows_the_build_of_each_member_that_reported_one() {
+        let nodes =
+            [json!({"name": "new", "version": "0.3.0", "commit": "abc"}), json!({"name": "old"})];
+        let text = format_status(&json!({"cluster": "0a", "leader": 1, "nodes": nodes}));
+        let line = |name| text.lines().find(|line| line.contains(name)).unwrap();
+        assert!(line("new").ends_with("0.3.0 (abc)") && line("old").ends_with("unknown"), "{text}");
     }
 
     #[test]

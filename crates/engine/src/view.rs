@@ -135,6 +135,11 @@ pub trait NodeView: Send + Sync {
     }
     /// Returns the advertised RabbitMQ version, which tools use to detect features.
     fn product_version(&self) -> &str;
+    /// Returns the git commit of the running build, if it is known.
+    #[doc(hidden)]
+    fn commit(&self) -> Option<&str> {
+        None
+    }
     /// Returns the uptime, in milliseconds.
     fn uptime_ms(&self) -> u64;
     /// Returns the node's listeners.

@@ -24,7 +24,7 @@ use std::path::PathBuf;
 
 /// A RabbitMQ-compatible message broker for AMQP 0-9-1.
 #[derive(Debug, Parser)]
-#[command(name = "leveret", version, max_term_width = 100)]
+#[command(name = "leveret", version = crate::version::text(), max_term_width = 100)]
 #[command(arg_required_else_help = true, subcommand_required = true)]
 #[command(
     after_help = "Start a broker with `leveret serve`, then connect with any AMQP 0-9-1 client."

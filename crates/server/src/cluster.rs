@@ -6,6 +6,7 @@
 
 mod admission;
 pub(crate) mod app;
+mod builds;
 mod discovery;
 pub(crate) mod growth;
 mod joining;

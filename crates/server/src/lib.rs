@@ -39,9 +39,12 @@ mod oauth2;
 mod renamed;
 pub mod startup;
 pub mod storage;
+mod version;
 
 pub use cli::program::run;
 #[doc(hidden)]
 pub use oauth2::fuzzing::fuzz_token;
 #[doc(hidden)]
 pub use renamed::modules::*;
+#[doc(hidden)]
+pub use version::set_commit;

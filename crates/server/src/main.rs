@@ -13,6 +13,11 @@ fn main() -> std::process::ExitCode {
             tracing::warn!(%error, "cannot return unused memory to the system");
         }
     });
+    // A build from a source archive or in a container has no repository to ask.
+    let given = option_env!("LEVERET_COMMIT").filter(|commit| !commit.is_empty());
+    if let Some(commit) = given.or(leveret_git_commit::head!()) {
+        leveret_server::set_commit(commit);
+    }
     leveret_server::run()
 }
 

@@ -108,7 +108,7 @@ pub(crate) fn make(checkout: &Checkout, scratch: &Path, binary: &Path) -> anyhow
     let libraries = libraries(scratch, &tree.root.join("usr/bin/leveret"))?;
     tree.write("DEBIAN/control", control(&tree, &libraries)?.as_bytes())?;
     let architecture = architecture()?;
-    let package = scratch.join(format!("leveret_{}_{architecture}.deb", env!("CARGO_PKG_VERSION")));
+    let package = scratch.join(format!("leveret_{}_{architecture}.deb", debian_version()));
     let mut build = process::command("dpkg-deb");
     build.args(["--build", "--root-owner-group"]).arg(&tree.root).arg(&package);
     process::show(&mut build)?;
@@ -187,10 +187,16 @@ fn control(tree: &Tree, libraries: &str) -> anyhow::Result<String> {
          Description: RabbitMQ-compatible AMQP 0-9-1 message broker\n \
          RabbitMQ's clients, tools, policies and definitions work with it unchanged. It stores\n \
          messages on disk, replicates queues across a cluster, and is a single binary.\n",
-        env!("CARGO_PKG_VERSION"),
+        debian_version(),
         architecture()?,
         tree.kilobytes()?,
     ))
+}
+
+/// Returns the version in Debian's spelling, in which `0.3.0~dev` sorts before `0.3.0`. A hyphen
+/// would start the package revision, and sort after it.
+fn debian_version() -> String {
+    env!("CARGO_PKG_VERSION").replace('-', "~")
 }
 
 fn architecture() -> anyhow::Result<String> {

@@ -29,7 +29,7 @@ pub trait Cluster: Send + Sync {
         Vec::new()
     }
 
-    /// Returns the cluster feature level that this node has applied, or 0 on a standalone node.
+    /// Returns the feature level that this node has applied, in a cluster or standalone.
     fn feature_level(&self) -> u8 {
         0
     }

@@ -205,6 +205,7 @@ pub(super) fn identity(state: &State, endpoint: &str, scrape: &mut Scrape) {
         ("erlang_version", "26.2.5"),
         ("product_name", "leveret"),
         ("product_version", env!("CARGO_PKG_VERSION")),
+        ("product_commit", node.commit().unwrap_or("unknown")),
     ]);
     let help = "RabbitMQ & Erlang/OTP version info";
     scrape.series(Kind::Untyped, "rabbitmq_build_info", help, [(build, 1)]);

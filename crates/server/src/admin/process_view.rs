@@ -158,6 +158,10 @@ impl NodeView for ProcessView {
         Some(self.meta.stats())
     }
 
+    fn commit(&self) -> Option<&str> {
+        crate::version::commit()
+    }
+
     fn product_version(&self) -> &str {
         &self.info.product_version
     }

@@ -17,6 +17,7 @@ use crate::startup::Server;
 use crate::startup::service_manager::{self, Phase};
 use crate::startup::signals::{INTERRUPTED, SignalAction, Signals};
 use crate::storage::private;
+use crate::version::Build;
 use anyhow::Context as _;
 use clap::Parser as _;
 use leveret_client::escape;
@@ -101,6 +102,8 @@ fn serve(options: &Serve) -> anyhow::Result<ExitCode> {
     private::restrict_umask();
     let loaded = options.load(environment())?;
     let log = logging::start(&loaded.config.log)?;
+    let Build { version, commit } = Build::own();
+    info!(%version, %commit, "starting leveret");
     log_warnings(&loaded.warnings);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.enable_all().thread_name("leveret");

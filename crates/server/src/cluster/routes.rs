@@ -1,10 +1,12 @@
 //! The control socket routes behind `leveret cluster`.
 
+use super::builds;
 use super::joining::check_level;
 use super::membership::{self, MemberRecord, MembershipFileError};
 use super::start::ClusterSettings;
 use super::view::{count_unlisted_queues, describe_refusal, name_of};
 use crate::clock::Clock;
+use crate::version::Build;
 use axum::Router;
 use axum::extract::{Json, State};
 use axum::http::StatusCode;
@@ -66,6 +68,7 @@ pub(crate) fn router(control: ClusterControl) -> Router {
         .route(FORGET, post(forget))
         .route(TRANSFER, post(transfer))
         .merge(super::admission::routes())
+        .merge(builds::routes())
         .with_state(control)
 }
 
@@ -104,7 +107,10 @@ fn reject<T>(reason: impl Into<String>) -> Result<T, Rejection> {
 }
 
 async fn status(State(control): State<ClusterControl>) -> Json<Value> {
-    Json(control.status().await)
+    let (mut status, Build { version, commit }) = (control.status().await, Build::own());
+    status["version"] = version.into();
+    status["commit"] = commit.into();
+    Json(status)
 }
 
 async fn init(State(control): State<ClusterControl>) -> Result<Json<Value>, Rejection> {
@@ -316,7 +322,9 @@ impl ClusterControl {
         let Some(record) = &self.record else {
             return self.standalone_status();
         };
-        let blockers = self.consensus.feature_level_blockers().await;
+        let me = record.node();
+        let (blockers, builds) =
+            tokio::join!(self.consensus.feature_level_blockers(), builds::of_members(self, me));
         let blocker = |(id, blocker): &(NodeId, LevelBlocker)| {
             let name = name_of(&self.node, *id);
             json!({"node": id.0, "name": name, "reason": blocker.to_string()})
@@ -324,7 +332,6 @@ impl ClusterControl {
         let status = self.consensus.status();
         let connected =
             self.transport.as_ref().map(|transport| transport.connected()).unwrap_or_default();
-        let me = record.node();
         let unlisted = count_unlisted_queues(&self.node);
         let nodes: Vec<_> = self.node.with_metadata(|metadata| {
             let of = |(id, node): (NodeId, &leveret_cluster::metadata::NodeInfo)| {
@@ -342,6 +349,8 @@ impl ClusterControl {
                     "connected": id == me || connected.contains(&id),
                     "leads": node.n_leaders + n_unlisted,
                     "replicas": node.n_replicas + n_unlisted,
+                    "version": builds.get(&id).map(|build| &build.version),
+                    "commit": builds.get(&id).map(|build| &build.commit),
                     // The former names of `voter`, `raft_leader` and `replicas`.
                     "votes": is_voter,
                     "leads_agreement": is_leader,

@@ -18,6 +18,7 @@ const CODEC: &str = "leveret-codec";
 const CTL: &str = "leveret-ctl";
 const ENGINE: &str = "leveret-engine";
 const FRONTEND: &str = "leveret-frontend";
+const GIT_COMMIT: &str = "leveret-git-commit";
 const LINKS: &str = "leveret-links";
 const MANAGEMENT: &str = "leveret-management";
 const NODE: &str = "leveret-node";
@@ -26,7 +27,7 @@ const PROTOCOL: &str = "leveret-protocol";
 const SERVER: &str = "leveret-server";
 const STORE: &str = "leveret-store";
 
-const LAYERS: [Layer; 17] = [
+const LAYERS: [Layer; 18] = [
     Layer { package: CODEC, may_use: &[], reason: "the codec is independent of broker state" },
     Layer { package: STORE, may_use: &[], reason: "the store sees slots and bytes, not AMQP" },
     Layer {
@@ -75,11 +76,12 @@ const LAYERS: [Layer; 17] = [
         may_use: &[ENGINE],
         reason: "the HTTP API reads and commands through the engine's traits",
     },
+    Layer { package: GIT_COMMIT, may_use: &[], reason: "the macro runs inside the compiler" },
     Layer {
         package: SERVER,
         may_use: &[
             CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, CLIENT, LINKS,
-            PERF, CTL,
+            PERF, CTL, GIT_COMMIT,
         ],
         reason: "the binary may see all, but not the tests or the development commands",
     },
