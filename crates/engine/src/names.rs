@@ -7,6 +7,8 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use std::borrow::Cow;
 use std::sync::Arc;
 
+pub use crate::renamed::names::*;
+
 /// The pseudo-queue of direct reply-to, and the prefix of reply addresses.
 pub const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 
@@ -40,8 +42,7 @@ pub fn consumer_tag(random: [u8; 16]) -> String {
 }
 
 /// Returns whether the text after [`REPLY_TO`] and a dot has the form of a generated reply address:
-/// its last part is 16 bytes in padded base64, or in the unpadded URL-safe form of release
-/// 0.1.0.
+/// its last part is 16 bytes in base64, either padded or URL-safe. The node parses the address.
 #[must_use]
 pub fn is_reply_token(token: &str) -> bool {
     secret_of(token).is_some()
@@ -62,18 +63,14 @@ pub fn reply_secret(mut random: [u8; 16], vhost: &str) -> [u8; 16] {
     random
 }
 
-/// Returns whether the secret of a reply address is a [`reply_secret`] of `vhost`.
-#[must_use]
-pub fn is_reply_token_of(token: &str, vhost: &str) -> bool {
-    secret_of(token).is_some_and(|secret| secret == reply_secret(secret, vhost))
-}
-
-fn secret_of(token: &str) -> Option<[u8; 16]> {
+/// Returns the 16 bytes in the last part of a token, in either base64 alphabet.
+pub(crate) fn secret_of(token: &str) -> Option<[u8; 16]> {
     let text = token.rsplit('.').next().unwrap_or_default();
-    let alphabet = if text.ends_with('=') { &STANDARD } else { &URL_SAFE_NO_PAD };
-    let mut secret = [0; 18];
-    let len = alphabet.decode_slice(text, &mut secret).ok()?;
-    secret[..len].try_into().ok()
+    [&STANDARD, &URL_SAFE_NO_PAD].into_iter().find_map(|alphabet| {
+        let mut secret = [0; 18];
+        let len = alphabet.decode_slice(text, &mut secret).ok()?;
+        secret[..len].try_into().ok()
+    })
 }
 
 fn generated(prefix: &str, random: [u8; 16]) -> String {

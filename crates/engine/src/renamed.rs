@@ -64,6 +64,16 @@ pub(crate) mod root {
     pub type Deaths = crate::dead_letter::DeathCount;
 }
 
+pub(crate) mod names {
+    use crate::names::{reply_secret, secret_of};
+
+    /// Returns whether the secret of a reply address is a [`reply_secret`] of `vhost`.
+    #[must_use]
+    pub fn is_reply_token_of(token: &str, vhost: &str) -> bool {
+        secret_of(token).is_some_and(|secret| secret == reply_secret(secret, vhost))
+    }
+}
+
 pub(crate) mod queue {
     pub use crate::queue::delivery::{consumers, credit};
     pub use crate::queue::features::{deduplication as seen, stream};

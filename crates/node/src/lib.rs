@@ -41,6 +41,7 @@
 //! | `auth` | `Authenticator` | logins and connection limits |
 //! | `stats` | `Stats` | counters and trace spans |
 //! | `state` | `NodeState`, `Peers`, `Journal` | shared tables and their data |
+//! | `legacy` | | the forms of older feature levels |
 //!
 //! Work for a higher module goes on the work list of the current `Turn`. Three traits call upwards
 //! where the order of effects matters: `DrainTurn`, `EventSink` and `ProducerConfirms`.
@@ -69,6 +70,7 @@ mod dispatch;
 mod events;
 mod executor;
 mod health;
+mod legacy;
 mod metadata;
 mod node;
 mod proposals;

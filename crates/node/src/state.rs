@@ -70,7 +70,7 @@ pub(crate) use self::queues::{
 pub(crate) use self::ranges::{range_of, ranges_of, row};
 pub(crate) use self::removal::Removal;
 pub(crate) use self::replica::{ReplicaDriver, SnapshotStage, decode_entry_ops};
-pub(crate) use self::replies::Replies;
+pub(crate) use self::replies::{Replies, ReplyTarget};
 pub(crate) use self::timers::{Armed, Timer};
 pub(crate) use self::turn::{
     DEDUP_CHANNEL, DrainTurn, LocalMail, ProxyWork, Turn, is_deduplicated, post,

@@ -467,29 +467,21 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn reply(&mut self, token: &str, record: &NewRecord<'_>) -> bool {
-        if self.services.state.replies().is_of_other_vhost(token, self.handle.opened_vhost()) {
-            return false;
-        }
-        let block = block_of(record, &self.sections);
-        match self.services.state.replies().find(token) {
-            Some(channel) => self.services.origin.replies().reply_to(channel, block),
-            None => self.services.origin.replies().reply_remote(token, &block, self.handle),
-        }
+        let replies = self.services.origin.replies();
+        let Some(target) = replies.target(token, self.handle) else { return false };
+        replies.send(target, token, block_of(record, &self.sections), self.handle)
     }
 
     fn reply_alive(&self, token: &str) -> bool {
-        let replies = self.services.state.replies();
-        !replies.is_of_other_vhost(token, self.handle.opened_vhost())
-            && (replies.find(token).is_some()
-                || self.services.origin.replies().remote_reply_node(token).is_some())
+        self.services.origin.replies().target(token, self.handle).is_some()
     }
 
     fn open_reply(&mut self, channel: ChannelKey) -> Arc<str> {
         let random = self.services.state.random_bytes();
         let secret = leveret_engine::names::reply_secret(random, self.handle.opened_vhost());
         let peers = &self.services.peers;
-        let member = peers.membership().map(|me| (me.node, peers.feature_level()));
-        self.services.state.replies().open(channel, secret, member)
+        let node = peers.membership().map(|me| me.node).unwrap_or_default();
+        self.services.state.replies().open(channel, secret, node, peers.feature_level())
     }
 
     fn close_reply(&mut self, channel: ChannelKey) {

@@ -4,15 +4,17 @@
 use std::sync::Arc;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::STANDARD;
 use foldhash::HashMap;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::{ChannelKey, names};
 use parking_lot::RwLock;
 
-/// Separates the node id from the secret in an address. Base64 never contains it.
-const NODE_END: char = '.';
+use crate::legacy::reply_address as legacy;
+
+/// The version of the addresses that feature level 2 issues.
+const VERSION: u8 = 2;
 
 #[derive(Default)]
 pub(crate) struct Replies {
@@ -20,55 +22,104 @@ pub(crate) struct Replies {
 }
 
 #[derive(Default)]
-pub(crate) struct Inner {
-    by_token: HashMap<Arc<str>, ChannelKey>,
-    by_channel: HashMap<ChannelKey, Arc<str>>,
+struct Inner {
+    by_address: HashMap<ReplyAddress, ChannelKey>,
+    by_channel: HashMap<ChannelKey, ReplyAddress>,
+}
+
+/// The destination of a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReplyTarget {
+    Channel(ChannelKey),
+    /// The address is not open here. Only the node that it names knows whether it exists.
+    Node(NodeId),
 }
 
 impl Replies {
-    /// Creates the address of `channel`: the node id, which is 0 on a standalone broker, and
-    /// `secret`. Nodes of release 0.1.0 accept only an unpadded secret.
-    // rabbitmq: a reply address has two parts and ends in padded base64
+    /// Creates the address of `channel` in the form that `level` allows, and returns its token.
+    /// `node` is 0 on a standalone broker, and `secret` is a [`names::reply_secret`].
     pub(crate) fn open(
         &self,
         channel: ChannelKey,
         secret: [u8; 16],
-        member: Option<(NodeId, FeatureLevel)>,
+        node: NodeId,
+        level: FeatureLevel,
     ) -> Arc<str> {
-        let has_old_peers = member.is_some_and(|(_, level)| level < FeatureLevel::V1);
-        let secret = if has_old_peers { &URL_SAFE_NO_PAD } else { &STANDARD }.encode(secret);
-        let node = member.map_or(NodeId(0), |(node, _)| node);
-        let token: Arc<str> = format!("{node}{NODE_END}{secret}").into();
+        let version = legacy::version_at(level, node).unwrap_or(VERSION);
+        let address = ReplyAddress { version, node, secret };
         let mut inner = self.inner.write();
-        inner.by_token.insert(Arc::clone(&token), channel);
-        if let Some(old) = inner.by_channel.insert(channel, Arc::clone(&token)) {
-            inner.by_token.remove(&old);
+        if let Some(old) = inner.by_channel.insert(channel, address) {
+            inner.by_address.remove(&old);
         }
-        token
+        inner.by_address.insert(address, channel);
+        address.token().into()
     }
 
     pub(crate) fn close(&self, channel: ChannelKey) {
         let mut inner = self.inner.write();
-        if let Some(token) = inner.by_channel.remove(&channel) {
-            inner.by_token.remove(&token);
+        if let Some(address) = inner.by_channel.remove(&channel) {
+            inner.by_address.remove(&address);
         }
     }
 
-    /// Returns the node id in an address, if it has one.
-    pub(crate) fn node_of(token: &str) -> Option<NodeId> {
-        token.split_once(NODE_END)?.0.parse().ok().map(NodeId)
+    /// Returns the destination of a reply that a client of `vhost` sends, or `None` if the token is
+    /// malformed or belongs to another vhost.
+    pub(crate) fn resolve(
+        &self,
+        token: &str,
+        vhost: &str,
+        level: FeatureLevel,
+    ) -> Option<ReplyTarget> {
+        let address = ReplyAddress::parse(token)?;
+        let is_of_vhost = address.secret == names::reply_secret(address.secret, vhost);
+        match self.channel_of(&address) {
+            Some(channel) => is_of_vhost.then_some(ReplyTarget::Channel(channel)),
+            None => (is_of_vhost || legacy::may_name_no_vhost(address.version, level))
+                .then_some(ReplyTarget::Node(address.node)),
+        }
     }
 
-    /// Returns whether an address belongs to a vhost other than `vhost`. An unpadded address of
-    /// another node is exempt, because that node may run release 0.1.0, whose addresses name no
-    /// vhost.
-    pub(crate) fn is_of_other_vhost(&self, token: &str, vhost: &str) -> bool {
-        !names::is_reply_token_of(token, vhost)
-            && (token.ends_with('=') || self.find(token).is_some())
-    }
-
+    /// Returns the channel for a reply from a peer, which has checked the vhost.
     pub(crate) fn find(&self, token: &str) -> Option<ChannelKey> {
-        self.inner.read().by_token.get(token).copied()
+        self.channel_of(&ReplyAddress::parse(token)?)
+    }
+
+    fn channel_of(&self, address: &ReplyAddress) -> Option<ChannelKey> {
+        self.inner.read().by_address.get(address).copied()
+    }
+}
+
+/// A reply address, whose token is `vVERSIONnNODE.SECRET`. The version is part of its identity: the
+/// same secret in another form, which a peer may check less strictly, names no channel.
+// rabbitmq: a reply address has two parts and ends in padded base64
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct ReplyAddress {
+    version: u8,
+    node: NodeId,
+    secret: [u8; 16],
+}
+
+impl ReplyAddress {
+    fn parse(token: &str) -> Option<Self> {
+        let Some(versioned) = token.strip_prefix('v') else {
+            let (version, node, secret) = legacy::read(token)?;
+            return Some(Self { version, node, secret });
+        };
+        let (version, rest) = versioned.split_once('n')?;
+        let version = version.parse().ok().filter(|version| *version == VERSION)?;
+        let (node, text) = rest.split_once('.')?;
+        let mut secret = [0; 18];
+        let len = STANDARD.decode_slice(text, &mut secret).ok()?;
+        let secret = secret[..len].try_into().ok()?;
+        Some(Self { version, node: NodeId(node.parse().ok()?), secret })
+    }
+
+    fn token(&self) -> String {
+        let Self { version, node, secret } = *self;
+        match version {
+            VERSION => format!("v{version}n{node}.{}", STANDARD.encode(secret)),
+            older => legacy::write(older, node, secret),
+        }
     }
 }
 
@@ -78,32 +129,61 @@ mod tests {
 
     use super::*;
 
+    const CHANNEL: ChannelKey =
+        ChannelKey { connection: ConnectionId(1), number: 1, incarnation: 1 };
+    const OWNER: NodeId = NodeId(3);
+    const LEVELS: [FeatureLevel; 3] = [FeatureLevel::V0, FeatureLevel::V1, FeatureLevel::V2];
+
     #[test]
     fn address_has_rabbitmqs_shape_unless_peers_may_be_old() {
-        let channel = ChannelKey { connection: ConnectionId(1), number: 1, incarnation: 1 };
-        for (member, expected) in [
-            (None, "0./////////////////////w=="),
-            (Some((NodeId(3), FeatureLevel::V1)), "3./////////////////////w=="),
-            (Some((NodeId(3), FeatureLevel::V0)), "3._____________________w"),
+        for (node, level, expected) in [
+            (0, FeatureLevel::V0, "0./////////////////////w=="),
+            (0, FeatureLevel::V1, "0./////////////////////w=="),
+            (0, FeatureLevel::V2, "v2n0./////////////////////w=="),
+            (3, FeatureLevel::V0, "3._____________________w"),
+            (3, FeatureLevel::V1, "3./////////////////////w=="),
+            (3, FeatureLevel::V2, "v2n3./////////////////////w=="),
         ] {
             let replies = Replies::default();
-            let token = replies.open(channel, [0xff; 16], member);
+            let token = replies.open(CHANNEL, [0xff; 16], NodeId(node), level);
             assert_eq!(&*token, expected);
             assert!(names::is_reply_token(&token));
-            assert_eq!(replies.find(&token), Some(channel));
+            assert_eq!(replies.find(&token), Some(CHANNEL));
+            replies.close(CHANNEL);
+            assert_eq!(replies.find(&token), None);
         }
     }
 
     #[test]
-    fn address_belongs_to_its_vhost_on_every_node() {
-        let channel = ChannelKey { connection: ConnectionId(1), number: 1, incarnation: 1 };
+    fn address_of_any_level_works_at_every_level_and_only_in_its_vhost() {
         let secret = names::reply_secret([7; 16], "a");
-        for (level, is_checked_by_peers) in [(FeatureLevel::V0, false), (FeatureLevel::V1, true)] {
+        for (issued, level) in LEVELS.into_iter().flat_map(|it| LEVELS.map(|level| (it, level))) {
             let (owner, peer) = (Replies::default(), Replies::default());
-            let token = owner.open(channel, secret, Some((NodeId(3), level)));
-            assert!(!owner.is_of_other_vhost(&token, "a") && !peer.is_of_other_vhost(&token, "a"));
-            assert!(owner.is_of_other_vhost(&token, "b"));
-            assert_eq!(peer.is_of_other_vhost(&token, "b"), is_checked_by_peers);
+            let token = owner.open(CHANNEL, secret, OWNER, issued);
+            assert_eq!(owner.resolve(&token, "a", level), Some(ReplyTarget::Channel(CHANNEL)));
+            assert_eq!(peer.resolve(&token, "a", level), Some(ReplyTarget::Node(OWNER)));
+            assert_eq!(owner.resolve(&token, "b", level), None);
+            let may_be_of_0_1_0 = issued == FeatureLevel::V0 && level == FeatureLevel::V0;
+            assert_eq!(peer.resolve(&token, "b", level).is_some(), may_be_of_0_1_0);
         }
+    }
+
+    #[test]
+    fn secret_in_another_form_names_no_channel() {
+        let (owner, secret) = (Replies::default(), names::reply_secret([7; 16], "a"));
+        owner.open(CHANNEL, secret, OWNER, FeatureLevel::V2);
+        for version in [0, 1] {
+            assert_eq!(owner.find(&legacy::write(version, OWNER, secret)), None);
+        }
+    }
+
+    #[test]
+    fn unknown_version_or_malformed_token_is_no_address() {
+        let secret = STANDARD.encode([7; 16]);
+        assert!(ReplyAddress::parse(&format!("v2n3.{secret}")).is_some());
+        for head in ["v0n3", "v1n3", "v3n3", "vn3", "v2n", "v2", "v2n3.x", ""] {
+            assert!(ReplyAddress::parse(&format!("{head}.{secret}")).is_none(), "{head}");
+        }
+        assert!(ReplyAddress::parse(&format!("v2n3.{}", secret.trim_end_matches('='))).is_none());
     }
 }

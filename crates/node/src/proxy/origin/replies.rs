@@ -8,7 +8,7 @@ use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::{Block, ChannelKey};
 use leveret_frontend::Event;
 
-use crate::state::{ConnectionHandle, NodeState, Peers, Replies};
+use crate::state::{ConnectionHandle, NodeState, Peers, ReplyTarget};
 
 /// Delivers direct replies to the channel that owns the reply address, on any node.
 pub(crate) struct ReplyForwarder {
@@ -21,32 +21,42 @@ impl ReplyForwarder {
         Arc::new(Self { state: Arc::clone(state), peers: Arc::clone(state.peers()) })
     }
 
-    /// Posts a reply to a local channel. Returns `false` if its connection is gone.
-    pub(crate) fn reply_to(&self, channel: ChannelKey, block: Block) -> bool {
-        let event = Event::Reply { channel, block };
-        self.state.connections().with(channel.connection, |to| to.mailbox.post(event)).is_some()
-    }
-
-    /// Returns the node that owns a reply address, if it is a reachable peer. Only that node knows
-    /// whether the address still exists.
-    pub(crate) fn remote_reply_node(&self, token: &str) -> Option<NodeId> {
-        let me = self.peers.membership()?;
-        Replies::node_of(token).filter(|node| *node != me.node && self.peers.reaches(*node))
-    }
-
-    /// Sends a reply to the peer that owns its address. Returns `false` if there is no such
+    /// Returns the destination of a reply from `publisher`: a local channel of its vhost, or a
     /// reachable peer.
-    pub(crate) fn reply_remote(
+    pub(crate) fn target(&self, token: &str, publisher: &ConnectionHandle) -> Option<ReplyTarget> {
+        let (vhost, level) = (publisher.opened_vhost(), self.peers.feature_level());
+        self.state.replies().resolve(token, vhost, level).filter(|target| match *target {
+            ReplyTarget::Channel(_) => true,
+            ReplyTarget::Node(node) => {
+                self.peers.membership().is_some_and(|me| me.node != node)
+                    && self.peers.reaches(node)
+            }
+        })
+    }
+
+    /// Sends a reply to its [target](Self::target). Returns `false` if the connection of a local
+    /// channel is gone.
+    pub(crate) fn send(
         &self,
+        target: ReplyTarget,
         token: &str,
-        block: &Block,
+        block: Block,
         publisher: &Arc<ConnectionHandle>,
     ) -> bool {
-        let Some(node) = self.remote_reply_node(token) else { return false };
-        let block = block.pack(0..block.len()).into();
-        let reply = Frame::Tell(ProxyEvent::Reply { token: Arc::from(token), block });
-        self.peers.links().send_reply(node, reply, publisher);
-        true
+        match target {
+            ReplyTarget::Channel(channel) => self.reply_to(channel, block),
+            ReplyTarget::Node(node) => {
+                let block = block.pack(0..block.len()).into();
+                let reply = Frame::Tell(ProxyEvent::Reply { token: Arc::from(token), block });
+                self.peers.links().send_reply(node, reply, publisher);
+                true
+            }
+        }
+    }
+
+    fn reply_to(&self, channel: ChannelKey, block: Block) -> bool {
+        let event = Event::Reply { channel, block };
+        self.state.connections().with(channel.connection, |to| to.mailbox.post(event)).is_some()
     }
 
     /// Delivers a reply from another node.

@@ -222,11 +222,11 @@ fn direct_replies_on_a_full_link_block_their_publisher() {
     let token = caller.broker(|broker| leveret_frontend::Broker::open_reply(broker, channel));
     let block = block_of(MIB);
     let handle = cluster.node(1).state().connections().get(server.channel.connection).unwrap();
-    let mut n = 0;
+    let node = cluster.node(1);
+    let replies = node.origin().replies();
+    let (target, mut n) = (replies.target(&token, &handle).unwrap(), 0);
     while !handle.unconfirmed.is_full() {
-        assert!(
-            cluster.node(1).origin().replies().reply_remote(&token, &block, &handle) && n < 100
-        );
+        assert!(replies.send(target, &token, block.clone(), &handle) && n < 100);
         n += 1;
     }
     cluster.flow();
