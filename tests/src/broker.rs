@@ -256,6 +256,13 @@ impl Broker {
         Ok(true)
     }
 
+    /// Waits for the banner. The control socket serves all its routes from then on, which is a
+    /// moment after the listeners open.
+    #[track_caller]
+    pub fn wait_for_banner(&self) {
+        eventually("the banner", LIMIT, || self.log().contains(" is ready").then_some(()));
+    }
+
     /// Returns the AMQP address.
     #[must_use]
     pub fn amqp(&self) -> SocketAddr {

@@ -23,6 +23,16 @@ fn held(level: u64) -> Options {
     Options::default().set(HOLD, level.to_string())
 }
 
+fn start(folder: &Folder, options: Options) -> Option<Broker> {
+    folder.broker(options).inspect(Broker::wait_for_banner)
+}
+
+/// Starts a standalone broker that can enter a cluster.
+fn node(number: u32, level_max: u8) -> Option<Node> {
+    let node = Node::with(number, SECRET, &[(HOLD, level_max.to_string())]);
+    node.inspect(|node| node.broker().wait_for_banner())
+}
+
 /// Runs `leveret COMMAND --data-dir DATA ARGUMENTS`.
 fn run(command: &str, data: &Path, arguments: &[&str]) -> Output {
     let mut program = Command::new(leveret());
@@ -47,7 +57,7 @@ fn wait_for_level(broker: &Broker, expected: u64) {
 
 /// Returns the level of a data directory, by starting a broker that may not raise it.
 fn stored_level(folder: &Folder) -> u64 {
-    let broker = folder.broker(held(0)).unwrap();
+    let broker = start(folder, held(0)).unwrap();
     let found = level(&broker);
     broker.kill();
     found
@@ -55,7 +65,8 @@ fn stored_level(folder: &Folder) -> u64 {
 
 #[test]
 fn a_new_broker_starts_at_the_highest_level_and_shows_it() {
-    let Some(broker) = Broker::own(&Options::default()) else { return };
+    let folder = Folder::new("level-new");
+    let Some(broker) = start(&folder, Options::default()) else { return };
     let status = succeed("cluster", &broker.data_dir(), &["status"]);
     assert!(status.contains(&format!("feature level {HIGHEST} (")), "{status}");
     assert!(!status.contains("held back"), "{status}");
@@ -69,7 +80,7 @@ fn a_new_broker_starts_at_the_highest_level_and_shows_it() {
 #[test]
 fn a_start_raises_the_level_as_far_as_allowed_and_for_good() {
     let folder = Folder::new("level");
-    let Some(broker) = folder.broker(held(0)) else { return };
+    let Some(broker) = start(&folder, held(0)) else { return };
     let mut client = Client::connect(&broker);
     client.confirms(1);
     client.declare_durable(1, "kept", FieldTable::default());
@@ -80,13 +91,13 @@ fn a_start_raises_the_level_as_far_as_allowed_and_for_good() {
     assert!(status.contains("feature level 0 (") && status.contains(hold), "{status}");
     broker.kill();
     for (options, expected) in [(held(1), 1), (Options::default(), HIGHEST)] {
-        let broker = folder.broker(options).unwrap();
+        let broker = start(&folder, options).unwrap();
         assert_eq!(level(&broker), expected);
         assert!(broker.log().contains(NO_WAY_BACK), "{}", broker.log());
         broker.kill();
         assert_eq!(stored_level(&folder), expected);
     }
-    let broker = folder.broker(held(1)).unwrap();
+    let broker = start(&folder, held(1)).unwrap();
     let log = broker.log();
     assert!(log.contains("feature_level_max = 1 has no effect"), "{log}");
     assert!(!log.contains(NO_WAY_BACK), "{log}");
@@ -99,7 +110,7 @@ fn a_reload_or_a_command_lifts_the_hold_of_a_running_broker() {
     let file = folder.path().join("leveret.toml");
     fs::write(&file, "cluster.feature_level_max = 0").unwrap();
     let options = Options::default().set("LEVERET_CONFIG", &file);
-    let Some(broker) = folder.broker(options) else { return };
+    let Some(broker) = start(&folder, options) else { return };
     assert_eq!(level(&broker), 0);
     succeed("cluster", &folder.data(), &["feature-level-max", "1"]);
     wait_for_level(&broker, 1);
@@ -115,7 +126,7 @@ fn a_reload_or_a_command_lifts_the_hold_of_a_running_broker() {
 #[test]
 fn a_start_that_fails_leaves_the_level() {
     let folder = Folder::new("level-failed");
-    let Some(broker) = folder.broker(held(1)) else { return };
+    let Some(broker) = start(&folder, held(1)) else { return };
     broker.kill();
     // The import is the last step before the rise.
     let file = folder.path().join("definitions.json");
@@ -129,7 +140,7 @@ fn a_start_that_fails_leaves_the_level() {
 #[test]
 fn offline_commands_leave_the_level() {
     let (folder, restored) = (Folder::new("level-offline"), Folder::new("level-restored"));
-    let Some(broker) = folder.broker(held(1)) else { return };
+    let Some(broker) = start(&folder, held(1)) else { return };
     let backup = folder.path().join("backup");
     succeed("backup", &folder.data(), &["--to", backup.to_str().unwrap()]);
     broker.kill();
@@ -143,9 +154,9 @@ fn offline_commands_leave_the_level() {
 
 #[test]
 fn a_held_broker_founds_a_held_cluster_whose_level_a_raised_broker_adopts() {
-    let Some(founder) = Node::with(1, SECRET, &[(HOLD, "1".to_owned())]) else { return };
+    let Some(founder) = node(1, 1) else { return };
     founder.cluster_ok(&["init"]);
-    let joiner = Node::new(2, SECRET).unwrap();
+    let joiner = node(2, u8::MAX).unwrap();
     assert_eq!(joiner.status()["feature_level"], HIGHEST);
     joiner.cluster_ok(&["join", &founder.address.to_string()]);
     assert_eq!([&founder, &joiner].map(|node| level(node.broker())), [1, 1]);
@@ -155,9 +166,9 @@ fn a_held_broker_founds_a_held_cluster_whose_level_a_raised_broker_adopts() {
 
 #[test]
 fn a_held_broker_does_not_join_a_cluster_above_its_level() {
-    let Some(founder) = Node::new(1, SECRET) else { return };
+    let Some(founder) = node(1, u8::MAX) else { return };
     founder.cluster_ok(&["init"]);
-    let joiner = Node::with(2, SECRET, &[(HOLD, "1".to_owned())]).unwrap();
+    let joiner = node(2, 1).unwrap();
     let seed = founder.address.to_string();
     let by_ctl = String::from_utf8(joiner.ctl(&["join_cluster", &seed]).stderr).unwrap();
     for refusal in [joiner.cluster_err(&["join", &seed]), by_ctl] {

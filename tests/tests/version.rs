@@ -9,6 +9,10 @@ use leveret_tests::{TIMEOUT, eventually, leveret};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
+fn start(number: u32) -> Option<Node> {
+    Node::new(number, SECRET).inspect(|node| node.broker().wait_for_banner())
+}
+
 /// Returns the commit that `--version` prints after the version.
 fn commit() -> String {
     let output = Command::new(leveret()).arg("--version").output().unwrap();
@@ -20,7 +24,7 @@ fn commit() -> String {
 
 #[test]
 fn log_status_and_metric_of_a_broker_name_its_build() {
-    let Some(node) = Node::new(1, SECRET) else { return };
+    let Some(node) = start(1) else { return };
     let (commit, log) = (commit(), node.broker().log());
     let first = format!("starting leveret version={VERSION} commit={commit}");
     assert!(log.lines().next().unwrap().ends_with(&first), "{log}");
@@ -38,9 +42,9 @@ fn log_status_and_metric_of_a_broker_name_its_build() {
 
 #[test]
 fn cluster_status_names_the_build_of_each_running_member() {
-    let Some(first) = Node::new(1, SECRET) else { return };
+    let Some(first) = start(1) else { return };
     first.cluster_ok(&["init"]);
-    let mut second = Node::new(2, SECRET).unwrap();
+    let mut second = start(2).unwrap();
     second.cluster_ok(&["join", &first.address.to_string()]);
     let commit = commit();
     eventually("both members report their build", TIMEOUT, || {
