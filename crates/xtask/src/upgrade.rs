@@ -1,7 +1,7 @@
-//! `cargo xtask upgrade`: opens data directories written by the last release, and upgrades and
-//! rolls back a cluster of that release under load.
+//! `cargo xtask upgrade`: opens data directories written by every release, and upgrades and rolls
+//! back a standalone broker and a loaded cluster of the last one.
 //!
-//! The tests are in `tests/upgrade`; this module provides both binaries and runs them.
+//! The tests are in `tests/upgrade`; this module provides the binaries and runs them.
 
 mod release;
 
@@ -15,7 +15,7 @@ use clap::Args;
 use crate::checkout::Checkout;
 use crate::process::{self, Ended};
 use crate::{interop, test};
-use release::{COMMIT, VERSION};
+use release::Release;
 
 /// Timeout for one test file, several times its normal duration. Reaching it kills the tests and
 /// their brokers.
@@ -26,6 +26,9 @@ pub(crate) struct Options {
     /// A binary of the last release to use, instead of building one from the git history.
     #[arg(long, value_name = "PATH")]
     from: Option<PathBuf>,
+    /// Include the long runs, and the rolling upgrade from every earlier release.
+    #[arg(long)]
+    all: bool,
 }
 
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> {
@@ -33,20 +36,46 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
     process::build(checkout.root(), "leveret")?;
     process::show(runner(checkout).arg("prepare"))?;
     let scratch = checkout.scratch("upgrade")?;
-    run_tests(&mut runner(checkout), "test_data_directories", &scratch)?;
-    let released = match given {
+    let run = |name: &str, released: Option<(&Release, &Path)>| {
+        let mut command = runner(checkout);
+        command.arg("-s").arg(format!("{name}.py"));
+        if !options.all {
+            command.args(["-m", "not long"]);
+        }
+        let Some((release, binary)) = released else {
+            return run_tests(&mut command, name, &scratch);
+        };
+        command.env("LEVERET_RELEASED_BIN", binary);
+        run_tests(&mut command, &format!("{name}-{}", release.version), &scratch)
+    };
+    run("test_data_directories", None)?;
+    let last = match given {
         Some(binary) => Some(binary),
-        None => release::binary(checkout)?,
+        None => built(checkout, &release::LAST)?,
     };
-    let Some(released) = released else {
+    if let Some(binary) = last {
+        run("test_standalone_upgrade", Some((&release::LAST, &binary)))?;
+        run("test_rolling_upgrade", Some((&release::LAST, &binary)))?;
+    }
+    for release in release::EARLIER.iter().filter(|_| options.all) {
+        if let Some(binary) = built(checkout, release)? {
+            run("test_rolling_upgrade", Some((release, &binary)))?;
+        }
+    }
+    Ok(())
+}
+
+/// The binary of a release. Without its commit, its tests are reported as left out.
+fn built(checkout: &Checkout, release: &Release) -> anyhow::Result<Option<PathBuf>> {
+    let binary = release::binary(checkout, release)?;
+    if binary.is_none() {
+        let Release { version, commit, .. } = release;
         test::leave_out(format!(
-            "the rolling upgrade from {VERSION}: this checkout has no git history with commit {COMMIT} to build it from; \
-             run `git fetch --unshallow` in a shallow clone, or `cargo xtask upgrade --from PATH` with a {VERSION} binary"
+            "the upgrade from {version}: this checkout has no git history with commit {commit} to build it from; \
+             run `git fetch --unshallow` in a shallow clone, or give the last release's binary to `cargo xtask upgrade --from PATH`"
         ));
-        return Ok(());
-    };
-    let mut rolling = runner(checkout);
-    run_tests(rolling.env("LEVERET_RELEASED_BIN", released), "test_rolling_upgrade", &scratch)
+    }
+    Ok(binary)
 }
 
 /// The tests run in another working directory, so they need an absolute path.
@@ -66,7 +95,7 @@ fn runner(checkout: &Checkout) -> Command {
 fn run_tests(runner: &mut Command, name: &str, scratch: &Path) -> anyhow::Result<()> {
     println!("upgrade: {name}");
     let log = scratch.join(format!("{name}.log"));
-    let ended = process::logged(runner.arg("-s").arg(format!("{name}.py")), &log, RUN_LIMIT)?;
+    let ended = process::logged(runner, &log, RUN_LIMIT)?;
     interop::print_log_tail(&log);
     match ended {
         Ended::Exited(status) if status.success() => Ok(()),

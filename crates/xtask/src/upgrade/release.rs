@@ -1,10 +1,9 @@
-//! The binary of the last release, built from the git history once and cached in the target
-//! directory.
+//! The binaries of releases, built from the git history once and cached in the target directory.
 //!
-//! It must not be built in the current target directory: cargo gives the workspace's crates the
-//! same artifact names in both source trees, and could then take the release's for current ones.
-//! The build gets a directory of its own, which starts with copies of the compiled third-party
-//! dependencies. Cargo checks their fingerprints and rebuilds those that differ.
+//! A release must not be built in the current target directory: cargo may give the workspace's
+//! crates the same artifact names in both source trees, and could then take the release's for
+//! current ones. The build gets a directory of its own, which starts with copies of the compiled
+//! third-party dependencies. Cargo checks their fingerprints and rebuilds those that differ.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,13 +14,40 @@ use anyhow::Context;
 use crate::checkout::Checkout;
 use crate::{process, rocksdb};
 
-/// The last release, and its commit.
-pub(super) const VERSION: &str = "0.1.0";
-pub(super) const COMMIT: &str = "3b39bb3d37ce5957f5785f91ec3af45daebe6f7a";
+/// A release that the upgrade tests run.
+pub(super) struct Release {
+    pub(super) version: &'static str,
+    pub(super) commit: &'static str,
+    /// Its large crates. The tests' load is light, and optimising them takes most of the build's
+    /// time.
+    unoptimised: &'static [&'static str],
+}
 
-/// The release's large crates. The test's load is light, and optimising them takes most of the
-/// build's time.
-const UNOPTIMISED: [&str; 6] = ["cluster", "engine", "management", "node", "protocol", "server"];
+/// The last release.
+pub(super) const LAST: Release = Release {
+    version: "0.2.0",
+    commit: "c630e278c9ddae8dd3071a3bddf855b71476948c",
+    unoptimised: &[
+        "client",
+        "cluster",
+        "ctl",
+        "engine",
+        "frontend",
+        "links",
+        "management",
+        "node",
+        "perf",
+        "protocol",
+        "server",
+    ],
+};
+
+/// The earlier releases from which a cluster upgrades directly.
+pub(super) const EARLIER: [Release; 1] = [Release {
+    version: "0.1.0",
+    commit: "3b39bb3d37ce5957f5785f91ec3af45daebe6f7a",
+    unoptimised: &["cluster", "engine", "management", "node", "protocol", "server"],
+}];
 
 /// Paths per `cp` command, far below the system's limit on the length of arguments.
 const PATHS_PER_COPY: usize = 200;
@@ -31,21 +57,22 @@ const PATHS_PER_COPY: usize = 200;
 ///
 /// # Errors
 /// When the sources cannot be exported or do not build.
-pub(super) fn binary(checkout: &Checkout) -> anyhow::Result<Option<PathBuf>> {
-    let cache = checkout.target().join("released").join(COMMIT);
+pub(super) fn binary(checkout: &Checkout, release: &Release) -> anyhow::Result<Option<PathBuf>> {
+    let Release { version, commit, .. } = *release;
+    let cache = checkout.target().join("released").join(commit);
     let binary = cache.join("leveret");
     if binary.is_file() {
         return Ok(Some(binary));
     }
-    if !has_commit(checkout.root(), COMMIT) {
+    if !has_commit(checkout.root(), commit) {
         return Ok(None);
     }
-    println!("upgrade: building leveret {VERSION}: some minutes, once");
+    println!("upgrade: building leveret {version}: some minutes, once");
     let work = checkout.scratch("released")?;
     let (source, target) = (work.join("source"), work.join("target"));
-    export(checkout.root(), &source)?;
+    export(checkout.root(), commit, &source)?;
     copy_dependencies(&checkout.target().join("debug"), &target.join("debug"))?;
-    build(checkout.root(), &source, &target)?;
+    build(checkout.root(), release, &source, &target)?;
     fs::create_dir_all(&cache)?;
     // A rename, so that an interrupted run leaves no partial binary in the cache.
     fs::rename(target.join("debug/leveret"), &binary).context("the release built no binary")?;
@@ -60,11 +87,11 @@ fn has_commit(root: &Path, commit: &str) -> bool {
     git.output().is_ok_and(|output| output.status.success())
 }
 
-fn export(root: &Path, source: &Path) -> anyhow::Result<()> {
+fn export(root: &Path, commit: &str, source: &Path) -> anyhow::Result<()> {
     let archive = source.with_extension("tar");
     fs::create_dir_all(source)?;
     let mut git = process::command("git");
-    process::show(git.current_dir(root).args(["archive", "--output"]).arg(&archive).arg(COMMIT))?;
+    process::show(git.current_dir(root).args(["archive", "--output"]).arg(&archive).arg(commit))?;
     process::show(process::command("tar").arg("-xf").arg(&archive).arg("-C").arg(source))
 }
 
@@ -112,14 +139,14 @@ fn unit_hash(path: &Path) -> Option<&str> {
     Some(hash)
 }
 
-fn build(root: &Path, source: &Path, target: &Path) -> anyhow::Result<()> {
+fn build(root: &Path, release: &Release, source: &Path, target: &Path) -> anyhow::Result<()> {
     // The targets of `process::build`, which select the features that the copied dependencies have.
     let targets =
         ["build", "--locked", "--workspace", "--bin", "leveret", "--example", "fuzz_smoke"];
     let mut cargo = process::cargo(source, &targets);
     cargo.env("CARGO_TARGET_DIR", target).env("CARGO_BUILD_BUILD_DIR", target);
     cargo.env("CARGO_INCREMENTAL", "0");
-    for name in UNOPTIMISED {
+    for name in release.unoptimised {
         cargo.arg("--config").arg(format!("profile.dev.package.leveret-{name}.opt-level=0"));
     }
     let rocksdb_of = |tree| rocksdb::locked_version(tree, "librocksdb-sys");
@@ -176,7 +203,7 @@ mod tests {
     #[test]
     fn a_directory_without_history_does_not_have_the_release() {
         let root = temporary("history");
-        assert!(!has_commit(&root, COMMIT));
+        assert!(!has_commit(&root, LAST.commit));
         fs::remove_dir_all(root).unwrap();
     }
 }
