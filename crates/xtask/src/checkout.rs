@@ -8,6 +8,7 @@ use anyhow::{Context, bail};
 pub(crate) struct Checkout {
     root: PathBuf,
     target: PathBuf,
+    xtask: PathBuf,
 }
 
 impl Checkout {
@@ -22,7 +23,7 @@ impl Checkout {
         let Some(target) = exe.ancestors().nth(2) else {
             bail!("{} is not in a target directory", exe.display());
         };
-        Ok(Self { root: root.to_path_buf(), target: target.to_path_buf() })
+        Ok(Self { root: root.to_path_buf(), target: target.to_path_buf(), xtask: exe })
     }
 
     /// Returns the directory of the workspace's `Cargo.toml`.
@@ -38,6 +39,11 @@ impl Checkout {
     /// Returns the path of a binary built with the dev profile.
     pub(crate) fn dev_program(&self, name: &str) -> PathBuf {
         self.target.join("debug").join(name)
+    }
+
+    /// Returns the path of this program.
+    pub(crate) fn xtask(&self) -> &Path {
+        &self.xtask
     }
 
     /// Creates an empty directory for one command's logs and data, outside version control.

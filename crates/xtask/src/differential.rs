@@ -20,7 +20,7 @@ const PLAYER: &str = "leveret-differential";
 const ORACLES: [(&str, &str); 2] =
     [("4.3", "LEVERET_RABBITMQ_4_3"), ("3.10", "LEVERET_RABBITMQ_3_10")];
 
-#[derive(Args, Default)]
+#[derive(Args)]
 pub(crate) struct Options {
     /// Scenario names, or prefixes with a trailing star such as `2.03-queues/*`. Default: all.
     patterns: Vec<String>,

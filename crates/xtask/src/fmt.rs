@@ -5,7 +5,7 @@ use clap::Args;
 use crate::checkout::Checkout;
 use crate::process;
 
-#[derive(Args, Default)]
+#[derive(Args)]
 pub(crate) struct Options {
     /// Format the files instead of checking them.
     #[arg(long)]

@@ -22,18 +22,10 @@ pub(crate) struct Options {
     seconds: u32,
 }
 
-impl Default for Options {
-    fn default() -> Self {
-        Self { seconds: 20 }
-    }
-}
-
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> {
+    let mut build = process::cargo(checkout.root(), &["build", "--workspace"]);
+    process::show(build.args(PROGRAMS.iter().flat_map(|program| ["--example", program])))?;
     for program in PROGRAMS {
-        process::show(&mut process::cargo(
-            checkout.root(),
-            &["build", "--workspace", "--example", program],
-        ))?;
         let path = checkout.dev_program("examples").join(program);
         process::show(process::command(path).arg(options.seconds.to_string()))?;
     }

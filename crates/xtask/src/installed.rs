@@ -16,6 +16,7 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use clap::Args;
 
 use daemon::Daemon;
 
@@ -29,7 +30,14 @@ const WAIT_LIMIT: Duration = Duration::from_mins(2);
 /// Timeout for one command. The slowest one downloads Debian, once.
 const COMMAND_LIMIT: Duration = Duration::from_mins(10);
 
-pub(crate) fn run(checkout: &Checkout) -> anyhow::Result<()> {
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Include the tests in crates/xtask/long-runs.txt.
+    #[arg(long)]
+    all: bool,
+}
+
+pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> {
     let skip = |why: &str| {
         leave_out(format!("the Debian package and the Docker image: {why}"));
         Ok(())
@@ -61,7 +69,7 @@ pub(crate) fn run(checkout: &Checkout) -> anyhow::Result<()> {
             leave_out(format!("the Debian package: cannot start systemd in a container: {why:#}"))
         }
     }
-    image::check(checkout, &daemon, &scratch).context("the Docker image")?;
+    image::check(checkout, &daemon, &scratch, options).context("the Docker image")?;
     println!("installed: the Docker image passed, standalone and as a cluster");
     drop(daemon);
     fs::remove_dir_all(&scratch)?;

@@ -13,7 +13,7 @@ use crate::broker::{Address, Broker};
 use crate::checkout::Checkout;
 use crate::process::{self, Ended};
 use crate::tally::Tally;
-use crate::test;
+use crate::{long_runs, programs, test};
 
 /// Timeout for `run prepare`, which downloads or compiles dependencies once.
 const PREPARE_LIMIT: Duration = Duration::from_mins(20);
@@ -27,10 +27,13 @@ const LINKS_RUN_LIMIT: Duration = Duration::from_mins(30);
 /// Number of log lines shown for a failed suite.
 const LOG_LINES: usize = 80;
 
-#[derive(Args, Default)]
+#[derive(Args)]
 pub(crate) struct Options {
     /// Directories of `interop-tests/`. Default: all.
     names: Vec<String>,
+    /// Include the tests in crates/xtask/long-runs.txt, as naming a directory does.
+    #[arg(long)]
+    all: bool,
     /// Use the broker whose AMQP listener is at HOST:PORT instead of starting one.
     #[arg(long, value_name = "HOST:PORT")]
     against: Option<String>,
@@ -40,7 +43,7 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> {
-    let programs = choose(&checkout.root().join("interop-tests"), &options.names)?;
+    let programs = choose(&checkout.root().join("interop-tests"), options)?;
     let scratch = checkout.scratch("interop")?;
     prepare(&programs, &scratch)?;
     let mut broker = match &options.against {
@@ -67,15 +70,27 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
 struct Suite {
     name: String,
     run: PathBuf,
+    with_long_runs: bool,
 }
 
 impl Suite {
+    fn command(&self) -> Command {
+        let mut command = process::command(&self.run);
+        command.envs(programs::lapin_tests().map(|tests| ("LEVERET_LAPIN_TESTS", tests)));
+        if !self.with_long_runs {
+            long_runs::deselect(&mut command, &self.name);
+        }
+        command
+    }
+
     fn run_limit(&self) -> Duration {
         if self.name == "links" { LINKS_RUN_LIMIT } else { RUN_LIMIT }
     }
 }
 
-fn choose(folder: &Path, names: &[String]) -> anyhow::Result<Vec<Suite>> {
+fn choose(folder: &Path, options: &Options) -> anyhow::Result<Vec<Suite>> {
+    let names = &options.names;
+    let with_long_runs = options.all || !names.is_empty();
     let mut programs = Vec::new();
     let entries = std::fs::read_dir(folder)
         .with_context(|| format!("{} cannot be read", folder.display()))?;
@@ -83,7 +98,7 @@ fn choose(folder: &Path, names: &[String]) -> anyhow::Result<Vec<Suite>> {
         let path = entry?.path();
         let run = path.join("run");
         if let (true, Some(name)) = (run.is_file(), path.file_name()) {
-            programs.push(Suite { name: name.to_string_lossy().into_owned(), run });
+            programs.push(Suite { name: name.to_string_lossy().into_owned(), run, with_long_runs });
         }
     }
     programs.sort_by(|a, b| a.name.cmp(&b.name));
@@ -103,8 +118,7 @@ fn prepare(programs: &[Suite], scratch: &Path) -> anyhow::Result<()> {
     for program in programs {
         println!("preparing {}", program.name);
         let log = scratch.join(format!("{}.prepare.log", program.name));
-        let ended =
-            process::logged(process::command(&program.run).arg("prepare"), &log, PREPARE_LIMIT)?;
+        let ended = process::logged(program.command().arg("prepare"), &log, PREPARE_LIMIT)?;
         if !matches!(ended, Ended::Exited(status) if status.success()) {
             print_log_tail(&log);
             bail!("{} could not be prepared; its log is {}", program.name, log.display());
@@ -148,10 +162,10 @@ fn run_one(
     log: &Path,
 ) -> anyhow::Result<(Tally, Option<String>)> {
     let limit = program.run_limit();
-    let ended = process::logged(&mut command(&program.run, address), log, limit)?;
+    let ended = process::logged(&mut command(program, address), log, limit)?;
     let output = std::fs::read(log).with_context(|| format!("{} is gone", log.display()))?;
     let output = String::from_utf8_lossy(&output);
-    let omissions = left_out(&output);
+    let omissions = test::left_out(&output);
     for &what in &omissions {
         test::leave_out(what.to_owned());
     }
@@ -173,14 +187,9 @@ fn run_one(
     Ok((tally, problem))
 }
 
-/// Returns the checks that a suite reports as impossible on this machine.
-fn left_out(output: &str) -> Vec<&str> {
-    output.lines().filter_map(|line| line.strip_prefix("LEFT OUT: ")).collect()
-}
-
-fn command(run: &Path, address: &Address) -> Command {
+fn command(suite: &Suite, address: &Address) -> Command {
     let Address { host, amqp, management, program } = address;
-    let mut command = process::command(run);
+    let mut command = suite.command();
     command
         .env("AMQP_HOST", host)
         .env("AMQP_PORT", amqp.to_string())
@@ -198,16 +207,5 @@ pub(crate) fn print_log_tail(log: &Path) {
     let lines: Vec<&str> = text.lines().collect();
     for line in &lines[lines.len().saturating_sub(LOG_LINES)..] {
         println!("    {line}");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_lines_that_start_with_the_label_are_omissions() {
-        let output = "..ss\nLEFT OUT: 2 tests\nE assert 'LEFT OUT: x'\n2 passed, 2 skipped in 1s";
-        assert_eq!(left_out(output), ["2 tests"]);
     }
 }

@@ -8,6 +8,7 @@
     reason = "development commands wait for processes and measure how long they take"
 )]
 
+mod api;
 mod bench;
 mod broker;
 mod build;
@@ -19,8 +20,10 @@ mod fuzz;
 mod installed;
 mod interop;
 mod lint;
+mod long_runs;
 mod package;
 mod process;
+mod programs;
 mod rocksdb;
 mod run;
 mod setup;
@@ -53,8 +56,8 @@ enum Command {
     Build,
     /// Build an optimised binary and run a broker with the default settings.
     Run(run::Options),
-    /// Run every check, as CI does.
-    Test,
+    /// Run every check, as CI does; `--all` adds the longest runs.
+    Test(test::Options),
     /// Check that the code is formatted.
     Fmt(fmt::Options),
     /// Run clippy, ruff, mypy and ESLint; warnings are errors.
@@ -63,6 +66,10 @@ enum Command {
     Tidy,
     /// Check the licences and sources of all dependencies.
     Deny,
+    /// Build the broker and the programs that test it, with the dev profile.
+    Programs,
+    /// Check that the last release's Rust API is intact, and that no new item joins it unlisted.
+    Api,
     /// Run the Rust tests: unit, property, simulation, black-box and doc tests.
     Unit(unit::Options),
     /// Fuzz every parser for a short time.
@@ -78,7 +85,7 @@ enum Command {
     /// Build a tarball and a Debian package of the release binary.
     Package(package::Options),
     /// Test the Debian package and the Docker image in a fresh Debian.
-    Installed,
+    Installed(installed::Options),
     /// Run benchmarks on the release binary.
     Bench(bench::Options),
 }
@@ -93,18 +100,29 @@ fn main() -> ExitCode {
     }
 }
 
+/// Runs the command that `cargo xtask LINE` would run, in this process.
+fn run_line(line: &str) -> anyhow::Result<()> {
+    dispatch(parse_line(line)?)
+}
+
+fn parse_line(line: &str) -> anyhow::Result<Command> {
+    Ok(Cli::try_parse_from(["xtask"].into_iter().chain(line.split(' ')))?.command)
+}
+
 fn dispatch(command: Command) -> anyhow::Result<()> {
     let checkout = Checkout::find()?;
     let compiles = matches!(
         command,
         Command::Lint
+            | Command::Programs
+            | Command::Api
             | Command::Unit(_)
             | Command::Fuzz(_)
             | Command::Interop(_)
             | Command::Differential(_)
             | Command::Soak(_)
             | Command::Upgrade(_)
-            | Command::Installed
+            | Command::Installed(_)
     );
     if compiles {
         setup::run(setup::Scope::Run)?;
@@ -115,11 +133,13 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Rocksdb => rocksdb::prepare(&checkout),
         Command::Build => build::run(&checkout),
         Command::Run(options) => run::run(&checkout, &options),
-        Command::Test => test::run(&checkout),
+        Command::Test(options) => test::run(&checkout, &options),
         Command::Fmt(options) => fmt::run(&checkout, &options),
         Command::Lint => lint::run(&checkout),
         Command::Tidy => tidy::run(&checkout),
         Command::Deny => deny::run(&checkout),
+        Command::Programs => programs::run(&checkout),
+        Command::Api => api::run(&checkout),
         Command::Unit(options) => unit::run(&checkout, &options),
         Command::Fuzz(options) => fuzz::run(&checkout, &options),
         Command::Interop(options) => interop::run(&checkout, &options),
@@ -127,7 +147,7 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Soak(options) => soak::run(&checkout, &options),
         Command::Upgrade(options) => upgrade::run(&checkout, &options),
         Command::Package(options) => package::run(&checkout, &options),
-        Command::Installed => installed::run(&checkout),
+        Command::Installed(options) => installed::run(&checkout, &options),
         Command::Bench(options) => bench::run(&checkout, &options),
     }
 }

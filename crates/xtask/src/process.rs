@@ -5,14 +5,27 @@ use std::fs::File;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
-use crate::rocksdb;
+use crate::{programs, rocksdb};
 
 /// Interval at which a child is polled for its exit.
 const POLL: Duration = Duration::from_millis(20);
+
+/// Cargo settings that shorten a build which is not edited and repeated. They apply only to the
+/// workspace's crates, so the compiled dependencies remain those of every other build.
+const FOR_ONE_RUN: [(&str, &str); 2] =
+    [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "0")];
+
+static BUILDS_FOR_ONE_RUN: AtomicBool = AtomicBool::new(false);
+
+/// Makes all later builds omit incremental data and debug info, unless the user has set either.
+pub(crate) fn build_for_one_run() {
+    BUILDS_FOR_ONE_RUN.store(true, Ordering::Relaxed);
+}
 
 /// Returns a command without the variables that `cargo run` set for this process. Build scripts
 /// that watch them would otherwise rerun on every switch between `cargo` and `cargo xtask`.
@@ -26,6 +39,9 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
         {
             command.env_remove(&name);
         }
+    }
+    if BUILDS_FOR_ONE_RUN.load(Ordering::Relaxed) {
+        command.envs(FOR_ONE_RUN.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()));
     }
     command
 }
@@ -46,6 +62,9 @@ pub(crate) fn cargo(root: &Path, args: &[&str]) -> Command {
 /// # Errors
 /// Fails if the build fails.
 pub(crate) fn build(root: &Path, program: &str) -> anyhow::Result<()> {
+    if programs::is_built(program) {
+        return Ok(());
+    }
     show(&mut cargo(root, &["build", "--workspace", "--bin", program, "--example", "fuzz_smoke"]))
 }
 

@@ -14,7 +14,7 @@ use crate::process;
 /// The binary that runs the test.
 const RUNNER: &str = "leveret-soak";
 
-#[derive(Args, Default)]
+#[derive(Args)]
 pub(crate) struct Options {
     /// Duration of the load, in seconds. Default: 60.
     #[arg(long, value_name = "N")]

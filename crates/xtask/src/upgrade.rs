@@ -3,7 +3,7 @@
 //!
 //! The tests are in `tests/upgrade`; this module provides the binaries and runs them.
 
-mod release;
+pub(crate) mod release;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -21,7 +21,7 @@ use release::Release;
 /// their brokers.
 const RUN_LIMIT: Duration = Duration::from_mins(8);
 
-#[derive(Args, Default)]
+#[derive(Args)]
 pub(crate) struct Options {
     /// A binary of the last release to use, instead of building one from the git history.
     #[arg(long, value_name = "PATH")]

@@ -9,9 +9,9 @@ use std::process::Command;
 use anyhow::{Context, bail};
 
 use super::daemon::Daemon;
-use super::{capture, deliver, eventually, kubernetes};
+use super::{Options, capture, deliver, eventually, kubernetes};
 use crate::checkout::Checkout;
-use crate::process;
+use crate::{long_runs, process};
 
 /// Maximum size of the image above its base, in bytes.
 const SIZE_MAX: u64 = 60_000_000;
@@ -19,7 +19,12 @@ const SIZE_MAX: u64 = 60_000_000;
 /// The broker's URL for clients outside the container.
 const URL: &str = "amqp://guest:guest@127.0.0.1:5672/%2f";
 
-pub(super) fn check(checkout: &Checkout, daemon: &Daemon, scratch: &Path) -> anyhow::Result<()> {
+pub(super) fn check(
+    checkout: &Checkout,
+    daemon: &Daemon,
+    scratch: &Path,
+    options: &Options,
+) -> anyhow::Result<()> {
     build(checkout, daemon, scratch)?;
     serve_pika(checkout, daemon)?;
     replace_the_container(daemon)?;
@@ -27,6 +32,9 @@ pub(super) fn check(checkout: &Checkout, daemon: &Daemon, scratch: &Path) -> any
     // These tests use the failover suite's load, and therefore its environment.
     let mut tests = suite(checkout, daemon, "failover")?;
     tests.env("DOCKER_HOST", daemon.host()).env("PATH", kubernetes::search_path(checkout)?);
+    if !options.all {
+        long_runs::deselect(&mut tests, "containers");
+    }
     print!("{}", capture(tests.arg(checkout.root().join("tests/containers")))?);
     Ok(())
 }

@@ -6,25 +6,26 @@
 //! third-party dependencies. Cargo checks their fingerprints and rebuilds those that differ.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::Context;
 
 use crate::checkout::Checkout;
-use crate::{process, rocksdb};
+use crate::{api, process, rocksdb};
 
 /// A release that the upgrade tests run.
-pub(super) struct Release {
-    pub(super) version: &'static str,
-    pub(super) commit: &'static str,
+pub(crate) struct Release {
+    pub(crate) version: &'static str,
+    pub(crate) commit: &'static str,
     /// Its large crates. The tests' load is light, and optimising them takes most of the build's
     /// time.
     unoptimised: &'static [&'static str],
 }
 
 /// The last release.
-pub(super) const LAST: Release = Release {
+pub(crate) const LAST: Release = Release {
     version: "0.2.0",
     commit: "c630e278c9ddae8dd3071a3bddf855b71476948c",
     unoptimised: &[
@@ -39,6 +40,7 @@ pub(super) const LAST: Release = Release {
         "perf",
         "protocol",
         "server",
+        "tests",
     ],
 };
 
@@ -49,6 +51,8 @@ pub(super) const EARLIER: [Release; 1] = [Release {
     unoptimised: &["cluster", "engine", "management", "node", "protocol", "server"],
 }];
 
+const BINARY: &str = "leveret";
+
 /// Paths per `cp` command, far below the system's limit on the length of arguments.
 const PATHS_PER_COPY: usize = 200;
 
@@ -58,26 +62,53 @@ const PATHS_PER_COPY: usize = 200;
 /// # Errors
 /// When the sources cannot be exported or do not build.
 pub(super) fn binary(checkout: &Checkout, release: &Release) -> anyhow::Result<Option<PathBuf>> {
+    cached(checkout, release, BINARY)
+}
+
+/// The cached directory with the rustdoc JSON of the last release, like [`binary`].
+pub(crate) fn api(checkout: &Checkout) -> anyhow::Result<Option<PathBuf>> {
+    cached(checkout, &LAST, &api::folder_name())
+}
+
+/// Returns one product of a release's build, which makes all of them.
+fn cached(checkout: &Checkout, release: &Release, name: &str) -> anyhow::Result<Option<PathBuf>> {
     let Release { version, commit, .. } = *release;
     let cache = checkout.target().join("released").join(commit);
-    let binary = cache.join("leveret");
-    if binary.is_file() {
-        return Ok(Some(binary));
+    fs::create_dir_all(&cache)?;
+    // The steps `api` and `upgrade` can run at the same time.
+    let _building = lock(&cache.with_file_name("lock"))?;
+    if cache.join(name).exists() {
+        return Ok(Some(cache.join(name)));
     }
     if !has_commit(checkout.root(), commit) {
         return Ok(None);
     }
-    println!("upgrade: building leveret {version}: some minutes, once");
+    println!("building leveret {version}: some minutes, once");
     let work = checkout.scratch("released")?;
     let (source, target) = (work.join("source"), work.join("target"));
     export(checkout.root(), commit, &source)?;
     copy_dependencies(&checkout.target().join("debug"), &target.join("debug"))?;
-    build(checkout.root(), release, &source, &target)?;
-    fs::create_dir_all(&cache)?;
-    // A rename, so that an interrupted run leaves no partial binary in the cache.
-    fs::rename(target.join("debug/leveret"), &binary).context("the release built no binary")?;
+    let cargo = || cargo(checkout.root(), release, &source, &target);
+    // The targets of `process::build`, which select the features that the copied dependencies have.
+    let build = ["build", "--locked", "--workspace", "--bin", BINARY, "--example", "fuzz_smoke"];
+    process::show(cargo()?.args(build))?;
+    // Renames, so that an interrupted run leaves nothing partial in the cache.
+    fs::rename(target.join("debug").join(BINARY), cache.join(BINARY))
+        .context("the release built no binary")?;
+    let api = cache.join(api::folder_name());
+    if commit == LAST.commit && !api.exists() {
+        api::document(checkout, cargo()?, &work.join("api"))?;
+        fs::rename(work.join("api"), api)?;
+    }
     fs::remove_dir_all(&work)?;
-    Ok(Some(binary))
+    Ok(Some(cache.join(name)))
+}
+
+/// Waits for an exclusive lock, which lasts until the file is dropped.
+fn lock(path: &Path) -> anyhow::Result<File> {
+    let file = File::create(path).with_context(|| path.display().to_string())?;
+    file.lock()?;
+    Ok(file)
 }
 
 /// False in a shallow clone, in a source archive, and without git.
@@ -99,6 +130,8 @@ fn export(root: &Path, commit: &str, source: &Path) -> anyhow::Result<()> {
 /// modification times, which are part of cargo's fingerprints. Hard links would not be safe: cargo
 /// rewrites some of these files in place.
 fn copy_dependencies(from: &Path, to: &Path) -> anyhow::Result<()> {
+    // Cargo holds this lock while it writes to the directory.
+    let _idle = lock(&from.join(".cargo-lock"))?;
     let units = list(&from.join(".fingerprint"))?;
     let third_party = units.iter().filter(|unit| !file_name(unit).starts_with("leveret"));
     let hashes: BTreeSet<_> = third_party.filter_map(|unit| unit_hash(unit)).collect();
@@ -139,11 +172,9 @@ fn unit_hash(path: &Path) -> Option<&str> {
     Some(hash)
 }
 
-fn build(root: &Path, release: &Release, source: &Path, target: &Path) -> anyhow::Result<()> {
-    // The targets of `process::build`, which select the features that the copied dependencies have.
-    let targets =
-        ["build", "--locked", "--workspace", "--bin", "leveret", "--example", "fuzz_smoke"];
-    let mut cargo = process::cargo(source, &targets);
+/// Returns cargo, without a subcommand, for the release's sources.
+fn cargo(root: &Path, release: &Release, source: &Path, target: &Path) -> anyhow::Result<Command> {
+    let mut cargo = process::cargo(source, &[]);
     cargo.env("CARGO_TARGET_DIR", target).env("CARGO_BUILD_BUILD_DIR", target);
     cargo.env("CARGO_INCREMENTAL", "0");
     for name in release.unoptimised {
@@ -154,7 +185,7 @@ fn build(root: &Path, release: &Release, source: &Path, target: &Path) -> anyhow
         // The compiled library is of another version, so the release compiles its own.
         cargo.env_remove("ROCKSDB_LIB_DIR").env_remove("ROCKSDB_STATIC");
     }
-    process::show(&mut cargo)
+    Ok(cargo)
 }
 
 #[cfg(test)]
@@ -188,7 +219,7 @@ mod tests {
         let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000);
         for name in copied.iter().chain(&skipped) {
             fs::create_dir_all(from.join(name).parent().unwrap()).unwrap();
-            fs::File::create(from.join(name)).unwrap().set_modified(time).unwrap();
+            File::create(from.join(name)).unwrap().set_modified(time).unwrap();
         }
         copy_dependencies(&from, &to).unwrap();
         for name in copied {
