@@ -13,8 +13,9 @@ use super::{Options, capture, deliver, eventually, kubernetes};
 use crate::checkout::Checkout;
 use crate::{long_runs, process};
 
-/// Maximum size of the image above its base, in bytes.
-const SIZE_MAX: u64 = 60_000_000;
+/// Maximum size of the image besides its base and the binary, in bytes. The binary does not count,
+/// because this one is a development build.
+const SIZE_MAX: u64 = 5_000_000;
 
 /// The broker's URL for clients outside the container.
 const URL: &str = "amqp://guest:guest@127.0.0.1:5672/%2f";
@@ -53,8 +54,8 @@ fn build(checkout: &Checkout, daemon: &Daemon, scratch: &Path) -> anyhow::Result
         let size = daemon.output(&["image", "inspect", "-f", "{{.Size}}", image])?;
         size.trim().parse().context("the image size is not a number")
     };
-    let above = size("leveret")? - size("debian")?;
-    println!("installed: the image has {} MB above its base", above / 1_000_000);
+    let above = size("leveret")? - size("debian")? - size("compiled")?;
+    println!("installed: the image has {} MB besides its base and the binary", above / 1_000_000);
     if above > SIZE_MAX {
         bail!("the image exceeds the limit of {} MB", SIZE_MAX / 1_000_000);
     }

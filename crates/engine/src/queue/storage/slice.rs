@@ -203,7 +203,7 @@ impl Slice {
                 record,
                 redelivered: !self.from_stream && (run.redelivered || record.redelivered()),
                 returns: if self.from_stream { ReturnCounts::default() } else { run.returns },
-                arrived: stamped.map_or(earliest..=latest.max(earliest), |at| at..=at),
+                arrived: stamped.map_or_else(|| earliest..=latest.max(earliest), |at| at..=at),
                 from_stream: self.from_stream,
                 delayed_until: run.delayed_until,
             }

@@ -56,7 +56,7 @@ fn reason_settings() -> QueueSettings {
 /// Publishes a message whose number is also its deduplication key.
 fn publish_once(bench: &mut Bench, number: u64) {
     let (mut table, mut properties) = (Vec::new(), Vec::new());
-    TableWriter::new(&mut table).string("x-deduplication-header", &number.to_string());
+    TableWriter::new(&mut table).string("x-deduplication-header", number.to_string());
     let changes = PropertyChanges { headers: Change::Set(&table[..]), ..Default::default() };
     rewrite(&[0, 0], &changes, &mut properties).unwrap();
     let mut incoming = batch(&[]);
