@@ -45,8 +45,8 @@ const RELEASED_NAMES: [(&str, &str, &str); 10] = [
 ];
 
 impl Release {
-    /// Asserts that `samples` encode to the lines of the golden `file`, and that those lines decode to
-    /// `samples`.
+    /// Asserts that `samples` encode to the lines of the golden `file`, and that those lines decode
+    /// to `samples`.
     pub(crate) fn check<T: Debug>(
         self,
         file: &str,
@@ -59,13 +59,13 @@ impl Release {
         let golden = Golden::check(&format!("{}-{file}.hex", self.version), &encoded);
         for ((name, _), sample) in encoded.iter().zip(samples) {
             let decoded = decode(golden.bytes(name));
-            // Not every type has `PartialEq`, and not every `Debug` shows all bytes: compare both ways.
+            // Not every type has `PartialEq`, and not every `Debug` shows all bytes: compare both.
             assert_eq!(format!("{decoded:?}"), format!("{sample:?}"), "{file}: {name}");
             assert_eq!(encode(&decoded), golden.bytes(name), "{file}: {name}");
         }
     }
 
-    /// Like [`Self::check`], for a type that is embedded in frames or log entries as plain postcard.
+    /// Like [`Self::check`], for a type that frames or log entries embed as plain postcard.
     fn check_embedded<T: Debug + Serialize + DeserializeOwned>(self, file: &str, samples: &[T]) {
         let decode = |bytes: &[u8]| {
             let (value, rest) = postcard::take_from_bytes(bytes).unwrap();

@@ -1,5 +1,7 @@
 //! [`Node`]: builds the parts of a broker and delegates each entry point to its owner.
 
+mod delegate;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::task::Waker;
@@ -8,7 +10,10 @@ use bytes::Bytes;
 use leveret_cluster::ids::{Incarnation, NodeId};
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata};
 use leveret_cluster::wire::Frame;
-use leveret_cluster::{ClusterCallback, MetaConsensus, ProposalCallback, ProposalResult};
+use leveret_cluster::{
+    ApplyResult, ClusterCallback, DurableState, LogCommand, MetaConsensus, MetadataEntry,
+    ProposalCallback, ProposalResult, StateMachine, StateSnapshot, TopologyOutcome,
+};
 use leveret_engine::auth::{LoginCounts, LoginRequest, TokenValidator, User};
 use leveret_engine::drops::DropTotal;
 use leveret_engine::event::cluster::ClusterEvent;
@@ -18,12 +23,13 @@ use leveret_engine::view::{
     ReplicaLogView, RoutedTotals, Totals, VhostTotals,
 };
 use leveret_engine::{
-    AuthError, BrokerError, ConnectionId, DeathCount, QueueId, QueueMeta, QueueResidence, Seq,
-    Stage, Timestamp, Topology, TopologyCommand, TraceSampler,
+    AuthError, BrokerError, Command, ConnectionId, DeathCount, QueueId, QueueMeta, QueueResidence,
+    Seq, Stage, Timestamp, Topology, TopologyCommand, TraceSampler,
 };
 use leveret_frontend::{ConnectionConfig, Counts, Peer, Protocol};
 use leveret_store::{Gcn, MessageStore, Slot, StoreError};
 
+use self::delegate::delegate;
 use crate::alarms::Alarms;
 use crate::auth::{Authenticator, BlockingRunner};
 use crate::client::{ClientServices, ClientSession};
@@ -48,18 +54,6 @@ use crate::views::{NodeViews, Peeked, QueueAdmin, QueueBrowser};
 
 /// A lease that ends within this many milliseconds may have lapsed by the time it is checked.
 const LEASE_MARGIN_MS: u64 = 500;
-
-/// Implements trait methods by calling the methods of the same name on a field.
-macro_rules! delegate {
-    ($field:ident: $(fn $name:ident($($arg:ident: $ty:ty),*) $(-> $result:ty)?;)*) => {
-        $(fn $name(&self, $($arg: $ty),*) $(-> $result)? {
-            self.$field.$name($($arg),*)
-        })*
-    };
-}
-
-// After the macro, which it uses.
-mod state_machine;
 
 /// The configuration and initial state of a [`Node`].
 pub struct NodeConfig {
@@ -783,6 +777,22 @@ impl Registry for Node {
         fn queue_flow(id: QueueId) -> Option<QueueFlow>;
         fn backlogs() -> Backlogs;
         fn confirm_times() -> Distribution;
+    }
+}
+
+impl StateMachine for Node {
+    delegate! { applier:
+        fn offer_command(command: &TopologyCommand, now: Timestamp) -> Option<TopologyOutcome>;
+        fn apply_command(command: &LogCommand, from: NodeId, now: Timestamp) -> ApplyResult;
+        fn durable_state() -> DurableState;
+        fn install_state(state: &DurableState, now: Timestamp) -> Result<(), String>;
+        fn entry_applied(index: u64, now: Timestamp);
+        fn with_metadata(read: &mut dyn FnMut(&Metadata));
+        fn offer(command: &Command, now: Timestamp) -> Option<TopologyOutcome>;
+        fn apply(entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult;
+        fn snapshot() -> StateSnapshot;
+        fn restore(state: &StateSnapshot, now: Timestamp);
+        fn try_restore(state: &StateSnapshot, now: Timestamp) -> Result<(), String>;
     }
 }
 

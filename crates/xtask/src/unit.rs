@@ -5,7 +5,7 @@ use clap::Args;
 use crate::checkout::Checkout;
 use crate::{long_runs, process};
 
-/// The number of concurrent tests. `.config/nextest.toml` limits the busy ones to one for each core.
+/// The number of concurrent tests. `.config/nextest.toml` limits the busy ones to one per core.
 const THREADS: &str = "NEXTEST_TEST_THREADS";
 
 #[derive(Args)]

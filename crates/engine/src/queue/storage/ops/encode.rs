@@ -98,8 +98,8 @@ pub fn write_group(ops: &[EmittedOp], out: &mut Vec<u8>) -> Vec<LoggedChunk> {
     encode_all(ops, None, out)
 }
 
-/// Like [`write_group`], but appends to a commit record and refers to large bodies that other queues
-/// have already written there. Decode with [`read_ops_from`].
+/// Like [`write_group`], but appends to a commit record and refers to large bodies that other
+/// queues have already written there. Decode with [`read_ops_from`].
 #[doc(hidden)]
 pub fn write_group_to(
     record: &mut Vec<u8>,
