@@ -43,9 +43,15 @@ pub(super) struct Joiner<'a> {
 }
 
 /// A failed attempt to join.
-enum Setback {
+pub(super) enum Setback {
     Retry(Rejection),
     Final(Rejection),
+}
+
+impl From<Setback> for Rejection {
+    fn from((Setback::Retry(rejection) | Setback::Final(rejection)): Setback) -> Self {
+        rejection
+    }
 }
 
 impl From<CallError> for Setback {
@@ -109,7 +115,7 @@ impl Joiner<'_> {
         }
         self.check_nothing_is_lost().map_err(Setback::Final)?;
         if self.reset.is_none() && self.record.is_none() && matches!(role, Some(Role::Member(_))) {
-            check_level(self.settings, &address, self.level_max).await.map_err(Setback::Final)?;
+            check_level(self.settings, &address, self.level_max).await?;
         }
         let retry = |reason: String| Setback::Retry(Rejection::new(reason));
         match role {
@@ -159,22 +165,25 @@ impl Joiner<'_> {
 }
 
 /// Refuses to take a standalone broker that is held at `max` into a cluster above that level, from
-/// which it could not be rolled back. If the member at `address` does not answer, the join itself
-/// reports why.
+/// which it could not be rolled back, or into one that does not tell its level.
 pub(super) async fn check_level(
     settings: &ClusterSettings,
     address: &str,
     max: FeatureLevel,
-) -> Result<(), Rejection> {
+) -> Result<(), Setback> {
     if max >= FeatureLevel::SUPPORTED {
         return Ok(());
     }
-    let status = remote::get::<Value>(settings, address, STATUS).await.unwrap_or_default();
+    let status = match remote::get::<Value>(settings, address, STATUS).await {
+        Ok(status) => status,
+        Err(error) if error.older_release().is_some() => return Ok(()),
+        Err(error) => return Err(error.into()),
+    };
     match status["feature_level"].as_u64().filter(|_| !status["cluster"].is_null()) {
-        Some(level) if level > u64::from(max.0) => Err(Rejection::new(format!(
+        Some(level) if level > u64::from(max.0) => Err(Setback::Final(Rejection::new(format!(
             "the cluster is at feature level {level}, and this broker is held at level {max}: \
              remove cluster.feature_level_max to join, which rules out a rollback"
-        ))),
+        )))),
         _ => Ok(()),
     }
 }
