@@ -82,7 +82,7 @@ pub trait Broker {
     );
 
     /// Gives the messages that are published from now on these extension sections. A protocol may
-    /// create sections only from feature level 2 on.
+    /// create sections only from feature level 2 on. Kinds that are not carried are left out.
     ///
     /// # Panics
     /// If there are sections, and the implementation predates them.

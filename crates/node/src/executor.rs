@@ -103,20 +103,25 @@ impl QueueExecutor {
         let (result, deadline) = {
             let mut queue = cell.queue.lock();
             queue.raise_format(self.peers.queue_format());
+            debug_assert!(queue.emitted_ops().is_empty(), "a queue was unlocked with ops to log");
+            if queue.emitted_ops().is_empty() {
+                queue.swap_ops(&mut turn.ops);
+            }
             if cell.replica.is_present() && turn.now >= self.state.lease_until() {
                 self.replica_log.stop_delivery(cell, &mut queue, turn.now, &mut turn.fx);
             }
             let result = work(&mut queue, &mut turn.fx);
             self.state.queues().usage().note_changed(cell);
             count_visits(1);
-            if !queue.emitted_ops().is_empty() {
+            queue.swap_ops(&mut turn.ops);
+            if !turn.ops.is_empty() {
                 if !turn.fx.dead_letters.is_empty() {
                     turn.hold.get_or_insert_with(|| self.state.journal().hold());
                 }
                 if cell.replica.is_present() {
-                    self.replica_log.log_ops(cell, &mut queue, turn.now, &mut turn.fx);
+                    self.replica_log.log_ops(cell, &mut queue, turn);
                 } else {
-                    self.state.journal().append(cell, queue.take_ops());
+                    self.state.journal().append(cell, &mut turn.ops);
                 }
             }
             if turn.fx.delete.take().is_some() {

@@ -33,7 +33,7 @@ impl SectionKind {
 /// One section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Section<'a> {
-    /// Its meaning. The broker carries unknown kinds unchanged.
+    /// Its meaning. Unknown kinds from [`SectionKind::FIRST_CARRIED`] on are carried unchanged.
     pub kind: SectionKind,
     /// The version of the content's format. A reader ignores versions that it does not know.
     pub version: u8,

@@ -1,4 +1,6 @@
 //! The closed set of ops that releases up to 0.2.0 publish, as conversions of [`QueueOp`].
+//!
+//! A queue also uses it to fill the released field `Effects::ops` for programs that embed it.
 
 use crate::block::Block;
 use crate::format::QueueFormat;

@@ -386,7 +386,7 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn set_sections(&mut self, sections: Sections<'_>) {
-        self.sections = sections.into();
+        self.sections = sections.carried().into();
     }
 
     fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> RouteDecision {

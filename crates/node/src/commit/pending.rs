@@ -144,6 +144,7 @@ impl PendingCheckpoints {
             if !cell.replica.may_checkpoint() {
                 return;
             }
+            queue.raise_format(self.state.peers().queue_format());
             let checkpoint = make(&mut queue);
             self.state.queues().usage().note_changed(cell);
             let Some(checkpoint) = checkpoint else { return };

@@ -16,7 +16,7 @@ use leveret_engine::{Effects, QueueId, Timestamp};
 use super::store_tasks::StoreTasks;
 use crate::proposals::MetadataProposer;
 use crate::remote::RemoteClients;
-use crate::state::{NodeState, Peers, QueueCell, ReplicaDriver};
+use crate::state::{NodeState, Peers, QueueCell, ReplicaDriver, Turn};
 
 /// Connects the replication log of each queue to the journal, the peers and Raft.
 pub(crate) struct ReplicaLog {
@@ -43,26 +43,22 @@ impl ReplicaLog {
         })
     }
 
-    /// Appends the ops that a queue has emitted to its log. The caller holds the queue's lock.
-    pub(super) fn log_ops(
-        &self,
-        cell: &Arc<QueueCell>,
-        queue: &mut Queue,
-        now: Timestamp,
-        fx: &mut Effects,
-    ) {
+    /// Appends the ops in `turn` to the log of the queue that emitted them. The caller holds the
+    /// queue's lock.
+    pub(super) fn log_ops(&self, cell: &Arc<QueueCell>, queue: &mut Queue, turn: &mut Turn<'_>) {
         let mut guard = cell.replica.lock();
         let Some(driver) = guard.as_mut() else {
             // The replica has just been discarded.
-            return drop(queue.take_ops());
+            return turn.ops.clear();
         };
         // Ops that become visible at once can make the queue emit more.
-        while !queue.emitted_ops().is_empty() {
+        while !turn.ops.is_empty() {
             let mut effects = replication::Effects::default();
-            for logged in queue.take_ops() {
-                driver.append(&logged, now, &mut effects);
+            for logged in turn.ops.drain(..) {
+                driver.append(&logged, turn.now, &mut effects);
             }
-            self.apply_replica_effects(cell, driver, queue, effects, now, fx);
+            self.apply_replica_effects(cell, driver, queue, effects, turn.now, &mut turn.fx);
+            turn.ops.append(&mut queue.take_ops());
         }
     }
 

@@ -171,19 +171,19 @@ pub(crate) enum Content {
 impl Journal {
     /// Moves a queue's ops to the open group, or discards them if none needs to be stored. The
     /// caller holds the queue's lock.
-    pub(crate) fn append(&self, cell: &Arc<QueueCell>, mut ops: Vec<EmittedOp>) {
+    pub(crate) fn append(&self, cell: &Arc<QueueCell>, ops: &mut Vec<EmittedOp>) {
         let bytes: usize =
             ops.iter().filter(|it| it.footprint != DiskFootprint::None).map(op_size).sum();
         if bytes == 0 {
-            return;
+            return ops.clear();
         }
         let waker = {
             let mut open = self.open.lock();
             let entry = open.entry(cell, false);
             match open.entries.get_mut(entry).map(|entry| &mut entry.content) {
-                Some(Content::Ops(known)) if known.is_empty() => std::mem::swap(known, &mut ops),
-                Some(Content::Ops(known)) => known.append(&mut ops),
-                Some(Content::Replica { .. }) | None => {}
+                Some(Content::Ops(known)) if known.is_empty() => std::mem::swap(known, ops),
+                Some(Content::Ops(known)) => known.append(ops),
+                Some(Content::Replica { .. }) | None => ops.clear(),
             }
             if !open.staged.is_empty() {
                 open.take_staged(cell.id, entry);

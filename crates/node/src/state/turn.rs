@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::{NodeId, ProducerId};
 use leveret_engine::drops::{DropCause, Dropped};
-use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::queue::storage::ops::{EmittedOp, OpIndex};
 use leveret_engine::{
     Block, ChannelKey, Confirm, ConfirmOutcome, ConnectionId, ConsumerId, DeadLetter, Effects,
     QueueId, Timestamp,
@@ -39,6 +39,8 @@ pub(crate) struct Turn<'a> {
     /// The bytes published to queues whose consumers are falling behind.
     pub(crate) backlog_bytes: u64,
     pub(crate) fx: Effects,
+    /// The buffer that is lent to each visited queue for its ops. Empty between visits.
+    pub(crate) ops: Vec<EmittedOp>,
     /// The outboxes to which this turn has added dead letters or due messages.
     pub(crate) outboxes: VecDeque<Arc<Outbox>>,
     /// Whether this turn is routing an outbox, for which other turns may be waiting.
@@ -94,6 +96,7 @@ impl<'a> Turn<'a> {
             throttle_ms: 0,
             backlog_bytes: 0,
             fx: Effects::default(),
+            ops: Vec::new(),
             outboxes: VecDeque::new(),
             is_routing: false,
             dead_letters: VecDeque::new(),

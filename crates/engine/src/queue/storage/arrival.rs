@@ -8,6 +8,7 @@ use super::slot::Slot;
 use crate::block::Block;
 use crate::format::QueueFormat;
 use crate::limits::ARRIVAL_PRECISION_MS;
+use crate::record::sections::arrival_section;
 use crate::time::Timestamp;
 use std::ops::Range;
 
@@ -24,6 +25,12 @@ impl Arrival {
     pub(super) fn joining(slot: &Slot, at: Timestamp, format: QueueFormat) -> Self {
         let is_late = format >= QueueFormat::V2 && at.since(slot.at) >= ARRIVAL_PRECISION_MS;
         Self(is_late.then_some(at))
+    }
+
+    /// Returns the most bytes that `n` records grow by.
+    #[inline]
+    pub(super) fn bytes_for(self, n: u32) -> usize {
+        self.0.map_or(0, |at| arrival_section(at).len() * n as usize)
     }
 
     /// Copies `records` of `from` to the end of `to`.

@@ -110,10 +110,11 @@ impl Slot {
         let gap = (next.first - self.end()) as u32;
         let n = self.n + gap + next.n;
         let room = self.total_bytes() + next.total_bytes() + gap as usize * record::HEAD;
-        let mut block = Block::with_capacity(room, n as usize);
+        let arrival = Arrival::joining(&self, next.at, format);
+        let mut block = Block::with_capacity(room + arrival.bytes_for(next.n), n as usize);
         self.copy_live(Arrival::OWN, &mut block);
         (0..gap).for_each(|_| block.push_hole());
-        next.copy_live(Arrival::joining(&self, next.at, format), &mut block);
+        next.copy_live(arrival, &mut block);
         Self::new(self.first, Arc::new(block), self.at, self.first_op)
     }
 

@@ -191,6 +191,16 @@ impl Queue {
         self.log.as_mut().map(|log| std::mem::take(&mut log.emitted)).unwrap_or_default()
     }
 
+    /// Exchanges the buffer of emitted ops with `ops`. The node lends its buffer for a visit and
+    /// takes it back with the ops, so that neither a visit allocates nor an idle queue has one.
+    #[doc(hidden)]
+    #[inline]
+    pub fn swap_ops(&mut self, ops: &mut Vec<EmittedOp>) {
+        if let Some(log) = &mut self.log {
+            std::mem::swap(&mut log.emitted, ops);
+        }
+    }
+
     /// Returns the index of the last emitted op, or `None` without a log.
     #[must_use]
     pub fn last_op(&self) -> Option<OpIndex> {
