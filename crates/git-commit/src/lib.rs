@@ -2,6 +2,7 @@
 //!
 //! It is a macro and not a build script so that a new commit recompiles only the binary's `main`:
 //! a build script that runs again recompiles the server library too.
+#![doc(hidden)]
 #![forbid(unsafe_code)]
 
 use proc_macro::TokenStream;
