@@ -280,6 +280,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'leveret_cluster_queues_under_replicated{instance="a"}', values: 0x19 1x60}
+    alert_rule_test:
+      - {alertname: LeveretQueuesUnderReplicated, eval_time: 34m, exp_alerts: []}
+      - alertname: LeveretQueuesUnderReplicated
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: 'Queues led by a have fewer replicas than their target'
+              description: '`leveret cluster status` names them, and says whether they are being restored.'
+
+  - interval: 1m
+    input_series:
       - {series: 'leveret_replication_lag_seconds{instance="a",peer="b"}', values: 0.5x19 11x60}
     alert_rule_test:
       - {alertname: LeveretReplicationLag, eval_time: 24m, exp_alerts: []}

@@ -170,6 +170,14 @@ groups:
           summary: 'Followers of queues led by {{ $labels.instance }} are out of sync'
           description: 'Check their nodes, disks and network, and whether the policy requires manual synchronisation.'
 
+      - alert: LeveretQueuesUnderReplicated
+        expr: leveret_cluster_queues_under_replicated > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Queues led by {{ $labels.instance }} have fewer replicas than their target'
+          description: '`leveret cluster status` names them, and says whether they are being restored.'
+
       - alert: LeveretReplicationLag
         expr: max without (vhost, queue) (leveret_replication_lag_seconds) > 10
         for: 5m

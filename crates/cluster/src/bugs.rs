@@ -86,6 +86,8 @@ pub enum Regression {
     JoinsWithoutWindow,
     /// A purge that is resent after a link reset runs again.
     PurgeRepeats,
+    /// A quorum queue or stream does not regain the replica of a forgotten node.
+    ReplicasStayLost,
 }
 
 #[cfg(any(test, feature = "planted-bugs"))]

@@ -40,6 +40,9 @@ pub struct Limits {
     /// The most unacked ranges that a deposed leader reports to its successor. With more it reports
     /// nothing, and the successor waits for the old lease to expire.
     pub handover_ranges: usize,
+    /// The number of new replicas that a node may be copying, at which the cluster restores no
+    /// further replica there. The other queues wait, those with the fewest replicas first.
+    pub copies_per_node: usize,
 
     /// The size of one connection's unconfirmed publishes to remote or replicated queues at which
     /// the connection is not read. It is large enough to keep a fast network and disk busy.
@@ -99,6 +102,7 @@ impl Limits {
         snapshot_round_bytes: 1 << 20,
         snapshot_in_flight_bytes: 64 << 20,
         handover_ranges: 4096,
+        copies_per_node: 64,
 
         unconfirmed_bytes: 16 << 20,
         own_backlog_bytes: 64 << 20,

@@ -7,6 +7,7 @@
 mod controller;
 mod health;
 mod lease;
+mod restorer;
 
 pub use controller::{Controller, FENCE_AFTER_MS, GONE_AFTER_MS, HEARTBEAT_MS, REPLACE_AFTER_MS};
 pub use health::{HealthReport, Partitions};

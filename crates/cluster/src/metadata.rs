@@ -17,7 +17,9 @@ mod nodes;
 mod placement;
 mod records;
 mod replicas;
+mod targets;
 
+use self::targets::ReplicaTargets;
 use crate::ids::{Incarnation, NodeId, ReplicaId};
 use leveret_engine::command::Change;
 use leveret_engine::{QueueId, QueueMeta, Topology};
@@ -54,9 +56,28 @@ pub struct Metadata {
     /// The serialised form of this type is that of 0.1.0; a snapshot stores the level separately.
     #[serde(skip)]
     feature_level: FeatureLevel,
+    #[serde(skip)]
+    targets: ReplicaTargets,
+}
+
+/// The fields of [`Metadata`] that exist from feature level 2 on, as a section of a snapshot.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReplicaSection {
+    targets: ReplicaTargets,
 }
 
 impl Metadata {
+    /// Returns the fields that a snapshot stores in their own section.
+    pub(crate) fn replica_section(&self) -> ReplicaSection {
+        ReplicaSection { targets: self.targets.clone() }
+    }
+
+    /// Returns this state with the fields of a snapshot's section.
+    pub(crate) fn with_replica_section(self, section: ReplicaSection) -> Self {
+        let ReplicaSection { targets } = section;
+        Self { targets, ..self }
+    }
+
     /// Returns a node by id.
     #[must_use]
     pub fn node(&self, id: NodeId) -> Option<&NodeInfo> {
@@ -205,6 +226,7 @@ impl Metadata {
                 Change::QueueRemoved(queue) => {
                     if let Some(assignment) = self.queues.remove(&queue.id) {
                         self.adjust_node_counts(&assignment, -1);
+                        self.targets.remove(queue.id);
                         changes.touch(queue.id);
                     }
                 }
@@ -237,6 +259,7 @@ impl Metadata {
         let replicas = nodes.iter().map(|node| self.initial_replica(*node)).collect();
         let mut assignment = QueueAssignment::new(leader, replicas, placement);
         assignment.recount_majority();
+        self.set_initial_target(queue, &assignment);
         self.adjust_node_counts(&assignment, 1);
         self.queues.insert(queue, Arc::new(assignment));
         changes.touch(queue);

@@ -235,12 +235,32 @@ fn format_status(status: &Value) -> String {
         rows.push([number, name, address, role, state, votes, leads, copies, version]);
     }
     lines.extend(layout::columns(rows, 6));
+    lines.extend(under_replicated(&status["under_replicated"]));
     lines.join("\n")
 }
 
 /// Formats the version and commit of the broker or of a member, if the status has them.
 fn build(of: &Value) -> Option<String> {
     Some(format!("{} ({})", of["version"].as_str()?, of["commit"].as_str()?))
+}
+
+/// Formats the queues that have fewer in-sync replicas than their target, if there are any.
+fn under_replicated(found: &Value) -> Vec<String> {
+    let Some(count) = found["count"].as_u64().filter(|count| *count > 0) else { return Vec::new() };
+    let mut lines = vec![String::new(), format!("under-replicated queues: {count}")];
+    let mut n_unlisted = count;
+    for queue in found["queues"].as_array().into_iter().flatten() {
+        let [name, vhost, in_sync, target] =
+            ["name", "vhost", "in_sync", "target"].map(|key| text(&queue[key]));
+        let next = match queue["restoring"] == true {
+            true => "being restored",
+            false => "start its nodes, add a node, or run `leveret ctl grow`",
+        };
+        lines.push(format!("  '{name}' in vhost '{vhost}': {in_sync} of {target} in sync; {next}"));
+        n_unlisted = n_unlisted.saturating_sub(1);
+    }
+    lines.extend((n_unlisted > 0).then(|| format!("  and {n_unlisted} more")));
+    lines
 }
 
 /// Formats the feature level and the nodes that block its increase. Returns no lines for a broker
@@ -305,6 +325,21 @@ mod tests {
         let text = format_status(&json!({"cluster": "0a", "leader": 1, "nodes": nodes}));
         let line = |name| text.lines().find(|line| line.contains(name)).unwrap();
         assert!(line("new").ends_with("0.3.0 (abc)") && line("old").ends_with("unknown"), "{text}");
+    }
+
+    #[test]
+    fn status_names_the_under_replicated_queues() {
+        let status = |count: u64, queues: Value| {
+            let found = json!({"count": count, "queues": queues});
+            format_status(&json!({"cluster": "0a", "leader": 1, "under_replicated": found}))
+        };
+        assert!(!status(0, json!([])).contains("under-replicated"));
+        let queue =
+            json!({"vhost": "/", "name": "q", "in_sync": 2, "target": 3, "restoring": true});
+        let expected = "under-replicated queues: 3\n  \
+            'q' in vhost '/': 2 of 3 in sync; being restored\n  and 2 more";
+        let text = status(3, json!([queue]));
+        assert!(text.ends_with(expected), "{text}");
     }
 
     #[test]

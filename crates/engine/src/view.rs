@@ -25,6 +25,8 @@ pub use admin::{
     AdminAckMode, AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
     DelayedMessageView, MessageSummary,
 };
+#[doc(hidden)]
+pub use cluster::Redundancy;
 pub use cluster::{
     Cluster, LeaderView, MemberState, MemberView, PeerRequest, PeerRequestError, PeerResponse,
     ReplicaChange, ReplicaChangeError, ReplicaSetView, ReplicaView, Standalone,

@@ -10,7 +10,7 @@ import { JobPanel } from "./jobs.js";
 import { federationBox } from "./links.js";
 import { messageView } from "./message.js";
 import { publishForm } from "./publish.js";
-import { features, stateTag } from "./queues.js";
+import { features, stateTag, underReplicated } from "./queues.js";
 import { describe, exchangeLink, heading, href, linkTo } from "./route.js";
 import { may } from "./session.js";
 
@@ -66,7 +66,8 @@ export function view([vhost, name], _query, refresh) {
       .map(({ problem, advice }) => h("div", { class: "cause" }, problem, " ", h("span", { class: "soft" }, advice))));
     const route = deadLetterRoute(queue);
     about.replaceChildren(facts([
-      ["Type", queue.type], ["State", queue.state], ["Leader", queue.node], [queue.slave_nodes ? "Mirrors" : "Followers", placed(queue)], ["Arguments", pairs(queue.arguments)],
+      ["Type", queue.type], ["State", queue.state], ["Leader", queue.node], [queue.slave_nodes ? "Mirrors" : "Followers", placed(queue)],
+      ...(queue.leveret_replicas ? [["Target replicas", underReplicated(queue) || queue.leveret_replicas.target]] : []), ["Arguments", pairs(queue.arguments)],
       ["Policy", queue.policy ? linkTo(queue.policy, "policies", vhost, queue.policy) : "none"], ["Operator policy", queue.operator_policy || "none"],
       ["Effective policy definition", pairs(queue.effective_policy_definition)],
       ["Dead letter exchange", route ? [exchangeLink(vhost, route.exchange), route.key === undefined ? "" : ` with routing key ${route.key}`] : "none"],

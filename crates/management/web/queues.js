@@ -8,7 +8,7 @@ import { scoped, selectedVhost, session, vhostField } from "./session.js";
 import { queueArguments } from "./settings.js";
 
 const SIZE = 50;
-const COLUMNS = "name,vhost,type,durable,auto_delete,exclusive,policy,operator_policy,effective_policy_definition,state,node,slave_nodes,synchronised_slave_nodes,members,online,messages,messages_ready,messages_unacknowledged,consumers,message_stats.publish_details.rate,message_stats.deliver_get_details.rate,arguments";
+const COLUMNS = "name,vhost,type,durable,auto_delete,exclusive,policy,operator_policy,effective_policy_definition,state,node,slave_nodes,synchronised_slave_nodes,members,online,leveret_replicas,messages,messages_ready,messages_unacknowledged,consumers,message_stats.publish_details.rate,message_stats.deliver_get_details.rate,arguments";
 
 // A search, pages and sorting around a list of the API; `columns` are those of the table.
 export function paged(title, resource, columns, wanted, { empty, extra, query = new URLSearchParams() } = {}) {
@@ -81,12 +81,20 @@ export const stateTag = (queue) => (queue.state && queue.state !== "running" ? t
 // A queue that is down has no figures, which is not a rate of zero.
 export const queueRate = (queue, name) => (queue.messages_ready === undefined ? "" : rate(queue.message_stats?.[`${name}_details`]?.rate));
 
+// A tag for a queue that has fewer in-sync replicas than its target.
+export function underReplicated({ leveret_replicas: found }) {
+  if (!found || found.in_sync >= found.target) return "";
+  return tag(`${found.in_sync} of ${found.target} replicas${found.restoring ? ", restoring" : ""}`, "warn");
+}
+
 // Where a queue is led, and how many copies it has elsewhere.
 export function copies(queue) {
   const all = queue.members ? queue.members.length - 1 : queue.slave_nodes?.length;
   const ready = queue.members ? (queue.online ?? []).length - 1 : queue.synchronised_slave_nodes?.length;
   const shown = [queue.node];
-  if (!stateTag(queue) && all > 0) shown.push(" ", tag(ready === all ? `+${all}` : `+${ready} of ${all}`, ready === all ? "good" : "warn"));
+  const short = underReplicated(queue);
+  if (short) shown.push(" ", short);
+  else if (!stateTag(queue) && all > 0) shown.push(" ", tag(ready === all ? `+${all}` : `+${ready} of ${all}`, ready === all ? "good" : "warn"));
   return shown;
 }
 

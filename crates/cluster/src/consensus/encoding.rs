@@ -28,6 +28,7 @@ const ENTRY_WITH_CURRENT: u8 = 3;
 
 /// The version of snapshots above feature level 0: the level, followed by the layout of
 /// [`SNAPSHOT_VERSION`]. The level decides the form of the topology commands.
+/// From level 2 on, the replica section follows the log watermarks.
 const SNAPSHOT_WITH_LEVEL: u8 = 4;
 
 /// The version of snapshots at feature level 0. Version 1 has only topology commands, and version 2
@@ -307,6 +308,9 @@ pub(super) fn snapshot(
     };
     let mut out = postcard::to_extend(&extras, head)?;
     out = postcard::to_extend(watermarks, out)?;
+    if state.metadata.feature_level() >= FeatureLevel::V2 {
+        out = postcard::to_extend(&state.metadata.replica_section(), out)?;
+    }
     if legacy::has_older_forms(state.metadata.feature_level()) {
         let older = state.commands.iter().cloned().map(TopologyCommand::into_legacy);
         let older: Result<Vec<_>, _> = older.collect();
@@ -320,7 +324,7 @@ pub(super) fn read_snapshot(
     bytes: &[u8],
 ) -> Result<(DurableState, Vec<BatchId>, WatermarkList), FormatError> {
     let mut level = FeatureLevel::V0;
-    let ((extras, watermarks), rest) = match bytes.split_first() {
+    let ((extras, watermarks), mut rest) = match bytes.split_first() {
         Some((&SNAPSHOT_WITH_LEVEL, [found, rest @ ..])) => {
             level = supported(FeatureLevel(*found))?;
             postcard::take_from_bytes(rest)?
@@ -334,7 +338,11 @@ pub(super) fn read_snapshot(
         _ => postcard::take_from_bytes(strip_version(bytes, SNAPSHOT_VERSION)?)?,
     };
     let SnapshotExtras { metadata, applied } = extras;
-    let metadata = metadata.with_feature_level(level);
+    let mut metadata = metadata.with_feature_level(level);
+    if level >= FeatureLevel::V2 {
+        let (section, after) = postcard::take_from_bytes(rest)?;
+        (metadata, rest) = (metadata.with_replica_section(section), after);
+    }
     let commands = if legacy::has_older_forms(level) {
         decode_sequence(rest)?.into_iter().map(TopologyCommand::from_legacy).collect()
     } else {

@@ -1,11 +1,12 @@
 //! The failure detector on the Raft leader. It fences nodes whose heartbeats stop, and unfences
-//! them when they return.
+//! them when they return. It also restores the replica counts of quorum queues and streams.
 //!
 //! Its decisions are ordinary Raft commands. Two nodes that both believe they are the leader do no
 //! harm, because only one of them can commit.
 
 use super::LEASE_MS;
 use super::health::{HealthMonitor, HealthReport, Partitions};
+use super::restorer::Restorer;
 use crate::ids::{Incarnation, NodeId};
 use crate::metadata::{ClusterCommand, Metadata, NodeState};
 use leveret_engine::Timestamp;
@@ -32,8 +33,8 @@ const INITIAL_SILENCE_MS: u64 = 1_000;
 /// flapping node from moving leaders around.
 const STEADY_FOR_MS: u64 = 2_000;
 
-/// How long a node may be down before `ha-mode: exactly` replaces its replicas and a learner
-/// takes its Raft vote, in milliseconds.
+/// How long a node may be down before other nodes take its Raft vote, and its replicas of quorum
+/// queues, streams and queues with `ha-mode: exactly`, in milliseconds.
 // rabbitmq: ha-mode exactly, which replaces a mirror at once
 pub const REPLACE_AFTER_MS: u64 = 60_000;
 
@@ -48,6 +49,7 @@ pub struct Controller {
     /// How much longer than [`FENCE_AFTER_MS`] a node may be silent, in milliseconds.
     extra_timeout_ms: u64,
     health: HealthMonitor,
+    restorer: Restorer,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -206,6 +208,7 @@ impl Controller {
             }
         }
         commands.extend(self.health.leader_moves(metadata));
+        commands.extend(self.restorer.additions(metadata));
         commands
     }
 

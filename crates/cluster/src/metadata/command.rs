@@ -58,7 +58,7 @@ pub enum ClusterCommand {
         /// The node.
         node: NodeId,
     },
-    /// Marks a node as down for long, so that `ha-mode: exactly` places its replicas elsewhere.
+    /// Marks a node as down for long, so that queues with a replica count place theirs elsewhere.
     Replace {
         /// The node.
         node: NodeId,
@@ -89,14 +89,15 @@ pub enum ClusterCommand {
         /// The sync mode.
         mode: SyncMode,
     },
-    /// Adds a replica, at an operator's request.
+    /// Adds a replica, at an operator's request or to restore the queue's target count. A replica
+    /// beyond the target raises it.
     AddReplica {
         /// The queue.
         queue: QueueId,
         /// The replica's node.
         node: NodeId,
     },
-    /// Removes a replica, at an operator's request.
+    /// Removes a replica, at an operator's request. The remaining count becomes the target.
     DropReplica {
         /// The queue.
         queue: QueueId,

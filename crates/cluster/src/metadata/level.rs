@@ -66,6 +66,9 @@ impl Metadata {
         if let Some((node, _)) = unchecked {
             return Err(MetadataError::OldIncarnation(node));
         }
+        if self.feature_level < FeatureLevel::V2 && level >= FeatureLevel::V2 {
+            self.inherit_targets();
+        }
         self.feature_level = self.feature_level.max(level);
         Ok(ClusterReply::Done)
     }

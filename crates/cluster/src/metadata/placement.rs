@@ -50,8 +50,8 @@ pub enum HaMode {
     Exactly(u32),
     /// One replica on each of the named nodes.
     Nodes(Vec<Arc<str>>),
-    /// This many replicas at declaration; operators make any later changes. Quorum queues and
-    /// streams use this mode.
+    /// This many replicas at declaration. The cluster restores that count, and operators make any
+    /// later changes. Quorum queues and streams use this mode.
     AtFirst(u32),
 }
 
@@ -193,7 +193,7 @@ impl PolicyKeys<'_> {
 }
 
 impl Metadata {
-    fn data_nodes(&self) -> impl Iterator<Item = (NodeId, &NodeInfo)> {
+    pub(super) fn data_nodes(&self) -> impl Iterator<Item = (NodeId, &NodeInfo)> {
         self.nodes().filter(|(_, node)| node.role == NodeRole::Data)
     }
 

@@ -149,6 +149,7 @@ impl Metadata {
         self.update_assignment(queue, changes, |assignment, this| {
             this.add_learner(assignment, node)
         });
+        self.raise_target(queue, node);
         Ok(ClusterReply::Done)
     }
 
@@ -171,6 +172,7 @@ impl Metadata {
         self.update_assignment(queue, changes, |assignment, _| {
             assignment.replicas.retain(|replica| replica.node != node);
         });
+        self.lower_target(queue);
         Ok(ClusterReply::Done)
     }
 
@@ -262,5 +264,6 @@ impl Metadata {
                 });
             }
         });
+        self.drop_surplus(queue, changes);
     }
 }

@@ -2,6 +2,7 @@
 
 mod majority;
 pub(crate) mod support;
+mod targets;
 
 use self::support::{Queues, TestMetadata, name_of, store_of};
 use crate::ids::{DataDirId, Epoch, Incarnation, NodeId, ReplicaId};

@@ -68,7 +68,7 @@ pub(super) enum ReplicaVerb {
         /// Name of the node that holds the replica.
         node: String,
     },
-    /// Add a replica on one node to all matching quorum queues.
+    /// Add a replica on one node to all matching quorum queues and streams.
     Grow {
         /// Name of the node that gets the replicas.
         node: String,

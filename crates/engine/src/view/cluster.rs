@@ -24,6 +24,12 @@ pub trait Cluster: Send + Sync {
         None
     }
 
+    /// Compares the replicas of a queue with its target. `None` if [`Self::copies`] is.
+    #[doc(hidden)]
+    fn redundancy(&self, _queue: QueueId) -> Option<Redundancy> {
+        None
+    }
+
     /// Returns the names of the running nodes that this node cannot reach.
     fn partitions(&self) -> Vec<Arc<str>> {
         Vec::new()
@@ -181,6 +187,26 @@ pub struct ReplicaSetView {
     pub min_in_sync: u32,
     /// Whether no remaining replica has all messages.
     pub lost: bool,
+}
+
+/// The replicas of a queue, compared with the number that it should have.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Redundancy {
+    /// The number of replicas that the queue should have.
+    pub target: usize,
+    /// The number of in-sync replicas on running nodes.
+    pub n_in_sync: usize,
+    /// Whether a new replica is being copied, or waits for its turn.
+    pub is_restoring: bool,
+}
+
+impl Redundancy {
+    /// Returns whether the queue should be replicated, and has too few in-sync replicas.
+    #[must_use]
+    pub fn is_below_target(self) -> bool {
+        self.target > 1 && self.n_in_sync < self.target
+    }
 }
 
 /// One replica of a queue.

@@ -89,7 +89,15 @@ async fn reached_target_size(State(app): State<App>) -> ApiResult {
 }
 
 async fn in_service(State(app): State<App>) -> ApiResult {
-    app.cluster.trouble().map_or_else(ok, |reason| failed(&reason, json!({})))
+    unfit_for_clients(&app).map_or_else(ok, |reason| failed(&reason, json!({})))
+}
+
+/// Returns the reason why a load balancer must not send clients to this node, if there is one.
+fn unfit_for_clients(app: &App) -> Option<String> {
+    app.cluster.trouble().or_else(|| {
+        let is_witness = app.cluster.members().iter().any(|member| member.here && member.witness);
+        is_witness.then(|| "this node is a witness, and serves no clients".to_owned())
+    })
 }
 
 /// Checks that the vhost exists, the caller may use it, and this node is part of a majority.
@@ -245,7 +253,7 @@ async fn below_limit(State(app): State<App>) -> ApiResult {
 }
 
 async fn ready(State(app): State<App>) -> ApiResult {
-    if let Some(reason) = app.cluster.trouble() {
+    if let Some(reason) = unfit_for_clients(&app) {
         return failed(&reason, json!({}));
     }
     if is_below_connection_limit(&app) {

@@ -140,8 +140,8 @@ pub(super) async fn promote(
     change(&app, (&vhost, &name), &caller, &fields, with).await
 }
 
-/// Returns the quorum queues whose vhost and name match the patterns.
-async fn quorum_queues(
+/// Returns the quorum queues and streams whose vhost and name match the patterns.
+async fn matching_queues(
     app: &App,
     vhosts: &str,
     queues: &str,
@@ -155,7 +155,7 @@ async fn quorum_queues(
         let (vhosts, queues) = (filter(vhosts)?, filter(queues)?);
         let mut all: Vec<Arc<QueueMeta>> = app.read(|topology| {
             let all = topology.vhosts().flat_map(|vhost| vhost.queues());
-            all.filter(|queue| queue.kind == QueueKind::Quorum).cloned().collect()
+            all.filter(|queue| queue.kind != QueueKind::Classic).cloned().collect()
         });
         all.retain(|queue| vhosts.matches(&queue.vhost) && queues.matches(&queue.name));
         vhosts.check_budget().and_then(|()| queues.check_budget()).map(|()| all)
@@ -163,8 +163,8 @@ async fn quorum_queues(
     FILTERING.run(select).await
 }
 
-/// Adds a replica on `node` to all matching quorum queues, or to those with an even number of
-/// replicas. Returns the result for each queue.
+/// Adds a replica on `node` to all matching quorum queues and streams, or to those with an even
+/// number of replicas. Returns the result for each queue.
 async fn grow_on(
     app: &App,
     caller: &Caller,
@@ -178,7 +178,7 @@ async fn grow_on(
         "even" => true,
         other => return Err(ApiError::bad_value("unknown", other)),
     };
-    let all = quorum_queues(
+    let all = matching_queues(
         app,
         fields.text("vhost_pattern")?.unwrap_or(".*"),
         fields.text("queue_pattern")?.unwrap_or(".*"),
@@ -197,8 +197,9 @@ async fn grow_on(
 /// Removes all quorum queue replicas from `node`. Returns the result for each queue.
 async fn shrink_on(app: &App, caller: &Caller, node: &str) -> Result<Value, ApiError> {
     check_member(app, caller, node)?;
-    let all = quorum_queues(app, ".*", ".*").await?;
-    let chosen = all.into_iter().filter(|queue| has_replica(app, queue, node));
+    let all = matching_queues(app, ".*", ".*").await?;
+    let quorum = all.into_iter().filter(|queue| queue.kind == QueueKind::Quorum);
+    let chosen = quorum.filter(|queue| has_replica(app, queue, node));
     let changes =
         chosen.map(|queue| (ReplicaChange::Drop { queue: queue.id, node: node.into() }, queue));
     Ok(apply_each(app, changes.collect()).await)

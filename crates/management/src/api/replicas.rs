@@ -47,6 +47,11 @@ pub(super) fn insert(app: &App, value: &mut Value, queue: &QueueMeta) {
         }
         QueueKind::Classic => {}
     }
+    if let Some(found) = app.cluster.redundancy(queue.id).filter(|it| it.target > 1) {
+        value["leveret_replicas"] = json!({
+            "target": found.target, "in_sync": found.n_in_sync, "restoring": found.is_restoring,
+        });
+    }
     // No remaining replica has all messages, so an operator has to promote one.
     if view.lost {
         value["state"] = json!("crashed");

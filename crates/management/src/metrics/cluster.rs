@@ -9,7 +9,7 @@ use crate::State;
 use crate::caller::read;
 use leveret_engine::Exchange;
 use leveret_engine::topology::Vhost;
-use leveret_engine::view::{LeaderView, MemberView};
+use leveret_engine::view::{LeaderView, MemberView, Redundancy};
 
 /// Computes a metric value for an exchange.
 type Count = fn(&Vhost, &Exchange) -> usize;
@@ -123,7 +123,7 @@ fn queues(state: &State, scrape: &mut Scrape) {
         ids.extend(topology.vhosts().flat_map(|vhost| vhost.queues()).map(|queue| queue.id));
     });
     let (mut led, mut followers, mut in_sync, mut unprotected, mut leaderless) = (0, 0, 0, 0, 0);
-    let mut without_quorum = 0;
+    let (mut without_quorum, mut under_replicated) = (0, 0);
     for id in ids {
         match state.cluster.leader(id) {
             LeaderView::Here => {}
@@ -141,6 +141,8 @@ fn queues(state: &State, scrape: &mut Scrape) {
             replicas.clone().filter(|replica| replica.in_sync && replica.online).count() as u64;
         let all = replicas.count() as u64;
         without_quorum += u64::from(ready + 1 < u64::from(view.min_in_sync));
+        under_replicated +=
+            u64::from(state.cluster.redundancy(id).is_some_and(Redundancy::is_below_target));
         followers += all;
         in_sync += ready;
         unprotected += u64::from(all > 0 && ready == 0);
@@ -156,6 +158,11 @@ fn queues(state: &State, scrape: &mut Scrape) {
             "leveret_cluster_queues_without_quorum",
             "Quorum queues and streams led by this node that lack an in-sync majority",
             without_quorum,
+        ),
+        (
+            "leveret_cluster_queues_under_replicated",
+            "Queues led by this node that have fewer online, in-sync replicas than their target",
+            under_replicated,
         ),
         ("leveret_cluster_mirrors", "Followers of the queues that this node leads", followers),
         (

@@ -5,9 +5,10 @@ use crate::fake::{Fake, send};
 use crate::{Client, router};
 use axum::body::Body;
 use axum::http::Request;
+use leveret_engine::QueueId;
 use leveret_engine::view::{
     BoxFuture, Cluster, Drained, MemberState, MemberView, PeerRequest, PeerRequestError,
-    PeerResponse, ReplicaChangeError,
+    PeerResponse, Redundancy, ReplicaChange, ReplicaChangeError, ReplicaSetView, ReplicaView,
 };
 use serde_json::json;
 use std::sync::Arc;
@@ -214,5 +215,97 @@ async fn exchange_statistics_include_the_peers() {
     let page = fake.get("/api/exchanges?page=1&name=topic").await;
     for exchange in [&page["items"][0], &fake.get("/api/exchanges/%2F/amq.topic").await] {
         assert_eq!(exchange["message_stats"]["publish_in"], 10, "{exchange}");
+    }
+}
+
+/// Five running nodes, in which each queue has four of its five replicas, none of them on the last.
+#[derive(Default)]
+struct OneReplicaShort {
+    is_restoring: bool,
+    is_witness: bool,
+}
+
+const FIVE_NODES: [&str; 5] = ["rabbit@test", "rabbit@2", "rabbit@3", "rabbit@4", "rabbit@new"];
+
+impl Cluster for OneReplicaShort {
+    fn members(&self) -> Vec<MemberView> {
+        let own = TwoNodes.members().remove(0);
+        let member = |(number, name): (u64, &str)| {
+            let (name, here) = (name.into(), number == 1);
+            MemberView { number, name, here, witness: here && self.is_witness, ..own.clone() }
+        };
+        (1..).zip(FIVE_NODES).map(member).collect()
+    }
+
+    fn copies(&self, _: QueueId) -> Option<ReplicaSetView> {
+        let replica =
+            |node: &&str| ReplicaView { node: (*node).into(), in_sync: true, online: true };
+        let copies = FIVE_NODES[..4].iter().map(replica).collect();
+        Some(ReplicaSetView {
+            leader: Some(FIVE_NODES[0].into()),
+            copies,
+            min_in_sync: 3,
+            lost: false,
+        })
+    }
+
+    fn redundancy(&self, _: QueueId) -> Option<Redundancy> {
+        Some(Redundancy { target: 5, n_in_sync: 4, is_restoring: self.is_restoring })
+    }
+
+    fn change(&self, _: ReplicaChange) -> BoxFuture<'_, Result<(), ReplicaChangeError>> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+/// Returns a member of `cluster` with one queue of each type, which is also its name.
+async fn with_each_type(cluster: OneReplicaShort) -> Arc<Fake> {
+    let fake = Fake::new();
+    *fake.cluster.lock().unwrap() = Arc::new(cluster);
+    for kind in ["classic", "quorum", "stream"] {
+        let body = json!({"durable": true, "arguments": {"x-queue-type": kind}});
+        expect(&fake, "PUT", &format!("/api/queues/%2F/{kind}"), Some(body), 201).await;
+    }
+    fake
+}
+
+fn sorted_names(queues: &serde_json::Value) -> Vec<&str> {
+    let all = queues.as_array().unwrap().iter();
+    let mut names: Vec<_> = all.map(|queue| queue["name"].as_str().unwrap()).collect();
+    names.sort_unstable();
+    names
+}
+
+#[tokio::test]
+async fn under_replicated_queues_are_counted_and_grow_mends_streams_too() {
+    let fake = with_each_type(OneReplicaShort::default()).await;
+    let text = fake.scrape("/metrics").await;
+    assert!(text.contains("leveret_cluster_queues_under_replicated 3\n"), "{text}");
+    let replicas = &fake.get("/api/queues/%2F/stream").await["leveret_replicas"];
+    assert_eq!(replicas, &json!({"target": 5, "in_sync": 4, "restoring": false}));
+    let path = "/api/leveret/replicas/on/rabbit@new";
+    let grown = expect(&fake, "POST", path, Some(json!({})), 200).await;
+    assert_eq!(sorted_names(&grown), ["quorum", "stream"]);
+}
+
+#[tokio::test]
+async fn checks_before_a_restart_fail_while_replicas_are_restored() {
+    let waiting = with_each_type(OneReplicaShort::default()).await;
+    let restoring = with_each_type(OneReplicaShort { is_restoring: true, is_witness: false }).await;
+    for (check, names) in [("quorum", &["quorum", "stream"][..]), ("mirror-sync", &["classic"])] {
+        let path = format!("/api/health/checks/node-is-{check}-critical");
+        expect(&waiting, "GET", &path, None, 200).await;
+        let failed = expect(&restoring, "GET", &path, None, 503).await;
+        assert_eq!(sorted_names(&failed["queues"]), names);
+    }
+}
+
+#[tokio::test]
+async fn witness_is_not_in_service() {
+    for (is_witness, status) in [(false, 200), (true, 503)] {
+        let fake = with_each_type(OneReplicaShort { is_restoring: false, is_witness }).await;
+        for check in ["is-in-service", "ready-to-serve-clients"] {
+            expect(&fake, "GET", &format!("/api/health/checks/{check}"), None, status).await;
+        }
     }
 }

@@ -9,6 +9,7 @@ mod deleting;
 mod losses;
 mod majority;
 mod positions;
+mod procedures;
 mod resent;
 mod scale;
 mod sections;

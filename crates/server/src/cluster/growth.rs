@@ -7,7 +7,7 @@ use super::routes::ClusterControl;
 use super::standing::{Rank, Role, Standing};
 use super::start::ClusterSettings;
 use leveret_cluster::ids::NodeId;
-use leveret_cluster::metadata::{ClusterCommand, HaMode, Metadata, NodeRole};
+use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, HaMode, Metadata, NodeRole};
 use leveret_node::Node;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -103,7 +103,11 @@ async fn replicate_early_queues(
 }
 
 /// Returns the commands that bring each quorum queue and stream to its initial number of replicas.
+/// From feature level 2 on, the Raft leader does that.
 fn missing_replicas(metadata: &Metadata) -> Vec<ClusterCommand> {
+    if metadata.feature_level() >= FeatureLevel::V2 {
+        return Vec::new();
+    }
     let nodes = metadata.nodes().filter(|(_, it)| it.role == NodeRole::Data && it.store.is_some());
     let mut nodes: Vec<(u64, NodeId)> = nodes.map(|(id, node)| (node.n_replicas, id)).collect();
     let mut commands = Vec::new();

@@ -367,6 +367,7 @@ impl ClusterControl {
             "feature_level_supported": FeatureLevel::SUPPORTED.0,
             "feature_level_blockers": blockers.iter().map(blocker).collect::<Vec<_>>(),
             "nodes": nodes,
+            "under_replicated": super::view::under_replicated(&self.node),
         })
     }
 }

@@ -17,12 +17,13 @@ use leveret_cluster::transport::{Stream, StreamHandler, Transport};
 use leveret_cluster::{ClusterCommandError, MetaConsensus as _, RaftConsensus};
 use leveret_engine::view::{
     BoxFuture, Cluster, Drained, LeaderView, MemberState, MemberView, PeerRequest,
-    PeerRequestError, PeerResponse, Registry as _, ReplicaChange, ReplicaChangeError,
+    PeerRequestError, PeerResponse, Redundancy, Registry as _, ReplicaChange, ReplicaChangeError,
     ReplicaSetView, ReplicaView,
 };
 use leveret_engine::{BrokerError, QueueId};
 use leveret_management::Client;
 use leveret_node::{Leads, Node};
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +38,9 @@ const RESPONSE_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// The maximum number of leaders that one rebalance moves. Each move briefly stalls the queue's
 /// clients.
 const MOVES_MAX: usize = 10_000;
+
+/// The most under-replicated queues that `cluster status` names.
+const LISTED_MAX: usize = 20;
 
 /// Implements [`Cluster`] for the management API.
 pub(crate) struct ClusterView {
@@ -69,6 +73,26 @@ pub(super) fn count_unlisted_queues(node: &Node) -> BTreeMap<NodeId, u64> {
     let mut counts = BTreeMap::new();
     homes.for_each(|home| *counts.entry(home).or_default() += 1);
     counts
+}
+
+/// Describes the queues that have fewer in-sync replicas than their target, for `cluster status`.
+pub(super) fn under_replicated(node: &Node) -> Value {
+    let mut found: Vec<_> = node.with_metadata(|metadata| {
+        let all = metadata.queues().filter_map(|(id, _)| Some((id, metadata.redundancy(id)?)));
+        all.filter(|(_, redundancy)| redundancy.is_below_target()).collect()
+    });
+    found.sort_by_key(|(_, it)| it.n_in_sync);
+    let (listed, mut queues) = (&found[..found.len().min(LISTED_MAX)], Vec::new());
+    node.with_topology(&mut |topology| {
+        queues.extend(listed.iter().filter_map(|(id, it)| {
+            let queue = topology.queue_by_id(*id)?;
+            Some(json!({
+                "vhost": queue.vhost, "name": queue.name,
+                "in_sync": it.n_in_sync, "target": it.target, "restoring": it.is_restoring,
+            }))
+        }));
+    });
+    json!({"count": found.len(), "queues": queues})
 }
 
 /// Describes a rejected cluster command for operators, with node names instead of ids.
@@ -261,6 +285,10 @@ impl Cluster for ClusterView {
                 lost: record.is_lost(),
             })
         })
+    }
+
+    fn redundancy(&self, queue: QueueId) -> Option<Redundancy> {
+        self.node.with_metadata(|metadata| metadata.redundancy(queue))
     }
 
     fn partitions(&self) -> Vec<Arc<str>> {

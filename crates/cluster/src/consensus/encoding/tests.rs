@@ -408,3 +408,15 @@ fn batch_respects_change_and_byte_limits() {
 
 /// Larger than a batch id, and smaller than a batch id plus one change.
 const ONE_MAX: usize = 24;
+
+#[test]
+fn snapshot_at_level_2_has_the_replica_section() {
+    use crate::metadata::tests::support::{Queues, TestMetadata};
+    let mut meta = TestMetadata::at_v2(3);
+    let queue = meta.add_quorum_queue(&mut Queues::default(), "q").id;
+    meta.execute(ClusterCommand::DropReplica { queue, node: NodeId(3) }).unwrap();
+    let state = DurableState { commands: Vec::new(), metadata: meta.metadata };
+    let (read, ..) = read_snapshot(&snapshot(&state, &[], &Vec::new()).unwrap()).unwrap();
+    assert_eq!(read.metadata.redundancy(queue).unwrap().target, 2);
+    assert_eq!(read, state);
+}

@@ -16,6 +16,13 @@ pub(crate) const NOW: Timestamp = Timestamp(0);
 /// A topology in which one policy applies to every queue.
 pub(crate) struct Queues(Topology);
 
+impl Default for Queues {
+    /// Returns a topology whose policy places no replicas.
+    fn default() -> Self {
+        Self::new(&[("max-length", 9_i64.into())])
+    }
+}
+
 impl Queues {
     pub(crate) fn new(definition: &[(&str, ParameterValue)]) -> Self {
         let mut queues = Self(Topology::new(TopologyConfig::default()));
@@ -90,9 +97,29 @@ impl TestMetadata {
     /// Like [`Self::of`], at feature level 1.
     pub(crate) fn at_v1(n: u64) -> Self {
         let mut meta = Self::of(n);
-        let (level, members) = (FeatureLevel::V1, meta.metadata.incarnations());
-        meta.execute(ClusterCommand::RaiseFeatureLevel { level, members }).unwrap();
+        meta.raise_to(FeatureLevel::V1);
         meta
+    }
+
+    /// Like [`Self::of`], at feature level 2.
+    pub(crate) fn at_v2(n: u64) -> Self {
+        let mut meta = Self::of(n);
+        meta.raise_to(FeatureLevel::V2);
+        meta
+    }
+
+    pub(crate) fn raise_to(&mut self, level: FeatureLevel) {
+        let members = self.metadata.incarnations();
+        self.execute(ClusterCommand::RaiseFeatureLevel { level, members }).unwrap();
+    }
+
+    /// Declares a quorum queue of the default size on node 1.
+    pub(crate) fn add_quorum_queue(&mut self, queues: &mut Queues, name: &str) -> Arc<QueueMeta> {
+        let mut arguments = Table::new();
+        arguments.insert("x-queue-type", "quorum");
+        let queue = queues.declare(name, arguments);
+        self.add(&queue, 1);
+        queue
     }
 
     pub(crate) fn join(&mut self, node: u64, role: NodeRole) {

@@ -58,7 +58,24 @@ fn needs_majority(kind: QueueKind) -> bool {
     matches!(kind, QueueKind::Quorum | QueueKind::Stream)
 }
 
-/// Fails if stopping this node would cost the Raft group, a quorum queue or a stream its majority.
+/// Fails with the `critical` queues, or else with the queues of these kinds that are getting a new
+/// replica. A rolling replacement of nodes must not go on before they have it.
+fn report_or_restoring(
+    app: &App,
+    (reason, critical): (&str, &[Arc<QueueMeta>]),
+    is_checked: fn(QueueKind) -> bool,
+) -> ApiResult {
+    if !critical.is_empty() {
+        return report(reason, critical);
+    }
+    let restoring = queues(app, |queue, _| {
+        is_checked(queue.kind) && app.cluster.redundancy(queue.id).is_some_and(|it| it.is_restoring)
+    });
+    report("There are queues whose replicas are being restored", &restoring)
+}
+
+/// Fails if stopping this node would cost the Raft group, a quorum queue or a stream its majority,
+/// and while such a queue is being restored.
 pub(super) async fn quorum_critical(State(app): State<App>, _caller: Caller) -> ApiResult {
     let Some((own, members)) = membership(&app) else { return single_node() };
     let voters = members.iter().filter(|member| member.votes);
@@ -76,10 +93,11 @@ pub(super) async fn quorum_critical(State(app): State<App>, _caller: Caller) -> 
     });
     let reason =
         "There are quorum queues that would lose their quorum if the target node is shut down";
-    report(reason, &critical)
+    report_or_restoring(&app, (reason, &critical), needs_majority)
 }
 
-/// Fails if this node leads a mirrored queue that has no online, in-sync mirror.
+/// Fails if this node leads a mirrored queue that has no online, in-sync mirror, and while a
+/// mirrored queue is being restored.
 pub(super) async fn mirror_sync_critical(State(app): State<App>, _caller: Caller) -> ApiResult {
     let Some((own, _)) = membership(&app) else { return single_node() };
     let critical = queues(&app, |queue, view| {
@@ -91,7 +109,8 @@ pub(super) async fn mirror_sync_critical(State(app): State<App>, _caller: Caller
             && view.leader.as_ref() == Some(&own.name)
             && !view.copies.iter().any(other)
     });
-    report("There are classic mirrored queues without online synchronised mirrors", &critical)
+    let reason = "There are classic mirrored queues without online synchronised mirrors";
+    report_or_restoring(&app, (reason, &critical), |kind| !needs_majority(kind))
 }
 
 /// Fails if a quorum queue or stream has no leader. The path may filter by vhost and name pattern.

@@ -1,14 +1,16 @@
 //! Tests that publishes and gets are answered in time while their queue is unavailable.
 
+use leveret_cluster::metadata::NodeRole;
 use leveret_engine::{BrokerError, QueueId, Table};
 use leveret_frontend::{Answer, Call};
 
 use crate::proxy::table::WAIT_MS;
 use crate::testing::{Client, Publisher, World, bodies, drain};
 
-/// Returns a quorum queue on nodes 0 and 1 of three, whose follower is down.
+/// Returns a quorum queue on nodes 0 and 1 of three, whose follower is down. The third node is a
+/// witness, so it cannot take the follower's place.
 fn without_majority() -> (World, QueueId) {
-    let mut world = World::new(3, 1);
+    let mut world = World::of(&[NodeRole::Data, NodeRole::Data, NodeRole::Witness], 1);
     let mut arguments = Table::default();
     arguments.insert("x-queue-type", "quorum");
     arguments.insert("x-quorum-initial-group-size", 2);

@@ -81,6 +81,7 @@ fn planted_bugs_of_release_0_1_0_are_found() {
         (Regression::RemembersRefusedKey, &["is lost"]),
         (Regression::JoinsWithoutWindow, &["D4"]),
         (Regression::PurgeRepeats, &["purges"]),
+        (Regression::ReplicasStayLost, &["regain its replicas"]),
     ];
     missed.retain(|&(fault, symptoms)| {
         let plant = |is_on: bool| Regression::plant(is_on.then_some(fault));
@@ -150,6 +151,9 @@ fn can_show_regression(fault: Regression, plan: &Plan) -> bool {
             plan.roles.len() == 5
                 && has_fault(plan, &[Fault::Crash, Fault::Isolate])
                 && has_queue(plan, |it| !it.is_classic())
+        }
+        Regression::ReplicasStayLost => {
+            has_fault(plan, &[Fault::ReplaceNode]) && has_queue(plan, |it| !it.is_classic())
         }
         Regression::ResetFailsDeliveries => resets,
         Regression::PurgeRepeats => resets && does(Action::Purge),

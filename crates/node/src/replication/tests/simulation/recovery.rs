@@ -174,9 +174,24 @@ impl Run {
             }
             match lagging.first() {
                 Some(queue) => Err(format!("L1: a follower of queue {queue} does not catch up")),
-                None => rest::check_replicas_are_equal(&run.scene),
+                None => {
+                    run.check_replicas_are_restored()?;
+                    rest::check_replicas_are_equal(&run.scene)
+                }
             }
         });
+    }
+
+    /// Checks that every queue has regained the replicas of the nodes that were replaced (L1).
+    fn check_replicas_are_restored(&self) -> Result<(), String> {
+        let metadata = self.scene.world.metadata();
+        let is_short = |queue: &QueueId| {
+            metadata.redundancy(*queue).is_some_and(|it| it.is_below_target() || it.is_restoring)
+        };
+        match metadata.queues().map(|(queue, _)| queue).find(is_short) {
+            Some(queue) => Err(format!("L1: queue {queue} does not regain its replicas")),
+            None => Ok(()),
+        }
     }
 
     /// Checks that all queues can be drained (L2). A stream is read again from its start.

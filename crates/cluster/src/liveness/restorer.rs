@@ -1,0 +1,80 @@
+//! Adds the replicas that quorum queues and streams lack, a limited number per node at a time.
+
+use std::collections::BTreeMap;
+
+use leveret_engine::QueueId;
+
+use crate::bugs::Regression;
+use crate::ids::NodeId;
+use crate::limits::Limits;
+use crate::metadata::{ClusterCommand, FeatureLevel, Metadata, NodeInfo, NodeState};
+
+/// The part of the Raft leader's controller that restores replica counts.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Restorer {
+    /// The additions of the last round. One that is not applied yet is repeated for the same node,
+    /// because a second choice would give the queue a replica too many.
+    proposed: BTreeMap<QueueId, NodeId>,
+    /// The nodes as they were when no queue could get a replica. The queues are not visited again
+    /// until that changes.
+    idle_with: Vec<NodeSummary>,
+}
+
+/// A node's id, state, whether it is replaced, and its number of replicas.
+type NodeSummary = (NodeId, NodeState, bool, u64);
+
+/// A node's replicas, including those that this round adds.
+#[derive(Clone, Copy, Default)]
+struct Load {
+    n_replicas: u64,
+    n_copying: usize,
+}
+
+impl Restorer {
+    /// Returns the additions to commit now, at most one per queue.
+    pub(super) fn additions(&mut self, metadata: &Metadata) -> Vec<ClusterCommand> {
+        let summary = |(id, it): (NodeId, &NodeInfo)| (id, it.state, it.replaced, it.n_replicas);
+        let nodes: Vec<NodeSummary> = metadata.nodes().map(summary).collect();
+        if metadata.feature_level() < FeatureLevel::V2
+            || nodes == self.idle_with
+            || Regression::ReplicasStayLost.is_planted()
+        {
+            return Vec::new();
+        }
+        let earlier = std::mem::take(&mut self.proposed);
+        let mut short: Vec<_> =
+            metadata.queues().filter(|(id, queue)| metadata.can_restore(*id, queue)).collect();
+        self.idle_with = if short.is_empty() { nodes } else { Vec::new() };
+        // Only a leader can fill a new replica.
+        short.retain(|(_, queue)| queue.leader.is_some());
+        if short.is_empty() {
+            return Vec::new();
+        }
+        short.sort_by_key(|(id, queue)| (!earlier.contains_key(id), queue.in_sync().count()));
+        let (mut loads, copies_max) = (loads(metadata), Limits::get().copies_per_node);
+        for (id, queue) in short {
+            let free = metadata.free_nodes(queue).filter(|node| loads[node].n_copying < copies_max);
+            let rank = |node: &NodeId| (earlier.get(&id) != Some(node), loads[node].n_replicas);
+            if let Some(node) = free.min_by_key(rank) {
+                let load = loads.entry(node).or_default();
+                (load.n_replicas, load.n_copying) = (load.n_replicas + 1, load.n_copying + 1);
+                self.proposed.insert(id, node);
+            }
+        }
+        let add = |(&queue, &node)| ClusterCommand::AddReplica { queue, node };
+        self.proposed.iter().map(add).collect()
+    }
+}
+
+/// Returns the load of every node. A copy for a queue without a leader takes no place.
+fn loads(metadata: &Metadata) -> BTreeMap<NodeId, Load> {
+    let load =
+        |(id, it): (NodeId, &NodeInfo)| (id, Load { n_replicas: it.n_replicas, n_copying: 0 });
+    let mut loads: BTreeMap<_, _> = metadata.nodes().map(load).collect();
+    for (_, queue) in metadata.queues().filter(|(_, queue)| queue.leader.is_some()) {
+        for replica in queue.replicas.iter().filter(|replica| replica.is_first_copy()) {
+            loads.entry(replica.node).or_default().n_copying += 1;
+        }
+    }
+    loads
+}
