@@ -2,4 +2,5 @@
 //! form only while the feature level requires it.
 
 pub(crate) mod raft;
+pub(crate) mod repaired_store;
 mod transient;

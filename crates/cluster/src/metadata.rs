@@ -17,8 +17,10 @@ mod nodes;
 mod placement;
 mod records;
 mod replicas;
+mod suspects;
 mod targets;
 
+use self::suspects::Suspects;
 use self::targets::ReplicaTargets;
 use crate::ids::{Incarnation, NodeId, ReplicaId};
 use leveret_engine::command::Change;
@@ -58,24 +60,27 @@ pub struct Metadata {
     feature_level: FeatureLevel,
     #[serde(skip)]
     targets: ReplicaTargets,
+    #[serde(skip)]
+    suspects: Suspects,
 }
 
 /// The fields of [`Metadata`] that exist from feature level 2 on, as a section of a snapshot.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReplicaSection {
     targets: ReplicaTargets,
+    suspects: Suspects,
 }
 
 impl Metadata {
     /// Returns the fields that a snapshot stores in their own section.
     pub(crate) fn replica_section(&self) -> ReplicaSection {
-        ReplicaSection { targets: self.targets.clone() }
+        ReplicaSection { targets: self.targets.clone(), suspects: self.suspects.clone() }
     }
 
     /// Returns this state with the fields of a snapshot's section.
     pub(crate) fn with_replica_section(self, section: ReplicaSection) -> Self {
-        let ReplicaSection { targets } = section;
-        Self { targets, ..self }
+        let ReplicaSection { targets, suspects } = section;
+        Self { targets, suspects, ..self }
     }
 
     /// Returns a node by id.
@@ -227,6 +232,7 @@ impl Metadata {
                     if let Some(assignment) = self.queues.remove(&queue.id) {
                         self.adjust_node_counts(&assignment, -1);
                         self.targets.remove(queue.id);
+                        self.suspects.forget_removed(&assignment, None);
                         changes.touch(queue.id);
                     }
                 }
@@ -291,6 +297,8 @@ impl Metadata {
         let before = self.queues.remove(&queue)?;
         let mut assignment = QueueAssignment::clone(&before);
         let out = update(&mut assignment, self);
+        self.discard_suspects(&mut assignment);
+        self.suspects.forget_removed(&before, Some(&assignment));
         if assignment == *before {
             self.queues.insert(queue, before);
             return Some(out);

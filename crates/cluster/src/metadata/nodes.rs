@@ -9,6 +9,16 @@ use crate::ids::{DataDirId, Incarnation, NodeId};
 use leveret_engine::QueueId;
 use std::sync::Arc;
 
+/// The message store with which a node registers, compared with its last one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Disk {
+    Intact,
+    /// An earlier state of the same store. Each replica has a prefix of its log.
+    RolledBack,
+    /// A new, restored or repaired store. Its replicas may lack any of their data.
+    Other,
+}
+
 impl Metadata {
     pub(super) fn add_node(
         &mut self,
@@ -53,8 +63,11 @@ impl Metadata {
     ) -> Result<ClusterReply, MetadataError> {
         let incarnation = self.last_incarnation.next();
         let node = self.nodes.get_mut(&id).ok_or(MetadataError::NoSuchNode(id))?;
-        let has_registered = node.store.is_some();
-        let lost = has_registered && (node.store != Some(store) || durable < node.durable);
+        let found = match node.store {
+            Some(known) if known != store => Disk::Other,
+            Some(_) if durable < node.durable => Disk::RolledBack,
+            _ => Disk::Intact,
+        };
         self.last_incarnation = incarnation;
         node.store = Some(store);
         node.incarnation = incarnation;
@@ -62,12 +75,12 @@ impl Metadata {
         node.state = NodeState::Up;
         node.replaced = false;
         changes.notices.push(MetadataEvent::NodeUp(id));
-        if lost {
+        if found != Disk::Intact {
             changes.notices.push(MetadataEvent::NodeLostData(id));
         }
-        let trusted = !lost || Bug::TrustsNewDisk.is_planted();
+        let disk = if Bug::TrustsNewDisk.is_planted() { Disk::Intact } else { found };
         for queue in self.queues_on(id) {
-            self.restart_replica(queue, id, trusted, changes);
+            self.restart_replica(queue, id, disk, changes);
         }
         self.converge_all(changes);
         Ok(ClusterReply::Registered(incarnation))
@@ -78,13 +91,16 @@ impl Metadata {
         &mut self,
         queue: QueueId,
         id: NodeId,
-        trusted: bool,
+        disk: Disk,
         changes: &mut MetadataChanges,
     ) {
         let restarted = Bug::LeadsAfterRestart.is_planted();
         self.update_assignment(queue, changes, |assignment, this| {
-            if !trusted {
+            if disk != Disk::Intact {
                 assignment.lose_sync(id);
+            }
+            if disk == Disk::Other {
+                this.suspect_replica(assignment, id);
             }
             if restarted && assignment.is_led_by(id) {
                 assignment.leader = Some(this.leader_ref(id));

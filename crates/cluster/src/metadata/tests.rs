@@ -1,6 +1,7 @@
 //! Tests of placement, elections and rejected commands.
 
 mod majority;
+mod repair;
 pub(crate) mod support;
 mod targets;
 

@@ -54,6 +54,12 @@ impl Assignment {
             None => record.lineage > 0 && !record.is_complete(me.node) && !record.is_lost(),
         }
     }
+
+    /// Returns whether the local replica is to be filled from a leader. Data without a replication
+    /// log has no replica id to vouch for it then, as after a repair that lost the log's start.
+    fn is_filled_by_leader(&self) -> bool {
+        self.record.leader.is_some() && !self.record.is_complete(self.me.node)
+    }
 }
 
 impl AssignmentApplier {
@@ -136,6 +142,9 @@ impl AssignmentApplier {
             return;
         }
         if guard.is_none() {
+            if assignment.is_filled_by_leader() {
+                self.discard_replica(cell, &mut guard, queue, now, fx);
+            }
             *guard = Some(Box::new(self.begin_replica(cell, queue, assignment, local, now, fx)));
             cell.replica.set_present(true);
         }

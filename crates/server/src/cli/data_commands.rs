@@ -18,6 +18,12 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+/// The consequences of a repair on a cluster member.
+const MEMBER_OUTCOME: &str = "this node is a cluster member: when it starts, it discards its \
+    replicas and copies them from the other nodes\n\
+    a queue with no complete replica elsewhere stays down until `leveret ctl promote_queue QUEUE \
+    NODE` accepts the data that was kept";
+
 /// Options of the offline commands.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DataArgs {
@@ -84,8 +90,12 @@ pub(crate) fn repair_data_dir(args: &DataArgs) -> anyhow::Result<ExitCode> {
     }
     let report =
         repair(&messages, new_id()).context("repair failed; the message store was not modified")?;
+    let outcome = match is_member(dir.path()) {
+        true => MEMBER_OUTCOME,
+        false => "data reported as corrupt is lost",
+    };
     show(&format_args!(
-        "kept:\n{}\ndata reported as corrupt is lost; the original files are in {}",
+        "kept:\n{}\n{outcome}; the original files are in {}",
         report.kept,
         report.damaged.display()
     ))?;

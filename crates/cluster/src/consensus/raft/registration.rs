@@ -1,8 +1,10 @@
 //! Joining a cluster, which a node does once, and registering, which it does at every start.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::*;
+use crate::legacy::repaired_store::{self, Preparation};
 use crate::liveness::{Controller, Lease};
 use crate::transport::{HandshakeError, Identity, call_as_non_member};
 use crate::wire::ClusterId;
@@ -12,6 +14,9 @@ use super::catch_up::catch_up;
 use super::leader::WriteError;
 use super::level::LevelRaiser;
 use super::messages::{RaftRequest, RaftResponse};
+
+/// The pause between attempts to discard the replicas of a repaired store.
+const DISCARD_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Why [`join`] failed.
 #[derive(Debug, thiserror::Error)]
@@ -76,6 +81,7 @@ impl RaftThread {
         }
         let (node, store) = (NodeId(self.me), member.store);
         let durable = (member.durable)();
+        self.discard_repaired_replicas(leader, (store, durable), now).await?;
         let register = ClusterCommand::Register { node, store, durable };
         let ClusterReply::Registered(incarnation) =
             self.commit_command(leader, register, now).await?
@@ -101,6 +107,37 @@ impl RaftThread {
         };
         tokio::spawn(alive.run());
         Ok(incarnation)
+    }
+
+    /// Below feature level 2, has the cluster discard the replicas of a repaired store.
+    async fn discard_repaired_replicas(
+        &self,
+        leader: &LeaderClient,
+        store: (DataDirId, u64),
+        now: Timestamp,
+    ) -> Result<(), OpenError> {
+        loop {
+            let me = NodeId(self.me);
+            let step = self.shared.with_metadata(|it| repaired_store::prepare(it, me, store));
+            match step.ok_or_else(|| storage_error("the Raft state is not available"))? {
+                Preparation::Discard(commands) if commands.is_empty() => return Ok(()),
+                Preparation::Discard(commands) => {
+                    let changes = commands.into_iter().map(StoredChange::Cluster).collect();
+                    let is_done = |it: &ApplyResult| matches!(it, ApplyResult::Cluster(Ok(_)));
+                    match proposals::commit_now(leader, &self.shared, changes, now).await {
+                        Ok(results) if results.iter().all(is_done) => return Ok(()),
+                        Ok(_) | Err(WriteError::Unknown) => {}
+                        Err(error) => return Err(storage_error(error)),
+                    }
+                }
+                Preparation::Await(node) => tracing::warn!(
+                    %node,
+                    "this node's message store was repaired; waiting for the node that has \
+                     complete replicas of its queues"
+                ),
+            }
+            tokio::time::sleep(DISCARD_RETRY_DELAY).await;
+        }
     }
 
     /// Adds the founding node, with its advertised address, to a cluster that has no nodes. The log

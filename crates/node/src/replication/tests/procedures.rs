@@ -29,3 +29,17 @@ fn quorum_queue_survives_the_replacement_of_all_its_nodes() {
     assert_eq!(world.in_sync(queue), [3, 4, 5]);
     assert_eq!(drain(&mut world, queue), Vec::from_iter(0..60));
 }
+
+#[test]
+fn repaired_replica_is_copied_again_before_it_counts_as_in_sync() {
+    let (mut world, queue) = mirrored(2);
+    world.set_window(512);
+    publish(&mut world, queue, 0..50);
+    world.run_for(1_000);
+    assert!(world.corrupt_chunks(2, queue) > 0);
+    world.restart_repaired(2);
+    wait_in_sync(&mut world, queue);
+    (0..2).for_each(|of| world.crash(of, 0));
+    assert_eq!(wait_for_leader(&mut world, queue), 2);
+    assert_eq!(drain(&mut world, queue), Vec::from_iter(0..50));
+}

@@ -117,6 +117,15 @@ impl World {
         self.start(of);
     }
 
+    /// Restarts a machine whose store has a new id, as after `leveret repair`.
+    pub(crate) fn restart_repaired(&mut self, of: usize) {
+        self.crash(of, 0);
+        self.note(format!("repair {of}"));
+        let machine = &mut self.machines[of];
+        (machine.data_dir, machine.backup) = (DataDirId(machine.data_dir.0 + 100), None);
+        self.start(of);
+    }
+
     /// Backs up a machine's disk, or restarts the machine from an earlier backup if Raft has
     /// recorded later progress and can thus detect the rollback.
     pub(crate) fn roll_back_disk(&mut self, of: usize) {
