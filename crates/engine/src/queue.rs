@@ -481,6 +481,9 @@ impl Queue {
         self.release_due(now, fx);
         self.expire(now, fx);
         self.assign(now, fx);
+        if self.replica.delivery_enabled && std::mem::take(&mut self.replica.is_taking_over) {
+            self.drop_excess(fx);
+        }
     }
 
     /// Returns the current message and consumer counts. In a stream, messages that readers have not

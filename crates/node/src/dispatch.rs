@@ -112,6 +112,9 @@ impl Dispatcher {
             }
             ProxyWork::RetryPostponed(queue) => {
                 self.origin.requests().retry_postponed(queue, turn);
+                if self.leader.waiting().take_postponed(queue) {
+                    self.origin.failover().resume_queue(queue, turn.now);
+                }
             }
             ProxyWork::EndProducer(queue, producer) => {
                 self.origin.publishes().end_producer_at_leader(queue, producer, turn);

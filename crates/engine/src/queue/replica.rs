@@ -27,6 +27,9 @@ pub(super) struct ReplicaState {
     /// Whether this replica ever stepped down or paused. Clients may then still settle messages
     /// that were delivered before the interruption.
     pub(super) was_interrupted: bool,
+    /// Whether delivery has not been enabled since the last step-down or pause. The messages that
+    /// consumers hold count as ready meanwhile.
+    pub(super) is_taking_over: bool,
     /// Whether the queue has other replicas. A stored chunk is then never extended, because a
     /// snapshot transfer may be reading it.
     pub(super) is_replicated: bool,
@@ -40,6 +43,7 @@ impl ReplicaState {
         is_leader: true,
         delivery_enabled: true,
         was_interrupted: false,
+        is_taking_over: false,
         is_replicated: false,
         always_parks_dead_letters: false,
     };
@@ -82,7 +86,7 @@ impl Queue {
 
     /// Makes all assigned and unacknowledged messages ready.
     fn requeue_all(&mut self) {
-        self.replica.was_interrupted = true;
+        (self.replica.was_interrupted, self.replica.is_taking_over) = (true, true);
         self.unassign_all();
         if let Some(mut consumers) = self.consumers.take() {
             // Otherwise a redelivered message would count twice against the consumer's prefetch,
@@ -116,7 +120,7 @@ impl Queue {
     }
 
     /// Becomes the leader, continuing the log after op `last`. All stored messages are marked as
-    /// delivered before. Nothing is delivered until [`Queue::set_delivery_enabled`].
+    /// delivered before. Nothing is delivered or dropped until [`Queue::set_delivery_enabled`].
     pub fn become_leader(&mut self, last: OpIndex, now: Timestamp, fx: &mut Effects) {
         self.skip_op(last);
         if self.replica.is_leader {
@@ -130,10 +134,6 @@ impl Queue {
         self.remember_last_replicated(fx);
         self.park_undelayed(now, fx);
         self.truncate(now, fx);
-        // With groups, the limit waits for the consumers that hold some of the ready messages.
-        if !self.has_groups() {
-            self.drop_excess(fx);
-        }
     }
 
     /// Moves new messages to positions that none of the `n` earlier leaders used. Those leaders may

@@ -6,6 +6,7 @@
 //! back, it resumes with the messages that its client really holds.
 
 use super::consumers::ConsumerSpec;
+use crate::block::Block;
 use crate::error::BrokerError;
 use crate::ids::{ConsumerId, SeqRange};
 use crate::queue::effects::DeleteCause;
@@ -21,8 +22,8 @@ pub enum ConsumerWait {
     None,
     /// Some may be missing, so the queue is not deleted for being unused.
     KeepQueue,
-    /// As `KeepQueue`, and no message is assigned: a missing consumer may hold it, or may be the
-    /// single active consumer.
+    /// As `KeepQueue`, and no message is assigned, expired or dropped: a missing consumer may hold
+    /// it, or may be the single active consumer.
     HoldDeliveries,
 }
 
@@ -45,8 +46,27 @@ impl Queue {
             self.last_used = now;
             self.delete_if_abandoned(fx);
             self.assign(now, fx);
-            self.enforce_group_limits(now, fx);
+            self.enforce_suspended_limits(now, fx);
         }
+    }
+
+    /// Whether consumers that have yet to resume may hold ready messages. None expires or is dropped
+    /// meanwhile, because those limits do not apply to unacknowledged messages.
+    pub(in crate::queue) fn awaits_holders(&self) -> bool {
+        self.replica.is_taking_over || self.consumer_wait == ConsumerWait::HoldDeliveries
+    }
+
+    /// Enforces the TTL and length limits, which [`Self::awaits_holders`] may have suspended.
+    fn enforce_suspended_limits(&mut self, now: Timestamp, fx: &mut Effects) {
+        self.expire(now, fx);
+        self.drop_excess(fx);
+    }
+
+    /// Returns whether a block should be published only once deliveries are no longer held: the
+    /// queue would refuse it, perhaps only because messages that consumers hold count as ready.
+    #[doc(hidden)]
+    pub fn should_postpone(&mut self, block: &Block) -> bool {
+        self.consumer_wait == ConsumerWait::HoldDeliveries && self.n_accepted(block, 0).is_some()
     }
 
     /// Returns whether consumers may be missing.
@@ -114,7 +134,7 @@ impl Queue {
         let adopted = self.rejoin(spec, now, fx).map(|()| self.adopt(id, resumed));
         self.consumer_wait = wait;
         self.assign(now, fx);
-        self.enforce_group_limits(now, fx);
+        self.enforce_suspended_limits(now, fx);
         adopted
     }
 

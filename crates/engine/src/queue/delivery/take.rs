@@ -2,6 +2,7 @@
 //! one. Hot path: a sole consumer costs constant work per block.
 
 use super::consumers::{Consumer, Consumers};
+use super::failover::ConsumerWait;
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::effects::{Budget, Delivery};
 use crate::queue::storage::level::{Level, Piece};
@@ -123,15 +124,19 @@ impl Queue {
     }
 
     /// Whether a `basic.get` that found nothing should be retried, because the next message is
-    /// being loaded or delivery is disabled.
+    /// being loaded, or delivery is disabled or held.
     #[must_use]
     pub fn should_retry_get(&self) -> bool {
-        self.is_loading() || !self.replica.delivery_enabled
+        self.is_loading() || !self.serves_gets()
+    }
+
+    fn serves_gets(&self) -> bool {
+        self.replica.delivery_enabled && self.consumer_wait != ConsumerWait::HoldDeliveries
     }
 
     fn fetch(&mut self, now: Timestamp, fx: &mut Effects) -> Option<Delivery> {
         self.last_used = now;
-        let head = if self.replica.delivery_enabled { self.head(1, now, fx) } else { None };
+        let head = if self.serves_gets() { self.head(1, now, fx) } else { None };
         let delivery = head.and_then(|(at, range)| self.fetch_at(at, range));
         // The new head may have expired, and must not count among the remaining messages.
         self.expire(now, fx);

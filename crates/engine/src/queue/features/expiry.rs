@@ -66,7 +66,7 @@ impl Queue {
     }
 
     fn may_expire(&self) -> bool {
-        self.replica.delivery_enabled && !self.awaits_group_holders()
+        self.replica.delivery_enabled && self.consumer_wait != ConsumerWait::HoldDeliveries
     }
 
     /// Discards expired messages at the head of a level, and returns whether there were any.

@@ -183,22 +183,8 @@ impl Queue {
             && (self.are_all_groups_blocked() || self.look_ahead().is_some_and(is_settling))
     }
 
-    /// Whether the queue has groups, and consumers that have yet to resume may hold its ready
-    /// messages. None expires or is dropped meanwhile, because that would free its group.
-    pub(in crate::queue) fn awaits_group_holders(&self) -> bool {
-        self.has_groups() && self.consumer_wait == ConsumerWait::HoldDeliveries
-    }
-
-    /// Enforces the TTL and length limits, which [`Self::awaits_group_holders`] has suspended.
-    pub(in crate::queue) fn enforce_group_limits(&mut self, now: Timestamp, fx: &mut Effects) {
-        if self.has_groups() {
-            self.drop_excess(fx);
-            self.expire(now, fx);
-        }
-    }
-
     fn are_all_groups_blocked(&self) -> bool {
-        self.awaits_group_holders()
+        self.consumer_wait == ConsumerWait::HoldDeliveries
             || self.look_ahead().is_some_and(|it| !self.is_op_durable(it.barrier))
     }
 

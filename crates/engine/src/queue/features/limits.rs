@@ -22,7 +22,7 @@ impl Queue {
 
     fn enforce_limits(&mut self, overflow: Overflow, fx: &mut Effects) {
         self.has_excess = false;
-        if !self.replica.is_leader {
+        if !self.replica.is_leader || self.awaits_holders() {
             return;
         }
         if overflow != Overflow::DropHead {
@@ -33,7 +33,7 @@ impl Queue {
         let max_n = self.settings.max_length.unwrap_or(u64::MAX).saturating_sub(delayed.n);
         let max_bytes =
             self.settings.max_length_bytes.unwrap_or(u64::MAX).saturating_sub(delayed.bytes);
-        if self.ready.n <= max_n && self.ready.bytes <= max_bytes || self.awaits_group_holders() {
+        if self.ready.n <= max_n && self.ready.bytes <= max_bytes {
             return;
         }
         let awaited = self.claimed_hidden();
@@ -84,8 +84,11 @@ impl Queue {
             return None;
         }
         if self.settings.quorum_consumers {
-            self.is_rejecting = self.should_reject();
-            return self.is_rejecting.then_some(0);
+            let rejects = self.should_reject();
+            if !self.awaits_holders() {
+                self.is_rejecting = rejects;
+            }
+            return rejects.then_some(0);
         }
         let n_offered = block.len() - first;
         let counted = self.ready - self.claimed_hidden() + self.delayed_retries();

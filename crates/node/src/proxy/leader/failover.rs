@@ -101,7 +101,8 @@ impl RollCallDriver {
             let takeover = holds_deliveries.then_some(single_active);
             let mut calls = self.roll_calls.lock();
             calls.take_over((cell.id, epoch), takeover, now);
-            if queue.has_groups() {
+            let settings = queue.settings();
+            if queue.has_groups() || settings.max_length.or(settings.max_length_bytes).is_some() {
                 calls.gather_until_release(cell.id);
             }
         });
@@ -339,7 +340,7 @@ impl RollCallDriver {
     /// requests whenever a phase ends.
     fn advance_roll_call(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
         let now = turn.now;
-        let (has_advanced, has_groups) = self.executor.with_queue(cell, turn, |queue, fx| {
+        let has_advanced = self.executor.with_queue(cell, turn, |queue, fx| {
             let mut calls = self.roll_calls.lock();
             let was_gathering = calls.is_gathering(cell.id);
             let wait = calls.advance(cell.id, now);
@@ -347,12 +348,10 @@ impl RollCallDriver {
             drop(calls);
             let has_relaxed = wait < queue.consumer_wait();
             queue.set_consumer_wait(wait, now, fx);
-            (has_gathered || has_relaxed, queue.has_groups())
+            has_gathered || has_relaxed
         });
-        if has_advanced && has_groups {
-            self.executor.retry_gets(cell, turn);
-        }
         if has_advanced {
+            self.executor.retry_gets(cell, turn);
             turn.defer(ProxyWork::RetryPostponed(cell.id));
         }
     }

@@ -43,7 +43,7 @@ enum Receipt {
     Accepted(Vec<(u64, u32, ConfirmOutcome)>),
     /// Earlier publishes were lost in transit.
     Gap,
-    /// The local replica is not the leader. The origin resends once there is one.
+    /// The local replica is not the leader, or cannot decide yet. The origin resends later.
     NotLeader,
 }
 
@@ -110,6 +110,11 @@ impl PublishReceiver {
             if !queue.is_leader() {
                 // Record this under the queue's lock, so that the replica cannot become the leader
                 // first.
+                self.note_not_leader(from, queue.id());
+                return Receipt::NotLeader;
+            }
+            if queue.should_postpone(&block) {
+                self.waiting.postpone_publishes(queue.id());
                 self.note_not_leader(from, queue.id());
                 return Receipt::NotLeader;
             }

@@ -147,7 +147,8 @@ impl RollCalls {
     }
 
     /// Makes a new leader wait for live nodes as long as they would keep their messages otherwise.
-    /// With message groups, an early redelivery would let a group go on beside its holder.
+    /// With message groups, an early redelivery would let a group go on beside its holder, and a
+    /// length limit would drop the held messages.
     pub(super) fn gather_until_release(&mut self, queue: QueueId) {
         if let Some(takeover) = self.open.get_mut(&queue).and_then(|it| it.takeover.as_mut()) {
             takeover.gather_ms = RELEASE_MS;

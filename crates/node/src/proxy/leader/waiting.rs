@@ -1,5 +1,6 @@
 //! Tracks the origin nodes whose requests this node could not serve yet. They resend when notified.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leveret_cluster::ids::NodeId;
@@ -14,11 +15,14 @@ use crate::state::{IdMap, NodeState, Peers};
 pub(crate) struct WaitingOrigins {
     peers: Arc<Peers>,
     nodes: Mutex<IdMap<QueueId, SmallVec<[NodeId; 2]>>>,
+    /// The queues whose publishes wait for the end of a roll call.
+    postponed: Mutex<BTreeSet<QueueId>>,
 }
 
 impl WaitingOrigins {
     pub(super) fn new(state: &Arc<NodeState>) -> Arc<Self> {
-        Arc::new(Self { peers: Arc::clone(state.peers()), nodes: Mutex::default() })
+        let (nodes, postponed) = Default::default();
+        Arc::new(Self { peers: Arc::clone(state.peers()), nodes, postponed })
     }
 
     /// Notifies the waiting origins of a queue, if this node leads it.
@@ -40,8 +44,19 @@ impl WaitingOrigins {
         }
     }
 
+    /// Records that publishes to a queue wait for the end of its roll call.
+    pub(super) fn postpone_publishes(&self, queue: QueueId) {
+        self.postponed.lock().insert(queue);
+    }
+
+    /// Returns whether publishes to a queue were postponed since the last call.
+    pub(crate) fn take_postponed(&self, queue: QueueId) -> bool {
+        self.postponed.lock().remove(&queue)
+    }
+
     /// Forgets the nodes that wait for a deleted queue.
     pub(crate) fn forget(&self, queue: QueueId) {
         self.nodes.lock().remove(&queue);
+        self.postponed.lock().remove(&queue);
     }
 }

@@ -1,5 +1,6 @@
 //! Tests that link resets, leader moves and pauses are invisible to consumers.
 
+use leveret_cluster::metadata::ClusterCommand;
 use leveret_engine::command::QueueDeclare;
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::view::DeleteConditions;
@@ -9,7 +10,7 @@ use leveret_engine::{
 use leveret_frontend::{Answer, Call};
 
 use super::support::{Cluster, NOW, durable};
-use crate::testing::{Client, World, bodies};
+use crate::testing::{Client, World, bodies, get};
 
 /// Three nodes with one replicated queue, which node 0 leads.
 struct Fixture {
@@ -398,4 +399,73 @@ fn a_purge_that_is_sent_again_does_not_remove_later_messages() {
     let mut getter = Client::new(cluster.node(1), NOW);
     getter.call(Call::Get { queue, no_ack: true });
     assert!(matches!(getter.answer(), Answer::Got(Ok(Some(_)))));
+}
+
+/// The leader changes after which a consumer on node 1 keeps its messages.
+fn takeovers() -> impl Iterator<Item = (Fault, u64)> {
+    use Fault::{CrashLeader, MoveToConsumer, MoveToThird};
+    cases().filter(|(fault, _)| matches!(fault, MoveToThird | MoveToConsumer | CrashLeader))
+}
+
+#[test]
+fn length_limit_does_not_drop_held_messages_at_a_takeover() {
+    for (fault, seed) in takeovers() {
+        let limit = ["x-max-length", "x-max-length-bytes"][seed as usize % 2];
+        let mut fixture = Fixture::new(seed, |declare| declare.arguments.insert(limit, 2));
+        let (mut client, _) = fixture.consume(1);
+        fixture.publish(2, &["a", "b"]);
+        assert_eq!(bodies(&fixture.take(&mut client)), ["a", "b"]);
+        fixture.publish(2, &["c", "d"]);
+        fixture.inject(fault, 1);
+        assert_eq!(fixture.counts(), (2, 2), "{fault:?} {seed}");
+        fixture.publish(2, &["e"]);
+        assert_eq!(fixture.counts(), (2, 2), "the limit applies again: {fault:?} {seed}");
+    }
+}
+
+#[test]
+fn held_messages_do_not_expire_at_a_takeover_while_their_node_is_late() {
+    let mut fixture = Fixture::new(1, |declare| declare.arguments.insert("x-message-ttl", 500));
+    let (mut client, _) = fixture.consume(1);
+    fixture.publish(2, &["a", "b"]);
+    assert_eq!(bodies(&fixture.take(&mut client)), ["a", "b"]);
+    // Without a replica on the consumer's node, the new leader may deliver before it hears from it.
+    let (queue, node) = (fixture.queue, fixture.world.id(1));
+    let names = ["rabbit@0", "rabbit@2"].map(|name| ParameterValue::String(name.into()));
+    let nodes = ParameterValue::List(names.into_iter().collect());
+    let mode = ParameterValue::String("nodes".into());
+    fixture.world.set_policy("q", &[("ha-mode", mode), ("ha-params", nodes)]);
+    fixture.run(1_000);
+    assert!(fixture.world.metadata().queue(queue).unwrap().replica(node).is_none());
+    fixture.world.stall(1, 2, 700);
+    fixture.world.crash(0, 0);
+    let (node, incarnation) = fixture.world.metadata().incarnations()[0];
+    fixture.world.command(ClusterCommand::Fence { node, incarnation, lease_over: true });
+    fixture.run(300);
+    assert_eq!(get(&mut fixture.world, 2, queue, None), None);
+    fixture.run(5_000);
+    assert_eq!(fixture.counts(), (0, 2));
+}
+
+#[test]
+fn held_messages_do_not_make_a_new_leader_refuse_publishes() {
+    for (publisher_on, kind) in [(0, "classic"), (2, "classic"), (0, "quorum"), (2, "quorum")] {
+        let mut fixture = Fixture::new(1, |declare| {
+            declare.arguments.insert("x-queue-type", kind);
+            declare.arguments.insert("x-max-length", 1);
+            declare.arguments.insert("x-overflow", "reject-publish");
+        });
+        let (mut client, _) = fixture.consume(1);
+        ["a", "b"].into_iter().for_each(|body| fixture.publish(2, &[body]));
+        assert_eq!(bodies(&fixture.take(&mut client)), ["a", "b"]);
+        fixture.world.stall(1, 2, 700);
+        fixture.world.move_leader(fixture.queue, 2);
+        fixture.run(200);
+        let mut publisher = fixture.client(publisher_on);
+        publisher.publish(fixture.queue, &["c"]);
+        fixture.run(5_000);
+        publisher.look();
+        assert_eq!(publisher.accepted().len(), 1, "{kind} from {publisher_on}");
+        assert_eq!(fixture.counts(), (1, 2));
+    }
 }
