@@ -209,7 +209,8 @@ impl QueueRecovery {
                 .assignments()
                 .restore_replica(&cell, me, recovery, driver, turn));
         }
-        if let Some(delivered) = delivered {
+        // Nor does it to a former replica: a follower does not know what its leader has delivered.
+        if let Some(delivered) = delivered.filter(|_| !was_replica) {
             recovery.set_delivered(delivered);
         }
         let log = log_mode(cell.persistence, recovery.next_op());

@@ -5,6 +5,7 @@ mod disk;
 mod faults;
 mod levels;
 mod snapshots;
+mod standalone;
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -43,3 +43,15 @@ fn repaired_replica_is_copied_again_before_it_counts_as_in_sync() {
     assert_eq!(wait_for_leader(&mut world, queue), 2);
     assert_eq!(drain(&mut world, queue), Vec::from_iter(0..50));
 }
+
+#[test]
+fn forced_recovery_of_a_follower_marks_messages_as_redelivered() {
+    let mut world = World::new(3, 3);
+    let queue = quorum_queue(&mut world);
+    publish(&mut world, queue, 0..1);
+    assert_eq!(get(&mut world, 0, queue, None), Some((0, false)));
+    world.run_for(1_000);
+    let cell = world.recover_standalone(2).state().queues().get(queue).unwrap();
+    let (delivery, _) = cell.queue.lock().get(world.time(), &mut Effects::default()).unwrap();
+    assert!(delivery.redelivered);
+}
