@@ -121,10 +121,8 @@ impl Replica {
         if commit <= self.commit {
             return;
         }
-        for index in self.commit.0 + 1..=commit.0 {
-            if let Some(entry) = self.log.get(OpIndex(index)) {
-                self.producers.commit(entry);
-            }
+        for entry in self.log.committing(self.commit, commit) {
+            self.producers.commit(entry);
         }
         self.commit = commit;
         fx.happened.push(ReplicaEvent::Committed(commit));

@@ -113,6 +113,11 @@ impl Replica {
         fx: &mut Effects,
     ) {
         let epoch = assignment.epoch;
+        assert!(
+            assignment.is_in_sync(self.node) || Bug::planted().is_some(),
+            "rule R12: queue {} is led by a replica outside its ISR",
+            self.queue
+        );
         for (index, entry) in self.log.entries() {
             if index > self.commit {
                 self.producers.log(entry);
@@ -734,8 +739,7 @@ impl Replica {
         if commit <= self.commit {
             return;
         }
-        for index in self.commit.0 + 1..=commit.0 {
-            let Some(entry) = self.log.get(OpIndex(index)) else { continue };
+        for entry in self.log.committing(self.commit, commit) {
             self.producers.commit(entry);
             if let Payload::Op(op) = &entry.payload
                 && let Some(origin) = op.origin

@@ -213,6 +213,19 @@ impl OpLog {
         (self.base.index.0 + 1..).map(OpIndex).zip(&self.entries)
     }
 
+    /// Returns the entries that become committed when the commit index moves from `after` to `upto`.
+    ///
+    /// # Panics
+    /// If the log lacks one, because its publishes would be neither confirmed nor deduplicated.
+    pub(super) fn committing(&self, after: OpIndex, upto: OpIndex) -> impl Iterator<Item = &Entry> {
+        let (base, end) = (self.base.index, self.end().index);
+        assert!(
+            base <= after && upto <= end || Bug::planted().is_some(),
+            "the commit index moves from {after:?} to {upto:?} in a log from {base:?} to {end:?}"
+        );
+        (after.0 + 1..=upto.0).filter_map(|index| self.get(OpIndex(index)))
+    }
+
     /// Returns the last entry whose epoch is at most `epoch`. Two diverged logs can match only at
     /// or before the lower of their results.
     #[must_use]
@@ -226,9 +239,12 @@ impl OpLog {
     }
 
     /// Appends an entry and returns its index.
+    ///
+    /// # Panics
+    /// If its epoch is lower than that of the last entry, which would break log matching.
     pub fn append(&mut self, entry: Entry) -> OpIndex {
         let end = self.end();
-        debug_assert!(
+        assert!(
             entry.epoch >= end.epoch || Bug::planted().is_some(),
             "epochs must not decrease in a log"
         );
@@ -400,5 +416,13 @@ mod tests {
         assert!(log.slice(OpIndex(4), 9 * one).is_empty());
         let between = |after, upto| log.bytes_between(OpIndex(after), OpIndex(upto));
         assert_eq!([between(0, 2), between(1, 9), between(3, 1)], [2 * one, 2 * one, 0]);
+    }
+
+    #[test]
+    #[should_panic(expected = "the commit index moves")]
+    fn entry_that_the_log_lacks_cannot_be_committed() {
+        let mut log = OpLog::default();
+        log.append(Entry { epoch: Epoch(1), payload: Payload::EpochStart });
+        _ = log.committing(OpIndex(0), OpIndex(2));
     }
 }
