@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 
+use leveret_cluster::bugs::Regression;
 use leveret_cluster::ids::{NodeId, ProducerId};
 use leveret_cluster::wire::proxy::{ProxyRequest, Roster, SettleAction, SettledRange};
 use leveret_engine::seq::RangeSet;
@@ -257,8 +258,9 @@ impl ProxyState {
                 || self.producers.values().any(|producer| !producer.is_done())
                 || self.consumers.values().any(|consumer| !consumer.is_cancelled()));
         let is_over = |since: &mut Option<Timestamp>, lasts: bool| {
-            *since = lasts.then(|| since.unwrap_or(now));
-            since.is_some_and(|since| now.since(since) >= WAIT_MS)
+            let stale = since.filter(|_| Regression::OutagesAddUp.is_planted());
+            *since = lasts.then(|| since.unwrap_or(now)).or(stale);
+            lasts && since.is_some_and(|since| now.since(since) >= WAIT_MS)
         };
         let is_degraded = is_over(&mut self.degraded_since, waits);
         if is_over(&mut self.unreachable_since, waits && service == Service::Unreachable) {

@@ -82,6 +82,9 @@ impl DeadLetterRouter {
         let (queue, position) = (due.source, due.position);
         let letter =
             Letter { queue, position, retry_policy: RetryPolicy::WhileRejected, target: None };
+        if Regression::DelayedMessageRepeats.is_planted() {
+            self.router.send(&due.vhost, &message, |_| true, turn);
+        }
         self.send_tracked(&due.vhost, &message, |_| true, letter, turn);
     }
 

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use leveret_cluster::bugs::Regression;
 use leveret_cluster::wire::proxy::{ProxyRequest, SettledRange};
 use leveret_engine::{
     ConsumerId, Delivery, Effects, Queue, QueueId, SeqRange, Settle, Settlement, Timestamp,
@@ -83,6 +84,8 @@ impl SettleForwarder {
                 let settles = settles.iter().map(to_wire).collect();
                 self.proxies.send_settles(leader, proxy.id, settles);
             }
+            _ if Regression::ResetDropsAcks.is_planted()
+                && settles.iter().all(|settle| settle.how == Settlement::Ack) => {}
             _ => state.buffer_settles(settles.iter().map(to_wire)),
         }
     }

@@ -189,6 +189,10 @@ impl Run {
                 self.restart(at);
             }
             Fault::PowerCut => self.power_cut(),
+            // A repair keeps the data, which the cluster must treat as lost.
+            Fault::WipeDisk if other.is_multiple_of(2) => {
+                self.lose_disk(at, World::restart_repaired)
+            }
             Fault::WipeDisk => self.lose_disk(at, World::wipe),
             Fault::RollBackDisk => self.lose_disk(at, World::roll_back_disk),
             Fault::Pause => world.hang(at, ms),

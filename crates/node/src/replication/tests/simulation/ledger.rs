@@ -9,9 +9,6 @@ use super::plan::{DEAD, DELIVERY_LIMIT, ExchangeKind, Feature, Kind, N_GROUPS, P
 use super::receipts::{DELAY_MS, VISIBILITY_MS};
 use crate::testing::World;
 
-/// The time after which a publish may be nacked for lack of a leader, in milliseconds.
-const REFUSED_AFTER_MS: u64 = 60_000;
-
 /// The time after a leader change in which a delivery may still come from the old leader, in
 /// milliseconds.
 const MOVED_AFTER_MS: u64 = 3_000;
@@ -66,6 +63,8 @@ pub(super) struct Ledger {
     pub(super) stalled_until: u64,
     /// The time of the last link reset.
     pub(super) reset_at: u64,
+    /// The time of the last leader change of a delayed exchange.
+    delays_moved_at: u64,
     /// The number of dead letters that had a reason.
     pub(super) n_reasons: u64,
     /// The number of dead letters that had exceeded a delivery or requeue limit.
@@ -85,6 +84,8 @@ struct Message {
     outcome: Outcome,
     /// Whether a client has published it again after its confirm.
     is_repeated: bool,
+    /// Whether it was open while a queue that it may reach had been unavailable for a minute.
+    may_time_out: bool,
     /// Its fate in each queue.
     fates: Vec<Fate>,
 }
@@ -111,6 +112,8 @@ struct Fate {
     hold: Option<Hold>,
     /// The delivery that a client has requeued, until the next one.
     requeued: Option<Hold>,
+    /// The delivery that a client has acked, until the next one.
+    acked: Option<Hold>,
     n_requeues: u32,
     is_acked: bool,
     is_rejected: bool,
@@ -158,6 +161,7 @@ impl Ledger {
             disturbed_until: 0,
             stalled_until: 0,
             reset_at: 0,
+            delays_moved_at: 0,
             n_reasons: 0,
             n_over_limit: 0,
             messages: Vec::new(),
@@ -185,8 +189,8 @@ impl Ledger {
         is_persistent: bool,
         is_routed: impl Fn(usize) -> bool,
     ) -> usize {
-        // A delayed message is sent again after a failover of its exchange.
-        let may_repeat = self.is_delayed(target);
+        let since = self.disturbed_until.max(self.delays_moved_at + MOVED_AFTER_MS);
+        let may_repeat = self.is_delayed(target) && self.now <= since;
         let fate = |queue| Fate { is_promised: is_routed(queue), may_repeat, ..Fate::default() };
         self.messages.push(Message {
             publisher,
@@ -195,6 +199,7 @@ impl Ledger {
             sent_at: self.now,
             outcome: Outcome::Open,
             is_repeated: false,
+            may_time_out: false,
             fates: (0..self.queues.len()).map(fate).collect(),
         });
         self.messages.len() - 1
@@ -255,7 +260,7 @@ impl Ledger {
                     && (self.plan.queues[queue].has(Feature::Refuses)
                         || self.queues[queue].is_unclean)
             };
-            let is_late = self.now - World::BEGINS >= REFUSED_AFTER_MS;
+            let is_late = message.may_time_out;
             assert!(is_late || (0..self.queues.len()).any(may_refuse), "L1: {number} is refused");
         }
         if message.outcome == Outcome::Open {
@@ -278,7 +283,9 @@ impl Ledger {
         is_redelivered: bool,
     ) {
         self.check_delay((queue, number));
+        self.check_ack((queue, number));
         self.time_out(queue);
+        let is_delayed = self.is_delayed(self.messages[number].target);
         let (plan, state, message) =
             (&self.plan.queues[queue], &self.queues[queue], &mut self.messages[number]);
         let name = &plan.name;
@@ -326,7 +333,7 @@ impl Ledger {
                 "O5: {name} delivers {number} while a connected client holds it"
             );
         }
-        if let Some(consumer) = hold.consumer.filter(|_| !is_redelivered) {
+        if let Some(consumer) = hold.consumer.filter(|_| !is_redelivered && !is_delayed) {
             let last = self.last.insert((consumer, message.publisher), number);
             assert!(
                 last < Some(number) || plan.has(Feature::Priorities) || plan.has(Feature::Groups),
@@ -335,9 +342,25 @@ impl Ledger {
         }
     }
 
+    /// Checks that a delivered message was not acked before, unless the queue may have taken that
+    /// delivery back first.
+    fn check_ack(&mut self, (queue, number): (usize, usize)) {
+        let (plan, state) = (&self.plan.queues[queue], &self.queues[queue]);
+        let fate = &mut self.messages[number].fates[queue];
+        let Some(hold) = fate.acked.take() else { return };
+        let may_be_late = plan.has(Feature::TimesOut) && self.now >= hold.since + VISIBILITY_MS;
+        let is_excused = plan.kind == Kind::Stream || fate.may_repeat || state.is_unclean;
+        assert!(
+            is_excused || may_be_late || !state.keeps_ack(hold, self.disturbed_until),
+            "D3: {} delivers {number} after its ack",
+            plan.name
+        );
+    }
+
     /// Checks that a delivery neither goes back in its group, nor joins another one of that group.
     pub(super) fn check_group(&mut self, (queue, number): (usize, usize)) {
         self.time_out(queue);
+        let is_delayed = self.is_delayed(self.messages[number].target);
         let (plan, state) = (&self.plan.queues[queue], &mut self.queues[queue]);
         let (name, message, group) = (&plan.name, &self.messages[number], number % N_GROUPS);
         let fate = &message.fates[queue];
@@ -353,7 +376,7 @@ impl Ledger {
                 "O6: {name} delivers {number} while a client holds {other} of its group"
             );
         }
-        if fate.may_repeat || plan.has(Feature::Priorities) {
+        if fate.may_repeat || is_delayed || plan.has(Feature::Priorities) {
             return;
         }
         // A group does not wait for the removal of a ready message, so a fault can undo that.
@@ -391,6 +414,7 @@ impl Ledger {
 
     pub(super) fn settled(&mut self, (queue, number): (usize, usize), how: Settled) {
         let fate = &mut self.messages[number].fates[queue];
+        fate.acked = fate.hold.filter(|_| how == Settled::Ack);
         fate.requeued = fate.hold.take().filter(|_| how == Settled::Requeue);
         match how {
             Settled::Ack => fate.is_acked = true,
@@ -550,6 +574,25 @@ impl Ledger {
         }
     }
 
+    /// A node may nack the open publishes to a queue that it could not use for a minute. `queue` is
+    /// `None` for the backing queue of an exchange.
+    pub(super) fn unavailable_for_long(&mut self, queue: Option<usize>) {
+        for message in self.messages.iter_mut().filter(|it| it.outcome == Outcome::Open) {
+            let is_to_exchange = matches!(message.target, Target::Exchange(_));
+            message.may_time_out |= queue.map_or(is_to_exchange, |queue| message.may_reach(queue));
+        }
+    }
+
+    /// A delayed message is sent again after a fault or a leader change of its exchange.
+    pub(super) fn delays_interrupted(&mut self) {
+        self.delays_moved_at = self.now;
+        for number in 0..self.messages.len() {
+            if self.is_delayed(self.messages[number].target) {
+                self.messages[number].fates.iter_mut().for_each(|fate| fate.may_repeat = true);
+            }
+        }
+    }
+
     /// An operator has removed a message.
     pub(super) fn removed(&mut self, (queue, number): (usize, usize)) {
         self.messages[number].fates[queue].is_acked = true;
@@ -632,6 +675,12 @@ impl Ledger {
 }
 
 impl QueueState {
+    /// Returns whether the ack of a delivery must take effect. A leader change can undo one that
+    /// was not committed yet.
+    fn keeps_ack(&self, hold: Hold, disturbed_until: u64) -> bool {
+        self.keeps(Hold { consumer: None, ..hold }, disturbed_until)
+    }
+
     /// Returns whether the queue must still regard a delivery as unacknowledged.
     fn keeps(&self, hold: Hold, disturbed_until: u64) -> bool {
         let mut moves = self.moves.iter().filter(|(at, _)| hold.since <= at + MOVED_AFTER_MS);

@@ -81,13 +81,29 @@ fn planted_bugs_of_release_0_1_0_are_found() {
         (Regression::RemembersRefusedKey, &["is lost"]),
         (Regression::JoinsWithoutWindow, &["D4"]),
         (Regression::PurgeRepeats, &["purges"]),
-        (Regression::ReplicasStayLost, &["regain its replicas"]),
     ];
+    retain_missed(&mut missed);
+    assert_eq!(missed, []);
+}
+
+#[test]
+fn planted_bugs_that_no_fault_excuses_are_found() {
+    let mut missed: Vec<(Regression, &[&str])> = vec![
+        (Regression::ReplicasStayLost, &["regain its replicas"]),
+        (Regression::DelayedMessageRepeats, &["D4", "after its ack"]),
+        (Regression::ResetDropsAcks, &["after its ack"]),
+        (Regression::OutagesAddUp, &["is refused"]),
+    ];
+    retain_missed(&mut missed);
+    assert_eq!(missed, []);
+}
+
+/// Removes the faults that the simulator finds, each by one of its symptoms.
+fn retain_missed(missed: &mut Vec<(Regression, &[&str])>) {
     missed.retain(|&(fault, symptoms)| {
         let plant = |is_on: bool| Regression::plant(is_on.then_some(fault));
         !search(&format!("{fault:?}"), symptoms, plant, |plan| can_show_regression(fault, plan))
     });
-    assert_eq!(missed, []);
 }
 
 fn has_fault(plan: &Plan, any_of: &[Fault]) -> bool {
@@ -155,7 +171,11 @@ fn can_show_regression(fault: Regression, plan: &Plan) -> bool {
         Regression::ReplicasStayLost => {
             has_fault(plan, &[Fault::ReplaceNode]) && has_queue(plan, |it| !it.is_classic())
         }
-        Regression::ResetFailsDeliveries => resets,
+        Regression::OutagesAddUp => plan.is_long && !is_calm,
+        Regression::DelayedMessageRepeats => {
+            is_calm && plan.exchanges.iter().any(|it| it.kind == ExchangeKind::Delayed)
+        }
+        Regression::ResetFailsDeliveries | Regression::ResetDropsAcks => resets,
         Regression::PurgeRepeats => resets && does(Action::Purge),
         Regression::RemembersRefusedKey => {
             plan.exchanges.iter().any(|it| it.kind == ExchangeKind::Deduplication)

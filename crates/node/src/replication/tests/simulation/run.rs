@@ -131,6 +131,7 @@ impl Run {
             node.close_all("no majority");
         }
         self.watch.check_journal(machine, &self.scene);
+        self.watch.note_outages(machine, &mut self.scene);
         self.watch.look_at_raft(&mut self.scene);
         Watch::check_bindings(machine, &self.scene);
         self.scene.world.pump_one(machine);

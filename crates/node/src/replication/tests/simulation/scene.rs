@@ -50,6 +50,7 @@ impl Scene {
     /// Records the start of a harsh fault. Only then can a node lag far enough for a Raft snapshot.
     pub(super) fn disturb(&mut self) {
         self.ledger.disturbed_until = u64::MAX;
+        self.ledger.delays_interrupted();
         self.world.detail = Some(self.plan.detail);
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::{Incarnation, NodeId, Position};
 use leveret_cluster::limits::Limits;
+use leveret_cluster::liveness::LEASE_MS;
 use leveret_engine::{BindingSpec, Destination, QueueId, Table};
 
 use super::Scene;
@@ -13,7 +14,7 @@ use super::ledger::Target;
 use super::plan::Kind;
 use super::user::KEY;
 use crate::node::Node;
-use crate::state::QueueCell;
+use crate::state::{Leads, QueueCell};
 
 /// The newest commit records, which the next groups retire or relocate. Records that wait for
 /// an fsync come on top.
@@ -21,6 +22,9 @@ const RECENT_RECORDS: usize = 6;
 
 /// The timers of a node that belong to no queue.
 const NODE_TIMERS_MAX: usize = 6;
+
+/// The time after which a node nacks the publishes to a queue that it cannot use, in milliseconds.
+const REFUSED_AFTER_MS: u64 = 60_000;
 
 #[derive(Default)]
 pub(super) struct Watch {
@@ -38,6 +42,8 @@ pub(super) struct Watch {
     log_bytes_ever: BTreeMap<usize, u64>,
     /// The last time when each machine had fsynced all its writes.
     synced_at: BTreeMap<usize, u64>,
+    /// The last lease renewal at which each machine could use each queue.
+    usable_at: BTreeMap<(usize, QueueId), u64>,
     /// The live nodes at the last look.
     live: Vec<NodeId>,
 }
@@ -69,10 +75,12 @@ impl Watch {
             if let Some(leader) = record.leader
                 && let Some(old) =
                     committed.leader.replace(leader.node).filter(|old| *old != leader.node)
-                && let Some(queue) = scene.index_of(id)
             {
                 let from = (0..scene.world.len()).find(|at| scene.world.id(*at) == old);
-                scene.ledger.leader_moved(queue, from.unwrap());
+                match scene.index_of(id) {
+                    Some(queue) => scene.ledger.leader_moved(queue, from.unwrap()),
+                    None => scene.ledger.delays_interrupted(),
+                }
             }
             let process = |node| Some((node, scene.world.metadata().node(node)?.incarnation));
             committed.in_sync = record.in_sync().filter_map(process).collect();
@@ -203,6 +211,27 @@ impl Watch {
             assert!(!cells.any(|it| delivers(&it)), "O3: two nodes deliver from {name} at a time");
         }
         log.byte_len() as u64
+    }
+
+    /// Tells the ledger about the queues that a machine could not use for so long that it may nack.
+    /// A node looks at them whenever it renews its lease.
+    pub(super) fn note_outages(&mut self, machine: usize, scene: &mut Scene) {
+        let Some(node) = scene.world.running(machine).cloned() else { return };
+        let (peers, now) = (node.state().peers(), scene.world.now);
+        let is_renewed = node.state().lease_until().0 == now + LEASE_MS;
+        for cell in node.state().queues().all() {
+            let is_reachable = match peers.leader_of(cell.id) {
+                Leads::Here => true,
+                Leads::There(leader) => peers.is_linked(leader),
+                Leads::Nobody => false,
+            };
+            let usable_at = self.usable_at.entry((machine, cell.id)).or_insert(0);
+            if *usable_at == 0 || is_renewed && is_reachable && peers.has_majority(cell.id) {
+                *usable_at = now;
+            } else if now - *usable_at >= REFUSED_AFTER_MS {
+                scene.ledger.unavailable_for_long(scene.index_of(cell.id));
+            }
+        }
     }
 
     /// Checks that a stalled queue does not keep the commit records of others on disk (L2).
