@@ -21,7 +21,7 @@
 //!
 //! `legacy` converts from and to the formats of earlier feature levels.
 //!
-//! `docs/internals/replication.md` describes the protocols and lists the safety rules R1 to R15.
+//! `docs/internals/replication.md` describes the protocols and lists the safety rules R1 to R16.
 //!
 //! *Invariant:* this crate does not speak AMQP.
 #![forbid(unsafe_code)]

@@ -11,10 +11,11 @@
 //! - [`ProducerState`] deduplicates publishes that are resent after a failover.
 //! - [`stored`] has the disk formats.
 //!
-//! The safety rules R1 to R15 are cited where they are enforced, and
+//! The safety rules R1 to R16 are cited where they are enforced, and
 //! `docs/internals/replication.md` lists them. Tests break the rules one at a time
 //! ([`crate::bugs`]) and check that the violation is detected.
 
+mod candidacy;
 mod effects;
 mod follower;
 mod isr_change;

@@ -116,6 +116,7 @@ impl Dispatcher {
                     self.origin.failover().resume_queue(queue, turn.now);
                 }
             }
+            ProxyWork::Resume(queue) => self.origin.failover().resume_in_turn(queue, turn),
             ProxyWork::EndProducer(queue, producer) => {
                 self.origin.publishes().end_producer_at_leader(queue, producer, turn);
             }

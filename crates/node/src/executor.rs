@@ -260,16 +260,19 @@ impl QueueExecutor {
             return;
         }
         let now = turn.now;
-        let should_retry = self.with_queue(cell, turn, |queue, fx| {
+        let (should_retry, began_to_lead) = self.with_queue(cell, turn, |queue, fx| {
             let mut guard = cell.replica.lock();
             let Some(driver) = guard.as_mut().filter(|driver| driver.is_live()) else {
-                return false;
+                return (false, false);
             };
-            let mut effects = replication::Effects::default();
+            let (was_leader, mut effects) = (queue.is_leader(), replication::Effects::default());
             work(driver, now, &mut effects);
             self.replica_log.apply_replica_effects(cell, driver, queue, effects, now, fx);
-            std::mem::take(&mut driver.delivery_changed)
+            (std::mem::take(&mut driver.delivery_changed), queue.is_leader() && !was_leader)
         });
+        if began_to_lead {
+            turn.defer(ProxyWork::Resume(cell.id));
+        }
         if should_retry {
             self.retry_gets(cell, turn);
         }

@@ -1,6 +1,7 @@
 //! The follower role: appends the leader's entries in order, installs snapshots, and acknowledges
 //! its progress.
 
+use super::candidacy::Candidacy;
 use super::effects::{Effects, FatalError, ReplicaEvent, WriteKind};
 use super::log::Entry;
 use super::messages::{Append, Conflict, ReplicaMessage, SnapshotAck, SnapshotPart, StaleEpoch};
@@ -19,6 +20,8 @@ pub(super) struct Follower {
     pub(super) matched: OpIndex,
     /// The snapshot that is being received: its position and the next expected part.
     incoming: Option<(Position, u32)>,
+    /// Set while this replica is elected, and compares its log with the others (rule R16).
+    pub(super) candidacy: Option<Box<Candidacy>>,
 }
 
 impl Replica {
@@ -69,6 +72,9 @@ impl Replica {
         }
         let Role::Follower(follower) = &mut self.role else { return };
         follower.matched = follower.matched.max(last);
+        // A new leader's commit index may be old, so its own epoch must be in the log too.
+        self.is_verified |=
+            follower.matched >= commit && self.log.epoch_at(follower.matched) == Some(epoch);
         let commit = commit.min(follower.matched);
         self.commit_as_follower(commit, fx);
         self.ack(fx);

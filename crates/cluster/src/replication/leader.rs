@@ -123,7 +123,7 @@ impl Replica {
                 self.producers.log(entry);
             }
         }
-        self.promised = epoch;
+        (self.promised, self.is_verified) = (epoch, true);
         let start = self.log.append(Entry { epoch, payload: Payload::EpochStart });
         let mut leader = Leader {
             epoch,
@@ -372,7 +372,7 @@ impl Replica {
 
     pub(super) fn on_conflict(&mut self, conflict: &Conflict, now: Timestamp, fx: &mut Effects) {
         if self.leader_epoch() != Some(conflict.epoch) {
-            return;
+            return self.on_log_end(conflict, now, fx);
         }
         let Role::Leader(leader) = &mut self.role else { return };
         let log = &self.log;
@@ -453,7 +453,7 @@ impl Replica {
     /// [`Replica::next_deadline`].
     pub fn tick(&mut self, now: Timestamp, fx: &mut Effects) {
         let header = self.header();
-        let Role::Leader(leader) = &mut self.role else { return };
+        let Role::Leader(leader) = &mut self.role else { return self.tick_candidacy(now, fx) };
         let due = |follower: &&mut Progress| follower.not_before.is_some_and(|at| at <= now);
         let mut rejoin_due = leader.pending.as_mut().is_some_and(|pending| pending.tick(now, fx));
         for follower in leader.followers.iter_mut().filter(due) {
@@ -504,7 +504,7 @@ impl Replica {
     /// Returns when [`Replica::tick`] is due; `None` while all followers are caught up.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        let Role::Leader(leader) = &self.role else { return None };
+        let Role::Leader(leader) = &self.role else { return self.candidacy_deadline() };
         if !self.is_active() {
             return None;
         }

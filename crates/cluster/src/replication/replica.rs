@@ -54,6 +54,8 @@ pub struct Replica {
     pub(super) incarnation: Incarnation,
     pub(super) rid: ReplicaId,
     pub(super) lineage: u32,
+    /// False while the log may be from an older copy of the disk (rule R16).
+    pub(super) is_verified: bool,
     pub(super) log: OpLog,
     pub(super) producers: ProducerTable,
     pub(super) commit: OpIndex,
@@ -92,6 +94,7 @@ impl Replica {
             incarnation,
             rid,
             lineage,
+            is_verified: true,
             promised: log.end().epoch,
             log,
             producers: ProducerTable::restored(&sessions),
@@ -211,8 +214,11 @@ impl Replica {
         let before = self.assignment.replace(assignment.clone());
         let me = LeaderRef { node: self.node, incarnation: self.incarnation };
         let elected = assignment.leader == Some(me) && self.promised <= assignment.epoch;
+        if !elected {
+            self.end_candidacy();
+        }
         if elected && self.leader_epoch() != Some(assignment.epoch) {
-            self.become_leader(assignment, now, fx);
+            self.on_elected(assignment, now, fx);
         } else if self.leader_epoch().is_some() && before.as_ref() != Some(assignment) {
             self.on_assignment_change(assignment, now, fx);
         } else if let Some(leader) = assignment.leader.filter(|leader| leader.node != self.node)

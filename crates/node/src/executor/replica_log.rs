@@ -9,7 +9,7 @@ use leveret_cluster::bugs::Bug;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::limits::Limits;
 use leveret_cluster::replication;
-use leveret_cluster::replication::{FatalError, ReplicaEvent, ReplicaMessage};
+use leveret_cluster::replication::{FatalError, Replica, ReplicaEvent, ReplicaMessage};
 use leveret_engine::queue::Queue;
 use leveret_engine::{Effects, QueueId, Timestamp};
 
@@ -143,6 +143,14 @@ impl ReplicaLog {
         // A leader that is cut off must leave its followers in sync, so that they can take over.
         for change in changes.into_iter().filter(|_| !self.peers.seems_isolated(now)) {
             self.proposer.propose_isr_change(change, now);
+        }
+        if let Some(transfer) = driver.replica_mut().and_then(Replica::take_transfer) {
+            tracing::info!(
+                vhost = %queue.vhost(), queue = %queue.name(),
+                "another in-sync replica has a longer log than this node's disk; it leads instead"
+            );
+            // The replica repeats the proposal until the assignment changes.
+            self.proposer.propose_cluster_command(transfer, now, Box::new(drop));
         }
         if !reads.is_empty() {
             driver.request_parts(reads);

@@ -185,7 +185,9 @@ impl AssignmentApplier {
         let recovered =
             RecoveredReplica { rid, lineage, base, sessions, ..RecoveredReplica::default() };
         let Membership { node, incarnation, .. } = assignment.me;
-        let driver = ReplicaDriver::new(Replica::new(cell.id, node, incarnation, recovered), last);
+        // An older copy of the disk may predate the queue, or its log.
+        let log = Replica::new(cell.id, node, incarnation, recovered).unverified();
+        let driver = ReplicaDriver::new(log, last);
         let begins = LogWrite::Begins { life: driver.identity(), base };
         self.state.journal().append_replica(
             cell,
@@ -232,7 +234,7 @@ impl AssignmentApplier {
     ) -> u64 {
         let now = turn.now;
         self.executor.with_queue(cell, turn, |queue, fx| {
-            let log = Replica::new(cell.id, me.node, me.incarnation, stored.finish());
+            let log = Replica::new(cell.id, me.node, me.incarnation, stored.finish()).unverified();
             *cell.replica.lock() = Some(Box::new(ReplicaDriver::new(log, applied)));
             cell.replica.set_present(true);
             queue.step_down(fx);

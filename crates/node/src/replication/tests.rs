@@ -11,6 +11,7 @@ mod majority;
 mod positions;
 mod procedures;
 mod resent;
+mod restored;
 mod scale;
 mod sections;
 mod simulation;

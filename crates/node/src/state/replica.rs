@@ -648,7 +648,7 @@ impl ReplicaDriver {
 
     /// Returns when the replica must be polled next.
     fn next_deadline(&self) -> Option<Timestamp> {
-        let delivery = self.state.leadership()?.delivery_deadline();
+        let delivery = self.state.leadership().and_then(Leadership::delivery_deadline);
         let delivery = delivery.filter(|at| *at > self.polled_at);
         let next = self.log.next_deadline().into_iter().chain(delivery).min();
         // Avoid a busy loop on a deadline that polling cannot clear.

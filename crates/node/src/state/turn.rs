@@ -77,6 +77,8 @@ pub(crate) enum ProxyWork {
     RetryGet { cell: Arc<QueueCell>, node: NodeId, request: u64, asked_at: OpIndex },
     /// Retries the new consumers, purges and deletes that waited for consumers to resume.
     RetryPostponed(QueueId),
+    /// Resumes the requests that an elected replica could not serve before it led (rule R16).
+    Resume(QueueId),
     /// Tells a queue's leader that a producer has ended, with all its publishes confirmed.
     EndProducer(QueueId, ProducerId),
 }

@@ -78,11 +78,16 @@ impl OriginFailover {
     /// queue.
     pub(crate) fn resume_queue(&self, queue: QueueId, now: Timestamp) {
         let mut turn = Turn::new(now);
+        self.resume_in_turn(queue, &mut turn);
+        self.state.finish(&mut turn);
+    }
+
+    /// Like [`Self::resume_queue`], as part of the caller's turn.
+    pub(crate) fn resume_in_turn(&self, queue: QueueId, turn: &mut Turn<'_>) {
         if let Some(proxy) = self.proxies.get(queue) {
-            self.resync(&proxy, &mut turn);
+            self.resync(&proxy, turn);
         }
         self.leader.waiting().notify(queue);
-        self.state.finish(&mut turn);
     }
 
     /// Resynchronizes a proxy after a change of leader or epoch, or a reconnect. Sends buffered

@@ -1,6 +1,7 @@
 //! Faults of processes, disks and the network, and operator commands.
 
 use leveret_cluster::ids::DataDirId;
+use leveret_cluster::liveness::Controller;
 use leveret_cluster::metadata::ClusterCommand;
 use leveret_engine::QueueId;
 use leveret_store::{MemoryStore, MessageStore, StoredItem};
@@ -138,6 +139,19 @@ impl World {
             self.machines[of].store = backup;
             self.start(of);
         }
+    }
+
+    /// Returns a copy of a machine's disk, as a snapshot of its volume would have it.
+    pub(crate) fn copy_disk(&mut self, of: usize) -> MemoryStore {
+        self.machines[of].store.crash(0)
+    }
+
+    /// Puts a copy in the place of a stopped machine's disk. The Raft leader has restarted too, so
+    /// it knows only the progress that its log has.
+    pub(crate) fn restore_disk(&mut self, of: usize, copy: MemoryStore) {
+        assert!(self.machines[of].process.is_none(), "machine {of} is running");
+        self.note(format!("restore {of}"));
+        (self.machines[of].store, self.controller) = (copy, Controller::new());
     }
 
     /// Flips a bit in every chunk of a queue on one machine. Returns the number of chunks.

@@ -1,0 +1,220 @@
+//! Rule R16: a replica that is elected with a log from its disk first compares that log with those
+//! of the other in-sync replicas.
+//!
+//! The disk may be an older copy. Raft records a node's progress only every ten seconds, so such a
+//! replica can still count as in sync, and its first entry would truncate confirmed messages on all
+//! others. A longer log may instead have only uncommitted entries. The two cases look the same, and
+//! in both it is safe for the replica with the longer log to lead.
+
+use super::effects::Effects;
+use super::messages::{Append, Conflict, ReplicaMessage};
+use super::progress::RESEND_AFTER_MS;
+use super::replica::{ISR_LAG_MS, Replica, Role};
+use crate::ids::{Epoch, NodeId, Position};
+use crate::metadata::{ClusterCommand, QueueAssignment};
+use leveret_engine::{OpIndex, Timestamp};
+use std::sync::Arc;
+
+/// How long an elected replica waits if no other in-sync replica responds, in milliseconds. Those
+/// that are down leave the ISR much sooner, so this limits only the wait for unreachable ones.
+const COMPARE_WAIT_MS: u64 = 30_000;
+
+/// The number of rounds after which a transfer is proposed again.
+const TRANSFER_EVERY_ROUNDS: u64 = 4;
+
+/// No log has this index, so a follower responds with the end of its own.
+const BEYOND_EVERY_LOG: OpIndex = OpIndex(u64::MAX);
+
+/// The state of an elected replica that does not lead yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Candidacy {
+    /// The log ends that other replicas have reported in this epoch.
+    ends: Vec<(NodeId, Position)>,
+    asked_at: Timestamp,
+    /// The number of resend timeouts so far. The time of an assignment may be from another node.
+    n_rounds: u64,
+    /// The replica that should lead instead, and the round in which that was last proposed.
+    successor: Option<(NodeId, u64)>,
+    is_transfer_due: bool,
+}
+
+/// The outcome of the comparison so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    Lead,
+    Wait,
+    HandOver(NodeId),
+}
+
+impl Candidacy {
+    /// Compares the log that ends at `own` with those of the `others` in the ISR. One intact
+    /// replica has all committed entries, so the wait for further ones is short.
+    fn outcome(&self, own: Position, others: &[NodeId]) -> Outcome {
+        let ends = || self.ends.iter().filter(|(node, _)| others.contains(node));
+        let waited_ms = self.n_rounds * RESEND_AFTER_MS;
+        match ends().max_by_key(|(_, end)| *end) {
+            Some((node, end)) if *end > own => Outcome::HandOver(*node),
+            _ if ends().count() == others.len() || waited_ms >= COMPARE_WAIT_MS => Outcome::Lead,
+            Some(_) if waited_ms >= ISR_LAG_MS => Outcome::Lead,
+            _ => Outcome::Wait,
+        }
+    }
+}
+
+impl Replica {
+    /// Subjects this replica to rule R16 until it has caught up with a leader. The caller must
+    /// propose the commands of [`Replica::take_transfer`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unverified(mut self) -> Self {
+        self.is_verified = false;
+        self
+    }
+
+    /// Takes the command that passes the leadership to a replica with a longer log, if it is due.
+    #[doc(hidden)]
+    pub fn take_transfer(&mut self) -> Option<ClusterCommand> {
+        let (queue, epoch) = (self.queue, self.promised);
+        let candidacy = self.candidacy_mut()?;
+        let (to, _) = candidacy.successor?;
+        // This replica has delivered nothing in its epoch.
+        let transfer = ClusterCommand::Transfer { queue, to, epoch, stopped: true };
+        std::mem::take(&mut candidacy.is_transfer_due).then_some(transfer)
+    }
+
+    /// Handles an assignment that names this replica as the leader, while it does not lead.
+    pub(super) fn on_elected(
+        &mut self,
+        assignment: &Arc<QueueAssignment>,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        // Nothing precedes the first epoch.
+        let must_compare = !self.is_verified && assignment.epoch > Epoch(1);
+        match &mut self.role {
+            Role::Follower(follower) if must_compare => {
+                if follower.candidacy.is_none() {
+                    follower.candidacy = Some(Box::default());
+                    self.ask_for_ends(now, fx);
+                }
+                self.review_candidacy(now, fx);
+            }
+            _ => self.become_leader(assignment, now, fx),
+        }
+    }
+
+    /// Records the end of another replica's log.
+    pub(super) fn on_log_end(&mut self, conflict: &Conflict, now: Timestamp, fx: &mut Effects) {
+        let replica = self.assignment.as_ref().and_then(|it| it.replica(conflict.node));
+        let is_current =
+            conflict.epoch == self.promised && replica.is_some_and(|it| it.rid == conflict.rid);
+        if let Some(candidacy) = self.candidacy_mut().filter(|_| is_current) {
+            candidacy.ends.retain(|(node, _)| *node != conflict.node);
+            candidacy.ends.push((conflict.node, conflict.end));
+            self.review_candidacy(now, fx);
+        }
+    }
+
+    /// Returns when an elected replica that does not lead yet asks again.
+    pub(super) fn candidacy_deadline(&self) -> Option<Timestamp> {
+        Some(self.candidacy()?.asked_at.plus(RESEND_AFTER_MS))
+    }
+
+    pub(super) fn tick_candidacy(&mut self, now: Timestamp, fx: &mut Effects) {
+        let is_due = self.candidacy_deadline().is_some_and(|at| at <= now);
+        if let Some(candidacy) = self.candidacy_mut().filter(|_| is_due) {
+            candidacy.n_rounds += 1;
+            self.ask_for_ends(now, fx);
+            self.review_candidacy(now, fx);
+        }
+    }
+
+    /// Asks the in-sync replicas that have not responded yet.
+    fn ask_for_ends(&mut self, now: Timestamp, fx: &mut Effects) {
+        let (queue, leader, epoch) = (self.queue, self.node, self.promised);
+        let (Some(assignment), Some(candidacy)) = (self.assignment.clone(), self.candidacy_mut())
+        else {
+            return;
+        };
+        candidacy.asked_at = now;
+        for replica in assignment.replicas.iter().filter(|it| it.is_in_sync() && it.node != leader)
+        {
+            if candidacy.ends.iter().all(|(node, _)| *node != replica.node) {
+                let (rid, prev) = (replica.rid, Position { epoch, index: BEYOND_EVERY_LOG });
+                let (entries, commit) = (Vec::new(), OpIndex(0));
+                let probe = Append { queue, rid, epoch, leader, prev, entries, commit };
+                fx.sends.push((replica.node, ReplicaMessage::Append(probe)));
+            }
+        }
+    }
+
+    fn review_candidacy(&mut self, now: Timestamp, fx: &mut Effects) {
+        let (me, own) = (self.node, self.log.end());
+        let (Some(assignment), Some(candidacy)) = (self.assignment.clone(), self.candidacy_mut())
+        else {
+            return;
+        };
+        let others: Vec<_> = assignment.in_sync().filter(|node| *node != me).collect();
+        match candidacy.outcome(own, &others) {
+            Outcome::Lead => self.become_leader(&assignment, now, fx),
+            Outcome::Wait => candidacy.successor = None,
+            Outcome::HandOver(to) => {
+                let round = candidacy.n_rounds;
+                let is_recent = |(_, at): (NodeId, u64)| round < at + TRANSFER_EVERY_ROUNDS;
+                if !candidacy.successor.is_some_and(is_recent) {
+                    (candidacy.successor, candidacy.is_transfer_due) = (Some((to, round)), true);
+                }
+            }
+        }
+    }
+
+    /// Ends the comparison, because the assignment no longer names this replica as the leader.
+    pub(super) fn end_candidacy(&mut self) {
+        if let Role::Follower(follower) = &mut self.role {
+            follower.candidacy = None;
+        }
+    }
+
+    fn candidacy(&self) -> Option<&Candidacy> {
+        let Role::Follower(follower) = &self.role else { return None };
+        follower.candidacy.as_deref()
+    }
+
+    fn candidacy_mut(&mut self) -> Option<&mut Candidacy> {
+        let Role::Follower(follower) = &mut self.role else { return None };
+        follower.candidacy.as_deref_mut()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(epoch: u64, index: u64) -> Position {
+        Position { epoch: Epoch(epoch), index: OpIndex(index) }
+    }
+
+    /// Returns the outcome for a log that ends at index 5 of epoch 2, with nodes 2 and 3 in sync.
+    fn outcome(ends: &[(u64, Position)], waited_ms: u64) -> Outcome {
+        let ends = ends.iter().map(|(node, end)| (NodeId(*node), *end)).collect();
+        let candidacy =
+            Candidacy { ends, n_rounds: waited_ms / RESEND_AFTER_MS, ..Candidacy::default() };
+        candidacy.outcome(at(2, 5), &[NodeId(2), NodeId(3)])
+    }
+
+    #[test]
+    fn longest_log_in_the_isr_leads() {
+        assert_eq!(outcome(&[(2, at(2, 5)), (3, at(1, 9))], 0), Outcome::Lead);
+        assert_eq!(outcome(&[(2, at(2, 6))], COMPARE_WAIT_MS), Outcome::HandOver(NodeId(2)));
+        assert_eq!(outcome(&[(2, at(2, 9)), (3, at(3, 4))], 0), Outcome::HandOver(NodeId(3)));
+        assert_eq!(outcome(&[(2, at(2, 5)), (3, at(2, 5)), (4, at(2, 9))], 0), Outcome::Lead);
+    }
+
+    #[test]
+    fn wait_is_short_after_one_response_and_long_without_any() {
+        assert_eq!(outcome(&[(2, at(2, 5))], ISR_LAG_MS - 1), Outcome::Wait);
+        assert_eq!(outcome(&[(2, at(2, 5))], ISR_LAG_MS), Outcome::Lead);
+        assert_eq!(outcome(&[], COMPARE_WAIT_MS - 1), Outcome::Wait);
+        assert_eq!(outcome(&[], COMPARE_WAIT_MS), Outcome::Lead);
+    }
+}
