@@ -13,6 +13,7 @@
 //! | [`ids`], [`limits`] | identifiers; budgets and windows | no |
 //! | [`bugs`], [`rare`] | fault injection and branch counters for tests | no |
 //! | [`metadata`] | members, queue leaders, in-sync replicas (ISR), placement | no |
+//! | `admission` | whether a starting or duplicate process may act as a member | no |
 //! | [`liveness`] | leases, failure detection and fencing | no |
 //! | [`replication`] | the leader and follower state machines of one queue | no |
 //! | [`wire`] | frames of the peer protocol | no |
@@ -26,6 +27,8 @@
 //! *Invariant:* this crate does not speak AMQP.
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod admission;
 pub mod bugs;
 mod consensus;
 pub mod ids;

@@ -16,6 +16,7 @@ mod machine;
 mod membership;
 mod messages;
 mod network;
+mod probation;
 mod proposals;
 mod quorum;
 mod registration;
@@ -429,9 +430,9 @@ impl RaftThread {
         let last = log.state().map_err(storage_error)?.last_log_id.map(|last| last.index);
         let machine = RaftMachine::open(Arc::clone(&self.shared), Arc::clone(&store))
             .map_err(storage_error)?;
-        let (config, machine) = match self.member {
-            Some(_) => (cluster_config(), machine.in_background()),
-            None => (standalone_config(), machine),
+        let (config, log, machine) = match self.member {
+            Some(_) => (cluster_config(), log.without_lead_of(self.me), machine.in_background()),
+            None => (standalone_config(), log, machine),
         };
         let config = Arc::new(config.validate().map_err(storage_error)?);
         let network = Network(self.member.as_ref().map(|member| Arc::clone(&member.transport)));
@@ -446,11 +447,17 @@ impl RaftThread {
             self.shared.watermarks.forget_nodes();
             return Box::pin(self.start(store, first)).await;
         }
+        let connected = match &self.member {
+            Some(member) => Some((member, self.connect(&leader, member, sole_voter).await?)),
+            None => None,
+        };
         if sole_voter {
             self.bootstrap(&leader, last, &first).await?;
         }
-        let incarnation = match &self.member {
-            Some(member) => Some(self.register(&leader, member, sole_voter, first.now).await?),
+        let incarnation = match connected {
+            Some((member, handler)) => {
+                Some(self.register(&leader, member, handler, sole_voter).await?)
+            }
             None => None,
         };
         let _state = self.shared.lock_state().await;
@@ -539,6 +546,8 @@ fn standalone_config() -> openraft::Config {
 
 fn cluster_config() -> openraft::Config {
     openraft::Config {
+        // The node's probation enables elections.
+        enable_elect: false,
         heartbeat_interval: RAFT_HEARTBEAT_MS,
         election_timeout_min: ELECTION_TIMEOUT_MS.0,
         election_timeout_max: ELECTION_TIMEOUT_MS.1,

@@ -50,8 +50,8 @@ pub enum StartError {
     /// The metadata store cannot be opened.
     #[error(transparent)]
     Kept(#[from] MetaError),
-    /// The Raft state in the metadata store cannot be recovered.
-    #[error("cannot read the metadata (vhosts, users, queues): {0}")]
+    /// The Raft state in the metadata store cannot be recovered, or the cluster refuses it.
+    #[error("{}", describe_raft_error(.0))]
     Agreement(OpenError),
     /// The message store cannot be opened.
     #[error(transparent)]
@@ -75,4 +75,11 @@ pub enum StartError {
     /// The default user or vhost cannot be created.
     #[error("cannot create the default user and vhost: {0}")]
     Defaults(BrokerError),
+}
+
+fn describe_raft_error(error: &OpenError) -> String {
+    match error {
+        OpenError::Cluster(_) => error.to_string(),
+        _ => format!("cannot read the metadata (vhosts, users, queues): {error}"),
+    }
 }

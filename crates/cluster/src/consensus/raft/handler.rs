@@ -22,7 +22,7 @@ use super::shared::Shared;
 use super::types::{Config, RaftDataError, stored_vote, vote};
 use crate::consensus::LogCommand;
 use crate::consensus::encoding::{Batch, BatchId, StampedEntry};
-use crate::ids::NodeId;
+use crate::ids::{Incarnation, NodeId};
 use crate::legacy::raft::StoredChange;
 use crate::liveness::{Controller, LEASE_MS};
 use crate::metadata::{ClusterCommand, ClusterReply, FeatureLevel};
@@ -60,7 +60,10 @@ impl CallHandler for RequestHandler {
                 ours: level.protocol_version(),
             });
         }
-        let had = self.shared.watermarks.get(node.0);
+        let mut had = self.shared.watermarks.get(node.0);
+        if theirs.incarnation == Incarnation::default() {
+            had = had.max(self.shared.watermarks.acknowledged(node.0));
+        }
         (has < had).then_some(HandshakeRefusal::SetBack { name, node, has, had })
     }
 
@@ -145,6 +148,7 @@ impl RequestHandler {
             RaftRequest::Append { stored_vote, prev, entries, commit } => {
                 if let Some(commit) = commit {
                     self.shared.leader_commit.fetch_max(commit.index, Ordering::Relaxed);
+                    self.shared.probation.note_committed(commit);
                 }
                 let request = append_request(stored_vote, prev, &entries, commit);
                 let request = request.inspect_err(|error| self.shared.fail(error))?;
@@ -160,7 +164,8 @@ impl RequestHandler {
                 health::receive_report(self, from, incarnation, report)
             }
             RaftRequest::Vote { stored_vote, last } => {
-                match self.raft.vote(vote_request(stored_vote, last)).await {
+                let request = self.shared.probation.screen(vote_request(stored_vote, last));
+                match self.raft.vote(request).await {
                     Ok(response) => response.into(),
                     Err(error) => refused(&error),
                 }

@@ -21,8 +21,8 @@ use crate::liveness::{Controller, HEARTBEAT_MS, LEASE_MS, Lease};
 use crate::metadata::{ClusterCommand, NodeInfo};
 use crate::wire::Frame;
 
-/// How often the leader records log watermarks, in milliseconds. A data directory that is rolled
-/// back by less than this may go undetected if the leader changes meanwhile.
+/// How often the leader records log watermarks, in milliseconds. After a leader change, a data
+/// directory that is rolled back by less than this is not refused, and its node catches up.
 const WATERMARK_INTERVAL_MS: u64 = 10_000;
 
 /// The heartbeat loop's state.
@@ -62,6 +62,7 @@ impl HeartbeatTask {
             let is_leader = this.handler.is_leader();
             if is_leader {
                 this.run_controller(!was_leader);
+                this.handler.shared.watermarks.note_acknowledged(this.committed_logs());
             }
             let now = (this.handler.clock)();
             if is_leader && now.since(recorded_at) >= WATERMARK_INTERVAL_MS {
@@ -72,9 +73,8 @@ impl HeartbeatTask {
         }
     }
 
-    /// Records each node's log watermark in the Raft log, unless nothing has changed since the last
-    /// time.
-    fn record_watermarks(self: &Arc<Self>, now: Timestamp) {
+    /// Returns, for each node, the last committed index that it has acknowledged to this leader.
+    fn committed_logs(&self) -> BTreeMap<u64, u64> {
         let (applied, mut logs) = {
             let metrics = self.handler.raft.metrics();
             let metrics = metrics.borrow();
@@ -84,10 +84,16 @@ impl HeartbeatTask {
             (index(metrics.last_applied), logs)
         };
         logs.insert(self.handler.me, applied);
+        // Uncommitted entries may still be truncated, so they do not count.
+        logs.into_iter().map(|(node, matched)| (node, matched.min(applied))).collect()
+    }
+
+    /// Records each node's log watermark in the Raft log, unless nothing has changed since the last
+    /// time.
+    fn record_watermarks(self: &Arc<Self>, now: Timestamp) {
         let shared = &self.handler.shared;
-        let commands = logs.into_iter().filter_map(|(node, matched)| {
-            // Uncommitted entries may still be truncated, so they do not count.
-            let (last, recorded) = (matched.min(applied), shared.watermarks.get(node));
+        let commands = self.committed_logs().into_iter().filter_map(|(node, last)| {
+            let recorded = shared.watermarks.get(node);
             let has_advanced = recorded < last && recorded < shared.changed_upto();
             has_advanced.then_some(ClusterCommand::NoteLog { node: NodeId(node), last })
         });

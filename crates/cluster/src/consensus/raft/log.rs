@@ -36,6 +36,8 @@ pub(super) struct LogStore {
     store: Arc<dyn MetaStore>,
     recent: Arc<Mutex<Recent>>,
     watermarks: Arc<LogWatermarks>,
+    /// The node whose stored leadership does not count.
+    former_leader: Option<u64>,
 }
 
 /// A contiguous cache of the last appended entries.
@@ -68,9 +70,15 @@ impl LogStore {
         store: Arc<dyn MetaStore>,
         watermarks: Arc<LogWatermarks>,
     ) -> Result<Self, RaftDataError> {
-        let log = Self { store, recent: Arc::default(), watermarks };
+        let log = Self { store, recent: Arc::default(), watermarks, former_leader: None };
         log.read(0, u64::MAX)?.iter().for_each(|entry| log.watermarks.observe(entry));
         Ok(log)
+    }
+
+    /// Makes the node `me` win a new election before it leads again. openraft would resume the
+    /// stored term, and a copy of the store would then write other entries under the same log ids.
+    pub(super) fn without_lead_of(self, me: u64) -> Self {
+        Self { former_leader: Some(me), ..self }
     }
 
     fn write(&self, entries: &[RaftEntry]) -> Result<(), RaftDataError> {
@@ -155,7 +163,9 @@ impl RaftLogStorage<Config> for LogStore {
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
         let read = || -> Result<Option<Vote>, RaftDataError> {
             if let Some(stored) = self.store.get(MetaKey::Vote)? {
-                return Ok(Some(vote(encoding::read_value(&stored)?)));
+                let mut stored: encoding::StoredVote = encoding::read_value(&stored)?;
+                stored.committed &= self.former_leader != Some(stored.node);
+                return Ok(Some(vote(stored)));
             }
             // `leveret repair` on a standalone broker may lose the vote. Continue from the term of
             // the last entry.

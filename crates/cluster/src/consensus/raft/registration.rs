@@ -50,15 +50,13 @@ pub async fn join(
 }
 
 impl RaftThread {
-    /// Registers this process, without a timeout, and starts its heartbeats. Rule R1 (register
-    /// before acting): on return, every earlier committed entry is applied locally.
-    pub(super) async fn register(
+    /// Starts to dial and accept peers, with this node on probation.
+    pub(super) async fn connect(
         &self,
         leader: &LeaderClient,
         member: &MemberConfig,
         sole_voter: bool,
-        now: Timestamp,
-    ) -> Result<Incarnation, OpenError> {
+    ) -> Result<RequestHandler, OpenError> {
         let transport = &member.transport;
         let handler = RequestHandler {
             raft: leader.raft.clone(),
@@ -70,18 +68,44 @@ impl RaftThread {
             clock: Arc::clone(&transport.identity().clock),
             arrived: Arc::default(),
         };
-        transport.set_call_handler(Arc::new(handler.clone()));
         for (node, address) in &member.others {
             transport.add_peer(*node, address);
         }
+        self.shared.probation.begin();
+        transport.set_call_handler(Arc::new(handler.clone()));
+        if sole_voter {
+            probation::check_sole_voter(leader).await.map_err(OpenError::Cluster)?;
+        }
+        Ok(handler)
+    }
+
+    /// Registers this process, without a timeout, and starts its heartbeats. Rule R1 (register
+    /// before acting): on return, every earlier committed entry is applied locally.
+    pub(super) async fn register(
+        &self,
+        leader: &LeaderClient,
+        member: &MemberConfig,
+        handler: RequestHandler,
+        sole_voter: bool,
+    ) -> Result<Incarnation, OpenError> {
+        let transport = &member.transport;
+        if !sole_voter {
+            tokio::select! {
+                done = catch_up(&leader.raft, &self.shared) => done.map_err(OpenError::Kept)?,
+                never = self.shared.probation.run(leader) => match never {},
+            }
+        }
+        let (is_rolled_back, now) = (self.shared.probation.end(leader), (handler.clock)());
+        self.shared.skip_used_starts();
         if sole_voter {
             self.add_founder(leader, member, now).await?;
-        } else {
-            catch_up(&leader.raft, &self.shared).await.map_err(OpenError::Kept)?;
         }
         let (node, store) = (NodeId(self.me), member.store);
         let durable = (member.durable)();
         self.discard_repaired_replicas(leader, (store, durable), now).await?;
+        if is_rolled_back {
+            self.record_loss(leader, durable, now).await?;
+        }
         let register = ClusterCommand::Register { node, store, durable };
         let ClusterReply::Registered(incarnation) =
             self.commit_command(leader, register, now).await?
@@ -159,6 +183,21 @@ impl RaftThread {
         let change = ChangeMembers::SetNodes(BTreeMap::from([(self.me, node)]));
         leader.raft.change_membership(change, true).await.map_err(storage_error)?;
         Ok(())
+    }
+
+    /// Rule R3 (a node that lost data leaves every ISR): records that the previous process had more
+    /// than `durable` group commits, so that the registration counts as a loss.
+    async fn record_loss(
+        &self,
+        leader: &LeaderClient,
+        durable: u64,
+        now: Timestamp,
+    ) -> Result<(), OpenError> {
+        let node = NodeId(self.me);
+        let previous = self.shared.with_metadata(|it| it.node(node).map(|own| own.incarnation));
+        let incarnation = previous.flatten().unwrap_or_default();
+        let note = ClusterCommand::NoteDurable { node, incarnation, durable: durable + 1 };
+        self.commit_command(leader, note, now).await.map(drop)
     }
 
     /// Records this node's name and address if they have changed since its last start. At feature

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::health::LocalHealth;
 use super::level::LocalLevel;
+use super::probation::VoteGate;
 use super::types::RaftDataError;
 use super::watermarks::LogWatermarks;
 use crate::consensus::StateMachine;
@@ -33,7 +34,7 @@ const SNAPSHOT_AFTER_BYTES: u64 = 4 << 20;
 pub(super) struct Shared {
     config: TopologyConfig,
     /// This node's id and the start count of its process.
-    me: (u64, u64),
+    me: (u64, AtomicU64),
     /// The number of batches that this process has proposed.
     proposed: AtomicU64,
     target: Mutex<Target>,
@@ -72,6 +73,8 @@ pub(super) struct Shared {
     pub(super) health: LocalHealth,
     /// The feature level that this process allows.
     pub(super) level: LocalLevel,
+    /// The limits on this node's votes until it has caught up.
+    pub(super) probation: VoteGate,
     /// Why this node cannot follow the log any further, if it cannot.
     failure: watch::Sender<Option<String>>,
 }
@@ -102,7 +105,7 @@ impl Shared {
         let replaying = RaftState::new(config.clone());
         Self {
             config,
-            me: (me, start),
+            me: (me, start.into()),
             proposed: AtomicU64::new(0),
             target: Mutex::new(Target::Replaying(Box::new(replaying))),
             attached: Notify::new(),
@@ -122,6 +125,7 @@ impl Shared {
             changed_upto: AtomicU64::new(0),
             watermarks: Arc::default(),
             level: LocalLevel::default(),
+            probation: VoteGate::default(),
             failure: watch::Sender::new(None),
         }
     }
@@ -229,9 +233,20 @@ impl Shared {
         due
     }
 
+    /// Raises the start count above that of this node's applied batches. An older copy of the store
+    /// repeats a count, and its batches would be skipped as duplicates.
+    pub(super) fn skip_used_starts(&self) {
+        let last = self.applied.lock().get(&self.me.0).copied().unwrap_or_default();
+        let is_own = (last.start, last.number)
+            <= (self.me.1.load(Ordering::Relaxed), self.proposed.load(Ordering::Relaxed));
+        if !is_own {
+            self.me.1.store(last.start + 1, Ordering::Relaxed);
+        }
+    }
+
     /// Returns the id of this node's next batch, and the receiver of its results.
     pub(super) fn next_batch(&self) -> (BatchId, oneshot::Receiver<Vec<ApplyResult>>) {
-        let (node, start) = self.me;
+        let (node, start) = (self.me.0, self.me.1.load(Ordering::Relaxed));
         let number = self.proposed.fetch_add(1, Ordering::Relaxed) + 1;
         let batch_id = BatchId { node, start, number };
         let (sender, receiver) = oneshot::channel();
@@ -241,7 +256,7 @@ impl Shared {
 
     /// Returns the id for a batch that is proposed only once and whose results are not awaited.
     pub(super) fn unnumbered_batch_id(&self) -> BatchId {
-        let (node, start) = self.me;
+        let (node, start) = (self.me.0, self.me.1.load(Ordering::Relaxed));
         BatchId { node, start, number: 0 }
     }
 

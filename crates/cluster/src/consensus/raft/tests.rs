@@ -1,5 +1,6 @@
 //! Single-node Raft: durability, results and shutdown.
 
+mod copies;
 mod forms;
 mod group;
 mod level;

@@ -23,6 +23,9 @@ pub(super) struct LogWatermarks {
     own: Arc<AtomicU64>,
     /// For each node, a committed index that it had on disk.
     nodes: Mutex<BTreeMap<u64, u64>>,
+    /// The same as this node has seen it as the leader, at its last two heartbeats. Only the
+    /// earlier one is used, because a handshake can be older than the latest acknowledgement.
+    acknowledged: Mutex<[BTreeMap<u64, u64>; 2]>,
 }
 
 impl LogWatermarks {
@@ -59,6 +62,18 @@ impl LogWatermarks {
         self.nodes.lock().get(&node).copied().unwrap_or(0)
     }
 
+    /// Records a committed index that each node has acknowledged to this leader.
+    pub(super) fn note_acknowledged(&self, logs: BTreeMap<u64, u64>) {
+        let [earlier, latest] = &mut *self.acknowledged.lock();
+        *earlier = std::mem::replace(latest, logs);
+    }
+
+    /// Returns an index that a node has acknowledged to this process as the leader, or 0. That
+    /// leader cannot replicate to a shorter log, so the node must learn why.
+    pub(super) fn acknowledged(&self, node: u64) -> u64 {
+        self.acknowledged.lock()[0].get(&node).copied().unwrap_or(0)
+    }
+
     /// Clears the watermarks when this node leaves its cluster, since a new cluster reuses the node
     /// ids.
     pub(super) fn forget_nodes(&self) {
@@ -67,5 +82,19 @@ impl LogWatermarks {
 
     pub(super) fn all(&self) -> Vec<(u64, u64)> {
         self.nodes.lock().iter().map(|(node, last)| (*node, *last)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn acknowledgement_counts_from_the_next_heartbeat() {
+        let watermarks = LogWatermarks::default();
+        watermarks.note_acknowledged([(2, 7)].into());
+        assert_eq!(watermarks.acknowledged(2), 0);
+        watermarks.note_acknowledged([(2, 9)].into());
+        assert_eq!((watermarks.acknowledged(2), watermarks.acknowledged(3)), (7, 0));
     }
 }

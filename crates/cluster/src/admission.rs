@@ -1,0 +1,6 @@
+//! The decisions on whether a process may act as a member of a cluster. They do no IO.
+//!
+//! A node proves that its state is current before it leads, votes or serves. The stale or duplicate
+//! node is the one that stops or rebuilds.
+
+pub(crate) mod probation;

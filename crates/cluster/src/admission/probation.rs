@@ -1,0 +1,183 @@
+//! Decides which Raft candidates a starting node may support, including itself.
+//!
+//! Its data directory may be an older copy, which has forgotten votes and acknowledged entries. It
+//! could then elect a node that lacks committed entries. Until it has caught up with a leader, it
+//! therefore judges candidates by the best log that its peers report, not by its own.
+
+/// How long a starting node waits for the remaining voters once an election is possible, in
+/// milliseconds. A follower would not campaign sooner anyway.
+pub(crate) const GRACE_MS: u64 = 3_000;
+
+/// How long it holds out for the best log, in milliseconds. The node that has it may have failed
+/// since, or be unable to win.
+const PATIENCE_MS: u64 = 15_000;
+
+/// A term and the node that campaigns or leads in it, in the order of Raft votes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Ballot {
+    pub(crate) term: u64,
+    pub(crate) node: u64,
+}
+
+/// The last entry of a Raft log. A greater one is more up to date.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LogEnd {
+    /// The leader that wrote the entry.
+    pub(crate) writer: Ballot,
+    pub(crate) index: u64,
+}
+
+/// The durable Raft state of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Report {
+    pub(crate) vote: Ballot,
+    pub(crate) end: LogEnd,
+}
+
+/// One round of questions to the other members.
+#[derive(Debug, Default)]
+pub(crate) struct Round {
+    /// This node's state, read after the responses arrived.
+    pub(crate) own: Report,
+    /// The response of each other voter.
+    pub(crate) voters: Vec<Option<Report>>,
+    /// The response of each other member without a vote.
+    pub(crate) learners: Vec<Option<Report>>,
+}
+
+impl Round {
+    /// Returns whether a peer has a vote or an entry that came from the node `me`, which has no
+    /// record of it. A node stores both before it sends them, and only a later leader truncates.
+    pub(crate) fn proves_rollback(&self, me: u64) -> bool {
+        let Report { vote, end } = self.own;
+        self.voters.iter().chain(&self.learners).flatten().any(|peer| {
+            let writer = peer.end.writer;
+            peer.vote.node == me && peer.vote > vote
+                || writer.node == me && writer >= vote && peer.end > end
+        })
+    }
+}
+
+/// The knowledge of a node that has not caught up with a leader since it started.
+#[derive(Debug, Default)]
+pub(crate) struct Probation {
+    /// The most up-to-date log that a voter has reported.
+    best: LogEnd,
+    /// The last entry that a leader has declared committed.
+    committed: LogEnd,
+    has_heard_all: bool,
+    /// When an election first became possible, in milliseconds.
+    possible_since: Option<u64>,
+    is_rolled_back: bool,
+}
+
+impl Probation {
+    /// Takes in the responses to the node `me`.
+    pub(crate) fn observe(&mut self, me: u64, round: &Round, now_ms: u64) {
+        let responses = || round.voters.iter().flatten();
+        self.best = responses().map(|peer| peer.end).fold(self.best, LogEnd::max);
+        self.has_heard_all |= responses().count() == round.voters.len();
+        self.is_rolled_back |= round.proves_rollback(me);
+        if 2 * (responses().count() + 1) > round.voters.len() + 1 {
+            self.note_election(now_ms);
+        }
+    }
+
+    /// Records that an election is possible, because a majority or a candidate is there.
+    pub(crate) fn note_election(&mut self, now_ms: u64) {
+        self.possible_since.get_or_insert(now_ms);
+    }
+
+    pub(crate) fn note_committed(&mut self, entry: LogEnd) {
+        self.committed = self.committed.max(entry);
+    }
+
+    /// Returns whether this node's data directory is known to be an older copy.
+    pub(crate) fn is_rolled_back(&self) -> bool {
+        self.is_rolled_back
+    }
+
+    /// Returns whether this node may vote for a candidate whose log ends at `end`.
+    pub(crate) fn may_support(&self, end: LogEnd, now_ms: u64) -> bool {
+        let waited_ms = self.possible_since.map_or(0, |since| now_ms.saturating_sub(since));
+        let is_informed = self.has_heard_all || waited_ms >= GRACE_MS;
+        let gives_up = waited_ms >= PATIENCE_MS && !self.is_rolled_back;
+        end >= self.committed && is_informed && (end >= self.best || gives_up)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ME: u64 = 1;
+
+    fn end(term: u64, node: u64, index: u64) -> LogEnd {
+        LogEnd { writer: Ballot { term, node }, index }
+    }
+
+    /// Returns the state of a node that follows the writer of its last entry.
+    fn follows(end: LogEnd) -> Report {
+        Report { vote: end.writer, end }
+    }
+
+    fn round(own: Report, voters: [Option<Report>; 2]) -> Round {
+        Round { own, voters: voters.into(), learners: Vec::new() }
+    }
+
+    fn after(round: &Round) -> Probation {
+        let mut probation = Probation::default();
+        probation.observe(ME, round, 0);
+        probation
+    }
+
+    #[test]
+    fn only_the_nodes_own_forgotten_vote_or_entry_proves_a_rollback() {
+        let proves = |own, peer| round(own, [Some(peer), None]).proves_rollback(ME);
+        let leader = follows(end(2, ME, 7));
+        assert!(proves(leader, follows(end(2, ME, 8))));
+        assert!(proves(leader, Report { vote: Ballot { term: 3, node: ME }, ..leader }));
+        assert!(proves(follows(end(1, 2, 5)), leader));
+        assert!(!proves(leader, leader));
+        assert!(!proves(leader, follows(end(3, 2, 9))));
+        // A later leader has truncated this node's own entries.
+        let deposed = Report { vote: Ballot { term: 3, node: 2 }, ..leader };
+        assert!(!proves(deposed, follows(end(2, ME, 8))));
+    }
+
+    #[test]
+    fn candidate_needs_the_best_reported_log_until_patience_ends() {
+        let (short, long) = (end(2, 2, 7), end(2, 2, 9));
+        let probation = after(&round(follows(short), [Some(follows(long)), Some(follows(short))]));
+        assert!(probation.may_support(long, 0));
+        assert!(!probation.may_support(short, PATIENCE_MS - 1));
+        assert!(probation.may_support(short, PATIENCE_MS));
+    }
+
+    #[test]
+    fn node_that_is_known_to_be_rolled_back_never_settles_for_less() {
+        let (short, long) = (end(2, ME, 7), end(2, ME, 9));
+        let mut probation = after(&round(follows(short), [Some(follows(long)), None]));
+        probation.observe(ME, &round(follows(short), [None, Some(follows(short))]), 1);
+        assert!(probation.is_rolled_back() && !probation.may_support(short, u64::MAX));
+        assert!(probation.may_support(long, GRACE_MS));
+    }
+
+    #[test]
+    fn missing_voter_is_awaited_from_when_an_election_is_possible() {
+        let own = follows(end(2, 2, 7));
+        let mut probation = after(&round(own, [None, None]));
+        assert!(!probation.may_support(own.end, 60_000));
+        probation.observe(ME, &round(own, [Some(own), None]), 60_000);
+        assert!(!probation.may_support(own.end, 60_000 + GRACE_MS - 1));
+        assert!(probation.may_support(own.end, 60_000 + GRACE_MS));
+    }
+
+    #[test]
+    fn candidate_without_a_committed_entry_is_never_supported() {
+        let own = follows(end(2, 2, 7));
+        let mut probation = after(&round(own, [Some(own), Some(own)]));
+        probation.note_committed(end(2, 2, 8));
+        assert!(!probation.may_support(own.end, u64::MAX));
+    }
+}

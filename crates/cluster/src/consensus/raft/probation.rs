@@ -1,0 +1,148 @@
+//! Runs a starting member's [`Probation`]: asks the peers for their Raft state, and lets the node
+//! campaign and vote only as far as that allows.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use openraft::raft::VoteRequest;
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tracing::warn;
+
+use super::leader::LeaderClient;
+use super::messages::{RaftRequest, RaftResponse};
+use super::types::Vote;
+use crate::admission::probation::{Ballot, GRACE_MS, LogEnd, Probation, Report, Round};
+use crate::consensus::encoding::StoredLogId;
+
+/// The pause between two rounds, and the timeout of a question.
+const ROUND_INTERVAL: Duration = Duration::from_millis(100);
+const QUESTION_TIMEOUT: Duration = Duration::from_millis(500);
+
+const SOLE_VOTER_ROLLED_BACK: &str = "its data directory is an older copy: another node has Raft \
+    entries that this node wrote and has lost, and no other node can lead. Put the current \
+    directory back. If it is gone, stop both nodes, delete `cluster.json` on the one whose data to \
+    keep, run `leveret cluster init` on it, and join the other with an empty directory";
+
+/// This node's probation with its start time, while it lasts.
+#[derive(Default)]
+pub(super) struct VoteGate(Mutex<Option<(Probation, Instant)>>);
+
+impl VoteGate {
+    #[expect(clippy::disallowed_methods, reason = "Raft's timers use the local monotonic clock")]
+    pub(super) fn begin(&self) {
+        *self.0.lock() = Some((Probation::default(), Instant::now()));
+    }
+
+    /// Ends the probation. Returns whether the data directory has proved to be an older copy.
+    pub(super) fn end(&self, leader: &LeaderClient) -> bool {
+        leader.raft.runtime_config().elect(true);
+        self.0.lock().take().is_some_and(|(probation, _)| probation.is_rolled_back())
+    }
+
+    pub(super) fn note_committed(&self, entry: StoredLogId) {
+        self.with(|probation, _| probation.note_committed(log_end(Some(entry))));
+    }
+
+    /// Returns the request to pass to Raft. A candidate that this node may not support gets the
+    /// response to a [`question`], which grants nothing.
+    pub(super) fn screen(&self, request: VoteRequest<u64>) -> VoteRequest<u64> {
+        if request.vote == Vote::default() {
+            return request;
+        }
+        let end = log_end(request.last_log_id.as_ref().map(super::types::stored_log_id));
+        let may_support = self.with(|probation, now_ms| {
+            probation.note_election(now_ms);
+            probation.may_support(end, now_ms)
+        });
+        if may_support == Some(false) { question() } else { request }
+    }
+
+    /// Asks the peers in rounds, and enables elections while this node's own log qualifies. Runs
+    /// until it is dropped.
+    pub(super) async fn run(&self, leader: &LeaderClient) -> Infallible {
+        loop {
+            let round = ask(leader).await;
+            let may_campaign = self.with(|probation, now_ms| {
+                if !probation.is_rolled_back() && round.proves_rollback(leader.me) {
+                    warn!(
+                        "this node's data directory is an older copy: a peer has Raft entries or a \
+                         vote that this node wrote and has lost. It rebuilds from the other nodes"
+                    );
+                }
+                probation.observe(leader.me, &round, now_ms);
+                probation.may_support(round.own.end, now_ms)
+            });
+            leader.raft.runtime_config().elect(may_campaign != Some(false));
+            sleep(ROUND_INTERVAL).await;
+        }
+    }
+
+    fn with<R>(&self, work: impl FnOnce(&mut Probation, u64) -> R) -> Option<R> {
+        let mut state = self.0.lock();
+        let (probation, since) = state.as_mut()?;
+        Some(work(probation, since.elapsed().as_millis() as u64))
+    }
+}
+
+/// Compares the only voter's state with that of its learners, before it elects itself. It waits at
+/// most [`GRACE_MS`] for them.
+///
+/// # Errors
+/// Returns the reason if the voter is rolled back, and would overwrite committed entries.
+pub(super) async fn check_sole_voter(leader: &LeaderClient) -> Result<(), String> {
+    let rounds = async {
+        loop {
+            let round = ask(leader).await;
+            if round.proves_rollback(leader.me) {
+                return Err(SOLE_VOTER_ROLLED_BACK.to_owned());
+            }
+            if round.learners.iter().all(Option::is_some) {
+                return Ok(());
+            }
+            sleep(ROUND_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_millis(GRACE_MS), rounds).await.unwrap_or(Ok(()))
+}
+
+/// Returns a vote request for term 0. Every release responds with its vote and its last entry, and
+/// changes nothing. Only a leader that a majority follows refuses it.
+fn question() -> VoteRequest<u64> {
+    VoteRequest { vote: Vote::default(), last_log_id: None }
+}
+
+/// Asks all members at once, and this node last.
+async fn ask(leader: &LeaderClient) -> Round {
+    let members = leader.raft.metrics().borrow().membership_config.membership().clone();
+    let mut questions = JoinSet::new();
+    for id in members.nodes().map(|(id, _)| *id).filter(|id| *id != leader.me) {
+        let network = leader.network.clone();
+        questions.spawn(async move {
+            let request = RaftRequest::vote(&question());
+            (id, network.request(id, &request, QUESTION_TIMEOUT).await.ok().and_then(report))
+        });
+    }
+    let mut round = Round::default();
+    for (id, report) in questions.join_all().await {
+        let is_voter = members.voter_ids().any(|voter| voter == id);
+        if is_voter { round.voters.push(report) } else { round.learners.push(report) }
+    }
+    match leader.raft.vote(question()).await.ok().map(RaftResponse::from).and_then(report) {
+        Some(own) => Round { own, ..round },
+        // Raft has stopped, which ends the start.
+        None => std::future::pending().await,
+    }
+}
+
+fn report(response: RaftResponse) -> Option<Report> {
+    let RaftResponse::Voted { stored_vote, last, .. } = response else { return None };
+    let vote = Ballot { term: stored_vote.term, node: stored_vote.node };
+    Some(Report { vote, end: log_end(last) })
+}
+
+fn log_end(last: Option<StoredLogId>) -> LogEnd {
+    let end = |StoredLogId { term, node, index }| LogEnd { writer: Ballot { term, node }, index };
+    last.map(end).unwrap_or_default()
+}

@@ -1,0 +1,88 @@
+//! Members that start from a copy of their store. The first host founds the cluster and leads it.
+
+mod hosts;
+
+use self::hosts::Hosts;
+use super::*;
+use crate::consensus::encoding::{self, StoredVote};
+
+const ALL: [usize; 3] = [0, 1, 2];
+
+fn assert_all_have(hosts: &Hosts, name: &str) {
+    hosts.declare_everywhere("afterwards");
+    for at in 0..hosts.all.len() {
+        assert!(hosts.has_queue(at, name), "host {at} lacks {name}");
+        assert_eq!(hosts.running(at).commands(), hosts.running(0).commands());
+    }
+}
+
+fn stored_term(hosts: &Hosts, at: usize) -> u64 {
+    let bytes = hosts.all[at].store.get(MetaKey::Vote).unwrap().unwrap();
+    encoding::read_value::<StoredVote>(&bytes).unwrap().term
+}
+
+#[test]
+fn restored_leader_does_not_resume_its_term() {
+    let mut hosts = Hosts::new(3);
+    let (copy, term) = (hosts.copy_store(0), stored_term(&hosts, 0));
+    hosts.declare_everywhere("later");
+    hosts.stop(&ALL);
+    hosts.all[0].store = copy;
+    hosts.start(&ALL);
+    assert!(stored_term(&hosts, 0) > term);
+    assert_all_have(&hosts, "later");
+}
+
+#[test]
+fn restored_follower_elects_no_node_that_lacks_its_lost_entries() {
+    let mut hosts = Hosts::new(3);
+    hosts.stop(&[2]);
+    let copy = hosts.copy_store(1);
+    hosts.declare_everywhere("later");
+    hosts.stop(&[0, 1]);
+    hosts.all[1].store = copy;
+    // The third node has campaigned meanwhile, so it is the first to ask for votes, and wins ties.
+    let vote = StoredVote { term: stored_term(&hosts, 0) + 50, node: 3, committed: false };
+    hosts.all[2].store.put(MetaKey::Vote, &encoding::value(&vote).unwrap()).unwrap();
+    hosts.start(&ALL);
+    assert_all_have(&hosts, "later");
+}
+
+#[test]
+fn node_whose_copy_predates_a_restart_registers_again() {
+    let mut hosts = Hosts::new(3);
+    let copy = hosts.copy_store(1);
+    hosts.stop(&[1]);
+    hosts.start(&[1]);
+    hosts.declare_everywhere("later");
+    hosts.stop(&ALL);
+    hosts.all[1].store = copy;
+    hosts.start(&ALL);
+    assert_all_have(&hosts, "later");
+}
+
+#[test]
+fn restored_sole_voter_refuses_to_overwrite_its_learner() {
+    let mut hosts = Hosts::new(2);
+    let copy = hosts.copy_store(0);
+    hosts.declare_everywhere("later");
+    hosts.stop(&[0]);
+    let current = std::mem::replace(&mut hosts.all[0].store, copy);
+    for _ in 0..2 {
+        hosts.begin(0);
+        let refused = hosts.started(0).unwrap_err().to_string();
+        assert!(refused.contains("its data directory is an older copy"), "{refused}");
+        hosts.stop(&[0]);
+    }
+    hosts.all[0].store = current;
+    hosts.start(&[0]);
+    assert_all_have(&hosts, "later");
+}
+
+#[test]
+fn bare_majority_starts_without_the_third_node() {
+    let mut hosts = Hosts::new(3);
+    hosts.stop(&ALL);
+    hosts.start(&[0, 2]);
+    hosts.declare_everywhere("afterwards");
+}
