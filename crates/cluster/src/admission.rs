@@ -4,3 +4,6 @@
 //! node is the one that stops or rebuilds.
 
 pub(crate) mod probation;
+pub(crate) mod twins;
+
+pub use twins::is_duplicate;

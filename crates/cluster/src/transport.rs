@@ -20,9 +20,11 @@ mod control;
 mod distributor;
 mod frames;
 mod handshake;
+mod incumbents;
 mod listen;
 mod outbox;
 mod peer;
+mod sighting;
 mod span;
 mod stream;
 mod watchdog;
@@ -53,6 +55,7 @@ pub use calls::CallError;
 pub use control::open_control_stream;
 pub use distributor::send_frames_after;
 pub use handshake::HandshakeError;
+pub(crate) use sighting::Sighting;
 
 /// A boxed future.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -185,6 +188,8 @@ pub struct Transport {
     version_max: u16,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     incoming: Mutex<listen::Incoming>,
+    incumbents: Arc<incumbents::Incumbents>,
+    own_nonces: sighting::OwnNonces,
 }
 
 impl Transport {
@@ -228,6 +233,8 @@ impl Transport {
             addresses: addresses::AddressBook::default(),
             tasks: Mutex::default(),
             incoming: Mutex::default(),
+            incumbents: Arc::default(),
+            own_nonces: sighting::OwnNonces::default(),
         })
     }
 
@@ -388,7 +395,8 @@ impl Transport {
         self.peers.lock().clear();
     }
 
-    fn call_runtime(&self) -> &Handle {
+    /// Returns the runtime for short connections. The Raft thread's own has no IO driver.
+    pub(crate) fn call_runtime(&self) -> &Handle {
         self.call_thread.as_ref().map_or(&self.runtime, Runtime::handle)
     }
 

@@ -12,6 +12,7 @@ mod heartbeat;
 mod leader;
 mod level;
 mod log;
+mod lookout;
 mod machine;
 mod membership;
 mod messages;

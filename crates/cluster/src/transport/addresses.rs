@@ -169,11 +169,23 @@ impl Transport {
         Some(connection.theirs.node)
     }
 
+    /// Returns the address at which the member at `address` is connected to this node, if it is.
+    pub(crate) async fn own_address_at(&self, address: &str) -> Option<Arc<str>> {
+        let (ours, kind) = (self.introduction()?, ConnectionKind::Introduction);
+        let connection =
+            handshake::connect(&self.identity, self.hello(), kind, address, |_| Ok(()));
+        let theirs = exchange(&mut connection.await.ok()?, &ours).await?;
+        theirs.peers.into_iter().find(|(node, _)| *node == self.identity.node).map(|(_, at)| at)
+    }
+
     /// Answers the introduction of a member that has connected from `source`.
     pub(super) async fn answer_introduction(&self, mut connection: Connection, source: IpAddr) {
         let from = connection.theirs.node;
         let Some(ours) = self.introduction().filter(|_| from != NodeId::default()) else { return };
         let Some(theirs) = exchange(&mut connection, &ours).await else { return };
+        if self.incumbents.shuts_out(&connection.theirs) {
+            return;
+        }
         let port = theirs.address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
         // A certificate names a host, and would not match its IP address.
         let port = port.filter(|_| self.identity.wrap.is_none());

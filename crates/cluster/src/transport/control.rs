@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use super::handshake::{self, ConnectionKind, HandshakeError};
+use super::handshake::{self, Connection, ConnectionKind, HandshakeError};
 use super::{Identity, Stream, StreamHandler, Transport};
 use crate::ids::{Incarnation, NodeId};
-use crate::wire::{ClusterId, Hello};
+use crate::wire::{ClusterId, Hello, Nonce};
 
 impl Transport {
     /// Sets the handler of control streams. Until then, they are closed at once.
@@ -26,12 +26,23 @@ pub async fn open_control_stream(
     identity: &Identity,
     address: &str,
 ) -> Result<Stream, HandshakeError> {
-    let (cluster, node) = (ClusterId::default(), NodeId::default());
-    let hello = Hello { cluster, node, ..identity.hello(Incarnation::default(), 0) };
+    let nonce = Nonce((identity.draw)());
     let connection =
-        handshake::connect(identity, hello, ConnectionKind::Control, address, |_| Ok(())).await?;
+        connect_as_non_member(identity, nonce, ConnectionKind::Control, address).await?;
     connection.into_stream().ok_or_else(|| HandshakeError::Unreached {
         address: address.to_owned(),
         reason: "it sent data before a request".into(),
     })
+}
+
+/// Dials `address` without a cluster or node id.
+pub(super) async fn connect_as_non_member(
+    identity: &Identity,
+    nonce: Nonce,
+    kind: ConnectionKind,
+    address: &str,
+) -> Result<Connection, HandshakeError> {
+    let (cluster, node) = (ClusterId::default(), NodeId::default());
+    let hello = Hello { cluster, node, nonce, ..identity.hello(Incarnation::default(), 0) };
+    handshake::connect(identity, hello, kind, address, |_| Ok(())).await
 }

@@ -67,8 +67,12 @@ pub(super) async fn send(
 }
 
 /// Passes incoming frames to the handler until the connection closes. While the next keepalive is
-/// behind other frames, it repeats the last acknowledgement.
-pub(super) async fn receive(connection: Connection, frames: Arc<dyn FrameHandler>) -> StreamError {
+/// behind other frames, it repeats the last acknowledgement. `on_heard` is called with each one.
+pub(super) async fn receive(
+    connection: Connection,
+    frames: Arc<dyn FrameHandler>,
+    on_heard: impl Fn() + Send,
+) -> StreamError {
     let (version, from) = (connection.version(), connection.theirs.node);
     let Connection { mut reader, mut writer, .. } = connection;
     let guard = ReceiveGuard { from, frames: &*frames };
@@ -91,6 +95,9 @@ pub(super) async fn receive(connection: Connection, frames: Arc<dyn FrameHandler
                 Err(error) => return error,
             },
         };
+        if must_ack {
+            on_heard();
+        }
         let ack = Frame::Heard { number: heard };
         if must_ack && let Err(error) = write(&mut writer, version, &ack, 0).await {
             return error;

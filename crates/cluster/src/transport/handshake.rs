@@ -234,12 +234,12 @@ async fn initiate(
 }
 
 /// Performs the handshake on an inbound connection. Returns `None` if the caller was refused or did
-/// not follow the protocol. Until the node `is_ready`, it accepts only control streams.
+/// not follow the protocol. A caller that `admits` rejects gets no response, and retries.
 pub(super) async fn accept(
     identity: &Identity,
     ours: Hello,
     socket: TcpStream,
-    is_ready: bool,
+    admits: impl FnOnce(&Hello, ConnectionKind) -> bool,
     refuses: impl FnOnce(&Hello) -> Option<HandshakeRefusal>,
 ) -> Result<Option<(Connection, ConnectionKind)>, StreamError> {
     let _ = socket.set_nodelay(true);
@@ -252,7 +252,7 @@ pub(super) async fn accept(
         return Ok(None);
     };
     let kind = ConnectionKind::of(stream);
-    let Some(kind) = kind.filter(|kind| is_ready || *kind == ConnectionKind::Control) else {
+    let Some(kind) = kind.filter(|kind| admits(&theirs, *kind)) else {
         return Ok(None);
     };
     let checked = check(&ours, &theirs, kind, identity);

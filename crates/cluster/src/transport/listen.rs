@@ -74,8 +74,17 @@ async fn accept_handshake(
         socket = socket.into_std().and_then(TcpStream::from_std).ok()?;
     }
     let refuses = |theirs: &Hello| calls.and_then(|calls| calls.refuses(theirs));
+    let admits = |theirs: &Hello, kind| match kind {
+        ConnectionKind::Control => {
+            transport.own_nonces.note_received(theirs.nonce);
+            true
+        }
+        // The response tells a duplicate process where its twin is.
+        ConnectionKind::Introduction => is_ready,
+        _ => is_ready && !transport.incumbents.shuts_out(theirs),
+    };
     let connection =
-        handshake::accept(&transport.identity, transport.hello(), socket, is_ready, refuses).await;
+        handshake::accept(&transport.identity, transport.hello(), socket, admits, refuses).await;
     connection.inspect_err(|error| debug!(%error, "peer handshake failed")).ok().flatten()
 }
 
@@ -114,6 +123,7 @@ fn serve(transport: &Transport, connection: Connection, kind: ConnectionKind, sp
     let previous = previous.map(|at| incoming.swap_remove(at).1);
     let is_frames = kind == ConnectionKind::Frames;
     let runtime = if is_frames { &transport.runtime } else { transport.call_runtime() };
+    let incumbents = Arc::clone(&transport.incumbents);
     let task = runtime.spawn(async move {
         if let Some(previous) = previous {
             previous.abort();
@@ -125,7 +135,8 @@ fn serve(transport: &Transport, connection: Connection, kind: ConnectionKind, sp
                 calls::run_server(connection, kind, calls).await
             }
             (ConnectionKind::Frames, _, Some(frames)) if from != NodeId::default() => {
-                frames::receive(connection, frames).await
+                let tenure = incumbents.enter(&connection.theirs);
+                frames::receive(connection, frames, move || tenure.renew()).await
             }
             // There is no handler yet. The peer will retry.
             _ => return,

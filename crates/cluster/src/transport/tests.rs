@@ -372,3 +372,28 @@ async fn warning_carries_the_peer_span_at_log_level_warn() {
     });
     assert!(logged.await.is_ok(), "{}", log());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unregistered_twin_is_shut_out_until_the_connected_process_has_gone() {
+    let (mut a, b) = (start(identity(1)).await, start(identity(2)).await);
+    b.transport.add_peer(NodeId(1), &a.address);
+    let twin = identity(2);
+    let connect = async |address: &str| {
+        let hello = twin.hello(Incarnation::default(), LOG);
+        handshake::connect(&twin, hello, ConnectionKind::Calls, address, |_| Ok(())).await.is_ok()
+    };
+    let shut_out = async {
+        while connect(&a.address).await {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, shut_out).await.expect("the twin stays accepted");
+    b.transport.shutdown();
+    assert_eq!(a.next_event().await, Event::Silent(NodeId(2)));
+    let accepted = async {
+        while !connect(&a.address).await {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, accepted).await.expect("the restart stays shut out");
+}

@@ -148,6 +148,10 @@ pub(super) fn initial_commands(config: &Config) -> Vec<TopologyCommand> {
 /// pages.
 #[expect(clippy::exit, reason = "no thread may act on state that is not durable")]
 fn exit_on_failure(reason: String) {
+    if leveret_cluster::admission::is_duplicate(&reason) {
+        error!("{reason}; exiting");
+        std::process::exit(1);
+    }
     error!(
         %reason,
         "cannot write to the metadata store; exiting. No acknowledged change is lost. Check the \

@@ -13,6 +13,7 @@ use openraft::ChangeMembers;
 use super::catch_up::catch_up;
 use super::leader::WriteError;
 use super::level::LevelRaiser;
+use super::lookout::{Lookout, Scope};
 use super::messages::{RaftRequest, RaftResponse};
 
 /// The pause between attempts to discard the replicas of a repaired store.
@@ -50,7 +51,7 @@ pub async fn join(
 }
 
 impl RaftThread {
-    /// Starts to dial and accept peers, with this node on probation.
+    /// Starts to dial and accept peers, with this node on probation, unless it has a twin.
     pub(super) async fn connect(
         &self,
         leader: &LeaderClient,
@@ -71,6 +72,8 @@ impl RaftThread {
         for (node, address) in &member.others {
             transport.add_peer(*node, address);
         }
+        let lookout = Lookout::new(leader, transport);
+        lookout.look(Incarnation::default(), Scope::All).await.map_err(OpenError::Cluster)?;
         self.shared.probation.begin();
         transport.set_call_handler(Arc::new(handler.clone()));
         if sole_voter {
@@ -89,12 +92,15 @@ impl RaftThread {
         sole_voter: bool,
     ) -> Result<Incarnation, OpenError> {
         let transport = &member.transport;
+        let lookout = Lookout::new(leader, transport);
         if !sole_voter {
             tokio::select! {
                 done = catch_up(&leader.raft, &self.shared) => done.map_err(OpenError::Kept)?,
                 never = self.shared.probation.run(leader) => match never {},
+                Err(reason) = lookout.watch_start() => return Err(OpenError::Cluster(reason)),
             }
         }
+        lookout.look(Incarnation::default(), Scope::Connected).await.map_err(OpenError::Cluster)?;
         let (is_rolled_back, now) = (self.shared.probation.end(leader), (handler.clock)());
         self.shared.skip_used_starts();
         if sole_voter {
@@ -120,6 +126,7 @@ impl RaftThread {
             raiser.check().await;
         }
         tokio::spawn(raiser.run());
+        tokio::spawn(lookout.run(incarnation, Arc::clone(&self.shared), Arc::clone(&self.lease)));
         let alive = HeartbeatTask {
             handler,
             network: leader.network.clone(),

@@ -133,7 +133,11 @@ impl Shared {
     /// Aborts the start or stops the node, because it cannot use an entry or snapshot from the Raft
     /// leader.
     pub(super) fn fail(&self, error: &RaftDataError) {
-        let reason = format!("this node cannot follow the Raft leader: {error}");
+        self.stop(format!("this node cannot follow the Raft leader: {error}"));
+    }
+
+    /// Aborts the start or stops the node.
+    pub(super) fn stop(&self, reason: String) {
         self.failure.send_replace(Some(reason));
     }
 

@@ -86,3 +86,41 @@ fn bare_majority_starts_without_the_third_node() {
     hosts.start(&[0, 2]);
     hosts.declare_everywhere("afterwards");
 }
+
+/// Starts a clone of a running host, and checks that it names the original and disturbs no node.
+fn assert_clone_is_refused(hosts: &mut Hosts, original: usize) {
+    let (clone, term) = (hosts.clone_host(original), stored_term(hosts, original));
+    hosts.begin(clone);
+    let refused = hosts.started(clone).unwrap_err().to_string();
+    let place = format!("node {} is at {}", hosts.all[clone].node, hosts.all[original].address);
+    assert!(refused.contains(&place), "{refused}");
+    assert_eq!(stored_term(hosts, clone), term);
+    hosts.stop(&[clone]);
+    hosts.declare_everywhere(&format!("after-{clone}"));
+}
+
+#[test]
+fn clone_of_the_leader_or_of_a_follower_stops() {
+    let mut hosts = Hosts::new(3);
+    assert_clone_is_refused(&mut hosts, 0);
+    assert_clone_is_refused(&mut hosts, 2);
+}
+
+#[test]
+fn node_that_has_moved_is_accepted_and_its_clone_is_found_through_its_peers() {
+    let mut hosts = Hosts::new(3);
+    hosts.stop(&[2]);
+    let moved = hosts.clone_host(2);
+    hosts.start(&[moved]);
+    hosts.declare_everywhere("moved");
+    assert_clone_is_refused(&mut hosts, moved);
+}
+
+#[test]
+fn process_stops_when_its_node_registers_elsewhere() {
+    let hosts = Hosts::new(3);
+    let register = ClusterCommand::Register { node: NodeId(3), store: DataDirId(3), durable: 0 };
+    hosts.running(0).decide(register).unwrap();
+    let reason = hosts.running(2).failed.recv_timeout(TIMEOUT).unwrap();
+    assert!(crate::admission::is_duplicate(&reason), "{reason}");
+}

@@ -2,13 +2,14 @@
 
 use std::io::ErrorKind;
 use std::sync::mpsc::TryRecvError;
+use std::task::Waker;
 
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
 use super::*;
-use crate::transport::Identity;
-use crate::wire::ClusterId;
+use crate::transport::{FrameHandler, Identity};
+use crate::wire::{ClusterId, Frame};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -85,6 +86,11 @@ impl Hosts {
         let store = &self.all[at].store;
         let starts = store.starts.load(Ordering::SeqCst).into();
         Arc::new(TestStore { memory: store.memory.clone(), starts, ..TestStore::default() })
+    }
+
+    /// Adds a stopped host with a copy of another's store and an address of its own.
+    pub(super) fn clone_host(&mut self, at: usize) -> usize {
+        self.add(self.all[at].node, self.copy_store(at), self.all[at].others.clone())
     }
 
     /// The port of a process that has just stopped may still be in use for a moment.
@@ -178,9 +184,22 @@ impl Hosts {
     }
 }
 
+/// Exchanges only keepalives.
+struct NoFrames;
+
+impl FrameHandler for NoFrames {
+    fn take(&self, _: &Waker) -> Vec<(NodeId, Frame)> {
+        Vec::new()
+    }
+    fn frame(&self, _: NodeId, _: Frame) {}
+    fn silent(&self, _: NodeId) {}
+    fn up(&self, _: NodeId, _: Incarnation) {}
+    fn down(&self, _: NodeId) {}
+}
+
 fn open_member(store: Arc<TestStore>, member: MemberConfig) -> Result<Running, OpenError> {
-    let (sender, failed) = sync_channel(1);
-    let OpenedRaft { state, consensus, .. } = RaftConsensus::open(RaftOptions {
+    let ((sender, failed), transport) = (sync_channel(1), Arc::clone(&member.transport));
+    let OpenedRaft { state, consensus, incarnation } = RaftConsensus::open(RaftOptions {
         store,
         config: TopologyConfig::default(),
         first: first(),
@@ -190,5 +209,6 @@ fn open_member(store: Arc<TestStore>, member: MemberConfig) -> Result<Running, O
     })?;
     let node = Arc::new(Node { state: Mutex::new(state), panics: AtomicBool::new(false) });
     consensus.attach(Arc::downgrade(&node) as _);
+    transport.start_frames(incarnation.unwrap(), Arc::new(NoFrames));
     Ok(Running { consensus, node, failed })
 }

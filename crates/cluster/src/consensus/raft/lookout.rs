@@ -1,0 +1,158 @@
+//! Looks for another process with this node's id, before the node connects to its peers and for as
+//! long as it runs.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::leader::LeaderClient;
+use super::shared::Shared;
+use crate::admission::twins::{Namesake, duplicate_reason, prevailing_twin};
+use crate::ids::{Incarnation, NodeId};
+use crate::liveness::HEARTBEAT_MS;
+use crate::transport::{Sighting, Transport};
+
+/// How long an address may take to respond. A host that drops packets delays a start by this much.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The time between two looks without a lease and with one, in milliseconds.
+const UNLEASED_INTERVAL_MS: u64 = 2_000;
+const LEASED_INTERVAL_MS: u64 = 30_000;
+
+/// The addresses that one look covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// Every peer, and the address with which this node joined.
+    All,
+    /// The connected peers, none of which makes the look wait for a timeout.
+    Connected,
+}
+
+/// The lookout of one member.
+pub(super) struct Lookout {
+    transport: Arc<Transport>,
+    /// This node's address in the Raft membership.
+    recorded: Option<Arc<str>>,
+}
+
+impl Lookout {
+    pub(super) fn new(leader: &LeaderClient, transport: &Arc<Transport>) -> Self {
+        let members = leader.raft.metrics().borrow().membership_config.membership().clone();
+        let recorded = members.get_node(&leader.me).map(|own| own.addr.as_str().into());
+        Self { transport: Arc::clone(transport), recorded }
+    }
+
+    /// Looks once, as the process with the incarnation `own`.
+    ///
+    /// # Errors
+    /// Returns the reason if this process must stop.
+    pub(super) async fn look(&self, own: Incarnation, scope: Scope) -> Result<(), String> {
+        let (me, connected) = (self.transport.identity().node, self.transport.connected());
+        let mut peers = self.transport.peer_addresses();
+        peers.retain(|(node, _)| scope == Scope::All || connected.contains(node));
+        if peers.is_empty() {
+            // The copy of a cluster of one disturbs no other node.
+            return Ok(());
+        }
+        let recorded = self.recorded.clone().filter(|_| scope == Scope::All);
+        let addresses = peers.into_iter().map(|(_, address)| address).chain(recorded.clone());
+        let sighted = self.sight(addresses.collect()).await;
+        let (mut found, peers): (Vec<_>, Vec<_>) =
+            sighted.into_iter().partition(|(_, it)| it.hello.node == me);
+        let mut reported = self.ask_for_own_address(&peers).await;
+        reported.retain(|address| recorded.as_ref() != Some(address));
+        found.extend(self.sight(reported).await.into_iter().filter(|(_, it)| it.hello.node == me));
+        let namesake =
+            |(address, Sighting { hello, is_self, .. }): (Arc<str>, Sighting)| Namesake {
+                is_recorded: self.recorded.as_ref() == Some(&address),
+                incarnation: (!is_self).then_some(hello.incarnation),
+                address,
+            };
+        let found: Vec<_> = found.into_iter().map(namesake).collect();
+        prevailing_twin(own, &found).map_or(Ok(()), |at| Err(duplicate_reason(me, Some(at))))
+    }
+
+    /// Looks repeatedly while the process waits to register.
+    pub(super) async fn watch_start(&self) -> Result<Infallible, String> {
+        loop {
+            sleep(Duration::from_millis(UNLEASED_INTERVAL_MS)).await;
+            self.look(Incarnation::default(), Scope::All).await?;
+        }
+    }
+
+    /// Stops the registered process `own` once a twin has taken its place. `lease` is the expiry of
+    /// its lease.
+    pub(super) async fn run(self, own: Incarnation, shared: Arc<Shared>, lease: Arc<AtomicU64>) {
+        let reason = tokio::select! {
+            Err(reason) = self.watch_peers(own, &lease) => reason,
+            reason = watch_metadata(self.transport.identity().node, own, &shared) => reason,
+        };
+        shared.stop(reason);
+    }
+
+    async fn watch_peers(&self, own: Incarnation, lease: &AtomicU64) -> Result<Infallible, String> {
+        let mut waited_ms = 0;
+        loop {
+            sleep(Duration::from_millis(UNLEASED_INTERVAL_MS)).await;
+            waited_ms += UNLEASED_INTERVAL_MS;
+            let is_leased = (self.transport.identity().clock)().0 < lease.load(Ordering::Acquire);
+            if !is_leased || waited_ms >= LEASED_INTERVAL_MS {
+                waited_ms = 0;
+                self.look(own, Scope::All).await?;
+            }
+        }
+    }
+
+    async fn sight(&self, addresses: BTreeSet<Arc<str>>) -> Vec<(Arc<str>, Sighting)> {
+        let mut sightings = JoinSet::new();
+        for address in addresses {
+            let transport = Arc::clone(&self.transport);
+            sightings.spawn_on(
+                async move {
+                    let sighting = timeout(RESPONSE_TIMEOUT, transport.sight(&address)).await;
+                    Some((address, sighting.ok()??))
+                },
+                self.transport.call_runtime(),
+            );
+        }
+        collect(sightings).await
+    }
+
+    /// Returns the addresses at which these peers are connected to this node.
+    async fn ask_for_own_address(&self, peers: &[(Arc<str>, Sighting)]) -> BTreeSet<Arc<str>> {
+        let mut questions = JoinSet::new();
+        for (address, _) in peers {
+            let (transport, address) = (Arc::clone(&self.transport), Arc::clone(address));
+            questions.spawn_on(
+                async move {
+                    timeout(RESPONSE_TIMEOUT, transport.own_address_at(&address)).await.ok()?
+                },
+                self.transport.call_runtime(),
+            );
+        }
+        collect(questions).await.into_iter().collect()
+    }
+}
+
+/// Returns the results of the tasks. They are cancelled if the transport's runtime shuts down.
+async fn collect<T: 'static>(mut tasks: JoinSet<Option<T>>) -> Vec<T> {
+    let mut results = Vec::new();
+    while let Some(result) = tasks.join_next().await {
+        results.extend(result.ok().flatten());
+    }
+    results
+}
+
+/// Waits until the log has a later registration of the node `me`, and returns the reason to stop.
+async fn watch_metadata(me: NodeId, own: Incarnation, shared: &Shared) -> String {
+    while shared.with_metadata(|it| it.node(me).map(|node| node.incarnation)).flatten() <= Some(own)
+    {
+        sleep(Duration::from_millis(HEARTBEAT_MS)).await;
+    }
+    duplicate_reason(me, None)
+}
