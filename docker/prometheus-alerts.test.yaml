@@ -184,6 +184,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'leveret_cluster_clock_skew_seconds{instance="a"}', values: 0x19 45x60}
+    alert_rule_test:
+      - {alertname: LeveretClockSkew, eval_time: 29m, exp_alerts: []}
+      - alertname: LeveretClockSkew
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: 'The clock of a differs from the cluster time'
+              description: 'Synchronise the clocks with NTP.'
+
+  - interval: 1m
+    input_series:
       - {series: 'leveret_cluster_nodes_up{instance="a"}', values: 3x19 2x60}
       - {series: 'leveret_cluster_nodes{instance="a"}', values: 3x80}
     alert_rule_test:

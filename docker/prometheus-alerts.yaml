@@ -114,6 +114,14 @@ groups:
           summary: '{{ $labels.instance }} is cut off from the majority and serves no clients'
           description: 'Start the missing nodes or repair the network.'
 
+      - alert: LeveretClockSkew
+        expr: abs(leveret_cluster_clock_skew_seconds) > 2
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The clock of {{ $labels.instance }} differs from the cluster time'
+          description: 'Synchronise the clocks with NTP.'
+
       - alert: LeveretMemberDown
         expr: leveret_cluster_nodes_up < leveret_cluster_nodes
         for: 2m

@@ -4,6 +4,7 @@
 //! node is the one that stops or rebuilds.
 
 pub(crate) mod probation;
+pub(crate) mod time;
 pub(crate) mod twins;
 
 pub use twins::is_duplicate;

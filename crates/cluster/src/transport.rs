@@ -73,7 +73,7 @@ pub struct Identity {
     pub secret: Arc<[u8]>,
     /// The TLS layer, which also verifies peer certificates; `None` for plaintext.
     pub wrap: Option<Arc<dyn TlsWrapper>>,
-    /// The wall clock.
+    /// The process clock, in milliseconds since the Unix epoch.
     pub clock: Clock,
     /// Generates the nonce for a connection. It must be unpredictable.
     pub draw: fn() -> [u8; 32],
@@ -190,6 +190,7 @@ pub struct Transport {
     incoming: Mutex<listen::Incoming>,
     incumbents: Arc<incumbents::Incumbents>,
     own_nonces: sighting::OwnNonces,
+    clock_stepper: OnceLock<Box<dyn Fn(i64) + Send + Sync>>,
 }
 
 impl Transport {
@@ -235,6 +236,7 @@ impl Transport {
             incoming: Mutex::default(),
             incumbents: Arc::default(),
             own_nonces: sighting::OwnNonces::default(),
+            clock_stepper: OnceLock::new(),
         })
     }
 

@@ -2,6 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "this module is the process clock")]
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use leveret_engine::Timestamp;
@@ -12,7 +13,8 @@ use tokio::time::Instant;
 /// differences arise from reading two clocks one after the other.
 const CORRECTION_MS_MIN: u64 = 250;
 
-/// A monotonic clock that is anchored to the wall clock once, at startup.
+/// A monotonic clock that is anchored to the wall clock once, at startup. A cluster member moves
+/// it to the cluster time before it registers, and only forwards afterwards.
 ///
 /// Wall clock corrections therefore neither expire messages early nor delay heartbeats. The clock
 /// keeps running while the machine is suspended, so a lease that expired during a suspend is seen
@@ -20,26 +22,35 @@ const CORRECTION_MS_MIN: u64 = 250;
 pub struct Clock {
     /// The value of [`uptime`] at the anchor point.
     start: Duration,
-    epoch: u64,
+    epoch: AtomicU64,
     wall_offset: WallClockOffset,
 }
 
 impl Clock {
     /// Creates a clock anchored to the current wall clock time.
     pub fn start() -> Self {
-        Self { epoch: wall_ms(), start: uptime(), wall_offset: WallClockOffset::default() }
+        Self { epoch: wall_ms().into(), start: uptime(), wall_offset: WallClockOffset::default() }
     }
 
     /// Returns the current time.
     pub fn now(&self) -> Timestamp {
-        Timestamp(self.epoch + self.elapsed().as_millis() as u64)
+        Timestamp(self.epoch.load(Ordering::Relaxed) + self.elapsed().as_millis() as u64)
     }
 
     /// Converts `at` to a timer deadline, which is never earlier than `at`. Timers pause while the
     /// machine is suspended and then fire late by that duration.
     pub fn instant(&self, at: Timestamp) -> Instant {
-        let since_start = Duration::from_millis(at.0.saturating_sub(self.epoch));
+        let since_start =
+            Duration::from_millis(at.0.saturating_sub(self.epoch.load(Ordering::Relaxed)));
         Instant::now() + since_start.saturating_sub(self.elapsed())
+    }
+
+    /// Moves the clock by `step_ms`. Timers that are already set keep their deadlines.
+    pub(crate) fn step(&self, step_ms: i64) {
+        // Only one task steps the clock.
+        let epoch = self.epoch.load(Ordering::Relaxed).saturating_add_signed(step_ms);
+        self.epoch.store(epoch, Ordering::Relaxed);
+        self.wall_offset();
     }
 
     /// Measures the lead of the wall clock over this clock, and updates all clones of the result.
@@ -54,7 +65,7 @@ impl Clock {
     /// Creates a clock as if the wall clock had been `slow_ms` behind at startup.
     #[cfg(test)]
     pub(crate) fn started_slow(slow_ms: u64) -> Self {
-        Self { epoch: wall_ms() - slow_ms, ..Self::start() }
+        Self { epoch: (wall_ms() - slow_ms).into(), ..Self::start() }
     }
 
     fn elapsed(&self) -> Duration {
@@ -97,6 +108,14 @@ mod tests {
         // Timestamps have millisecond resolution.
         assert!(due > before + Duration::from_millis(4_998));
         assert!(due <= Instant::now() + Duration::from_millis(5_000));
+    }
+
+    #[test]
+    fn stepped_clock_reports_its_skew_and_keeps_deadlines_relative() {
+        let clock = Clock::start();
+        clock.step(-45_000);
+        assert!(clock.wall_offset.ms().abs_diff(45_000) < 5_000);
+        assert!(clock.instant(clock.now().plus(60_000)) > Instant::now() + Duration::from_secs(50));
     }
 
     #[test]

@@ -18,6 +18,7 @@ mod peering;
 mod remote;
 mod rendezvous;
 pub(crate) mod routes;
+mod skew;
 mod standing;
 pub(crate) mod start;
 mod stop;
@@ -31,6 +32,7 @@ pub(crate) use majority::MajorityWatch;
 pub(crate) use membership::{is_member, is_new};
 pub(crate) use peering::{PeerHandler, watch_lease};
 pub(crate) use remote::Tunnel;
+pub(crate) use skew::watch_skew;
 pub(crate) use stop::GracefulStop;
 pub(crate) use view::{ClusterView, PeerHttpService};
 

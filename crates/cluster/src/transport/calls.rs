@@ -8,12 +8,13 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::handshake::{self, Connection, ConnectionKind, HANDSHAKE_TIMEOUT, HandshakeError};
+use super::control::connect_as_non_member;
+use super::handshake::{Connection, ConnectionKind, HANDSHAKE_TIMEOUT, HandshakeError};
 use super::stream::{StreamError, write};
 use super::watchdog::{Watchdog, probe_timer};
 use super::{CallHandler, Identity};
-use crate::ids::{Incarnation, NodeId};
-use crate::wire::{ClusterId, Frame, PAYLOAD_BYTES_MAX};
+use crate::ids::NodeId;
+use crate::wire::{ClusterId, Frame, Nonce, PAYLOAD_BYTES_MAX};
 
 /// The most requests queued for one peer.
 pub(super) const QUEUED_CALLS_MAX: usize = 256;
@@ -191,9 +192,8 @@ pub(super) async fn call_as_non_member(
     address: &str,
     frame: Frame,
 ) -> Result<(Frame, ClusterId), HandshakeError> {
-    let hello = identity.hello(Incarnation::default(), 0);
-    let connection =
-        handshake::connect(identity, hello, ConnectionKind::Calls, address, |_| Ok(())).await?;
+    let nonce = Nonce((identity.draw)());
+    let connection = connect_as_non_member(identity, nonce, ConnectionKind::Calls, address).await?;
     let version = connection.version();
     let Connection { mut reader, mut writer, theirs } = connection;
     let exchanged = timeout(HANDSHAKE_TIMEOUT * 4, async {

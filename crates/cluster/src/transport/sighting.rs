@@ -1,5 +1,5 @@
-//! Finds out which process listens at an address. It opens a control stream and closes it again,
-//! which disturbs no connection and works before either side has opened its Raft log.
+//! Finds out which process listens at an address, and reads its clock. It opens a control stream
+//! and closes it again, which disturbs no connection and works before Raft is open on either side.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use super::Transport;
 use super::control::connect_as_non_member;
 use super::handshake::ConnectionKind;
+use crate::admission::time::lead_ms;
 use crate::wire::{Hello, Nonce};
 
 /// A process of this node's cluster that has proved to have the secret.
@@ -17,6 +18,8 @@ pub(crate) struct Sighting {
     pub(crate) hello: Hello,
     /// Whether the address leads to this very process.
     pub(crate) is_self: bool,
+    /// How far its clock is ahead of this process's, in milliseconds.
+    pub(crate) lead_ms: i64,
 }
 
 /// The nonces of the sightings under way, and whether this process's listener has received each.
@@ -40,14 +43,28 @@ impl OwnNonces {
 }
 
 impl Transport {
+    /// Sets the function that moves the identity's clock by a number of milliseconds. The member
+    /// then keeps the cluster time. The clock moves back only before the member has registered.
+    #[doc(hidden)]
+    pub fn set_clock_stepper(&self, step: impl Fn(i64) + Send + Sync + 'static) {
+        // Later calls are ignored.
+        let _ = self.clock_stepper.set(Box::new(step));
+    }
+
+    /// Moves the clock, and returns whether it can be moved.
+    pub(crate) fn step_clock(&self, step_ms: i64) -> bool {
+        self.clock_stepper.get().map(|step| step(step_ms)).is_some()
+    }
+
     /// Returns the process at `address`, if it belongs to this cluster. Release 0.1.0 does not
     /// respond.
     pub(crate) async fn sight(&self, address: &str) -> Option<Sighting> {
         let nonce = Nonce((self.identity.draw)());
         let is_received = self.own_nonces.watch(nonce);
-        let kind = ConnectionKind::Control;
+        let (kind, asked_at) = (ConnectionKind::Control, (self.identity.clock)());
         let hello = connect_as_non_member(&self.identity, nonce, kind, address).await.ok()?.theirs;
+        let lead_ms = lead_ms(hello.now, asked_at, (self.identity.clock)());
         let is_self = is_received.load(Ordering::Acquire);
-        (hello.cluster == self.identity.cluster).then_some(Sighting { hello, is_self })
+        (hello.cluster == self.identity.cluster).then_some(Sighting { hello, is_self, lead_ms })
     }
 }

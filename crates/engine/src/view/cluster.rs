@@ -55,6 +55,13 @@ pub trait Cluster: Send + Sync {
         None
     }
 
+    /// Returns how far this machine's wall clock is ahead of the cluster time, in milliseconds. A
+    /// standalone node has no cluster time.
+    #[doc(hidden)]
+    fn clock_skew_ms(&self) -> i64 {
+        0
+    }
+
     /// Returns whether this node is in maintenance mode.
     fn is_in_maintenance(&self) -> bool {
         false

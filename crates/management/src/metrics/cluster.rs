@@ -106,6 +106,9 @@ pub(super) fn collect(state: &State, scrape: &mut Scrape) {
     ] {
         scrape.gauge(name, help, n);
     }
+    let help = "How far this machine's wall clock is ahead of the cluster time";
+    let skew_seconds = state.cluster.clock_skew_ms() as f64 / 1000.0;
+    scrape.value(Kind::Gauge, "leveret_cluster_clock_skew_seconds", help, skew_seconds);
     queues(state, scrape);
     let events = state.cluster.notices();
     for (name, help) in [

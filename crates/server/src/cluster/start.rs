@@ -195,6 +195,8 @@ pub(crate) async fn open(
     control.serve_while_starting(settings.standing_router(role));
     let transport = control.listen(&settings, socket)?;
     if let Some(record) = record.clone() {
+        let clock = Arc::clone(clock);
+        transport.set_clock_stepper(move |step_ms| clock.step(step_ms));
         let (transport, data_dir) = (Arc::clone(&transport), data_dir.to_owned());
         control.tasks.spawn(rendezvous::run(transport, settings.clone(), record, data_dir));
     }

@@ -332,6 +332,10 @@ impl Cluster for ClusterView {
         self.node.health().pause_reason(self.clock.now()).or_else(|| self.majority.isolation())
     }
 
+    fn clock_skew_ms(&self) -> i64 {
+        self.clock.wall_offset().ms()
+    }
+
     fn is_in_maintenance(&self) -> bool {
         self.maintenance.is_on()
     }

@@ -217,6 +217,7 @@ impl Server {
             let consensus = Arc::clone(&self.raft.consensus);
             self.background.spawn(cluster::watch_lease(node, consensus, clock));
             self.background.spawn(Arc::clone(&self.majority).run());
+            self.background.spawn(cluster::watch_skew(Arc::clone(&self.clock)));
         }
     }
 

@@ -1,5 +1,5 @@
-//! Looks for another process with this node's id, before the node connects to its peers and for as
-//! long as it runs.
+//! Looks at the cluster's processes from outside Raft, before the node connects to its peers and
+//! for as long as it runs. It stops a duplicate process, and keeps the clock at the cluster time.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tracing::info;
 
 use super::leader::LeaderClient;
 use super::shared::Shared;
+use crate::admission::time::{Reading, step_at_start_ms, step_while_running_ms};
 use crate::admission::twins::{Namesake, duplicate_reason, prevailing_twin};
 use crate::ids::{Incarnation, NodeId};
 use crate::liveness::HEARTBEAT_MS;
@@ -23,6 +25,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The time between two looks without a lease and with one, in milliseconds.
 const UNLEASED_INTERVAL_MS: u64 = 2_000;
 const LEASED_INTERVAL_MS: u64 = 30_000;
+
+/// Larger steps of the clock are logged, in milliseconds.
+const LOGGED_STEP_MS: u64 = 1_000;
 
 /// The addresses that one look covers.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,6 +69,7 @@ impl Lookout {
         let sighted = self.sight(addresses.collect()).await;
         let (mut found, peers): (Vec<_>, Vec<_>) =
             sighted.into_iter().partition(|(_, it)| it.hello.node == me);
+        self.follow_cluster_time(own, &peers);
         let mut reported = self.ask_for_own_address(&peers).await;
         reported.retain(|address| recorded.as_ref() != Some(address));
         found.extend(self.sight(reported).await.into_iter().filter(|(_, it)| it.hello.node == me));
@@ -105,6 +111,22 @@ impl Lookout {
                 waited_ms = 0;
                 self.look(own, Scope::All).await?;
             }
+        }
+    }
+
+    fn follow_cluster_time(&self, own: Incarnation, peers: &[(Arc<str>, Sighting)]) {
+        let reading = |(_, Sighting { hello, lead_ms, .. }): &(Arc<str>, Sighting)| Reading {
+            lead_ms: *lead_ms,
+            is_running: hello.incarnation != Incarnation::default(),
+            version: hello.newest,
+        };
+        let readings: Vec<_> = peers.iter().map(reading).collect();
+        let step_ms = match own == Incarnation::default() {
+            true => step_at_start_ms(&readings),
+            false => step_while_running_ms(&readings),
+        };
+        if self.transport.step_clock(step_ms) && step_ms.unsigned_abs() > LOGGED_STEP_MS {
+            info!(step_ms, "set the process clock to the cluster time");
         }
     }
 

@@ -1,8 +1,9 @@
-//! Members that start from a copy of their store. The first host founds the cluster and leads it.
+//! Members that start from a copy of their store, or with a wrong clock. The first host founds the
+//! cluster and leads it.
 
 mod hosts;
 
-use self::hosts::Hosts;
+use self::hosts::{Hosts, TIME_MS};
 use super::*;
 use crate::consensus::encoding::{self, StoredVote};
 
@@ -123,4 +124,19 @@ fn process_stops_when_its_node_registers_elsewhere() {
     hosts.running(0).decide(register).unwrap();
     let reason = hosts.running(2).failed.recv_timeout(TIMEOUT).unwrap();
     assert!(crate::admission::is_duplicate(&reason), "{reason}");
+}
+
+#[test]
+fn node_that_starts_with_a_wrong_clock_takes_the_cluster_time() {
+    let mut hosts = Hosts::new(3);
+    for wrong_ms in [TIME_MS - 120_000, TIME_MS + 45_000, TIME_MS + 120_000] {
+        hosts.stop(&[2]);
+        hosts.all[2].clock.store(wrong_ms, Ordering::SeqCst);
+        hosts.start(&[2]);
+        assert!(hosts.all.iter().all(|host| host.clock.load(Ordering::SeqCst) == TIME_MS));
+    }
+    hosts.stop(&ALL);
+    hosts.all[0].clock.store(TIME_MS + 45_000, Ordering::SeqCst);
+    hosts.start(&ALL);
+    assert!(hosts.all.iter().all(|host| host.clock.load(Ordering::SeqCst) == TIME_MS));
 }

@@ -13,11 +13,16 @@ use crate::wire::{ClusterId, Frame};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The time of every host at first.
+pub(super) const TIME_MS: u64 = 1_000_000;
+
 /// A machine with a node's data directory.
 pub(super) struct Host {
     pub(super) node: u64,
     pub(super) store: Arc<TestStore>,
     pub(super) address: String,
+    /// The process clock, in milliseconds. It stands still unless the node sets it.
+    pub(super) clock: Arc<AtomicU64>,
     others: Vec<(NodeId, Arc<str>)>,
     pub(super) transport: Option<Arc<Transport>>,
     starting: Option<Receiver<Result<Running, OpenError>>>,
@@ -43,6 +48,7 @@ fn identity(cluster: u128, node: u64) -> Identity {
         name: format!("n{node}").into(),
         secret: b"a secret of ours"[..].into(),
         wrap: None,
+        // A node joins although its clock is far off.
         clock: Arc::new(|| NOW),
         draw,
     }
@@ -75,9 +81,9 @@ impl Hosts {
     }
 
     fn add(&mut self, node: u64, store: Arc<TestStore>, others: Vec<(NodeId, Arc<str>)>) -> usize {
-        let address = "127.0.0.1:0".to_owned();
+        let (address, clock) = ("127.0.0.1:0".to_owned(), Arc::new(AtomicU64::new(TIME_MS)));
         let (transport, starting, running) = (None, None, None);
-        self.all.push(Host { node, store, address, others, transport, starting, running });
+        self.all.push(Host { node, store, address, clock, others, transport, starting, running });
         self.all.len() - 1
     }
 
@@ -117,7 +123,11 @@ impl Hosts {
     fn begin_on(&mut self, at: usize, listener: TcpListener) {
         let _in_runtime = self.runtime.enter();
         let host = &mut self.all[at];
-        let transport = Transport::new(identity(7, host.node));
+        let (read, set) = (Arc::clone(&host.clock), Arc::clone(&host.clock));
+        let clock = Arc::new(move || Timestamp(read.load(Ordering::SeqCst)));
+        let transport = Transport::new(Identity { clock, ..identity(7, host.node) });
+        transport
+            .set_clock_stepper(move |ms| _ = set.fetch_add(ms.cast_unsigned(), Ordering::SeqCst));
         transport.set_address(&host.address);
         transport.listen(listener);
         let member = MemberConfig {
