@@ -3,7 +3,9 @@
 //! A node proves that its state is current before it leads, votes or serves. The stale or duplicate
 //! node is the one that stops or rebuilds.
 
+pub mod discovery;
 pub(crate) mod probation;
+pub mod standing;
 pub(crate) mod time;
 pub(crate) mod twins;
 

@@ -1,14 +1,12 @@
 //! Peer discovery: a new node asks its seeds in rounds, until it can join their cluster or may
 //! create it. It never gives up and starts alone.
 
-mod decision;
 mod kubernetes;
 mod sources;
 
 pub(super) use sources::Sources;
 
-use self::decision::{Step, Survey};
-use self::sources::{Candidate, Presence};
+use self::sources::Candidate;
 use super::joining;
 use super::membership::MemberRecord;
 use super::remote;
@@ -20,6 +18,7 @@ use axum::Router;
 use axum::extract::{Json, State};
 use axum::routing::post;
 use leveret_cluster::JoinError;
+use leveret_cluster::admission::discovery::{Presence, Step, Survey, decide};
 use leveret_cluster::transport::HandshakeError;
 use leveret_cluster::wire::HandshakeRefusal;
 use leveret_ctl::control_api::INIT;
@@ -110,7 +109,7 @@ impl Discovery {
                 Err(error) => survey.silent.push((error.to_string(), Presence::Configured)),
             }
         }
-        match decision::decide(&survey, &rank, waited) {
+        match decide(&survey, &rank, waited) {
             Step::Join(address) => {
                 joining::enter(settings, &address).await.map(|record| joined(record, &address))
             }

@@ -1,11 +1,12 @@
 //! Lists the pods of a service through the Kubernetes API, with the pod's service account.
 // rabbitmq: rabbitmq_peer_discovery_k8s, up to 4.0
 
-use super::sources::{Candidate, Presence};
+use super::sources::Candidate;
 use crate::config::formation::join_address;
 use leveret_client::http::{
     HttpClient, HttpOptions, HttpUrl, Identity, Method, Redirects, Trust, send,
 };
+use leveret_cluster::admission::discovery::Presence;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;

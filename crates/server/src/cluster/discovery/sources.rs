@@ -1,11 +1,11 @@
 //! The addresses at which a node looks for its peers, for each discovery backend.
 
-use super::decision::{List, Rule};
 use super::kubernetes::Api;
 use crate::config::Config;
 use crate::config::formation::{
     Backend, DEFAULT_PORT, Formation, Pod, host_of, join_address, port_of,
 };
+use leveret_cluster::admission::discovery::{List, Presence, Rule};
 use leveret_cluster::metadata::NODES_MAX;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,17 +20,6 @@ pub(super) struct Candidate {
     /// The IP address, for a name that may not resolve yet.
     pub(super) fallback: Option<String>,
     pub(super) presence: Presence,
-}
-
-/// The evidence that a node exists.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Presence {
-    /// The configuration, DNS or the Kubernetes API lists it.
-    Configured,
-    /// Its name follows from this pod's.
-    Guessed,
-    /// Its name follows from this pod's, but does not resolve or is missing from the API's list.
-    Absent,
 }
 
 /// The discovery settings of a node.

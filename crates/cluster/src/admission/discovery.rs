@@ -4,8 +4,7 @@
 //! only when every known node has answered that it is new, with two exceptions: a majority that has
 //! waited out the retry limit, and the first pod of a set whose other pods start only after it.
 
-use super::sources::Presence;
-use crate::cluster::standing::{Rank, Role, Standing};
+use super::standing::{Rank, Role, Standing};
 use std::time::Duration;
 
 /// How long Kubernetes may take to list a pod, or to publish its name.
@@ -13,27 +12,38 @@ const SETTLE: Duration = Duration::from_secs(5);
 
 /// The outcome of one round of questions.
 #[derive(Debug)]
-pub(super) struct Survey {
-    pub(super) rule: Rule,
+pub struct Survey {
+    pub rule: Rule,
     /// The reason why the list of nodes could not be read.
-    pub(super) source_error: Option<String>,
+    pub source_error: Option<String>,
     /// The other nodes that answered, each once, with their addresses.
-    pub(super) answers: Vec<(String, Standing)>,
+    pub answers: Vec<(String, Standing)>,
     /// The reason for each missing answer.
-    pub(super) silent: Vec<(String, Presence)>,
+    pub silent: Vec<(String, Presence)>,
+}
+
+/// The evidence that a node exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Presence {
+    /// The configuration, DNS or the Kubernetes API lists it.
+    Configured,
+    /// Its name follows from this pod's.
+    Guessed,
+    /// Its name follows from this pod's, but does not resolve or is missing from the API's list.
+    Absent,
 }
 
 /// The meaning of the list of nodes, and the retry limit as a duration.
 #[derive(Clone, Debug)]
-pub(super) struct Rule {
-    pub(super) list: List,
-    pub(super) patience: Option<Duration>,
+pub struct Rule {
+    pub list: List,
+    pub patience: Option<Duration>,
     /// The number of pods that start in parallel, if that is known. A majority must answer.
-    pub(super) n_parallel: Option<usize>,
+    pub n_parallel: Option<usize>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum List {
+pub enum List {
     /// The list is complete. Only its first node may go ahead with a majority.
     Fixed { is_first: bool },
     /// The addresses of a DNS name, which may be incomplete until there are `size` of them.
@@ -46,7 +56,7 @@ pub(super) enum List {
 
 /// The next step of a new node.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub enum Step {
     /// Join through the member at this address.
     Join(String),
     /// Ask the standalone broker at this address to create the cluster, with its data.
@@ -56,7 +66,9 @@ pub(super) enum Step {
     Wait(String),
 }
 
-pub(super) fn decide(survey: &Survey, own: &Rank, waited: Duration) -> Step {
+/// Returns the next step of the node `own`, which has been looking for `waited`.
+#[must_use]
+pub fn decide(survey: &Survey, own: &Rank, waited: Duration) -> Step {
     let answers = || survey.answers.iter();
     let members = answers().filter_map(|(address, standing)| match &standing.role {
         Role::Member(member) => Some((member.has_leader, member.nodes.len(), address)),
@@ -143,7 +155,7 @@ impl Survey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::standing::Member;
+    use crate::admission::standing::Member;
 
     const PATIENCE: u64 = 30;
 
