@@ -239,3 +239,36 @@ fn last_surviving_node_runs_standalone_and_initialises_a_new_cluster() {
     }
     left.declare("again");
 }
+
+#[test]
+fn copy_of_a_member_serves_alone_only_while_its_cluster_has_no_claim_on_it() {
+    let Some(mut nodes) = cluster() else { return };
+    let in_service =
+        |node: &Node| node.http().request("GET", "/api/health/checks/is-in-service", "");
+    nodes[2].kill();
+    // A restored backup has the same files.
+    std::fs::remove_file(nodes[2].data().join("cluster.json")).unwrap();
+    nodes[2].start_expecting_failure("would serve as a second broker");
+    nodes[2].wait_for_exit(1);
+
+    nodes[..2].iter_mut().for_each(Node::kill);
+    for _ in 0..2 {
+        nodes[2].start().unwrap();
+        assert_eq!(in_service(&nodes[2]).0, 200);
+        nodes[2].kill();
+    }
+    nodes[2].start().unwrap();
+    std::thread::scope(|scope| {
+        for node in &mut nodes[..2] {
+            scope.spawn(|| node.start().unwrap());
+        }
+    });
+    let answer = eventually("the copy leaves service", TIMEOUT, || {
+        Some(in_service(&nodes[2])).filter(|(status, _)| *status == 503)
+    });
+    assert!(answer.1.to_string().contains("leveret cluster forget rabbit@n3"), "{answer:?}");
+    eventually("the member is forgotten", TIMEOUT, || {
+        nodes[0].cluster(&["forget", "rabbit@n3"]).status.success().then_some(())
+    });
+    eventually("the copy serves", TIMEOUT, || (in_service(&nodes[2]).0 == 200).then_some(()));
+}

@@ -334,7 +334,11 @@ fn first_pod_starts_alone_and_gives_way_to_its_old_cluster_after_a_lost_volume()
     nodes[0].lose_disk();
     start(&mut nodes, 0);
     nodes[0].script("await_startup");
+    nodes[0].publish();
     (1..3).for_each(|ordinal| start(&mut nodes, ordinal));
+    nodes[0].logs("has 1 messages of its own, so it is out of service");
+    assert_eq!(nodes[0].http().request("GET", "/api/health/checks/is-in-service", "").0, 503);
+    nodes[0].script(&format!("purge_queue {}", mirrored::QUEUE));
     assert_eq!(one_cluster(&nodes), cluster);
     assert!(nodes[1].status().to_string().contains("rabbit@mq-0.nodes.shop-lost-1"));
 }

@@ -5,6 +5,7 @@
 
 pub mod discovery;
 pub(crate) mod probation;
+pub mod rivals;
 pub mod standing;
 pub(crate) mod time;
 pub(crate) mod twins;

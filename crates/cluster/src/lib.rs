@@ -49,7 +49,7 @@ pub use consensus::{
     ApplyResult, ClusterCallback, ClusterCommandError, ClusterResult, JoinError, JoinRequest,
     JoinResponse, LevelBlocker, LocalConsensus, MemberConfig, MetaConsensus, MetadataEntry,
     OpenError, OpenedRaft, ProposalCallback, ProposalResult, RaftConsensus, RaftOptions, RaftState,
-    RaftStatus, StateMachine, StateSnapshot, TopologyOutcome, join,
+    RaftStatus, StateMachine, StateSnapshot, TopologyOutcome, join, stored_member_addresses,
 };
 #[doc(hidden)]
 pub use consensus::{DurableState, LogCommand};

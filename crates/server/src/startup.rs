@@ -20,7 +20,7 @@ use crate::admin::control::ControlRequest;
 use crate::admin::process_view::ProcessView;
 use crate::clock::Clock;
 use crate::cluster::mutual_tls::MutualTls;
-use crate::cluster::{GracefulStop, Maintenance, MajorityWatch};
+use crate::cluster::{Displacement, GracefulStop, Maintenance, MajorityWatch};
 use crate::config::Config;
 use crate::links::LinkService;
 use crate::net::listener::accept::ConnectionSlots;
@@ -83,6 +83,7 @@ pub struct Server {
     stopping: Option<GracefulStop>,
     majority: Arc<MajorityWatch>,
     maintenance: Arc<Maintenance>,
+    displacement: Arc<Displacement>,
     links: LinkService,
     /// The stores are declared before `data_dir`, so that they close before its lock is released.
     storage: Storage,

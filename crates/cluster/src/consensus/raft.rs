@@ -6,6 +6,7 @@
 mod append;
 mod barrier;
 mod catch_up;
+mod former;
 mod handler;
 mod health;
 mod heartbeat;
@@ -57,6 +58,7 @@ use crate::liveness::{HealthReport, Partitions};
 use crate::metadata::{ClusterCommand, ClusterReply, FeatureLevel, NodeRole};
 use crate::transport::Transport;
 
+pub use former::stored_member_addresses;
 pub use level::LevelBlocker;
 pub use messages::{JoinRequest, JoinResponse};
 pub use proposals::RaftStatus;

@@ -3,9 +3,11 @@
 
 use super::discovery;
 use super::membership::{self, MemberRecord};
+use super::rivals;
 use super::routes::ClusterControl;
-use super::standing::{Rank, Role, Standing};
+use super::standing::Standing;
 use super::start::ClusterSettings;
+use leveret_cluster::admission::rivals::prevails;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, HaMode, Metadata, NodeRole};
 use leveret_node::Node;
@@ -24,13 +26,20 @@ const RIVAL_INTERVAL: Duration = Duration::from_secs(2);
 /// The size of a cluster whose configuration does not tell.
 const USUAL_SIZE: usize = 3;
 
-/// Runs on a member until it is dropped.
+/// Runs on a broker with a peer listener until it is dropped.
 pub(crate) async fn run(control: ClusterControl) {
-    let (Some(settings), Some(record)) = (&control.settings, &control.record) else { return };
+    let Some(settings) = &control.settings else { return };
+    let Some(record) = &control.record else { return rivals::watch(&control, settings).await };
+    let give_way = async {
+        match record.is_provisional {
+            true => yield_to_existing_cluster(&control, settings, record).await,
+            false => rivals::watch(&control, settings).await,
+        }
+    };
     tokio::join!(
         warn_about_two_nodes(&control, settings),
         replicate_early_queues(&control, settings, record),
-        yield_to_existing_cluster(&control, settings, record),
+        give_way,
     );
 }
 
@@ -125,15 +134,16 @@ fn missing_replicas(metadata: &Metadata) -> Vec<ClusterCommand> {
 }
 
 /// A first pod that has lost its volume cannot tell an ordered start from a new one, and creates a
-/// cluster. When the real cluster appears, this node joins it, unless it has accepted messages.
+/// cluster. When the real cluster appears, this node joins it. If it has accepted messages, it
+/// is out of service until they are gone.
 async fn yield_to_existing_cluster(
     control: &ClusterControl,
     settings: &ClusterSettings,
     record: &MemberRecord,
 ) {
     let is_alone = || control.node.with_metadata(|metadata| metadata.nodes().count() == 1);
-    let (own, cluster, mut has_logged) = (settings.rank(), record.cluster().to_string(), false);
-    while record.is_provisional && is_alone() {
+    let (own, cluster) = (settings.rank(), record.cluster().to_string());
+    while is_alone() {
         let standings = discovery::standings(settings).await;
         if let Some(Standing { rank, .. }) =
             standings.iter().find(|it| prevails(it, &cluster, &own))
@@ -143,12 +153,14 @@ async fn yield_to_existing_cluster(
                 warn!("{other} belongs to an existing cluster; restarting to join it");
                 control.is_yielding.store(true, Ordering::Release);
                 return control.restart.notify_one();
-            } else if !std::mem::replace(&mut has_logged, true) {
-                error!(
-                    "{other} belongs to another cluster, and this node has {n_messages} messages of \
-                     its own; it joins that cluster once they are consumed or moved with `leveret migrate`"
-                );
             }
+            let reason = format!(
+                "{other} belongs to another cluster, and this node has {n_messages} messages of its \
+                 own, so it is out of service; it joins that cluster once they are consumed or moved \
+                 with `leveret migrate`. To keep it apart, restart it without its seeds or \
+                 cluster_formation"
+            );
+            control.displacement.begin(&control.node, reason);
         }
         tokio::time::sleep(RIVAL_INTERVAL).await;
     }
@@ -162,10 +174,4 @@ pub(crate) fn finish_yielding(node: &Node, data_dir: &Path) {
     } else if let Err(error) = membership::schedule_reset(data_dir) {
         error!(%error, "cannot leave this node's own cluster");
     }
-}
-
-/// Returns whether a node belongs to another cluster that a cluster of one gives way to.
-fn prevails(other: &Standing, cluster: &str, own: &Rank) -> bool {
-    let Role::Member(member) = &other.role else { return false };
-    member.cluster != cluster && (member.nodes.len() > 1 || other.rank < *own)
 }

@@ -5,6 +5,7 @@
 //! | `cluster.json` | the cluster and node identity of a member |
 //! | `cluster.joining` | the identity to adopt at the next start |
 //! | `cluster.leaving` | the broker starts standalone next time, or as new if the file says `reset` |
+//! | `cluster.former` | the addresses of the cluster that the stores were taken from |
 
 use crate::startup::{MESSAGES, META};
 use crate::storage::data_dir::write_atomically;
@@ -21,6 +22,7 @@ use tracing::info;
 const MEMBER: &str = "cluster.json";
 const JOINING: &str = "cluster.joining";
 const LEAVING: &str = "cluster.leaving";
+const FORMER: &str = "cluster.former";
 
 /// The contents of [`LEAVING`] that make the directory a new one, which uses its seeds again.
 const RESET: &[u8] = b"reset";
@@ -194,8 +196,30 @@ pub(crate) fn schedule_leave(data_dir: &Path) -> Result<(), MembershipFileError>
     write(&data_dir.join(LEAVING), b"")
 }
 
+/// Records the addresses of the cluster that the stores were taken from.
+pub(super) fn store_former_peers(
+    data_dir: &Path,
+    addresses: &[String],
+) -> Result<(), MembershipFileError> {
+    write(&data_dir.join(FORMER), addresses.join("\n").as_bytes())
+}
+
+/// Returns the addresses that [`store_former_peers`] has recorded.
+pub(super) fn former_peers(data_dir: &Path) -> Result<Vec<String>, MembershipFileError> {
+    let path = data_dir.join(FORMER);
+    match fs::read_to_string(&path) {
+        Ok(text) => Ok(text.lines().map(str::to_owned).collect()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(failed(&path, &error)),
+    }
+}
+
 /// Renames the stores so that the broker starts empty. Deleting them is left to the operator.
 fn retire_stores(data_dir: &Path) -> Result<(), MembershipFileError> {
+    let former = data_dir.join(FORMER);
+    if former.exists() {
+        fs::remove_file(&former).map_err(|error| failed(&former, &error))?;
+    }
     for name in [META, MESSAGES] {
         let from = data_dir.join(name);
         if !from.exists() {
@@ -222,7 +246,7 @@ fn read(path: &Path) -> Result<MemberRecord, MembershipFileError> {
 }
 
 fn write(path: &Path, bytes: &[u8]) -> Result<(), MembershipFileError> {
-    // All three files are written through the same draft.
+    // All these files are written through the same draft.
     static DRAFT: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let _draft = DRAFT.lock();
     write_atomically(path, bytes).map_err(|error| failed(path, &error))

@@ -56,6 +56,7 @@ pub(crate) struct ClusterControl {
     pub(crate) is_restarting: Arc<AtomicBool>,
     /// Whether the requested restart is to give up a cluster of one for an existing cluster.
     pub(crate) is_yielding: Arc<AtomicBool>,
+    pub(crate) displacement: Arc<super::Displacement>,
 }
 
 /// Returns the cluster routes.

@@ -51,6 +51,7 @@ pub(crate) struct ClusterView {
     pub(crate) target_size: usize,
     pub(crate) majority: Arc<MajorityWatch>,
     pub(crate) maintenance: Arc<Maintenance>,
+    pub(crate) displacement: Arc<super::Displacement>,
 }
 
 pub(super) fn name_of(node: &Node, id: NodeId) -> Option<Arc<str>> {
@@ -306,6 +307,9 @@ impl Cluster for ClusterView {
     fn trouble(&self) -> Option<String> {
         if self.maintenance.is_on() {
             return Some("this node is in maintenance mode".to_owned());
+        }
+        if let Some(reason) = self.displacement.reason() {
+            return Some(reason);
         }
         let me = self.node.membership()?;
         // A node in a partition that no pause resolves still has its majority and serves clients.

@@ -46,15 +46,19 @@ pub(super) struct OpenedMetadata {
     pub(super) raft: RaftHandle,
 }
 
-/// Opens the metadata store. On a cluster node, this blocks until a majority is reachable. A new
+/// Opens the metadata store.
+pub(super) fn open_store(data_dir: &Path) -> Result<Arc<RocksMeta>, StartError> {
+    Ok(Arc::new(RocksMeta::open(&data_dir.join(FOLDER))?))
+}
+
+/// Starts Raft on `store`. On a cluster node, this blocks until a majority is reachable. A new
 /// broker gets the default user and vhost.
 pub(super) fn open(
     config: &Config,
-    data_dir: &Path,
+    store: Arc<RocksMeta>,
     member: Option<MemberConfig>,
     now: Timestamp,
 ) -> Result<OpenedMetadata, StartError> {
-    let store = Arc::new(RocksMeta::open(&data_dir.join(FOLDER))?);
     let opening = RaftOptions {
         config: topology_config(config, store.starts()),
         store: Arc::clone(&store) as _,
@@ -80,7 +84,8 @@ pub(super) fn open(
 pub(crate) fn read_topology(data_dir: &Path) -> Result<Topology, StartError> {
     let mut config = Config::default();
     config.cluster.feature_level_max = FeatureLevel::V0.0;
-    let OpenedMetadata { state, .. } = open(&config, data_dir, None, Clock::start().now())?;
+    let OpenedMetadata { state, .. } =
+        open(&config, open_store(data_dir)?, None, Clock::start().now())?;
     Ok(state.topology)
 }
 

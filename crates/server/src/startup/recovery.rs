@@ -15,7 +15,7 @@ use leveret_cluster::{MemberConfig, RaftState};
 use leveret_ctl::control_api::AppState;
 use leveret_engine::Timestamp;
 use leveret_node::{Membership, Node, NodeConfig};
-use leveret_store::RocksStore;
+use leveret_store::{RocksMeta, RocksStore};
 use std::sync::Arc;
 
 /// A node whose queues are recovered and whose storage threads are running.
@@ -47,8 +47,12 @@ pub(super) async fn recover(
         // needs that count, because `join_cluster` accepts it without a reset.
         control.app.set_state(AppState::Waiting);
     }
+    let meta = metadata::open_store(data_dir.path())?;
+    if let Some(cluster) = cluster.as_ref().filter(|_| member.is_none()) {
+        cluster::check_former_member(&cluster.settings, &*meta, data_dir.path()).await?;
+    }
     let OpenedMetadata { state, incarnation, raft } =
-        open_metadata(config, data_dir, member, clock.now()).await?;
+        open_metadata(config, meta, member, clock.now()).await?;
     control.app.set_state(AppState::Starting);
     let membership = cluster.as_ref().and_then(|cluster| cluster.membership(incarnation));
     let node = new_node(config, state, membership, &raft, clock.now());
@@ -60,15 +64,15 @@ pub(super) async fn recover(
     Ok(RecoveredNode { storage, node, raft, store, cluster })
 }
 
-/// Opens the metadata store on a thread that may block.
+/// Starts Raft on a thread that may block.
 async fn open_metadata(
     config: &Arc<Config>,
-    data_dir: &DataDir,
+    store: Arc<RocksMeta>,
     member: Option<MemberConfig>,
     now: Timestamp,
 ) -> Result<OpenedMetadata, StartError> {
-    let (config, data_dir) = (Arc::clone(config), data_dir.path().to_owned());
-    let opened = move || metadata::open(&config, &data_dir, member, now);
+    let config = Arc::clone(config);
+    let opened = move || metadata::open(&config, store, member, now);
     match tokio::task::spawn_blocking(opened).await {
         Ok(opened) => opened,
         Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),

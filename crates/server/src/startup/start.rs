@@ -185,6 +185,7 @@ impl Server {
             stopping,
             majority,
             maintenance,
+            displacement: Arc::default(),
             links,
             storage,
             raft,
@@ -242,6 +243,7 @@ impl Server {
                 target_size: Formation::of(config).size_hint.unwrap_or(1),
                 majority: Arc::clone(&self.majority),
                 maintenance: Arc::clone(&self.maintenance),
+                displacement: Arc::clone(&self.displacement),
             }),
             samples: Arc::default(),
             body_bytes_max: config.management.max_body_size.0 as usize,
@@ -288,6 +290,7 @@ impl Server {
             restart: Arc::clone(&self.restart),
             is_restarting: Arc::default(),
             is_yielding: Arc::clone(&self.is_yielding),
+            displacement: Arc::clone(&self.displacement),
         };
         self.background.spawn(cluster::growth::run(cluster_control.clone()));
         let cluster_routes = cluster::routes::router(cluster_control);

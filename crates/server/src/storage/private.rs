@@ -24,8 +24,9 @@ const STICKY: u32 = 0o1000;
 const OWN_DIRECTORIES: [&str; 3] = ["messages", "meta", "set-aside"];
 
 /// The files in a data directory.
-const OWN_FILES: [&str; 9] = [
+const OWN_FILES: [&str; 10] = [
     "cluster.draft",
+    "cluster.former",
     "cluster.joining",
     "cluster.json",
     "cluster.leaving",

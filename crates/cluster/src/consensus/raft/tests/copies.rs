@@ -140,3 +140,13 @@ fn node_that_starts_with_a_wrong_clock_takes_the_cluster_time() {
     hosts.start(&ALL);
     assert!(hosts.all.iter().all(|host| host.clock.load(Ordering::SeqCst) == TIME_MS));
 }
+
+#[test]
+fn store_names_its_cluster_until_a_standalone_broker_has_opened_it() {
+    let hosts = Hosts::new(2);
+    let copy = hosts.copy_store(1);
+    let addresses: Vec<_> = hosts.all.iter().map(|host| host.address.clone()).collect();
+    assert_eq!(stored_member_addresses(&*copy), Ok(addresses));
+    drop(open(&copy));
+    assert_eq!(stored_member_addresses(&*copy), Ok(Vec::new()));
+}

@@ -1,0 +1,162 @@
+//! Keeps a broker that runs alone from serving in the place of a cluster's member.
+
+use super::membership;
+use super::remote;
+use super::routes::ClusterControl;
+use super::standing::Role;
+use super::start::ClusterSettings;
+use crate::startup::StartError;
+use leveret_cluster::admission::rivals::{Claim, Rival, claim};
+use leveret_cluster::wire::ClusterId;
+use leveret_cluster::{OpenError, stored_member_addresses};
+use leveret_ctl::control_api::STATUS;
+use leveret_node::Node;
+use leveret_store::MetaStore;
+use parking_lot::Mutex;
+use serde::Deserialize;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tracing::{error, info, warn};
+
+/// The pause between two rounds of questions while the broker starts, and while it runs.
+const START_INTERVAL: Duration = Duration::from_millis(500);
+const WATCH_INTERVAL: Duration = Duration::from_secs(3);
+
+/// How long a start waits for a starting cluster. The broker then runs, and keeps asking.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The reply text for the connections that are closed when the broker leaves service.
+const CLOSE_TEXT: &str = "this broker is not part of its cluster";
+
+/// The reason why another cluster keeps this broker out of service, while one does.
+#[derive(Default)]
+pub(crate) struct Displacement(Mutex<Option<String>>);
+
+impl Displacement {
+    pub(super) fn reason(&self) -> Option<String> {
+        self.0.lock().clone()
+    }
+
+    /// Fails the load balancer's check, and sends the clients back to it once. The listeners stay
+    /// open, so that the operator can move the messages.
+    pub(super) fn begin(&self, node: &Node, reason: String) {
+        if self.0.lock().replace(reason.clone()).is_none() {
+            error!("{reason}");
+            node.close_all(CLOSE_TEXT);
+        }
+    }
+
+    fn end(&self) {
+        if self.0.lock().take().is_some() {
+            info!("the cluster has forgotten the member in this broker's place; back in service");
+        }
+    }
+}
+
+/// Checks a data directory without `cluster.json`, before Raft converts a member's state for a
+/// standalone broker. It records that member's peers for [`watch`].
+pub(crate) async fn check_former_member(
+    settings: &ClusterSettings,
+    store: &dyn MetaStore,
+    data_dir: &Path,
+) -> Result<(), StartError> {
+    let peers = stored_member_addresses(store).map_err(StartError::Agreement)?;
+    if peers.len() < 2 {
+        return Ok(());
+    }
+    let settled = async {
+        loop {
+            match ask(settings, &peers, None).await {
+                Claim::Pending => sleep(START_INTERVAL).await,
+                claim => return claim,
+            }
+        }
+    };
+    if let Ok(Claim::Claimed { by, member }) = timeout(START_TIMEOUT, settled).await {
+        return Err(StartError::Agreement(OpenError::Cluster(format!(
+            "its data directory is a copy of a member's, and would serve as a second broker beside \
+             the cluster of {by}, which still has the member {member}. To rejoin, start with an \
+             empty data directory. To run this copy on its own, run `leveret cluster forget \
+             {member}` on {by} first, or give it another node name and cluster address"
+        ))));
+    }
+    let stored = membership::store_former_peers(data_dir, &peers);
+    stored.map_err(|error| StartError::Cluster(error.into()))
+}
+
+/// Asks the seeds and the former peers for as long as the broker is standalone or the only member.
+pub(super) async fn watch(control: &ClusterControl, settings: &ClusterSettings) {
+    let former = membership::former_peers(&control.data_dir).unwrap_or_else(|error| {
+        warn!(%error, "cannot read the addresses of this broker's former cluster");
+        Vec::new()
+    });
+    if former.is_empty() && !settings.sources.is_configured() {
+        return;
+    }
+    let cluster = control.record.as_ref().map(|record| record.cluster());
+    while control.node.with_metadata(|metadata| metadata.nodes().count() < 2) {
+        match ask(settings, &former, cluster).await {
+            // The broker has just joined that cluster.
+            Claim::Claimed { .. } if control.is_restarting.load(Ordering::Acquire) => {}
+            Claim::Claimed { by, member } => control.displacement.begin(
+                &control.node,
+                format!(
+                    "this broker runs alone in the place of {member}, a member of the cluster of \
+                     {by}, so it is out of service. To rejoin, move its messages with `leveret \
+                     migrate` and restart it with an empty data directory. To keep it apart, run \
+                     `leveret cluster forget {member}` on {by}"
+                ),
+            ),
+            Claim::Released => control.displacement.end(),
+            Claim::Unknown | Claim::Pending => {}
+        }
+        sleep(WATCH_INTERVAL).await;
+    }
+}
+
+/// Returns the claim of the clusters other than `own` that the seeds and `former` lead to.
+async fn ask(settings: &ClusterSettings, former: &[String], own: Option<ClusterId>) -> Claim {
+    let mut addresses = BTreeSet::from_iter(settings.sources.addresses().await);
+    addresses.extend(former.iter().filter(|it| **it != *settings.address).cloned());
+    let mut questions = JoinSet::new();
+    for address in addresses {
+        questions.spawn(ask_one(settings.clone(), address, own));
+    }
+    let mut rivals: Vec<Rival> = questions.join_all().await.into_iter().flatten().collect();
+    // A node can have several addresses.
+    rivals.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    rivals.dedup_by(|a, b| a.name == b.name);
+    claim(&settings.rank(), &rivals)
+}
+
+/// The members in the response to [`STATUS`].
+#[derive(Deserialize)]
+struct Status {
+    nodes: Vec<ListedNode>,
+}
+
+#[derive(Deserialize)]
+struct ListedNode {
+    name: String,
+    address: Option<String>,
+}
+
+async fn ask_one(
+    settings: ClusterSettings,
+    address: String,
+    own: Option<ClusterId>,
+) -> Option<Rival> {
+    let standing = remote::standing(&settings, &address, None).await.ok()?;
+    let Role::Member(member) = standing.role else { return None };
+    if own.is_some_and(|own| own.to_string() == member.cluster) {
+        return None;
+    }
+    let status = remote::get::<Status>(&settings, &address, STATUS).await.ok();
+    let entry = |node: ListedNode| (node.name, node.address.unwrap_or_default());
+    let members = status.map(|status| status.nodes.into_iter().map(entry).collect());
+    Some(Rival { name: standing.rank.name, member, members })
+}
