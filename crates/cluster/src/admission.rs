@@ -4,6 +4,7 @@
 //! node is the one that stops or rebuilds.
 
 pub mod discovery;
+pub mod joining;
 pub(crate) mod probation;
 pub mod rivals;
 pub mod standing;

@@ -7,8 +7,9 @@ use super::standing::{FOUND, Member, REMOVE, REPLACE, Removal, Role, STANDING, S
 use axum::Router;
 use axum::extract::{Json, State};
 use axum::routing::post;
+use leveret_cluster::admission::joining::{Replacement, replacement, sole_replicas};
 use leveret_cluster::ids::NodeId;
-use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata};
+use leveret_cluster::metadata::ClusterCommand;
 use leveret_ctl::control_api::{JOIN_CLUSTER, Named};
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
@@ -65,32 +66,25 @@ async fn remove(
     Ok(Json(Removal::Removed))
 }
 
-/// Forgets the member that has the name. If that would lose queues, the member stays under another
-/// name instead: its data directory may only have been mounted in the wrong place.
+/// Frees a member's name for a node that has come back without its data.
 async fn replace(
     State(control): State<ClusterControl>,
     Json(name): Json<String>,
 ) -> Result<Json<Value>, Rejection> {
     control.require_member()?;
-    let found = control.node.with_metadata(|metadata| {
-        let (id, node) = metadata.node_named(&name)?;
-        Some((id, node.clone(), sole_replicas(metadata, id)))
-    });
-    let Some((node, earlier, n_queues)) = found else { return Ok(Json(json!({}))) };
-    let can_rename = !earlier.is_live() && control.node.feature_level() >= FeatureLevel::V1;
-    match earlier.addresses.first().filter(|_| n_queues > 0 && can_rename) {
-        Some(address) => {
+    match control.node.with_metadata(|metadata| replacement(metadata, &name)) {
+        None => {}
+        Some(Replacement::Rename { node, address, n_queues }) => {
             let lost = format!("{name}-lost-{node}");
-            let (name, address) = (lost.as_str().into(), address.clone());
-            control.decide(ClusterCommand::SetIdentity { node, name, address }).await?;
+            let rename = ClusterCommand::SetIdentity { node, name: lost.as_str().into(), address };
+            control.decide(rename).await?;
             control.decide(ClusterCommand::Replace { node }).await?;
             warn!(
-                "{} has come back without its data, which had the only replica of {n_queues} queues. \
-                 They are down: delete them, then run `leveret ctl forget_cluster_node {lost}`",
-                earlier.name
+                "{name} has come back without its data, which had the only replica of {n_queues} \
+                 queues. They are down: delete them, then run `leveret ctl forget_cluster_node {lost}`"
             );
         }
-        None => {
+        Some(Replacement::Forget(node)) => {
             control.decide(ClusterCommand::Forget { node }).await?;
             warn!("{name} has come back without its data, and joins as a new node");
         }
@@ -115,9 +109,4 @@ async fn join_cluster(
         Some(joined) => control.become_node(&joined),
         None => Ok(Json(json!({"already_member": true}))),
     }
-}
-
-/// Returns the number of queues whose only in-sync replica is on a node.
-fn sole_replicas(metadata: &Metadata, node: NodeId) -> usize {
-    metadata.queues().filter(|(_, queue)| queue.in_sync().eq([node])).count()
 }

@@ -3,9 +3,10 @@
 use super::membership::MemberRecord;
 use super::remote::{self, CallError};
 use super::routes::Rejection;
-use super::standing::{FOUND, Member, REMOVE, REPLACE, Removal, Role};
+use super::standing::{FOUND, REMOVE, REPLACE, Removal, Role};
 use super::start::ClusterSettings;
 use leveret_cluster::JoinError;
+use leveret_cluster::admission::joining::Applicant;
 use leveret_cluster::metadata::{FeatureLevel, MetadataError};
 use leveret_cluster::transport::HandshakeError;
 use leveret_ctl::control_api::STATUS;
@@ -13,6 +14,8 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
+
+pub(super) use leveret_cluster::admission::joining::Reset;
 
 /// How long `join_cluster` retries. The other node may be starting, or restarting to create the
 /// cluster, and this node's earlier process may not be fenced yet.
@@ -22,14 +25,6 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const FAREWELL_TIMEOUT: Duration = Duration::from_secs(5);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-
-/// A reset that has been ordered and not yet carried out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reset {
-    /// The cluster must agree to the node's removal.
-    Agreed,
-    Forced,
-}
 
 /// A node that is asked to join the cluster of another node.
 pub(super) struct Joiner<'a> {
@@ -108,12 +103,14 @@ impl Joiner<'_> {
                 None => return Err(error.into()),
             },
         };
+        let applicant = self.applicant();
         if let Some(Role::Member(member)) = &role
-            && self.stays_in(member)
+            && applicant.stays_in(member)
         {
             return Ok(None);
         }
-        self.check_nothing_is_lost().map_err(Setback::Final)?;
+        let checked = applicant.check_nothing_is_lost();
+        checked.map_err(|refusal| Setback::Final(Rejection::new(refusal.to_string())))?;
         if self.reset.is_none() && self.record.is_none() && matches!(role, Some(Role::Member(_))) {
             check_level(self.settings, &address, self.level_max).await?;
         }
@@ -132,34 +129,12 @@ impl Joiner<'_> {
         }
     }
 
-    /// Returns whether this node keeps its place in the cluster. Scripts reset and join at every
-    /// start, and a cluster whose nodes all did so would lose its majority and its messages. Only
-    /// `force_reset` starts afresh, if the cluster works without this node.
-    fn stays_in(&self, member: &Member) -> bool {
-        self.record.is_some_and(|record| {
-            let is_replaced =
-                self.reset == Some(Reset::Forced) || !member.nodes.contains(&record.node().0);
-            member.cluster == record.cluster().to_string() && !(member.has_leader && is_replaced)
-        })
-    }
-
-    fn check_nothing_is_lost(&self) -> Result<(), Rejection> {
-        let n_messages = (self.count_messages)();
-        if self.reset.is_some() {
-            Ok(())
-        } else if self.record.is_some_and(|record| !record.peers().is_empty()) {
-            Err(Rejection::new(
-                "this node belongs to another cluster, or was removed from this one; run `stop_app` \
-                 and `reset` first",
-            ))
-        } else if n_messages > 0 {
-            Err(Rejection::new(format!(
-                "this broker has {n_messages} messages, which it would lose: join the other nodes to \
-                 this one, move the messages with `leveret migrate`, or give them up with `stop_app` \
-                 and `reset`"
-            )))
-        } else {
-            Ok(())
+    fn applicant(&self) -> Applicant {
+        Applicant {
+            place: self.record.map(|record| (record.cluster(), record.node())),
+            has_peers: self.record.is_some_and(|record| !record.peers().is_empty()),
+            n_messages: (self.count_messages)(),
+            reset: self.reset,
         }
     }
 }
