@@ -9,6 +9,8 @@ mod health;
 mod lease;
 mod restorer;
 
+#[doc(hidden)]
+pub use controller::LEASE_AFTER_FENCE_MS;
 pub use controller::{Controller, FENCE_AFTER_MS, GONE_AFTER_MS, HEARTBEAT_MS, REPLACE_AFTER_MS};
 pub use health::{HealthReport, Partitions};
 pub use lease::{LEASE_MS, LEASE_OVER_MS, Lease};

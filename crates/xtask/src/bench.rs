@@ -29,7 +29,7 @@ use scenarios::{SCENARIOS, Scenario};
 pub(crate) struct Options {
     /// Row groups (`transient`, `latency`, `memory`, `shapes`, `persistent`, `compare`), words of a
     /// row's name, `applications`, or scenarios (`long-queue`, `routing`, `management`,
-    /// `monitoring`, `failover`, `mirrored`, `replica-sync`). Default: all rows.
+    /// `monitoring`, `failover`, `failover-gaps`, `mirrored`, `replica-sync`). Default: all rows.
     words: Vec<String>,
     /// Number of runs per row; the table shows the median and the range.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]

@@ -24,6 +24,7 @@ mod quorum;
 mod registration;
 mod shared;
 mod standalone;
+mod succession;
 mod types;
 mod watermarks;
 
@@ -71,7 +72,7 @@ const FOUNDER: u64 = 1;
 /// The Raft heartbeat interval and the election timeout range, in milliseconds. openraft's defaults
 /// are too short for nodes that also wait for fsync. No publish waits for these timers.
 const RAFT_HEARTBEAT_MS: u64 = 250;
-const ELECTION_TIMEOUT_MS: (u64, u64) = (1_000, 2_000);
+const ELECTION_TIMEOUT_MS: (u64, u64) = (1_000, 1_250);
 
 /// The most entries in one `AppendEntries` request; [`log::APPEND_BYTES_MAX`] limits its size. Only
 /// one request per follower is in flight, so a distant follower gets this many per round trip.

@@ -4,9 +4,9 @@
 //! Its decisions are ordinary Raft commands. Two nodes that both believe they are the leader do no
 //! harm, because only one of them can commit.
 
-use super::LEASE_MS;
 use super::health::{HealthMonitor, HealthReport, Partitions};
 use super::restorer::Restorer;
+use super::{LEASE_MS, LEASE_OVER_MS};
 use crate::ids::{Incarnation, NodeId};
 use crate::metadata::{ClusterCommand, Metadata, NodeState};
 use leveret_engine::Timestamp;
@@ -28,6 +28,14 @@ pub const GONE_AFTER_MS: u64 = 1_000;
 /// The silence that a new controller assumes for every node, in milliseconds. Leases granted by the
 /// previous controller still expire before this one fences a node.
 const INITIAL_SILENCE_MS: u64 = 1_000;
+
+/// The most silence that a new controller assumes for a node, in milliseconds. With more, it could
+/// declare a lease over that the previous controller has granted.
+const KNOWN_SILENCE_MAX_MS: u64 = FENCE_AFTER_MS - (LEASE_OVER_MS - INITIAL_SILENCE_MS);
+
+/// How long the lease of a node can outlast its fencing, in milliseconds.
+#[doc(hidden)]
+pub const LEASE_AFTER_FENCE_MS: u64 = LEASE_OVER_MS - GONE_AFTER_MS;
 
 /// How long a fenced node must send heartbeats before it is unfenced, in milliseconds. This keeps a
 /// flapping node from moving leaders around.
@@ -92,6 +100,18 @@ impl Controller {
     /// whichever node is the controller.
     pub fn set_node_timeout(&mut self, timeout_ms: u64) {
         self.extra_timeout_ms = timeout_ms.saturating_sub(FENCE_AFTER_MS);
+    }
+
+    /// Tells a new controller when a node was last known to run.
+    pub(crate) fn expect(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+        heard_at: Timestamp,
+        now: Timestamp,
+    ) {
+        let last = heard_at.max(Timestamp(now.0.saturating_sub(KNOWN_SILENCE_MAX_MS)));
+        self.liveness.insert(node, NodeLiveness::expected(incarnation, last));
     }
 
     /// Records a heartbeat. `durable` is the node's last fsynced group commit.
@@ -281,6 +301,16 @@ mod tests {
         let notes = ["10000 note 1 10100", "10000 note 2 10100", "10000 note 3 10100"];
         assert_eq!(back[..3], notes);
         assert_eq!(back[3..], ["11500 unfence 3"]);
+    }
+
+    #[test]
+    fn silence_of_the_previous_raft_leader_counts_until_its_lease_may_be_over() {
+        for (heard_at, fenced) in [(8_500, "12500 fence 3"), (2_000, "12000 fence 3")] {
+            let (mut meta, mut controller) = (TestMetadata::of(NODES), Controller::new());
+            let incarnation = meta.metadata.node(NodeId(3)).unwrap().incarnation;
+            controller.expect(NodeId(3), incarnation, Timestamp(heard_at), Timestamp(10_000));
+            assert_eq!(run(&mut controller, &mut meta, &[1, 2], 10_000..14_000), [fenced]);
+        }
     }
 
     #[test]

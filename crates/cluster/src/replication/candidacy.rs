@@ -10,6 +10,7 @@ use super::effects::Effects;
 use super::messages::{Append, Conflict, ReplicaMessage};
 use super::progress::RESEND_AFTER_MS;
 use super::replica::{ISR_LAG_MS, Replica, Role};
+use crate::bugs::Regression;
 use crate::ids::{Epoch, NodeId, Position};
 use crate::metadata::{ClusterCommand, QueueAssignment};
 use leveret_engine::{OpIndex, Timestamp};
@@ -90,7 +91,9 @@ impl Replica {
         fx: &mut Effects,
     ) {
         // Nothing precedes the first epoch.
-        let must_compare = !self.is_verified && assignment.epoch > Epoch(1);
+        let must_compare = !self.is_verified
+            && assignment.epoch > Epoch(1)
+            && !Regression::TrustsRestoredLog.is_planted();
         match &mut self.role {
             Role::Follower(follower) if must_compare => {
                 if follower.candidacy.is_none() {

@@ -6,7 +6,11 @@
 use std::sync::Arc;
 
 use leveret_cluster::ids::{Epoch, Incarnation, Position};
-use leveret_cluster::metadata::{LeaderRef, MetadataChanges, QueueAssignment, ReplicaAssignment};
+use leveret_cluster::liveness::LEASE_AFTER_FENCE_MS;
+use leveret_cluster::metadata::{
+    FeatureLevel, LeaderRef, MetadataChanges, NodeState as Liveness, QueueAssignment,
+    ReplicaAssignment,
+};
 use leveret_cluster::replication;
 use leveret_cluster::replication::stored::{LogWrite, ReplicaRecovery};
 use leveret_cluster::replication::{RecoveredReplica, Replica};
@@ -151,12 +155,10 @@ impl AssignmentApplier {
         let Some(driver) = guard.as_mut() else { return };
         let mut effects = replication::Effects::default();
         driver.note_departures(&assignment.record);
-        driver.open().apply_assignment(
-            &assignment.record,
-            assignment.registered,
-            now,
-            &mut effects,
-        );
+        let log = driver.open();
+        let handover_end = self.handover_end(log, &assignment.record, now);
+        log.apply_assignment(&assignment.record, assignment.registered, now, &mut effects);
+        handover_end.into_iter().for_each(|end| log.limit_handover(end));
         self.executor.replica_log().apply_replica_effects(cell, driver, queue, effects, now, fx);
         let (leader, epoch) = (assignment.record.leader, assignment.record.epoch);
         if let Some(leader) = leader.filter(|leader| leader.node != assignment.me.node)
@@ -165,6 +167,22 @@ impl AssignmentApplier {
             let request = ProxyRequest::StoodDown { queue: cell.id, reign: epoch, had };
             self.peers.send_frame(leader.node, Frame::Ask(epoch, request));
         }
+    }
+
+    /// Returns when the earlier leaders' leases are over, if `next` replaces a leader that is
+    /// fenced. Part of its lease has passed in the silence before that. A controller of a release
+    /// before feature level 2 may overestimate that silence.
+    fn handover_end(
+        &self,
+        log: &Replica,
+        next: &QueueAssignment,
+        now: Timestamp,
+    ) -> Option<Timestamp> {
+        let previous = log.assignment().filter(|it| it.epoch.next() == next.epoch)?.leader?;
+        let node = self.peers.metadata().node(previous.node).map(|it| (it.state, it.incarnation));
+        let is_fenced = node == Some((Liveness::Fenced, previous.incarnation));
+        (is_fenced && self.peers.feature_level() >= FeatureLevel::V2)
+            .then(|| log.deliver_from().max(now.plus(LEASE_AFTER_FENCE_MS)))
     }
 
     /// Starts the replication log of a queue that has become replicated. The log continues after

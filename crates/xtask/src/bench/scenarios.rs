@@ -52,6 +52,13 @@ pub(super) const SCENARIOS: [Scenario; 7] = [
         },
     },
     Scenario {
+        name: "failover-gaps",
+        summary: "longest gaps of confirms and deliveries when a leader is killed or paused",
+        run: |checkout, runner| {
+            process::show(script(checkout, runner, "gaps").arg(&runner.program))
+        },
+    },
+    Scenario {
         name: "mirrored",
         summary: "persistent messages to a queue with three replicas, beside one node and raw logs",
         run: |checkout, runner| {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use leveret_engine::Timestamp;
 use openraft::Raft;
 use openraft::error::{ClientWriteError, RaftError};
+use openraft::raft::AppendEntriesResponse;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
@@ -152,7 +153,14 @@ impl RequestHandler {
                 }
                 let request = append_request(stored_vote, prev, &entries, commit);
                 let request = request.inspect_err(|error| self.shared.fail(error))?;
-                match self.raft.append_entries(request).await {
+                let response = self.raft.append_entries(request).await;
+                if response
+                    .as_ref()
+                    .is_ok_and(|it| !matches!(it, AppendEntriesResponse::HigherVote(_)))
+                {
+                    self.shared.succession.note_append(from, (self.clock)());
+                }
+                match response {
                     Ok(response) => response.into(),
                     Err(error) => refused(&error),
                 }
@@ -181,10 +189,13 @@ impl RequestHandler {
             RaftRequest::Propose(batch) => self.propose(&batch, version).await?,
             RaftRequest::TimeoutNow if self.is_leader() => RaftResponse::Done,
             // Bypass the proposal loop, which may be waiting for a leader.
-            RaftRequest::TimeoutNow => match self.raft.trigger().elect().await {
-                Ok(()) => RaftResponse::Done,
-                Err(error) => refused(&error),
-            },
+            RaftRequest::TimeoutNow => {
+                self.shared.succession.note_transfer((self.clock)());
+                match self.raft.trigger().elect().await {
+                    Ok(()) => RaftResponse::Done,
+                    Err(error) => refused(&error),
+                }
+            }
             RaftRequest::TransferLeader(to) => {
                 self.proposals.transfer_leader(NodeId(to));
                 RaftResponse::Done

@@ -1,5 +1,5 @@
 //! The heartbeat loop of a cluster member. Twice a second it renews the node's lease. On the Raft
-//! leader it also runs the [`Controller`], records log watermarks and reconciles the Raft voters.
+//! leader it also runs the controller, records log watermarks and reconciles the Raft voters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,10 +14,11 @@ use super::handler::RequestHandler;
 use super::health;
 use super::messages::{self, RaftResponse};
 use super::network::Network;
+use super::succession::URGENT_INTERVAL_MS;
 use crate::consensus::encoding::{Batch, StampedEntry};
 use crate::ids::{Incarnation, NodeId};
 use crate::legacy::raft::StoredChange;
-use crate::liveness::{Controller, HEARTBEAT_MS, LEASE_MS, Lease};
+use crate::liveness::{HEARTBEAT_MS, LEASE_MS, Lease};
 use crate::metadata::{ClusterCommand, NodeInfo};
 use crate::wire::Frame;
 
@@ -70,6 +71,39 @@ impl HeartbeatTask {
                 this.record_watermarks(now);
             }
             was_leader = is_leader;
+            if this.has_lost_peer(now) {
+                this.campaign_if_overdue(now).await;
+                interval.reset_after(Duration::from_millis(URGENT_INTERVAL_MS));
+            }
+        }
+    }
+
+    /// Returns whether a failover is about to begin: the host of a live node refuses connections,
+    /// and this node has been with a majority until now.
+    fn has_lost_peer(&self, now: Timestamp) -> bool {
+        let Some(transport) = &self.network.0 else { return false };
+        let is_lost = |(id, node): (NodeId, &NodeInfo)| node.is_live() && transport.is_gone(id);
+        self.lease.lock().is_valid(now)
+            && self.handler.shared.with_metadata(|it| it.nodes().any(is_lost)) == Some(true)
+    }
+
+    /// Starts an election before the usual timeout if the leader's host refuses connections.
+    async fn campaign_if_overdue(&self, now: Timestamp) {
+        let RequestHandler { raft, shared, me, .. } = &self.handler;
+        let is_due = {
+            let metrics = raft.metrics();
+            let metrics = metrics.borrow();
+            let is_gone = |id| self.network.0.as_ref().is_some_and(|it| it.is_gone(NodeId(id)));
+            metrics.current_leader.filter(|leader| is_gone(*leader)).is_some_and(|leader| {
+                let voters = metrics.membership_config.membership().voter_ids();
+                let rank = voters.filter(|id| *id != leader).position(|id| id == *me);
+                rank.is_some_and(|rank| shared.succession.is_overdue(NodeId(leader), rank, now))
+            })
+        };
+        // A node with a lease has caught up with a leader, so its probation is over. An error means
+        // that Raft has stopped, which is reported elsewhere.
+        if is_due {
+            _ = raft.trigger().elect().await;
         }
     }
 
@@ -167,7 +201,9 @@ impl HeartbeatTask {
         let commands = {
             let mut controller = handler.controller.lock();
             if is_new_leader {
-                *controller = Controller::new();
+                let shared = &handler.shared;
+                let next = shared.with_metadata(|it| shared.succession.controller(it, now));
+                *controller = next.unwrap_or_default();
                 controller.heartbeat(NodeId(handler.me), self.incarnation, (self.durable)(), now);
             }
             let network = &self.network.0;

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::health::LocalHealth;
 use super::level::LocalLevel;
 use super::probation::VoteGate;
+use super::succession::Succession;
 use super::types::RaftDataError;
 use super::watermarks::LogWatermarks;
 use crate::consensus::StateMachine;
@@ -71,6 +72,7 @@ pub(super) struct Shared {
     pub(super) watermarks: Arc<LogWatermarks>,
     /// The health report of this node, and the response to it.
     pub(super) health: LocalHealth,
+    pub(super) succession: Succession,
     /// The feature level that this process allows.
     pub(super) level: LocalLevel,
     /// The limits on this node's votes until it has caught up.
@@ -113,6 +115,7 @@ impl Shared {
             upto: AtomicU64::new(0),
             waiter: Mutex::default(),
             health: LocalHealth::default(),
+            succession: Succession::default(),
             last_entry: AtomicU64::new(0),
             leader_commit: AtomicU64::new(0),
             applying: tokio::sync::Mutex::default(),

@@ -1,0 +1,64 @@
+//! Shortens the failover after the Raft leader has stopped: starts the election early if its host
+//! refuses connections, and tells the next controller for how long it has been silent.
+
+use leveret_engine::Timestamp;
+use parking_lot::Mutex;
+
+use super::ELECTION_TIMEOUT_MS;
+use crate::ids::NodeId;
+use crate::liveness::Controller;
+use crate::metadata::Metadata;
+
+/// The interval of the heartbeat loop while the host of a live node refuses connections, in
+/// milliseconds. Voters campaign one such interval apart.
+pub(super) const URGENT_INTERVAL_MS: u64 = 100;
+
+/// How long after a request to campaign an election counts as a transfer, in milliseconds.
+const TRANSFER_MS: u64 = 10_000;
+
+/// What this node knows of the last Raft leader.
+#[derive(Default)]
+pub(super) struct Succession(Mutex<Heard>);
+
+#[derive(Clone, Copy, Default)]
+struct Heard {
+    /// The last leader whose request this node has accepted, and when.
+    leader: Option<(NodeId, Timestamp)>,
+    asked_to_campaign_at: Option<Timestamp>,
+}
+
+impl Succession {
+    pub(super) fn note_append(&self, leader: NodeId, now: Timestamp) {
+        self.0.lock().leader = Some((leader, now));
+    }
+
+    pub(super) fn note_transfer(&self, now: Timestamp) {
+        self.0.lock().asked_to_campaign_at = Some(now);
+    }
+
+    /// Returns whether to campaign against a leader whose host refuses connections. `rank` is the
+    /// number of other followers with a lower id: the higher id wins within a term, so it can go
+    /// second if the lower one lacks entries.
+    pub(super) fn is_overdue(&self, leader: NodeId, rank: usize, now: Timestamp) -> bool {
+        // Voters refuse their vote until the longest election timeout has passed.
+        let wait_ms = ELECTION_TIMEOUT_MS.1 + rank as u64 * URGENT_INTERVAL_MS;
+        self.0.lock().leader.is_some_and(|(last, at)| last == leader && now.since(at) > wait_ms)
+    }
+
+    /// Returns the controller for a leadership that begins now.
+    pub(super) fn controller(&self, metadata: &Metadata, now: Timestamp) -> Controller {
+        let heard = std::mem::take(&mut *self.0.lock());
+        let mut controller = Controller::new();
+        if heard.asked_to_campaign_at.is_some_and(|at| now.since(at) < TRANSFER_MS) {
+            // The previous leader has granted leases until a moment ago.
+            for (node, info) in metadata.nodes() {
+                controller.expect(node, info.incarnation, now, now);
+            }
+        } else if let Some((leader, at)) = heard.leader
+            && let Some(info) = metadata.node(leader)
+        {
+            controller.expect(leader, info.incarnation, at, now);
+        }
+        controller
+    }
+}
