@@ -80,6 +80,8 @@ pub use block::{BLOCK_TARGET, Block};
 pub use dead_letter::{DeadLetter, DeathCount, DeathReason, Republished};
 #[doc(hidden)]
 pub use format::QueueFormat;
+#[doc(hidden)]
+pub use queue::delivery::claims::Holder;
 pub use queue::delivery::consumers::{ConsumerSpec, HandOver};
 pub use queue::delivery::credit::ChannelCredit;
 pub use queue::delivery::failover::{ConsumerWait, Resumed};

@@ -114,11 +114,13 @@ pub struct Queue {
     stream: Option<Box<Segments>>,
     /// The last use of the queue, as defined by `x-expires`.
     last_used: Timestamp,
-    /// The lowest position that a newly published message may get, in any priority.
-    min_position: u64,
+    /// The number of earlier leaders, whose positions no new message may get.
+    n_earlier_leaders: u16,
     replica: ReplicaState,
     /// Whether other nodes may have consumers that are not known here yet.
     consumer_wait: ConsumerWait,
+    /// `None` unless clients hold messages from before a leader change or an outage.
+    claims: Option<Box<delivery::claims::Claims>>,
     /// Whether the last known consumer has left while others may be missing.
     consumer_left: bool,
     /// Whether the queue is deleted. A publish that raced with the deletion is dropped.
@@ -167,6 +169,7 @@ impl Queue {
             unacked: Amount::default(),
             in_flight: Amount::default(),
             unsettled_gets: 0,
+            claims: None,
             requeue_order: None,
             is_rejecting: false,
             has_excess: false,
@@ -182,7 +185,7 @@ impl Queue {
             groups: None,
             stream,
             last_used: now,
-            min_position: 0,
+            n_earlier_leaders: 0,
             replica: ReplicaState::STANDALONE,
             consumer_wait: ConsumerWait::None,
             consumer_left: false,

@@ -4,6 +4,7 @@
 //! and `settle` processes acks, nacks and rejects.
 
 mod assign;
+pub(crate) mod claims;
 pub mod consumers;
 pub mod credit;
 mod demand;

@@ -240,7 +240,7 @@ impl Queue {
     fn append_to(&mut self, priority: u8, mut block: Block, now: Timestamp, fx: &mut Effects) {
         let failures = if self.settings.counts_deliveries { block.take_failures() } else { 0 };
         let next = self.level_for(priority).next();
-        let first = Seq::new(priority, next.max(self.min_position));
+        let first = Seq::new(priority, next.max(self.min_position()));
         if !self.is_stream() {
             self.latency.on_published(first, now);
         }

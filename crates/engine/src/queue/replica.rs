@@ -11,10 +11,7 @@ use crate::queue::stats::Amount;
 use crate::time::Timestamp;
 
 /// The low bits of a position count messages; the bits above them count leader epochs.
-const MESSAGE_BITS: u32 = 40;
-
-/// The highest epoch count that fits in a position.
-const LEADER_MAX: u64 = (1 << (Seq::INDEX_BITS - MESSAGE_BITS)) - 1;
+const MESSAGE_BITS: u32 = Seq::INDEX_BITS - u16::BITS;
 
 /// The replication role of one replica of a queue.
 #[derive(Clone, Copy, Debug)]
@@ -99,6 +96,7 @@ impl Queue {
         self.ready = ready.fold(Amount::default(), |sum, part| sum + part);
         (self.unacked, self.in_flight) = (Amount::default(), Amount::default());
         self.unsettled_gets = 0;
+        self.claims.iter_mut().for_each(|claims| claims.forget_reserved());
         self.requeue_order = None;
         self.groups.iter_mut().for_each(|groups| groups.forget_look_ahead());
         self.rebuild_parked();
@@ -115,6 +113,7 @@ impl Queue {
         (self.last_used, self.groups) = (before.last_used, before.groups);
         self.replica.always_parks_dead_letters = before.replica.always_parks_dead_letters;
         (self.consumer_wait, self.consumer_left) = (before.consumer_wait, before.consumer_left);
+        self.claims = before.claims;
         self.set_log(log, now, fx);
         self.step_down(fx);
     }
@@ -141,8 +140,13 @@ impl Queue {
     /// positions. Streams are exempt.
     pub fn skip_earlier_epochs(&mut self, n: u64) {
         if !self.is_stream() {
-            self.min_position = n.min(LEADER_MAX) << MESSAGE_BITS;
+            self.n_earlier_leaders = u16::try_from(n).unwrap_or(u16::MAX);
         }
+    }
+
+    /// Returns the lowest position that a newly published message may get, in any priority.
+    pub(super) fn min_position(&self) -> u64 {
+        u64::from(self.n_earlier_leaders) << MESSAGE_BITS
     }
 
     /// Makes all assigned but untaken messages ready again, because they must no longer be

@@ -637,6 +637,14 @@ fn flush_publishes(
         let (queue, incoming) = (batch.cell.id, batch.take_incoming());
         return services.origin.publish_proxied(queue, Some(publisher), incoming, turn);
     }
+    // In a cluster the proxy may know these deliveries.
+    let early = if early > 0 && services.peers.membership().is_some() {
+        let settles: SmallVec<[Settle; 4]> = batch.settles.drain(..early).collect();
+        settle_anywhere(services, turn, &batch.cell, &settles);
+        0
+    } else {
+        early
+    };
     let n = batch.block.len();
     let bytes = batch.block.body_bytes(0..n) + u64::from(n) * MESSAGE_OVERHEAD;
     let incoming = batch.take_incoming();

@@ -91,6 +91,9 @@ impl ProxyCoordinator {
     /// resynchronizes with its queue's current leader.
     pub(crate) fn after_leader_change(&self, changes: &MetadataChanges, now: Timestamp) {
         for queue in &changes.touched {
+            if self.peers.leads(*queue) {
+                self.origin.consumers().keep_own_deliveries(*queue);
+            }
             self.origin.failover().follow_leader(*queue, now);
         }
     }

@@ -1,8 +1,9 @@
 //! Converts settlements (acks, requeues and rejections) to and from their wire form, and applies
 //! those for an earlier leader's deliveries.
 
+use leveret_cluster::ids::NodeId;
 use leveret_cluster::wire::proxy::{SettleAction, SettledRange};
-use leveret_engine::{ConsumerId, Effects, Queue, SeqRange, Settle, Settlement};
+use leveret_engine::{ConsumerId, Effects, Queue, SeqRange, Settle, Settlement, Timestamp};
 
 use crate::state::{QueueCell, row};
 
@@ -33,21 +34,22 @@ pub(super) fn requeued(consumer: ConsumerId, untaken: &[SeqRange]) -> Vec<Settle
     untaken.iter().map(|range| SettledRange { consumer, range: *range, how }).collect()
 }
 
-/// Settles messages that an earlier leader delivered.
+/// Settles messages that the clients of `node` hold without a delivery from this leader.
 pub(super) fn settle_earlier(
-    queue: &mut Queue,
-    cell: &QueueCell,
+    (cell, queue): (&QueueCell, &mut Queue),
+    node: NodeId,
     settles: &[Settle],
+    now: Timestamp,
     fx: &mut Effects,
 ) {
-    settles.iter().for_each(|settle| queue.settle_from_earlier_leader(settle, fx));
+    settles.iter().for_each(|settle| queue.settle_claimed(node.0, settle, now, fx));
     if queue.is_leader() {
         note_accounted(cell, settles.iter().map(|settle| settle.range));
     }
 }
 
 /// Tells a new leader that it need not wait for these deliveries of the previous leader: they are
-/// settled, or a resumed consumer holds them.
+/// settled or claimed.
 pub(super) fn note_accounted(cell: &QueueCell, ranges: impl Iterator<Item = SeqRange>) {
     if let Some(driver) = cell.replica.lock().as_mut() {
         ranges.for_each(|range| driver.note_accounted(row(range)));

@@ -117,6 +117,8 @@ pub(super) struct ProxyState {
     /// Unacked messages that local clients hold and no entry of `consumers` tracks: from
     /// `basic.get`, dropped consumers and earlier leaders, including this node.
     pub(super) earlier: RangeSet,
+    /// Deliveries of the local queue that were settled before [`Self::inherit`] listed them.
+    settled_early: RangeSet,
     /// The most recent acks, which a failing leader may not have received.
     acked: RangeSet,
     /// Settlements buffered while no leader was reachable.
@@ -136,6 +138,21 @@ impl ProxyState {
     /// Returns whether a client holds this message from a `basic.get`.
     pub(super) fn holds(&self, position: Seq) -> bool {
         self.earlier.leading_run(position.0..position.0 + 1).1
+    }
+
+    /// Takes over the unacked messages that the local queue has delivered to local clients.
+    pub(super) fn inherit(&mut self, mut unacked: RangeSet) {
+        std::mem::take(&mut self.settled_early).iter().for_each(|it| _ = unacked.remove(it));
+        unacked.iter().for_each(|range| self.earlier.insert(range));
+    }
+
+    /// Records a settlement that the local queue does not see.
+    pub(super) fn note_forwarded(&mut self, settle: &Settle) {
+        let is_proxied = settle.consumer.is_some_and(|id| self.consumers.contains_key(&id));
+        self.note_settled(settle);
+        if self.earlier.remove(row(settle.range)) < u64::from(settle.range.n) && !is_proxied {
+            self.settled_early.insert(row(settle.range));
+        }
     }
 
     /// Removes a consumer. Its unacked messages stay with its channel.
@@ -214,6 +231,7 @@ impl ProxyState {
 
     /// Takes the buffered settlements and the recent acks, which a resync sends first.
     pub(super) fn take_buffered_settles(&mut self) -> Vec<SettledRange> {
+        self.settled_early = RangeSet::new();
         let (mut late, acked) = (std::mem::take(&mut self.late), std::mem::take(&mut self.acked));
         // Name no real consumer, because the leader may have redelivered these messages.
         let consumer = Some(ConsumerId::GET);

@@ -1,6 +1,7 @@
 //! Tests clients that use queues led by another node.
 
 mod backpressure;
+mod claims;
 mod credit;
 mod demand;
 mod elections;

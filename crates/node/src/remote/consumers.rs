@@ -9,7 +9,7 @@ use leveret_cluster::ids::{Epoch, NodeId};
 use leveret_cluster::limits::Limits;
 use leveret_cluster::wire::proxy::{Roster, SettledRange};
 use leveret_engine::seq::RangeSet;
-use leveret_engine::{ConsumerId, QueueId, SeqRange};
+use leveret_engine::{ConsumerId, Queue, QueueId, SeqRange};
 use parking_lot::Mutex;
 
 use crate::state::{IdMap, QueueCell, first_id, node_of_id, range_of, ranges_of, row};
@@ -26,6 +26,8 @@ pub(crate) struct Inner {
     /// Consumer ids begin with their node, so this is also ordered by node within a queue.
     by_queue: BTreeSet<(QueueId, ConsumerId)>,
     gets: BTreeMap<(QueueId, NodeId), Gets>,
+    /// The queues in which a node has claims on messages.
+    claims: BTreeSet<(QueueId, NodeId)>,
 }
 
 /// One consumer of another node.
@@ -181,6 +183,7 @@ impl RemoteConsumers {
     pub(crate) fn forget_queue(&self, queue: QueueId) -> BTreeSet<NodeId> {
         let mut inner = self.inner.lock();
         inner.gets.extract_if(gets_of(queue), |_, _| true).for_each(drop);
+        inner.claims.extract_if(gets_of(queue), |_| true).for_each(drop);
         let ids = inner.all_ids(queue);
         ids.iter().for_each(|id| _ = inner.remove(*id));
         ids.into_iter().map(|id| node_of_id(id.0)).collect()
@@ -195,7 +198,7 @@ impl RemoteConsumers {
     pub(crate) fn queues_of(&self, node: NodeId) -> BTreeSet<QueueId> {
         let inner = self.inner.lock();
         let consumed = inner.by_queue.iter().filter(|(_, id)| node_of_id(id.0) == node);
-        let fetched = inner.gets.keys().filter(|(_, of)| *of == node);
+        let fetched = inner.gets.keys().chain(&inner.claims).filter(|(_, of)| *of == node);
         consumed.map(|(queue, _)| *queue).chain(fetched.map(|(queue, _)| *queue)).collect()
     }
 
@@ -245,6 +248,12 @@ impl RemoteConsumers {
         let Some(it) = inner.get_mut(node, id) else { return false };
         it.room = it.room.saturating_add(bytes).min(Limits::get().consumer_window_bytes);
         std::mem::take(&mut it.waiting)
+    }
+
+    /// Records whether a node has claims in a queue, so that the loss of its link ends them.
+    pub(crate) fn note_claims(&self, node: NodeId, queue: &Queue) {
+        let (claims, key) = (&mut self.inner.lock().claims, (queue.id(), node));
+        _ = if queue.has_claims(node.0) { claims.insert(key) } else { claims.remove(&key) };
     }
 
     /// Records a message sent in answer to `basic.get`.

@@ -288,6 +288,7 @@ impl ReplicaDriver {
             ReplicaWrite::Log(_)
             | ReplicaWrite::Chunk { .. }
             | ReplicaWrite::Abandon
+            | ReplicaWrite::Relocating
             | ReplicaWrite::Relocated => false,
         };
         // The base of an incremental snapshot must not include ops that may still be truncated.

@@ -20,6 +20,7 @@ impl Queue {
     /// Assigns ready messages to eligible consumers. A message that has expired by `expired_by` is
     /// never assigned; it is discarded when it reaches the head.
     pub(in crate::queue) fn assign(&mut self, expired_by: Timestamp, fx: &mut Effects) {
+        self.reserve_claimed();
         if self.ready.n == 0 || !self.replica.delivery_enabled || self.waits_for_hidden() {
             return;
         }

@@ -173,6 +173,7 @@ impl Queue {
         let may_adopt = self.replica.is_leader && !self.is_stream();
         for range in resumed.held.iter().filter(|_| may_adopt) {
             let Some(at) = self.level_index(range.first.level()) else { continue };
+            self.unreserve(*range);
             if self.has_groups() {
                 self.unpark_held(at, *range);
             }

@@ -53,6 +53,7 @@ impl Queue {
     /// priority. In a quorum queue every priority has its own head.
     // rabbitmq: ttl, per-message
     pub(in crate::queue) fn expire(&mut self, now: Timestamp, fx: &mut Effects) {
+        self.reserve_claimed();
         if !self.may_expire() || self.is_stream() {
             return;
         }

@@ -22,6 +22,7 @@ impl Queue {
 
     fn enforce_limits(&mut self, overflow: Overflow, fx: &mut Effects) {
         self.has_excess = false;
+        self.reserve_claimed();
         if !self.replica.is_leader || self.awaits_holders() {
             return;
         }

@@ -72,11 +72,16 @@ impl ConsumerHandler {
             self.proxies.annotations().apply(queue, settles.iter().map(settle_of), now, fx);
             let split = self.remote.consumers().split_settles(from, cell.id, &settles);
             let present: Vec<_> = split.present.iter().map(settle_of).collect();
+            let had_claims = queue.has_claims(from.0);
             if !present.is_empty() {
+                present.iter().for_each(|settle| _ = queue.unclaim(from.0, settle.range));
                 queue.settle(&present, now, fx);
             }
             let earlier: Vec<_> = split.earlier.iter().map(settle_of).collect();
-            settle_earlier(queue, &cell, &earlier, fx);
+            settle_earlier((&cell, queue), from, &earlier, now, fx);
+            if had_claims {
+                self.remote.consumers().note_claims(from, queue);
+            }
             !earlier.is_empty()
         });
         if any_earlier {
@@ -119,6 +124,7 @@ impl ConsumerHandler {
         let (id, now, consumers) = (spec.id, turn.now, self.remote.consumers());
         // The frame may have overtaken the thread that applies the election.
         self.roll_call.start_roll_call_if_elected(queue, now);
+        self.roll_call.hold_for_roster(&cell, from, turn);
         self.executor.with_queue(&cell, turn, |queue, fx| {
             if let Err(error) = cell.check_not_deleting(queue) {
                 return answer(Err(error));
@@ -142,10 +148,11 @@ impl ConsumerHandler {
             let result = match is_new || queue.is_stream() {
                 true => queue.consume(spec, now, fx),
                 false => {
+                    self.roll_call.claim((&cell, queue), (from, Some(id)), held, now, fx);
                     let adopted = queue.resume(spec, Resumed { lost: &lost, ..resumed }, now, fx);
                     adopted.map(|adopted| {
                         adopted.iter().for_each(|range| _ = consumers.note_sent(id, *range, 0));
-                        self.roll_call.note_resumed(&cell, &adopted, resumed.was_active);
+                        self.roll_call.note_resumed(cell.id, resumed.was_active);
                     })
                 }
             };
@@ -229,6 +236,9 @@ impl ConsumerHandler {
         turn: &mut Turn<'_>,
     ) {
         let now = turn.now;
+        if asked_at.is_none() {
+            self.roll_call.hold_for_roster(cell, from, turn);
+        }
         let found = self.executor.with_queue(cell, turn, |queue, fx| {
             match self.executed.get_state(from, request, epoch) {
                 GetState::New => {}
@@ -257,18 +267,14 @@ impl ConsumerHandler {
             };
             let position = found.as_ref().map(|(delivery, _)| delivery.first_seq);
             self.executed.note_get(from, request, self.peers.epoch_of(cell.id), position);
+            if let Some(first) = position {
+                self.remote.consumers().note_get(from, cell.id, SeqRange { first, n: 1 });
+            }
             Some(found)
         });
         let Some(found) = found else { return };
         let queue = cell.id;
-        let found = found.map(|(delivery, left)| {
-            self.remote.consumers().note_get(
-                from,
-                queue,
-                SeqRange { first: delivery.first_seq, n: 1 },
-            );
-            (encode_delivery(&delivery), left)
-        });
+        let found = found.map(|(delivery, left)| (encode_delivery(&delivery), left));
         if found.is_some() && !self.peers.reaches(from) {
             // The link went down meanwhile, so the origin would never settle this message.
             self.roll_call.suspend_node(from, turn);

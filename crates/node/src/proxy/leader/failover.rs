@@ -22,7 +22,7 @@ use leveret_cluster::ids::{Epoch, Incarnation, NodeId};
 use leveret_cluster::metadata::{ClusterCommand, NodeState as Liveness};
 use leveret_cluster::wire::proxy::{ProxyEvent, Roster};
 use leveret_engine::{
-    ConsumerId, Effects, HandOver, Queue, QueueId, SeqRange, Settle, Settlement, Timestamp,
+    ConsumerId, Effects, HandOver, Holder, Queue, QueueId, SeqRange, Settle, Settlement, Timestamp,
 };
 use parking_lot::Mutex;
 
@@ -91,6 +91,7 @@ impl RollCallDriver {
             if queue.is_stream() {
                 return;
             }
+            queue.forget_claims();
             let holds_deliveries = holds_deliveries
                 && !(queue.settings().single_active_consumer
                     && Regression::MoveSwitchesActiveConsumer.is_planted());
@@ -203,6 +204,13 @@ impl RollCallDriver {
     ) -> Vec<ConsumerId> {
         let consumers = self.remote.consumers();
         let is_listed = |id| roster.running.contains(&id) || roster.starting.contains(&id);
+        if !Regression::ForgetsHeldMessages.is_planted() {
+            queue.claim(Holder { node: node.0, consumer: None }, &roster.held, now, fx);
+        }
+        let has_left =
+            |it: Holder| it.node == node.0 && it.consumer.is_some_and(|id| !is_listed(id));
+        queue.end_claims(has_left, now, fx);
+        consumers.note_claims(node, queue);
         requeue_released(
             queue,
             consumers.release((queue.id(), node), &roster.held, is_listed),
@@ -241,6 +249,8 @@ impl RollCallDriver {
                 }
             }
             self.drop_unlisted(queue, from, roster, now, fx);
+            note_accounted(&cell, roster.held.iter().copied());
+            self.roll_calls.lock().note_roster(cell.id, from);
             if roster.running.iter().all(|id| consumers.is_attached(*id))
                 && consumers.suspended(cell.id, from).is_empty()
             {
@@ -254,7 +264,33 @@ impl RollCallDriver {
                 queue.note_consumer_left(fx);
             }
         });
-        self.advance_roll_call(&cell, turn);
+        self.after_resume(&cell, turn);
+    }
+
+    /// Holds deliveries until the roster that follows a node's request, if the queue has requeued
+    /// messages that this node may hold. It would otherwise get them a second time.
+    pub(super) fn hold_for_roster(&self, cell: &Arc<QueueCell>, node: NodeId, turn: &mut Turn<'_>) {
+        if self.peers.uses_rosters() && self.roll_calls.lock().await_roster(cell.id, node, turn.now)
+        {
+            self.advance_roll_call(cell, turn);
+        }
+    }
+
+    /// Keeps the messages that a consumer holds for it; `None` stands for a node's other clients. A
+    /// new leader then no longer waits for their settlement. The caller holds the queue's lock.
+    pub(crate) fn claim(
+        &self,
+        (cell, queue): (&QueueCell, &mut Queue),
+        (node, consumer): (NodeId, Option<ConsumerId>),
+        held: &[SeqRange],
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        queue.claim(Holder { node: node.0, consumer }, held, now, fx);
+        if self.peers.membership().is_some_and(|me| me.node != node) {
+            self.remote.consumers().note_claims(node, queue);
+        }
+        note_accounted(cell, held.iter().copied());
     }
 
     /// Applies a committed `Fence` or `Unfence` to the roll calls. Ignores other commands.
@@ -319,6 +355,7 @@ impl RollCallDriver {
                         self.peers.send_event(node, ProxyEvent::RollCall { queue: id, epoch })
                     }
                     Step::Release => {
+                        queue.end_claims(|holder| holder.node == node.0, now, fx);
                         let released = self.remote.consumers().release((id, node), &[], |_| false);
                         requeue_released(queue, released, now, fx);
                         self.waiting.notify(id);
@@ -362,12 +399,10 @@ impl RollCallDriver {
         self.executor.poll_replica(cell, turn);
     }
 
-    /// Records a resumed consumer, so that a new leader does not wait for its messages to be
-    /// settled.
-    pub(crate) fn note_resumed(&self, cell: &QueueCell, adopted: &[SeqRange], was_active: bool) {
-        note_accounted(cell, adopted.iter().copied());
+    /// Records a resumed consumer.
+    pub(crate) fn note_resumed(&self, queue: QueueId, was_active: bool) {
         if was_active {
-            self.roll_calls.lock().active_resumed(cell.id);
+            self.roll_calls.lock().active_resumed(queue);
         }
     }
 

@@ -79,6 +79,18 @@ struct RollCall {
 struct Missing {
     since: Timestamp,
     released: bool,
+    held: Held,
+}
+
+/// What the leader knows of the messages that a missing node holds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Held {
+    /// None of them is ready.
+    Known,
+    /// Some may be ready.
+    Unknown,
+    /// As `Unknown`, and the node has sent a request at this time, so its roster is on the way.
+    Arriving(Timestamp),
 }
 
 struct Takeover {
@@ -139,7 +151,9 @@ impl RollCalls {
     ) {
         self.epochs.insert(queue, epoch);
         self.peers().into_iter().for_each(|node| self.expect(queue, node, now));
-        self.open.entry(queue).or_default().takeover = takeover.map(|single_active| Takeover {
+        let call = self.open.entry(queue).or_default();
+        call.missing.values_mut().for_each(|missing| missing.held = Held::Unknown);
+        call.takeover = takeover.map(|single_active| Takeover {
             gathering_since: Some(now),
             gather_ms: GATHER_MS,
             awaits_active: single_active == SingleActive::Yes,
@@ -158,7 +172,27 @@ impl RollCalls {
     /// Expects a roster from one node.
     pub(super) fn expect(&mut self, queue: QueueId, node: NodeId, now: Timestamp) {
         let missing = &mut self.open.entry(queue).or_default().missing;
-        missing.entry(node).or_insert(Missing { since: now, released: false }).released = false;
+        let new = Missing { since: now, released: false, held: Held::Known };
+        let missing = missing.entry(node).or_insert(new);
+        missing.released = false;
+        if missing.held != Held::Known {
+            missing.held = Held::Unknown;
+        }
+    }
+
+    /// Records a request of a node, and returns whether deliveries must now wait for its roster.
+    pub(super) fn await_roster(&mut self, queue: QueueId, node: NodeId, now: Timestamp) -> bool {
+        let unknown = self.missing(queue, node).filter(|missing| missing.held == Held::Unknown);
+        unknown.map(|missing| missing.held = Held::Arriving(now)).is_some()
+    }
+
+    /// Records a node's roster, which may precede some of its consumers.
+    pub(super) fn note_roster(&mut self, queue: QueueId, node: NodeId) {
+        self.missing(queue, node).into_iter().for_each(|missing| missing.held = Held::Known);
+    }
+
+    fn missing(&mut self, queue: QueueId, node: NodeId) -> Option<&mut Missing> {
+        self.open.get_mut(&queue)?.missing.get_mut(&node)
     }
 
     /// Records that a node has reported all its consumers.
@@ -221,6 +255,7 @@ impl RollCalls {
             }
             let is_late = state == PeerState::Fenced || waited >= RELEASE_MS;
             if is_late && !std::mem::replace(&mut missing.released, true) {
+                missing.held = Held::Unknown;
                 steps.push((*node, Step::Release));
             }
             if state == PeerState::Linked && peers_answer {
@@ -247,7 +282,12 @@ impl RollCalls {
             takeover.gathering_since.take_if(|since| !any_live || now.since(*since) >= gather_ms);
             takeover.gathering_since.is_none() && !takeover.awaits_active
         });
-        if call.takeover.is_some() { ConsumerWait::HoldDeliveries } else { ConsumerWait::KeepQueue }
+        let is_arriving =
+            |it: &Missing| matches!(it.held, Held::Arriving(at) if now.since(at) < GATHER_MS);
+        match call.takeover.is_some() || call.missing.values().any(is_arriving) {
+            true => ConsumerWait::HoldDeliveries,
+            false => ConsumerWait::KeepQueue,
+        }
     }
 }
 

@@ -21,7 +21,7 @@ use crate::proxy::leader::LeaderProxy;
 use crate::proxy::table::{Followed, ProxyTable, QueueProxy};
 use crate::remote::RemoteClients;
 use crate::state::{
-    Leads, NodeState, Peers, ProxyConsumer, QueueCell, Ready, Route, Source, Turn, row,
+    Leads, NodeState, Peers, ProxyConsumer, QueueCell, Ready, Route, Source, Turn, ranges_of, row,
 };
 
 /// Serves the local consumers of queues that another node leads.
@@ -225,10 +225,38 @@ impl ProxyConsumers {
         let held = state.still_held(&consumer.held());
         let resumed = Resumed { held: &held, lost: &[], was_active };
         let adopted = queue.resume(spec, resumed, now, fx)?;
-        adopted.iter().for_each(|range| _ = state.earlier.remove(row(*range)));
+        for range in &adopted {
+            // The queue sees their settlement as that of its own deliveries.
+            state.earlier.remove(row(*range));
+            queue.unclaim(self.peers.me().0, *range);
+        }
         drop(state);
-        self.leader.roll_call().note_resumed(cell, &adopted, was_active);
+        self.leader.roll_call().note_resumed(cell.id, was_active);
         Ok(())
+    }
+
+    /// Claims the messages that local clients hold from earlier epochs in a queue that this node
+    /// leads.
+    pub(super) fn claim_locally(&self, proxy: &QueueProxy, turn: &mut Turn<'_>) {
+        let (Some(cell), now) = (self.state.queues().get(proxy.id), turn.now) else { return };
+        self.executor.with_queue(&cell, turn, |queue, fx| {
+            let held = ranges_of(&proxy.state.lock().earlier);
+            self.leader.roll_call().claim((&cell, queue), (self.peers.me(), None), &held, now, fx);
+        });
+        self.executor.poll_replica(&cell, turn);
+    }
+
+    /// Passes the deliveries of this node's previous epoch to the proxy, if it leads again.
+    pub(crate) fn keep_own_deliveries(&self, queue: QueueId) {
+        let Some(cell) = self.state.queues().get(queue) else { return };
+        let _queue = cell.queue.lock();
+        let left = cell.replica.lock().as_mut().map(|driver| driver.take_local_unacked());
+        if let Some(left) = left.filter(|left| !left.is_empty()) {
+            let proxy = self.proxies.get_or_create(queue);
+            let mut state = proxy.state.lock();
+            state.followed.detach();
+            state.inherit(left);
+        }
     }
 
     /// Sends a queue's roster to its leader. It must follow the requests that resume the consumers.
@@ -271,7 +299,8 @@ impl ProxyConsumers {
         let _guard = self.proxies.lock_consumers();
         let (name, active, specs, taken) = self.executor.with_queue(&cell, turn, |queue, _| {
             let mut taken =
-                self.remote.consumers().locally_unacked(queue.id(), queue.unacked_ranges());
+                self.remote.consumers().locally_unacked(queue.id(), queue.unreserved_ranges());
+            queue.forget_claims();
             let left = cell.replica.lock().as_mut().map(|driver| driver.take_local_unacked());
             left.iter().flat_map(RangeSet::iter).for_each(|range| taken.insert(range));
             let active = queue.established_active_consumer();
@@ -293,7 +322,7 @@ impl ProxyConsumers {
             let mut state = proxy.state.lock();
             state.followed = Followed::Detached(Leads::Here);
             state.consumers.extend(existing);
-            taken.iter().for_each(|range| state.earlier.insert(range));
+            state.inherit(taken);
         }
     }
 

@@ -149,6 +149,9 @@ impl OriginFailover {
             (consumers, late, std::mem::take(&mut state.ended))
         };
         self.settles.flush_buffered_settles(proxy.id, leads, late, turn);
+        if leads == Leads::Here {
+            self.consumers.claim_locally(proxy, turn);
+        }
         self.publishes.send_waiting(proxy, turn);
         self.publishes.flush_ended_producers(proxy.id, ended, turn);
         // List these first, so that the requests that `attach` opens are not sent twice.

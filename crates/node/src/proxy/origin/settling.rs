@@ -12,7 +12,7 @@ use leveret_engine::{
 };
 
 use crate::executor::QueueExecutor;
-use crate::proxy::settlements::{note_accounted, settle_action, settle_earlier, settle_of};
+use crate::proxy::settlements::{settle_action, settle_earlier, settle_of};
 use crate::proxy::table::{ProxyTable, QueueProxy};
 use crate::state::{Leads, NodeState, Peers, QueueCell, Source, Turn, row};
 
@@ -73,10 +73,7 @@ impl SettleForwarder {
             SettledRange { consumer, range, how: settle_action(settlement) }
         };
         let mut state = proxy.state.lock();
-        for settle in settles {
-            state.note_settled(settle);
-            state.earlier.remove(row(settle.range));
-        }
+        settles.iter().for_each(|settle| state.note_forwarded(settle));
         match leads {
             Leads::There(leader) if self.peers.is_linked(leader) => {
                 let acks = settles.iter().filter(|settle| settle.how == Settlement::Ack);
@@ -91,35 +88,22 @@ impl SettleForwarder {
     }
 
     fn settle_here(&self, proxy: &QueueProxy, settles: &[Settle], turn: &mut Turn<'_>) -> bool {
-        let (present, earlier) = {
+        {
             let mut state = proxy.state.lock();
             // Consumers that have yet to move here must not resume with these messages.
             settles.iter().for_each(|settle| state.note_settled(settle));
             if state.earlier.is_empty() {
                 return false;
             }
-            state.split_earlier(settles)
-        };
-        let Some(cell) = self.state.queues().get(proxy.id) else { return true };
-        let now = turn.now;
-        let present = self.executor.with_queue(&cell, turn, |queue, fx| {
-            self.annotate_if_leader(queue, settles, now, fx);
-            // The same message may have been delivered again to another client of this node.
-            earlier.iter().for_each(|settle| queue.settle_from_any_leader(settle, now, fx));
-            if queue.is_leader() {
-                note_accounted(&cell, earlier.iter().map(|settle| settle.range));
-            }
-            settle_if_leader(queue, &cell, &present, now, fx)
-        });
-        self.executor.poll_replica(&cell, turn);
-        if !present {
-            self.settle_later(proxy, settles);
+        }
+        if let Some(cell) = self.state.queues().get(proxy.id) {
+            self.settle_local(&cell, settles, turn);
+            self.executor.poll_replica(&cell, turn);
         }
         true
     }
 
-    /// Settles messages on the local queue, or buffers the settlements if its replica has stepped
-    /// down.
+    /// Settles messages on the local queue, or passes the settlements on if it no longer leads.
     pub(crate) fn settle_local(
         &self,
         cell: &Arc<QueueCell>,
@@ -128,12 +112,51 @@ impl SettleForwarder {
     ) {
         let now = turn.now;
         let is_settled = self.executor.with_queue(cell, turn, |queue, fx| {
+            if self.peers.membership().is_some() {
+                return self.settle_in_cluster((cell, queue), settles, now, fx);
+            }
             self.annotate_if_leader(queue, settles, now, fx);
-            settle_if_leader(queue, cell, settles, now, fx)
+            queue.settle(settles, now, fx);
+            true
         });
         if !is_settled {
-            self.settle_later(&self.proxies.get_or_create(cell.id), settles);
+            let leader = match self.peers.leader_of(cell.id) {
+                // The local replica has stepped down, and the metadata names no successor yet.
+                Leads::Here => Leads::Nobody,
+                leader => leader,
+            };
+            self.settle_at(leader, &self.proxies.get_or_create(cell.id), settles);
         }
+    }
+
+    /// Settles messages if the local replica leads, and returns whether it does. Under the queue's
+    /// lock each unacked message is known either to the queue or to its proxy, so a settlement
+    /// cannot miss one that passes between them.
+    fn settle_in_cluster(
+        &self,
+        (cell, queue): (&QueueCell, &mut Queue),
+        settles: &[Settle],
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> bool {
+        if let Some(driver) = cell.replica.lock().as_mut() {
+            settles.iter().for_each(|settle| driver.forget_local_unacked(row(settle.range)));
+        }
+        if !queue.is_leader() || !self.peers.leads(cell.id) {
+            return false;
+        }
+        self.annotate_if_leader(queue, settles, now, fx);
+        let split = self.proxies.get(cell.id).and_then(|proxy| {
+            let mut state = proxy.state.lock();
+            (!state.earlier.is_empty()).then(|| state.split_earlier(settles))
+        });
+        let Some((present, earlier)) = split else {
+            queue.settle(settles, now, fx);
+            return true;
+        };
+        settle_earlier((cell, queue), self.peers.me(), &earlier, now, fx);
+        queue.settle(&present, now, fx);
+        true
     }
 
     /// Applies the annotations for `settles`. On a follower they wait, as the settlements do.
@@ -165,12 +188,6 @@ impl SettleForwarder {
             }
             _ => {}
         }
-    }
-
-    /// Buffers settlements for the next leader: the local replica has stepped down, and the
-    /// metadata does not name its successor yet.
-    fn settle_later(&self, proxy: &QueueProxy, settles: &[Settle]) {
-        self.settle_at(Leads::Nobody, proxy, settles);
     }
 
     /// Requeues a delivery for a consumer that its connection does not know. Either the queue is
@@ -213,7 +230,7 @@ impl SettleForwarder {
                     }
                     let late: Vec<_> = late.iter().map(settle_of).collect();
                     self.annotate_if_leader(queue, &late, now, fx);
-                    settle_earlier(queue, &cell, &late, fx);
+                    settle_earlier((&cell, queue), self.peers.me(), &late, now, fx);
                 });
                 self.executor.poll_replica(&cell, turn);
             }
@@ -224,21 +241,4 @@ impl SettleForwarder {
             }
         }
     }
-}
-
-/// Settles messages if the local replica is the leader, and returns whether it is.
-fn settle_if_leader(
-    queue: &mut Queue,
-    cell: &QueueCell,
-    settles: &[Settle],
-    now: Timestamp,
-    fx: &mut Effects,
-) -> bool {
-    let leader = queue.is_leader();
-    if leader {
-        queue.settle(settles, now, fx);
-    } else if let Some(driver) = cell.replica.lock().as_mut() {
-        settles.iter().for_each(|settle| driver.forget_local_unacked(row(settle.range)));
-    }
-    leader
 }

@@ -13,9 +13,9 @@ use super::support::{Cluster, NOW, durable};
 use crate::testing::{Client, World, bodies, get};
 
 /// Three nodes with one replicated queue, which node 0 leads.
-struct Fixture {
-    world: World,
-    queue: QueueId,
+pub(super) struct Fixture {
+    pub(super) world: World,
+    pub(super) queue: QueueId,
 }
 
 fn auto_delete(declare: &mut QueueDeclare) {
@@ -28,7 +28,7 @@ fn single_active(declare: &mut QueueDeclare) {
 }
 
 impl Fixture {
-    fn new(seed: u64, with: impl FnOnce(&mut QueueDeclare)) -> Self {
+    pub(super) fn new(seed: u64, with: impl FnOnce(&mut QueueDeclare)) -> Self {
         let mut world = World::new(3, seed);
         world.set_policy("q", &[("ha-mode", ParameterValue::String("all".into()))]);
         let mut declare = durable("q");
@@ -40,13 +40,13 @@ impl Fixture {
         Self { world, queue }
     }
 
-    fn client(&self, on: usize) -> Client {
+    pub(super) fn client(&self, on: usize) -> Client {
         let mut client = Client::new(self.world.node(on).unwrap(), self.world.time());
         client.persistent = true;
         client
     }
 
-    fn publish(&mut self, on: usize, bodies: &[&str]) {
+    pub(super) fn publish(&mut self, on: usize, bodies: &[&str]) {
         self.client(on).publish(self.queue, bodies);
         self.run(100);
     }
@@ -64,21 +64,21 @@ impl Fixture {
         (client, id)
     }
 
-    fn consume(&mut self, on: usize) -> (Client, ConsumerId) {
+    pub(super) fn consume(&mut self, on: usize) -> (Client, ConsumerId) {
         self.consume_as(on, |_| {})
     }
 
-    fn run(&mut self, ms: u64) {
+    pub(super) fn run(&mut self, ms: u64) {
         self.world.pump();
         self.world.run_for(ms);
     }
 
-    fn take(&self, client: &mut Client) -> Vec<Delivery> {
+    pub(super) fn take(&self, client: &mut Client) -> Vec<Delivery> {
         client.now = self.world.time();
         client.take()
     }
 
-    fn settle(&mut self, client: &mut Client, deliveries: &[Delivery], how: Settlement) {
+    pub(super) fn settle(&mut self, client: &mut Client, deliveries: &[Delivery], how: Settlement) {
         client.now = self.world.time();
         deliveries.iter().for_each(|delivery| client.settle(self.queue, delivery, how));
     }
@@ -96,7 +96,7 @@ impl Fixture {
     }
 
     /// The ready and the unacknowledged messages on the leader.
-    fn counts(&self) -> (u64, u64) {
+    pub(super) fn counts(&self) -> (u64, u64) {
         let leader = self.world.node(self.world.leader(self.queue).unwrap()).unwrap();
         let counts = leader.state().queues().get(self.queue).unwrap().queue.lock().counts();
         (counts.ready, counts.unacked)
