@@ -23,7 +23,6 @@ mod window;
 use std::sync::Arc;
 use std::task::Waker;
 
-use foldhash::HashSet;
 use leveret_cluster::limits::Limits;
 use leveret_engine::Timestamp;
 use leveret_engine::queue::storage::ops::QueueOp;
@@ -271,15 +270,12 @@ impl GroupCommit {
     /// checkpoints are, and adds the record to the window.
     pub(crate) fn written(&self, sealed: &mut SealedGroup, gcn: Gcn) {
         sealed.gcn = gcn;
-        let mut relocated = HashSet::default();
-        for GroupMember { cell, generation, chunks, replica_chunks, has_whole_log, .. } in
+        let mut relocated = IdMap::default();
+        for GroupMember { cell, generation, chunks, replica_chunks, repeated, .. } in
             &mut sealed.queues
         {
-            if *has_whole_log
-                && self.relocator.refer_to_relocated(cell, *generation, replica_chunks, gcn)
-            {
-                relocated.insert(cell.id);
-            }
+            let first = self.relocator.written((cell, *generation), *repeated, replica_chunks, gcn);
+            relocated.extend(first.map(|first| (cell.id, first)));
             if chunks.is_empty() && replica_chunks.is_empty() {
                 continue;
             }

@@ -98,6 +98,8 @@ pub use node::{Node, NodeConfig};
 pub use renamed::Session;
 #[expect(deprecated, reason = "the aliases keep their released paths")]
 pub use renamed::{CopiesError, Load, OldCopy, Sealed, SlowWork, Taken, Untold};
+#[doc(hidden)]
+pub use replication::Scrub;
 pub use state::{ChunkLoad, DemandObserver, DemandWatch, Endpoints, Leads, LinkWatch, Membership};
 pub use stats::{Span, Spans, Step, distribution};
 pub use views::{Peeked, QueueBrowser};

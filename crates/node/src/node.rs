@@ -525,6 +525,12 @@ impl Node {
         self.replicas.repair().repair_replica(load, now)
     }
 
+    /// Begins a pass that checks the stored chunks of this node's replicas.
+    #[doc(hidden)]
+    pub fn scrub(&self) -> crate::replication::Scrub {
+        self.replicas.scrub()
+    }
+
     /// Sets how many bytes of commit records are retained; the default is 64 MiB. A smaller window
     /// shortens recovery after a crash and writes more messages twice.
     pub fn set_window(&self, bytes: u64) {

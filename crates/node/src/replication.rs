@@ -11,6 +11,7 @@
 
 mod assignment;
 mod repair;
+mod scrub;
 mod snapshots;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ use crate::remote::RemoteClients;
 use crate::state::{Armed, NodeState, Peers, QueueCell, Timer, Turn};
 
 pub(crate) use self::assignment::refill;
+pub use self::scrub::Scrub;
 
 /// How long a leader sends nothing more to a follower without a link, in milliseconds. A new link
 /// ends the wait.
@@ -76,6 +78,10 @@ impl ReplicaManager {
 
     pub(crate) fn assignments(&self) -> &AssignmentApplier {
         &self.assignments
+    }
+
+    pub(crate) fn scrub(&self) -> Scrub {
+        Scrub::new(&self.state, &self.repair)
     }
 
     pub(crate) fn repair(&self) -> &ReplicaRepair {

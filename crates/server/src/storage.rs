@@ -2,7 +2,8 @@
 //!
 //! One thread writes group commits, and a second one helps under load. A short-lived thread writes
 //! the chunks that a group commit produced. Reader threads load chunks back into memory. A
-//! reclaimer has the node release settled messages, and a collector frees their files. The threads
+//! reclaimer has the node release settled messages, and a collector frees their files. In a
+//! cluster, a scrubber reads the replicas' chunks to find corruption. The threads
 //! contain no broker rules: the node decides what is written and what follows from it.
 //!
 //! With two writers, the next groups are written while an fsync is in progress:
@@ -64,6 +65,13 @@ const SURVEY_INTERVAL_MS: u64 = 3000;
 
 /// The free disk space below which the reclaimer pauses, because a step writes before it frees.
 const RECLAIM_FREE_MIN: u64 = 32 * 1024 * 1024;
+
+/// The time from the start to the first scrub, and from the end of each to the next.
+const FIRST_SCRUB_AFTER: Duration = Duration::from_secs(10);
+const SCRUB_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+
+/// The bytes that the scrubber reads per [`STEP_PAUSE`], which is at most 10 MiB/s.
+const SCRUB_STEP_BYTES: u64 = 1024 * 1024;
 
 /// The pause between checks of the queues' memory is at least this multiple of a check's duration,
 /// which bounds their cost with very many queues.
@@ -132,6 +140,10 @@ impl Storage {
         for _ in 0..READERS {
             let reader = shared.clone();
             threads.push(spawn("store-read", move || reader.run_reader())?);
+        }
+        if node.membership().is_some() {
+            let scrubber = shared.clone();
+            threads.push(spawn("store-scrub", move || scrubber.run_scrubber())?);
         }
         let reclaimer = shared.clone();
         threads.push(spawn("store-reclaim", move || reclaimer.run_reclaimer())?);
@@ -333,6 +345,21 @@ impl Shared {
             }
             let has_more = done.bytes >= COLLECT_BYTES;
             thread::park_timeout(if has_more { STEP_PAUSE } else { COLLECT_INTERVAL });
+        }
+    }
+
+    /// Runs the scrubber, which paces the node's search for corrupt replicas.
+    fn run_scrubber(self) {
+        let (mut scrub, mut pause) = (None, FIRST_SCRUB_AFTER);
+        loop {
+            thread::park_timeout(pause);
+            if self.stopping.load(Ordering::Acquire) {
+                return;
+            }
+            let mut pass = scrub.take().unwrap_or_else(|| self.node.scrub());
+            let has_more = pass.step(&*self.store, SCRUB_STEP_BYTES, self.clock.now());
+            scrub = has_more.unwrap_or_else(|failed| exit_on_failure(&failed)).then_some(pass);
+            pause = if scrub.is_some() { STEP_PAUSE } else { SCRUB_INTERVAL };
         }
     }
 

@@ -231,6 +231,13 @@ impl Replica {
         }
     }
 
+    /// Records that no earlier leader can deliver after `end`. Call it before the effects of the
+    /// assignment that began the epoch are applied.
+    #[doc(hidden)]
+    pub fn limit_handover(&mut self, end: Timestamp) {
+        self.deliver_from = self.deliver_from.min(end);
+    }
+
     /// On a new epoch, computes how long earlier leaders may still deliver.
     fn update_deliver_from(&mut self, assignment: &QueueAssignment, now: Timestamp) {
         let before = self.assignment.as_ref().map(|current| current.epoch);

@@ -267,8 +267,11 @@ impl ReplicaRecovery {
         // Skip entries that the checkpoint already covers. Entries after a gap are the tail of a
         // log that was truncated and replaced; their commit record was retained for another queue.
         let Some(overlap) = next.checked_sub(first.0) else { return };
-        if next == base + 1 || overlap == 0 {
-            let overlap = usize::try_from(overlap).unwrap_or(usize::MAX);
+        let overlap = usize::try_from(overlap).unwrap_or(usize::MAX);
+        // A relocation repeats the log, and may continue one that a crash has interrupted.
+        let continues =
+            |last: &Entry| entries.get(overlap - 1).is_some_and(|it| it.epoch == last.epoch);
+        if overlap == 0 || self.entries.last().is_none_or(continues) {
             self.entries.extend(entries.into_iter().skip(overlap));
         }
     }
@@ -327,6 +330,15 @@ mod tests {
             recovery.replay(log_write);
         }
         assert_eq!(epochs(&recovery), [(5, 1), (6, 2)]);
+    }
+
+    #[test]
+    fn relocation_continues_one_that_a_crash_interrupted() {
+        let mut recovery = ReplicaRecovery::starting_at(ReplicaIdentity::default(), at(0, 4));
+        for log_write in [append(1, 5, 2), append(1, 9, 1), append(1, 5, 3), append(1, 8, 2)] {
+            recovery.replay(log_write);
+        }
+        assert_eq!(epochs(&recovery), Vec::from_iter((5..10).map(|index| (index, 1))));
     }
 
     #[test]

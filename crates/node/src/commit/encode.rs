@@ -52,7 +52,7 @@ pub(super) fn encode_replica_writes(
                 };
                 batch.chunks.push(chunk_put(target, chunk));
             }
-            ReplicaWrite::Relocated => {}
+            ReplicaWrite::Relocating | ReplicaWrite::Relocated => {}
             ReplicaWrite::Abandon => batch.dropped_slots.extend(journal.take_incoming()),
             ReplicaWrite::Replace { head, state, from } => {
                 let target = match (from, journal.slot()) {

@@ -12,6 +12,7 @@ use leveret_store::{Batch, Gcn, Slot, Splice, StoreError};
 
 use super::encode::{WrittenCheckpoint, encode_producers, encode_replica_writes, slot_of};
 use super::format::{ENTRY_HEAD, end_spliced_entry};
+use super::relocate::RepeatedLog;
 use super::window::{Ops, Relocation};
 use crate::state::{Content, Entry, Generation, IdMap, QueueCell, ReplicaWrite, Scope};
 
@@ -53,8 +54,8 @@ pub(super) struct GroupMember {
     /// The same for a replica, with the positions of their log entries.
     pub(super) replica_chunks: Vec<(Position, LoggedChunk)>,
     relocation: Relocation,
-    /// Whether the group repeats the queue's whole replication log.
-    pub(super) has_whole_log: bool,
+    /// The part that the record has in a relocation of the log.
+    pub(super) repeated: RepeatedLog,
 }
 
 impl GroupMember {
@@ -103,8 +104,8 @@ impl SealedGroup {
         if !cell.journal.is_current(appended, Scope::Replica) {
             return Ok(());
         }
-        let (mut replica_chunks, mut relocation, mut has_whole_log) =
-            (Vec::new(), Relocation::Impossible, false);
+        let (mut replica_chunks, mut relocation, mut repeated) =
+            (Vec::new(), Relocation::Impossible, RepeatedLog::default());
         let (last, ticket, op_chunks) = match content {
             Content::Ops(ops) => {
                 let last = ops.last().map(|logged| logged.index).unwrap_or_default();
@@ -121,7 +122,7 @@ impl SealedGroup {
                     return Ok(());
                 }
                 relocation = Relocation::of(writes.iter().filter_map(ReplicaWrite::as_log));
-                has_whole_log = writes.iter().any(|write| matches!(write, ReplicaWrite::Relocated));
+                repeated = RepeatedLog::of(&writes);
                 replica_chunks = encode_replica_writes(&mut self.batch, &cell, writes, slot)?;
                 let shift = bodies.spliced_bytes();
                 for (_, LoggedChunk { bytes, .. }) in &mut replica_chunks {
@@ -145,7 +146,7 @@ impl SealedGroup {
             chunks: op_chunks,
             replica_chunks,
             relocation,
-            has_whole_log,
+            repeated,
         });
         Ok(())
     }

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use foldhash::HashSet;
 use leveret_cluster::limits::Limits;
 use leveret_cluster::replication::stored::LogWrite;
 use leveret_engine::QueueId;
@@ -69,17 +68,17 @@ impl Window {
         (cells, freed)
     }
 
-    /// Marks the older log writes of `queues` as obsolete, because the newest record has their
-    /// whole logs.
-    pub(super) fn supersede(&mut self, mut queues: HashSet<QueueId>) {
-        for (age, record) in self.records.iter_mut().rev().enumerate() {
+    /// Marks the older log writes of `queues` as obsolete, because the records from the given one
+    /// on have their whole logs.
+    pub(super) fn supersede(&mut self, mut queues: IdMap<QueueId, Gcn>) {
+        for record in self.records.iter_mut().rev() {
             if queues.is_empty() {
                 break;
             }
             for ops in record.queues.iter_mut().rev() {
                 if ops.relocation != Relocation::Possible {
                     queues.remove(&ops.cell.id);
-                } else if age > 0 && queues.contains(&ops.cell.id) {
+                } else if queues.get(&ops.cell.id).is_some_and(|first| record.gcn < *first) {
                     ops.relocation = Relocation::Done;
                 }
             }

@@ -102,7 +102,7 @@ impl ReplicaLog {
         if let Some(deposed) = events.iter().position(|it| *it == ReplicaEvent::Deposed) {
             // If the assignment names another leader, the local consumers are proxied already.
             if self.peers.leads(cell.id) {
-                let unacked = queue.unacked_ranges();
+                let unacked = queue.unreserved_ranges();
                 driver
                     .note_local_unacked(&self.remote.consumers().locally_unacked(cell.id, unacked));
             }

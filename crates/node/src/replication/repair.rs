@@ -42,6 +42,13 @@ impl ReplicaRepair {
         None
     }
 
+    /// Proposes to copy the local replica again. Returns false if no other replica is in sync.
+    pub(super) fn discard_damaged(&self, queue: QueueId, now: Timestamp) -> bool {
+        // After a refusal the next pass of the scrub finds the damage again.
+        let propose = |command| self.proposer.propose_cluster_command(command, now, Box::new(drop));
+        self.repair_command(queue).map(propose).is_some()
+    }
+
     /// Returns the command that marks the local replica as corrupt; `None` if no other replica can
     /// take over.
     pub(super) fn repair_command(&self, queue: QueueId) -> Option<ClusterCommand> {

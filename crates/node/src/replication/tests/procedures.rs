@@ -45,6 +45,24 @@ fn repaired_replica_is_copied_again_before_it_counts_as_in_sync() {
 }
 
 #[test]
+fn scrub_has_a_corrupt_follower_copied_again_before_it_leads() {
+    let (mut world, queue) = mirrored(4);
+    world.set_window(512);
+    publish(&mut world, queue, 0..50);
+    world.run_for(1_000);
+    assert!(world.corrupt_chunks(2, queue) > 0);
+    world.scrub(1);
+    world.run_for(1_000);
+    assert_eq!(world.copied, 0, "an intact replica stays");
+    world.scrub(2);
+    world.run_for(100);
+    wait_in_sync(&mut world, queue);
+    (0..2).for_each(|of| world.crash(of, 0));
+    assert_eq!(wait_for_leader(&mut world, queue), 2);
+    assert_eq!(drain(&mut world, queue), Vec::from_iter(0..50));
+}
+
+#[test]
 fn forced_recovery_of_a_follower_marks_messages_as_redelivered() {
     let mut world = World::new(3, 3);
     let queue = quorum_queue(&mut world);

@@ -1,6 +1,7 @@
 //! Tests that a replica which cannot commit does not pin the commit log window, and loses nothing
 //! when its entries are relocated.
 
+use leveret_cluster::limits::Limits;
 use leveret_engine::{QueueId, Settlement, Table, Value};
 use leveret_store::MessageStore;
 
@@ -64,8 +65,25 @@ fn a_leader_without_a_majority_does_not_pin_the_window() {
 }
 
 #[test]
-fn a_log_beyond_the_relocation_limit_pins_the_window_until_it_commits() {
-    let (mut world, queue, other) = without_majority(World::new(3, 102), 60);
+fn a_log_that_exceeds_a_record_does_not_pin_the_window() {
+    Limits::set(|limits| limits.group_bytes = 200_000);
+    let (mut world, queue, other) = without_majority(World::new(3, 105), 60);
+    for _ in 0..3 {
+        let largest = largest_window(&mut world, 0, other);
+        assert!(largest < 4_000_000, "a window of {largest} bytes");
+        world.crash(0, 0);
+        world.start(0);
+        wait_for_leader(&mut world, other);
+    }
+    (1..3).for_each(|at| world.start(at));
+    wait_in_sync(&mut world, queue);
+    wait_for_leader(&mut world, queue);
+    assert_eq!(drain(&mut world, queue), Vec::from_iter(0..60));
+}
+
+#[test]
+fn below_level_2_a_log_that_exceeds_a_record_pins_the_window_until_it_commits() {
+    let (mut world, queue, other) = without_majority(World::at_v0(3, 102), 60);
     assert!(largest_window(&mut world, 0, other) > 4_000_000);
     (1..3).for_each(|at| world.start(at));
     wait_in_sync(&mut world, queue);

@@ -29,7 +29,10 @@ pub(crate) enum ReplicaWrite {
     Replace { head: CheckpointHead, state: Arc<[u8]>, from: ChunkDestination },
     /// Deletes the chunks of an aborted snapshot.
     Abandon,
-    /// The preceding writes repeat the whole log, so older records are no longer needed for it.
+    /// The following writes repeat the whole log, in one record or several.
+    Relocating,
+    /// The log has been repeated, so the records before [`Self::Relocating`] are no longer needed
+    /// for it.
     Relocated,
 }
 
@@ -52,7 +55,7 @@ impl ReplicaWrite {
             Self::Log(LogWrite::Append { entries, .. }) => {
                 entries.iter().map(|entry| entry.byte_len()).sum()
             }
-            Self::Log(_) | Self::Abandon | Self::Relocated => OP_BYTES,
+            Self::Log(_) | Self::Abandon | Self::Relocating | Self::Relocated => OP_BYTES,
             Self::Chunk { chunk, .. } => chunk.data.len(),
             Self::Replace { state, .. } => state.len(),
         }
