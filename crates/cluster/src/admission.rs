@@ -8,7 +8,7 @@ pub mod joining;
 pub(crate) mod probation;
 pub mod rivals;
 pub mod standing;
-pub(crate) mod time;
+pub mod time;
 pub(crate) mod twins;
 
 pub use twins::is_duplicate;

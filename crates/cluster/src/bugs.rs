@@ -94,6 +94,12 @@ pub enum Regression {
     DelayedMessageRepeats,
     /// Acks are dropped while the link to the queue's leader is down.
     ResetDropsAcks,
+    /// A node keeps its machine's wall clock instead of the cluster time.
+    KeepsWallClock,
+    /// A replica from an older copy of its disk leads without comparing logs.
+    TrustsRestoredLog,
+    /// A new leader delivers messages again that clients hold from `basic.get`.
+    ForgetsHeldMessages,
 }
 
 #[cfg(any(test, feature = "planted-bugs"))]

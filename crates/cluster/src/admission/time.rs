@@ -17,13 +17,13 @@ const DRIFT_MAX_MS: i64 = 1_000;
 
 /// A reading of a peer's process clock.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reading {
+pub struct Reading {
     /// How far it is ahead of this node's, in milliseconds.
-    pub(crate) lead_ms: i64,
+    pub lead_ms: i64,
     /// Whether the peer has registered, and so may have stored times.
-    pub(crate) is_running: bool,
+    pub is_running: bool,
     /// The newest protocol version of the peer.
-    pub(crate) version: u16,
+    pub version: u16,
 }
 
 /// Returns the smallest lead that fits a clock which showed `theirs` between two local times.
@@ -33,7 +33,8 @@ pub(crate) fn lead_ms(theirs: Timestamp, asked_at: Timestamp, answered_at: Times
 }
 
 /// Returns the step of a node that has not registered yet, in milliseconds.
-pub(crate) fn step_at_start_ms(peers: &[Reading]) -> i64 {
+#[must_use]
+pub fn step_at_start_ms(peers: &[Reading]) -> i64 {
     let shared = sorted(peers.iter().filter(|it| it.has_cluster_time()), None);
     if let Some(lead_ms) = shared.get(shared.len().saturating_sub(1) / 2) {
         return *lead_ms;

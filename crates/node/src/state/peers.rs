@@ -275,6 +275,11 @@ impl Peers {
         self.membership().is_none() || self.leader_of(queue) == Leads::Here
     }
 
+    /// Returns this node's id, which is 0 on a standalone broker.
+    pub(crate) fn me(&self) -> NodeId {
+        self.membership.map(|me| me.node).unwrap_or_default()
+    }
+
     pub(crate) fn send_request(&self, leader: NodeId, message: ProxyRequest) {
         self.send_frame(leader, Frame::Ask(self.epoch_of(queue_of(&message)), message));
     }

@@ -1,5 +1,6 @@
 //! [`World`]: the simulated machines and the event loop that drives them.
 
+mod clocks;
 mod detail;
 mod disk;
 mod faults;
@@ -26,6 +27,7 @@ use leveret_store::{MemoryStore, MessageStore, StoreId};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use self::clocks::Clocks;
 use self::disk::{DiskStep, Writer};
 use super::consensus::{Proposal, SimConsensus, SimLog};
 use super::network::Network;
@@ -92,6 +94,7 @@ struct Machine {
     backup: Option<MemoryStore>,
     /// The time of the next [`Event::Resume`].
     resumes_at: u64,
+    clocks: Clocks,
 }
 
 struct Process {
@@ -285,6 +288,7 @@ impl World {
             slow_until: 0,
             backup: None,
             resumes_at: 0,
+            clocks: Clocks::default(),
         });
         at
     }
@@ -425,7 +429,8 @@ impl World {
         let (id, data_dir) = (self.machines[of].id, self.machines[of].data_dir);
         let durable = self.machines[of].store.figures().durable.0;
         let register = ClusterCommand::Register { node: id, store: data_dir, durable };
-        let now = self.time();
+        self.set_process_clock(of);
+        let now = self.time_of(of);
         let Ok(ClusterReply::Registered(incarnation)) = self.log.decide(register, now) else {
             panic!("not registered")
         };
@@ -483,7 +488,7 @@ impl World {
     }
 
     fn up(&mut self, of: usize, to: usize) {
-        let now = self.time();
+        let now = self.time_of(of);
         let other = self.machines[to].process.as_ref().map(|process| process.incarnation);
         let id = self.machines[to].id;
         if let (Some(node), Some(incarnation)) = (self.node(of), other) {
@@ -545,7 +550,7 @@ impl World {
     }
 
     fn handle_event(&mut self, event: Event) {
-        let now = self.time();
+        let now = event.machine().map_or(self.time(), |of| self.time_of(of));
         let process = event.machine().and_then(|of| self.machines[of].process.as_mut());
         if let Some(missed) = process.and_then(|process| process.missed.as_mut()) {
             return missed.push(event);
@@ -660,7 +665,7 @@ impl World {
             let (generation, upto) = (self.machines[of].generation, self.log.entries.len());
             self.handle_event(Event::Apply { of, generation, upto });
         }
-        for machine in self.machines.iter().filter(|machine| !machine.away) {
+        for (of, machine) in self.machines.iter().enumerate().filter(|(_, it)| !it.away) {
             if let Some(process) = machine.process.as_ref().filter(|it| it.missed.is_none()) {
                 let durable = machine.store.figures().durable.0;
                 self.controller.heartbeat(machine.id, process.incarnation, durable, now);
@@ -675,7 +680,7 @@ impl World {
                     self.controller.partitions().inspect(|all| health.set_partitions(all, now));
                 }
                 if self.controller.grants_lease(machine.id) {
-                    process.node.set_lease(now.plus(LEASE_MS), now);
+                    process.node.set_lease(self.time_of(of).plus(LEASE_MS), self.time_of(of));
                 }
                 if self.reclaims {
                     process.node.survey_disk();
@@ -717,7 +722,7 @@ impl World {
         let machine = |id| self.machines.iter().position(|machine| machine.id == id);
         let has_room = |to| machine(to).is_none_or(|to| self.has_room(of, to));
         let frames = node.take_frames_for(Waker::noop(), &has_room);
-        node.resume_senders(self.time());
+        node.resume_senders(self.time_of(of));
         let (has_frames, mut bytes, mut burst) = (!frames.is_empty(), Vec::new(), (of, 0));
         for (to, mut frame) in frames {
             let Some(to) = self.machines.iter().position(|machine| machine.id == to) else {
@@ -763,13 +768,14 @@ impl World {
     }
 
     fn set_tick(&mut self, of: usize) {
+        let now = self.time_of(of);
         let machine = &mut self.machines[of];
         let generation = machine.generation;
         let Some(process) = &mut machine.process else { return };
         let Some(Timestamp(due)) = process.node.next_deadline(Waker::noop()) else { return };
         if due < process.tick_at {
             process.tick_at = due;
-            let delay = due.saturating_sub(self.now).max(1);
+            let delay = due.saturating_sub(now.0).max(1);
             self.at(delay, Event::Tick { of, generation });
         }
     }

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_cluster::ids::{Incarnation, NodeId};
-use leveret_cluster::liveness::{GONE_AFTER_MS, LEASE_OVER_MS};
+use leveret_cluster::liveness::{LEASE_AFTER_FENCE_MS, LEASE_OVER_MS};
 use leveret_engine::Timestamp;
 
 use super::registry::Member;
@@ -17,9 +17,6 @@ use super::registry::Member;
 /// How long to wait for a live process that no node has heard from, in milliseconds. Such a process
 /// is still starting, and serves no client until its peers have heard from it.
 pub(crate) const EXPECTED_MS: u64 = LEASE_OVER_MS;
-
-/// The maximum remaining lease of a node that was fenced for refusing connections, in milliseconds.
-const LEASE_LEFT_MS: u64 = LEASE_OVER_MS - GONE_AFTER_MS;
 
 #[derive(Default)]
 pub(crate) struct Expected {
@@ -45,7 +42,7 @@ impl Expected {
 
     /// Records that a process was fenced at about `now`, while its lease may still have been valid.
     pub(super) fn note_early_fence(&mut self, process: Incarnation, now: Timestamp) {
-        self.leased_until.insert(process, now.max(self.now).plus(LEASE_LEFT_MS));
+        self.leased_until.insert(process, now.max(self.now).plus(LEASE_AFTER_FENCE_MS));
     }
 
     /// Advances the timeouts at a lease renewal.

@@ -92,7 +92,7 @@ impl World {
 
     /// Seals a group if the writer is free and one is due.
     fn seal(&mut self, of: usize) -> bool {
-        let now = self.time();
+        let now = self.time_of(of);
         let machine = &mut self.machines[of];
         let (store, Some(process)) = (&machine.store, &mut machine.process) else { return false };
         let writer = &mut process.writer;
@@ -128,7 +128,7 @@ impl World {
 
     /// Starts an fsync of the written groups. Groups without data complete at once.
     fn begin_sync(&mut self, of: usize) {
-        let now = self.time();
+        let now = self.time_of(of);
         let process = self.machines[of].process.as_mut().unwrap();
         let groups = std::mem::take(&mut process.writer.written);
         if !groups.iter().any(|(_, has_data)| *has_data) {
@@ -141,7 +141,7 @@ impl World {
     }
 
     fn sync(&mut self, of: usize) {
-        let now = self.time();
+        let now = self.time_of(of);
         let machine = &mut self.machines[of];
         let process = machine.process.as_mut().unwrap();
         machine.store.sync().unwrap();
@@ -151,7 +151,7 @@ impl World {
     }
 
     fn load(&mut self, of: usize, load: ChunkLoad) {
-        let (now, node) = (self.time(), self.node(of).unwrap());
+        let (now, node) = (self.time_of(of), self.node(of).unwrap());
         let (key, read) = (load.key, self.machines[of].store.read_chunk(&load.key));
         // No disk of a detailed world is damaged, so a repair would hide a bug.
         let needs_repair = self.detail.is_some()

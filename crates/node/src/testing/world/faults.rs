@@ -163,6 +163,13 @@ impl World {
         keys.into_iter().filter(|key| store.corrupt(StoredItem::Chunk(*key))).count()
     }
 
+    /// Runs a whole pass of a machine's scrub, one chunk at a time.
+    pub(crate) fn scrub(&mut self, of: usize) {
+        let mut scrub = self.node(of).unwrap().scrub();
+        while scrub.step(&self.machines[of].store, 1, self.time_of(of)).unwrap() {}
+        self.pump();
+    }
+
     /// Commits a cluster command directly, and ignores a refusal.
     pub(crate) fn command(&mut self, command: ClusterCommand) {
         self.note(format!("{command:?}"));

@@ -11,7 +11,7 @@ impl World {
     /// applied.
     pub(crate) fn install_snapshot(&mut self, of: usize) {
         let (state, upto, now) =
-            (self.log.state.durable_state(), self.log.entries.len(), self.time());
+            (self.log.state.durable_state(), self.log.entries.len(), self.time_of(of));
         let process = self.machines[of].process.as_mut();
         let Some(process) = process.filter(|it| it.missed.is_none() && it.n_applied < upto) else {
             return;

@@ -1,5 +1,6 @@
 //! Fault injection and healing. A disk is never lost if it has a queue's last in-sync replica.
 
+use leveret_cluster::admission::joining::{Replacement, replacement};
 use leveret_cluster::metadata::{ClusterCommand, NodeRole};
 use leveret_engine::QueueId;
 use rand::Rng;
@@ -21,6 +22,12 @@ const RESET_INTERVAL_MS: u64 = 700;
 /// The time that the frames of a stalled link need to arrive afterwards, in milliseconds.
 const BACKLOG_MS: u64 = 200;
 
+/// The error of a wrong wall clock, in milliseconds.
+const SKEW_MS: i64 = 45_000;
+
+/// The time in which a restored replica must catch up or leave the ISR, in milliseconds.
+const CATCH_UP_MS: u64 = 12_000;
+
 /// The most machines in one run, including forgotten ones.
 const MACHINES_MAX: usize = 7;
 
@@ -40,6 +47,12 @@ pub(super) enum Fault {
     PowerCut,
     WipeDisk,
     RollBackDisk,
+    /// Cuts the power, and gives one machine a disk snapshot that is too young for Raft to detect.
+    RestoreSnapshot,
+    /// Flips bits in the chunks of a follower, and runs its scrub.
+    CorruptFollower,
+    /// Restarts a machine with a wrong wall clock.
+    SkewClock,
     Pause,
     /// Cuts two nodes off from each other; both still reach Raft and the others.
     PartialPartition,
@@ -75,6 +88,9 @@ impl Fault {
         (Self::PowerCut, 1),
         (Self::WipeDisk, 1),
         (Self::RollBackDisk, 1),
+        (Self::RestoreSnapshot, 1),
+        (Self::CorruptFollower, 1),
+        (Self::SkewClock, 1),
         (Self::Pause, 2),
         (Self::PartialPartition, 1),
         (Self::OneWayPartition, 1),
@@ -195,6 +211,12 @@ impl Run {
             }
             Fault::WipeDisk => self.lose_disk(at, World::wipe),
             Fault::RollBackDisk => self.lose_disk(at, World::roll_back_disk),
+            Fault::RestoreSnapshot => self.restore_snapshot(at, ms),
+            Fault::CorruptFollower => self.corrupt_follower(at),
+            Fault::SkewClock => {
+                world.skew_clock(at, if other.is_multiple_of(2) { SKEW_MS } else { -SKEW_MS });
+                self.restart(at);
+            }
             Fault::Pause => world.hang(at, ms),
             Fault::PartialPartition => world.cut(at, other),
             Fault::OneWayPartition => world.cut_one_way(at, other),
@@ -266,6 +288,52 @@ impl Run {
         }
     }
 
+    fn restore_snapshot(&mut self, at: usize, age_ms: u64) {
+        self.heal_all();
+        self.pass(FAULT_MS_MAX);
+        self.scene.disturb();
+        let copy = self.scene.world.copy_disk(at);
+        for seat in 0..self.users.len() {
+            let queue = self.scene.plan.shared_queues().choose(&mut self.scene.world.random);
+            if let Some((user, queue)) = self.users[seat].as_mut().zip(queue) {
+                user.publish(Target::Queue(queue), 2, &mut self.scene);
+            }
+        }
+        self.serve_all();
+        self.pass(age_ms);
+        if !self.can_lose_disk(at) {
+            return;
+        }
+        let members = self.scene.members();
+        members.iter().for_each(|at| self.crash(*at));
+        self.scene.world.restore_disk(at, copy);
+        self.watch.after_restore(at, self.scene.world.now + CATCH_UP_MS);
+        members.iter().for_each(|at| self.scene.world.start(*at));
+        self.pass(CATCH_UP_MS);
+        self.scene.disturb();
+    }
+
+    fn corrupt_follower(&mut self, at: usize) {
+        self.heal_all();
+        self.pass(FAULT_MS_MAX);
+        self.scene.disturb();
+        let can_lose_disk = self.can_lose_disk(at);
+        let world = &mut self.scene.world;
+        let Some(node) = world.running(at).filter(|_| can_lose_disk) else { return };
+        let cells = node.state().queues().all();
+        let stored =
+            cells.iter().filter(|it| it.replica.is_present() && it.journal.slot().is_some());
+        let mut queues = Vec::from_iter(stored.map(|cell| cell.id));
+        queues.retain(|queue| world.leader(*queue).is_some_and(|leader| leader != at));
+        queues.sort_unstable();
+        if let Some(queue) = queues.choose(&mut world.random) {
+            self.has_lost_members = true;
+            world.corrupt_chunks(at, *queue);
+            world.scrub(at);
+            self.pass(100);
+        }
+    }
+
     fn replace_node(&mut self, at: usize) {
         if self.scene.world.len() == MACHINES_MAX || !self.can_lose_disk(at) {
             return;
@@ -275,9 +343,12 @@ impl Run {
         self.scene.world.start(new);
         self.crash(at);
         self.pass(2_000);
-        // The cluster refuses if the node now has the last in-sync replica of a queue.
+        // The node stays if it now has the last in-sync replica of a queue.
         let world = &mut self.scene.world;
-        world.command(ClusterCommand::Forget { node: world.id(at) });
+        let freed = replacement(world.metadata(), &format!("rabbit@{at}"));
+        if let Some(Replacement::Forget(node)) = freed {
+            world.command(ClusterCommand::Forget { node });
+        }
     }
 
     fn strand_queue(&mut self) {

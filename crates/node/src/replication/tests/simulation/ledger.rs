@@ -110,8 +110,6 @@ struct Fate {
     is_delivered_as_new: bool,
     /// The delivery that a client has not settled yet.
     hold: Option<Hold>,
-    /// The delivery that a client has requeued, until the next one.
-    requeued: Option<Hold>,
     /// The delivery that a client has acked, until the next one.
     acked: Option<Hold>,
     n_requeues: u32,
@@ -131,16 +129,14 @@ struct Fate {
 #[derive(Clone, Copy)]
 pub(super) struct Hold {
     pub(super) since: u64,
-    pub(super) machine: usize,
-    /// `None` for a `basic.get` or a delayed retry, and once the consumer has ended.
+    /// `None` for a `basic.get`, and once the consumer has ended.
     pub(super) consumer: Option<Actor>,
 }
 
 #[derive(Clone, Default)]
 struct QueueState {
-    /// The leader changes: the time of each, and the old leader's machine.
-    moves: Vec<(u64, usize)>,
-
+    /// The times of the leader changes.
+    moves: Vec<u64>,
     /// Whether an out-of-sync replica was promoted, which loses publishes and delivery state.
     is_unclean: bool,
     n_open_purges: u32,
@@ -275,11 +271,11 @@ impl Ledger {
 
 /// Deliveries.
 impl Ledger {
-    /// Records and checks a delivery. `receiver` is its consumer, even one that is being cancelled.
+    /// Records and checks a delivery.
     pub(super) fn delivered(
         &mut self,
         (queue, number): (usize, usize),
-        (hold, receiver): (Hold, Option<Actor>),
+        hold: Hold,
         is_redelivered: bool,
     ) {
         self.check_delay((queue, number));
@@ -296,27 +292,14 @@ impl Ledger {
         fate.delivered_at.get_or_insert(self.now);
         let may_be_late = !fate.is_delivered_as_new && self.now <= self.stalled_until;
         fate.is_delivered_as_new |= !is_redelivered;
-        // A new leader finds a retried message among the delayed ones, and cannot hand it over.
-        let has_failed = fate.n_requeues > 0 || plan.has(Feature::TimesOut) && was_delivered;
-        let is_retry = plan.has(Feature::RetriesLater) && has_failed || fate.is_annotated;
         fate.n_deliveries += 1;
-        let earlier =
-            fate.hold.replace(Hold { consumer: hold.consumer.filter(|_| !is_retry), ..hold });
-        // A requeue names a message, not a delivery. If a leader change had already taken the
-        // message from this client, its requeue may still be on its way, and return this delivery.
-        let may_be_returned = fate.requeued.take().is_some_and(|old| {
-            old.machine == hold.machine
-                && old.consumer.is_none_or(|consumer| receiver == Some(consumer))
-                && !state.keeps(old, self.disturbed_until)
-        });
-        fate.hold.take_if(|_| may_be_returned);
+        let earlier = fate.hold.replace(hold);
         fate.may_be_purged &= self.now <= self.disturbed_until;
         if fate.may_repeat || state.is_unclean {
             return;
         }
         // A fault or a leader move can lose a requeue, or take its message from the client first.
-        let lifetime = Hold { since: message.sent_at, consumer: None, ..hold };
-        let is_calm = state.keeps(lifetime, self.disturbed_until)
+        let is_calm = state.keeps_settlement(message.sent_at, self.disturbed_until)
             && message.sent_at > self.reset_at + MOVED_AFTER_MS;
         assert!(
             !plan.has(Feature::RequeueLimit) || !is_calm || fate.n_requeues <= DELIVERY_LIMIT,
@@ -329,7 +312,7 @@ impl Ledger {
                 "D4: {name} delivers {number} again without the flag"
             );
             assert!(
-                earlier.is_none_or(|earlier| !state.keeps(earlier, self.disturbed_until)),
+                earlier.is_none_or(|earlier| !earlier.is_kept(self.disturbed_until)),
                 "O5: {name} delivers {number} while a connected client holds it"
             );
         }
@@ -351,7 +334,7 @@ impl Ledger {
         let may_be_late = plan.has(Feature::TimesOut) && self.now >= hold.since + VISIBILITY_MS;
         let is_excused = plan.kind == Kind::Stream || fate.may_repeat || state.is_unclean;
         assert!(
-            is_excused || may_be_late || !state.keeps_ack(hold, self.disturbed_until),
+            is_excused || may_be_late || !state.keeps_settlement(hold.since, self.disturbed_until),
             "D3: {} delivers {number} after its ack",
             plan.name
         );
@@ -372,7 +355,7 @@ impl Ledger {
             assert!(
                 !held.is_promised
                     || held.may_repeat
-                    || held.hold.is_none_or(|hold| !state.keeps(hold, self.disturbed_until)),
+                    || held.hold.is_none_or(|hold| !hold.is_kept(self.disturbed_until)),
                 "O6: {name} delivers {number} while a client holds {other} of its group"
             );
         }
@@ -415,7 +398,7 @@ impl Ledger {
     pub(super) fn settled(&mut self, (queue, number): (usize, usize), how: Settled) {
         let fate = &mut self.messages[number].fates[queue];
         fate.acked = fate.hold.filter(|_| how == Settled::Ack);
-        fate.requeued = fate.hold.take().filter(|_| how == Settled::Requeue);
+        fate.hold = None;
         match how {
             Settled::Ack => fate.is_acked = true,
             Settled::Reject => fate.is_rejected = true,
@@ -525,7 +508,7 @@ impl Ledger {
         let Some((hold, due)) = fate.delayed.take() else { return };
         let may_be_late = plan.has(Feature::TimesOut) && self.now >= hold.since + VISIBILITY_MS;
         let may_be_lost = hold.since <= self.reset_at + MOVED_AFTER_MS
-            || !state.keeps(Hold { consumer: None, ..hold }, self.disturbed_until);
+            || !state.keeps_settlement(hold.since, self.disturbed_until);
         assert!(
             self.now >= due || may_be_late || may_be_lost || fate.may_repeat || state.is_unclean,
             "D12: {} delivers {number} before its delay ends",
@@ -616,8 +599,7 @@ impl Ledger {
         state.n_purged += count.unwrap_or(0);
 
         for fate in self.messages.iter_mut().map(|message| &mut message.fates[queue]) {
-            let is_held =
-                |hold: Hold| hold.since < started_at && state.keeps(hold, disturbed_until);
+            let is_held = |hold: Hold| hold.since < started_at && hold.is_kept(disturbed_until);
             if !fate.hold.is_some_and(is_held) {
                 fate.may_be_purged = true;
                 fate.may_be_uncounted |= count.is_none();
@@ -658,15 +640,9 @@ impl Ledger {
         }
     }
 
-    /// A new leader takes over only the deliveries of running consumers on other nodes than the old
-    /// leader's.
-    pub(super) fn leader_moved(&mut self, queue: usize, from: usize) {
-        self.queues[queue].moves.push((self.now, from));
-    }
-
-    /// A requeue names a message, so one that the node reads after a redelivery returns that too.
-    pub(super) fn requeue_is_pending(&mut self, (queue, number): (usize, usize)) {
-        self.messages[number].fates[queue].hold = None;
+    /// A leader change can undo a settlement that is not committed yet.
+    pub(super) fn leader_moved(&mut self, queue: usize) {
+        self.queues[queue].moves.push(self.now);
     }
 
     pub(super) fn promoted_unclean(&mut self, queue: usize) {
@@ -675,17 +651,16 @@ impl Ledger {
 }
 
 impl QueueState {
-    /// Returns whether the ack of a delivery must take effect. A leader change can undo one that
-    /// was not committed yet.
-    fn keeps_ack(&self, hold: Hold, disturbed_until: u64) -> bool {
-        self.keeps(Hold { consumer: None, ..hold }, disturbed_until)
+    /// Returns whether the settlement of a delivery at `since` must take effect.
+    fn keeps_settlement(&self, since: u64, disturbed_until: u64) -> bool {
+        disturbed_until < since && !self.moves.iter().any(|at| since <= at + MOVED_AFTER_MS)
     }
+}
 
-    /// Returns whether the queue must still regard a delivery as unacknowledged.
-    fn keeps(&self, hold: Hold, disturbed_until: u64) -> bool {
-        let mut moves = self.moves.iter().filter(|(at, _)| hold.since <= at + MOVED_AFTER_MS);
-        disturbed_until < hold.since
-            && !moves.any(|(_, from)| hold.consumer.is_none() || *from == hold.machine)
+impl Hold {
+    /// Returns whether the queue must still regard the delivery as unacknowledged.
+    fn is_kept(self, disturbed_until: u64) -> bool {
+        disturbed_until < self.since
     }
 }
 

@@ -93,6 +93,9 @@ fn planted_bugs_that_no_fault_excuses_are_found() {
         (Regression::DelayedMessageRepeats, &["D4", "after its ack"]),
         (Regression::ResetDropsAcks, &["after its ack"]),
         (Regression::OutagesAddUp, &["is refused"]),
+        (Regression::KeepsWallClock, &["D9", "D12"]),
+        (Regression::TrustsRestoredLog, &["D1"]),
+        (Regression::ForgetsHeldMessages, &["O5"]),
     ];
     retain_missed(&mut missed);
     assert_eq!(missed, []);
@@ -171,6 +174,11 @@ fn can_show_regression(fault: Regression, plan: &Plan) -> bool {
         Regression::ReplicasStayLost => {
             has_fault(plan, &[Fault::ReplaceNode]) && has_queue(plan, |it| !it.is_classic())
         }
+        Regression::KeepsWallClock => {
+            has_fault(plan, &[Fault::SkewClock]) && replicated(Feature::Expiry)
+        }
+        Regression::TrustsRestoredLog => has_fault(plan, &[Fault::RestoreSnapshot]),
+        Regression::ForgetsHeldMessages => moves && does(Action::Get),
         Regression::OutagesAddUp => plan.is_long && !is_calm,
         Regression::DelayedMessageRepeats => {
             is_calm && plan.exchanges.iter().any(|it| it.kind == ExchangeKind::Delayed)

@@ -44,8 +44,6 @@ pub(super) struct User {
     held: Vec<(u64, (usize, usize))>,
     /// The receipts of those that have one, by delivery tag.
     receipts: BTreeMap<u64, String>,
-    /// The messages whose requeue waits behind the last `basic.get`, until that is answered.
-    unread_requeues: Vec<(usize, usize)>,
 
     publisher: Actor,
     is_transactional: bool,
@@ -92,7 +90,10 @@ impl User {
         let mut user = Self {
             name: scene.ledger.new_actor(),
             machine,
-            socket: Socket::open(scene.world.running(machine).unwrap(), scene.world.time()),
+            socket: Socket::open(
+                scene.world.running(machine).unwrap(),
+                scene.world.time_of(machine),
+            ),
             own_queue,
             is_draining: false,
             is_closed: false,
@@ -102,7 +103,6 @@ impl User {
             get: None,
             held: Vec::new(),
             receipts: BTreeMap::new(),
-            unread_requeues: Vec::new(),
             publisher: 0,
             is_transactional,
             last_tag: 0,
@@ -228,7 +228,6 @@ impl User {
             let get = [Arg::Short(0), Arg::Name(&plan.name), Arg::Bits(no_ack.into())];
             self.socket.method(CONSUMING, (60, 70), &get);
             self.get = Some((queue, no_ack));
-            self.unread_requeues.clear();
         }
     }
 
@@ -254,9 +253,6 @@ impl User {
             scene.ledger.annotated((queue, number), how, receipt.is_some());
             self.socket.method(CONSUMING, id, &[Arg::LongLong(tag), Arg::Bits(bits)]);
             scene.ledger.settled((queue, number), how);
-            if requeue && self.get.is_some() {
-                self.unread_requeues.push((queue, number));
-            }
         }
     }
 
@@ -311,7 +307,7 @@ impl User {
         self.forget_deliveries(scene);
         self.own_queue.inspect(|queue| scene.routes.orphan(*queue));
         if scene.world.running(self.machine).is_some() {
-            self.socket.close(scene.world.time());
+            self.socket.close(scene.world.time_of(self.machine));
         } else if let Some(request) = self.request {
             request.lost_with_its_node(scene);
         }
@@ -329,10 +325,10 @@ impl User {
 impl User {
     /// Runs the connection if it is due. Returns whether it was.
     pub(super) fn poll(&mut self, scene: &mut Scene) -> bool {
-        if !self.socket.is_due(scene.world.time()) {
+        if !self.socket.is_due(scene.world.time_of(self.machine)) {
             return false;
         }
-        let output = self.socket.poll(scene.world.time());
+        let output = self.socket.poll(scene.world.time_of(self.machine));
         if output.is_none() {
             assert!(!scene.ledger.is_calm_since(scene.world.now), "L1: a connection is dropped");
             self.is_closed = true;
@@ -451,16 +447,9 @@ impl User {
             scene.ledger.check_reason((source, number), death, has_reason);
         } else {
             let running = self.consumer.as_ref().is_some_and(|it| it.phase == Phase::Running);
-            let hold = Hold {
-                since: scene.world.now,
-                machine: self.machine,
-                consumer: consumer.filter(|_| running),
-            };
+            let hold = Hold { since: scene.world.now, consumer: consumer.filter(|_| running) };
             scene.ledger.check_group((queue, number));
-            scene.ledger.delivered((queue, number), (hold, consumer), is_redelivered);
-            if self.get.is_some() && self.unread_requeues.contains(&(queue, number)) {
-                scene.ledger.requeue_is_pending((queue, number));
-            }
+            scene.ledger.delivered((queue, number), hold, is_redelivered);
         }
         if no_ack {
             scene.ledger.settled((queue, number), Settled::Ack);

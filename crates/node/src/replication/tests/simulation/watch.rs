@@ -44,6 +44,9 @@ pub(super) struct Watch {
     synced_at: BTreeMap<usize, u64>,
     /// The last lease renewal at which each machine could use each queue.
     usable_at: BTreeMap<(usize, QueueId), u64>,
+    /// A machine with an undetected older disk, and the time by which its replicas must have caught
+    /// up or left the ISR. They must not lead before that with entries missing.
+    restored: Option<(usize, u64)>,
     /// The live nodes at the last look.
     live: Vec<NodeId>,
 }
@@ -73,12 +76,10 @@ impl Watch {
             scene.assigned.insert(id);
             let committed = self.committed.entry(id).or_default();
             if let Some(leader) = record.leader
-                && let Some(old) =
-                    committed.leader.replace(leader.node).filter(|old| *old != leader.node)
+                && committed.leader.replace(leader.node).is_some_and(|old| old != leader.node)
             {
-                let from = (0..scene.world.len()).find(|at| scene.world.id(*at) == old);
                 match scene.index_of(id) {
-                    Some(queue) => scene.ledger.leader_moved(queue, from.unwrap()),
+                    Some(queue) => scene.ledger.leader_moved(queue),
                     None => scene.ledger.delays_interrupted(),
                 }
             }
@@ -193,7 +194,12 @@ impl Watch {
             let node = world.id(machine);
             let is_in_sync = record.is_complete(node)
                 && record.replica(node).is_some_and(|it| it.rid == replica.replica_id());
-            assert!(has || !is_in_sync, "D1: {name} is in sync on {machine} without {upto:?}");
+            let catches_up = replica.leader_epoch().is_none()
+                && self.restored.is_some_and(|(at, until)| at == machine && world.now < until);
+            assert!(
+                has || !is_in_sync || catches_up,
+                "D1: {name} is in sync on {machine} without {upto:?}"
+            );
             let index = replica.commit();
             if let Some(epoch) = replica.leader_epoch()
                 && index > upto.index
@@ -259,6 +265,12 @@ impl Watch {
     /// the commit records of earlier logs.
     pub(super) fn after_rollback(&mut self, machine: usize) {
         self.log_bytes_max.extend(self.log_bytes_ever.get(&machine).map(|bytes| (machine, *bytes)));
+    }
+
+    /// Records that a machine has got an older disk that Raft cannot detect.
+    pub(super) fn after_restore(&mut self, machine: usize, until: u64) {
+        self.after_rollback(machine);
+        self.restored = Some((machine, until));
     }
 
     /// Checks that a node which serves clients has every certain binding of a durable queue (D6).

@@ -1,0 +1,43 @@
+//! The clocks of the machines. A process derives its own from its peers', as a member does.
+
+use leveret_cluster::admission::time::{Reading, step_at_start_ms};
+use leveret_cluster::bugs::Regression;
+use leveret_cluster::wire::VERSION_MAX;
+use leveret_engine::Timestamp;
+
+use super::World;
+
+/// How far a machine's clocks are ahead of the true time, in milliseconds.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Clocks {
+    wall_ms: i64,
+    process_ms: i64,
+}
+
+impl World {
+    /// Returns the time on the clock of a machine's process.
+    pub(crate) fn time_of(&self, of: usize) -> Timestamp {
+        Timestamp(self.now.saturating_add_signed(self.machines[of].clocks.process_ms))
+    }
+
+    /// Makes one machine's wall clock wrong, and corrects those of the others.
+    pub(crate) fn skew_clock(&mut self, of: usize, lead_ms: i64) {
+        self.note(format!("clock of {of} leads by {lead_ms}"));
+        self.machines.iter_mut().for_each(|machine| machine.clocks.wall_ms = 0);
+        self.machines[of].clocks.wall_ms = lead_ms;
+    }
+
+    /// Sets the clock of a process that starts. If no peer runs, all start together.
+    pub(super) fn set_process_clock(&mut self, of: usize) {
+        let own_ms = self.machines[of].clocks.wall_ms;
+        let peers = self.machines.iter().enumerate().filter(|(at, _)| *at != of);
+        let readings = Vec::from_iter(peers.map(|(_, peer)| {
+            let is_running = peer.process.is_some();
+            let lead_ms = if is_running { peer.clocks.process_ms } else { peer.clocks.wall_ms };
+            Reading { lead_ms: lead_ms - own_ms, is_running, version: VERSION_MAX }
+        }));
+        let is_stepped = !Regression::KeepsWallClock.is_planted();
+        let step_ms = if is_stepped { step_at_start_ms(&readings) } else { 0 };
+        self.machines[of].clocks.process_ms = own_ms + step_ms;
+    }
+}
