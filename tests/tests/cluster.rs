@@ -156,6 +156,36 @@ fn only_voter_cannot_leave_while_other_nodes_remain() {
 }
 
 #[test]
+fn cluster_shrinks_to_one_node_that_keeps_serving() {
+    let Some(nodes) = cluster() else { return };
+    nodes[2].cluster_ok(&["leave"]);
+    nodes[0].cluster_ok(&["transfer-leader", &nodes[1].name()]);
+    nodes[1].cluster_ok(&["leave"]);
+    assert_eq!(nodes[0].leader(1), 1);
+    nodes[0].declare("alone");
+}
+
+#[test]
+fn removal_that_needs_a_dead_voter_is_refused() {
+    let Some(mut nodes) = cluster() else { return };
+    nodes[2].kill();
+    let refused = nodes[1].cluster_err(&["leave"]);
+    assert!(refused.contains("cannot reach rabbit@n3"), "{refused}");
+    eventually("the node is forgotten", TIMEOUT, || {
+        nodes[0].cluster(&["forget", "rabbit@n3"]).status.success().then_some(())
+    });
+    nodes[0].declare("two");
+    // A node that stops cleanly is recorded as down, so only the missing majority is in the way.
+    nodes[1].broker().signal(Signal::TERM);
+    nodes[1].wait_for_exit(0);
+    let refused = nodes[0].cluster_err(&["forget", "rabbit@n2"]);
+    assert!(refused.contains("cannot reach rabbit@n2"), "{refused}");
+    nodes[1].start().unwrap();
+    nodes[1].declare("both");
+    nodes[0].wait_for_queue("both");
+}
+
+#[test]
 fn raft_leader_transfers_leadership_on_sigterm() {
     let Some(mut nodes) = cluster() else { return };
     let leads = nodes[0].leader(3);

@@ -6,6 +6,7 @@
 pub mod discovery;
 pub mod joining;
 pub(crate) mod probation;
+pub mod removal;
 pub mod rivals;
 pub mod standing;
 pub mod time;

@@ -6,6 +6,7 @@
 mod append;
 mod barrier;
 mod catch_up;
+mod departure;
 mod former;
 mod handler;
 mod health;
@@ -240,6 +241,16 @@ impl RaftConsensus {
             return Vec::new();
         };
         Survey::take(&self.shared, &transport).await.unwrap_or_default().blockers
+    }
+
+    /// Waits until this node has been forgotten and the other members no longer need its vote.
+    #[doc(hidden)]
+    pub async fn released(&self) {
+        match self.transport.as_ref().and_then(Weak::upgrade) {
+            Some(transport) => departure::released(&transport).await,
+            // The node is shutting down, and will not learn of it.
+            None => std::future::pending().await,
+        }
     }
 
     /// Starts to transfer Raft leadership to `to`. Nothing changes if that node is unreachable.

@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 
 use super::Transport;
 use super::control::connect_as_non_member;
-use super::handshake::ConnectionKind;
+use super::handshake::{self, ConnectionKind, HandshakeError};
 use crate::admission::time::lead_ms;
-use crate::wire::{Hello, Nonce};
+use crate::wire::{HandshakeRefusal, Hello, Nonce};
 
 /// A process of this node's cluster that has proved to have the secret.
 #[derive(Debug)]
@@ -54,6 +54,18 @@ impl Transport {
     /// Moves the clock, and returns whether it can be moved.
     pub(crate) fn step_clock(&self, step_ms: i64) -> bool {
         self.clock_stepper.get().map(|step| step(step_ms)).is_some()
+    }
+
+    /// Returns whether the member at `address` counts this node as a member too, if it responds.
+    pub(crate) async fn is_member_for(&self, address: &str) -> Option<bool> {
+        let kind = ConnectionKind::Introduction;
+        match handshake::connect(&self.identity, self.hello(), kind, address, |_| Ok(())).await {
+            Ok(_) => Some(true),
+            Err(HandshakeError::Refused { refused: HandshakeRefusal::Unknown { .. }, .. }) => {
+                Some(false)
+            }
+            Err(_) => None,
+        }
     }
 
     /// Returns the process at `address`, if it belongs to this cluster. Release 0.1.0 does not

@@ -61,7 +61,7 @@ async fn remove(
         ))));
     }
     if !is_gone {
-        control.decide(ClusterCommand::Forget { node }).await?;
+        control.forget(node).await?;
     }
     Ok(Json(Removal::Removed))
 }
@@ -85,7 +85,7 @@ async fn replace(
             );
         }
         Some(Replacement::Forget(node)) => {
-            control.decide(ClusterCommand::Forget { node }).await?;
+            control.forget(node).await?;
             warn!("{name} has come back without its data, and joins as a new node");
         }
     }

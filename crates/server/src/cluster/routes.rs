@@ -4,6 +4,7 @@ use super::builds;
 use super::joining::check_level;
 use super::membership::{self, MemberRecord, MembershipFileError};
 use super::start::ClusterSettings;
+use super::stop::GracefulStop;
 use super::view::{count_unlisted_queues, describe_refusal, name_of};
 use crate::clock::Clock;
 use crate::version::Build;
@@ -12,6 +13,8 @@ use axum::extract::{Json, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use leveret_cluster::admission::joining::sole_replicas;
+use leveret_cluster::admission::removal::missing_voters;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::{ClusterCommand, ClusterReply, FeatureLevel, NodeRole};
 use leveret_cluster::transport::Transport;
@@ -20,18 +23,20 @@ use leveret_ctl::control_api::{
     FORGET, INIT, JOIN, LEAVE, Named, STATUS, Seed, TRANSFER, UNREACHABLE,
 };
 use leveret_engine::view::Registry as _;
-use leveret_node::Node;
+use leveret_node::{Membership, Node};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
-use tracing::info;
 
 /// How long to wait for a voter removal or a Raft leadership transfer to take effect.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a removal waits for the connections to the voters that it needs.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The delay before a restart, which lets the HTTP response go out first.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
@@ -143,12 +148,41 @@ async fn join(
 
 async fn leave(State(control): State<ClusterControl>) -> Result<Json<Value>, Rejection> {
     let (me, _) = control.require_member()?;
-    let n_sole_replicas = control.node.with_metadata(|metadata| {
-        if metadata.nodes().count() < 2 {
-            return Err(Rejection::new("this is the only node; stop it instead"));
+    // An earlier attempt may have timed out after this step.
+    let is_forgotten = control.node.with_metadata(|metadata| metadata.is_forgotten(me));
+    if !is_forgotten {
+        check_leave(&control, me).await?;
+        step_down(&control).await?;
+    }
+    // The removal can outrun the result, which then never reaches this node.
+    let forget = async {
+        match is_forgotten {
+            true => Ok(ClusterReply::Done),
+            false => control.decide(ClusterCommand::Forget { node: me }).await,
         }
-        Ok(metadata.queues().filter(|(_, queue)| queue.in_sync().eq([me])).count())
-    })?;
+    };
+    let released = tokio::select! {
+        Err(rejection) = forget => return Err(rejection),
+        released = tokio::time::timeout(CHANGE_TIMEOUT, control.consensus.released()) => released,
+    };
+    if released.is_err() {
+        return reject(
+            "the other nodes have not completed the removal, and may still need this node's vote: \
+             keep it running, start the nodes that are down, and run `leveret cluster leave` again",
+        );
+    }
+    membership::schedule_leave(&control.data_dir)?;
+    control.restart_soon();
+    Ok(Json(json!({"left": true})))
+}
+
+async fn check_leave(control: &ClusterControl, me: NodeId) -> Result<(), Rejection> {
+    let (n_nodes, n_sole_replicas) = control
+        .node
+        .with_metadata(|metadata| (metadata.nodes().count(), sole_replicas(metadata, me)));
+    if n_nodes < 2 {
+        return reject("this is the only node; stop it instead");
+    }
     if control.consensus.status().voters == [me] {
         return reject(
             "this is the only Raft voter, so the other nodes cannot continue without it: \
@@ -162,24 +196,17 @@ async fn leave(State(control): State<ClusterControl>) -> Result<Json<Value>, Rej
              ha-mode policy and wait until another replica is in sync, or delete them"
         ));
     }
-    let incarnation = control.node.membership().map(|membership| membership.incarnation);
-    let incarnation = incarnation.unwrap_or_default();
-    control.decide(ClusterCommand::Drain { node: me }).await?;
-    control.decide(ClusterCommand::Fence { node: me, incarnation, lease_over: false }).await?;
-    control.decide(ClusterCommand::Forget { node: me }).await?;
-    let removed = async {
-        while control.consensus.status().voters.contains(&me) {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    if tokio::time::timeout(CHANGE_TIMEOUT, removed).await.is_err() {
-        info!(
-            "timed out waiting for removal from the Raft voters; the other nodes will complete it"
-        );
-    }
-    membership::schedule_leave(&control.data_dir)?;
-    control.restart_soon();
-    Ok(Json(json!({"left": true})))
+    control.require_voters_for_removal(me).await
+}
+
+/// Hands this node's queues and the Raft leadership over, and fences it.
+async fn step_down(control: &ClusterControl) -> Result<(), Rejection> {
+    let me = control.node.membership().ok_or_else(|| Rejection::new("the node is still starting"))?;
+    let Membership { node, incarnation } = me;
+    control.decide(ClusterCommand::Drain { node }).await?;
+    let ClusterControl { node: broker, consensus, clock, .. } = control.clone();
+    GracefulStop { me, node: broker, consensus, clock }.transfer_raft_leadership().await;
+    control.decide(ClusterCommand::Fence { node, incarnation, lease_over: false }).await.map(drop)
 }
 
 async fn forget(
@@ -191,7 +218,7 @@ async fn forget(
     if node == me {
         return reject("a node cannot forget itself; use `leveret cluster leave`");
     }
-    control.decide(ClusterCommand::Forget { node }).await?;
+    control.forget(node).await?;
     Ok(Json(json!({"forgotten": node.0})))
 }
 
@@ -297,6 +324,39 @@ impl ClusterControl {
             Ok(decided) => decided.map_err(|error| Rejection::new(error.to_string())),
             Err(_) => reject("the broker is shutting down"),
         }
+    }
+
+    /// Removes another member, which must be down.
+    pub(super) async fn forget(&self, node: NodeId) -> Result<(), Rejection> {
+        self.require_voters_for_removal(node).await?;
+        self.decide(ClusterCommand::Forget { node }).await.map(drop)
+    }
+
+    /// Refuses a removal that Raft could not complete. A proposal would stay in the leader's log,
+    /// and take effect whenever the missing voters return.
+    async fn require_voters_for_removal(&self, node: NodeId) -> Result<(), Rejection> {
+        let (me, _) = self.require_member()?;
+        let missing = || {
+            let mut reachable = self.transport.as_ref().map(|it| it.connected()).unwrap_or_default();
+            reachable.push(me);
+            missing_voters(&self.consensus.status().voters, &reachable, node)
+        };
+        let connected = async {
+            while !missing().is_empty() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        if tokio::time::timeout(RECONNECT_TIMEOUT, connected).await.is_ok() {
+            return Ok(());
+        }
+        let name = |id| name_of(&self.node, id).unwrap_or_else(|| format!("node {id}").into());
+        let names: Vec<_> = missing().into_iter().map(name).collect();
+        reject(format!(
+            "a removal needs a majority of the Raft voters, before and after it, and this node \
+             cannot reach {}: start the nodes that are down, or see \"Losing the majority\" in the \
+             manual if they are gone for good",
+            names.join(", ")
+        ))
     }
 
     /// Returns the highest feature level that this broker has or may reach.

@@ -11,6 +11,7 @@ use openraft::raft::AppendEntriesResponse;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
+use super::departure::raft_members;
 use super::health;
 use super::messages::{
     self, JoinRequest, JoinResponse, RaftRequest, RaftResponse, append_request, snapshot_request,
@@ -49,7 +50,7 @@ impl CallHandler for RequestHandler {
     fn refuses(&self, theirs: &Hello) -> Option<HandshakeRefusal> {
         let (name, node, has) = (theirs.name.clone(), theirs.node, theirs.log);
         let forgotten = self.shared.with_metadata(|metadata| metadata.is_forgotten(node));
-        if forgotten == Some(true) {
+        if forgotten == Some(true) && !raft_members(&self.raft).contains(&node) {
             return Some(HandshakeRefusal::Unknown { name, node });
         }
         if let Some(level) = self.level_beyond(theirs.newest) {

@@ -10,6 +10,7 @@ use leveret_engine::Timestamp;
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
+use super::departure::raft_members;
 use super::handler::RequestHandler;
 use super::health;
 use super::messages::{self, RaftResponse};
@@ -135,11 +136,12 @@ impl HeartbeatTask {
     }
 
     /// Connects to every member, since replicas can be on any node. Disconnects from forgotten
-    /// nodes, whose addresses may have been reused.
+    /// nodes, whose addresses may have been reused, once Raft has removed them too.
     fn sync_peers(&self) {
         let Some(transport) = &self.network.0 else { return };
+        let in_raft = raft_members(&self.handler.raft);
         let nodes = self.handler.shared.with_metadata(|metadata| {
-            transport.remove_peers(|node| metadata.is_forgotten(node));
+            transport.remove_peers(|node| metadata.is_forgotten(node) && !in_raft.contains(&node));
             let address =
                 |(id, node): (NodeId, &NodeInfo)| Some((id, Arc::clone(node.addresses.first()?)));
             metadata.nodes().filter_map(address).collect::<Vec<_>>()

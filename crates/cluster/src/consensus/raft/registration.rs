@@ -7,7 +7,7 @@ use super::*;
 use crate::legacy::repaired_store::{self, Preparation};
 use crate::liveness::{Controller, Lease};
 use crate::transport::{HandshakeError, Identity, call_as_non_member};
-use crate::wire::ClusterId;
+use crate::wire::{ClusterId, HandshakeRefusal};
 use openraft::ChangeMembers;
 
 use super::catch_up::catch_up;
@@ -18,6 +18,9 @@ use super::messages::{RaftRequest, RaftResponse};
 
 /// The pause between attempts to discard the replicas of a repaired store.
 const DISCARD_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// How often a starting node checks whether it has been forgotten.
+const FORGOTTEN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why [`join`] failed.
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +87,41 @@ impl RaftThread {
 
     /// Registers this process, without a timeout, and starts its heartbeats. Rule R1 (register
     /// before acting): on return, every earlier committed entry is applied locally.
+    ///
+    /// A forgotten node fails only once the other members can do without its vote.
     pub(super) async fn register(
+        &self,
+        leader: &LeaderClient,
+        member: &MemberConfig,
+        handler: RequestHandler,
+        sole_voter: bool,
+    ) -> Result<Incarnation, OpenError> {
+        let me = NodeId(self.me);
+        let is_forgotten = || self.shared.with_metadata(|it| it.is_forgotten(me)) == Some(true);
+                let refused = async {
+            match self.register_member(leader, member, handler, sole_voter).await {
+                Err(_) if is_forgotten() => std::future::pending().await,
+                outcome => outcome,
+            }
+        };
+        let released = async {
+            while !is_forgotten() {
+                tokio::time::sleep(FORGOTTEN_POLL_INTERVAL).await;
+            }
+            tracing::warn!("this node was forgotten; it votes until the other nodes have removed it");
+            departure::released_at_start(leader, &member.transport).await;
+        };
+        tokio::select! {
+            outcome = refused => outcome,
+            reason = self.shared.failure() => Err(OpenError::Kept(reason)),
+            () = released => {
+                let name = Arc::clone(&member.transport.identity().name);
+                Err(OpenError::Cluster(HandshakeRefusal::Unknown { name, node: me }.to_string()))
+            }
+        }
+    }
+
+    async fn register_member(
         &self,
         leader: &LeaderClient,
         member: &MemberConfig,
