@@ -57,6 +57,7 @@ impl CommitLog {
         record: Content<'_>,
         parts: &[Range<usize>],
     ) -> io::Result<Arc<File>> {
+        assert!(self.last() < Some(gcn), "group commit {gcn} is out of order in the commit log");
         let span = self.segments.append(gcn, record)?;
         self.bytes += span.bytes();
         let parts = parts.iter().filter_map(|part| span.part_of(record, part.clone())).collect();
@@ -70,6 +71,7 @@ impl CommitLog {
         while let Some(record) = self.records.pop_front_if(|record| record.gcn <= upto) {
             self.bytes -= record.span.bytes();
         }
+        assert!(self.bytes == 0 || !self.records.is_empty(), "the commit log's size is miscounted");
     }
 
     /// Keeps only the first `n` records.

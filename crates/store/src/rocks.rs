@@ -41,6 +41,7 @@ pub(crate) mod directory;
 mod encode;
 mod gc;
 mod inspect;
+mod invariants;
 pub(crate) mod marker;
 mod open;
 mod ref_keys;
@@ -67,6 +68,7 @@ use chunk_data::ChunkLocation;
 use chunks::Chunks;
 use columns::Column;
 use db::{Db, Scan, reading, store_error};
+use invariants::Place;
 use marker::Marker;
 use window::Window;
 
@@ -368,13 +370,14 @@ impl RocksStore {
         if ends_last || matches!(self.newest.lock().target, Written::ToDatabase) {
             self.sync_newest()?;
         }
+        self.newest.lock().assert_may_write(writer.last, self.durable(), Place::Log);
         let (gcn, bytes, before) = (writer.last.next(), record.len() as u64, now());
         failpoint::pass("before-write");
         let file = writer.log.append(gcn, record, parts);
         let file = file.map_err(|e| StoreError::from_io("writing the commit log", &e))?;
         self.count_write(bytes, before);
         failpoint::pass("after-write");
-        writer.last = gcn;
+        writer.advance_to(gcn);
         *self.newest.lock() = NewestCommit { gcn, target: Written::ToLog(file) };
         Ok(gcn)
     }
@@ -387,6 +390,7 @@ impl RocksStore {
         locations: Vec<ChunkLocation>,
     ) -> Result<Gcn, StoreError> {
         self.sync_log()?;
+        self.newest.lock().assert_may_write(writer.last, self.durable(), Place::Database);
         if self.durable.load(Ordering::Acquire) >= writer.last.0 {
             writer.chunks.release_dropped();
         }
@@ -478,6 +482,7 @@ impl MessageStore for RocksStore {
             failpoint::pass("after-slots");
             writer.slot_mark = mark;
         }
+        assert!(writer.next_slot < writer.slot_mark, "a restart would allocate this slot again");
         let slot = Slot(writer.next_slot);
         writer.next_slot += 1;
         Ok(slot)
@@ -654,15 +659,19 @@ impl std::fmt::Debug for RocksStore {
 impl Writer {
     /// Updates the in-memory state after a batch has been written.
     fn apply(&mut self, change: encode::Change) {
-        self.last = change.gcn;
+        self.advance_to(change.gcn);
         self.window.push(change.gcn, change.record_bytes);
         for (key, location) in change.new_chunks {
             self.chunks.add(&key, location);
         }
-        change.dropped_chunks.iter().for_each(|key| self.chunks.remove(key));
+        for key in &change.dropped_chunks {
+            assert!(self.chunks.contains(key), "the dropped chunk {key:?} does not exist");
+            self.chunks.remove(key);
+        }
         change.dropped_slots.iter().for_each(|slot| self.chunks.remove_slot(*slot));
         self.has_refs |= change.has_refs;
         if let Some(upto) = change.retire_upto {
+            assert!(upto < change.gcn, "a batch retires its own record, which marks the log's end");
             self.window.retire(upto);
             self.log.retire(upto);
             self.retired = self.retired.max(upto);

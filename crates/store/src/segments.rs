@@ -176,6 +176,10 @@ impl Segments {
             self.begin(gcn)?;
         }
         let Some(tail) = &mut self.tail else { return Err(io::ErrorKind::NotFound.into()) };
+        assert!(
+            self.kind == Kind::Chunks || tail.segment.first <= Some(gcn),
+            "group commit {gcn} precedes its segment's header, which would supersede it"
+        );
         let ahead = if self.kind == Kind::Commits && padded_len < LARGE { PREALLOCATE } else { 0 };
         tail.grow(padded_len, ahead, self.segment_bytes)?;
         let head = layout::entry_header(tail.segment.number, gcn, content);
@@ -183,6 +187,7 @@ impl Segments {
         let bytes = u32::try_from(len).unwrap_or(u32::MAX);
         let span = Span { segment: Arc::clone(&tail.segment), at: tail.at, bytes };
         tail.at += padded_len as u64;
+        assert!(tail.at <= tail.end, "preallocation would overwrite the entry");
         Ok(span)
     }
 

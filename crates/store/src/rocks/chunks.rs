@@ -56,8 +56,10 @@ impl Chunks {
     }
 
     fn count_out(&mut self, location: ChunkLocation) {
+        let in_database = u64::from(has_value(&location));
+        assert!(self.count > 0 && self.in_database >= in_database, "chunks are miscounted");
         self.count -= 1;
-        self.in_database -= u64::from(has_value(&location));
+        self.in_database -= in_database;
         if !matches!(location, ChunkLocation::Database) {
             self.dropped.push(location);
         }

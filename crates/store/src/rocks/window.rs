@@ -28,6 +28,7 @@ impl Window {
         while let Some((_, bytes)) = self.records.pop_front_if(|(gcn, _)| *gcn <= upto) {
             self.bytes -= u64::from(bytes);
         }
+        assert!(self.bytes == 0 || !self.records.is_empty(), "the window's size is miscounted");
     }
 
     pub(super) fn contains(&self, gcn: Gcn) -> bool {

@@ -146,6 +146,7 @@ pub(in crate::rocks) fn release(store: &RocksStore, is_quiet: bool) -> Result<()
         store.ensure_running()?;
         // The writes that freed the segments must be durable first.
         store.sync_newest().map_err(|error| store.stop(error))?;
+        assert_eq!(store.durable(), writer.last, "a segment is freed by an unsynced write");
         writer.chunks.release_dropped();
         let log = &mut writer.log.segments;
         // A full segment, such as an oversized one, would stay open until the next record.
