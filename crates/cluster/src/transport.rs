@@ -25,6 +25,9 @@ mod listen;
 mod outbox;
 mod peer;
 mod sighting;
+#[cfg(test)]
+pub(crate) mod simulated;
+mod socket;
 mod span;
 mod stream;
 mod watchdog;

@@ -12,7 +12,8 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::stream::{self, FrameReader, Halves, Reader, StreamError, Writer, write_handshake};
+use super::socket::{Direction, Socket};
+use super::stream::{FrameReader, Halves, Reader, StreamError, Writer, write_handshake};
 use super::{Identity, Stream};
 use crate::ids::NodeId;
 use crate::wire::{
@@ -141,19 +142,14 @@ pub(super) async fn connect(
 ) -> Result<Connection, HandshakeError> {
     let unreachable =
         |reason: String| HandshakeError::Unreached { address: address.to_owned(), reason };
-    let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+    let socket = timeout(CONNECT_TIMEOUT, Socket::connect(address)).await;
     let socket = socket.map_err(|_| unreachable("connection timed out".into()))?;
     let socket = socket.map_err(|error| match error.kind() {
         ErrorKind::ConnectionRefused => HandshakeError::Gone { address: address.to_owned() },
         _ => unreachable(error.to_string()),
     })?;
-    // A failure only costs latency.
-    let _ = socket.set_nodelay(true);
     let connection = timeout(HANDSHAKE_TIMEOUT, async {
-        let halves = match &identity.wrap {
-            None => stream::split(socket),
-            Some(wrap) => stream::split_wrapped(wrap.connect(address, socket).await?),
-        };
+        let halves = socket.open(identity.wrap.as_deref(), Direction::To(address)).await?;
         initiate(identity, ours, kind, halves, check_peer).await
     });
     let connection = connection.await;
@@ -238,15 +234,11 @@ async fn initiate(
 pub(super) async fn accept(
     identity: &Identity,
     ours: Hello,
-    socket: TcpStream,
+    socket: Socket,
     admits: impl FnOnce(&Hello, ConnectionKind) -> bool,
     refuses: impl FnOnce(&Hello) -> Option<HandshakeRefusal>,
 ) -> Result<Option<(Connection, ConnectionKind)>, StreamError> {
-    let _ = socket.set_nodelay(true);
-    let (reader, mut writer) = match &identity.wrap {
-        None => stream::split(socket),
-        Some(wrap) => stream::split_wrapped(wrap.accept(socket).await?),
-    };
+    let (reader, mut writer) = socket.open(identity.wrap.as_deref(), Direction::Inbound).await?;
     let mut reader = FrameReader::new(reader);
     let (Frame::Hello(theirs), stream) = reader.next(HANDSHAKE_BYTES_MAX).await? else {
         return Ok(None);

@@ -1,15 +1,17 @@
 //! Accepts inbound peer connections.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::{Instrument as _, Span, debug, error, warn};
 
 use super::handshake::{self, Connection, ConnectionKind, HANDSHAKE_TIMEOUT};
+use super::socket::Socket;
 use super::{Transport, calls, frames, span};
 use crate::ids::NodeId;
 use crate::wire::Hello;
@@ -37,20 +39,7 @@ pub(super) async fn run(transport: Weak<Transport>, listener: TcpListener) {
         match listener.accept().await {
             Ok((socket, address)) => {
                 let Some(transport) = transport.upgrade() else { return };
-                tokio::spawn(async move {
-                    let span = span::inbound(&address);
-                    let handshake = accept_handshake(&transport, socket).instrument(span.clone());
-                    let connection = timeout(HANDSHAKE_TIMEOUT, handshake).await;
-                    drop(permit);
-                    if let Ok(Some((connection, kind))) = connection {
-                        let Hello { node, name, .. } = &connection.theirs;
-                        span::identify(&span, *node, Some(name), kind);
-                        if kind == ConnectionKind::Introduction {
-                            return transport.answer_introduction(connection, address.ip()).await;
-                        }
-                        serve(&transport, connection, kind, span);
-                    }
-                });
+                tokio::spawn(admit(transport, Socket::Tcp(socket), address, permit));
             }
             Err(error) => {
                 warn!(%error, "cannot accept a peer connection");
@@ -60,18 +49,37 @@ pub(super) async fn run(transport: Weak<Transport>, listener: TcpListener) {
     }
 }
 
+/// Performs the handshake, for which it holds `permit`, and then serves the connection.
+pub(super) async fn admit(
+    transport: Arc<Transport>,
+    socket: Socket,
+    address: SocketAddr,
+    permit: impl Sized,
+) {
+    let span = span::inbound(&address);
+    let handshake = accept_handshake(&transport, socket).instrument(span.clone());
+    let connection = timeout(HANDSHAKE_TIMEOUT, handshake).await;
+    drop(permit);
+    if let Ok(Some((connection, kind))) = connection {
+        let Hello { node, name, .. } = &connection.theirs;
+        span::identify(&span, *node, Some(name), kind);
+        if kind == ConnectionKind::Introduction {
+            return transport.answer_introduction(connection, address.ip()).await;
+        }
+        serve(&transport, connection, kind, span);
+    }
+}
+
 async fn accept_handshake(
     transport: &Transport,
-    mut socket: TcpStream,
+    mut socket: Socket,
 ) -> Option<(Connection, ConnectionKind)> {
     let calls = transport.calls.get();
     // A member must have opened its Raft log. Until then, its peers retry.
     let is_ready = transport.identity.node == NodeId::default() || calls.is_some();
     // Frames are read on the main runtime, whose own IO driver then saves a thread switch per read.
-    let is_plaintext = transport.identity.wrap.is_none();
-    if is_plaintext && ConnectionKind::peek(&socket).await == Some(ConnectionKind::Frames) {
-        let _entered = transport.runtime.enter();
-        socket = socket.into_std().and_then(TcpStream::from_std).ok()?;
+    if transport.identity.wrap.is_none() {
+        socket = socket.move_frames_to(&transport.runtime).await.ok()?;
     }
     let refuses = |theirs: &Hello| calls.and_then(|calls| calls.refuses(theirs));
     let admits = |theirs: &Hello, kind| match kind {

@@ -7,6 +7,7 @@ mod level;
 mod released;
 mod released_state;
 mod replay;
+mod simulation;
 mod suite;
 mod unreadable;
 

@@ -1,7 +1,7 @@
 //! Members that start from a copy of their store, or with a wrong clock. The first host founds the
 //! cluster and leads it.
 
-mod hosts;
+pub(super) mod hosts;
 
 use self::hosts::{Hosts, TIME_MS};
 use super::*;

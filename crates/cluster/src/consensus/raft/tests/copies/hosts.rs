@@ -14,7 +14,7 @@ use crate::wire::{ClusterId, Frame};
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The time of every host at first.
-pub(super) const TIME_MS: u64 = 1_000_000;
+pub(in super::super) const TIME_MS: u64 = 1_000_000;
 
 /// A machine with a node's data directory.
 pub(super) struct Host {
@@ -35,7 +35,7 @@ pub(super) struct Hosts {
     runtime: Runtime,
 }
 
-fn identity(cluster: u128, node: u64) -> Identity {
+pub(in super::super) fn identity(cluster: u128, node: u64) -> Identity {
     fn draw() -> [u8; 32] {
         static DRAWN: AtomicU64 = AtomicU64::new(1);
         let mut drawn = [0; 32];
@@ -195,7 +195,7 @@ impl Hosts {
 }
 
 /// Exchanges only keepalives.
-struct NoFrames;
+pub(in super::super) struct NoFrames;
 
 impl FrameHandler for NoFrames {
     fn take(&self, _: &Waker) -> Vec<(NodeId, Frame)> {

@@ -1,0 +1,93 @@
+//! The Raft simulator: whole members, from the peer handshake to heartbeats and leases, under seeded
+//! faults in virtual time. Only the sockets, the store and the state machine are replaced.
+//!
+//! A seed fixes the fault plan. openraft draws its election timeouts and tokio its `select!` order
+//! from generators that cannot be seeded, so a failure prints the events of its run.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `process` | one member, on a paused runtime of its own |
+//! | `history` | the invariants |
+//! | `world` | the hosts, the network and the clients |
+//! | `episodes` | faults and operator procedures |
+
+mod episodes;
+mod history;
+mod process;
+mod world;
+
+use self::episodes::EPISODES;
+use self::world::World;
+use super::*;
+use rand::Rng as _;
+
+/// The number of episodes in one run.
+const N_EPISODES: usize = 5;
+
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap())
+}
+
+#[test]
+fn members_agree_and_recover_under_faults_copies_and_twins() {
+    let first = setting("LEVERET_SEED", 0);
+    for seed in first..first + setting("LEVERET_SEEDS", 4) {
+        let mut world = World::form(seed, if seed % 4 == 3 { 5 } else { 3 });
+        for _ in 0..N_EPISODES {
+            let (name, episode) = EPISODES[world.random.random_range(0..EPISODES.len())];
+            world.note(format!("== {name}"));
+            episode(&mut world);
+            world.recover();
+        }
+        println!("seed {seed}: {}", world.summary());
+    }
+}
+
+#[test]
+fn cluster_shrinks_to_one_voter_whichever_node_leads() {
+    for leavers in [[2, 1], [0, 1], [0, 2]] {
+        let mut world = World::form(0, 3);
+        for at in leavers {
+            world.leave(at);
+            world.recover();
+        }
+    }
+}
+
+#[test]
+fn removal_of_one_of_two_voters_survives_a_restart_of_both() {
+    for (stays, leaves) in [(0, 1), (1, 0)] {
+        let mut world = World::form(0, 3);
+        world.leave(2);
+        world.recover();
+        world.forget_running(leaves);
+        for at in [stays, leaves] {
+            world.kill(at);
+        }
+        world.hosts[leaves].is_doomed = true;
+        world.start(stays);
+        world.start(leaves);
+        world.until("the forgotten node exits", |world| world.hosts[leaves].process.is_none());
+        world.retire(leaves);
+        world.recover();
+    }
+}
+
+#[test]
+fn refused_copy_elects_no_node_that_lacks_its_lost_entries() {
+    let mut world = World::form(0, 3);
+    let [leader, restored, lagging] = world.by_role()[..] else { unreachable!() };
+    let copy = world.copy_store(restored);
+    world.isolate(lagging);
+    world.run_for(3_000);
+    world.kill(restored);
+    world.hosts[restored].store = copy;
+    // The leader refuses the copy, and cannot reach the only other node.
+    world.network.heal();
+    world.partition(leader, lagging);
+    world.start(restored);
+    world.run_for(30_000);
+    world.network.heal();
+    world.catch_up_or_replace(restored);
+    world.recover();
+}

@@ -1,0 +1,72 @@
+//! A connection before its handshake. The Raft simulator replaces TCP here, and nothing else.
+
+use std::io;
+
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+
+use super::TlsWrapper;
+use super::handshake::ConnectionKind;
+use super::stream::{self, Halves};
+
+/// An established connection to or from a peer.
+pub(super) enum Socket {
+    Tcp(TcpStream),
+    #[cfg(test)]
+    Simulated(Halves),
+}
+
+/// The side of a connection.
+#[derive(Clone, Copy)]
+pub(super) enum Direction<'a> {
+    /// This node has dialled the address.
+    To(&'a str),
+    Inbound,
+}
+
+impl Socket {
+    pub(super) async fn connect(address: &str) -> io::Result<Self> {
+        #[cfg(test)]
+        if let Some(dialled) = super::simulated::dial(address) {
+            return dialled.await.map(Self::Simulated);
+        }
+        TcpStream::connect(address).await.map(Self::Tcp)
+    }
+
+    /// Registers a plaintext connection with `runtime` if it announces frames.
+    pub(super) async fn move_frames_to(self, runtime: &Handle) -> io::Result<Self> {
+        match self {
+            Self::Tcp(socket) => {
+                if ConnectionKind::peek(&socket).await != Some(ConnectionKind::Frames) {
+                    return Ok(Self::Tcp(socket));
+                }
+                let _entered = runtime.enter();
+                socket.into_std().and_then(TcpStream::from_std).map(Self::Tcp)
+            }
+            #[cfg(test)]
+            Self::Simulated(_) => Ok(self),
+        }
+    }
+
+    /// Splits the connection, after the TLS handshake if there is a `wrap`.
+    pub(super) async fn open(
+        self,
+        wrap: Option<&dyn TlsWrapper>,
+        direction: Direction<'_>,
+    ) -> io::Result<Halves> {
+        match self {
+            Self::Tcp(socket) => {
+                // A failure only costs latency.
+                let _ = socket.set_nodelay(true);
+                let wrapped = match (wrap, direction) {
+                    (None, _) => return Ok(stream::split(socket)),
+                    (Some(wrap), Direction::To(address)) => wrap.connect(address, socket),
+                    (Some(wrap), Direction::Inbound) => wrap.accept(socket),
+                };
+                wrapped.await.map(stream::split_wrapped)
+            }
+            #[cfg(test)]
+            Self::Simulated(halves) => Ok(halves),
+        }
+    }
+}
