@@ -1,4 +1,4 @@
-//! Load for a mirrored queue: a publisher with confirms and a consumer with acks on each of three
+//! Load for a replicated queue: a publisher with confirms and a consumer with acks on each of three
 //! nodes. They reconnect to any available node, and a ledger checks the results. Each test injects
 //! its own faults.
 #![allow(clippy::unwrap_used, clippy::missing_panics_doc, reason = "a panic fails the test")]
@@ -17,13 +17,13 @@ use lapin::options::{
     BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions,
     ConfirmSelectOptions,
 };
-use lapin::types::FieldTable;
+use lapin::types::{AMQPValue, FieldTable};
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 use crate::node::Node;
-use crate::{TIMEOUT, eventually};
+use crate::{Deadline, TIMEOUT, eventually};
 use pika::Pika;
 
 /// The queue name.
@@ -38,6 +38,19 @@ const CLIENTS: usize = 4;
 
 /// The maximum number of unconfirmed publishes per publisher.
 const WINDOW: u64 = 50;
+
+/// The pause of a publisher after each window, at full and at light load.
+const PAUSE: Duration = Duration::from_millis(20);
+const LIGHT_PAUSE: Duration = Duration::from_millis(500);
+
+/// How the messages of a load are read back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QueueKind {
+    /// By competing consumers, while they are published.
+    Queue,
+    /// By one consumer, from the first offset, at the end.
+    Stream,
+}
 
 /// The record of publishes, confirms and deliveries.
 #[derive(Default)]
@@ -105,6 +118,10 @@ impl Ledger {
         }
     }
 
+    fn has_delivered_all(&self) -> bool {
+        self.confirmed.iter().all(|id| self.delivered.contains_key(id))
+    }
+
     /// Runs the final checks and returns all violations.
     fn finish(&mut self) -> Vec<String> {
         let mut violations = std::mem::take(&mut self.violations);
@@ -138,11 +155,16 @@ pub struct Load {
 
 /// The state shared by the clients.
 struct Shared {
+    queue: &'static str,
+    kind: QueueKind,
+    pause: Duration,
     ledger: Mutex<Ledger>,
     /// The addresses of the nodes that are not known to be down. A restart may change an address.
     addresses: Mutex<[Option<SocketAddr>; 3]>,
     publishing: AtomicBool,
     consuming: AtomicBool,
+    /// Whether the consumers stay away for now.
+    holding: AtomicBool,
 }
 
 async fn within<T>(future: impl Future<Output = T>) -> Result<T> {
@@ -153,9 +175,23 @@ impl Load {
     /// Starts the lapin clients.
     #[must_use]
     pub fn start(nodes: &[Node]) -> Self {
+        Self::start_on(nodes, QUEUE, QueueKind::Queue, PAUSE)
+    }
+
+    /// Starts the lapin clients on any queue, at a rate that leaves room for other loads.
+    #[must_use]
+    pub fn start_light(nodes: &[Node], queue: &'static str, kind: QueueKind) -> Self {
+        Self::start_on(nodes, queue, kind, LIGHT_PAUSE)
+    }
+
+    fn start_on(nodes: &[Node], queue: &'static str, kind: QueueKind, pause: Duration) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = { runtime }.worker_threads(2).enable_all().build().unwrap();
         let shared = Arc::new(Shared {
+            queue,
+            kind,
+            pause,
+            holding: AtomicBool::new(kind == QueueKind::Stream),
             ledger: Mutex::default(),
             addresses: Mutex::default(),
             publishing: AtomicBool::new(true),
@@ -164,7 +200,9 @@ impl Load {
         let (mut publishers, mut consumers) = (Vec::new(), Vec::new());
         for at in 0..3 {
             publishers.push(runtime.spawn(publisher(Arc::clone(&shared), at)));
-            consumers.push(runtime.spawn(consumer(Arc::clone(&shared), at)));
+            if kind == QueueKind::Queue || at == 0 {
+                consumers.push(runtime.spawn(consumer(Arc::clone(&shared), at)));
+            }
         }
         let load = Self { shared, publishers, consumers, pika: None, runtime };
         nodes.iter().enumerate().for_each(|(at, node)| load.up(at, node));
@@ -189,6 +227,13 @@ impl Load {
         self.shared.addresses.lock().unwrap()[at] = Some(node.broker().amqp());
     }
 
+    /// Disconnects the consumers of a queue, so that a backlog builds up, or lets them return.
+    pub fn hold_consumers(&self, holding: bool) {
+        if self.shared.kind == QueueKind::Queue {
+            self.shared.holding.store(holding, Ordering::Relaxed);
+        }
+    }
+
     fn n_confirmed(&self) -> usize {
         self.shared.ledger.lock().unwrap().confirmed.len()
     }
@@ -211,9 +256,20 @@ impl Load {
         eventually("publishers have ended", TIMEOUT * 2, || {
             self.publishers.iter().all(JoinHandle::is_finished).then_some(())
         });
-        eventually("the queue is empty", TIMEOUT, || {
-            let queue = nodes[0].http().get(&format!("/api/queues/%2f/{QUEUE}"));
-            (queue["messages"] == 0).then_some(())
+        self.shared.holding.store(false, Ordering::Relaxed);
+        // The ledger names the messages that a stream lacks.
+        let given_up = Deadline::after(TIMEOUT / 2);
+        eventually("the queue is read to its end", TIMEOUT, || {
+            let is_read = match self.shared.kind {
+                QueueKind::Queue => {
+                    let path = format!("/api/queues/%2f/{}", self.shared.queue);
+                    nodes[0].http().get(&path)["messages"] == 0
+                }
+                QueueKind::Stream => {
+                    self.shared.ledger.lock().unwrap().has_delivered_all() || given_up.is_over()
+                }
+            };
+            is_read.then_some(())
         });
         self.shared.consuming.store(false, Ordering::Relaxed);
         eventually("consumers have ended", TIMEOUT * 2, || {
@@ -224,7 +280,8 @@ impl Load {
         }
         self.runtime.shutdown_background();
         let violations = self.shared.ledger.lock().unwrap().finish();
-        assert!(violations.is_empty(), "{}\n{violations:#?}", violations.len());
+        let queue = self.shared.queue;
+        assert!(violations.is_empty(), "{} in {queue}\n{violations:#?}", violations.len());
     }
 }
 
@@ -252,7 +309,9 @@ async fn publisher(shared: Arc<Shared>, at: usize) {
 async fn consumer(shared: Arc<Shared>, at: usize) {
     let mut first = at;
     while shared.consuming.load(Ordering::Relaxed) {
-        if let Ok((connection, channel)) = shared.open(first).await {
+        if shared.holding.load(Ordering::Relaxed) {
+            first = at;
+        } else if let Ok((connection, channel)) = shared.open(first).await {
             first = at;
             let _ = shared.consume(at, &channel).await;
             let _ = within(connection.close(200, "done".into())).await;
@@ -291,7 +350,7 @@ impl Shared {
                 let options = BasicPublishOptions::default();
                 let confirm = channel.basic_publish(
                     "".into(),
-                    QUEUE.into(),
+                    self.queue.into(),
                     options,
                     body.as_bytes(),
                     properties,
@@ -303,7 +362,7 @@ impl Shared {
                     self.ledger.lock().unwrap().confirm(at, number);
                 }
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(self.pause).await;
         }
         Ok(())
     }
@@ -311,11 +370,14 @@ impl Shared {
     async fn consume(&self, at: usize, channel: &Channel) -> Result<()> {
         within(channel.basic_qos(30, BasicQosOptions::default())).await??;
         let options = BasicConsumeOptions::default();
-        let consumer =
-            channel.basic_consume(QUEUE.into(), "".into(), options, FieldTable::default());
+        let mut arguments = FieldTable::default();
+        if self.kind == QueueKind::Stream {
+            arguments.insert("x-stream-offset".into(), AMQPValue::LongString("first".into()));
+        }
+        let consumer = channel.basic_consume(self.queue.into(), "".into(), options, arguments);
         let mut consumer = within(consumer).await??;
         self.ledger.lock().unwrap().consume(at);
-        while self.consuming.load(Ordering::Relaxed) {
+        while self.consuming.load(Ordering::Relaxed) && !self.holding.load(Ordering::Relaxed) {
             let next = tokio::time::timeout(Duration::from_millis(200), consumer.next());
             let Ok(next) = next.await else { continue };
             let delivery = next.context("the consumer has ended")??;

@@ -82,10 +82,20 @@ impl Node {
     /// Starts a broker that cannot finish starting, and waits until its log contains `because`.
     #[track_caller]
     pub fn start_expecting_failure(&mut self, because: &str) {
+        self.begin();
+        eventually(because, TIMEOUT, || self.broker().log().contains(because).then_some(()));
+    }
+
+    /// Starts the broker without waiting for it.
+    pub fn begin(&mut self) {
         let data_dir = Some(self.folder.data());
-        let broker = Broker::begin(&Options { data_dir, ..self.options() });
-        let broker = self.broker.insert(broker);
-        eventually(because, TIMEOUT, || broker.log().contains(because).then_some(()));
+        self.broker = Some(Broker::begin(&Options { data_dir, ..self.options() }));
+    }
+
+    /// Returns a stopped node with this one's name and settings, another address and no data.
+    #[must_use]
+    pub fn namesake(&self) -> Self {
+        Self::stopped(self.number, self.secret, &self.settings, None)
     }
 
     fn options(&self) -> Options {

@@ -39,6 +39,7 @@ mod order;
 mod patterns;
 mod perf;
 mod power_loss;
+mod procedures;
 mod proxy_protocol;
 mod redrive;
 mod reload;
