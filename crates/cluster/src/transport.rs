@@ -35,7 +35,7 @@ mod watchdog;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::Duration;
@@ -181,6 +181,10 @@ pub struct Transport {
     incarnation: OnceLock<Incarnation>,
     /// This node's last Raft log index.
     log: OnceLock<Arc<AtomicU64>>,
+    /// The highest index that a peer has named in refusing this node as an older copy.
+    claimed_index: AtomicU64,
+    /// Whether [`Transport::shutdown`] has begun.
+    is_shut_down: AtomicBool,
     calls: OnceLock<Arc<dyn CallHandler>>,
     frames: OnceLock<Arc<dyn FrameHandler>>,
     streams: OnceLock<Arc<dyn StreamHandler>>,
@@ -229,6 +233,8 @@ impl Transport {
             runtime: Handle::current(),
             incarnation: OnceLock::new(),
             log: OnceLock::new(),
+            claimed_index: AtomicU64::new(0),
+            is_shut_down: AtomicBool::new(false),
             calls: OnceLock::new(),
             frames: OnceLock::new(),
             streams: OnceLock::new(),
@@ -260,6 +266,11 @@ impl Transport {
     pub fn set_last_log_index(&self, last: Arc<AtomicU64>) {
         // Later calls are ignored.
         let _ = self.log.set(last);
+    }
+
+    /// Returns a Raft index that this node has had according to a peer that refuses it, or 0.
+    pub(crate) fn index_claimed_by_peers(&self) -> u64 {
+        self.claimed_index.load(Ordering::Relaxed)
     }
 
     /// Sets the call handler. A member neither dials nor accepts peers before that.
@@ -332,7 +343,7 @@ impl Transport {
         }
         self.addresses.record(node, address);
         let mut peers = self.peers.lock();
-        if peers.contains_key(&node) {
+        if peers.contains_key(&node) || self.is_shut_down.load(Ordering::SeqCst) {
             return;
         }
         let mut peer = Peer::start(self, node);
@@ -393,8 +404,10 @@ impl Transport {
         self.peers.lock().get(&node).is_some_and(|peer| peer.is(Reachability::ConnectionRefused))
     }
 
-    /// Closes all connections.
+    /// Closes all connections, and opens no new ones. Peers would take those for the connections
+    /// of a running process, and shut its successor out.
     pub fn shutdown(&self) {
+        self.is_shut_down.store(true, Ordering::SeqCst);
         self.tasks.lock().drain(..).for_each(|task| task.abort());
         self.incoming.lock().drain(..).for_each(|(_, task)| task.abort());
         self.peers.lock().clear();

@@ -1,8 +1,9 @@
-//! Decides which Raft candidates a starting node may support, including itself.
+//! Decides which Raft candidates a starting node may support, including itself, and which leaders
+//! it may follow.
 //!
 //! Its data directory may be an older copy, which has forgotten votes and acknowledged entries. It
-//! could then elect a node that lacks committed entries. Until it has caught up with a leader, it
-//! therefore judges candidates by the best log that its peers report, not by its own.
+//! could then elect a node that lacks committed entries, or give a deposed leader a majority. Until
+//! it has caught up, it therefore judges both by the best log that its peers report, not by its own.
 
 /// How long a starting node waits for the remaining voters once an election is possible, in
 /// milliseconds. A follower would not campaign sooner anyway.
@@ -43,13 +44,21 @@ pub(crate) struct Round {
     pub(crate) voters: Vec<Option<Report>>,
     /// The response of each other member without a vote.
     pub(crate) learners: Vec<Option<Report>>,
+    /// The peer that has responded as a leader whom a majority follows.
+    pub(crate) leader: Option<u64>,
+    /// The highest index that this node once had, according to the peers that refuse it.
+    pub(crate) had_index: u64,
 }
 
 impl Round {
     /// Returns whether a peer has a vote or an entry that came from the node `me`, which has no
     /// record of it. A node stores both before it sends them, and only a later leader truncates.
+    /// A committed entry that the node has acknowledged and lacks is proof too.
     pub(crate) fn proves_rollback(&self, me: u64) -> bool {
         let Report { vote, end } = self.own;
+        if end.index < self.had_index {
+            return true;
+        }
         self.voters.iter().chain(&self.learners).flatten().any(|peer| {
             let writer = peer.end.writer;
             peer.vote.node == me && peer.vote > vote
@@ -66,6 +75,10 @@ pub(crate) struct Probation {
     /// The last entry that a leader has declared committed.
     committed: LogEnd,
     has_heard_all: bool,
+    /// Whether every majority has a member, other than this node, that has responded.
+    has_heard_every_majority: bool,
+    /// The leader of a majority in the last round.
+    leader: Option<u64>,
     /// When an election first became possible, in milliseconds.
     possible_since: Option<u64>,
     is_rolled_back: bool,
@@ -77,8 +90,12 @@ impl Probation {
         let responses = || round.voters.iter().flatten();
         self.best = responses().map(|peer| peer.end).fold(self.best, LogEnd::max);
         self.has_heard_all |= responses().count() == round.voters.len();
+        let (n_voters, n_silent) =
+            (round.voters.len() + 1, round.voters.len() - responses().count());
+        self.has_heard_every_majority |= 2 * (n_silent + 1) <= n_voters || n_silent == 0;
+        self.leader = round.leader;
         self.is_rolled_back |= round.proves_rollback(me);
-        if 2 * (responses().count() + 1) > round.voters.len() + 1 {
+        if 2 * (n_voters - n_silent) > n_voters {
             self.note_election(now_ms);
         }
     }
@@ -99,10 +116,26 @@ impl Probation {
 
     /// Returns whether this node may vote for a candidate whose log ends at `end`.
     pub(crate) fn may_support(&self, end: LogEnd, now_ms: u64) -> bool {
-        let waited_ms = self.possible_since.map_or(0, |since| now_ms.saturating_sub(since));
-        let is_informed = self.has_heard_all || waited_ms >= GRACE_MS;
-        let gives_up = waited_ms >= PATIENCE_MS && !self.is_rolled_back;
-        end >= self.committed && is_informed && (end >= self.best || gives_up)
+        let gives_up = self.waited_ms(now_ms) >= PATIENCE_MS && !self.is_rolled_back;
+        end >= self.committed && self.is_informed(now_ms) && (end >= self.best || gives_up)
+    }
+
+    /// Returns whether this node may accept entries from `leader`. It may have voted for a later
+    /// one, whose entries the two would then overwrite.
+    pub(crate) fn may_follow(&self, leader: Ballot, now_ms: u64) -> bool {
+        leader >= self.best.writer && (self.leader == Some(leader.node) || self.is_informed(now_ms))
+    }
+
+    /// A node that is known to be rolled back does not count on its own log at all.
+    fn is_informed(&self, now_ms: u64) -> bool {
+        match self.is_rolled_back {
+            true => self.has_heard_every_majority,
+            false => self.has_heard_all || self.waited_ms(now_ms) >= GRACE_MS,
+        }
+    }
+
+    fn waited_ms(&self, now_ms: u64) -> u64 {
+        self.possible_since.map_or(0, |since| now_ms.saturating_sub(since))
     }
 }
 
@@ -122,7 +155,7 @@ mod tests {
     }
 
     fn round(own: Report, voters: [Option<Report>; 2]) -> Round {
-        Round { own, voters: voters.into(), learners: Vec::new() }
+        Round { own, voters: voters.into(), ..Round::default() }
     }
 
     fn after(round: &Round) -> Probation {
@@ -160,7 +193,28 @@ mod tests {
         let mut probation = after(&round(follows(short), [Some(follows(long)), None]));
         probation.observe(ME, &round(follows(short), [None, Some(follows(short))]), 1);
         assert!(probation.is_rolled_back() && !probation.may_support(short, u64::MAX));
-        assert!(probation.may_support(long, GRACE_MS));
+        assert!(!probation.may_support(long, u64::MAX), "the silent voter may have more");
+        probation.observe(ME, &round(follows(short), [Some(follows(long)); 2]), 2);
+        assert!(probation.may_support(long, 2));
+    }
+
+    #[test]
+    fn refused_node_neither_votes_nor_follows_on_the_word_of_one_voter() {
+        let own = follows(end(2, 2, 7));
+        let probation = after(&Round { had_index: 8, ..round(own, [Some(own), None]) });
+        assert!(!probation.may_support(own.end, u64::MAX));
+        assert!(!probation.may_follow(own.vote, u64::MAX));
+    }
+
+    #[test]
+    fn leader_is_followed_at_once_only_if_it_has_a_majority_or_no_voter_knows_a_later_one() {
+        let (own, later) = (follows(end(2, 2, 7)), follows(end(3, 3, 8)));
+        let follows_at = |round: &Round, now_ms| after(round).may_follow(own.vote, now_ms);
+        assert!(follows_at(&Round { leader: Some(2), ..round(own, [None, None]) }, 0));
+        assert!(follows_at(&round(own, [Some(own), Some(own)]), 0));
+        assert!(!follows_at(&round(own, [Some(own), None]), GRACE_MS - 1));
+        assert!(follows_at(&round(own, [Some(own), None]), GRACE_MS));
+        assert!(!follows_at(&round(own, [Some(own), Some(later)]), u64::MAX));
     }
 
     #[test]

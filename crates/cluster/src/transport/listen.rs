@@ -1,6 +1,7 @@
 //! Accepts inbound peer connections.
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -123,6 +124,9 @@ fn serve(transport: &Transport, connection: Connection, kind: ConnectionKind, sp
     }
     let (calls, frames) = (transport.calls.get().cloned(), transport.frames.get().cloned());
     let mut incoming = transport.incoming.lock();
+    if transport.is_shut_down.load(Ordering::SeqCst) {
+        return;
+    }
     incoming.retain(|(_, task)| !task.is_finished());
     let key = (from, kind);
     // Non-members all have id 0, so they must not replace each other's connections.

@@ -15,6 +15,7 @@ use super::outbox::Outbox;
 use super::watchdog::PROGRESS_VERSION;
 use super::{FrameHandler, Transport, frames, span};
 use crate::ids::{Incarnation, NodeId};
+use crate::wire::HandshakeRefusal::SetBack;
 
 /// The first and the longest reconnect delay.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
@@ -197,6 +198,9 @@ impl Dialer {
         let connection = handshake::connect(&identity, hello, kind, &address, check_peer).await;
         if kind == ConnectionKind::Calls {
             let transport = self.transport.upgrade()?;
+            if let Err(HandshakeError::Refused { refused: SetBack { had, .. }, .. }) = connection {
+                transport.claimed_index.fetch_max(had, Ordering::Relaxed);
+            }
             if connection.is_ok() {
                 transport.addresses.reached(self.node, &address);
                 // The peer may not know where to dial this node.

@@ -18,6 +18,7 @@ use super::messages::{
     vote_request,
 };
 use super::network::Network;
+use super::probation::MAJORITY_FOLLOWS;
 use super::proposals::Proposals;
 use super::quorum::confirm_leadership;
 use super::shared::Shared;
@@ -146,6 +147,12 @@ impl RequestHandler {
         version: u16,
     ) -> Result<RaftResponse, RaftDataError> {
         let refused = |error: &dyn std::fmt::Display| RaftResponse::Refused(error.to_string());
+        if let RaftRequest::Append { stored_vote, .. } | RaftRequest::Snapshot { stored_vote, .. } =
+            &request
+            && !self.shared.probation.admits_leader(*stored_vote).await
+        {
+            return Ok(refused(&"the node is still comparing its log with those of its peers"));
+        }
         Ok(match request {
             RaftRequest::Append { stored_vote, prev, entries, commit } => {
                 if let Some(commit) = commit {
@@ -167,7 +174,7 @@ impl RequestHandler {
                 }
             }
             RaftRequest::Vote { .. } if health::refuses_votes(self) => {
-                RaftResponse::Refused("a majority follows this leader".into())
+                RaftResponse::Refused(MAJORITY_FOLLOWS.into())
             }
             RaftRequest::Health { incarnation, report } => {
                 health::receive_report(self, from, incarnation, report)

@@ -48,7 +48,9 @@ pub(super) struct Lookout {
 impl Lookout {
     pub(super) fn new(leader: &LeaderClient, transport: &Arc<Transport>) -> Self {
         let members = leader.raft.metrics().borrow().membership_config.membership().clone();
-        let recorded = members.get_node(&leader.me).map(|own| own.addr.as_str().into());
+        let recorded = members.get_node(&leader.me).map(|own| own.addr.as_str());
+        // The founder has no address in its first entries.
+        let recorded = recorded.filter(|address| !address.is_empty()).map(Arc::from);
         Self { transport: Arc::clone(transport), recorded }
     }
 

@@ -12,13 +12,20 @@ use tracing::warn;
 
 use super::leader::LeaderClient;
 use super::messages::{RaftRequest, RaftResponse};
+use super::network::RequestError;
 use super::types::Vote;
 use crate::admission::probation::{Ballot, GRACE_MS, LogEnd, Probation, Report, Round};
-use crate::consensus::encoding::StoredLogId;
+use crate::consensus::encoding::{StoredLogId, StoredVote};
 
 /// The pause between two rounds, and the timeout of a question.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 const QUESTION_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How often a leader's waiting request is judged again.
+const ADMISSION_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A leader's response to every vote request. Release 0.2.0 sends the same text.
+pub(super) const MAJORITY_FOLLOWS: &str = "a majority follows this leader";
 
 const SOLE_VOTER_ROLLED_BACK: &str = "its data directory is an older copy: another node has Raft \
     entries that this node wrote and has lost, and no other node can lead. Put the current \
@@ -59,6 +66,21 @@ impl VoteGate {
         if may_support == Some(false) { question() } else { request }
     }
 
+    /// Waits briefly until this node may accept entries from `leader`, and returns whether it may.
+    pub(super) async fn admits_leader(&self, leader: StoredVote) -> bool {
+        let leader = Ballot { term: leader.term, node: leader.node };
+        let may_follow = |probation: &mut Probation, now_ms| {
+            probation.note_election(now_ms);
+            probation.may_follow(leader, now_ms)
+        };
+        let admitted = async {
+            while self.with(may_follow) == Some(false) {
+                sleep(ADMISSION_POLL_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(QUESTION_TIMEOUT, admitted).await.is_ok()
+    }
+
     /// Asks the peers in rounds, and enables elections while this node's own log qualifies. Runs
     /// until it is dropped.
     pub(super) async fn run(&self, leader: &LeaderClient) -> Infallible {
@@ -67,8 +89,8 @@ impl VoteGate {
             let may_campaign = self.with(|probation, now_ms| {
                 if !probation.is_rolled_back() && round.proves_rollback(leader.me) {
                     warn!(
-                        "this node's data directory is an older copy: a peer has Raft entries or a \
-                         vote that this node wrote and has lost. It rebuilds from the other nodes"
+                        "this node's data directory is an older copy: it has lost Raft entries or \
+                         a vote. It takes no part in elections unless enough other nodes respond"
                     );
                 }
                 probation.observe(leader.me, &round, now_ms);
@@ -121,14 +143,20 @@ async fn ask(leader: &LeaderClient) -> Round {
         let network = leader.network.clone();
         questions.spawn(async move {
             let request = RaftRequest::vote(&question());
-            (id, network.request(id, &request, QUESTION_TIMEOUT).await.ok().and_then(report))
+            (id, network.request(id, &request, QUESTION_TIMEOUT).await)
         });
     }
     let mut round = Round::default();
-    for (id, report) in questions.join_all().await {
+    for (id, response) in questions.join_all().await {
+        if matches!(&response, Err(RequestError::Refused(_, reason)) if reason == MAJORITY_FOLLOWS)
+        {
+            round.leader = Some(id);
+        }
+        let report = response.ok().and_then(report);
         let is_voter = members.voter_ids().any(|voter| voter == id);
         if is_voter { round.voters.push(report) } else { round.learners.push(report) }
     }
+    round.had_index = leader.network.0.as_ref().map_or(0, |it| it.index_claimed_by_peers());
     match leader.raft.vote(question()).await.ok().map(RaftResponse::from).and_then(report) {
         Some(own) => Round { own, ..round },
         // Raft has stopped, which ends the start.

@@ -98,7 +98,7 @@ impl RaftThread {
     ) -> Result<Incarnation, OpenError> {
         let me = NodeId(self.me);
         let is_forgotten = || self.shared.with_metadata(|it| it.is_forgotten(me)) == Some(true);
-                let refused = async {
+        let refused = async {
             match self.register_member(leader, member, handler, sole_voter).await {
                 Err(_) if is_forgotten() => std::future::pending().await,
                 outcome => outcome,
@@ -108,7 +108,9 @@ impl RaftThread {
             while !is_forgotten() {
                 tokio::time::sleep(FORGOTTEN_POLL_INTERVAL).await;
             }
-            tracing::warn!("this node was forgotten; it votes until the other nodes have removed it");
+            tracing::warn!(
+                "this node was forgotten; it votes until the other nodes have removed it"
+            );
             departure::released_at_start(leader, &member.transport).await;
         };
         tokio::select! {

@@ -86,7 +86,27 @@ fn refused_copy_elects_no_node_that_lacks_its_lost_entries() {
     world.network.heal();
     world.partition(leader, lagging);
     world.start(restored);
-    world.run_for(30_000);
+    world.run_for(20_000);
+    world.network.heal();
+    world.catch_up_or_replace(restored);
+    world.recover();
+}
+
+#[test]
+fn refused_copy_gives_a_deposed_leader_no_majority() {
+    let mut world = World::form(0, 3);
+    let deposed = world.by_role()[0];
+    let copies: Vec<_> = (0..3).map(|at| world.copy_store(at)).collect();
+    world.isolate(deposed);
+    world.run_for(10_000);
+    let others: Vec<_> = world.by_role().into_iter().filter(|at| *at != deposed).collect();
+    let (leader, restored) = (others[0], others[1]);
+    world.kill(restored);
+    world.hosts[restored].store = Arc::clone(&copies[restored]);
+    world.network.heal();
+    world.partition(leader, deposed);
+    world.start(restored);
+    world.run_for(15_000);
     world.network.heal();
     world.catch_up_or_replace(restored);
     world.recover();

@@ -151,8 +151,7 @@ impl World {
         self.start(clone);
         self.wait();
         self.network.heal();
-        self.until("the clone stops", |world| world.hosts[clone].process.is_none());
-        self.retire(clone);
+        self.until_shut_out(clone);
     }
 
     /// Moves a node to another machine, and then starts the old machine by mistake.
@@ -165,7 +164,18 @@ impl World {
         self.recover();
         self.hosts[old].is_doomed = true;
         self.start(old);
-        self.until("the old machine stops", |world| world.hosts[old].process.is_none());
+        self.until_shut_out(old);
+    }
+
+    /// A duplicate stops, unless its peers refuse it as an older copy before it can ask for its
+    /// twin. It never registers.
+    fn until_shut_out(&mut self, at: usize) {
+        let has_stopped = self.within(REFUSED_AFTER_MS, |world| {
+            assert!(world.serving(at).is_none(), "the duplicate has registered");
+            world.hosts[at].process.is_none()
+        });
+        assert!(has_stopped || self.process(at).transport.index_claimed_by_peers() > 0);
+        self.retire(at);
     }
 
     fn shrink_and_grow(&mut self) {
@@ -212,7 +222,8 @@ impl World {
         let (node, by) = (NodeId(self.hosts[at].node), self.pick_other(at));
         self.until("the node is fenced", |world| {
             world.serving(by).is_some_and(|it| {
-                world.process(by).has_lease() && !it.machine.node.state.lock().metadata.is_live(node)
+                world.process(by).has_lease()
+                    && !it.machine.node.state.lock().metadata.is_live(node)
             })
         });
         self.decide(by, ClusterCommand::Forget { node });
