@@ -16,7 +16,9 @@ use axum::routing::{get, post};
 use leveret_cluster::admission::joining::sole_replicas;
 use leveret_cluster::admission::removal::missing_voters;
 use leveret_cluster::ids::NodeId;
-use leveret_cluster::metadata::{ClusterCommand, ClusterReply, FeatureLevel, NodeRole};
+use leveret_cluster::metadata::{
+    ClusterCommand, ClusterReply, FeatureLevel, MetadataError, NodeRole,
+};
 use leveret_cluster::transport::Transport;
 use leveret_cluster::{ClusterCommandError, LevelBlocker, MetaConsensus as _, RaftConsensus};
 use leveret_ctl::control_api::{
@@ -201,7 +203,8 @@ async fn check_leave(control: &ClusterControl, me: NodeId) -> Result<(), Rejecti
 
 /// Hands this node's queues and the Raft leadership over, and fences it.
 async fn step_down(control: &ClusterControl) -> Result<(), Rejection> {
-    let me = control.node.membership().ok_or_else(|| Rejection::new("the node is still starting"))?;
+    let me =
+        control.node.membership().ok_or_else(|| Rejection::new("the node is still starting"))?;
     let Membership { node, incarnation } = me;
     control.decide(ClusterCommand::Drain { node }).await?;
     let ClusterControl { node: broker, consensus, clock, .. } = control.clone();
@@ -328,6 +331,11 @@ impl ClusterControl {
 
     /// Removes another member, which must be down.
     pub(super) async fn forget(&self, node: NodeId) -> Result<(), Rejection> {
+        if self.node.with_metadata(|metadata| metadata.is_live(node))
+            && self.transport.as_ref().is_some_and(|it| it.connected().contains(&node))
+        {
+            return reject(describe_refusal(&self.node, &MetadataError::NodeIsUp(node)));
+        }
         self.require_voters_for_removal(node).await?;
         self.decide(ClusterCommand::Forget { node }).await.map(drop)
     }
@@ -337,7 +345,8 @@ impl ClusterControl {
     async fn require_voters_for_removal(&self, node: NodeId) -> Result<(), Rejection> {
         let (me, _) = self.require_member()?;
         let missing = || {
-            let mut reachable = self.transport.as_ref().map(|it| it.connected()).unwrap_or_default();
+            let mut reachable =
+                self.transport.as_ref().map(|it| it.connected()).unwrap_or_default();
             reachable.push(me);
             missing_voters(&self.consensus.status().voters, &reachable, node)
         };
