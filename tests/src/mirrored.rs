@@ -23,7 +23,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 use crate::node::Node;
-use crate::{Deadline, TIMEOUT, eventually};
+use crate::{Deadline, TIMEOUT, eventually, pause};
 use pika::Pika;
 
 /// The queue name.
@@ -41,7 +41,11 @@ const WINDOW: u64 = 50;
 
 /// The pause of a publisher after each window, at full and at light load.
 const PAUSE: Duration = Duration::from_millis(20);
-const LIGHT_PAUSE: Duration = Duration::from_millis(500);
+const LIGHT_PAUSE: Duration = Duration::from_millis(800);
+
+/// The prefetch of a consumer at full load, and at light load, where it has backlogs to read.
+const PREFETCH: u16 = 30;
+const BACKLOG_PREFETCH: u16 = 500;
 
 /// How the messages of a load are read back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -241,10 +245,32 @@ impl Load {
     /// Waits for more than 100 further confirms.
     #[track_caller]
     pub fn wait_for_progress(&self) {
-        let before = self.n_confirmed();
-        eventually("more publishes are confirmed", TIMEOUT, || {
-            (self.n_confirmed() > before + 100).then_some(())
-        });
+        Self::wait_for_progress_of(std::slice::from_ref(self));
+    }
+
+    /// Waits for more than 100 further confirms in each of the loads.
+    #[track_caller]
+    pub fn wait_for_progress_of(loads: &[Self]) {
+        let before: Vec<_> = loads.iter().map(Self::n_confirmed).collect();
+        for (load, before) in loads.iter().zip(before) {
+            let what = format!("more publishes to {} are confirmed", load.shared.queue);
+            eventually(&what, TIMEOUT, || (load.n_confirmed() > before + 100).then_some(()));
+        }
+    }
+
+    /// Waits until the stream has delivered every confirmed message, or delivers no more.
+    fn read_stream(&self) {
+        let (mut n_delivered, mut stalled) = (0, Deadline::after(TIMEOUT));
+        while !stalled.is_over() {
+            pause(LIGHT_PAUSE);
+            let ledger = self.shared.ledger.lock().unwrap();
+            if ledger.has_delivered_all() {
+                return;
+            }
+            if ledger.delivered.len() > n_delivered {
+                (n_delivered, stalled) = (ledger.delivered.len(), Deadline::after(TIMEOUT));
+            }
+        }
     }
 
     /// Stops the publishers, waits until the queue is empty, and asserts that there were no
@@ -257,20 +283,13 @@ impl Load {
             self.publishers.iter().all(JoinHandle::is_finished).then_some(())
         });
         self.shared.holding.store(false, Ordering::Relaxed);
-        // The ledger names the messages that a stream lacks.
-        let given_up = Deadline::after(TIMEOUT / 2);
-        eventually("the queue is read to its end", TIMEOUT, || {
-            let is_read = match self.shared.kind {
-                QueueKind::Queue => {
-                    let path = format!("/api/queues/%2f/{}", self.shared.queue);
-                    nodes[0].http().get(&path)["messages"] == 0
-                }
-                QueueKind::Stream => {
-                    self.shared.ledger.lock().unwrap().has_delivered_all() || given_up.is_over()
-                }
-            };
-            is_read.then_some(())
-        });
+        match self.shared.kind {
+            QueueKind::Queue => eventually("the queue is empty", TIMEOUT, || {
+                let queue = nodes[0].http().get(&format!("/api/queues/%2f/{}", self.shared.queue));
+                (queue["messages"] == 0).then_some(())
+            }),
+            QueueKind::Stream => self.read_stream(),
+        }
         self.shared.consuming.store(false, Ordering::Relaxed);
         eventually("consumers have ended", TIMEOUT * 2, || {
             self.consumers.iter().all(JoinHandle::is_finished).then_some(())
@@ -281,7 +300,8 @@ impl Load {
         self.runtime.shutdown_background();
         let violations = self.shared.ledger.lock().unwrap().finish();
         let queue = self.shared.queue;
-        assert!(violations.is_empty(), "{} in {queue}\n{violations:#?}", violations.len());
+        let first = &violations[..violations.len().min(50)];
+        assert!(violations.is_empty(), "{} in {queue}, beginning {first:#?}", violations.len());
     }
 }
 
@@ -368,7 +388,8 @@ impl Shared {
     }
 
     async fn consume(&self, at: usize, channel: &Channel) -> Result<()> {
-        within(channel.basic_qos(30, BasicQosOptions::default())).await??;
+        let prefetch = if self.pause == PAUSE { PREFETCH } else { BACKLOG_PREFETCH };
+        within(channel.basic_qos(prefetch, BasicQosOptions::default())).await??;
         let options = BasicConsumeOptions::default();
         let mut arguments = FieldTable::default();
         if self.kind == QueueKind::Stream {

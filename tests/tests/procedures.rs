@@ -1,7 +1,7 @@
 //! Runs the manual's cluster procedures on three nodes under load. No confirmed message of a
 //! mirrored queue, a quorum queue or a stream may be lost, and no healthy node may stop.
 //!
-//! `LEVERET_ROUNDS` sets how often each procedure runs, and `LEVERET_SEED` their order and nodes.
+//! `LEVERET_ROUNDS` sets the number of procedures, and `LEVERET_SEED` their order and nodes.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::fs;
@@ -41,21 +41,33 @@ const PROCEDURES: [Procedure; 11] = [
 ];
 
 #[test]
-fn procedures_of_the_manual_in_random_order_lose_no_messages() {
+fn random_procedures_lose_no_messages() {
+    run_procedures(rounds(4) as usize);
+}
+
+#[test]
+fn every_procedure_of_the_manual_loses_no_messages() {
+    run_procedures(PROCEDURES.len());
+}
+
+/// Runs `n` procedures on one cluster. None is repeated before all have run.
+fn run_procedures(n: usize) {
     let Some(mut fixture) = Fixture::start() else { return };
-    for seed in seeds(1, rounds(1)) {
-        let (mut random, mut procedures) = (StdRng::seed_from_u64(seed), PROCEDURES);
-        procedures.shuffle(&mut random);
-        for (name, procedure) in procedures {
-            let (at, has_backlog) = (random.random_range(0..N_NODES), random.random_bool(0.5));
-            eprintln!("seed {seed}: {name} on {}", fixture.nodes[at].name());
-            let watch = Stopwatch::start();
-            fixture.loads.iter().for_each(|load| load.hold_consumers(has_backlog));
-            procedure(&mut fixture, at);
-            fixture.wait_until_whole();
-            fixture.wait_for_progress();
-            eprintln!("  took {:.1} s", watch.elapsed().as_secs_f32());
+    let seed = seeds(1, 1).next().unwrap();
+    let (mut random, mut procedures) = (StdRng::seed_from_u64(seed), PROCEDURES);
+    for turn in (0..PROCEDURES.len()).cycle().take(n) {
+        if turn == 0 {
+            procedures.shuffle(&mut random);
         }
+        let (name, procedure) = procedures[turn];
+        let (at, has_backlog) = (random.random_range(0..N_NODES), random.random_bool(0.5));
+        eprintln!("seed {seed}: {name} on {}", fixture.nodes[at].name());
+        let watch = Stopwatch::start();
+        fixture.loads.iter().for_each(|load| load.hold_consumers(has_backlog));
+        procedure(&mut fixture, at);
+        fixture.wait_until_whole();
+        fixture.wait_for_progress();
+        eprintln!("  took {:.1} s", watch.elapsed().as_secs_f32());
     }
     fixture.end();
 }
@@ -274,8 +286,9 @@ impl Fixture {
         let is_whole = |node: &Node| {
             let status = node.status();
             let members = status["nodes"].as_array().unwrap();
-            let is_full =
-                |it: &serde_json::Value| it["state"] == "up" && it["voter"] == true && it["replicas"] == 3;
+            let is_full = |it: &serde_json::Value| {
+                it["state"] == "up" && it["voter"] == true && it["replicas"] == 3
+            };
             members.len() == N_NODES
                 && members.iter().all(is_full)
                 && status["under_replicated"]["count"] == 0
@@ -286,11 +299,7 @@ impl Fixture {
     }
 
     fn wait_for_progress(&self) {
-        std::thread::scope(|scope| {
-            for load in &self.loads {
-                scope.spawn(|| load.wait_for_progress());
-            }
-        });
+        Load::wait_for_progress_of(&self.loads);
     }
 }
 
