@@ -3,7 +3,7 @@
 //!
 //! Its data directory may be an older copy, which has forgotten votes and acknowledged entries. It
 //! could then elect a node that lacks committed entries, or give a deposed leader a majority. Until
-//! it has caught up, it therefore judges both by the best log that its peers report, not by its own.
+//! it has caught up, it therefore judges both by the best log that its peers report.
 
 /// How long a starting node waits for the remaining voters once an election is possible, in
 /// milliseconds. A follower would not campaign sooner anyway.

@@ -1,7 +1,7 @@
 //! Accepts inbound peer connections.
 
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::handshake::{self, Connection, ConnectionKind, HANDSHAKE_TIMEOUT};
 use super::socket::Socket;
 use super::{Transport, calls, frames, span};
 use crate::ids::NodeId;
-use crate::wire::Hello;
+use crate::wire::{HandshakeRefusal, Hello};
 
 /// The most concurrent unfinished handshakes. Real peers complete theirs at once.
 const PENDING_HANDSHAKES_MAX: usize = 64;
@@ -82,14 +82,22 @@ async fn accept_handshake(
     if transport.identity.wrap.is_none() {
         socket = socket.move_frames_to(&transport.runtime).await.ok()?;
     }
-    let refuses = |theirs: &Hello| calls.and_then(|calls| calls.refuses(theirs));
+    let is_twin = AtomicBool::new(false);
+    // A duplicate soon counts as an older copy too, and must still learn of its twin.
+    let stands = |refusal: &HandshakeRefusal| {
+        !(is_twin.load(Ordering::Relaxed) && matches!(refusal, HandshakeRefusal::SetBack { .. }))
+    };
+    let refuses = |theirs: &Hello| calls.and_then(|calls| calls.refuses(theirs)).filter(stands);
     let admits = |theirs: &Hello, kind| match kind {
         ConnectionKind::Control => {
             transport.own_nonces.note_received(theirs.nonce);
             true
         }
         // The response tells a duplicate process where its twin is.
-        ConnectionKind::Introduction => is_ready,
+        ConnectionKind::Introduction => {
+            is_twin.store(transport.incumbents.shuts_out(theirs), Ordering::Relaxed);
+            is_ready
+        }
         _ => is_ready && !transport.incumbents.shuts_out(theirs),
     };
     let connection =

@@ -1,5 +1,5 @@
-//! The Raft simulator: whole members, from the peer handshake to heartbeats and leases, under seeded
-//! faults in virtual time. Only the sockets, the store and the state machine are replaced.
+//! The Raft simulator: whole members, from the peer handshake to heartbeats and leases, under
+//! seeded faults in virtual time. Only the sockets, the store and the state machine are replaced.
 //!
 //! A seed fixes the fault plan. openraft draws its election timeouts and tokio its `select!` order
 //! from generators that cannot be seeded, so a failure prints the events of its run.
@@ -110,4 +110,9 @@ fn refused_copy_gives_a_deposed_leader_no_majority() {
     world.network.heal();
     world.catch_up_or_replace(restored);
     world.recover();
+}
+
+#[test]
+fn old_machine_of_a_moved_node_finds_its_twin_and_stops() {
+    World::form(0, 3).move_node();
 }

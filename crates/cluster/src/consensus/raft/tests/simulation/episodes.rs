@@ -155,26 +155,26 @@ impl World {
     }
 
     /// Moves a node to another machine, and then starts the old machine by mistake.
-    fn move_node(&mut self) {
+    pub(super) fn move_node(&mut self) {
         let old = self.pick();
         self.retire(old);
         let new = self.clone_host(old);
         self.wait();
         self.start(new);
         self.recover();
+        // Long enough for the peers to know that the old store is behind.
+        self.run_for(12_000);
         self.hosts[old].is_doomed = true;
         self.start(old);
         self.until_shut_out(old);
     }
 
-    /// A duplicate stops, unless its peers refuse it as an older copy before it can ask for its
-    /// twin. It never registers.
+    /// A duplicate stops without having registered.
     fn until_shut_out(&mut self, at: usize) {
-        let has_stopped = self.within(REFUSED_AFTER_MS, |world| {
+        self.until("the duplicate stops", |world| {
             assert!(world.serving(at).is_none(), "the duplicate has registered");
             world.hosts[at].process.is_none()
         });
-        assert!(has_stopped || self.process(at).transport.index_claimed_by_peers() > 0);
         self.retire(at);
     }
 
