@@ -75,7 +75,8 @@ impl Node {
 
     /// Starts the broker on the node's existing data.
     pub fn start(&mut self) -> Option<()> {
-        self.broker = Some(self.folder.broker(self.options())?);
+        let broker = self.folder.broker(self.options())?;
+        self.broker.insert(broker).wait_for_banner();
         Some(())
     }
 
