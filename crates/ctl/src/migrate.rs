@@ -64,6 +64,11 @@ const LINKS_STOPPED: &str = "New and changed shovels and federation upstreams ar
     `leveret ctl start_federation_upstream`. A federated exchange takes over its upstream queue only \
     if this broker has the old one's cluster name; see `leveret ctl set_cluster_name`.";
 
+const DELIVERY_LIMIT_DIFFERS: &str = "The old broker is RabbitMQ 3.x. As in 4.3, a quorum queue here \
+    drops or dead-letters a message after 20 failed deliveries by default, and basic.nack does not \
+    count towards a limit. To keep the rules of 3.x, set amqp.product_version = \"3.13.7\" on every \
+    node before the consumers connect.";
+
 /// Runs `leveret migrate`.
 ///
 /// # Errors
@@ -88,6 +93,9 @@ pub fn run(mut args: MigrateArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
         if has_links(&definitions) {
             print_line(LINKS_STOPPED);
         }
+        if is_3_series(&from).await && !advertises_3_series(&args.target).await {
+            print_line(DELIVERY_LIMIT_DIFFERS);
+        }
         if let Some(uri) = &args.amqp {
             return move_messages(args, &from, uri).await;
         }
@@ -106,6 +114,18 @@ async fn fetch(from: &Target, path: &str, is_valid: fn(&Value) -> bool) -> anyho
         bail!("the old broker (--from): the response to {path} is not from a management API");
     }
     Ok(response)
+}
+
+/// Whether a broker is a RabbitMQ 3.x. Older releases of leveret advertise 3.x without its rules.
+async fn is_3_series(broker: &Target) -> bool {
+    let overview = broker.get("/api/overview").await.unwrap_or_default();
+    text(&overview["rabbitmq_version"]).starts_with("3.")
+        && !text(&overview["erlang_full_version"]).starts_with("leveret")
+}
+
+async fn advertises_3_series(broker: &Target) -> bool {
+    let overview = broker.get("/api/overview").await.unwrap_or_default();
+    text(&overview["rabbitmq_version"]).starts_with("3.")
 }
 
 /// Adds the internal exchanges, which RabbitMQ 4 omits from its definitions.

@@ -223,8 +223,9 @@ pub struct Amqp {
     /// Time in milliseconds that a delivery from a quorum queue may stay unacknowledged before it
     /// is requeued and its consumer cancelled. 0 disables the timeout.
     pub consumer_timeout: u64,
-    /// RabbitMQ version reported to clients and by the HTTP API. With the default, clients enable
-    /// every feature that leveret has. Change it if a tool rejects that version.
+    /// RabbitMQ version reported to clients and by the HTTP API. With a 3.x version, quorum queues
+    /// have no default delivery limit and count every requeue, as in RabbitMQ 3.x. Use the same
+    /// value on every node.
     pub product_version: String,
     /// SASL mechanisms to offer: `PLAIN`, `AMQPLAIN`, `EXTERNAL`. An empty list means the first
     /// two, plus `EXTERNAL` if the listener has `verify_peer`. On untrusted networks, list only

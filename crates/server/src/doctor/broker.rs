@@ -37,6 +37,9 @@ pub(super) async fn examine(target: &Target, report: &mut Report) -> anyhow::Res
     let nodes = nodes.as_array().context("the response has no list of nodes")?;
     features::cluster(nodes.len(), report);
     let is_leveret = text(&overview, "erlang_full_version").starts_with("leveret");
+    if !is_leveret {
+        features::version(text(&overview, "rabbitmq_version"), report);
+    }
     if nodes.len() > 1 && !is_leveret {
         let summary = "leveret nodes cannot join a RabbitMQ cluster";
         report.differs("cluster", summary, "form a new cluster, and use `leveret migrate`");

@@ -136,9 +136,10 @@ impl Project<'_> {
             built.push(file);
             deployment
         });
-        let is_broker =
-            || self.field(service, "image").is_some_and(|it| dockerfile::is_broker(&it));
-        from_build.or_else(|| is_broker().then(Deployment::default))
+        from_build.or_else(|| {
+            let image = self.field(service, "image").filter(|it| dockerfile::is_broker(it))?;
+            Some(Deployment { image, ..Deployment::default() })
+        })
     }
 
     fn add_variables(&self, service: &Yaml, broker: &mut Deployment, report: &mut Report) {

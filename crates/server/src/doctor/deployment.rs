@@ -27,6 +27,8 @@ const PATH_KEYS: [&str; 6] =
 pub(super) struct Deployment {
     /// The service, Dockerfile or directory that describes it.
     pub(super) name: String,
+    /// The image of its container; empty if unknown.
+    pub(super) image: String,
     pub(super) variables: BTreeMap<String, String>,
     pub(super) mounts: Vec<Mount>,
     /// The plugins that commands enable.
@@ -42,6 +44,7 @@ impl Deployment {
     /// Adds the findings, and returns the definitions files that they cover.
     pub(super) fn examine(&self, report: &mut Report) -> Vec<PathBuf> {
         let files = Files::mounted(self.mounts.clone());
+        features::image(&self.image, report);
         self.plugins.iter().for_each(|name| features::plugin(name, Evidence::Files, report));
         let mut merged = match self.merge(&files) {
             Ok(merged) => merged,

@@ -50,7 +50,8 @@ pub(super) fn read(path: &Path, context: &Path, report: &mut Report) -> Option<D
             ("FROM", [image, ..], _) => {
                 let name = path.display().to_string();
                 let image = interpolate(image, &arguments);
-                stage = is_broker(&image).then(|| Deployment { name, ..Deployment::default() });
+                stage =
+                    is_broker(&image).then(|| Deployment { name, image, ..Deployment::default() });
             }
             ("ARG", _, None) => arguments.extend(variables(&operands)),
             ("WORKDIR", [to], Some(_)) => directory.push(to),

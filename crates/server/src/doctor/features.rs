@@ -45,6 +45,25 @@ pub(super) fn plugin(name: &str, evidence: Evidence, report: &mut Report) {
     report.add(status, "plugins", "enabled, but not available in leveret", next_step).at(name);
 }
 
+/// Judges the version of the RabbitMQ that is replaced, such as `3.13.7` or `3-management`.
+pub(super) fn version(version: &str, report: &mut Report) {
+    if version.split(['.', '-']).next() == Some("3") {
+        let summary = "the source is RabbitMQ 3.x; as in 4.3, a quorum queue drops or dead-letters \
+                       a message after 20 failed deliveries by default, and basic.nack does not \
+                       count towards a limit";
+        let next = "set amqp.product_version = \"3.13.7\" on every node to keep the rules of 3.x";
+        report.differs("queues", summary, next);
+    }
+}
+
+/// Judges the version in the tag of a broker's image.
+pub(super) fn image(image: &str, report: &mut Report) {
+    let name = image.rsplit('/').next().unwrap_or_default();
+    if let Some((_, tag)) = name.split_once(':').filter(|(name, _)| name.contains("rabbitmq")) {
+        version(tag, report);
+    }
+}
+
 /// Judges the number of nodes in a cluster.
 pub(super) fn cluster(n_nodes: usize, report: &mut Report) {
     match n_nodes {
@@ -90,6 +109,7 @@ pub(super) fn definitions(
     let imported = report.works("definitions", &format!("importable {}", counts.join(", ")));
     if !file.is_empty() {
         imported.at(file);
+        version(text(&document, "rabbit_version"), report);
     }
     for exchange in entries(&document, "exchanges") {
         let (vhost, name) = (text(exchange, "vhost"), text(exchange, "name"));

@@ -70,6 +70,25 @@ const DEFINITIONS_FINDINGS: [(&str, &str); 8] = [
 ];
 
 #[test]
+fn source_of_the_3_series_gets_the_advice_to_keep_its_delivery_limit_rules() {
+    for (version, is_advised) in [("3", true), ("3.13.7", true), ("4.3.6", false)] {
+        let compose = format!("services:\n  mq:\n    image: rabbitmq:{version}-management\n");
+        let dockerfile = format!("FROM rabbitmq:{version}\n");
+        let export = json!({"rabbit_version": version, "vhosts": [{"name": "/"}], "queues": []});
+        let export = export.to_string();
+        let files = [
+            ("compose.yaml", &*compose),
+            ("Dockerfile", &dockerfile),
+            ("definitions.json", &export),
+        ];
+        for file in files {
+            let (_, report) = of_files(&[file]);
+            assert_eq!(report.text().contains("amqp.product_version"), is_advised, "{file:?}");
+        }
+    }
+}
+
+#[test]
 fn files_of_a_directory_are_judged_together() {
     let conf = "load_definitions = /opt/defs.json\nchannel_max_per_node = 9\nhipe_compile = true
         auth_backends.1 = http\nauth_http.user_path = http://u:s3cret@auth/user
