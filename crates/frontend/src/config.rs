@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 /// The RabbitMQ version that is advertised by default; see
 /// `docs/internals/decisions/003-advertised-version.md`.
-pub const PRODUCT_VERSION: &str = "3.13.7";
+pub const PRODUCT_VERSION: &str = "4.3.6";
 
 /// Settings shared by all connections of a listener.
 #[derive(Clone, Debug)]

@@ -17,10 +17,10 @@ pub const BODY_BYTES_CEILING: u64 = 512 * 1024 * 1024;
 /// within milliseconds.
 pub const UNCONFIRMED_MAX: u64 = 1_000_000;
 
-/// The bytes of unwritten responses (method replies, returns, confirms and fetched messages) beyond
-/// which a connection is not read, so a client that sends requests without reading the responses
-/// waits. Deliveries and direct replies do not count: a client may have to finish a write before it
-/// reads them.
+/// The bytes of unwritten responses (method replies, confirms and fetched messages) beyond which a
+/// connection is not read, so a client that sends requests without reading the responses waits.
+/// Deliveries, direct replies and returns do not count: a client may have to finish a write before
+/// it reads them.
 pub const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// The capacity of a channel's route cache. A publisher uses either a few routing keys or

@@ -5,7 +5,8 @@
 //!
 //! The output distinguishes *pushed* messages from *responses*. Deliveries and direct replies are
 //! pushed: they do not result from the client's input, so they are no reason to stop reading it.
-//! Everything else, such as method replies, returns and confirms, counts as a response.
+//! Returns count as pushed too, because many publishers never read them. Everything else, such as
+//! method replies and confirms, counts as a response.
 
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
@@ -15,7 +16,7 @@ use std::ops::Range;
 use crate::limits::RESPONSE_BYTES_MAX;
 
 /// The largest content after which the frame buffer is still reused. Only a burst of direct replies
-/// exceeds it, and its memory must not stay with the connection.
+/// or returns exceeds it, and its memory must not stay with the connection.
 const REUSED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Bytes waiting to be written to one socket.
@@ -35,6 +36,7 @@ pub struct Output {
     total_shared: u64,
     deliveries: Spans,
     direct_replies: Spans,
+    returns: Spans,
 }
 
 /// The unwritten parts of the output that hold one kind of message.
@@ -122,6 +124,19 @@ impl Output {
         self.direct_replies.push(start..self.total());
     }
 
+    /// Like [`Output::mark_deliveries`], for returned messages.
+    #[doc(hidden)]
+    pub fn mark_returns(&mut self, start: u64) {
+        self.returns.push(start..self.total());
+    }
+
+    /// Returns the number of unwritten bytes of returned messages.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn returns_len(&self) -> usize {
+        self.returns.len
+    }
+
     /// Returns the number of unwritten bytes of direct replies.
     #[must_use]
     pub fn direct_replies_len(&self) -> usize {
@@ -133,7 +148,8 @@ impl Output {
     #[inline]
     #[must_use]
     pub fn has_too_many_responses(&self) -> bool {
-        self.len() > RESPONSE_BYTES_MAX + self.deliveries.len + self.direct_replies.len
+        let pushed = self.deliveries.len + self.direct_replies.len + self.returns.len;
+        self.len() > RESPONSE_BYTES_MAX + pushed
     }
 
     /// Fills `slices` with the next bytes to write, in order, and returns how many slices it
@@ -166,6 +182,7 @@ impl Output {
         let written = self.total() - self.len().saturating_sub(n) as u64;
         self.deliveries.trim(written);
         self.direct_replies.trim(written);
+        self.returns.trim(written);
         while n > 0 {
             let before = match self.shared.front() {
                 Some((position, _)) => (position - self.consumed) as usize,
@@ -248,8 +265,7 @@ mod tests {
         let large = Bytes::from(vec![0; RESPONSE_BYTES_MAX]);
         let mut out = Output::new();
         out.buf().extend_from_slice(b"a");
-        for mark in [Output::mark_deliveries, Output::mark_direct_replies, Output::mark_deliveries]
-        {
+        for mark in [Output::mark_deliveries, Output::mark_direct_replies, Output::mark_returns] {
             let start = out.total();
             out.buf().extend_from_slice(b"head");
             out.push_shared(large.clone());

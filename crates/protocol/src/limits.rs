@@ -16,6 +16,10 @@ pub const BUFFERED_BYTES_MAX: usize = 512 * 1024;
 /// help. It equals the default maximum message size.
 pub const UNREAD_REPLIES_BYTES_MAX: usize = 128 * 1024 * 1024;
 
+/// The bytes of unwritten returns beyond which a further one closes the connection. Backpressure
+/// would hang a publisher that sets `mandatory` and never reads.
+pub(crate) const UNREAD_RETURNS_BYTES_MAX: usize = UNREAD_REPLIES_BYTES_MAX;
+
 /// The interval in milliseconds of the heartbeats sent to a client that disabled heartbeats, while
 /// its socket is not read. They detect a dead client, and release its resources, within a minute.
 pub const PAUSED_HEARTBEAT_MS: u64 = 15_000;

@@ -10,7 +10,7 @@ consumer_cancel_notify=t:true, consumer_priorities=t:true, direct_reply_to=t:tru
 exchange_exchange_bindings=t:true, per_consumer_qos=t:true, publisher_confirms=t:true}, \
 cluster_name=S:leveret, copyright=S:Copyright (c) the leveret authors., \
 information=S:Licensed under the Apache License 2.0., platform=S:Rust, product=S:RabbitMQ, \
-version=S:3.13.7} mechanisms='PLAIN AMQPLAIN' locales=en_US";
+version=S:4.3.6} mechanisms='PLAIN AMQPLAIN' locales=en_US";
 
 fn config() -> ConnectionConfig {
     ConnectionConfig { platform: "Rust".to_owned(), ..ConnectionConfig::default() }

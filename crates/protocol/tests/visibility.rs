@@ -211,3 +211,77 @@ fn ack_that_the_broker_has_not_read_is_in_time() {
         delivered("")
     ));
 }
+
+/// Returns a script in which `c` holds the messages 1 to 3, with a prefetch of three.
+fn three_held() -> String {
+    let hold =
+        |n| format!("C1: publish key=q body=m\nS1: basic.deliver tag=c delivery={n} key=q | | m");
+    let first = delivered("").replace("count=1", "count=3");
+    format!("{first}\n{}\n{}", hold(2), hold(3))
+}
+
+#[test]
+fn delivery_behind_others_does_not_time_out_while_they_are_settled() {
+    check(&format!(
+        "{}
+        + 900ms
+        C1: basic.ack delivery=1
+        + 900ms
+        C1: basic.ack delivery=2
+        + 999ms
+        + 1ms
+        S1: {}",
+        three_held(),
+        again("c", 4, 1)
+    ));
+}
+
+#[test]
+fn overtaken_delivery_times_out_although_later_ones_are_settled() {
+    check(&format!(
+        "{}
+        + 900ms
+        C1: basic.ack delivery=2
+        C1: basic.ack delivery=3
+        + 100ms
+        S1: {}",
+        three_held(),
+        again("c", 4, 1)
+    ));
+}
+
+#[test]
+fn late_consumer_gets_one_delivery_at_a_time_until_it_has_caught_up() {
+    check(&format!(
+        "{}
+        + 1s
+        S1: {}
+        C1: basic.ack delivery=1
+        C1: basic.ack delivery=2
+        holds
+        # q: 2 ready, 1 unacked
+        C1: basic.ack delivery=3
+        S1: {}
+        S1: {}",
+        three_held(),
+        again("c", 4, 1),
+        again("c", 5, 1),
+        again("c", 6, 1)
+    ));
+}
+
+#[test]
+fn consumer_that_settles_nothing_is_cut_off() {
+    let probes: String =
+        (1..=20).map(|n| format!("+ 1s\nS1: {}\n", again("c", u64::from(n) + 1, n))).collect();
+    check(&format!(
+        "{}
+        {probes}+ 60s
+        holds
+        # q: 1 ready, 0 unacked
+        C1: basic.ack delivery=21
+        S1: {}",
+        delivered(""),
+        again("c", 22, 21)
+    ));
+}

@@ -25,7 +25,9 @@ impl Channel {
         if let Some(transaction) = &self.transaction {
             transaction.check_settle_limit()?;
         }
-        self.end_rests(context.broker);
+        if let Some(visibility) = &mut self.visibility {
+            visibility.on_client_settle((tag, multiple), context.now, context.broker);
+        }
         let unknown = || ErrorReply::unknown_delivery_tag(tag);
         if !multiple {
             match self.unacked.take(tag) {
@@ -72,6 +74,9 @@ impl Channel {
         how: Settlement,
         context: &mut Context<'_, B>,
     ) {
+        if let Some(visibility) = &mut self.visibility {
+            visibility.on_timely_settle(&run, context.broker);
+        }
         if let Some(transaction) = &mut self.transaction {
             return transaction.settle(run, how);
         }
@@ -126,6 +131,10 @@ impl Channel {
     ) -> Result<(), Fault> {
         if !requeue {
             return Err(ConnectionError::RecoverWithoutRequeue.into());
+        }
+        // The client gives up all that it holds.
+        if let Some(visibility) = &mut self.visibility {
+            visibility.on_client_settle((0, true), context.now, context.broker);
         }
         self.requeue_all(Settlement::Requeue, context);
         Ok(())

@@ -317,9 +317,10 @@ pub(crate) fn put_unroutable(
     record: &NewRecord<'_>,
     out: &mut Output,
 ) {
-    let code = ReplyCode::NO_ROUTE;
+    let (code, start) = (ReplyCode::NO_ROUTE, out.total());
     put_return(out.buf(), channel, code.0, code.name(), address);
     put_content(channel, frame_max, record.properties, record.body, out);
+    out.mark_returns(start);
 }
 
 /// Encodes a content header and its body frames.

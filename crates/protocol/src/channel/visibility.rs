@@ -3,12 +3,18 @@
 //! The channel times its deliveries, not the queue. A timeout is then an ordinary settlement,
 //! wherever the queue is led, and a late ack ends here instead of reaching a queue that has
 //! delivered the message again.
+//!
+//! A delivery may wait in the client's buffer behind earlier ones. Its timeout therefore restarts
+//! whenever the client settles an earlier delivery of the channel, or keeps one alive.
+
+mod progress;
 
 use std::collections::BTreeMap;
 
 use leveret_engine::{ConsumerId, QueueId, QueueMeta, Settlement, Timestamp};
 use leveret_frontend::{Broker, Delivered, Run, RunValue, TagRuns};
 
+use self::progress::Progress;
 use crate::channel::Channel;
 use crate::connection::shared::Context;
 use crate::limits::{VISIBILITY_GRACE_MS, VISIBILITY_TICK_MS_MAX, VISIBILITY_TICKS};
@@ -29,8 +35,11 @@ pub(super) struct Visibility {
     deadlines: TagRuns<Deadline>,
     /// The highest delivery tag that has timed out; 0 if none has.
     last_timed_out: u64,
-    /// The consumers that may be resting, with their queues.
-    resting: BTreeMap<ConsumerId, QueueId>,
+    /// The consumers that are late, each with its queue and its highest tag that has timed out.
+    late: BTreeMap<ConsumerId, (QueueId, u64)>,
+    progress: Progress,
+    /// The shortest and the longest timeout so far, in milliseconds.
+    timeouts_ms: Option<(u64, u64)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +47,8 @@ struct Deadline {
     at: Timestamp,
     /// The queue's timeout at the time of the delivery.
     timeout_ms: u64,
+    /// Whether the client has set `at`, so that progress with other deliveries does not move it.
+    is_fixed: bool,
 }
 
 impl RunValue for Deadline {
@@ -55,6 +66,12 @@ pub(super) fn visibility_timeout_ms(queue: &QueueMeta, no_ack: bool) -> u64 {
     // A queue with a visibility timeout counts deliveries, which is cheaper to check.
     let may_have_one = !no_ack && queue.settings.counts_deliveries;
     may_have_one.then(|| queue.extensions().visibility_timeout).flatten().unwrap_or(0)
+}
+
+/// Rounds a time up to the resolution of a timeout of `ms`.
+fn round_up(at: Timestamp, ms: u64) -> Timestamp {
+    let tick = (ms / VISIBILITY_TICKS).clamp(1, VISIBILITY_TICK_MS_MAX);
+    Timestamp(at.0.div_ceil(tick).saturating_mul(tick))
 }
 
 impl VisibilityTimer {
@@ -81,8 +98,7 @@ impl VisibilityTimer {
     /// Returns and watches the end of a timeout that starts now. It is rounded up, so that
     /// deliveries share deadlines and few checks cover them all.
     fn start(&mut self, ms: u64, now: Timestamp) -> Timestamp {
-        let tick = (ms / VISIBILITY_TICKS).clamp(1, VISIBILITY_TICK_MS_MAX);
-        let at = Timestamp(now.plus(ms).0.div_ceil(tick).saturating_mul(tick));
+        let at = round_up(now.plus(ms), ms);
         self.watch(at);
         at
     }
@@ -96,6 +112,46 @@ impl Visibility {
     /// Forgets the deadlines of deliveries that are settled.
     pub(super) fn on_settle(&mut self, run: &Run<Delivered>) {
         self.deadlines.take_range(run.first, run.n, |_| ());
+    }
+
+    /// Restarts the timeouts of the deliveries after `tag`.
+    pub(super) fn note_progress(&mut self, tag: u64, now: Timestamp) {
+        let Some((shortest, longest)) = self.timeouts_ms else { return };
+        let since = Timestamp(now.0.saturating_sub(longest));
+        self.progress.note(tag, round_up(now, shortest), since);
+    }
+
+    /// Notes a settlement in time, which shows that its consumer has caught up.
+    #[inline]
+    pub(super) fn on_timely_settle(&mut self, run: &Run<Delivered>, broker: &mut impl Broker) {
+        if let Some(consumer) = run.value.consumer
+            && let Some((queue, _)) = self.late.remove(&consumer)
+        {
+            broker.rest(queue, consumer, 0);
+        }
+    }
+
+    /// Notes a client's settlement of `tag`, in time or not. A late consumer has caught up once it
+    /// reaches the last of its deliveries that timed out.
+    pub(super) fn on_client_settle(
+        &mut self,
+        (tag, multiple): (u64, bool),
+        now: Timestamp,
+        broker: &mut impl Broker,
+    ) {
+        self.note_progress(tag, now);
+        let covers = |last: u64| last == tag || multiple && (tag == 0 || last < tag);
+        for (consumer, (queue, _)) in self.late.extract_if(.., |_, (_, last)| covers(*last)) {
+            broker.rest(queue, consumer, 0);
+        }
+    }
+
+    /// Returns when deliveries time out.
+    fn deadline(&self, run: &Run<Deadline>) -> Timestamp {
+        let Deadline { at, timeout_ms, is_fixed } = run.value;
+        let last_tag = run.first + u64::from(run.n) - 1;
+        let restarted = self.progress.before(last_tag).filter(|_| !is_fixed);
+        restarted.map_or(at, |restarted| at.max(restarted.plus(timeout_ms)))
     }
 
     /// Watches the deadlines that have passed while a transaction had settled their deliveries.
@@ -115,9 +171,12 @@ impl Channel {
         now: Timestamp,
     ) {
         if timeout_ms > 0 {
-            let value = Deadline { at: timer.start(timeout_ms, now), timeout_ms };
+            let value = Deadline { at: timer.start(timeout_ms, now), timeout_ms, is_fixed: false };
             let first = self.next_delivery_tag - u64::from(n);
-            self.visibility.get_or_insert_default().deadlines.push(Run { first, n, value });
+            let visibility = self.visibility.get_or_insert_default();
+            visibility.deadlines.push(Run { first, n, value });
+            let (shortest, longest) = visibility.timeouts_ms.unwrap_or((u64::MAX, 0));
+            visibility.timeouts_ms = Some((shortest.min(timeout_ms), longest.max(timeout_ms)));
         }
     }
 
@@ -131,7 +190,9 @@ impl Channel {
         let Some(visibility) = &mut self.visibility else { return false };
         let Some(mut run) = visibility.deadlines.take(tag) else { return false };
         run.value.at = context.shared.visibility_timer.start(ms, context.now);
+        run.value.is_fixed = true;
         visibility.deadlines.restore(run);
+        visibility.note_progress(tag, context.now);
         true
     }
 
@@ -139,17 +200,19 @@ impl Channel {
     pub(crate) fn check_visibility_timeouts<B: Broker>(&mut self, context: &mut Context<'_, B>) {
         let Some(visibility) = &mut self.visibility else { return };
         let (timer, mut late) = (&mut context.shared.visibility_timer, Vec::new());
-        // The rest of each late consumer, and its queue.
+        // The queue, the rest and the last late tag of each late consumer.
         let mut rests = BTreeMap::new();
         for due in visibility.deadlines.iter() {
-            if due.value.at > context.now {
-                timer.watch(due.value.at);
+            let deadline = visibility.deadline(due);
+            if deadline > context.now {
+                timer.watch(deadline);
             } else if self.buffered_bytes > 0 {
                 // A settlement may be waiting behind a pending call.
                 timer.watch(context.now.plus(VISIBILITY_GRACE_MS));
             } else {
                 self.unacked.take_range(due.first, due.n, |run| {
-                    let rest = (run.value.queue, due.value.timeout_ms);
+                    let rest =
+                        (run.value.queue, due.value.timeout_ms, run.first + u64::from(run.n) - 1);
                     rests.extend(run.value.consumer.map(|consumer| (consumer, rest)));
                     late.push(run);
                 });
@@ -159,11 +222,12 @@ impl Channel {
         let last_tag = last.first + u64::from(last.n) - 1;
         visibility.last_timed_out = visibility.last_timed_out.max(last_tag);
         // Rest first, so that the messages do not go back to the same consumer.
-        for (consumer, (queue, ms)) in rests {
-            visibility.resting.insert(consumer, queue);
+        for (consumer, (queue, ms, last_tag)) in rests {
+            let (_, highest) = visibility.late.entry(consumer).or_insert((queue, 0));
+            *highest = last_tag.max(*highest);
             context.broker.rest(queue, consumer, ms);
         }
-        visibility.resting.retain(|consumer, _| context.shared.consumers.contains_key(consumer));
+        visibility.late.retain(|consumer, _| context.shared.consumers.contains_key(consumer));
         context.broker.count_visibility_timeouts(late.iter().map(|run| u64::from(run.n)).sum());
         for run in late {
             self.free_credit(run.value.queue, context.shared);
@@ -175,14 +239,5 @@ impl Channel {
     /// unknown. Only the highest timed-out tag is kept, since a client need never settle them.
     pub(super) fn may_be_late(&self, tag: u64) -> bool {
         self.visibility.as_ref().is_some_and(|it| (1..=it.last_timed_out).contains(&tag))
-    }
-
-    /// Ends the rests of the channel's consumers, because the client has settled something.
-    #[inline]
-    pub(super) fn end_rests<B: Broker>(&mut self, broker: &mut B) {
-        let Some(visibility) = &mut self.visibility else { return };
-        while let Some((consumer, queue)) = visibility.resting.pop_first() {
-            broker.rest(queue, consumer, 0);
-        }
     }
 }

@@ -153,7 +153,7 @@ impl Connection {
 
     /// Closes the connection for the node. Before connection.open, no close method is sent.
     // rabbitmq: forced closes
-    fn force_close<B: Broker>(
+    pub(super) fn force_close<B: Broker>(
         &mut self,
         code: ReplyCode,
         text: String,

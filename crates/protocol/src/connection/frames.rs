@@ -2,7 +2,7 @@
 //! the hot path.
 
 use leveret_codec::amqp::{AMQPClass, channel, connection};
-use leveret_codec::{Frame, FrameKind, Method, decode_method, method_id};
+use leveret_codec::{Frame, FrameKind, Method, ReplyCode, decode_method, method_id};
 use leveret_engine::Timestamp;
 use leveret_frontend::{Broker, Output, format_octets};
 
@@ -10,6 +10,7 @@ use crate::channel::{Channel, State, buffered_frames};
 use crate::connection::shared::Context;
 use crate::connection::{Connection, Expects, Phase};
 use crate::error::{ConnectionError, Fault, Scope};
+use crate::limits::UNREAD_RETURNS_BYTES_MAX;
 
 /// The minimum payload sizes: the class and method id of a method, and the fixed fields of a
 /// content header. RabbitMQ reports a shorter frame as unknown.
@@ -26,7 +27,7 @@ impl Connection {
         broker: &mut B,
         out: &mut Output,
     ) -> usize {
-        let mut used = 0;
+        let (mut used, unread_returns) = (0, out.returns_len());
         self.shared.client.budget.begin_turn();
         self.replay_deferred(now, broker, out);
         while self.wants_read()
@@ -51,6 +52,12 @@ impl Connection {
                     return input.len();
                 }
             }
+        }
+        if unread_returns > UNREAD_RETURNS_BYTES_MAX && out.returns_len() > unread_returns {
+            let text = format!(
+                "more than {UNREAD_RETURNS_BYTES_MAX} bytes of returned messages were not read"
+            );
+            self.force_close(ReplyCode::RESOURCE_ERROR, text, now, broker, out);
         }
         // Input after the close is discarded.
         if matches!(self.phase, Phase::Closed) { input.len() } else { used }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_engine::settings::DeliveryLimitRules;
 use leveret_engine::{
     ChannelKey, ConnectionId, ConsumerId, QueueId, Settlement, Timestamp, Topology,
 };
@@ -95,12 +96,13 @@ impl<B: Broker> Context<'_, B> {
         self.shared.client.settle(queue, consumer, run.range(), how, self.broker);
     }
 
-    /// Returns the settlement of a client's requeue: a failure if the queue has a requeue limit.
+    /// Returns the settlement of a client's requeue: a failure if the queue counts every requeue.
     /// The queue cannot decide this, because the broker also requeues on its own account.
     #[cold]
     fn requeue_settlement(&self, queue: QueueId) -> Settlement {
         let topology = self.broker.topology();
-        if topology.queue_by_id(queue).is_some_and(|meta| meta.limits_requeues())
+        let rules = DeliveryLimitRules::of_version(&self.shared.config.product_version);
+        if topology.queue_by_id(queue).is_some_and(|meta| meta.counts_requeues_under(rules))
             && !self.broker.is_shutting_down()
         {
             Settlement::RequeueFailed
