@@ -25,6 +25,7 @@ mod full_disk;
 mod groups;
 mod http;
 mod http_memory;
+mod interactions;
 mod kill;
 mod limits;
 mod links;

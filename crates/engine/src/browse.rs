@@ -7,7 +7,7 @@
 mod selection;
 
 use crate::dead_letter::{Death, first_death};
-use crate::exchange::deduplication::key_of;
+use crate::exchange::deduplication::KeySource;
 use crate::ids::{QueueId, Seq};
 use crate::queue::delivery::return_headers::with_returns;
 use crate::queue::storage::ops::ReturnCounts;
@@ -165,7 +165,15 @@ impl<'a> BrowsedMessage<'a> {
 /// Whether a deduplicating queue remembers a key for a message with these properties.
 #[must_use]
 pub fn has_deduplication_key(properties: &[u8]) -> bool {
-    Properties::new(properties).headers().and_then(key_of).is_some()
+    KeySource::Header.key_of(Properties::new(properties)).is_some()
+}
+
+/// Like [`has_deduplication_key`], for a queue that may take its keys from a property.
+#[doc(hidden)]
+#[must_use]
+pub fn has_deduplication_key_in(queue: &crate::QueueMeta, properties: &[u8]) -> bool {
+    let source = KeySource::new(queue.extensions().deduplicates_message_id);
+    source.key_of(Properties::new(properties)).is_some()
 }
 
 fn digest(parts: &[&[u8]]) -> u32 {

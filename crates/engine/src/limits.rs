@@ -34,8 +34,19 @@ pub const STREAM_FILTER_VALUES_MAX: usize = 255;
 /// The bounds RabbitMQ sets for the Bloom filter of a stream chunk.
 pub const STREAM_FILTER_BYTES: std::ops::RangeInclusive<u64> = 16..=255;
 
+/// The most letters that one grant covers during a disk alarm. It bounds the size of their headers.
+pub(crate) const LETTER_GRANT_MESSAGES: u64 = 1024;
+
+/// The most body bytes that a grant covers, unless they are those of one letter. A target that
+/// nobody consumes thus takes little of the space that the grants of all queues share.
+pub(crate) const LETTER_GRANT_BATCH_BYTES: u64 = 512 * 1024;
+
 /// The default delivery limit of a quorum queue, as in RabbitMQ 4.0 and later.
 pub const DELIVERY_LIMIT_DEFAULT: u32 = 20;
+
+/// The deliveries that may time out, one after the other, at a consumer that settles nothing, if
+/// its prefetch is smaller. They suffice for one message to exceed the default delivery limit.
+pub(crate) const LATE_PROBES_MIN: u32 = DELIVERY_LIMIT_DEFAULT;
 
 /// The backtracking budget of a policy or permission pattern on one name. Names have at most 255
 /// bytes; a pattern that exceeds the budget counts as not matching.

@@ -430,7 +430,7 @@ impl Queue {
             self.report_drop(DropCause::Purged, n, fx);
             self.emit(QueueOp::Purge(ranges.into_boxed_slice()), fx);
         }
-        n
+        n + self.purge_denied_letters(fx)
     }
 
     /// Closes a deleted queue and returns the number of ready messages. Consumers are cancelled,

@@ -4,7 +4,7 @@ use crate::error::{BrokerError, ResourceName};
 use crate::exchange::{delay, history};
 use crate::ids::{ConnectionId, QueueId};
 use crate::policy::{Policy, merge};
-use crate::settings::{QueueExtensions, QueueKind, QueueSettings};
+use crate::settings::{DeliveryLimitRules, QueueExtensions, QueueKind, QueueSettings};
 use crate::view::DeleteConditions;
 use leveret_codec::{Table, Value};
 use serde::{Deserialize, Serialize};
@@ -57,6 +57,26 @@ impl QueueMeta {
     #[must_use]
     pub fn limits_requeues(&self) -> bool {
         self.settings.delivery_limit.is_some() && merge::requeue_limit(self.sources()).is_some()
+    }
+
+    /// Returns the settings that apply on a node with these rules. [`Self::settings`] has those of
+    /// the default rules, because the topology is the same on every node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn settings_under(&self, rules: DeliveryLimitRules) -> Arc<QueueSettings> {
+        if rules == DeliveryLimitRules::Rabbit3 && merge::has_default_delivery_limit(self.sources())
+        {
+            return Arc::new(QueueSettings { delivery_limit: None, ..(*self.settings).clone() });
+        }
+        Arc::clone(&self.settings)
+    }
+
+    /// Returns whether every requeue by a client counts as a failed delivery under these rules.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn counts_requeues_under(&self, rules: DeliveryLimitRules) -> bool {
+        rules == DeliveryLimitRules::Rabbit3 && self.kind == QueueKind::Quorum
+            || self.limits_requeues()
     }
 
     fn sources(&self) -> merge::Sources<'_> {

@@ -82,6 +82,29 @@ pub struct QueueExtensions {
     /// The time after which an unsettled delivery is requeued as a failed attempt, in milliseconds.
     /// At least 1, and never set for a stream. Such a queue counts deliveries.
     pub visibility_timeout: Option<u64>,
+    /// Whether a deduplicating queue takes `message_id` as the key of a message that has no
+    /// deduplication header.
+    #[doc(hidden)]
+    pub deduplicates_message_id: bool,
+}
+
+/// The RabbitMQ series whose delivery limit the quorum queues of a node have.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DeliveryLimitRules {
+    /// There is no default limit, and every requeue counts.
+    Rabbit3,
+    /// There is a default limit, and a requeue by `basic.nack` or `basic.recover` does not count.
+    #[default]
+    Rabbit4,
+}
+
+impl DeliveryLimitRules {
+    /// Returns the rules that clients expect of a broker that advertises `version`.
+    #[must_use]
+    pub fn of_version(version: &str) -> Self {
+        if version.split('.').next() == Some("3") { Self::Rabbit3 } else { Self::Rabbit4 }
+    }
 }
 
 /// The bounds of a queue's deduplication cache. Without either bound, a header is remembered while

@@ -305,7 +305,7 @@ impl NodeView for Fake {
     }
 
     fn product_version(&self) -> &str {
-        "3.13.7"
+        "4.3.6"
     }
 
     fn uptime_ms(&self) -> u64 {

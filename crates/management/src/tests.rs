@@ -675,7 +675,7 @@ async fn user_cannot_list_or_close_other_users_connections() {
 async fn overview_and_nodes_have_the_fields_tools_read() {
     let fake = Fake::new();
     let overview = fake.get("/api/overview").await;
-    assert_eq!(overview["rabbitmq_version"], "3.13.7");
+    assert_eq!(overview["rabbitmq_version"], "4.3.6");
     assert_eq!(overview["node"], "rabbit@test");
     assert_eq!(overview["object_totals"]["exchanges"], 8);
     assert_eq!(overview["listeners"][0]["port"], 5672);

@@ -1,5 +1,5 @@
 //! Resource alarms. A message published on one node may be stored on any, so the memory or disk
-//! alarm of one node blocks the publishers of all.
+//! alarm of one node blocks the publishers of all. A disk alarm also throttles their letters.
 //!
 //! The alarm of a peer applies only while that peer is live and heard from: a fenced or silent
 //! node receives no messages, and could never clear its alarm. A node repeats its alarm for as
@@ -201,6 +201,9 @@ impl Alarms {
             let node = &*self.peer_name(node);
             tracing::info!(node, "the alarm of a peer no longer blocks publishers");
         }
+        let is_disk = |reason: &Arc<str>| reason.contains(Alarm::Disk.resource());
+        let peers = raised.applying().filter(|(_, it)| is_disk(it)).map(|(node, _)| node).collect();
+        self.state.letter_throttle().set_alarms(raised.own.as_ref().is_some_and(is_disk), peers);
         let reason = raised.reason();
         if reason == before {
             return;

@@ -11,6 +11,7 @@
 //! holds the claim.
 
 mod sharing;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod tracker;
@@ -24,6 +25,9 @@ use leveret_frontend::Screening;
 use parking_lot::Mutex;
 
 use self::sharing::KeySharing;
+#[doc(hidden)]
+pub use self::stored::KeyStore;
+use self::stored::StoredKeys;
 use self::tracker::{Finished, Tracker};
 use crate::state::{DEDUP_CHANNEL, ExchangeCell, NodeState, Turn};
 
@@ -31,13 +35,18 @@ use crate::state::{DEDUP_CHANNEL, ExchangeCell, NodeState, Turn};
 pub(crate) struct Deduplicator {
     state: Arc<NodeState>,
     sharing: Arc<KeySharing>,
+    stored: StoredKeys,
     tracker: Mutex<Tracker>,
 }
 
 impl Deduplicator {
     pub(crate) fn new(state: &Arc<NodeState>) -> Arc<Self> {
-        let sharing = KeySharing::new(state);
-        Arc::new(Self { state: Arc::clone(state), sharing, tracker: Mutex::default() })
+        let (sharing, stored) = (KeySharing::new(state), StoredKeys::new(state));
+        Arc::new(Self { state: Arc::clone(state), sharing, stored, tracker: Mutex::default() })
+    }
+
+    pub(crate) fn set_key_store(&self, store: Box<dyn KeyStore>, now: Timestamp) {
+        self.stored.open(store, now);
     }
 
     pub(crate) fn sharing(&self) -> &KeySharing {
@@ -90,9 +99,19 @@ impl Deduplicator {
             Dropped::at_exchange(turn.dropped(), &vhost, exchange.as_bytes(), cause);
         }
         retries.iter().for_each(|confirm| self.state.letters().retry_if_rejected(confirm));
+        keys.iter().for_each(|(exchange, keys)| self.stored.append(exchange, keys, turn.now));
+        let keys = keys.into_iter().map(|(exchange, keys)| (exchange.name.clone(), keys)).collect();
         for confirm in self.sharing.share_keys(keys, acks, turn.now).into_iter().chain(nacks) {
             self.state.confirm_publisher(confirm, turn);
         }
+    }
+
+    /// Forgets the state of a deleted exchange. The caller holds the topology's write lock.
+    pub(crate) fn exchange_removed(&self, exchange: &Exchange, now: Timestamp) {
+        if let Some(cell) = self.state.exchanges().find(&exchange.vhost, &exchange.name) {
+            self.stored.remove(&cell);
+        }
+        self.state.exchanges().remove(exchange, now);
     }
 
     /// Notes a new exchange. Peers that learned of it earlier may have keys for it already.

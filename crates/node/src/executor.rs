@@ -103,6 +103,8 @@ impl QueueExecutor {
         let (result, deadline) = {
             let mut queue = cell.queue.lock();
             queue.raise_format(self.peers.queue_format());
+            let throttle = self.state.letter_throttle();
+            queue.throttle_letters(throttle.is_on());
             debug_assert!(queue.emitted_ops().is_empty(), "a queue was unlocked with ops to log");
             if queue.emitted_ops().is_empty() {
                 queue.swap_ops(&mut turn.ops);
@@ -113,6 +115,10 @@ impl QueueExecutor {
             let result = work(&mut queue, &mut turn.fx);
             self.state.queues().usage().note_changed(cell);
             count_visits(1);
+            if queue.wants_letter_grant() {
+                let is_denied = queue.is_denied_letters();
+                throttle.note_waiting(cell.id, is_denied, self.state.timers(), turn.now);
+            }
             queue.swap_ops(&mut turn.ops);
             if !turn.ops.is_empty() {
                 if !turn.fx.dead_letters.is_empty() {
@@ -145,6 +151,24 @@ impl QueueExecutor {
         self.state.timers().arm(Timer::Queue(cell.id), &cell.armed, deadline);
         self.apply_effects(cell, turn);
         result
+    }
+
+    /// Like [`Self::with_queue`], for a step of dead-lettering. Retries the `basic.get` calls that
+    /// have waited for it.
+    pub(crate) fn with_step(
+        &self,
+        cell: &Arc<QueueCell>,
+        turn: &mut Turn<'_>,
+        step: impl FnOnce(&mut Queue, &mut Effects),
+    ) {
+        let was_awaited = self.with_queue(cell, turn, |queue, fx| {
+            let was_awaited = queue.delivery_awaits_step();
+            step(queue, fx);
+            was_awaited
+        });
+        if was_awaited {
+            self.retry_gets(cell, turn);
+        }
     }
 
     /// Schedules the routing of a queue's dead letters and due messages. The caller holds its lock.

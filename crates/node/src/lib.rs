@@ -90,6 +90,8 @@ pub use client::{ClientSession, OutputState};
 pub use commit::{
     Delivered, QuarantinedReplica, Recovered, RecoveryError, ReplicaError, SealedGroup,
 };
+#[doc(hidden)]
+pub use dedup::KeyStore;
 pub use events::{ClusterEventBatch, PendingClusterEvent};
 pub use health::Health;
 pub use node::{Node, NodeConfig};

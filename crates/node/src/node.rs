@@ -1,5 +1,6 @@
 //! [`Node`]: builds the parts of a broker and delegates each entry point to its owner.
 
+mod config;
 mod delegate;
 
 use std::collections::HashMap;
@@ -11,8 +12,8 @@ use leveret_cluster::ids::{Incarnation, NodeId};
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata};
 use leveret_cluster::wire::Frame;
 use leveret_cluster::{
-    ApplyResult, ClusterCallback, DurableState, LogCommand, MetaConsensus, MetadataEntry,
-    ProposalCallback, ProposalResult, StateMachine, StateSnapshot, TopologyOutcome,
+    ApplyResult, ClusterCallback, DurableState, LogCommand, MetadataEntry, ProposalCallback,
+    ProposalResult, StateMachine, StateSnapshot, TopologyOutcome,
 };
 use leveret_engine::auth::{LoginCounts, LoginRequest, TokenValidator, User};
 use leveret_engine::drops::DropTotal;
@@ -29,12 +30,13 @@ use leveret_engine::{
 use leveret_frontend::{ConnectionConfig, Counts, Peer, Protocol};
 use leveret_store::{Gcn, MessageStore, Slot, StoreError};
 
+pub use self::config::NodeConfig;
 use self::delegate::delegate;
 use crate::alarms::Alarms;
 use crate::auth::{Authenticator, BlockingRunner};
 use crate::client::{ClientServices, ClientSession};
 use crate::commit::{Delivered, GroupCommit, Recovered, RecoveryError, ReplicaError, SealedGroup};
-use crate::dedup::Deduplicator;
+use crate::dedup::{Deduplicator, KeyStore};
 use crate::dispatch::Dispatcher;
 use crate::events::{ClusterEventBatch, ClusterEvents, Events, PendingClusterEvent};
 use crate::executor::QueueExecutor;
@@ -55,31 +57,6 @@ use crate::views::{NodeViews, Peeked, QueueAdmin, QueueBrowser};
 /// A lease that ends within this many milliseconds may have lapsed by the time it is checked.
 const LEASE_MARGIN_MS: u64 = 500;
 
-/// The configuration and initial state of a [`Node`].
-pub struct NodeConfig {
-    /// The node's name, such as `rabbit@host`.
-    pub name: Arc<str>,
-    /// The configuration of client connections.
-    pub connection: ConnectionConfig,
-    /// The secret seed of all randomness on this node (server-generated names, reply addresses).
-    /// A broker takes it from the operating system, a simulation from the test's seed.
-    pub seed: [u8; 32],
-    /// The maximum number of client connections; `None` is unlimited.
-    pub connection_max: Option<u64>,
-    /// The maximum number of failed logins per address, user and minute; `None` is unlimited.
-    pub login_failures_max: Option<u32>,
-    /// The initial topology.
-    pub topology: Topology,
-    /// The initial nodes and queue assignments; empty on a standalone node.
-    pub metadata: Metadata,
-    /// This node's identity in its cluster; `None` on a standalone node.
-    pub membership: Option<Membership>,
-    /// The Raft group that commits changes of the topology and the metadata.
-    pub meta: Arc<dyn MetaConsensus>,
-    /// Whether the caller stores the batches of [`Node::seal`]. If not, messages stay in memory.
-    pub keeps_messages: bool,
-}
-
 /// One broker, without threads, sockets or a clock.
 ///
 /// It is a facade: each method delegates to the part that owns the state in question.
@@ -98,6 +75,7 @@ pub struct Node {
     leader: Arc<LeaderProxy>,
     origin: Arc<OriginProxy>,
     coordinator: Arc<ProxyCoordinator>,
+    letters: Arc<DeadLetterRouter>,
     dispatcher: Arc<Dispatcher>,
     applier: Arc<MetadataApplier>,
     views: Arc<NodeViews>,
@@ -172,6 +150,7 @@ impl Node {
         let node = Arc::new(Self {
             state, stats, auth, alarms, cluster_events, proposer, deletions, acks, dedup, replicas,
             leader, origin, coordinator, dispatcher, applier, views, admin, commit, clients, health,
+            letters,
             #[cfg(test)]
             internals: tests::Internals { remote, executor, proxies, router },
         });
@@ -193,6 +172,7 @@ impl Node {
                 Timer::Alarms => self.alarms.tick(now),
                 Timer::Dedup => self.dedup.sharing().tick(now),
                 Timer::DropLog => self.stats.drops().tick(now),
+                Timer::Letters => self.letters.grants().run_round(&mut turn),
                 Timer::Lease => self.replicas.tick_lease(now),
                 Timer::Assignments => self.applier.backlog().step(now),
                 Timer::Rebuilds => self.replicas.tick_rebuilds(),
@@ -226,6 +206,12 @@ impl Node {
     /// Sets the configuration of the connections that are opened from now on.
     pub fn set_connection_config(&self, config: ConnectionConfig) {
         self.state.set_connection_config(config);
+    }
+
+    /// Restores the keys of deduplication exchanges from `store`, and stores new keys there.
+    #[doc(hidden)]
+    pub fn set_key_store(&self, store: Box<dyn KeyStore>, now: Timestamp) {
+        self.dedup.set_key_store(store, now);
     }
 
     /// Returns the cluster name. An empty name in the connection configuration means the default.
@@ -704,6 +690,12 @@ impl Node {
     /// `low on memory`, the publishers of all nodes are blocked.
     pub fn set_alarm(&self, reason: Option<Arc<str>>) {
         self.alarms.set_alarm(reason);
+    }
+
+    /// Reports the free disk space in bytes, which bounds dead-lettering during a disk alarm.
+    #[doc(hidden)]
+    pub fn set_disk_free(&self, bytes: Option<u64>) {
+        self.state.letter_throttle().ledger().disk_free = bytes;
     }
 
     /// Returns whether this node itself has a resource alarm.

@@ -3,6 +3,7 @@
 
 mod dead_letters;
 mod firehose;
+mod grants;
 mod history;
 #[cfg(test)]
 mod tests;

@@ -20,6 +20,7 @@ mod ranges;
 mod removal;
 mod replica;
 mod replies;
+mod throttle;
 mod timers;
 mod turn;
 mod usage;
@@ -31,6 +32,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use leveret_cluster::limits::Limits;
 use leveret_engine::drops::DropCause;
+use leveret_engine::settings::DeliveryLimitRules;
 use leveret_engine::topology::RouteVersions;
 use leveret_engine::{Confirm, QueueId, QueueMeta, Timestamp, Topology};
 use leveret_frontend::{ConnectionConfig, Event};
@@ -44,6 +46,7 @@ use self::exchanges::ExchangeTable;
 use self::ids::Ids;
 use self::journal::Journal;
 use self::queues::QueueTable;
+use self::throttle::LetterThrottle;
 use self::timers::Timers;
 
 pub use self::connections::Endpoints;
@@ -105,6 +108,7 @@ pub(crate) struct NodeState {
     exchanges: ExchangeTable,
     journal: Arc<Journal>,
     letters: LetterTracker,
+    letter_throttle: LetterThrottle,
     outboxes: Outboxes,
     connections: ConnectionTable,
     replies: Replies,
@@ -132,6 +136,7 @@ impl NodeState {
     pub(crate) fn new(config: StateConfig) -> Arc<Self> {
         let StateConfig { name, mut topology, peers, connection, seed, is_persistent } = config;
         let membership = peers.membership();
+        let rules = DeliveryLimitRules::of_version(&connection.product_version);
         if let Some(me) = membership {
             topology.init_transient_ids(me.incarnation.0 as u32);
         }
@@ -142,10 +147,11 @@ impl NodeState {
             route_versions: Arc::clone(topology.route_versions()),
             topology: RwLock::new(topology),
             peers: Arc::new(peers),
-            queues: QueueTable::new(is_persistent, membership.is_some()),
+            queues: QueueTable::new(is_persistent, membership.is_some(), rules),
             exchanges: ExchangeTable::default(),
             journal: Arc::default(),
             letters: LetterTracker::default(),
+            letter_throttle: LetterThrottle::default(),
             outboxes: Outboxes::default(),
             connections: ConnectionTable::default(),
             replies: Replies::default(),
@@ -207,6 +213,11 @@ impl NodeState {
     #[inline]
     pub(crate) fn letters(&self) -> &LetterTracker {
         &self.letters
+    }
+
+    #[inline]
+    pub(crate) fn letter_throttle(&self) -> &LetterThrottle {
+        &self.letter_throttle
     }
 
     /// Returns the client connections.

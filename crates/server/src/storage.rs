@@ -16,6 +16,7 @@
 pub(crate) mod backup;
 pub(crate) mod budget;
 pub mod data_dir;
+pub(crate) mod key_files;
 pub(crate) mod private;
 pub(crate) mod reserve;
 mod set_aside;

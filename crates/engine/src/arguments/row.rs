@@ -54,6 +54,8 @@ pub(crate) enum Merge {
     PolicyWinsOnQuorum,
     /// The smallest of the three values wins.
     Smallest,
+    /// Like `Smallest`, but on a stream the policies override the argument.
+    SmallestUnlessStream,
     /// Like `Smallest`, but a negative value means unlimited and loses to any limit.
     SmallestNonNegative,
     /// The policy that asks for more replicas wins.

@@ -101,7 +101,7 @@ rows! {
     MAX_LENGTH_BYTES = Row::argument("x-max-length-bytes", C | Q | S, Check::NonNegative)
         .redeclare(&[(C, 6), (Q, 6), (S, 1)])
         .policy("max-length-bytes", C | Q | S, AtLeast(0), "a valid maximum length in bytes")
-        .operator().merge(Merge::Smallest);
+        .operator().merge(Merge::SmallestUnlessStream);
 
     /// No effect.
     MAX_IN_MEMORY_LENGTH = Row::argument("x-max-in-memory-length", Q, Check::NonNegative)
@@ -248,6 +248,12 @@ rows! {
     /// Drops a message whose `x-deduplication-header` was already seen. Default: false.
     MESSAGE_DEDUPLICATION = Row::argument("x-message-deduplication", C | Q, Check::Boolean)
         .redeclare(&[(C, 15), (Q, 23)]);
+
+    /// The property that is the key of a message without `x-deduplication-header`. Default: none.
+    DEDUPLICATION_PROPERTY = Row::argument(
+        "x-deduplication-property", C | Q, Check::DeduplicationProperty,
+    )
+        .redeclare(&[(C, 27), (Q, 29)]);
 
     /// The number of deduplication headers remembered; the oldest is evicted. Default: unset.
     CACHE_SIZE = Row::argument("x-cache-size", C | Q, Check::Positive)

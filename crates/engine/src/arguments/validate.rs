@@ -4,6 +4,7 @@
 use super::row::Row;
 use super::{QUEUE_TYPE, hundredths, invalid, is_header_name, max_age_ms, table};
 use crate::error::{ArgumentError, BrokerError, ResourceName, term};
+use crate::exchange::deduplication::MESSAGE_ID;
 use crate::limits::{PRIORITY_MAX, STREAM_FILTER_BYTES, STREAM_SEGMENT_BYTES_MAX, TTL_MS_MAX};
 use crate::policy::kind_bit;
 use crate::settings::{DeadLetterStrategy, Overflow, QueueKind};
@@ -21,6 +22,7 @@ pub(super) enum Check {
     /// A string, if the dead-letter exchange is also set.
     DeadLetterRoutingKey,
     DeadLetterStrategy,
+    DeduplicationProperty,
     /// An integer from 1 to [`TTL_MS_MAX`].
     Expiry,
     /// A string of 1 to 255 bytes.
@@ -136,6 +138,9 @@ impl Check {
             Self::DeadLetterStrategy => {
                 let is_valid = |name: &str| DeadLetterStrategy::parse(name).is_some();
                 keyword(value, is_valid, "invalid_dlx_strategy")
+            }
+            Self::DeduplicationProperty => {
+                keyword(value, |name| name == MESSAGE_ID, "unsupported_property")
             }
             Self::Expiry => at_most(positive(value)?, TTL_MS_MAX, "value_too_large"),
             Self::HeaderName => keyword(value, is_header_name, "invalid_header_name"),

@@ -109,6 +109,10 @@ fn deduplication_arguments(arguments: &Table) -> Result<(), BrokerError> {
     if !arguments.get(deduplication::TTL).is_none_or(positive) {
         return Err(invalid("Invalid argument, 'x-cache-ttl' must be an integer greater than 0"));
     }
+    let is_message_id = |value: &Value| value.as_str() == Some(deduplication::MESSAGE_ID);
+    if !arguments.get(deduplication::PROPERTY).is_none_or(is_message_id) {
+        return Err(invalid("Invalid argument, 'x-deduplication-property' must be 'message_id'"));
+    }
     match arguments.get(deduplication::PERSISTENCE).map(Value::as_str) {
         None | Some(Some("disk" | "memory")) => Ok(()),
         Some(_) => Err(invalid(

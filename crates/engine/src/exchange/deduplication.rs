@@ -1,5 +1,5 @@
 //! The deduplication exchange: a fanout exchange that routes a message only if its deduplication
-//! header is new. The keys are in memory, bounded in number and in time.
+//! header is new. The keys are bounded in number and in time.
 //!
 //! A key is first *claimed* by the publish that carries it. It becomes *safe* when every queue has
 //! accepted that publish, and is released if one refuses it. Only safe keys are shared with peers.
@@ -8,7 +8,7 @@
 use crate::limits::SEEN_KEYS_MAX;
 use crate::time::Timestamp;
 use foldhash::HashMap;
-use leveret_codec::{Table, TableView, Value, ValueView};
+use leveret_codec::{Properties, Table, Value, ValueView};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
@@ -16,6 +16,8 @@ use std::collections::BTreeSet;
 pub(super) const SIZE: &str = "x-cache-size";
 pub(super) const TTL: &str = "x-cache-ttl";
 pub(super) const PERSISTENCE: &str = "x-cache-persistence";
+pub(super) const PROPERTY: &str = "x-deduplication-property";
+pub(crate) const MESSAGE_ID: &str = "message_id";
 const HEADER: &str = "x-deduplication-header";
 
 /// The low bits of a [`Stamp`], which order the keys of one millisecond.
@@ -23,6 +25,30 @@ const STAMP_SEQUENCE_BITS: u32 = 16;
 
 /// The deduplication key: a digest of the header's value, so that all keys have a fixed size.
 pub(crate) type Key = [u8; 16];
+
+/// Where the key of a message comes from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum KeySource {
+    #[default]
+    Header,
+    /// The header if the message has it, so that an operator can replay a message under a new key.
+    HeaderOrMessageId,
+}
+
+impl KeySource {
+    pub(crate) fn new(takes_message_id: bool) -> Self {
+        if takes_message_id { Self::HeaderOrMessageId } else { Self::Header }
+    }
+
+    /// Returns the key of a message, if it has one. An empty `message_id` is none.
+    pub(crate) fn key_of(self, properties: Properties<'_>) -> Option<Key> {
+        if let Some(header) = properties.headers().and_then(|headers| headers.get(HEADER)) {
+            return key(header);
+        }
+        let id = (self == Self::HeaderOrMessageId).then(|| properties.message_id()).flatten();
+        key(ValueView::LongString(id.filter(|id| !id.is_empty())?))
+    }
+}
 
 /// The time at which a key was claimed. Keys are evicted in stamp order, which is the same on every
 /// node.
@@ -84,6 +110,7 @@ pub struct SeenKeys {
     size: usize,
     /// The lifetime of a key, in milliseconds.
     ttl: Option<u64>,
+    key_source: KeySource,
     seen: HashMap<Key, Seen>,
     /// The same keys, oldest first.
     order: BTreeSet<(Stamp, Key)>,
@@ -123,16 +150,18 @@ impl SeenKeys {
         Self {
             size: size.clamp(1, SEEN_KEYS_MAX),
             ttl: number(TTL),
+            key_source: KeySource::new(
+                arguments.get(PROPERTY).and_then(Value::as_str) == Some(MESSAGE_ID),
+            ),
             seen: HashMap::default(),
             order: BTreeSet::new(),
             last: Stamp::default(),
         }
     }
 
-    /// Returns whether a message with these headers is a duplicate. If not, its key becomes safe
-    /// immediately.
-    pub(super) fn is_duplicate(&mut self, headers: Option<TableView<'_>>, now: Timestamp) -> bool {
-        let Some(candidate) = self.candidate(headers, now) else { return false };
+    /// Returns whether a message is a duplicate. If not, its key becomes safe immediately.
+    pub(super) fn is_duplicate(&mut self, properties: Properties<'_>, now: Timestamp) -> bool {
+        let Some(candidate) = self.candidate(properties, now) else { return false };
         if self.state_of(&candidate, now) != KeyState::New {
             return true;
         }
@@ -141,16 +170,16 @@ impl SeenKeys {
         false
     }
 
-    /// Returns the key of a message with these headers, if it has one.
+    /// Returns the key of a message, if it has one.
     pub(super) fn candidate(
         &self,
-        headers: Option<TableView<'_>>,
+        properties: Properties<'_>,
         now: Timestamp,
     ) -> Option<Candidate> {
-        let headers = headers?;
-        let own_ttl = headers.get(TTL).and_then(ValueView::as_i64);
+        let key = self.key_source.key_of(properties)?;
+        let own_ttl = properties.headers().and_then(|it| it.get(TTL)?.as_i64());
         let ttl = own_ttl.map(|ms| u64::try_from(ms).unwrap_or(0)).or(self.ttl);
-        Some(Candidate { key: key_of(headers)?, expires_at: ttl.map(|ms| now.plus(ms)) })
+        Some(Candidate { key, expires_at: ttl.map(|ms| now.plus(ms)) })
     }
 
     /// Returns the state of a key at `now`.
@@ -246,6 +275,13 @@ impl SeenKeys {
         }
     }
 
+    /// Returns the maximum number of keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn capacity(&self) -> usize {
+        self.size
+    }
+
     /// Returns the number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -257,11 +293,6 @@ impl SeenKeys {
     pub fn is_empty(&self) -> bool {
         self.seen.is_empty()
     }
-}
-
-/// Returns the key of a message with these headers, if it has one.
-pub(crate) fn key_of(headers: TableView<'_>) -> Option<Key> {
-    headers.get(HEADER).and_then(key)
 }
 
 /// Computes the key of a header value. Numbers are equal regardless of width, and strings equal
@@ -305,7 +336,8 @@ mod tests {
     impl SeenKeys {
         fn sees(&mut self, fields: &[(&str, Value)], now: u64) -> bool {
             let bytes = table(fields).to_bytes();
-            self.is_duplicate(Some(TableView::new(&bytes)), Timestamp(now))
+            let properties = [&[0x20, 0][..], &(bytes.len() as u32).to_be_bytes(), &bytes].concat();
+            self.is_duplicate(Properties::new(&properties), Timestamp(now))
         }
 
         fn sees_key(&mut self, key: impl Into<Value>, now: u64) -> bool {
@@ -325,7 +357,7 @@ mod tests {
         for _ in 0..2 {
             assert!(!keys.sees_key(Value::Array(vec![]), 0));
             assert!(!keys.sees(&[("other", Value::Int(1))], 0));
-            assert!(!keys.is_duplicate(None, Timestamp(0)));
+            assert!(!keys.is_duplicate(Properties::new(&[0, 0]), Timestamp(0)));
         }
     }
 

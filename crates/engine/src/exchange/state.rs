@@ -2,13 +2,13 @@
 //! part of the topology: it lives with the messages and is dropped with the exchange.
 
 use super::Exchange;
-use super::deduplication::{Candidate, SeenKeys};
+use super::deduplication::{Candidate, PERSISTENCE, SeenKeys};
 use super::delay::delay_of;
 use super::history::History;
 use super::{ExchangeKind, check};
 use crate::block::Block;
 use crate::time::Timestamp;
-use leveret_codec::{Properties, Table};
+use leveret_codec::{Properties, Table, Value};
 
 /// A stateful exchange's decision about a message that is being routed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +32,7 @@ pub struct ExchangeState {
     history: Option<History>,
     /// Whether the history is also stored in a backing queue.
     stored: bool,
+    stores_keys: bool,
 }
 
 impl ExchangeState {
@@ -39,7 +40,12 @@ impl ExchangeState {
     #[must_use]
     pub fn new(exchange: &Exchange) -> Option<Self> {
         let stored = exchange.kind == ExchangeKind::RecentHistory && exchange.durable;
-        let state = || Self { stored, ..Self::for_kind(exchange.kind, &exchange.arguments) };
+        let persistence = exchange.arguments.get(PERSISTENCE).and_then(Value::as_str);
+        let may_store_keys = exchange.durable && persistence != Some("memory");
+        let state = || {
+            let state = Self::for_kind(exchange.kind, &exchange.arguments);
+            Self { stored, stores_keys: may_store_keys && state.seen.is_some(), ..state }
+        };
         exchange.kind.keeps_state().then(state)
     }
 
@@ -69,7 +75,7 @@ impl ExchangeState {
     pub fn candidate(&self, properties: &[u8], now: Timestamp) -> Option<Candidate> {
         let (seen, headers) = (self.seen.as_ref()?, Properties::new(properties).headers());
         let is_held = self.delays && delay_of(headers).is_some();
-        if is_held { None } else { seen.candidate(headers, now) }
+        if is_held { None } else { seen.candidate(Properties::new(properties), now) }
     }
 
     /// Decides how a message is routed. `keep` builds its record if it has to be retained. A
@@ -85,7 +91,7 @@ impl ExchangeState {
             return RouteDecision::Held;
         }
         if let Some(seen) = &mut self.seen
-            && seen.is_duplicate(headers, now)
+            && seen.is_duplicate(Properties::new(properties), now)
         {
             return RouteDecision::Duplicate;
         }
@@ -109,6 +115,13 @@ impl ExchangeState {
     /// Returns the history mutably, to restore stored messages.
     pub fn history_mut(&mut self) -> Option<&mut History> {
         self.history.as_mut()
+    }
+
+    /// Whether the exchange's deduplication keys are to survive a restart.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stores_keys(&self) -> bool {
+        self.stores_keys
     }
 
     /// Returns the deduplication cache, if the exchange has one.

@@ -45,7 +45,8 @@ pub(crate) struct FoldedParts {
 
 /// Converts parts for a checkpoint of [`CHECKPOINT_VERSION`].
 pub(crate) fn fold(parts: &Parts) -> FoldedParts {
-    let Parts { reasons, segments } = parts;
+    // Inherited failures have no older form. They stay part of the return counts.
+    let Parts { reasons, segments, inherited_failures: _ } = parts;
     FoldedParts {
         counts: segments.as_ref().map(counts_of),
         keys: reasons.iter().flat_map(|(at, reason)| keys_of(*at, reason)).collect(),
@@ -57,7 +58,7 @@ pub(crate) fn fold(parts: &Parts) -> FoldedParts {
 pub(crate) fn unfold(keys: &mut Vec<SeenKey>) -> Parts {
     let reasons = reasons_in(keys).collect();
     keys.retain(|key| key.until != REASON_MARK);
-    Parts { reasons, segments: None }
+    Parts { reasons, ..Parts::default() }
 }
 
 /// Returns the op that a stored list of keys stands for, or `None` if it has an incomplete reason.
@@ -141,7 +142,7 @@ mod tests {
     #[test]
     fn reasons_are_separated_from_the_keys_of_a_checkpoint() {
         let reasons = vec![(Seq(1), longest()), (Seq(2), Reason::default()), (Seq(3), longest())];
-        let parts = Parts { reasons, segments: None };
+        let parts = Parts { reasons, ..Parts::default() };
         let mut keys = fold(&parts).keys;
         keys.push(KEY);
         assert_eq!((unfold(&mut keys), keys), (parts, vec![KEY]));

@@ -4,6 +4,7 @@
 
 use super::Policy;
 use crate::arguments::{Merge, Row, hundredths, is_header_name, max_age_ms, table};
+use crate::exchange::deduplication::MESSAGE_ID;
 use crate::limits::{
     DELAYED_RETRY_MIN_DEFAULT_MS, DELIVERY_LIMIT_DEFAULT, STREAM_SEGMENT_BYTES_DEFAULT, TTL_MS_MAX,
 };
@@ -62,7 +63,9 @@ fn replica_rank(value: &ParameterValue) -> (u8, i64) {
 fn stricter(merge: Merge, a: i64, b: i64) -> Option<i64> {
     match merge {
         Merge::SmallestNonNegative if a < 0 || b < 0 => Some(a.max(b)),
-        Merge::Smallest | Merge::SmallestNonNegative => Some(a.min(b)),
+        Merge::Smallest | Merge::SmallestNonNegative | Merge::SmallestUnlessStream => {
+            Some(a.min(b))
+        }
         _ => None,
     }
 }
@@ -116,6 +119,9 @@ impl<'a> Sources<'a> {
     fn integer(self, row: &Row, min: i64) -> Option<i64> {
         let argument = self.argument(row).and_then(Value::as_i64).filter(|n| *n >= min);
         let policy = self.policy(row).and_then(ParameterValue::as_i64).filter(|n| *n >= min);
+        if row.merge == Merge::SmallestUnlessStream && self.kind == QueueKind::Stream {
+            return policy.or(argument);
+        }
         let limit = argument.zip(policy).and_then(|(a, b)| stricter(row.merge, a, b));
         limit.or_else(|| self.pick(row, argument, policy))
     }
@@ -193,6 +199,7 @@ pub(crate) fn extensions(sources: Sources<'_>) -> QueueExtensions {
     QueueExtensions {
         message_group_header: sources.parsed(&table::MESSAGE_GROUP_HEADER, header),
         visibility_timeout: visibility_timeout(sources),
+        deduplicates_message_id: sources.text(&table::DEDUPLICATION_PROPERTY) == Some(MESSAGE_ID),
     }
 }
 
@@ -267,15 +274,21 @@ pub(crate) fn requeue_limit(sources: Sources<'_>) -> Option<u32> {
     limit.filter(|_| sources.kind != QueueKind::Stream).map(saturating_u32)
 }
 
+/// Whether the delivery limit is the default of the queue type.
+pub(crate) fn has_default_delivery_limit(sources: Sources<'_>) -> bool {
+    sources.kind == QueueKind::Quorum
+        && sources.integer(&table::DELIVERY_LIMIT, i64::MIN).is_none()
+        && requeue_limit(sources).is_none()
+}
+
 /// Returns the smallest limit that is set, or else the default of the queue type.
 fn delivery_limit(sources: Sources<'_>) -> Option<u32> {
-    let is_quorum = sources.kind == QueueKind::Quorum;
-    let own = if is_quorum {
+    let own = if sources.kind == QueueKind::Quorum {
         sources.integer(&table::DELIVERY_LIMIT, i64::MIN)
     } else {
         sources.integer(&table::DELAYED_RETRY_LIMIT, 0)
     };
-    let default = (is_quorum && own.is_none()).then_some(DELIVERY_LIMIT_DEFAULT);
+    let default = has_default_delivery_limit(sources).then_some(DELIVERY_LIMIT_DEFAULT);
     // A negative limit means unlimited.
     let own = own.and_then(|limit| u64::try_from(limit).ok()).map(saturating_u32);
     own.into_iter().chain(requeue_limit(sources)).min().or(default)

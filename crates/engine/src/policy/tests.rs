@@ -316,3 +316,17 @@ fn ha_mode_with_more_replicas_wins() {
     let definition = effective_definition(Some(&policy(&sync("automatic"))), Some(&operator));
     assert!(definition.contains(&("ha-sync-mode".into(), "manual".into())));
 }
+
+#[test]
+fn policy_raises_the_byte_limit_only_of_a_stream() {
+    let argument = [("x-max-length-bytes", Value::Long(10))];
+    let [user, operator] = [300, 200].map(|bytes| policy(&[("max-length-bytes", n(bytes))]));
+    let of_stream = |user, operator| {
+        settings(&argument, QueueKind::Stream, user, operator).stream.unwrap().max_bytes
+    };
+    assert_eq!(of_stream(None, None), Some(10));
+    assert_eq!(of_stream(Some(&user), None), Some(300));
+    assert_eq!(of_stream(Some(&user), Some(&operator)), Some(200));
+    let quorum = settings(&argument, QueueKind::Quorum, Some(&user), None);
+    assert_eq!(quorum.max_length_bytes, Some(10));
+}

@@ -10,3 +10,4 @@ mod limits;
 pub mod parked;
 mod steps;
 pub mod stream;
+pub(super) mod throttle;

@@ -3,6 +3,7 @@
 //! A follower changes only through [`Queue::apply_op`]. It serves no consumers, expires nothing,
 //! enforces no limits and emits no ops.
 
+use super::features::throttle::LetterFlow;
 use super::storage::level::Level;
 use super::storage::ops::{LogMode, OpIndex, Visibility};
 use super::{Effects, Queue};
@@ -32,6 +33,10 @@ pub(super) struct ReplicaState {
     pub(super) is_replicated: bool,
     /// Whether dead letters are parked until their targets confirm, whatever the strategy.
     pub(super) always_parks_dead_letters: bool,
+    /// Whether a disk alarm holds back letters.
+    pub(super) letter_flow: LetterFlow,
+    /// Whether delivery waits until expired messages at the head are dead-lettered.
+    pub(super) head_waits: bool,
 }
 
 impl ReplicaState {
@@ -43,6 +48,8 @@ impl ReplicaState {
         is_taking_over: false,
         is_replicated: false,
         always_parks_dead_letters: false,
+        letter_flow: LetterFlow::Free,
+        head_waits: false,
     };
 }
 
@@ -112,6 +119,10 @@ impl Queue {
         (self.format, self.has_released_ops) = (before.format, before.has_released_ops);
         (self.last_used, self.groups) = (before.last_used, before.groups);
         self.replica.always_parks_dead_letters = before.replica.always_parks_dead_letters;
+        self.throttle_letters(before.replica.letter_flow != LetterFlow::Free);
+        if let Some((own, before)) = self.dedup.as_mut().zip(before.dedup) {
+            own.key_source = before.key_source;
+        }
         (self.consumer_wait, self.consumer_left) = (before.consumer_wait, before.consumer_left);
         self.claims = before.claims;
         self.set_log(log, now, fx);

@@ -27,3 +27,4 @@ mod steps;
 mod storage;
 mod stream;
 mod support;
+mod throttle;

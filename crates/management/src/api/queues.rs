@@ -15,6 +15,7 @@ use leveret_engine::auth::Resource;
 use leveret_engine::command::{Command, QueueDeclare};
 use leveret_engine::names::strip;
 use leveret_engine::policy::effective_definition;
+use leveret_engine::settings::DeliveryLimitRules;
 use leveret_engine::{Permission, QueueCounts};
 
 use leveret_engine::queue_meta::QueueMeta;
@@ -52,7 +53,10 @@ fn to_json(app: &App, queue: &QueueMeta, query: &ListQuery) -> Value {
         return value;
     }
     insert_constants(&mut value);
-    if queue.settings.counts_deliveries {
+    // rabbitmq: 3.x has no such field, and NServiceBus takes that for no default limit
+    let rules = DeliveryLimitRules::of_version(app.node.product_version());
+    let is_3_quorum = rules == DeliveryLimitRules::Rabbit3 && queue.settings.quorum_consumers;
+    if queue.settings.counts_deliveries && !is_3_quorum {
         let limit = queue.settings.delivery_limit;
         // rabbitmq: quorum queues, seen with 4.3
         value["delivery_limit"] = limit.map_or_else(|| json!("unlimited"), |limit| json!(limit));

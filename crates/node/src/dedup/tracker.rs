@@ -44,7 +44,7 @@ struct Tracked {
 #[derive(Default)]
 pub(super) struct Finished {
     /// The keys that became safe.
-    pub(super) keys: Vec<(ExchangeName, Vec<StampedKey>)>,
+    pub(super) keys: Vec<(Arc<ExchangeCell>, Vec<StampedKey>)>,
     pub(super) acks: Vec<Confirm>,
     pub(super) nacks: Vec<Confirm>,
     /// The nacks for dead letters that are to be tried again.
@@ -199,12 +199,12 @@ impl Tracked {
         is_accepted && self.has_queues
     }
 
-    fn commit_claims(&mut self, safe: &mut Vec<(ExchangeName, Vec<StampedKey>)>) {
+    fn commit_claims(&mut self, safe: &mut Vec<(Arc<ExchangeCell>, Vec<StampedKey>)>) {
         for (exchange, claim) in self.claims.drain(..) {
             let key = exchange.with_keys(|keys| keys.commit(claim));
-            match safe.last_mut().filter(|(name, _)| *name == exchange.name) {
+            match safe.last_mut().filter(|(last, _)| Arc::ptr_eq(last, &exchange)) {
                 Some((_, keys)) => keys.extend(key),
-                None => safe.push((exchange.name.clone(), Vec::from_iter(key))),
+                None => safe.push((exchange, Vec::from_iter(key))),
             }
         }
     }

@@ -136,7 +136,7 @@ impl ChangeHandler {
                 None
             }
             Change::ExchangeRemoved(exchange) => {
-                self.state.exchanges().remove(&exchange, now);
+                self.dedup.exchange_removed(&exchange, now);
                 self.stats.exchanges().forget(&exchange.vhost, &exchange.name);
                 None
             }
@@ -188,7 +188,8 @@ impl ChangeHandler {
             }
             FollowUp::Reconfigure(meta) => {
                 if let Some(cell) = self.state.queues().get(meta.id) {
-                    let (settings, extensions) = (meta.settings.clone(), meta.extensions());
+                    let settings = meta.settings_under(self.state.queues().rules());
+                    let extensions = meta.extensions();
                     let had_groups = self.executor.with_queue(&cell, &mut turn, |queue, fx| {
                         let had_groups = queue.has_groups();
                         queue.set_extensions(&extensions, now, fx);

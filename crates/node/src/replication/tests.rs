@@ -6,6 +6,7 @@ mod clients;
 mod dead_letters;
 mod deduplication;
 mod deleting;
+mod disk_alarm;
 mod losses;
 mod majority;
 mod positions;

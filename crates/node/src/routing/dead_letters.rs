@@ -16,6 +16,7 @@ use leveret_engine::{Block, DeadLetter, PublishBatch, QueueId, QueueMeta};
 use leveret_frontend::Screening;
 use smallvec::SmallVec;
 
+use super::grants::LetterGrants;
 use super::{InternalMessage, Router, Targets};
 use crate::executor::QueueExecutor;
 use crate::proxy::OriginProxy;
@@ -27,6 +28,7 @@ pub(crate) struct DeadLetterRouter {
     executor: Arc<QueueExecutor>,
     origin: Arc<OriginProxy>,
     router: Arc<Router>,
+    grants: LetterGrants,
 }
 
 impl DeadLetterRouter {
@@ -41,7 +43,12 @@ impl DeadLetterRouter {
             executor: Arc::clone(executor),
             origin: Arc::clone(origin),
             router: Arc::clone(router),
+            grants: LetterGrants::new(state, executor),
         })
+    }
+
+    pub(crate) fn grants(&self) -> &LetterGrants {
+        &self.grants
     }
 
     pub(crate) fn dead_letter(&self, dead: &DeadLetter, turn: &mut Turn<'_>) {
@@ -104,9 +111,12 @@ impl DeadLetterRouter {
             self.router.send(vhost, message, wanted, turn);
             return;
         };
-        if !self.state.is_current(now) {
+        // A grant does not know to how many targets its letters go.
+        let throttle = Some(self.state.letter_throttle()).filter(|it| it.is_on());
+        let lacks_room = throttle.is_some_and(|it| it.ledger().room() == 0);
+        if lacks_room || !self.state.is_current(now) {
             Rare::LetterPostponed.reached();
-            // This node may be missing a binding. The queue sends the message again later.
+            // Or this node may be missing a binding. The queue sends the message again later.
             return self
                 .executor
                 .with_queue(&source, turn, |queue, _| queue.postpone_letter(position, now));
@@ -114,6 +124,12 @@ impl DeadLetterRouter {
         let is_resent = source.queue.lock().is_letter_resent(position);
         let screening = Screening { is_preview: is_resent, ..Screening::default() };
         let targets = self.router.targets(vhost, message, wanted, screening, now);
+        if let Some(throttle) = throttle {
+            let record = message.block.record(0);
+            let bytes = (record.body().len() + record.properties().len()) as u64;
+            let mut ledger = throttle.ledger();
+            targets.cells.iter().for_each(|cell| ledger.note_sent(source.id, cell.id, bytes));
+        }
         if is_resent || (targets.screening.ticket.is_none() && !targets.cells.is_empty()) {
             self.send_to_each(&source, &targets.cells, message, letter, turn);
         } else {

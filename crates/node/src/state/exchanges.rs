@@ -14,6 +14,8 @@ pub(crate) struct ExchangeCell {
     pub(crate) name: ExchangeName,
     pub(crate) state: Mutex<ExchangeState>,
     pub(crate) deduplicates: bool,
+    /// Whether its keys are to survive a restart.
+    pub(crate) stores_keys: bool,
     /// Keys of peers with an earlier stamp may belong to a deleted exchange of the same name.
     first_stamp: Stamp,
 }
@@ -49,9 +51,10 @@ impl ExchangeTable {
     pub(crate) fn add(&self, exchange: &Exchange) {
         let Some(state) = ExchangeState::new(exchange) else { return };
         let (name, deduplicates) = (key(&exchange.vhost, &exchange.name), state.seen().is_some());
-        let mut inner = self.inner.write();
+        let (mut inner, stores_keys) = (self.inner.write(), state.stores_keys());
         let (state, first_stamp) = (Mutex::new(state), inner.after_deletions);
-        let cell = ExchangeCell { name: name.clone(), state, deduplicates, first_stamp };
+        let cell =
+            ExchangeCell { name: name.clone(), state, deduplicates, stores_keys, first_stamp };
         inner.by_name.insert(name, Arc::new(cell));
     }
 

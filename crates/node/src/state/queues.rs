@@ -6,6 +6,7 @@ use std::task::Poll;
 
 use leveret_cluster::ids::Epoch;
 use leveret_engine::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
+use leveret_engine::settings::DeliveryLimitRules;
 use leveret_engine::view::{MessageStats, Totals};
 use leveret_engine::{
     BrokerError, Effects, Queue, QueueId, QueueKind, QueueMeta, ResourceName, Timestamp,
@@ -47,12 +48,13 @@ pub(crate) struct QueueCell {
 const _: () = assert!(size_of::<QueueCell>() + 16 <= 512);
 
 impl QueueCell {
-    fn new(meta: &QueueMeta, is_persistent: bool, clustered: bool, now: Timestamp) -> Self {
+    fn new(meta: &QueueMeta, table: &QueueTable, now: Timestamp) -> Self {
+        let QueueTable { is_persistent, clustered, rules, .. } = *table;
         let mut queue = Queue::create(
             meta.id,
             Arc::clone(&meta.vhost),
             Arc::clone(&meta.name),
-            meta.settings.clone(),
+            meta.settings_under(rules),
             now,
         );
         queue.set_extensions(&meta.extensions(), now, &mut Effects::default());
@@ -174,11 +176,17 @@ pub(crate) struct QueueTable {
     is_persistent: bool,
     /// Whether this node is a cluster member.
     clustered: bool,
+    rules: DeliveryLimitRules,
 }
 
 impl QueueTable {
-    pub(crate) fn new(is_persistent: bool, clustered: bool) -> Self {
-        Self { is_persistent, clustered, ..Self::default() }
+    pub(crate) fn new(is_persistent: bool, clustered: bool, rules: DeliveryLimitRules) -> Self {
+        Self { is_persistent, clustered, rules, ..Self::default() }
+    }
+
+    /// Returns the delivery limit rules of the queues that this node leads.
+    pub(crate) fn rules(&self) -> DeliveryLimitRules {
+        self.rules
     }
 
     pub(crate) fn get(&self, id: QueueId) -> Option<Arc<QueueCell>> {
@@ -187,7 +195,7 @@ impl QueueTable {
 
     pub(crate) fn add(&self, meta: &QueueMeta, now: Timestamp) -> Arc<QueueCell> {
         self.churn.created.fetch_add(1, Ordering::Relaxed);
-        let cell = Arc::new(QueueCell::new(meta, self.is_persistent, self.clustered, now));
+        let cell = Arc::new(QueueCell::new(meta, self, now));
         self.cells.write().insert(meta.id, Arc::clone(&cell));
         self.usage.request(meta.id);
         self.demand.note_added(&cell);

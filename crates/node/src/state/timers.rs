@@ -27,6 +27,8 @@ pub(crate) enum Timer {
     Alarms,
     /// The confirms and fetches of deduplication exchanges that wait for peers.
     Dedup,
+    /// The next round of grants for the letters that a disk alarm holds back.
+    Letters,
     /// The end of the lease, which stops the deliveries of all replicated queues.
     Lease,
     /// The next step of the assignments that wait to be followed.

@@ -4,9 +4,11 @@ use crate::admin::process_view::ProcessView;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::monitor::alarms::{Alarms, Thresholds};
+use crate::monitor::resources::Readings;
 use crate::monitor::{allocator, resources};
 use crate::storage::reserve;
 use leveret_node::Node;
+use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -77,14 +79,24 @@ pub(crate) async fn alarms(
 
 /// Takes one set of readings and passes the alarm state to the node.
 pub(crate) fn check_alarms(node: &Node, view: &ProcessView, thresholds: Thresholds) -> Alarms {
-    let mut readings = resources::read(view.data_dir());
-    let excluding_reserve =
-        |free| reserve::free_excluding_reserve(view.data_dir(), free, thresholds.disk);
+    let (readings, alarms) = set_alarms(node, view.data_dir(), thresholds);
+    view.record(readings, alarms);
+    alarms
+}
+
+/// Like [`check_alarms`], for a node that has no view yet.
+pub(crate) fn set_alarms(
+    node: &Node,
+    data_dir: &Path,
+    thresholds: Thresholds,
+) -> (Readings, Alarms) {
+    let mut readings = resources::read(data_dir);
+    let excluding_reserve = |free| reserve::free_excluding_reserve(data_dir, free, thresholds.disk);
     readings.disk_free = readings.disk_free.map(excluding_reserve);
     let alarms = Alarms::of(&readings, thresholds);
-    view.record(readings, alarms);
+    node.set_disk_free(readings.disk_free);
     node.set_alarm(alarms.reason());
-    alarms
+    (readings, alarms)
 }
 
 fn log_changes(before: Alarms, now: Alarms, view: &ProcessView, thresholds: Thresholds) {

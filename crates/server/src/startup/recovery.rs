@@ -7,10 +7,12 @@ use crate::clock::Clock;
 use crate::cluster::start::{ClusterEndpoint, ControlPlane};
 use crate::cluster::{self, PeerHandler};
 use crate::config::Config;
-use crate::monitor::resources;
+use crate::monitor::alarms::Thresholds;
+use crate::monitor::{resources, timers};
 use crate::storage::Storage;
 use crate::storage::budget::MemoryBudget;
 use crate::storage::data_dir::DataDir;
+use crate::storage::key_files::KeyFiles;
 use leveret_cluster::{MemberConfig, RaftState};
 use leveret_ctl::control_api::AppState;
 use leveret_engine::Timestamp;
@@ -56,6 +58,10 @@ pub(super) async fn recover(
     control.app.set_state(AppState::Starting);
     let membership = cluster.as_ref().and_then(|cluster| cluster.membership(incarnation));
     let node = new_node(config, state, membership, &raft, clock.now());
+    // Recovery dead-letters the messages that have expired, which a disk alarm must hold back.
+    let thresholds = Thresholds::new(config, resources::memory_total());
+    timers::set_alarms(&node, data_dir.path(), thresholds);
+    node.set_key_store(Box::new(KeyFiles::new(data_dir.path())), clock.now());
     let storage = messages::start(data_dir, &store, &node, clock, &budget)?;
     if let (Some(cluster), Some(incarnation)) = (&cluster, incarnation) {
         let handler = PeerHandler { node: Arc::clone(&node), clock: Arc::clone(clock) };

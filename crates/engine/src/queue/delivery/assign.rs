@@ -50,13 +50,17 @@ impl Queue {
 
     /// Returns the level index and positions of up to `want` deliverable messages at the head, all
     /// in one block. Discards expired messages on the way. Returns `None` while the head is being
-    /// loaded from disk. With message groups, the head is the first message whose group is free.
+    /// loaded from disk or dead-lettered. With message groups, the head is the first message whose
+    /// group is free.
     pub(in crate::queue) fn head(
         &mut self,
         want: u32,
         expired_by: Timestamp,
         fx: &mut Effects,
     ) -> Option<(usize, Range<u64>)> {
+        // Only consumers can free the space of messages that cannot be dead-lettered.
+        let is_denied = self.is_denied_letters() && self.settings.dead_letter.is_some();
+        let expired_by = if is_denied { Timestamp(0) } else { expired_by };
         loop {
             let (at, head) = if self.has_groups() {
                 self.next_in_groups(expired_by, fx)?
@@ -81,6 +85,11 @@ impl Queue {
                 return None;
             }
             let range = piece.start..piece.start + u64::from(dead);
+            let Some(range) = self.granted_part(at, range).filter(|_| !self.is_step_full(fx))
+            else {
+                self.replica.head_waits = true;
+                return None;
+            };
             self.discard(at, range, DropReason::Expired, fx);
         }
     }

@@ -7,6 +7,7 @@
 //! at once.
 
 use crate::ids::{ChannelKey, ConsumerId, Seq, SeqRange};
+use crate::limits::LATE_PROBES_MIN;
 use crate::queue::ConsumerView;
 use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::effects::Effects;
@@ -87,6 +88,8 @@ pub(in crate::queue) struct Consumer {
     turn: u64,
     /// Messages taken and not yet settled.
     unacked: u32,
+    /// `Some` while it is [late](super::resting): the probes that have timed out since.
+    pub(super) lost_probes: Option<u32>,
     /// Whether it is in the ring for its priority.
     in_ring: bool,
     /// The keys of its neighbours in the ring, while it is in one.
@@ -115,6 +118,7 @@ impl Consumer {
             assigned_bytes: 0,
             turn: 0,
             unacked: 0,
+            lost_probes: None,
             in_ring: false,
             previous: 0,
             next: 0,
@@ -142,11 +146,35 @@ impl Consumer {
             return 0;
         }
         let window = ASSIGN_WINDOW_RECORDS - self.assigned_n.min(ASSIGN_WINDOW_RECORDS);
+        let out = self.assigned_n + self.unacked;
+        if self.lost_probes.is_some() {
+            return u32::from(out == 0 && !self.is_cut_off());
+        }
         if self.spec.no_ack || self.spec.prefetch == 0 {
             return window;
         }
-        let out = self.assigned_n + self.unacked;
         window.min(u32::from(self.spec.prefetch).saturating_sub(out))
+    }
+
+    /// Returns its own prefetch limit, or else that of its channel; 0 means none.
+    fn prefetch(&self) -> u32 {
+        match self.spec.prefetch {
+            0 => self.spec.channel_credit.as_ref().map_or(0, |credit| credit.limit()),
+            own => own.into(),
+        }
+    }
+
+    /// Whether it is late and has used up its probes.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.lost_probes.is_some_and(|n| n >= self.prefetch().max(LATE_PROBES_MIN))
+    }
+
+    /// Records that deliveries have timed out. The queue has yet to take them back.
+    pub(super) fn note_timeout(&mut self) {
+        if !self.spec.no_ack && self.prefetch() > 0 {
+            let is_probe = self.unacked == 1;
+            self.lost_probes = Some(self.lost_probes.map_or(0, |n| n + u32::from(is_probe)));
+        }
     }
 
     /// Returns the limit on messages per `take`, if any. A large prefetch is delivered in halves so

@@ -4,6 +4,10 @@
 //! again at once, and use up their attempts while the other consumers are busy. A resting consumer
 //! gets no messages.
 //!
+//! The consumer also still holds the deliveries that have timed out. Until it has caught up it is
+//! *late*, and gets one delivery at a time, a *probe*. It gets none once as many probes have timed
+//! out as its prefetch allows, or [`LATE_PROBES_MIN`](crate::limits::LATE_PROBES_MIN).
+//!
 //! *Invariant:* a consumer rests only while another one is served.
 
 use super::consumers::Consumers;
@@ -14,6 +18,7 @@ use crate::time::Timestamp;
 impl Queue {
     /// Assigns nothing to a consumer for `ms` milliseconds, or ends its rest if `ms` is 0. If all
     /// other consumers rest, it takes their place. A sole or single active consumer never rests.
+    /// Any consumer with a prefetch limit is late from such a call until one with an `ms` of 0.
     pub fn rest_consumer(
         &mut self,
         consumer: ConsumerId,
@@ -21,9 +26,13 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let competes = !self.is_stream() && !self.settings.single_active_consumer;
-        let Some(mut consumers) = self.consumers.take_if(|_| competes) else { return };
+        let is_stream = self.is_stream();
+        let Some(mut consumers) = self.consumers.take_if(|_| !is_stream) else { return };
         if let Some(key) = consumers.key(consumer) {
+            if let Some(late) = consumers.get_mut(key) {
+                if ms > 0 { late.note_timeout() } else { late.lost_probes = None }
+            }
+            let ms = if self.settings.single_active_consumer { 0 } else { ms };
             consumers.rests.remove(&key);
             if ms > 0 && !is_any_served(&consumers, Some(consumer)) {
                 end_rests(&mut consumers, Timestamp(u64::MAX));
@@ -32,6 +41,9 @@ impl Queue {
                 consumers.start_rest(key, now.plus(ms));
                 self.unassign(&mut consumers, &[key]);
             } else {
+                if consumers.get(key).is_some_and(|it| it.room() == 0) {
+                    consumers.remove_from_ring(key);
+                }
                 consumers.add_to_ring(key);
             }
         }
@@ -61,7 +73,7 @@ impl Queue {
 fn is_any_served(consumers: &Consumers, except: Option<ConsumerId>) -> bool {
     let mut running = consumers.all().filter(|it| !it.is_cancelled() && !it.is_suspended());
     let is_resting = |id| consumers.key(id).is_some_and(|key| consumers.rests.contains_key(&key));
-    running.any(|it| Some(it.spec.id) != except && !is_resting(it.spec.id))
+    running.any(|it| Some(it.spec.id) != except && !is_resting(it.spec.id) && !it.is_cut_off())
 }
 
 /// Ends the rests that last no longer than `until`.

@@ -294,7 +294,7 @@ impl Queue {
             let marks = self.levels[at].marks.as_ref();
             let returns = marks.map(|marks| marks.returns(position)).unwrap_or_default();
             let one = position..position + 1;
-            if limit.is_some_and(|limit| returns.failed > limit) {
+            if limit.zip(marks).is_some_and(|(limit, it)| it.own_failures(position) > limit) {
                 self.discard(at, one, DropReason::DeliveryLimit, fx);
             } else if let Some(until) = self.take_annotated_delay(at, position) {
                 if until > now {

@@ -124,10 +124,10 @@ impl Queue {
     }
 
     /// Whether a `basic.get` that found nothing should be retried, because the next message is
-    /// being loaded, or delivery is disabled or held.
+    /// being loaded or is behind expired ones, or delivery is disabled or held.
     #[must_use]
     pub fn should_retry_get(&self) -> bool {
-        self.is_loading() || !self.serves_gets()
+        self.is_loading() || self.replica.head_waits || !self.serves_gets()
     }
 
     fn serves_gets(&self) -> bool {
@@ -142,7 +142,9 @@ impl Queue {
         self.expire(now, fx);
         match &delivery {
             Some(delivery) => self.stats.redelivered += u64::from(delivery.redelivered),
-            None => self.stats.got_empty += u64::from(!self.is_loading()),
+            None => {
+                self.stats.got_empty += u64::from(!self.is_loading() && !self.replica.head_waits)
+            }
         }
         delivery
     }

@@ -7,7 +7,7 @@
 
 use crate::block::Block;
 use crate::drops::DropCause;
-use crate::exchange::deduplication::{Key, key_of};
+use crate::exchange::deduplication::{Key, KeySource};
 use crate::ids::{Seq, SeqRange};
 use crate::limits::SEEN_KEYS_MAX;
 use crate::queue::effects::confirms_for;
@@ -44,6 +44,7 @@ pub struct SeenKey {
 #[derive(Debug)]
 pub(in crate::queue) struct DeduplicationWindow {
     window: Deduplication,
+    pub(in crate::queue) key_source: KeySource,
     keys: KeyIndex,
     /// The keys and their expiry by position, which is arrival order within each priority.
     order: BTreeMap<Seq, (Key, Timestamp)>,
@@ -88,7 +89,8 @@ struct Repeating {
 impl DeduplicationWindow {
     pub(in crate::queue) fn new(window: Deduplication) -> Self {
         let (keys, order, last, complete_from, repeating, unremembered) = Default::default();
-        Self { window, keys, order, last, complete_from, repeating, unremembered }
+        let key_source = KeySource::default();
+        Self { window, key_source, keys, order, last, complete_from, repeating, unremembered }
     }
 
     /// Applies op `index`, which adds these keys.
@@ -202,9 +204,9 @@ impl DeduplicationWindow {
     }
 }
 
-/// Returns a record's deduplication key, if it has the header.
-fn key_at(block: &Block, at: u32) -> Option<Key> {
-    key_of(Properties::new(block.record(at).properties()).headers()?)
+/// Returns a record's deduplication key, if it has one.
+fn key_at(source: KeySource, block: &Block, at: u32) -> Option<Key> {
+    source.key_of(Properties::new(block.record(at).properties()))
 }
 
 impl Queue {
@@ -253,7 +255,8 @@ impl Queue {
         seen.forget_expired(now);
         let mut fresh = HashSet::default();
         let is_fresh = |at: &u32| {
-            key_at(block, *at).is_none_or(|key| !seen.has(&key, now) && fresh.insert(key))
+            key_at(seen.key_source, block, *at)
+                .is_none_or(|key| !seen.has(&key, now) && fresh.insert(key))
         };
         (from..block.len()).take_while(is_fresh).count() as u32
     }
@@ -310,10 +313,8 @@ impl Queue {
 
     /// Returns the keys of a block by record index. Empty unless the queue deduplicates.
     pub(in crate::queue) fn keys_in(&self, block: &Block) -> Vec<(u32, Key)> {
-        if self.dedup.is_none() {
-            return Vec::new();
-        }
-        (0..block.len()).filter_map(|at| Some((at, key_at(block, at)?))).collect()
+        let Some(seen) = &self.dedup else { return Vec::new() };
+        (0..block.len()).filter_map(|at| Some((at, key_at(seen.key_source, block, at)?))).collect()
     }
 
     /// Restores the recovered keys that still apply.

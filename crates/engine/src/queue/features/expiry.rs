@@ -94,7 +94,8 @@ impl Queue {
             return None;
         }
         let n = count_leading(&piece, piece.n, |expires| expires <= now);
-        (n > 0 && !self.is_step_full(fx)).then_some(piece.start..piece.start + u64::from(n))
+        let expired = piece.start..piece.start + u64::from(n);
+        if n == 0 || self.is_step_full(fx) { None } else { self.granted_part(at, expired) }
     }
 
     /// Runs the timers that are due: stream retention, parked messages, resting consumers, the
@@ -110,6 +111,9 @@ impl Queue {
             self.drop_excess(fx);
         }
         self.expire(now, fx);
+        if self.replica.head_waits {
+            self.resume_head(now, fx);
+        }
         self.serve_changed_groups(now, fx);
         if self.unused_until().is_some_and(|until| now >= until) {
             fx.delete = Some(DeleteCause::Expired);
@@ -125,11 +129,12 @@ impl Queue {
         if self.is_stream() {
             return self.truncation_due();
         }
-        if self.has_excess || self.have_groups_changed() {
+        let is_blocked = self.wants_letter_grant();
+        if self.has_excess || self.have_groups_changed() || self.replica.head_waits && !is_blocked {
             // Any time in the past makes the next step due.
             return Some(self.last_used);
         }
-        let head = if self.may_expire() { self.head_expiry() } else { None };
+        let head = if self.may_expire() && !is_blocked { self.head_expiry() } else { None };
         let others = [self.unused_until(), self.next_parked_deadline(), self.next_rest_end()];
         head.into_iter().chain(others.into_iter().flatten()).min()
     }

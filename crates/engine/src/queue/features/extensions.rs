@@ -1,6 +1,7 @@
 //! Switches the features of [`QueueExtensions`] on and off.
 
 use super::groups::Groups;
+use crate::exchange::deduplication::KeySource;
 use crate::queue::{Effects, Queue};
 use crate::settings::QueueExtensions;
 use crate::time::Timestamp;
@@ -15,6 +16,9 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
+        if let Some(seen) = &mut self.dedup {
+            seen.key_source = KeySource::new(extensions.deduplicates_message_id);
+        }
         self.set_group_header(extensions.message_group_header.as_ref(), now, fx);
     }
 

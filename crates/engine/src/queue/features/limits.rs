@@ -54,7 +54,7 @@ impl Queue {
                 let all = slot.amount(&here);
                 excess_n >= all.n || excess_bytes >= all.bytes.max(1)
             };
-            let is_parked_unread = self.parks_dead_letters() && is_whole();
+            let is_parked_unread = self.parks_dead_letters() && !self.is_throttled() && is_whole();
             if self.is_dead_lettered(DropReason::MaxLength)
                 && !is_parked_unread
                 && self.levels[at].needs_load(head.start)
@@ -66,7 +66,8 @@ impl Queue {
                 self.has_excess = true;
                 return;
             }
-            self.discard(at, here.start..here.start + n, DropReason::MaxLength, fx);
+            let Some(range) = self.granted_part(at, here.start..here.start + n) else { return };
+            self.discard(at, range, DropReason::MaxLength, fx);
         }
     }
 

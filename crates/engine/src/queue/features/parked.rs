@@ -16,7 +16,7 @@ use crate::block::Block;
 use crate::drops::DropCause;
 use crate::exchange::delay::delay_of;
 use crate::ids::{QueueId, Seq, SeqRange};
-use crate::limits::{DELAYED_MESSAGES_MAX, DELAYED_RETRY_STEP_MESSAGES};
+use crate::limits::{DELAYED_MESSAGES_MAX, DELAYED_RETRY_STEP_MESSAGES, LETTER_GRANT_BATCH_BYTES};
 use crate::queue::stats::Amount;
 use crate::queue::storage::level::Level;
 use crate::queue::storage::ops::{DropReason, QueueOp};
@@ -75,6 +75,8 @@ pub(in crate::queue) struct Parked {
     recent: RecentReads,
     /// The node's memory limit for messages, in bytes.
     memory_limit: Option<usize>,
+    /// The letters that the queue may still send while it is [throttled](super::throttle).
+    pub(super) grant: Amount,
 }
 
 /// The send state of the dead letters of one priority.
@@ -97,6 +99,27 @@ impl Parked {
     pub(in crate::queue) fn shrink_by(&mut self, bytes: usize) -> usize {
         let freed = self.held_ahead.shrink_by(bytes);
         freed + self.due_ahead.shrink_by(bytes.saturating_sub(freed))
+    }
+
+    /// Whether dead letters wait for their first hand-out.
+    pub(in crate::queue) fn has_unsent_dead_letters(&self) -> bool {
+        self.dead_letters.iter().any(|dead_letters| !dead_letters.waiting.is_empty())
+    }
+
+    /// Returns how many of the leading `records` the grant covers. Only a single letter may use
+    /// more than [`LETTER_GRANT_BATCH_BYTES`] of it.
+    pub(super) fn n_granted(&self, block: &Block, records: Range<u32>) -> u32 {
+        let fits = |at: &u32| {
+            let bytes = block.body_bytes(records.start..at + 1);
+            bytes <= self.grant.bytes && (*at == records.start || bytes <= LETTER_GRANT_BATCH_BYTES)
+        };
+        records.clone().take(self.grant.n as usize).take_while(fits).count() as u32
+    }
+
+    fn use_grant(&mut self, used: Amount) {
+        self.grant.n -= used.n;
+        self.grant.bytes =
+            self.grant.bytes.min(LETTER_GRANT_BATCH_BYTES).saturating_sub(used.bytes);
     }
 
     fn dead_letters_of(&mut self, priority: u8) -> &mut DeadLetterState {
@@ -399,6 +422,21 @@ impl Queue {
                     _ => ranges.push(SeqRange { first, n: 1 }),
                 }
             }
+        }
+        let n = ranges.iter().map(|range| u64::from(range.n)).sum();
+        if n > 0 {
+            self.report_drop(DropCause::Purged, n, fx);
+            self.emit(QueueOp::Purge(ranges.into_boxed_slice()), fx);
+        }
+        n
+    }
+
+    /// Purges the dead letters that a disk alarm keeps from their targets, and returns their number.
+    pub(in crate::queue) fn purge_denied_letters(&mut self, fx: &mut Effects) -> u64 {
+        let is_denied = self.is_denied_letters();
+        let mut ranges = Vec::new();
+        for state in self.parked.iter().filter(|_| is_denied).flat_map(|it| &it.dead_letters) {
+            state.waiting.iter().for_each(|it| push_seq_ranges(state.priority, it, &mut ranges));
         }
         let n = ranges.iter().map(|range| u64::from(range.n)).sum();
         if n > 0 {

@@ -265,7 +265,12 @@ impl Queue {
 
     fn write_state(&self, last: OpIndex, chunks: ChunkScope, out: &mut Vec<u8>) {
         out.reserve(usize::try_from(self.checkpoint_cost()).unwrap_or_default());
+        let inherited = self.levels.iter().flat_map(|level| {
+            let all = level.marks.iter().flat_map(|marks| marks.all_inherited());
+            all.map(|(at, n)| (Seq::new(level.priority, at), n))
+        });
         let parts = Parts {
+            inherited_failures: inherited.collect(),
             reasons: self.reasons().map(|(at, reason)| (at, reason.clone())).collect(),
             segments: self.stream.as_ref().map(|segments| segments.stored(self.offsets().1)),
         };

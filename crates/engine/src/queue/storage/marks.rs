@@ -18,6 +18,8 @@ pub(in crate::queue) struct Marks {
     pub(in crate::queue) failed: RangeSet,
     /// The counts of logged `Return` ops for each live position. Durable.
     returns: BTreeMap<u64, ReturnCounts>,
+    /// The part of those failures that happened in other queues. Durable from format 2 on.
+    inherited: BTreeMap<u64, u32>,
     /// Live positions of dead letters that their targets have not confirmed. Durable.
     dead: Vec<(DropReason, RangeSet)>,
     /// Live positions of delayed messages, with their due times. Durable.
@@ -46,7 +48,7 @@ impl Marks {
     /// Returns the number of entries that a checkpoint stores.
     pub(super) fn n_durable(&self) -> usize {
         let n_dead: usize = self.dead.iter().map(|(_, dead)| dead.n_ranges()).sum();
-        self.delayed.len() + self.returns.len() + n_dead
+        self.delayed.len() + self.returns.len() + self.inherited.len() + n_dead
     }
 
     /// Parks positions as dead letters.
@@ -186,6 +188,7 @@ impl Marks {
         while let Some((at, _)) = self.returns.range(range.clone()).next() {
             let at = *at;
             self.returns.remove(&at);
+            self.inherited.remove(&at);
         }
     }
 
@@ -193,6 +196,9 @@ impl Marks {
     pub(super) fn count_return(&mut self, range: Range<u64>, from: ReturnCause) {
         for at in range {
             self.returns.entry(at).or_default().count(from);
+            if from == ReturnCause::OtherQueue {
+                *self.inherited.entry(at).or_default() += 1;
+            }
         }
     }
 
@@ -201,9 +207,27 @@ impl Marks {
         self.returns.insert(at, returns);
     }
 
+    /// Sets how many failures of a position happened in other queues.
+    pub(super) fn set_inherited(&mut self, at: u64, n: u32) {
+        self.inherited.insert(at, n);
+    }
+
+    /// Returns the positions with failures in other queues, each with their number.
+    pub(super) fn all_inherited(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
+        self.inherited.iter().map(|(at, n)| (*at, *n))
+    }
+
+    /// Returns the failed deliveries of a position in this queue. A legacy checkpoint does not
+    /// tell them from inherited ones, and then its returns here are the bound.
+    pub(in crate::queue) fn own_failures(&self, at: u64) -> u32 {
+        let (returns, inherited) = (self.returns(at), self.inherited.get(&at).copied());
+        returns.failed.saturating_sub(inherited.unwrap_or(0)).min(returns.all)
+    }
+
     /// Removes the durable marks of positions outside `live`.
     pub(super) fn retain_live(&mut self, live: &RangeSet) {
         self.returns.retain(|at, _| live.contains(*at));
+        self.inherited.retain(|at, _| live.contains(*at));
         self.delayed.retain(|at, _| live.contains(*at));
         self.annotations.remove(0..u64::MAX, |at| !live.contains(at));
         for (_, dead) in &mut self.dead {

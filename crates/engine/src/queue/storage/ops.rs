@@ -101,7 +101,7 @@ pub struct ReturnCounts {
     /// All returns to this queue.
     pub all: u32,
     /// Failed deliveries, here or in the queues it was dead-lettered from. The delivery limit
-    /// applies to this count.
+    /// applies only to the former.
     pub failed: u32,
 }
 

@@ -456,11 +456,14 @@ impl Queue {
 
     /// Whether dead letters are parked until their targets confirm them. Besides on request, a
     /// replicated queue always parks them, because the removal here could be replicated before the
-    /// arrival at the target.
+    /// arrival at the target. So does a throttled queue, and one whose earlier dead letters are
+    /// not sent yet, which must not be overtaken.
     pub(in crate::queue) fn parks_dead_letters(&self) -> bool {
         self.replica.is_replicated
             || self.replica.always_parks_dead_letters
             || self.settings.dead_letter_strategy == DeadLetterStrategy::AtLeastOnce
+            || self.is_throttled()
+            || self.parked.as_ref().is_some_and(|parked| parked.has_unsent_dead_letters())
     }
 
     /// Whether messages that leave for this reason are dead-lettered.

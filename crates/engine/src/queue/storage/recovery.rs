@@ -83,7 +83,11 @@ impl Recovery {
     ///
     /// If it is corrupt or has an unknown version.
     pub fn add_checkpoint(&mut self, state: &[u8]) -> Result<(), Corrupt> {
-        let State { last, levels, seen, parts: Parts { reasons, segments } } = read_state(state)?;
+        let State { last, levels, seen, parts } = read_state(state)?;
+        let Parts { reasons, segments, inherited_failures } = parts;
+        for (at, n) in inherited_failures {
+            self.level(at.level()).level.marks.get_or_insert_default().set_inherited(at.index(), n);
+        }
         self.seen.extend(seen);
         self.segments = segments;
         reasons.into_iter().for_each(|(at, reason)| self.set_reason(at, reason));

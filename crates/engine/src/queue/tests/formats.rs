@@ -1,14 +1,14 @@
 //! Reasons and stream segments in each format, and their conversion when the format rises.
 
 use super::disk::Disk;
-use super::support::{Bench, dead_letter, queue_in};
+use super::support::{Bench, batch, dead_letter, drafts, queue_in};
 use crate::annotation::{Annotation, Reason};
 use crate::format::QueueFormat;
 use crate::ids::Seq;
-use crate::queue::Queue;
 use crate::queue::storage::checkpoint::{check_state, read_state};
 use crate::queue::storage::ops::encode::{read_ops, write_op};
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, QueueOp, Visibility};
+use crate::queue::{Queue, Settlement};
 use crate::settings::{QueueSettings, StreamSettings};
 use crate::time::Timestamp;
 
@@ -90,6 +90,30 @@ fn segments_of_either_format_are_stored_as_a_part_after_a_restart() {
         let segments = state.parts.segments.unwrap().segments;
         let found: Vec<_> = segments.iter().map(|it| (it.end, it.last_at.0)).collect();
         assert_eq!(found, Vec::from_iter((1..).zip(times)));
+    }
+}
+
+#[test]
+fn failures_in_other_queues_do_not_count_towards_the_limit_after_a_restart() {
+    for format in FORMATS {
+        let settings = QueueSettings {
+            counts_deliveries: true,
+            delivery_limit: Some(2),
+            ..Default::default()
+        };
+        let (mut bench, mut letter) = (logged(format, settings.clone()), batch(&drafts(0..1)));
+        letter.block.mark_redelivered(0, 21);
+        bench.queue.publish(letter, bench.now, &mut bench.fx);
+        // Only the newer format tells these requeues from failures.
+        for _ in 0..if format == QueueFormat::V2 { 5 } else { 0 } {
+            bench.get().unwrap();
+            bench.settle(0, 0, 1, Settlement::Requeue);
+        }
+        let (_, queue) = restarted(bench);
+        let counts: Vec<_> = queue.delivery_counts().map(|(_, counts)| counts.failed).collect();
+        assert_eq!(counts, [21]);
+        let marks = queue.levels[0].marks.as_ref().unwrap();
+        assert_eq!(marks.own_failures(0), 0);
     }
 }
 

@@ -88,6 +88,8 @@ pub(super) struct ModelConsumer {
     pub(super) priority: i32,
     pub(super) shares_credit: bool,
     pub(super) gone: bool,
+    /// `Some` while it is late: the probes that have timed out.
+    pub(super) lost_probes: Option<u32>,
     /// The ids of its assigned messages, in order.
     pub(super) assigned: Vec<u64>,
 }
@@ -154,8 +156,21 @@ impl Model {
     fn has_room(&self, consumer: &ModelConsumer) -> bool {
         let (n, bytes) = self.sum(|state| state == State::Assigned(consumer.id));
         let window = n < u64::from(ASSIGN_WINDOW_RECORDS) && bytes < ASSIGN_WINDOW_BYTES;
+        if consumer.lost_probes.is_some() {
+            return self.outstanding(consumer.id) == 0 && !self.is_cut_off(consumer);
+        }
         let unlimited = consumer.no_ack || consumer.prefetch == 0;
         window && (unlimited || self.outstanding(consumer.id) < u64::from(consumer.prefetch))
+    }
+
+    fn prefetch(&self, consumer: &ModelConsumer) -> u32 {
+        let shared = if consumer.shares_credit { self.credit_limit } else { 0 };
+        if consumer.prefetch > 0 { consumer.prefetch.into() } else { shared }
+    }
+
+    fn is_cut_off(&self, consumer: &ModelConsumer) -> bool {
+        let n_max = self.prefetch(consumer).max(crate::limits::LATE_PROBES_MIN);
+        consumer.lost_probes.is_some_and(|n| n >= n_max)
     }
 
     fn admit(&mut self, id: u64) {
@@ -328,7 +343,9 @@ impl Model {
                 .div_ceil(each)
                 .min(u64::from(ASSIGN_WINDOW_RECORDS) - n);
             let unlimited = consumer.no_ack || consumer.prefetch == 0;
-            if unlimited {
+            if consumer.lost_probes.is_some() {
+                1
+            } else if unlimited {
                 window
             } else {
                 window.min(u64::from(consumer.prefetch) - self.outstanding(consumer.id))
@@ -440,9 +457,16 @@ impl Model {
     }
 
     pub(super) fn rest(&mut self, id: u64, ms: u64, now: u64) {
-        if self.settings.single_active_consumer || self.consumer(id).is_none() {
-            return;
+        let Some(consumer) = self.consumer(id) else { return };
+        let is_probe = self.sum(|state| state == State::Taken(id)).0 == 1;
+        let is_late = ms > 0 && !consumer.no_ack && self.prefetch(consumer) > 0;
+        let lost_probes = consumer.lost_probes.map_or(0, |n| n + u32::from(is_probe));
+        let consumer = self.consumers.iter_mut().find(|c| c.id == id).unwrap();
+        consumer.lost_probes = is_late.then_some(lost_probes);
+        if self.consumer(id).is_some_and(|it| !self.has_room(it)) {
+            self.ring.retain(|turn| *turn != id);
         }
+        let ms = if self.settings.single_active_consumer { 0 } else { ms };
         self.rests.retain(|(_, resting)| *resting != id);
         if ms > 0 && !self.is_any_served_but(id) {
             self.end_rests(u64::MAX);
@@ -460,7 +484,9 @@ impl Model {
     }
 
     fn is_any_served_but(&self, id: u64) -> bool {
-        self.consumers.iter().any(|c| !c.gone && c.id != id && !self.is_resting(c.id))
+        self.consumers
+            .iter()
+            .any(|c| !c.gone && c.id != id && !self.is_resting(c.id) && !self.is_cut_off(c))
     }
 
     fn review_rests(&mut self, now: u64) {

@@ -432,6 +432,7 @@ impl Harness {
             priority,
             shares_credit,
             gone: false,
+            lost_probes: None,
             assigned: Vec::new(),
         };
         self.model.consume(consumer, self.now);

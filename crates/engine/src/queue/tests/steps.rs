@@ -91,6 +91,8 @@ fn expired_messages_are_not_delivered_between_steps() {
     bench.tick(10);
     bench.publish(100_000..100_001);
     bench.consume(spec(1));
+    assert!(bench.take(1).is_empty(), "the consumer waits for the remaining steps");
+    assert_eq!(run_steps(&mut bench, SHAPES[0].3), Vec::from_iter(0..24 * 1024));
     assert_eq!(bench.take_numbers(1), [100_000]);
 }
 

@@ -94,18 +94,36 @@ fn unread_responses_pause_the_input_and_the_heartbeat_timeout() {
     let (mut node, _) = with_backlog(3, 2 * MIB);
     let mut client = stalled_consumer(&node, 1);
     let deliveries = client.session.output().len();
-    client.mandatory = true;
-    (0..2000).for_each(|_| publish(&mut client, b'-', KIB));
+    let tag = [b't'; 255];
+    // A basic.cancel of an unknown consumer is answered with its tag.
+    (0..5000).for_each(|_| client.method(1, (60, 30), &[&[255][..], &tag, &[0]].concat()));
     assert!(!client.send(node.now));
     let responses = client.session.output().len() - deliveries;
     assert!((MIB..MIB + 2 * KIB).contains(&responses), "{responses}");
     pass(&mut node, &mut client, 10, |_| {});
     assert!(client.session.is_open());
-    while client.n_returned < 2000 {
-        client.read();
-        assert!(client.session.wants_read(node.now));
-        client.send(node.now);
-    }
+    client.read();
+    assert!(client.session.wants_read(node.now) && client.send(node.now));
+}
+
+#[test]
+fn unread_returns_do_not_stop_a_publisher_and_have_their_own_limit() {
+    let (node, queue) = with_backlog(0, 0);
+    let mut client = node.connect();
+    client.mandatory = true;
+    let publish_unroutable = |client: &mut Amqp, n| {
+        for _ in 0..n {
+            publish(client, b'-', 10 * MIB);
+            assert!(client.send(node.now));
+        }
+    };
+    publish_unroutable(&mut client, 13);
+    publish(&mut client, b'q', KIB);
+    assert!(client.send(node.now) && client.session.is_open());
+    assert_eq!(node.node.state().queues().get(queue).unwrap().queue.lock().counts().ready, 1);
+    publish_unroutable(&mut client, 1);
+    let end = client.session.end();
+    assert!(matches!(end, ConnectionEnd::ByServer { code, .. } if code.0 == 506), "{end:?}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::Broker;
 use super::job::{Job, Plan};
-use leveret_engine::browse::{BrowsedMessage, MessageId, has_deduplication_key};
+use leveret_engine::browse::{BrowsedMessage, MessageId, has_deduplication_key_in};
 use leveret_engine::dead_letter::{Death, may_come_from};
 use leveret_engine::record::sections::{Sections, SectionsBuf};
 use leveret_engine::view::{
@@ -212,7 +212,7 @@ impl Selector {
         };
         let has_seen = target.id == self.job.plan().source.id
             || death.filter(|death| *death.queue == *target.name).is_some_and(remembers);
-        if has_seen && has_deduplication_key(properties) {
+        if has_seen && has_deduplication_key_in(&target, properties) {
             return Err(format!(
                 "queue '{}' may drop it as a duplicate; replay it with another \
                  x-deduplication-header",

@@ -16,6 +16,7 @@ use crate::dead_letter::DeadLetter;
 use crate::exchange::delay::DueMessage;
 use crate::ids::{QueueId, Seq, SeqRange};
 use crate::limits::DEAD_LETTERS_SENT_MAX;
+use crate::queue::stats::Amount;
 use crate::queue::storage::ops::{DropReason, QueueOp};
 use crate::queue::{Effects, Queue};
 use crate::settings::DeadLetterTarget;
@@ -209,6 +210,15 @@ impl Queue {
                 continue;
             };
             letter.n = letter.block.fill(letter.first..letter.first + letter.n, room.bytes);
+            if self.is_throttled() {
+                letter.n = parked.n_granted(&letter.block, letter.first..letter.first + letter.n);
+                if letter.n == 0 {
+                    return self.replica.letter_flow.block();
+                }
+                let bytes = letter.block.body_bytes(letter.first..letter.first + letter.n);
+                parked.use_grant(Amount { n: letter.n.into(), bytes });
+            }
+            let dead_letters = &mut parked.dead_letters[at];
             let sent = range.start..range.start + u64::from(letter.n);
             dead_letters.waiting.remove(sent.clone());
             dead_letters.next = sent.end;
@@ -255,7 +265,8 @@ impl Queue {
         }
     }
 
-    /// Adds one letter to the effects and returns its body bytes, or else requests its chunk.
+    /// Adds one letter to the effects and returns its body bytes, or else requests its chunk or a
+    /// grant.
     fn hand_out(
         &mut self,
         parked: &mut Parked,
@@ -264,6 +275,9 @@ impl Queue {
         fx: &mut Effects,
     ) -> Option<u64> {
         let (at, index) = (self.level_index(position.level())?, position.index());
+        if self.wants_letter_grant() {
+            return None;
+        }
         let key = self.due_key(position);
         let copy =
             key.and_then(|key| parked.due_ahead.take(key).or_else(|| parked.held_ahead.take(key)));
@@ -278,6 +292,13 @@ impl Queue {
             None => piece.map(|piece| (Arc::clone(piece.block), piece.first))?,
         };
         let bytes = block.body_bytes(record..record + 1);
+        if self.is_throttled() {
+            if parked.n_granted(&block, record..record + 1) == 0 {
+                self.replica.letter_flow.block();
+                return None;
+            }
+            parked.use_grant(Amount { n: 1, bytes });
+        }
         if let Some(exchange) = self.settings.delays_for.clone() {
             let (source, vhost) = (self.id, Arc::clone(&self.vhost));
             fx.due.push(DueMessage { block, record, source, position, vhost, exchange });

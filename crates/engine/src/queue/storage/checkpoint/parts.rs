@@ -4,6 +4,7 @@
 //! number of parts | each: kind u8, then
 //!   reasons: their number, each as in the reason op
 //!   segments: first position of the last batch, their number, each: length, bytes, last arrival
+//!   inherited failures: their number, each: position, failures
 //! ```
 
 use crate::annotation::Reason;
@@ -14,6 +15,7 @@ use crate::wire::{Corrupt, Reader, put_varint};
 
 const REASONS: u8 = 1;
 const SEGMENTS: u8 = 2;
+const INHERITED_FAILURES: u8 = 3;
 
 /// The decoded parts of a checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,6 +24,8 @@ pub(crate) struct Parts {
     pub(crate) reasons: Vec<(Seq, Reason)>,
     /// `None` unless the queue is a stream.
     pub(crate) segments: Option<StoredSegments>,
+    /// The failed deliveries that dead letters had in other queues.
+    pub(crate) inherited_failures: Vec<(Seq, u32)>,
 }
 
 /// The segments of a stream. Chunks cannot serve for them, because they merge batches across
@@ -46,8 +50,9 @@ pub(crate) struct StoredSegment {
 
 impl Parts {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
-        let Self { reasons, segments } = self;
-        put_varint(out, u64::from(!reasons.is_empty()) + u64::from(segments.is_some()));
+        let Self { reasons, segments, inherited_failures } = self;
+        let has = [!reasons.is_empty(), segments.is_some(), !inherited_failures.is_empty()];
+        put_varint(out, has.into_iter().map(u64::from).sum());
         if !reasons.is_empty() {
             out.push(REASONS);
             put_varint(out, reasons.len() as u64);
@@ -56,6 +61,14 @@ impl Parts {
         if let Some(segments) = segments {
             out.push(SEGMENTS);
             segments.write(out);
+        }
+        if !inherited_failures.is_empty() {
+            out.push(INHERITED_FAILURES);
+            put_varint(out, inherited_failures.len() as u64);
+            for (at, n) in inherited_failures {
+                put_varint(out, at.0);
+                put_varint(out, (*n).into());
+            }
         }
     }
 
@@ -68,6 +81,13 @@ impl Parts {
                     parts.reasons = reasons.collect::<Result<_, _>>()?;
                 }
                 SEGMENTS => parts.segments = Some(StoredSegments::read(reader)?),
+                INHERITED_FAILURES => {
+                    for _ in 0..reader.count(2)? {
+                        let (at, n) = (Seq(reader.varint()?), u32::try_from(reader.varint()?));
+                        let n = n.map_err(|_| reader.corrupt("failure count out of bounds"))?;
+                        parts.inherited_failures.push((at, n));
+                    }
+                }
                 _ => return Err(reader.corrupt("unknown kind of checkpoint part")),
             }
         }

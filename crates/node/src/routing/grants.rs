@@ -1,0 +1,102 @@
+//! Decides which queues may send letters during a disk alarm.
+//!
+//! A queue gets its next grant once consumers have drained the targets of its last one. Letters
+//! thus keep reaching the consumers that free the disk, while a backlog stays where it is.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use leveret_engine::{Effects, Queue, QueueId};
+
+use crate::executor::QueueExecutor;
+use crate::state::{NodeState, Turn};
+
+/// The size of a grant in bytes. A larger letter waits for the end of the alarm.
+const GRANT_BYTES: u64 = 4 << 20;
+
+/// The free disk space that no grant uses, in bytes. Acks and purges need it.
+const DISK_FREE_MIN: u64 = 16 << 20;
+
+/// Runs the rounds of grants.
+pub(crate) struct LetterGrants {
+    state: Arc<NodeState>,
+    executor: Arc<QueueExecutor>,
+}
+
+impl LetterGrants {
+    pub(super) fn new(state: &Arc<NodeState>, executor: &Arc<QueueExecutor>) -> Self {
+        Self { state: Arc::clone(state), executor: Arc::clone(executor) }
+    }
+
+    /// Grants or denies the letters of the waiting queues, or lets them go on if the alarm is over.
+    pub(crate) fn run_round(&self, turn: &mut Turn<'_>) {
+        let (throttle, now) = (self.state.letter_throttle(), turn.now);
+        throttle.begin_round();
+        let (granted, mut drained) = {
+            let ledger = throttle.ledger();
+            (ledger.granted.clone(), ledger.targets())
+        };
+        granted.iter().for_each(|id| self.visit(*id, turn, |queue, _| queue.revoke_letter_grant()));
+        drained.retain(|target| self.is_drained(*target));
+        for (id, bytes) in self.decide(&drained) {
+            self.visit(id, turn, |queue, fx| queue.grant_letters(bytes, now, fx));
+        }
+        let ledger = throttle.ledger();
+        if !ledger.waiting.is_empty() || !ledger.granted.is_empty() {
+            throttle.schedule_round(self.state.timers(), now);
+        }
+    }
+
+    /// Takes the queues to visit off the waiting list, each with its grant; 0 is a denial. Queues
+    /// take turns if the space does not suffice for all.
+    fn decide(&self, drained: &BTreeSet<QueueId>) -> Vec<(QueueId, u64)> {
+        let throttle = self.state.letter_throttle();
+        let mut ledger = throttle.ledger();
+        let last = std::mem::take(&mut ledger.granted).pop();
+        let mut waiting = Vec::from_iter(std::mem::take(&mut ledger.waiting));
+        if !throttle.is_on() {
+            return waiting.into_iter().map(|(id, _)| (id, 0)).collect();
+        }
+        let n_served = waiting.partition_point(|(id, _)| Some(*id) <= last);
+        waiting.rotate_left(n_served);
+        ledger.forget_drained(|target| drained.contains(&target));
+        // A letter is written twice: to the commit log, and to a chunk.
+        let spare = ledger.disk_free.map_or(u64::MAX, |it| it.saturating_sub(DISK_FREE_MIN) / 2);
+        let mut room = ledger.room().min(spare);
+        let (grant, mut visits) = (room.min(GRANT_BYTES), Vec::new());
+        for (id, is_denied) in waiting {
+            let is_due = grant > 0 && !ledger.has_undrained_target(id);
+            if is_due && room >= grant {
+                room -= grant;
+                ledger.granted.push(id);
+                visits.push((id, grant));
+            } else if is_due || is_denied {
+                ledger.waiting.insert(id, is_denied);
+            } else {
+                visits.push((id, 0));
+            }
+        }
+        visits
+    }
+
+    /// Whether a target has no messages for its consumers. One that only other nodes store counts
+    /// as drained unless one of them is short of disk space.
+    fn is_drained(&self, target: QueueId) -> bool {
+        let peers = self.state.peers();
+        let Some(cell) = self.state.queues().get(target) else { return true };
+        if peers.leads(target) || cell.replica.is_present() {
+            let counts = cell.queue.lock().counts();
+            return counts.ready + counts.unacked == 0;
+        }
+        let alarmed = self.state.letter_throttle().ledger().alarmed_peers.clone();
+        let metadata = peers.metadata();
+        let mut replicas = metadata.queue(target).into_iter().flat_map(|it| &it.replicas);
+        !replicas.any(|replica| alarmed.contains(&replica.node))
+    }
+
+    fn visit(&self, id: QueueId, turn: &mut Turn<'_>, work: impl FnOnce(&mut Queue, &mut Effects)) {
+        if let Some(cell) = self.state.queues().get(id) {
+            self.executor.with_step(&cell, turn, work);
+        }
+    }
+}
