@@ -332,6 +332,13 @@ pub fn put_sections(out: &mut BytesMut, channel: u16, frame_max: u32, sections: 
     }
 }
 
+/// Appends a frame of type [`FrameKind::DESCRIPTION`] with the encoded fields of a small table.
+pub fn put_description(out: &mut BytesMut, channel: u16, fields: &[u8]) {
+    out.extend_from_slice(&frame_head(FrameKind::DESCRIPTION, channel, fields.len()));
+    out.extend_from_slice(fields);
+    out.extend_from_slice(&[FRAME_END]);
+}
+
 /// Returns the header of a body frame with `len` payload bytes, for bodies written by reference.
 /// The caller writes the payload and [`FRAME_END`] after it.
 #[inline]

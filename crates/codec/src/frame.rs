@@ -21,6 +21,10 @@ impl FrameKind {
     /// A piece of the next message's extension sections. Valid only within the broker's process.
     #[doc(hidden)]
     pub const SECTIONS: Self = Self(200);
+    /// A field table that describes the subject of the next reply. The broker sends it only to a
+    /// shovel or federation link that has asked for it.
+    #[doc(hidden)]
+    pub const DESCRIPTION: Self = Self(201);
 }
 
 /// A whole frame, borrowed from the read buffer.

@@ -37,7 +37,7 @@ pub use amq_protocol::protocol as amqp;
 pub use amq_protocol::types as amqp_types;
 
 #[doc(hidden)]
-pub use encode::put_sections;
+pub use encode::{put_description, put_sections};
 pub use encode::{
     DeliveryFrames, body_frame_head, put_ack, put_body, put_content_header, put_deliver,
     put_delivery, put_get_ok, put_heartbeat, put_method, put_nack, put_publish, put_return,

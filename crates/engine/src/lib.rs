@@ -39,6 +39,8 @@ mod arguments;
 pub mod auth;
 pub mod command;
 pub mod exchange;
+#[doc(hidden)]
+pub mod link;
 pub mod names;
 pub mod parameter;
 pub mod policy;

@@ -294,6 +294,7 @@ impl Queue {
         fx: &mut Effects,
     ) {
         let Some(mut consumers) = self.consumers.take() else { return };
+        let is_link = consumers.is_link(consumer);
         let left = consumers.key(consumer).filter(|key| consumers.leave(*key, hand_over));
         if let Some(key) = left {
             self.unassign(&mut consumers, &[key]);
@@ -306,7 +307,9 @@ impl Queue {
         }
         if n_left == 0 {
             self.last_used = now;
-            self.note_consumer_left(fx);
+            if !is_link {
+                self.note_consumer_left(fx);
+            }
         }
         self.review_rests(now, fx);
         self.serve_after_change_of(consumer, now, fx);

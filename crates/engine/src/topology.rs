@@ -17,6 +17,7 @@ mod consensus;
 mod deleting;
 mod exchanges;
 mod mirrored;
+mod link_progress;
 pub(crate) mod parameters;
 mod patterns;
 mod policies;
@@ -75,6 +76,8 @@ pub struct Topology {
     vhosts: BTreeMap<Arc<str>, Vhost>,
     users: BTreeMap<Arc<str>, Arc<User>>,
     global_parameters: BTreeMap<Arc<str>, ParameterValue>,
+    /// The progress of static shovels, by their name and their node's.
+    static_progress: BTreeMap<(Arc<str>, Arc<str>), crate::link::LinkProgress>,
     /// Exclusive queues by the connection that owns them.
     owned: HashMap<ConnectionId, BTreeMap<QueueId, OwnedQueue>>,
     queues: foldhash::HashMap<QueueId, Arc<QueueMeta>>,
@@ -141,6 +144,7 @@ impl Topology {
             vhosts: BTreeMap::new(),
             users: BTreeMap::new(),
             global_parameters: BTreeMap::new(),
+            static_progress: BTreeMap::new(),
             owned: HashMap::new(),
             queues: foldhash::HashMap::default(),
             n_exchanges: 0,

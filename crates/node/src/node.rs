@@ -234,7 +234,7 @@ impl Node {
         self.state.connections().close_all(text);
     }
 
-    /// Like [`Node::close_all`], for a shutdown: idle clients get little time to answer.
+    /// Like [`Node::close_all`], for a shutdown: idle clients get little time, and links stay.
     pub fn close_all_for_shutdown(&self, text: &str) {
         self.state.connections().shut_down(text);
     }

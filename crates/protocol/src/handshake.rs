@@ -235,6 +235,9 @@ impl Connection {
         }
         client.end_inquiry(now);
         self.phase = Phase::Running;
+        if self.shared.capabilities.is_link {
+            leveret_codec::put_description(out.buf(), 0, &[]);
+        }
         let ok = connection::AMQPMethod::OpenOk(connection::OpenOk {});
         put_method(out.buf(), 0, &AMQPClass::Connection(ok));
     }
@@ -255,6 +258,7 @@ fn capabilities(properties: &Table) -> Capabilities {
         consumer_cancel_notify: has("consumer_cancel_notify"),
         authentication_failure_close: has("authentication_failure_close"),
         connection_blocked: has("connection.blocked"),
+        is_link: has(leveret_engine::link::CAPABILITY),
     }
 }
 

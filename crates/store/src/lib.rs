@@ -57,7 +57,7 @@ pub use renamed::*;
 #[cfg(feature = "rocksdb")]
 pub use rocks::{
     BackupReport, CheckReport, Corruption, GcReport, OpenReport, RepairReport, RocksOptions,
-    RocksStore, StagingDir, check_directory, repair, restore,
+    RocksStore, StagingDir, check_directory, open_files_max, repair, restore,
 };
 pub use stats::StoreStats;
 

@@ -58,6 +58,7 @@ mod window;
 pub(crate) use tests::TempDir;
 
 pub use backup::{BackupReport, restore};
+pub use columns::open_files_max;
 pub use gc::GcReport;
 pub use inspect::{CheckReport, Corruption, check as check_directory};
 pub use open::OpenReport;

@@ -3,6 +3,7 @@
 
 use super::Command;
 use crate::auth::{Dialect, Dialects};
+use crate::link::ProgressSpec;
 use crate::parameter::ParameterValue;
 use crate::parameter::owner::Ownership;
 use serde::{Deserialize, Serialize};
@@ -32,6 +33,8 @@ pub enum TopologyCommand {
     },
     /// Sets a shovel, an upstream or an upstream set together with its owner.
     PutLink(LinkSpec),
+    /// Stores or removes the progress of a link.
+    SetLinkProgress(Box<ProgressSpec>),
 }
 
 /// The definition of a shovel, an upstream or an upstream set that has an owner.
@@ -110,7 +113,7 @@ impl TopologyCommand {
         match self {
             Self::Basic(command) | Self::WithDialects { command, .. } => Some(command),
             Self::By { command, .. } => command.basic(),
-            Self::PutLink(_) => None,
+            Self::PutLink(_) | Self::SetLinkProgress(_) => None,
         }
     }
 }

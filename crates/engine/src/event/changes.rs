@@ -39,16 +39,18 @@ impl TopologyCommand {
     /// [`AppliedCommand`].
     #[must_use]
     pub fn events(&self, applied: &Applied, topology: &Topology, node: &str) -> Vec<Event> {
-        AppliedCommand { command: &self.for_events(), applied, topology, node }.collect_events()
+        let Some(command) = self.for_events() else { return Vec::new() };
+        AppliedCommand { command: &command, applied, topology, node }.collect_events()
     }
 
-    /// Returns the basic command that has the same events.
-    fn for_events(&self) -> Cow<'_, Command> {
-        match self {
+    /// Returns the basic command that has the same events, if there are any.
+    fn for_events(&self) -> Option<Cow<'_, Command>> {
+        Some(match self {
             Self::Basic(command) | Self::WithDialects { command, .. } => Cow::Borrowed(command),
-            Self::By { user, command } => Cow::Owned(command.for_events().into_owned().by(user)),
+            Self::By { user, command } => Cow::Owned(command.for_events()?.into_owned().by(user)),
             Self::PutLink(spec) => Cow::Owned(spec.unowned()),
-        }
+            Self::SetLinkProgress(_) => return None,
+        })
     }
 }
 

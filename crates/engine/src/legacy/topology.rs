@@ -64,6 +64,10 @@ impl TopologyCommand {
                 let value = owner::write(&value, &ownership);
                 Command::PutParameter { vhost, component, name, value }
             }
+            Self::SetLinkProgress(_) => {
+                let text = "the progress of a link needs feature level 2";
+                return Err(BrokerError::Validation(text.into()));
+            }
         })
     }
 }
@@ -190,8 +194,11 @@ impl Topology {
     /// If the topology has an object that no [`Command`] can create.
     #[must_use]
     pub fn snapshot_commands(&self) -> Vec<Command> {
+        let mut commands = self.snapshot();
+        // It is not part of the topology that this function has always returned.
+        commands.retain(|command| !matches!(command, TopologyCommand::SetLinkProgress(_)));
         let commands: Result<_, _> =
-            self.snapshot().into_iter().map(TopologyCommand::into_legacy).collect();
+            commands.into_iter().map(TopologyCommand::into_legacy).collect();
         commands.unwrap_or_else(|error| panic!("cannot take a snapshot as commands: {error}"))
     }
 }

@@ -66,7 +66,10 @@ impl Owner {
 #[must_use]
 pub fn downstream_name(vhost: &Vhost) -> Option<&str> {
     let mut upstreams = vhost.parameters().filter(|(component, ..)| &***component == UPSTREAM);
-    upstreams.find_map(|(_, name, _)| vhost.ownership(UPSTREAM, name)?.downstream_name.as_deref())
+    upstreams.find_map(|(_, name, _)| match vhost.ownership(UPSTREAM, name) {
+        Some(ownership) => ownership.downstream_name.as_deref(),
+        None => vhost.kept_downstream_name(UPSTREAM, name),
+    })
 }
 
 /// Returns whether the parameters of a component have owners.

@@ -133,6 +133,7 @@ impl Topology {
                 self.submit_basic(command, *dialects)
             }
             TopologyCommand::PutLink(spec) => self.admit_record(&spec.unowned()).map(|()| None),
+            TopologyCommand::SetLinkProgress(_) => Ok(None),
         }
     }
 
@@ -189,6 +190,7 @@ impl Topology {
                 return self.execute_basic(command, *dialects);
             }
             TopologyCommand::PutLink(spec) => self.put_link(spec, &mut changes)?,
+            TopologyCommand::SetLinkProgress(spec) => self.set_link_progress(spec),
         };
         self.note_changes(None, &changes);
         Ok(Applied { outcome, changes: changes.0 })

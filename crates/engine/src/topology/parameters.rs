@@ -6,6 +6,7 @@ use super::{Changes, Topology, VhostLimits};
 use crate::auth::Dialect;
 use crate::command::{ApplyTo, Change, LinkSpec, Outcome, PolicySpec, VhostLimit};
 use crate::error::BrokerError;
+use crate::link::LinkProgress;
 use crate::parameter::owner::{Ownership, is_owned};
 use crate::parameter::{ParameterValue, links};
 use crate::policy::{term, term_pairs};
@@ -25,6 +26,8 @@ pub(super) struct LinkParameter {
     pub(super) value: ParameterValue,
     /// `None` for a link that is stored stopped.
     pub(super) ownership: Option<Ownership>,
+    /// It stays when the parameter is set again.
+    pub(super) progress: Option<LinkProgress>,
 }
 
 impl Topology {
@@ -59,7 +62,7 @@ impl Topology {
                 Ok(Outcome::Put { created: !had })
             }
             _ => {
-                let link = LinkParameter { value: value.clone(), ownership: None };
+                let link = LinkParameter { value: value.clone(), ownership: None, progress: None };
                 self.store_link(vhost, component, name, link, changes)
             }
         }
@@ -71,7 +74,7 @@ impl Topology {
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
         let (value, ownership) = (spec.value.clone(), Some(spec.ownership.clone()));
-        let link = LinkParameter { value, ownership };
+        let link = LinkParameter { value, ownership, progress: None };
         self.store_link(&spec.vhost, &spec.component, &spec.name, link, changes)
     }
 
@@ -80,14 +83,16 @@ impl Topology {
         vhost: &Arc<str>,
         component: &Arc<str>,
         name: &Arc<str>,
-        link: LinkParameter,
+        mut link: LinkParameter,
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
         if !is_owned(component) {
             return Err(unknown_component(component));
         }
         let key = (component.clone(), name.clone());
-        let old = self.vhost_mut(vhost)?.parameters.insert(key, link);
+        let parameters = &mut self.vhost_mut(vhost)?.parameters;
+        link.progress = parameters.get_mut(&key).and_then(|old| old.progress.take());
+        let old = parameters.insert(key, link);
         changes.push(Change::ParametersChanged { vhost: Some(vhost.clone()) });
         Ok(Outcome::Put { created: old.is_none() })
     }

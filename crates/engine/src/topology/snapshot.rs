@@ -32,6 +32,7 @@ impl Topology {
         for vhost in self.vhosts.values() {
             vhost.snapshot(&mut out);
         }
+        out.extend(self.snapshot_link_progress());
         out.push(Command::SetNextQueue(QueueId(self.ids.durable)));
         out.0
     }

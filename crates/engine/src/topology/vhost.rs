@@ -140,6 +140,19 @@ impl Vhost {
         Some(&self.exchanges.get(name)?.meta)
     }
 
+    /// Returns the number of bindings whose destination is this exchange.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn n_bindings_to_exchange(&self, name: &str) -> Option<usize> {
+        Some(self.exchanges.get(name)?.incoming.len())
+    }
+
+    /// Returns the downstream name that an upstream has kept when it lost its owner.
+    pub(crate) fn kept_downstream_name(&self, component: &str, name: &str) -> Option<&str> {
+        let link = self.parameters.get(&(component.into(), name.into()))?;
+        link.progress.as_ref()?.downstream_name.as_deref()
+    }
+
     /// Looks up a queue.
     #[must_use]
     pub fn queue(&self, name: &str) -> Option<&Arc<QueueMeta>> {

@@ -61,8 +61,8 @@ impl LinkId {
         let separator = if name.starts_with('-') { "-- " } else { "" };
         let (vhost, name) = (shell_word(&self.vhost), shell_word(name));
         format!(
-            "it was stored by leveret 0.1.0 or imported stopped, and may be running elsewhere; to \
-             start it here, run `leveret ctl {verb} {option}{vhost} {separator}{name}`"
+            "it was restored from a backup, stored by leveret 0.1.0 or imported stopped, and may be \
+             running elsewhere; to start it here, run `leveret ctl {verb} {option}{vhost} {separator}{name}`"
         )
     }
 }

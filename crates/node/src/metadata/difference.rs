@@ -5,6 +5,7 @@ use std::collections::HashMap;
 
 use leveret_cluster::bugs::Regression;
 use leveret_engine::command::VhostSpec;
+use leveret_engine::link::ProgressSpec;
 use leveret_engine::{Applied, Command, Topology, TopologyCommand};
 
 /// Changes the durable topology into the one that the commands in `wanted` build, and returns the
@@ -97,6 +98,7 @@ fn subject(command: &TopologyCommand) -> String {
         }
         TopologyCommand::By { command, .. } => subject(command),
         TopologyCommand::PutLink(spec) => basic_subject(&spec.unowned()),
+        TopologyCommand::SetLinkProgress(spec) => format!("progress {:?}", spec.key),
     }
 }
 
@@ -133,6 +135,10 @@ fn inverse(command: &TopologyCommand) -> Option<TopologyCommand> {
         }
         TopologyCommand::By { command, .. } => inverse(command),
         TopologyCommand::PutLink(spec) => basic_inverse(&spec.unowned()).map(Into::into),
+        TopologyCommand::SetLinkProgress(spec) => {
+            let removal = ProgressSpec { progress: None, ..(**spec).clone() };
+            Some(TopologyCommand::SetLinkProgress(Box::new(removal)))
+        }
     }
 }
 

@@ -239,10 +239,17 @@ impl ConnectionTable {
         }
     }
 
-    /// Like [`Self::close_all`], but idle clients get little time to answer.
+    /// Like [`Self::close_all`], but idle clients get little time to answer, and links stay.
     pub(crate) fn shut_down(&self, text: &str) {
         self.is_shutting_down.store(true, Ordering::Relaxed);
-        self.close_all(text);
+        let is_link = |it: Arc<ConnectionDetails>| {
+            leveret_engine::link::is_client(&it.connection.client_properties)
+        };
+        for handle in self.all() {
+            if !handle.details().is_some_and(is_link) {
+                handle.mailbox.post(Event::forced_close(text));
+            }
+        }
     }
 
     pub(crate) fn is_shutting_down(&self) -> bool {

@@ -6,7 +6,7 @@ use leveret_codec::amqp::{AMQPClass, basic};
 use leveret_codec::{Table, short_string};
 use leveret_engine::{
     ArgumentError, BrokerError, ConsumerId, ConsumerSpec, Delivery, HandOver, QueueId, QueueKind,
-    QueueMeta, StreamRead, Topology, names,
+    QueueMeta, StreamRead, Topology, link, names,
 };
 use leveret_frontend::{Broker, Call};
 
@@ -48,7 +48,9 @@ impl Consumer {
 
     /// Reads the settings of its queue that a policy changes for a running consumer.
     pub(crate) fn refresh_settings(&mut self, topology: &Topology) {
-        if let Some(queue) = topology.queue_by_id(self.queue) {
+        if let Some(queue) = topology.queue_by_id(self.queue)
+            && !link::is_consumer(&self.arguments)
+        {
             self.visibility_ms = visibility_timeout_ms(queue, self.no_ack);
         }
     }
@@ -114,9 +116,15 @@ impl Channel {
         queue: &QueueMeta,
         context: &mut Context<'_, B>,
     ) -> Consumer {
-        let arguments = Table::from(method.arguments.clone());
+        let mut arguments = Table::from(method.arguments.clone());
+        let is_link = context.shared.capabilities.is_link;
+        arguments.remove(link::CONSUMER_ARGUMENT);
+        if is_link {
+            arguments.insert(link::CONSUMER_ARGUMENT, true);
+        }
         let of_queue = queue.settings.consumer_timeout;
         let timeout = match queue.kind {
+            _ if is_link => None,
             QueueKind::Quorum => {
                 let own = arguments.get("x-consumer-timeout");
                 let own = own.and_then(|value| u64::try_from(value.as_i64()?).ok());

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use leveret_codec::amqp::{AMQPClass, exchange};
 use leveret_codec::{Table, Value, binding_arguments};
+use leveret_engine::link::Description;
 use leveret_engine::{
     BindingSpec, BrokerError, Command, Destination, Examined, ExchangeDeclare, Permission,
     ResourceName, Topology, names,
@@ -52,7 +53,8 @@ impl Channel {
         let name = names::strip(method.exchange.as_str()).into_owned();
         let reply = exchange_reply(exchange::AMQPMethod::DeclareOk(exchange::DeclareOk {}));
         if method.passive {
-            self.check_exchange_exists(&name, context)?;
+            let description = self.describe_exchange(&name, context)?;
+            context.describe(self.key.number, description);
             self.reply_unless(method.nowait, reply, context);
             return Ok(());
         }
@@ -79,16 +81,19 @@ impl Channel {
         self.command(Command::DeclareExchange(declare), method.nowait, reply, context)
     }
 
-    fn check_exchange_exists<B: Broker>(
+    fn describe_exchange<B: Broker>(
         &self,
         name: &str,
         context: &Context<'_, B>,
-    ) -> Result<(), BrokerError> {
+    ) -> Result<Description, BrokerError> {
         check_not_default(name)?;
         let topology = context.broker.topology();
         let access = context.access(&topology);
         let missing = || BrokerError::NotFound(ResourceName::exchange(access.vhost_name(), name));
-        access.find_exchange(name).map(drop).ok_or_else(missing)
+        access.find_exchange(name).ok_or_else(missing)?;
+        let vhost = topology.vhost(&context.shared.client.vhost);
+        let n_bindings_to = vhost.and_then(|it| it.n_bindings_to_exchange(name));
+        Ok(Description { n_bindings_to: n_bindings_to.map(|n| n as u64), ..Description::default() })
     }
 
     // rabbitmq: exchange.delete

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use leveret_codec::amqp::{AMQPClass, queue};
 use leveret_codec::{Table, declare_arguments};
 use leveret_engine::view::DeleteConditions;
+use leveret_engine::link::Description;
 use leveret_engine::{
     BindingSpec, BrokerError, Destination, Permission, QueueDeclare, QueueKind, ResourceName, names,
 };
@@ -83,6 +84,7 @@ impl Channel {
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         let queue = context.access(&context.broker.topology()).usable_queue(name)?;
+        context.describe(self.key.number, Description::of_queue(&queue));
         let call = Call::Counts { queue: queue.id };
         self.call(call, PendingCall::Passive { name: queue.name.clone(), nowait }, context)
     }

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_codec::put_description;
+use leveret_engine::link::Description;
 use leveret_engine::settings::DeliveryLimitRules;
 use leveret_engine::{
     ChannelKey, ConnectionId, ConsumerId, QueueId, Settlement, Timestamp, Topology,
@@ -21,6 +23,9 @@ pub(crate) struct Capabilities {
     pub(crate) consumer_cancel_notify: bool,
     pub(crate) authentication_failure_close: bool,
     pub(crate) connection_blocked: bool,
+    /// The client is a shovel or federation link. The time for which it holds a message, and its
+    /// requeues, do not count against that message.
+    pub(crate) is_link: bool,
 }
 
 /// The connection-level state that channels read and update.
@@ -92,7 +97,13 @@ impl<B: Broker> Context<'_, B> {
     #[inline]
     pub(crate) fn settle(&mut self, run: &Run<Delivered>, how: Settlement) {
         let Delivered { queue, consumer, .. } = run.value;
-        let how = if how == Settlement::Requeue { self.requeue_settlement(queue) } else { how };
+        let how = match how {
+            Settlement::Requeue | Settlement::RequeueFailed if self.shared.capabilities.is_link => {
+                Settlement::Requeue
+            }
+            Settlement::Requeue => self.requeue_settlement(queue),
+            other => other,
+        };
         self.shared.client.settle(queue, consumer, run.range(), how, self.broker);
     }
 
@@ -108,6 +119,13 @@ impl<B: Broker> Context<'_, B> {
             Settlement::RequeueFailed
         } else {
             Settlement::Requeue
+        }
+    }
+
+    /// Tells a link about the subject of the next reply on `channel`.
+    pub(crate) fn describe(&mut self, channel: u16, description: Description) {
+        if self.shared.capabilities.is_link {
+            put_description(self.out.buf(), channel, &description.to_bytes());
         }
     }
 

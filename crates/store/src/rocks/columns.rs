@@ -4,6 +4,7 @@
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, Options,
 };
+use rustix::process::{Resource, getrlimit};
 
 use super::RocksOptions;
 
@@ -50,6 +51,9 @@ pub(super) const BLOB_BYTES_MIN: u64 = 4 << 10;
 /// space that one long-lived chunk retains and the number of files in a long queue.
 const BLOB_FILE: u64 = 64 * MIB;
 
+/// The bounds of [`open_files_max`], for a process that may have at least 1,024 descriptors.
+const OPEN_FILES: (u64, u64) = (256, 65_536);
+
 impl Column {
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -62,6 +66,14 @@ impl Column {
             Self::BodyRef => "bref",
         }
     }
+}
+
+/// Returns the number of files that the message store keeps open, in a process that may have
+/// `descriptor_limit` descriptors.
+#[doc(hidden)]
+#[must_use]
+pub fn open_files_max(descriptor_limit: u64) -> u64 {
+    (descriptor_limit / 4).min(OPEN_FILES.0).max(descriptor_limit / 16).min(OPEN_FILES.1)
 }
 
 /// Returns the database-wide options.
@@ -94,8 +106,9 @@ pub(super) fn database(options: &RocksOptions) -> Result<Options, rocksdb::Error
     db.set_enable_pipelined_write(false);
     db.set_unordered_write(false);
     db.set_allow_concurrent_memtable_write(false);
-    // Keep all tables open: reopening one costs more than its file descriptor.
-    db.set_max_open_files(-1);
+    // A long backlog has thousands of tables and blob files. Those beyond the limit are reopened.
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    db.set_max_open_files(i32::try_from(open_files_max(limit)).unwrap_or(i32::MAX));
     // One flush and one compaction at a time, which leaves cores for messages on small machines.
     db.set_max_background_jobs(2);
     db.set_max_subcompactions(1);

@@ -452,6 +452,12 @@ impl Consumers {
         (self.entries.len() - 1) as u32
     }
 
+    /// Returns whether a consumer is that of a shovel or federation link.
+    pub(in crate::queue) fn is_link(&self, id: ConsumerId) -> bool {
+        let consumer = self.key(id).and_then(|key| self.get(key));
+        consumer.is_some_and(|it| crate::link::is_consumer(&it.spec.arguments))
+    }
+
     /// Cancels a consumer, and returns `false` if it was cancelled already. The caller must
     /// unassign its messages.
     pub(in crate::queue) fn leave(&mut self, key: u32, hand_over: HandOver) -> bool {

@@ -181,8 +181,14 @@ impl Queue {
                 self.latency.on_left(settle.range);
                 self.emit_acks(&mut acked, fx);
             }
-            self.settle_one(&settle, &mut acked, now, fx);
-            given_back |= matches!(settle.how, Settlement::Requeue | Settlement::RequeueFailed);
+            let is_requeue = matches!(settle.how, Settlement::Requeue | Settlement::RequeueFailed);
+            let holder = consumers.as_deref().zip(settle.consumer);
+            if is_requeue && holder.is_some_and(|(all, id)| all.is_link(id)) {
+                self.requeue_uncounted(settle.range);
+            } else {
+                self.settle_one(&settle, &mut acked, now, fx);
+            }
+            given_back |= is_requeue;
             if let (Some(consumers), Some(id)) = (&mut consumers, settle.consumer)
                 && let Some(key) = consumers.key(id)
             {
@@ -248,6 +254,14 @@ impl Queue {
                 }
                 self.discard(at, part, DropReason::Rejected, fx);
             }
+        }
+    }
+
+    /// Requeues the outstanding messages of a range, without counting or delaying them.
+    fn requeue_uncounted(&mut self, range: SeqRange) {
+        let Some(at) = self.level_index(range.first.level()) else { return };
+        for part in self.levels[at].unacked_parts(positions(range)) {
+            self.requeue(at, part);
         }
     }
 

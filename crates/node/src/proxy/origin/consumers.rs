@@ -148,7 +148,8 @@ impl ProxyConsumers {
         let (untaken, is_done) = consumer.cancel();
         if let Some(proxy) = self.proxies.get(queue) {
             let mut state = proxy.state.lock();
-            state.consumer_left |= leader.is_none() && consumer.is_announced();
+            let is_link = leveret_engine::link::is_consumer(&consumer.spec.arguments);
+            state.consumer_left |= leader.is_none() && consumer.is_announced() && !is_link;
             if is_done {
                 state.consumers.remove(&id);
             }
