@@ -43,6 +43,8 @@ pub struct Options {
     pub node_name: Option<String>,
     /// The network namespace to run in; the test's own by default.
     pub machine: Option<Machine>,
+    /// The open file limit, if there is no `machine`; the test's own by default.
+    pub open_files: Option<u32>,
 }
 
 /// A listener and its default port.
@@ -383,7 +385,12 @@ impl Process {
         let errors = file.try_clone().unwrap_or_else(|e| panic!("{}: {e}", log.display()));
         let data_dir = options.data_dir.clone().unwrap_or_else(|| scratch.join("data"));
         let program = leveret();
-        let here = || Command::new(&program);
+        let here = || {
+            let Some(limit) = options.open_files else { return Command::new(&program) };
+            let mut shell = Command::new("sh");
+            shell.arg("-c").arg(format!("ulimit -n {limit} && exec \"$0\" \"$@\"")).arg(&program);
+            shell
+        };
         let mut command = options.machine.map_or_else(here, |machine| machine.command(&program));
         command.arg("serve").arg("--data-dir").arg(&data_dir);
         command.args(["--amqp-listen", &amqp.to_string()]);

@@ -15,8 +15,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use leveret_codec::amqp::{AMQPClass, channel, confirm, connection};
-use leveret_codec::{Frame, FrameKind, Table, put_method};
+use leveret_codec::amqp::{AMQPClass, channel, confirm, connection, queue};
+use leveret_codec::{Frame, FrameKind, Table, Value, put_method};
+use leveret_engine::link::Description;
 use tokio::time::{Sleep, sleep, timeout};
 
 use control::Control;
@@ -25,7 +26,7 @@ pub use request::{Binding, Reply, Request, table_of};
 use wire::Wire;
 
 use crate::endpoint::{Endpoint, Endpoints};
-use crate::{Host, LinkError};
+use crate::{Host, LinkError, Services};
 
 /// The time for which a broker may leave a request unanswered. The connection then fails.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,6 +45,9 @@ pub const ACCESS_REFUSED: u16 = 403;
 
 /// The reply code for a missing queue or exchange.
 pub const NOT_FOUND: u16 = 404;
+
+/// The reply code for a queue that is exclusive.
+pub(crate) const RESOURCE_LOCKED: u16 = 405;
 
 /// The reply code for a request that conflicts with a resource or a limit.
 pub const PRECONDITION_FAILED: u16 = 406;
@@ -68,6 +72,9 @@ pub struct Connection {
     server_properties: Table,
     frame_max: u32,
     is_broken: bool,
+    knows_links: bool,
+    /// The socket's place in the descriptor budget.
+    _reservation: Option<Box<dyn Send + Sync>>,
 }
 
 impl Connection {
@@ -110,6 +117,8 @@ impl Connection {
     ) -> Result<Self, LinkError> {
         let limit = endpoint.options().connect_timeout;
         let late = |step| LinkError::new(format!("{step} timed out after {limit:?}"));
+        let budget = host.services().filter(|_| !endpoint.is_local());
+        let reservation = budget.map(Services::reserve_socket).transpose()?;
         let stream =
             timeout(limit, endpoint.dial(host)).await.map_err(|_| late("connecting"))??;
         let mut wire = Wire::new(stream);
@@ -125,6 +134,8 @@ impl Connection {
             server_properties: agreed.server_properties,
             frame_max: agreed.frame_max,
             is_broken: false,
+            knows_links: agreed.knows_links,
+            _reservation: reservation,
         })
     }
 
@@ -138,6 +149,33 @@ impl Connection {
     #[must_use]
     pub fn server_properties(&self) -> &Table {
         &self.server_properties
+    }
+
+    /// Returns whether the broker has recognised the link. It then counts nothing against the
+    /// messages that the link holds, keeps auto-delete queues, and sends descriptions.
+    pub(crate) fn knows_links(&self) -> bool {
+        self.knows_links
+    }
+
+    /// Returns the description of the subject of the last call, if that was a passive declare.
+    pub(crate) fn description(&self) -> Description {
+        self.control.description()
+    }
+
+    /// Returns whether the broker claims to be a RabbitMQ of at least this version.
+    pub(crate) fn is_rabbitmq_from(&self, least: [u32; 2]) -> bool {
+        let text = |key| self.server_properties.get(key).and_then(Value::as_str).unwrap_or("");
+        let version = text("version").split('.').map_while(|part| part.parse::<u32>().ok());
+        text("product") == "RabbitMQ" && version.ge(least)
+    }
+
+    /// Deletes a queue. Fails with 406 if it has a consumer or a message.
+    pub(crate) async fn delete_idle_queue(&mut self, name: &str) -> Result<(), LinkError> {
+        let delete =
+            queue::Delete { queue: short(name)?, if_unused: true, if_empty: true, nowait: false };
+        let methods = vec![AMQPClass::Queue(queue::AMQPMethod::Delete(delete))];
+        self.control.start(self.control.request_channel(), methods, &mut self.wire.output);
+        self.finish_call().await.map(drop)
     }
 
     /// Sends a request and returns the reply.
@@ -212,11 +250,7 @@ impl Connection {
     }
 
     async fn say_goodbye(&mut self) -> Result<(), LinkError> {
-        if self.control.is_open(DATA_CHANNEL) {
-            let close = channel::Close { reply_code: 200, ..Default::default() };
-            self.send(&AMQPClass::Channel(channel::AMQPMethod::Close(close)));
-            self.wait(|control| (!control.is_open(DATA_CHANNEL)).then_some(())).await?;
-        }
+        self.close_data_channel().await?;
         let close = connection::Close { reply_code: 200, ..Default::default() };
         let close = AMQPClass::Connection(connection::AMQPMethod::Close(close));
         put_method(&mut self.wire.output, 0, &close);
@@ -234,6 +268,17 @@ impl Connection {
     pub(crate) async fn open_for_publishing(&mut self) -> Result<(), LinkError> {
         let select = confirm::AMQPMethod::Select(confirm::Select { nowait: false });
         self.open_data_channel(vec![AMQPClass::Confirm(select)]).await
+    }
+
+    /// Closes [`DATA_CHANNEL`] if it is open, and discards its remaining deliveries.
+    pub(crate) async fn close_data_channel(&mut self) -> Result<(), LinkError> {
+        self.control.abandon_data_channel();
+        if self.control.is_open(DATA_CHANNEL) {
+            let close = channel::Close { reply_code: 200, ..Default::default() };
+            self.send(&AMQPClass::Channel(channel::AMQPMethod::Close(close)));
+            self.wait(|control| (!control.is_open(DATA_CHANNEL)).then_some(())).await?;
+        }
+        Ok(())
     }
 
     async fn open_data_channel(&mut self, setup: Vec<AMQPClass>) -> Result<(), LinkError> {
@@ -378,6 +423,12 @@ fn describe(error: LinkError, role: &str, endpoint: &Endpoint) -> LinkError {
         None => LinkError::new(text),
     };
     error.context(format_args!("{role} {endpoint}"))
+}
+
+/// Returns the name of the flag or argument that a refused redeclare complains about.
+pub(crate) fn inequivalent_field(error: &str) -> Option<&str> {
+    let (_, rest) = error.split_once("inequivalent arg '")?;
+    Some(rest.split_once('\'')?.0)
 }
 
 /// Shortens a peer's text and escapes its control characters.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use leveret_engine::QueueId;
+use leveret_engine::link::LinkProgress;
 use leveret_engine::topology::BindingWatch;
 use leveret_engine::view::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -55,4 +56,25 @@ pub trait Host: Send + Sync {
     fn node_name(&self) -> Arc<str>;
     /// Returns the wall-clock time, in milliseconds since the Unix epoch.
     fn unix_millis(&self) -> u64;
+    /// Returns the services that only leveret's own server has.
+    #[doc(hidden)]
+    fn services(&self) -> Option<&dyn Services> {
+        None
+    }
+}
+
+/// The server's descriptor budget, and its storage for one link.
+#[doc(hidden)]
+pub trait Services: Send + Sync {
+    /// Takes one descriptor from the budget, until the result is dropped.
+    ///
+    /// # Errors
+    /// Fails if the share of links is used up.
+    fn reserve_socket(&self) -> Result<Box<dyn Send + Sync>, LinkError>;
+    /// Returns whether the feature level allows [`Self::store_progress`].
+    fn stores_progress(&self) -> bool;
+    /// Returns the shovel's stored progress.
+    fn load_progress(&self) -> Option<LinkProgress>;
+    /// Stores or removes the shovel's progress durably, where every node finds it.
+    fn store_progress(&self, progress: Option<LinkProgress>) -> BoxFuture<'_, Result<(), LinkError>>;
 }

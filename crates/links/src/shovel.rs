@@ -3,20 +3,28 @@
 
 mod definition;
 mod stamp;
+mod survey;
+mod tap;
 
 use std::time::Duration;
 
-use leveret_codec::Table;
 use leveret_engine::Timestamp;
+use leveret_engine::link::Countdown;
 use leveret_engine::parameter::ParameterValue;
-use leveret_engine::view::BoxFuture;
-use tokio::time::sleep;
+use leveret_engine::view::{BoxFuture, LinkKind};
+use tokio::time::{sleep, timeout};
 
-use crate::amqp::{ACCESS_REFUSED, Binding, Connection, Reply, Request};
-use crate::transfer::{Limit, Progress, Transfer};
+use crate::amqp::{ACCESS_REFUSED, Connection, Reply, Request};
+use crate::supervisor::log;
+use crate::transfer::{Limit, Progress, Redial, Transfer, store_of};
 use crate::{Ending, Link, LinkContext, LinkError};
 use definition::{Definition, DeleteAfter, Origin, Target};
 use stamp::Stamp;
+use survey::Survey;
+use tap::Tapping;
+
+/// The time that a shovel has to store its progress at the end of an attempt.
+const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The age up to which a definition cannot have run on another node or in an earlier process.
 const NEW_FOR_MILLIS: u64 = 5_000;
@@ -102,11 +110,57 @@ impl Shovel {
         }
     }
 
+    /// Makes an attempt between loading and storing the progress.
     async fn attempt(&self, cx: &LinkContext) -> Result<Ending, LinkError> {
-        let definition = &self.definition;
-        if let DeleteAfter::Count(n) = definition.delete_after {
-            cx.status.count(|counts| counts.remaining = counts.remaining.or(Some(n)));
+        self.progress.load(cx, self.defined_at);
+        self.resume_countdown(cx);
+        let ending = tokio::select! {
+            biased;
+            ending = Box::pin(self.forward(cx)) => ending,
+            never = self.progress.keep_stored(cx) => match never {},
+        };
+        if ending == Ok(Ending::Completed) {
+            self.complete(cx).await;
         }
+        if let Ok(Err(error)) = timeout(STORE_TIMEOUT, self.progress.store(cx)).await {
+            log::warning(cx, &error.to_string());
+        }
+        // A shovel that is deleted and defined again at once seems redefined, so gets no cleanup.
+        let is_deleted = store_of(cx).is_some_and(|store| store.load_progress().is_none());
+        if ending == Ok(Ending::Stopped) && is_deleted && self.progress.has_been_stored() {
+            self.delete_tap(cx).await?;
+        }
+        ending
+    }
+
+    /// Takes the count from the progress if that has one, or else from the definition.
+    fn resume_countdown(&self, cx: &LinkContext) {
+        let digest = self.definition.countdown_digest();
+        let stored = self.progress.record().countdown.filter(|it| Some(it.definition) == digest);
+        self.progress.update(|record| record.countdown = stored);
+        let defined = match self.definition.delete_after {
+            DeleteAfter::Count(n) => Some(n),
+            DeleteAfter::Never | DeleteAfter::QueueLength => None,
+        };
+        let stored = stored.map(|it| it.n_remaining);
+        cx.status.count(|counts| counts.remaining = stored.or(counts.remaining).or(defined));
+    }
+
+    async fn complete(&self, cx: &LinkContext) {
+        // If the deletion fails, another attempt must not move messages that arrived later.
+        cx.status.count(|counts| counts.remaining = counts.remaining.and(Some(0)));
+        self.progress.set_remaining(0);
+        if cx.id.kind == LinkKind::StaticShovel {
+            // It is not deleted, and runs again at the next start.
+            self.progress.update(|record| record.countdown = None);
+            if let Err(error) = self.delete_tap(cx).await {
+                log::warning(cx, &format!("cannot delete its queue at the source: {error}"));
+            }
+        }
+    }
+
+    async fn forward(&self, cx: &LinkContext) -> Result<Ending, LinkError> {
+        let definition = &self.definition;
         let Ends { source, destination, queue } = tokio::select! {
             biased;
             () = cx.stop.requested() => return Ok(Ending::Stopped),
@@ -135,36 +189,57 @@ impl Shovel {
             ..Transfer::default()
         };
         let mut stamp = Stamp::new(definition, cx, source.endpoint(), destination.endpoint());
-        let ending = Box::pin(transfer.run(cx, source, destination, &mut stamp)).await?;
-        if ending == Ending::Completed {
-            // If the deletion fails, another attempt must not move messages that arrived later.
-            cx.status.count(|counts| counts.remaining = counts.remaining.and(Some(0)));
-        }
-        Ok(ending)
+        Box::pin(transfer.run_with(cx, (source, destination), &mut stamp, Some(self))).await
     }
 
     async fn connect(&self, cx: &LinkContext) -> Result<Ends, LinkError> {
-        let Definition { source: from, destination: to, .. } = &self.definition;
-        let (host, name) = (&*cx.host, format!("Shovel {}", cx.id.name));
-        let mut source = Connection::open(host, &from.endpoints, "source", &name).await?;
-        cx.status.set_field("src_uri", source.endpoint().to_string().as_str().into());
-        let opening = Connection::open(host, &to.endpoints, "destination", &name);
-        let mut destination = match source.during(opening).await? {
-            Ok(destination) => destination,
+        let mut source = self.open_source(cx).await?;
+        match self.declare_ends(cx, &mut source).await {
+            Ok((queue, destination)) => Ok(Ends { source, destination, queue }),
             Err(error) => {
                 source.close().await;
-                return Err(error);
+                Err(error)
             }
-        };
-        cx.status.set_field("dest_uri", destination.endpoint().to_string().as_str().into());
-        let declaring = async {
-            source.during(self.declare_destination(&mut destination)).await??;
-            destination.during(self.declare_source(&mut source, cx)).await?
-        };
-        match declaring.await {
-            Ok(queue) => Ok(Ends { source, destination, queue }),
+        }
+    }
+
+    /// Declares both sides, and returns the queue to consume from and the destination.
+    async fn declare_ends(
+        &self,
+        cx: &LinkContext,
+        source: &mut Connection,
+    ) -> Result<(String, Connection), LinkError> {
+        // Messages then collect while the destination is down. Listed declarations may depend on
+        // those of the other side.
+        if source.knows_links() && self.destination_declarations.is_empty() {
+            let queue = self.declare_source(source, cx).await?;
+            return Ok((queue, source.during(self.dial(cx)).await??));
+        }
+        let mut destination = source.during(self.dial(cx)).await??;
+        match destination.during(self.declare_source(source, cx)).await.flatten() {
+            Ok(queue) => Ok((queue, destination)),
             Err(error) => {
-                tokio::join!(source.close(), destination.close());
+                destination.close().await;
+                Err(error)
+            }
+        }
+    }
+
+    async fn open_source(&self, cx: &LinkContext) -> Result<Connection, LinkError> {
+        let (endpoints, name) = (&self.definition.source.endpoints, connection_name(cx));
+        let source = Connection::open(&*cx.host, endpoints, "source", &name).await?;
+        cx.status.set_field("src_uri", source.endpoint().to_string().as_str().into());
+        Ok(source)
+    }
+
+    async fn open_destination(&self, cx: &LinkContext) -> Result<Connection, LinkError> {
+        let (endpoints, name) = (&self.definition.destination.endpoints, connection_name(cx));
+        let mut destination = Connection::open(&*cx.host, endpoints, "destination", &name).await?;
+        cx.status.set_field("dest_uri", destination.endpoint().to_string().as_str().into());
+        match self.declare_destination(&mut destination).await {
+            Ok(()) => Ok(destination),
+            Err(error) => {
+                destination.close().await;
                 Err(error)
             }
         }
@@ -191,40 +266,77 @@ impl Shovel {
         }
     }
 
-    /// Returns the queue to consume from, and counts its messages for `queue-length`.
+    /// Returns the queue to consume from, once the shovel's starting point in it is stored.
     async fn declare_source(
         &self,
         connection: &mut Connection,
         cx: &LinkContext,
     ) -> Result<String, LinkError> {
-        let Definition { source: side, origin, delete_after, .. } = &self.definition;
+        let (definition, progress) = (&self.definition, &self.progress);
         let last_declared = declare_all(connection, &self.source_declarations).await?;
-        let mut reply = match origin {
-            Origin::Queue(name) if side.is_predeclared => {
+        let mut tapping = Tapping { cx, definition, progress, connection };
+        let mut reply = match &definition.origin {
+            Origin::Queue(name) => {
+                tapping.delete().await?;
                 let name = if name.is_empty() { last_declared } else { name.clone() };
-                connection.call(Request::CheckQueue { name }).await?
+                let queue = self.find_source_queue(connection, name).await?;
+                Box::pin(Survey { cx, definition, progress, connection, queue: &queue }.run()).await?;
+                queue
             }
-            Origin::Queue(name) => connection.ensure_queue(name, &side.queue_arguments).await?,
             Origin::Exchange { name, key } => {
-                let reply = connection.call(temporary_queue()).await?;
-                let binding = Binding {
-                    source: name.clone(),
-                    destination: reply.queue.clone(),
-                    routing_key: key.clone(),
-                    arguments: Table::new(),
-                };
-                connection.call(Request::BindQueue(binding)).await?;
-                reply
+                progress.rule_out_stream();
+                tapping.open(name, key).await?
             }
         };
-        if *delete_after == DeleteAfter::QueueLength {
+        if definition.delete_after == DeleteAfter::QueueLength {
             if self.may_have_run_before(cx) {
                 reply = outwait_lost_consumer(connection, reply).await?;
             }
             let length = Some(reply.n_messages.into());
             cx.status.count(|counts| counts.remaining = counts.remaining.or(length));
         }
+        let count = definition.countdown_digest().zip(cx.status.counts().remaining);
+        let countdown = count.map(|(definition, n_remaining)| Countdown { definition, n_remaining });
+        progress.update(|record| record.countdown = countdown);
+        connection.during(progress.store(cx)).await??;
         Ok(reply.queue)
+    }
+
+    async fn find_source_queue(
+        &self,
+        connection: &mut Connection,
+        name: String,
+    ) -> Result<Reply, LinkError> {
+        let (side, selection) = (&self.definition.source, self.definition.selection_digest());
+        // A queue of another type would keep the stream's owner from declaring it again.
+        let awaits_stream = self.progress.record().stream.is_some_and(|it| it.selection == selection)
+            && !side.queue_arguments.contains_key("x-queue-type");
+        if side.is_predeclared || awaits_stream {
+            connection.call(Request::CheckQueue { name }).await
+        } else {
+            connection.ensure_queue(&name, &side.queue_arguments).await
+        }
+    }
+
+    /// Deletes the durable queue of a source exchange, if there is one.
+    async fn delete_tap(&self, cx: &LinkContext) -> Result<(), LinkError> {
+        let (definition, progress) = (&self.definition, &self.progress);
+        if progress.record().tap.is_none() {
+            return Ok(());
+        }
+        let mut source = self.open_source(cx).await?;
+        let deleted = Tapping { cx, definition, progress, connection: &mut source }.delete().await;
+        source.close().await;
+        deleted
+    }
+
+    async fn remove(&self, cx: &LinkContext) -> Result<(), LinkError> {
+        // The progress of a dynamic shovel is deleted with its parameter.
+        let store = store_of(cx).filter(|_| cx.id.kind == LinkKind::StaticShovel);
+        if let Some(store) = store.filter(|store| store.load_progress().is_some()) {
+            store.store_progress(None).await?;
+        }
+        self.delete_tap(cx).await
     }
 
     fn may_have_run_before(&self, cx: &LinkContext) -> bool {
@@ -245,9 +357,23 @@ impl Shovel {
     }
 }
 
+impl Redial for Shovel {
+    fn delay(&self) -> Option<Duration> {
+        self.definition.reconnect_delay
+    }
+
+    fn dial<'a>(&'a self, cx: &'a LinkContext) -> BoxFuture<'a, Result<Connection, LinkError>> {
+        Box::pin(self.open_destination(cx))
+    }
+}
+
 impl Link for Shovel {
     fn run<'a>(&'a self, cx: &'a LinkContext) -> BoxFuture<'a, Result<Ending, LinkError>> {
         Box::pin(self.attempt(cx))
+    }
+
+    fn clean_up<'a>(&'a self, cx: &'a LinkContext) -> BoxFuture<'a, Result<(), LinkError>> {
+        Box::pin(self.remove(cx))
     }
 
     fn reconnect_delay(&self) -> Option<Duration> {
@@ -267,6 +393,10 @@ impl Link for Shovel {
         let names = names.map(|name| (name.field, name.value));
         sides.into_iter().chain(names).map(|(field, value)| (field, value.into())).collect()
     }
+}
+
+fn connection_name(cx: &LinkContext) -> String {
+    format!("Shovel {}", cx.id.name)
 }
 
 /// Waits while a queue has a consumer that may be this shovel's own, on a lost connection. The
@@ -297,22 +427,16 @@ async fn declare_all(
         {
             binding.destination.clone_from(&last_queue);
         }
+        // Such a broker keeps an auto-delete queue, and no later connection would know this name.
+        if let Request::DeclareQueue { name, exclusive, auto_delete: true, .. } = &mut request {
+            *exclusive |= name.is_empty() && connection.knows_links();
+        }
         let reply = connection.call(request).await?;
         if !reply.queue.is_empty() {
             last_queue = reply.queue;
         }
     }
     Ok(last_queue)
-}
-
-fn temporary_queue() -> Request {
-    Request::DeclareQueue {
-        name: String::new(),
-        durable: false,
-        exclusive: true,
-        auto_delete: false,
-        arguments: Table::new(),
-    }
 }
 
 #[cfg(test)]

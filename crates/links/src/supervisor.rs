@@ -3,8 +3,8 @@
 //! Each start of a link is a new task, which first waits for the previous task with the same id.
 //! Two definitions of a link therefore never run at once, and nor do a link and its cleanup.
 
-mod backoff;
-mod log;
+pub(crate) mod backoff;
+pub(crate) mod log;
 mod task;
 #[cfg(test)]
 mod tests;

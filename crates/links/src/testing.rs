@@ -191,6 +191,12 @@ impl Peer {
         self.change(|script| script.n_messages = n);
     }
 
+    /// Delivers the first message of a channel to a consumer.
+    pub(crate) fn deliver_first(&self, consumer: &str, properties: &[u8], body: &[u8]) {
+        let tag = consumer.as_bytes();
+        self.put(|out| put_delivery(out, DATA_CHANNEL, tag, 1, false, b"\0\0", properties, 0, body));
+    }
+
     /// Delivers a message and returns its tag.
     pub(crate) fn deliver(
         &mut self,

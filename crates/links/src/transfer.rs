@@ -6,11 +6,14 @@
 
 mod calls;
 mod consumer;
+mod gate;
 mod intake;
+mod outage;
 mod progress;
 mod publisher;
 mod rewrite;
 mod session;
+pub(crate) mod stream;
 mod surplus;
 mod window;
 
@@ -21,6 +24,7 @@ use tokio::sync::watch;
 
 pub use calls::{Caller, Calls, calls};
 pub use intake::MESSAGE_BYTES_MAX;
+pub(crate) use outage::{Downstream, Redial};
 pub use progress::Progress;
 pub(crate) use rewrite::copy_properties;
 pub use rewrite::{Delivery, Outgoing, Rewrite, Verdict};
@@ -29,7 +33,7 @@ pub use window::{WINDOW_BYTES_MAX, WINDOW_MESSAGES_MAX};
 use crate::amqp::{Connection, Request};
 use crate::{Ending, LinkContext, LinkError};
 use consumer::Consumer;
-use progress::STREAM_OFFSET;
+pub(crate) use progress::{STREAM_OFFSET, store_of};
 use session::Session;
 
 /// The moment at which a message is acknowledged at the source.
@@ -113,11 +117,23 @@ impl Transfer {
     /// # Errors
     /// Fails if a connection fails, the source cancels the consumer, or `hook` fails.
     pub async fn run(
+        self,
+        cx: &LinkContext,
+        source: Connection,
+        destination: Connection,
+        hook: &mut dyn Rewrite,
+    ) -> Result<Ending, LinkError> {
+        self.run_with(cx, (source, destination), hook, None).await
+    }
+
+    /// Like [`Self::run`]. With `redial`, it keeps its consumer and its messages when the
+    /// destination fails, and connects to that again.
+    pub(crate) async fn run_with(
         mut self,
         cx: &LinkContext,
-        mut source: Connection,
-        mut destination: Connection,
+        (mut source, mut destination): (Connection, Connection),
         hook: &mut dyn Rewrite,
+        redial: Option<&dyn Redial>,
     ) -> Result<Ending, LinkError> {
         if self.limit.is_some() && self.ack_mode == AckMode::NoAck {
             self.ack_mode = AckMode::OnPublish;
@@ -138,7 +154,8 @@ impl Transfer {
         };
         match outcome {
             Ok(consumer) => {
-                Box::pin(Session::new(self, cx, consumer, source, destination, hook).run()).await
+                let ends = (source, destination);
+                Box::pin(Session::new(self, cx, consumer, ends, hook, redial).run()).await
             }
             Err(ending) => {
                 tokio::join!(source.close(), destination.close());

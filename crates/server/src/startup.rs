@@ -212,12 +212,18 @@ impl Server {
     /// of connections that did not close within the timeout.
     pub async fn shutdown(mut self) -> usize {
         self.accepting.shutdown().await;
+        if self.links.has_local_source() {
+            self.node.close_all_for_shutdown(SHUTDOWN_TEXT);
+            self.links.catch_up().await;
+        }
         // Links settle their messages in flight while their queues are still served here.
         self.links.shutdown().await;
         if let Some(stopping) = &self.stopping {
             stopping.drain().await;
         }
         self.node.close_all_for_shutdown(SHUTDOWN_TEXT);
+        // The links of other brokers remain.
+        self.node.close_all(SHUTDOWN_TEXT);
         // In-flight HTTP requests, such as health checks, are still answered. New ones are not.
         self.closing.send_replace(true);
         let closed = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.slots.wait_until_empty());

@@ -6,6 +6,7 @@ use bytes::BytesMut;
 use leveret_codec::amqp::{AMQPClass, basic, channel, connection, queue};
 use leveret_codec::amqp_types::ShortString;
 use leveret_codec::{Frame, FrameKind, Method, decode_method, put_method};
+use leveret_engine::link::Description;
 
 use super::{DATA_CHANNEL, Reply, printable, violation};
 use crate::LinkError;
@@ -32,6 +33,8 @@ pub(super) struct Control {
     result: Option<Result<Reply, LinkError>>,
     /// The number of unanswered basic.consume and basic.cancel methods.
     n_unanswered_basic: usize,
+    /// The description of the last queue or exchange that the current call has looked up.
+    description: Description,
 }
 
 impl Control {
@@ -47,6 +50,7 @@ impl Control {
             return self.reject(LinkError::new("an abandoned request is still unanswered"));
         }
         (self.call_channel, self.result) = (channel, None);
+        self.description = Description::default();
         self.unsent.extend(methods);
         if !self.is_open(channel) && self.n_unanswered == 0 {
             let open = channel::AMQPMethod::Open(channel::Open {});
@@ -101,6 +105,10 @@ impl Control {
                 Ok(true)
             }
             (FrameKind::HEARTBEAT, ..) => Ok(false),
+            (FrameKind::DESCRIPTION, _, fields) => {
+                self.description = Description::from_bytes(fields);
+                Ok(false)
+            }
             (FrameKind::METHOD, 0..=REQUEST_CHANNEL, payload) => {
                 match decode_method(payload).map_err(violation)? {
                     Method::Other(AMQPClass::Connection(method)) => self.on_connection(method, out),
@@ -177,6 +185,15 @@ impl Control {
     /// Makes a closure of the data channel an error of the connection instead of a call's result.
     pub(super) fn protect_data_channel(&mut self) {
         self.is_data_channel_protected = true;
+    }
+
+    /// Undoes [`Self::protect_data_channel`], and expects no further reply on that channel.
+    pub(super) fn abandon_data_channel(&mut self) {
+        (self.is_data_channel_protected, self.n_unanswered_basic) = (false, 0);
+    }
+
+    pub(super) fn description(&self) -> Description {
+        self.description
     }
 
     pub(super) fn request_channel(&self) -> u16 {

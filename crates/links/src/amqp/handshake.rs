@@ -23,6 +23,7 @@ pub(super) struct Agreed {
     pub(super) channel_max: u16,
     pub(super) frame_max: u32,
     pub(super) heartbeat_seconds: u16,
+    pub(super) knows_links: bool,
 }
 
 /// Logs in and opens the vhost. The caller limits the time.
@@ -56,11 +57,12 @@ pub(super) async fn run(
         if endpoint.is_local() { 0 } else { negotiate(options.heartbeat_seconds, tune.heartbeat) };
     send(wire, AMQPMethod::TuneOk(connection::TuneOk { channel_max, frame_max, heartbeat }));
     send(wire, AMQPMethod::Open(connection::Open { virtual_host: short(endpoint.vhost())? }));
-    let AMQPMethod::OpenOk(_) = receive(wire).await? else {
+    let mut knows_links = false;
+    let AMQPMethod::OpenOk(_) = receive_described(wire, &mut knows_links).await? else {
         return Err(violation("expected connection.open-ok"));
     };
     let server_properties = start.server_properties.into();
-    Ok(Agreed { server_properties, channel_max, frame_max, heartbeat_seconds: heartbeat })
+    Ok(Agreed { server_properties, channel_max, frame_max, heartbeat_seconds: heartbeat, knows_links })
 }
 
 /// Returns the lower of two limits, where 0 means no preference.
@@ -106,6 +108,7 @@ fn client_properties(name: &str) -> Table {
         "connection.blocked",
         "consumer_cancel_notify",
         "exchange_exchange_bindings",
+        leveret_engine::link::CAPABILITY,
         "publisher_confirms",
     ];
     let mut properties = Table::new();
@@ -124,9 +127,15 @@ fn send(wire: &mut Wire, method: AMQPMethod) {
 
 /// Writes the output and returns the broker's next method. A close is an error.
 async fn receive(wire: &mut Wire) -> Result<AMQPMethod, LinkError> {
+    receive_described(wire, &mut false).await
+}
+
+/// Like [`receive`], and notes whether a description precedes the method.
+async fn receive_described(wire: &mut Wire, is_described: &mut bool) -> Result<AMQPMethod, LinkError> {
     poll_fn(|cx| {
         while let Some((frame, _)) = wire.next_frame()? {
-            if frame.kind == FrameKind::HEARTBEAT {
+            *is_described |= frame.kind == FrameKind::DESCRIPTION;
+            if matches!(frame.kind, FrameKind::HEARTBEAT | FrameKind::DESCRIPTION) {
                 continue;
             }
             let method = (frame.kind == FrameKind::METHOD).then(|| decode_method(frame.payload));

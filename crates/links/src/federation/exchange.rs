@@ -27,7 +27,7 @@ use self::session::Session;
 use super::{Selected, Upstream};
 use crate::amqp::{ACCESS_REFUSED, Connection, PRECONDITION_FAILED, Request};
 use crate::endpoint::Endpoint;
-use crate::transfer::Progress;
+use crate::transfer::{Downstream, Progress};
 use crate::{Ending, Link, LinkContext, LinkError};
 
 const COMMAND_INVALID: u16 = 503;
@@ -61,7 +61,7 @@ impl ExchangeLink {
             return Err(LinkError::new("the default exchange cannot be an upstream exchange"));
         }
         let upstream = Upstream::new(selected, &exchange.vhost)?;
-        let (memory, progress) = Default::default();
+        let (memory, progress) = (Mutex::default(), Progress::of_queue());
         Ok(Self { exchange: exchange.clone(), upstream, source, memory, progress })
     }
 
@@ -119,6 +119,14 @@ impl ExchangeLink {
     async fn connect(&self, cx: &LinkContext) -> Result<Connection, LinkError> {
         let name = self.connection_name();
         Connection::open(&*cx.host, &self.upstream.endpoints, "upstream", &name).await
+    }
+
+    fn downstream(&self) -> Downstream<'_> {
+        Downstream {
+            vhost: &self.exchange.vhost,
+            connection_name: self.connection_name(),
+            reconnect_delay: self.upstream.reconnect_delay,
+        }
     }
 
     fn connection_name(&self) -> String {

@@ -11,6 +11,7 @@ mod source;
 mod tests;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leveret_codec::{Table, Value};
@@ -21,9 +22,9 @@ use leveret_engine::{QueueId, QueueKind, QueueMeta};
 use self::headers::VisitRecorder;
 use self::source::{Lifetime, UpstreamQueue};
 use super::{Selected, Upstream};
-use crate::amqp::Connection;
-use crate::endpoint::Endpoint;
-use crate::transfer::{AckMode, Progress, Transfer};
+use crate::amqp::{ACCESS_REFUSED, Connection, NOT_FOUND, PRECONDITION_FAILED};
+use crate::supervisor::log;
+use crate::transfer::{AckMode, Downstream, Progress, Redial as _, Transfer};
 use crate::{Ending, Link, LinkContext, LinkError};
 
 /// The `x-priority` of the link's consumer.
@@ -32,6 +33,9 @@ const CONSUMER_PRIORITY: i64 = -1;
 /// How long the link stays subscribed without demand. Busy consumers end and renew their demand
 /// with every batch, which must not cost a cancel and a consume each time.
 const LINGER: Duration = Duration::from_millis(50);
+
+const AUTO_DELETE_WARNING: &str = "the upstream queue is auto-delete, so its broker deletes it with \
+    its messages if the link disconnects as its last consumer; use x-expires instead";
 
 /// The properties of a federated queue that its links depend on. A link must be replaced when they
 /// change.
@@ -83,6 +87,8 @@ pub struct QueueLink {
     source: UpstreamQueue,
     connection_name: String,
     progress: Progress,
+    /// Whether the upstream queue is auto-delete, but outlives the link's consumer.
+    is_source_kept: AtomicBool,
 }
 
 impl QueueLink {
@@ -103,7 +109,8 @@ impl QueueLink {
             arguments: queue.arguments.clone(),
         };
         let connection_name = upstream.connection_name(policy);
-        Ok(Self { queue, upstream, source, connection_name, progress: Progress::default() })
+        let (progress, is_source_kept) = (Progress::of_queue(), AtomicBool::new(false));
+        Ok(Self { queue, upstream, source, connection_name, progress, is_source_kept })
     }
 
     /// Connects to the upstream and to the local broker, and declares the upstream queue.
@@ -111,19 +118,48 @@ impl QueueLink {
         &self,
         cx: &LinkContext,
     ) -> Result<(Connection, Connection, Lifetime), LinkError> {
-        let (host, name) = (&*cx.host, &self.connection_name);
-        let local = Endpoint::downstream(&self.queue.vhost).into();
-        let mut downstream = Connection::open(host, &local, "downstream", name).await?;
+        let mut downstream = self.downstream().dial(cx).await?;
         let upstream = async {
-            let endpoints = &self.upstream.endpoints;
-            let mut upstream = Connection::open(host, endpoints, "upstream", name).await?;
+            let mut upstream = self.connect_upstream(cx).await?;
             cx.status.set_field("uri", upstream.endpoint().to_string().as_str().into());
             check_priorities(&upstream)?;
             let lifetime = self.source.prepare(&mut upstream).await?;
+            let is_auto_delete = lifetime == Lifetime::AutoDelete;
+            self.is_source_kept.store(is_auto_delete && upstream.knows_links(), Ordering::Relaxed);
+            if is_auto_delete && !upstream.knows_links() {
+                log::warning(cx, AUTO_DELETE_WARNING);
+            }
             Ok::<_, LinkError>((upstream, lifetime))
         };
         let (upstream, lifetime) = downstream.during(upstream).await??;
         Ok((upstream, downstream, lifetime))
+    }
+
+    async fn connect_upstream(&self, cx: &LinkContext) -> Result<Connection, LinkError> {
+        let endpoints = &self.upstream.endpoints;
+        Connection::open(&*cx.host, endpoints, "upstream", &self.connection_name).await
+    }
+
+    fn downstream(&self) -> Downstream<'_> {
+        Downstream {
+            vhost: &self.queue.vhost,
+            connection_name: self.connection_name.clone(),
+            reconnect_delay: self.upstream.reconnect_delay,
+        }
+    }
+
+    /// Deletes an auto-delete upstream queue that has neither a consumer nor a message.
+    async fn release_source(&self, cx: &LinkContext) -> Result<(), LinkError> {
+        if !self.is_source_kept.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let mut upstream = self.connect_upstream(cx).await?;
+        let deleted = upstream.delete_idle_queue(&self.source.name).await;
+        upstream.close().await;
+        deleted.or_else(|error| match error.reply_code() {
+            Some(ACCESS_REFUSED | NOT_FOUND | PRECONDITION_FAILED) => Ok(()),
+            _ => Err(error),
+        })
     }
 
     fn transfer(&self, cx: &LinkContext, lifetime: Lifetime) -> Transfer {
@@ -164,8 +200,13 @@ impl Link for QueueLink {
             };
             let (uri, queue) = (upstream.endpoint().to_string(), Arc::clone(&self.queue.name));
             let mut recorder = VisitRecorder::new(uri, queue, self.upstream.trust_user_id);
-            self.transfer(cx, lifetime).run(cx, upstream, downstream, &mut recorder).await
+            let (ends, redial) = ((upstream, downstream), self.downstream());
+            self.transfer(cx, lifetime).run_with(cx, ends, &mut recorder, Some(&redial)).await
         })
+    }
+
+    fn clean_up<'a>(&'a self, cx: &'a LinkContext) -> BoxFuture<'a, Result<(), LinkError>> {
+        Box::pin(self.release_source(cx))
     }
 
     fn reconnect_delay(&self) -> Option<Duration> {

@@ -9,6 +9,7 @@ use super::stamp::Overrides;
 use crate::LinkError;
 use crate::amqp::{short, table_of};
 use crate::endpoint::Endpoints;
+use crate::hash::fnv1a;
 use crate::transfer::AckMode;
 
 const PREFETCH: u16 = 1000;
@@ -119,6 +120,31 @@ impl Definition {
             adds_timestamp_header: keys
                 .flag(&["dest-add-timestamp-header", "add-timestamp-header"])?,
         })
+    }
+}
+
+/// The digests are stored, so their inputs must not change. They leave out hosts, credentials and
+/// tuning, which a redefinition can change without losing the shovel's progress.
+impl Definition {
+    /// Returns a digest of the settings that select messages and their destination.
+    pub(super) fn selection_digest(&self) -> u64 {
+        let vhosts = [&self.source, &self.destination].map(|side| side.endpoints.first().vhost());
+        let names = self.origin.names().into_iter().chain(self.target.names());
+        let texts = vhosts.into_iter().chain(names.flat_map(|name| [name.key, name.value]));
+        let mut arguments = self.consumer_arguments.clone();
+        arguments.0.sort_by(|a, b| a.0.cmp(&b.0));
+        fnv1a(texts.flat_map(|text| text.bytes().chain([0xFF])).chain(arguments.to_bytes()))
+    }
+
+    /// Returns a digest of the selection and of `src-delete-after`, unless that is `never`.
+    pub(super) fn countdown_digest(&self) -> Option<u64> {
+        let count = match self.delete_after {
+            DeleteAfter::Never => return None,
+            DeleteAfter::QueueLength => None,
+            DeleteAfter::Count(n) => Some(n),
+        };
+        let numbers = count.into_iter().chain([self.selection_digest()]);
+        Some(fnv1a(numbers.flat_map(u64::to_le_bytes)))
     }
 }
 

@@ -1,11 +1,14 @@
 //! Tests the definitions, declarations and headers of shovels.
 
-use leveret_codec::{Properties, PropertiesWriter, Value};
-use leveret_engine::view::LinkKind;
+mod sources;
+
+use leveret_codec::{Properties, PropertiesWriter, Table, Value};
 use tokio::task::JoinHandle;
 
+use super::tap::temporary_queue;
 use super::*;
-use crate::testing::{Harness, NOW_MILLIS, Peer, Seen};
+use crate::amqp::Binding;
+use crate::testing::{Harness, NOW_MILLIS, Peer, Script, Seen};
 
 type Fields<'a> = &'a [(&'a str, ParameterValue)];
 type Attempt = JoinHandle<Result<Ending, LinkError>>;
@@ -206,7 +209,8 @@ async fn exchange_source_gets_properties_and_headers_as_in_rabbitmq() {
 
 #[tokio::test(start_paused = true)]
 async fn queue_length_is_counted_once_and_survives_a_reconnect() {
-    let shovel = || between_queues(&[("src-delete-after", "queue-length".into())]).unwrap();
+    let fields = [("src-delete-after", "queue-length".into()), ("reconnect-delay", 0.into())];
+    let shovel = || between_queues(&fields).unwrap();
     let mut harness = harness();
     let (attempt, mut source, mut destination) = start(&mut harness, shovel()).await;
     source.set_n_messages(3);

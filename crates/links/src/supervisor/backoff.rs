@@ -14,13 +14,13 @@ const JITTER: f64 = 0.2;
 
 /// Doubles the delay with each failure.
 #[derive(Default)]
-pub(super) struct Backoff {
+pub(crate) struct Backoff {
     n_failures: u32,
 }
 
 impl Backoff {
     /// Counts a failure and returns the delay after it.
-    pub(super) fn next(&mut self, first: Duration, random: u32) -> Duration {
+    pub(crate) fn next(&mut self, first: Duration, random: u32) -> Duration {
         let first = first.max(DELAY_MIN);
         let delay = first.saturating_mul(2_u32.saturating_pow(self.n_failures));
         let delay = delay.min(DELAY_MAX.max(first));

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use leveret_engine::view::{LinkId, LinkKind, LinkState};
 use tracing::{info, warn};
 
+use crate::LinkContext;
+
 /// The most errors that are remembered. A link with several URIs may cycle through several.
 const ERRORS_MAX: usize = 8;
 
@@ -30,6 +32,15 @@ impl fmt::Display for Named<'_> {
 
 pub(super) fn stopped(id: &LinkId, reason: &str) {
     warn!("{} is stopped: {reason}", Named(id));
+}
+
+/// Reports a risk that a running link cannot remove, once in the log and from then on in its status.
+pub(crate) fn warning(cx: &LinkContext, text: &str) {
+    let field = ("warning", text.into());
+    if !cx.status.fields().contains(&field) {
+        warn!("{}: {text}", Named(&cx.id));
+        cx.status.set_field(field.0, field.1);
+    }
 }
 
 pub(super) fn left(id: &LinkId, is_removed: bool) {

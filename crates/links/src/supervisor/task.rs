@@ -219,7 +219,8 @@ impl Runner {
             sleep(STOP_TIMEOUT).await;
         });
         // An async block starts its timer when it is first polled.
-        let mut healthy = pin!(async { sleep(HEALTHY_AFTER).await });
+        let until_healthy = || async { sleep(HEALTHY_AFTER).await };
+        let mut healthy = pin!(until_healthy());
         let (mut has_connected, mut is_healthy) = (false, false);
         loop {
             tokio::select! {
@@ -227,6 +228,11 @@ impl Runner {
                 Ok(()) = states.changed() => {
                     self.note_change();
                     has_connected |= *states.borrow() != LinkState::Starting;
+                    // The link reconnects its destination by itself.
+                    if matches!(*states.borrow(), LinkState::Failed(_)) {
+                        (has_connected, is_healthy) = (false, false);
+                        healthy.set(until_healthy());
+                    }
                 }
                 () = &mut healthy, if has_connected && !is_healthy => {
                     is_healthy = true;

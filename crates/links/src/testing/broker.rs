@@ -20,10 +20,14 @@ type Rule = Box<dyn FnMut(&Request) -> Option<u16> + Send>;
 
 /// The behaviour and the state of a scripted broker.
 pub(crate) struct Script {
+    /// The version of RabbitMQ that the broker claims to be, if any.
+    pub(crate) version: Option<&'static str>,
     pub(crate) tune: connection::Tune,
     /// The client's answer to `tune`.
     pub(crate) tuned: connection::TuneOk,
     pub(crate) rule: Rule,
+    /// The text of a refusal.
+    pub(crate) reply_text: &'static str,
     pub(crate) n_messages: u32,
     pub(crate) n_consumers: u32,
     pub(crate) is_reading: bool,
@@ -41,9 +45,11 @@ pub(crate) struct Script {
 impl Default for Script {
     fn default() -> Self {
         Self {
+            version: None,
             tune: connection::Tune { channel_max: 2047, frame_max: 131_072, heartbeat: 60 },
             tuned: connection::TuneOk::default(),
             rule: Box::new(|_| None),
+            reply_text: "REFUSED - by the script",
             n_messages: 0,
             n_consumers: 0,
             is_reading: true,
@@ -63,6 +69,10 @@ pub(crate) async fn serve(mut stream: impl Transport + 'static, mut script: Scri
     stream.read_exact(&mut [0; 8]).await.unwrap();
     let mut properties = Table::new();
     properties.insert("cluster_name", "there");
+    if let Some(version) = script.version {
+        properties.insert("product", "RabbitMQ");
+        properties.insert("version", version);
+    }
     let capabilities = vec![("consumer_priorities".into(), true.into())];
     properties.insert("capabilities", Table(capabilities));
     let start = connection::Start {
@@ -201,7 +211,7 @@ impl Script {
             _ => None,
         };
         if let Some(reply_code) = refusal {
-            let reply_text = "REFUSED - by the script".into();
+            let reply_text = self.reply_text.into();
             let close = channel::Close { reply_code, reply_text, ..Default::default() };
             reply = AMQPClass::Channel(channel::AMQPMethod::Close(close));
             self.closing_channel = Some(frame.channel);

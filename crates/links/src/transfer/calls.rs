@@ -2,13 +2,14 @@
 
 use std::task::{Context, Poll};
 
+use leveret_engine::link::Description;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::LinkError;
 use crate::amqp::{Reply, Request};
 
 /// The sender of a call's result.
-pub(super) type Responder = oneshot::Sender<Result<Reply, LinkError>>;
+pub(super) type Responder = oneshot::Sender<Result<(Reply, Description), LinkError>>;
 
 /// Creates a handle for calls, and its counterpart for [`Transfer::calls`](super::Transfer::calls).
 #[must_use]
@@ -34,7 +35,7 @@ impl Caller {
     /// # Errors
     /// Fails if the broker refuses the request. The transfer continues.
     pub async fn call(&self, request: Request) -> Result<Reply, LinkError> {
-        self.send(vec![request]).await
+        self.send(vec![request]).await.map(|(reply, _)| reply)
     }
 
     /// Sends requests in order, without waiting for each reply.
@@ -45,7 +46,7 @@ impl Caller {
         self.send(requests).await.map(drop)
     }
 
-    async fn send(&self, requests: Vec<Request>) -> Result<Reply, LinkError> {
+    pub(crate) async fn send(&self, requests: Vec<Request>) -> Result<(Reply, Description), LinkError> {
         let (responder, result) = oneshot::channel();
         if self.0.send((requests, responder)).await.is_ok()
             && let Ok(result) = result.await

@@ -11,8 +11,10 @@ use bytes::BytesMut;
 use leveret_codec::{
     Frame, FrameKind, Properties, decode_content_header, decode_deliver, put_nack,
 };
+use leveret_engine::link::Landmark;
 
 use super::progress::STREAM_OFFSET;
+use super::stream::digest;
 use super::window::{Message, WINDOW_MESSAGES_MAX, Window};
 use super::{Delivery, Outgoing, Rewrite, Verdict};
 use crate::LinkError;
@@ -62,6 +64,8 @@ pub(super) struct Intake<'a> {
     /// Whether the source is a stream. Unless that is ruled out, the first message decides.
     is_stream: Option<bool>,
     stream_offset: Option<i64>,
+    /// The last message of a stream that was added to the window.
+    landmark: Option<Landmark>,
     /// While shedding, the tags of the discarded messages.
     shed: Option<Vec<u64>>,
 }
@@ -87,6 +91,7 @@ impl<'a> Intake<'a> {
             chunk: BytesMut::new(),
             is_stream: (!may_be_stream).then_some(false),
             stream_offset: None,
+            landmark: None,
             shed: None,
         }
     }
@@ -98,6 +103,15 @@ impl<'a> Intake<'a> {
 
     pub(super) fn is_stream(&self) -> bool {
         self.is_stream == Some(true)
+    }
+
+    pub(super) fn landmark(&self) -> Option<Landmark> {
+        self.landmark
+    }
+
+    /// Returns whether all properties that were accepted so far fit this frame size too.
+    pub(super) fn fits(&self, destination_frame_max: u32) -> bool {
+        self.destination_frame_max <= destination_frame_max as usize
     }
 
     /// Returns whether the source may be read.
@@ -158,11 +172,12 @@ impl<'a> Intake<'a> {
             self.expected = Expected::Deliver;
             match self.fate {
                 Fate::Stored(layout) => {
-                    window.push(
-                        self.tag,
-                        self.stream_offset,
-                        Some(Message::new(self.chunk.split(), layout)),
-                    );
+                    let message = Message::new(self.chunk.split(), layout);
+                    self.landmark = self.stream_offset.map(|offset| {
+                        let body = message.body();
+                        Landmark { offset, digest: digest(body.len() as u64, body) }
+                    });
+                    window.push(self.tag, self.stream_offset, Some(message));
                 }
                 Fate::Skipped => window.push(self.tag, self.stream_offset, None),
                 Fate::Left => {}

@@ -13,10 +13,12 @@ use tokio::time::{Sleep, sleep};
 
 use super::calls::Responder;
 use super::consumer::Consumer;
+use super::gate::Gate;
 use super::intake::Intake;
+use super::outage::Outage;
 use super::publisher::{Publisher, Refusal};
 use super::window::{Tally, Window};
-use super::{AckMode, Calls, Limit, Rewrite, Transfer};
+use super::{AckMode, Calls, Limit, Redial, Rewrite, Transfer};
 use crate::amqp::{Connection, DATA_CHANNEL, PRECONDITION_FAILED, Reading, Request, printable};
 use crate::{Ending, LinkContext, LinkError};
 
@@ -48,6 +50,8 @@ enum Condition {
     Blocked,
     Refused(Refusal),
     Stalled,
+    /// The destination is being reconnected.
+    Down,
 }
 
 /// The origin of the call that the source has yet to answer.
@@ -69,8 +73,13 @@ pub(super) struct Session<'a> {
     link: &'a LinkContext,
     settings: Transfer,
     source: Connection,
-    destination: Connection,
+    /// `None` during an outage.
+    destination: Option<Connection>,
+    outage: Outage<'a>,
     consumer: Consumer,
+    gate: Gate,
+    /// The stored revision of the progress, if that is stored.
+    stored: Option<watch::Receiver<u64>>,
     intake: Intake<'a>,
     window: Window,
     publisher: Publisher,
@@ -98,14 +107,17 @@ impl<'a> Session<'a> {
         mut settings: Transfer,
         link: &'a LinkContext,
         consumer: Consumer,
-        source: Connection,
-        destination: Connection,
+        (source, destination): (Connection, Connection),
         hook: &'a mut dyn Rewrite,
+        redial: Option<&'a dyn Redial>,
     ) -> Self {
         let is_active = settings.active.as_ref().is_none_or(|active| *active.borrow());
         Self {
             link,
+            outage: Outage::new(link, redial),
             consumer,
+            gate: Gate::new(settings.prefetch),
+            stored: settings.progress.stored_revision(),
             intake: Intake::new(
                 hook,
                 destination.frame_max(),
@@ -130,7 +142,7 @@ impl<'a> Session<'a> {
             n_pending_reported: 0,
             settings,
             source,
-            destination,
+            destination: Some(destination),
         }
     }
 
@@ -138,6 +150,7 @@ impl<'a> Session<'a> {
         let link = self.link;
         let _pending = ClearPending(link);
         let mut active = self.settings.active.take();
+        let mut stored = self.stored.clone();
         let mut stop = pin!(link.stop.requested());
         let mut n_rounds = 0_u32;
         let result = loop {
@@ -156,6 +169,7 @@ impl<'a> Session<'a> {
                 biased;
                 () = &mut stop, if self.ending.is_none() => self.end(Ok(Ending::Stopped)),
                 () = changed(&mut active) => {}
+                () = changed(&mut stored) => {}
                 round = poll_fn(|cx| self.poll_round(cx)) => {
                     if let Err(error) = round {
                         break Err(error);
@@ -167,19 +181,50 @@ impl<'a> Session<'a> {
         result
     }
 
-    /// Performs the IO and fires the timers. Fails if the destination has failed.
+    /// Performs the IO and fires the timers. Fails if the destination has failed for good.
     fn poll_round(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), LinkError>> {
-        let (publisher, window) = (&mut self.publisher, &mut self.window);
-        let mut has_progressed =
-            self.destination.poll_step(cx, Reading::On, |frame| publisher.accept(frame, window))?;
-        if self.publisher.poll_retry(cx, &mut self.window, &mut self.destination) {
-            has_progressed = true;
-            if self.source.is_usable() {
-                self.window.ack_overtakers(self.ack_end(), self.source.output());
-            }
-        }
-        has_progressed |= self.poll_source(cx) | self.poll_calls(cx) | self.poll_timers(cx);
+        let has_progressed = self.poll_destination(cx)?
+            | self.poll_source(cx)
+            | self.poll_calls(cx)
+            | self.poll_timers(cx);
         if has_progressed { Poll::Ready(Ok(())) } else { Poll::Pending }
+    }
+
+    fn poll_destination(&mut self, cx: &mut Context<'_>) -> Result<bool, LinkError> {
+        let (publisher, window) = (&mut self.publisher, &mut self.window);
+        let Some(destination) = &mut self.destination else {
+            self.destination = self.outage.poll(cx);
+            let Some(destination) = &self.destination else { return Ok(false) };
+            if !self.intake.fits(destination.frame_max()) {
+                return Err(destination.describe(LinkError::new("frame_max has been lowered")));
+            }
+            self.n_stalled_ticks = 0;
+            return Ok(true);
+        };
+        match destination.poll_step(cx, Reading::On, |frame| publisher.accept(frame, window)) {
+            Ok(has_progressed) if !publisher.poll_retry(cx, window, destination) => {
+                return Ok(has_progressed);
+            }
+            Ok(_) => {}
+            Err(error) if self.outage.is_survivable() && self.ending.is_none() => {
+                self.begin_outage(&error);
+            }
+            Err(error) => return Err(error),
+        }
+        if self.source.is_usable() {
+            self.window.ack_overtakers(self.ack_end(), self.source.output());
+        }
+        Ok(true)
+    }
+
+    /// Gives up the destination's connection, and keeps its unconfirmed messages for the next one.
+    fn begin_outage(&mut self, error: &LinkError) {
+        let closable = self.destination.take().filter(|_| !self.publisher.is_inside_message());
+        self.outage.begin(error, closable);
+        self.settings.progress.set_rejected(is_rejection(error.reply_code()));
+        self.window.forget_destination();
+        self.publisher = Publisher::new(&self.settings);
+        (self.condition, self.refusal) = (Condition::Down, None);
     }
 
     fn poll_source(&mut self, cx: &mut Context<'_>) -> bool {
@@ -209,7 +254,9 @@ impl<'a> Session<'a> {
         if self.call.is_some() {
             let Some(result) = self.source.take_reply() else { return false };
             match self.call.take() {
-                Some(Call::Forwarded(responder)) => drop(responder.send(result)),
+                Some(Call::Forwarded(responder)) => {
+                    drop(responder.send(result.map(|reply| (reply, self.source.description()))));
+                }
                 Some(Call::Probe(n_received)) if n_received == self.window.n_received() => {
                     self.is_exhausted |= result.is_ok_and(|reply| reply.n_messages == 0);
                     self.release_acks(n_received);
@@ -296,7 +343,9 @@ impl<'a> Session<'a> {
         if has_demand {
             self.publisher.note_demand(&self.window);
         }
-        self.publisher.publish(&mut self.window, &mut self.destination);
+        if let Some(destination) = &mut self.destination {
+            self.publisher.publish(&mut self.window, destination);
+        }
         if self.source.is_usable() {
             // If this node fails, only the consumer tells its successor that the queue is not
             // empty.
@@ -316,7 +365,7 @@ impl<'a> Session<'a> {
                 // The source does not count as idle before it has had time to deliver them again.
                 self.n_received_at_tick = u64::MAX;
             }
-            self.window.ack_prefix(self.ack_end(), self.source.output());
+            self.send_acks();
         }
         self.report_counts();
         self.report_condition();
@@ -328,6 +377,18 @@ impl<'a> Session<'a> {
         if needs_tick && self.tick.is_none() {
             self.tick = Some(Box::pin(sleep(TICK)));
         }
+    }
+
+    fn send_acks(&mut self) {
+        let stored = self.stored.as_ref().filter(|_| self.intake.is_stream());
+        let Some(stored) = stored.map(|revision| *revision.borrow()) else {
+            return self.window.ack_prefix(self.ack_end(), self.source.output());
+        };
+        if let Some(tag) = self.window.take_prefix(self.ack_end()) {
+            self.report_counts();
+            self.gate.hold(tag, &self.settings.progress);
+        }
+        self.gate.release(stored, self.source.output());
     }
 
     /// Returns the position up to which messages may be acknowledged now.
@@ -347,7 +408,7 @@ impl<'a> Session<'a> {
 
     fn report_counts(&mut self) {
         if let Some(offset) = self.window.next_stream_offset() {
-            self.settings.progress.set_stream_offset(offset);
+            self.settings.progress.set_stream_offset(offset, self.intake.landmark());
         }
         let (tally, n_pending) = (std::mem::take(&mut self.window.tally), self.window.n_pending());
         let has_settled = tally.n_forwarded + tally.n_refused > 0;
@@ -366,6 +427,11 @@ impl<'a> Session<'a> {
             counts.pending = n_pending;
             counts.remaining = counts.remaining.map(|n| n.saturating_sub(tally.n_acked));
         });
+        if self.settings.limit.is_some()
+            && let Some(n) = self.link.status.counts().remaining
+        {
+            self.settings.progress.set_remaining(n);
+        }
     }
 
     fn report_condition(&mut self) {
@@ -376,12 +442,13 @@ impl<'a> Session<'a> {
         if let Some(tag) = &tag {
             self.link.status.set_field("consumer_tag", printable(tag.as_str()).as_str().into());
         }
+        let Some(destination) = &self.destination else { return };
         let has_started = self.condition != Condition::Starting
             || tag.is_some()
             || matches!(self.demand, Demand::Paused);
         let condition = match self.refusal {
             _ if !has_started => return,
-            _ if self.destination.blocked_reason().is_some() => Condition::Blocked,
+            _ if destination.blocked_reason().is_some() => Condition::Blocked,
             Some((refusal, _)) => Condition::Refused(refusal),
             None if self.n_stalled_ticks >= STALL_TICKS => Condition::Stalled,
             None => Condition::Running,
@@ -390,11 +457,11 @@ impl<'a> Session<'a> {
             return;
         }
         let reason = match condition {
-            Condition::Starting | Condition::Running => {
+            Condition::Starting | Condition::Down | Condition::Running => {
                 return self.link.status.set_state(LinkState::Running);
             }
             Condition::Blocked => {
-                let reason = self.destination.blocked_reason().unwrap_or_default();
+                let reason = destination.blocked_reason().unwrap_or_default();
                 format!("the broker blocks publishers: {reason}")
             }
             Condition::Refused(Refusal::Nack) => {
@@ -405,7 +472,7 @@ impl<'a> Session<'a> {
             }
             Condition::Stalled => format!("no confirm for {:?}", TICK * STALL_TICKS),
         };
-        let reason = self.destination.describe(LinkError::new(reason));
+        let reason = destination.describe(LinkError::new(reason));
         self.link.status.set_state(LinkState::Blocked(reason.to_string().into()));
     }
 
@@ -420,7 +487,7 @@ impl<'a> Session<'a> {
         // The source still has these messages, so waiting could only avoid duplicates.
         let is_pointless = self.settings.ack_mode == AckMode::OnConfirm
             && (!self.source.is_usable()
-                || self.destination.blocked_reason().is_some()
+                || self.destination.as_ref().is_none_or(|it| it.blocked_reason().is_some())
                 || self.publisher.awaits_demand(&self.window)
                 || (self.publisher.refusal().is_some() && self.window.n_in_flight() == 0));
         (is_drained || is_pointless || self.n_stalled_ticks >= STALL_TICKS).then(|| ending.clone())
@@ -429,7 +496,7 @@ impl<'a> Session<'a> {
     /// Tells the next transfer about the reply code with which a broker has ended this one.
     fn note_ending(&self, reply_code: Option<u16>) {
         let progress = &self.settings.progress;
-        progress.set_rejected(!self.has_source_failed && matches!(reply_code, Some(400..500)));
+        progress.set_rejected(!self.has_source_failed && is_rejection(reply_code));
         let has_refused_consumer = self.has_source_failed
             && reply_code == Some(PRECONDITION_FAILED)
             && self.condition == Condition::Starting;
@@ -454,10 +521,9 @@ impl<'a> Session<'a> {
         }
         self.note_ending(result.as_ref().err().and_then(LinkError::reply_code));
         self.report_counts();
-        let is_inside_message = self.publisher.is_inside_message();
-        let destination = self.destination;
+        let destination = self.destination.filter(|_| !self.publisher.is_inside_message());
         tokio::join!(self.source.close(), async {
-            if !is_inside_message {
+            if let Some(destination) = destination {
                 destination.close().await;
             }
         });
@@ -477,6 +543,11 @@ fn quota(limit: Option<Limit>) -> u64 {
     limit.map_or(u64::MAX, |(Limit::Exactly(n) | Limit::AtMost(n))| n)
 }
 
+/// Returns whether a destination has closed its channel because of a message.
+fn is_rejection(reply_code: Option<u16>) -> bool {
+    matches!(reply_code, Some(400..500))
+}
+
 fn is_deliver(payload: &[u8]) -> bool {
     matches!(payload, [0, 60, 0, 60, ..])
 }
@@ -487,9 +558,9 @@ fn fires(timer: &mut Timer, cx: &mut Context<'_>) -> bool {
 }
 
 /// Waits for a change. The last value stays in force once the sender is gone.
-async fn changed(active: &mut Option<watch::Receiver<bool>>) {
-    if let Some(active) = active
-        && active.changed().await.is_ok()
+async fn changed<T>(watched: &mut Option<watch::Receiver<T>>) {
+    if let Some(watched) = watched
+        && watched.changed().await.is_ok()
     {
         return;
     }

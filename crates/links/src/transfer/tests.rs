@@ -396,7 +396,7 @@ async fn stream_resumes_at_its_first_unconfirmed_message() {
 #[tokio::test(start_paused = true)]
 async fn queue_that_refuses_an_offset_is_no_longer_taken_for_a_stream() {
     let progress = Progress::default();
-    progress.set_stream_offset(7);
+    progress.set_stream_offset(7, None);
     let transfer = || Transfer { progress: progress.clone(), ..Transfer::default() };
     let rig = Rig::start_with(transfer(), Script::default()).await;
     rig.source.change(|script| script.refuses_consumers = true);

@@ -164,6 +164,15 @@ impl Window {
         self.publish_cursor = self.first;
     }
 
+    /// Makes the unconfirmed messages the next to publish, on a new channel.
+    pub(super) fn forget_destination(&mut self) {
+        for position in self.flight.drain(..).flatten() {
+            self.entries[(position - self.first) as usize].stage = Stage::Waiting;
+        }
+        (self.n_landed, self.n_in_flight) = (0, 0);
+        self.rewind();
+    }
+
     /// Applies a basic.ack or basic.nack. `outcome` is called with the sequence number of each
     /// message that was still unsettled.
     pub(super) fn settle(
@@ -209,6 +218,13 @@ impl Window {
 
     /// Appends one ack for the oldest messages, as far as the mode allows and up to position `end`.
     pub(super) fn ack_prefix(&mut self, end: u64, out: &mut BytesMut) {
+        if let Some(tag) = self.take_prefix(end) {
+            put_ack(out, DATA_CHANNEL, tag, true);
+        }
+    }
+
+    /// Like [`Self::ack_prefix`], but returns the tag of the ack for the caller to send.
+    pub(super) fn take_prefix(&mut self, end: u64) -> Option<u64> {
         let written = if self.mode == AckMode::OnPublish { self.written } else { 0 };
         let mut last_tag = None;
         for entry in self.entries.range_mut((self.ack_cursor - self.first) as usize..) {
@@ -222,15 +238,13 @@ impl Window {
             }
             self.ack_cursor += 1;
         }
-        if let Some(tag) = last_tag {
-            put_ack(out, DATA_CHANNEL, tag, true);
-        }
         while self.first < self.ack_cursor
             && self.entries.front().is_some_and(|entry| entry.stage == Stage::Done)
         {
             self.entries.pop_front();
             self.first += 1;
         }
+        last_tag
     }
 
     /// Appends an ack for each message before position `end` that has overtaken an unconfirmed one,

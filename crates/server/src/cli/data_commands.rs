@@ -176,6 +176,10 @@ pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     private::restrict_umask();
     let report = restore_to(&args.from, &args.data_dir, new_id())?;
     show(&report)?;
+    show(
+        &"its shovels and federation links stay stopped, because the original may still run them; \
+          `leveret ctl shovel_status` and `federation_status` name the commands that start them",
+    )?;
     show(&format_args!("start it with `leveret serve --data-dir {}`", args.data_dir.display()))?;
     Ok(ExitCode::SUCCESS)
 }

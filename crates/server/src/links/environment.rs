@@ -4,13 +4,12 @@ use super::host::{LinkHost, LocalBroker};
 use super::runtime::LinkRuntime;
 use leveret_engine::parameter::owner::Owner;
 use leveret_engine::view::{BoxFuture, LinkId};
-use leveret_engine::{BrokerError, Command, ParameterValue, Timestamp};
+use leveret_engine::{Command, ParameterValue, Timestamp};
 use leveret_links::plan::{Definition, SHOVEL};
 use leveret_links::supervisor::Environment;
 use leveret_links::{Host, Link, LinkError};
 use std::sync::Arc;
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
 
 pub(super) struct Process {
     pub(super) broker: Arc<LocalBroker>,
@@ -52,12 +51,7 @@ impl Environment for Process {
             }
             let (vhost, name) = (Arc::clone(&id.vhost), Arc::clone(&id.name));
             let command = Command::DeleteParameter { vhost, component: SHOVEL.into(), name };
-            let (sender, receiver) = oneshot::channel();
-            // The receiver is gone after a shutdown.
-            let done = Box::new(move |outcome| drop(sender.send(outcome)));
-            self.broker.node.propose_and_ack(command.into(), self.now(), done);
-            let outcome = receiver.await.unwrap_or(Err(BrokerError::ShuttingDown));
-            outcome.map(drop).map_err(|error| LinkError::new(error.explain()))
+            self.broker.propose(command.into()).await
         })
     }
 

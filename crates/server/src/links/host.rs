@@ -4,13 +4,17 @@ use crate::admin::process_view::ProcessView;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::net::connection_task::serve_in_process;
+use crate::net::listener::accept::ConnectionSlots;
 use crate::startup::{Protocol, ServerInfo};
+use leveret_cluster::metadata::FeatureLevel;
+use leveret_engine::link::{LinkProgress, ProgressKey, ProgressSpec};
 use leveret_engine::parameter::owner::{self, Owner};
 use leveret_engine::topology::BindingWatch;
-use leveret_engine::view::{BoxFuture, LinkId, NodeView as _, Registry as _};
-use leveret_engine::{QueueId, Topology, User};
+use leveret_engine::view::{BoxFuture, LinkId, LinkKind, NodeView as _, Registry as _};
+use leveret_engine::{BrokerError, QueueId, Topology, TopologyCommand, User};
 use leveret_frontend::Peer;
-use leveret_links::{Host, Identity, LinkError, Transport};
+use leveret_links::plan::SHOVEL;
+use leveret_links::{Host, Identity, LinkError, Services, Transport};
 use leveret_node::{DemandWatch, Endpoints, Node};
 use leveret_protocol::Connection;
 use parking_lot::Mutex;
@@ -47,6 +51,7 @@ pub(super) struct LocalBroker {
     pub(super) clock: Arc<Clock>,
     pub(super) config: watch::Receiver<Arc<Config>>,
     view: Arc<ProcessView>,
+    slots: ConnectionSlots,
     /// Whether plain AMQP is served on a loopback address.
     listens_on_loopback: bool,
     n_connections: AtomicU64,
@@ -61,6 +66,7 @@ impl LocalBroker {
         view: &Arc<ProcessView>,
         info: &ServerInfo,
         config: watch::Receiver<Arc<Config>>,
+        slots: ConnectionSlots,
     ) -> Self {
         let mut amqp = info.listeners.iter().filter(|(protocol, _)| *protocol == Protocol::Amqp);
         Self {
@@ -68,6 +74,7 @@ impl LocalBroker {
             clock: Arc::clone(clock),
             config,
             view: Arc::clone(view),
+            slots,
             listens_on_loopback: amqp
                 .any(|(_, at)| at.ip().is_loopback() || at.ip().is_unspecified()),
             n_connections: AtomicU64::new(0),
@@ -81,6 +88,21 @@ impl LocalBroker {
         self.node.with_topology(&mut |topology| result = Some(read(topology)));
         #[expect(clippy::expect_used, reason = "with_topology always calls its closure")]
         result.expect("with_topology must call its closure")
+    }
+
+    /// Proposes a command, and waits until this node has applied it.
+    pub(super) async fn propose(&self, command: TopologyCommand) -> Result<(), LinkError> {
+        let (sender, receiver) = oneshot::channel();
+        // The receiver is gone after a shutdown.
+        let done = Box::new(move |outcome| drop(sender.send(outcome)));
+        self.node.propose_and_ack(command, self.clock.now(), done);
+        let outcome = receiver.await.unwrap_or(Err(BrokerError::ShuttingDown));
+        outcome.map(drop).map_err(|error| LinkError::new(error.explain()))
+    }
+
+    /// Returns whether the feature level allows the progress of links to be stored.
+    pub(super) fn stores_progress(&self) -> bool {
+        self.node.feature_level() >= FeatureLevel::V2
     }
 
     /// Waits until no link has a connection to the node.
@@ -164,6 +186,21 @@ impl LinkHost {
         Err(LinkError::new(text))
     }
 
+    /// Returns the key of a shovel's progress. A standalone broker may have had another node name.
+    fn progress_key(&self) -> ProgressKey {
+        let (name, own) = (Arc::clone(&self.id.name), self.node_name());
+        if self.id.kind != LinkKind::StaticShovel {
+            let vhost = Arc::clone(&self.id.vhost);
+            return ProgressKey::Parameter { vhost, component: SHOVEL.into(), name };
+        }
+        let is_standalone = self.broker.node.membership().is_none();
+        let stored = self.broker.read(|topology| {
+            let nodes = topology.static_shovel_nodes(&name).filter(|_| is_standalone);
+            nodes.max_by_key(|node| **node == own).cloned()
+        });
+        ProgressKey::Static { name, node: stored.unwrap_or(own) }
+    }
+
     /// Returns whether a login counts as local. For anybody but the operator it does only where a
     /// URI with `localhost` would get the same treatment.
     fn is_loopback(&self) -> bool {
@@ -232,6 +269,34 @@ impl Host for LinkHost {
     fn unix_millis(&self) -> u64 {
         let clock = &self.broker.clock;
         clock.now().0.saturating_add_signed(clock.wall_offset().ms())
+    }
+
+    fn services(&self) -> Option<&dyn Services> {
+        Some(self)
+    }
+}
+
+impl Services for LinkHost {
+    fn reserve_socket(&self) -> Result<Box<dyn Send + Sync>, LinkError> {
+        let slot = self.broker.slots.try_acquire_for_link().ok_or_else(|| {
+            LinkError::new("no file descriptor is left for links; raise the open file limit")
+        })?;
+        Ok(Box::new(slot))
+    }
+
+    fn stores_progress(&self) -> bool {
+        self.broker.stores_progress()
+    }
+
+    fn load_progress(&self) -> Option<LinkProgress> {
+        let key = self.progress_key();
+        self.broker.read(|topology| topology.link_progress(&key).cloned())
+    }
+
+    fn store_progress(&self, progress: Option<LinkProgress>) -> BoxFuture<'_, Result<(), LinkError>> {
+        let if_defined_at = progress.as_ref().and_then(|progress| progress.defined_at);
+        let spec = ProgressSpec { key: self.progress_key(), progress, if_defined_at };
+        Box::pin(self.broker.propose(TopologyCommand::SetLinkProgress(Box::new(spec))))
     }
 }
 

@@ -1,17 +1,20 @@
 //! Passes a new plan to the supervisor whenever the definitions or this node's standing change.
 
 use super::host::LocalBroker;
+use super::restored;
 use crate::net::listener::switch::ListenerSwitch;
 use leveret_cluster::RaftConsensus;
 use leveret_cluster::metadata::{FeatureLevel, NodeInfo, NodeRole, NodeState};
-use leveret_engine::view::LinkState;
+use leveret_engine::view::{LinkKind, LinkState};
 use leveret_links::placement::Placement;
 use leveret_links::plan::Definitions;
 use leveret_links::supervisor::Supervisor;
 use leveret_node::Leads;
 use std::future::poll_fn;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 /// The shortest pause between two plans. The changes during a pause make one plan.
@@ -39,6 +42,9 @@ pub(super) struct Planner {
     pub(super) supervisor: Arc<Supervisor>,
     pub(super) consensus: Arc<RaftConsensus>,
     pub(super) listeners: Arc<ListenerSwitch>,
+    pub(super) data_dir: PathBuf,
+    /// Notified after each plan.
+    pub(super) planned: Arc<Notify>,
 }
 
 impl Planner {
@@ -63,6 +69,7 @@ impl Planner {
                 self.apply(definitions, placement.clone().unwrap_or_default(), may_move).await;
             }
             (last, is_first) = (placement, false);
+            self.planned.notify_one();
             let pause = Duration::from_millis(clock.now().since(started) * PAUSE_FACTOR);
             sleep(pause.clamp(PAUSE_MIN, PAUSE_MAX)).await;
             tokio::select! {
@@ -79,11 +86,17 @@ impl Planner {
         let (node, supervisor) = (Arc::clone(&self.broker.node), Arc::clone(&self.supervisor));
         let waits = may_move && placement.members.len() > 1;
         let start_delay = if waits { HANDOVER_DELAY } else { Duration::ZERO };
+        let data_dir = self.data_dir.clone();
         // Matching patterns and comparing many links is too slow for the thread of other tasks.
         let applied = tokio::task::spawn_blocking(move || {
             let leads = |queue| node.leader_of(queue) == Leads::Here;
             let mut schedule = definitions.schedule(&placement, &leads);
             schedule.plan.start_delay = start_delay;
+            for (id, wanted) in &mut schedule.plan.here {
+                if id.kind == LinkKind::StaticShovel && wanted.halt.is_none() {
+                    wanted.halt = restored::static_halt(&data_dir);
+                }
+            }
             supervisor.follow(schedule);
         });
         if let Err(error) = applied.await {

@@ -7,8 +7,8 @@ use std::path::Path;
 /// The file descriptor limit below which startup logs a warning; RabbitMQ's advice for production.
 pub const DESCRIPTORS_WANTED: u64 = 65_536;
 
-/// File descriptors reserved for files and peers rather than clients. RocksDB keeps several hundred
-/// files open.
+/// File descriptors reserved for files and peers rather than clients and links. Half of them are
+/// for the message store, whose share is larger if the limit is above 4,096.
 pub const DESCRIPTORS_RESERVED: u64 = 512;
 
 /// The maximum number of connections per HTTP listener. Dashboards and scrapers use only a few, and
@@ -126,11 +126,12 @@ pub fn raise_descriptor_limit() -> u64 {
     descriptor_limit()
 }
 
-/// Returns the number of AMQP sockets that fit in a descriptor limit, leaving room for files and
-/// HTTP.
+/// Returns the number of AMQP sockets, of clients and links together, that fit in a descriptor
+/// limit, leaving room for files and HTTP.
 #[must_use]
 pub fn sockets_max(descriptor_limit: u64) -> u64 {
-    let others = DESCRIPTORS_RESERVED + HTTP_LISTENERS * http_sockets_max(descriptor_limit);
+    let files = DESCRIPTORS_RESERVED / 2 + leveret_store::open_files_max(descriptor_limit);
+    let others = files + HTTP_LISTENERS * http_sockets_max(descriptor_limit);
     descriptor_limit.saturating_sub(others).max(descriptor_limit / 2)
 }
 
@@ -198,10 +199,11 @@ mod tests {
         assert_eq!(descriptor_warning(DESCRIPTORS_WANTED), None);
         let text = descriptor_warning(1024).unwrap();
         assert!(text.contains("1024") && text.contains("ulimit -n 65536"), "{text}");
-        assert_eq!(sockets_max(100_000), 95_488);
+        assert_eq!(sockets_max(100_000), 89_494);
         for limit in [1024, 3000, 20_000] {
             let all = sockets_max(limit) + HTTP_LISTENERS * http_sockets_max(limit);
-            assert!(limit - all >= 384, "{limit}: descriptors must remain for files");
+            let n_left = limit - all - leveret_store::open_files_max(limit);
+            assert!(n_left >= 128, "{limit}: descriptors must remain for other files and peers");
         }
         assert!(raise_descriptor_limit() >= 256);
     }

@@ -79,7 +79,12 @@ impl Server {
                     };
                     let serve = move |socket| acceptor.clone().run::<Connection>(socket);
                     let run = self.maintenance.listeners().attach(socket, backlog, serve);
-                    self.accepting.spawn(run.map_err(failed)?)
+                    let (run, links_started) = (run.map_err(failed)?, self.links.started());
+                    // Clients wait in the backlog meanwhile.
+                    self.accepting.spawn(async move {
+                        links_started.await;
+                        run.await;
+                    })
                 }
                 Protocol::Http | Protocol::Https => {
                     let socket = socket.listen(backlog).map_err(failed)?;

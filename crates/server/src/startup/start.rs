@@ -125,6 +125,10 @@ impl Server {
         let state = server.management_state(&config);
         definitions::load(&state, &config.definitions).await?;
         server.start_feature_level(config.cluster.feature_level_max).await?;
+        server.links.stop_if_restored().await.map_err(|error| {
+            let reason = format!("cannot stop the links of the restored backup: {error}");
+            StartError::Agreement(leveret_cluster::OpenError::Kept(reason))
+        })?;
         server.start_timers(&state);
 
         // Serve peers, clients and local commands.
@@ -168,12 +172,13 @@ impl Server {
         let transport = cluster.map(|cluster| Arc::clone(&cluster.transport));
         let majority = MajorityWatch::new(&node, &raft.consensus, transport.clone(), &clock);
         let maintenance = Maintenance::new(&node, &raft.consensus, &majority, &clock);
-        let links = LinkService::new(&node, &clock, &view, &info, live_config.subscribe());
+        let (slots, config) = (ConnectionSlots::new(sockets), live_config.subscribe());
+        let links = LinkService::new(&node, &clock, &view, &info, config, slots.clone());
         Self {
             node,
             clock,
             info,
-            slots: ConnectionSlots::new(sockets),
+            slots,
             live: Live { config: live_config, acceptors: tls, peer_tls, tokens: None, view },
             accepting: JoinSet::new(),
             background,

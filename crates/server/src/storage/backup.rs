@@ -75,6 +75,7 @@ pub(crate) fn restore_to(from: &Path, target: &Path, id: StoreId) -> anyhow::Res
             existing.display()
         );
     }
+    crate::links::restored::mark(dir.path()).context("cannot mark the directory as restored")?;
     let restored = restore(&from.join(MESSAGES), &messages, id)
         .context("cannot restore the messages")
         .and_then(|report| {

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use leveret_engine::link::Description;
+
 use super::names::{Names, Suffix};
 use super::route::internal_purpose;
 use crate::LinkError;
-use crate::amqp::{ACCESS_REFUSED, Connection, NOT_FOUND, PRECONDITION_FAILED, Reply, Request};
+use crate::amqp::{ACCESS_REFUSED, Connection, NOT_FOUND, PRECONDITION_FAILED, RESOURCE_LOCKED, Reply, Request};
 use crate::transfer::Caller;
-
-const RESOURCE_LOCKED: u16 = 405;
 
 /// The time between two tries to take a lock, or to see a change of consumers.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -36,6 +36,16 @@ impl Remote<'_> {
             _ if requests.is_empty() => Ok(()),
             Self::Connection(connection) => connection.call_all(requests).await,
             Self::Transfer(caller) => caller.call_all(requests).await,
+        }
+    }
+
+    /// Sends passive declares, and returns the description of the last one's subject.
+    pub(super) async fn describe(&mut self, checks: Vec<Request>) -> Result<Description, LinkError> {
+        match self {
+            Self::Connection(connection) => {
+                connection.call_all(checks).await.map(|()| connection.description())
+            }
+            Self::Transfer(caller) => caller.send(checks).await.map(|(_, description)| description),
         }
     }
 

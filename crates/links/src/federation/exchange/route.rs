@@ -24,8 +24,8 @@ use crate::amqp::{ACCESS_REFUSED, Binding, NOT_FOUND, Request};
 /// The most binds and unbinds that wait for their replies.
 pub(super) const BATCH_MAX: usize = 256;
 
-/// The most bindings that one check repeats.
-const REPEATED_MAX: usize = 64;
+/// The number of bindings that one check repeats at an upstream that does not report their number.
+const N_REPEATED: usize = 1;
 
 /// The type of the internal exchanges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +56,9 @@ pub(super) struct Route {
     patterns: Patterns,
     /// The internal exchange that is being bound or in use.
     suffix: Suffix,
+    /// The number of bindings that the upstream reported at the last check, unless the local ones
+    /// have changed since.
+    n_checked: Option<u64>,
 }
 
 /// Returns the arguments that mark a resource as federation's own.
@@ -65,7 +68,8 @@ pub(super) fn internal_purpose() -> Table {
 
 impl Route {
     pub(super) fn new(layout: Layout, watch: BindingWatch) -> Result<Self, LinkError> {
-        let mut route = Self { layout, watch, patterns: Patterns::default(), suffix: Suffix::A };
+        let patterns = Patterns::default();
+        let mut route = Self { layout, watch, patterns, suffix: Suffix::A, n_checked: None };
         route.take_changes()?;
         Ok(route)
     }
@@ -99,19 +103,40 @@ impl Route {
     /// Repeats the changes of the local bindings at the upstream.
     pub(super) async fn update(&mut self, remote: &mut Remote<'_>) -> Result<(), LinkError> {
         let Difference { added, removed } = self.take_changes()?;
+        self.n_checked = None;
         // Binds come first, so that a binding that replaces another leaves no gap.
         self.send(remote, &added, Request::BindExchange).await?;
         self.send(remote, &removed, Request::UnbindExchange).await
     }
 
-    /// Fails with 404 if a part of the route was deleted. It also repeats some bindings, because an
-    /// upstream exchange that is deleted and declared again loses them unnoticed.
+    /// Fails with 404 if a part of the route was deleted. It also restores the bindings, which an
+    /// upstream exchange loses unnoticed if it is deleted and declared again.
     pub(super) async fn check(&mut self, remote: &mut Remote<'_>) -> Result<(), LinkError> {
-        let names = [Some(self.layout.names.exchange(self.suffix)), self.layout.marker.clone()];
+        let names = [self.layout.marker.clone(), Some(self.layout.names.exchange(self.suffix))];
         let checks = names.into_iter().flatten().map(|name| Request::CheckExchange { name });
-        remote.call_all(checks.collect()).await?;
-        let patterns = self.patterns.next_in_turn(REPEATED_MAX);
-        self.send(remote, &patterns, Request::BindExchange).await
+        let checks: Vec<_> = checks.collect();
+        let mut n_found = remote.describe(checks.clone()).await?.n_bindings_to;
+        match n_found {
+            None => {
+                let patterns = self.patterns.next_in_turn(N_REPEATED);
+                self.send(remote, &patterns, Request::BindExchange).await?;
+            }
+            Some(n) if n_found != self.n_checked && n < self.n_bindings() => {
+                self.send(remote, &self.patterns.all(), Request::BindExchange).await?;
+                n_found = remote.describe(checks).await?.n_bindings_to;
+            }
+            Some(_) => {}
+        }
+        self.n_checked = n_found;
+        Ok(())
+    }
+
+    /// Returns the number of bindings that should lead to the internal exchange.
+    fn n_bindings(&self) -> u64 {
+        let Layout { hop, names, marker, .. } = &self.layout;
+        let label = names.label(self.suffix);
+        let propagates = |pattern: &&Pattern| hop.arguments(pattern, &label).is_some();
+        self.patterns.all().iter().filter(propagates).count() as u64 + u64::from(marker.is_some())
     }
 
     fn take_changes(&mut self) -> Result<Difference, LinkError> {

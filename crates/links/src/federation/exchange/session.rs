@@ -17,8 +17,7 @@ use super::names::Names;
 use super::remote::Remote;
 use super::route::{InternalType, Layout, Route};
 use crate::amqp::{ACCESS_REFUSED, Connection, NOT_FOUND, PRECONDITION_FAILED};
-use crate::endpoint::Endpoint;
-use crate::transfer::{self, Transfer};
+use crate::transfer::{self, Redial as _, Transfer};
 use crate::{LinkContext, LinkError, StopSignal};
 
 /// The time between two checks of the route and of the cluster name.
@@ -71,9 +70,7 @@ impl<'a> Session<'a> {
         cx: &'a LinkContext,
         internal_type: InternalType,
     ) -> Result<Option<Self>, LinkError> {
-        let local = Endpoint::downstream(&link.exchange.vhost).into();
-        let name = link.connection_name();
-        let mut downstream = Connection::open(&*cx.host, &local, "downstream", &name).await?;
+        let mut downstream = link.downstream().dial(cx).await?;
         let mut upstream = downstream.during(link.connect(cx)).await??;
         let hop = link.hop(cx, &upstream);
         cx.status.set_field("uri", upstream.endpoint().to_string().as_str().into());
@@ -105,7 +102,8 @@ impl<'a> Session<'a> {
         let inner = LinkContext { id: cx.id.clone(), host, status, stop: signal };
         let (cluster_name, uri) = (hop.cluster_name.clone(), upstream.endpoint().to_string());
         let mut forward = Forward::new(hop, uri, link.upstream.trust_user_id);
-        let mut transfer = pin!(transfer.run(&inner, upstream, downstream, &mut forward));
+        let (ends, redial) = ((upstream, downstream), link.downstream());
+        let mut transfer = pin!(transfer.run_with(&inner, ends, &mut forward, Some(&redial)));
         let followed = tokio::select! {
             biased;
             () = cx.stop.requested() => Ok(()),

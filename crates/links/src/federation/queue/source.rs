@@ -3,7 +3,7 @@
 use leveret_codec::Table;
 
 use crate::LinkError;
-use crate::amqp::{ACCESS_REFUSED, Connection, PRECONDITION_FAILED, Request};
+use crate::amqp::{ACCESS_REFUSED, Connection, PRECONDITION_FAILED, Request, inequivalent_field};
 
 /// The upstream queue. The flags and arguments are those of the federated queue.
 #[derive(Debug)]
@@ -63,10 +63,4 @@ impl UpstreamQueue {
             arguments: self.arguments.clone(),
         }
     }
-}
-
-/// Returns the name of the flag or argument that a refused redeclare complains about.
-fn inequivalent_field(error: &str) -> Option<&str> {
-    let (_, rest) = error.split_once("inequivalent arg '")?;
-    Some(rest.split_once('\'')?.0)
 }

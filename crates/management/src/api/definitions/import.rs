@@ -2,6 +2,7 @@
 //!
 //! The document is first applied to a copy of the topology (a dry run), so an invalid entry
 //! anywhere leaves the broker unchanged. Queues and exchanges that already exist are not modified.
+//! Shovels and upstreams are stored last, so that no link runs before its queues and bindings exist.
 
 use super::is_reserved;
 use super::notes::{DefinitionNote, Notes, syntax_error};
@@ -19,6 +20,7 @@ use leveret_engine::command::{
 };
 use leveret_engine::parameter::owner::{self, Owner};
 use leveret_engine::policy::PolicyOwner;
+use leveret_engine::policy::federation::UPSTREAM;
 use leveret_engine::topology::{Topology, Vhost};
 use leveret_engine::view::BoxFuture;
 use leveret_engine::{BrokerError, Outcome, QueueKind, TopologyCommand};
@@ -97,10 +99,12 @@ pub(super) async fn import_document(
     let validate = move || {
         let topology = state.read(Topology::deferred_clone)();
         let author = Author::new(&state, Owner::of(&acting, &topology));
+        let has_upstreams = topology.vhosts().any(|it| it.parameters().any(|it| **it.0 == *UPSTREAM));
         let mut dry_run = DryRun::new(topology, acting, vhost, state.node.default_queue_type());
         dry_run.hasher = Some(state.hashing.clone());
         dry_run.link_author = (links == ImportedLinks::Started).then_some(author);
-        dry_run.run(&document, reporting)
+        let (sections, skipped) = dry_run.run(&document, reporting)?;
+        Ok::<_, ApiError>((with_links_last(sections, has_upstreams), skipped))
     };
     let (sections, skipped) = VALIDATING.run(validate).await?;
     for note in skipped {
@@ -122,6 +126,27 @@ pub(super) async fn import_document(
         done.push(name);
     }
     Ok(())
+}
+
+/// Moves the commands that can start links to the end. If the broker `has_upstreams`, a policy can
+/// do so too. The policies stay together, because a link that is briefly without its policy deletes
+/// its upstream queue.
+fn with_links_last(mut sections: Vec<Section>, has_upstreams: bool) -> Vec<Section> {
+    let all = sections.iter_mut().flat_map(|section| &mut section.rounds);
+    let links: Vec<_> = all.flat_map(|round| round.extract_if(.., |it| is_link(it))).collect();
+    if !links.is_empty() {
+        sections.push(Section { name: "parameters (links)", rounds: vec![links] });
+    }
+    let starts_links = |section: &Section| section.rounds.iter().flatten().any(federates);
+    if has_upstreams && let Some(at) = sections.iter().position(starts_links) {
+        sections[at..].rotate_left(1);
+    }
+    sections
+}
+
+fn federates(command: &TopologyCommand) -> bool {
+    let Some(Command::PutPolicy(policy)) = command.basic() else { return false };
+    policy.definition.iter().any(|(key, _)| key.starts_with(UPSTREAM))
 }
 
 /// Proposes independent commands concurrently, so that they can share disk writes.

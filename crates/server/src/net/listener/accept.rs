@@ -30,8 +30,8 @@ const ACCEPTS_PER_TURN: u64 = 32;
 // rabbitmq: ssl_handshake_timeout
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A limit on concurrent connections. All AMQP listeners share one. When no slot is free, clients
-/// wait in the kernel's backlog.
+/// A limit on concurrent connections. All AMQP listeners and links share one. When no slot is free,
+/// clients wait in the kernel's backlog.
 #[derive(Clone, Debug)]
 pub struct ConnectionSlots {
     free: Arc<Semaphore>,
@@ -56,6 +56,12 @@ impl ConnectionSlots {
     /// holds a slot for its next client.
     pub async fn wait_until_empty(&self) {
         let _all = self.free.acquire_many(self.n).await;
+    }
+
+    /// Takes a slot for a link's socket, unless only the reserve for clients is left.
+    pub(crate) fn try_acquire_for_link(&self) -> Option<OwnedSemaphorePermit> {
+        let has_room = self.free.available_permits() > (self.n / CLIENT_RESERVE_DIVISOR) as usize;
+        has_room.then(|| Arc::clone(&self.free).try_acquire_owned().ok()).flatten()
     }
 
     /// Waits for a free slot for the listener on `port`. `last_warning` is the time of the last
@@ -87,6 +93,9 @@ fn now() -> Instant {
 
 /// More sockets than any machine can serve; keeps the count within 32 bits.
 const SLOTS_MAX: u32 = 16_000_000;
+
+/// Links leave one in this many slots free, so that clients can still connect.
+const CLIENT_RESERVE_DIVISOR: u32 = 8;
 
 /// The minimum interval between warnings that no slot is free.
 const FULL_WARNING_INTERVAL: Duration = Duration::from_secs(10);
