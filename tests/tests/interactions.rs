@@ -1,7 +1,6 @@
 //! Tests that limits and deduplication hit only the messages that they are meant for.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
-use leveret_tests::codec::amqp::basic;
 use leveret_tests::{Broker, Client, Folder, Management, Options, TIMEOUT, eventually};
 use serde_json::{Value, json};
 
@@ -35,9 +34,9 @@ fn retry(client: &mut Client, queue: &str, n: usize, is_nack: bool) -> usize {
     let mut retry_once = || {
         let delivery_tag = client.get(1, queue, false)?.delivery_tag;
         if is_nack {
-            client.send(1, basic::Nack { delivery_tag, multiple: false, requeue: true });
+            client.nack(1, delivery_tag, false, true);
         } else {
-            client.send(1, basic::Reject { delivery_tag, requeue: true });
+            client.reject(1, delivery_tag, true);
         }
         Some(())
     };
