@@ -17,7 +17,7 @@ pub(super) struct Scenario {
     pub(super) run: fn(&Checkout, &Runner) -> anyhow::Result<()>,
 }
 
-pub(super) const SCENARIOS: [Scenario; 7] = [
+pub(super) const SCENARIOS: [Scenario; 8] = [
     Scenario {
         name: "long-queue",
         summary: "fill, crash, drain and purge a queue of 10 million messages of 1 KiB",
