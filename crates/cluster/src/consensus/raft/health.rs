@@ -105,23 +105,26 @@ pub(super) fn refuses_votes(handler: &RequestHandler) -> bool {
     handler.is_leader() && since_ack_ms.is_some_and(|ms| ms < REFUSE_VOTES_MS)
 }
 
-/// Transfers leadership if `commands` fence a node while most voters follow this leader but send it
-/// no heartbeats. They cannot dial it then, and it would fence them all. Returns whether it did.
+/// Transfers leadership if `commands` fence a connected node while most voters send no heartbeats.
+/// They cannot dial this leader then, and it would fence them all. Returns whether it did. A dead
+/// node proves nothing: a new leader fences its predecessor before the first heartbeats arrive.
 pub(super) fn resign_if_unreachable(
     task: &HeartbeatTask,
     commands: &[ClusterCommand],
     now: Timestamp,
 ) -> bool {
     let handler = &task.handler;
-    let fences = commands.iter().any(|command| matches!(command, ClusterCommand::Fence { .. }));
-    let Some(transport) = task.network.0.as_ref().filter(|_| fences) else { return false };
+    let connected = task.network.0.as_ref().map(|it| it.connected()).unwrap_or_default();
+    let fences_connected = |command: &ClusterCommand| matches!(command, ClusterCommand::Fence { node, .. } if connected.contains(node));
+    if !commands.iter().any(fences_connected) {
+        return false;
+    }
     let members = handler.raft.metrics().borrow().membership_config.membership().clone();
     let (heard, silent): (Vec<_>, Vec<_>) = {
         let controller = handler.controller.lock();
         let is_heard = |id: &NodeId| id.0 == handler.me || controller.hears(*id, now);
         members.voter_ids().map(NodeId).partition(is_heard)
     };
-    let connected = transport.connected();
     let successor = silent.iter().find(|id| connected.contains(id));
     let Some(&successor) = successor.filter(|_| heard.len() <= silent.len()) else { return false };
     resign(handler, successor, RESIGN_INTERVAL_MS, now)
