@@ -119,7 +119,8 @@ fn auto_delete_source_outlives_a_partial_move_but_not_its_own_consumer() {
     let Some(broker) = Broker::own(&Options::default()) else { return };
     for source in ["amqp://".to_owned(), uri(&broker)] {
         let mut client = connect(&broker, "to", plain());
-        client.call(1, queue::Declare { queue: "from".into(), auto_delete: true, ..<_>::default() });
+        client
+            .call(1, queue::Declare { queue: "from".into(), auto_delete: true, ..<_>::default() });
         publish(&mut client, 0..20);
         define(&broker, &json!({"src-uri": source, "src-delete-after": 5}));
         wait_until_gone(&broker, SHOVEL);
@@ -295,7 +296,8 @@ fn shovel_with_an_exclusive_queue_runs_for_as_long_as_publishers_are_served() {
         let Some(broker) = folder.open() else { return };
         let mut client = connect(&broker, "to", plain());
         if round == 0 {
-            let tap = json!({"src-queue": null, "src-exchange": "amq.fanout", "ack-mode": "no-ack"});
+            let tap =
+                json!({"src-queue": null, "src-exchange": "amq.fanout", "ack-mode": "no-ack"});
             define(&broker, &tap);
             wait_until_running(&broker);
         }
@@ -386,7 +388,8 @@ fn links_leave_descriptors_for_clients_and_the_store() {
     let options = Options { open_files: Some(256), ..Options::default() };
     let Some(here) = Broker::own(&options) else { return };
     let there = Broker::start();
-    let queues: Vec<_> = (0..260).map(|n| json!({"name": format!("f{n}"), "durable": true})).collect();
+    let queues: Vec<_> =
+        (0..260).map(|n| json!({"name": format!("f{n}"), "durable": true})).collect();
     send(&here, "POST", "/api/definitions/%2F", &json!({"queues": queues}));
     federate(&here, &there);
     wait_for(&here, "/api/federation-links", "no file descriptor is left for links");
@@ -401,7 +404,10 @@ fn removed_link_deletes_only_an_empty_auto_delete_upstream_queue() {
     let [mut down, mut up] = [&here, &there].map(|broker| connect(broker, "other", plain()));
     for name in ["from", "fresh"] {
         for client in [&mut up, &mut down] {
-            client.call(1, queue::Declare { queue: name.into(), auto_delete: true, ..<_>::default() });
+            client.call(
+                1,
+                queue::Declare { queue: name.into(), auto_delete: true, ..<_>::default() },
+            );
         }
     }
     publish(&mut up, 0..5);
@@ -420,7 +426,8 @@ fn upstream_exchange_that_is_declared_again_gets_all_its_bindings_back() {
     let Some(here) = Broker::own(&Options::default()) else { return };
     let there = Broker::start();
     let [mut down, mut up] = [&here, &there].map(|broker| connect(broker, "to", plain()));
-    let declare = || exchange::Declare { exchange: "f".into(), kind: "direct".into(), ..<_>::default() };
+    let declare =
+        || exchange::Declare { exchange: "f".into(), kind: "direct".into(), ..<_>::default() };
     down.call(1, declare());
     for key in 0..500 {
         let (queue, exchange, routing_key) = ("to".into(), "f".into(), key.to_string().into());

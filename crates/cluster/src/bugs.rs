@@ -88,8 +88,8 @@ pub enum Regression {
     PurgeRepeats,
     /// A quorum queue or stream does not regain the replica of a forgotten node.
     ReplicasStayLost,
-    /// The wait for an unavailable queue does not start again with the next outage.
-    OutagesAddUp,
+    /// A publish is refused as soon as its queue is unavailable.
+    ShortOutageRefuses,
     /// A delayed message is routed twice.
     DelayedMessageRepeats,
     /// Acks are dropped while the link to the queue's leader is down.

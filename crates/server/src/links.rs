@@ -132,7 +132,8 @@ impl LinkService {
     /// Lets those shovels forward the last messages of the publishers, which have been closed.
     pub(crate) async fn catch_up(&self) {
         let counts = || {
-            let running = local_shovels(&self.supervisor).filter(|link| link.state == LinkState::Running);
+            let running =
+                local_shovels(&self.supervisor).filter(|link| link.state == LinkState::Running);
             running.fold((0, 0), |sum, it| (sum.0 + it.counts.forwarded, sum.1 + it.counts.pending))
         };
         let idle = async {

@@ -213,7 +213,8 @@ impl OpLog {
         (self.base.index.0 + 1..).map(OpIndex).zip(&self.entries)
     }
 
-    /// Returns the entries that become committed when the commit index moves from `after` to `upto`.
+    /// Returns the entries that become committed when the commit index moves from `after` to
+    /// `upto`.
     ///
     /// # Panics
     /// If the log lacks one, because its publishes would be neither confirmed nor deduplicated.

@@ -120,7 +120,9 @@ mod tests {
         assert_eq!(store(&mut topology, &key(), 1, 4), Some(3));
 
         let (vhost, component, name) = ("/".into(), "shovel".into(), "s".into());
-        topology.apply_command(&Command::DeleteParameter { vhost, component, name }.into()).unwrap();
+        topology
+            .apply_command(&Command::DeleteParameter { vhost, component, name }.into())
+            .unwrap();
         assert_eq!(store(&mut topology, &key(), 2, 5), None);
         define(&mut topology, 3);
         assert_eq!(store(&mut topology, &key(), 2, 5), None);

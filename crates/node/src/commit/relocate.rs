@@ -176,8 +176,8 @@ fn appends_of(log: &OpLog, piece_bytes: usize) -> Vec<LogWrite> {
     appends
 }
 
-/// Points a pending checkpoint's in-record chunks at record `gcn`, if that has them. Returns whether
-/// none is left in a record before `first`.
+/// Points a pending checkpoint's in-record chunks at record `gcn`, if that has them. Returns
+/// whether none is left in a record before `first`.
 fn refer_to_record(
     checkpoint: &mut Checkpoint,
     log: &OpLog,

@@ -276,9 +276,9 @@ impl ProxyState {
                 || self.producers.values().any(|producer| !producer.is_done())
                 || self.consumers.values().any(|consumer| !consumer.is_cancelled()));
         let is_over = |since: &mut Option<Timestamp>, lasts: bool| {
-            let stale = since.filter(|_| Regression::OutagesAddUp.is_planted());
-            *since = lasts.then(|| since.unwrap_or(now)).or(stale);
-            lasts && since.is_some_and(|since| now.since(since) >= WAIT_MS)
+            *since = lasts.then(|| since.unwrap_or(now));
+            let is_early = Regression::ShortOutageRefuses.is_planted();
+            since.is_some_and(|since| now.since(since) >= WAIT_MS || is_early)
         };
         let is_degraded = is_over(&mut self.degraded_since, waits);
         if is_over(&mut self.unreachable_since, waits && service == Service::Unreachable) {

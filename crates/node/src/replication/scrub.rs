@@ -106,7 +106,7 @@ impl Scrub {
         let mut lost = None;
         if !visit.missing.is_empty() {
             store.chunk_indexes(visit.slot, &mut |key, _| {
-                lost = lost.or(visit.missing.contains(&key).then_some(key));
+                lost = lost.or_else(|| visit.missing.contains(&key).then_some(key));
             })?;
         }
         if let Some(key) = lost {

@@ -550,7 +550,7 @@ impl World {
     }
 
     fn handle_event(&mut self, event: Event) {
-        let now = event.machine().map_or(self.time(), |of| self.time_of(of));
+        let now = event.machine().map_or_else(|| self.time(), |of| self.time_of(of));
         let process = event.machine().and_then(|of| self.machines[of].process.as_mut());
         if let Some(missed) = process.and_then(|process| process.missed.as_mut()) {
             return missed.push(event);

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use leveret_codec::amqp::{AMQPClass, queue};
 use leveret_codec::{Table, declare_arguments};
-use leveret_engine::view::DeleteConditions;
 use leveret_engine::link::Description;
+use leveret_engine::view::DeleteConditions;
 use leveret_engine::{
     BindingSpec, BrokerError, Destination, Permission, QueueDeclare, QueueKind, ResourceName, names,
 };

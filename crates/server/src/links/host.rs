@@ -293,7 +293,10 @@ impl Services for LinkHost {
         self.broker.read(|topology| topology.link_progress(&key).cloned())
     }
 
-    fn store_progress(&self, progress: Option<LinkProgress>) -> BoxFuture<'_, Result<(), LinkError>> {
+    fn store_progress(
+        &self,
+        progress: Option<LinkProgress>,
+    ) -> BoxFuture<'_, Result<(), LinkError>> {
         let if_defined_at = progress.as_ref().and_then(|progress| progress.defined_at);
         let spec = ProgressSpec { key: self.progress_key(), progress, if_defined_at };
         Box::pin(self.broker.propose(TopologyCommand::SetLinkProgress(Box::new(spec))))

@@ -73,7 +73,13 @@ fn stopping_commands(topology: &Topology, stores_progress: bool) -> Vec<Topology
                 })));
             }
             let (vhost, component, name) = names();
-            commands.push(TopologyCommand::put_parameter(vhost, component, name, value.clone(), None));
+            commands.push(TopologyCommand::put_parameter(
+                vhost,
+                component,
+                name,
+                value.clone(),
+                None,
+            ));
         }
     }
     commands

@@ -50,8 +50,8 @@ impl Queue {
         }
     }
 
-    /// Whether consumers that have yet to resume may hold ready messages. None expires or is dropped
-    /// meanwhile, because those limits do not apply to unacknowledged messages.
+    /// Whether consumers that have yet to resume may hold ready messages. None expires or is
+    /// dropped meanwhile, because those limits do not apply to unacknowledged messages.
     pub(in crate::queue) fn awaits_holders(&self) -> bool {
         self.replica.is_taking_over || self.consumer_wait == ConsumerWait::HoldDeliveries
     }

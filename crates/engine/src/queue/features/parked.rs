@@ -431,7 +431,8 @@ impl Queue {
         n
     }
 
-    /// Purges the dead letters that a disk alarm keeps from their targets, and returns their number.
+    /// Purges the dead letters that a disk alarm keeps from their targets, and returns their
+    /// number.
     pub(in crate::queue) fn purge_denied_letters(&mut self, fx: &mut Effects) -> u64 {
         let is_denied = self.is_denied_letters();
         let mut ranges = Vec::new();

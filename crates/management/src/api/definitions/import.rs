@@ -99,7 +99,8 @@ pub(super) async fn import_document(
     let validate = move || {
         let topology = state.read(Topology::deferred_clone)();
         let author = Author::new(&state, Owner::of(&acting, &topology));
-        let has_upstreams = topology.vhosts().any(|it| it.parameters().any(|it| **it.0 == *UPSTREAM));
+        let has_upstreams =
+            topology.vhosts().any(|it| it.parameters().any(|it| **it.0 == *UPSTREAM));
         let mut dry_run = DryRun::new(topology, acting, vhost, state.node.default_queue_type());
         dry_run.hasher = Some(state.hashing.clone());
         dry_run.link_author = (links == ImportedLinks::Started).then_some(author);

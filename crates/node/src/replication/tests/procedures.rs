@@ -1,5 +1,6 @@
 //! Tests that an operator's procedures on nodes and disks lose no confirmed message.
 
+use leveret_cluster::bugs::Regression;
 use leveret_cluster::metadata::NodeRole;
 
 use super::*;
@@ -72,4 +73,29 @@ fn forced_recovery_of_a_follower_marks_messages_as_redelivered() {
     let cell = world.recover_standalone(2).state().queues().get(queue).unwrap();
     let (delivery, _) = cell.queue.lock().get(world.time(), &mut Effects::default()).unwrap();
     assert!(delivery.redelivered);
+}
+
+/// Returns how many of 20 messages with a TTL of 30 s outlive a move to a node that is 45 s ahead.
+fn n_left_on_a_node_with_a_fast_clock() -> usize {
+    let (mut world, mut arguments) = (World::new(3, 5), Table::default());
+    arguments.insert("x-queue-type", "quorum");
+    arguments.insert("x-message-ttl", 30_000);
+    let queue = world.declare_as(0, "main", arguments);
+    world.crash(2, 0);
+    world.skew_clock(2, 45_000);
+    world.start(2);
+    world.run_for(5_000);
+    wait_in_sync(&mut world, queue);
+    assert_eq!(publish(&mut world, queue, 0..20).len(), 20);
+    world.move_leader(queue, 2);
+    world.run_for(3_000);
+    assert_eq!(world.leader(queue), Some(2));
+    drain(&mut world, queue).len()
+}
+
+#[test]
+fn new_leader_with_a_fast_wall_clock_expires_nothing_early() {
+    assert_eq!(n_left_on_a_node_with_a_fast_clock(), 20);
+    Regression::plant(Some(Regression::KeepsWallClock));
+    assert_eq!(n_left_on_a_node_with_a_fast_clock(), 0);
 }

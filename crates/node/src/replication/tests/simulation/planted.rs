@@ -6,6 +6,7 @@ use leveret_cluster::bugs::{Bug, Regression};
 
 use super::actions::Action;
 use super::faults::Fault;
+use super::ledger::{Ledger, Outcome, Target};
 use super::plan::{ExchangeKind, Feature, Kind, Plan, QueuePlan};
 use super::simulate;
 
@@ -92,13 +93,23 @@ fn planted_bugs_that_no_fault_excuses_are_found() {
         (Regression::ReplicasStayLost, &["regain its replicas"]),
         (Regression::DelayedMessageRepeats, &["D4", "after its ack"]),
         (Regression::ResetDropsAcks, &["after its ack"]),
-        (Regression::OutagesAddUp, &["is refused"]),
-        (Regression::KeepsWallClock, &["D9", "D12"]),
+        (Regression::ShortOutageRefuses, &["is refused"]),
         (Regression::TrustsRestoredLog, &["D1"]),
         (Regression::ForgetsHeldMessages, &["O5"]),
     ];
     retain_missed(&mut missed);
     assert_eq!(missed, []);
+}
+
+#[test]
+#[should_panic(expected = "is refused")]
+fn age_of_a_run_does_not_excuse_a_nack() {
+    let mut plans = (0..SEEDS).map(Plan::of);
+    let mut ledger = Ledger::new(&plans.find(|it| !it.has_feature(Feature::Refuses)).unwrap());
+    ledger.now += 120_000;
+    let publisher = ledger.new_actor();
+    let number = ledger.publish(publisher, Target::Queue(1), true, |queue| queue == 1);
+    ledger.answered(number, Outcome::Refused);
 }
 
 /// Removes the faults that the simulator finds, each by one of its symptoms.
@@ -174,12 +185,9 @@ fn can_show_regression(fault: Regression, plan: &Plan) -> bool {
         Regression::ReplicasStayLost => {
             has_fault(plan, &[Fault::ReplaceNode]) && has_queue(plan, |it| !it.is_classic())
         }
-        Regression::KeepsWallClock => {
-            has_fault(plan, &[Fault::SkewClock]) && replicated(Feature::Expiry)
-        }
         Regression::TrustsRestoredLog => has_fault(plan, &[Fault::RestoreSnapshot]),
         Regression::ForgetsHeldMessages => moves && does(Action::Get),
-        Regression::OutagesAddUp => plan.is_long && !is_calm,
+        Regression::ShortOutageRefuses => has_fault(plan, CRASHING),
         Regression::DelayedMessageRepeats => {
             is_calm && plan.exchanges.iter().any(|it| it.kind == ExchangeKind::Delayed)
         }
