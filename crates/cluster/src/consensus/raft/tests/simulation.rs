@@ -39,7 +39,7 @@ fn members_agree_and_recover_under_faults_copies_and_twins() {
             episode(&mut world);
             world.recover();
         }
-        println!("seed {seed}: {}", world.summary());
+        eprintln!("seed {seed}: {}", world.summary());
     }
 }
 
