@@ -433,7 +433,7 @@ impl Queue {
             self.report_drop(DropCause::Purged, n, fx);
             self.emit(QueueOp::Purge(ranges.into_boxed_slice()), fx);
         }
-        n + self.purge_denied_letters(fx)
+        n + self.purge_stranded_letters(fx) + self.purge_denied_letters(fx)
     }
 
     /// Closes a deleted queue and returns the number of ready messages. Consumers are cancelled,

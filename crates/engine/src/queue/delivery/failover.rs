@@ -92,8 +92,8 @@ impl Queue {
     }
 
     /// Requests the deletion of an auto-delete queue whose last consumer has left.
-    pub(super) fn delete_if_abandoned(&mut self, fx: &mut Effects) {
-        if self.consumer_wait != ConsumerWait::None {
+    pub(in crate::queue) fn delete_if_abandoned(&mut self, fx: &mut Effects) {
+        if self.consumer_wait != ConsumerWait::None || self.keeps_dead_letters() {
             return;
         }
         let is_unused = self.consumers.as_ref().is_none_or(|consumers| consumers.len() == 0);

@@ -161,7 +161,7 @@ impl Queue {
         // A leader without a lease may have been replaced, and its successor may have consumers.
         let knows_consumers =
             self.replica.delivery_enabled && self.consumer_wait == ConsumerWait::None;
-        (knows_consumers && self.counts().consumers == 0 && !self.has_pending_dead_letters())
+        (knows_consumers && self.counts().consumers == 0 && self.counts().dead == 0)
             .then(|| self.last_used.plus(expires))
             .filter(|until| !self.owes_dead_letters(*until))
     }

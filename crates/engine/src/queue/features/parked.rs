@@ -252,11 +252,17 @@ impl Queue {
     }
 
     /// Whether dead letters wait only for their targets to have room or to be reachable.
-    /// At-least-once dead letters do not count: they also wait for a route, and are deleted with
-    /// their queue as in RabbitMQ.
+    /// At-least-once dead letters do not count: they also wait for a route.
     pub(super) fn has_pending_dead_letters(&self) -> bool {
         self.settings.dead_letter_strategy == DeadLetterStrategy::AtMostOnce
             && self.parked.as_ref().is_some_and(|parked| parked.dead.n > 0)
+    }
+
+    /// Whether dead letters would be lost with the queue, which therefore neither expires nor is
+    /// auto-deleted.
+    pub(in crate::queue) fn keeps_dead_letters(&self) -> bool {
+        let has_any = self.parked.as_ref().is_some_and(|parked| parked.dead.n > 0);
+        has_any && (!self.has_pending_dead_letters() || self.settings.dead_letter.is_none())
     }
 
     /// Returns the number of requeued messages that wait for their delay to end. The messages of a
@@ -447,11 +453,12 @@ impl Queue {
         n
     }
 
-    /// Drops the parked dead letters, because the queue no longer has a dead-letter exchange.
-    // rabbitmq: quorum queues, removal of the dead-letter exchange
-    fn drop_parked_dead_letters(&mut self, fx: &mut Effects) {
-        if self.parked.as_ref().is_none_or(|parked| parked.dead.n == 0) {
-            return;
+    /// Purges the dead letters that wait for the queue to get a dead-letter exchange again, and
+    /// returns their number.
+    pub(in crate::queue) fn purge_stranded_letters(&mut self, fx: &mut Effects) -> u64 {
+        let n = self.counts().dead;
+        if n == 0 || self.settings.dead_letter.is_some() {
+            return 0;
         }
         let mut gone = Vec::new();
         for level in &self.levels {
@@ -462,9 +469,11 @@ impl Queue {
             }
         }
         for (reason, range) in gone {
-            self.report_drop(DropCause::DeadLetterUnroutable, range.n.into(), fx);
             self.emit(QueueOp::Drop { range, reason }, fx);
         }
+        self.report_drop(DropCause::Purged, n, fx);
+        self.delete_if_abandoned(fx);
+        n
     }
 
     /// Handles due timers: delayed retries become ready at their original positions, due messages

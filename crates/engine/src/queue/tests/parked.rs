@@ -255,17 +255,40 @@ fn refused_dead_letters_do_not_block_later_ones() {
 }
 
 #[test]
-fn removing_the_dead_letter_exchange_drops_parked_messages() {
-    let mut queue = Fixture::new(|_| {});
-    queue.reject(1..4);
-    let dead_letters = queue.dead_letters();
-    let settings = QueueSettings { dead_letter: None, ..queue.bench.queue.settings().clone() };
-    queue.bench.queue.set_settings(settings, queue.bench.now, &mut queue.bench.fx);
-    assert_eq!((queue.dead(), queue.bench.queue.discarded().rejected), (0, 3));
-    queue.answer(dead_letters[0].0, true);
-    queue.answer(dead_letters[1].0, false);
-    queue.bench.tick(10_000);
-    assert!(queue.dead_letters().is_empty());
+fn dead_letters_wait_while_the_queue_has_no_dead_letter_exchange() {
+    for is_purged in [false, true] {
+        let mut queue = Fixture::new(|_| {});
+        queue.reject(1..4);
+        let (sent, before) = (queue.dead_letters(), queue.bench.queue.settings().clone());
+        let settings = QueueSettings { dead_letter: None, ..before.clone() };
+        queue.bench.queue.set_settings(settings, queue.bench.now, &mut queue.bench.fx);
+        sent.iter().for_each(|(position, number)| queue.answer(*position, *number == 1));
+        queue.bench.tick(10_000);
+        assert_eq!((queue.dead(), queue.dead_letters().len()), (2, 0));
+        assert!(queue.bench.queue.next_deadline().is_none_or(|at| at > queue.bench.now));
+        if is_purged {
+            assert_eq!(queue.bench.queue.purge(&mut queue.bench.fx), 2);
+        }
+        queue.bench.queue.set_settings(before, queue.bench.now, &mut queue.bench.fx);
+        queue.bench.tick(10_000);
+        assert_eq!(numbers(&queue.dead_letters()), if is_purged { vec![] } else { vec![2, 3] });
+    }
+}
+
+#[test]
+fn unused_queue_outlives_its_dead_letters() {
+    let temporary: [fn(&mut QueueSettings); 2] =
+        [|it| it.auto_delete = true, |it| it.expires = Some(1_000)];
+    for set in temporary {
+        let mut queue = Fixture::new(set);
+        queue.reject(1..2);
+        let sent = queue.dead_letters();
+        queue.bench.tick(2_000);
+        assert_eq!(queue.bench.fx.delete, None);
+        queue.answer(sent[0].0, true);
+        queue.bench.tick(2_000);
+        assert!(queue.bench.fx.delete.is_some());
+    }
 }
 
 #[test]

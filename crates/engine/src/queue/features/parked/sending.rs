@@ -129,6 +129,7 @@ impl Queue {
         }
         self.count_confirmed_dead_letter(reason, fx);
         self.emit(QueueOp::Drop { range: SeqRange { first: position, n: 1 }, reason }, fx);
+        self.delete_if_abandoned(fx);
     }
 
     /// Returns the reason with which a parked message will leave the queue.
@@ -145,11 +146,11 @@ impl Queue {
 
     /// Hands out parked dead letters or due messages for routing, up to the in-flight limits.
     pub(in crate::queue) fn send_dead_letters(&mut self, fx: &mut Effects) {
-        if !self.replica.delivery_enabled {
+        // Without a dead-letter exchange they wait for one; RabbitMQ drops them.
+        let has_exchange =
+            self.settings.delays_for.is_some() || self.settings.dead_letter.is_some();
+        if !self.replica.delivery_enabled || !has_exchange {
             return;
-        }
-        if self.settings.delays_for.is_none() && self.settings.dead_letter.is_none() {
-            return self.drop_parked_dead_letters(fx);
         }
         let continues_batch = !fx.dead_letters.is_empty() || !fx.due.is_empty();
         let Some(mut parked) = self.parked.take_if(|it| it.letters.is_open(continues_batch)) else {
