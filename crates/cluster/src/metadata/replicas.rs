@@ -100,7 +100,10 @@ impl Metadata {
         if assignment.epoch != epoch {
             return Err(MetadataError::Outdated(queue));
         }
-        if !assignment.is_in_sync(to) || !self.is_live(to) {
+        // Rule R16 may find the longest log on an electable replica.
+        let may_lead = assignment.is_in_sync(to)
+            || assignment.is_complete(to) && self.feature_level() >= super::FeatureLevel::V2;
+        if !may_lead || !self.is_live(to) {
             return Err(MetadataError::CannotLead { queue, node: to });
         }
         if !assignment.is_led_by(to) {

@@ -1,5 +1,5 @@
 //! Rule R16: a replica that is elected with a log from its disk first compares that log with those
-//! of the other in-sync replicas.
+//! of the other in-sync and electable replicas.
 //!
 //! The disk may be an older copy. Raft records a node's progress only every ten seconds, so such a
 //! replica can still count as in sync, and its first entry would truncate confirmed messages on all
@@ -49,12 +49,17 @@ enum Outcome {
 
 impl Candidacy {
     /// Compares the log that ends at `own` with those of the `others` in the ISR. One intact
-    /// replica has all committed entries, so the wait for further ones is short.
-    fn outcome(&self, own: Position, others: &[NodeId]) -> Outcome {
+    /// replica has all committed entries, so the wait for further ones is short. So is that for the
+    /// `electable` ones, which stay so while they are down.
+    fn outcome(&self, own: Position, others: &[NodeId], electable: &[NodeId]) -> Outcome {
         let ends = || self.ends.iter().filter(|(node, _)| others.contains(node));
         let waited_ms = self.n_rounds * RESEND_AFTER_MS;
-        match ends().max_by_key(|(_, end)| *end) {
+        // Below feature level 2, the cluster refuses the transfer to an electable replica.
+        let may_take_over = |node| electable.contains(node) && waited_ms < COMPARE_WAIT_MS;
+        let outside = || self.ends.iter().filter(|(node, _)| may_take_over(node));
+        match outside().chain(ends()).max_by_key(|(_, end)| *end) {
             Some((node, end)) if *end > own => Outcome::HandOver(*node),
+            _ if outside().count() < electable.len() && waited_ms < ISR_LAG_MS => Outcome::Wait,
             _ if ends().count() == others.len() || waited_ms >= COMPARE_WAIT_MS => Outcome::Lead,
             Some(_) if waited_ms >= ISR_LAG_MS => Outcome::Lead,
             _ => Outcome::Wait,
@@ -132,7 +137,7 @@ impl Replica {
         }
     }
 
-    /// Asks the in-sync replicas that have not responded yet.
+    /// Asks the in-sync and electable replicas that have not responded yet.
     fn ask_for_ends(&mut self, now: Timestamp, fx: &mut Effects) {
         let (queue, leader, epoch) = (self.queue, self.node, self.promised);
         let (Some(assignment), Some(candidacy)) = (self.assignment.clone(), self.candidacy_mut())
@@ -140,9 +145,10 @@ impl Replica {
             return;
         };
         candidacy.asked_at = now;
-        for replica in assignment.replicas.iter().filter(|it| it.is_in_sync() && it.node != leader)
-        {
-            if candidacy.ends.iter().all(|(node, _)| *node != replica.node) {
+        for replica in assignment.replicas.iter().filter(|it| assignment.is_complete(it.node)) {
+            if replica.node != leader
+                && candidacy.ends.iter().all(|(node, _)| *node != replica.node)
+            {
                 let (rid, prev) = (replica.rid, Position { epoch, index: BEYOND_EVERY_LOG });
                 let (entries, commit) = (Vec::new(), OpIndex(0));
                 let probe = Append { queue, rid, epoch, leader, prev, entries, commit };
@@ -158,7 +164,7 @@ impl Replica {
             return;
         };
         let others: Vec<_> = assignment.in_sync().filter(|node| *node != me).collect();
-        match candidacy.outcome(own, &others) {
+        match candidacy.outcome(own, &others, &Vec::from_iter(assignment.electable())) {
             Outcome::Lead => self.become_leader(&assignment, now, fx),
             Outcome::Wait => candidacy.successor = None,
             Outcome::HandOver(to) => {
@@ -202,7 +208,7 @@ mod tests {
         let ends = ends.iter().map(|(node, end)| (NodeId(*node), *end)).collect();
         let candidacy =
             Candidacy { ends, n_rounds: waited_ms / RESEND_AFTER_MS, ..Candidacy::default() };
-        candidacy.outcome(at(2, 5), &[NodeId(2), NodeId(3)])
+        candidacy.outcome(at(2, 5), &[NodeId(2), NodeId(3)], &[])
     }
 
     #[test]
@@ -211,6 +217,22 @@ mod tests {
         assert_eq!(outcome(&[(2, at(2, 6))], COMPARE_WAIT_MS), Outcome::HandOver(NodeId(2)));
         assert_eq!(outcome(&[(2, at(2, 9)), (3, at(3, 4))], 0), Outcome::HandOver(NodeId(3)));
         assert_eq!(outcome(&[(2, at(2, 5)), (3, at(2, 5)), (4, at(2, 9))], 0), Outcome::Lead);
+    }
+
+    #[test]
+    fn sole_in_sync_replica_yields_to_an_electable_one_with_a_longer_log() {
+        let outcome = |end: Option<Position>, waited_ms: u64| {
+            let ends = Vec::from_iter(end.map(|end| (NodeId(3), end)));
+            let n_rounds = waited_ms / RESEND_AFTER_MS;
+            Candidacy { ends, n_rounds, ..Candidacy::default() }.outcome(
+                at(2, 5),
+                &[],
+                &[NodeId(3)],
+            )
+        };
+        assert_eq!(outcome(Some(at(2, 6)), 0), Outcome::HandOver(NodeId(3)));
+        assert_eq!(outcome(Some(at(2, 5)), 0), Outcome::Lead);
+        assert_eq!((outcome(None, 0), outcome(None, ISR_LAG_MS)), (Outcome::Wait, Outcome::Lead));
     }
 
     #[test]
