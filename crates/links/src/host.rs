@@ -76,5 +76,8 @@ pub trait Services: Send + Sync {
     /// Returns the shovel's stored progress.
     fn load_progress(&self) -> Option<LinkProgress>;
     /// Stores or removes the shovel's progress durably, where every node finds it.
-    fn store_progress(&self, progress: Option<LinkProgress>) -> BoxFuture<'_, Result<(), LinkError>>;
+    fn store_progress(
+        &self,
+        progress: Option<LinkProgress>,
+    ) -> BoxFuture<'_, Result<(), LinkError>>;
 }

@@ -280,7 +280,8 @@ impl Shovel {
                 tapping.delete().await?;
                 let name = if name.is_empty() { last_declared } else { name.clone() };
                 let queue = self.find_source_queue(connection, name).await?;
-                Box::pin(Survey { cx, definition, progress, connection, queue: &queue }.run()).await?;
+                Box::pin(Survey { cx, definition, progress, connection, queue: &queue }.run())
+                    .await?;
                 queue
             }
             Origin::Exchange { name, key } => {
@@ -296,7 +297,8 @@ impl Shovel {
             cx.status.count(|counts| counts.remaining = counts.remaining.or(length));
         }
         let count = definition.countdown_digest().zip(cx.status.counts().remaining);
-        let countdown = count.map(|(definition, n_remaining)| Countdown { definition, n_remaining });
+        let countdown =
+            count.map(|(definition, n_remaining)| Countdown { definition, n_remaining });
         progress.update(|record| record.countdown = countdown);
         connection.during(progress.store(cx)).await??;
         Ok(reply.queue)
@@ -309,8 +311,9 @@ impl Shovel {
     ) -> Result<Reply, LinkError> {
         let (side, selection) = (&self.definition.source, self.definition.selection_digest());
         // A queue of another type would keep the stream's owner from declaring it again.
-        let awaits_stream = self.progress.record().stream.is_some_and(|it| it.selection == selection)
-            && !side.queue_arguments.contains_key("x-queue-type");
+        let awaits_stream =
+            self.progress.record().stream.is_some_and(|it| it.selection == selection)
+                && !side.queue_arguments.contains_key("x-queue-type");
         if side.is_predeclared || awaits_stream {
             connection.call(Request::CheckQueue { name }).await
         } else {

@@ -194,7 +194,9 @@ impl Peer {
     /// Delivers the first message of a channel to a consumer.
     pub(crate) fn deliver_first(&self, consumer: &str, properties: &[u8], body: &[u8]) {
         let tag = consumer.as_bytes();
-        self.put(|out| put_delivery(out, DATA_CHANNEL, tag, 1, false, b"\0\0", properties, 0, body));
+        self.put(|out| {
+            put_delivery(out, DATA_CHANNEL, tag, 1, false, b"\0\0", properties, 0, body)
+        });
     }
 
     /// Delivers a message and returns its tag.

@@ -62,7 +62,13 @@ pub(super) async fn run(
         return Err(violation("expected connection.open-ok"));
     };
     let server_properties = start.server_properties.into();
-    Ok(Agreed { server_properties, channel_max, frame_max, heartbeat_seconds: heartbeat, knows_links })
+    Ok(Agreed {
+        server_properties,
+        channel_max,
+        frame_max,
+        heartbeat_seconds: heartbeat,
+        knows_links,
+    })
 }
 
 /// Returns the lower of two limits, where 0 means no preference.
@@ -131,7 +137,10 @@ async fn receive(wire: &mut Wire) -> Result<AMQPMethod, LinkError> {
 }
 
 /// Like [`receive`], and notes whether a description precedes the method.
-async fn receive_described(wire: &mut Wire, is_described: &mut bool) -> Result<AMQPMethod, LinkError> {
+async fn receive_described(
+    wire: &mut Wire,
+    is_described: &mut bool,
+) -> Result<AMQPMethod, LinkError> {
     poll_fn(|cx| {
         while let Some((frame, _)) = wire.next_frame()? {
             *is_described |= frame.kind == FrameKind::DESCRIPTION;

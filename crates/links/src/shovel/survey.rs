@@ -86,7 +86,8 @@ impl Survey<'_> {
         for durable in [true, false] {
             let (name, arguments) = (self.queue.queue.clone(), Table::new());
             let (exclusive, auto_delete) = (false, false);
-            let declare = Request::DeclareQueue { name, durable, exclusive, auto_delete, arguments };
+            let declare =
+                Request::DeclareQueue { name, durable, exclusive, auto_delete, arguments };
             let Err(error) = self.connection.call(declare).await else { return Ok(Shape::Plain) };
             return match (error.reply_code(), inequivalent_field(&error.to_string())) {
                 (Some(PRECONDITION_FAILED), Some("durable")) => continue,

@@ -46,7 +46,10 @@ impl Caller {
         self.send(requests).await.map(drop)
     }
 
-    pub(crate) async fn send(&self, requests: Vec<Request>) -> Result<(Reply, Description), LinkError> {
+    pub(crate) async fn send(
+        &self,
+        requests: Vec<Request>,
+    ) -> Result<(Reply, Description), LinkError> {
         let (responder, result) = oneshot::channel();
         if self.0.send((requests, responder)).await.is_ok()
             && let Ok(result) = result.await

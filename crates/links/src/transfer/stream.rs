@@ -150,7 +150,9 @@ impl Stream<'_> {
         while probe.first.is_none() {
             let limit = match probe.last {
                 // The connection has its own limits for replies and for a broker that is silent.
-                _ if probe.n_subscribed < readers.len() || probe.arriving.is_some() => Duration::MAX,
+                _ if probe.n_subscribed < readers.len() || probe.arriving.is_some() => {
+                    Duration::MAX
+                }
                 Some(_) => silence,
                 None => patience,
             };

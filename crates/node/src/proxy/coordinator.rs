@@ -94,6 +94,7 @@ impl ProxyCoordinator {
             if self.peers.leads(*queue) {
                 self.origin.consumers().keep_own_deliveries(*queue);
             }
+            self.origin.consumers().forget_early_settlements(*queue);
             self.origin.failover().follow_leader(*queue, now);
         }
     }

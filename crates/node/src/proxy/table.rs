@@ -118,7 +118,7 @@ pub(super) struct ProxyState {
     /// `basic.get`, dropped consumers and earlier leaders, including this node.
     pub(super) earlier: RangeSet,
     /// Deliveries of the local queue that were settled before [`Self::inherit`] listed them.
-    settled_early: RangeSet,
+    pub(super) settled_early: RangeSet,
     /// The most recent acks, which a failing leader may not have received.
     acked: RangeSet,
     /// Settlements buffered while no leader was reachable.
@@ -231,7 +231,6 @@ impl ProxyState {
 
     /// Takes the buffered settlements and the recent acks, which a resync sends first.
     pub(super) fn take_buffered_settles(&mut self) -> Vec<SettledRange> {
-        self.settled_early = RangeSet::new();
         let (mut late, acked) = (std::mem::take(&mut self.late), std::mem::take(&mut self.acked));
         // Name no real consumer, because the leader may have redelivered these messages.
         let consumer = Some(ConsumerId::GET);

@@ -215,7 +215,10 @@ impl AssignmentApplier {
         queue.set_replicated(true, now, fx);
         let goes_on_leading = queue.is_leader()
             && assignment.record.leader == Some(LeaderRef { node, incarnation })
-            && assignment.registered == incarnation;
+            && assignment.registered == incarnation
+            // Otherwise rule R16 makes it wait for the others.
+            && (assignment.record.epoch <= Epoch(1)
+                || assignment.record.complete().all(|other| other == node));
         if !goes_on_leading {
             queue.step_down(fx);
         }

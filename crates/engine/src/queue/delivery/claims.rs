@@ -91,6 +91,16 @@ impl Queue {
         self.claims.take_if(|claims| claims.reserved.is_empty());
     }
 
+    /// Like [`Self::forget_claims`], and reserves all unacknowledged messages. Their holders have
+    /// been detached, so no later hand-over may take them for this node's own deliveries.
+    #[doc(hidden)]
+    pub fn reserve_outstanding(&mut self) {
+        self.forget_claims();
+        for range in if self.is_stream() { Vec::new() } else { self.unacked_ranges() } {
+            self.claims.get_or_insert_default().reserved.insert(row(range));
+        }
+    }
+
     /// Returns whether a client of `node` has a claim.
     #[doc(hidden)]
     #[must_use]

@@ -7,7 +7,9 @@ use leveret_engine::link::Description;
 use super::names::{Names, Suffix};
 use super::route::internal_purpose;
 use crate::LinkError;
-use crate::amqp::{ACCESS_REFUSED, Connection, NOT_FOUND, PRECONDITION_FAILED, RESOURCE_LOCKED, Reply, Request};
+use crate::amqp::{
+    ACCESS_REFUSED, Connection, NOT_FOUND, PRECONDITION_FAILED, RESOURCE_LOCKED, Reply, Request,
+};
 use crate::transfer::Caller;
 
 /// The time between two tries to take a lock, or to see a change of consumers.
@@ -40,7 +42,10 @@ impl Remote<'_> {
     }
 
     /// Sends passive declares, and returns the description of the last one's subject.
-    pub(super) async fn describe(&mut self, checks: Vec<Request>) -> Result<Description, LinkError> {
+    pub(super) async fn describe(
+        &mut self,
+        checks: Vec<Request>,
+    ) -> Result<Description, LinkError> {
         match self {
             Self::Connection(connection) => {
                 connection.call_all(checks).await.map(|()| connection.description())

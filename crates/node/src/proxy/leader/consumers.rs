@@ -151,7 +151,12 @@ impl ConsumerHandler {
                     self.roll_call.claim((&cell, queue), (from, Some(id)), held, now, fx);
                     let adopted = queue.resume(spec, Resumed { lost: &lost, ..resumed }, now, fx);
                     adopted.map(|adopted| {
-                        adopted.iter().for_each(|range| _ = consumers.note_sent(id, *range, 0));
+                        for range in adopted {
+                            // It is now like any other delivery to this consumer.
+                            _ = consumers.note_sent(id, range, 0);
+                            queue.unclaim(from.0, range);
+                        }
+                        consumers.note_claims(from, queue);
                         self.roll_call.note_resumed(cell.id, resumed.was_active);
                     })
                 }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use leveret_cluster::bugs::Regression;
 use leveret_cluster::ids::{Epoch, Incarnation, NodeId};
-use leveret_cluster::metadata::{ClusterCommand, NodeState as Liveness};
+use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, NodeState as Liveness};
 use leveret_cluster::wire::proxy::{ProxyEvent, Roster};
 use leveret_engine::{
     ConsumerId, Effects, HandOver, Holder, Queue, QueueId, SeqRange, Settle, Settlement, Timestamp,
@@ -204,7 +204,9 @@ impl RollCallDriver {
     ) -> Vec<ConsumerId> {
         let consumers = self.remote.consumers();
         let is_listed = |id| roster.running.contains(&id) || roster.starting.contains(&id);
-        if !Regression::ForgetsHeldMessages.is_planted() {
+        // Release 0.2.0 may keep listing a message that its client has settled.
+        let is_exact = self.peers.feature_level() >= FeatureLevel::V2;
+        if is_exact && !Regression::ForgetsHeldMessages.is_planted() {
             queue.claim(Holder { node: node.0, consumer: None }, &roster.held, now, fx);
         }
         let has_left =
@@ -356,6 +358,7 @@ impl RollCallDriver {
                     }
                     Step::Release => {
                         queue.end_claims(|holder| holder.node == node.0, now, fx);
+                        self.remote.consumers().note_claims(node, queue);
                         let released = self.remote.consumers().release((id, node), &[], |_| false);
                         requeue_released(queue, released, now, fx);
                         self.waiting.notify(id);

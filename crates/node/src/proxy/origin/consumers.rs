@@ -260,6 +260,13 @@ impl ProxyConsumers {
         }
     }
 
+    /// Ends a leader change: the proxy has inherited all that it will.
+    pub(crate) fn forget_early_settlements(&self, queue: QueueId) {
+        if let Some(proxy) = self.proxies.get(queue) {
+            proxy.state.lock().settled_early = RangeSet::new();
+        }
+    }
+
     /// Sends a queue's roster to its leader. It must follow the requests that resume the consumers.
     pub(super) fn send_roster(&self, proxy: &QueueProxy, leader: NodeId, epoch: Epoch) {
         // Send under the lock, so that no consumer starts or ends in between.
@@ -301,11 +308,12 @@ impl ProxyConsumers {
         let (name, active, specs, taken) = self.executor.with_queue(&cell, turn, |queue, _| {
             let mut taken =
                 self.remote.consumers().locally_unacked(queue.id(), queue.unreserved_ranges());
-            queue.forget_claims();
             let left = cell.replica.lock().as_mut().map(|driver| driver.take_local_unacked());
             left.iter().flat_map(RangeSet::iter).for_each(|range| taken.insert(range));
             let active = queue.established_active_consumer();
-            (Arc::clone(queue.name()), active, queue.detach_consumers(), taken)
+            let specs = queue.detach_consumers();
+            queue.reserve_outstanding();
+            (Arc::clone(queue.name()), active, specs, taken)
         });
         let local =
             specs.into_iter().filter(|spec| !self.peers.is_foreign(spec.channel.connection.0));

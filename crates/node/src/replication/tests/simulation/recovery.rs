@@ -1,7 +1,7 @@
 //! The phases after the faults: a majority must make progress, then all nodes must converge, and
 //! the queues must drain with nothing lost.
 
-use leveret_cluster::metadata::{ClusterCommand, QueueAssignment, SyncMode};
+use leveret_cluster::metadata::{ClusterCommand, NodeRole, QueueAssignment, SyncMode};
 use leveret_engine::QueueId;
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -185,8 +185,11 @@ impl Run {
     /// Checks that every queue has regained the replicas of the nodes that were replaced (L1).
     fn check_replicas_are_restored(&self) -> Result<(), String> {
         let metadata = self.scene.world.metadata();
+        // A queue that grew while a node and its successor overlapped has no node for one replica.
+        let n_nodes = metadata.nodes().filter(|(_, node)| node.role == NodeRole::Data).count();
         let is_short = |queue: &QueueId| {
-            metadata.redundancy(*queue).is_some_and(|it| it.is_below_target() || it.is_restoring)
+            let found = metadata.redundancy(*queue);
+            found.is_some_and(|it| it.n_in_sync < it.target.min(n_nodes) || it.is_restoring)
         };
         match metadata.queues().map(|(queue, _)| queue).find(is_short) {
             Some(queue) => Err(format!("L1: queue {queue} does not regain its replicas")),
