@@ -36,6 +36,9 @@ const IN_FLIGHT_MAX: usize = 256;
 /// The threads for dry runs, each of which holds a copy of the topology.
 static VALIDATING: Workers = Workers::new(2);
 
+/// The parameter component of shovels.
+const SHOVEL: &str = "shovel";
+
 /// The field with the version of the broker that wrote a document.
 const VERSION: &str = "rabbit_version";
 
@@ -129,19 +132,24 @@ pub(super) async fn import_document(
     Ok(())
 }
 
-/// Moves the commands that can start links to the end. If the broker `has_upstreams`, a policy can
-/// do so too. The policies stay together, because a link that is briefly without its policy deletes
-/// its upstream queue.
+/// Moves the commands that can start links to the end: upstreams, then shovels, which thus find
+/// every policy in force.
+///
+/// If the broker `has_upstreams`, a policy can start links too. The policies then follow the
+/// upstreams and stay together, because a link that is briefly without its upstream or its policy
+/// deletes its upstream queue.
 fn with_links_last(mut sections: Vec<Section>, has_upstreams: bool) -> Vec<Section> {
-    let all = sections.iter_mut().flat_map(|section| &mut section.rounds);
-    let links: Vec<_> = all.flat_map(|round| round.extract_if(.., |it| is_link(it))).collect();
-    if !links.is_empty() {
-        sections.push(Section { name: "parameters (links)", rounds: vec![links] });
-    }
+    let mut extract = |name, test: fn(&TopologyCommand) -> bool| {
+        let all = sections.iter_mut().flat_map(|section| &mut section.rounds);
+        let found: Vec<_> = all.flat_map(|round| round.extract_if(.., |it| test(it))).collect();
+        (!found.is_empty()).then(|| Section { name, rounds: vec![found] })
+    };
+    let shovels = extract("parameters (shovels)", |it| link_component(it) == Some(SHOVEL));
+    let upstreams = extract("parameters (upstreams)", is_link);
     let starts_links = |section: &Section| section.rounds.iter().flatten().any(federates);
-    if has_upstreams && let Some(at) = sections.iter().position(starts_links) {
-        sections[at..].rotate_left(1);
-    }
+    let at = sections.iter().position(starts_links).filter(|_| has_upstreams);
+    let policies = at.map(|at| sections.remove(at));
+    sections.extend([upstreams, policies, shovels].into_iter().flatten());
     sections
 }
 
@@ -433,11 +441,17 @@ impl DryRun {
 }
 
 fn is_link(command: &TopologyCommand) -> bool {
+    link_component(command).is_some()
+}
+
+/// Returns the component of a command that sets a shovel, an upstream or an upstream set.
+fn link_component(command: &TopologyCommand) -> Option<&str> {
     match command {
         TopologyCommand::Basic(Command::PutParameter { component, .. }) => {
-            owner::is_owned(component)
+            owner::is_owned(component).then_some(component)
         }
-        other => matches!(other, TopologyCommand::PutLink(_)),
+        TopologyCommand::PutLink(spec) => Some(&spec.component),
+        _ => None,
     }
 }
 
@@ -500,4 +514,40 @@ fn default_algorithm(rabbit_version: Option<&str>) -> HashAlgorithm {
     let mut parts = version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
     let before = (parts.next().unwrap_or(0), parts.next().unwrap_or(0)) < (3, 6);
     if before { HashAlgorithm::Md5 } else { HashAlgorithm::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake::Fake;
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn shovels_start_after_everything_else_and_policies_follow_their_upstreams() {
+        let shovel = json!({"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://", "dest-queue": "r"});
+        let document = json!({
+            "parameters": [
+                {"component": "shovel", "name": "s", "value": shovel},
+                {"component": UPSTREAM, "name": "u", "value": {"uri": "amqp://"}},
+            ],
+            "policies": [{"name": "p", "pattern": "", "definition": {"federation-upstream": "u"}}],
+            "queues": [{"name": "q", "durable": true}],
+        });
+        let (upstreams, shovels) = ("parameters (upstreams)", "parameters (shovels)");
+        for (has_upstreams, expected) in [
+            (false, ["policies", "queues", upstreams, shovels]),
+            (true, ["queues", upstreams, "policies", shovels]),
+        ] {
+            let topology = Fake::new().state().read(Topology::deferred_clone)();
+            let user = Arc::clone(topology.user("guest").unwrap());
+            let mut dry_run = DryRun::new(topology, user, Some("/".into()), None);
+            let (sections, _) =
+                dry_run.run(document.to_string().as_bytes(), Reporting::Api).unwrap();
+            let sections = with_links_last(sections, has_upstreams);
+            let of_commands = sections
+                .iter()
+                .flat_map(|section| section.rounds.iter().flatten().map(|_| section.name));
+            assert_eq!(of_commands.collect::<Vec<_>>(), expected);
+        }
+    }
 }
