@@ -182,7 +182,7 @@ async fn unsolicited_replies_fail_the_connection() {
 fn arguments_that_amqp_cannot_encode_are_rejected() {
     let object = |key: &str, value| ParameterValue::Object(vec![(key.into(), value)]);
     let table = table_of(&object("k", 5.into())).unwrap();
-    assert_eq!(table, Table(vec![("k".into(), leveret_codec::Value::Long(5))]));
+    assert_eq!(table, Table(vec![("k".into(), Value::Long(5))]));
     assert!(table_of(&object(&"k".repeat(256), 5.into())).is_err());
     assert!(table_of(&(0..200).fold(5.into(), |inner, _| object("k", inner))).is_err());
     assert!(table_of(&"text".into()).is_err());

@@ -20,8 +20,8 @@ use leveret_engine::view::BoxFuture;
 use leveret_engine::{QueueId, QueueKind, QueueMeta};
 
 use self::headers::VisitRecorder;
-use self::source::{Lifetime, UpstreamQueue};
-use super::{Selected, Upstream};
+use self::source::{Found, Lifetime, UpstreamQueue};
+use super::{Selected, Upstream, warn_of_delivery_limit};
 use crate::amqp::{ACCESS_REFUSED, Connection, NOT_FOUND, PRECONDITION_FAILED};
 use crate::supervisor::log;
 use crate::transfer::{AckMode, Downstream, Progress, Redial as _, Transfer};
@@ -123,11 +123,13 @@ impl QueueLink {
             let mut upstream = self.connect_upstream(cx).await?;
             cx.status.set_field("uri", upstream.endpoint().to_string().as_str().into());
             check_priorities(&upstream)?;
-            let lifetime = self.source.prepare(&mut upstream).await?;
+            let Found { lifetime, may_be_quorum } = self.source.prepare(&mut upstream).await?;
             let is_auto_delete = lifetime == Lifetime::AutoDelete;
             self.is_source_kept.store(is_auto_delete && upstream.knows_links(), Ordering::Relaxed);
             if is_auto_delete && !upstream.knows_links() {
                 log::warning(cx, AUTO_DELETE_WARNING);
+            } else if may_be_quorum {
+                warn_of_delivery_limit(cx, &upstream, self.upstream.ack_mode);
             }
             Ok::<_, LinkError>((upstream, lifetime))
         };

@@ -17,6 +17,7 @@ use super::names::Names;
 use super::remote::Remote;
 use super::route::{InternalType, Layout, Route};
 use crate::amqp::{ACCESS_REFUSED, Connection, NOT_FOUND, PRECONDITION_FAILED};
+use crate::federation::warn_of_delivery_limit;
 use crate::transfer::{self, Redial as _, Transfer};
 use crate::{LinkContext, LinkError, StopSignal};
 
@@ -75,6 +76,9 @@ impl<'a> Session<'a> {
         let hop = link.hop(cx, &upstream);
         cx.status.set_field("uri", upstream.endpoint().to_string().as_str().into());
         link.warn_of_equal_names(&hop, upstream.endpoint());
+        if link.upstream.queue_type.as_deref() == Some("quorum") {
+            warn_of_delivery_limit(cx, &upstream, link.upstream.ack_mode);
+        }
         let mut remote = Remote::Connection(&mut upstream);
         let plan = downstream.during(prepare(link, cx, &hop, internal_type, &mut remote)).await??;
         let Some(plan) = plan else {

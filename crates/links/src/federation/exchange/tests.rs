@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use super::route::BATCH_MAX;
 use super::session::{BLOCKING_PATTERNS_MAX, CHECK_INTERVAL};
 use super::*;
-use crate::testing::{Harness, Peer, Seen};
+use crate::testing::{Harness, Peer, Script, Seen};
 use crate::{Host, Identity, Transport};
 
 const QUEUE: &str = "federation: amq.topic -> here";
@@ -276,4 +276,17 @@ fn unknown_exchange_type_is_recognised_in_all_versions() {
     assert!(is_unknown_type(&LinkError::closed(503, text)));
     assert!(is_unknown_type(&LinkError::closed(406, text)));
     assert!(!is_unknown_type(&LinkError::closed(406, "inequivalent arg 'x-expires'")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn quorum_upstream_queue_at_rabbitmq_gets_a_warning() {
+    for queue_type in ["classic", "quorum"] {
+        let mut fixture = Fixture::new(&[]);
+        let _link = fixture.spawn(&[("queue-type", queue_type.into())]);
+        let _downstream = fixture.harness.accept().await;
+        let script = Script { version: Some("4.3.0"), ..Script::default() };
+        fixture.harness.accept_with(script).await.quiet().await;
+        let has_warning = fixture.harness.cx.status.fields().iter().any(|it| it.0 == "warning");
+        assert_eq!(has_warning, queue_type == "quorum");
+    }
 }

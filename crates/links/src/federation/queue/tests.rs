@@ -268,3 +268,25 @@ async fn returning_message_counts_its_visits_and_keeps_its_first_address() {
     let expected = headers(vec![visit(URI, 4), visit("amqp://other", 3), "junk".into()]);
     assert_eq!(bench.forward(&sent).await, (expected, Some(b"me".into())));
 }
+
+#[tokio::test(start_paused = true)]
+async fn upstream_queue_that_can_lose_messages_at_rabbitmq_gets_a_warning() {
+    for (reply_text, expected) in [
+        ("inequivalent arg 'auto_delete' for queue 'source'", Some("is auto-delete")),
+        ("inequivalent arg 'x-queue-type' for queue 'source'", Some("delivery limit")),
+        ("", None),
+    ] {
+        let rule = Box::new(move |request: &Request| {
+            (matches!(request, Request::DeclareQueue { .. }) && expected.is_some()).then_some(406)
+        });
+        let script = Script { version: Some("4.3.0"), reply_text, rule, ..Script::default() };
+        let bench = Bench::with_upstream(queue(), &[], script).await;
+        let fields = bench.harness.cx.status.fields();
+        let warning = fields.iter().find(|it| it.0 == "warning").and_then(|it| it.1.as_str());
+        assert_eq!(warning.is_some(), expected.is_some(), "{warning:?}");
+        assert!(
+            warning.zip(expected).is_none_or(|(text, part)| text.contains(part)),
+            "{warning:?}"
+        );
+    }
+}
