@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::process::Command;
 
 use leveret_codec::PropertiesWriter;
-use leveret_tests::node::cluster;
+use leveret_tests::node::{Node, cluster};
 use leveret_tests::{
     AMQPValue, Broker, Client, FieldTable, Folder, Management, Options, Outgoing, TIMEOUT,
     arguments, eventually, exchange, leveret, queue, text,
@@ -143,8 +143,7 @@ fn timeouts_limits_and_retry_delays_of_the_source_ignore_a_link() {
         ("x-delayed-retry-min", AMQPValue::LongInt(3_600_000)),
     ]);
     let mut client = connect(&broker, "from", strict);
-    let full = json!({"max-length": 0, "overflow": "reject-publish"});
-    send(&broker, "PUT", "/api/policies/%2F/full", &json!({"pattern": "^to$", "definition": full}));
+    fill_destination(&broker);
     publish(&mut client, 0..10);
     for source in ["amqp://".to_owned(), uri(&broker), "amqp://".to_owned()] {
         define(&broker, &json!({"src-uri": source}));
@@ -157,6 +156,82 @@ fn timeouts_limits_and_retry_delays_of_the_source_ignore_a_link() {
     }
     send(&broker, "DELETE", SHOVEL, &Value::Null);
     eventually("all are back", TIMEOUT, || (client.counts(1, "from") == (10, 0)).then_some(()));
+}
+
+/// Returns the arguments of a queue that drops a message at its first failed delivery.
+fn unforgiving() -> FieldTable {
+    arguments([("x-queue-type", text("quorum")), ("x-delivery-limit", AMQPValue::LongInt(0))])
+}
+
+const FULL_POLICY: &str = "/api/policies/%2F/full";
+
+/// Makes the queue `to` refuse every message, until [`FULL_POLICY`] is deleted.
+fn fill_destination(broker: &Broker) {
+    let full = json!({"max-length": 0, "overflow": "reject-publish"});
+    send(broker, "PUT", FULL_POLICY, &json!({"pattern": "^to$", "definition": full}));
+}
+
+/// Lets the queue `to` accept messages, and waits until it has received `numbers` in any order.
+fn open_destination(broker: &Broker, numbers: Range<u64>) {
+    send(broker, "DELETE", FULL_POLICY, &Value::Null);
+    let (mut client, mut missing) = (connect(broker, "to", plain()), Vec::from_iter(numbers));
+    while !missing.is_empty() {
+        let number = take(&mut client, "to");
+        missing.retain(|it| *it != number);
+    }
+}
+
+#[test]
+fn crash_of_a_link_does_not_count_against_its_messages() {
+    let (near, far) = (Folder::new("link-crash-near"), Folder::new("link-crash-far"));
+    let Some(mut here) = near.open() else { return };
+    let there = far.open().unwrap();
+    fill_destination(&here);
+    for (source, src_uri) in [(None, "amqp://".to_owned()), (Some(&there), uri(&there))] {
+        publish(&mut connect(source.unwrap_or(&here), "from", unforgiving()), 0..10);
+        define(&here, &json!({"src-uri": src_uri}));
+        for _ in 0..2 {
+            wait_for(&here, "/api/shovels", r#""pending":10"#);
+            here.kill();
+            here = near.open().unwrap();
+        }
+        open_destination(&here, 0..10);
+        send(&here, "DELETE", SHOVEL, &Value::Null);
+        fill_destination(&here);
+    }
+}
+
+#[test]
+fn failure_of_a_source_node_does_not_count_against_the_messages_of_a_link() {
+    let (Some(mut nodes), Some(here)) = (cluster(), Broker::own(&Options::default())) else {
+        return;
+    };
+    publish(&mut connect(nodes[0].broker(), "from", unforgiving()), 0..10);
+    fill_destination(&here);
+    // The link first loses the node that it is connected to, and then the queue's leader.
+    for kills_leader in [false, true] {
+        let leader = eventually("three replicas", TIMEOUT, || {
+            let queue = nodes[0].http().get("/api/queues/%2F/from");
+            (queue["online"].as_array()?.len() == 3).then_some(())?;
+            nodes.iter().position(|node| queue["leader"] == node.name())
+        });
+        let (gateway, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let consume_at = |node: &Node| {
+            define(&here, &json!({"src-uri": uri(node.broker())}));
+            let address = node.broker().amqp().to_string();
+            eventually("the link holds all messages", TIMEOUT, || {
+                let status = Management(here.management()).get("/api/shovels")[0].take();
+                let is_current = status["src_uri"].as_str()?.contains(&address);
+                (is_current && status["pending"] == 10).then_some(())
+            });
+        };
+        consume_at(&nodes[gateway]);
+        let victim = if kills_leader { leader } else { gateway };
+        nodes[victim].kill();
+        consume_at(&nodes[other]);
+        nodes[victim].start().unwrap();
+    }
+    open_destination(&here, 0..10);
 }
 
 #[test]
