@@ -13,6 +13,8 @@ from pika.adapters.select_connection import IOLoop
 from relay import MARKER
 
 TICK_SECONDS = 0.04
+# A frozen node never answers a close.
+CLOSE_TICKS_MAX = 100
 MESSAGES_PER_TICK = 10
 UNCONFIRMED_MAX = 200
 CONSUMER_PREFETCH = 100
@@ -60,8 +62,9 @@ class Client(abc.ABC):
 
     def tick(self) -> None:
         if self.stopping:
+            connection = self.connection
             self.abandon()
-            self.loop.call_later(TICK_SECONDS, self.loop.stop)
+            self.stop_when_closed(connection, CLOSE_TICKS_MAX)
             return
         if self.connection and (self.connection.is_closed or not self.node.up):
             self.abandon()
@@ -74,6 +77,13 @@ class Client(abc.ABC):
             self.connection = pika.SelectConnection(
                 self.node.parameters(self.vhost), self.on_connection, ignore, ignore, custom_ioloop=self.loop)
         self.loop.call_later(TICK_SECONDS, self.tick)
+
+    def stop_when_closed(self, connection: Any, n_ticks_left: int) -> None:
+        """Runs the loop until the close is complete, because the broker lists the connection until then."""
+        if connection is None or connection.is_closed or n_ticks_left == 0:
+            self.loop.stop()
+        else:
+            self.loop.call_later(TICK_SECONDS, lambda: self.stop_when_closed(connection, n_ticks_left - 1))
 
     def abandon(self) -> None:
         """Closes the connection without waiting, because a frozen node does not respond."""

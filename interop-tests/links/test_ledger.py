@@ -114,10 +114,12 @@ def test_a_blocked_destination_loses_nothing_whether_it_recovers_or_is_killed(br
 
 
 def test_the_ledger_detects_the_losses_of_a_link_without_acks(brokers, kinds):
-    source, destination = brokers.leveret(), brokers.leveret()
-    with flowing([Route(kind, [source], [destination]) for kind in kinds], {"ack-mode": "no-ack"}) as flows:
-        kill_in_flight(destination, flows)
-        destination.start()
+    # A link keeps its messages when its destination fails, so the broker that runs it has to die.
+    local, remote = brokers.leveret(), brokers.leveret()
+    routes = cluster_routes([local], remote, kinds, Replication.MIRRORED)
+    with flowing(routes, {"ack-mode": "no-ack"}) as flows:
+        kill_in_flight(local, flows)
+        local.start()
         await_progress(flows)
         for flow in flows:
             flow.drain()
