@@ -34,7 +34,8 @@ pub(super) fn stopped(id: &LinkId, reason: &str) {
     warn!("{} is stopped: {reason}", Named(id));
 }
 
-/// Reports a risk that a running link cannot remove, once in the log and from then on in its status.
+/// Reports a risk that a running link cannot remove, once in the log and from then on in its
+/// status.
 pub(crate) fn warning(cx: &LinkContext, text: &str) {
     let field = ("warning", text.into());
     if !cx.status.fields().contains(&field) {

@@ -1,7 +1,7 @@
 //! Reconnects the destination of a transfer while its source stays connected.
 //!
-//! Closing the source would delete an exclusive or auto-delete queue there, and RabbitMQ would count
-//! a delivery of every message that the link holds.
+//! Closing the source would delete an exclusive or auto-delete queue there, and RabbitMQ would
+//! count a delivery of every message that the link holds.
 
 use std::task::{Context, Poll};
 use std::time::Duration;

@@ -2,7 +2,8 @@
 //!
 //! The document is first applied to a copy of the topology (a dry run), so an invalid entry
 //! anywhere leaves the broker unchanged. Queues and exchanges that already exist are not modified.
-//! Shovels and upstreams are stored last, so that no link runs before its queues and bindings exist.
+//! Shovels and upstreams are stored last, so that no link runs before its queues and bindings
+//! exist.
 
 use super::is_reserved;
 use super::notes::{DefinitionNote, Notes, syntax_error};
