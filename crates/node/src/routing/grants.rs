@@ -85,8 +85,11 @@ impl LetterGrants {
         let peers = self.state.peers();
         let Some(cell) = self.state.queues().get(target) else { return true };
         if peers.leads(target) || cell.replica.is_present() {
-            let counts = cell.queue.lock().counts();
-            return counts.ready + counts.unacked == 0;
+            let queue = cell.queue.lock();
+            // The counts of a follower lack the last letters until it learns of their commit.
+            let is_current = cell.replica.lock().as_ref().is_none_or(|it| it.has_applied_all());
+            let counts = queue.counts();
+            return is_current && counts.ready + counts.unacked == 0;
         }
         let alarmed = self.state.letter_throttle().ledger().alarmed_peers.clone();
         let metadata = peers.metadata();

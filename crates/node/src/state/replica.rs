@@ -132,6 +132,11 @@ impl ReplicaDriver {
         self.applier.has_failed()
     }
 
+    /// Returns whether the queue shows the whole log. A follower applies only committed entries.
+    pub(crate) fn has_applied_all(&self) -> bool {
+        self.state.applied() >= Some(self.log.log().end().index)
+    }
+
     /// Checks that the state, the log and the queue agree, and names the first broken invariant.
     /// It holds whenever the log's effects have been applied.
     pub(crate) fn check(&self, queue: &Queue) -> Result<(), &'static str> {

@@ -1,5 +1,6 @@
 //! Tests that a disk alarm on any node holds a backlog's letters back, but not from consumers.
 
+use leveret_cluster::replication::RESEND_AFTER_MS;
 use leveret_engine::{QueueId, Settlement, Value};
 
 use super::{text, wait_in_sync};
@@ -59,7 +60,13 @@ fn backlog_stays_until_the_alarm_ends() {
 fn consumers_of_the_dead_letter_queue_drain_the_backlog_during_the_alarm() {
     for (is_mirrored, alarmed) in [(true, 0), (true, 2), (false, 0)] {
         let (mut world, _, target) = expired(is_mirrored, alarmed);
-        assert_eq!(drain(&mut world, target), Vec::from_iter(0..N));
+        let mut all = Vec::new();
+        for _ in 0..N / 2 {
+            all.extend(drain(&mut world, target));
+            // A follower of the target learns of the acks with its leader's next message.
+            world.run_for(RESEND_AFTER_MS);
+        }
+        assert_eq!(all, Vec::from_iter(0..N));
     }
 }
 
