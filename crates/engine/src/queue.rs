@@ -231,13 +231,13 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let before = std::mem::replace(&mut self.settings, settings.into()).overflow;
+        self.settings = settings.into();
         if !self.replica.is_leader {
             return;
         }
         self.send_dead_letters(fx);
         self.truncate(now, fx);
-        self.enforce_changed_limits(before, fx);
+        self.drop_excess(fx);
         self.expire(now, fx);
     }
 

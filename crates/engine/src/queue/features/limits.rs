@@ -17,16 +17,12 @@ impl Queue {
     /// holds even if messages are consumed before the next publish.
     // rabbitmq: maxlength, drop-head
     pub(in crate::queue) fn drop_excess(&mut self, fx: &mut Effects) {
-        self.enforce_limits(self.settings.overflow, fx);
-    }
-
-    fn enforce_limits(&mut self, overflow: Overflow, fx: &mut Effects) {
         self.has_excess = false;
         self.reserve_claimed();
         if !self.replica.is_leader || self.awaits_holders() {
             return;
         }
-        if overflow != Overflow::DropHead {
+        if self.settings.overflow != Overflow::DropHead {
             self.is_rejecting = self.should_reject();
             return;
         }
@@ -61,22 +57,13 @@ impl Queue {
             {
                 return self.load_from(at, head.start, fx);
             }
-            // After a switch to rejecting, no later step would drop the rest.
-            if self.settings.overflow == Overflow::DropHead && self.is_step_full(fx) {
+            if self.is_step_full(fx) {
                 self.has_excess = true;
                 return;
             }
             let Some(range) = self.granted_part(at, here.start..here.start + n) else { return };
             self.discard(at, range, DropReason::MaxLength, fx);
         }
-    }
-
-    /// Enforces limits after a settings change; `before` is the previous overflow mode. A classic
-    /// queue that switches from `drop-head` to rejecting still drops its existing excess.
-    // rabbitmq: seen with 4.3 and 3.10
-    pub(in crate::queue) fn enforce_changed_limits(&mut self, before: Overflow, fx: &mut Effects) {
-        let drops = before == Overflow::DropHead && !self.settings.quorum_consumers;
-        self.enforce_limits(if drops { before } else { self.settings.overflow }, fx);
     }
 
     /// Returns how many records of a block, starting at `first`, fit within the limits, or `None`

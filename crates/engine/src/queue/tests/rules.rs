@@ -544,7 +544,7 @@ fn lowered_limit_applies_at_once() {
 }
 
 #[test]
-fn switch_to_reject_publish_drops_the_existing_excess() {
+fn switch_to_reject_publish_keeps_the_existing_excess() {
     let mut bench = plain();
     bench.publish(1..4);
     let settings = QueueSettings {
@@ -553,7 +553,7 @@ fn switch_to_reject_publish_drops_the_existing_excess() {
         ..bench.queue.settings().clone()
     };
     bench.queue.set_settings(settings, bench.now, &mut bench.fx);
-    assert_eq!(drain(&mut bench), [3]);
+    assert_eq!(drain(&mut bench), [1, 2, 3]);
 }
 
 // ---- priorities -----------------------------------------------------------------------------

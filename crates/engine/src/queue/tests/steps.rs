@@ -3,7 +3,7 @@
 use super::disk::Disk;
 use super::support::{Bench, Draft, dead_letter, spec};
 use crate::limits::{DEAD_LETTER_STEP_BYTES, DEAD_LETTER_STEP_MESSAGES, DEAD_LETTER_STEP_RUNS};
-use crate::settings::{Overflow, QueueSettings};
+use crate::settings::QueueSettings;
 
 /// Queues that reach each limit of a step: batches, messages per batch, body size, and the messages
 /// in a step.
@@ -97,15 +97,8 @@ fn expired_messages_are_not_delivered_between_steps() {
 }
 
 #[test]
-fn excess_is_dropped_at_once_without_dead_letters_or_on_a_switch_to_rejecting() {
-    let changes: [fn(&mut QueueSettings); 2] =
-        [|it| it.dead_letter = None, |it| it.overflow = Overflow::RejectPublish];
-    for change in changes {
-        let mut bench = filled(SHAPES[0], QueueSettings::default());
-        set(&mut bench, |settings| {
-            settings.max_length = Some(1);
-            change(settings);
-        });
-        assert_eq!((bench.ready(), bench.queue.next_deadline()), (1, None));
-    }
+fn excess_is_dropped_at_once_without_dead_letters() {
+    let mut bench = filled(SHAPES[0], QueueSettings::default());
+    set(&mut bench, |settings| (settings.max_length, settings.dead_letter) = (Some(1), None));
+    assert_eq!((bench.ready(), bench.queue.next_deadline()), (1, None));
 }
