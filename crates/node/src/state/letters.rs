@@ -78,6 +78,14 @@ impl LetterTracker {
         confirm.channel == LETTER_CHANNEL
     }
 
+    /// Returns whether a confirm rejects a letter that its source will send again.
+    pub(crate) fn will_retry(&self, confirm: &Confirm) -> bool {
+        let is_retried = |it: &Waiting| it.letter.retry_policy != RetryPolicy::Once;
+        Self::owns(confirm)
+            && confirm.outcome == ConfirmOutcome::Rejected
+            && self.inner.lock().waiting.get(&confirm.first_tag).is_some_and(is_retried)
+    }
+
     /// Makes letters retryable whose target rejected them only because its leader changed.
     pub(crate) fn retry_if_rejected(&self, confirm: &Confirm) {
         let mut inner = self.inner.lock();
