@@ -10,5 +10,5 @@ mod network;
 mod world;
 
 pub(crate) use client::{Client, bodies};
-pub(crate) use clients::{Publisher, drain, get};
+pub(crate) use clients::{Publisher, drain, get, get_content};
 pub(crate) use world::{Detail, Touched, World};

@@ -1,4 +1,6 @@
-//! Gives unit tests access to the parts of a [`Node`].
+//! Gives unit tests access to the parts of a [`Node`], and tests the node as a whole.
+
+mod conservation;
 
 use super::*;
 

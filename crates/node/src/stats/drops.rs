@@ -27,6 +27,9 @@ pub(crate) struct DropLog {
     /// Indexed by cause. Each has its own log budget, so routine drops cannot crowd out warnings.
     accounts: [Account; DropCause::ALL.len()],
     armed: Armed,
+    /// Every drop with its time.
+    #[cfg(test)]
+    pub(crate) history: Mutex<Vec<(Dropped, Timestamp)>>,
 }
 
 #[derive(Default)]
@@ -43,6 +46,8 @@ impl DropLog {
             peers: Arc::clone(state.peers()),
             accounts: Default::default(),
             armed: Armed::default(),
+            #[cfg(test)]
+            history: Mutex::default(),
         })
     }
 
@@ -71,6 +76,8 @@ impl DropLog {
 
     /// Counts dropped messages and logs them, now or as part of a later summary.
     pub(crate) fn record(&self, dropped: Dropped, now: Timestamp) {
+        #[cfg(test)]
+        self.history.lock().push((dropped.clone(), now));
         let Dropped { vhost, site, cause, n } = dropped;
         let account = &self.accounts[cause as usize];
         account.n_messages.fetch_add(n, Ordering::Relaxed);

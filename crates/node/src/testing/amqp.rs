@@ -106,6 +106,17 @@ pub(crate) fn table(fields: &[(&str, Value)]) -> Table {
     Table(fields.iter().map(|(name, value)| ((*name).into(), value.clone())).collect())
 }
 
+/// Encodes a short string.
+pub(crate) fn short(text: &str) -> Vec<u8> {
+    [&[text.len() as u8], text.as_bytes()].concat()
+}
+
+/// Encodes a table with its length.
+fn long(table: &Table) -> Vec<u8> {
+    let bytes = table.to_bytes();
+    [&(bytes.len() as u32).to_be_bytes()[..], &bytes].concat()
+}
+
 /// The declaration of a durable queue.
 pub(crate) fn queue(name: &str, arguments: &[(&str, Value)]) -> QueueDeclare {
     QueueDeclare {
@@ -158,6 +169,16 @@ pub(crate) struct Amqp {
     pub(crate) n_returned: usize,
     /// The number of messages that were delivered or fetched.
     pub(crate) n_received: usize,
+    /// Those messages, until the test takes them.
+    pub(crate) received: Vec<Received>,
+}
+
+/// A message that was delivered or fetched.
+#[derive(Default)]
+pub(crate) struct Received {
+    pub(crate) tag: u64,
+    pub(crate) properties: Vec<u8>,
+    pub(crate) body: Vec<u8>,
 }
 
 impl Amqp {
@@ -170,6 +191,16 @@ impl Amqp {
     }
 
     pub(crate) fn connect_with_heartbeat(node: &Arc<Node>, now: Timestamp, seconds: u8) -> Self {
+        Self::connect_as(node, now, seconds, &Table::new())
+    }
+
+    /// Connects with a heartbeat interval and client properties.
+    pub(crate) fn connect_as(
+        node: &Arc<Node>,
+        now: Timestamp,
+        seconds: u8,
+        properties: &Table,
+    ) -> Self {
         let peer = Peer { address: "test".into(), loopback: true, ..Peer::default() };
         let session = node.open_session::<Connection>(
             peer,
@@ -184,10 +215,12 @@ impl Amqp {
             confirms: Vec::new(),
             n_returned: 0,
             n_received: 0,
+            received: Vec::new(),
         };
+        let login = [&long(properties)[..], b"\x05PLAIN\0\0\0\x0c\0guest\0guest\x05en_US"].concat();
         client.flush(now);
         for (channel, id, arguments) in [
-            (0, (10, 11), &b"\0\0\0\0\x05PLAIN\0\0\0\x0c\0guest\0guest\x05en_US"[..]),
+            (0, (10, 11), &login[..]),
             (0, (10, 31), &[7, 255, 0, 2, 0, 0, 0, seconds]),
             (0, (10, 40), b"\x01/\0\0"),
             (1, (20, 10), b"\0"),
@@ -218,14 +251,24 @@ impl Amqp {
         key: &str,
         headers: &[(&str, Value)],
     ) -> &mut Self {
-        let short = |text: &str| [&[text.len() as u8], text.as_bytes()].concat();
+        self.publish_body((exchange, key), headers, None, b"m")
+    }
+
+    /// Like [`Amqp::publish`], with a TTL in milliseconds and a body.
+    pub(crate) fn publish_body(
+        &mut self,
+        (exchange, key): (&str, &str),
+        headers: &[(&str, Value)],
+        ttl: Option<u64>,
+        body: &[u8],
+    ) -> &mut Self {
         let flags = [u8::from(self.mandatory)];
         self.method(1, (60, 40), &[&[0, 0][..], &short(exchange), &short(key), &flags].concat());
-        let headers = table(headers).to_bytes();
-        let head = [0, 60, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0x30, 0];
-        let len = (headers.len() as u32).to_be_bytes();
-        self.frame(2, 1, &[&head[..], &len, &headers, &[2]].concat());
-        self.frame(3, 1, b"m");
+        let (size, present) = ((body.len() as u64).to_be_bytes(), 0x30 | u8::from(ttl.is_some()));
+        let head = [&[0, 60, 0, 0][..], &size, &[present, 0]].concat();
+        let expiration = ttl.map(|ms| short(&ms.to_string())).unwrap_or_default();
+        self.frame(2, 1, &[head, long(&table(headers)), vec![2], expiration].concat());
+        self.frame(3, 1, body);
         self.confirms.push(None);
         self
     }
@@ -263,11 +306,17 @@ impl Amqp {
             bytes.extend_from_slice(&slices[0]);
             self.session.output().advance(len);
         }
-        let mut rest = bytes.as_slice();
+        let (mut rest, mut is_receiving) = (bytes.as_slice(), false);
         while let [kind, _, _, a, b, c, d, after @ ..] = rest {
             let (payload, after) = after.split_at(u32::from_be_bytes([*a, *b, *c, *d]) as usize);
-            if *kind == 1 {
-                self.read_method(payload);
+            match (kind, self.received.last_mut().filter(|_| is_receiving)) {
+                (1, _) => {
+                    is_receiving = matches!(payload, [0, 60, 0, 60 | 71, ..]);
+                    self.read_method(payload);
+                }
+                (2, Some(message)) => message.properties = payload[12..].to_vec(),
+                (3, Some(message)) => message.body.extend_from_slice(payload),
+                _ => {}
             }
             rest = &after[1..];
         }
@@ -286,7 +335,13 @@ impl Amqp {
     fn read_method(&mut self, payload: &[u8]) {
         match payload {
             [0, 60, 0, 50, ..] => self.n_returned += 1,
-            [0, 60, 0, 60 | 71, ..] => self.n_received += 1,
+            [0, 60, 0, id @ (60 | 71), rest @ ..] => {
+                // A delivery starts with its consumer tag.
+                let skipped = if *id == 60 { 1 + usize::from(rest[0]) } else { 0 };
+                let tag = u64::from_be_bytes(*rest[skipped..].first_chunk().unwrap());
+                self.received.push(Received { tag, ..Received::default() });
+                self.n_received += 1;
+            }
             [0, 60, 0, id @ (80 | 120), tag @ .., flags] => {
                 let tag = u64::from_be_bytes(tag.try_into().unwrap()) as usize;
                 assert_eq!(self.confirms[tag - 1], None, "confirmed twice");

@@ -138,6 +138,17 @@ pub(crate) fn get(
     queue: QueueId,
     how: Option<Settlement>,
 ) -> Option<(u32, bool)> {
+    let (_, body, redelivered) = get_content(world, on, queue, how)?;
+    Some((u32::from_be_bytes(*body.first_chunk().unwrap()), redelivered))
+}
+
+/// Like [`get`], but returns the properties and the body instead of the number.
+pub(crate) fn get_content(
+    world: &mut World,
+    on: usize,
+    queue: QueueId,
+    how: Option<Settlement>,
+) -> Option<(Vec<u8>, Vec<u8>, bool)> {
     let now = world.time();
     let node = Arc::clone(world.node(on)?);
     let cell = node.state().queues().get(queue)?;
@@ -145,12 +156,11 @@ pub(crate) fn get(
     let got = node.executor().with_queue(&cell, &mut turn, |queue, fx| {
         let (delivery, _) = queue.get(now, fx)?;
         let record = delivery.block.record(delivery.first);
-        let number = u32::from_be_bytes(*record.body().bytes().first_chunk().unwrap());
         let range = SeqRange { first: delivery.first_seq, n: 1 };
         if let Some(how) = how {
             queue.settle(&[Settle { consumer: None, range, how }], now, fx);
         }
-        Some((number, delivery.redelivered))
+        Some((record.properties().to_vec(), record.body().bytes().to_vec(), delivery.redelivered))
     });
     node.dispatcher().finish(&mut turn);
     world.pump();
