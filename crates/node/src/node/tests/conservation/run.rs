@@ -160,6 +160,7 @@ impl Run {
             self.pass(1);
             self.declare_missing();
             self.ledger.consumable().for_each(|queue| while self.take(queue) {});
+            self.purge_stranded_letters();
             n_calm = if self.is_empty() { n_calm + 1 } else { 0 };
         }
         self.scan();
@@ -171,6 +172,20 @@ impl Run {
         if let Some((client, _)) = &mut self.publisher {
             let confirms = client.confirms(self.world.time());
             assert!(confirms.iter().all(Option::is_some), "C4: a publish has no confirm");
+        }
+    }
+
+    /// Purges the queues that keep dead letters after a policy has removed their exchange.
+    fn purge_stranded_letters(&mut self) {
+        for queue in self.ledger.consumable() {
+            let Some((machine, id)) = self.locate(queue) else { continue };
+            let is_stranded = self.node(machine).state().queues().get(id).is_some_and(|cell| {
+                let queue = cell.queue.lock();
+                queue.counts().dead > 0 && queue.settings().dead_letter.is_none()
+            });
+            if is_stranded {
+                self.purge(queue);
+            }
         }
     }
 
