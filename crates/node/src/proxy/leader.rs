@@ -327,9 +327,13 @@ impl LeaderProxy {
         }
         // A deletion goes through Raft if the queue has become mirrored meanwhile.
         let (peers, executed) = (Arc::clone(&self.peers), Arc::clone(&self.executed));
+        let n_restarts = executed.n_restarts(from);
         let done = move |outcome| {
-            let told = executed.note_change(from, request, ProxyResponse::Applied(outcome));
-            peers.send_event(from, ProxyEvent::Answer { request, queue, told });
+            // The next process of that node uses the same numbers for other requests.
+            if executed.n_restarts(from) == n_restarts {
+                let told = executed.note_change(from, request, ProxyResponse::Applied(outcome));
+                peers.send_event(from, ProxyEvent::Answer { request, queue, told });
+            }
         };
         self.acks.propose_acked(command.into(), now, Box::new(done));
     }

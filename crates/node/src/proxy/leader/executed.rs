@@ -23,6 +23,8 @@ pub(crate) struct ExecutedRequests {
 
 #[derive(Default)]
 struct Executed {
+    /// How many earlier processes of the node have been forgotten.
+    n_restarts: u64,
     /// The response is `None` while the change is in progress.
     changes: BTreeMap<u64, Option<ProxyResponse>>,
     gets: BTreeMap<u64, Get>,
@@ -102,7 +104,14 @@ impl ExecutedRequests {
 
     /// Forgets a restarted node, whose request numbers start over.
     pub(super) fn forget_node(&self, node: NodeId) {
-        self.by_node.lock().remove(&node);
+        let mut by_node = self.by_node.lock();
+        let executed = by_node.entry(node).or_default();
+        *executed = Executed { n_restarts: executed.n_restarts + 1, ..Executed::default() };
+    }
+
+    /// Returns a number that changes with each restart of a node.
+    pub(super) fn n_restarts(&self, node: NodeId) -> u64 {
+        self.by_node.lock().get(&node).map_or(0, |executed| executed.n_restarts)
     }
 }
 

@@ -96,6 +96,15 @@ fn every_invariant_holds_whatever_fails() {
     assert!(n < LONG_RUN_SEEDS || missed.is_empty(), "no seed reaches {missed:?}");
 }
 
+/// These seeds reach rare states: claims of a lost node, an election before the first entry, a
+/// leader that is deposed late, and a response to a node's previous process.
+#[test]
+fn invariants_hold_in_rare_states() {
+    for seed in [1_000_057, 1_001_130, 1_001_184, 1_002_479, 1_002_616] {
+        assert_eq!(simulate(seed, false).violation, None, "seed {seed}");
+    }
+}
+
 #[test]
 fn invariants_hold_with_message_groups() {
     let (first, n) = (env_number("LEVERET_SEED", 0), env_number("LEVERET_SEEDS", 150));

@@ -406,6 +406,11 @@ impl Ledger {
         }
     }
 
+    /// Takes back an ack that was still in the socket when its client left.
+    pub(super) fn ack_never_arrived(&mut self, (queue, number): (usize, usize)) {
+        self.messages[number].fates[queue].acked = None;
+    }
+
     /// Records a delivery from the dead-letter queue, and checks the reason for it.
     pub(super) fn died(&mut self, (queue, number): (usize, usize), death: Death) {
         let (plan, message) = (&self.plan.queues[queue], &mut self.messages[number]);

@@ -44,6 +44,8 @@ pub(super) struct User {
     held: Vec<(u64, (usize, usize))>,
     /// The receipts of those that have one, by delivery tag.
     receipts: BTreeMap<u64, String>,
+    /// The acks that the node has yet to read from the socket.
+    unread_acks: Vec<(usize, usize)>,
 
     publisher: Actor,
     is_transactional: bool,
@@ -103,6 +105,7 @@ impl User {
             get: None,
             held: Vec::new(),
             receipts: BTreeMap::new(),
+            unread_acks: Vec::new(),
             publisher: 0,
             is_transactional,
             last_tag: 0,
@@ -253,6 +256,7 @@ impl User {
             scene.ledger.annotated((queue, number), how, receipt.is_some());
             self.socket.method(CONSUMING, id, &[Arg::LongLong(tag), Arg::Bits(bits)]);
             scene.ledger.settled((queue, number), how);
+            self.unread_acks.extend((how == Settled::Ack).then_some((queue, number)));
         }
     }
 
@@ -305,6 +309,7 @@ impl User {
     pub(super) fn leave(mut self, scene: &mut Scene) {
         trace!(scene, "c{} leaves", self.name);
         self.forget_deliveries(scene);
+        self.unread_acks.iter().for_each(|acked| scene.ledger.ack_never_arrived(*acked));
         self.own_queue.inspect(|queue| scene.routes.orphan(*queue));
         if scene.world.running(self.machine).is_some() {
             self.socket.close(scene.world.time_of(self.machine));
@@ -329,6 +334,9 @@ impl User {
             return false;
         }
         let output = self.socket.poll(scene.world.time_of(self.machine));
+        if !self.socket.is_blocked() {
+            self.unread_acks.clear();
+        }
         if output.is_none() {
             assert!(!scene.ledger.is_calm_since(scene.world.now), "L1: a connection is dropped");
             self.is_closed = true;
