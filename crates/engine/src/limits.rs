@@ -44,8 +44,12 @@ pub(crate) const LETTER_GRANT_BATCH_BYTES: u64 = 512 * 1024;
 /// The default delivery limit of a quorum queue, as in RabbitMQ 4.0 and later.
 pub const DELIVERY_LIMIT_DEFAULT: u32 = 20;
 
-/// The deliveries that may time out, one after the other, at a consumer that settles nothing, if
-/// its prefetch is smaller. They suffice for one message to exceed the default delivery limit.
+/// The deliveries that a late consumer gets at a time. With one, a message that always times out
+/// would block all others.
+pub(crate) const LATE_WINDOW: u32 = 2;
+
+/// The full windows that may time out at a consumer that settles nothing, if its prefetch is
+/// smaller.
 pub(crate) const LATE_PROBES_MIN: u32 = DELIVERY_LIMIT_DEFAULT;
 
 /// The backtracking budget of a policy or permission pattern on one name. Names have at most 255

@@ -251,17 +251,17 @@ fn overtaken_delivery_times_out_although_later_ones_are_settled() {
 }
 
 #[test]
-fn late_consumer_gets_one_delivery_at_a_time_until_it_has_caught_up() {
+fn late_consumer_gets_two_deliveries_at_a_time_until_it_has_caught_up() {
     check(&format!(
         "{}
         + 1s
         S1: {}
+        S1: {}
         C1: basic.ack delivery=1
         C1: basic.ack delivery=2
         holds
-        # q: 2 ready, 1 unacked
+        # q: 1 ready, 2 unacked
         C1: basic.ack delivery=3
-        S1: {}
         S1: {}",
         three_held(),
         again("c", 4, 1),
@@ -272,16 +272,20 @@ fn late_consumer_gets_one_delivery_at_a_time_until_it_has_caught_up() {
 
 #[test]
 fn consumer_that_settles_nothing_is_cut_off() {
-    let probes: String =
-        (1..=20).map(|n| format!("+ 1s\nS1: {}\n", again("c", u64::from(n) + 1, n))).collect();
+    let deliver = |n, nth| again("c", 2 * u64::from(n) + nth, n);
+    let probe = |n| format!("+ 1s\nS1: {}\nS1: {}\n", deliver(n, 2), deliver(n, 3));
+    let probes: String = (1..=20).map(probe).collect();
+    check(&format!("{}\n{probes}+ 60s\nholds\n# q: 3 ready, 0 unacked", three_held()));
+}
+
+#[test]
+fn message_that_always_times_out_neither_cuts_its_consumer_off_nor_blocks_others() {
+    let retries: String =
+        (1..=30).map(|n| format!("+ 1s\nS1: {}\n", again("c", u64::from(n) + 1, n))).collect();
     check(&format!(
         "{}
-        {probes}+ 60s
-        holds
-        # q: 1 ready, 0 unacked
-        C1: basic.ack delivery=21
-        S1: {}",
-        delivered(""),
-        again("c", 22, 21)
+        {retries}C1: publish key=q body=m
+        S1: basic.deliver tag=c delivery=32 key=q | | m",
+        delivered("").replace("count=1", "count=3")
     ));
 }

@@ -7,7 +7,7 @@
 //! at once.
 
 use crate::ids::{ChannelKey, ConsumerId, Seq, SeqRange};
-use crate::limits::LATE_PROBES_MIN;
+use crate::limits::{LATE_PROBES_MIN, LATE_WINDOW};
 use crate::queue::ConsumerView;
 use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::effects::Effects;
@@ -148,7 +148,8 @@ impl Consumer {
         let window = ASSIGN_WINDOW_RECORDS - self.assigned_n.min(ASSIGN_WINDOW_RECORDS);
         let out = self.assigned_n + self.unacked;
         if self.lost_probes.is_some() {
-            return u32::from(out == 0 && !self.is_cut_off());
+            let window = if self.is_cut_off() { 0 } else { self.late_window() };
+            return window.saturating_sub(out);
         }
         if self.spec.no_ack || self.spec.prefetch == 0 {
             return window;
@@ -164,6 +165,10 @@ impl Consumer {
         }
     }
 
+    fn late_window(&self) -> u32 {
+        if self.spec.prefetch == 1 { 1 } else { LATE_WINDOW }
+    }
+
     /// Whether it is late and has used up its probes.
     pub(super) fn is_cut_off(&self) -> bool {
         self.lost_probes.is_some_and(|n| n >= self.prefetch().max(LATE_PROBES_MIN))
@@ -172,7 +177,7 @@ impl Consumer {
     /// Records that deliveries have timed out. The queue has yet to take them back.
     pub(super) fn note_timeout(&mut self) {
         if !self.spec.no_ack && self.prefetch() > 0 {
-            let is_probe = self.unacked == 1;
+            let is_probe = self.unacked == LATE_WINDOW;
             self.lost_probes = Some(self.lost_probes.map_or(0, |n| n + u32::from(is_probe)));
         }
     }

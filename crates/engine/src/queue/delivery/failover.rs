@@ -93,7 +93,10 @@ impl Queue {
 
     /// Requests the deletion of an auto-delete queue whose last consumer has left.
     pub(in crate::queue) fn delete_if_abandoned(&mut self, fx: &mut Effects) {
-        if self.consumer_wait != ConsumerWait::None || self.keeps_dead_letters() {
+        if self.consumer_wait != ConsumerWait::None
+            || self.keeps_dead_letters()
+            || self.wants_letter_grant()
+        {
             return;
         }
         let is_unused = self.consumers.as_ref().is_none_or(|consumers| consumers.len() == 0);
@@ -150,6 +153,8 @@ impl Queue {
             match (live, key) {
                 (Some(key), _) => {
                     self.unassign(&mut consumers, &[key]);
+                    // The report that it has caught up may have been lost.
+                    consumers.get_mut(key).into_iter().for_each(|it| it.lost_probes = None);
                     consumers.set_suspended(key, false);
                 }
                 // Cancelled here, but its node missed the response: it is added again.

@@ -5,8 +5,9 @@
 //! gets no messages.
 //!
 //! The consumer also still holds the deliveries that have timed out. Until it has caught up it is
-//! *late*, and gets one delivery at a time, a *probe*. It gets none once as many probes have timed
-//! out as its prefetch allows, or [`LATE_PROBES_MIN`](crate::limits::LATE_PROBES_MIN).
+//! *late*, and gets two deliveries at a time, a *probe*. It gets none once as many probes have
+//! timed out as its prefetch allows, or [`LATE_PROBES_MIN`](crate::limits::LATE_PROBES_MIN). A
+//! lone delivery that times out does not count, because the message may be at fault.
 //!
 //! *Invariant:* a consumer rests only while another one is served.
 

@@ -81,6 +81,7 @@ impl Queue {
             self.replica.letter_flow = LetterFlow::Denied;
             self.resume_head(now, fx);
         }
+        self.delete_if_abandoned(fx);
     }
 
     /// Withdraws the unused part of a grant.

@@ -157,7 +157,8 @@ impl Model {
         let (n, bytes) = self.sum(|state| state == State::Assigned(consumer.id));
         let window = n < u64::from(ASSIGN_WINDOW_RECORDS) && bytes < ASSIGN_WINDOW_BYTES;
         if consumer.lost_probes.is_some() {
-            return self.outstanding(consumer.id) == 0 && !self.is_cut_off(consumer);
+            let has_room = self.outstanding(consumer.id) < consumer.late_window();
+            return window && has_room && !self.is_cut_off(consumer);
         }
         let unlimited = consumer.no_ack || consumer.prefetch == 0;
         window && (unlimited || self.outstanding(consumer.id) < u64::from(consumer.prefetch))
@@ -344,7 +345,7 @@ impl Model {
                 .min(u64::from(ASSIGN_WINDOW_RECORDS) - n);
             let unlimited = consumer.no_ack || consumer.prefetch == 0;
             if consumer.lost_probes.is_some() {
-                1
+                window.min(consumer.late_window() - self.outstanding(consumer.id))
             } else if unlimited {
                 window
             } else {
@@ -458,7 +459,7 @@ impl Model {
 
     pub(super) fn rest(&mut self, id: u64, ms: u64, now: u64) {
         let Some(consumer) = self.consumer(id) else { return };
-        let is_probe = self.sum(|state| state == State::Taken(id)).0 == 1;
+        let is_probe = self.sum(|state| state == State::Taken(id)).0 == 2;
         let is_late = ms > 0 && !consumer.no_ack && self.prefetch(consumer) > 0;
         let lost_probes = consumer.lost_probes.map_or(0, |n| n + u32::from(is_probe));
         let consumer = self.consumers.iter_mut().find(|c| c.id == id).unwrap();
@@ -658,5 +659,11 @@ impl Model {
     /// Returns the ids of a consumer's assigned messages.
     pub(super) fn assigned(&self, id: ConsumerId) -> Vec<u64> {
         self.consumer(id.0).map(|consumer| consumer.assigned.clone()).unwrap_or_default()
+    }
+}
+
+impl ModelConsumer {
+    fn late_window(&self) -> u64 {
+        if self.prefetch == 1 { 1 } else { 2 }
     }
 }
