@@ -1,8 +1,8 @@
 //! The history of each message as its owner sees it, and the rules that justify a death or a drop.
 
-use leveret_codec::{Properties, ValueView};
 use leveret_engine::Timestamp;
 use leveret_engine::drops::{DropCause, DropSite, Dropped};
+use leveret_engine::view::{Properties, ValueView};
 
 use super::Fates;
 use super::matching::first_unmatched;

@@ -128,7 +128,7 @@ impl Settings {
     /// Returns the number of failed deliveries that a message survives, if there is a limit.
     pub(super) fn failures_max(&self, kind: Kind) -> Option<u64> {
         let own = self.delivery_limit.into_iter().chain(self.requeue_limit).min();
-        own.or((kind == Kind::Quorum).then_some(20))
+        own.or_else(|| (kind == Kind::Quorum).then_some(20))
     }
 
     /// Whether the queue can refuse a message.
