@@ -87,18 +87,25 @@ pub enum Regression {
     /// A purge that is resent after a link reset runs again.
     PurgeRepeats,
     /// A quorum queue or stream does not regain the replica of a forgotten node.
+    #[doc(hidden)]
     ReplicasStayLost,
     /// A publish is refused as soon as its queue is unavailable.
+    #[doc(hidden)]
     ShortOutageRefuses,
     /// A delayed message is routed twice.
+    #[doc(hidden)]
     DelayedMessageRepeats,
     /// Acks are dropped while the link to the queue's leader is down.
+    #[doc(hidden)]
     ResetDropsAcks,
     /// A node keeps its machine's wall clock instead of the cluster time.
+    #[doc(hidden)]
     KeepsWallClock,
     /// A replica from an older copy of its disk leads without comparing logs.
+    #[doc(hidden)]
     TrustsRestoredLog,
     /// A new leader delivers messages again that clients hold from `basic.get`.
+    #[doc(hidden)]
     ForgetsHeldMessages,
 }
 

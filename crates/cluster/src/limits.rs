@@ -42,6 +42,7 @@ pub struct Limits {
     pub handover_ranges: usize,
     /// The number of new replicas that a node may be copying, at which the cluster restores no
     /// further replica there. The other queues wait, those with the fewest replicas first.
+    #[doc(hidden)]
     pub copies_per_node: usize,
 
     /// The size of one connection's unconfirmed publishes to remote or replicated queues at which

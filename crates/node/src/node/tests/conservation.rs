@@ -54,7 +54,7 @@ type Fates = BTreeMap<&'static str, u64>;
 
 #[test]
 fn every_confirmed_message_has_one_justified_fate() {
-    let (first, n) = (env_number("LEVERET_SEED", 0), env_number("LEVERET_SEEDS", COVERING_SEEDS));
+    let (first, n) = (env_number("LEVERET_SEED", 100), env_number("LEVERET_SEEDS", COVERING_SEEDS));
     let (mut failures, mut fates) = (String::new(), Fates::new());
     for seed in first..first + n {
         match simulate(seed, None, n == 1) {

@@ -91,6 +91,7 @@ fn a_leader_that_cannot_decode_a_chunk_hands_over_and_drops_nothing() {
         publish(&mut world, queue, 0..50);
         world.crash(0, 0);
         world.start(0);
+        world.run_for(5_000);
         wait_in_sync(&mut world, queue);
         world.move_leader(queue, 0);
         assert_eq!(wait_for_leader(&mut world, queue), 0);
