@@ -95,5 +95,8 @@ fn chunks_are_not_rewritten_under_a_snapshot() {
     assert!(n_stored(&world, leader) < N / 3);
     world.move_leader(queue, follower);
     assert_eq!(wait_for_leader(&mut world, queue), follower);
+    // The client never settled its messages, so they stay reserved while its node runs.
+    world.crash(leader, 0);
+    world.run_for(15_000);
     assert_eq!(drain(&mut world, queue), held());
 }
