@@ -20,6 +20,10 @@ use std::sync::Arc;
 /// that are down leave the ISR much sooner, so this limits only the wait for unreachable ones.
 const COMPARE_WAIT_MS: u64 = 30_000;
 
+/// How long an electable replica with a longer log may be silent before it counts as down, in
+/// milliseconds. This outlasts the restart of a process.
+const SILENCE_MS: u64 = 10_000;
+
 /// The number of rounds after which a transfer is proposed again.
 const TRANSFER_EVERY_ROUNDS: u64 = 4;
 
@@ -29,14 +33,22 @@ const BEYOND_EVERY_LOG: OpIndex = OpIndex(u64::MAX);
 /// The state of an elected replica that does not lead yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Candidacy {
-    /// The log ends that other replicas have reported in this epoch.
-    ends: Vec<(NodeId, Position)>,
+    ends: Vec<LogEnd>,
     asked_at: Timestamp,
     /// The number of resend timeouts so far. The time of an assignment may be from another node.
     n_rounds: u64,
     /// The replica that should lead instead, and the round in which that was last proposed.
     successor: Option<(NodeId, u64)>,
     is_transfer_due: bool,
+}
+
+/// The end of another replica's log, as last reported in this epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct LogEnd {
+    node: NodeId,
+    end: Position,
+    /// The round in which the report arrived.
+    round: u64,
 }
 
 /// The outcome of the comparison so far.
@@ -50,15 +62,19 @@ enum Outcome {
 impl Candidacy {
     /// Compares the log that ends at `own` with those of the `others` in the ISR. One intact
     /// replica has all committed entries, so the wait for further ones is short. So is that for the
-    /// `electable` ones, which stay so while they are down.
+    /// `electable` ones, which stay so while they are down. One that has gone silent since its
+    /// report cannot take over, and counts as one that never responded.
     fn outcome(&self, own: Position, others: &[NodeId], electable: &[NodeId]) -> Outcome {
-        let ends = || self.ends.iter().filter(|(node, _)| others.contains(node));
+        let ends = || self.ends.iter().filter(|it| others.contains(&it.node));
         let waited_ms = self.n_rounds * RESEND_AFTER_MS;
         // Below feature level 2, the cluster refuses the transfer to an electable replica.
-        let may_take_over = |node| electable.contains(node) && waited_ms < COMPARE_WAIT_MS;
-        let outside = || self.ends.iter().filter(|(node, _)| may_take_over(node));
-        match outside().chain(ends()).max_by_key(|(_, end)| *end) {
-            Some((node, end)) if *end > own => Outcome::HandOver(*node),
+        let may_take_over = |it: &&LogEnd| {
+            let silent_ms = waited_ms - it.round * RESEND_AFTER_MS;
+            electable.contains(&it.node) && waited_ms < COMPARE_WAIT_MS && silent_ms < SILENCE_MS
+        };
+        let outside = || self.ends.iter().filter(may_take_over);
+        match outside().chain(ends()).max_by_key(|it| it.end) {
+            Some(longest) if longest.end > own => Outcome::HandOver(longest.node),
             _ if outside().count() < electable.len() && waited_ms < ISR_LAG_MS => Outcome::Wait,
             _ if ends().count() == others.len() || waited_ms >= COMPARE_WAIT_MS => Outcome::Lead,
             Some(_) if waited_ms >= ISR_LAG_MS => Outcome::Lead,
@@ -117,8 +133,9 @@ impl Replica {
         let is_current =
             conflict.epoch == self.promised && replica.is_some_and(|it| it.rid == conflict.rid);
         if let Some(candidacy) = self.candidacy_mut().filter(|_| is_current) {
-            candidacy.ends.retain(|(node, _)| *node != conflict.node);
-            candidacy.ends.push((conflict.node, conflict.end));
+            let (node, end, round) = (conflict.node, conflict.end, candidacy.n_rounds);
+            candidacy.ends.retain(|it| it.node != node);
+            candidacy.ends.push(LogEnd { node, end, round });
             self.review_candidacy(now, fx);
         }
     }
@@ -137,18 +154,17 @@ impl Replica {
         }
     }
 
-    /// Asks the in-sync and electable replicas that have not responded yet.
+    /// Asks the in-sync and electable replicas that have not responded yet, or have a longer log.
     fn ask_for_ends(&mut self, now: Timestamp, fx: &mut Effects) {
-        let (queue, leader, epoch) = (self.queue, self.node, self.promised);
+        let (queue, leader, epoch, own) = (self.queue, self.node, self.promised, self.log.end());
         let (Some(assignment), Some(candidacy)) = (self.assignment.clone(), self.candidacy_mut())
         else {
             return;
         };
         candidacy.asked_at = now;
         for replica in assignment.replicas.iter().filter(|it| assignment.is_complete(it.node)) {
-            if replica.node != leader
-                && candidacy.ends.iter().all(|(node, _)| *node != replica.node)
-            {
+            let is_settled = |it: &LogEnd| it.node == replica.node && it.end <= own;
+            if replica.node != leader && !candidacy.ends.iter().any(is_settled) {
                 let (rid, prev) = (replica.rid, Position { epoch, index: BEYOND_EVERY_LOG });
                 let (entries, commit) = (Vec::new(), OpIndex(0));
                 let probe = Append { queue, rid, epoch, leader, prev, entries, commit };
@@ -205,7 +221,8 @@ mod tests {
 
     /// Returns the outcome for a log that ends at index 5 of epoch 2, with nodes 2 and 3 in sync.
     fn outcome(ends: &[(u64, Position)], waited_ms: u64) -> Outcome {
-        let ends = ends.iter().map(|(node, end)| (NodeId(*node), *end)).collect();
+        let ends = ends.iter().map(|&(node, end)| LogEnd { node: NodeId(node), end, round: 0 });
+        let ends = ends.collect();
         let candidacy =
             Candidacy { ends, n_rounds: waited_ms / RESEND_AFTER_MS, ..Candidacy::default() };
         candidacy.outcome(at(2, 5), &[NodeId(2), NodeId(3)], &[])
@@ -222,7 +239,7 @@ mod tests {
     #[test]
     fn sole_in_sync_replica_yields_to_an_electable_one_with_a_longer_log() {
         let outcome = |end: Option<Position>, waited_ms: u64| {
-            let ends = Vec::from_iter(end.map(|end| (NodeId(3), end)));
+            let ends = Vec::from_iter(end.map(|end| LogEnd { node: NodeId(3), end, round: 0 }));
             let n_rounds = waited_ms / RESEND_AFTER_MS;
             Candidacy { ends, n_rounds, ..Candidacy::default() }.outcome(
                 at(2, 5),
@@ -231,6 +248,8 @@ mod tests {
             )
         };
         assert_eq!(outcome(Some(at(2, 6)), 0), Outcome::HandOver(NodeId(3)));
+        assert_eq!(outcome(Some(at(2, 6)), SILENCE_MS - 1), Outcome::HandOver(NodeId(3)));
+        assert_eq!(outcome(Some(at(2, 6)), SILENCE_MS), Outcome::Lead);
         assert_eq!(outcome(Some(at(2, 5)), 0), Outcome::Lead);
         assert_eq!((outcome(None, 0), outcome(None, ISR_LAG_MS)), (Outcome::Wait, Outcome::Lead));
     }

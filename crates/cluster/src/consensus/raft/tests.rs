@@ -49,6 +49,12 @@ struct TestStore {
 }
 
 impl TestStore {
+    /// Returns a copy of the stored state, like a disk snapshot.
+    fn copy(&self) -> Arc<Self> {
+        let starts = self.starts.load(Ordering::SeqCst).into();
+        Arc::new(Self { memory: self.memory.clone(), starts, ..Self::default() })
+    }
+
     fn writing(&self) -> Result<(), MetaError> {
         drop(self.write_lock.lock().unwrap());
         if self.fails.load(Ordering::SeqCst) {

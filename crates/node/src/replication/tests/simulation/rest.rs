@@ -97,13 +97,16 @@ pub(super) fn check_replicas_are_equal(scene: &Scene) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that no queue but a stream has a message, in any state.
+/// Checks that no queue but a stream has a message, in any state, and that no dead letter is on its
+/// way to one.
 pub(super) fn check_queues_are_empty(scene: &Scene) -> Result<(), String> {
     for at in scene.members() {
         let node = scene.world.running(at).ok_or("L1: a machine does not run")?;
         for cell in node.state().queues().all() {
             let Some(meta) = node.state().queue_meta(cell.id) else { continue };
             ensure!(scene.leader(cell.id).is_some(), "L1: {} has no leader", meta.name);
+            let n_bytes = node.origin().publishes().own_backlog(cell.id);
+            ensure!(n_bytes == 0, "L2: machine {at} keeps letters for {}", meta.name);
             if scene.leader(cell.id) == Some(at) && meta.kind != QueueKind::Stream {
                 let queue = cell.queue.lock();
                 let is_settled = cell.replica.lock().as_ref().is_none_or(|driver| {

@@ -89,9 +89,7 @@ impl Hosts {
 
     /// Returns a snapshot of a host's store.
     pub(super) fn copy_store(&self, at: usize) -> Arc<TestStore> {
-        let store = &self.all[at].store;
-        let starts = store.starts.load(Ordering::SeqCst).into();
-        Arc::new(TestStore { memory: store.memory.clone(), starts, ..TestStore::default() })
+        self.all[at].store.copy()
     }
 
     /// Adds a stopped host with a copy of another's store and an address of its own.

@@ -118,9 +118,7 @@ impl World {
     }
 
     pub(super) fn copy_store(&self, at: usize) -> Arc<TestStore> {
-        let store = &self.hosts[at].store;
-        let starts = store.starts.load(Ordering::SeqCst).into();
-        Arc::new(TestStore { memory: store.memory.clone(), starts, ..TestStore::default() })
+        self.hosts[at].store.copy()
     }
 
     /// Adds a stopped host with a copy of another's store.
