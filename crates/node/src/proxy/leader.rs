@@ -143,6 +143,17 @@ impl LeaderProxy {
             self.waiting.add(queue, from);
             return self.waiting.notify(queue);
         }
+        let is_ahead =
+            || self.state.queues().get(queue).is_some() && epoch > self.peers.epoch_of(queue);
+        if expects_response(&message) && is_ahead() {
+            // The request describes what the origin holds after leaders that this node does not
+            // know of yet. The origin is notified when this node reaches that epoch.
+            self.waiting.add(queue, from);
+            if !is_ahead() {
+                self.waiting.notify(queue);
+            }
+            return;
+        }
         if expects_response(&message) && !self.peers.reaches(from) {
             // Only the inbound link is up, so a response would be lost. The origin resends once the
             // outbound link is up too.

@@ -86,6 +86,9 @@ impl PublishReceiver {
             tracing::error!(node = %from, "proxied publish has an invalid producer or range");
             return;
         }
+        if numbers.0 == 0 {
+            self.waiting.close_gap(queue, producer);
+        }
         self.receive_publishes(Some(from), queue, producer, numbers, (block, turn.now), turn);
     }
 
@@ -137,10 +140,10 @@ impl PublishReceiver {
                     self.confirms.send_confirm(key, (first, n), outcome, turn);
                 }
             }
-            (Receipt::Gap, Some(node)) => {
+            (Receipt::Gap, Some(node)) if self.waiting.open_gap(queue, producer) => {
                 self.peers.send_event(node, ProxyEvent::Missing { queue, session: producer })
             }
-            (Receipt::NotLeader, _) | (Receipt::Gap, None) => {}
+            (Receipt::NotLeader | Receipt::Gap, _) => {}
         }
     }
 
@@ -156,6 +159,7 @@ impl PublishReceiver {
     /// Removes the deduplication state of a producer that has finished publishing to a queue led
     /// here.
     pub(crate) fn end_producer(&self, queue: QueueId, producer: ProducerId, turn: &mut Turn<'_>) {
+        self.waiting.close_gap(queue, producer);
         self.remote.positions().forget_position(queue, producer);
         if let Some(cell) = self.state.queues().get(queue) {
             self.replicas.end_logged_producer(&cell, producer, turn);

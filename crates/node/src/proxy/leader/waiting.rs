@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use leveret_cluster::ids::NodeId;
+use leveret_cluster::ids::{NodeId, ProducerId};
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::QueueId;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-use crate::state::{IdMap, NodeState, Peers};
+use crate::state::{IdMap, NodeState, Peers, node_of_id};
 
 /// The origin nodes to notify once this node can serve a queue.
 pub(crate) struct WaitingOrigins {
@@ -17,12 +17,14 @@ pub(crate) struct WaitingOrigins {
     nodes: Mutex<IdMap<QueueId, SmallVec<[NodeId; 2]>>>,
     /// The queues whose publishes wait for the end of a roll call.
     postponed: Mutex<BTreeSet<QueueId>>,
+    /// The producers that were told of a gap, and have not begun to resend.
+    gaps: Mutex<Vec<(QueueId, ProducerId)>>,
 }
 
 impl WaitingOrigins {
     pub(super) fn new(state: &Arc<NodeState>) -> Arc<Self> {
-        let (nodes, postponed) = Default::default();
-        Arc::new(Self { peers: Arc::clone(state.peers()), nodes, postponed })
+        let (nodes, postponed, gaps) = Default::default();
+        Arc::new(Self { peers: Arc::clone(state.peers()), nodes, postponed, gaps })
     }
 
     /// Notifies the waiting origins of a queue, if this node leads it.
@@ -54,9 +56,29 @@ impl WaitingOrigins {
         self.postponed.lock().remove(&queue)
     }
 
+    /// Records a gap in a producer's publishes, and returns whether it must be reported. A report
+    /// makes the origin resend everything, so one for each frame would multiply the frames.
+    pub(super) fn open_gap(&self, queue: QueueId, producer: ProducerId) -> bool {
+        let mut gaps = self.gaps.lock();
+        // The producers of the node's earlier processes never resend.
+        let node = node_of_id(producer.channel);
+        gaps.retain(|(_, it)| {
+            node_of_id(it.channel) != node || it.incarnation == producer.incarnation
+        });
+        let is_new = !gaps.contains(&(queue, producer));
+        gaps.extend(is_new.then_some((queue, producer)));
+        is_new
+    }
+
+    /// Records that a producer has sent its oldest unconfirmed publish, or has ended.
+    pub(super) fn close_gap(&self, queue: QueueId, producer: ProducerId) {
+        self.gaps.lock().retain(|it| *it != (queue, producer));
+    }
+
     /// Forgets the nodes that wait for a deleted queue.
     pub(crate) fn forget(&self, queue: QueueId) {
         self.nodes.lock().remove(&queue);
         self.postponed.lock().remove(&queue);
+        self.gaps.lock().retain(|(of, _)| *of != queue);
     }
 }
