@@ -100,7 +100,8 @@ fn every_invariant_holds_whatever_fails() {
 /// leader that is deposed late, and a response to a node's previous process.
 #[test]
 fn invariants_hold_in_rare_states() {
-    for seed in [1_000_057, 1_001_130, 1_001_184, 1_002_479, 1_002_616, 2_013_062, 2_013_999] {
+    let seeds = [1_000_057, 1_001_130, 1_001_184, 1_002_479, 1_002_616, 2_013_062, 2_013_999];
+    for seed in seeds.into_iter().chain([3_001_134, 3_004_234, 3_011_658]) {
         assert_eq!(simulate(seed, false).violation, None, "seed {seed}");
     }
 }

@@ -295,7 +295,8 @@ impl Run {
         let copy = self.scene.world.copy_disk(at);
         for seat in 0..self.users.len() {
             let queue = self.scene.plan.shared_queues().choose(&mut self.scene.world.random);
-            if let Some((user, queue)) = self.users[seat].as_mut().zip(queue) {
+            let user = self.users[seat].as_mut().filter(|user| user.can_publish());
+            if let Some((user, queue)) = user.zip(queue) {
                 user.publish(Target::Queue(queue), 2, &mut self.scene);
             }
         }

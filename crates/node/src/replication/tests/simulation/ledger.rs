@@ -406,7 +406,7 @@ impl Ledger {
         }
     }
 
-    /// Takes back an ack that was still in the socket when its client left.
+    /// Takes back an ack that the node had yet to read when its channel or connection ended.
     pub(super) fn ack_never_arrived(&mut self, (queue, number): (usize, usize)) {
         self.messages[number].fates[queue].acked = None;
     }

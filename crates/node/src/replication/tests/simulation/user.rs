@@ -46,6 +46,9 @@ pub(super) struct User {
     receipts: BTreeMap<u64, String>,
     /// The acks that the node has yet to read from the socket.
     unread_acks: Vec<(usize, usize)>,
+    /// The acks that follow an unanswered method on their channel. If that closes the channel, AMQP
+    /// has the node discard them.
+    queued_acks: Vec<(usize, usize)>,
 
     publisher: Actor,
     is_transactional: bool,
@@ -106,6 +109,7 @@ impl User {
             held: Vec::new(),
             receipts: BTreeMap::new(),
             unread_acks: Vec::new(),
+            queued_acks: Vec::new(),
             publisher: 0,
             is_transactional,
             last_tag: 0,
@@ -256,7 +260,9 @@ impl User {
             scene.ledger.annotated((queue, number), how, receipt.is_some());
             self.socket.method(CONSUMING, id, &[Arg::LongLong(tag), Arg::Bits(bits)]);
             scene.ledger.settled((queue, number), how);
-            self.unread_acks.extend((how == Settled::Ack).then_some((queue, number)));
+            let acked = (how == Settled::Ack).then_some((queue, number));
+            self.unread_acks.extend(acked);
+            self.queued_acks.extend(acked.filter(|_| self.is_calling()));
         }
     }
 
@@ -336,6 +342,9 @@ impl User {
         let output = self.socket.poll(scene.world.time_of(self.machine));
         if !self.socket.is_blocked() {
             self.unread_acks.clear();
+        }
+        if !self.is_calling() {
+            self.queued_acks.clear();
         }
         if output.is_none() {
             assert!(!scene.ledger.is_calm_since(scene.world.now), "L1: a connection is dropped");
@@ -485,7 +494,10 @@ impl User {
         };
         assert!(is_expected, "L1: a channel is closed: {text}");
         match channel {
-            CONSUMING => self.forget_deliveries(scene),
+            CONSUMING => {
+                self.queued_acks.drain(..).for_each(|acked| scene.ledger.ack_never_arrived(acked));
+                self.forget_deliveries(scene);
+            }
             PUBLISHING => (self.unconfirmed, self.is_ending_transaction) = Default::default(),
             _ => {
                 let request = self.request.take().expect("O4: a response without a request");
