@@ -9,12 +9,14 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use leveret_tests::codec::PropertiesWriter;
 use leveret_tests::{
     Broker, Client, FieldTable, Folder, Management, Options, Outgoing, TIMEOUT, arguments, basic,
-    leveret, queue, text, web_server,
+    eventually, leveret, queue, text, uri_without_links, web_server,
 };
 use rustix::process::{Pid, Signal, kill_process};
 
 struct Brokers {
     old: Broker,
+    /// The URI at which the command consumes. By default the old broker acts like RabbitMQ there.
+    source: String,
     new: Broker,
     /// A client of the old broker with confirms.
     client: Client,
@@ -27,7 +29,13 @@ impl Brokers {
         let (old, new) = (Broker::own(&Options::default())?, Broker::own(target)?);
         let mut client = Client::connect(&old);
         client.confirms(1);
-        Some(Self { old, new, client, folder: Folder::new("migrate") })
+        Some(Self {
+            source: uri_without_links(&old),
+            old,
+            new,
+            client,
+            folder: Folder::new("migrate"),
+        })
     }
 
     /// Starts brokers whose target accepts messages of up to 100 kB.
@@ -50,7 +58,7 @@ impl Brokers {
     /// Returns the migrate command without a target.
     fn command(&self) -> Command {
         let mut command = Command::new(leveret());
-        command.args(["migrate", "--amqp", &self.old.uri(), "--from"]);
+        command.args(["migrate", "--amqp", &self.source, "--from"]);
         command.arg(format!("http://guest:guest@{}", self.old.management()));
         command.current_dir(self.folder.path());
         command
@@ -294,6 +302,33 @@ fn a_second_signal_ends_the_command_at_once() {
     let migration = Interrupted::by(Signal::INT, &mut brokers);
     kill_process(Pid::from_child(&migration.child), Signal::INT).unwrap();
     assert_eq!(migration.wait().0, Some(130));
+}
+
+#[test]
+fn a_kill_or_a_failure_counts_nothing_at_a_leveret_source() {
+    let Some(mut brokers) = Brokers::with_small_target() else { return };
+    brokers.source = brokers.old.uri();
+    let mut migration = Interrupted::by(Signal::INT, &mut brokers);
+    migration.child.kill().unwrap();
+    migration.wait();
+    let all = (Interrupted::N_MESSAGES as u32, 0);
+    eventually("all are back", TIMEOUT, || {
+        (brokers.client.counts(1, "limited") == all).then_some(())
+    });
+
+    brokers.fill("ordered", quorum("x-delivery-limit", 0), &[1_000_000, 1]);
+    let (succeeded, output_text) = brokers.migrate();
+    assert!(!succeeded && !output_text.contains("republished"), "{output_text}");
+    assert_eq!(brokers.client.get(1, "ordered", true).unwrap().body.len(), 1_000_000);
+}
+
+#[test]
+fn a_source_that_counts_a_kill_gets_a_small_window_and_a_warning() {
+    let Some(mut brokers) = Brokers::start(&Options::default()) else { return };
+    let mut migration = Interrupted::by(Signal::INT, &mut brokers);
+    migration.stall = None;
+    let (_, output_text, n_received) = migration.wait();
+    assert!(n_received <= 50 && output_text.contains("up to 50 messages"), "{output_text}");
 }
 
 #[test]

@@ -24,6 +24,9 @@ const FRAME_MAX_DEFAULT: u32 = 131_072;
 /// whether it should stop.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The client capability by which leveret recognises a shovel or federation link.
+const LINK_CAPABILITY: &str = "leveret_link";
+
 /// An open AMQP connection over the stream `S`.
 pub struct Client<S = TcpStream> {
     stream: S,
@@ -35,6 +38,7 @@ pub struct Client<S = TcpStream> {
     pub heartbeat: u16,
     /// The product name and version that the broker reports.
     pub broker: String,
+    knows_links: bool,
 }
 
 impl Client {
@@ -66,16 +70,41 @@ impl<S: Read + Write> Client<S> {
         heartbeat: u16,
         buffer: usize,
     ) -> Result<Self, ClientError> {
-        let mut client = Self {
+        let mut client = Self::unopened(stream, buffer);
+        client.handshake(uri, &start_ok(uri, name, None), heartbeat)?;
+        Ok(client)
+    }
+
+    /// Like [`Client::from_stream`] without heartbeats, for a client that only passes messages on.
+    /// leveret counts nothing against the messages that its consumers hold.
+    #[doc(hidden)]
+    pub fn link_from_stream(
+        stream: S,
+        uri: &Uri,
+        name: &str,
+        buffer: usize,
+    ) -> Result<Self, ClientError> {
+        let mut client = Self::unopened(stream, buffer);
+        client.handshake(uri, &start_ok(uri, name, Some(LINK_CAPABILITY)), 0)?;
+        Ok(client)
+    }
+
+    /// Returns whether the broker has recognised a client from [`Client::link_from_stream`].
+    #[doc(hidden)]
+    pub fn knows_links(&self) -> bool {
+        self.knows_links
+    }
+
+    fn unopened(stream: S, buffer: usize) -> Self {
+        Self {
             stream,
             input: ReadBuffer::new(buffer),
             output: BytesMut::with_capacity(512),
             frame_max: FRAME_MAX_DEFAULT,
             heartbeat: 0,
             broker: String::new(),
-        };
-        client.handshake(uri, name, heartbeat)?;
-        Ok(client)
+            knows_links: false,
+        }
     }
 
     /// Returns the socket and the bytes already read from it. Reads on a socket from
@@ -85,14 +114,19 @@ impl<S: Read + Write> Client<S> {
     }
 
     // spec: 2.2.4 the connection class
-    fn handshake(&mut self, uri: &Uri, name: &str, heartbeat: u16) -> Result<(), ClientError> {
+    fn handshake(
+        &mut self,
+        uri: &Uri,
+        login: &AMQPClass,
+        heartbeat: u16,
+    ) -> Result<(), ClientError> {
         self.stream.write_all(&REFUSAL)?;
         let start = self.await_response(0, "the protocol header", |method| match method {
             AMQPClass::Connection(connection::AMQPMethod::Start(start)) => Some(start),
             _ => None,
         })?;
         self.broker = product_name(&start.server_properties);
-        self.send(0, &start_ok(uri, name))?;
+        self.send(0, login)?;
         let tune = self
             .await_response(0, "connection.start-ok", |method| match method {
                 AMQPClass::Connection(connection::AMQPMethod::Tune(tune)) => Some(tune),
@@ -197,6 +231,7 @@ impl<S: Read + Write> Client<S> {
         loop {
             let splitter = Splitter::new(self.frame_max);
             while let Some((frame_channel, method)) = self.input.take_frame(splitter, |frame| {
+                self.knows_links |= frame.kind == FrameKind::DESCRIPTION;
                 decode_cold_method(&frame).map(|method| (frame.channel, method))
             })? {
                 let Some(method) = method else { continue };
@@ -309,7 +344,7 @@ pub fn tcp_connect(uri: &Uri) -> Result<TcpStream, ClientError> {
 /// The Linux error number for "too many open files".
 const EMFILE: i32 = 24;
 
-fn start_ok(uri: &Uri, name: &str) -> AMQPClass {
+fn start_ok(uri: &Uri, name: &str, capability: Option<&'static str>) -> AMQPClass {
     let mut properties = FieldTable::default();
     let text = |value: &str| AMQPValue::LongString(value.into());
     properties.insert("product".into(), text("leveret"));
@@ -324,7 +359,7 @@ fn start_ok(uri: &Uri, name: &str) -> AMQPClass {
         "consumer_cancel_notify",
         "publisher_confirms",
     ];
-    for capability in names {
+    for capability in names.into_iter().chain(capability) {
         capabilities.insert(capability.into(), AMQPValue::Boolean(true));
     }
     properties.insert("capabilities".into(), AMQPValue::FieldTable(capabilities));

@@ -265,7 +265,8 @@ async fn drain(
     let transferred = interrupt.run_with_grace_period(transfer).await;
     progress::overwrite_line("");
     if let Err(error) = transferred {
-        outcome.problems = Requeuer::new(&endpoint, queue).run(source, unacked);
+        let requeuer = Requeuer::new(&endpoint, name, source.counted_limit(queue));
+        outcome.problems = requeuer.run(source, unacked);
         return Err(error);
     }
     source.close()?;

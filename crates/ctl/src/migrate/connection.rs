@@ -105,9 +105,14 @@ impl Connection {
             Box::new(stream)
         };
         // No heartbeats: nothing would send them while a request to the target is in progress.
-        let mut client = Client::from_stream(stream, uri, "leveret migrate", 0, BUFFER)?;
+        let mut client = Client::link_from_stream(stream, uri, "leveret migrate", BUFFER)?;
         client.open_channel(CHANNEL)?;
         Ok(Self { client, partial: None, idle_time: Duration::ZERO })
+    }
+
+    /// Returns whether the broker counts nothing against the messages that a consumer holds.
+    pub(super) fn knows_links(&self) -> bool {
+        self.client.knows_links()
     }
 
     pub(super) fn send(&mut self, method: &AMQPClass) -> Result<(), ClientError> {

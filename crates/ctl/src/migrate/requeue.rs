@@ -1,10 +1,10 @@
 //! Returns the unacknowledged messages of a failed migration to the old broker without losing any
 //! to a delivery limit.
 //!
-//! A requeue counts against the limit of a quorum queue, so repeated failures would exhaust it. A
-//! message with no redelivery left is therefore not requeued: a copy is published to the tail of
-//! its queue, and the original is acknowledged after the confirm. If the old broker does not accept
-//! the copy, the message is saved to a file.
+//! Unless the old broker recognises links, a requeue counts against the limit of a quorum queue, so
+//! repeated failures would exhaust it. A message with no redelivery left is therefore not requeued:
+//! a copy is published to the tail of its queue, and the original is acknowledged after the
+//! confirm. If the old broker does not accept the copy, the message is saved to a file.
 
 use super::connection::{CHANNEL, Connection, Endpoint, Event, Message};
 use super::source::{Next, Source};
@@ -39,12 +39,16 @@ pub(super) struct Requeuer<'a> {
 }
 
 impl<'a> Requeuer<'a> {
-    /// `queue_info` is the queue's entry in the old broker's HTTP API.
-    pub(super) fn new(endpoint: &'a Endpoint<'a>, queue_info: &'a Value) -> Self {
+    /// `delivery_limit` is the limit against which a requeue counts, if any.
+    pub(super) fn new(
+        endpoint: &'a Endpoint<'a>,
+        queue: &'a str,
+        delivery_limit: Option<u64>,
+    ) -> Self {
         Self {
             endpoint,
-            queue: super::text(&queue_info["name"]),
-            delivery_limit: delivery_limit(queue_info),
+            queue,
+            delivery_limit,
             publisher: None,
             is_refusing: false,
             n_republished: 0,
@@ -174,7 +178,7 @@ fn append(path: &Path, line: &str) -> std::io::Result<()> {
 
 /// Returns how often the queue allows a message to be requeued. An underestimate only causes a
 /// needless republish.
-fn delivery_limit(queue_info: &Value) -> Option<u64> {
+pub(super) fn delivery_limit(queue_info: &Value) -> Option<u64> {
     let reported = &queue_info["delivery_limit"];
     let default = queue_info["type"] == "quorum" && reported != "unlimited";
     let configured =

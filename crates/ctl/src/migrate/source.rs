@@ -7,6 +7,8 @@
 
 use super::connection::{CHANNEL, Connection, Endpoint, Event, Message};
 use super::interrupt::Interrupt;
+use super::requeue::delivery_limit;
+use crate::output::print_line;
 use anyhow::bail;
 use leveret_client::POLL_INTERVAL;
 use leveret_codec::amqp::{AMQPClass, basic, queue};
@@ -18,6 +20,10 @@ const CONSUMER_TAG: &str = "leveret-migrate";
 
 /// The largest prefetch. It bounds the duplicates after an interruption.
 const PREFETCH_MAX: u16 = 500;
+
+/// The largest prefetch if a kill of the command would count against a delivery limit. Each window
+/// costs a request to the target and a sync of its disk.
+const PREFETCH_COUNTED: u16 = 50;
 
 /// The prefetch when the old broker does not report the size of its messages.
 const PREFETCH_UNKNOWN_SIZE: u16 = 100;
@@ -111,12 +117,25 @@ impl Source {
         self.n_consumers
     }
 
+    /// Returns the delivery limit against which the old broker counts a return of the messages.
+    pub(super) fn counted_limit(&self, queue_info: &Value) -> Option<u64> {
+        // Only a quorum queue has a limit, and it is consumed, which leveret does not count.
+        delivery_limit(queue_info).filter(|_| !self.connection.knows_links())
+    }
+
     /// Starts consuming. `queue_info` is the queue's entry in the old broker's HTTP API.
     pub(super) fn start(&mut self, queue_info: &Value) -> anyhow::Result<()> {
         self.prefetch = prefetch(queue_info);
         let (is_quorum, is_used) = (queue_info["type"] == "quorum", self.n_consumers > 0);
         if is_quorum && is_used && queue_info["arguments"]["x-single-active-consumer"] == true {
             bail!("its single active consumer is still connected to the old broker; stop it");
+        }
+        if is_quorum && let Some(limit) = self.counted_limit(queue_info) {
+            self.prefetch = self.prefetch.min(PREFETCH_COUNTED);
+            print_line(&format!(
+                "Warning: killing this command would count as a failed delivery of up to {} messages of {}, and the old broker drops those at a delivery limit ({limit}). Stop it with one Ctrl-C instead.",
+                self.prefetch, self.queue
+            ));
         }
         // Cancelling the last consumer would delete an auto-delete queue with its remaining
         // messages. On a classic queue, an exclusive or single active consumer blocks other
