@@ -235,3 +235,19 @@ fn link_follows_the_leader_and_serves_a_consumer_on_another_node() {
         down.ack(1, message.delivery_tag, false);
     }
 }
+
+#[test]
+fn paused_link_keeps_its_upstream_queue_from_expiring() {
+    const EXPIRES_MS: u32 = 3000;
+    let Some((broker, mut up, mut down)) = two_sites() else { return };
+    for kind in ["classic", "quorum"] {
+        up.declare_durable(1, kind, arguments([("x-queue-type", text(kind))]));
+        down.declare_durable(1, kind, FieldTable::default());
+        up.publish_later(1, &Outgoing::number(kind, 7));
+    }
+    let policy = json!({"pattern": "", "definition": {"expires": EXPIRES_MS}});
+    put(&broker, "policies/up/expire", &policy);
+    federate(&broker, "down", &uri(&broker, "up"), json!({}));
+    pause(Duration::from_millis((2 * EXPIRES_MS).into()));
+    assert_eq!([up.counts(1, "classic"), up.counts(1, "quorum")], [(1, 0); 2]);
+}

@@ -300,3 +300,24 @@ fn downstreams_with_the_same_default_name_get_a_queue_each() {
     let names: Vec<_> = up.resources("queues").into_iter().map(|it| it["name"].clone()).collect();
     assert!(names.contains(&json!("federation: x -> leveret@localhost")), "{names:?}");
 }
+
+#[test]
+fn second_downstream_with_a_chosen_name_fails_and_takes_nothing() {
+    let Some(upstream) = Broker::own(&named("up")) else { return };
+    let brokers = [Broker::with(&named("twin")), Broker::with(&named("twin"))];
+    let up = Site::new(&upstream, "v");
+    let [first, second] = brokers.each_ref().map(|broker| Site::new(broker, "v"));
+    first.bind("k");
+    first.follow(up, json!({}));
+    eventually("the link consumes", TIMEOUT, || up.list("consumers", "").pop());
+    second.bind("other");
+    second.follow(up, json!({}));
+    eventually("the second link fails", TIMEOUT, || {
+        let link = second.list("federation-links", "").pop()?;
+        link["error"].as_str()?.contains("set_cluster_name").then_some(())
+    });
+    up.expect_keys(&["k"]);
+    up.publish("k", "one");
+    up.publish("k", "two");
+    assert_eq!(first.receive_until("two"), ["one:1", "two:1"]);
+}

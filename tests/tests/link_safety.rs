@@ -9,7 +9,7 @@ use leveret_codec::PropertiesWriter;
 use leveret_tests::node::{Node, cluster};
 use leveret_tests::{
     AMQPValue, Broker, Client, FieldTable, Folder, Management, Options, Outgoing, TIMEOUT,
-    arguments, eventually, exchange, leveret, queue, text,
+    arguments, eventually, exchange, leveret, queue, text, uri_without_links,
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -334,6 +334,25 @@ fn count_survives_a_restart() {
 
 #[test]
 fn source_exchange_is_collected_while_the_shovel_is_away() {
+    collects_while_away(uri);
+}
+
+#[test]
+fn source_exchange_is_collected_at_a_broker_that_ignores_links() {
+    collects_while_away(uri_without_links);
+}
+
+#[test]
+fn source_exchange_is_collected_with_the_permissions_for_an_exclusive_queue() {
+    collects_while_away(|there| {
+        send(there, "PUT", "/api/users/mover", &json!({"password": "pw", "tags": ""}));
+        let few = json!({"configure": "^amq.gen", "write": "^amq.gen", "read": "^amq"});
+        send(there, "PUT", "/api/permissions/%2F/mover", &few);
+        format!("amqp://mover:pw@{}", there.amqp())
+    });
+}
+
+fn collects_while_away(uri: fn(&Broker) -> String) {
     let folder = Folder::new("link-exchange");
     let Some(here) = folder.open() else { return };
     let there = Broker::start();
@@ -361,6 +380,67 @@ fn source_exchange_is_collected_while_the_shovel_is_away() {
     expect(&mut destination, "to", 10..20);
     send(&here, "DELETE", SHOVEL, &Value::Null);
     eventually("its queue is deleted", TIMEOUT, || (list("/api/queues").len() == 1).then_some(()));
+}
+
+#[test]
+fn removed_link_from_an_exchange_leaves_its_backlog_unbound() {
+    for is_shovel in [true, false] {
+        let Some(here) = Broker::own(&Options::default()) else { return };
+        let there = Broker::start();
+        let [mut down, mut up] = [&here, &there].map(|broker| connect(broker, "to", plain()));
+        for client in [&mut up, &mut down] {
+            let (exchange, kind) = ("f".into(), "fanout".into());
+            client.call(1, exchange::Declare { exchange, kind, ..<_>::default() });
+        }
+        down.call(1, queue::Bind { queue: "to".into(), exchange: "f".into(), ..<_>::default() });
+        fill_destination(&here);
+        let start = || {
+            if is_shovel {
+                let tap = json!({"src-uri": uri(&there), "src-queue": null, "src-exchange": "f"});
+                define(&here, &tap);
+            } else {
+                federate(&here, &there);
+            }
+        };
+        let (status, definition) = match is_shovel {
+            true => ("/api/shovels", SHOVEL),
+            false => ("/api/federation-links", "/api/policies/%2F/federate"),
+        };
+        start();
+        wait_for(&here, status, r#""leveret_state":"running""#);
+        publish_to(&mut up, "f", "", 0..10);
+        wait_for(&here, status, r#""pending":10"#);
+        send(&here, "DELETE", definition, &Value::Null);
+        eventually("the log", TIMEOUT, || here.log().contains("has 10 messages").then_some(()));
+        let bindings = Management(there.management()).get("/api/exchanges/%2F/f/bindings/source");
+        assert_eq!(bindings, json!([]));
+        start();
+        open_destination(&here, 0..10);
+    }
+}
+
+#[test]
+fn unroutable_messages_are_counted_or_wait_for_a_binding() {
+    let Some(broker) = Broker::own(&Options::default()) else { return };
+    let mut client = connect(&broker, "from", plain());
+    client.declare_durable(1, "to", plain());
+    let mut settings = json!({"dest-queue": null, "dest-exchange": "amq.fanout"});
+    publish(&mut client, 0..3);
+    define(&broker, &settings);
+    wait_for(&broker, "/api/shovels", r#""unroutable":3"#);
+    wait_for(&broker, "/api/shovels", "set dest-mandatory");
+
+    settings["dest-mandatory"] = json!(true);
+    define(&broker, &settings);
+    eventually("the new definition runs", TIMEOUT, || {
+        let status = Management(broker.management()).get("/api/shovels")[0].take();
+        (status["state"] == "running" && status["unroutable"].is_null()).then_some(())
+    });
+    publish(&mut client, 3..10);
+    wait_for(&broker, "/api/shovels", "no binding matches");
+    let (queue, exchange) = ("to".into(), "amq.fanout".into());
+    client.call(1, queue::Bind { queue, exchange, ..<_>::default() });
+    expect(&mut client, "to", 3..10);
 }
 
 #[test]

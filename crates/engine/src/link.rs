@@ -38,23 +38,30 @@ pub struct Description {
     pub stream_id: Option<u64>,
     /// For an exchange, the number of bindings that lead to it.
     pub n_bindings_to: Option<u64>,
+    /// For a queue, the milliseconds without use after which it is deleted.
+    pub expires_ms: Option<u64>,
 }
 
 impl Description {
     const STREAM_ID: &str = "stream-id";
     const BINDINGS_TO: &str = "bindings-to";
+    const EXPIRES: &str = "expires";
 
     /// Describes a queue.
     #[must_use]
     pub fn of_queue(queue: &QueueMeta) -> Self {
         let stream_id = (queue.kind == QueueKind::Stream).then_some(queue.id.0);
-        Self { stream_id, ..Self::default() }
+        Self { stream_id, expires_ms: queue.settings.expires, ..Self::default() }
     }
 
     /// Encodes the description as the fields of a table.
     #[must_use]
     pub fn to_bytes(self) -> Vec<u8> {
-        let all = [(Self::STREAM_ID, self.stream_id), (Self::BINDINGS_TO, self.n_bindings_to)];
+        let all = [
+            (Self::STREAM_ID, self.stream_id),
+            (Self::BINDINGS_TO, self.n_bindings_to),
+            (Self::EXPIRES, self.expires_ms),
+        ];
         let field =
             |(key, n): (&str, Option<u64>)| Some((key.to_owned(), Value::Long(n?.cast_signed())));
         Table(all.into_iter().filter_map(field).collect()).to_bytes()
@@ -64,7 +71,11 @@ impl Description {
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Self {
         let number = |key| Some(TableView::new(bytes).get(key)?.as_i64()?.cast_unsigned());
-        Self { stream_id: number(Self::STREAM_ID), n_bindings_to: number(Self::BINDINGS_TO) }
+        Self {
+            stream_id: number(Self::STREAM_ID),
+            n_bindings_to: number(Self::BINDINGS_TO),
+            expires_ms: number(Self::EXPIRES),
+        }
     }
 }
 

@@ -34,6 +34,9 @@ pub const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time limit of an orderly close. The stream is then dropped.
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The time in which a message that was routed just before an unbind reaches its queue.
+const ROUTING_PAUSE: Duration = Duration::from_millis(250);
+
 /// The maximum length of a peer's text in an error. The rest is cut off.
 const TEXT_CHARS_MAX: usize = 400;
 
@@ -176,6 +179,29 @@ impl Connection {
         let methods = vec![AMQPClass::Queue(queue::AMQPMethod::Delete(delete))];
         self.control.start(self.control.request_channel(), methods, &mut self.wire.output);
         self.finish_call().await.map(drop)
+    }
+
+    /// Deletes a queue that has just been unbound, unless it has messages or a consumer. Returns
+    /// the counts of a queue that stays. Only a classic queue accepts a conditional delete.
+    pub(crate) async fn delete_unbound_queue(
+        &mut self,
+        name: &str,
+        is_classic: bool,
+    ) -> Result<Option<Reply>, LinkError> {
+        self.during(sleep(ROUTING_PAUSE)).await?;
+        match self.find_queue(name).await? {
+            Some(Reply { n_messages: 0, n_consumers: 0, .. }) => {}
+            found => return Ok(found),
+        }
+        if !is_classic {
+            return self.call(Request::DeleteQueue { name: name.to_owned() }).await.map(|_| None);
+        }
+        match self.delete_idle_queue(name).await {
+            Err(error) if error.reply_code() == Some(PRECONDITION_FAILED) => {
+                self.find_queue(name).await
+            }
+            deleted => deleted.map(|()| None),
+        }
     }
 
     /// Sends a request and returns the reply.

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::amqp::{ACCESS_REFUSED, Connection, Reply, Request};
 use crate::supervisor::log;
-use crate::transfer::{Limit, Progress, Redial, Transfer, store_of};
+use crate::transfer::{AckMode, Extras, Limit, Progress, Redial, Transfer, store_of};
 use crate::{Ending, Link, LinkContext, LinkError};
 use definition::{Definition, DeleteAfter, Origin, Target};
 use stamp::Stamp;
@@ -128,7 +128,7 @@ impl Shovel {
         // A shovel that is deleted and defined again at once seems redefined, so gets no cleanup.
         let is_deleted = store_of(cx).is_some_and(|store| store.load_progress().is_none());
         if ending == Ok(Ending::Stopped) && is_deleted && self.progress.has_been_stored() {
-            self.delete_tap(cx).await?;
+            self.release_tap(cx).await?;
         }
         ending
     }
@@ -153,7 +153,7 @@ impl Shovel {
         if cx.id.kind == LinkKind::StaticShovel {
             // It is not deleted, and runs again at the next start.
             self.progress.update(|record| record.countdown = None);
-            if let Err(error) = self.delete_tap(cx).await {
+            if let Err(error) = self.release_tap(cx).await {
                 log::warning(cx, &format!("cannot delete its queue at the source: {error}"));
             }
         }
@@ -181,7 +181,7 @@ impl Shovel {
             consumer_arguments: definition.consumer_arguments.clone(),
             prefetch: definition.prefetch,
             ack_mode: definition.ack_mode,
-            mandatory: definition.target.only_queue().is_some(),
+            mandatory: definition.is_mandatory || definition.target.only_queue().is_some(),
             redeclare: self.redeclaration(),
             limit,
             duration: definition.duration,
@@ -189,7 +189,9 @@ impl Shovel {
             ..Transfer::default()
         };
         let mut stamp = Stamp::new(definition, cx, source.endpoint(), destination.endpoint());
-        Box::pin(transfer.run_with(cx, (source, destination), &mut stamp, Some(self))).await
+        let counts_returns = definition.ack_mode == AckMode::OnConfirm;
+        let extras = Extras { redial: Some(self), counts_returns };
+        Box::pin(transfer.run_with(cx, (source, destination), &mut stamp, extras)).await
     }
 
     async fn connect(&self, cx: &LinkContext) -> Result<Ends, LinkError> {
@@ -211,7 +213,8 @@ impl Shovel {
     ) -> Result<(String, Connection), LinkError> {
         // Messages then collect while the destination is down. Listed declarations may depend on
         // those of the other side.
-        if source.knows_links() && self.destination_declarations.is_empty() {
+        let is_safe = source.knows_links() || self.definition.origin.queue().is_none();
+        if is_safe && self.destination_declarations.is_empty() {
             let queue = self.declare_source(source, cx).await?;
             return Ok((queue, source.during(self.dial(cx)).await??));
         }
@@ -277,7 +280,7 @@ impl Shovel {
         let mut tapping = Tapping { cx, definition, progress, connection };
         let mut reply = match &definition.origin {
             Origin::Queue(name) => {
-                tapping.delete().await?;
+                tapping.release().await?;
                 let name = if name.is_empty() { last_declared } else { name.clone() };
                 let queue = self.find_source_queue(connection, name).await?;
                 Box::pin(Survey { cx, definition, progress, connection, queue: &queue }.run())
@@ -321,16 +324,17 @@ impl Shovel {
         }
     }
 
-    /// Deletes the durable queue of a source exchange, if there is one.
-    async fn delete_tap(&self, cx: &LinkContext) -> Result<(), LinkError> {
+    /// Gives up the durable queue of a source exchange, if there is one.
+    async fn release_tap(&self, cx: &LinkContext) -> Result<(), LinkError> {
         let (definition, progress) = (&self.definition, &self.progress);
         if progress.record().tap.is_none() {
             return Ok(());
         }
         let mut source = self.open_source(cx).await?;
-        let deleted = Tapping { cx, definition, progress, connection: &mut source }.delete().await;
+        let released =
+            Tapping { cx, definition, progress, connection: &mut source }.release().await;
         source.close().await;
-        deleted
+        released
     }
 
     async fn remove(&self, cx: &LinkContext) -> Result<(), LinkError> {
@@ -339,7 +343,7 @@ impl Shovel {
         if let Some(store) = store.filter(|store| store.load_progress().is_some()) {
             store.store_progress(None).await?;
         }
-        self.delete_tap(cx).await
+        self.release_tap(cx).await
     }
 
     fn may_have_run_before(&self, cx: &LinkContext) -> bool {

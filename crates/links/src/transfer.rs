@@ -88,7 +88,7 @@ pub struct Transfer {
     pub prefetch: u16,
     /// The ack mode. A [`Self::limit`] needs acks, so it turns `NoAck` into `OnPublish`.
     pub ack_mode: AckMode,
-    /// Whether the destination is a single queue. A message that does not reach it is retried.
+    /// Whether a message that reaches no queue is retried.
     pub mandatory: bool,
     /// The request that restores the destination after it has returned a message.
     pub redeclare: Option<Request>,
@@ -110,6 +110,22 @@ pub struct Transfer {
     pub progress: Progress,
 }
 
+/// The settings of a transfer that only this crate's links have.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Extras<'a> {
+    /// With this, the transfer keeps its consumer and its messages when the destination fails, and
+    /// connects to that again.
+    pub(crate) redial: Option<&'a dyn Redial>,
+    /// Whether the status counts the messages that reach no queue and are not retried.
+    pub(crate) counts_returns: bool,
+}
+
+impl<'a> Extras<'a> {
+    pub(crate) fn redialling(redial: &'a dyn Redial) -> Self {
+        Self { redial: Some(redial), counts_returns: false }
+    }
+}
+
 impl Transfer {
     /// Forwards messages until a stop is requested or a limit is reached, and closes both
     /// connections. Keeps the link's state and counters up to date.
@@ -123,17 +139,16 @@ impl Transfer {
         destination: Connection,
         hook: &mut dyn Rewrite,
     ) -> Result<Ending, LinkError> {
-        self.run_with(cx, (source, destination), hook, None).await
+        self.run_with(cx, (source, destination), hook, Extras::default()).await
     }
 
-    /// Like [`Self::run`]. With `redial`, it keeps its consumer and its messages when the
-    /// destination fails, and connects to that again.
+    /// Like [`Self::run`], with further settings.
     pub(crate) async fn run_with(
         mut self,
         cx: &LinkContext,
         (mut source, mut destination): (Connection, Connection),
         hook: &mut dyn Rewrite,
-        redial: Option<&dyn Redial>,
+        extras: Extras<'_>,
     ) -> Result<Ending, LinkError> {
         if self.limit.is_some() && self.ack_mode == AckMode::NoAck {
             self.ack_mode = AckMode::OnPublish;
@@ -155,7 +170,7 @@ impl Transfer {
         match outcome {
             Ok(consumer) => {
                 let ends = (source, destination);
-                Box::pin(Session::new(self, cx, consumer, ends, hook, redial).run()).await
+                Box::pin(Session::new(self, cx, consumer, ends, hook, extras).run()).await
             }
             Err(ending) => {
                 tokio::join!(source.close(), destination.close());

@@ -1,5 +1,5 @@
 //! Validates shovel and federation upstream parameters. The keys are those of RabbitMQ since 3.8,
-//! and the error texts are RabbitMQ's.
+//! plus `dest-mandatory`, and the error texts are RabbitMQ's.
 // rabbitmq: rabbit_shovel_parameters, rabbit_federation_parameters
 
 use super::ParameterValue;
@@ -97,6 +97,7 @@ static DESTINATIONS: &[Key] = &[
     key("dest-add-timestamp-header", Allowed::Flag),
     key("publish-properties", Allowed::Object),
     key("dest-publish-properties", Allowed::Object),
+    key("dest-mandatory", Allowed::Flag),
     key("dest-predeclared", Allowed::Flag),
 ];
 

@@ -18,6 +18,7 @@ use leveret_engine::Exchange;
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::view::BoxFuture;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use self::bindings::Hop;
 use self::names::{Address, Names};
@@ -27,10 +28,15 @@ use self::session::Session;
 use super::{Selected, Upstream};
 use crate::amqp::{ACCESS_REFUSED, Connection, PRECONDITION_FAILED, Request};
 use crate::endpoint::Endpoint;
+use crate::supervisor::log;
 use crate::transfer::{Downstream, Progress};
 use crate::{Ending, Link, LinkContext, LinkError};
 
 const COMMAND_INVALID: u16 = 503;
+
+/// The time for which a consumer of the queue with a chosen cluster name may belong to a lost
+/// connection of a predecessor that left no marker, such as RabbitMQ or release 0.2.0.
+const PREDECESSOR_WAIT: Duration = Duration::from_secs(180);
 
 /// The link from one upstream to a federated exchange.
 pub struct ExchangeLink {
@@ -48,6 +54,8 @@ struct Memory {
     /// The last queue, which is retired if the cluster name changes.
     queue: Option<Names>,
     has_warned_of_equal_names: bool,
+    /// The time since which the link has found a foreign consumer on the queue with its name.
+    taken_since: Option<Instant>,
 }
 
 impl ExchangeLink {
@@ -92,22 +100,27 @@ impl ExchangeLink {
         let mut remote = Remote::Connection(&mut upstream);
         let shared = self.names(cx, &hop);
         let mut all: Vec<_> = self.memory.lock().queue.clone().into_iter().collect();
-        match id_for_claim(cx) {
-            None => all.push(shared),
-            Some(id) => {
-                all.push(shared.of_broker(&id));
-                // Without the marker, the queue may be that of another broker, which is down.
-                if remote.has_exchange(shared.marker(&id)).await.unwrap_or(false) {
-                    all.push(shared);
-                }
-            }
+        let id = cx.host.cluster_id();
+        all.push(shared.of_broker(&id));
+        // Without the marker, the queue may be that of another broker, which is down.
+        if remote.has_exchange(shared.marker(&id)).await.unwrap_or(false) {
+            all.push(shared);
         }
+        all.sort_by_key(Names::queue);
         all.dedup();
         let all: Vec<_> = all.into_iter().flat_map(|names| [names.interim(), names]).collect();
+        let is_classic = self.upstream.queue_type.as_deref() != Some("quorum");
         for names in all {
+            let mut remote = Remote::Connection(&mut upstream);
             match remote.find_released_queue(&names).await {
                 Ok(Some(queue)) if queue.n_consumers > 0 => self.warn_of_other_consumer(&names),
-                Ok(Some(_)) => remote.delete(&names).await?,
+                Ok(Some(_)) => {
+                    remote.disconnect(&names).await?;
+                    let kept = upstream.delete_unbound_queue(&names.queue(), is_classic).await?;
+                    if let Some(queue) = kept {
+                        log::kept_queue(cx, &queue);
+                    }
+                }
                 Err(error) if error.reply_code() != Some(ACCESS_REFUSED) => return Err(error),
                 Ok(None) | Err(_) => {}
             }
@@ -149,6 +162,45 @@ impl ExchangeLink {
         let upstream = Address { vhost: &hop.upstream_vhost, exchange: &self.source };
         let downstream = Address { vhost: &hop.vhost, exchange: &hop.exchange };
         Names::new(upstream, &cx.host.downstream_name(), downstream)
+    }
+
+    /// Chooses a queue from which no other broker consumes: `shared`, which has RabbitMQ's name, or
+    /// one of this broker's own. Without a `cluster_id`, the link may not declare its own.
+    async fn choose_queue(
+        &self,
+        cx: &LinkContext,
+        remote: &mut Remote<'_>,
+        shared: &Names,
+        cluster_id: Option<&str>,
+    ) -> Result<Names, LinkError> {
+        let own = cluster_id.map(|id| shared.of_broker(id));
+        if let Some(own) = &own
+            && remote.has_queue_or_interim(own).await?
+        {
+            return Ok(own.clone());
+        }
+        if !remote.is_taken(shared, cluster_id).await? {
+            self.memory.lock().taken_since = None;
+            return Ok(shared.clone());
+        }
+        let since = *self.memory.lock().taken_since.get_or_insert_with(Instant::now);
+        // The default name is a node name, which all brokers on one host have.
+        let is_default_name = cx.host.downstream_name().contains('@');
+        let own = own.filter(|_| is_default_name || since.elapsed() >= PREDECESSOR_WAIT);
+        let own = own.ok_or_else(|| {
+            LinkError::new(format!(
+                "upstream queue '{}' has another consumer; unless that is a lost connection, \
+                 another broker has this cluster name: run `leveret ctl set_cluster_name NAME`",
+                shared.queue()
+            ))
+        })?;
+        tracing::warn!(
+            taken = shared.queue(),
+            queue = own.queue(),
+            "another broker with this cluster name uses the upstream queue, so the federation link \
+             declares its own"
+        );
+        Ok(own)
     }
 
     fn declare_source(&self) -> Request {
@@ -208,7 +260,7 @@ impl ExchangeLink {
             upstream = &*self.upstream.name,
             queue = names.queue(),
             "the upstream queue has another consumer: a lost connection of this link, or a broker \
-             with the same cluster name, which then takes a part of the messages"
+             with the same cluster name that does not check for others"
         );
     }
 }
@@ -231,12 +283,6 @@ impl Link for ExchangeLink {
     fn fields(&self) -> Vec<(&'static str, ParameterValue)> {
         vec![("uri", self.upstream.endpoints.first().to_string().as_str().into())]
     }
-}
-
-/// Returns the id with which a link claims its queue, if the cluster name is a node name. That is
-/// the default, so all brokers on one host may have it.
-fn id_for_claim(cx: &LinkContext) -> Option<String> {
-    cx.host.downstream_name().contains('@').then(|| cx.host.cluster_id())
 }
 
 /// Returns whether a broker has refused an exchange type. RabbitMQ 4 changed the reply code.

@@ -6,6 +6,7 @@
 // rabbitmq: federated queues
 
 mod headers;
+mod lease;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -20,11 +21,12 @@ use leveret_engine::view::BoxFuture;
 use leveret_engine::{QueueId, QueueKind, QueueMeta};
 
 use self::headers::VisitRecorder;
+use self::lease::Lease;
 use self::source::{Found, Lifetime, UpstreamQueue};
 use super::{Selected, Upstream, warn_of_delivery_limit};
 use crate::amqp::{ACCESS_REFUSED, Connection, NOT_FOUND, PRECONDITION_FAILED};
 use crate::supervisor::log;
-use crate::transfer::{AckMode, Downstream, Progress, Redial as _, Transfer};
+use crate::transfer::{self, AckMode, Downstream, Extras, Progress, Redial as _, Transfer};
 use crate::{Ending, Link, LinkContext, LinkError};
 
 /// The `x-priority` of the link's consumer.
@@ -37,6 +39,10 @@ const LINGER: Duration = Duration::from_millis(50);
 const AUTO_DELETE_WARNING: &str = "the upstream queue is auto-delete, so its broker deletes it with \
     its messages if the link disconnects as its last consumer; use x-expires instead";
 
+const EXPIRES_WARNING: &str = "if the upstream queue is a quorum queue, its broker may apply its \
+    x-expires while the link is idle, and its delivery limit to the link; remove x-expires, and \
+    give it a dead-letter exchange";
+
 /// The properties of a federated queue that its links depend on. A link must be replaced when they
 /// change.
 #[derive(Clone, Debug, PartialEq)]
@@ -47,6 +53,8 @@ pub struct FederatedQueue {
     durable: bool,
     auto_delete: bool,
     arguments: Table,
+    /// Whether the queue is deleted when it is unused.
+    expires: bool,
     /// One link's share of `max-length`.
     room_messages: Option<u64>,
     /// One link's share of `max-length-bytes`.
@@ -73,6 +81,7 @@ impl FederatedQueue {
             durable: queue.durable,
             auto_delete: queue.auto_delete,
             arguments: queue.arguments.clone(),
+            expires: queue.settings.expires.is_some(),
             room_messages: queue.settings.max_length.map(share),
             room_bytes: queue.settings.max_length_bytes.map(share),
         })
@@ -117,24 +126,27 @@ impl QueueLink {
     async fn connect(
         &self,
         cx: &LinkContext,
-    ) -> Result<(Connection, Connection, Lifetime), LinkError> {
+    ) -> Result<(Connection, Connection, Found), LinkError> {
         let mut downstream = self.downstream().dial(cx).await?;
         let upstream = async {
             let mut upstream = self.connect_upstream(cx).await?;
             cx.status.set_field("uri", upstream.endpoint().to_string().as_str().into());
             check_priorities(&upstream)?;
-            let Found { lifetime, may_be_quorum } = self.source.prepare(&mut upstream).await?;
+            let found = self.source.prepare(&mut upstream).await?;
+            let Found { lifetime, may_be_quorum, expires_ms, .. } = found;
             let is_auto_delete = lifetime == Lifetime::AutoDelete;
             self.is_source_kept.store(is_auto_delete && upstream.knows_links(), Ordering::Relaxed);
             if is_auto_delete && !upstream.knows_links() {
                 log::warning(cx, AUTO_DELETE_WARNING);
+            } else if expires_ms.is_some() && may_be_quorum && !upstream.knows_links() {
+                log::warning(cx, EXPIRES_WARNING);
             } else if may_be_quorum {
                 warn_of_delivery_limit(cx, &upstream, self.upstream.ack_mode);
             }
-            Ok::<_, LinkError>((upstream, lifetime))
+            Ok::<_, LinkError>((upstream, found))
         };
-        let (upstream, lifetime) = downstream.during(upstream).await??;
-        Ok((upstream, downstream, lifetime))
+        let (upstream, found) = downstream.during(upstream).await??;
+        Ok((upstream, downstream, found))
     }
 
     async fn connect_upstream(&self, cx: &LinkContext) -> Result<Connection, LinkError> {
@@ -196,14 +208,25 @@ impl QueueLink {
 impl Link for QueueLink {
     fn run<'a>(&'a self, cx: &'a LinkContext) -> BoxFuture<'a, Result<Ending, LinkError>> {
         Box::pin(async move {
-            let (upstream, downstream, lifetime) = tokio::select! {
+            let (upstream, downstream, found) = tokio::select! {
                 connected = self.connect(cx) => connected?,
                 () = cx.stop.requested() => return Ok(Ending::Stopped),
             };
             let (uri, queue) = (upstream.endpoint().to_string(), Arc::clone(&self.queue.name));
             let mut recorder = VisitRecorder::new(uri, queue, self.upstream.trust_user_id);
             let (ends, redial) = ((upstream, downstream), self.downstream());
-            self.transfer(cx, lifetime).run_with(cx, ends, &mut recorder, Some(&redial)).await
+            let (caller, calls) = transfer::calls();
+            let transfer = Transfer { calls: Some(calls), ..self.transfer(cx, found.lifetime) };
+            let lease = Lease {
+                renewal: self.source.renewal(found),
+                expires_ms: found.expires_ms,
+                demand: transfer.active.clone().filter(|_| self.queue.expires),
+            };
+            tokio::select! {
+                biased;
+                ended = transfer.run_with(cx, ends, &mut recorder, Extras::redialling(&redial)) => ended,
+                never = lease.keep(caller) => match never {},
+            }
         })
     }
 

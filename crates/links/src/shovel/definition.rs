@@ -32,6 +32,8 @@ pub(super) struct Definition {
     pub(super) duration: Option<Duration>,
     pub(super) reconnect_delay: Option<Duration>,
     pub(super) overrides: Overrides,
+    /// Whether a message waits until the destination exchange routes it.
+    pub(super) is_mandatory: bool,
     pub(super) adds_forward_headers: bool,
     pub(super) adds_timestamp_header: bool,
 }
@@ -115,6 +117,7 @@ impl Definition {
             duration: duration.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()),
             reconnect_delay: reconnect_delay(keys.read(&["reconnect-delay"], number)?),
             overrides: overrides.unwrap_or_default(),
+            is_mandatory: keys.flag(&["dest-mandatory"])?,
             adds_forward_headers: keys
                 .flag(&["dest-add-forward-headers", "add-forward-headers"])?,
             adds_timestamp_header: keys

@@ -20,8 +20,9 @@ const AUTO_DELETE: &str = "the source queue is auto-delete, so its broker delete
     messages if the shovel disconnects as its last consumer; use x-expires instead";
 const EXCLUSIVE: &str = "the source queue is exclusive, so its broker deletes it with its messages \
     when the shovel disconnects; use a durable queue instead";
-const COUNTED: &str = "if the source queue has a delivery limit, its broker may count a stop or a \
-    lost connection of the shovel against the messages under way; give it a dead-letter exchange";
+pub(super) const COUNTED: &str = "if the source queue has a delivery limit, its broker may count a \
+    stop or a lost connection of the shovel against the messages under way; give it a dead-letter \
+    exchange";
 const UNKNOWN: &str = "its user may not examine the source queue; if that is auto-delete or has a \
     delivery limit, its broker can drop messages when the shovel disconnects";
 

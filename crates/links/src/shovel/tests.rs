@@ -185,7 +185,7 @@ async fn exchange_source_gets_properties_and_headers_as_in_rabbitmq() {
     let sent = PropertiesWriter { headers: Some(&old), priority: Some(3), ..Default::default() };
     source.deliver("from", "k", &sent.to_bytes().unwrap(), b"");
     let first = destination.published().await;
-    assert_eq!((&*first.exchange, &*first.routing_key, first.mandatory), ("to", "k", false));
+    assert_eq!((&*first.exchange, &*first.routing_key, first.mandatory), ("to", "k", true));
     let got = Properties::new(&first.properties);
     assert_eq!(
         (got.delivery_mode(), got.priority(), got.type_()),

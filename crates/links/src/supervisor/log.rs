@@ -7,6 +7,7 @@ use leveret_engine::view::{LinkId, LinkKind, LinkState};
 use tracing::{info, warn};
 
 use crate::LinkContext;
+use crate::amqp::{Reply, printable};
 
 /// The most errors that are remembered. A link with several URIs may cycle through several.
 const ERRORS_MAX: usize = 8;
@@ -42,6 +43,16 @@ pub(crate) fn warning(cx: &LinkContext, text: &str) {
         warn!("{}: {text}", Named(&cx.id));
         cx.status.set_field(field.0, field.1);
     }
+}
+
+/// Reports a queue that a link no longer uses and has not deleted.
+pub(crate) fn kept_queue(cx: &LinkContext, Reply { queue, n_messages, n_consumers }: &Reply) {
+    warn!(
+        "{} leaves its queue '{}' at the source, unbound, because it has {n_messages} messages and \
+         {n_consumers} consumers; consume or delete it",
+        Named(&cx.id),
+        printable(queue)
+    );
 }
 
 pub(super) fn left(id: &LinkId, is_removed: bool) {

@@ -43,6 +43,7 @@ struct State {
     is_queue: bool,
     is_stored: bool,
     was_rejected: bool,
+    n_unroutable: u64,
 }
 
 impl Progress {
@@ -156,6 +157,13 @@ impl Progress {
     pub(crate) fn rule_out_stream(&self) {
         self.0.state.lock().is_queue = true;
         self.update(|record| record.stream = None);
+    }
+
+    /// Counts messages that have reached no queue, and returns their total.
+    pub(super) fn add_unroutable(&self, n: u64) -> u64 {
+        let total = &mut self.0.state.lock().n_unroutable;
+        *total += n;
+        *total
     }
 
     /// Returns whether the destination last failed by rejecting a message.

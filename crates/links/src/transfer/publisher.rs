@@ -2,6 +2,7 @@
 //!
 //! Hot path.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::task::Context;
 use std::time::Duration;
@@ -50,13 +51,18 @@ enum Retry {
 
 pub(super) struct Publisher {
     is_mandatory: bool,
+    /// Whether a returned message is retried. Otherwise it is counted.
+    retries_returns: bool,
     /// Whether a nacked message is retried. An exchange may have passed it to other queues, and
     /// only `on-confirm` accepts the duplicates that a retry causes there.
     retries_nacks: bool,
     redeclare: Option<Request>,
     /// The number of body bytes already buffered of a message that is larger than a batch.
     body_offset: Option<usize>,
-    /// A return does not identify its message, so the confirms up to this one are distrusted.
+    /// A return identifies only the address of its message, so for each such address the confirms
+    /// up to a sequence number are distrusted.
+    returned: BTreeMap<Box<[u8]>, u64>,
+    /// The same for all addresses, after a return that matches no message.
     returned_upto: u64,
     retry: Retry,
     delay: Duration,
@@ -67,12 +73,14 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    pub(super) fn new(transfer: &Transfer) -> Self {
+    pub(super) fn new(transfer: &Transfer, counts_returns: bool) -> Self {
         Self {
-            is_mandatory: transfer.mandatory,
+            is_mandatory: transfer.mandatory || counts_returns,
+            retries_returns: transfer.mandatory,
             retries_nacks: transfer.mandatory || transfer.ack_mode == AckMode::OnConfirm,
             redeclare: transfer.redeclare.clone(),
             body_offset: None,
+            returned: BTreeMap::new(),
             returned_upto: 0,
             retry: Retry::None,
             delay: RETRY_DELAY_MIN,
@@ -147,23 +155,35 @@ impl Publisher {
             return Ok(());
         }
         // A return repeats the routing key, which may not be UTF-8 and so cannot be decoded.
-        if let [0, 60, 0, 50, ..] = frame.payload {
-            self.returned_upto = window.n_published();
+        if let [0, 60, 0, 50, _, _, text_len, rest @ ..] = frame.payload {
+            self.on_return(rest.get(usize::from(*text_len)..).unwrap_or_default(), window);
             return Ok(());
         }
         match decode_method(frame.payload).map_err(violation)? {
             Method::Ack { delivery_tag, multiple } => {
-                window.settle(delivery_tag, multiple, |sequence| self.on_ack(sequence))
+                window.settle(delivery_tag, multiple, |sequence, to| self.on_ack(sequence, to))
             }
             Method::Nack { delivery_tag, multiple, .. } => {
-                window.settle(delivery_tag, multiple, |_| self.refuse(Refusal::Nack))
+                window.settle(delivery_tag, multiple, |_, _| self.refuse(Refusal::Nack))
             }
             _ => Err(violation("unexpected method on a publishing channel")),
         }
     }
 
-    fn on_ack(&mut self, sequence: u64) -> Outcome {
-        if sequence <= self.returned_upto {
+    fn on_return(&mut self, address: &[u8], window: &mut Window) {
+        if !self.retries_returns {
+            window.tally.n_unroutable += 1;
+        } else if window.has_in_flight_to(address) {
+            self.returned.insert(address.into(), window.n_published());
+        } else {
+            self.returned_upto = window.n_published();
+        }
+    }
+
+    fn on_ack(&mut self, sequence: u64, address: &[u8]) -> Outcome {
+        if sequence <= self.returned_upto
+            || self.returned.get(address).is_some_and(|upto| sequence <= *upto)
+        {
             return self.refuse(Refusal::Return);
         }
         self.delay = RETRY_DELAY_MIN;
@@ -191,6 +211,7 @@ impl Publisher {
         match &mut self.retry {
             Retry::Settling if window.n_in_flight() == 0 && self.body_offset.is_none() => {
                 window.rewind();
+                self.returned.clear();
                 self.retry = Retry::Sleeping(Box::pin(sleep(self.delay)));
                 self.delay = (self.delay * 2).min(RETRY_DELAY_MAX);
             }

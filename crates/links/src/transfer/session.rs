@@ -18,8 +18,9 @@ use super::intake::Intake;
 use super::outage::Outage;
 use super::publisher::{Publisher, Refusal};
 use super::window::{Tally, Window};
-use super::{AckMode, Calls, Limit, Redial, Rewrite, Transfer};
+use super::{AckMode, Calls, Extras, Limit, Rewrite, Transfer};
 use crate::amqp::{Connection, DATA_CHANNEL, PRECONDITION_FAILED, Reading, Request, printable};
+use crate::supervisor::log;
 use crate::{Ending, LinkContext, LinkError};
 
 /// The period of the checks for an idle source and a stalled destination. An idle transfer without
@@ -39,6 +40,9 @@ const SHED_TICKS: u32 = 60;
 
 /// The number of rounds after which the task yields to the runtime.
 const ROUNDS_PER_YIELD: u32 = 4;
+
+const UNROUTABLE_WARNING: &str = "the destination drops messages that match no binding; set \
+    dest-mandatory to keep them at the source";
 
 type Timer = Option<Pin<Box<Sleep>>>;
 
@@ -83,6 +87,7 @@ pub(super) struct Session<'a> {
     intake: Intake<'a>,
     window: Window,
     publisher: Publisher,
+    counts_returns: bool,
     calls: Option<Calls>,
     call: Option<Call>,
     demand: Demand,
@@ -109,7 +114,7 @@ impl<'a> Session<'a> {
         consumer: Consumer,
         (source, destination): (Connection, Connection),
         hook: &'a mut dyn Rewrite,
-        redial: Option<&'a dyn Redial>,
+        Extras { redial, counts_returns }: Extras<'a>,
     ) -> Self {
         let is_active = settings.active.as_ref().is_none_or(|active| *active.borrow());
         Self {
@@ -125,7 +130,8 @@ impl<'a> Session<'a> {
                 settings.progress.may_be_stream(),
             ),
             window: Window::new(settings.ack_mode),
-            publisher: Publisher::new(&settings),
+            publisher: Publisher::new(&settings, counts_returns),
+            counts_returns,
             calls: settings.calls.take(),
             call: None,
             demand: if is_active { Demand::Active } else { Demand::Paused },
@@ -223,7 +229,7 @@ impl<'a> Session<'a> {
         self.outage.begin(error, closable);
         self.settings.progress.set_rejected(is_rejection(error.reply_code()));
         self.window.forget_destination();
-        self.publisher = Publisher::new(&self.settings);
+        self.publisher = Publisher::new(&self.settings, self.counts_returns);
         (self.condition, self.refusal) = (Condition::Down, None);
     }
 
@@ -420,6 +426,9 @@ impl<'a> Session<'a> {
             return;
         }
         self.n_pending_reported = n_pending;
+        if tally.n_unroutable > 0 {
+            self.report_unroutable(tally.n_unroutable);
+        }
         self.link.status.count(|counts| {
             counts.forwarded += tally.n_forwarded;
             counts.forwarded_bytes += tally.forwarded_bytes;
@@ -431,6 +440,14 @@ impl<'a> Session<'a> {
             && let Some(n) = self.link.status.counts().remaining
         {
             self.settings.progress.set_remaining(n);
+        }
+    }
+
+    fn report_unroutable(&self, n: u64) {
+        let total = self.settings.progress.add_unroutable(n);
+        self.link.status.set_field("unroutable", total.cast_signed().into());
+        if total == n {
+            log::warning(self.link, UNROUTABLE_WARNING);
         }
     }
 
@@ -468,7 +485,8 @@ impl<'a> Session<'a> {
                 "the broker nacks messages: a queue is full or unavailable".to_owned()
             }
             Condition::Refused(Refusal::Return) => {
-                "the broker returns messages: the queue does not exist".to_owned()
+                "the broker returns messages: no binding matches, or the queue does not exist"
+                    .to_owned()
             }
             Condition::Stalled => format!("no confirm for {:?}", TICK * STALL_TICKS),
         };

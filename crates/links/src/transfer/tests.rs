@@ -579,3 +579,22 @@ async fn refused_call_does_not_interrupt_the_transfer() {
     rig.deliver([1]);
     assert_eq!(rig.arrived().await, [1]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn return_repeats_only_the_messages_with_its_address() {
+    let mut rig = Rig::start(Transfer { mandatory: true, ..Transfer::default() }).await;
+    for (number, key) in [(1, "k"), (2, "unbound"), (3, "k")] {
+        rig.source.deliver("x", key, NO_PROPERTIES, &[number]);
+    }
+    assert_eq!(rig.arrived().await, [1, 2, 3]);
+    rig.destination.put(|out| {
+        put_return(out, DATA_CHANNEL, 312, "NO_ROUTE", b"\x01x\x07unbound");
+        put_content_header(out, DATA_CHANNEL, 1, NO_PROPERTIES);
+        put_body(out, DATA_CHANNEL, 0, &[2]);
+    });
+    rig.destination.confirm(3, true);
+    assert_eq!(rig.destination.published().await.body, [2]);
+    rig.destination.confirm(4, false);
+    sleep(SECOND).await;
+    assert_eq!(rig.arrived().await, [0; 0]);
+}

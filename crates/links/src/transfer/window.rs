@@ -75,6 +75,8 @@ pub(super) struct Tally {
     pub(super) forwarded_bytes: u64,
     pub(super) n_refused: u64,
     pub(super) n_acked: u64,
+    /// The messages that the destination has returned, and that are not retried.
+    pub(super) n_unroutable: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -173,13 +175,13 @@ impl Window {
         self.rewind();
     }
 
-    /// Applies a basic.ack or basic.nack. `outcome` is called with the sequence number of each
-    /// message that was still unsettled.
+    /// Applies a basic.ack or basic.nack. `outcome` is called with the sequence number and the
+    /// address of each message that was still unsettled.
     pub(super) fn settle(
         &mut self,
         sequence: u64,
         is_multiple: bool,
-        mut outcome: impl FnMut(u64) -> Outcome,
+        mut outcome: impl FnMut(u64, &[u8]) -> Outcome,
     ) -> Result<(), LinkError> {
         if sequence > self.n_published() {
             return Err(violation("a confirm for a message that was not published"));
@@ -187,7 +189,8 @@ impl Window {
         let oldest = self.n_landed + 1;
         for sequence in if is_multiple { oldest } else { sequence.max(oldest) }..=sequence {
             if let Some(position) = self.flight[(sequence - oldest) as usize].take() {
-                self.land(position, outcome(sequence));
+                let outcome = outcome(sequence, self.address_at(position));
+                self.land(position, outcome);
             }
         }
         while self.flight.front() == Some(&None) {
@@ -195,6 +198,15 @@ impl Window {
             self.n_landed += 1;
         }
         Ok(())
+    }
+
+    /// Returns whether an unconfirmed message was published to this encoded address.
+    pub(super) fn has_in_flight_to(&self, address: &[u8]) -> bool {
+        self.flight.iter().flatten().any(|position| self.address_at(*position) == address)
+    }
+
+    fn address_at(&self, position: u64) -> &[u8] {
+        self.entries[(position - self.first) as usize].message.address()
     }
 
     fn land(&mut self, position: u64, outcome: Outcome) {

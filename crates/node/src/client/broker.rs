@@ -316,8 +316,10 @@ impl<'n, 's> NodeBroker<'n, 's> {
 
     fn counts(&mut self, queue: QueueId) -> Option<Counts> {
         let now = self.turn.now;
+        // A paused link keeps a queue of any type from expiring.
+        let mark_used = if self.handle.is_link() { Queue::renew } else { Queue::touch };
         let counts = self.with_live_queue(queue, |queue, _| {
-            queue.touch(now);
+            mark_used(queue, now);
             Ok(declare_counts(queue))
         });
         counts?.ok()

@@ -90,6 +90,12 @@ pub(crate) struct ConnectionDetails {
 }
 
 impl ConnectionHandle {
+    /// Returns whether the client has announced itself as a shovel or federation link.
+    pub(crate) fn is_link(&self) -> bool {
+        let details = self.details();
+        details.is_some_and(|it| leveret_engine::link::is_client(&it.connection.client_properties))
+    }
+
     pub(crate) fn new(id: ConnectionId, endpoints: Endpoints) -> Self {
         Self {
             id,
@@ -242,11 +248,8 @@ impl ConnectionTable {
     /// Like [`Self::close_all`], but idle clients get little time to answer, and links stay.
     pub(crate) fn shut_down(&self, text: &str) {
         self.is_shutting_down.store(true, Ordering::Relaxed);
-        let is_link = |it: Arc<ConnectionDetails>| {
-            leveret_engine::link::is_client(&it.connection.client_properties)
-        };
         for handle in self.all() {
-            if !handle.details().is_some_and(is_link) {
+            if !handle.is_link() {
                 handle.mailbox.post(Event::forced_close(text));
             }
         }

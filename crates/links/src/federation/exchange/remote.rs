@@ -126,32 +126,24 @@ impl Remote<'_> {
         self.call(Request::DeleteQueue { name: names.lock() }).await.map(drop)
     }
 
-    /// Chooses the queue of a broker whose cluster name may not be unique: the one with RabbitMQ's
-    /// name, unless this broker already has its own, or another broker consumes from it.
-    pub(super) async fn claim(
+    pub(super) async fn has_queue_or_interim(&mut self, names: &Names) -> Result<bool, LinkError> {
+        Ok(self.find_queue(names).await?.is_some()
+            || self.find_queue(&names.interim()).await?.is_some())
+    }
+
+    /// Returns whether a queue has a consumer that is not known to be this broker's.
+    pub(super) async fn is_taken(
         &mut self,
-        shared: &Names,
-        cluster_id: &str,
-    ) -> Result<Names, LinkError> {
-        let own = shared.of_broker(cluster_id);
-        for names in [&own, &own.interim()] {
-            if self.find_queue(names).await?.is_some() {
-                return Ok(own.clone());
-            }
-        }
+        names: &Names,
+        cluster_id: Option<&str>,
+    ) -> Result<bool, LinkError> {
+        let is_used = |queue: Reply| queue.n_consumers > 0;
+        let Some(id) = cluster_id else {
+            return Ok(self.find_released_queue(names).await?.is_some_and(is_used));
+        };
         // With the marker, a consumer is that of a connection which this link has lost.
-        let is_taken = self.find_queue(shared).await?.is_some_and(|queue| queue.n_consumers > 0)
-            && !self.has_exchange(shared.marker(cluster_id)).await?;
-        if !is_taken {
-            return Ok(shared.clone());
-        }
-        tracing::warn!(
-            taken = shared.queue(),
-            queue = own.queue(),
-            "another broker with this cluster name uses the upstream queue, so the federation link \
-             declares its own"
-        );
-        Ok(own)
+        Ok(self.find_queue(names).await?.is_some_and(is_used)
+            && !self.has_exchange(names.marker(id)).await?)
     }
 
     /// Deletes the internal exchanges of a queue, so that it receives no more messages.

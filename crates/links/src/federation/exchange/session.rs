@@ -18,7 +18,7 @@ use super::remote::Remote;
 use super::route::{InternalType, Layout, Route};
 use crate::amqp::{ACCESS_REFUSED, Connection, NOT_FOUND, PRECONDITION_FAILED};
 use crate::federation::warn_of_delivery_limit;
-use crate::transfer::{self, Redial as _, Transfer};
+use crate::transfer::{self, Extras, Redial as _, Transfer};
 use crate::{LinkContext, LinkError, StopSignal};
 
 /// The time between two checks of the route and of the cluster name.
@@ -107,7 +107,8 @@ impl<'a> Session<'a> {
         let (cluster_name, uri) = (hop.cluster_name.clone(), upstream.endpoint().to_string());
         let mut forward = Forward::new(hop, uri, link.upstream.trust_user_id);
         let (ends, redial) = ((upstream, downstream), link.downstream());
-        let mut transfer = pin!(transfer.run_with(&inner, ends, &mut forward, Some(&redial)));
+        let mut transfer =
+            pin!(transfer.run_with(&inner, ends, &mut forward, Extras::redialling(&redial)));
         let followed = tokio::select! {
             biased;
             () = cx.stop.requested() => Ok(()),
@@ -183,14 +184,8 @@ async fn prepare(
         return Err(LinkError::new("the federated exchange does not exist"));
     };
     let shared = link.names(cx, hop);
-    let cluster_id = match super::id_for_claim(cx) {
-        Some(id) if remote.lock(&shared).await? => Some(id),
-        _ => None,
-    };
-    let names = match &cluster_id {
-        Some(id) => remote.claim(&shared, id).await?,
-        None => shared.clone(),
-    };
+    let cluster_id = remote.lock(&shared).await?.then(|| cx.host.cluster_id());
+    let names = link.choose_queue(cx, remote, &shared, cluster_id.as_deref()).await?;
     let Queues { current, has_backlog, retired } = declare_queues(link, &names, remote).await?;
     let layout = Layout {
         hop: hop.clone(),

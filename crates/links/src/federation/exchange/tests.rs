@@ -56,6 +56,8 @@ struct Fixture {
     harness: Harness,
     local: Arc<Local>,
     existing: Arc<Mutex<BTreeSet<String>>>,
+    /// Whether the link's user may declare a lock and a marker.
+    may_claim: bool,
 }
 
 impl Fixture {
@@ -70,7 +72,7 @@ impl Fixture {
         let (inner, topology) = (Arc::clone(&harness.cx.host), Mutex::new(topology));
         let local = Arc::new(Local { inner, topology, cluster_name: Mutex::new("here") });
         let existing = existing.iter().map(|name| name.replace('Q', QUEUE)).collect();
-        Self { harness, local, existing: Arc::new(Mutex::new(existing)) }
+        Self { harness, local, existing: Arc::new(Mutex::new(existing)), may_claim: false }
     }
 
     fn change(&self, command: fn(BindingSpec) -> Command, destination: &str, key: &str) {
@@ -85,6 +87,11 @@ impl Fixture {
     }
 
     fn spawn(&self, options: &[(&str, ParameterValue)]) -> JoinHandle<Result<Ending, LinkError>> {
+        let (link, cx) = self.link(options);
+        tokio::spawn(async move { link.run(&cx).await })
+    }
+
+    fn link(&self, options: &[(&str, ParameterValue)]) -> (ExchangeLink, LinkContext) {
         let mut fields = vec![("uri".into(), "amqp://".into())];
         fields.extend(options.iter().map(|(key, value)| ((*key).into(), value.clone())));
         let selected = Selected { name: "u".into(), value: ParameterValue::Object(fields) };
@@ -93,16 +100,17 @@ impl Fixture {
         let LinkContext { id, status, stop, .. } = &*self.harness.cx;
         let (host, status) = (Arc::clone(&self.local), Arc::clone(status));
         let cx = LinkContext { id: id.clone(), host, status, stop: stop.clone() };
-        tokio::spawn(async move { link.run(&cx).await })
+        (link, cx)
     }
 
     /// Accepts the connections of a session, and returns the downstream and the upstream.
     async fn accept(&mut self) -> (Peer, Peer) {
         let (downstream, upstream) = (self.harness.accept().await, self.harness.accept().await);
-        let existing = Arc::clone(&self.existing);
+        let (existing, may_claim) = (Arc::clone(&self.existing), self.may_claim);
         upstream.refuse(move |request| {
             let mut existing = existing.lock();
             match request {
+                Request::DeclareQueue { exclusive: true, .. } if !may_claim => return Some(403),
                 Request::CheckQueue { name } | Request::CheckExchange { name } => {
                     return (!existing.contains(name)).then_some(404);
                 }
@@ -123,6 +131,7 @@ impl Fixture {
 /// Lists the requests that change the upstream. `Q` stands for the name of the queue.
 fn summary(seen: &[Seen]) -> Vec<String> {
     let lines = seen.iter().filter_map(|seen| match seen {
+        Seen::Request(Request::DeclareQueue { exclusive: true, .. }) => None,
         Seen::Request(Request::DeclareQueue { name, .. })
         | Seen::Request(Request::DeclareExchange { name, .. }) => Some(format!("declare {name}")),
         Seen::Request(Request::DeleteQueue { name } | Request::DeleteExchange { name }) => {
@@ -288,5 +297,27 @@ async fn quorum_upstream_queue_at_rabbitmq_gets_a_warning() {
         fixture.harness.accept_with(script).await.quiet().await;
         let has_warning = fixture.harness.cx.status.fields().iter().any(|it| it.0 == "warning");
         assert_eq!(has_warning, queue_type == "quorum");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn queue_of_another_broker_is_never_shared() {
+    for may_claim in [false, true] {
+        let mut fixture = Fixture { may_claim, ..Fixture::new(&["amq.topic", "Q", "Q A"]) };
+        let (link, cx) = fixture.link(&[]);
+        let _attempts = tokio::spawn(async move {
+            while let Err(error) = link.run(&cx).await {
+                assert!(error.to_string().contains("has another consumer"), "{error}");
+                tokio::time::sleep(PREDECESSOR_WAIT).await;
+            }
+        });
+        for is_late in [false, true] {
+            let (_downstream, mut upstream) = fixture.accept().await;
+            upstream.change(|script| script.n_consumers = 1);
+            tokio::time::sleep(CHECK_INTERVAL / 2).await;
+            let changes = summary(&upstream.quiet().await);
+            assert_eq!(changes.is_empty(), !(may_claim && is_late), "{changes:?}");
+            assert!(changes.iter().all(|it| it.contains("Q (") || it.contains("federation-")));
+        }
     }
 }

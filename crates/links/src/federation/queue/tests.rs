@@ -25,6 +25,7 @@ fn queue() -> FederatedQueue {
         durable: true,
         auto_delete: false,
         arguments: table([("x-max-priority", Value::Int(3))]),
+        expires: false,
         room_messages: None,
         room_bytes: None,
     }
@@ -185,7 +186,7 @@ async fn consumer_of_an_auto_delete_queue_stays_and_uses_acks() {
     let mut bench = Bench::new(auto_delete, &[("ack-mode", "no-ack".into())]).await;
     assert_eq!(bench.demand(true).await, [Seen::Qos(1000), consume(false)]);
     bench.demand(false).await;
-    sleep(LINGER * 1000).await;
+    sleep(lease::INTERVAL_MAX / 2).await;
     assert_eq!(bench.up.quiet().await, []);
 }
 
@@ -206,7 +207,7 @@ async fn messages_beyond_the_byte_limit_wait_in_the_link_for_demand() {
     assert_eq!(bench.deliver(5, &[0; 1000]).await, 2);
     bench.demand(false).await;
     bench.down.confirm(2, true);
-    sleep(Duration::from_secs(60)).await;
+    sleep(lease::INTERVAL_MAX / 2).await;
     assert_eq!(
         (bench.up.quiet().await, bench.down.quiet().await),
         (vec![Seen::Cancel, ack(2)], vec![])
@@ -274,6 +275,7 @@ async fn upstream_queue_that_can_lose_messages_at_rabbitmq_gets_a_warning() {
     for (reply_text, expected) in [
         ("inequivalent arg 'auto_delete' for queue 'source'", Some("is auto-delete")),
         ("inequivalent arg 'x-queue-type' for queue 'source'", Some("delivery limit")),
+        ("inequivalent arg 'x-expires': received none but current is '9'", Some("x-expires")),
         ("", None),
     ] {
         let rule = Box::new(move |request: &Request| {
@@ -288,5 +290,20 @@ async fn upstream_queue_that_can_lose_messages_at_rabbitmq_gets_a_warning() {
             warning.zip(expected).is_none_or(|(text, part)| text.contains(part)),
             "{warning:?}"
         );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn expiring_upstream_queue_is_renewed_unless_it_is_empty_and_both_expire() {
+    let reply_text = "inequivalent arg 'x-expires' for queue 'source': received none but current \
+                      is the value '3000' of type 'long'";
+    for (expires, n_messages, n_renewals) in [(false, 0, 5), (true, 1, 5), (true, 0, 1)] {
+        let differing = refusing(|request| matches!(request, Request::DeclareQueue { .. }), 406);
+        let script = Script { reply_text, n_messages, ..differing };
+        let mut bench =
+            Bench::with_upstream(FederatedQueue { expires, ..queue() }, &[], script).await;
+        sleep(Duration::from_millis(5500)).await;
+        let check = || Seen::Request(Request::CheckQueue { name: "source".into() });
+        assert_eq!(bench.up.quiet().await, Vec::from_iter((0..n_renewals).map(|_| check())));
     }
 }

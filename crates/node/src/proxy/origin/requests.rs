@@ -226,9 +226,11 @@ impl Requester {
                 self.complete_counts(request, Some(counts), turn);
             }
             RequestKind::Counts { .. } | RequestKind::Declare { .. } => {
+                let is_link = request.handle.is_link();
                 let counts = self.executor.with_queue(&cell, turn, |queue, _| {
                     match request.kind {
                         RequestKind::Declare { .. } => queue.renew(now),
+                        _ if is_link => queue.renew(now),
                         _ => queue.touch(now),
                     }
                     declare_counts(queue)

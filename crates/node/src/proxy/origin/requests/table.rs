@@ -205,7 +205,7 @@ impl RequestTable {
             {
                 ProxyRequest::DeleteIf { request: number, queue, if_unused, if_empty }
             }
-            RequestKind::Counts { .. } if is_v1 => {
+            RequestKind::Counts { .. } if is_v1 && !open.request.handle.is_link() => {
                 ProxyRequest::PassiveCounts { request: number, queue }
             }
             RequestKind::Counts { .. }
