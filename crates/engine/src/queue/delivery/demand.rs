@@ -27,7 +27,7 @@ impl Queue {
         if may_reject && self.is_full() {
             return false;
         }
-        // Links pull at most the other half, and `drop-head` would discard any more.
+        // Links pull at most the other half, and any more would overflow when the delays end.
         let delayed = self.delayed_retries();
         let fills_half = |used: u64, max: Option<u64>| max.is_some_and(|max| used > max / 2);
         if fills_half(delayed.n, self.settings.max_length)

@@ -1,8 +1,9 @@
 //! Queue length limits and overflow behaviour.
 //!
 //! Ready messages count, less those that consumers would already have but for pending replication.
-//! Delayed retries count too, but only ready messages are dropped.
-// rabbitmq: delayed retries seen with 4.3
+//! Delayed retries count only in a queue that rejects. `drop-head` treats them like unacknowledged
+//! messages, because it could only make room for them by dropping newer ones.
+// rabbitmq: 4.3 also counts delayed retries with `drop-head`
 
 use crate::block::Block;
 use crate::queue::delivery::consumers::Consumer;
@@ -26,10 +27,8 @@ impl Queue {
             self.is_rejecting = self.should_reject();
             return;
         }
-        let delayed = self.delayed_retries();
-        let max_n = self.settings.max_length.unwrap_or(u64::MAX).saturating_sub(delayed.n);
-        let max_bytes =
-            self.settings.max_length_bytes.unwrap_or(u64::MAX).saturating_sub(delayed.bytes);
+        let max_n = self.settings.max_length.unwrap_or(u64::MAX);
+        let max_bytes = self.settings.max_length_bytes.unwrap_or(u64::MAX);
         if self.ready.n <= max_n && self.ready.bytes <= max_bytes {
             return;
         }
@@ -123,10 +122,11 @@ impl Queue {
 
     /// Returns whether a further message of average size would exceed a length limit.
     pub(in crate::queue) fn is_full(&self) -> bool {
-        if self.settings.quorum_consumers && self.settings.overflow != Overflow::DropHead {
-            return self.should_reject();
-        }
-        let Amount { n, bytes } = self.ready + self.delayed_retries();
+        let Amount { n, bytes } = match self.settings.overflow {
+            Overflow::DropHead => self.ready,
+            _ if self.settings.quorum_consumers => return self.should_reject(),
+            _ => self.ready + self.delayed_retries(),
+        };
         self.settings.max_length.is_some_and(|max| n >= max)
             || self.settings.max_length_bytes.is_some_and(|max| bytes + bytes / n.max(1) > max)
     }

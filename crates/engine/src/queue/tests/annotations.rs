@@ -129,7 +129,7 @@ fn annotations_apply_to_the_deliveries_of_an_earlier_leader() {
 }
 
 #[test]
-fn delayed_messages_count_towards_the_length_limit() {
+fn delayed_messages_count_only_towards_a_limit_that_rejects() {
     let limited = |overflow| {
         let mut bench = delivered(2, |it| (it.max_length, it.overflow) = (Some(3), overflow));
         bench.cancel(1);
@@ -140,7 +140,20 @@ fn delayed_messages_count_towards_the_length_limit() {
         (dead_letters(&mut bench), bench.get(), bench.get())
     };
     assert_eq!(limited(Overflow::RejectPublish), (vec![], Some(2), None));
-    assert_eq!(limited(Overflow::DropHead), (vec!["2".into(), "3".into()], Some(4), None));
+    assert_eq!(limited(Overflow::DropHead), (vec![], Some(2), Some(3)));
+}
+
+#[test]
+fn drop_head_drops_the_oldest_messages_when_their_delay_ends() {
+    let mut bench = delivered(2, |it| it.max_length = Some(2));
+    bench.cancel(1);
+    (0..2).for_each(|index| annotate(&mut bench, index, None, Some(50)));
+    bench.settle(1, 0, 2, Settlement::Requeue);
+    bench.publish(2..3);
+    assert_eq!((dead_letters(&mut bench), bench.ready()), (vec![], 1));
+    bench.tick(50);
+    assert_eq!(dead_letters(&mut bench), ["0"]);
+    assert_eq!([bench.get(), bench.get(), bench.get()], [Some(-1), Some(2), None]);
 }
 
 #[test]

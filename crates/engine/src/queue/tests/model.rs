@@ -381,9 +381,8 @@ impl Model {
         if self.settings.overflow != Overflow::DropHead {
             return;
         }
-        let (claimed_hidden, (n_delayed, delayed_bytes)) = (self.claimed_hidden(), self.delayed());
-        let max_n = self.settings.max_length.map(|max| max.saturating_sub(n_delayed));
-        let max_bytes = self.settings.max_length_bytes.map(|max| max.saturating_sub(delayed_bytes));
+        let claimed_hidden = self.claimed_hidden();
+        let (max_n, max_bytes) = (self.settings.max_length, self.settings.max_length_bytes);
         loop {
             let (n, bytes) = self.length(claimed_hidden);
             let over = max_n.is_some_and(|max| n > max) || max_bytes.is_some_and(|max| bytes > max);
