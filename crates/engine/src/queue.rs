@@ -63,6 +63,8 @@ use storage::paging::DiskState;
 
 pub use crate::renamed::queue::*;
 pub use delivery::settle::{Settle, Settlement};
+#[doc(hidden)]
+pub use publish::Attempt;
 
 /// A classic queue, quorum queue or stream.
 #[derive(Debug)]
@@ -121,7 +123,8 @@ pub struct Queue {
     consumer_wait: ConsumerWait,
     /// `None` unless clients hold messages from before a leader change or an outage.
     claims: Option<Box<delivery::claims::Claims>>,
-    /// Whether the last known consumer has left while others may be missing.
+    /// Whether the last known consumer of an auto-delete queue has left, and the deletion is held
+    /// back.
     consumer_left: bool,
     /// Whether the queue is deleted. A publish that raced with the deletion is dropped.
     closed: bool,
@@ -433,7 +436,7 @@ impl Queue {
             self.report_drop(DropCause::Purged, n, fx);
             self.emit(QueueOp::Purge(ranges.into_boxed_slice()), fx);
         }
-        n + self.purge_stranded_letters(fx) + self.purge_denied_letters(fx)
+        n + self.purge_blocked_letters(fx)
     }
 
     /// Closes a deleted queue and returns the number of ready messages. Consumers are cancelled,
@@ -469,14 +472,18 @@ impl Queue {
     // rabbitmq: seen with 4.3 and 3.10
     pub fn touch(&mut self, now: Timestamp) {
         if !self.settings.quorum_consumers {
-            self.renew(now);
+            self.last_used = now;
         }
     }
 
     /// Restarts the `x-expires` timer after an active declare. Clients rely on this to keep a delay
     /// queue alive until its last message has expired.
+    ///
+    /// Also cancels an auto-delete that is held back. Had the queue been deleted at once, the
+    /// declare would have created a new one, which waits for its first consumer.
     pub fn renew(&mut self, now: Timestamp) {
         self.last_used = now;
+        self.consumer_left &= self.consumer_wait != ConsumerWait::None;
     }
 
     /// Enables or disables delivery and expiry. Both must be disabled on a follower, and on a

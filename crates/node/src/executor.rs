@@ -11,9 +11,7 @@ use std::sync::Arc;
 use leveret_cluster::ids::ProducerId;
 use leveret_cluster::replication;
 use leveret_cluster::wire::proxy::ProxyEvent;
-use leveret_engine::{
-    Confirm, ConfirmOutcome, ConsumerId, DeathReason, Effects, Queue, QueueId, Timestamp,
-};
+use leveret_engine::{Confirm, ConfirmOutcome, ConsumerId, Effects, Queue, QueueId, Timestamp};
 use leveret_frontend::Event;
 
 use self::replica_log::ReplicaLog;
@@ -175,12 +173,6 @@ impl QueueExecutor {
 
     /// Schedules the routing of a queue's dead letters and due messages. The caller holds its lock.
     fn append_to_outbox(&self, cell: &QueueCell, turn: &mut Turn<'_>) {
-        // `reject-publish-dlx` would otherwise add a dead letter for each attempt.
-        if turn.fx.settled.iter().any(|it| self.state.letters().will_retry(it)) {
-            turn.fx
-                .dead_letters
-                .retain(|dead| dead.held_at.is_some() || dead.reason != DeathReason::MaxLength);
-        }
         // The deduplicator must learn of a rejected publish before it sees its dead letter.
         let is_refusal =
             |it: &Confirm| is_deduplicated(it) && it.outcome == ConfirmOutcome::Rejected;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use leveret_cluster::limits::Limits;
 use leveret_engine::drops::DropCause;
 use leveret_engine::event::EventMessage;
+use leveret_engine::queue::Attempt;
 use leveret_engine::{
     Block, ConfirmRun, Exchange, PublishBatch, QueueMeta, Routable, RouteDecision, Routed,
     Timestamp,
@@ -133,7 +134,7 @@ impl Router {
                 block: message.block.clone(),
                 confirms: SmallVec::from_iter(confirm),
             };
-            self.origin.publish(cell, None, incoming, turn);
+            self.origin.publish(cell, None, incoming, Attempt::Final, turn);
         }
     }
 

@@ -55,13 +55,15 @@ pub(crate) use self::consumer::{ProxyConsumer, decode_delivery, weight};
 pub use self::demand::{DemandObserver, DemandWatch};
 pub(crate) use self::exchanges::ExchangeCell;
 pub(crate) use self::id_map::IdMap;
-pub(crate) use self::ids::{first_id, is_created_by, node_of_id, producer_channel, producer_of};
+pub(crate) use self::ids::{
+    attempt_of, first_id, is_created_by, node_of_id, own_connection, producer_channel, producer_of,
+};
 pub use self::journal::ChunkLoad;
 pub(crate) use self::journal::{
     BEFORE_ANY_EXPIRY, ChunkDestination, ClosedGroup, Content, DroppedSlots, Entry, Generation,
     JournalState, ReplicaWrite, Scope, chunk_key,
 };
-pub(crate) use self::letters::{Letter, LetterOutcome, LetterTracker, RetryPolicy};
+pub(crate) use self::letters::{DeletedSource, Letter, LetterOutcome, LetterTracker, RetryPolicy};
 pub(crate) use self::links::Sender;
 pub(crate) use self::mailbox::{Mail, Ready, Retry, Source};
 pub(crate) use self::outbox::{Outbox, Outboxes, Outgoing, assert_not_routing};

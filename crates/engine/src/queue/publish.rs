@@ -35,9 +35,32 @@ fn level_of(block: &Block, at: u32, default: u8) -> u8 {
     }
 }
 
+/// Whether the sender of a batch keeps a message that the queue refuses.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Attempt {
+    /// The refusal is final, so `reject-publish-dlx` dead-letters the message.
+    Final,
+    /// The sender tries again, so a dead letter would be a duplicate.
+    Retried,
+}
+
 impl Queue {
     /// Publishes a batch. Messages that are assigned to a consumer at once never count as ready.
+    #[inline]
     pub fn publish(&mut self, batch: PublishBatch, now: Timestamp, fx: &mut Effects) {
+        self.publish_as(batch, Attempt::Final, now, fx);
+    }
+
+    /// Like [`Self::publish`], for any kind of attempt.
+    #[doc(hidden)]
+    pub fn publish_as(
+        &mut self,
+        batch: PublishBatch,
+        attempt: Attempt,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
         if !self.replica.is_leader {
             return self.refuse_records(&batch.confirms, 0..batch.block.len(), fx);
         }
@@ -52,13 +75,19 @@ impl Queue {
         }
         if self.dedup.is_some() {
             let PublishBatch { block, confirms } = batch;
-            return self.publish_deduplicated(&block, &confirms, now, fx);
+            return self.publish_deduplicated(&block, &confirms, attempt, now, fx);
         }
-        self.publish_unique(batch, now, fx);
+        self.publish_unique(batch, attempt, now, fx);
     }
 
     /// Publishes a batch that contains no duplicates.
-    pub(super) fn publish_unique(&mut self, batch: PublishBatch, now: Timestamp, fx: &mut Effects) {
+    pub(super) fn publish_unique(
+        &mut self,
+        batch: PublishBatch,
+        attempt: Attempt,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
         let PublishBatch { mut block, confirms } = batch;
         if block.is_empty() {
             return;
@@ -87,7 +116,7 @@ impl Queue {
         let before = self.drops_undelivered().then(|| self.next_positions());
         let one_by_one = self.delivers_one_by_one(&block);
         if one_by_one || self.n_accepted(&block, 0).is_some() {
-            self.publish_within_limits(&block, one_by_one, &confirms, now, fx);
+            self.publish_within_limits(&block, one_by_one, &confirms, attempt, now, fx);
         } else {
             let (all, fresh) = (0..block.len(), expired_by(first_expiry(&block), now));
             let any_persistent = block.any_persistent();
@@ -157,6 +186,7 @@ impl Queue {
         block: &Block,
         one_by_one: bool,
         confirms: &[ConfirmRun],
+        attempt: Attempt,
         now: Timestamp,
         fx: &mut Effects,
     ) {
@@ -165,7 +195,7 @@ impl Queue {
             let n = self.n_accepted(block, first).unwrap_or(block.len() - first);
             let n = if one_by_one { n.min(1) } else { n };
             if n == 0 {
-                self.refuse(block, first, confirms, fx);
+                self.refuse(block, first, confirms, attempt, fx);
                 first += 1;
                 continue;
             }
@@ -179,8 +209,18 @@ impl Queue {
         }
     }
 
-    fn refuse(&mut self, block: &Block, at: u32, confirms: &[ConfirmRun], fx: &mut Effects) {
+    fn refuse(
+        &mut self,
+        block: &Block,
+        at: u32,
+        confirms: &[ConfirmRun],
+        attempt: Attempt,
+        fx: &mut Effects,
+    ) {
         self.discarded.get_or_insert_default().refused += 1;
+        if attempt == Attempt::Retried {
+            return self.refuse_records(confirms, at..at + 1, fx);
+        }
         if self.settings.dead_letters_refused() {
             fx.settled.extend(confirms_for(confirms, at..at + 1, ConfirmOutcome::Rejected));
         } else {

@@ -18,7 +18,9 @@ use crate::executor::QueueExecutor;
 use crate::proposals::delete_command;
 use crate::proxy::{OriginProxy, ProxyCoordinator};
 use crate::routing::{Replay, Router};
-use crate::state::{DeliveredByKind, NodeState, Peers, QueueCell, Timer, Turn, add_delivered};
+use crate::state::{
+    DeletedSource, DeliveredByKind, NodeState, Peers, QueueCell, Timer, Turn, add_delivered,
+};
 use crate::stats::Stats;
 
 /// Creates, reconfigures and closes the live objects that correspond to the topology.
@@ -169,7 +171,7 @@ impl ChangeHandler {
                     if self.events.is_listened() {
                         consumers.extend(queue.consumers().map(|view| view.spec.clone()));
                     }
-                    report_deletion(&cell, queue, fx);
+                    self.report_deletion(&cell, queue, fx);
                     queue.close(now, fx);
                     add_delivered(&mut delivered, queue);
                     // Commit records keep the cell alive, and its snapshots would hold up others.
@@ -212,15 +214,20 @@ impl ChangeHandler {
         }
         self.dispatcher.finish(&mut turn);
     }
-}
 
-/// Forwards the dead letters of a queue that is being deleted, and reports its other messages as
-/// dropped. Only the leader does this.
-fn report_deletion(cell: &QueueCell, queue: &Queue, fx: &mut Effects) {
-    if queue.is_leader() {
+    /// Forwards the dead letters of a queue that is being deleted, and reports its other messages
+    /// as dropped. A letter in flight is reported if it fails. Only the leader does this.
+    fn report_deletion(&self, cell: &QueueCell, queue: &Queue, fx: &mut Effects) {
+        if !queue.is_leader() {
+            return;
+        }
         let is_unused = cell.deleting.load(Ordering::Relaxed);
         let cause = if is_unused { DropCause::QueueUnused } else { DropCause::QueueDeleted };
-        let n_saved = queue.flush_dead_letters(fx);
-        queue.report_drop(cause, queue.n_messages() - n_saved, fx);
+        let n_in_flight = queue.flush_dead_letters(fx);
+        if n_in_flight > 0 {
+            let (vhost, name) = (Arc::clone(queue.vhost()), Arc::clone(queue.name()));
+            self.state.letters().note_deleted(cell.id, DeletedSource { vhost, name, cause });
+        }
+        queue.report_drop(cause, queue.n_messages() - n_in_flight, fx);
     }
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest};
+use leveret_engine::queue::Attempt;
 use leveret_engine::{ConfirmOutcome, ConnectionId, PublishBatch, QueueId, Timestamp};
 
 use self::consumers::ProxyConsumers;
@@ -185,19 +186,21 @@ impl OriginProxy {
     }
 
     /// Publishes to a queue, directly or through its proxy. `publisher` is `None` for messages that
-    /// the node publishes itself, such as dead letters.
+    /// the node publishes itself, such as dead letters; only those may be retried attempts.
     pub(crate) fn publish(
         &self,
         cell: &Arc<QueueCell>,
         publisher: Option<&Arc<ConnectionHandle>>,
         incoming: PublishBatch,
+        attempt: Attempt,
         turn: &mut Turn<'_>,
     ) {
         if self.publishes.uses_proxy(cell, publisher) {
-            return self.publish_proxied(cell.id, publisher, incoming, turn);
+            return self.forward(cell.id, publisher, incoming, attempt, turn);
         }
         let now = turn.now;
-        self.executor.with_queue(cell, turn, |queue, fx| queue.publish(incoming, now, fx));
+        self.executor
+            .with_queue(cell, turn, |queue, fx| queue.publish_as(incoming, attempt, now, fx));
     }
 
     /// Publishes through the queue's proxy. If the queue was deleted meanwhile, confirms at once.
@@ -208,7 +211,18 @@ impl OriginProxy {
         incoming: PublishBatch,
         turn: &mut Turn<'_>,
     ) {
-        if let Some(proxy) = self.publishes.forward(queue, publisher, incoming, turn) {
+        self.forward(queue, publisher, incoming, Attempt::Final, turn);
+    }
+
+    fn forward(
+        &self,
+        queue: QueueId,
+        publisher: Option<&Arc<ConnectionHandle>>,
+        incoming: PublishBatch,
+        attempt: Attempt,
+        turn: &mut Turn<'_>,
+    ) {
+        if let Some(proxy) = self.publishes.forward(queue, publisher, incoming, attempt, turn) {
             self.requests.end_if_deleted(&proxy, turn);
         }
     }

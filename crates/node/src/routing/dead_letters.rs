@@ -12,7 +12,7 @@ use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::delay::DueMessage;
 use leveret_engine::queue::features::parked::{LetterAnswer, LetterTarget};
 use leveret_engine::settings::DeadLetterStrategy;
-use leveret_engine::{Block, DeadLetter, PublishBatch, QueueId, QueueMeta};
+use leveret_engine::{Block, DeadLetter, PublishBatch, QueueId, QueueMeta, Seq};
 use leveret_frontend::Screening;
 use smallvec::SmallVec;
 
@@ -56,6 +56,8 @@ impl DeadLetterRouter {
             let (queue, position) = (dead.source, dead.held_at?.plus(n));
             Some(Letter { queue, position, retry_policy: self.retry_policy(queue), target: None })
         };
+        let is_flushed =
+            dead.held_at.is_none() && self.state.letters().deleted_source(dead.source).is_some();
         for (letter, n) in dead.republish(turn.now).zip(0..) {
             let mut block = Block::new();
             letter.push_to(&mut block);
@@ -64,6 +66,12 @@ impl DeadLetterRouter {
                 InternalMessage { exchange: letter.exchange(), keys: &keys, block: &block };
             let wanted = |queue: &QueueMeta| !letter.is_cycle(&queue.name);
             match held_at(n) {
+                None if is_flushed => {
+                    // No queue is left to look the position up.
+                    let (queue, position, retry_policy) = (dead.source, Seq(0), RetryPolicy::Once);
+                    let flushed = Letter { queue, position, retry_policy, target: None };
+                    self.send_orphan(&dead.vhost, &message, wanted, flushed, turn);
+                }
                 None => {
                     if let Some(cause) = self.router.send(&dead.vhost, &message, wanted, turn) {
                         turn.record_drop(&dead.vhost, &dead.queue, cause, 1);
@@ -107,9 +115,7 @@ impl DeadLetterRouter {
     ) {
         let (position, now) = (letter.position, turn.now);
         let Some(source) = self.state.queues().get(letter.queue) else {
-            // The source was deleted, and has counted the message as sent.
-            self.router.send(vhost, message, wanted, turn);
-            return;
+            return self.send_orphan(vhost, message, wanted, letter, turn);
         };
         // A grant does not know to how many targets its letters go.
         let throttle = Some(self.state.letter_throttle()).filter(|it| it.is_on());
@@ -139,6 +145,23 @@ impl DeadLetterRouter {
             .with_queue(&source, turn, |queue, fx| queue.end_letter_routing(position, now, fx));
     }
 
+    /// Publishes a letter of a deleted queue, which has counted it as sent. Its outcome only
+    /// decides whether it is recorded as dropped.
+    fn send_orphan(
+        &self,
+        vhost: &str,
+        message: &InternalMessage<'_>,
+        wanted: impl Fn(&QueueMeta) -> bool,
+        letter: Letter,
+        turn: &mut Turn<'_>,
+    ) {
+        let targets = self.router.targets(vhost, message, wanted, Screening::default(), turn.now);
+        if targets.screening.ticket.is_some() || targets.cells.is_empty() {
+            return self.send_to_all(targets, message, letter, turn);
+        }
+        targets.cells.iter().for_each(|cell| self.send_to_one(cell, message, letter, turn));
+    }
+
     /// Publishes a letter to the targets that its source queue admits, each with its own confirm.
     fn send_to_each(
         &self,
@@ -165,16 +188,26 @@ impl DeadLetterRouter {
                 turn.letter_outcomes.push(LetterOutcome { letter, is_done, dropped: None });
                 continue;
             }
-            let confirm = self.state.letters().send(letter, 1);
-            let confirms = SmallVec::from_iter([confirm]);
-            let incoming = PublishBatch { block: message.block.clone(), confirms };
-            self.origin.publish(cell, None, incoming, turn);
+            self.send_to_one(cell, message, letter, turn);
         }
         // Report refusals now, or the next letter could overtake this one.
         let from = n_outcomes.min(turn.letter_outcomes.len());
         let is_refusal = |it: &mut LetterOutcome| !it.is_done && it.letter.target.is_some();
         let refusals: Vec<_> = turn.letter_outcomes.extract_if(from.., is_refusal).collect();
         refusals.into_iter().for_each(|outcome| self.complete_letter(outcome, turn));
+    }
+
+    fn send_to_one(
+        &self,
+        cell: &Arc<QueueCell>,
+        message: &InternalMessage<'_>,
+        letter: Letter,
+        turn: &mut Turn<'_>,
+    ) {
+        let confirm = self.state.letters().send(Letter { target: Some(cell.id), ..letter }, 1);
+        let confirms = SmallVec::from_iter([confirm]);
+        let incoming = PublishBatch { block: message.block.clone(), confirms };
+        self.origin.publish(cell, None, incoming, letter.retry_policy.attempt(), turn);
     }
 
     /// Publishes a letter with one outcome for all its targets, of which there may be none.
@@ -208,13 +241,26 @@ impl DeadLetterRouter {
         for cell in cells {
             let confirms = SmallVec::from_iter(confirm);
             let incoming = PublishBatch { block: message.block.clone(), confirms };
-            self.origin.publish(&cell, None, incoming, turn);
+            self.origin.publish(&cell, None, incoming, letter.retry_policy.attempt(), turn);
         }
     }
 
     pub(crate) fn complete_letter(&self, outcome: LetterOutcome, turn: &mut Turn<'_>) {
         let LetterOutcome { letter, is_done, dropped } = outcome;
-        let Some(cell) = self.state.queues().get(letter.queue) else { return };
+        // A letter that its target has refused and dead-lettered lives on.
+        let is_passed_on = || {
+            let target = letter.target.and_then(|id| self.state.queue_meta(id));
+            target.is_some_and(|meta| meta.settings.dead_letters_refused())
+        };
+        let dropped = dropped.filter(|it| *it != DropCause::DeadLetterRefused || !is_passed_on());
+        let Some(cell) = self.state.queues().get(letter.queue) else {
+            if let Some(source) = self.state.letters().deleted_source(letter.queue)
+                && let Some(cause) = if is_done { dropped } else { Some(source.cause) }
+            {
+                turn.record_drop(&source.vhost, &source.name, cause, 1);
+            }
+            return;
+        };
         let now = turn.now;
         self.executor.with_queue(&cell, turn, |queue, fx| {
             if let Some(target) = letter.target {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use leveret_engine::exchange::RetainedMessage;
+use leveret_engine::queue::Attempt;
 use leveret_engine::{BindingSpec, Destination, PublishBatch, QueueId, Topology};
 use smallvec::SmallVec;
 
@@ -47,7 +48,7 @@ impl Router {
                 for message in &replay.messages {
                     let block = message.to_replay_block(now);
                     let incoming = PublishBatch { block, confirms: SmallVec::new() };
-                    self.origin.publish(&cell, None, incoming, turn);
+                    self.origin.publish(&cell, None, incoming, Attempt::Final, turn);
                 }
             }
             ReplayTo::Exchange(name) => {

@@ -1,6 +1,7 @@
 //! Tests that a target which refuses, or is unavailable, delays no other target of a delayed
 //! message exchange or a dead-letter exchange.
 
+use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{QueueId, SeqRange, Settle, Settlement, Table, Value};
 
 use crate::node::Node;
@@ -101,4 +102,27 @@ fn unavailable_target_of_dead_letters_delays_no_other() {
     world.run_for(6000);
     assert_eq!(drain(&mut world, far), Vec::from_iter(0..3000));
     assert_eq!(drain(&mut world, near), Vec::from_iter(0..3000));
+}
+
+#[test]
+fn retried_letter_is_not_dead_lettered_by_a_full_target_on_another_node() {
+    for source_type in ["classic", "quorum"] {
+        let mut world = World::new(3, 121);
+        let dead_letters_to =
+            |key| [("x-dead-letter-exchange", text("")), ("x-dead-letter-routing-key", text(key))];
+        let limit = [("x-max-length", Value::Long(1)), ("x-overflow", text("reject-publish-dlx"))];
+        let dead = world.declare_as(2, "dead", Table::default());
+        let full = world.declare_as(2, "full", table(&[limit, dead_letters_to("dead")].concat()));
+        let strategy = ParameterValue::String("at-least-once".into());
+        world.set_policy("source", &[("dead-letter-strategy", strategy)]);
+        let own = [("x-queue-type", text(source_type)), ("x-message-ttl", Value::Long(10))];
+        let source = world.declare_as(0, "source", table(&[own, dead_letters_to("full")].concat()));
+        Publisher::connect(&world, 0, source).publish(&mut world, 0..2);
+        world.run_for(3000);
+        let ready = |world: &World| [full, dead].map(|id| n_ready(world.node(2).unwrap(), id));
+        assert_eq!(ready(&world), [1, 0]);
+        assert_eq!(world.node(2).unwrap().purge_queue("/", "full", world.time()), Ok(1));
+        world.run_for(3000);
+        assert_eq!(ready(&world), [1, 0]);
+    }
 }

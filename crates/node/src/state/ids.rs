@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::ids::{Incarnation, NodeId, ProducerId};
+use leveret_engine::queue::Attempt;
 use leveret_engine::{ChannelKey, ConnectionId, ConsumerId, QueueId};
 
 use super::peers::Membership;
@@ -44,6 +45,21 @@ impl Ids {
 /// Returns the start of a node's id range. A standalone node starts at 0.
 pub(crate) fn first_id(node: NodeId) -> u64 {
     node.0 << NODE_SHIFT
+}
+
+/// Returns the connection id under which a node itself publishes. It has one producer for each kind
+/// of attempt, at the two ends of its id range, where no client's id lies.
+pub(crate) fn own_connection(node: NodeId, attempt: Attempt) -> ConnectionId {
+    ConnectionId(match attempt {
+        Attempt::Final => first_id(node),
+        Attempt::Retried => first_id(node) | ((1 << NODE_SHIFT) - 1),
+    })
+}
+
+/// Returns the kind of attempt that the publishes of a producer are.
+pub(crate) fn attempt_of(producer: ProducerId) -> Attempt {
+    let retrying = own_connection(node_of_id(producer.channel), Attempt::Retried);
+    if producer.channel == retrying.0 { Attempt::Retried } else { Attempt::Final }
 }
 
 /// Returns the node that allocated an id.

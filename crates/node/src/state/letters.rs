@@ -2,7 +2,11 @@
 //! source queue until every target queue has confirmed them.
 // rabbitmq: quorum queues, at-least-once dead lettering
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use leveret_engine::drops::DropCause;
+use leveret_engine::queue::Attempt;
 use leveret_engine::{ChannelKey, Confirm, ConfirmOutcome, ConfirmRun, ConnectionId, QueueId, Seq};
 use parking_lot::Mutex;
 
@@ -33,6 +37,22 @@ pub(crate) enum RetryPolicy {
     Once,
 }
 
+impl RetryPolicy {
+    /// Returns the kind of attempt that the targets see.
+    pub(crate) fn attempt(self) -> Attempt {
+        if self == Self::Once { Attempt::Final } else { Attempt::Retried }
+    }
+}
+
+/// A deleted queue, in whose name the letters that fail to arrive are recorded as dropped.
+#[derive(Clone, Debug)]
+pub(crate) struct DeletedSource {
+    pub(crate) vhost: Arc<str>,
+    pub(crate) name: Arc<str>,
+    /// The cause for a letter that the queue would have sent again.
+    pub(crate) cause: DropCause,
+}
+
 /// The result of one attempt to deliver a letter.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LetterOutcome {
@@ -53,6 +73,7 @@ pub(crate) struct LetterTracker {
 pub(crate) struct Inner {
     last: u64,
     waiting: IdMap<u64, Waiting>,
+    deleted: IdMap<QueueId, DeletedSource>,
 }
 
 struct Waiting {
@@ -78,12 +99,18 @@ impl LetterTracker {
         confirm.channel == LETTER_CHANNEL
     }
 
-    /// Returns whether a confirm rejects a letter that its source will send again.
-    pub(crate) fn will_retry(&self, confirm: &Confirm) -> bool {
-        let is_retried = |it: &Waiting| it.letter.retry_policy != RetryPolicy::Once;
-        Self::owns(confirm)
-            && confirm.outcome == ConfirmOutcome::Rejected
-            && self.inner.lock().waiting.get(&confirm.first_tag).is_some_and(is_retried)
+    /// Remembers a queue that is deleted while it has letters in flight, and forgets the earlier
+    /// ones that have none left.
+    pub(crate) fn note_deleted(&self, queue: QueueId, source: DeletedSource) {
+        let Inner { waiting, deleted, .. } = &mut *self.inner.lock();
+        let in_use = BTreeSet::from_iter(waiting.values().map(|it| it.letter.queue));
+        deleted.retain(|id, _| in_use.contains(id));
+        deleted.insert(queue, source);
+    }
+
+    /// Returns what [`Self::note_deleted`] was told about a queue.
+    pub(crate) fn deleted_source(&self, queue: QueueId) -> Option<DeletedSource> {
+        self.inner.lock().deleted.get(&queue).cloned()
     }
 
     /// Makes letters retryable whose target rejected them only because its leader changed.

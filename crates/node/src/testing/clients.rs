@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Waker;
 
+use leveret_engine::queue::Attempt;
 use leveret_engine::{
     Block, Body, ChannelKey, ConfirmOutcome, ConfirmRun, NewRecord, PublishBatch, QueueId,
     SeqRange, Settle, Settlement,
@@ -88,7 +89,7 @@ impl Publisher {
         let incoming = PublishBatch { block, confirms: [run].into_iter().collect() };
         let Some(cell) = self.node.state().queues().get(self.queue) else { return };
         let mut turn = Turn::new(now);
-        self.node.origin().publish(&cell, Some(&self.handle), incoming, &mut turn);
+        self.node.origin().publish(&cell, Some(&self.handle), incoming, Attempt::Final, &mut turn);
         self.node.dispatcher().finish(&mut turn);
         world.pump();
     }

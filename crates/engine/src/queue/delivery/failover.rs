@@ -87,22 +87,24 @@ impl Queue {
 
     /// Records that a consumer was cancelled on a node that could not notify the leader.
     pub fn note_consumer_left(&mut self, fx: &mut Effects) {
-        self.consumer_left = true;
+        self.consumer_left = self.settings.auto_delete;
         self.delete_if_abandoned(fx);
     }
 
     /// Requests the deletion of an auto-delete queue whose last consumer has left.
     pub(in crate::queue) fn delete_if_abandoned(&mut self, fx: &mut Effects) {
-        if self.consumer_wait != ConsumerWait::None
-            || self.keeps_dead_letters()
-            || self.wants_letter_grant()
-        {
+        if !self.is_auto_delete_due() {
             return;
         }
-        let is_unused = self.consumers.as_ref().is_none_or(|consumers| consumers.len() == 0);
-        if std::mem::take(&mut self.consumer_left) && is_unused && self.settings.auto_delete {
+        self.consumer_left = false;
+        if self.consumers.as_ref().is_none_or(|consumers| consumers.len() == 0) {
             fx.delete = Some(DeleteCause::Unused);
         }
+    }
+
+    /// Whether a last consumer has left, and nothing holds back [`Self::delete_if_abandoned`].
+    pub(in crate::queue) fn is_auto_delete_due(&self) -> bool {
+        self.consumer_left && self.consumer_wait == ConsumerWait::None && !self.owes_dead_letters()
     }
 
     /// Stops serving a consumer until [`Self::resume`]. Unknown consumers are ignored.

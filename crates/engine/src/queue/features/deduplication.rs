@@ -13,7 +13,7 @@ use crate::limits::SEEN_KEYS_MAX;
 use crate::queue::effects::confirms_for;
 use crate::queue::effects::{ConfirmOutcome, ConfirmRun, PublishBatch};
 use crate::queue::storage::ops::{OpIndex, QueueOp};
-use crate::queue::{Effects, Queue};
+use crate::queue::{Attempt, Effects, Queue};
 use crate::settings::Deduplication;
 use crate::time::Timestamp;
 use foldhash::{HashMap, HashSet};
@@ -216,6 +216,7 @@ impl Queue {
         &mut self,
         block: &Block,
         confirms: &[ConfirmRun],
+        attempt: Attempt,
         now: Timestamp,
         fx: &mut Effects,
     ) {
@@ -232,7 +233,7 @@ impl Queue {
             let mut part =
                 PublishBatch { confirms: part_of(confirms, at..at + n), ..PublishBatch::default() };
             part.block.append_from(block, at..at + n);
-            self.publish_unique(part, now, fx);
+            self.publish_unique(part, attempt, now, fx);
             at += n;
         }
     }

@@ -99,7 +99,8 @@ impl Queue {
     }
 
     /// Runs the timers that are due: stream retention, parked messages, resting consumers, the
-    /// next step of a length limit, message TTL, freed message groups and `x-expires`.
+    /// next step of a length limit, message TTL, freed message groups, a held-back auto-delete and
+    /// `x-expires`.
     pub fn tick(&mut self, now: Timestamp, fx: &mut Effects) {
         if !self.replica.is_leader {
             return;
@@ -115,6 +116,7 @@ impl Queue {
             self.resume_head(now, fx);
         }
         self.serve_changed_groups(now, fx);
+        self.delete_if_abandoned(fx);
         if self.unused_until().is_some_and(|until| now >= until) {
             fx.delete = Some(DeleteCause::Expired);
         }
@@ -130,7 +132,11 @@ impl Queue {
             return self.truncation_due();
         }
         let is_blocked = self.wants_letter_grant();
-        if self.has_excess || self.have_groups_changed() || self.replica.head_waits && !is_blocked {
+        if self.has_excess
+            || self.have_groups_changed()
+            || self.is_auto_delete_due()
+            || self.replica.head_waits && !is_blocked
+        {
             // Any time in the past makes the next step due.
             return Some(self.last_used);
         }
@@ -161,14 +167,13 @@ impl Queue {
         // A leader without a lease may have been replaced, and its successor may have consumers.
         let knows_consumers =
             self.replica.delivery_enabled && self.consumer_wait == ConsumerWait::None;
-        (knows_consumers && self.counts().consumers == 0 && self.counts().dead == 0)
+        (knows_consumers && self.counts().consumers == 0 && !self.owes_dead_letters())
             .then(|| self.last_used.plus(expires))
-            .filter(|until| !self.owes_dead_letters(*until))
+            .filter(|until| !self.dead_letters_head_by(*until))
     }
 
-    /// Whether messages may have to be dead-lettered before the queue is deleted at `until`.
-    fn owes_dead_letters(&self, until: Timestamp) -> bool {
-        self.settings.dead_letter.is_some()
-            && (self.is_between_steps() || self.head_expiry().is_some_and(|at| at <= until))
+    /// Whether the message at the head is dead-lettered by its TTL no later than `until`.
+    fn dead_letters_head_by(&self, until: Timestamp) -> bool {
+        self.settings.dead_letter.is_some() && self.head_expiry().is_some_and(|at| at <= until)
     }
 }

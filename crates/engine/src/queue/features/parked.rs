@@ -23,7 +23,6 @@ use crate::queue::storage::ops::{DropReason, QueueOp};
 use crate::queue::{Effects, Queue, positions, push_seq_ranges, seq_range};
 use crate::record::Record;
 use crate::seq::RangeSet;
-use crate::settings::DeadLetterStrategy;
 use crate::time::Timestamp;
 use letters::Letters;
 use leveret_codec::Properties;
@@ -251,18 +250,11 @@ impl Queue {
         parked.loading.extract_if(range.first..range.end(), |_, _| true).for_each(drop);
     }
 
-    /// Whether dead letters wait only for their targets to have room or to be reachable.
-    /// At-least-once dead letters do not count: they also wait for a route.
-    pub(super) fn has_pending_dead_letters(&self) -> bool {
-        self.settings.dead_letter_strategy == DeadLetterStrategy::AtMostOnce
-            && self.parked.as_ref().is_some_and(|parked| parked.dead.n > 0)
-    }
-
-    /// Whether dead letters would be lost with the queue, which therefore neither expires nor is
-    /// auto-deleted.
-    pub(in crate::queue) fn keeps_dead_letters(&self) -> bool {
-        let has_any = self.parked.as_ref().is_some_and(|parked| parked.dead.n > 0);
-        has_any && (!self.has_pending_dead_letters() || self.settings.dead_letter.is_none())
+    /// Whether messages are being dead-lettered. The queue then neither expires nor is
+    /// auto-deleted, because they could be lost with it.
+    pub(in crate::queue) fn owes_dead_letters(&self) -> bool {
+        self.parked.as_ref().is_some_and(|parked| parked.dead.n > 0)
+            || self.settings.dead_letter.is_some() && self.is_between_steps()
     }
 
     /// Returns the number of requeued messages that wait for their delay to end. The messages of a
@@ -437,42 +429,28 @@ impl Queue {
         n
     }
 
-    /// Purges the dead letters that a disk alarm keeps from their targets, and returns their
-    /// number.
-    pub(in crate::queue) fn purge_denied_letters(&mut self, fx: &mut Effects) -> u64 {
-        let is_denied = self.is_denied_letters();
+    /// Purges the dead letters that cannot be sent, and returns their number: all of them while the
+    /// queue has no dead-letter exchange, and the unsent ones while a disk alarm denies them.
+    pub(in crate::queue) fn purge_blocked_letters(&mut self, fx: &mut Effects) -> u64 {
         let mut ranges = Vec::new();
-        for state in self.parked.iter().filter(|_| is_denied).flat_map(|it| &it.dead_letters) {
-            state.waiting.iter().for_each(|it| push_seq_ranges(state.priority, it, &mut ranges));
+        if self.settings.dead_letter.is_none() {
+            for level in &self.levels {
+                let dead = level.marks.iter().flat_map(|marks| marks.dead());
+                dead.for_each(|(_, range)| push_seq_ranges(level.priority, range, &mut ranges));
+            }
+        } else if self.is_denied_letters() {
+            for state in self.parked.iter().flat_map(|parked| &parked.dead_letters) {
+                let waiting = state.waiting.iter();
+                waiting.for_each(|range| push_seq_ranges(state.priority, range, &mut ranges));
+            }
         }
         let n = ranges.iter().map(|range| u64::from(range.n)).sum();
         if n > 0 {
+            ranges.sort_unstable_by_key(|range| range.first);
             self.report_drop(DropCause::Purged, n, fx);
             self.emit(QueueOp::Purge(ranges.into_boxed_slice()), fx);
+            self.delete_if_abandoned(fx);
         }
-        n
-    }
-
-    /// Purges the dead letters that wait for the queue to get a dead-letter exchange again, and
-    /// returns their number.
-    pub(in crate::queue) fn purge_stranded_letters(&mut self, fx: &mut Effects) -> u64 {
-        let n = self.counts().dead;
-        if n == 0 || self.settings.dead_letter.is_some() {
-            return 0;
-        }
-        let mut gone = Vec::new();
-        for level in &self.levels {
-            for (reason, range) in level.marks.iter().flat_map(|marks| marks.dead()) {
-                let mut ranges = Vec::new();
-                push_seq_ranges(level.priority, range, &mut ranges);
-                gone.extend(ranges.into_iter().map(|range| (reason, range)));
-            }
-        }
-        for (reason, range) in gone {
-            self.emit(QueueOp::Drop { range, reason }, fx);
-        }
-        self.report_drop(DropCause::Purged, n, fx);
-        self.delete_if_abandoned(fx);
         n
     }
 

@@ -279,8 +279,13 @@ fn dead_letters_wait_while_the_queue_has_no_dead_letter_exchange() {
 fn unused_queue_outlives_its_dead_letters() {
     let temporary: [fn(&mut QueueSettings); 2] =
         [|it| it.auto_delete = true, |it| it.expires = Some(1_000)];
-    for set in temporary {
-        let mut queue = Fixture::new(set);
+    let strategies = [DeadLetterStrategy::AtLeastOnce, DeadLetterStrategy::AtMostOnce];
+    for (set, strategy) in temporary.into_iter().flat_map(|set| strategies.map(|it| (set, it))) {
+        let mut queue = Fixture::new(|it| {
+            set(it);
+            it.dead_letter_strategy = strategy;
+        });
+        queue.bench.queue.always_park_dead_letters();
         queue.reject(1..2);
         let sent = queue.dead_letters();
         queue.bench.tick(2_000);
@@ -289,6 +294,33 @@ fn unused_queue_outlives_its_dead_letters() {
         queue.bench.tick(2_000);
         assert!(queue.bench.fx.delete.is_some());
     }
+}
+
+#[test]
+fn declare_cancels_an_auto_delete_that_is_held_back() {
+    for is_passive in [false, true] {
+        let mut queue = Fixture::new(|it| {
+            (it.auto_delete, it.quorum_consumers) = (true, false);
+        });
+        queue.reject(1..2);
+        let (sent, now) = (queue.dead_letters(), queue.bench.now);
+        if is_passive {
+            queue.bench.queue.touch(now)
+        } else {
+            queue.bench.queue.renew(now)
+        }
+        queue.answer(sent[0].0, true);
+        assert_eq!(queue.bench.fx.delete.is_some(), is_passive);
+    }
+}
+
+#[test]
+fn deletion_loses_no_letter_that_is_in_flight() {
+    let mut queue = Fixture::new(|_| {});
+    queue.reject(1..4);
+    let sent = queue.dead_letters();
+    queue.answer(sent[0].0, false);
+    assert_eq!(queue.bench.queue.flush_dead_letters(&mut queue.bench.fx), 2);
 }
 
 #[test]

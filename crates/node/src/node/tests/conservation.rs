@@ -54,7 +54,7 @@ type Fates = BTreeMap<&'static str, u64>;
 
 #[test]
 fn every_confirmed_message_has_one_justified_fate() {
-    let (first, n) = (env_number("LEVERET_SEED", 100), env_number("LEVERET_SEEDS", COVERING_SEEDS));
+    let (first, n) = (env_number("LEVERET_SEED", 0), env_number("LEVERET_SEEDS", COVERING_SEEDS));
     let (mut failures, mut fates) = (String::new(), Fates::new());
     for seed in first..first + n {
         match simulate(seed, None, n == 1) {
@@ -66,6 +66,15 @@ fn every_confirmed_message_has_one_justified_fate() {
     assert!(failures.is_empty(), "run a single seed to see its trace\n{failures}");
     let missed = Vec::from_iter(FATES.iter().filter(|fate| !fates.contains_key(**fate)));
     assert!(n < COVERING_SEEDS || missed.is_empty(), "no message has the fate {missed:?}");
+}
+
+/// In these seeds a queue is auto-deleted while its dead letters are in flight. In the last, their
+/// target refuses them.
+#[test]
+fn letters_of_a_deleted_queue_are_dropped_only_if_they_fail() {
+    for seed in [99, 1_557, 7_590, 8_298, 8_719, 9_689] {
+        assert_eq!(simulate(seed, None, false).err(), None, "seed {seed}");
+    }
 }
 
 fn env_number(variable: &str, default: u64) -> u64 {

@@ -22,7 +22,7 @@ use crate::proxy::confirms::ConfirmRelay;
 use crate::proxy::table::ProxyTable;
 use crate::remote::{Admitted, Gap, RemoteClients};
 use crate::replication::ReplicaManager;
-use crate::state::{NodeState, Peers, QueueCell, Turn, node_of_id, producer_channel};
+use crate::state::{NodeState, Peers, QueueCell, Turn, attempt_of, node_of_id, producer_channel};
 
 /// Enqueues the publishes of producers exactly once.
 pub(crate) struct PublishReceiver {
@@ -227,7 +227,7 @@ fn publish_run(
     let confirm = ConfirmRun { first_record: 0, n, channel, first_tag: first };
     let incoming = PublishBatch { block, confirms: SmallVec::from_iter([confirm]) };
     let (ops, settled) = (queue.emitted_ops().len(), fx.settled.len());
-    queue.publish(incoming, now, fx);
+    queue.publish_as(incoming, attempt_of(producer), now, fx);
     let mut driver = cell.replica.lock();
     let Some(driver) = driver.as_mut() else { return };
     let is_rejected = |number: u64| {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use leveret_cluster::ids::{NodeId, ProducerId};
 use leveret_cluster::wire::proxy::ProxyRequest;
 use leveret_engine::drops::DropCause;
+use leveret_engine::queue::Attempt;
 use leveret_engine::{Block, ConnectionId, PublishBatch, QueueId, QueueMeta, Timestamp};
 use smallvec::SmallVec;
 
@@ -12,7 +13,7 @@ use crate::proxy::leader::LeaderProxy;
 use crate::proxy::producer::{Producer, PublishRun};
 use crate::proxy::table::{ProxyState, ProxyTable, QueueProxy};
 use crate::state::{
-    ConnectionHandle, Leads, Membership, NodeState, Peers, QueueCell, Sender, Turn, first_id,
+    ConnectionHandle, Leads, Membership, NodeState, Peers, QueueCell, Sender, Turn, own_connection,
 };
 
 /// Numbers the publishes of local clients and sends them to the queue's leader, in order.
@@ -54,10 +55,11 @@ impl PublishForwarder {
         queue: QueueId,
         publisher: Option<&Arc<ConnectionHandle>>,
         incoming: PublishBatch,
+        attempt: Attempt,
         turn: &mut Turn<'_>,
     ) -> Option<Arc<QueueProxy>> {
         let me = self.peers.membership()?;
-        let connection = producer_connection(me, publisher);
+        let connection = publisher.map_or_else(|| own_connection(me.node, attempt), |it| it.id);
         let proxy = self.proxies.get_for_request(queue);
         {
             let mut state = proxy.state.lock();
@@ -82,7 +84,7 @@ impl PublishForwarder {
     pub(crate) fn own_backlog(&self, queue: QueueId) -> usize {
         let found = self.peers.membership().and_then(|me| Some((me, self.proxies.get(queue)?)));
         let Some((me, proxy)) = found else { return 0 };
-        proxy.state.lock().producers.get(&producer_connection(me, None)).map_or(0, Producer::bytes)
+        own_producers(&proxy.state.lock(), me).map(Producer::bytes).sum()
     }
 
     /// Sends a proxy's waiting publishes to the leader, in order.
@@ -295,8 +297,10 @@ impl PublishForwarder {
         }
         let Some(proxy) = self.proxies.get(queue) else { return false };
         let state = proxy.state.lock();
-        let existing = state.producers.get(&producer_connection(me, publisher));
-        existing.is_some_and(|existing| !existing.is_done())
+        match publisher {
+            Some(handle) => state.producers.get(&handle.id).is_some_and(|it| !it.is_done()),
+            None => own_producers(&state, me).any(|it| !it.is_done()),
+        }
     }
 
     /// Resends a connection's unconfirmed publishes after the leader has reported a gap.
@@ -321,7 +325,8 @@ impl PublishForwarder {
     }
 }
 
-/// Returns the connection id of a producer: the client's, or a reserved id for the node itself.
-fn producer_connection(me: Membership, publisher: Option<&Arc<ConnectionHandle>>) -> ConnectionId {
-    publisher.map_or_else(|| ConnectionId(first_id(me.node)), |handle| handle.id)
+/// Returns the producers of the messages that this node itself publishes.
+fn own_producers(state: &ProxyState, me: Membership) -> impl Iterator<Item = &Producer> {
+    let connections = [Attempt::Final, Attempt::Retried].map(|it| own_connection(me.node, it));
+    connections.into_iter().filter_map(|connection| state.producers.get(&connection))
 }

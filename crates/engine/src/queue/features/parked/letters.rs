@@ -62,8 +62,6 @@ struct Letter {
     n_lanes: u32,
     is_in_window: bool,
     is_retry: bool,
-    /// Whether it was published to any target.
-    was_sent: bool,
     /// Whether any target has answered for good.
     is_answered: bool,
     dropped: Option<DropCause>,
@@ -269,12 +267,13 @@ impl Letters {
         routing.chain(sent).chain(in_window.map(|(position, _)| position)).copied().collect()
     }
 
-    /// Returns the waiting letters that no target has, oldest first.
+    /// Returns the letters that are not in flight and that no target has taken, oldest first.
     pub(super) fn unsent(&self) -> impl Iterator<Item = Seq> + use<> {
+        let in_flight = self.in_flight();
         let held = self.lanes.values().flat_map(|lane| lane.held.values());
         let unsent = held.chain(self.retries.values()).filter_map(|position| {
-            let letter = self.by_position.get(position).filter(|letter| !letter.was_sent)?;
-            Some((letter.rank, *position))
+            let letter = self.by_position.get(position).filter(|letter| !letter.is_answered)?;
+            (!in_flight.contains(position)).then_some((letter.rank, *position))
         });
         unsent.collect::<BTreeMap<_, _>>().into_values()
     }
@@ -312,9 +311,6 @@ impl Letters {
                 let is_sent = |target: &&LetterTarget| self.admit_new(position, **target);
                 admitted.extend(targets.iter().filter(is_sent).map(|target| target.queue));
             }
-        }
-        if let Some(letter) = self.by_position.get_mut(&position) {
-            letter.was_sent |= !admitted.is_empty();
         }
         admitted
     }
@@ -470,7 +466,6 @@ impl Letters {
     pub(super) fn retry(&mut self, position: Seq, now: Timestamp) {
         let Some(letter) = self.by_position.get_mut(&position) else { return };
         letter.leave(&mut self.window);
-        letter.was_sent = false;
         self.retries.insert(letter.rank, position);
         self.retry_at.get_or_insert_with(|| now.plus(DEAD_LETTER_RETRY_MS));
         self.end_unreported_routing(position);

@@ -19,7 +19,7 @@ use crate::limits::DEAD_LETTERS_SENT_MAX;
 use crate::queue::stats::Amount;
 use crate::queue::storage::ops::{DropReason, QueueOp};
 use crate::queue::{Effects, Queue};
-use crate::settings::DeadLetterTarget;
+use crate::settings::{DeadLetterStrategy, DeadLetterTarget};
 use crate::time::Timestamp;
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -355,34 +355,40 @@ impl Queue {
         is_served
     }
 
-    /// Hands out all unsent dead letters that are in memory, because the queue is being deleted.
-    /// Returns how many dead letters are now in flight; the others are lost with the queue.
+    /// Hands out the unsent at-most-once dead letters that are in memory, because the queue is
+    /// being deleted. Returns how many letters are now in flight; the others are lost with the
+    /// queue.
     pub fn flush_dead_letters(&self, fx: &mut Effects) -> u64 {
-        self.flush_waiting(fx) + self.flush_parked(fx)
+        let n_in_flight = self.parked.as_ref().map_or(0, |parked| {
+            let in_flight = parked.letters.in_flight();
+            in_flight.iter().filter(|position| parked.letters.contains(**position)).count()
+        });
+        n_in_flight as u64 + self.flush_waiting(fx) + self.flush_parked(fx)
     }
 
     fn flush_parked(&self, fx: &mut Effects) -> u64 {
-        let owes = self.replica.is_leader && self.has_pending_dead_letters();
-        let target = self.settings.dead_letter.as_ref().filter(|_| owes);
+        let is_at_most_once = self.settings.dead_letter_strategy == DeadLetterStrategy::AtMostOnce;
+        let is_flushed = self.replica.is_leader && is_at_most_once;
+        let target = self.settings.dead_letter.as_ref().filter(|_| is_flushed);
         let Some((target, parked)) = target.zip(self.parked.as_ref()) else { return 0 };
         let held = parked.letters.unsent().map(|it| (it.level(), it.index()..it.index() + 1));
         let waiting = parked.dead_letters.iter().flat_map(|dead_letters| {
             dead_letters.waiting.iter().map(|range| (dead_letters.priority, range))
         });
-        let mut n_lost = 0;
+        let mut n_flushed = 0;
         for (priority, mut range) in held.chain(waiting) {
             let Some(at) = self.level_index(priority) else { continue };
             while !range.is_empty() {
                 let part = range.start..range.end.min(range.start + DEAD_LETTERS_SENT_MAX);
                 let letter = self.build_dead_letter(at, part, target);
                 range.start += letter.as_ref().map_or(1, |letter| u64::from(letter.n));
-                match letter {
-                    Some(letter) => fx.dead_letters.push(DeadLetter { held_at: None, ..letter }),
-                    None => n_lost += 1,
+                if let Some(letter) = letter {
+                    n_flushed += u64::from(letter.n);
+                    fx.dead_letters.push(DeadLetter { held_at: None, ..letter });
                 }
             }
         }
-        self.counts().dead - n_lost
+        n_flushed
     }
 
     /// Builds a [`DeadLetter`] from the leading messages of a range that share a reason, a failure

@@ -49,7 +49,7 @@ pub(super) struct Message {
     pub(super) fate: Option<(&'static str, u64)>,
     /// Whether it has an ack that may have come after its visibility timeout.
     pub(super) has_late_ack: bool,
-    /// Whether it may have a second fate, because of a crash or [`Ledger::note_copies`].
+    /// Whether it may have a second fate, because of a crash.
     pub(super) may_repeat: bool,
 }
 
@@ -118,16 +118,11 @@ impl Ledger {
         self.records.extend((0..dropped.n).map(|_| record()));
     }
 
-    /// Excuses the letters that a queue may both refuse and dead-letter. Its dead letter then
-    /// lives on beside the letter that the source drops or sends again.
-    pub(super) fn note_copies(&mut self, now: u64) {
-        for Shape { index, kind, .. } in self.shapes.clone() {
-            if self.had(index, (now, now), |it| it.dead_letters_refused(kind)) {
-                for message in self.messages.iter_mut().filter(|it| it.fate.is_none()) {
-                    let is_delayed = message.entry == Entry::Delayed;
-                    let is_letter = message.first_queue < index || is_delayed;
-                    message.may_repeat |= is_letter && message.queue <= index;
-                }
+    /// Notes that a queue without consumers owes dead letters, which hold back its auto-delete.
+    pub(super) fn note_owed_letters(&mut self, queue: usize, now: u64) {
+        for (of, _, to) in &mut self.departures {
+            if *of == queue && now < *to + 2 * LAG_MS {
+                *to = now.max(*to);
             }
         }
     }
@@ -250,7 +245,10 @@ impl Ledger {
             }
             DropCause::Refused => {
                 // The dead letter of a refused message has no source that could keep it.
-                let is_refused = message.is_accepted != Some(true) || message.may_repeat;
+                let is_at_most_once =
+                    || self.had(queue - 2, (since, at), |it| !it.is_at_least_once);
+                let is_refused = message.is_accepted != Some(true)
+                    || (message.first_queue + 2 <= queue && is_at_most_once());
                 let passes = |it: &Settings| it.dead_letters_refused(self.shapes[queue - 1].kind);
                 is_refused && queue > 0 && self.had(queue - 1, (since, at), passes)
             }

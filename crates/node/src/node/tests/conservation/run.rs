@@ -96,7 +96,6 @@ impl Run {
         self.set_up();
         for _ in 0..STEPS {
             self.act();
-            self.ledger.note_copies(self.world.now);
             self.pass(1);
             self.declare_missing();
             self.scan();
@@ -258,6 +257,23 @@ impl Run {
         }
         self.world.pump();
         self.collect_drops();
+        self.watch_abandoned();
+    }
+
+    /// Finds the queues whose dead letters may hold back their auto-delete.
+    fn watch_abandoned(&mut self) {
+        for queue in self.ledger.consumable() {
+            let found = self.locate(queue).filter(|_| self.ledger.shapes[queue].is_auto_delete);
+            let cell = found.and_then(|(on, id)| self.world.node(on)?.state().queues().get(id));
+            let is_held_back = cell.is_some_and(|cell| {
+                let queue = cell.queue.lock();
+                let counts = queue.counts();
+                counts.consumers == 0 && (counts.dead > 0 || queue.wants_letter_grant())
+            });
+            if is_held_back {
+                self.ledger.note_owed_letters(queue, self.world.now);
+            }
+        }
     }
 
     fn collect_drops(&mut self) {
@@ -464,7 +480,6 @@ impl Run {
     fn crash(&mut self) {
         if self.world.random.random() {
             self.publish();
-            self.ledger.note_copies(self.world.now);
             self.settle();
             self.poll();
             let ms = self.world.random.random_range(0..10);
