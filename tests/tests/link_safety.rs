@@ -444,6 +444,36 @@ fn unroutable_messages_are_counted_or_wait_for_a_binding() {
 }
 
 #[test]
+fn delayed_and_suppressed_messages_are_not_taken_for_unroutable() {
+    let Some(broker) = Broker::own(&Options::default()) else { return };
+    let mut client = connect(&broker, "from", plain());
+    client.declare_durable(1, "to", plain());
+    let delayed = json!({"type": "x-delayed-message", "arguments": {"x-delayed-type": "fanout"}});
+    let arguments = json!({"x-cache-size": 10});
+    let deduplicating = json!({"type": "x-message-deduplication", "arguments": arguments});
+    let headers = json!({"x-delay": 50, "x-deduplication-header": "same"});
+    for (name, exchange, n_arriving) in [("d", delayed, 3), ("e", deduplicating, 1)] {
+        send(&broker, "PUT", &format!("/api/exchanges/%2F/{name}"), &exchange);
+        send(&broker, "POST", &format!("/api/bindings/%2F/e/{name}/q/to"), &json!({}));
+        for number in 0..3 {
+            let message = json!({
+                "routing_key": "from", "payload": number.to_string(),
+                "payload_encoding": "string", "properties": {"headers": headers},
+            });
+            send(&broker, "POST", "/api/exchanges/%2F/amq.default/publish", &message);
+        }
+        let settings = json!({
+            "dest-queue": null, "dest-exchange": name, "dest-mandatory": true,
+            "src-delete-after": 3,
+        });
+        define(&broker, &settings);
+        wait_until_gone(&broker, SHOVEL);
+        expect(&mut client, "to", 0..n_arriving);
+        assert!(client.get(1, "to", true).is_none());
+    }
+}
+
+#[test]
 fn shovel_with_an_exclusive_queue_runs_for_as_long_as_publishers_are_served() {
     let folder = Folder::new("link-shutdown");
     let (mut confirmed, mut number) = (Vec::new(), 0);

@@ -30,6 +30,13 @@ pub trait PublishHooks {
     /// exchange and routing key as published.
     fn return_message(&mut self, address: &[u8], record: &NewRecord<'_>);
 
+    /// Returns whether the publisher is a link. A link takes a return for a missing route, so it
+    /// gets none for a message that an exchange has delayed or suppressed as a duplicate.
+    #[doc(hidden)]
+    fn is_link(&self) -> bool {
+        false
+    }
+
     /// Returns the token of the channel's direct reply-to consumer, if it has one.
     fn reply_token(&self) -> Option<&str> {
         None
@@ -284,7 +291,7 @@ impl Publisher {
         screening: Screening,
         context: &mut PublishContext<'_, B, H>,
     ) {
-        let mandatory = message.mandatory;
+        let mandatory = message.mandatory && !(screening.is_duplicate && context.hooks.is_link());
         if targets.is_empty() {
             context.stats.record_unroutable(context.client, mandatory);
         }

@@ -130,7 +130,7 @@ impl Publisher {
         screening: Screening,
         context: &mut PublishContext<'_, B, H>,
     ) {
-        let mandatory = message.mandatory;
+        let mandatory = message.mandatory && !context.hooks.is_link();
         if context.hooks.is_transactional() {
             let staged = Staged::Routed { targets, mandatory, only_delayed: true, screening };
             return context.hooks.stage(record, staged);

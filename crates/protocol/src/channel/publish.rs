@@ -28,11 +28,16 @@ struct AmqpHooks<'a> {
     out: &'a mut Output,
     transaction: Option<&'a mut Transaction>,
     reply: &'a Option<ReplyConsumer>,
+    is_link: bool,
 }
 
 impl PublishHooks for AmqpHooks<'_> {
     fn return_message(&mut self, address: &[u8], record: &NewRecord<'_>) {
         put_unroutable(self.channel, self.frame_max, address, record, self.out);
+    }
+
+    fn is_link(&self) -> bool {
+        self.is_link
     }
 
     fn reply_token(&self) -> Option<&str> {
@@ -251,6 +256,7 @@ impl Channel {
             out: context.out,
             transaction: self.transaction.as_deref_mut(),
             reply: &self.reply,
+            is_link: context.shared.capabilities.is_link,
         };
         let (client, stats) = (&mut context.shared.client, &mut self.stats);
         let (broker, now) = (&mut *context.broker, context.now);
