@@ -184,6 +184,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'leveret_certificate_expiry_timestamp_seconds{instance="a",file="tls.crt"}'
+        values: 9000000x19 86400x120
+    alert_rule_test:
+      - {alertname: LeveretCertificateExpiring, eval_time: 79m, exp_alerts: []}
+      - alertname: LeveretCertificateExpiring
+        eval_time: 80m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, file: tls.crt}
+            exp_annotations:
+              summary: 'A certificate in tls.crt on a expires within 7 days'
+              description: 'Replace the file. If that has been done, the log says why it is not in use.'
+
+  - interval: 1m
+    input_series:
       - {series: 'leveret_cluster_clock_skew_seconds{instance="a"}', values: 0x19 45x60}
     alert_rule_test:
       - {alertname: LeveretClockSkew, eval_time: 29m, exp_alerts: []}

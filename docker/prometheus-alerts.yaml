@@ -57,6 +57,14 @@ groups:
           summary: 'An fsync on {{ $labels.instance }} takes more than 100 ms'
           description: 'Check for a saturated or failing disk.'
 
+      - alert: LeveretCertificateExpiring
+        expr: leveret_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: 'A certificate in {{ $labels.file }} on {{ $labels.instance }} expires within 7 days'
+          description: 'Replace the file. If that has been done, the log says why it is not in use.'
+
       - alert: LeveretSlowConfirms
         expr: histogram_quantile(0.99, rate(leveret_confirm_seconds_bucket[5m])) > 1
         for: 10m

@@ -101,7 +101,8 @@ impl Node {
 
     fn options(&self) -> Options {
         let (node_name, machine) = (Some(self.name()), self.machine);
-        let mut options = Options { node_name, machine, ..Options::default() }
+        let tls = self.settings.iter().any(|(key, _)| *key == "LEVERET_TLS_CERTFILE");
+        let mut options = Options { node_name, machine, tls, ..Options::default() }
             .set("LEVERET_CLUSTER_LISTEN", self.address.to_string())
             .set("LEVERET_CLUSTER_SECRET", self.secret);
         for (key, value) in &self.settings {

@@ -7,7 +7,6 @@ use std::fs;
 use leveret_tests::node::{Node, SECRET};
 use leveret_tests::{Folder, TIMEOUT, eventually};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
-use rustix::process::Signal;
 
 /// Creates a CA named `authority` and a node certificate for `names`, and returns the TLS settings.
 fn files(folder: &Folder, authority: &str, names: &str) -> Vec<(&'static str, String)> {
@@ -56,20 +55,17 @@ fn only_nodes_with_certificates_from_the_same_ca_can_join() {
 }
 
 #[test]
-fn sighup_replaces_the_certificates_of_both_directions() {
+fn replaced_certificates_apply_in_both_directions() {
     let folder = Folder::new("cluster-tls-reload");
     let settings = files(&folder, "ours", "127.0.0.1");
     let Some(first) = Node::with(1, SECRET, &settings) else { return };
     first.cluster_ok(&["init"]);
     first.leader(1);
-    // The same paths now hold the files of a new CA, which the running node does not know.
+    // The same paths now hold the files of a new CA.
     let second = Node::with(2, SECRET, &files(&folder, "ours", "127.0.0.1")).unwrap();
     let seed = first.address.to_string();
-    assert!(second.cluster_err(&["join", &seed]).contains("see cluster.tls on both"));
-    first.broker().signal(Signal::HUP);
-    let is_reloaded = || first.broker().log().contains("certificates were read again");
-    eventually("the files are read", TIMEOUT, || is_reloaded().then_some(()));
-    second.cluster_ok(&["join", &seed]);
+    let joins = || second.cluster(&["join", &seed]).status.success();
+    eventually("the running node knows the new CA", TIMEOUT, || joins().then_some(()));
     first.declare("after");
     second.wait_for_queue("after");
 }

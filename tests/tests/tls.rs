@@ -8,11 +8,13 @@ use std::process::Command;
 use std::sync::Arc;
 
 use leveret_tests::codec::REFUSAL;
+use leveret_tests::node::{Node, SECRET, cluster_with};
 use leveret_tests::{
     Broker, Client, Closed, Login, Management, Options, Outgoing, TIMEOUT, eventually, leveret,
 };
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustix::process::Signal;
+use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, crypto};
@@ -45,15 +47,17 @@ impl Certificates {
         this
     }
 
-    /// Switches to a new CA for later certificates.
-    fn change_authority(&mut self) {
+    /// Switches to a new CA for later certificates, and returns its PEM text.
+    fn change_authority(&mut self) -> String {
         let (certificate, issuer) = authority();
         (self.authority, self.issuer) = (certificate.der().clone(), issuer);
+        certificate.pem()
     }
 
     /// Replaces the server certificate and key files.
     fn renew(&self) {
-        let (certificate, key) = self.issue("localhost", &["localhost".to_owned()]);
+        let (certificate, key) =
+            self.issue("localhost", &["localhost", "127.0.0.1"].map(str::to_owned));
         fs::write(self.dir.join("server.pem"), certificate.pem()).unwrap();
         fs::write(self.dir.join("server.key"), key.serialize_pem()).unwrap();
     }
@@ -72,6 +76,18 @@ impl Certificates {
         options
             .set("LEVERET_TLS_CERTFILE", self.dir.join("server.pem"))
             .set("LEVERET_TLS_KEYFILE", self.dir.join("server.key"))
+    }
+
+    /// Returns the settings of a cluster node that uses the files for clients and for peers.
+    fn node_settings(&self) -> Vec<(&'static str, String)> {
+        let path = |file: &str| self.dir.join(file).display().to_string();
+        vec![
+            ("LEVERET_TLS_CERTFILE", path("server.pem")),
+            ("LEVERET_TLS_KEYFILE", path("server.key")),
+            ("LEVERET_CLUSTER_TLS_CERTFILE", path("server.pem")),
+            ("LEVERET_CLUSTER_TLS_KEYFILE", path("server.key")),
+            ("LEVERET_CLUSTER_TLS_CACERTFILE", path("ca.pem")),
+        ]
     }
 
     pub(crate) fn mutual(&self) -> Options {
@@ -264,6 +280,69 @@ fn renewed_certificate_is_served_after_sighup() {
     exchange(log_in(&broker, certificates.client(None), &Login::default()));
     let stale = Client::raw_tls(broker.amqp_tls(), old);
     assert!(stale.is_err(), "a client that trusts only the old CA must fail");
+}
+
+#[test]
+fn eval_applies_renewed_certificates_or_names_the_invalid_file() {
+    let mut certificates = Certificates::new("eval");
+    let Some(node) = Node::with(1, SECRET, &certificates.node_settings()) else { return };
+    let clear = || node.ctl(&["eval", "ssl:clear_pem_cache()."]);
+    fs::write(certificates.dir.join("server.key"), "no key").unwrap();
+    assert!(String::from_utf8_lossy(&clear().stderr).contains("server.key"));
+    certificates.change_authority();
+    certificates.renew();
+    assert_eq!(clear().stdout, b"ok\n");
+    exchange(log_in(node.broker(), certificates.client(None), &Login::default()));
+}
+
+#[test]
+fn three_nodes_change_their_ca_under_clients_without_a_signal() {
+    let mut certificates = Certificates::new("rotation");
+    let Some(mut nodes) = cluster_with(&certificates.node_settings()) else { return };
+    let (ca_file, old_only) = (certificates.dir.join("ca.pem"), certificates.client(None));
+    let connect = |node: &Node, config: &Arc<ClientConfig>| {
+        log_in(node.broker(), Arc::clone(config), &Login::default())
+    };
+    let held: Vec<_> = nodes.iter().map(|node| connect(node, &old_only)).collect();
+
+    // A certificate without its key is not used.
+    let (certificate, _) = certificates.issue("localhost", &["localhost".to_owned()]);
+    fs::write(certificates.dir.join("server.pem"), certificate.pem()).unwrap();
+    for node in &nodes {
+        eventually("the mismatch is logged", TIMEOUT, || {
+            drop(connect(node, &old_only));
+            node.broker().log().contains("previous certificates and keys stay").then_some(())
+        });
+    }
+
+    let mut roots = RootCertStore::empty();
+    roots.add(certificates.authority.clone()).unwrap();
+    let old_ca = fs::read_to_string(&ca_file).unwrap();
+    let new_ca = certificates.change_authority();
+    roots.add(certificates.authority.clone()).unwrap();
+    let mut both = ClientConfig::builder_with_provider(Arc::clone(old_only.crypto_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    both.resumption = Resumption::disabled();
+    let both = Arc::new(both);
+    fs::write(&ca_file, format!("\u{feff}{new_ca}{old_ca}")).unwrap();
+    certificates.renew();
+    for node in &nodes {
+        eventually("the new certificate is served", TIMEOUT, || {
+            drop(connect(node, &both));
+            Client::raw_tls(node.broker().amqp_tls(), certificates.client(None)).ok()
+        });
+    }
+    held.into_iter().for_each(exchange);
+
+    // A restarted node has only the new files, and the others accept it.
+    fs::write(&ca_file, new_ca).unwrap();
+    nodes[2].kill();
+    nodes[2].start().unwrap();
+    nodes[2].declare("after");
+    nodes[0].wait_for_queue("after");
 }
 
 #[test]

@@ -5,10 +5,13 @@
 //! case. No error or [`HttpUrl`] prints the credentials or the query of a URL.
 
 mod pinned;
+mod renewing;
 mod trust;
 mod url;
 
 pub use self::url::{HttpUrl, UrlError, redact};
+#[doc(hidden)]
+pub use renewing::IdentityFiles;
 pub use reqwest::{Method, RequestBuilder, StatusCode, header};
 pub use trust::{Identity, Trust};
 
@@ -19,6 +22,7 @@ use reqwest::redirect::{Action, Attempt, Policy};
 use std::error::Error as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
+use tokio_rustls::rustls::ClientConfig;
 
 /// The maximum number of redirects of one request. A longer chain fails the request.
 pub const REDIRECTS_MAX: usize = 5;
@@ -127,7 +131,7 @@ impl HttpClient {
     /// Fails if `url` is `https` and there are no CA certificates to verify it against, or if the
     /// client certificate is unusable.
     pub fn new(url: &HttpUrl, options: HttpOptions) -> Result<Self, HttpError> {
-        Ok(Self(Self::builder_for(url, options)?.build()?))
+        Ok(Self(Self::builder_for(url, options, None)?.build()?))
     }
 
     /// Like [`Self::new`], but ignores the proxy variables.
@@ -135,26 +139,45 @@ impl HttpClient {
     /// # Errors
     /// As for [`Self::new`].
     pub fn direct(url: &HttpUrl, options: HttpOptions) -> Result<Self, HttpError> {
-        Ok(Self(Self::builder_for(url, options)?.no_proxy().build()?))
+        Self::direct_as(url, options, None)
+    }
+
+    /// Like [`Self::direct`], with a client certificate that follows its files.
+    ///
+    /// # Errors
+    /// As for [`Self::new`].
+    #[doc(hidden)]
+    pub fn direct_as(
+        url: &HttpUrl,
+        options: HttpOptions,
+        identity: Option<IdentityFiles>,
+    ) -> Result<Self, HttpError> {
+        Ok(Self(Self::builder_for(url, options, identity)?.no_proxy().build()?))
     }
 
     fn builder_for(
         url: &HttpUrl,
-        options: HttpOptions,
+        mut options: HttpOptions,
+        identity: Option<IdentityFiles>,
     ) -> Result<reqwest::ClientBuilder, TlsError> {
-        let tls = match options.trust.roots() {
-            Err(_) if !url.is_https() => trust::Roots::none(),
+        let roots = match options.trust.roots() {
+            Err(_) if !url.is_https() => trust::Roots::None,
             roots => roots?,
         };
-        builder(tls, options, url.credentials().is_some())
+        let mut tls = roots.client_config(options.identity.take())?;
+        if let Some(identity) = identity {
+            identity.present(&mut tls);
+        }
+        Ok(builder(tls, &options, url.credentials().is_some()))
     }
 
     /// Creates a client that sends every request to a Unix socket, and never to a proxy.
     ///
     /// # Errors
     /// Fails if the client certificate is unusable.
-    pub fn unix(socket: &Path, options: HttpOptions) -> Result<Self, HttpError> {
-        let builder = builder(trust::Roots::none(), options, false)?;
+    pub fn unix(socket: &Path, mut options: HttpOptions) -> Result<Self, HttpError> {
+        let tls = trust::Roots::None.client_config(options.identity.take())?;
+        let builder = builder(tls, &options, false);
         Ok(Self(builder.no_proxy().unix_socket(socket).build()?))
     }
 
@@ -168,14 +191,10 @@ impl HttpClient {
     }
 }
 
-fn builder(
-    roots: trust::Roots,
-    options: HttpOptions,
-    has_login: bool,
-) -> Result<reqwest::ClientBuilder, TlsError> {
-    let HttpOptions { identity, connect_timeout, timeout, keep_alive, redirects, .. } = options;
+fn builder(tls: ClientConfig, options: &HttpOptions, has_login: bool) -> reqwest::ClientBuilder {
+    let HttpOptions { connect_timeout, timeout, keep_alive, redirects, .. } = *options;
     let mut builder = reqwest::Client::builder()
-        .use_preconfigured_tls(roots.client_config(identity)?)
+        .use_preconfigured_tls(tls)
         .user_agent(USER_AGENT)
         .referer(false)
         .connect_timeout(connect_timeout)
@@ -183,10 +202,10 @@ fn builder(
     if let Some(timeout) = timeout {
         builder = builder.timeout(timeout);
     }
-    Ok(match keep_alive {
+    match keep_alive {
         Some(idle) => builder.pool_idle_timeout(idle),
         None => builder.pool_max_idle_per_host(0),
-    })
+    }
 }
 
 impl Redirects {

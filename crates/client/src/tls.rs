@@ -1,11 +1,16 @@
 //! PEM file loading and TLS connectors for outgoing connections.
 
 pub mod insecure;
+mod pem;
+mod watch;
+
+#[doc(hidden)]
+pub use self::{pem::normalize_pem, watch::FileWatch};
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::pki_types::pem::{Error as PemError, PemObject as _};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
@@ -58,8 +63,8 @@ pub fn certificates(
     path: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let what = "certificates";
-    let found: Vec<_> = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect)
+    let found: Vec<_> = read_pem(path)
+        .and_then(|text| CertificateDer::pem_slice_iter(&text).collect())
         .map_err(|error| pem_error(key, what, path, &error))?;
     if found.is_empty() {
         let reason = "the file contains none".to_owned();
@@ -70,15 +75,15 @@ pub fn certificates(
 
 /// Reads the private key of a PEM file. `key` names the setting or flag in errors.
 pub fn private_key(key: &'static str, path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_file(path)
+    read_pem(path)
+        .and_then(|text| PrivateKeyDer::from_pem_slice(&text))
         .map_err(|error| pem_error(key, "a private key", path, &error))
 }
 
-fn pem_error(
-    key: &'static str,
-    what: &'static str,
-    path: &Path,
-    error: &tokio_rustls::rustls::pki_types::pem::Error,
-) -> TlsError {
+fn read_pem(path: &Path) -> Result<Vec<u8>, PemError> {
+    std::fs::read(path).map(|bytes| normalize_pem(&bytes)).map_err(PemError::Io)
+}
+
+fn pem_error(key: &'static str, what: &'static str, path: &Path, error: &PemError) -> TlsError {
     TlsError::Pem { key, what, path: path.to_owned(), reason: error.to_string() }
 }

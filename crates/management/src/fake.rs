@@ -16,7 +16,7 @@ use leveret_engine::drops::{DropCause, DropTotal};
 use leveret_engine::topology::{Topology, TopologyConfig, default_commands};
 use leveret_engine::view::{
     AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, Alarm,
-    BoxFuture, ChannelFlows, ChannelView, Cluster, ConnectionView, ConsumerView,
+    BoxFuture, CertificateView, ChannelFlows, ChannelView, Cluster, ConnectionView, ConsumerView,
     DelayedMessageView, DeleteConditions, Distribution, ExchangeTotals, FollowerState,
     FollowerView, Lag, LinkCounts, LinkId, LinkView, Links, ListenerView, MessageStats, NodeView,
     PeerAlarm, Proposer, PutMessage, QueueFlow, QueueMetrics, Redrive, RedriveState, RedriveView,
@@ -330,6 +330,11 @@ impl NodeView for Fake {
 
     fn connection_max(&self) -> Option<u64> {
         *self.connection_max.lock().unwrap()
+    }
+
+    fn certificates(&self) -> Vec<CertificateView> {
+        let expiring = |ms| CertificateView { file: "ca.pem".into(), not_after: Timestamp(ms) };
+        [9_000_000_000_000, 8_000_000_000_000].map(expiring).into()
     }
 
     fn store(&self) -> Option<StoreView> {

@@ -888,6 +888,7 @@ async fn metrics_use_rabbitmq_names() {
         "leveret_store_sync_seconds_bucket{le=\"+Inf\"} 6",
         "leveret_store_sync_seconds_sum 0.5",
         "leveret_store_window_bytes 1234",
+        "leveret_certificate_expiry_timestamp_seconds{file=\"ca.pem\"} 8000000000",
         "leveret_messages_dropped_total{reason=\"expired\"} 3",
         "leveret_unmeasured_drops_total{reason=\"node_lost\"} 1",
         "leveret_queue_wait_seconds_count 7",

@@ -111,6 +111,11 @@ impl Keys {
         self.providers.values().map(read).collect::<Result<_, _>>().map(FileKeys)
     }
 
+    /// Uses the key files that have changed and are valid.
+    pub(crate) fn refresh_files(&self, now: std::time::SystemTime) {
+        self.providers.values().for_each(|provider| provider.refresh_files(now));
+    }
+
     /// Replaces the keys from files. Tokens signed with a removed key are rejected from now on.
     pub(crate) fn trust(&self, FileKeys(keys): FileKeys) {
         for (provider, keys) in keys {

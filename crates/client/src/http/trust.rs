@@ -1,13 +1,19 @@
 //! The TLS settings of an outgoing connection: trusted CAs and the client certificate.
 
 use super::pinned::PinnedVerifier;
+use super::renewing::RenewingVerifier;
 use crate::tls::{self, TlsError, insecure::NoVerification};
+use std::env;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio_rustls::rustls::client::WebPkiServerVerifier;
+use tokio_rustls::rustls::client::{Resumption, WebPkiServerVerifier};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{ClientConfig, Error, InconsistentKeys, RootCertStore, crypto};
+
+/// Where Debian, Alpine and Red Hat keep the system's CAs.
+const SYSTEM_PATHS: [&str; 3] =
+    ["/etc/ssl/certs", "/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
 /// The verification of a server's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,13 +49,34 @@ impl Trust {
     }
 
     pub(super) fn roots(&self) -> Result<Roots, TlsError> {
+        match self {
+            Self::AnyCertificate => Ok(Roots::Any),
+            _ => RenewingVerifier::new(self).map(Roots::Trusted),
+        }
+    }
+
+    /// Returns the files and directories that change when the CAs do.
+    pub(super) fn paths(&self) -> Vec<PathBuf> {
+        if let Self::File { path, .. } = self {
+            return vec![path.clone()];
+        }
+        let mut paths = Vec::from_iter(env::var_os("SSL_CERT_FILE").map(PathBuf::from));
+        paths.extend(env::var_os("SSL_CERT_DIR").iter().flat_map(env::split_paths));
+        if paths.is_empty() { SYSTEM_PATHS.map(PathBuf::from).into() } else { paths }
+    }
+
+    /// Reads the CAs.
+    pub(super) fn verifier(&self) -> Result<PinnedVerifier, TlsError> {
         let (found, reason) = match self {
-            Self::AnyCertificate => return Ok(Roots(None)),
             Self::File { path, key } => {
                 (tls::certificates(key, path)?, format!("{key}: {} has none", path.display()))
             }
-            Self::System => {
-                let found = rustls_native_certs::load_native_certs();
+            Self::System | Self::AnyCertificate => {
+                let mut found = rustls_native_certs::load_native_certs();
+                // The library skips a section that follows a byte order mark.
+                let named = env::var_os("SSL_CERT_FILE")
+                    .and_then(|path| tls::certificates("SSL_CERT_FILE", path.as_ref()).ok());
+                found.certs.extend(named.into_iter().flatten());
                 let cause = found.errors.first().map(|error| format!(" ({error})"));
                 let reason = format!(
                     "the system has none{}; install ca-certificates, or set SSL_CERT_FILE",
@@ -61,10 +88,12 @@ impl Trust {
         let mut store = RootCertStore::empty();
         store.add_parsable_certificates(found.iter().cloned());
         if store.is_empty() {
-            Err(TlsError::Verifier(reason))
-        } else {
-            Ok(Roots(Some((store, found))))
+            return Err(TlsError::Verifier(reason));
         }
+        let provider = Arc::new(crypto::ring::default_provider());
+        let usual = WebPkiServerVerifier::builder_with_provider(store.into(), provider);
+        let usual = usual.build().map_err(|error| TlsError::Verifier(error.to_string()))?;
+        Ok(PinnedVerifier { usual, trusted: found })
     }
 }
 
@@ -92,15 +121,14 @@ impl Identity {
     }
 }
 
-/// The loaded CAs, and their certificates. `None` accepts any certificate.
-pub(super) struct Roots(Option<(RootCertStore, Vec<CertificateDer<'static>>)>);
+/// The server certificates that are accepted.
+pub(super) enum Roots {
+    None,
+    Trusted(RenewingVerifier),
+    Any,
+}
 
 impl Roots {
-    /// Returns roots that reject every certificate.
-    pub(super) fn none() -> Self {
-        Self(Some((RootCertStore::empty(), Vec::new())))
-    }
-
     pub(super) fn client_config(
         self,
         identity: Option<Identity>,
@@ -108,31 +136,31 @@ impl Roots {
         let provider = Arc::new(crypto::ring::default_provider());
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()?;
-        let builder = match self.0 {
-            Some((store, _)) if store.is_empty() => builder.with_root_certificates(store),
-            Some((store, trusted)) => {
-                let usual = WebPkiServerVerifier::builder_with_provider(store.into(), provider);
-                let usual = usual.build().map_err(|error| TlsError::Verifier(error.to_string()))?;
-                let verifier = Arc::new(PinnedVerifier { usual, trusted });
-                builder.dangerous().with_custom_certificate_verifier(verifier)
+        let builder = match self {
+            Self::None => builder.with_root_certificates(RootCertStore::empty()),
+            Self::Trusted(verifier) => {
+                builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
             }
-            None => builder
+            Self::Any => builder
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(NoVerification(provider))),
         };
-        Ok(match identity {
+        let mut config = match identity {
             Some(identity) => {
                 let resolver = SingleCertAndKey::from(certified_key(identity)?);
                 builder.with_client_cert_resolver(Arc::new(resolver))
             }
             None => builder.with_no_client_auth(),
-        })
+        };
+        // A resumed session skips the verifier, so it would outlive the removal of a CA.
+        config.resumption = Resumption::disabled();
+        Ok(config)
     }
 }
 
 /// Pairs a certificate with its key. Certificates of every X.509 version are accepted, because
 /// their verification is up to the server.
-fn certified_key(Identity { chain, key }: Identity) -> Result<CertifiedKey, Error> {
+pub(super) fn certified_key(Identity { chain, key }: Identity) -> Result<CertifiedKey, Error> {
     let key = crypto::ring::default_provider().key_provider.load_private_key(key)?;
     let certified = CertifiedKey::new(chain, key);
     // rustls parses only version 3 to compare the keys, but every version embeds the key verbatim.

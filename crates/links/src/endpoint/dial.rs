@@ -4,7 +4,7 @@
 
 use std::io::Read as _;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use leveret_client::http::{Identity, Trust};
 use leveret_client::tls::TlsError;
@@ -37,11 +37,11 @@ impl Endpoint {
         let options = self.options.tls.clone();
         let name = ServerName::try_from(options.server_name.as_ref().unwrap_or(host).clone())
             .map_err(|_| LinkError::new("the TLS server name is invalid"))?;
-        let config = tokio::task::spawn_blocking(move || client_config(&options))
+        let config = tokio::task::spawn_blocking(move || current_config(&options))
             .await
             .map_err(|_| LinkError::new("loading the TLS files was interrupted"))??;
         let stream = connect(host, port).await?;
-        let handshake = TlsConnector::from(Arc::new(config)).connect(name, stream);
+        let handshake = TlsConnector::from(config).connect(name, stream);
         match Box::pin(handshake).await {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) => Err(LinkError::new(printable(&format!("TLS handshake failed: {error}")))),
@@ -56,7 +56,34 @@ async fn connect(host: &str, port: u16) -> Result<TcpStream, LinkError> {
     Ok(stream)
 }
 
-/// Reads the files on every attempt, so that a reconnect uses renewed certificates. Blocks.
+/// The TLS configuration from the last attempt whose files were valid. Clones share it, and it
+/// makes no two definitions differ.
+#[derive(Clone, Default)]
+pub(super) struct LastValid(Arc<Mutex<Option<Arc<ClientConfig>>>>);
+
+impl PartialEq for LastValid {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for LastValid {}
+
+/// Reads the files on every attempt, so that a reconnect uses renewed certificates. While they are
+/// invalid, the previous ones stay in use. Blocks.
+pub(super) fn current_config(options: &TlsOptions) -> Result<Arc<ClientConfig>, LinkError> {
+    let loaded = client_config(options);
+    let mut last = options.last_valid.0.lock().unwrap_or_else(PoisonError::into_inner);
+    match (loaded, &*last) {
+        (Ok(config), _) => Ok(Arc::clone(last.insert(Arc::new(config)))),
+        (Err(error), Some(previous)) => {
+            tracing::warn!("{error}; the link keeps its previous certificates");
+            Ok(Arc::clone(previous))
+        }
+        (Err(error), None) => Err(error),
+    }
+}
+
 pub(super) fn client_config(options: &TlsOptions) -> Result<ClientConfig, LinkError> {
     let trust = match &options.cacertfile {
         _ if options.skips_verification => Trust::AnyCertificate,
@@ -117,7 +144,7 @@ fn read(key: &str, path: &Path) -> Result<Vec<u8>, LinkError> {
     let mut text = Vec::new();
     let file = std::fs::File::open(path).map_err(failed)?;
     file.take(PEM_BYTES_MAX).read_to_end(&mut text).map_err(failed)?;
-    Ok(text)
+    Ok(leveret_client::tls::normalize_pem(&text))
 }
 
 fn file_error(key: &str, path: &Path, reason: &str) -> LinkError {

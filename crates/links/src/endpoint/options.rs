@@ -53,6 +53,7 @@ pub(super) struct TlsOptions {
     pub(super) skips_verification: bool,
     pub(super) server_name: Option<String>,
     pub(super) omits_sni: bool,
+    pub(super) last_valid: super::dial::LastValid,
 }
 
 impl Default for Options {

@@ -11,7 +11,7 @@ use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, ServerConfig, crypto};
 
-use super::dial::{PEM_BYTES_MAX, client_config};
+use super::dial::{PEM_BYTES_MAX, client_config, current_config};
 use super::*;
 use crate::testing::Harness;
 
@@ -159,6 +159,20 @@ fn unusable_pem_file_is_named_but_not_quoted() {
         assert!(error.starts_with(&format!("cacertfile {path}: ")), "{error}");
         assert!(error.contains(reason) && !error.contains("secret"), "{error}");
     }
+}
+
+#[test]
+fn reconnect_keeps_the_previous_files_while_the_new_ones_are_invalid() {
+    let files = Files::new("link-renewal");
+    let authority = rcgen::generate_simple_self_signed([]).unwrap().cert.pem();
+    let path = files.write("ca", format!("\u{feff}{authority}"));
+    let parsed = endpoint(&format!("amqps://h?cacertfile={path}"));
+    let attempt = || current_config(&parsed.options.tls.clone()).unwrap();
+    let first = attempt();
+    files.write("ca", &authority[..100]);
+    assert!(Arc::ptr_eq(&attempt(), &first));
+    files.write("ca", &authority);
+    assert!(!Arc::ptr_eq(&attempt(), &first));
 }
 
 #[tokio::test]

@@ -1,12 +1,15 @@
-//! `leveret_*` metrics of message latency, dropped messages, the store and maintenance mode.
+//! `leveret_*` metrics of message latency, dropped messages, the store, certificates and maintenance
+//! mode.
 
-use super::collector::Labels;
+use super::collector::{Labels, labels};
+use super::definition::Kind;
 use super::scrape::Scrape;
 use super::{OLDEST_MESSAGE_AGE, age_seconds};
 use crate::State;
 use leveret_engine::Stage;
 use leveret_engine::drops::{DropCause, DropTotal};
-use leveret_engine::view::{StoreView, Totals};
+use leveret_engine::view::{CertificateView, StoreView, Totals};
+use std::collections::BTreeMap;
 
 pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {
     // The per-object endpoint has already reported this family per queue, and skips it here.
@@ -32,9 +35,21 @@ pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {
     drops(&state.registry.drops(), scrape);
     let help = "Deliveries to this node's clients that were requeued by a visibility timeout";
     scrape.counter("leveret_visibility_timeouts_total", help, state.registry.visibility_timeouts());
+    certificates(&state.node.certificates(), scrape);
     if let Some(view) = state.node.store() {
         store(&view, scrape);
     }
+}
+
+fn certificates(all: &[CertificateView], scrape: &mut Scrape) {
+    let mut earliest = BTreeMap::new();
+    for CertificateView { file, not_after } in all {
+        let seconds = not_after.0 / 1000;
+        earliest.entry(file).and_modify(|it| *it = seconds.min(*it)).or_insert(seconds);
+    }
+    let series = earliest.into_iter().map(|(file, at)| (labels(&[("file", file)]), at));
+    let help = "Unix time at which the first certificate of a file in use expires";
+    scrape.series(Kind::Gauge, "leveret_certificate_expiry_timestamp_seconds", help, series);
 }
 
 fn drops(totals: &[DropTotal], scrape: &mut Scrape) {

@@ -1,6 +1,7 @@
 //! [`ProcessView`]: the node's name, listeners and resource usage, for the management API.
 
 use crate::clock::Clock;
+use crate::cluster::mutual_tls::MutualTls;
 use crate::config::Config;
 use crate::monitor::alarms::{Alarms, Thresholds};
 use crate::monitor::disk_usage::DiskUsage;
@@ -45,6 +46,7 @@ pub(crate) struct ProcessView {
     started: Timestamp,
     thresholds: Mutex<Thresholds>,
     certificates: Acceptors,
+    peer_tls: Option<Arc<MutualTls>>,
     last: Mutex<(Readings, Alarms)>,
     config: watch::Receiver<Arc<Config>>,
 }
@@ -56,7 +58,7 @@ impl ProcessView {
         meta: Arc<RaftConsensus>,
         clock: Arc<Clock>,
         info: ProcessInfo,
-        (thresholds, certificates): (Thresholds, Acceptors),
+        (thresholds, certificates, peer_tls): (Thresholds, Acceptors, Option<Arc<MutualTls>>),
         config: watch::Receiver<Arc<Config>>,
     ) -> Self {
         let started = clock.now();
@@ -73,6 +75,7 @@ impl ProcessView {
             started,
             thresholds,
             certificates,
+            peer_tls,
             last,
             config,
         }
@@ -124,7 +127,11 @@ impl NodeView for ProcessView {
     }
 
     fn certificates(&self) -> Vec<CertificateView> {
-        self.certificates.shown()
+        let mut all = self.certificates.shown();
+        let mut of_peers = self.peer_tls.as_ref().map(|tls| tls.shown()).unwrap_or_default();
+        of_peers.retain(|certificate| !all.contains(certificate));
+        all.append(&mut of_peers);
+        all
     }
 
     fn cluster_name(&self) -> String {

@@ -79,7 +79,6 @@ impl HttpBackend {
         let is_get = endpoints.method == Method::GET;
         let options = HttpOptions {
             trust,
-            identity,
             connect_timeout: Duration::from_millis(config.connection_timeout),
             timeout: None,
             redirects: if is_get { Redirects::Any } else { Redirects::SameRequest },
@@ -87,7 +86,8 @@ impl HttpBackend {
         };
         let Endpoints { user, vhost, resource, topic, .. } = &endpoints;
         let url = [vhost, resource, topic].into_iter().find(|url| url.is_https()).unwrap_or(user);
-        let client = HttpClient::direct(url, options).map_err(|error| unusable(key, error))?;
+        let client = HttpClient::direct_as(url, options, identity);
+        let client = client.map_err(|error| unusable(key, error))?;
         Ok(Self(Arc::new(Service {
             endpoints,
             client,

@@ -2,7 +2,7 @@
 
 use super::unusable;
 use crate::config::{BackendTls, ConfigError, Verify};
-use leveret_client::http::{Identity, Trust};
+use leveret_client::http::{IdentityFiles, Trust};
 use leveret_engine::auth::{Authorizer, Unavailable};
 use leveret_engine::view::BoxFuture;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub(super) struct Account {
 pub(super) fn read_tls(
     config: &BackendTls,
     key: &'static str,
-) -> Result<(Trust, Option<Identity>), ConfigError> {
+) -> Result<(Trust, Option<IdentityFiles>), ConfigError> {
     let trust = match config.verify {
         Verify::VerifyPeer => Trust::file_or_system(&config.cacertfile, "cacertfile"),
         Verify::VerifyNone => Trust::AnyCertificate,
@@ -42,6 +42,6 @@ pub(super) fn read_tls(
         return Ok((trust, None));
     }
     let keyfile = if keyfile.as_os_str().is_empty() { certfile } else { keyfile };
-    let identity = Identity::read(("certfile", certfile), ("keyfile", keyfile));
+    let identity = IdentityFiles::read(("certfile", certfile), ("keyfile", keyfile));
     Ok((trust, Some(identity.map_err(|error| unusable(key, error))?)))
 }

@@ -216,7 +216,10 @@ async fn serve_until_shutdown(
                     Ok(loaded.config)
                 }),
             },
-            _ = seconds.tick() => log.next_second(),
+            _ = seconds.tick() => {
+                log.next_second();
+                reload::refresh_files(&server);
+            }
             Some(request) = requests.recv() => match request {
                 ControlRequest::ConfigChange(change) => reload::change(&mut server, log, change),
                 ControlRequest::Stop => break Some("leveret ctl stop"),

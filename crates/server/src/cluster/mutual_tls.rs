@@ -2,11 +2,15 @@
 
 use crate::config::ClusterTls;
 use crate::config::tls::NamedFile;
-use crate::net::tls::{TlsError, certificates, identity, provider};
+use crate::net::tls::{TlsError, certificates, identity, provider, views};
+use leveret_client::tls::FileWatch;
 use leveret_cluster::transport::{BoxFuture, Stream, TlsWrapper};
-use parking_lot::RwLock;
+use leveret_engine::view::CertificateView;
+use parking_lot::{Mutex, MutexGuard};
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::SystemTime;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
@@ -14,12 +18,17 @@ use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, version};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// The TLS layer of peer connections. A reload replaces its certificates for new connections.
-pub(crate) struct MutualTls(RwLock<Endpoints>);
+/// The TLS layer of peer connections. New connections use its current files, also while the node
+/// waits for a majority at its start.
+pub(crate) struct MutualTls(Mutex<Endpoints>);
 
 /// Returns whether any `cluster.tls` file is set.
 pub(crate) fn is_enabled(tls: &ClusterTls) -> bool {
-    [&tls.certfile, &tls.keyfile, &tls.cacertfile].iter().any(|file| file.is_some())
+    !paths(tls).is_empty()
+}
+
+fn paths(tls: &ClusterTls) -> Vec<PathBuf> {
+    [&tls.certfile, &tls.keyfile, &tls.cacertfile].into_iter().flatten().cloned().collect()
 }
 
 impl MutualTls {
@@ -28,11 +37,26 @@ impl MutualTls {
     /// # Errors
     /// Names the first file that is missing or invalid.
     pub(crate) fn new(tls: &ClusterTls) -> Result<Option<Self>, TlsError> {
-        is_enabled(tls).then(|| Ok(Self(RwLock::new(Endpoints::load(tls)?)))).transpose()
+        is_enabled(tls).then(|| Ok(Self(Mutex::new(Endpoints::load(tls)?)))).transpose()
     }
 
     pub(crate) fn replace(&self, renewed: Endpoints) {
-        *self.0.write() = renewed;
+        *self.0.lock() = renewed;
+    }
+
+    /// Returns the certificates in use, for the expiry metric and health check.
+    pub(crate) fn shown(&self) -> Vec<CertificateView> {
+        self.current().shown.clone()
+    }
+
+    fn current(&self) -> MutexGuard<'_, Endpoints> {
+        let mut current = self.0.lock();
+        let Endpoints { tls, files, .. } = &mut *current;
+        if let Some(renewed) = files.reload(&paths(tls), SystemTime::now(), || Endpoints::load(tls))
+        {
+            *current = renewed;
+        }
+        current
     }
 }
 
@@ -40,6 +64,9 @@ impl MutualTls {
 pub(crate) struct Endpoints {
     connector: TlsConnector,
     acceptor: TlsAcceptor,
+    shown: Vec<CertificateView>,
+    tls: ClusterTls,
+    files: FileWatch,
 }
 
 impl Endpoints {
@@ -48,6 +75,7 @@ impl Endpoints {
     /// # Errors
     /// Names the first file that is missing or invalid.
     pub(crate) fn load(tls: &ClusterTls) -> Result<Self, TlsError> {
+        let files = FileWatch::new(&paths(tls));
         let required = |key, path| NamedFile::new(key, path).ok_or(TlsError::Unset(key));
         let certfile = required("cluster.tls.certfile", tls.certfile.as_ref())?;
         let keyfile = required("cluster.tls.keyfile", tls.keyfile.as_ref())?;
@@ -55,6 +83,8 @@ impl Endpoints {
         let authorities = certificates(cacertfile.key, cacertfile.path)?;
         let identity = identity::load(certfile, keyfile, None, &authorities)?;
         identity::require_version_3(certfile, &identity)?;
+        let own = identity.cert.iter().filter(|own| !authorities.contains(own));
+        let shown = [views(certfile, own), views(cacertfile, authorities.iter())].concat();
         let identity = Arc::new(SingleCertAndKey::from(identity));
         let mut roots = RootCertStore::empty();
         for authority in authorities {
@@ -76,6 +106,9 @@ impl Endpoints {
         Ok(Self {
             connector: TlsConnector::from(Arc::new(client)),
             acceptor: TlsAcceptor::from(Arc::new(server)),
+            shown,
+            tls: tls.clone(),
+            files,
         })
     }
 }
@@ -92,7 +125,7 @@ impl TlsWrapper for MutualTls {
     fn connect(&self, address: &str, socket: TcpStream) -> BoxFuture<io::Result<Stream>> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
-        let connector = self.0.read().connector.clone();
+        let connector = self.current().connector.clone();
         Box::pin(async move {
             let name = name.map_err(|error| io::Error::other(error.to_string()))?;
             let stream =
@@ -102,7 +135,7 @@ impl TlsWrapper for MutualTls {
     }
 
     fn accept(&self, socket: TcpStream) -> BoxFuture<io::Result<Stream>> {
-        let acceptor = self.0.read().acceptor.clone();
+        let acceptor = self.current().acceptor.clone();
         Box::pin(async move {
             let stream = acceptor.accept(socket).await.map_err(|error| with_tls_hint(&error))?;
             Ok(Box::new(stream) as Stream)

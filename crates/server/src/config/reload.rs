@@ -14,6 +14,7 @@ use crate::net::tls::TlsError;
 use crate::oauth2::KeysError;
 use crate::startup::{Server, connection_config, login_failures_max};
 use std::sync::Arc;
+use std::time::SystemTime;
 use toml::{Table, Value};
 use tracing::{info, warn};
 
@@ -75,16 +76,28 @@ pub(crate) fn reload(
     }
 }
 
+/// Uses the listeners' certificates and the token signing keys whose files have been replaced.
+/// Peers and outgoing connections check their files when they connect.
+pub(crate) fn refresh_files(server: &Server) {
+    let (config, now) = (Arc::clone(&server.live.config.borrow()), SystemTime::now());
+    server.live.acceptors.refresh(&config, now);
+    if let Some(tokens) = &server.live.tokens {
+        tokens.refresh_files(now);
+    }
+}
+
 /// Applies values from the control socket until the next reload. All of them must be reloadable.
 pub(crate) fn change(server: &mut Server, log: &LogControl, change: ConfigChange) {
     let current = Arc::clone(&server.live.config.borrow());
     let changed = changed(&current, change.values)
         .and_then(|new| apply(server, log, || Ok(new)).map_err(|error| error.to_string()));
-    if let Ok(changes) = &changed {
-        info!(
-            keys = changes.live.join(", "),
+    match changed.as_ref().map(|changes| changes.live.as_slice()) {
+        Ok([]) => info!("`leveret ctl`: no setting changed; certificates were read again"),
+        Ok(keys) => info!(
+            keys = keys.join(", "),
             "configuration changed by `leveret ctl` until the next restart or SIGHUP"
-        );
+        ),
+        Err(_) => {}
     }
     // The request may have been dropped.
     let _ = change.reply.send(changed.map(drop));

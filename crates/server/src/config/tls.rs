@@ -232,6 +232,12 @@ impl<'a> TlsSettings<'a> {
             .or_else(|| NamedFile::new("tls.cacertfile", self.shared.cacertfile.as_ref()))
     }
 
+    /// Returns the certificate, key and CA files.
+    pub(crate) fn paths(self) -> Vec<PathBuf> {
+        let files = [self.certfile(), self.keyfile(), self.cacertfile()];
+        files.into_iter().flatten().map(|file| file.path.to_owned()).collect()
+    }
+
     pub(crate) fn verifies_peer(self) -> bool {
         self.own.verify.unwrap_or(self.shared.verify) == Verify::VerifyPeer
     }

@@ -1,6 +1,6 @@
 //! Server-side TLS: builds the acceptor from PEM files and extracts session details. Certificates
-//! are loaded at startup and on SIGHUP, so a bad file is reported then and not at the first
-//! connection.
+//! are loaded at startup, on SIGHUP and when their files change, so a bad file is reported then and
+//! not at the first connection.
 
 mod acceptors;
 mod certificate;
@@ -115,7 +115,7 @@ fn listener_acceptor(settings: TlsSettings<'_>) -> Result<Acceptor, TlsError> {
 }
 
 /// Returns the file name and expiry of each certificate.
-fn views<'a>(
+pub(crate) fn views<'a>(
     file: NamedFile<'_>,
     chain: impl Iterator<Item = &'a CertificateDer<'static>>,
 ) -> Vec<CertificateView> {

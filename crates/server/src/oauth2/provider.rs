@@ -6,10 +6,12 @@ use super::key::{Key, read_inline, read_pem, read_set};
 use crate::config::{OAuth2, OAuthProvider};
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::{Algorithm, Header, Validation, decode};
+use leveret_client::tls::FileWatch;
 use leveret_engine::auth::TokenError;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use serde::de::IgnoredAny;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 /// The standard algorithms that the JWT library lacks. They may be listed, and match no token.
 const UNSUPPORTED_ALGORITHMS: [&str; 5] = ["ES256K", "ES512", "Ed25519", "Ed25519ph", "Ed448"];
@@ -21,6 +23,7 @@ pub(super) struct Provider {
     algorithms: Vec<Algorithm>,
     server: Option<KeyServer>,
     keys: RwLock<KnownKeys>,
+    watch: Mutex<FileWatch>,
 }
 
 struct KnownKeys {
@@ -36,18 +39,27 @@ impl Provider {
             None if name.is_empty() => all.root_provider(),
             None => return Err(KeysError::Setting(format!("oauth_providers has no `{name}`"))),
         };
+        let watch = Mutex::new(FileWatch::new(&paths(&config)));
         let from_files = read_files(&config)?;
         let server = KeyServer::new(&config)?;
         if from_files.is_empty() && server.is_none() {
             return Err(KeysError::Unset);
         }
         let keys = RwLock::new(KnownKeys { from_files, from_server: Vec::new() });
-        Ok(Self { algorithms: algorithms(&config.algorithms)?, config, server, keys })
+        Ok(Self { algorithms: algorithms(&config.algorithms)?, config, server, keys, watch })
     }
 
     /// Rereads the key files. [`Self::trust`] applies the result.
     pub(super) fn read_files(&self) -> Result<Vec<Key>, KeysError> {
         read_files(&self.config)
+    }
+
+    /// Uses the key files if they have changed and are valid.
+    pub(super) fn refresh_files(&self, now: SystemTime) {
+        let renewed = self.watch.lock().reload(&paths(&self.config), now, || self.read_files());
+        if let Some(keys) = renewed {
+            self.trust(keys);
+        }
     }
 
     /// Replaces the keys from files.
@@ -155,6 +167,11 @@ fn algorithms(names: &[String]) -> Result<Vec<Algorithm>, KeysError> {
         Some(name) if parsed.is_empty() => Err(unsupported(name)),
         _ => Ok(parsed),
     }
+}
+
+fn paths(config: &OAuthProvider) -> Vec<PathBuf> {
+    let all = config.signing_keys.values().chain([&config.jwks_file]);
+    all.filter(|path| !path.as_os_str().is_empty()).cloned().collect()
 }
 
 fn read_files(config: &OAuthProvider) -> Result<Vec<Key>, KeysError> {

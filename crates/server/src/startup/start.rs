@@ -158,7 +158,7 @@ impl Server {
             Arc::clone(&raft.consensus),
             Arc::clone(&clock),
             process_info(config, &info, sockets, cluster),
-            (thresholds, tls.clone()),
+            (thresholds, tls.clone(), peer_tls.clone()),
             live_config.subscribe(),
         ));
         // Check before clients can connect, so that an alarm blocks even the first publish.

@@ -110,7 +110,11 @@ impl Directory {
         let key = "auth.ldap.ssl_options";
         let tls = if config.use_ssl || config.use_starttls {
             let (trust, identity) = read_tls(&config.ssl_options, key)?;
-            Some(Arc::new(trust.client_config(identity).map_err(|error| unusable(key, error))?))
+            let mut tls = trust.client_config(None).map_err(|error| unusable(key, error))?;
+            if let Some(identity) = identity {
+                identity.present(&mut tls);
+            }
+            Some(Arc::new(tls))
         } else {
             None
         };

@@ -1,22 +1,32 @@
-//! The current acceptor of each TLS listener. A reload replaces all of them together.
+//! The current acceptor of each TLS listener. A reload replaces all of them together, and a change
+//! of files replaces those that use them.
 
 use super::{
     Acceptor, Certificates, TlsError, TlsInfo, certificate, listener_acceptor, session_info,
 };
 use crate::config::tls::TlsService;
 use crate::config::{Config, SanLogin};
+use leveret_client::tls::FileWatch;
 use leveret_engine::view::CertificateView;
+use parking_lot::Mutex;
 use std::sync::Arc;
+use std::time::SystemTime;
 use tokio::sync::watch;
 use tokio_rustls::rustls::ServerConnection;
 
 /// The acceptors of the services that had a TLS listener at startup. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Acceptors(Vec<(TlsService, watch::Sender<Acceptor>)>);
+pub(crate) struct Acceptors(Arc<[Served]>);
+
+struct Served {
+    service: TlsService,
+    acceptor: watch::Sender<Acceptor>,
+    files: Mutex<FileWatch>,
+}
 
 /// Acceptors that are loaded but not yet in use.
 #[must_use]
-pub(crate) struct Renewal<'a>(Vec<(&'a watch::Sender<Acceptor>, Acceptor)>);
+pub(crate) struct Renewal<'a>(Vec<(&'a Served, FileWatch, Acceptor)>);
 
 impl Acceptors {
     /// Loads the files of each service that has a TLS listener.
@@ -26,17 +36,18 @@ impl Acceptors {
     pub(crate) fn load(config: &Config) -> Result<Self, TlsError> {
         let mut acceptors = Vec::new();
         for service in TlsService::ALL.into_iter().filter(|service| service.is_enabled(config)) {
-            let acceptor = listener_acceptor(service.settings(config))?;
-            acceptors.push((service, watch::Sender::new(acceptor)));
+            let files = Mutex::new(FileWatch::new(&service.settings(config).paths()));
+            let acceptor = watch::Sender::new(listener_acceptor(service.settings(config))?);
+            acceptors.push(Served { service, acceptor, files });
         }
-        Ok(Self(acceptors))
+        Ok(Self(acceptors.into()))
     }
 
     /// Returns the current acceptor of a service, which must have a TLS listener.
     #[expect(clippy::expect_used, reason = "the alternative is to serve a TLS port without TLS")]
     pub(crate) fn subscribe(&self, service: TlsService) -> Certificates {
-        let found = self.0.iter().find(|(served, _)| *served == service);
-        found.expect("every TLS listener has an acceptor").1.subscribe()
+        let found = self.0.iter().find(|served| served.service == service);
+        found.expect("every TLS listener has an acceptor").acceptor.subscribe()
     }
 
     /// Loads all files again, without changing the listeners. A listener that `config` no longer
@@ -46,17 +57,30 @@ impl Acceptors {
     /// Fails if a file is missing or invalid.
     pub(crate) fn renew(&self, config: &Config) -> Result<Renewal<'_>, TlsError> {
         let mut renewed = Vec::new();
-        for (service, current) in self.0.iter().filter(|(service, _)| service.is_enabled(config)) {
-            renewed.push((current, listener_acceptor(service.settings(config))?));
+        for served in self.0.iter().filter(|served| served.service.is_enabled(config)) {
+            let settings = served.service.settings(config);
+            renewed.push((served, FileWatch::new(&settings.paths()), listener_acceptor(settings)?));
         }
         Ok(Renewal(renewed))
+    }
+
+    /// Makes new connections use the files that have changed and are valid.
+    pub(crate) fn refresh(&self, config: &Config, now: SystemTime) {
+        for served in self.0.iter().filter(|served| served.service.is_enabled(config)) {
+            let settings = served.service.settings(config);
+            let load = || listener_acceptor(settings);
+            let renewed = served.files.lock().reload(&settings.paths(), now, load);
+            if let Some(renewed) = renewed {
+                served.acceptor.send_replace(renewed);
+            }
+        }
     }
 
     /// Returns the certificates in use, for the expiry health check. Listeners often share files,
     /// whose certificates appear once.
     pub(crate) fn shown(&self) -> Vec<CertificateView> {
         let mut all: Vec<CertificateView> = Vec::new();
-        for (_, acceptor) in &self.0 {
+        for Served { acceptor, .. } in &*self.0 {
             let mut shown = acceptor.borrow().shown.clone();
             shown.retain(|new| {
                 !all.iter().any(|old| old.file == new.file && old.not_after == new.not_after)
@@ -70,8 +94,9 @@ impl Acceptors {
 impl Renewal<'_> {
     /// Makes new connections use the renewed acceptors.
     pub(crate) fn apply(self) {
-        for (current, renewed) in self.0 {
-            current.send_replace(renewed);
+        for (served, files, renewed) in self.0 {
+            *served.files.lock() = files;
+            served.acceptor.send_replace(renewed);
         }
     }
 }

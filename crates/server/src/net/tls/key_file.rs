@@ -59,6 +59,7 @@ pub(super) fn read(
 }
 
 pub(super) fn parse(text: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, KeyError> {
+    let text = &leveret_client::tls::normalize_pem(text);
     let sections = pem::parse_many(text).unwrap_or_default();
     let first = sections.iter().find(|section| section.tag().ends_with("PRIVATE KEY"));
     let Some(section) = first.filter(|section| is_encrypted(section)) else {

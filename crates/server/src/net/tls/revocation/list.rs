@@ -55,7 +55,8 @@ impl List {
         if let Some(list) = Self::parse(bytes) {
             return Ok(vec![list]);
         }
-        let sections = CertificateRevocationListDer::pem_slice_iter(bytes);
+        let text = leveret_client::tls::normalize_pem(bytes);
+        let sections = CertificateRevocationListDer::pem_slice_iter(&text);
         let lists: Option<Vec<Self>> = sections.map(|der| Self::parse(&der.ok()?)).collect();
         lists.filter(|lists| !lists.is_empty()).ok_or("not a revocation list in PEM or DER")
     }
