@@ -8,7 +8,7 @@ import time
 
 import pika
 import pytest
-from brokers import PATIENCE_SECONDS, own_brokers, wait_for
+from brokers import PATIENCE_SECONDS, Leveret, own_brokers, wait_for
 from routes import EXCHANGE, LINK, QUEUE, ROUTING_KEY, Kind, Route
 
 PROPERTIES = {
@@ -66,6 +66,12 @@ def carry_everything(route):
     return carry(route, **PROPERTIES, headers=HEADERS | {"CC": CC, "BCC": ["order.hidden"]})
 
 
+def moved_cc(route):
+    """Returns the CC header after a shovel to a queue. leveret keeps RabbitMQ from routing by it."""
+    is_renamed = route.run_by_leveret and not isinstance(route.destination[0], Leveret)
+    return {"x-original-cc" if is_renamed else "CC": CC}
+
+
 def without_credentials(uri):
     return uri.replace("guest:guest@", "")
 
@@ -104,7 +110,7 @@ AS_PUBLISHED = {"exchange": EXCHANGE, "routing_key": ROUTING_KEY}
 @pytest.mark.parametrize("kind", [Kind.PULL, Kind.PUSH], ids=lambda kind: kind.value)
 def test_a_shovel_changes_no_property_and_adds_no_header(link, kind):
     route = link(kind)
-    assert carry_everything(route) == TO_QUEUE | PROPERTIES | {"headers": HEADERS | {"CC": CC}}
+    assert carry_everything(route) == TO_QUEUE | PROPERTIES | {"headers": HEADERS | moved_cc(route)}
     assert carry(route) == TO_QUEUE
 
 
@@ -115,7 +121,7 @@ def test_a_shovel_adds_forwarding_and_timestamp_headers_on_request(link, kind):
     before = int(time.time())
     arrived = carry_everything(route)
     assert before <= arrived["headers"].pop("x-shovelled-timestamp") <= time.time()
-    assert arrived == TO_QUEUE | PROPERTIES | {"headers": HEADERS | {"CC": CC, "x-shovelled": [hop]}}
+    assert arrived == TO_QUEUE | PROPERTIES | {"headers": HEADERS | moved_cc(route) | {"x-shovelled": [hop]}}
     earlier = {"shovel-name": "earlier"}
     assert carry(route, headers={"x-shovelled": [earlier]})["headers"]["x-shovelled"] == [hop, earlier]
 

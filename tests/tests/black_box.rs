@@ -28,6 +28,7 @@ mod http_memory;
 mod interactions;
 mod kill;
 mod limits;
+mod link_routing;
 mod link_safety;
 mod links;
 mod local_safety;

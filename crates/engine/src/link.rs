@@ -14,14 +14,35 @@ use std::sync::Arc;
 /// `connection.open-ok`.
 pub const CAPABILITY: &str = "leveret_link";
 
+/// The further capability of a link that moves messages to one queue. The default exchange routes
+/// them by their routing key alone, and leaves their `CC` header in place.
+pub const IGNORE_CC: &str = "leveret_ignore_cc";
+
+/// The further capability of a link that publishes a nacked message again, so that a queue must not
+/// also dead-letter it.
+pub const RETRIES: &str = "leveret_retries";
+
+/// The consumer argument with which the link of a federated exchange asks for `BCC` headers.
+pub const BCC_ARGUMENT: &str = "x-leveret-bcc";
+
 /// The argument that the broker adds to the consumers of a link, for the queue's leader.
 pub const CONSUMER_ARGUMENT: &str = "x-leveret-link";
 
 /// Returns whether client properties are those of a link.
 #[must_use]
 pub fn is_client(properties: &Table) -> bool {
+    has_capability(properties, CAPABILITY)
+}
+
+/// Returns whether client properties are those of a link with this further capability.
+#[must_use]
+pub fn is_client_with(properties: &Table, capability: &str) -> bool {
+    is_client(properties) && has_capability(properties, capability)
+}
+
+fn has_capability(properties: &Table, name: &str) -> bool {
     let capabilities = properties.get("capabilities").and_then(Value::as_table);
-    capabilities.and_then(|all| all.get(CAPABILITY)?.as_bool()) == Some(true)
+    capabilities.and_then(|all| all.get(name)?.as_bool()) == Some(true)
 }
 
 /// Returns whether consumer arguments are those of a link. Its requeues are neither counted nor
@@ -29,6 +50,16 @@ pub fn is_client(properties: &Table) -> bool {
 #[must_use]
 pub fn is_consumer(arguments: &Table) -> bool {
     arguments.contains_key(CONSUMER_ARGUMENT)
+}
+
+/// Returns whether a consumer gets its messages with their `BCC` header restored. Any client can
+/// claim to be a link, so only the upstream queue of a federated exchange reveals those keys.
+#[must_use]
+pub fn reveals_bcc(queue: &QueueMeta, arguments: &Table) -> bool {
+    is_consumer(arguments)
+        && arguments.contains_key(BCC_ARGUMENT)
+        && queue.kind != QueueKind::Stream
+        && queue.arguments.get("x-internal-purpose").and_then(Value::as_str) == Some("federation")
 }
 
 /// The facts that AMQP omits from the reply to a passive declare.

@@ -37,6 +37,13 @@ pub trait PublishHooks {
         false
     }
 
+    /// Returns whether the publisher is a link that moves messages to one queue. The default
+    /// exchange then does not route by their `CC` and `BCC` headers.
+    #[doc(hidden)]
+    fn ignores_cc(&self) -> bool {
+        false
+    }
+
     /// Returns the token of the channel's direct reply-to consumer, if it has one.
     fn reply_token(&self) -> Option<&str> {
         None
@@ -141,6 +148,10 @@ impl Publisher {
         let mut checked = CheckedProperties::default();
         if message.properties != NO_PROPERTIES {
             checked.check(message.properties, context)?;
+            if checked.has_extra_keys && context.hooks.ignores_cc() {
+                // Any other exchange may route the stored keys later, so they need a permission.
+                checked.has_extra_keys = !message.names().0.is_empty();
+            }
             if checked.has_extra_keys {
                 route::check_extra_keys(message, &checked, context)?;
             }

@@ -65,6 +65,15 @@ pub(crate) enum Reading {
     Suspended,
 }
 
+/// The way in which a link publishes, which it announces to its destination.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Publishing {
+    /// Whether the messages are for one queue, whatever their `CC` and `BCC` headers say.
+    pub(crate) ignores_cc: bool,
+    /// Whether a nacked message is published again.
+    pub(crate) retries: bool,
+}
+
 /// An open connection. Its errors name the link's side and the URI.
 pub struct Connection {
     wire: Wire,
@@ -76,6 +85,7 @@ pub struct Connection {
     frame_max: u32,
     is_broken: bool,
     knows_links: bool,
+    publishing: Publishing,
     /// The socket's place in the descriptor budget.
     _reservation: Option<Box<dyn Send + Sync>>,
 }
@@ -92,9 +102,20 @@ impl Connection {
         role: &'static str,
         name: &str,
     ) -> Result<Self, LinkError> {
+        Self::open_for(host, endpoints, role, name, Publishing::default()).await
+    }
+
+    /// Like [`Self::open`], for a destination.
+    pub(crate) async fn open_for(
+        host: &dyn Host,
+        endpoints: &Endpoints,
+        role: &'static str,
+        name: &str,
+        publishing: Publishing,
+    ) -> Result<Self, LinkError> {
         let mut failures = Vec::new();
         for endpoint in endpoints.rotation() {
-            match Box::pin(Self::open_one(host, endpoint, role, name)).await {
+            match Box::pin(Self::open_one(host, endpoint, role, name, publishing)).await {
                 Ok(connection) => return Ok(connection),
                 Err(error) => failures.push(describe(error, role, endpoint)),
             }
@@ -117,6 +138,7 @@ impl Connection {
         endpoint: &Endpoint,
         role: &'static str,
         name: &str,
+        publishing: Publishing,
     ) -> Result<Self, LinkError> {
         let limit = endpoint.options().connect_timeout;
         let late = |step| LinkError::new(format!("{step} timed out after {limit:?}"));
@@ -125,7 +147,7 @@ impl Connection {
         let stream =
             timeout(limit, endpoint.dial(host)).await.map_err(|_| late("connecting"))??;
         let mut wire = Wire::new(stream);
-        let agreed = timeout(limit, handshake::run(&mut wire, endpoint, name)).await;
+        let agreed = timeout(limit, handshake::run(&mut wire, endpoint, name, publishing)).await;
         let agreed = agreed.map_err(|_| late("the AMQP handshake"))??;
         wire.start_heartbeats(agreed.heartbeat_seconds);
         Ok(Self {
@@ -138,6 +160,7 @@ impl Connection {
             frame_max: agreed.frame_max,
             is_broken: false,
             knows_links: agreed.knows_links,
+            publishing,
             _reservation: reservation,
         })
     }
@@ -158,6 +181,11 @@ impl Connection {
     /// messages that the link holds, keeps auto-delete queues, and sends descriptions.
     pub(crate) fn knows_links(&self) -> bool {
         self.knows_links
+    }
+
+    /// Returns whether the broker would route by the `CC` headers that the link wants ignored.
+    pub(crate) fn needs_cc_hidden(&self) -> bool {
+        self.publishing.ignores_cc && !self.knows_links
     }
 
     /// Returns the description of the subject of the last call, if that was a passive declare.

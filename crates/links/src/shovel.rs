@@ -2,6 +2,7 @@
 // rabbitmq: shovel-dynamic, shovel-static
 
 mod definition;
+mod rebind;
 mod stamp;
 mod survey;
 mod tap;
@@ -14,9 +15,11 @@ use leveret_engine::parameter::ParameterValue;
 use leveret_engine::view::{BoxFuture, LinkKind};
 use tokio::time::{sleep, timeout};
 
-use crate::amqp::{ACCESS_REFUSED, Connection, Reply, Request};
+use crate::amqp::{ACCESS_REFUSED, Connection, Publishing, Reply, Request};
 use crate::supervisor::log;
-use crate::transfer::{AckMode, Extras, Limit, Progress, Redial, Transfer, store_of};
+use crate::transfer::{
+    self, AckMode, Extras, Limit, Progress, Redial, Transfer, Unroutable, store_of,
+};
 use crate::{Ending, Link, LinkContext, LinkError};
 use definition::{Definition, DeleteAfter, Origin, Target};
 use stamp::Stamp;
@@ -50,7 +53,14 @@ pub struct Shovel {
 struct Ends {
     source: Connection,
     destination: Connection,
+    feed: Feed,
+}
+
+/// The queue to consume from, and the binds that the shovel has made at its source.
+#[derive(Default)]
+struct Feed {
     queue: String,
+    binds: Vec<Request>,
 }
 
 impl Shovel {
@@ -161,7 +171,7 @@ impl Shovel {
 
     async fn forward(&self, cx: &LinkContext) -> Result<Ending, LinkError> {
         let definition = &self.definition;
-        let Ends { source, destination, queue } = tokio::select! {
+        let Ends { source, destination, feed: Feed { queue, binds } } = tokio::select! {
             biased;
             () = cx.stop.requested() => return Ok(Ending::Stopped),
             ends = Box::pin(self.connect(cx)) => ends?,
@@ -175,29 +185,51 @@ impl Shovel {
             (DeleteAfter::Count(_), Some(n)) => Some(Limit::Exactly(n)),
             (DeleteAfter::QueueLength, Some(n)) => Some(Limit::AtMost(n)),
         };
+        let (caller, calls) = transfer::calls();
         let transfer = Transfer {
             queue,
             consumer_tag: definition.consumer_name.clone(),
             consumer_arguments: definition.consumer_arguments.clone(),
             prefetch: definition.prefetch,
             ack_mode: definition.ack_mode,
-            mandatory: definition.is_mandatory || definition.target.only_queue().is_some(),
+            mandatory: self.is_mandatory(),
             redeclare: self.redeclaration(),
+            calls: Some(calls),
             limit,
             duration: definition.duration,
             progress: self.progress.clone(),
             ..Transfer::default()
         };
         let mut stamp = Stamp::new(definition, cx, source.endpoint(), destination.endpoint());
-        let counts_returns = definition.ack_mode == AckMode::OnConfirm;
-        let extras = Extras { redial: Some(self), counts_returns };
-        Box::pin(transfer.run_with(cx, (source, destination), &mut stamp, extras)).await
+        let unroutable = (definition.ack_mode == AckMode::OnConfirm).then_some(Unroutable::Shovel);
+        let extras = Extras { redial: Some(self), unroutable };
+        let transfer = Box::pin(transfer.run_with(cx, (source, destination), &mut stamp, extras));
+        let rebinding = rebind::keep_bound(cx, caller, &binds, definition.reconnect_delay);
+        tokio::select! {
+            biased;
+            ended = transfer => ended,
+            never = rebinding => match never {},
+        }
+    }
+
+    /// Returns whether a message that reaches no queue is retried.
+    fn is_mandatory(&self) -> bool {
+        self.definition.is_mandatory || self.definition.target.only_queue().is_some()
+    }
+
+    fn publishing(&self) -> Publishing {
+        let Definition { target, overrides, ack_mode, .. } = &self.definition;
+        Publishing {
+            // A `CC` header in the definition is meant to be routed.
+            ignores_cc: target.only_queue().is_some() && !overrides.replaces_headers(),
+            retries: ack_mode.retries_nacks(self.is_mandatory()),
+        }
     }
 
     async fn connect(&self, cx: &LinkContext) -> Result<Ends, LinkError> {
         let mut source = self.open_source(cx).await?;
         match self.declare_ends(cx, &mut source).await {
-            Ok((queue, destination)) => Ok(Ends { source, destination, queue }),
+            Ok((feed, destination)) => Ok(Ends { source, destination, feed }),
             Err(error) => {
                 source.close().await;
                 Err(error)
@@ -210,17 +242,17 @@ impl Shovel {
         &self,
         cx: &LinkContext,
         source: &mut Connection,
-    ) -> Result<(String, Connection), LinkError> {
+    ) -> Result<(Feed, Connection), LinkError> {
         // Messages then collect while the destination is down. Listed declarations may depend on
         // those of the other side.
         let is_safe = source.knows_links() || self.definition.origin.queue().is_none();
         if is_safe && self.destination_declarations.is_empty() {
-            let queue = self.declare_source(source, cx).await?;
-            return Ok((queue, source.during(self.dial(cx)).await??));
+            let feed = self.declare_source(source, cx).await?;
+            return Ok((feed, source.during(self.dial(cx)).await??));
         }
         let mut destination = source.during(self.dial(cx)).await??;
         match destination.during(self.declare_source(source, cx)).await.flatten() {
-            Ok(queue) => Ok((queue, destination)),
+            Ok(feed) => Ok((feed, destination)),
             Err(error) => {
                 destination.close().await;
                 Err(error)
@@ -237,7 +269,9 @@ impl Shovel {
 
     async fn open_destination(&self, cx: &LinkContext) -> Result<Connection, LinkError> {
         let (endpoints, name) = (&self.definition.destination.endpoints, connection_name(cx));
-        let mut destination = Connection::open(&*cx.host, endpoints, "destination", &name).await?;
+        let mut destination =
+            Connection::open_for(&*cx.host, endpoints, "destination", &name, self.publishing())
+                .await?;
         cx.status.set_field("dest_uri", destination.endpoint().to_string().as_str().into());
         match self.declare_destination(&mut destination).await {
             Ok(()) => Ok(destination),
@@ -274,9 +308,10 @@ impl Shovel {
         &self,
         connection: &mut Connection,
         cx: &LinkContext,
-    ) -> Result<String, LinkError> {
+    ) -> Result<Feed, LinkError> {
         let (definition, progress) = (&self.definition, &self.progress);
-        let last_declared = declare_all(connection, &self.source_declarations).await?;
+        let Feed { queue: last_declared, mut binds } =
+            declare_all(connection, &self.source_declarations).await?;
         let mut tapping = Tapping { cx, definition, progress, connection };
         let mut reply = match &definition.origin {
             Origin::Queue(name) => {
@@ -289,7 +324,9 @@ impl Shovel {
             }
             Origin::Exchange { name, key } => {
                 progress.rule_out_stream();
-                tapping.open(name, key).await?
+                let queue = tapping.open(name, key).await?;
+                binds.push(Request::BindQueue(tap::binding(name, &queue.queue, key)));
+                queue
             }
         };
         if definition.delete_after == DeleteAfter::QueueLength {
@@ -304,7 +341,7 @@ impl Shovel {
             count.map(|(definition, n_remaining)| Countdown { definition, n_remaining });
         progress.update(|record| record.countdown = countdown);
         connection.during(progress.store(cx)).await??;
-        Ok(reply.queue)
+        Ok(Feed { queue: reply.queue, binds })
     }
 
     async fn find_source_queue(
@@ -422,28 +459,28 @@ async fn outwait_lost_consumer(
     Ok(queue)
 }
 
-/// Sends declarations in order, and returns the name of the last queue among them.
-async fn declare_all(
-    connection: &mut Connection,
-    requests: &[Request],
-) -> Result<String, LinkError> {
-    let mut last_queue = String::new();
+/// Sends declarations in order, and returns the last queue and the binds among them.
+async fn declare_all(connection: &mut Connection, requests: &[Request]) -> Result<Feed, LinkError> {
+    let mut feed = Feed::default();
     for mut request in requests.iter().cloned() {
         if let Request::BindQueue(binding) = &mut request
             && binding.destination.is_empty()
         {
-            binding.destination.clone_from(&last_queue);
+            binding.destination.clone_from(&feed.queue);
         }
         // Such a broker keeps an auto-delete queue, and no later connection would know this name.
         if let Request::DeclareQueue { name, exclusive, auto_delete: true, .. } = &mut request {
             *exclusive |= name.is_empty() && connection.knows_links();
         }
+        if matches!(request, Request::BindQueue(_) | Request::BindExchange(_)) {
+            feed.binds.push(request.clone());
+        }
         let reply = connection.call(request).await?;
         if !reply.queue.is_empty() {
-            last_queue = reply.queue;
+            feed.queue = reply.queue;
         }
     }
-    Ok(last_queue)
+    Ok(feed)
 }
 
 #[cfg(test)]

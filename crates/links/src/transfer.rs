@@ -5,6 +5,7 @@
 //! requeueing it would count against the source's delivery limit.
 
 mod calls;
+mod cc;
 mod consumer;
 mod gate;
 mod intake;
@@ -15,6 +16,7 @@ mod rewrite;
 mod session;
 pub(crate) mod stream;
 mod surplus;
+mod unroutable;
 mod window;
 
 use std::time::Duration;
@@ -23,11 +25,13 @@ use leveret_codec::{Table, Value};
 use tokio::sync::watch;
 
 pub use calls::{Caller, Calls, calls};
+pub(crate) use cc::copy_unrouted;
 pub use intake::MESSAGE_BYTES_MAX;
 pub(crate) use outage::{Downstream, Redial};
 pub use progress::Progress;
 pub(crate) use rewrite::copy_properties;
 pub use rewrite::{Delivery, Outgoing, Rewrite, Verdict};
+pub(crate) use unroutable::Unroutable;
 pub use window::{WINDOW_BYTES_MAX, WINDOW_MESSAGES_MAX};
 
 use crate::amqp::{Connection, Request};
@@ -53,6 +57,12 @@ impl AckMode {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         [Self::OnConfirm, Self::OnPublish, Self::NoAck].into_iter().find(|mode| mode.name() == text)
+    }
+
+    /// Returns whether a nacked message is published again. An exchange may have passed it to other
+    /// queues, and only `on-confirm` accepts the duplicates that a retry causes there.
+    pub(crate) fn retries_nacks(self, is_mandatory: bool) -> bool {
+        is_mandatory || self == Self::OnConfirm
     }
 
     /// Returns the value of `ack-mode`.
@@ -116,13 +126,13 @@ pub(crate) struct Extras<'a> {
     /// With this, the transfer keeps its consumer and its messages when the destination fails, and
     /// connects to that again.
     pub(crate) redial: Option<&'a dyn Redial>,
-    /// Whether the status counts the messages that reach no queue and are not retried.
-    pub(crate) counts_returns: bool,
+    /// With this, the status counts the messages that reach no queue and are not retried.
+    pub(crate) unroutable: Option<Unroutable>,
 }
 
 impl<'a> Extras<'a> {
     pub(crate) fn redialling(redial: &'a dyn Redial) -> Self {
-        Self { redial: Some(redial), counts_returns: false }
+        Self { redial: Some(redial), unroutable: None }
     }
 }
 

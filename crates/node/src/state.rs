@@ -56,7 +56,8 @@ pub use self::demand::{DemandObserver, DemandWatch};
 pub(crate) use self::exchanges::ExchangeCell;
 pub(crate) use self::id_map::IdMap;
 pub(crate) use self::ids::{
-    attempt_of, first_id, is_created_by, node_of_id, own_connection, producer_channel, producer_of,
+    attempt_of, connection_of, first_id, is_created_by, node_of_id, own_connection,
+    producer_channel, producer_id, producer_of,
 };
 pub use self::journal::ChunkLoad;
 pub(crate) use self::journal::{

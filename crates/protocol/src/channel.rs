@@ -8,6 +8,7 @@
 mod ack_timeout;
 mod acks;
 mod authorize;
+mod bcc;
 pub(crate) mod buffered_frames;
 mod calls;
 mod close;

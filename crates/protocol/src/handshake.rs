@@ -259,6 +259,10 @@ fn capabilities(properties: &Table) -> Capabilities {
         authentication_failure_close: has("authentication_failure_close"),
         connection_blocked: has("connection.blocked"),
         is_link: has(leveret_engine::link::CAPABILITY),
+        ignores_cc: leveret_engine::link::is_client_with(
+            properties,
+            leveret_engine::link::IGNORE_CC,
+        ),
     }
 }
 

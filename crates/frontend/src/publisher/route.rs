@@ -154,7 +154,7 @@ impl Publisher {
         if context.hooks.is_transactional() {
             return context.hooks.stage(record, Staged::Refused);
         }
-        if message.mandatory {
+        if message.mandatory && !context.hooks.is_link() {
             context.hooks.return_message(message.address, record);
         }
         if let Some(confirms) = &mut self.confirms {

@@ -7,10 +7,11 @@ use std::task::Poll;
 use leveret_codec::amqp::AMQPClass;
 use leveret_codec::amqp::connection::{self, AMQPMethod};
 use leveret_codec::{FrameKind, Method, REFUSAL, Table, decode_method, put_method};
+use leveret_engine::link;
 
 use super::control::closed;
 use super::wire::{FRAME_BYTES_MAX, Wire};
-use super::{Reading, printable, short, violation};
+use super::{Publishing, Reading, printable, short, violation};
 use crate::LinkError;
 use crate::endpoint::{Endpoint, Mechanism};
 
@@ -31,6 +32,7 @@ pub(super) async fn run(
     wire: &mut Wire,
     endpoint: &Endpoint,
     name: &str,
+    publishing: Publishing,
 ) -> Result<Agreed, LinkError> {
     // The header with which a server refuses other versions is also the client's greeting.
     wire.output.extend_from_slice(&REFUSAL);
@@ -41,7 +43,10 @@ pub(super) async fn run(
     let AMQPMethod::Start(start) = greeting else {
         return Err(violation("expected connection.start"));
     };
-    send(wire, AMQPMethod::StartOk(start_ok(&start, endpoint, name)?));
+    send(
+        wire,
+        AMQPMethod::StartOk(start_ok(&start, endpoint, &client_properties(name, publishing))?),
+    );
     let reply = receive(wire).await.map_err(|error| error.context("login failed"))?;
     let AMQPMethod::Tune(tune) = reply else { return Err(violation("expected connection.tune")) };
     let options = endpoint.options();
@@ -79,7 +84,7 @@ fn negotiate<T: Ord + Default + Copy>(ours: T, theirs: T) -> T {
 fn start_ok(
     start: &connection::Start,
     endpoint: &Endpoint,
-    name: &str,
+    properties: &Table,
 ) -> Result<connection::StartOk, LinkError> {
     let offered = String::from_utf8_lossy(start.mechanisms.as_bytes());
     // The local broker's mechanisms follow from the contract of `Host::connect`.
@@ -100,21 +105,21 @@ fn start_ok(
         Mechanism::External => Vec::new(),
     };
     Ok(connection::StartOk {
-        client_properties: (&client_properties(name)).into(),
+        client_properties: properties.into(),
         mechanism: mechanism.name().into(),
         response: response.into(),
         locale: "en_US".into(),
     })
 }
 
-fn client_properties(name: &str) -> Table {
+fn client_properties(name: &str, publishing: Publishing) -> Table {
     let capabilities = [
         "authentication_failure_close",
         "basic.nack",
         "connection.blocked",
         "consumer_cancel_notify",
         "exchange_exchange_bindings",
-        leveret_engine::link::CAPABILITY,
+        link::CAPABILITY,
         "publisher_confirms",
     ];
     let mut properties = Table::new();
@@ -122,8 +127,12 @@ fn client_properties(name: &str) -> Table {
     properties.insert("version", env!("CARGO_PKG_VERSION"));
     properties.insert("platform", "Rust");
     properties.insert("connection_name", printable(name));
-    let capabilities = capabilities.map(|name| (name.to_owned(), true.into()));
-    properties.insert("capabilities", Table(capabilities.into()));
+    let capabilities = capabilities
+        .into_iter()
+        .chain(publishing.ignores_cc.then_some(link::IGNORE_CC))
+        .chain(publishing.retries.then_some(link::RETRIES))
+        .map(|name| (name.to_owned(), true.into()));
+    properties.insert("capabilities", Table(capabilities.collect()));
     properties
 }
 

@@ -139,6 +139,7 @@ impl ExchangeLink {
             vhost: &self.exchange.vhost,
             connection_name: self.connection_name(),
             reconnect_delay: self.upstream.reconnect_delay,
+            retries: self.upstream.ack_mode.retries_nacks(false),
         }
     }
 

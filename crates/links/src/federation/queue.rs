@@ -159,6 +159,7 @@ impl QueueLink {
             vhost: &self.queue.vhost,
             connection_name: self.connection_name.clone(),
             reconnect_delay: self.upstream.reconnect_delay,
+            retries: true,
         }
     }
 

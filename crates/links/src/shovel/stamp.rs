@@ -37,6 +37,10 @@ impl Overrides {
         let encoded = set.to_bytes().map_err(|error| LinkError::new(error.to_string()))?;
         Ok(Self(Some(encoded)))
     }
+
+    pub(super) fn replaces_headers(&self) -> bool {
+        self.0.as_deref().is_some_and(|encoded| Properties::new(encoded).headers().is_some())
+    }
 }
 
 fn set_property<'a>(

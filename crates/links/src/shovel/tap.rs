@@ -164,7 +164,7 @@ pub(super) fn temporary_queue() -> Request {
     }
 }
 
-fn binding(exchange: &str, queue: &str, key: &str) -> Binding {
+pub(super) fn binding(exchange: &str, queue: &str, key: &str) -> Binding {
     let (source, destination, routing_key) = (exchange.into(), queue.into(), key.into());
     Binding { source, destination, routing_key, arguments: Table::new() }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use leveret_engine::view::{BoxFuture, LinkState};
 use tokio::time::sleep;
 
-use crate::amqp::Connection;
+use crate::amqp::{Connection, Publishing};
 use crate::endpoint::Endpoint;
 use crate::hash::fnv1a;
 use crate::supervisor::backoff::Backoff;
@@ -31,6 +31,8 @@ pub(crate) struct Downstream<'a> {
     pub(crate) vhost: &'a str,
     pub(crate) connection_name: String,
     pub(crate) reconnect_delay: Duration,
+    /// Whether the link publishes a nacked message again.
+    pub(crate) retries: bool,
 }
 
 impl Redial for Downstream<'_> {
@@ -41,7 +43,9 @@ impl Redial for Downstream<'_> {
     fn dial<'a>(&'a self, cx: &'a LinkContext) -> BoxFuture<'a, Result<Connection, LinkError>> {
         Box::pin(async move {
             let local = Endpoint::downstream(self.vhost).into();
-            Connection::open(&*cx.host, &local, "downstream", &self.connection_name).await
+            let publishing = Publishing { retries: self.retries, ..Publishing::default() };
+            Connection::open_for(&*cx.host, &local, "downstream", &self.connection_name, publishing)
+                .await
         })
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::surplus::Surplus;
 use super::window::{Outcome, Window};
-use super::{AckMode, Transfer};
+use super::{Transfer, cc};
 use crate::LinkError;
 use crate::amqp::{Connection, DATA_CHANNEL, Request, violation};
 
@@ -53,8 +53,6 @@ pub(super) struct Publisher {
     is_mandatory: bool,
     /// Whether a returned message is retried. Otherwise it is counted.
     retries_returns: bool,
-    /// Whether a nacked message is retried. An exchange may have passed it to other queues, and
-    /// only `on-confirm` accepts the duplicates that a retry causes there.
     retries_nacks: bool,
     redeclare: Option<Request>,
     /// The number of body bytes already buffered of a message that is larger than a batch.
@@ -77,7 +75,7 @@ impl Publisher {
         Self {
             is_mandatory: transfer.mandatory || counts_returns,
             retries_returns: transfer.mandatory,
-            retries_nacks: transfer.mandatory || transfer.ack_mode == AckMode::OnConfirm,
+            retries_nacks: transfer.ack_mode.retries_nacks(transfer.mandatory),
             redeclare: transfer.redeclare.clone(),
             body_offset: None,
             returned: BTreeMap::new(),
@@ -106,6 +104,7 @@ impl Publisher {
         let frame_max = destination.frame_max();
         let piece_bytes = frame_max as usize - FRAME_OVERHEAD;
         let is_local = destination.endpoint().is_local();
+        let hides_cc = destination.needs_cc_hidden();
         let out = destination.output();
         while out.len() < BATCH_BYTES
             && (self.body_offset.is_some() || window.n_in_flight() < in_flight_max)
@@ -119,7 +118,9 @@ impl Publisher {
                     put_sections(out, DATA_CHANNEL, frame_max, message.sections());
                 }
                 put_publish(out, DATA_CHANNEL, message.address(), self.is_mandatory);
-                put_content_header(out, DATA_CHANNEL, body.len() as u64, message.properties());
+                let hidden = if hides_cc { cc::hide(message.properties()) } else { None };
+                let properties = hidden.as_deref().unwrap_or_else(|| message.properties());
+                put_content_header(out, DATA_CHANNEL, body.len() as u64, properties);
                 0
             });
             let end = body.len().min(start + piece_bytes);
@@ -152,6 +153,9 @@ impl Publisher {
     ) -> Result<(), LinkError> {
         if frame.kind != FrameKind::METHOD {
             // The content of a returned message, of which the window has a copy.
+            if frame.kind == FrameKind::BODY {
+                window.tally.returned_bytes += frame.payload.len() as u64;
+            }
             return Ok(());
         }
         // A return repeats the routing key, which may not be UTF-8 and so cannot be decoded.

@@ -18,9 +18,8 @@ use super::intake::Intake;
 use super::outage::Outage;
 use super::publisher::{Publisher, Refusal};
 use super::window::{Tally, Window};
-use super::{AckMode, Calls, Extras, Limit, Rewrite, Transfer};
+use super::{AckMode, Calls, Extras, Limit, Rewrite, Transfer, Unroutable};
 use crate::amqp::{Connection, DATA_CHANNEL, PRECONDITION_FAILED, Reading, Request, printable};
-use crate::supervisor::log;
 use crate::{Ending, LinkContext, LinkError};
 
 /// The period of the checks for an idle source and a stalled destination. An idle transfer without
@@ -40,9 +39,6 @@ const SHED_TICKS: u32 = 60;
 
 /// The number of rounds after which the task yields to the runtime.
 const ROUNDS_PER_YIELD: u32 = 4;
-
-const UNROUTABLE_WARNING: &str = "the destination drops messages that match no binding; set \
-    dest-mandatory to keep them at the source";
 
 type Timer = Option<Pin<Box<Sleep>>>;
 
@@ -87,7 +83,7 @@ pub(super) struct Session<'a> {
     intake: Intake<'a>,
     window: Window,
     publisher: Publisher,
-    counts_returns: bool,
+    unroutable: Option<Unroutable>,
     calls: Option<Calls>,
     call: Option<Call>,
     demand: Demand,
@@ -114,7 +110,7 @@ impl<'a> Session<'a> {
         consumer: Consumer,
         (source, destination): (Connection, Connection),
         hook: &'a mut dyn Rewrite,
-        Extras { redial, counts_returns }: Extras<'a>,
+        Extras { redial, unroutable }: Extras<'a>,
     ) -> Self {
         let is_active = settings.active.as_ref().is_none_or(|active| *active.borrow());
         Self {
@@ -130,8 +126,8 @@ impl<'a> Session<'a> {
                 settings.progress.may_be_stream(),
             ),
             window: Window::new(settings.ack_mode),
-            publisher: Publisher::new(&settings, counts_returns),
-            counts_returns,
+            publisher: Publisher::new(&settings, unroutable.is_some()),
+            unroutable,
             calls: settings.calls.take(),
             call: None,
             demand: if is_active { Demand::Active } else { Demand::Paused },
@@ -229,7 +225,7 @@ impl<'a> Session<'a> {
         self.outage.begin(error, closable);
         self.settings.progress.set_rejected(is_rejection(error.reply_code()));
         self.window.forget_destination();
-        self.publisher = Publisher::new(&self.settings, self.counts_returns);
+        self.publisher = Publisher::new(&self.settings, self.unroutable.is_some());
         (self.condition, self.refusal) = (Condition::Down, None);
     }
 
@@ -416,7 +412,8 @@ impl<'a> Session<'a> {
         if let Some(offset) = self.window.next_stream_offset() {
             self.settings.progress.set_stream_offset(offset, self.intake.landmark());
         }
-        let (tally, n_pending) = (std::mem::take(&mut self.window.tally), self.window.n_pending());
+        let (mut tally, n_pending) =
+            (std::mem::take(&mut self.window.tally), self.window.n_pending());
         let has_settled = tally.n_forwarded + tally.n_refused > 0;
         let is_idle = n_pending == 0 || self.publisher.awaits_demand(&self.window);
         if has_settled || (is_idle && self.ending.is_none()) {
@@ -426,8 +423,8 @@ impl<'a> Session<'a> {
             return;
         }
         self.n_pending_reported = n_pending;
-        if tally.n_unroutable > 0 {
-            self.report_unroutable(tally.n_unroutable);
+        if let Some(unroutable) = &mut self.unroutable {
+            unroutable.report(&mut tally, &self.settings.progress, self.link);
         }
         self.link.status.count(|counts| {
             counts.forwarded += tally.n_forwarded;
@@ -440,14 +437,6 @@ impl<'a> Session<'a> {
             && let Some(n) = self.link.status.counts().remaining
         {
             self.settings.progress.set_remaining(n);
-        }
-    }
-
-    fn report_unroutable(&self, n: u64) {
-        let total = self.settings.progress.add_unroutable(n);
-        self.link.status.set_field("unroutable", total.cast_signed().into());
-        if total == n {
-            log::warning(self.link, UNROUTABLE_WARNING);
         }
     }
 

@@ -77,6 +77,8 @@ pub(super) struct Tally {
     pub(super) n_acked: u64,
     /// The messages that the destination has returned, and that are not retried.
     pub(super) n_unroutable: u64,
+    /// The body bytes of all returned messages.
+    pub(super) returned_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

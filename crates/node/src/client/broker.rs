@@ -656,7 +656,7 @@ fn flush_publishes(
             services.origin.settles().annotate_if_leader(queue, settled, now, fx);
             queue.settle(settled, now, fx);
         }
-        queue.publish(incoming, now, fx);
+        queue.publish_as(incoming, publisher.attempt(), now, fx);
         queue.needs_backpressure(now)
     });
     batch.settles.drain(..early);

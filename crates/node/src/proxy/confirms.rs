@@ -5,12 +5,12 @@ use std::sync::Arc;
 use leveret_cluster::ids::ProducerId;
 use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::drops::DropCause;
-use leveret_engine::{Confirm, ConfirmOutcome, ConnectionId, QueueId};
+use leveret_engine::{Confirm, ConfirmOutcome, QueueId};
 
 use super::table::ProxyTable;
 use crate::executor::ProducerConfirms;
 use crate::remote::RemoteClients;
-use crate::state::{NodeState, Peers, ProxyWork, Turn, node_of_id};
+use crate::state::{NodeState, Peers, ProxyWork, Turn, connection_of, node_of_id};
 
 /// Passes a queue's confirms to the origin node of their producer, and there to the publisher.
 pub(crate) struct ConfirmRelay {
@@ -84,7 +84,7 @@ impl ConfirmRelay {
         let mut confirms = Vec::new();
         let (ended, n_dropped) = {
             let mut state = proxy.state.lock();
-            let connection = ConnectionId(producer.channel);
+            let connection = connection_of(producer);
             let publisher = state.producers.get_mut(&connection);
             let Some(publisher) = publisher.filter(|existing| existing.id == producer) else {
                 return;

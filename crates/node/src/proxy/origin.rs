@@ -14,7 +14,7 @@ use std::sync::Arc;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest};
 use leveret_engine::queue::Attempt;
-use leveret_engine::{ConfirmOutcome, ConnectionId, PublishBatch, QueueId, Timestamp};
+use leveret_engine::{ConfirmOutcome, PublishBatch, QueueId, Timestamp};
 
 use self::consumers::ProxyConsumers;
 use self::credit::CreditForwarder;
@@ -30,7 +30,7 @@ use crate::events::Events;
 use crate::executor::QueueExecutor;
 use crate::proposals::Deletions;
 use crate::remote::RemoteClients;
-use crate::state::{ConnectionHandle, NodeState, QueueCell, Turn, decode_delivery};
+use crate::state::{ConnectionHandle, NodeState, QueueCell, Turn, connection_of, decode_delivery};
 
 pub(crate) use self::requests::{PendingRequest, RequestKind};
 
@@ -143,11 +143,7 @@ impl OriginProxy {
             }
             ProxyEvent::Missing { queue, session: producer } => {
                 if self.proxies.has_producer(queue, producer) {
-                    self.publishes.resend_publishes(
-                        queue,
-                        ConnectionId(producer.channel),
-                        &mut turn,
-                    );
+                    self.publishes.resend_publishes(queue, connection_of(producer), &mut turn);
                 } else if !self.state.is_deleted(queue) {
                     let end = ProxyRequest::EndSession { queue, session: producer };
                     self.state.peers().send_request(from, end);
@@ -186,7 +182,7 @@ impl OriginProxy {
     }
 
     /// Publishes to a queue, directly or through its proxy. `publisher` is `None` for messages that
-    /// the node publishes itself, such as dead letters; only those may be retried attempts.
+    /// the node publishes itself, such as dead letters. A client's attempts are all of one kind.
     pub(crate) fn publish(
         &self,
         cell: &Arc<QueueCell>,
@@ -211,7 +207,8 @@ impl OriginProxy {
         incoming: PublishBatch,
         turn: &mut Turn<'_>,
     ) {
-        self.forward(queue, publisher, incoming, Attempt::Final, turn);
+        let attempt = publisher.map_or(Attempt::Final, |it| it.attempt());
+        self.forward(queue, publisher, incoming, attempt, turn);
     }
 
     fn forward(

@@ -21,8 +21,8 @@ use super::numbers::PublishNumbers;
 use super::producer::Producer;
 use super::settlements::settle_of;
 use crate::state::{
-    IdMap, Leads, NodeState, Peers, ProxyConsumer, Route, assert_not_routing, count_visits,
-    range_of, ranges_of, row,
+    IdMap, Leads, NodeState, Peers, ProxyConsumer, Route, assert_not_routing, connection_of,
+    count_visits, range_of, ranges_of, row,
 };
 
 /// The maximum number of ended producers buffered while no leader is reachable. The leader keeps
@@ -432,7 +432,7 @@ impl ProxyTable {
     pub(super) fn has_producer(&self, queue: QueueId, producer: ProducerId) -> bool {
         let Some(proxy) = self.by_queue.read().get(&queue).cloned() else { return false };
         let state = proxy.state.lock();
-        state.producers.get(&ConnectionId(producer.channel)).is_some_and(|it| it.id == producer)
+        state.producers.get(&connection_of(producer)).is_some_and(|it| it.id == producer)
     }
 
     /// Returns a local client's proxied consumer.

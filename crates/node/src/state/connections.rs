@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::limits::Limits;
+use leveret_engine::queue::Attempt;
 use leveret_engine::view::TlsView;
-use leveret_engine::{ConnectionId, QueueId, Timestamp};
+use leveret_engine::{ConnectionId, QueueId, Timestamp, link};
 use leveret_frontend::{
     ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState, Event, Protocol,
 };
@@ -31,6 +32,8 @@ pub(crate) struct ConnectionHandle {
     proxied: Mutex<BTreeSet<QueueId>>,
     /// Whether it has used `basic.get` on a non-durable queue of this node.
     polls_transient: AtomicBool,
+    /// Whether it is a link that publishes nacked messages again.
+    retries: AtomicBool,
     /// Written by the connection's task at the end of a turn, and read by other tasks.
     report: Mutex<Report>,
 }
@@ -93,7 +96,13 @@ impl ConnectionHandle {
     /// Returns whether the client has announced itself as a shovel or federation link.
     pub(crate) fn is_link(&self) -> bool {
         let details = self.details();
-        details.is_some_and(|it| leveret_engine::link::is_client(&it.connection.client_properties))
+        details.is_some_and(|it| link::is_client(&it.connection.client_properties))
+    }
+
+    /// Returns the kind of attempt that the client's publishes are.
+    #[inline]
+    pub(crate) fn attempt(&self) -> Attempt {
+        if self.retries.load(Ordering::Relaxed) { Attempt::Retried } else { Attempt::Final }
     }
 
     pub(crate) fn new(id: ConnectionId, endpoints: Endpoints) -> Self {
@@ -105,6 +114,7 @@ impl ConnectionHandle {
             opened_vhost: OnceLock::new(),
             proxied: Mutex::default(),
             polls_transient: AtomicBool::new(false),
+            retries: AtomicBool::new(false),
             report: Mutex::default(),
         }
     }
@@ -168,6 +178,8 @@ impl ConnectionHandle {
             connection: connection.info(),
             channels: connection.channel_infos(),
         };
+        let retries = link::is_client_with(&details.connection.client_properties, link::RETRIES);
+        self.retries.store(retries, Ordering::Relaxed);
         report.details = Some(Arc::new(details));
         report.state = Some(state);
         report.at = now;

@@ -14,6 +14,10 @@ use super::peers::Membership;
 /// The bit position of the node id within connection and consumer ids.
 const NODE_SHIFT: u32 = 48;
 
+/// The bit of a producer's id that says that it retries refused messages. No connection id has it.
+/// Older releases compare the id as a whole, and treat every attempt as final.
+const RETRIED: u64 = 1 << (NODE_SHIFT - 1);
+
 /// Allocates connection and consumer ids that differ from those of every other node.
 #[derive(Default)]
 pub(crate) struct Ids {
@@ -52,14 +56,28 @@ pub(crate) fn first_id(node: NodeId) -> u64 {
 pub(crate) fn own_connection(node: NodeId, attempt: Attempt) -> ConnectionId {
     ConnectionId(match attempt {
         Attempt::Final => first_id(node),
-        Attempt::Retried => first_id(node) | ((1 << NODE_SHIFT) - 1),
+        Attempt::Retried => first_id(node) | (RETRIED - 1),
     })
+}
+
+/// Returns the id under which a connection publishes through a proxy.
+pub(crate) fn producer_id(
+    me: Membership,
+    connection: ConnectionId,
+    attempt: Attempt,
+) -> ProducerId {
+    let mark = if attempt == Attempt::Retried { RETRIED } else { 0 };
+    ProducerId { incarnation: me.incarnation, channel: connection.0 | mark }
+}
+
+/// Returns the connection that a producer publishes for.
+pub(crate) fn connection_of(producer: ProducerId) -> ConnectionId {
+    ConnectionId(producer.channel & !RETRIED)
 }
 
 /// Returns the kind of attempt that the publishes of a producer are.
 pub(crate) fn attempt_of(producer: ProducerId) -> Attempt {
-    let retrying = own_connection(node_of_id(producer.channel), Attempt::Retried);
-    if producer.channel == retrying.0 { Attempt::Retried } else { Attempt::Final }
+    if producer.channel & RETRIED == 0 { Attempt::Final } else { Attempt::Retried }
 }
 
 /// Returns the node that allocated an id.

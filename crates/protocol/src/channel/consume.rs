@@ -36,6 +36,8 @@ pub(crate) struct Consumer {
     pub(crate) visibility_ms: u64,
     /// Whether its deliveries carry a receipt.
     pub(crate) has_receipts: bool,
+    /// Whether it is the link of a federated exchange, whose deliveries have their `BCC` header.
+    pub(crate) gets_bcc: bool,
 }
 
 impl Consumer {
@@ -141,6 +143,7 @@ impl Channel {
             no_ack: method.no_ack,
             exclusive: method.exclusive,
             prefetch: self.prefetch,
+            gets_bcc: link::reveals_bcc(queue, &arguments),
             arguments,
             ack_timeout_ms: timeout.unwrap_or(0),
             visibility_ms: 0,

@@ -3,6 +3,8 @@
 //! This is on the hot path. A record is copied once, from its block into the output. Large bodies
 //! are passed by reference.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use leveret_codec::{
     DeliveryFrames, FRAME_END, FRAME_OVERHEAD, ReplyCode, body_frame_head, put_body,
@@ -14,7 +16,7 @@ use leveret_engine::{
 use leveret_frontend::{Delivered, MessageCounters, Output, Run};
 
 use crate::channel::stream_offset::OffsetProperties;
-use crate::channel::{Channel, Consumer, sections};
+use crate::channel::{Channel, Consumer, bcc, sections};
 use crate::connection::shared::Shared;
 
 /// The channel and consumer that a delivery is encoded for.
@@ -90,6 +92,8 @@ impl Channel {
     ) -> MessageCounters {
         if consumer.has_receipts {
             self.put_with_receipts(target, delivery, consumer.no_ack, out)
+        } else if consumer.gets_bcc && bcc::is_in(delivery) {
+            self.put_with_headers(target, delivery, bcc::restore, out)
         } else {
             self.put_records(target, delivery, out)
         }
@@ -102,7 +106,7 @@ impl Channel {
         out: &mut Output,
     ) -> MessageCounters {
         if delivery.returns != ReturnCounts::default() {
-            return self.put_with_return_counts(target, delivery, out);
+            return self.put_with_headers(target, delivery, |_, properties| properties, out);
         }
         if delivery.from_stream {
             return self.put_with_stream_offsets(target, delivery, out);
@@ -126,11 +130,12 @@ impl Channel {
         counted
     }
 
-    /// Encodes messages with their delivery count headers.
-    fn put_with_return_counts(
+    /// Encodes messages with any delivery count headers, and with those that `extend` adds.
+    fn put_with_headers(
         &mut self,
         target: &DeliveryTarget<'_>,
         delivery: &Delivery,
+        extend: impl for<'p> Fn(&Record<'_>, Cow<'p, [u8]>) -> Cow<'p, [u8]>,
         out: &mut Output,
     ) -> MessageCounters {
         let mut counted = MessageCounters::default();
@@ -139,7 +144,7 @@ impl Channel {
             let redelivered = delivery.redelivered || record.redelivered();
             counted.redeliver += u64::from(redelivered);
             counted.deliver_bytes += record.body_len() as u64;
-            let properties = with_returns(record.properties(), delivery.returns);
+            let properties = extend(&record, with_returns(record.properties(), delivery.returns));
             put_record(target, self.next_delivery_tag, redelivered, &record, &properties, out);
             self.next_delivery_tag += 1;
         }

@@ -29,6 +29,7 @@ struct AmqpHooks<'a> {
     transaction: Option<&'a mut Transaction>,
     reply: &'a Option<ReplyConsumer>,
     is_link: bool,
+    ignores_cc: bool,
 }
 
 impl PublishHooks for AmqpHooks<'_> {
@@ -38,6 +39,10 @@ impl PublishHooks for AmqpHooks<'_> {
 
     fn is_link(&self) -> bool {
         self.is_link
+    }
+
+    fn ignores_cc(&self) -> bool {
+        self.ignores_cc
     }
 
     fn reply_token(&self) -> Option<&str> {
@@ -257,6 +262,7 @@ impl Channel {
             transaction: self.transaction.as_deref_mut(),
             reply: &self.reply,
             is_link: context.shared.capabilities.is_link,
+            ignores_cc: context.shared.capabilities.ignores_cc,
         };
         let (client, stats) = (&mut context.shared.client, &mut self.stats);
         let (broker, now) = (&mut *context.broker, context.now);

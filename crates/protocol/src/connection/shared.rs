@@ -26,6 +26,8 @@ pub(crate) struct Capabilities {
     /// The client is a shovel or federation link. The time for which it holds a message, and its
     /// requeues, do not count against that message.
     pub(crate) is_link: bool,
+    /// The client is a link that moves messages to one queue.
+    pub(crate) ignores_cc: bool,
 }
 
 /// The connection-level state that channels read and update.

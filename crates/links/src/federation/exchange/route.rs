@@ -19,7 +19,7 @@ use super::bindings::{Difference, Hop, Pattern, Patterns};
 use super::names::{Names, Suffix};
 use super::remote::Remote;
 use crate::LinkError;
-use crate::amqp::{ACCESS_REFUSED, Binding, NOT_FOUND, Request};
+use crate::amqp::{ACCESS_REFUSED, Binding, NOT_FOUND, PRECONDITION_FAILED, Request};
 
 /// The most binds and unbinds that wait for their replies.
 pub(super) const BATCH_MAX: usize = 256;
@@ -198,7 +198,7 @@ impl Route {
                     arguments,
                 }));
             }
-            remote.call_all(requests).await?;
+            remote.call_all(requests).await.map_err(explain_refusal)?;
         }
         Ok(())
     }
@@ -214,6 +214,20 @@ impl Route {
         arguments.insert(DOWNSTREAM_VHOST, hop.vhost.as_str());
         internal_exchange(names.exchange(suffix), TYPE, arguments)
     }
+}
+
+/// Names the cause of a refused bind whose reply text hides it.
+// rabbitmq: x-local-random, validate_binding
+fn explain_refusal(error: LinkError) -> LinkError {
+    let is_local_random = error.reply_code() == Some(PRECONDITION_FAILED)
+        && error.to_string().contains("Destination not found");
+    if !is_local_random {
+        return error;
+    }
+    LinkError::new(
+        "an x-local-random exchange cannot be an upstream exchange, because it binds only queues; \
+         use x-random there, or leave the exchange out of the policy",
+    )
 }
 
 fn internal_exchange(name: String, kind: &str, arguments: Table) -> Request {

@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_engine::link::BCC_ARGUMENT;
 use tokio::time::{MissedTickBehavior, sleep, timeout};
 
 use super::ExchangeLink;
@@ -18,7 +19,7 @@ use super::remote::Remote;
 use super::route::{InternalType, Layout, Route};
 use crate::amqp::{ACCESS_REFUSED, Connection, NOT_FOUND, PRECONDITION_FAILED};
 use crate::federation::warn_of_delivery_limit;
-use crate::transfer::{self, Extras, Redial as _, Transfer};
+use crate::transfer::{self, Extras, Redial as _, Transfer, Unroutable};
 use crate::{LinkContext, LinkError, StopSignal};
 
 /// The time between two checks of the route and of the cluster name.
@@ -93,7 +94,7 @@ impl<'a> Session<'a> {
     pub(super) async fn run(self) -> Result<(), LinkError> {
         let Self { link, cx, upstream, downstream, hop, plan } = self;
         let (caller, calls) = transfer::calls();
-        let transfer = Transfer {
+        let mut transfer = Transfer {
             queue: plan.queue.queue(),
             prefetch: link.upstream.prefetch_count,
             ack_mode: link.upstream.ack_mode,
@@ -101,14 +102,20 @@ impl<'a> Session<'a> {
             progress: link.progress.clone(),
             ..Transfer::default()
         };
+        // Any other upstream drops the `BCC` keys by which it has routed a message.
+        let gets_bcc = upstream.knows_links();
+        if gets_bcc {
+            transfer.consumer_arguments.insert(BCC_ARGUMENT, true);
+        }
+        let unroutable = (!gets_bcc).then_some(Unroutable::EXCHANGE);
         let (stop, signal) = StopSignal::channel();
         let (host, status) = (Arc::clone(&cx.host), Arc::clone(&cx.status));
         let inner = LinkContext { id: cx.id.clone(), host, status, stop: signal };
         let (cluster_name, uri) = (hop.cluster_name.clone(), upstream.endpoint().to_string());
         let mut forward = Forward::new(hop, uri, link.upstream.trust_user_id);
         let (ends, redial) = ((upstream, downstream), link.downstream());
-        let mut transfer =
-            pin!(transfer.run_with(&inner, ends, &mut forward, Extras::redialling(&redial)));
+        let extras = Extras { unroutable, ..Extras::redialling(&redial) };
+        let mut transfer = pin!(transfer.run_with(&inner, ends, &mut forward, extras));
         let followed = tokio::select! {
             biased;
             () = cx.stop.requested() => Ok(()),

@@ -8,7 +8,7 @@ use leveret_codec::{PropertiesWriter, TableView, TableWriter, ValueView};
 
 use crate::LinkError;
 use crate::federation::received_from;
-use crate::transfer::{Delivery, Outgoing, Rewrite, Verdict};
+use crate::transfer::{Delivery, Outgoing, Rewrite, Verdict, copy_unrouted};
 
 const ORIGINAL_EXCHANGE: &str = "x-original-exchange";
 const ORIGINAL_ROUTING_KEY: &str = "x-original-routing-key";
@@ -39,11 +39,8 @@ impl VisitRecorder {
         for field in headers.fields().flatten() {
             let is_original =
                 [ORIGINAL_EXCHANGE, ORIGINAL_ROUTING_KEY].map(str::as_bytes).contains(&field.key);
-            if field.key == b"CC" {
-                // The default exchange would route a copy to each queue that it names.
-                out.value("x-original-cc", field.value);
-            } else if !(received_from::is_written(field.key) || is_first_link && is_original) {
-                out.copy(&field);
+            if !(received_from::is_written(field.key) || is_first_link && is_original) {
+                copy_unrouted(&field, out);
             }
         }
         if is_first_link {

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use leveret_codec::amqp::{AMQPClass, channel};
 use leveret_engine::view::LinkState;
+use tokio::time::Instant;
 
 use super::*;
 use crate::amqp::DATA_CHANNEL;
+use crate::shovel::rebind::REBIND_INTERVAL;
 
 const NO_PROPERTIES: &[u8] = &[0, 0];
 
@@ -143,5 +145,35 @@ async fn stream_is_resumed_only_if_it_still_has_the_message_that_was_seen() {
         }
         assert_eq!(next_offset(&mut source).await, Some(Value::Long(expected)), "{found:?}");
         assert_eq!(warning(&harness).contains("retention"), found == Some((50, "x")));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn binds_are_repeated_while_the_shovel_runs() {
+    let of_exchange = [("src-exchange", "x".into()), ("dest-queue", "out".into())];
+    let of_queue = [("src-queue", "".into()), ("dest-queue", "out".into())];
+    let bind = |queue| Request::BindQueue(tap::binding("x", queue, ""));
+    let declarations = vec![temporary_queue(), bind("")];
+    for shovel in [
+        Shovel::new(&value(&of_exchange)),
+        Shovel::with_declarations(&value(&of_queue), declarations, Vec::new()),
+    ] {
+        let mut harness = harness();
+        let (attempt, mut source, mut destination) = start(&mut harness, shovel.unwrap()).await;
+        source.until_consume().await;
+        let (rebind, started) = (Seen::Request(bind("amq.gen-1")), Instant::now());
+        assert_eq!(source.next().await, rebind);
+        assert_eq!(started.elapsed(), REBIND_INTERVAL);
+
+        // While the exchange is missing, the shovel warns, tries more often and still forwards.
+        source.refuse(|_| Some(404));
+        assert_eq!(source.next().await, rebind);
+        source.deliver("x", "", NO_PROPERTIES, b"waiting");
+        assert_eq!(destination.published().await.body, b"waiting");
+        source.refuse(|_| None);
+        assert_eq!(source.next().await, rebind);
+        assert_eq!(started.elapsed(), 2 * REBIND_INTERVAL + Duration::from_secs(5));
+        assert!(warning(&harness).contains("cannot bind"));
+        assert!(!attempt.is_finished());
     }
 }

@@ -14,6 +14,7 @@ use crate::proxy::producer::{Producer, PublishRun};
 use crate::proxy::table::{ProxyState, ProxyTable, QueueProxy};
 use crate::state::{
     ConnectionHandle, Leads, Membership, NodeState, Peers, QueueCell, Sender, Turn, own_connection,
+    producer_id,
 };
 
 /// Numbers the publishes of local clients and sends them to the queue's leader, in order.
@@ -64,7 +65,7 @@ impl PublishForwarder {
         {
             let mut state = proxy.state.lock();
             let state = &mut *state;
-            let producer = ProducerId { incarnation: me.incarnation, channel: connection.0 };
+            let producer = producer_id(me, connection, attempt);
             let existing = state.producers.entry(connection).or_insert_with(|| {
                 if let Some(handle) = publisher {
                     handle.note_proxied(queue);
