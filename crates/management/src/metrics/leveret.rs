@@ -1,5 +1,4 @@
-//! `leveret_*` metrics of message latency, dropped messages, the store, certificates and maintenance
-//! mode.
+//! `leveret_*` metrics of message latency, drops, the store, certificates and maintenance mode.
 
 use super::collector::{Labels, labels};
 use super::definition::Kind;
