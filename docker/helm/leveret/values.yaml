@@ -25,6 +25,10 @@ auth:
 # Lines of rabbitmq.conf. Changing them restarts the pods one at a time.
 config: ""
 
+# The readiness probe follows a management.path_prefix that is written out in `config` or `extraEnv`. Repeat here one
+# that comes from a mounted file, an Erlang argument or another variable.
+probePathPrefix: ""
+
 # A Secret with the key definitions.json, which is imported at each start. As in RabbitMQ, the administrator above
 # is then not created, so the file must have the users.
 definitionsSecret: ""

@@ -17,3 +17,24 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
+
+{{/* The broker's management.path_prefix without a final slash. As in the broker, the variable beats the last line. */}}
+{{- define "leveret.pathPrefix" -}}
+{{- $prefix := "" -}}
+{{- range regexSplit "[\r\n]" .Values.config -1 -}}
+  {{- $key := regexFind `(?i)^[\s\x{feff}]*management\.path_prefix\s*=\s*` . -}}
+  {{- if $key -}}
+    {{- $prefix = trimPrefix $key . | regexFind "^[^#]*" | trim | trimAll "'" | trim -}}
+  {{- end -}}
+{{- end -}}
+{{- range .Values.extraEnv -}}
+  {{- if eq .name "LEVERET_MANAGEMENT_PATH_PREFIX" -}}
+    {{- $prefix = ternary "$(valueFrom)" (.value | default "") (not (empty .valueFrom)) -}}
+  {{- end -}}
+{{- end -}}
+{{- $prefix = .Values.probePathPrefix | default $prefix -}}
+{{- if contains "$(" $prefix -}}
+  {{- fail "management.path_prefix is known only inside the pod; set probePathPrefix to its value" -}}
+{{- end -}}
+{{- regexReplaceAll "/+$" $prefix "" -}}
+{{- end -}}

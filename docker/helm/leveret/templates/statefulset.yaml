@@ -85,7 +85,9 @@ spec:
             timeoutSeconds: 20
             failureThreshold: 6
           readinessProbe:
-            httpGet: { path: /api/health/checks/is-in-service, port: management }
+            httpGet:
+              path: {{ printf "%s/api/health/checks/is-in-service" (include "leveret.pathPrefix" .) | quote }}
+              port: management
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 3
