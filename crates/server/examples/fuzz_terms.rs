@@ -10,7 +10,8 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use std::time::{Duration, Instant};
 
-const SEEDS: [&str; 3] = [
+const SEEDS: [&str; 4] = [
+    "[{a, [{b, (1 + 2) * 3 div $a}, {c, m:f(x) ++ []}, {d, fun(X) -> fun m:f/1 end}]}].",
     r#"{for, [{permission, configure, {'not', {in_group, "cn=${vhost},dc=a"}}}]}."#,
     "% comment\n[{rabbit, [{a, -1_0}, {b, 16#fF}, {c, 1.5e-3}, {d, #{k => <<1, \"é\"/utf8>>}}]}].",
     r#"['a\'b', "\x{1F407}\x41\101\^a\n" "more", {}, []]"#,
@@ -33,7 +34,7 @@ fn main() {
         }
         let text: String = input.into_iter().collect();
         if erlang::parse_config(&text).is_ok_and(|entries| !entries.is_empty()) {
-            assert!(erlang::parse(&text).is_ok(), "{text:?}");
+            assert!(erlang::parse_expression(&text).is_ok(), "{text:?}");
         }
         if let Ok(term) = erlang::parse(&text) {
             assert_eq!(erlang::parse(&term.to_string()), Ok(term), "{text:?}");

@@ -1,6 +1,11 @@
-//! Parses the Erlang terms that RabbitMQ's configuration contains. Only literals are supported:
-//! no variables, expressions or functions.
+//! Parses the Erlang terms that RabbitMQ's configuration contains. Arguments and queries are
+//! literals; files may also have the expressions of the module `expression`.
 
+// The fuzzer includes this file by its path, which changes where modules are looked for.
+#[path = "erlang/expression.rs"]
+mod expression;
+
+use expression::expression;
 use nom::branch::alt;
 use nom::bytes::complete::{tag, take_till, take_while, take_while_m_n, take_while1};
 use nom::character::complete::{anychar, char, digit1, multispace1, none_of, one_of, satisfy};
@@ -27,6 +32,8 @@ pub(crate) enum Term {
     Tuple(Vec<Self>),
     List(Vec<Self>),
     Map(Vec<(Self, Self)>),
+    /// The source of a fun or of an expression whose value is unknown. Only files have these.
+    Code(String),
 }
 
 /// A syntax error. It quotes no input, which may contain passwords.
@@ -53,17 +60,22 @@ pub(crate) fn parse(text: &str) -> Result<Term, SyntaxError> {
     whole(text, |input| term(input, 0))
 }
 
+/// Parses one expression, which may end with a full stop.
+pub(crate) fn parse_expression(text: &str) -> Result<Term, SyntaxError> {
+    whole(text, |input| expression(input, 0))
+}
+
 /// Parses a configuration file, `[{Application, [{Name, Value}, ...]}, ...].`, or one that has only
 /// comments.
 pub(crate) fn parse_config(text: &str) -> Result<Vec<Entry>, SyntaxError> {
     if matches!(blank(text), Ok(("", ()))) {
         return Ok(Vec::new());
     }
-    let settings = |input| list_of_pairs(input, |input| term(input, 3));
+    let settings = |input| list_of_pairs(input, |input| expression(input, 3));
     let applications = match whole(text, |input| list_of_pairs(input, settings)) {
         Ok(applications) => applications,
         Err(error) => {
-            parse(text)?;
+            parse_expression(text)?;
             let reason = "expected [{Application, [{Name, Value}, ...]}, ...]";
             return Err(SyntaxError { reason, ..error });
         }
@@ -121,14 +133,36 @@ impl Term {
             _ => None,
         }
     }
+
+    /// Returns whether the term is or contains [`Term::Code`].
+    pub(crate) fn has_code(&self) -> bool {
+        match self {
+            Self::Code(_) => true,
+            Self::Tuple(items) | Self::List(items) => items.iter().any(Self::has_code),
+            Self::Map(pairs) => pairs.iter().any(|(key, value)| key.has_code() || value.has_code()),
+            _ => false,
+        }
+    }
 }
 
 fn term(input: &str, depth: usize) -> IResult<&str, Term> {
+    literal(enter(input, depth)?.0, move |input| term(input, depth + 1))
+}
+
+/// Skips the blanks before a term, and fails if it is nested too deeply.
+fn enter(input: &str, depth: usize) -> IResult<&str, ()> {
     let (input, ()) = blank(input)?;
     if depth > DEPTH_MAX {
         return Err(nom::Err::Failure(Error::new(input, ErrorKind::TooLarge)));
     }
-    let inner = move |input| term(input, depth + 1);
+    Ok((input, ()))
+}
+
+/// Parses a literal. `inner` parses the items of a list, a tuple or a map.
+fn literal<'a>(
+    input: &'a str,
+    inner: impl Fn(&'a str) -> IResult<&'a str, Term> + Copy,
+) -> IResult<&'a str, Term> {
     alt((
         sequence("[", inner, "]").map(Term::List),
         sequence("{", inner, "}").map(Term::Tuple),
@@ -161,11 +195,35 @@ fn blank(input: &str) -> IResult<&str, ()> {
     value((), many0_count(alt((multispace1, comment)))).parse(input)
 }
 
-/// Parses a segment of a binary: a string or a byte.
+/// Parses a segment of a binary: a string, an integer with a size, or a byte.
 fn segment(input: &str) -> IResult<&str, Vec<u8>> {
     let text = terminated(string, opt(token("/utf8"))).map(String::into_bytes);
     let byte = map_opt(integer, |number| Some(vec![u8::try_from(number).ok()?]));
-    preceded(blank, alt((text, byte))).parse(input)
+    preceded(blank, alt((text, sized_integer, byte))).parse(input)
+}
+
+/// Parses a segment such as `5000:32/native`, which raw socket options have.
+fn sized_integer(input: &str) -> IResult<&str, Vec<u8>> {
+    let kinds = opt(preceded(token("/"), separated_list0(char('-'), preceded(blank, bare_atom))));
+    let parts = (integer, preceded((token(":"), blank), integer), kinds);
+    map_opt(parts, |(number, n_bits, kinds): (i64, i64, Option<Vec<&str>>)| {
+        let n_bytes = usize::try_from(n_bits / 8).ok().filter(|_| n_bits % 8 == 0)?;
+        let mut bytes = number.to_le_bytes().get(..n_bytes)?.to_vec();
+        let mut is_big_endian = true;
+        for kind in kinds.unwrap_or_default() {
+            match kind {
+                "little" => is_big_endian = false,
+                "native" => is_big_endian = cfg!(target_endian = "big"),
+                "big" | "integer" | "signed" | "unsigned" => {}
+                _ => return None,
+            }
+        }
+        if is_big_endian {
+            bytes.reverse();
+        }
+        Some(bytes)
+    })
+    .parse(input)
 }
 
 /// Parses adjacent string literals, which form one string.
@@ -249,6 +307,7 @@ impl fmt::Display for Term {
                 Ok(text) => write!(f, "<<{}>>", Self::String(text.to_owned())),
                 Err(_) => write!(f, "<<{}>>", joined(bytes.iter())),
             },
+            Self::Code(source) => f.write_str(source),
             Self::Integer(number) => write!(f, "{number}"),
             Self::Float(number) => write!(f, "{number:.17e}"),
             Self::Tuple(items) => write!(f, "{{{}}}", joined(items.iter())),
@@ -291,6 +350,15 @@ mod tests {
             assert_eq!(parse(printed).unwrap(), term);
         }
         assert_eq!(parse("1.5e3."), Ok(Term::Float(1500.0)));
+    }
+
+    #[test]
+    fn integers_in_a_binary_may_have_a_size() {
+        assert_eq!(parse("<<258:16, 1:32/unsigned-little, 7>>"), parse("<<1, 2, 1, 0, 0, 0, 7>>"));
+        assert_eq!(parse("<<5000:32/native>>"), Ok(Term::Binary(5000_u32.to_ne_bytes().into())));
+        for text in ["<<1:3>>", "<<1:128>>", "<<1:-8>>", "<<1:32/float>>"] {
+            assert!(parse(text).is_err(), "{text}");
+        }
     }
 
     #[test]

@@ -158,6 +158,9 @@ impl Reader<'_> {
         if key != shovels::SETTING {
             return terms::apply(&mut self.settings, key, term, origin);
         }
+        if term.has_code() {
+            return Err(origin.error(format!("{key}: {}", terms::HAS_CODE)));
+        }
         let all = shovels::convert(term, &mut self.found.without_effect);
         self.found.table.insert("shovels".to_owned(), all.map_err(|it| origin.error(it))?.into());
         Ok(())

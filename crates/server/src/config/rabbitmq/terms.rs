@@ -12,6 +12,9 @@ use super::settings::{Origin, Setting, Settings, segments};
 use crate::config::ConfigError;
 use crate::erlang::Term;
 
+/// The error for a value that only an Erlang runtime could compute.
+pub(super) const HAS_CODE: &str = "leveret does not run Erlang code; write the value itself";
+
 /// The applications with settings that can matter, and the prefix of their keys.
 const APPLICATIONS: [(&str, &str); 10] = [
     ("rabbit", ""),

@@ -4,7 +4,7 @@
 //! functions per topic handle the settings with other shapes.
 
 use crate::config::rabbitmq::settings::{Key, segments};
-use crate::erlang::Term::{self, Atom, Binary, Float, Integer, List, Map, Tuple};
+use crate::erlang::Term::{self, Atom, Binary, Code, Float, Integer, List, Map, Tuple};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// Keys with their values.
@@ -19,7 +19,7 @@ type Converted = Option<Result<Lines, &'static str>>;
 /// Names the key and the expected shape. The text never has the value, which may be a secret.
 pub(super) fn flatten(key: &[String], term: &Term) -> Result<Lines, String> {
     let words: Vec<&str> = key.iter().map(String::as_str).collect();
-    let topics = [absent, listeners, accounts, resources, tls, backends, oauth2];
+    let topics = [code, absent, listeners, accounts, resources, tls, backends, oauth2];
     if let Some(converted) = topics.iter().find_map(|topic| topic(&words, term)) {
         let lines = converted.map_err(|reason| format!("{}: {reason}", words.join(".")))?;
         return Ok(lines.into_iter().map(|(rest, value)| ([key, &rest].concat(), value)).collect());
@@ -96,6 +96,21 @@ fn child(parent: &[&str], name: &str) -> Key {
         _ => return vec![name.to_owned()],
     };
     segments(dotted)
+}
+
+/// Handles Erlang code. Its text is the value of the TLS options that take a function or the
+/// system's certificates, which `key_classes.txt` then judges. Anywhere else, ignoring the code or
+/// reading it as text could change a password or drop a restriction.
+fn code(key: &[&str], term: &Term) -> Converted {
+    let is_tls =
+        key.iter().any(|it| matches!(*it, "https" | "ssl" | "ssl_options" | "ssl_opts" | "tls"));
+    let takes_code =
+        |name: &&str| name.ends_with("_fun") || matches!(*name, "cacerts" | "partial_chain");
+    match term {
+        Code(source) if is_tls && key.last().is_some_and(takes_code) => one("", source),
+        Code(_) => Some(Err(super::HAS_CODE)),
+        _ => None,
+    }
 }
 
 /// Handles values that stand for an unset key, and encrypted ones.
@@ -190,6 +205,8 @@ fn resources(key: &[&str], term: &Term) -> Converted {
 
 fn tls(key: &[&str], term: &Term) -> Converted {
     match (key, term) {
+        // rabbitmq: the listener of `ssl_config` uses TLS whatever this flag says
+        (["management" | "prometheus", "ssl", "ssl"], Atom(_)) => Some(Ok(Lines::new())),
         ([.., "ciphers"], List(_)) => expect(numbered(term, cipher), "expected cipher suites"),
         ([.., "ciphers"], _) => one("1", term.as_text()?),
         _ => None,

@@ -185,3 +185,54 @@ fn restrictions_that_cannot_be_mapped_stop_the_start() {
         assert!(error.contains(&format!(" {name} (/etc/rabbitmq/advanced.config:1)")), "{error}");
     }
 }
+
+#[test]
+fn ssl_flag_of_a_tls_listener_changes_nothing() {
+    for section in ["management", "prometheus"] {
+        let options = r#"[{port, 1}, {ssl, true}, {certfile, "/c"}]"#;
+        assert_same(
+            &format!("[{{rabbitmq_{section}, [{{ssl_config, {options}}}]}}]."),
+            &format!("{section}.ssl.port = 1\n{section}.ssl.certfile = /c"),
+        );
+    }
+}
+
+#[test]
+fn expressions_are_computed() {
+    assert_same(
+        "[{rabbit, [{consumer_timeout, timer:minutes(5)}, {max_message_size, 2 * 1024 * 1024}]}].",
+        "consumer_timeout = 300000\nmax_message_size = 2097152",
+    );
+}
+
+#[test]
+fn code_that_asks_for_leverets_own_behaviour_is_accepted() {
+    let options = "{ssl_options, [{cacerts, public_key:cacerts_get()}, {customize_hostname_check,
+        [{match_fun, public_key:pkix_verify_hostname_match_fun( https )}]}]}";
+    for application in ["amqp_client", "rabbitmq_auth_backend_http", "rabbitmq_auth_backend_ldap"] {
+        let loaded = load("advanced.config", &format!("[{{{application}, [{options}]}}]."));
+        let warnings = loaded.unwrap().warnings;
+        assert!(warnings.iter().any(|it| it.contains("ssl_options")), "{warnings:?}");
+    }
+}
+
+#[test]
+fn other_code_stops_the_start_without_being_quoted() {
+    for (application, setting, reason) in [
+        ("rabbit", r#"{default_pass, os:getenv("Hush")}"#, "default_pass: leveret does not run"),
+        ("rabbit", "{ssl_options, [] ++ my:options()}", "ssl_options: leveret does not run"),
+        ("rabbit", "{default_user_tags, [f()]}", "default_user_tags: expected a list"),
+        ("rabbit", "{ssl_options, [{cacerts, public_key:cacerts_get()}]}", "ssl_options.cacerts ("),
+        ("rabbit", r#"{ssl_options, [{verify_fun, {fun(_) -> "Hush" end, []}}]}"#, "verify_fun ("),
+        ("rabbitmq_shovel", "{shovels, [{a, f()}]}", "shovels: leveret does not run"),
+        (
+            "rabbitmq_auth_backend_ldap",
+            "{ssl_options, [{customize_hostname_check, [{match_fun, fun m:f/2}]}]}",
+            "customize_hostname_check.match_fun (",
+        ),
+    ] {
+        let text = format!("[{{{application}, [{setting}]}}].");
+        let error = load("advanced.config", &text).unwrap_err();
+        assert!(error.contains(reason) && !error.contains("Hush"), "{error}");
+    }
+}
