@@ -401,16 +401,23 @@ fn paths(known: &Table, prefix: &str) -> Vec<String> {
     found
 }
 
+/// The longest name that gets a spelling hint, in bytes. The cost of a comparison is the product of
+/// both lengths, and a candidate may contain segments of the name.
+const HINTED_BYTES_MAX: usize = 128;
+
 /// Returns the known key that is most similar to `written`: one with the same last segment in
-/// another section, or within a small edit distance.
+/// another section, or within a small edit distance. A name over [`HINTED_BYTES_MAX`] has none.
 pub(super) fn nearest(written: &str, known: &[String]) -> Option<String> {
-    let last = |key: &str| key.rsplit('.').next().unwrap_or_default().to_owned();
-    let near = |key: &String| {
+    if written.len() > HINTED_BYTES_MAX {
+        return None;
+    }
+    let ranked = known.iter().map(|key| {
         let whole = distance(written, key);
-        if last(written) == last(key) { whole.min(2) } else { whole }
-    };
-    let best = known.iter().min_by_key(|key| (near(key), distance(written, key)))?;
-    (near(best) <= 3.max(written.len() / 3)).then(|| best.clone())
+        let has_same_name = written.rsplit('.').next() == key.rsplit('.').next();
+        ((if has_same_name { whole.min(2) } else { whole }, whole), key)
+    });
+    let ((near, _), best) = ranked.min_by_key(|(rank, _)| *rank)?;
+    (near <= 3.max(written.len() / 3)).then(|| best.clone())
 }
 
 /// Returns the Levenshtein distance.

@@ -323,3 +323,12 @@ fn every_key_without_effect_is_listed_once_and_in_order() {
     unique.dedup();
     assert_eq!(unique.len(), keys.len());
 }
+
+#[test]
+fn overlong_key_gets_no_spelling_hint() {
+    let has_hint = |n_bytes: usize| {
+        let name = "a".repeat(n_bytes - "default_users..pasword".len());
+        unknown(&["default_users", &name, "pasword"]).contains("did you mean")
+    };
+    assert!(has_hint(128) && !has_hint(129) && !has_hint(1_000_000));
+}
