@@ -73,10 +73,14 @@ fn meminfo_total(text: &str) -> Option<u64> {
 
 /// Returns the lowest memory limit among the process's cgroups.
 fn cgroup_limit() -> Option<u64> {
-    let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
-    cgroup_limit_files(&groups)
+    let read = |file: &str| std::fs::read_to_string(file).ok();
+    lowest_limit(&read("/proc/self/cgroup")?, read)
+}
+
+fn lowest_limit(groups: &str, read: impl Fn(&str) -> Option<String>) -> Option<u64> {
+    cgroup_limit_files(groups)
         .iter()
-        .filter_map(|file| std::fs::read_to_string(file).ok())
+        .filter_map(|file| read(file))
         // For no limit, cgroup v2 has `max` and v1 a number near 2^63. Neither is below the
         // machine's memory.
         .filter_map(|text| text.trim().parse::<u64>().ok())
@@ -89,16 +93,17 @@ fn cgroup_limit_files(groups: &str) -> Vec<String> {
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':');
         let (_, controllers, path) = (fields.next(), fields.next(), fields.next());
-        let (base, file) = match controllers {
-            Some("") => ("/sys/fs/cgroup", "memory.max"),
+        let (base, names): (_, &[&str]) = match controllers {
+            // Above `memory.high` the kernel throttles the process, and above `memory.max` kills it.
+            Some("") => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
             Some(list) if list.split(',').any(|name| name == "memory") => {
-                ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
             }
             _ => continue,
         };
         let mut path = path.unwrap_or("/").trim_end_matches('/');
         loop {
-            files.push(format!("{base}{path}/{file}"));
+            files.extend(names.iter().map(|name| format!("{base}{path}/{name}")));
             match path.rfind('/') {
                 Some(at) => path = &path[..at],
                 None => break,
@@ -184,14 +189,31 @@ mod tests {
             cgroup_limit_files("0::/a/b\n"),
             [
                 "/sys/fs/cgroup/a/b/memory.max",
+                "/sys/fs/cgroup/a/b/memory.high",
                 "/sys/fs/cgroup/a/memory.max",
-                "/sys/fs/cgroup/memory.max"
+                "/sys/fs/cgroup/a/memory.high",
+                "/sys/fs/cgroup/memory.max",
+                "/sys/fs/cgroup/memory.high",
             ]
         );
         assert_eq!(
             cgroup_limit_files("3:cpu:/x\n7:memory,hugetlb:/\n"),
             ["/sys/fs/cgroup/memory/memory.limit_in_bytes"]
         );
+    }
+
+    #[test]
+    fn lower_of_memory_high_and_memory_max_applies() {
+        for (high, max, limit) in
+            [("5", "max", Some(5)), ("5", "7", Some(5)), ("9", "7", Some(7)), ("max", "max", None)]
+        {
+            let read = |file: &str| match file {
+                "/sys/fs/cgroup/slice/memory.high" => Some(format!("{high}\n")),
+                "/sys/fs/cgroup/slice/unit/memory.max" => Some(format!("{max}\n")),
+                _ => None,
+            };
+            assert_eq!(lowest_limit("0::/slice/unit\n", read), limit);
+        }
     }
 
     #[test]
