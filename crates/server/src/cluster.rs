@@ -19,6 +19,7 @@ mod remote;
 mod rendezvous;
 mod rivals;
 pub(crate) mod routes;
+mod secret_file;
 mod skew;
 mod standing;
 pub(crate) mod start;

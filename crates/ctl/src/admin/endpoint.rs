@@ -38,10 +38,9 @@ pub(super) fn add_defaults(invocation: &mut Invocation) -> anyhow::Result<()> {
     let usual = std::env::var_os("HOME").map(|home| Path::new(&home).join(".rabbitmqadmin.conf"));
     let named = invocation.option("config").map(PathBuf::from);
     let Some(file) = named.or_else(|| usual.filter(|file| file.is_file())) else { return Ok(()) };
-    let text = std::fs::read_to_string(&file);
-    let text = text.with_context(|| format!("cannot read {}", file.display()))?;
+    let bytes = std::fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?;
     let name = invocation.option("node").unwrap_or("default").to_owned();
-    match section(&text, &name) {
+    match section(&bytes, &name) {
         Some(settings) => settings.iter().for_each(|(key, it)| invocation.set_default(key, it)),
         None if name == "default" => {}
         None => bail!("{} has no section [{name}]", file.display()),
@@ -50,8 +49,8 @@ pub(super) fn add_defaults(invocation: &mut Invocation) -> anyhow::Result<()> {
 }
 
 /// Returns the settings of one section. Version 1 has INI files and version 2 has TOML files.
-fn section(text: &str, name: &str) -> Option<Vec<(String, String)>> {
-    let text = text.trim_start_matches('\u{feff}');
+fn section(file: &[u8], name: &str) -> Option<Vec<(String, String)>> {
+    let text = leveret_management::decode_text(file);
     if let Ok(file) = text.parse::<toml::Table>() {
         let plain =
             |value: &toml::Value| value.as_str().map_or_else(|| value.to_string(), Into::into);
@@ -189,11 +188,16 @@ mod tests {
     fn sections_are_read_from_ini_and_toml() {
         let expected = Some(vec![("password".to_owned(), "a=b".to_owned())]);
         assert_eq!(
-            section("[a]\r\nport = 1\r\n[b]\r\nPassword = a=b\r\n[c]\r\nx=1", "b"),
+            section(b"[a]\r\nport = 1\r\n[b]\r\nPassword = a=b\r\n[c]\r\nx=1", "b"),
             expected
         );
-        assert_eq!(section("[b]\npassword = \"a=b\"\n", "b"), expected);
-        assert_eq!(section("[b]\npassword = a\n", "c"), None);
+        assert_eq!(section(b"[b]\npassword = \"a=b\"\n", "b"), expected);
+        assert_eq!(section(b"[b]\npassword = a\n", "c"), None);
+        for text in ["\u{feff}[b]\r\npassword = a=b\r\n", "[b]\rpassword = 'a=b'"] {
+            let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            assert_eq!(section(text.as_bytes(), "b"), expected);
+            assert_eq!(section(&utf16, "b"), expected);
+        }
     }
 
     #[test]

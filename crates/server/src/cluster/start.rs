@@ -5,8 +5,8 @@ use super::discovery::{Discovery, Sources};
 use super::membership::{self, MemberRecord, MembershipFileError};
 use super::mutual_tls::MutualTls;
 use super::remote::ControlService;
-use super::rendezvous;
 use super::standing::{Member, Rank, Role, STANDING, Standing};
+use super::{rendezvous, secret_file};
 use crate::admin::control;
 use crate::clock::Clock;
 use crate::config::{ClusterRole, Config};
@@ -250,9 +250,11 @@ pub(super) fn settings(
     let secret = if cluster.secret_file.is_empty() {
         cluster.secret.0.clone()
     } else {
-        std::fs::read_to_string(&cluster.secret_file).map_err(|error| ClusterError::SecretFile {
-            path: cluster.secret_file.clone(),
-            reason: error.to_string(),
+        std::fs::read(&cluster.secret_file).map(secret_file::decode).map_err(|error| {
+            ClusterError::SecretFile {
+                path: cluster.secret_file.clone(),
+                reason: error.to_string(),
+            }
         })?
     };
     let secret = secret.trim();

@@ -177,7 +177,9 @@ fn paths(config: &OAuthProvider) -> Vec<PathBuf> {
 fn read_files(config: &OAuthProvider) -> Result<Vec<Key>, KeysError> {
     let mut keys = Vec::new();
     if !config.jwks_file.as_os_str().is_empty() {
-        keys = read_file(&config.jwks_file, read_set)?;
+        keys = read_file(&config.jwks_file, |bytes| {
+            read_set(leveret_management::decode_text(bytes).as_bytes())
+        })?;
     }
     for (id, path) in &config.signing_keys {
         keys.push(read_file(path, |bytes| read_pem(id, bytes))?);

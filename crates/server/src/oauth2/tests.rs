@@ -282,6 +282,18 @@ fn oauth2_is_off_by_default_and_bad_settings_are_rejected() {
 }
 
 #[test]
+fn key_set_file_may_be_saved_by_a_windows_editor() {
+    let issuer = Issuer::new("saved");
+    let file = issuer.key_set();
+    let text = format!("\u{feff}{}\r\n", std::fs::read_to_string(&file.0).unwrap());
+    for bytes in [text.encode_utf16().flat_map(u16::to_le_bytes).collect(), text.into_bytes()] {
+        std::fs::write(&file.0, bytes).unwrap();
+        let keys = keys_with(&format!("jwks_file = {file}"));
+        assert_eq!(refusal(&keys, &issuer.sign(&claims())), None);
+    }
+}
+
+#[test]
 fn removed_key_is_trusted_until_reload() {
     let (old, new) = (Issuer::new("old"), Issuer::new("new"));
     let file = old.key_set();

@@ -47,8 +47,9 @@ pub(super) fn find(
     let homes = [variables.get("HOME"), Some(variables.get(VOLUME).unwrap_or(RABBITMQ_HOME))];
     homes.into_iter().flatten().find_map(|home| {
         let path = Path::new(home).join(FILE_NAME);
-        match std::fs::read_to_string(&path) {
-            Ok(text) => clean(&text).map(|value| Cookie { value, is_explicit: false }),
+        match std::fs::read(&path) {
+            Ok(bytes) => clean(&leveret_management::decode_text(&bytes))
+                .map(|value| Cookie { value, is_explicit: false }),
             Err(error) => {
                 if error.kind() != ErrorKind::NotFound && path.exists() {
                     warnings.push(format!("cannot read {}: {error}", path.display()));

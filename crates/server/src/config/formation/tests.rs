@@ -101,6 +101,9 @@ fn cookie_is_the_secret_wherever_it_comes_from() {
     assert_eq!(secret("", &[]), "");
     std::fs::write(home.0.join(".erlang.cookie"), "from a file\r\n").unwrap();
     assert_eq!(secret("", &[]), "from a file");
+    let utf16 = "\u{feff}from Notepad\r\n".encode_utf16().flat_map(u16::to_le_bytes);
+    std::fs::write(home.0.join(".erlang.cookie"), Vec::from_iter(utf16)).unwrap();
+    assert_eq!(secret("", &[]), "from Notepad");
     assert_eq!(secret("listeners.tcp.1 = 127.0.0.1:5672", &[]), "", "a local broker stays local");
     assert_eq!(secret("max_message_size = 200000000", &[]), "");
     assert_eq!(secret("", &[("RABBITMQ_ERL_COOKIE", "from Bitnami")]), "from Bitnami");
