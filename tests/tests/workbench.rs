@@ -410,6 +410,93 @@ fn operator_restores_an_export_with_a_user_id() {
     assert_eq!(api.browse("q", &json!({"properties": {"user_id": "guest"}})).len(), 2);
 }
 
+/// Runs `publish_file` on a file with these bytes.
+fn publish_file(folder: &Folder, options: &[&str], bytes: &[u8]) -> Result<String, String> {
+    let file = folder.path().join("saved.jsonl");
+    std::fs::write(&file, bytes).unwrap();
+    let output = ctl(folder, &[options, &["publish_file", "q", file.to_str().unwrap()]].concat());
+    let errors = String::from_utf8(output.stderr).unwrap();
+    if output.status.success() { Ok(errors) } else { Err(errors) }
+}
+
+fn saved_line(properties: &Value) -> String {
+    json!({"properties": properties, "payload": "é上", "payload_encoding": "string"}).to_string()
+}
+
+#[test]
+fn publish_file_reads_any_encoding_blank_lines_and_pipes() {
+    let folder = Folder::new("workbench");
+    let Some((_broker, api)) = start(&folder) else { return };
+    api.declare("q", json!({}));
+    let text = format!("\u{feff}\r\n{0}\r\n \r\n{0}\r\n\r\n", saved_line(&json!({})));
+    let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+    for bytes in [text.as_bytes(), &little, &big] {
+        publish_file(&folder, &[], bytes).unwrap();
+    }
+    let mut piped = Command::new("sh");
+    piped.args(["-c", r#"cat saved.jsonl | "$0" ctl --data-dir "$1" publish_file q /dev/stdin"#]);
+    assert!(
+        piped
+            .arg(leveret())
+            .arg(folder.data())
+            .current_dir(folder.path())
+            .status()
+            .unwrap()
+            .success()
+    );
+    let messages = api.browse("q", &json!({}));
+    assert_eq!(Vec::from_iter(messages.iter().map(|it| &it["payload"])), ["é上"; 8]);
+}
+
+#[test]
+fn publish_file_publishes_nothing_from_a_file_with_an_invalid_line() {
+    let folder = Folder::new("workbench");
+    let Some((_broker, api)) = start(&folder) else { return };
+    api.declare("q", json!({}));
+    let good = saved_line(&json!({}));
+    for (line, reason) in [
+        (good[..20].to_owned(), "invalid JSON at column 20"),
+        ("[]".to_owned(), "one JSON object per line"),
+        ("{}".to_owned(), "payload is missing"),
+        (good.replace("string", "base64"), "not valid base64"),
+        (good.replace("{},", r#"{},"truncated":true,"#), "truncated"),
+        (good.replace("{},", r#"{},"properties_base64":"/w==","#), "properties_base64 is invalid"),
+        (saved_line(&json!({"priority": "high"})), "priority"),
+        (saved_line(&json!({"expiration": "soon"})), "expiration"),
+    ] {
+        let error = publish_file(&folder, &[], format!("{good}\n\n{line}").as_bytes()).unwrap_err();
+        assert!(error.contains("line 3 of") && error.contains(reason), "{error}");
+    }
+    assert_eq!(api.browse("q", &json!({})).len(), 0);
+}
+
+#[test]
+fn publish_file_sends_no_copy_to_the_queues_in_cc_and_bcc() {
+    let folder = Folder::new("workbench");
+    let Some((broker, api)) = start(&folder) else { return };
+    api.declare("q", json!({}));
+    api.declare("audit", json!({}));
+    let headers = [json!({"CC": ["audit"], "BCC": ["audit"]}), json!({"BCC": ["audit"], "a": 1})];
+    let lines = headers.map(|headers| saved_line(&json!({"headers": headers}))).join("\n");
+    assert_eq!(publish_file(&folder, &[], lines.as_bytes()).unwrap(), "");
+
+    api.expect(201, "PUT", "/api/users/u", &json!({"password": "p", "tags": "management"}));
+    let patterns = json!({"configure": "", "write": ".*", "read": ""});
+    api.expect(201, "PUT", "/api/permissions/%2F/u", &patterns);
+    let url = format!("http://u:p@{}", broker.management());
+    let note = publish_file(&folder, &["--url", &url], lines.as_bytes()).unwrap();
+    assert!(note.contains("renamed to x-original-cc"), "{note}");
+
+    let messages = api.browse("q", &json!({}));
+    let headers: Value = messages.iter().map(|it| it["properties"]["headers"].clone()).collect();
+    assert_eq!(
+        headers,
+        json!([{"CC": ["audit"]}, {"a": 1}, {"x-original-cc": ["audit"]}, {"a": 1}])
+    );
+    assert_eq!(api.browse("audit", &json!({})).len(), 0);
+}
+
 #[test]
 fn job_ends_at_its_limit_and_a_cancelled_one_fails_its_command() {
     let folder = Folder::new("workbench");

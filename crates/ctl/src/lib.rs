@@ -29,6 +29,7 @@ pub mod plugins;
 pub mod progress;
 mod reason;
 mod target;
+mod text_lines;
 pub mod top;
 pub mod verbs;
 

@@ -21,9 +21,10 @@ pub(crate) fn print_json(serialised: &str) {
     write(&format!("{}\n", escape::json(serialised)));
 }
 
-/// Prints CSV, which has no escapes of its own, and is therefore changed only on a terminal.
-pub(crate) fn print_csv(text: &str) {
-    if io::stdout().is_terminal() { print_text(text) } else { write(text) }
+/// Prints CSV, which has no escapes of its own. A terminal gets the `printable` form, and a file or
+/// a pipe the `exact` one.
+pub(crate) fn print_csv(exact: impl FnOnce() -> String, printable: impl FnOnce() -> String) {
+    if io::stdout().is_terminal() { print_text(&printable()) } else { write(&exact()) }
 }
 
 /// Returns a response with every string and key escaped, ready to be laid out as text.

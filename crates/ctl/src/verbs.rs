@@ -11,6 +11,7 @@
 //! | `links` | shovels and federation |
 //! | `replicas` | cluster status, queue replicas |
 //! | `messages`, `redrive`, `workbench` | publishing, searching, moving and deleting messages |
+//! | `publish_file` | restoring exported messages |
 //! | `node`, `report` | node status and health checks |
 //! | `maintenance` | `drain`, `revive` and the waits before them |
 //! | `local` | verbs that need the control socket |
@@ -32,6 +33,7 @@ mod messages;
 mod node;
 mod password;
 mod policies;
+mod publish_file;
 mod redrive;
 mod replicas;
 mod report;
@@ -103,7 +105,7 @@ struct Options {
     /// Accepted for rabbitmqctl's sake; node names of both kinds work.
     #[arg(short = 'l', long, hide = true, global = true)]
     longnames: bool,
-    /// Timeout in seconds. Does not apply to the verbs that scan a queue, `import_definitions` or
+    /// Timeout in seconds. Does not apply to the verbs that scan a queue, `publish_file`, `import_definitions` or
     /// `sync_queue`.
     #[arg(short, long, value_name = "SECONDS", default_value_t = 60, global = true)]
     timeout: u64,
@@ -154,6 +156,7 @@ impl Verb {
     fn ignores_timeout(&self) -> bool {
         match self {
             Self::Redrive(_) | Self::Workbench(_) => true,
+            Self::Message(verb) => matches!(verb, messages::MessageVerb::PublishFile { .. }),
             Self::Resource(verb) => {
                 matches!(verb, resources::ResourceVerb::ImportDefinitions { .. })
             }
@@ -184,11 +187,11 @@ impl Options {
 
     fn print_table(&self, table: &Table) {
         let headers = !self.silent && !self.no_table_headers;
-        let text = table.render(self.formatter, headers);
+        let text = || table.render(self.formatter, headers);
         match self.formatter {
-            Format::Json => print_json(text.trim_end()),
-            Format::Csv => print_csv(&text),
-            Format::Table | Format::PrettyTable | Format::Erlang => print_text(&text),
+            Format::Json => print_json(text().trim_end()),
+            Format::Csv => print_csv(text, || table.render_printable_csv(headers)),
+            Format::Table | Format::PrettyTable | Format::Erlang => print_text(&text()),
         }
     }
 }

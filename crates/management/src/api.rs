@@ -56,6 +56,7 @@ type ApiResult = Result<Response, ApiError>;
 pub(crate) use definitions::import_bytes as import_definitions;
 pub use definitions::{DefinitionNote, dry_run_definitions, examine_definitions};
 pub use messages::message_json;
+pub use messages::saved::SavedMessage;
 pub use node::PLUGINS;
 pub use parameters::redact_parameters;
 pub use policies::WARNING;

@@ -44,6 +44,8 @@ mod fake;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use api::SavedMessage;
 pub use api::{DefinitionNote, examine_definitions};
 pub use api::{PLUGINS, WARNING, dry_run_definitions, message_json, redact_parameters};
 pub use hashing::PasswordHasher;

@@ -3,13 +3,11 @@
 use super::table::Table;
 use super::workbench::print_note;
 use super::{Options, path_segment};
-use anyhow::{Context, bail};
+use anyhow::bail;
 use clap::{Subcommand, ValueEnum};
 use leveret_client::http::Method;
-use serde_json::{Map, Value, json};
-use std::fs::File;
-use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
+use serde_json::{Value, json};
+use std::path::PathBuf;
 
 /// Verbs for individual messages.
 #[derive(Debug, Subcommand)]
@@ -30,7 +28,8 @@ pub(super) enum MessageVerb {
     /// Publish the messages in a JSON Lines file to a queue.
     ///
     /// Use this to restore the output of `export_messages`, or the messages in the set-aside
-    /// directory of a data directory.
+    /// directory of a data directory. Nothing is published if a line is invalid, and the headers
+    /// `CC` and `BCC` send no copy to another queue.
     PublishFile {
         /// Name of the queue.
         queue: String,
@@ -119,7 +118,9 @@ impl MessageVerb {
                 options.print_info("Message published");
                 Ok(())
             }
-            Self::PublishFile { queue, file } => publish_file(options, queue, file).await,
+            Self::PublishFile { queue, file } => {
+                super::publish_file::run(options, queue, file).await
+            }
             Self::Peek { queue, count } => {
                 options.print_info(&format!("Peeking at messages in queue {queue} ..."));
                 let path = format!("/api/leveret/queues/{vhost}/{}/messages", path_segment(queue));
@@ -164,29 +165,6 @@ fn print_messages(options: &Options, messages: &Value, n_requested: u32) {
             all.len()
         ));
     }
-}
-
-async fn publish_file(options: &Options, queue: &str, file: &Path) -> anyhow::Result<()> {
-    let opened = File::open(file).with_context(|| format!("cannot read {}", file.display()))?;
-    let mut n = 0;
-    for line in BufReader::new(opened).lines() {
-        n += 1;
-        let failed =
-            || format!("line {n} of {} failed; the earlier lines were published", file.display());
-        publish_line(options, queue, &line.with_context(failed)?).await.with_context(failed)?;
-    }
-    options.print_info(&format!("{n} messages published"));
-    Ok(())
-}
-
-async fn publish_line(options: &Options, queue: &str, line: &str) -> anyhow::Result<()> {
-    let mut message: Map<String, Value> = serde_json::from_str(line)?;
-    message.insert("routing_key".into(), queue.into());
-    let path = format!("/api/exchanges/{}/amq.default/publish", path_segment(&options.vhost));
-    if options.target.call(Method::POST, &path, Some(&message.into())).await?["routed"] != true {
-        bail!("no queue {queue} in vhost {}; see list_queues", options.vhost);
-    }
-    Ok(())
 }
 
 fn delayed(vhost: &str, exchange: &str) -> String {

@@ -1,6 +1,7 @@
 //! Reads a password from standard input, which other users of the machine cannot see, unlike the
 //! command line.
 
+use crate::text_lines::TextLines;
 use anyhow::{Context as _, bail};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::io::{self, Write as _};
@@ -19,16 +20,15 @@ pub(super) fn password_or_stdin(given: Option<&str>) -> anyhow::Result<String> {
         // A closed terminal is not an error.
         let _ = io::stderr().write_all(b"Password: ");
     }
-    let mut line = String::new();
-    let read = io::stdin().read_line(&mut line);
+    let read = TextLines::new(io::stdin().lock()).next().transpose();
     if let Some(before) = &before {
         tcsetattr(io::stdin(), OptionalActions::Now, before)?;
         let _ = io::stderr().write_all(b"\n");
     }
-    read.context("cannot read the password from standard input")?;
-    let password = line.trim_end_matches(['\r', '\n']);
+    let password =
+        read.context("cannot read the password from standard input")?.unwrap_or_default();
     if password.is_empty() {
         bail!("no password given; pass it after the user name or on standard input");
     }
-    Ok(password.to_owned())
+    Ok(password)
 }

@@ -4,7 +4,6 @@
 use crate::layout;
 use leveret_client::escape;
 use serde_json::{Map, Value};
-use std::fmt::Write as _;
 
 /// The values of `--formatter`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -55,8 +54,8 @@ impl Table {
                 text.push('\n');
                 text
             }
-            Format::Table => self.lines("\t", headers, plain),
-            Format::Csv => self.lines(",", headers, quoted),
+            Format::Table => self.lines("\t", "\n", headers, plain),
+            Format::Csv => self.csv("\r\n", headers, str::to_owned),
             Format::PrettyTable => self.bordered(headers),
             Format::Erlang => {
                 let pairs = |row: &Vec<Value>| {
@@ -67,6 +66,27 @@ impl Table {
                 format!("[{}]\n", self.rows.iter().map(pairs).collect::<Vec<_>>().join(",\n "))
             }
         }
+    }
+
+    /// Renders CSV for a terminal, where a value must not add rows or control the display.
+    pub(crate) fn render_printable_csv(&self, headers: bool) -> String {
+        self.csv("\n", headers, escaped)
+    }
+
+    // spec: RFC 4180
+    fn csv(&self, line_end: &str, headers: bool, show: fn(&str) -> String) -> String {
+        self.lines(",", line_end, headers, |value| {
+            let mut text = notation(value, show);
+            if value.is_string() && is_formula(&text) {
+                text.insert(0, '\'');
+            }
+            // Readers skip an empty line, and some spreadsheets also split at semicolons and tabs.
+            let is_empty_line = text.is_empty() && self.columns.len() == 1;
+            if is_empty_line || text.contains([',', '"', '\r', '\n', ';', '\t']) {
+                return format!("\"{}\"", text.replace('"', "\"\""));
+            }
+            text
+        })
     }
 
     /// Renders the table with borders around all cells.
@@ -83,16 +103,18 @@ impl Table {
         layout::boxed(&rows).join("\n") + "\n"
     }
 
-    fn lines(&self, separator: &str, headers: bool, cell: impl Fn(&Value) -> String) -> String {
-        let mut text = String::new();
-        if headers && !self.rows.is_empty() {
-            let _ = writeln!(text, "{}", self.columns.join(separator));
-        }
-        for row in &self.rows {
-            let cells: Vec<String> = row.iter().map(&cell).collect();
-            let _ = writeln!(text, "{}", cells.join(separator));
-        }
-        text
+    fn lines(
+        &self,
+        separator: &str,
+        line_end: &str,
+        headers: bool,
+        cell: impl Fn(&Value) -> String,
+    ) -> String {
+        let names: Vec<Value> = self.columns.iter().map(|name| name.as_str().into()).collect();
+        let header = (headers && !self.rows.is_empty()).then_some(&names);
+        let line =
+            |row: &Vec<Value>| Vec::from_iter(row.iter().map(&cell)).join(separator) + line_end;
+        header.into_iter().chain(&self.rows).map(line).collect()
     }
 }
 
@@ -100,21 +122,26 @@ fn lookup(object: &Value, key: &str) -> Value {
     key.split('.').fold(object, |value, part| &value[part]).clone()
 }
 
-/// Formats a value as rabbitmqctl does: strings unquoted, null as empty, arrays and objects in
-/// Erlang notation.
-// rabbitmq: rabbitmqctl's table formatter
+/// Formats a value for a table.
 fn plain(value: &Value) -> String {
+    notation(value, escaped)
+}
+
+/// Formats a value as rabbitmqctl does: strings unquoted, null as empty, arrays and objects in
+/// Erlang notation. `show` formats each string and key.
+// rabbitmq: rabbitmqctl's table formatter
+fn notation(value: &Value, show: fn(&str) -> String) -> String {
     match value {
         Value::Null => String::new(),
-        Value::String(text) => escaped(text),
+        Value::String(text) => show(text),
         Value::Bool(_) | Value::Number(_) => value.to_string(),
         Value::Array(items) => {
-            format!("[{}]", items.iter().map(plain).collect::<Vec<_>>().join(", "))
+            format!("[{}]", Vec::from_iter(items.iter().map(|it| notation(it, show))).join(", "))
         }
         Value::Object(fields) => {
             let pair = |(key, value): (&String, &Value)| match value {
-                Value::String(text) => format!("{{\"{}\",\"{}\"}}", escaped(key), escaped(text)),
-                other => format!("{{\"{}\",{}}}", escaped(key), plain(other)),
+                Value::String(text) => format!("{{\"{}\",\"{}\"}}", show(key), show(text)),
+                other => format!("{{\"{}\",{}}}", show(key), notation(other, show)),
             };
             format!("[{}]", fields.iter().map(pair).collect::<Vec<_>>().join(","))
         }
@@ -157,13 +184,11 @@ fn binary(text: &str) -> String {
     format!("<<\"{}\">>", text.chars().map(character).collect::<String>())
 }
 
-fn quoted(value: &Value) -> String {
-    let text = plain(value);
-    if text.contains([',', '"', '\n']) {
-        format!("\"{}\"", text.replace('"', "\"\""))
-    } else {
-        text
-    }
+/// Returns whether a spreadsheet could evaluate a cell. Some trim it first. Leading apostrophes are
+/// skipped too, so that a reader can tell the apostrophe that marks text from those of the value.
+fn is_formula(text: &str) -> bool {
+    let is_skipped = |letter: char| letter.is_whitespace() || letter.is_control() || letter == '\'';
+    text.trim_start_matches(is_skipped).starts_with(['=', '+', '-', '@'])
 }
 
 #[cfg(test)]
@@ -226,5 +251,40 @@ mod tests {
         assert_eq!(json[1]["tags"], json!(["x", "y"]));
         let csv = sample().render(Format::Csv, true);
         assert_eq!(csv.lines().nth(2), Some("\"c,\"\"d\"\"\",,,,\"[x, y]\""));
+    }
+
+    fn csv_of(value: &Value) -> String {
+        Table::from_json(&json!([{"a": value}]), &["a"]).render(Format::Csv, false)
+    }
+
+    #[test]
+    fn csv_keeps_values_and_quotes_them_as_in_rfc_4180() {
+        for (value, line) in [
+            (json!("{\n  \"a\": \"C:\\\\b\"\n}"), "\"{\n  \"\"a\"\": \"\"C:\\\\b\"\"\n}\"\r\n"),
+            (json!("a\rb"), "\"a\rb\"\r\n"),
+            (json!("\ta;=b"), "\"\ta;=b\"\r\n"),
+            (json!("it's \u{1}é"), "it's \u{1}é\r\n"),
+            (json!({"k": "a\nb"}), "\"[{\"\"k\"\",\"\"a\nb\"\"}]\"\r\n"),
+            (json!(""), "\"\"\r\n"),
+        ] {
+            assert_eq!(csv_of(&value), line);
+        }
+        assert!(sample().render(Format::Csv, true).starts_with("queue,n,arguments,rate,tags\r\n"));
+    }
+
+    #[test]
+    fn csv_marks_formulas_as_text_and_leaves_numbers() {
+        for text in ["=1+1", "+1", "-1", "@SUM(A1)", " =1", "'=1"] {
+            assert_eq!(csv_of(&json!(text)), format!("'{text}\r\n"));
+        }
+        assert_eq!(csv_of(&json!("\t=A(1,2)")), "\"'\t=A(1,2)\"\r\n");
+        assert_eq!(csv_of(&json!(-1)), "-1\r\n");
+        assert_eq!(csv_of(&json!("'a-b")), "'a-b\r\n");
+    }
+
+    #[test]
+    fn csv_value_cannot_add_rows_on_a_terminal() {
+        let table = Table::from_json(&json!([{"a": "b\r\nc"}]), &["a"]);
+        assert_eq!(table.render_printable_csv(true), "a\nb\\r\\nc\n");
     }
 }

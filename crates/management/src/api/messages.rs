@@ -23,6 +23,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 pub(super) mod properties;
+pub(super) mod saved;
 
 /// The AMQP reply code (INTERNAL_ERROR) that the backend reports on a timeout.
 const TIMED_OUT: u16 = 541;
