@@ -105,8 +105,8 @@ struct Options {
     /// Accepted for rabbitmqctl's sake; node names of both kinds work.
     #[arg(short = 'l', long, hide = true, global = true)]
     longnames: bool,
-    /// Timeout in seconds. Does not apply to the verbs that scan a queue, `publish_file`, `import_definitions` or
-    /// `sync_queue`.
+    /// Timeout in seconds. Does not apply to the verbs that scan a queue, `publish_file`,
+    /// `import_definitions` or `sync_queue`.
     #[arg(short, long, value_name = "SECONDS", default_value_t = 60, global = true)]
     timeout: u64,
 }

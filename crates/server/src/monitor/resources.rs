@@ -94,7 +94,7 @@ fn cgroup_limit_files(groups: &str) -> Vec<String> {
         let mut fields = line.splitn(3, ':');
         let (_, controllers, path) = (fields.next(), fields.next(), fields.next());
         let (base, names): (_, &[&str]) = match controllers {
-            // Above `memory.high` the kernel throttles the process, and above `memory.max` kills it.
+            // The kernel throttles the process at `memory.high`, and kills it at `memory.max`.
             Some("") => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
             Some(list) if list.split(',').any(|name| name == "memory") => {
                 ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
