@@ -54,8 +54,8 @@ impl Table {
                 text.push('\n');
                 text
             }
-            Format::Table => self.lines("\t", "\n", headers, plain),
-            Format::Csv => self.csv("\r\n", headers, str::to_owned),
+            Format::Table => self.lines("\t", headers, plain),
+            Format::Csv => self.csv(headers, str::to_owned),
             Format::PrettyTable => self.bordered(headers),
             Format::Erlang => {
                 let pairs = |row: &Vec<Value>| {
@@ -70,12 +70,13 @@ impl Table {
 
     /// Renders CSV for a terminal, where a value must not add rows or control the display.
     pub(crate) fn render_printable_csv(&self, headers: bool) -> String {
-        self.csv("\n", headers, escaped)
+        self.csv(headers, escaped)
     }
 
+    /// Rows end with LF, which CSV readers accept and shell scripts expect.
     // spec: RFC 4180
-    fn csv(&self, line_end: &str, headers: bool, show: fn(&str) -> String) -> String {
-        self.lines(",", line_end, headers, |value| {
+    fn csv(&self, headers: bool, show: fn(&str) -> String) -> String {
+        self.lines(",", headers, |value| {
             let mut text = notation(value, show);
             if value.is_string() && is_formula(&text) {
                 text.insert(0, '\'');
@@ -103,17 +104,10 @@ impl Table {
         layout::boxed(&rows).join("\n") + "\n"
     }
 
-    fn lines(
-        &self,
-        separator: &str,
-        line_end: &str,
-        headers: bool,
-        cell: impl Fn(&Value) -> String,
-    ) -> String {
+    fn lines(&self, separator: &str, headers: bool, cell: impl Fn(&Value) -> String) -> String {
         let names: Vec<Value> = self.columns.iter().map(|name| name.as_str().into()).collect();
         let header = (headers && !self.rows.is_empty()).then_some(&names);
-        let line =
-            |row: &Vec<Value>| Vec::from_iter(row.iter().map(&cell)).join(separator) + line_end;
+        let line = |row: &Vec<Value>| Vec::from_iter(row.iter().map(&cell)).join(separator) + "\n";
         header.into_iter().chain(&self.rows).map(line).collect()
     }
 }
@@ -260,26 +254,26 @@ mod tests {
     #[test]
     fn csv_keeps_values_and_quotes_them_as_in_rfc_4180() {
         for (value, line) in [
-            (json!("{\n  \"a\": \"C:\\\\b\"\n}"), "\"{\n  \"\"a\"\": \"\"C:\\\\b\"\"\n}\"\r\n"),
-            (json!("a\rb"), "\"a\rb\"\r\n"),
-            (json!("\ta;=b"), "\"\ta;=b\"\r\n"),
-            (json!("it's \u{1}é"), "it's \u{1}é\r\n"),
-            (json!({"k": "a\nb"}), "\"[{\"\"k\"\",\"\"a\nb\"\"}]\"\r\n"),
-            (json!(""), "\"\"\r\n"),
+            (json!("{\n  \"a\": \"C:\\\\b\"\n}"), "\"{\n  \"\"a\"\": \"\"C:\\\\b\"\"\n}\"\n"),
+            (json!("a\rb"), "\"a\rb\"\n"),
+            (json!("\ta;=b"), "\"\ta;=b\"\n"),
+            (json!("it's \u{1}é"), "it's \u{1}é\n"),
+            (json!({"k": "a\nb"}), "\"[{\"\"k\"\",\"\"a\nb\"\"}]\"\n"),
+            (json!(""), "\"\"\n"),
         ] {
             assert_eq!(csv_of(&value), line);
         }
-        assert!(sample().render(Format::Csv, true).starts_with("queue,n,arguments,rate,tags\r\n"));
+        assert!(sample().render(Format::Csv, true).starts_with("queue,n,arguments,rate,tags\n"));
     }
 
     #[test]
     fn csv_marks_formulas_as_text_and_leaves_numbers() {
         for text in ["=1+1", "+1", "-1", "@SUM(A1)", " =1", "'=1"] {
-            assert_eq!(csv_of(&json!(text)), format!("'{text}\r\n"));
+            assert_eq!(csv_of(&json!(text)), format!("'{text}\n"));
         }
-        assert_eq!(csv_of(&json!("\t=A(1,2)")), "\"'\t=A(1,2)\"\r\n");
-        assert_eq!(csv_of(&json!(-1)), "-1\r\n");
-        assert_eq!(csv_of(&json!("'a-b")), "'a-b\r\n");
+        assert_eq!(csv_of(&json!("\t=A(1,2)")), "\"'\t=A(1,2)\"\n");
+        assert_eq!(csv_of(&json!(-1)), "-1\n");
+        assert_eq!(csv_of(&json!("'a-b")), "'a-b\n");
     }
 
     #[test]
