@@ -75,6 +75,11 @@ enum CommandSource {
 
 impl StateMachine for MetadataApplier {
     fn offer_command(&self, command: &TopologyCommand, now: Timestamp) -> Option<TopologyOutcome> {
+        if let Some(Command::Bind(spec)) = command.basic().map(Command::inner)
+            && let Err(error) = self.router.check_replay(spec)
+        {
+            return Some(Err(error).into());
+        }
         let mut follow_ups = Vec::new();
         if let Some(&Command::DeleteOwned { connection }) = command.basic().map(Command::inner) {
             // Other clients use the topology between the steps.

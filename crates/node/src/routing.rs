@@ -106,7 +106,7 @@ impl Router {
     }
 
     /// Publishes a trace or an event. Monitoring must not block clients, so the message is dropped
-    /// for a queue whose backlog is at the limit.
+    /// for a queue whose backlog is at the limit, or whose allowance during a disk alarm is used.
     pub(crate) fn send_diagnostic(
         &self,
         vhost: &str,
@@ -114,8 +114,10 @@ impl Router {
         turn: &mut Turn<'_>,
     ) {
         let mut targets = self.targets(vhost, message, |_| true, Screening::default(), turn.now);
+        let bytes = grants::size_of_copy(message.block.record(0));
         targets.cells.retain(|cell| {
-            let is_full = self.is_backlog_full(cell);
+            let is_full =
+                self.is_backlog_full(cell) || !grants::admit_copy(&self.state, cell.id, bytes);
             self.state.record_drop_in(cell.id, DropCause::Refused, u64::from(is_full), turn);
             !is_full
         });

@@ -34,6 +34,9 @@ const SHARED_BODY_MIN: usize = 64 * 1024;
 /// are paged out only while together they use more than half of the memory limit.
 const SHORT_BELOW: usize = 256 * 1024;
 
+/// How many times its limit the window may hold while the disk has no space for chunks.
+const EXHAUSTED_WINDOW_FACTOR: u64 = 2;
+
 /// Adds checkpoints to group commits and retires the commit records that they cover.
 pub(crate) struct Checkpointer {
     state: Arc<NodeState>,
@@ -81,7 +84,8 @@ impl Checkpointer {
     /// queues that have changed.
     ///
     /// Above `limit` bytes it requests paging, and it throttles publishers while paging makes
-    /// progress but falls behind. It also schedules sweeps of obsolete chunks.
+    /// progress but falls behind. It also schedules sweeps of obsolete chunks and, on a full disk,
+    /// the retirement of settled records.
     pub(crate) fn limit_memory(&self, limit: usize) {
         let Usage { memory_bytes: used, n_obsolete_chunks: garbage } = self.measure(limit);
         if garbage > 0 && self.n_checks.fetch_add(1, Ordering::Relaxed) >= SWEEP_EVERY_CHECKS {
@@ -91,6 +95,12 @@ impl Checkpointer {
         let excess = used.saturating_sub(limit);
         let freed = self.freed.swap(0, Ordering::Relaxed);
         let journal = self.state.journal();
+        // The reclaimer pauses on a full disk, where consumers and purges must still free records.
+        if self.state.letter_throttle().is_disk_exhausted()
+            && self.window.lock().plan_settled_retirement()
+        {
+            journal.request_checkpoints();
+        }
         // Waiting for the store's writer counts as progress, however long it takes.
         let is_paging =
             freed > 0 || journal.is_writing_checkpoints() || journal.has_paging_request();
@@ -167,7 +177,11 @@ impl Checkpointer {
         }
         self.take_snapshots(batch, &mut written);
         let mut window = self.window.lock();
-        for ops in window.oldest().into_iter().chain(window.take_early_step()) {
+        // Retiring live messages writes them again before their records are freed.
+        let waits = self.state.letter_throttle().is_disk_exhausted()
+            && window.bytes <= window.limit.saturating_mul(EXHAUSTED_WINDOW_FACTOR);
+        let oldest = if waits { Vec::new() } else { window.oldest() };
+        for ops in oldest.into_iter().chain(window.take_early_step()) {
             if ops.is_retired() {
                 continue;
             }

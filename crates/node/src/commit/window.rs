@@ -164,6 +164,22 @@ impl Window {
         self.early = due.last().map_or(Gcn(0)..Gcn(0), |last| Gcn(0)..last.gcn.next());
     }
 
+    /// Plans to retire the oldest records that have no live messages, if that frees a step more
+    /// than their checkpoints cost. Returns whether it does.
+    pub(super) fn plan_settled_retirement(&mut self) -> bool {
+        let settled = Vec::from_iter(self.records.iter().take_while(|it| it.needs_no_chunks()));
+        let freed: u64 = settled.iter().map(|record| record.disk_bytes()).sum();
+        let Some(last) = settled.last().filter(|_| freed >= self.step()) else { return false };
+        let (end, mut all) = (last.gcn.next(), last_ops(settled.into_iter()));
+        all.retain(|ops| !ops.is_retired());
+        let cost = all.iter().map(|ops| ops.cell.queue.lock().checkpoint_cost()).sum();
+        let is_due = freed >= self.step() + cost;
+        if is_due {
+            (self.early, self.early_cost) = (Gcn(0)..end, cost);
+        }
+        is_due
+    }
+
     /// Returns whether records are planned for early retirement.
     pub(super) fn has_early_retirement(&self) -> bool {
         !self.early.is_empty()

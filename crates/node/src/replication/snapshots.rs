@@ -5,7 +5,8 @@
 //! written to the leader's store first. The chunks that the follower lacks are then read and sent,
 //! [throttled](throttle) in favour of publishers. A chunk that has been deleted by then held no
 //! live messages, and the follower learns that from the log entries after the snapshot. Sparse
-//! chunks are therefore not rewritten during a transfer.
+//! chunks are therefore not rewritten during a transfer. A follower with a disk alarm gets no
+//! chunks.
 
 mod throttle;
 
@@ -205,6 +206,13 @@ impl SnapshotSender {
             }
             Err(state) => SnapshotPayload::State(state),
         };
+        if let SnapshotPayload::Chunk(chunk) = &state
+            && self.state.letter_throttle().is_alarmed(read.node)
+        {
+            // The follower requests the part again. Consumers may have deleted the chunk by then.
+            *budget -= chunk.data.len().max(PART_BYTES_MIN) as isize;
+            return Ok(true);
+        }
         *budget -= self.send_part(cell, read, &state, follows, now).max(PART_BYTES_MIN) as isize;
         Ok(true)
     }

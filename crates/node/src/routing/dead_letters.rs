@@ -16,7 +16,7 @@ use leveret_engine::{Block, DeadLetter, PublishBatch, QueueId, QueueMeta, Seq};
 use leveret_frontend::Screening;
 use smallvec::SmallVec;
 
-use super::grants::LetterGrants;
+use super::grants::{LetterGrants, size_of_copy};
 use super::{InternalMessage, Router, Targets};
 use crate::executor::QueueExecutor;
 use crate::proxy::OriginProxy;
@@ -131,8 +131,7 @@ impl DeadLetterRouter {
         let screening = Screening { is_preview: is_resent, ..Screening::default() };
         let targets = self.router.targets(vhost, message, wanted, screening, now);
         if let Some(throttle) = throttle {
-            let record = message.block.record(0);
-            let bytes = (record.body().len() + record.properties().len()) as u64;
+            let bytes = size_of_copy(message.block.record(0));
             let mut ledger = throttle.ledger();
             targets.cells.iter().for_each(|cell| ledger.note_sent(source.id, cell.id, bytes));
         }

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use leveret_engine::record::Record;
 use leveret_engine::{Effects, Queue, QueueId};
 
 use crate::executor::QueueExecutor;
@@ -13,9 +14,6 @@ use crate::state::{NodeState, Turn};
 
 /// The size of a grant in bytes. A larger letter waits for the end of the alarm.
 const GRANT_BYTES: u64 = 4 << 20;
-
-/// The free disk space that no grant uses, in bytes. Acks and purges need it.
-const DISK_FREE_MIN: u64 = 16 << 20;
 
 /// Runs the rounds of grants.
 pub(crate) struct LetterGrants {
@@ -37,7 +35,7 @@ impl LetterGrants {
             (ledger.granted.clone(), ledger.targets())
         };
         granted.iter().for_each(|id| self.visit(*id, turn, |queue, _| queue.revoke_letter_grant()));
-        drained.retain(|target| self.is_drained(*target));
+        drained.retain(|target| is_drained(&self.state, *target));
         for (id, bytes) in self.decide(&drained) {
             self.visit(id, turn, |queue, fx| queue.grant_letters(bytes, now, fx));
         }
@@ -60,9 +58,7 @@ impl LetterGrants {
         let n_served = waiting.partition_point(|(id, _)| Some(*id) <= last);
         waiting.rotate_left(n_served);
         ledger.forget_drained(|target| drained.contains(&target));
-        // A letter is written twice: to the commit log, and to a chunk.
-        let spare = ledger.disk_free.map_or(u64::MAX, |it| it.saturating_sub(DISK_FREE_MIN) / 2);
-        let mut room = ledger.room().min(spare);
+        let mut room = ledger.room().min(ledger.spare());
         let (grant, mut visits) = (room.min(GRANT_BYTES), Vec::new());
         for (id, is_denied) in waiting {
             let is_due = grant > 0 && !ledger.has_undrained_target(id);
@@ -79,27 +75,46 @@ impl LetterGrants {
         visits
     }
 
-    /// Whether a target has no messages for its consumers. One that only other nodes store counts
-    /// as drained unless one of them is short of disk space.
-    fn is_drained(&self, target: QueueId) -> bool {
-        let peers = self.state.peers();
-        let Some(cell) = self.state.queues().get(target) else { return true };
-        if peers.leads(target) || cell.replica.is_present() {
-            let queue = cell.queue.lock();
-            // The counts of a follower lack the last letters until it learns of their commit.
-            let is_current = cell.replica.lock().as_ref().is_none_or(|it| it.has_applied_all());
-            let counts = queue.counts();
-            return is_current && counts.ready + counts.unacked == 0;
-        }
-        let alarmed = self.state.letter_throttle().ledger().alarmed_peers.clone();
-        let metadata = peers.metadata();
-        let mut replicas = metadata.queue(target).into_iter().flat_map(|it| &it.replicas);
-        !replicas.any(|replica| alarmed.contains(&replica.node))
-    }
-
     fn visit(&self, id: QueueId, turn: &mut Turn<'_>, work: impl FnOnce(&mut Queue, &mut Effects)) {
         if let Some(cell) = self.state.queues().get(id) {
             self.executor.with_step(&cell, turn, work);
         }
     }
+}
+
+/// Returns the bytes that a message counts during a disk alarm.
+pub(super) fn size_of_copy(record: Record<'_>) -> u64 {
+    (record.body().len() + record.properties().len()) as u64
+}
+
+/// Returns whether `bytes` of replays, traces or events may be written to a queue. During a disk
+/// alarm they use up an allowance, which is renewed when consumers drain the queue.
+pub(super) fn admit_copy(state: &NodeState, target: QueueId, bytes: u64) -> bool {
+    let throttle = state.letter_throttle();
+    if !throttle.is_on() || throttle.ledger().admit_copy(target, bytes) {
+        return true;
+    }
+    let mut drained = Vec::from_iter(throttle.ledger().copied.keys().copied());
+    drained.retain(|queue| is_drained(state, *queue));
+    let mut ledger = throttle.ledger();
+    drained.iter().for_each(|queue| _ = ledger.copied.remove(queue));
+    ledger.admit_copy(target, bytes)
+}
+
+/// Whether a target has no messages for its consumers. One that only other nodes store counts
+/// as drained unless one of them is short of disk space.
+fn is_drained(state: &NodeState, target: QueueId) -> bool {
+    let peers = state.peers();
+    let Some(cell) = state.queues().get(target) else { return true };
+    if peers.leads(target) || cell.replica.is_present() {
+        let queue = cell.queue.lock();
+        // The counts of a follower lack the last letters until it learns of their commit.
+        let is_current = cell.replica.lock().as_ref().is_none_or(|it| it.has_applied_all());
+        let counts = queue.counts();
+        return is_current && counts.ready + counts.unacked == 0;
+    }
+    let alarmed = state.letter_throttle().ledger().alarmed_peers.clone();
+    let metadata = peers.metadata();
+    let mut replicas = metadata.queue(target).into_iter().flat_map(|it| &it.replicas);
+    !replicas.any(|replica| alarmed.contains(&replica.node))
 }

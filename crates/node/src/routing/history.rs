@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use leveret_engine::exchange::RetainedMessage;
 use leveret_engine::queue::Attempt;
-use leveret_engine::{BindingSpec, Destination, PublishBatch, QueueId, Topology};
+use leveret_engine::{BindingSpec, BrokerError, Destination, PublishBatch, QueueId, Topology};
 use smallvec::SmallVec;
 
+use super::grants::{admit_copy, size_of_copy};
 use super::{InternalMessage, Router};
 use crate::state::Turn;
 
@@ -24,6 +25,30 @@ enum ReplayTo {
 }
 
 impl Router {
+    /// Refuses a new binding whose replay a disk alarm does not allow. The replay cannot wait,
+    /// because it must precede the messages that the binding routes.
+    pub(crate) fn check_replay(&self, spec: &BindingSpec) -> Result<(), BrokerError> {
+        if !self.state.letter_throttle().is_on() {
+            return Ok(());
+        }
+        let replay = {
+            let topology = self.state.topology().read();
+            self.replay_of(&topology, spec).filter(|_| !topology.is_bound(spec))
+        };
+        let Some(Replay { to, messages, .. }) = replay else { return Ok(()) };
+        let bytes = messages.iter().map(|message| size_of_copy(message.record())).sum();
+        // An exchange could copy the replay to any number of queues.
+        if matches!(to, ReplayTo::Queue(id) if admit_copy(&self.state, id, bytes)) {
+            return Ok(());
+        }
+        let BindingSpec { source, vhost, .. } = spec;
+        let text = format!(
+            "a disk alarm is active, and a binding to exchange '{source}' in vhost '{vhost}' would \
+             write {bytes} bytes of recent history; bind again when the alarm has ended"
+        );
+        Err(BrokerError::Validation(text.into()))
+    }
+
     /// Returns the recent messages to replay to a new binding. The caller holds the topology's
     /// write lock, so every message is either replayed or routed through the binding.
     // rabbitmq: x-recent-history

@@ -1,4 +1,5 @@
 //! The queues whose letters a disk alarm holds back, and what their grants have let through.
+//! Replays, traces and events have an allowance of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +15,17 @@ const ROUND_MS: u64 = 50;
 
 /// The bytes of letters that a node may add, during a disk alarm, to queues that are not drained.
 const UNDRAINED_BYTES_MAX: u64 = 16 << 20;
+
+/// The free disk space that no grant uses, in bytes. Acks and purges need it.
+const DISK_FREE_MIN: u64 = 16 << 20;
+
+/// The bytes of replays, traces and events that a node may add, during a disk alarm, to one queue
+/// that is not drained, and to all of them.
+const COPIED_QUEUE_BYTES_MAX: u64 = 1 << 20;
+const COPIED_BYTES_MAX: u64 = 8 << 20;
+
+/// The part of [`COPIED_BYTES_MAX`] that needs no spare disk space, so that events still arrive.
+const COPIED_BYTES_MIN: u64 = 256 << 10;
 
 /// Whether letters need grants, and the state of the rounds that give them.
 #[derive(Default)]
@@ -37,12 +49,24 @@ pub(crate) struct GrantLedger {
     /// The bytes sent to each target since it was last drained, by source and target.
     sent: BTreeMap<(QueueId, QueueId), u64>,
     sent_bytes: u64,
+    /// The bytes of replays, traces and events in each queue since it was last drained.
+    pub(crate) copied: BTreeMap<QueueId, u64>,
 }
 
 impl LetterThrottle {
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
+    }
+
+    /// Whether there is a disk alarm and this node's disk has no space to spare.
+    pub(crate) fn is_disk_exhausted(&self) -> bool {
+        self.is_on() && self.ledger().spare() == 0
+    }
+
+    /// Whether a peer has a disk alarm.
+    pub(crate) fn is_alarmed(&self, peer: NodeId) -> bool {
+        self.is_on() && self.ledger().alarmed_peers.contains(&peer)
     }
 
     pub(crate) fn ledger(&self) -> MutexGuard<'_, GrantLedger> {
@@ -55,6 +79,7 @@ impl LetterThrottle {
         ledger.alarmed_peers = peers;
         if self.is_on.swap(is_on, Ordering::Relaxed) != is_on {
             ledger.forget_drained(|_| true);
+            ledger.copied.clear();
         }
     }
 
@@ -100,6 +125,24 @@ impl GrantLedger {
     /// Whether any of those targets has letters of `source`.
     pub(crate) fn has_undrained_target(&self, source: QueueId) -> bool {
         self.sent.range((source, QueueId(0))..=(source, QueueId(u64::MAX))).next().is_some()
+    }
+
+    /// Returns the bytes of messages for which this node's disk has space. A message is written
+    /// twice: to the commit log, and to a chunk.
+    pub(crate) fn spare(&self) -> u64 {
+        self.disk_free.map_or(u64::MAX, |free| free.saturating_sub(DISK_FREE_MIN) / 2)
+    }
+
+    /// Counts a replay, trace or event against the allowance, unless it does not fit.
+    pub(crate) fn admit_copy(&mut self, target: QueueId, bytes: u64) -> bool {
+        let own = self.copied.get(&target).map_or(bytes, |before| before + bytes);
+        let all = self.copied.values().sum::<u64>() + bytes;
+        let fits = own <= COPIED_QUEUE_BYTES_MAX
+            && all <= self.spare().clamp(COPIED_BYTES_MIN, COPIED_BYTES_MAX);
+        if fits {
+            self.copied.insert(target, own);
+        }
+        fits
     }
 
     /// Returns what is left of [`UNDRAINED_BYTES_MAX`].

@@ -91,6 +91,21 @@ impl QueueBrowser {
         Ok(Scanned { outline, n_visited, next: None })
     }
 
+    /// Checks that messages may be put into queues. No publisher is involved that an alarm could
+    /// block, and a move writes its copies before the originals are freed.
+    ///
+    /// # Errors
+    /// If any node has a disk alarm.
+    #[doc(hidden)]
+    pub fn check_disk_alarm(&self) -> Result<(), WorkbenchError> {
+        if !self.state.letter_throttle().is_on() {
+            return Ok(());
+        }
+        let text = "a disk alarm is active, so no more messages are written; free disk space, then \
+                    try again";
+        Err(WorkbenchError::Unavailable(text.to_owned()))
+    }
+
     /// Holds those of the `chosen` messages that are ready, and returns their positions in
     /// ascending order. The caller must pass each to [`Self::remove_held`] or
     /// [`Self::release_held`].

@@ -76,6 +76,9 @@ pub(crate) async fn put(
     let work = async {
         let refused = |text: String| AdminError { code: 406, text };
         let queue = node.find_queue(vhost, queue).map_err(|error| refused(error.explain()))?;
+        if !messages.is_empty() {
+            node.browser().check_disk_alarm().map_err(|error| refused(error.to_string()))?;
+        }
         let operator = Arc::new(User::operator());
         let mut session = InternalSession::open(node, clock, &operator, vhost, true).await?;
         for PutMessage { exchange, routing_key, properties, body } in &messages {

@@ -9,10 +9,10 @@ use crate::cluster::{self, PeerHandler};
 use crate::config::Config;
 use crate::monitor::alarms::Thresholds;
 use crate::monitor::{resources, timers};
-use crate::storage::Storage;
 use crate::storage::budget::MemoryBudget;
 use crate::storage::data_dir::DataDir;
 use crate::storage::key_files::KeyFiles;
+use crate::storage::{Storage, reserve};
 use leveret_cluster::{MemberConfig, RaftState};
 use leveret_ctl::control_api::AppState;
 use leveret_engine::Timestamp;
@@ -50,6 +50,7 @@ pub(super) async fn recover(
         control.app.set_state(AppState::Waiting);
     }
     let meta = metadata::open_store(data_dir.path())?;
+    reserve::retain_part(data_dir.path());
     if let Some(cluster) = cluster.as_ref().filter(|_| member.is_none()) {
         cluster::check_former_member(&cluster.settings, &*meta, data_dir.path()).await?;
     }

@@ -1,5 +1,5 @@
 //! A preallocated file that is deleted when the broker starts on a full disk, so that it can run
-//! and consumers can free more space.
+//! and consumers can free more space. Part of it is taken back at once, for the next start.
 
 use crate::monitor::resources;
 use rustix::fs::{FallocateFlags, fallocate};
@@ -13,6 +13,9 @@ const FILE: &str = "reserve";
 /// The file's size. Startup writes a few MiB, and after a crash up to one 32 MiB memtable.
 /// Consumers need one more 16 MiB commit log segment before their space is reclaimed.
 const BYTES: u64 = 64 << 20;
+
+/// The most that the file holds while there is no space for all of it.
+const PART_BYTES_MAX: u64 = BYTES / 4;
 
 /// Deletes the reserve if the free space is less than its size. Must be called before startup
 /// writes anything.
@@ -30,25 +33,34 @@ fn release_at(data_dir: &Path, free: Option<u64>) {
     }
 }
 
-/// Returns `free` minus the space that a missing reserve would need. Creates the reserve once that
-/// leaves at least `limit` bytes.
+/// Takes back a part of a released reserve. Call it once the stores are open.
+pub(crate) fn retain_part(data_dir: &Path) {
+    if let Some(free) = resources::disk_free(data_dir) {
+        free_excluding_reserve(data_dir, free, u64::MAX);
+    }
+}
+
+/// Returns `free` minus the space that the reserve lacks. Completes the reserve once that leaves at
+/// least `limit` bytes. Until then it grows to half of the available space, up to
+/// [`PART_BYTES_MAX`], so that the broker can start again if the other half is used up.
 pub(crate) fn free_excluding_reserve(data_dir: &Path, free: u64, limit: u64) -> u64 {
     let file = data_dir.join(FILE);
-    if file.metadata().is_ok_and(|found| found.len() == BYTES) {
-        return free;
-    }
-    let left = free.saturating_sub(BYTES);
-    if left >= limit
-        && let Err(error) = allocate(&file)
+    let held = file.metadata().map_or(0, |found| found.len().min(BYTES));
+    let available = free.saturating_add(held);
+    let left = available.saturating_sub(BYTES);
+    let fits = available >= BYTES && left >= limit;
+    let wanted = if fits { BYTES } else { PART_BYTES_MAX.min(available / 2) };
+    if wanted > held
+        && let Err(error) = allocate(&file, wanted)
     {
         debug!(%error, "cannot allocate the reserve file");
     }
     left
 }
 
-fn allocate(file: &Path) -> std::io::Result<()> {
-    let file = File::create(file)?;
-    Ok(fallocate(file, FallocateFlags::empty(), 0, BYTES)?)
+fn allocate(file: &Path, bytes: u64) -> std::io::Result<()> {
+    let file = File::options().write(true).create(true).truncate(false).open(file)?;
+    Ok(fallocate(file, FallocateFlags::empty(), 0, bytes)?)
 }
 
 #[cfg(test)]
@@ -56,30 +68,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reserve_is_created_with_space_and_released_without() {
+    fn reserve_grows_with_the_space_and_is_released_without() {
+        const LIMIT: u64 = 50_000_000;
         let dir = std::env::temp_dir().join(format!("leveret-reserve-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
-        let exists = || dir.join(FILE).exists();
-        let limit = 50_000_000;
+        let held = || dir.join(FILE).metadata().map_or(0, |found| found.len());
+        let check = |available| (free_excluding_reserve(&dir, available - held(), LIMIT), held());
+        assert_eq!(check(2 << 20), (0, 1 << 20));
+        assert_eq!(check(1 << 20), (0, 1 << 20), "only a start releases space");
+        assert_eq!(check(LIMIT), (0, PART_BYTES_MAX));
         assert_eq!(
-            free_excluding_reserve(&dir, limit, limit),
-            0,
+            check(BYTES + LIMIT - 1),
+            (LIMIT - 1, PART_BYTES_MAX),
             "the alarm stays until the limit and the reserve both fit"
         );
-        assert_eq!(free_excluding_reserve(&dir, BYTES + limit - 1, limit), limit - 1);
-        assert!(!exists());
-        assert_eq!(free_excluding_reserve(&dir, BYTES + limit, limit), limit);
-        assert!(exists());
-        assert_eq!(
-            free_excluding_reserve(&dir, limit, limit),
-            limit,
-            "an existing reserve is not subtracted again"
-        );
+        assert_eq!(check(BYTES + LIMIT), (LIMIT, BYTES));
+        assert_eq!(check(BYTES + 1), (1, BYTES));
         release_at(&dir, None);
         release_at(&dir, Some(BYTES));
-        assert!(exists());
+        assert_eq!(held(), BYTES);
         release_at(&dir, Some(0));
-        assert!(!exists());
+        assert_eq!(held(), 0);
         std::fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -84,9 +84,11 @@ impl RocksMeta {
 
     /// Opens the database and checks that it has every synced write.
     fn open_database(path: &Path) -> Result<Self, MetaError> {
-        let options = database_options();
+        let mut options = database_options();
         let families = FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, family_options()));
         std::fs::create_dir_all(path).map_err(|error| io(path, &error))?;
+        crate::rocks::directory::limit_preallocation(&mut options, path)
+            .map_err(|error| translate(path, &error))?;
         let marked_gcn = Marker::read(path).map_err(|error| from_store_error(path, &error))?;
         if marked_gcn.is_none() {
             // The directory is new, so its entry in the parent must be made durable too.

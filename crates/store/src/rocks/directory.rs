@@ -173,3 +173,17 @@ pub(crate) fn remove(directory: &Path) -> Result<(), StoreError> {
         _ => Ok(()),
     }
 }
+
+/// Stops RocksDB from preallocating its logs if the disk of `path` is nearly full. Preallocation
+/// would take the space that consumers need, and on ext4 all of it if it fails.
+pub(crate) fn limit_preallocation(
+    options: &mut rocksdb::Options,
+    path: &Path,
+) -> Result<(), rocksdb::Error> {
+    const FREE_MIN: u64 = 256 << 20;
+    let disk = rustix::fs::statvfs(path);
+    if disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_MIN) {
+        *options = options.get_options_from_string("allow_fallocate=false")?;
+    }
+    Ok(())
+}

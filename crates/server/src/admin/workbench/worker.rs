@@ -98,6 +98,7 @@ impl Worker<'_> {
     async fn transfer(&mut self, mut copies: Vec<MessageCopy>) -> Result<(), WorkbenchError> {
         let (broker, job) = (&**self.broker, &**self.job);
         let (Broker { node, clock, .. }, plan) = (broker, job.plan());
+        node.browser().check_disk_alarm()?;
         let publisher = match &mut self.publisher {
             Some(publisher) => publisher,
             none @ None => {
