@@ -14,6 +14,7 @@ use crate::settings::{DeadLetterStrategy, DeadLetterTarget, QueueKind};
 use std::sync::Arc;
 
 pub use crate::renamed::dead_letter::*;
+pub(crate) use origin::count_deaths;
 pub use origin::{Death, first_death, may_come_from};
 pub use republish::Republished;
 

@@ -55,6 +55,17 @@ pub fn first_death(properties: &[u8]) -> Option<Death<'_>> {
     all.reduce(|before, next| if before.at < next.at { before } else { next })
 }
 
+/// Returns how often a message has died according to `x-death`: in `queue`, or else in all queues.
+pub(crate) fn count_deaths(properties: Properties<'_>, queue: Option<&str>) -> i64 {
+    let Some(ValueView::Array(deaths)) = properties.headers().and_then(|it| it.get(X_DEATH)) else {
+        return 0;
+    };
+    tables(deaths)
+        .filter(|death| queue.is_none_or(|name| text(*death, "queue") == Some(name.as_bytes())))
+        .filter_map(|death| death.get("count")?.as_i64())
+        .fold(0, i64::wrapping_add)
+}
+
 /// Returns whether the dead-letter routes of `vhost` could have brought a message here from the
 /// queue `origin`, by way of the queues in its `x-death`.
 ///

@@ -5,6 +5,7 @@
 //! accepted that publish, and is released if one refuses it. Only safe keys are shared with peers.
 // rabbitmq: x-message-deduplication (community plugin)
 
+use crate::dead_letter::count_deaths;
 use crate::limits::SEEN_KEYS_MAX;
 use crate::time::Timestamp;
 use foldhash::HashMap;
@@ -48,6 +49,17 @@ impl KeySource {
         let id = (self == Self::HeaderOrMessageId).then(|| properties.message_id()).flatten();
         key(ValueView::LongString(id.filter(|id| !id.is_empty())?))
     }
+}
+
+/// Returns the key of a message that has died `n_deaths` times. Each round of a retry loop has its
+/// own, because a returning dead letter is the only copy, and no duplicate of its earlier self.
+pub(crate) fn key_after_deaths(key: Key, n_deaths: i64) -> Key {
+    if n_deaths == 0 {
+        return key;
+    }
+    let hash = Sha256::new().chain_update(b"d").chain_update(key);
+    let hash = hash.chain_update(n_deaths.to_be_bytes()).finalize();
+    std::array::from_fn(|at| hash[at])
 }
 
 /// The time at which a key was claimed. Keys are evicted in stamp order, which is the same on every
@@ -177,6 +189,7 @@ impl SeenKeys {
         now: Timestamp,
     ) -> Option<Candidate> {
         let key = self.key_source.key_of(properties)?;
+        let key = key_after_deaths(key, count_deaths(properties, None));
         let own_ttl = properties.headers().and_then(|it| it.get(TTL)?.as_i64());
         let ttl = own_ttl.map(|ms| u64::try_from(ms).unwrap_or(0)).or(self.ttl);
         Some(Candidate { key, expires_at: ttl.map(|ms| now.plus(ms)) })

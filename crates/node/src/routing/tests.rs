@@ -1,5 +1,5 @@
 //! Tests that a target which refuses, or is unavailable, delays no other target of a delayed
-//! message exchange or a dead-letter exchange.
+//! message exchange or a dead-letter exchange, and that deduplication spares retried messages.
 
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{QueueId, SeqRange, Settle, Settlement, Table, Value};
@@ -19,13 +19,17 @@ fn n_ready(node: &Node, queue: QueueId) -> u64 {
 
 /// Acks the ready messages of a queue, and returns their headers `n`.
 fn take_numbers(broker: &Standalone, queue: QueueId) -> Vec<i64> {
+    settle_all(broker, queue, Settlement::Ack)
+}
+
+fn settle_all(broker: &Standalone, queue: QueueId, how: Settlement) -> Vec<i64> {
     let (node, now) = (&broker.node, broker.now);
     let (cell, mut turn) = (node.state().queues().get(queue).unwrap(), Turn::new(now));
     let numbers = node.executor().with_queue(&cell, &mut turn, |queue, fx| {
         let take = || {
             let (delivery, _) = queue.get(now, fx)?;
             let range = SeqRange { first: delivery.first_seq, n: 1 };
-            queue.settle(&[Settle { consumer: None, range, how: Settlement::Ack }], now, fx);
+            queue.settle(&[Settle { consumer: None, range, how }], now, fx);
             let properties = delivery.block.record(delivery.first).properties();
             let field = properties.windows(11).find(|field| field.starts_with(b"\x01nl"))?;
             Some(i64::from_be_bytes(*field.last_chunk()?))
@@ -124,5 +128,52 @@ fn retried_letter_is_not_dead_lettered_by_a_full_target_on_another_node() {
         assert_eq!(world.node(2).unwrap().purge_queue("/", "full", world.time()), Ok(1));
         world.run_for(3000);
         assert_eq!(ready(&world), [1, 0]);
+    }
+}
+
+#[test]
+fn retried_message_is_no_duplicate_of_itself() {
+    let key = |n| [("n", Value::Long(n)), ("x-deduplication-header", Value::Long(n))];
+    let to = |exchange| {
+        let strategy = ("x-dead-letter-strategy", text("at-least-once"));
+        let kind = [("x-queue-type", text("quorum")), ("x-overflow", text("reject-publish"))];
+        [&kind[..], &[strategy, ("x-dead-letter-exchange", text(exchange))]].concat()
+    };
+    let (on, size) = (("x-message-deduplication", true.into()), ("x-cache-size", Value::Int(99)));
+    for place in ["queue", "window", "entry", "dead-letter exchange"] {
+        let mut broker = Standalone::new();
+        for (name, its_place) in [("in", "entry"), ("out", "dead-letter exchange")] {
+            broker.apply(if place == its_place {
+                exchange(name, "x-message-deduplication", std::slice::from_ref(&size))
+            } else {
+                exchange(name, "fanout", &[])
+            });
+        }
+        let own = match place {
+            "queue" => vec![on.clone()],
+            "window" => vec![on.clone(), size.clone()],
+            _ => Vec::new(),
+        };
+        let work = broker.queue("work", &[to("out"), own].concat());
+        broker.queue("retry", &[to("in"), vec![("x-message-ttl", Value::Long(10))]].concat());
+        broker.apply(bind("in", "work"));
+        broker.apply(bind("out", "retry"));
+        if place == "queue" {
+            // A full target keeps the dead letters in their queue.
+            let limit = [("x-max-length", Value::Long(1)), ("x-overflow", text("reject-publish"))];
+            broker.queue("audit", &limit);
+            broker.apply(bind("out", "audit"));
+        }
+        let mut client = broker.connect();
+        [0, 1, 2, 1].into_iter().for_each(|n| _ = client.publish("in", "", &key(n)));
+        client.flush(broker.now);
+        broker.sync();
+        for round in 0..4 {
+            let is_unfiltered = round == 0 && place == "dead-letter exchange";
+            let expected = &[0, 1, 2, 1][..3 + usize::from(is_unfiltered)];
+            assert_eq!(settle_all(&broker, work, Settlement::Reject), expected, "{place} {round}");
+            broker.sync();
+            broker.pass(100);
+        }
     }
 }

@@ -80,6 +80,7 @@ impl Queue {
         let (ranges, n) = self.seq_ranges(&parts.concat());
         if n > 0 {
             self.stats.acked += n;
+            self.expire_keys(&ranges, now, fx);
             self.emit(QueueOp::Ack(ranges.into()), fx);
             // The look-ahead may not have reached these messages.
             self.block_groups_until_durable();

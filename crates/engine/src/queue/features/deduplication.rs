@@ -3,11 +3,16 @@
 //!
 //! By default a key is remembered while its message is in the queue. With a window it is remembered
 //! for a fixed time, or for a fixed number of later keys.
+//!
+//! A message that leaves without being consumed may return, and is then the only copy. Without a
+//! window, the key of a parked dead letter therefore does not count. With one, a message gets a new
+//! key with each death in this queue, and a move makes its key expire.
 // rabbitmq: x-message-deduplication (community plugin)
 
 use crate::block::Block;
+use crate::dead_letter::count_deaths;
 use crate::drops::DropCause;
-use crate::exchange::deduplication::{Key, KeySource};
+use crate::exchange::deduplication::{Key, KeySource, key_after_deaths};
 use crate::ids::{Seq, SeqRange};
 use crate::limits::SEEN_KEYS_MAX;
 use crate::queue::effects::confirms_for;
@@ -139,8 +144,19 @@ impl DeduplicationWindow {
         self.window.ttl.is_some() || self.window.size.is_some()
     }
 
-    fn has(&self, key: &Key, now: Timestamp) -> bool {
-        self.keys.get(key).and_then(|at| self.order.get(at)).is_some_and(|(_, until)| *until > now)
+    /// Returns the position of an unexpired key.
+    fn find(&self, key: &Key, now: Timestamp) -> Option<Seq> {
+        let is_current = |at: &Seq| self.order.get(at).is_some_and(|(_, until)| *until > now);
+        self.keys.get(key).copied().filter(is_current)
+    }
+
+    /// Returns a record's deduplication key in `queue`, if it has one.
+    fn key_at(&self, queue: &str, block: &Block, at: u32) -> Option<Key> {
+        let properties = Properties::new(block.record(at).properties());
+        let key = self.key_source.key_of(properties)?;
+        let n_deaths =
+            if self.outlives_messages() { count_deaths(properties, Some(queue)) } else { 0 };
+        Some(key_after_deaths(key, n_deaths))
     }
 
     fn remember(&mut self, seen: &SeenKey) {
@@ -204,11 +220,6 @@ impl DeduplicationWindow {
     }
 }
 
-/// Returns a record's deduplication key, if it has one.
-fn key_at(source: KeySource, block: &Block, at: u32) -> Option<Key> {
-    source.key_of(Properties::new(block.record(at).properties()))
-}
-
 impl Queue {
     /// Publishes the messages of a batch that are not duplicates. Duplicates are dropped but still
     /// confirmed.
@@ -252,14 +263,40 @@ impl Queue {
     /// Counts the leading records from `from` that duplicate neither a remembered key nor each
     /// other.
     fn unseen(&mut self, block: &Block, from: u32, now: Timestamp) -> u32 {
-        let Some(seen) = &mut self.dedup else { return block.len() - from };
-        seen.forget_expired(now);
+        self.dedup.iter_mut().for_each(|seen| seen.forget_expired(now));
+        let Some(seen) = &self.dedup else { return block.len() - from };
+        let is_seen = |key: &Key| {
+            seen.find(key, now).is_some_and(|at| seen.outlives_messages() || !self.has_died(at))
+        };
         let mut fresh = HashSet::default();
         let is_fresh = |at: &u32| {
-            key_at(seen.key_source, block, *at)
-                .is_none_or(|key| !seen.has(&key, now) && fresh.insert(key))
+            seen.key_at(&self.name, block, *at)
+                .is_none_or(|key| !is_seen(&key) && fresh.insert(key))
         };
         (from..block.len()).take_while(is_fresh).count() as u32
+    }
+
+    /// Whether a message is a parked dead letter.
+    fn has_died(&self, message: Seq) -> bool {
+        let marks = self.level_index(message.level()).and_then(|at| self.levels[at].marks.as_ref());
+        marks.is_some_and(|marks| marks.death(message.index()).is_some())
+    }
+
+    /// Makes the keys of messages that move to another queue expire, if they would outlive them.
+    pub(in crate::queue) fn expire_keys(
+        &mut self,
+        moved: &[SeqRange],
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let Some(seen) = self.dedup.as_ref().filter(|seen| seen.outlives_messages()) else {
+            return;
+        };
+        let keys = moved.iter().flat_map(|range| seen.within(range.first..range.end()));
+        let keys: Box<[SeenKey]> = keys.map(|key| SeenKey { until: now, ..key }).collect();
+        if !keys.is_empty() {
+            self.emit(QueueOp::Remember(keys), fx);
+        }
     }
 
     /// Remembers the keys of an appended block.
@@ -315,7 +352,7 @@ impl Queue {
     /// Returns the keys of a block by record index. Empty unless the queue deduplicates.
     pub(in crate::queue) fn keys_in(&self, block: &Block) -> Vec<(u32, Key)> {
         let Some(seen) = &self.dedup else { return Vec::new() };
-        (0..block.len()).filter_map(|at| Some((at, key_at(seen.key_source, block, at)?))).collect()
+        (0..block.len()).filter_map(|at| Some((at, seen.key_at(&self.name, block, at)?))).collect()
     }
 
     /// Restores the recovered keys that still apply.

@@ -4,11 +4,12 @@ mod replicated;
 
 use super::disk::Disk;
 use super::support::{Bench, spec};
+use crate::ids::Seq;
 use crate::queue::effects::{ConfirmOutcome, ConfirmRun, Effects, PublishBatch};
 use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::queue::{Settlement, tests::support};
 use crate::record::{Body, NewRecord};
-use crate::settings::{Deduplication, Overflow, QueueSettings};
+use crate::settings::{DeadLetterStrategy, Deduplication, Overflow, QueueSettings};
 use leveret_codec::{Change, PropertyChanges, TableWriter, rewrite};
 
 /// Builds a batch with these deduplication headers. Every message wants a confirm; tags start at 1.
@@ -176,4 +177,49 @@ fn duplicate_is_confirmed_when_its_message_is_durable() {
     let last = queue.bench.queue.last_op().unwrap();
     queue.bench.queue.mark_durable(last, now, &mut queue.bench.fx);
     assert_eq!(queue.bench.confirms().len(), 2);
+}
+
+#[test]
+fn waiting_dead_letter_holds_no_key_after_a_restart_or_a_failover_either() {
+    let new = || {
+        Deduplicating::new(NO_WINDOW, |settings| {
+            settings.dead_letter = support::dead_letter();
+            settings.dead_letter_strategy = DeadLetterStrategy::AtLeastOnce;
+        })
+    };
+    for event in ["none", "restart", "checkpoint", "failover"] {
+        let mut queue = new();
+        queue.publish(&["a", "b"]);
+        queue.bench.consume(spec(1));
+        queue.bench.take(1);
+        queue.bench.settle(1, 0, 1, Settlement::Reject);
+        queue.bench.settle(1, 1, 1, Settlement::Requeue);
+        queue.bench.cancel(1);
+        if event == "failover" {
+            let leader = std::mem::replace(&mut queue, new());
+            let (ops, bench) = (leader.bench.queue.emitted_ops(), &mut queue.bench);
+            bench.queue.step_down(&mut bench.fx);
+            ops.iter().for_each(|it| bench.queue.apply_op(it.index, it.op.clone()));
+            bench.queue.become_leader(ops.last().unwrap().index, bench.now, &mut bench.fx);
+        } else if event != "none" {
+            queue.restart(event == "checkpoint");
+        }
+        queue.publish(&["a", "b", "a"]);
+        assert_eq!(queue.bench.queue.n_messages(), 3, "{event}");
+        let bench = &mut queue.bench;
+        bench.queue.confirm_dead_letter(Seq(0), true, bench.now, &mut bench.fx);
+        assert_eq!(queue.publish(&["a"]).1, 2, "{event}: the returned message keeps the key");
+    }
+}
+
+#[test]
+fn moved_message_can_return_within_the_window() {
+    for restart in [None, Some(false), Some(true)] {
+        let mut queue = Deduplicating::new(Deduplication { ttl: None, size: Some(9) }, |_| {});
+        queue.publish(&["a", "b"]);
+        let bench = &mut queue.bench;
+        assert_eq!(bench.queue.remove_held(&[Seq(1)], bench.now, &mut bench.fx), 1);
+        restart.into_iter().for_each(|checkpoint| queue.restart(checkpoint));
+        assert_eq!(queue.publish(&["a", "b", "b"]).1, 2);
+    }
 }
