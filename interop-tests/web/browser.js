@@ -12,12 +12,14 @@ const page_url = `http://${host}:${process.env.MGMT_PORT}/`;
 const ARGUMENTS = [
   '--no-sandbox', '--disable-gpu', '--disable-quic', '--no-first-run',
   '--disable-background-networking', '--disable-component-update', '--disable-sync',
+  // A name other than localhost, for a page that is not a secure context.
+  '--no-proxy-server', '--host-resolver-rules=MAP broker.test 127.0.0.1',
 ];
 
 let browser;
 
 /** Runs `body` with a page that nobody has logged in to yet; what goes wrong in the browser fails the test. */
-async function withPage(body, options = {}) {
+async function withPage(body, options = {}, { url: start = page_url, others = [] } = {}) {
   browser ??= await chromium.launch({ executablePath: process.env.CHROMIUM, args: ARGUMENTS });
   const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, ...options });
   const page = await context.newPage();
@@ -30,13 +32,13 @@ async function withPage(body, options = {}) {
   });
   page.on('request', (request) => {
     const url = new URL(request.url());
-    const own = url.origin === new URL(page_url).origin || ['blob:', 'data:'].includes(url.protocol);
+    const own = [new URL(start).origin, ...others].includes(url.origin) || ['blob:', 'data:'].includes(url.protocol);
     if (!own) wrong.push(`asked ${url}`);
   });
   page.on('dialog', (dialog) => dialog.accept());
   page.setDefaultTimeout(60_000);
   try {
-    await page.goto(page_url);
+    await page.goto(start);
     await body(page);
     assert.deepStrictEqual(wrong, []);
   } finally {

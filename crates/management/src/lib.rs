@@ -34,6 +34,8 @@ mod memory;
 mod metrics;
 mod renamed;
 mod samples;
+#[doc(hidden)]
+pub mod sign_on;
 mod task;
 mod text;
 mod timestamp;
@@ -124,7 +126,7 @@ impl std::fmt::Display for Client {
 
 /// Builds the router for the HTTP API under `/api` and for the web UI.
 pub fn router(state: State) -> Router {
-    api::router(Arc::new(state)).merge(web_ui::router())
+    api::router(Arc::new(state)).merge(web_ui::router()).merge(sign_on::router())
 }
 
 /// Builds the router for the Prometheus endpoint at `path`, usually `/metrics`. As in RabbitMQ, it

@@ -9,6 +9,7 @@ mod link_owners;
 mod links;
 mod messages;
 mod redrives;
+mod sign_on;
 
 use crate::fake::{Fake, send};
 use crate::{Client, router};

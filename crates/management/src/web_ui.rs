@@ -6,7 +6,7 @@ use axum::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
     X_FRAME_OPTIONS,
 };
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
 /// The Content Security Policy. It allows only same-origin resources, so markup injected through a
@@ -23,18 +23,22 @@ macro_rules! files {
     };
 }
 
-const FILES: [(&str, &str, &str); 44] = files![
+const FILES: [(&str, &str, &str); 50] = files![
     ("/", HTML, "index.html"),
     ("/api/index.html", HTML, "api.html"),
     // RabbitMQ 3.x serves rabbitmqadmin here. The script calls `leveret admin` if it is installed.
     ("/cli/", HTML, "cli.html"),
     ("/cli/rabbitmqadmin", "text/x-shellscript; charset=utf-8", "rabbitmqadmin.sh"),
+    // rabbitmq: the redirect URIs that are registered at identity providers
+    ("/js/oidc-oauth/login-callback.html", HTML, "callback.html"),
+    ("/js/oidc-oauth/logout-callback.html", HTML, "callback.html"),
     ("/web/icon.svg", "image/svg+xml", "icon.svg"),
     ("/web/style.css", "text/css; charset=utf-8", "style.css"),
     ("/web/access.js", SCRIPT, "access.js"),
     ("/web/api.js", SCRIPT, "api.js"),
     ("/web/app.js", SCRIPT, "app.js"),
     ("/web/bindings.js", SCRIPT, "bindings.js"),
+    ("/web/callback.js", SCRIPT, "callback.js"),
     ("/web/channel.js", SCRIPT, "channel.js"),
     ("/web/chart.js", SCRIPT, "chart.js"),
     ("/web/clients.js", SCRIPT, "clients.js"),
@@ -49,6 +53,7 @@ const FILES: [(&str, &str, &str); 44] = files![
     ("/web/json.js", SCRIPT, "json.js"),
     ("/web/link-forms.js", SCRIPT, "link-forms.js"),
     ("/web/links.js", SCRIPT, "links.js"),
+    ("/web/login.js", SCRIPT, "login.js"),
     ("/web/message.js", SCRIPT, "message.js"),
     ("/web/node.js", SCRIPT, "node.js"),
     ("/web/overview.js", SCRIPT, "overview.js"),
@@ -63,7 +68,9 @@ const FILES: [(&str, &str, &str); 44] = files![
     ("/web/scan.js", SCRIPT, "scan.js"),
     ("/web/session.js", SCRIPT, "session.js"),
     ("/web/settings.js", SCRIPT, "settings.js"),
+    ("/web/sign-on.js", SCRIPT, "sign-on.js"),
     ("/web/summary.js", SCRIPT, "summary.js"),
+    ("/web/tokens.js", SCRIPT, "tokens.js"),
     ("/web/topology.js", SCRIPT, "topology.js"),
     ("/web/upsert.js", SCRIPT, "upsert.js"),
     ("/web/user.js", SCRIPT, "user.js"),
@@ -77,7 +84,12 @@ pub(crate) fn router() -> Router {
     })
 }
 
-fn serve(kind: &'static str, text: &'static str) -> Response {
+/// Returns the page that passes a portal's token to the UI. `token` must need no HTML escaping.
+pub(crate) fn portal_page(token: &str) -> Response {
+    serve(HTML, include_str!("../web/portal.html").replace("{token}", token))
+}
+
+fn serve(kind: &'static str, text: impl IntoResponse) -> Response {
     let headers = [
         (CONTENT_TYPE, kind),
         (CONTENT_SECURITY_POLICY, POLICY),

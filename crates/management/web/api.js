@@ -1,6 +1,7 @@
 // Asks the management API. The login is kept for as long as the tab is open; nothing else is kept.
 
 import { parse } from "./json.js";
+import { bearerRequest, explainRefusal, forgetTokens, storedTokens } from "./tokens.js";
 
 const KEY = "leveret-login";
 const READ_TIMEOUT_MS = 60000;
@@ -9,16 +10,18 @@ const READ_TIMEOUT_MS = 60000;
 export const missingNodes = new Set();
 
 export function loggedIn() {
-  return sessionStorage.getItem(KEY) !== null;
+  return sessionStorage.getItem(KEY) !== null || storedTokens() !== null;
 }
 
 export function logIn(user, password) {
   const bytes = new TextEncoder().encode(`${user}:${password}`);
+  forgetTokens();
   sessionStorage.setItem(KEY, btoa(String.fromCharCode(...bytes)));
 }
 
 export function logOut() {
   sessionStorage.removeItem(KEY);
+  forgetTokens();
 }
 
 export class ApiError extends Error {
@@ -51,17 +54,20 @@ function inWords(reason) {
 export async function request(method, path, body, signal) {
   // A browser resolves these segments, so the request would reach another object.
   if (/(^|\/)\.\.?(\/|$)/.test(path.split("?")[0])) throw new ApiError(400, "A browser cannot address the names “.” and “..”. Use leveret ctl.");
+  const bearer = await bearerRequest().catch((error) => { throw new ApiError(503, error.message); });
+  // The browser must not ask for a password of its own.
+  const { credentials, headers } = bearer ?? { credentials: "omit", headers: { authorization: `Basic ${sessionStorage.getItem(KEY)}` } };
   const response = await fetch(`api/${path}`, {
     method,
     signal,
-    // The browser must not ask for a password of its own.
-    credentials: "omit",
-    headers: { authorization: `Basic ${sessionStorage.getItem(KEY)}`, "content-type": "application/json" },
+    credentials,
+    headers: { ...headers, "content-type": "application/json" },
     body: body === undefined || body instanceof Blob ? body : JSON.stringify(body),
   }).catch(unreachable);
   for (const name of response.headers.get("leveret-missing-nodes")?.split(", ") ?? []) missingNodes.add(name);
   if (!response.ok) {
     const json = await response.json().catch(() => null);
+    if (bearer && json?.reason === "Not_Authorized") throw new ApiError(401, explainRefusal());
     throw new ApiError(response.status, inWords(json?.reason ?? json?.error ?? response.statusText));
   }
   return response;

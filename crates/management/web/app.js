@@ -1,6 +1,6 @@
 // The frame of the page: who is logged in, where one is, and what is asked anew every few seconds.
 
-import { get, loggedIn, logIn, logOut, missingNodes } from "./api.js";
+import { get, loggedIn, logOut, missingNodes } from "./api.js";
 import { bytes, h, plural } from "./dom.js";
 import * as overview from "./overview.js";
 import * as queues from "./queues.js";
@@ -17,8 +17,11 @@ import * as definitions from "./definitions.js";
 import * as user from "./user.js";
 import * as vhost from "./vhost.js";
 import * as workbench from "./workbench.js";
+import { loginPage } from "./login.js";
 import { currentRoute, href, remember } from "./route.js";
 import { may, selectedVhost, selectVhost, session } from "./session.js";
+import { resumeSignOn, signOut } from "./sign-on.js";
+import { storedTokens } from "./tokens.js";
 
 // The broker looks at its counters every five seconds; lists change at once.
 const REFRESH_MS = 3000;
@@ -57,22 +60,20 @@ const theme = (name) => {
   try { localStorage.setItem("leveret-theme", name); } catch { /* A private window keeps nothing. */ }
 };
 
-function login(problem) {
+function login(problem, refused) {
   clearTimeout(timer);
   current = null;
   round += 1;
-  const user = h("input", { name: "user", autocomplete: "username", required: true, autofocus: true });
-  const password = h("input", { name: "password", type: "password", autocomplete: "current-password" });
-  const form = h("form", { class: "box", onsubmit: async (event) => {
-    event.preventDefault();
-    logIn(user.value, password.value);
-    start();
-  } },
-  h("img", { src: "web/icon.svg", alt: "" }), h("h1", {}, "leveret"), problem && h("div", { class: "alarm", role: "alert" }, problem),
-  h("label", { class: "field" }, "User", user), h("label", { class: "field" }, "Password", password),
-  h("button", { class: "main", type: "submit" }, "Log in"));
-  app.replaceChildren(h("div", { class: "login" }, form));
-  user.focus();
+  app.replaceChildren(loginPage(problem, start, refused));
+  app.querySelector("input, button")?.focus();
+}
+
+// Ends the session here, and then at the identity provider if the user signed in there.
+async function leave() {
+  const tokens = storedTokens();
+  logOut();
+  login();
+  if (tokens) await signOut(tokens).catch((error) => login(error.message));
 }
 
 const main = h("main", { id: "main", tabindex: -1 });
@@ -120,7 +121,7 @@ function frame(who) {
       h("a", { class: "brand", href: "#/" }, h("img", { src: "web/icon.svg", alt: "" }), "leveret"), cluster, health, paused, h("span", { class: "grow" }),
       h("label", { class: "selector soft" }, h("span", {}, "Virtual host"), selector), h("span", { class: "soft user" }, who.name),
       h("button", { class: "plain", type: "button", onclick: toggle, title: "Toggle dark mode", "aria-label": "Toggle dark mode" }, "◐"),
-      h("button", { class: "plain", type: "button", onclick: () => { logOut(); login(); } }, "Log out")),
+      h("button", { class: "plain", type: "button", onclick: leave }, "Log out")),
     h("div", { class: "side" }, h("nav", { "aria-label": "Main menu" }, places.map(link).filter(Boolean))), main));
 }
 
@@ -240,8 +241,9 @@ async function start() {
     if (!session.vhosts.includes(selectedVhost())) selectVhost(null);
     show();
   } catch (error) {
+    const refused = error.status === 401 ? storedTokens() : null;
     logOut();
-    login(error.message);
+    login(error.message, refused);
   }
 }
 
@@ -258,5 +260,4 @@ addEventListener("keydown", (event) => {
   const search = document.querySelector("input[type=search]");
   if (search) { event.preventDefault(); search.focus(); }
 });
-if (loggedIn()) start();
-else login();
+resumeSignOn().then(() => (loggedIn() ? start() : login()), (error) => login(error.message));

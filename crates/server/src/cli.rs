@@ -9,6 +9,7 @@ mod reference;
 
 use crate::cli::config_commands::ConfigCommand;
 use crate::cli::data_commands::{BackupArgs, DataArgs, RestoreArgs};
+use crate::config::files::Files;
 use crate::config::{ConfigError, Flags, load};
 use crate::doctor::DoctorArgs;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
@@ -140,7 +141,7 @@ impl Serve {
     pub(crate) fn load(
         &self,
         environment: impl IntoIterator<Item = (String, String)>,
-    ) -> Result<load::Loaded, ConfigError> {
+    ) -> Result<load::Validated, ConfigError> {
         let flags = Flags {
             data_dir: self.data_dir.clone(),
             node_name: self.node_name.clone(),
@@ -152,7 +153,8 @@ impl Serve {
             log_level: self.log_level.clone(),
         };
         let memory = crate::monitor::resources::memory_total();
-        load::load(self.config.as_deref(), environment, &flags, memory)
+        let (file, environment) = (self.config.as_deref(), environment.into_iter().collect());
+        load::merge_layers(file, environment, &flags, memory, &Files::default())?.validate()
     }
 }
 

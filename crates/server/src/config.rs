@@ -6,6 +6,7 @@
 //! each default from the `Default` implementation, so a comment states the meaning, the unit and
 //! the behaviour at the limit, and explains only defaults that are special.
 
+pub(crate) mod additions;
 pub(crate) mod aliases;
 mod auth_backends;
 pub(crate) mod data_location;
@@ -24,6 +25,7 @@ mod rabbitmq;
 pub(crate) mod reference;
 pub(crate) mod reload;
 mod shovels;
+pub(crate) mod sign_on;
 pub(crate) mod tls;
 mod traces;
 mod unsupported;
@@ -307,8 +309,8 @@ pub struct Management {
     pub max_body_size: ByteSize,
     /// Prefix for all paths, such as `/broker`, for use behind a reverse proxy.
     pub path_prefix: String,
-    /// Whether to refuse passwords, so that the API needs a bearer token and the web UI cannot log
-    /// in. `leveret ctl` on this machine is not affected.
+    /// Whether to refuse passwords, so that the API needs a bearer token and the web UI single
+    /// sign-on. `leveret ctl` on this machine is not affected.
     pub disable_basic_auth: bool,
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod fuzzing;
 mod key;
 mod provider;
 mod scopes;
+pub(crate) mod sign_on;
 
 use crate::clock::Clock;
 use crate::config::OAuth2;

@@ -22,6 +22,7 @@ use crate::clock::Clock;
 use crate::cluster::mutual_tls::MutualTls;
 use crate::cluster::{Displacement, GracefulStop, Maintenance, MajorityWatch};
 use crate::config::Config;
+use crate::config::additions::Additions;
 use crate::links::LinkService;
 use crate::net::listener::accept::ConnectionSlots;
 use crate::net::tls::Acceptors;
@@ -95,6 +96,8 @@ pub struct Server {
 pub(crate) struct Live {
     /// The most recently loaded configuration, including values that wait for a restart.
     pub(crate) config: watch::Sender<Arc<Config>>,
+    /// The keys that `config` lacks, as they were at the start.
+    pub(crate) additions: Arc<Additions>,
     /// The current acceptors of the TLS listeners.
     pub(crate) acceptors: Acceptors,
     /// The TLS layer between nodes, if `cluster.tls` is set.

@@ -5,6 +5,7 @@
 //! the files beside it.
 
 use crate::cluster::app::App;
+use crate::config::additions::Additions;
 use crate::config::{Config, aliases};
 use crate::net::http;
 use crate::storage::backup::{BackupError, BackupSources};
@@ -47,6 +48,7 @@ pub(crate) struct ConfigChange {
 pub(crate) struct ControlState {
     pub(crate) sources: BackupSources,
     pub(crate) config: watch::Receiver<Arc<Config>>,
+    pub(crate) additions: Arc<Additions>,
     pub(crate) requests: mpsc::Sender<ControlRequest>,
 }
 
@@ -106,8 +108,8 @@ pub(crate) async fn run(
 }
 
 async fn configuration(State(state): State<ControlState>) -> Response {
-    let config = state.config.borrow().without_secrets();
-    match toml::Table::try_from(config) {
+    let shown = state.additions.shown_with(&state.config.borrow());
+    match shown.and_then(toml::Table::try_from) {
         Ok(mut values) => {
             aliases::add_former_names(&mut values);
             Json(values).into_response()

@@ -3,6 +3,7 @@
 use crate::clock::Clock;
 use crate::cluster::mutual_tls::MutualTls;
 use crate::config::Config;
+use crate::config::additions::Additions;
 use crate::monitor::alarms::{Alarms, Thresholds};
 use crate::monitor::disk_usage::DiskUsage;
 use crate::monitor::resources::{self, Readings};
@@ -32,6 +33,7 @@ pub(crate) struct ProcessInfo {
     pub(crate) sockets_total: u64,
     pub(crate) listeners: Vec<ListenerView>,
     pub(crate) default_queue_type: Option<QueueKind>,
+    pub(crate) additions: Arc<Additions>,
 }
 
 /// The fixed properties of the process and its latest resource readings.
@@ -118,8 +120,8 @@ impl NodeView for ProcessView {
     }
 
     fn configuration(&self) -> String {
-        let config = self.config.borrow().without_secrets();
-        toml::to_string(&config).unwrap_or_else(|error| error.to_string())
+        let shown = self.info.additions.shown_with(&self.config.borrow());
+        shown.and_then(|shown| toml::to_string(&shown)).unwrap_or_else(|error| error.to_string())
     }
 
     fn default_queue_type(&self) -> Option<QueueKind> {

@@ -87,6 +87,9 @@ fn summary(config: &Config) -> Vec<String> {
 }
 
 fn show(options: &Serve) -> anyhow::Result<String> {
-    let config = options.load(crate::cli::program::environment())?.config;
-    toml::to_string(&config.without_secrets()).context("cannot serialise the configuration as TOML")
+    let loaded = options.load(crate::cli::program::environment())?;
+    let shown = loaded.additions.shown_with(&loaded.config);
+    shown
+        .and_then(|shown| toml::to_string(&shown))
+        .context("cannot serialise the configuration as TOML")
 }

@@ -8,8 +8,9 @@ use crate::cli::data_commands;
 use crate::cli::{self, Cli, Command, Serve};
 use crate::cluster::app::{App, Order};
 use crate::cluster::{Tunnel, count_messages, stopped};
+use crate::config::load::Validated;
 use crate::config::reload;
-use crate::config::{Config, ConfigError, data_location};
+use crate::config::{ConfigError, data_location};
 use crate::monitor::logging;
 use crate::monitor::logging::LogControl;
 use crate::monitor::resources;
@@ -111,7 +112,7 @@ fn serve(options: &Serve) -> anyhow::Result<ExitCode> {
         runtime.worker_threads(loaded.config.worker_threads);
     }
     let runtime = runtime.build().context("cannot start the runtime threads")?;
-    let end = runtime.block_on(serve_until_shutdown(options, loaded.config, &log));
+    let end = runtime.block_on(serve_until_shutdown(options, loaded, &log));
     log.next_second();
     // Remaining tasks, such as idle HTTP connections, must not delay the exit.
     runtime.shutdown_background();
@@ -177,7 +178,7 @@ fn open_tunnel(node: &str, cookie: Option<&str>) -> Option<leveret_ctl::Tunnel> 
 
 async fn serve_until_shutdown(
     options: &Serve,
-    config: Config,
+    Validated { config, additions, .. }: Validated,
     log: &LogControl,
 ) -> anyhow::Result<AfterShutdown> {
     // Install the handlers first, so that a signal cannot kill a half-started broker.
@@ -192,7 +193,7 @@ async fn serve_until_shutdown(
     let limit = resources::raise_descriptor_limit();
     let format = config.log.format;
     let mut server = tokio::select! {
-        started = Server::start_as(config, Arc::clone(&app)) => started?,
+        started = Server::start_as(config, additions, Arc::clone(&app)) => started?,
         // Startup may wait for other nodes. No client is connected yet, so exiting is safe.
         _ = signals.shutdown_requested() => return Ok(AfterShutdown::Exit(ExitCode::SUCCESS)),
         order = app.next_order() => return Ok(match order {
@@ -213,7 +214,7 @@ async fn serve_until_shutdown(
                 SignalAction::Reload => reload::reload(&mut server, log, || {
                     let loaded = options.load(environment())?;
                     log_warnings(&loaded.warnings);
-                    Ok(loaded.config)
+                    Ok((loaded.config, loaded.additions))
                 }),
             },
             _ = seconds.tick() => {

@@ -4,12 +4,14 @@
 //! An unknown key in a file is an error that suggests the nearest known key, because a silently
 //! ignored setting is noticed too late.
 
+use super::additions::{self, Additions};
 use super::data_location::{self, Container};
 use super::environment::Environment;
 use super::files::Files;
 use super::layout::is_rabbitmq_file;
 use super::unsupported::{Unenforced, Unsupported};
 use super::{CertLoginFrom, Cluster, ClusterTls, Config, Tls, Verify, aliases, plugins, rabbitmq};
+use crate::oauth2::sign_on;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
@@ -116,7 +118,8 @@ pub struct Loaded {
 
 /// Loads the configuration. `file` is TOML, or in one of RabbitMQ's formats if its name ends in
 /// `.conf` or `.config`. `environment` holds all variables of the process. `memory_total` is the
-/// number of bytes that relative limits refer to.
+/// number of bytes that relative limits refer to. Keys that [`Config`] has no field for, such as
+/// `management.oauth`, are validated but not returned.
 ///
 /// # Errors
 /// Returns the first invalid setting.
@@ -127,13 +130,30 @@ pub fn load(
     memory_total: Option<u64>,
 ) -> Result<Loaded, ConfigError> {
     let environment = environment.into_iter().collect();
-    merge_layers(file, environment, flags, memory_total, &Files::default())?.validate()
+    merge_layers(file, environment, flags, memory_total, &Files::default())?
+        .validate()
+        .map(Validated::into_loaded)
+}
+
+/// The whole configuration and the warnings from loading it.
+#[derive(Debug)]
+pub(crate) struct Validated {
+    pub(crate) config: Config,
+    pub(crate) additions: Additions,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Validated {
+    pub(super) fn into_loaded(self) -> Loaded {
+        Loaded { config: self.config, warnings: self.warnings }
+    }
 }
 
 /// The merged layers before validation, with the facts that `leveret doctor` reports.
 #[derive(Debug)]
 pub(crate) struct Merged {
     pub(crate) config: Config,
+    additions: Additions,
     pub(crate) warnings: Vec<String>,
     /// RabbitMQ's keys and flags that have no effect.
     pub(crate) without_effect: Vec<String>,
@@ -154,8 +174,9 @@ impl Merged {
     ///
     /// # Errors
     /// Returns the first invalid setting.
-    pub(crate) fn validate(self) -> Result<Loaded, ConfigError> {
-        let Self { config, mut warnings, without_effect, plugins, unsupported, .. } = self;
+    pub(crate) fn validate(self) -> Result<Validated, ConfigError> {
+        let Self { config, additions, mut warnings, without_effect, plugins, unsupported, .. } =
+            self;
         if !without_effect.is_empty() {
             let keys = without_effect.join(", ");
             warnings.push(format!("these RabbitMQ keys have no effect in leveret: {keys}"));
@@ -164,7 +185,8 @@ impl Merged {
         warnings.extend(unsupported.check(&config)?);
         validate(&config)?;
         crate::auth::validate(&config.auth)?;
-        Ok(Loaded { config, warnings })
+        warnings.extend(sign_on::Plan::new(&config, &additions.management.oauth).warnings);
+        Ok(Validated { config, additions, warnings })
     }
 }
 
@@ -223,7 +245,7 @@ pub(crate) fn merge_layers(
     warnings.extend(overlay_environment(&mut table, environment, &known, &mut unsupported)?);
     overlay_flags(&mut table, flags);
     let names_data_dir = table.contains_key("data_dir");
-    let mut config: Config = table.try_into().map_err(|source: toml::de::Error| {
+    let (mut config, additions) = additions::split(table).map_err(|source| {
         ConfigError::Unusable { key: "configuration", reason: source.message().to_owned() }
     })?;
     if config.node_name.is_empty() {
@@ -246,7 +268,15 @@ pub(crate) fn merge_layers(
     let plugins = plugins::enabled(&rabbitmq, files, &mut warnings);
     unsupported.scan(&rabbitmq);
     let without_effect = read.without_effect;
-    Ok(Merged { config, warnings, without_effect, plugins, files: read.files, unsupported })
+    Ok(Merged {
+        config,
+        additions,
+        warnings,
+        without_effect,
+        plugins,
+        files: read.files,
+        unsupported,
+    })
 }
 
 /// The warning for an OAuth 2 issuer in RabbitMQ's files.
@@ -282,6 +312,11 @@ fn read_file(
     if let Some(key) = unknown_key(&table, known, "") {
         let nearest = nearest(&key, &paths(known, ""));
         return Err(ConfigError::UnknownKey { path: path.to_owned(), key, nearest });
+    }
+    if !additions::take(&mut table.clone()).is_empty() {
+        // `Config` alone would reject the text.
+        additions::split(table.clone()).map_err(|error| bad(without_value(&error)))?;
+        return Ok(table);
     }
     // Parse the text, not the table, so that a type error shows its line.
     let parsed = match toml::from_str::<Config>(&text) {
@@ -320,7 +355,7 @@ fn fold_keywords(table: &mut Table, known: &Table) -> bool {
     let is_valid = |path: &str, text: &str| {
         let mut single = Table::new();
         put(&mut single, path, text.into());
-        single.try_into::<Config>().is_ok()
+        additions::split(single).is_ok()
     };
     let mut is_folded = false;
     for path in paths(known, "") {
@@ -352,6 +387,16 @@ fn without_secrets(error: toml::de::Error, text: &str) -> toml::de::Error {
     ))
 }
 
+/// Removes the value, which may be a secret, from a type error that names its key.
+fn without_value(error: &toml::de::Error) -> toml::de::Error {
+    let text = error.to_string().trim_end().replace('\n', " ");
+    let is_type_error = text.starts_with("invalid type");
+    serde::de::Error::custom(match text.rsplit_once(", expected ") {
+        Some((_, expected)) if is_type_error => format!("invalid type, expected {expected}"),
+        _ => text,
+    })
+}
+
 /// Returns every key with an example value of its type.
 pub(crate) fn known_keys() -> Table {
     let mut example = Config {
@@ -374,7 +419,9 @@ pub(crate) fn known_keys() -> Table {
         ..Config::default()
     };
     super::tls::set_examples(&mut example);
-    Table::try_from(example).unwrap_or_default()
+    let mut known = Table::try_from(example).unwrap_or_default();
+    merge(&mut known, additions::defaults());
+    known
 }
 
 fn unknown_key(given: &Table, known: &Table, prefix: &str) -> Option<String> {
@@ -466,7 +513,7 @@ fn overlay_environment(
             .map_err(|reason| ConfigError::BadVariable { name: name.clone(), reason })?;
         let mut single = Table::new();
         put(&mut single, &paths[at], value.clone());
-        if let Err(error) = single.try_into::<Config>() {
+        if let Err(error) = additions::split(single) {
             return Err(ConfigError::BadVariable { name, reason: error.message().to_owned() });
         }
         put(table, &paths[at], value);

@@ -19,6 +19,7 @@ mod new_vhosts;
 mod oauth2;
 mod settings;
 mod shovels;
+mod sign_on;
 mod terms;
 mod tls;
 

@@ -1,6 +1,7 @@
 //! Generates the configuration reference page and the JSON Schema from the doc comments and
 //! defaults of the configuration structs.
 
+use super::additions::{self, Additions};
 use super::aliases::ALIASES;
 use super::{Config, load, reload};
 use schemars::generate::SchemaSettings;
@@ -73,7 +74,10 @@ pub(crate) fn schema() -> Value {
 fn current_schema() -> Value {
     let settings =
         SchemaSettings::draft2020_12().with(|settings| settings.inline_subschemas = true);
-    settings.into_generator().into_root_schema_for::<Config>().to_value()
+    let added = settings.clone().into_generator().into_root_schema_for::<Additions>().to_value();
+    let mut schema = settings.into_generator().into_root_schema_for::<Config>().to_value();
+    additions::extend_schema(&mut schema, &added);
+    schema
 }
 
 /// Returns the JSON pointer to a key's schema.
@@ -83,8 +87,9 @@ fn pointer(path: &str) -> String {
 
 /// Returns the reference page as Markdown.
 pub(crate) fn page() -> String {
-    let (schema, defaults) =
+    let (schema, mut defaults) =
         (current_schema(), toml::Table::try_from(Config::default()).unwrap_or_default());
+    load::merge(&mut defaults, additions::defaults());
     let mut page = format!("{HEAD}\n## Top-level keys\n");
     write_keys(&mut page, "", &schema, &defaults);
     page.push_str(FORMER_NAMES);

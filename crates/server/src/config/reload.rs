@@ -4,6 +4,7 @@
 
 use crate::admin::control::ConfigChange;
 use crate::cluster::mutual_tls;
+use crate::config::additions::Additions;
 use crate::config::load::merge;
 use crate::config::tls::TlsService;
 use crate::config::{Config, ConfigError, aliases};
@@ -68,9 +69,15 @@ pub(crate) enum ReloadError {
 pub(crate) fn reload(
     server: &mut Server,
     log: &LogControl,
-    read: impl FnOnce() -> Result<Config, ConfigError>,
+    read: impl FnOnce() -> Result<(Config, Additions), ConfigError>,
 ) {
-    match apply(server, log, read) {
+    let applied = read().map_err(ReloadError::from).and_then(|(config, additions)| {
+        let mut changes = apply(server, log, || Ok(config))?;
+        let [old, new] = [&*server.live.additions, &additions].map(Table::try_from);
+        changes.compare(&old.unwrap_or_default(), &new.unwrap_or_default(), "");
+        Ok(changes)
+    });
+    match applied {
         Ok(changes) => changes.log(),
         Err(error) => warn!("SIGHUP: {error}; nothing has been changed"),
     }

@@ -4,8 +4,8 @@ use super::Flags;
 use super::data_location::VOLUME;
 use super::environment::complete::IMAGE_DEFAULTS;
 use super::files::{Files, Mount};
-use super::load::{Loaded, merge_layers};
-use std::path::PathBuf;
+use super::load::{Loaded, Validated, merge_layers};
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Names and values.
@@ -35,13 +35,22 @@ impl Tree {
     /// Loads the configuration as the container image does with this tree as its root. An error has
     /// the container's paths.
     pub(crate) fn load(&self, variables: Pairs<'_>) -> Result<Loaded, String> {
+        self.validate(None, variables).map(Validated::into_loaded)
+    }
+
+    /// Like [`Self::load`], with a configuration file, and returns the whole configuration.
+    pub(crate) fn validate(
+        &self,
+        file: Option<&str>,
+        variables: Pairs<'_>,
+    ) -> Result<Validated, String> {
         let files =
             Files::mounted(vec![Mount { target: "/".into(), source: Some(self.0.clone()) }]);
         let image = IMAGE_DEFAULTS.into_iter().chain([(VOLUME, "/var/lib/rabbitmq")]);
         let all = image.chain(variables.iter().copied());
         let all = all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let flags = Flags { data_dir: Some(self.0.join("data")), ..Flags::default() };
-        let merged = merge_layers(None, all, &flags, Some(8_000_000_000), &files);
+        let merged = merge_layers(file.map(Path::new), all, &flags, Some(8_000_000_000), &files);
         let loaded = merged.and_then(|merged| merged.validate());
         loaded.map_err(|error| error.to_string().replace(self.0.to_str().unwrap(), ""))
     }

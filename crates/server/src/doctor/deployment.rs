@@ -8,6 +8,7 @@ use crate::config::environment::complete::IMAGE_DEFAULTS;
 use crate::config::files::{Files, Mount};
 use crate::config::load::{Merged, merge_layers};
 use crate::config::{Config, ConfigError, Flags};
+use crate::oauth2::sign_on;
 use crate::startup::{new_topology, read_definitions};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -68,6 +69,11 @@ impl Deployment {
                 }
                 self.certificates(&loaded.config, &files, report);
                 capabilities(&loaded.config, report);
+                let web = &loaded.additions.management.oauth;
+                for id in sign_on::Plan::new(&loaded.config, web).audiences() {
+                    let summary = "single sign-on, if the broker can reach the provider";
+                    report.works("authentication", summary).at(id);
+                }
             }
             Err(error) => self.refuse(&error.to_string(), report),
         }
@@ -184,8 +190,12 @@ fn settings(merged: &mut Merged, report: &mut Report) {
             let summary = "in a partition, the minority always stops serving replicated state";
             report.differs("cluster", summary, "let clients reconnect to any node").at(key);
         } else if key.starts_with("management.oauth_") {
-            let next = "log in to the web UI with a password; the API accepts tokens";
-            report.differs("authentication", "the web UI has no single sign-on", next).at(key);
+            let summary = "single sign-on ignores these keys, and always uses the code flow";
+            let next = "allow the authorisation code flow with PKCE for the web UI's client";
+            report.differs("authentication", summary, next).at(key);
+        } else if key == "management.enable_uaa" || key.starts_with("management.uaa_") {
+            let next = "set management.oauth_enabled, oauth_client_id and oauth_provider_url";
+            report.differs("authentication", "the older UAA keys have no effect", next).at(key);
         } else {
             let next = "none, unless you rely on one; the log goes to standard error";
             report.differs("configuration", "these settings have no effect", next).at(key);

@@ -195,6 +195,24 @@ fn health_checks_that_need_erlang_are_unsupported() {
 }
 
 #[test]
+fn single_sign_on_works_unless_it_is_incomplete() {
+    let conf = "auth_oauth2.resource_server_id = mq
+        auth_oauth2.issuer = https://id
+        management.oauth_enabled = true
+        management.oauth_response_type = token
+        management.enable_uaa = true\n";
+    let (lines, _) = of_files(&[("rabbitmq.conf", conf)]);
+    for text in ["client_id is not set", "always uses the code flow", "older UAA keys"] {
+        assert!(lines.contains(text), "{text}: {lines}");
+    }
+    let works = "single sign-on, if the broker can reach the provider";
+    assert!(!lines.contains(works), "{lines}");
+    let complete = format!("{conf}management.oauth_client_id = ui");
+    let (lines, _) = of_files(&[("rabbitmq.conf", &complete)]);
+    assert!(lines.contains(works) && !lines.contains("client_id is not set"), "{lines}");
+}
+
+#[test]
 fn certificates_are_loaded_if_present_and_named_otherwise() {
     let conf = ("rabbitmq.conf", "listeners.ssl.1 = 5671\nssl_options.certfile = /tls/cert.pem");
     let (_, report) = of_files(&[conf]);

@@ -48,6 +48,14 @@ impl Address {
         redirects: Redirects,
     ) -> Result<Self, AddressError> {
         let url = url.parse().map_err(|UrlError(shown)| AddressError::Url(shown))?;
+        Self::new(url, trust, redirects)
+    }
+
+    pub(crate) fn new(
+        url: HttpUrl,
+        trust: Trust,
+        redirects: Redirects,
+    ) -> Result<Self, AddressError> {
         let options = HttpOptions { trust, redirects, ..HttpOptions::default() };
         let client = HttpClient::new(&url, options).map_err(|error| match error {
             HttpError::Tls(error) => error,

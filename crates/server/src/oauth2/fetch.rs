@@ -55,13 +55,8 @@ impl KeyServer {
         if discovers && (config.issuer.is_empty() || !config.jwks_file.as_os_str().is_empty()) {
             return Ok(None);
         }
-        let trust = if config.verify_peer {
-            Trust::file_or_system(&config.cacertfile, "auth.oauth2.cacertfile")
-        } else {
-            Trust::AnyCertificate
-        };
         let url = if discovers { &config.issuer } else { &config.jwks_url };
-        let mut address = match Address::parse(url, trust, Redirects::Any) {
+        let mut address = match Address::parse(url, trust(config), Redirects::Any) {
             // Beside key files, the issuer may be a plain name.
             Err(AddressError::Url(_))
                 if discovers && config.signing_keys.len() + config.inline_keys.len() > 0 =>
@@ -71,9 +66,7 @@ impl KeyServer {
             address => address?,
         };
         if discovers {
-            let path = Some(&*config.discovery_endpoint_path).filter(|path| !path.is_empty());
-            let query = config.discovery_endpoint_params.iter().map(|(k, v)| (&**k, &**v));
-            address.url = address.url.with_path(path.unwrap_or(DISCOVERY_PATH)).with_query(query);
+            address.url = discovery_url(address.url, config);
         }
         Ok(Some(Self { address, discovers, fetches: watch::Sender::default() }))
     }
@@ -142,6 +135,22 @@ impl KeyServer {
             Err(error) => Err(format!("{url}: {error}")),
         }
     }
+}
+
+/// Returns the verification of a provider's certificate.
+pub(super) fn trust(config: &OAuthProvider) -> Trust {
+    if config.verify_peer {
+        Trust::file_or_system(&config.cacertfile, "auth.oauth2.cacertfile")
+    } else {
+        Trust::AnyCertificate
+    }
+}
+
+/// Returns the URL of a provider's discovery document below `base`.
+pub(super) fn discovery_url(base: HttpUrl, config: &OAuthProvider) -> HttpUrl {
+    let path = Some(&*config.discovery_endpoint_path).filter(|path| !path.is_empty());
+    let query = config.discovery_endpoint_params.iter().map(|(k, v)| (&**k, &**v));
+    base.with_path(path.unwrap_or(DISCOVERY_PATH)).with_query(query)
 }
 
 /// Returns the `jwks_uri` of the discovery document from `source`.

@@ -10,8 +10,12 @@ use crate::net::listener::{self, Bound, accept, address};
 use crate::net::proxy::Proxies;
 use crate::net::tls::ClientTls;
 use crate::net::workers::Workers;
+use crate::oauth2::sign_on;
 use axum::Router;
+use axum::response::Redirect;
+use axum::routing::get;
 use leveret_management::State;
+use leveret_management::sign_on::SignOn;
 use leveret_protocol::Connection;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -61,7 +65,9 @@ impl Server {
         let context =
             Arc::new(Context { node: Arc::clone(&self.node), clock: Arc::clone(&self.clock) });
         let workers = Workers::for_runtime().map_err(StartError::Threads)?;
-        let (api, metrics) = (api_router(config, state), metrics_router(config, state));
+        let sign_on =
+            sign_on::Plan::new(config, &self.live.additions.management.oauth).start(&self.clock);
+        let (api, metrics) = (api_router(config, state, sign_on), metrics_router(config, state));
         for BoundListener { key, protocol, socket } in listeners {
             let failed = |source| StartError::Listen { key, source };
             let backlog = config.amqp.backlog;
@@ -112,8 +118,8 @@ fn tls_service(protocol: Protocol) -> Option<TlsService> {
     }
 }
 
-fn api_router(config: &Config, state: &State) -> Router {
-    let mut router = leveret_management::router(state.clone());
+fn api_router(config: &Config, state: &State, sign_on: SignOn) -> Router {
+    let mut router = sign_on.add_to(leveret_management::router(state.clone()));
     if config.management.disable_basic_auth {
         router = leveret_management::without_basic_auth(router);
     }
@@ -135,6 +141,12 @@ fn metrics_router(config: &Config, state: &State) -> Router {
 fn with_prefix(prefix: &str, router: Router) -> Router {
     match prefix.trim_end_matches('/') {
         "" => router,
-        prefix => Router::new().nest(prefix, router),
+        // The web UI's links are relative, so its address must end in a slash.
+        prefix => {
+            let last = prefix.rsplit('/').next().unwrap_or_default();
+            let redirect = Redirect::temporary(&format!("./{last}/"));
+            let below = Router::new().nest(&format!("{prefix}/"), router);
+            below.route(prefix, get(redirect))
+        }
     }
 }

@@ -17,6 +17,7 @@ use crate::cluster::{
     self, ClusterView, GracefulStop, Maintenance, MajorityWatch, PeerHttpService,
 };
 use crate::config::Config;
+use crate::config::additions::Additions;
 use crate::config::formation::Formation;
 use crate::links::LinkService;
 use crate::monitor::alarms::Thresholds;
@@ -63,6 +64,7 @@ pub(crate) fn check_integrations(config: &Config) -> Result<(), StartError> {
 
 /// The parts of a [`Server`] that exist before recovery.
 struct Process {
+    additions: Arc<Additions>,
     info: ServerInfo,
     tls: Acceptors,
     clock: Arc<Clock>,
@@ -78,11 +80,15 @@ impl Server {
     /// Returns the first problem that prevents the start. Nothing is left running then.
     pub async fn start(config: Config) -> Result<Self, StartError> {
         let app = App::new(&config.node_name, AppState::Starting);
-        Self::start_as(config, app).await
+        Self::start_as(config, Additions::default(), app).await
     }
 
     /// Like [`Server::start`], and reports its progress to `app`.
-    pub(crate) async fn start_as(config: Config, app: Arc<App>) -> Result<Self, StartError> {
+    pub(crate) async fn start_as(
+        config: Config,
+        additions: Additions,
+        app: Arc<App>,
+    ) -> Result<Self, StartError> {
         let config = Arc::new(config);
 
         // Lock the data directory and load the files that the configuration names.
@@ -107,7 +113,8 @@ impl Server {
             messages: Arc::clone(&recovered.store),
             meta: Arc::clone(&recovered.raft.store),
         };
-        let process = Process { info, tls, clock, background, closing, data_dir };
+        let additions = Arc::new(additions);
+        let process = Process { additions, info, tls, clock, background, closing, data_dir };
         let mut server = Self::assemble(&config, process, recovered, cluster.as_ref());
 
         // Start the background tasks and import the definitions.
@@ -144,7 +151,7 @@ impl Server {
     /// Builds the server around a recovered node and takes the first resource readings.
     fn assemble(
         config: &Arc<Config>,
-        Process { info, tls, clock, background, closing, data_dir }: Process,
+        Process { additions, info, tls, clock, background, closing, data_dir }: Process,
         RecoveredNode { storage, node, raft, store, .. }: RecoveredNode,
         cluster: Option<&ClusterEndpoint>,
     ) -> Self {
@@ -157,7 +164,7 @@ impl Server {
             store,
             Arc::clone(&raft.consensus),
             Arc::clone(&clock),
-            process_info(config, &info, sockets, cluster),
+            process_info(config, &additions, &info, sockets, cluster),
             (thresholds, tls.clone(), peer_tls.clone()),
             live_config.subscribe(),
         ));
@@ -179,7 +186,14 @@ impl Server {
             clock,
             info,
             slots,
-            live: Live { config: live_config, acceptors: tls, peer_tls, tokens: None, view },
+            live: Live {
+                config: live_config,
+                additions,
+                acceptors: tls,
+                peer_tls,
+                tokens: None,
+                view,
+            },
             accepting: JoinSet::new(),
             background,
             closing,
@@ -301,7 +315,8 @@ impl Server {
         let cluster_routes = cluster::routes::router(cluster_control);
         let (requests, receiver) = mpsc::channel(1);
         self.requests = Some(receiver);
-        let local = ControlState { sources, config: self.live.config.subscribe(), requests };
+        let (config, additions) = (self.live.config.subscribe(), Arc::clone(&self.live.additions));
+        let local = ControlState { sources, config, additions, requests };
         control::router(leveret_management::router(state).merge(cluster_routes), local)
     }
 }
@@ -326,6 +341,7 @@ fn server_info(config: &Config, data_dir: &DataDir, listeners: &[BoundListener])
 
 fn process_info(
     config: &Config,
+    additions: &Arc<Additions>,
     info: &ServerInfo,
     sockets_total: u64,
     cluster: Option<&ClusterEndpoint>,
@@ -339,5 +355,6 @@ fn process_info(
         sockets_total,
         listeners: info.views(),
         default_queue_type: config.default_queue_type.vhost_default(),
+        additions: Arc::clone(additions),
     }
 }

@@ -4,8 +4,8 @@
 use super::auth::{self, AuthKeys};
 use super::oauth2::{self, OAuth2Keys};
 use super::tls::{self, TlsKeys};
-use super::{Translated, new_vhosts};
-use crate::config::Config;
+use super::{Translated, new_vhosts, sign_on};
+use crate::config::additions;
 use crate::config::load::{leaf, parse_variable, put};
 use toml::{Table, Value};
 
@@ -133,6 +133,7 @@ pub(super) fn known_keys_like(words: &[&str]) -> Vec<String> {
     let same = DIRECT.iter().map(|(key, _)| *key);
     let tls = tls::patterns().map(|pattern| filled(&pattern));
     let converted = CONVERTED.into_iter().chain(auth::KEYS).chain(oauth2::COMMON_KEYS);
+    let converted = converted.chain(sign_on::COMMON_KEYS);
     tls.chain(same.chain(converted).chain(without_effect()).map(filled)).collect()
 }
 
@@ -220,7 +221,8 @@ impl Translator {
     /// # Errors
     /// Returns the reason why the value is invalid.
     pub(super) fn add(&mut self, words: &[&str], value: &str) -> Result<bool, String> {
-        if self.oauth2.add(words, value)? {
+        if self.oauth2.add(words, value)? || sign_on::add(&mut self.translated.table, words, value)?
+        {
             return Ok(true);
         }
         let key_path = words.join(".");
@@ -461,7 +463,7 @@ pub(super) fn assign(
     };
     let mut single = Table::new();
     put(&mut single, path, value.clone());
-    single.try_into::<Config>().map_err(|error| error.message().to_owned())?;
+    additions::split(single).map_err(|error| error.message().to_owned())?;
     put(table, path, value);
     Ok(())
 }
@@ -485,7 +487,7 @@ fn expect_none(value: &str) -> Result<(), String> {
     if value == "none" { Ok(()) } else { Err(format!("expected none, found {value}")) }
 }
 
-fn parse_bool(value: &str) -> Result<bool, String> {
+pub(super) fn parse_bool(value: &str) -> Result<bool, String> {
     value.parse().map_err(|_| format!("expected true or false, found {value}"))
 }
 

@@ -10,13 +10,16 @@ use std::path::PathBuf;
 pub(super) type Key = Vec<String>;
 
 /// The segments that are followed by a name whose letter case matters.
-const BEFORE_NAMES: [&str; 11] = [
+const BEFORE_NAMES: [&str; 14] = [
     "default_user_tags",
     "default_users",
     "discovery_endpoint_params",
     "inline_keys",
     "loopback_users",
+    "oauth_authorization_endpoint_params",
     "oauth_providers",
+    "oauth_resource_servers",
+    "oauth_token_endpoint_params",
     "operator",
     "resource_servers",
     "scope_aliases",
