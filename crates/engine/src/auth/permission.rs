@@ -4,6 +4,7 @@ use super::{Dialect, Dialects, Pattern, PatternText};
 use crate::command::{PermissionSpec, TopicPermissionSpec};
 use crate::error::{BrokerError, Permission, ResourceKind};
 use crate::exchange::{delay, history};
+use crate::legacy::topology::variables;
 use crate::names::DEFAULT_EXCHANGE_ALIAS;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -103,7 +104,7 @@ impl Permissions {
 }
 
 /// A user's topic patterns for one exchange. `{username}` and `{vhost}` are substituted when the
-/// record is created.
+/// record is created. Every variable stands for literal text.
 // rabbitmq: topic permissions
 #[derive(Clone, Debug, PartialEq)]
 pub struct TopicPermissions {
@@ -119,6 +120,8 @@ enum TopicPattern {
     Fixed(Pattern),
     /// Still contains `{client_id}`.
     PerClient(PatternText),
+    /// An older release accepted the pattern, but it is invalid with literal names.
+    Nothing,
 }
 
 const CLIENT_ID: &str = "{client_id}";
@@ -162,8 +165,13 @@ impl TopicPattern {
         dialect: Dialect,
         spec: &TopicPermissionSpec,
     ) -> Result<Self, BrokerError> {
-        let filled = fill_topic_pattern(&PatternText::new(source, dialect), spec);
-        let pattern = Pattern::from_committed_permission(&filled)?;
+        let text = PatternText::new(source, dialect);
+        let filled = fill_topic_pattern(&text, spec);
+        let pattern = match Pattern::from_committed_permission(&filled) {
+            Ok(pattern) => pattern,
+            Err(_) if variables::is_accepted(&text, spec) => return Ok(Self::Nothing),
+            Err(error) => return Err(error),
+        };
         if filled.has_variable(CLIENT_ID) {
             return Ok(Self::PerClient(filled));
         }
@@ -173,6 +181,7 @@ impl TopicPattern {
     fn matches(&self, key: &str, client_id: Option<&str>) -> bool {
         match self {
             Self::Fixed(pattern) => pattern.matches(key),
+            Self::Nothing => false,
             Self::PerClient(text) => {
                 let filled = text.fill(CLIENT_ID, client_id.unwrap_or(CLIENT_ID));
                 Pattern::from_committed_permission(&filled)
@@ -187,9 +196,13 @@ mod tests {
     use super::*;
 
     fn topic(write: &str) -> TopicPermissions {
+        topic_of("u", "v", write)
+    }
+
+    fn topic_of(user: &str, vhost: &str, write: &str) -> TopicPermissions {
         let spec = TopicPermissionSpec {
-            user: "u".into(),
-            vhost: "v".into(),
+            user: user.into(),
+            vhost: vhost.into(),
             exchange: "t".into(),
             write: write.into(),
             read: String::new().into(),
@@ -212,5 +225,36 @@ mod tests {
     fn default_exchange_is_checked_as_amq_default() {
         assert_eq!(Resource::Exchange("").checked_name(), "amq.default");
         assert_eq!(Resource::Queue("").checked_name(), "");
+    }
+
+    #[test]
+    fn variables_match_only_their_own_text() {
+        for (name, other) in [
+            ("j.doe", "jxdoe"),
+            ("ann+test@example.com", "anntest@example.com"),
+            (".*", "any"),
+            ("a|b", "a"),
+            (r"CORP\dave", "CORP1ave"),
+            ("a(b[", "ab"),
+            ("a b#ü", "ab"),
+            ("{vhost}", "v"),
+            ("{client_id}", "c"),
+        ] {
+            for (permissions, client) in [
+                (topic_of(name, "v", r"^{username}\.\w$"), "c"),
+                (topic_of(name, "v", r"(?x)^{username} \.k$"), "c"),
+                (topic_of("u", name, r"^{vhost}\.k$"), "c"),
+                (topic(r"^{client_id}\.k$"), name),
+            ] {
+                let allows =
+                    |it| permissions.allows(Permission::Write, &format!("{it}.k"), Some(client));
+                assert!(allows(name) && !allows(other), "{name} in {}", permissions.spec.write);
+            }
+        }
+    }
+
+    #[test]
+    fn pattern_that_is_valid_only_with_an_unescaped_name_is_kept_and_grants_nothing() {
+        assert!(!topic_of("a)", "v", "({username}").allows(Permission::Write, "a", None));
     }
 }

@@ -8,14 +8,17 @@
 //! | a link's owner | a key in the user's JSON | [`owner`] |
 //! | a pattern's dialect | a rewritten pattern | [`pattern`] |
 //!
+//! They also accept other topic permissions; see [`variables`].
+//!
 //! *Invariant:* a converted command has the effect that the older form has in releases 0.1.0 and
-//! 0.2.0, and a command that one of them wrote converts back to the same bytes.
+//! 0.2.0, and a command that one of them applied converts back to the same bytes.
 
 mod exchange;
 pub(crate) mod owner;
 mod pattern;
 #[cfg(test)]
 mod tests;
+pub(crate) mod variables;
 
 use crate::auth::{Dialect, Dialects};
 use crate::command::{Applied, Command, LinkSpec, TopologyCommand};
@@ -48,6 +51,9 @@ impl TopologyCommand {
             let (source, found) = pattern::read(text);
             (*text, *dialect) = (source.into(), found);
         }
+        if let Command::SetTopicPermission(spec) = inner_mut(&mut command) {
+            variables::keep_refused(spec, dialects);
+        }
         Self::with_dialects(command, dialects)
     }
 
@@ -57,9 +63,9 @@ impl TopologyCommand {
     /// [`BrokerError::Validation`] for a command that has no such form.
     pub fn into_legacy(self) -> Result<Command, BrokerError> {
         Ok(match self {
-            Self::Basic(command) => write(command, Dialect::ALL_ASCII),
+            Self::Basic(command) => write(command, Dialect::ALL_ASCII)?,
             Self::By { user, command } => command.into_legacy()?.by(&user),
-            Self::WithDialects { command, dialects } => write(command, dialects),
+            Self::WithDialects { command, dialects } => write(command, dialects)?,
             Self::PutLink(LinkSpec { vhost, component, name, value, ownership }) => {
                 let value = owner::write(&value, &ownership);
                 Command::PutParameter { vhost, component, name, value }
@@ -72,8 +78,9 @@ impl TopologyCommand {
     }
 }
 
-fn write(mut command: Command, dialects: Dialects) -> Command {
+fn write(mut command: Command, dialects: Dialects) -> Result<Command, BrokerError> {
     match inner_mut(&mut command) {
+        Command::SetTopicPermission(spec) => variables::check(spec, dialects)?,
         Command::DeclareExchange(declare) => declare.convert_to_legacy(),
         // A key in the user's JSON must not be read back as an owner.
         Command::PutParameter { component, value, .. } if is_owned(component) => {
@@ -81,7 +88,7 @@ fn write(mut command: Command, dialects: Dialects) -> Command {
         }
         _ => {}
     }
-    translate_patterns(command, dialects)
+    Ok(translate_patterns(command, dialects))
 }
 
 fn translate_patterns(mut command: Command, dialects: Dialects) -> Command {

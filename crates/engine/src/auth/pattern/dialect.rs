@@ -47,10 +47,29 @@ impl PatternText {
         Self { source: source.into(), dialect, regex: dialect.translate(source).into() }
     }
 
-    /// Substitutes a variable. The value is inserted without translation.
+    /// Substitutes a variable with a value that matches only itself. The value's punctuation
+    /// becomes `\xHH`, which is literal in a class and in extended mode too, and cannot form
+    /// another variable.
     pub(crate) fn fill(&self, variable: &str, value: &str) -> Self {
+        let mut literal = String::new();
+        for c in value.chars() {
+            if c.is_ascii() && !c.is_ascii_alphanumeric() {
+                literal.push_str(&format!(r"\x{:02X}", u32::from(c)));
+            } else {
+                literal.push(c);
+            }
+        }
+        self.replace(variable, &literal)
+    }
+
+    /// Substitutes a variable with a piece of a pattern, which is not translated.
+    pub(crate) fn replace(&self, variable: &str, value: &str) -> Self {
         let [source, regex] = [&self.source, &self.regex].map(|it| it.replace(variable, value));
         Self { source, dialect: self.dialect, regex }
+    }
+
+    pub(crate) fn source(&self) -> &str {
+        &self.source
     }
 
     pub(crate) fn has_variable(&self, variable: &str) -> bool {
