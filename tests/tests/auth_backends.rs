@@ -17,6 +17,9 @@ use tokio_rustls::rustls::ServerConfig;
 use crate::proxy_protocol::forwarded;
 use crate::tls::Certificates;
 
+/// The value of [`Service::denied`] that makes every request fail.
+const OUTAGE: &str = "outage";
+
 /// A backend that accepts the password `pw`, and the user `robot` without a password. It denies
 /// every request that contains `secret`.
 struct Service {
@@ -41,9 +44,10 @@ impl Service {
             let line = received.head.split(" http/").next().unwrap().replace('?', " ");
             let request = format!("{line} {}", received.text.to_lowercase()).trim().to_owned();
             seen.lock().unwrap().push(request.clone());
-            let is_denied = request.contains(*word.lock().unwrap());
+            let word = *word.lock().unwrap();
+            let (is_denied, is_down) = (request.contains(word), word == OUTAGE);
             match request.contains(" /user ") {
-                _ if request.contains("broken") => (500, "allow".to_owned()),
+                _ if is_down || request.contains("broken") => (500, "allow".to_owned()),
                 _ if request.contains("huge") => (200, format!("allow {}", "x".repeat(20_000))),
                 true if request.ends_with("&password=pw") => (200, "allow policymaker".to_owned()),
                 true if request.ends_with(" username=robot") => (200, "allow".to_owned()),
@@ -195,6 +199,47 @@ fn slow_backend_delays_only_its_channel_and_keeps_the_order_until_the_close() {
     for number in 0..100 {
         assert_eq!(guest.next_message(1).number(), number);
     }
+}
+
+#[test]
+fn publisher_outlasts_an_outage_until_the_backend_denies() {
+    let service = Service::start();
+    let Some(broker) = Broker::own(&service.options("http")) else { return };
+    let (mut client, message) = (anna(&broker), Outgoing::new("amq.topic", "k", "body"));
+    // A new channel discards the cached permissions.
+    for (channel, denied) in [(2, "secret"), (3, OUTAGE), (4, OUTAGE)] {
+        *service.denied.lock().unwrap() = denied;
+        client.open(channel);
+        client.confirms(channel);
+        client.publish_confirmed(channel, &message);
+    }
+    assert_eq!(refusal(&broker, &login("anna", "pw")), Some(403));
+    *service.denied.lock().unwrap() = "amq.topic";
+    client.open(5);
+    client.publish(5, &message);
+    assert_eq!(client.closed().code, 403);
+}
+
+#[test]
+fn topic_permission_takes_any_user_name_literally() {
+    let Some(broker) = Broker::own(&Options::default()) else { return };
+    let api = Management(broker.management());
+    for (path, body) in [
+        ("users", json!({"password": "pw", "tags": ""})),
+        ("permissions/%2F", json!({"configure": ".*", "write": ".*", "read": ".*"})),
+        (
+            "topic-permissions/%2F",
+            json!({"exchange": "amq.topic", "write": "^{username}$", "read": ""}),
+        ),
+    ] {
+        assert_eq!(api.request("PUT", &format!("/api/{path}/a.(b"), &body.to_string()).0, 201);
+    }
+    let mut client = Client::login(broker.amqp(), &login("a.(b", "pw"));
+    client.open(1);
+    client.confirms(1);
+    client.publish_confirmed(1, &Outgoing::new("amq.topic", "a.(b", "body"));
+    client.publish(1, &Outgoing::new("amq.topic", "ax(b", "body"));
+    assert_eq!(client.closed().code, 403);
 }
 
 #[test]

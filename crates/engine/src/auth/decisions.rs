@@ -3,7 +3,13 @@
 //! Permission checks are synchronous, but a backend responds later. A check without a known
 //! decision therefore fails and is recorded. Its caller then runs [`Decisions::inquire`] and
 //! repeats the operation. A caller that does not is refused, so no path can skip the backend.
+//!
+//! An outage is not a refusal: a check that the backend last granted stays granted while the
+//! backend cannot answer.
 
+mod history;
+
+use self::history::GrantHistory;
 use super::{Grant, Unavailable, User};
 use crate::error::{Permission, ResourceKind};
 use crate::view::BoxFuture;
@@ -85,6 +91,12 @@ struct State {
     current: HashMap<AccessCheck, bool>,
     /// The checks that failed for lack of a decision, in order.
     undecided: Vec<AccessCheck>,
+    /// The checks whose last answer was a grant. It outlasts `cached`.
+    history: GrantHistory,
+    /// Whether the backend failed to renew a grant. The other grants then hold without a request
+    /// until the cache is next cleared, so a silent backend delays a client once instead of once
+    /// per check.
+    is_in_outage: bool,
 }
 
 impl User {
@@ -110,7 +122,7 @@ impl Decisions {
         if let Some(allowed) = state.current.get(&check) {
             return *allowed;
         }
-        if state.cached.contains(&check) {
+        if state.cached.contains(&check) || (state.is_in_outage && state.history.contains(&check)) {
             return true;
         }
         if state.undecided.len() < UNDECIDED_MAX {
@@ -120,7 +132,8 @@ impl Decisions {
     }
 
     /// Returns a future that asks the backend for the undecided checks of a failed operation, or
-    /// `None` if there are none and the failure is final. An unavailable backend refuses them all.
+    /// `None` if there are none and the failure is final. While the backend is unavailable, only
+    /// the checks that it granted before are allowed.
     ///
     /// Other operations may run while the future is pending. The failed one must be repeated
     /// directly after it completes.
@@ -140,7 +153,8 @@ impl Decisions {
                 if outcome.is_ok() {
                     outcome = this.authorizer.allows(&this.subject, &check).await;
                 }
-                decided.insert(check, outcome == Ok(true));
+                let allowed = this.lock().decide(&check, outcome);
+                decided.insert(check, allowed);
             }
             this.lock().current = decided;
         }))
@@ -149,10 +163,12 @@ impl Decisions {
     /// Asks the backend for a check ahead of the current operation.
     ///
     /// # Errors
-    /// The backend is unavailable. The check is then refused.
+    /// The backend is unavailable. The check is then refused, unless it was granted before.
     pub async fn prefetch(&self, check: AccessCheck) -> Result<(), Unavailable> {
         let outcome = self.authorizer.allows(&self.subject, &check).await;
-        self.lock().current.insert(check, outcome == Ok(true));
+        let mut state = self.lock();
+        let allowed = state.decide(&check, outcome);
+        state.current.insert(check, allowed);
         outcome.map(drop)
     }
 
@@ -170,7 +186,8 @@ impl Decisions {
 
     /// Clears the cache, so that the backend is asked again.
     pub fn clear_cache(&self) {
-        self.lock().cached = HashSet::default();
+        let mut state = self.lock();
+        (state.cached, state.is_in_outage) = (HashSet::default(), false);
     }
 
     /// Returns the checks that were granted for the current operation.
@@ -183,6 +200,22 @@ impl Decisions {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    /// Records the outcome of a request, and returns whether the check is allowed.
+    fn decide(&mut self, check: &AccessCheck, outcome: Result<bool, Unavailable>) -> bool {
+        let allowed = outcome.unwrap_or_else(|Unavailable| self.history.contains(check));
+        // A client can make a backend fail with an unusual name. That must not spare its other
+        // checks from being asked.
+        self.is_in_outage = outcome.is_err() && (allowed || self.is_in_outage);
+        if allowed {
+            self.history.insert(check);
+        } else {
+            self.history.remove(check);
+        }
+        allowed
     }
 }
 
@@ -208,9 +241,10 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::{Context, Waker};
 
-    /// Refuses the vhost `no`, fails on `down`, and counts its requests.
+    /// Refuses the vhost `no`, fails on `down`, and counts its requests. The second field
+    /// overrides every outcome.
     #[derive(Default)]
-    struct Backend(AtomicUsize);
+    struct Backend(AtomicUsize, Mutex<Option<Result<bool, Unavailable>>>);
 
     impl Authorizer for Backend {
         fn allows<'a>(
@@ -220,9 +254,8 @@ mod tests {
         ) -> BoxFuture<'a, Result<bool, Unavailable>> {
             self.0.fetch_add(1, Ordering::Relaxed);
             let is_down = *check == vhost("down");
-            Box::pin(
-                async move { if is_down { Err(Unavailable) } else { Ok(*check != vhost("no")) } },
-            )
+            let usual = if is_down { Err(Unavailable) } else { Ok(*check != vhost("no")) };
+            Box::pin(std::future::ready(self.1.lock().unwrap().unwrap_or(usual)))
         }
     }
 
@@ -281,5 +314,56 @@ mod tests {
         assert_eq!((refused(), backend.0.load(Ordering::Relaxed)), (0, n_checks));
         decisions.end_operation();
         assert!(decisions.lock().cached.len() <= CACHED_MAX);
+    }
+
+    /// Runs an operation that needs one check.
+    fn operate(decisions: &Arc<Decisions>, name: &str) -> bool {
+        if decisions.allows(vhost(name)) {
+            return true;
+        }
+        complete(decisions.inquire().unwrap());
+        let allowed = decisions.allows(vhost(name));
+        decisions.end_operation();
+        allowed
+    }
+
+    #[test]
+    fn grant_outlasts_an_outage_but_not_a_refusal() {
+        let (decisions, backend) = decisions();
+        let down = Err(Unavailable);
+        for (outcome, allowed) in [
+            (down, false),
+            (Ok(true), true),
+            (down, true),
+            (down, true),
+            (Ok(false), false),
+            (down, false),
+        ] {
+            *backend.1.lock().unwrap() = Some(outcome);
+            decisions.clear_cache();
+            assert_eq!(operate(&decisions, "a"), allowed, "{outcome:?}");
+        }
+    }
+
+    #[test]
+    fn outage_costs_one_request_for_all_earlier_grants() {
+        let (decisions, backend) = decisions();
+        let all = || (0..4 * CACHED_MAX).all(|n| operate(&decisions, &n.to_string()));
+        assert!(all());
+        decisions.clear_cache();
+        *backend.1.lock().unwrap() = Some(Err(Unavailable));
+        backend.0.store(0, Ordering::Relaxed);
+        assert_eq!((all(), backend.0.load(Ordering::Relaxed)), (true, 1));
+        assert!(!operate(&decisions, "new"));
+    }
+
+    #[test]
+    fn failure_of_a_new_check_does_not_extend_other_grants() {
+        let (decisions, backend) = decisions();
+        assert!(operate(&decisions, "a"));
+        decisions.clear_cache();
+        assert!(!operate(&decisions, "down"));
+        *backend.1.lock().unwrap() = Some(Ok(false));
+        assert!(!operate(&decisions, "a"));
     }
 }

@@ -6,7 +6,7 @@ use super::remote::{Account, RemoteBackend, read_tls};
 use super::unusable;
 use crate::config::{ConfigError, HttpAuth};
 use leveret_client::http::{
-    self, HttpClient, HttpError, HttpOptions, HttpUrl, Method, Redirects, header,
+    self, HttpClient, HttpError, HttpOptions, HttpUrl, Method, Redirects, StatusCode, header,
 };
 use leveret_engine::ResourceKind;
 use leveret_engine::auth::{AccessCheck, Authorizer, Subject, Unavailable};
@@ -63,6 +63,13 @@ struct Service {
     checks: Limiter,
 }
 
+/// The kind of a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Question {
+    Login,
+    Permission,
+}
+
 /// A valid response.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
@@ -112,7 +119,7 @@ impl RemoteBackend for HttpBackend {
                 Some(Err(_)) => return Ok(None),
                 None => {}
             }
-            let tags = service.ask(&service.logins, &service.endpoints.user, name, &fields).await?;
+            let tags = service.ask(Question::Login, &service.endpoints.user, name, &fields).await?;
             Ok(tags.map(|tags| Account { tags, authorizer: Arc::<Service>::clone(service) }))
         })
     }
@@ -160,7 +167,7 @@ impl Authorizer for Service {
                     &self.endpoints.topic
                 }
             };
-            Ok(self.ask(&self.checks, url, user, &fields).await?.is_some())
+            Ok(self.ask(Question::Permission, url, user, &fields).await?.is_some())
         })
     }
 }
@@ -178,11 +185,12 @@ impl Service {
     /// Sends a request, and returns the tags if the service allows it.
     async fn ask(
         &self,
-        limiter: &Limiter,
+        question: Question,
         url: &HttpUrl,
         user: &str,
         fields: &[(&str, &str)],
     ) -> Result<Option<Vec<Arc<str>>>, Unavailable> {
+        let limiter = if question == Question::Login { &self.logins } else { &self.checks };
         let request = async {
             let _slot = limiter.acquire().await?;
             let response = match self.send(url, fields).await {
@@ -191,10 +199,7 @@ impl Service {
                 response => response,
             };
             let response = response.map_err(|error| error.to_string())?;
-            if !matches!(response.status.as_u16(), 200 | 201) {
-                return Err(format!("status {}", response.status));
-            }
-            parse(&response.body).ok_or_else(|| "the response is neither allow nor deny".to_owned())
+            judge(question, response.status, &response.body)
         };
         let outcome = tokio::time::timeout(self.timeout, request).await;
         match outcome.unwrap_or_else(|_| Err("timed out (auth.http.request_timeout)".to_owned())) {
@@ -206,7 +211,7 @@ impl Service {
                 Ok(None)
             }
             Err(error) => {
-                warn!(%url, user, error, "the HTTP authentication backend failed; refusing access");
+                warn!(%url, user, error, "the HTTP authentication backend failed");
                 Err(Unavailable)
             }
         }
@@ -225,6 +230,22 @@ impl Service {
             request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(form)
         };
         http::send(request, RESPONSE_BYTES_MAX).await
+    }
+}
+
+/// Returns the verdict of a response, or the reason why it counts as an outage. An outage leaves
+/// earlier grants in place, so every response that turns down a permission must be a denial.
+fn judge(question: Question, status: StatusCode, body: &[u8]) -> Result<Verdict, String> {
+    let is_permission = question == Question::Permission;
+    match (status.as_u16(), parse(body)) {
+        (200 | 201, Some(Verdict::Allow(words))) if is_permission && !words.is_empty() => {
+            Ok(Verdict::Deny("only a login's `allow` may be followed by text".to_owned()))
+        }
+        (200 | 201, Some(verdict)) => Ok(verdict),
+        (200 | 201, None) => Err("the response is neither allow nor deny".to_owned()),
+        (400..500, Some(denial @ Verdict::Deny(_))) if is_permission => Ok(denial),
+        (403, _) if is_permission => Ok(Verdict::Deny(format!("status {status}"))),
+        _ => Err(format!("status {status}")),
     }
 }
 
@@ -251,6 +272,24 @@ mod tests {
         assert_eq!(parse(b"deny Not today"), Some(Verdict::Deny("Not today".to_owned())));
         for body in [&b""[..], b"allowance", b"<html>allow", b"allow \xff"] {
             assert_eq!(parse(body), None);
+        }
+    }
+
+    #[test]
+    fn permission_needs_a_plain_allow_and_a_refusal_is_not_an_outage() {
+        for (status, body, allowed) in [
+            (200, "Allow\r\n", Some(true)),
+            (200, "Allow list has no such vhost", Some(false)),
+            (200, "allow\nfalse", Some(false)),
+            (403, "allow", Some(false)),
+            (401, "deny", Some(false)),
+            (200, "<html>maintenance", None),
+            (404, "", None),
+            (503, "deny", None),
+        ] {
+            let status = StatusCode::from_u16(status).unwrap();
+            let verdict = judge(Question::Permission, status, body.as_bytes()).ok();
+            assert_eq!(verdict.map(|it| matches!(it, Verdict::Allow(_))), allowed, "{body}");
         }
     }
 }
