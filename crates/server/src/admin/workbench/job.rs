@@ -1,5 +1,6 @@
 //! [`Job`]: the plan, progress and audit lines of one redrive, move, deletion or replay.
 
+use leveret_engine::auth::{Grant, User};
 use leveret_engine::browse::{Era, MessageId, Selection};
 use leveret_engine::view::{
     JobDetails, JobScope, REDRIVE_FAILURES_KEPT, Redrive, RedriveFailure, RedriveState,
@@ -30,7 +31,10 @@ pub(super) struct Plan {
 
 pub(super) struct Job {
     id: u64,
+    /// Its user has no password and no permissions, because the plan stays in the history.
     plan: Plan,
+    /// The user who started the job, until the worker takes it. It may hold a password.
+    caller: Mutex<Option<Arc<User>>>,
     progress: Mutex<Progress>,
     is_cancelled: AtomicBool,
 }
@@ -45,7 +49,10 @@ struct Progress {
 }
 
 impl Job {
-    pub(super) fn new(id: u64, plan: Plan, now: Timestamp) -> Self {
+    pub(super) fn new(id: u64, mut plan: Plan, now: Timestamp) -> Self {
+        let grant = Some(Arc::new(Grant::default()));
+        let shown = User { password: None, grant, ..User::clone(&plan.request.user) };
+        let caller = Mutex::new(Some(std::mem::replace(&mut plan.request.user, Arc::new(shown))));
         let view = RedriveView::new(id, plan.request.clone(), now);
         let progress = Mutex::new(Progress {
             view: RedriveView { total: plan.total, ..view },
@@ -53,7 +60,12 @@ impl Job {
             counted: Some(Arc::default()),
             n_removed: 0,
         });
-        Self { id, plan, progress, is_cancelled: AtomicBool::new(false) }
+        Self { id, plan, caller, progress, is_cancelled: AtomicBool::new(false) }
+    }
+
+    /// Takes the user whose permissions the job has.
+    pub(super) fn take_caller(&self) -> Arc<User> {
+        self.caller.lock().take().unwrap_or_else(|| unreachable!("a job has one worker"))
     }
 
     pub(super) fn id(&self) -> u64 {
@@ -218,5 +230,43 @@ impl Job {
             "{}",
             if *state == RedriveState::Running { "redrive started" } else { "redrive ended" }
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use leveret_engine::{QueueId, QueueKind};
+
+    #[test]
+    fn history_does_not_keep_the_caller() {
+        let grant = Some(Arc::new(Grant::default()));
+        let user = Arc::new(User { grant, ..User::operator() });
+        let kept = Arc::downgrade(user.grant.as_ref().unwrap());
+        let (vhost, queue): (Arc<str>, Arc<str>) = ("/".into(), "q".into());
+        let source = Arc::new(QueueMeta {
+            id: QueueId(1),
+            vhost: Arc::clone(&vhost),
+            name: Arc::clone(&queue),
+            durable: true,
+            auto_delete: false,
+            kind: QueueKind::Classic,
+            exclusive_owner: None,
+            arguments: leveret_codec::Table::new(),
+            settings: Arc::default(),
+            policy: None,
+            operator_policy: None,
+            created_by: "u".into(),
+        });
+        let (to, died_in, reason, before, rate, limit) = Default::default();
+        let request =
+            Redrive { user, vhost, queue, to, died_in, reason, before, rate, limit, dry_run: true };
+        let (scope, era, scan, total, n_examined_max) = Default::default();
+        let plan = Plan { request, scope, replay: None, source, era, scan, total, n_examined_max };
+        let job = Job::new(1, plan, Timestamp(0));
+        let caller = job.take_caller();
+        assert_eq!((&job.view().wanted.user.name, kept.strong_count()), (&caller.name, 1));
+        drop(caller);
+        assert_eq!(kept.strong_count(), 0);
     }
 }

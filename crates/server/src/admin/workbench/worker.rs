@@ -24,7 +24,8 @@ const PAUSE_ATTEMPTS: u32 = 150;
 /// Runs a job to its end, and records the outcome in it.
 pub(super) async fn run(broker: Arc<Broker>, job: Arc<Job>) -> Result<(), WorkbenchError> {
     job.audit(&RedriveState::Running);
-    let outcome = Worker { broker: &broker, job: &job, publisher: None }.run().await;
+    let user = job.take_caller();
+    let outcome = Worker { broker: &broker, job: &job, user, publisher: None }.run().await;
     job.end(&outcome, broker.clock.now());
     outcome
 }
@@ -32,6 +33,7 @@ pub(super) async fn run(broker: Arc<Broker>, job: Arc<Job>) -> Result<(), Workbe
 struct Worker<'a> {
     broker: &'a Arc<Broker>,
     job: &'a Arc<Job>,
+    user: Arc<User>,
     /// `None` until the first copy.
     publisher: Option<Publisher>,
 }
@@ -63,7 +65,7 @@ impl Worker<'_> {
         let mut selector = Selector::new(Arc::clone(self.broker), Arc::clone(self.job));
         while !self.job.is_cancelled() {
             let started = clock.now();
-            check_permissions(self.broker, self.job).await?;
+            check_permissions(self.broker, self.job, &self.user).await?;
             let batch;
             (selector, batch) = next_batch(self.broker, selector).await?;
             let (n, is_last) = (batch.len() as u64, batch.is_last);
@@ -102,7 +104,7 @@ impl Worker<'_> {
         let publisher = match &mut self.publisher {
             Some(publisher) => publisher,
             none @ None => {
-                let (user, vhost) = (&plan.request.user, &plan.request.vhost);
+                let (user, vhost) = (&self.user, &plan.request.vhost);
                 let session = InternalSession::open(node, clock, user, vhost, true).await;
                 none.insert(Publisher { session: session.map_err(refused)?, n_published: 0 })
             }
@@ -215,9 +217,8 @@ async fn next_batch(
 }
 
 /// Checks that the user still has the permissions with which the job was started.
-async fn check_permissions(broker: &Broker, job: &Job) -> Result<(), WorkbenchError> {
+async fn check_permissions(broker: &Broker, job: &Job, user: &User) -> Result<(), WorkbenchError> {
     let (request, deletes) = (&job.plan().request, job.plan().scope.deletes);
-    let user = &request.user;
     if user.expires_at().is_some_and(|at| at <= broker.clock.now()) {
         return Err(WorkbenchError::Refused("the user's token has expired".to_owned()));
     }
