@@ -9,6 +9,8 @@ mod renewing;
 mod trust;
 mod url;
 
+#[doc(hidden)]
+pub use self::url::redact_path;
 pub use self::url::{HttpUrl, UrlError, redact};
 #[doc(hidden)]
 pub use renewing::IdentityFiles;

@@ -117,6 +117,20 @@ pub fn redact(text: &str) -> String {
     }
 }
 
+/// Like [`redact`], and also hides the path and the fragment, where webhooks have their tokens.
+#[doc(hidden)]
+pub fn redact_path(text: &str) -> String {
+    let is_scheme = |end: &usize| text[..*end].bytes().all(|byte| byte.is_ascii_alphanumeric());
+    let (scheme, rest) = text.split_at(text.find("://").filter(is_scheme).map_or(0, |end| end + 3));
+    let (authority, tail) = rest.split_at(rest.find(['/', '\\', '?', '#']).unwrap_or(rest.len()));
+    // The `@` may end a password with a slash, or be part of a token. Neither side can be shown.
+    if tail.contains('@') {
+        return format!("{scheme}{HIDDEN}");
+    }
+    let tail = if matches!(tail, "" | "/") { tail.to_owned() } else { format!("/{HIDDEN}") };
+    format!("{scheme}{}{tail}", redact(authority))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -143,5 +157,19 @@ mod tests {
         assert_eq!(joined("http://h", "/a/%2F/").as_url().as_str(), "http://h/a/%2F/");
         let url = joined("http://h/mq/?a=1", "api?b=2").with_query([("c", "x y")]);
         assert_eq!(url.as_url().as_str(), "http://h/mq/api?a=1&b=2&c=x+y");
+    }
+
+    #[test]
+    fn token_in_a_path_is_hidden() {
+        for (text, shown) in [
+            ("https://u:s3cret@host:1/a/s3cret?k=s3cret", "https://***@host:1/***"),
+            ("https://host/webhookb2/s3cret@s3cret/x", "https://***"),
+            ("https://host#s3cret", "https://host/***"),
+            ("host/s3cret", "host/***"),
+            ("http://host/", "http://host/"),
+            ("", ""),
+        ] {
+            assert_eq!(redact_path(text), shown);
+        }
     }
 }

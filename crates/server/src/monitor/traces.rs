@@ -109,10 +109,10 @@ pub(crate) async fn run(exporter: Exporter, node: Arc<Node>, name: String) {
             let posted = exporter.post(&body(batch, &name).to_string()).await;
             match &posted {
                 Ok(()) if !is_healthy => {
-                    info!(url = %exporter.address.url, "span export recovered")
+                    info!(url = %exporter.address.origin(), "span export recovered")
                 }
                 Err(reason) if is_healthy => {
-                    warn!(url = %exporter.address.url, %reason, "span export failed; dropping spans");
+                    warn!(url = %exporter.address.origin(), %reason, "span export failed; dropping spans");
                 }
                 _ => {}
             }

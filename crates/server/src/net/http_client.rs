@@ -3,20 +3,23 @@
 
 use crate::clock;
 use crate::net::tls::TlsError;
+use bytes::Bytes;
 use leveret_client::http::header::{CONTENT_TYPE, HeaderMap};
 use leveret_client::http::{
-    HttpClient, HttpError, HttpOptions, HttpUrl, Method, Redirects, StatusCode, Trust, UrlError,
-    send,
+    HttpClient, HttpError, HttpOptions, HttpResponse, HttpUrl, Method, Redirects, RequestBuilder,
+    StatusCode, Trust, UrlError, redact_path,
 };
 use std::time::Duration;
 
-/// The size limit of the response to a post, in bytes. Its body is ignored.
-const RESPONSE_BYTES_MAX: usize = 64 * 1024;
+/// The limits on reading an ignored body so that its connection can be reused. Beyond either, the
+/// connection is closed.
+const DRAIN_BYTES_MAX: usize = 64 * 1024;
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// An unusable URL configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum AddressError {
-    /// The URL is invalid. The text has no credentials.
+    /// The URL is invalid. The text has no credentials and no path.
     #[error("{}", UrlError(.0.clone()))]
     Url(String),
     /// The CA certificates cannot be loaded.
@@ -47,7 +50,7 @@ impl Address {
         trust: Trust,
         redirects: Redirects,
     ) -> Result<Self, AddressError> {
-        let url = url.parse().map_err(|UrlError(shown)| AddressError::Url(shown))?;
+        let url = url.parse().map_err(|_: UrlError| AddressError::Url(redact_path(url)))?;
         Self::new(url, trust, redirects)
     }
 
@@ -64,11 +67,17 @@ impl Address {
         Ok(Self { url, client })
     }
 
-    /// Posts a JSON body. An `Authorization` in `headers` replaces the URL's credentials.
+    /// Returns the URL for the log, without its path, which may be a token.
+    pub(crate) fn origin(&self) -> String {
+        self.url.as_url().origin().ascii_serialization()
+    }
+
+    /// Posts a JSON body; the response's status alone decides the outcome. An `Authorization` in
+    /// `headers` replaces the URL's credentials.
     pub(crate) async fn post(&self, headers: &HeaderMap, body: &str) -> Result<(), PostError> {
         let request = self.client.request(Method::POST, &self.url);
         let request = request.header(CONTENT_TYPE, "application/json").headers(headers.clone());
-        match send(request.body(body.to_owned()), RESPONSE_BYTES_MAX).await {
+        match send_for_status(request.body(body.to_owned())).await {
             Ok(response) if response.status.is_success() => Ok(()),
             Ok(response) => Err(PostError {
                 reason: format!("HTTP status {}", response.status),
@@ -80,6 +89,23 @@ impl Address {
             }
         }
     }
+}
+
+/// Sends a request whose status is all that matters. The returned body is empty.
+async fn send_for_status(request: RequestBuilder) -> Result<HttpResponse, HttpError> {
+    let mut response = request.send().await?;
+    let headers = std::mem::take(response.headers_mut());
+    let drain = async {
+        let mut n_bytes = 0;
+        while n_bytes <= DRAIN_BYTES_MAX
+            && let Ok(Some(chunk)) = response.chunk().await
+        {
+            n_bytes += chunk.len();
+        }
+    };
+    // A body that is unfinished only costs the connection.
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain).await;
+    Ok(HttpResponse { status: response.status(), headers, body: Bytes::new() })
 }
 
 #[cfg(test)]
@@ -103,5 +129,37 @@ pub(crate) mod testing {
         });
         tokio::spawn(async move { axum::serve(listener, router).await });
         address
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[tokio::test]
+    async fn status_decides_whether_the_body_is_large_truncated_or_endless() {
+        for (status, n_sent, hangs) in
+            [(200, 200_000, true), (200, 10, false), (202, 10, true), (429, 200_000, true)]
+        {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let url = format!("http://{}/token", listener.local_addr().unwrap());
+            tokio::spawn(async move {
+                let (mut stream, mut request) = (listener.accept().await.unwrap().0, Vec::new());
+                while !request.ends_with(b"{}") {
+                    request.push(stream.read_u8().await.unwrap());
+                }
+                let head = format!("HTTP/1.1 {status} X\r\ncontent-length: 200000\r\n\r\n");
+                let _ = stream.write_all((head + &"x".repeat(n_sent)).as_bytes()).await;
+                if hangs {
+                    std::future::pending::<()>().await;
+                }
+            });
+            let address = Address::parse(&url, Trust::AnyCertificate, Redirects::Never).unwrap();
+            let refusal = address.post(&HeaderMap::new(), "{}").await.err();
+            let refusal = refusal.map(|error| error.status.map(|status| status.as_u16()));
+            assert_eq!(refusal, (status == 429).then_some(Some(429)));
+            assert_eq!(address.origin() + "/token", url);
+        }
     }
 }
