@@ -27,6 +27,7 @@ pub(crate) mod reload;
 mod shovels;
 pub(crate) mod sign_on;
 pub(crate) mod tls;
+mod toml_error;
 mod traces;
 mod unsupported;
 pub mod values;
@@ -132,8 +133,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// Returns a copy for display, with `***` for each non-empty secret and for the credentials
-    /// and query of each URL.
+    /// Returns a copy for display, with `***` for each non-empty secret, for the credentials and
+    /// query of each URL, and for the path of the webhook and of the trace collector.
     #[must_use]
     pub fn without_secrets(&self) -> Self {
         let mut masked = self.clone();
@@ -158,10 +159,10 @@ impl Config {
                 *secret = Secret("***".to_owned());
             }
         }
-        let urls = [&mut masked.notices.webhook.url, &mut masked.traces.url];
-        for url in urls.into_iter().chain(masked.auth.oauth2.urls_mut()) {
-            *url = leveret_client::http::redact(url);
+        for url in [&mut masked.notices.webhook.url, &mut masked.traces.url] {
+            *url = leveret_client::http::redact_path(url);
         }
+        masked.auth.oauth2.redact_urls();
         masked
     }
 }

@@ -320,6 +320,8 @@ pub(super) fn mask_secrets(keys: &mut Keys) {
     for (key, value) in keys {
         if ["password", "secret_key", "token"].iter().any(|end| key.ends_with(end)) {
             "***".clone_into(value);
+        } else if value.contains("://") {
+            *value = leveret_client::http::redact(value);
         }
     }
 }

@@ -9,6 +9,7 @@ use super::data_location::{self, Container};
 use super::environment::Environment;
 use super::files::Files;
 use super::layout::is_rabbitmq_file;
+use super::toml_error;
 use super::unsupported::{Unenforced, Unsupported};
 use super::{CertLoginFrom, Cluster, ClusterTls, Config, Tls, Verify, aliases, plugins, rabbitmq};
 use crate::oauth2::sign_on;
@@ -246,7 +247,7 @@ pub(crate) fn merge_layers(
     overlay_flags(&mut table, flags);
     let names_data_dir = table.contains_key("data_dir");
     let (mut config, additions) = additions::split(table).map_err(|source| {
-        ConfigError::Unusable { key: "configuration", reason: source.message().to_owned() }
+        ConfigError::Unusable { key: "configuration", reason: toml_error::describe(&source) }
     })?;
     if config.node_name.is_empty() {
         config.node_name = format!("rabbit@{host}");
@@ -304,7 +305,7 @@ fn read_file(
     let text = files.read(path)?.text;
     let bad = |error| ConfigError::BadFile {
         path: path.to_owned(),
-        source: Box::new(without_secrets(error, &text)),
+        source: Box::new(toml_error::in_file(&error, &text)),
     };
     let mut table: Table = toml::from_str(&text).map_err(bad)?;
     let is_folded = fold_keys(&mut table, known) | fold_keywords(&mut table, known);
@@ -315,7 +316,7 @@ fn read_file(
     }
     if !additions::take(&mut table.clone()).is_empty() {
         // `Config` alone would reject the text.
-        additions::split(table.clone()).map_err(|error| bad(without_value(&error)))?;
+        additions::split(table.clone()).map_err(bad)?;
         return Ok(table);
     }
     // Parse the text, not the table, so that a type error shows its line.
@@ -367,34 +368,6 @@ fn fold_keywords(table: &mut Table, known: &Table) -> bool {
         }
     }
     is_folded
-}
-
-/// Replaces an error in a line of `text` that may hold a secret, because it quotes that line.
-fn without_secrets(error: toml::de::Error, text: &str) -> toml::de::Error {
-    let Some(before) = error.span().and_then(|span| text.get(..span.start)) else { return error };
-    // An error at the very end of the text quotes its last line.
-    let index = before.matches('\n').count().min(text.lines().count().saturating_sub(1));
-    let line = text.lines().nth(index).unwrap_or_default().to_ascii_lowercase();
-    if !["pass", "secret", "://"].iter().any(|word| line.contains(word)) {
-        return error;
-    }
-    // The message of a type error has the value too.
-    let reason = error.message().rsplit_once("expected ").map(|(_, it)| format!(", expected {it}"));
-    serde::de::Error::custom(format!(
-        "line {} is invalid{}; it is not shown because it may hold a secret",
-        index + 1,
-        reason.unwrap_or_default()
-    ))
-}
-
-/// Removes the value, which may be a secret, from a type error that names its key.
-fn without_value(error: &toml::de::Error) -> toml::de::Error {
-    let text = error.to_string().trim_end().replace('\n', " ");
-    let is_type_error = text.starts_with("invalid type");
-    serde::de::Error::custom(match text.rsplit_once(", expected ") {
-        Some((_, expected)) if is_type_error => format!("invalid type, expected {expected}"),
-        _ => text,
-    })
 }
 
 /// Returns every key with an example value of its type.
@@ -514,7 +487,7 @@ fn overlay_environment(
         let mut single = Table::new();
         put(&mut single, &paths[at], value.clone());
         if let Err(error) = additions::split(single) {
-            return Err(ConfigError::BadVariable { name, reason: error.message().to_owned() });
+            return Err(ConfigError::BadVariable { name, reason: toml_error::reason(&error) });
         }
         put(table, &paths[at], value);
     }

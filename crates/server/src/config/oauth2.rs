@@ -146,11 +146,20 @@ impl OAuth2 {
         self.inline_keys.values_mut().chain(named)
     }
 
-    /// Returns the settings that are URLs, which may contain credentials.
-    pub(super) fn urls_mut(&mut self) -> impl Iterator<Item = &mut String> {
+    /// Hides the credentials and queries of the URLs, and the parameters that become a query.
+    pub(super) fn redact_urls(&mut self) {
         let named = self.oauth_providers.values_mut();
-        let named = named.flat_map(|provider| [&mut provider.issuer, &mut provider.jwks_url]);
-        [&mut self.issuer, &mut self.jwks_url].into_iter().chain(named)
+        let named = named.map(|it| {
+            let urls = [&mut it.issuer, &mut it.jwks_url, &mut it.discovery_endpoint_path];
+            (urls, &mut it.discovery_endpoint_params)
+        });
+        let own = [&mut self.issuer, &mut self.jwks_url, &mut self.discovery_endpoint_path];
+        for (urls, parameters) in named.chain([(own, &mut self.discovery_endpoint_params)]) {
+            for url in urls {
+                *url = leveret_client::http::redact(url);
+            }
+            parameters.values_mut().for_each(|value| "***".clone_into(value));
+        }
     }
 }
 

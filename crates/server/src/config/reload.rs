@@ -117,7 +117,7 @@ fn changed(current: &Config, mut values: Table) -> Result<Config, String> {
     }
     let mut table = Table::try_from(current).map_err(|error| error.to_string())?;
     merge(&mut table, values);
-    let new: Config = table.try_into().map_err(|error| error.to_string())?;
+    let new: Config = table.try_into().map_err(|error| super::toml_error::describe(&error))?;
     match &*Changes::between(current, &new).need_restart {
         [] => Ok(new),
         keys => Err(format!("cannot be changed without a restart: {}", keys.join(", "))),

@@ -111,6 +111,29 @@ fn error_does_not_quote_a_secret() {
 }
 
 #[test]
+fn no_error_quotes_a_value_whatever_its_key() {
+    for (text, wanted) in [
+        ("[traces]\nheader = 31337", "for `traces.header`"),
+        ("[traces]\nheader = 'x-key: 31337", "line 2"),
+        ("[traces]\nheader = x31337", "line 2"),
+        ("[events]\nwebhook = 'host/31337'", "for `events.webhook`"),
+        ("[EVENTS]\nwebhook = 'host/31337'", "events.webhook"),
+        ("[cluster]\nsecret = [\n31337]", "line 2"),
+        ("[cluster]\nsecret = \"\"\"\n31337\\E\"\"\"", "line 3"),
+        ("[auth.oauth2.inline_keys]\na = 31337", "expected a string"),
+        ("traces = { header = 'k: 31337', share = 'x' }", "for `traces.share`"),
+        ("[tls]\nverify = 'a, expected 31337'", "verify_peer"),
+        ("[amqp]\nmax_message_size = 'x31337'", "not a size"),
+    ] {
+        let error = of_file("values", text).unwrap_err();
+        let (_, error) = error.split_once(".toml").unwrap();
+        assert!(error.contains(wanted) && !error.contains("31337"), "{text}: {error}");
+    }
+    let error = with(None, &[("LEVERET_AMQP_HEARTBEAT", "x31337")], &Flags::default()).unwrap_err();
+    assert!(!error.contains("31337"), "{error}");
+}
+
+#[test]
 fn type_error_shows_its_line() {
     let error = of_file("kind", "\n[amqp]\nheartbeat = 'often'\n").unwrap_err();
     assert!(error.contains("line 3"), "{error}");
@@ -225,6 +248,9 @@ fn secrets_in_urls_are_masked() {
         "auth.oauth2.oauth_providers.a.jwks_url",
     ];
     let text = keys.map(|key| format!("{key} = 'https://u:s3cret@host/x?key=s3cret'\n")).concat();
+    let text = text + "auth.oauth2.discovery_endpoint_params.key = 's3cret'";
     let shown = toml::to_string(&of_file("urls", &text).unwrap().without_secrets()).unwrap();
-    assert_eq!(shown.matches("https://***@host/x?***").count(), keys.len(), "{shown}");
+    let count = |url| shown.matches(url).count();
+    assert_eq!((count("https://***@host/***"), count("https://***@host/x?***")), (2, 3), "{shown}");
+    assert!(!shown.contains("s3cret"), "{shown}");
 }

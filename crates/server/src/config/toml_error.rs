@@ -1,0 +1,58 @@
+//! Describes TOML errors without the text that caused them.
+//!
+//! The library quotes the line and the value. Any value may be a secret, because a misplaced one
+//! can be under any key, so only positions, keys and types are shown.
+
+use toml::de::{DeTable, DeValue, Error};
+
+/// Returns an error that gives the position in `text`, and the key if the text is valid TOML.
+pub(super) fn in_file(error: &Error, text: &str) -> Error {
+    let Some(before) = error.span().and_then(|span| text.get(..span.start)) else {
+        return serde::de::Error::custom(describe(error));
+    };
+    // An error at the very end of the text belongs to its last line.
+    let before = if before == text { before.trim_end() } else { before };
+    let line = before.split('\n').count();
+    let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
+    let key = DeTable::parse(text).ok().and_then(|table| key_at(table.get_ref(), before.len()));
+    let key = key.map(|key| format!(" for `{key}`")).unwrap_or_default();
+    serde::de::Error::custom(format!("line {line}, column {column}: {}{key}", reason(error)))
+}
+
+/// Returns the reason, and the key if the error comes from a table instead of a text.
+pub(super) fn describe(error: &Error) -> String {
+    let shown = error.to_string();
+    let key = shown.strip_prefix(error.message()).unwrap_or_default().trim();
+    format!("{} {key}", reason(error)).trim_end().to_owned()
+}
+
+/// Returns the error's message without the value that it quotes.
+pub(super) fn reason(error: &Error) -> String {
+    let message = error.message();
+    let is_quote = |c| matches!(c, '`' | '"');
+    let quotes_value = ["invalid type: ", "invalid value: ", "unknown variant "];
+    if quotes_value.iter().any(|start| message.starts_with(start)) {
+        let (found, expected) = message.rsplit_once(", expected ").unwrap_or((message, "another"));
+        let kind = found.split(is_quote).next().unwrap_or_default().trim_end();
+        return format!("{kind}, expected {expected}");
+    }
+    // The configuration's own value types start their messages with the value.
+    match message.strip_prefix('`').and_then(|rest| rest.rsplit_once("` is ")) {
+        Some((_, rest)) => format!("the value is {rest}"),
+        None => message.to_owned(),
+    }
+}
+
+/// Returns the dotted key of the innermost value that contains the offset `at`.
+fn key_at(table: &DeTable<'_>, at: usize) -> Option<String> {
+    table.iter().find_map(|(key, value)| {
+        let inner = match value.get_ref() {
+            DeValue::Table(inner) => key_at(inner, at),
+            _ => None,
+        };
+        match inner {
+            Some(inner) => Some(format!("{}.{inner}", key.get_ref())),
+            None => value.span().contains(&at).then(|| key.get_ref().to_string()),
+        }
+    })
+}
