@@ -3,9 +3,12 @@
 
 use std::fmt::Write as _;
 use std::fs;
+use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
+use std::thread;
+use std::time::Duration;
 
 use leveret_tests::{
     Broker, Client, Folder, Login, Management, Options, Outgoing, TIMEOUT, eventually, free_address,
@@ -34,9 +37,14 @@ impl Slapd {
 
     /// Starts a directory with further entries.
     fn start_with(ldif: &str) -> Self {
+        Self::start_as(&["127.0.0.1"], ldif)
+    }
+
+    /// Starts a directory whose certificate has these alternative names.
+    fn start_as(names: &[&str], ldif: &str) -> Self {
         let folder = Folder::new("slapd");
         let dir = folder.path();
-        write_certificates(dir);
+        write_certificates(dir, names);
         let schemas = ["/etc/ldap/schema", "/etc/openldap/schema"];
         let schemas = schemas.into_iter().find(|it| Path::new(it).is_dir());
         let schemas = schemas.expect("slapd is not installed; run `cargo xtask setup`");
@@ -46,7 +54,7 @@ impl Slapd {
             "include {schemas}/core.schema\ninclude {schemas}/cosine.schema\n\
              include {schemas}/inetorgperson.schema\nallow bind_anon_dn\nsizelimit unlimited\n\
              TLSCertificateFile {at}/server.pem\nTLSCertificateKeyFile {at}/server.key\n\
-             database ldif\nsuffix dc=test\ndirectory {at}/entries\n"
+             referral ldap://127.0.0.1:1\ndatabase ldif\nsuffix dc=test\ndirectory {at}/entries\n"
         );
         fs::create_dir(dir.join("entries")).unwrap();
         fs::write(dir.join("slapd.conf"), config).unwrap();
@@ -60,10 +68,24 @@ impl Slapd {
         assert!(added.status.success(), "{}", String::from_utf8_lossy(&added.stderr));
         let (plain, tls) = (free_address(), free_address());
         let urls = format!("ldap://{plain} ldaps://{tls}");
-        let process = slapd(&["-d", "0", "-h", &urls]).stderr(Stdio::null()).spawn().unwrap();
+        let log = fs::File::create(dir.join("slapd.log")).unwrap();
+        let process = slapd(&["-d", "stats", "-h", &urls]).stderr(log).spawn().unwrap();
         let slapd = Self { process, plain, tls, folder };
         eventually("slapd listens", TIMEOUT, || TcpStream::connect(tls).ok());
         slapd
+    }
+
+    /// Replaces text in the file of an entry, which the server reads for every request.
+    fn edit(&self, entry: &str, old: &str, new: &str) {
+        let file = self.folder.path().join(format!("entries/dc=test/{entry}.ldif"));
+        let text = fs::read_to_string(&file).unwrap();
+        assert!(text.contains(old), "{text}");
+        fs::write(file, text.replace(old, new)).unwrap();
+    }
+
+    fn n_failed_binds(&self) -> usize {
+        let log = fs::read_to_string(self.folder.path().join("slapd.log")).unwrap();
+        log.matches("tag=97 err=49").count()
     }
 
     /// Starts a broker that uses only LDAP, with further lines of `rabbitmq.conf`.
@@ -112,8 +134,9 @@ fn entries() -> String {
     text
 }
 
-/// Writes a certificate for 127.0.0.1, its CA `ca.pem`, and the unrelated CA `other.pem`.
-fn write_certificates(dir: &Path) {
+/// Writes a certificate with the common name `common.test` and the alternative names `names`, its
+/// CA `ca.pem`, and the unrelated CA `other.pem`.
+fn write_certificates(dir: &Path, names: &[&str]) {
     let [_, issuer] = ["other", "ca"].map(|name| {
         let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -123,7 +146,10 @@ fn write_certificates(dir: &Path) {
         Issuer::new(params, key)
     });
     let key = KeyPair::generate().unwrap();
-    let params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
+    let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
+    let mut params = CertificateParams::new(names).unwrap();
+    params.distinguished_name.push(DnType::CommonName, "common.test");
+    params.extended_key_usages.push(rcgen::ExtendedKeyUsagePurpose::ServerAuth);
     fs::write(dir.join("server.pem"), params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
     fs::write(dir.join("server.key"), key.serialize_pem()).unwrap();
 }
@@ -142,10 +168,118 @@ fn bind_checks_the_password_on_the_first_server_that_responds() {
     {
         assert_eq!(refusal(&broker, &login(user, password)), Some(403), "{user}:{password}");
     }
+}
+
+const MEMBERS_ONLY: &str =
+    "auth_ldap.queries.resource_access = {in_group, \"cn=inner,ou=groups,dc=test\"}";
+
+/// Declares `q` on a new channel, which makes the broker ask the directory again.
+fn declare_again(client: &mut Client, channel: u16) {
+    client.open(channel);
+    client.call(channel, declare("q"));
+}
+
+#[test]
+fn outage_keeps_earlier_grants_and_gives_no_new_ones() {
+    let slapd = Slapd::start();
+    let Some(broker) = slapd.broker(&format!("{PATTERN}\n{MEMBERS_ONLY}")) else { return };
     let mut client = Client::login(broker.amqp(), &login("anna", "pw"));
-    client.open(1);
+    declare_again(&mut client, 1);
     drop(slapd);
-    assert_eq!(client.refused(1, declare("q")).code, 403);
+    declare_again(&mut client, 2);
+    assert_eq!(client.refused(2, declare("other")).code, 403);
+    assert_eq!(refusal(&broker, &login("anna", "pw")), Some(403));
+}
+
+#[test]
+fn changed_password_neither_stops_clients_nor_locks_the_account() {
+    // Without idle connections, one bind must find out that the password has changed.
+    for (idle_timeout, n_failed_binds) in [(300_000, 0), (0, 1)] {
+        let slapd = Slapd::start();
+        let lines = format!("{PATTERN}\n{MEMBERS_ONLY}\nauth_ldap.idle_timeout = {idle_timeout}");
+        let Some(broker) = slapd.broker(&lines) else { return };
+        let mut clients = [(); 3].map(|()| Client::login(broker.amqp(), &login("anna", "pw")));
+        clients.iter_mut().for_each(|client| declare_again(client, 1));
+        slapd.edit("ou=people/uid=anna", "userPassword:: cHc=", "userPassword: new");
+        for channel in 2..5 {
+            assert_eq!(refusal(&broker, &login("bert", "pw")), None);
+            clients.iter_mut().for_each(|client| declare_again(client, channel));
+        }
+        assert_eq!(slapd.n_failed_binds(), n_failed_binds, "{}", broker.log());
+
+        assert_eq!(refusal(&broker, &login("anna", "new")), None);
+        clients[0].call(4, declare("other"));
+        slapd.edit("ou=groups/cn=inner", "uid=anna", "uid=gone");
+        clients[0].open(5);
+        assert_eq!(clients[0].refused(5, declare("q")).code, 403);
+    }
+}
+
+#[test]
+fn referral_fails_only_its_clause() {
+    let slapd = Slapd::start();
+    let queries = r#"auth_ldap.queries.tags = '''
+[{administrator, {in_group, "cn=admins,dc=abroad"}},
+ {policymaker, {'not', {exists, "dc=abroad"}}},
+ {monitoring, {'not', {equals, "x", {attribute, "dc=abroad", "cn"}}}},
+ {management, {'or', [{exists, "dc=abroad"}, {exists, "dc=test"}]}}].
+'''"#;
+    let Some(broker) = slapd.broker(&format!("{PATTERN}\n{queries}")) else { return };
+    let me = Management(broker.management()).request_as("anna:pw", "GET", "/api/whoami").1;
+    assert_eq!(me["tags"], json!(["management"]), "{}", broker.log());
+}
+
+#[test]
+fn timeout_applies_to_each_request() {
+    let (slapd, relay) = (Slapd::start(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (near, far) = (relay.local_addr().unwrap(), slapd.plain);
+    thread::spawn(move || {
+        let (mut near, mut far) = (relay.accept().unwrap().0, TcpStream::connect(far).unwrap());
+        let mut back = (far.try_clone().unwrap(), near.try_clone().unwrap());
+        thread::spawn(move || std::io::copy(&mut back.0, &mut back.1));
+        let mut request = [0; 1024];
+        while let Ok(len @ 1..) = near.read(&mut request) {
+            thread::sleep(Duration::from_millis(100));
+            far.write_all(&request[..len]).unwrap();
+        }
+    });
+    let clauses = ["{exists, \"dc=test\"}"; 25].join(", ");
+    let lines = format!(
+        "{PATTERN}\nauth_ldap.servers.5 = {near}\nauth_ldap.timeout = 2000\n\
+         auth_ldap.queries.vhost_access = {{'and', [{clauses}]}}"
+    );
+    let Some(broker) = slapd.broker(&lines) else { return };
+    assert_eq!(refusal(&broker, &login("anna", "pw")), None, "{}", broker.log());
+}
+
+#[test]
+fn server_name_is_the_sni_and_may_be_a_sole_common_name() {
+    let setting = "auth.ldap.ssl_options.accept_common_name";
+    let (named, plain) = (Slapd::start_as(&["dc1.test"], ""), Slapd::start_as(&[], ""));
+    for (slapd, sni, authority, is_strict, code) in [
+        (&named, "dc1.test", "ca.pem", true, None),
+        (&named, "none", "ca.pem", false, Some(403)),
+        (&named, "common.test", "ca.pem", false, Some(403)),
+        (&plain, "common.test", "ca.pem", false, None),
+        (&plain, "common.test", "ca.pem", true, Some(403)),
+        (&plain, "common.test", "other.pem", false, Some(403)),
+        (&plain, "dc1.test", "ca.pem", false, Some(403)),
+    ] {
+        let lines = format!(
+            "{PATTERN}\nauth_ldap.use_starttls = true\nauth_ldap.ssl_options.sni = {sni}\n\
+             auth_ldap.ssl_options.cacertfile = {}",
+            slapd.folder.path().join(authority).display()
+        );
+        let mut options = Options::default();
+        if is_strict {
+            options = options.set("LEVERET_AUTH_LDAP_SSL_OPTIONS_ACCEPT_COMMON_NAME", "false");
+        }
+        let Some(broker) = slapd.broker_with(options, &lines) else { return };
+        assert_eq!(refusal(&broker, &login("anna", "pw")), code, "{sni}\n{}", broker.log());
+        if is_strict && code.is_some() {
+            eventually(setting, TIMEOUT, || broker.log().contains(setting).then_some(()));
+        }
+    }
 }
 
 #[test]

@@ -15,7 +15,7 @@ mod tests;
 use self::cache::Cache;
 use self::remote::RemoteBackend;
 use crate::clock::Clock;
-use crate::config::{Auth, ConfigError};
+use crate::config::{Auth, ConfigError, LdapTls};
 use crate::oauth2::Keys;
 use leveret_engine::AuthError;
 use leveret_engine::auth::{
@@ -59,13 +59,13 @@ impl BackendKind {
 }
 
 /// Checks the settings of the backends in use, without reading files.
-pub(crate) fn validate(config: &Auth) -> Result<(), ConfigError> {
+pub(crate) fn validate(config: &Auth, ldap_tls: &LdapTls) -> Result<(), ConfigError> {
     let plan = plan(config)?;
     if uses(&plan, BackendKind::Http) {
         http::Endpoints::new(&config.http)?;
     }
     if uses(&plan, BackendKind::Ldap) {
-        ldap::Settings::new(&config.ldap)?;
+        ldap::Settings::new(&config.ldap, ldap_tls)?;
     }
     Ok(())
 }
@@ -125,6 +125,7 @@ impl Chain {
     /// Builds the chain. It opens no connection, so a backend may be down at startup.
     pub(crate) fn new(
         config: &Auth,
+        ldap_tls: &LdapTls,
         keys: Option<&Arc<Keys>>,
         clock: &Arc<Clock>,
     ) -> Result<Self, ConfigError> {
@@ -141,7 +142,8 @@ impl Chain {
             remotes.push((BackendKind::Http, Arc::new(http::HttpBackend::new(&config.http)?)));
         }
         if uses(&plan, BackendKind::Ldap) {
-            remotes.push((BackendKind::Ldap, Arc::new(ldap::LdapBackend::new(&config.ldap)?)));
+            let backend = ldap::LdapBackend::new(&config.ldap, ldap_tls)?;
+            remotes.push((BackendKind::Ldap, Arc::new(backend)));
         }
         let with_cache = |(kind, direct): (BackendKind, Arc<dyn RemoteBackend>)| {
             let cached: Arc<dyn RemoteBackend> =

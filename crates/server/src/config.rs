@@ -46,6 +46,7 @@ use std::path::PathBuf;
 #[doc(hidden)]
 #[expect(deprecated, reason = "re-exports a released name")]
 pub use crate::renamed::items::Notices;
+pub(crate) use auth_backends::LdapTls;
 pub use auth_backends::{
     AuthCache, BackendTls, HttpAuth, LdapAuth, LdapBind, LdapQueries, MetricsAuthentication,
 };

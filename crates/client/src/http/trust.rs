@@ -6,6 +6,7 @@ use crate::tls::{self, TlsError, insecure::NoVerification};
 use std::env;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::client::{Resumption, WebPkiServerVerifier};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -46,6 +47,18 @@ impl Trust {
     /// Fails if there is no usable CA certificate, or the client certificate is unusable.
     pub fn client_config(&self, identity: Option<Identity>) -> Result<ClientConfig, TlsError> {
         self.roots()?.client_config(identity)
+    }
+
+    /// Returns the verifier of [`Self::client_config`], or `None` if any certificate is accepted.
+    ///
+    /// # Errors
+    /// Fails if there is no usable CA certificate.
+    #[doc(hidden)]
+    pub fn server_verifier(&self) -> Result<Option<Arc<dyn ServerCertVerifier>>, TlsError> {
+        if *self == Self::AnyCertificate {
+            return Ok(None);
+        }
+        Ok(Some(Arc::new(RenewingVerifier::new(self)?)))
     }
 
     pub(super) fn roots(&self) -> Result<Roots, TlsError> {

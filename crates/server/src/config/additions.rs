@@ -4,8 +4,8 @@
 //! key is a field of [`Additions`] at the path that it has in the file. The layers are merged as
 //! one table, which [`split`] then divides between the two types.
 
-use super::Config;
 use super::sign_on::WebOAuth;
+use super::{Config, LdapTls};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
@@ -17,6 +17,21 @@ use toml::{Table, Value};
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Additions {
     pub(crate) management: Management,
+    pub(crate) auth: Auth,
+}
+
+/// The newer keys of `[auth]`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Auth {
+    pub(crate) ldap: Ldap,
+}
+
+/// The newer keys of `[auth.ldap]`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Ldap {
+    pub(crate) ssl_options: LdapTls,
 }
 
 /// The newer keys of `[management]`.

@@ -124,6 +124,18 @@ pub struct BackendTls {
     pub keyfile: PathBuf,
 }
 
+/// The keys of `[auth.ldap.ssl_options]` that concern the server's name.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct LdapTls {
+    /// Name to send to the servers and to verify their certificates against. Defaults to each
+    /// server's host. `none` sends no name and verifies the host.
+    pub(crate) sni: String,
+    /// Whether a certificate without alternative host names may have the name as its common name.
+    /// Defaults to true if LDAP is configured in RabbitMQ's files.
+    pub(crate) accept_common_name: bool,
+}
+
 /// The `[prometheus.authentication]` section.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]

@@ -185,7 +185,7 @@ impl Merged {
         warnings.extend(plugins::warning(&plugins));
         warnings.extend(unsupported.check(&config)?);
         validate(&config)?;
-        crate::auth::validate(&config.auth)?;
+        crate::auth::validate(&config.auth, &additions.auth.ldap.ssl_options)?;
         warnings.extend(sign_on::Plan::new(&config, &additions.management.oauth).warnings);
         Ok(Validated { config, additions, warnings })
     }

@@ -16,9 +16,9 @@ use crate::cluster::start::{ClusterEndpoint, ControlPlane};
 use crate::cluster::{
     self, ClusterView, GracefulStop, Maintenance, MajorityWatch, PeerHttpService,
 };
-use crate::config::Config;
 use crate::config::additions::Additions;
 use crate::config::formation::Formation;
+use crate::config::{Config, LdapTls};
 use crate::links::LinkService;
 use crate::monitor::alarms::Thresholds;
 use crate::monitor::traces::{self, Exporter};
@@ -58,7 +58,9 @@ impl Integrations {
 pub(crate) fn check_integrations(config: &Config) -> Result<(), StartError> {
     let clock = Arc::new(Clock::start());
     let integrations = Integrations::new(config, &clock)?;
-    let backends = Chain::new(&config.auth, integrations.tokens.as_ref(), &clock);
+    // The server names have been checked with the configuration.
+    let backends =
+        Chain::new(&config.auth, &LdapTls::default(), integrations.tokens.as_ref(), &clock);
     backends.map(drop).map_err(StartError::AuthBackends)
 }
 
@@ -96,7 +98,8 @@ impl Server {
         let tls = Acceptors::load(&config)?;
         let clock = Arc::new(Clock::start());
         let integrations = Integrations::new(&config, &clock)?;
-        let backends = Chain::new(&config.auth, integrations.tokens.as_ref(), &clock)
+        let ldap_tls = &additions.auth.ldap.ssl_options;
+        let backends = Chain::new(&config.auth, ldap_tls, integrations.tokens.as_ref(), &clock)
             .map_err(StartError::AuthBackends)?;
 
         // Open the control socket before any port, so that a reachable broker always has one.

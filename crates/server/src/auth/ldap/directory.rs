@@ -1,30 +1,23 @@
-//! Connections to the LDAP servers: pooling, failover, TLS, binds, searches and their timeouts.
+//! Binds and searches on the LDAP servers, with failover and a timeout for each request.
 //!
-//! Every session starts with a bind, so a pooled connection never keeps an earlier identity. A
-//! session that fails or is cancelled closes its connection.
+//! *Invariant:* a search runs only on a connection whose last bind was a successful one as the
+//! search's identity. A request that fails or is cancelled closes its connection.
 
+use super::connection::{RequestError, SUCCESS};
+use super::identity::{Identity, Users};
+use super::message::{Entry, Search};
+use super::pool::{Pool, Pooled, Seat, now};
+use super::server::Server;
 use crate::auth::limiter::Limiter;
-use crate::auth::remote::read_tls;
-use crate::auth::unusable;
-use crate::config::{ConfigError, LdapAuth};
-use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, Scope, SearchEntry};
-use parking_lot::Mutex;
-use std::net::Ipv6Addr;
+use crate::config::{ConfigError, LdapAuth, LdapTls};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::SemaphorePermit;
-use tokio::task::AbortHandle;
-use tokio::time::{Instant, timeout, timeout_at};
-use tokio_rustls::rustls::ClientConfig;
-use tracing::warn;
-use url::Url;
-
-/// The maximum number of entries and references of one search. More fail the request.
-const RESULTS_MAX: usize = 5_000;
+use tokio::time::{timeout, timeout_at};
+use tracing::{info, warn};
 
 /// Result codes of RFC 4511.
-const SUCCESS: u32 = 0;
 const NO_SUCH_OBJECT: u32 = 32;
 const INVALID_DN_SYNTAX: u32 = 34;
 
@@ -33,71 +26,45 @@ const INVALID_DN_SYNTAX: u32 = 34;
 /// insufficientAccessRights and unwillingToPerform.
 const BIND_REFUSALS: [u32; 7] = [19, NO_SUCH_OBJECT, INVALID_DN_SYNTAX, 48, 49, 50, 53];
 
-const TIMED_OUT: &str = "timed out (auth.ldap.timeout)";
+/// The result codes of a search that concern its base or its filter instead of the server: LDAPv2's
+/// partialResults, referral, noSuchAttribute, undefinedAttributeType, inappropriateMatching,
+/// invalidAttributeSyntax, aliasProblem, aliasDereferencingProblem, insufficientAccessRights and
+/// namingViolation.
+const SEARCH_REFUSALS: [u32; 10] = [9, 10, 16, 17, 18, 21, 33, 36, 50, 64];
+
+/// How long a user's search waits for a busy connection of that user before it binds another.
+const BOUND_WAIT: Duration = Duration::from_millis(500);
 
 /// The cause of an outage, for the log.
 pub(super) type Failure = String;
 
-/// The credentials of a simple bind. Both are empty for an anonymous one.
-#[derive(Clone)]
-pub(super) struct Bind {
-    pub(super) name: String,
-    pub(super) password: String,
+/// The outcome of a search that the server answered.
+pub(super) enum Found {
+    Entries(Vec<Entry>),
+    /// The base does not exist.
+    NoBase,
+    /// The server does not tell, for example because it refers to another server.
+    Unknown,
+}
+
+impl Found {
+    pub(super) fn entries(self) -> Option<Vec<Entry>> {
+        match self {
+            Self::Entries(entries) => Some(entries),
+            Self::NoBase | Self::Unknown => None,
+        }
+    }
 }
 
 /// The configured servers.
 pub(super) struct Directory {
-    servers: Vec<Url>,
+    servers: Vec<Server>,
     /// The index of the server that last responded, which is tried first.
     preferred: AtomicUsize,
-    tls: Option<Arc<ClientConfig>>,
-    starttls: bool,
     timeout: Duration,
-    idle_timeout: Duration,
     limiter: Limiter,
-    /// The idle connections with their last use, oldest first.
-    idle: Mutex<Vec<(Connection, Instant)>>,
-}
-
-struct Connection {
-    ldap: Ldap,
-    driver: AbortHandle,
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.driver.abort();
-    }
-}
-
-/// A bound connection.
-pub(super) struct Session<'a> {
-    directory: &'a Directory,
-    connection: Connection,
-    /// The time by which all searches of the session must have ended.
-    deadline: Instant,
-    _slot: SemaphorePermit<'a>,
-}
-
-/// Returns the URL of each server.
-pub(super) fn server_urls(config: &LdapAuth) -> Result<Vec<Url>, ConfigError> {
-    let key = "auth.ldap.servers";
-    if config.servers.is_empty() {
-        return Err(unusable(key, "the ldap backend needs at least one server"));
-    }
-    if config.use_ssl && config.use_starttls {
-        return Err(unusable("auth.ldap.use_starttls", "cannot be combined with use_ssl"));
-    }
-    let scheme = if config.use_ssl { "ldaps" } else { "ldap" };
-    let url = |server: &String| {
-        let host =
-            server.parse::<Ipv6Addr>().map_or_else(|_| server.clone(), |ip| format!("[{ip}]"));
-        let mut url = Url::parse(&format!("{scheme}://{host}")).ok()?;
-        url.set_port(url.port().or(Some(config.port))).ok()?;
-        (!host.contains(['/', '@', '?', '#'])).then_some(url)
-    };
-    let urls: Option<Vec<Url>> = config.servers.iter().map(url).collect();
-    urls.ok_or_else(|| unusable(key, "expected HOST or HOST:PORT"))
+    pool: Pool,
+    users: Users,
 }
 
 /// Returns the filter for entries whose `attribute` has `value`.
@@ -106,75 +73,143 @@ pub(super) fn equals(attribute: &str, value: &str) -> String {
 }
 
 impl Directory {
-    pub(super) fn new(config: &LdapAuth) -> Result<Self, ConfigError> {
-        let key = "auth.ldap.ssl_options";
-        let tls = if config.use_ssl || config.use_starttls {
-            let (trust, identity) = read_tls(&config.ssl_options, key)?;
-            let mut tls = trust.client_config(None).map_err(|error| unusable(key, error))?;
-            if let Some(identity) = identity {
-                identity.present(&mut tls);
-            }
-            Some(Arc::new(tls))
-        } else {
-            None
-        };
+    pub(super) fn new(config: &LdapAuth, tls: &LdapTls) -> Result<Self, ConfigError> {
+        let size = config.connection_pool_size.into();
         Ok(Self {
-            servers: server_urls(config)?,
+            servers: Server::all(config, tls)?,
             preferred: AtomicUsize::new(0),
-            tls,
-            starttls: config.use_starttls,
             timeout: Duration::from_millis(config.timeout),
-            idle_timeout: Duration::from_millis(config.idle_timeout),
-            limiter: Limiter::new(config.connection_pool_size.into()),
-            idle: Mutex::default(),
+            limiter: Limiter::new(size),
+            pool: Pool::new(size, Duration::from_millis(config.idle_timeout)),
+            users: Users::default(),
         })
     }
 
-    /// Like [`Self::bind`], for credentials that are expected to be valid.
-    pub(super) async fn bind_required(&self, bind: &Bind) -> Result<Session<'_>, Failure> {
-        let session = self.bind(bind).await?;
-        session.ok_or_else(|| format!("the server refused the bind as '{}'", bind.name))
+    /// Checks a user's password with a bind. Returns `None` if the server refuses it.
+    pub(super) async fn log_in(
+        &self,
+        name: &str,
+        password: &str,
+    ) -> Result<Option<Arc<Identity>>, Failure> {
+        let _slot = self.slot().await?;
+        let Some(mut pooled) = self.bind(name, password).await? else {
+            self.users.note_refusal(name, password);
+            return Ok(None);
+        };
+        let identity = self.users.admit(name, password);
+        pooled.owner = identity.owner();
+        self.pool.release(pooled);
+        Ok(Some(identity))
+    }
+
+    /// Checks that a server responds and accepts a configured account.
+    pub(super) async fn verify(&self, identity: &Identity) -> Result<(), Failure> {
+        let _slot = self.slot().await?;
+        self.pool.release(self.bind_as(identity).await?);
+        Ok(())
+    }
+
+    /// Searches as `identity`. Referrals are not followed.
+    pub(super) async fn search(
+        &self,
+        identity: &Identity,
+        search: Search<'_>,
+    ) -> Result<Found, Failure> {
+        let _slot = self.slot().await?;
+        let mut pooled = self.connection_of(identity).await?;
+        let mut outcome = self.timed(pooled.connection.search(search)).await;
+        // A server or a firewall may have closed the connection while it was idle.
+        if let Err(error @ (RequestError::Lost(_) | RequestError::TimedOut)) = &outcome {
+            self.discard(pooled, error);
+            pooled = self.connection_of(identity).await?;
+            outcome = self.timed(pooled.connection.search(search)).await;
+        }
+        let (status, entries) = outcome.map_err(|error| error.to_string())?;
+        let found = match status.code {
+            SUCCESS => Found::Entries(entries),
+            NO_SUCH_OBJECT | INVALID_DN_SYNTAX => Found::NoBase,
+            code if SEARCH_REFUSALS.contains(&code) => Found::Unknown,
+            // The connection closes, so that the next request can try another server.
+            _ => return Err(format!("search below '{}': {status}", search.base)),
+        };
+        self.pool.release(pooled);
+        Ok(found)
+    }
+
+    async fn slot(&self) -> Result<SemaphorePermit<'_>, Failure> {
+        timeout(self.timeout, self.limiter.acquire()).await.map_err(timed_out)?
+    }
+
+    /// Returns a connection that is bound as `identity`, if possible without another bind.
+    async fn connection_of(&self, identity: &Identity) -> Result<Pooled, Failure> {
+        if let Some(pooled) = self.pool.take_bound(identity) {
+            return Ok(pooled);
+        }
+        let Some(turn) = &identity.turn else { return self.bind_as(identity).await };
+        let wait = if identity.password().is_some() { BOUND_WAIT } else { self.timeout };
+        let deadline = now() + wait;
+        let _turn = timeout(self.timeout, turn.lock()).await.map_err(timed_out)?;
+        loop {
+            if let Some(pooled) = self.pool.take_bound(identity) {
+                return Ok(pooled);
+            }
+            if !identity.has_connection()
+                || timeout_at(deadline, identity.released()).await.is_err()
+            {
+                return self.bind_as(identity).await;
+            }
+        }
+    }
+
+    async fn bind_as(&self, identity: &Identity) -> Result<Pooled, Failure> {
+        let name = &identity.name;
+        let Some(password) = identity.password() else {
+            return Err(format!("the password of '{name}' is outdated until the next login"));
+        };
+        let Some(mut pooled) = self.bind(name, &password).await? else {
+            identity.note_refusal(&password);
+            return Err(format!("the server refused the bind as '{name}'"));
+        };
+        pooled.owner = identity.owner();
+        Ok(pooled)
     }
 
     /// Binds on an idle connection, or else on the first server that responds. Returns `None` if
     /// the server refuses the credentials.
-    pub(super) async fn bind(&self, bind: &Bind) -> Result<Option<Session<'_>>, Failure> {
-        let slot = timeout(self.timeout, self.limiter.acquire()).await.map_err(|_| TIMED_OUT)??;
-        let (connection, is_accepted) = match self.bind_idle(bind).await {
-            Some(bound) => bound,
-            None => self.bind_new(bind).await?,
+    async fn bind(&self, name: &str, password: &str) -> Result<Option<Pooled>, Failure> {
+        let (pooled, is_accepted) = match self.pool.take_spare() {
+            Ok(mut pooled) => match self.bind_on(&mut pooled, name, password).await {
+                Ok(is_accepted) => (pooled, is_accepted),
+                Err(error) => {
+                    self.discard(pooled, &error);
+                    self.bind_new(self.pool.seat(), name, password).await?
+                }
+            },
+            Err(seat) => self.bind_new(seat, name, password).await?,
         };
-        let deadline = now() + self.timeout;
-        let session = Session { directory: self, connection, deadline, _slot: slot };
         if is_accepted {
-            return Ok(Some(session));
+            return Ok(Some(pooled));
         }
-        session.release();
+        self.pool.release(pooled);
         Ok(None)
     }
 
-    async fn bind_idle(&self, bind: &Bind) -> Option<(Connection, bool)> {
-        let (connection, _) = {
-            let mut idle = self.idle.lock();
-            idle.retain(|(_, used)| now() - *used < self.idle_timeout);
-            idle.pop()?
-        };
-        let bound = timeout(self.timeout, connection.bind(bind)).await.ok().and_then(Result::ok);
-        if bound.is_none() {
-            // The other idle connections are older, and probably just as dead.
-            self.idle.lock().clear();
-        }
-        bound
-    }
-
-    async fn bind_new(&self, bind: &Bind) -> Result<(Connection, bool), Failure> {
+    async fn bind_new(
+        &self,
+        seat: Seat,
+        name: &str,
+        password: &str,
+    ) -> Result<(Pooled, bool), Failure> {
         let first = self.preferred.load(Ordering::Relaxed);
-        let mut failures = Vec::new();
+        let (mut seat, mut failures) = (Some(seat), Vec::new());
         for index in (first..self.servers.len()).chain(0..first) {
             let server = &self.servers[index];
-            let attempt = async { self.connect(server).await?.bind(bind).await };
-            match timeout(self.timeout, attempt).await.unwrap_or_else(|_| Err(TIMED_OUT.to_owned()))
-            {
+            let seat = seat.take().unwrap_or_else(|| self.pool.seat());
+            let attempt = async {
+                let mut pooled = seat.fill(self.timed(server.connect()).await?);
+                self.bind_on(&mut pooled, name, password).await.map(|it| (pooled, it))
+            };
+            match Box::pin(attempt).await {
                 Ok(bound) => {
                     if self.preferred.swap(index, Ordering::Relaxed) != index {
                         warn!(%server, failed = failures.join("; "), "using another LDAP server");
@@ -187,75 +222,43 @@ impl Directory {
         Err(failures.join("; "))
     }
 
-    async fn connect(&self, server: &Url) -> Result<Connection, Failure> {
-        let mut settings = LdapConnSettings::new().set_starttls(self.starttls);
-        if let Some(tls) = &self.tls {
-            settings = settings.set_config(Arc::clone(tls));
-        }
-        let connected = Box::pin(LdapConnAsync::from_url_with_settings(settings, server)).await;
-        let (driver, ldap) = connected.map_err(|error| error.to_string())?;
-        // An error of the driver also fails the running operation, which reports it.
-        Ok(Connection { ldap, driver: tokio::spawn(driver.drive()).abort_handle() })
-    }
-}
-
-impl Connection {
-    /// Returns the connection, and whether the server accepted the credentials.
-    async fn bind(mut self, bind: &Bind) -> Result<(Self, bool), Failure> {
-        let result = self.ldap.simple_bind(&bind.name, &bind.password).await;
-        match result.map_err(|error| error.to_string())? {
-            result if result.rc == SUCCESS => Ok((self, true)),
-            result if BIND_REFUSALS.contains(&result.rc) => Ok((self, false)),
-            result => Err(result.to_string()),
-        }
-    }
-}
-
-impl Session<'_> {
-    /// Returns the matching entries, with the values of `attribute` if one is given, or `None` if
-    /// `base` does not exist. Referrals are not followed.
-    pub(super) async fn search(
+    /// Returns whether the server accepts the credentials.
+    async fn bind_on(
         &self,
-        base: &str,
-        scope: Scope,
-        filter: &str,
-        attribute: Option<&str>,
-    ) -> Result<Option<Vec<SearchEntry>>, Failure> {
-        let mut ldap = self.connection.ldap.clone();
-        // RFC 4511, 4.5.1.8: "1.1" requests no attributes.
-        let attributes = vec![attribute.unwrap_or("1.1").to_owned()];
-        let search = async {
-            let stream = ldap.streaming_search(base, scope, filter, attributes).await;
-            let mut stream = stream.map_err(|error| error.to_string())?;
-            let (mut entries, mut n_results) = (Vec::new(), 0);
-            while let Some(entry) = stream.next().await.map_err(|error| error.to_string())? {
-                n_results += 1;
-                if n_results > RESULTS_MAX {
-                    return Err(format!("a search has more than {RESULTS_MAX} results"));
+        pooled: &mut Pooled,
+        name: &str,
+        password: &str,
+    ) -> Result<bool, RequestError> {
+        match self.timed(pooled.connection.bind(name, password)).await? {
+            status if status.code == SUCCESS => Ok(true),
+            status if BIND_REFUSALS.contains(&status.code) => {
+                if !status.message.is_empty() {
+                    info!(name, %status, "the LDAP authentication backend refused a bind");
                 }
-                if !entry.is_ref() && !entry.is_intermediate() {
-                    entries.push(SearchEntry::construct(entry));
-                }
+                Ok(false)
             }
-            let result = stream.finish().await;
-            match result.rc {
-                SUCCESS => Ok(Some(entries)),
-                NO_SUCH_OBJECT | INVALID_DN_SYNTAX => Ok(None),
-                _ => Err(format!("search below '{base}': {result}")),
-            }
-        };
-        timeout_at(self.deadline, Box::pin(search)).await.map_err(|_| TIMED_OUT)?
+            status => Err(RequestError::Invalid(status.to_string())),
+        }
     }
 
-    /// Returns the connection to the pool.
-    pub(super) fn release(self) {
-        if !self.directory.idle_timeout.is_zero() {
-            self.directory.idle.lock().push((self.connection, now()));
+    /// Closes a failed connection, and the idle ones that are probably just as dead.
+    fn discard(&self, pooled: Pooled, error: &RequestError) {
+        match error {
+            RequestError::Lost(_) => self.pool.close_idle_since(pooled.used),
+            RequestError::TimedOut => self.pool.close_idle_since(now()),
+            RequestError::Invalid(_) => {}
         }
+        drop(pooled);
+    }
+
+    async fn timed<T>(
+        &self,
+        request: impl Future<Output = Result<T, RequestError>>,
+    ) -> Result<T, RequestError> {
+        timeout(self.timeout, request).await.map_err(|_| RequestError::TimedOut)?
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "network timeouts run in real time")]
-fn now() -> Instant {
-    Instant::now()
+fn timed_out<E>(_: E) -> Failure {
+    RequestError::TimedOut.to_string()
 }

@@ -1,9 +1,12 @@
 //! Evaluates LDAP queries.
 //!
-//! `exists` and `in_group` on a missing entry are *undefined*. That grants nothing, and neither
-//! does its negation. An outage, or a search that is too expensive, fails the whole query.
+//! `exists` and `in_group` on a missing entry are *undefined*, and so is any clause whose search
+//! ends in a referral. That grants nothing, and neither does its negation. An outage, or a search
+//! that is too expensive, fails the whole query.
 
-use super::directory::{Failure, Session, equals};
+use super::directory::{Directory, Failure, Found, equals};
+use super::identity::Identity;
+use super::message::Search;
 use super::query::{Query, Text};
 use super::variables::Variables;
 use ldap3::Scope;
@@ -18,7 +21,8 @@ const ANY_ENTRY: &str = "(objectClass=*)";
 
 /// The context of a query.
 pub(super) struct Evaluator<'a> {
-    pub(super) session: &'a Session<'a>,
+    pub(super) directory: &'a Directory,
+    pub(super) identity: &'a Identity,
     pub(super) variables: &'a Variables,
     /// The DN below which nested groups are searched.
     pub(super) group_base: &'a str,
@@ -60,11 +64,16 @@ impl Evaluator<'_> {
                 Query::Equals(left, right) => {
                     let left = self.values(left, Variables::fill).await?;
                     let right = self.values(right, Variables::fill).await?;
-                    Ok(Some(left.iter().any(|value| right.contains(value))))
+                    Ok(left
+                        .zip(right)
+                        .map(|(left, right)| left.iter().any(|it| right.contains(it))))
                 }
                 Query::Match(subject, regex) => {
                     let subjects = self.values(subject, Variables::fill).await?;
-                    any_matches(&subjects, &self.values(regex, Variables::fill_regex).await?)
+                    let regexes = self.values(regex, Variables::fill_regex).await?;
+                    subjects
+                        .zip(regexes)
+                        .map_or(Ok(None), |(all, regexes)| any_matches(&all, &regexes))
                 }
             }
         })
@@ -86,7 +95,7 @@ impl Evaluator<'_> {
 
     async fn entry_matches(&self, dn: &str, filter: &str) -> Truth {
         let dn = self.variables.fill_dn(dn);
-        let found = self.session.search(&dn, Scope::Base, filter, None).await?;
+        let found = self.search(&dn, Scope::Base, filter, None).await?.entries();
         Ok(found.map(|entries| !entries.is_empty()))
     }
 
@@ -99,7 +108,7 @@ impl Evaluator<'_> {
         let (mut members, mut seen) = (VecDeque::from([self.user_dn().to_owned()]), HashSet::new());
         while let Some(member) = members.pop_front() {
             let filter = equals(attribute, &member);
-            let found = self.session.search(self.group_base, scope, &filter, None).await?;
+            let found = self.search(self.group_base, scope, &filter, None).await?.entries();
             let Some(parents) = found else { return Ok(None) };
             for parent in parents {
                 let name = parent.dn.to_lowercase();
@@ -117,24 +126,32 @@ impl Evaluator<'_> {
         Ok(Some(false))
     }
 
-    /// Returns the strings of a text query; a missing entry or attribute has none.
+    /// Returns the strings of a text query, or `None` if they are unknown. A missing entry or
+    /// attribute has no strings.
     async fn values(
         &self,
         text: &Text,
         fill: fn(&Variables, &str) -> String,
-    ) -> Result<Vec<String>, Failure> {
+    ) -> Result<Option<Vec<String>>, Failure> {
         let (dn, attribute) = match text {
-            Text::Pattern(pattern) => return Ok(vec![fill(self.variables, pattern)]),
+            Text::Pattern(pattern) => return Ok(Some(vec![fill(self.variables, pattern)])),
             Text::Attribute { dn, attribute } => (self.variables.fill_dn(dn), attribute),
         };
-        let found = self.session.search(&dn, Scope::Base, ANY_ENTRY, Some(attribute)).await?;
-        // Only one attribute was requested, but the server may spell its name differently.
-        Ok(found
-            .into_iter()
-            .flatten()
-            .flat_map(|entry| entry.attrs.into_values())
-            .flatten()
-            .collect())
+        Ok(match self.search(&dn, Scope::Base, ANY_ENTRY, Some(attribute)).await? {
+            Found::Entries(found) => Some(found.into_iter().flat_map(|it| it.values).collect()),
+            Found::NoBase => Some(Vec::new()),
+            Found::Unknown => None,
+        })
+    }
+
+    async fn search(
+        &self,
+        base: &str,
+        scope: Scope,
+        filter: &str,
+        attribute: Option<&str>,
+    ) -> Result<Found, Failure> {
+        self.directory.search(self.identity, Search { base, scope, filter, attribute }).await
     }
 
     fn user_dn(&self) -> &str {

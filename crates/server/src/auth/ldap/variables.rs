@@ -67,6 +67,13 @@ impl Variables {
         })
     }
 
+    /// Fills in a name to bind with. One that is not a DN, such as `ann+test@example.com`, has no
+    /// escapes.
+    pub(super) fn fill_bind_name(&self, pattern: &str) -> String {
+        let plain = self.fill(pattern);
+        if plain.contains('=') { self.fill_dn(pattern) } else { plain }
+    }
+
     /// Fills in a regular expression, in which the values match only themselves.
     pub(super) fn fill_regex(&self, pattern: &str) -> String {
         self.fill_with(pattern, |_, value| regex_syntax::escape(value))
@@ -103,5 +110,13 @@ mod tests {
         assert_eq!(variables.fill_dn("${username}"), "a,ou=${vhost}.*");
         assert_eq!(variables.fill_regex("^${username}$"), r"^a,ou=\$\{vhost\}\.\*$");
         assert_eq!(Variables::of_user(r"corp\ann").fill_dn("${ad_user}@${ad_domain}"), "ann@corp");
+    }
+
+    #[test]
+    fn bind_name_is_escaped_only_if_it_could_be_a_dn() {
+        let name = |user, pattern| Variables::of_user(user).fill_bind_name(pattern);
+        assert_eq!(name("a+b", "${username}@x"), "a+b@x");
+        assert_eq!(name("a+b", "uid=${username}"), r"uid=a\2bb");
+        assert_eq!(name("uid=a", "${username}@x"), r"uid\3da@x");
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use toml::{Table, Value};
 
 /// The supported keys. `$` matches any segment.
-pub(super) const KEYS: [&str; 48] = [
+pub(super) const KEYS: [&str; 49] = [
     "auth_backends.$",
     "auth_backends.$.authn",
     "auth_backends.$.authz",
@@ -48,6 +48,7 @@ pub(super) const KEYS: [&str; 48] = [
     "auth_ldap.ssl_options.cacertfile",
     "auth_ldap.ssl_options.certfile",
     "auth_ldap.ssl_options.keyfile",
+    "auth_ldap.ssl_options.sni",
     "auth_ldap.ssl_options.verify",
     "auth_ldap.timeout",
     "auth_ldap.use_ssl",
@@ -121,6 +122,10 @@ impl AuthKeys {
     pub(super) fn finish(self, table: &mut Table) {
         let backends: Vec<String> = self.backends.values().filter_map(Entry::text).collect();
         let servers: Vec<String> = self.servers.into_values().collect();
+        // rabbitmq: Erlang's TLS client falls back to the common name
+        if !servers.is_empty() {
+            put(table, "auth.ldap.ssl_options.accept_common_name", true.into());
+        }
         for (path, list) in [("auth.backends", backends), ("auth.ldap.servers", servers)] {
             if !list.is_empty() {
                 put(table, path, Value::from(list));
