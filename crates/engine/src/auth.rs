@@ -23,4 +23,5 @@ pub use pattern::{Dialect, Dialects};
 pub(crate) use permission::fill_topic_pattern;
 pub use permission::{Permissions, Resource, TopicPermissions};
 pub use token::{TokenError, TokenValidator, WallClockOffset};
+pub(crate) use user::OPERATOR;
 pub use user::{PeerAddress, User};

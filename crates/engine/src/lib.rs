@@ -40,6 +40,8 @@ pub mod auth;
 pub mod command;
 pub mod exchange;
 #[doc(hidden)]
+pub mod footprint;
+#[doc(hidden)]
 pub mod link;
 pub mod names;
 pub mod parameter;

@@ -169,6 +169,30 @@ pub const GROUP_LOOK_AHEAD_BYTES: u64 = 64 << 20;
 /// is locked for a step, which takes a few milliseconds.
 pub const OWNED_QUEUES_PER_STEP: usize = 1024;
 
+/// The most automaton states of a vhost's policies for which a declare is matched under the
+/// topology's lock. About 80 ordinary patterns have that many.
+pub(crate) const POLICY_STATES_INLINE_MAX: u64 = 4096;
+
+/// The rehearsed declares that a vhost's policies remember. At the limit, all are forgotten.
+pub(crate) const REHEARSED_NAMES_MAX: usize = 4096;
+
+/// The rehearsed changes that a vhost's policies remember. At the limit, the oldest is forgotten.
+pub(crate) const REHEARSED_EDITS_MAX: usize = 4;
+
+/// The default bound on the memory of a vhost's policies and parameters. It is half of the largest
+/// Raft snapshot that can be sent.
+pub(crate) const VHOST_DEFINITION_BYTES: u64 = 64 << 20;
+
+/// The least default bound on the memory of a vhost's queues, exchanges and bindings.
+pub(crate) const VHOST_OBJECT_BYTES_MIN: u64 = 64 << 20;
+
+/// The default bound on the time for matching one policy change, in milliseconds. The other nodes
+/// of a cluster spend that time between two Raft entries, and a restart spends it again.
+pub(crate) const VHOST_MATCHING_MS: u64 = 1000;
+
+/// The ratio of that bound to the one for matching the name of a new queue or exchange.
+pub(crate) const DECLARE_MATCHING_DIVISOR: u32 = 5;
+
 /// The configurable limits of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopologyLimits {

@@ -1,9 +1,10 @@
 //! Policies and operator policies, and how they are matched to queues and exchanges. `keys`
-//! validates a definition, and `merge` combines policies with queue arguments.
+//! validates a definition, `set` ranks them, and `merge` combines policies with queue arguments.
 
 pub mod federation;
 mod keys;
 pub(crate) mod merge;
+mod set;
 
 use crate::auth::{Dialect, Pattern, PatternText};
 use crate::command::{ApplyTo, PolicySpec};
@@ -11,13 +12,14 @@ use crate::error::BrokerError;
 use crate::parameter::ParameterValue;
 use crate::settings::QueueKind;
 use serde::{Deserialize, Serialize};
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use keys::term;
 pub(crate) use keys::{Allowed, level_1_key, term_pairs};
 pub use merge::effective_definition;
+#[cfg(test)]
+pub(crate) use set::N_MATCHES;
+pub(crate) use set::{Choice, Edit, PolicySet, Ranking, Subject};
 
 /// A policy or an operator policy, with its pattern compiled.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -152,52 +154,6 @@ impl ApplyTo {
             Self::QuorumQueues => kind_bit(QueueKind::Quorum),
             Self::Streams => kind_bit(QueueKind::Stream),
         }
-    }
-}
-
-/// The policies of a vhost by name, and by rank: highest priority first, then by name.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct PolicySet {
-    by_name: BTreeMap<Arc<str>, Arc<Policy>>,
-    ranked: Vec<Arc<Policy>>,
-}
-
-impl PolicySet {
-    pub(crate) fn put(&mut self, policy: Policy) -> bool {
-        let created = self.by_name.insert(policy.name.clone(), Arc::new(policy)).is_none();
-        self.rank();
-        created
-    }
-
-    pub(crate) fn remove(&mut self, name: &str) -> bool {
-        let existed = self.by_name.remove(name).is_some();
-        self.rank();
-        existed
-    }
-
-    fn rank(&mut self) {
-        self.ranked = self.by_name.values().cloned().collect();
-        self.ranked.sort_by_key(|policy| Reverse(policy.priority));
-    }
-
-    pub(crate) fn get(&self, name: &str) -> Option<&Arc<Policy>> {
-        self.by_name.get(name)
-    }
-
-    pub(crate) fn by_name(&self) -> &BTreeMap<Arc<str>, Arc<Policy>> {
-        &self.by_name
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Policy>> {
-        self.by_name.values()
-    }
-
-    pub(crate) fn for_queue(&self, name: &str, kind: QueueKind) -> Option<&Arc<Policy>> {
-        self.ranked.iter().find(|policy| policy.applies_to_queue(name, kind))
-    }
-
-    pub(crate) fn for_exchange(&self, name: &str) -> Option<&Arc<Policy>> {
-        self.ranked.iter().find(|policy| policy.applies_to_exchange(name))
     }
 }
 

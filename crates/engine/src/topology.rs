@@ -12,6 +12,7 @@
 mod access;
 mod binding_watch;
 mod bindings;
+mod bounds;
 mod clone;
 mod consensus;
 mod deleting;
@@ -22,6 +23,7 @@ pub(crate) mod parameters;
 mod patterns;
 mod policies;
 mod queues;
+mod rehearsal;
 mod snapshot;
 mod transient;
 mod users;
@@ -36,6 +38,7 @@ use crate::exchange::Exchange;
 use crate::ids::{ConnectionId, QueueId};
 use crate::limits::TopologyLimits;
 use crate::parameter::ParameterValue;
+use crate::policy::PolicyOwner;
 use crate::queue_meta::QueueMeta;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -44,7 +47,11 @@ use std::sync::atomic::AtomicU64;
 pub use access::Examined;
 pub use binding_watch::{BindingChanges, BindingPattern, BindingWatch};
 pub use bindings::Binding;
+#[doc(hidden)]
+pub use bounds::{Capacity, VHOST_BOUNDS};
 pub use exchanges::exchange_kind;
+#[doc(hidden)]
+pub use rehearsal::Rehearsal;
 pub use versions::{RouteDependencies, RouteVersions};
 pub use vhost::{Vhost, VhostInfo, VhostLimits};
 pub(crate) use vhosts::INTERNAL_USER;
@@ -73,9 +80,12 @@ impl Default for TopologyConfig {
 #[derive(Debug)]
 pub struct Topology {
     config: TopologyConfig,
+    capacity: Capacity,
     vhosts: BTreeMap<Arc<str>, Vhost>,
     users: BTreeMap<Arc<str>, Arc<User>>,
     global_parameters: BTreeMap<Arc<str>, ParameterValue>,
+    /// The estimated memory of the global parameters.
+    global_parameter_bytes: u64,
     /// The progress of static shovels, by their name and their node's.
     static_progress: BTreeMap<(Arc<str>, Arc<str>), crate::link::LinkProgress>,
     /// Exclusive queues by the connection that owns them.
@@ -141,9 +151,11 @@ impl Topology {
         Self {
             ids: QueueIds::new(config.boot),
             config,
+            capacity: Capacity::default(),
             vhosts: BTreeMap::new(),
             users: BTreeMap::new(),
             global_parameters: BTreeMap::new(),
+            global_parameter_bytes: 0,
             static_progress: BTreeMap::new(),
             owned: HashMap::new(),
             queues: foldhash::HashMap::default(),
@@ -291,13 +303,17 @@ impl Topology {
                 self.set_vhost_limit(vhost, *limit, *value, changes)
             }
             Command::SetTracing { vhost, on } => self.set_tracing(vhost, *on, changes),
-            Command::PutPolicy(spec) => self.put_policy(spec, dialects[0], changes),
-            Command::DeletePolicy { vhost, name } => self.delete_policy(vhost, name, changes),
+            Command::PutPolicy(spec) => {
+                self.put_policy(PolicyOwner::User, spec, dialects[0], changes)
+            }
+            Command::DeletePolicy { vhost, name } => {
+                self.delete_policy(PolicyOwner::User, vhost, name, changes)
+            }
             Command::PutOperatorPolicy(spec) => {
-                self.put_operator_policy(spec, dialects[0], changes)
+                self.put_policy(PolicyOwner::Operator, spec, dialects[0], changes)
             }
             Command::DeleteOperatorPolicy { vhost, name } => {
-                self.delete_operator_policy(vhost, name, changes)
+                self.delete_policy(PolicyOwner::Operator, vhost, name, changes)
             }
             Command::PutParameter { vhost, component, name, value } => {
                 self.put_parameter(vhost, component, name, value, dialects[0], changes)

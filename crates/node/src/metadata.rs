@@ -20,6 +20,7 @@ use leveret_cluster::{
     TopologyOutcome,
 };
 use leveret_engine::command::Outcome;
+use leveret_engine::topology::Rehearsal;
 use leveret_engine::{
     Applied, BindingSpec, BrokerError, Command, Timestamp, Topology, TopologyCommand,
 };
@@ -102,6 +103,11 @@ impl StateMachine for MetadataApplier {
     }
 
     fn apply_command(&self, command: &LogCommand, from: NodeId, now: Timestamp) -> ApplyResult {
+        if let LogCommand::Topology(command) = command {
+            // The proposing node has done this already, unless the policies have changed since.
+            let rehearsal = self.state.topology().read().rehearsal(command);
+            rehearsal.iter().for_each(Rehearsal::run);
+        }
         let _applying = self.backlog.lock();
         match command {
             LogCommand::Topology(command) => {

@@ -54,6 +54,9 @@ impl MetadataProposer {
             let text = format!("{key} needs feature level 1, and the cluster is at level 0");
             return Some(Err(BrokerError::Validation(text.into())));
         }
+        if let Err(error) = self.rehearse(&command) {
+            return Some(Err(error));
+        }
         let (pending, mirrored) = {
             let topology = self.state.topology().read();
             let mirrored = may_mirror.then(|| topology.mirrored_declare(basic)).flatten();
@@ -68,6 +71,25 @@ impl MetadataProposer {
             return None;
         }
         self.meta.propose_command(mirrored.map_or(command, Into::into), now, done)
+    }
+
+    /// Matches the policy patterns that a command needs, under no lock and without stalling other
+    /// connections, so that neither the topology's lock nor Raft waits for them.
+    fn rehearse(&self, command: &TopologyCommand) -> Result<(), BrokerError> {
+        // The second round has the names that were declared during the first. Later declares
+        // rehearse the pending change themselves.
+        for _ in 0..2 {
+            let Some(rehearsal) = self.state.topology().read().rehearsal(command) else { break };
+            // Without peers, a slow deletion delays nobody else.
+            let is_free = rehearsal.is_deletion() && self.state.peers().membership().is_none();
+            let mut result = Ok(());
+            self.state.run_blocking(&mut || match is_free {
+                true => rehearsal.run(),
+                false => result = rehearsal.run_bounded(),
+            });
+            result?;
+        }
+        Ok(())
     }
 
     /// Proposes a change to the members or queue assignments, and calls `done` with the outcome.

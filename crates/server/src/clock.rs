@@ -82,6 +82,27 @@ fn wall_ms() -> u64 {
     wall_time().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
+/// Returns the CPU time of this thread, to within a millisecond. Reading it takes a system call, so
+/// the last reading is used for that long.
+#[cfg(target_os = "linux")]
+pub(crate) fn thread_time() -> Duration {
+    use std::cell::Cell;
+    thread_local!(static LAST: Cell<(Duration, Duration)> = Cell::default());
+    let (now, (read_at, reading)) = (uptime(), LAST.get());
+    if now < read_at + Duration::from_millis(1) {
+        return reading;
+    }
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    LAST.set((now, Duration::new(time.tv_sec as u64, time.tv_nsec as u32)));
+    LAST.get().1
+}
+
+/// Returns a time that passes at least as fast as the CPU time of this thread.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn thread_time() -> Duration {
+    uptime()
+}
+
 /// Returns the time since boot, including time spent suspended.
 #[cfg(target_os = "linux")]
 fn uptime() -> Duration {

@@ -7,6 +7,7 @@ mod dialect;
 mod syntax_error;
 
 use crate::error::BrokerError;
+use crate::footprint::Weight;
 use crate::limits::{FILTER_STEPS_MAX, PATTERN_BYTES_MAX, REGEX_BACKTRACK_MAX, REGEX_BYTES_MAX};
 use cost::Cost;
 use fancy_regex::{Expr, Regex, RegexBuilder};
@@ -79,6 +80,14 @@ impl Pattern {
     /// Checks that a pattern is within the budget, without compiling it.
     pub(crate) fn check_budget(text: &PatternText) -> Result<(), BrokerError> {
         add_cost(Cost::default(), text).map(drop)
+    }
+
+    /// Estimates the memory and the work of a pattern, without compiling it.
+    pub(crate) fn weigh(text: &PatternText) -> Weight {
+        let is_short = text.regex.len() <= PATTERN_BYTES_MAX;
+        let tree = is_short.then(|| Expr::parse_tree(&escape_pcre_literals(&text.regex)).ok());
+        // Such a pattern does not compile.
+        tree.flatten().map_or_else(Weight::default, |tree| cost::weigh(&tree.expr))
     }
 
     /// Compiles the pattern of a committed command. This is a rule of Raft apply, so neither the

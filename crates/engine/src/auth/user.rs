@@ -31,7 +31,7 @@ pub struct User {
 
 /// The user name recorded for the operator's actions.
 // rabbitmq: the acting user of its command line tools
-const OPERATOR: &str = "rmq-cli";
+pub(crate) const OPERATOR: &str = "rmq-cli";
 
 /// The origin of a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

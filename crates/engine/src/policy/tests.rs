@@ -178,16 +178,21 @@ fn highest_priority_matching_policy_wins() {
     let mut set = PolicySet::default();
     let mut put = |name: &str, priority, definition: &[(&str, ParameterValue)]| {
         let spec = PolicySpec { name: name.into(), priority, ..spec(definition) };
-        set.put(Policy::new(&spec, Dialect::Ascii, PolicyOwner::User).unwrap())
+        let created = set.get(name).is_none();
+        let new = Some(Policy::new(&spec, Dialect::Ascii, PolicyOwner::User).unwrap().into());
+        set.apply(&Edit { name: name.into(), new });
+        created
     };
     assert!(put("low", 1, &[("max-length", n(2))]));
     assert!(put("high", 5, &[("max-length", n(1)), ("delivery-limit", n(3))]));
     assert!(put("also-low", 1, &[("max-length", n(3))]));
     assert!(!put("low", 1, &[("max-length", n(4))]));
-    let name = |set: &PolicySet, kind| set.for_queue("q", kind).map(|policy| policy.name.clone());
+    let name = |set: &PolicySet, kind| {
+        set.choose(&Subject::queue(&"q".into(), kind)).map(|policy| policy.name.clone())
+    };
     assert_eq!(name(&set, QueueKind::Quorum).as_deref(), Some("high"));
     assert_eq!(name(&set, QueueKind::Classic).as_deref(), Some("also-low"));
-    assert!(set.remove("high") && !set.remove("high"));
+    set.apply(&Edit { name: "high".into(), new: None });
     assert_eq!(name(&set, QueueKind::Quorum).as_deref(), Some("also-low"));
     assert_eq!(name(&set, QueueKind::Stream), None);
 }

@@ -8,6 +8,7 @@ use crate::command::{BindingSpec, Change, Destination, Outcome};
 use crate::error::{BrokerError, ResourceName};
 use crate::exchange::check::{self, BindingCheck};
 use crate::exchange::targets::Target;
+use crate::footprint;
 use crate::slab::Slab;
 use foldhash::HashMap;
 use leveret_codec::{Table, TableView};
@@ -32,6 +33,10 @@ struct Identity {
 }
 
 impl Identity {
+    fn bytes(&self) -> u64 {
+        footprint::binding(&self.key, self.arguments.as_deref())
+    }
+
     fn pattern(&self) -> BindingPattern {
         BindingPattern { key: self.key.clone(), arguments: self.arguments.clone() }
     }
@@ -165,6 +170,7 @@ impl Vhost {
         let at_target = self.incoming_mut(target).map_or(0, |list| list.len() as u32);
         let entry = BindingEntry { identity: identity.clone(), number, at_source, at_target };
         let slot = self.bindings.slots.insert(entry);
+        self.object_bytes += identity.bytes();
         self.bindings.by_identity.insert(identity, slot);
         if let Some(from) = self.exchanges.at_mut(source) {
             from.outgoing.push(slot);
@@ -188,6 +194,7 @@ impl Vhost {
         let BindingEntry { identity, number, at_source, at_target } =
             self.bindings.slots.remove(slot)?;
         self.bindings.by_identity.remove(&identity);
+        self.object_bytes -= identity.bytes();
         let Identity { source, target, .. } = identity;
         if let Some(from) = self.exchanges.at_mut(source) {
             from.watches.note(|| identity.pattern(), -1);
@@ -256,6 +263,7 @@ impl Vhost {
         let upstream =
             incoming.into_iter().filter_map(|slot| self.drop_binding(slot, changes)).collect();
         self.exchanges.remove(&meta.name);
+        self.object_bytes -= footprint::object(&meta.arguments);
         changes.push(Change::ExchangeRemoved(meta));
         upstream
     }

@@ -6,11 +6,11 @@ impl Topology {
     /// Captures the current state and returns a closure that builds the clone. The closure does not
     /// need the original, so the caller can release its lock first.
     pub fn deferred_clone(&self) -> impl FnOnce() -> Self + Send + use<> {
-        let config = self.config.clone();
+        let (config, capacity) = (self.config.clone(), self.capacity);
         let mut commands = self.snapshot();
         commands.extend(self.transient_commands(|_| true).into_iter().map(Into::into));
         move || {
-            let mut clone = Self::new(config);
+            let mut clone = Self { capacity, ..Self::new(config) };
             for command in &commands {
                 // The commands are in dependency order, so they succeed.
                 let _result = clone.execute_command(command);

@@ -126,6 +126,7 @@ impl Topology {
         &mut self,
         command: &TopologyCommand,
     ) -> Result<Option<Applied>, BrokerError> {
+        self.check_bounds(command)?;
         match command {
             TopologyCommand::Basic(command) => self.submit_basic(command, Dialect::ALL_ASCII),
             TopologyCommand::By { command, .. } => self.submit_command(command),

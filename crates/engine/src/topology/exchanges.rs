@@ -8,8 +8,9 @@ use crate::arguments::{compare_flag, compare_name, compare_table_value};
 use crate::command::{Change, ExchangeDeclare, Outcome, QueueDeclare};
 use crate::error::{ArgumentError, BrokerError, ResourceKind, ResourceName, term};
 use crate::exchange::{Exchange, ExchangeKind, ExchangeType, Index, check, federation, history};
+use crate::footprint;
 use crate::names;
-use crate::policy::Policy;
+use crate::policy::{Policy, Subject};
 use crate::settings::QueueKind;
 use leveret_codec::{Table, Value};
 use std::sync::Arc;
@@ -121,6 +122,7 @@ impl Vhost {
             incoming: Vec::new(),
             watches: Watches::default(),
         };
+        self.object_bytes += footprint::object(&meta.arguments);
         self.exchanges.insert(meta.name.clone(), entry);
         meta
     }
@@ -241,7 +243,7 @@ impl Topology {
         }
         let exchange_type = parse_type(&declare.kind)?;
         let vhost = self.vhost_mut(&declare.vhost)?;
-        let policy = vhost.policies.for_exchange(&declare.name).cloned();
+        let policy = vhost.policies.choose(&Subject::exchange(&declare.name));
         let meta = vhost.add_exchange(Exchange {
             vhost: vhost.info.name.clone(),
             alternate: alternate(&declare.arguments, policy.as_deref()),

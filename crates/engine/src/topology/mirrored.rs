@@ -15,6 +15,7 @@ use crate::command::{Change, Command, ExchangeDeclare, Outcome, QueueDeclare};
 use crate::error::BrokerError;
 use crate::exchange::{Exchange, ExchangeKind, delay};
 use crate::ids::QueueId;
+use crate::policy::Subject;
 use crate::policy::{Policy, effective_definition};
 use crate::queue_meta::QueueMeta;
 use crate::settings::QueueKind;
@@ -227,11 +228,12 @@ impl Vhost {
 
     /// Returns whether the policies ask for mirrors of a classic queue with this name. No pattern
     /// is matched unless a policy has an `ha-mode`.
-    fn mirrors_name(&self, name: &str) -> bool {
+    fn mirrors_name(&self, name: &Arc<str>) -> bool {
         let sets = [&self.policies, &self.operator_policies];
         sets.iter().flat_map(|set| set.iter()).any(|policy| policy.get(HA_MODE).is_some()) && {
-            let [policy, operator] = sets.map(|set| set.for_queue(name, QueueKind::Classic));
-            asks_for_mirrors(policy.map(|it| &**it), operator.map(|it| &**it))
+            let [policy, operator] =
+                sets.map(|set| set.choose(&Subject::queue(name, QueueKind::Classic)));
+            asks_for_mirrors(policy.as_deref(), operator.as_deref())
         }
     }
 

@@ -2,14 +2,15 @@
 //! limits, so those components map to the corresponding records.
 // rabbitmq: runtime parameters
 
-use super::{Changes, Topology, VhostLimits};
+use super::{Changes, Topology, Vhost, VhostLimits};
 use crate::auth::Dialect;
-use crate::command::{ApplyTo, Change, LinkSpec, Outcome, PolicySpec, VhostLimit};
+use crate::command::{ApplyTo, Change, Command, LinkSpec, Outcome, PolicySpec, VhostLimit};
 use crate::error::BrokerError;
+use crate::footprint;
 use crate::link::LinkProgress;
 use crate::parameter::owner::{Ownership, is_owned};
 use crate::parameter::{ParameterValue, links};
-use crate::policy::{term, term_pairs};
+use crate::policy::{PolicyOwner, term, term_pairs};
 use std::sync::Arc;
 
 pub(super) const POLICY: &str = "policy";
@@ -52,10 +53,15 @@ impl Topology {
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
         match &**component {
-            POLICY => self.put_policy(&policy(vhost, name, value)?, dialect, changes),
-            OPERATOR_POLICY => {
-                self.put_operator_policy(&policy(vhost, name, value)?, dialect, changes)
+            POLICY => {
+                self.put_policy(PolicyOwner::User, &policy(vhost, name, value)?, dialect, changes)
             }
+            OPERATOR_POLICY => self.put_policy(
+                PolicyOwner::Operator,
+                &policy(vhost, name, value)?,
+                dialect,
+                changes,
+            ),
             VHOST_LIMITS => {
                 check_limits(value)?;
                 let had = self.put_vhost_limits(vhost, value, changes)?;
@@ -90,9 +96,11 @@ impl Topology {
             return Err(unknown_component(component));
         }
         let key = (component.clone(), name.clone());
-        let parameters = &mut self.vhost_mut(vhost)?.parameters;
+        let Vhost { parameters, parameter_bytes, .. } = self.vhost_mut(vhost)?;
+        *parameter_bytes += footprint::parameter(name, &link.value);
         link.progress = parameters.get_mut(&key).and_then(|old| old.progress.take());
         let old = parameters.insert(key, link);
+        *parameter_bytes -= old.as_ref().map_or(0, |old| footprint::parameter(name, &old.value));
         changes.push(Change::ParametersChanged { vhost: Some(vhost.clone()) });
         Ok(Outcome::Put { created: old.is_none() })
     }
@@ -105,19 +113,21 @@ impl Topology {
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
         match &**component {
-            POLICY => self.delete_policy(vhost, name, changes),
-            OPERATOR_POLICY => self.delete_operator_policy(vhost, name, changes),
+            POLICY => self.delete_policy(PolicyOwner::User, vhost, name, changes),
+            OPERATOR_POLICY => self.delete_policy(PolicyOwner::Operator, vhost, name, changes),
             VHOST_LIMITS => {
                 let existed = self.put_vhost_limits(vhost, &ParameterValue::default(), changes)?;
                 Ok(Outcome::Deleted { existed })
             }
             _ => {
                 let key = (component.clone(), name.clone());
-                let existed = self.vhost_mut(vhost)?.parameters.remove(&key).is_some();
-                if existed {
+                let Vhost { parameters, parameter_bytes, .. } = self.vhost_mut(vhost)?;
+                let old = parameters.remove(&key);
+                if let Some(old) = &old {
+                    *parameter_bytes -= footprint::parameter(name, &old.value);
                     changes.push(Change::ParametersChanged { vhost: Some(vhost.clone()) });
                 }
-                Ok(Outcome::Deleted { existed })
+                Ok(Outcome::Deleted { existed: old.is_some() })
             }
         }
     }
@@ -146,6 +156,9 @@ impl Topology {
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
         let old = self.global_parameters.insert(name.clone(), value.clone());
+        self.global_parameter_bytes += footprint::parameter(name, value);
+        self.global_parameter_bytes -=
+            old.as_ref().map_or(0, |old| footprint::parameter(name, old));
         changes.push(Change::ParametersChanged { vhost: None });
         Ok(Outcome::Put { created: old.is_none() })
     }
@@ -155,17 +168,50 @@ impl Topology {
         name: &str,
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
-        let existed = self.global_parameters.remove(name).is_some();
-        if existed {
+        let old = self.global_parameters.remove(name);
+        if let Some(old) = &old {
+            self.global_parameter_bytes -= footprint::parameter(name, old);
             changes.push(Change::ParametersChanged { vhost: None });
         }
-        Ok(Outcome::Deleted { existed })
+        Ok(Outcome::Deleted { existed: old.is_some() })
     }
 }
 
 /// Returns whether the parameters of a component are policies.
 pub(crate) fn is_policy(component: &str) -> bool {
     matches!(component, POLICY | OPERATOR_POLICY)
+}
+
+/// Returns the policy that a command sets, in any of its forms.
+pub(super) fn policy_of(command: &Command) -> Option<(PolicyOwner, PolicySpec)> {
+    match command {
+        Command::PutPolicy(spec) => Some((PolicyOwner::User, spec.clone())),
+        Command::PutOperatorPolicy(spec) => Some((PolicyOwner::Operator, spec.clone())),
+        Command::PutParameter { vhost, component, name, value } => {
+            Some((policy_owner(component)?, policy(vhost, name, value).ok()?))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the owner, the vhost and the name of the policy that a command deletes.
+pub(super) fn deleted_policy(command: &Command) -> Option<(PolicyOwner, &str, &Arc<str>)> {
+    match command {
+        Command::DeletePolicy { vhost, name } => Some((PolicyOwner::User, vhost, name)),
+        Command::DeleteOperatorPolicy { vhost, name } => Some((PolicyOwner::Operator, vhost, name)),
+        Command::DeleteParameter { vhost, component, name } => {
+            Some((policy_owner(component)?, vhost, name))
+        }
+        _ => None,
+    }
+}
+
+fn policy_owner(component: &str) -> Option<PolicyOwner> {
+    match component {
+        POLICY => Some(PolicyOwner::User),
+        OPERATOR_POLICY => Some(PolicyOwner::Operator),
+        _ => None,
+    }
 }
 
 fn unknown_component(component: &str) -> BrokerError {

@@ -2,16 +2,18 @@
 // rabbitmq: queue.declare, queue.delete
 
 use super::access::Examined;
+use super::policies::takes_policies;
 use super::vhost::{QueueEntry, Vhost};
 use super::{Changes, OwnedQueue, Topology};
 use crate::arguments::{self, QUEUE_TYPE, compare_flag, compare_queue_arguments, table};
 use crate::command::{Applied, Change, Outcome, QueueDeclare};
 use crate::error::{ArgumentError, BrokerError, ResourceKind, ResourceName, term};
-use crate::exchange::{delay, history};
+use crate::exchange::delay;
+use crate::footprint;
 use crate::ids::{ConnectionId, QueueId};
 use crate::limits::OWNED_QUEUES_PER_STEP;
 use crate::names;
-use crate::policy::merge;
+use crate::policy::{Subject, merge};
 use crate::queue_meta::QueueMeta;
 use crate::settings::{QueueKind, QueueSettings};
 use leveret_codec::Value;
@@ -50,7 +52,7 @@ impl Vhost {
     /// Returns the queue type of a declare. The vhost's default applies only to a durable queue
     /// that is neither exclusive nor auto-delete.
     // rabbitmq: default_queue_type
-    fn queue_kind(&self, declare: &QueueDeclare) -> Result<QueueKind, BrokerError> {
+    pub(super) fn queue_kind(&self, declare: &QueueDeclare) -> Result<QueueKind, BrokerError> {
         let plain = declare.effective_durable() && !declare.auto_delete;
         let default = self.info.default_queue_type.filter(|_| plain).unwrap_or_default();
         arguments::queue_kind(&declare.arguments, default, &declare.resource())
@@ -73,33 +75,37 @@ impl Vhost {
         Ok(Some(queue))
     }
 
-    /// Returns the queue's metadata with its current policies and settings.
-    pub(super) fn with_policies(&mut self, queue: &QueueMeta) -> QueueMeta {
+    /// Completes the metadata of a new queue with its policies and settings.
+    fn with_policies(&mut self, mut queue: QueueMeta) -> QueueMeta {
+        if takes_policies(&queue) {
+            let subject = Subject::queue(&queue.name, queue.kind);
+            queue.policy = self.policies.choose(&subject);
+            queue.operator_policy = self.operator_policies.choose(&subject);
+        }
+        self.with_settings(queue)
+    }
+
+    /// Returns the metadata with the settings that follow from its arguments and policies.
+    pub(super) fn with_settings(&mut self, queue: QueueMeta) -> QueueMeta {
         if let Some(exchange) = delay::exchange_of(&queue.name) {
             let delays_for = Some(exchange.into());
             let settings =
                 QueueSettings { durable: queue.durable, delays_for, ..QueueSettings::default() };
-            return QueueMeta { settings: Arc::new(settings), ..queue.clone() };
+            return QueueMeta { settings: Arc::new(settings), ..queue };
         }
-        // Policies do not apply to backing queues.
-        let is_client_queue = !history::is_queue(&queue.name);
-        let policy = self.policies.for_queue(&queue.name, queue.kind).filter(|_| is_client_queue);
-        let operator = self.operator_policies.for_queue(&queue.name, queue.kind);
-        let operator = operator.filter(|_| is_client_queue);
-        let policies =
-            merge::Policies { policy: policy.map(|p| &**p), operator: operator.map(|p| &**p) };
+        let (policy, operator) = (queue.policy.as_deref(), queue.operator_policy.as_deref());
+        let policies = merge::Policies { policy, operator };
         let flags = merge::Flags { durable: queue.durable, auto_delete: queue.auto_delete };
         let sources = merge::Sources { kind: queue.kind, arguments: &queue.arguments, policies };
         let settings = Arc::new(merge::settings(flags, sources));
-        let (policy, operator_policy) = (policy.cloned(), operator.cloned());
         if settings != self.last_settings {
             self.last_settings = settings;
         }
-        let settings = Arc::clone(&self.last_settings);
-        QueueMeta { settings, policy, operator_policy, ..queue.clone() }
+        QueueMeta { settings: Arc::clone(&self.last_settings), ..queue }
     }
 
     fn add_queue(&mut self, meta: &Arc<QueueMeta>) {
+        self.object_bytes += footprint::object(&meta.arguments);
         let entry = QueueEntry { meta: meta.clone(), incoming: Vec::new() };
         let slot = self.queues.insert(meta.name.clone(), entry) as usize;
         if self.queue_ids.len() <= slot {
@@ -122,7 +128,8 @@ impl Vhost {
                 n += self.collect_unused(source, changes);
             }
         }
-        self.queues.remove(&meta.name);
+        let removed = self.queues.remove(&meta.name);
+        self.object_bytes -= removed.map_or(0, |it| footprint::object(&it.meta.arguments));
         self.deleting.remove(&slot);
         self.mirrored.remove(&meta.id);
         n
@@ -299,7 +306,7 @@ impl Topology {
             operator_policy: None,
             created_by: declare.user.clone(),
         };
-        let queue = Arc::new(vhost.with_policies(&queue));
+        let queue = Arc::new(vhost.with_policies(queue));
         vhost.add_queue(&queue);
         if let Some(owner) = queue.exclusive_owner {
             let owned = OwnedQueue { vhost: queue.vhost.clone(), name: queue.name.clone() };

@@ -1,6 +1,7 @@
 //! Tests of the topology state machine, and their shared helpers.
 
 mod access;
+mod bounds;
 mod consensus;
 mod declare;
 mod exchanges;

@@ -43,6 +43,10 @@ pub struct Vhost {
     pub(super) operator_policies: PolicySet,
     /// Keyed by component and name.
     pub(super) parameters: BTreeMap<(Arc<str>, Arc<str>), LinkParameter>,
+    /// The estimated memory of the parameters.
+    pub(super) parameter_bytes: u64,
+    /// The estimated memory of the queues, exchanges and bindings.
+    pub(super) object_bytes: u64,
     /// Keyed by user.
     pub(super) permissions: BTreeMap<Arc<str>, Arc<Permissions>>,
     /// Keyed by user, then by exchange.
@@ -111,9 +115,16 @@ impl Vhost {
             policies: PolicySet::default(),
             operator_policies: PolicySet::default(),
             parameters: BTreeMap::new(),
+            parameter_bytes: 0,
+            object_bytes: 0,
             permissions: BTreeMap::new(),
             topic_permissions: BTreeMap::new(),
         }
+    }
+
+    /// Returns the estimated memory of the policies and parameters.
+    pub(super) fn definition_bytes(&self) -> u64 {
+        self.policies.bytes() + self.operator_policies.bytes() + self.parameter_bytes
     }
 
     /// Returns the name.

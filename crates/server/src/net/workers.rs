@@ -121,5 +121,10 @@ pub(crate) fn has_waiting_tasks() -> bool {
 /// thread of the multi-threaded runtime.
 pub(crate) fn run_blocking<R>(work: impl FnOnce() -> R) -> R {
     let _replaced = Group::replace_current_thread();
+    // A program that embeds the broker may have a runtime without other threads.
+    let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
+    if matches!(flavor, Ok(tokio::runtime::RuntimeFlavor::CurrentThread)) {
+        return work();
+    }
     tokio::task::block_in_place(work)
 }

@@ -3,7 +3,7 @@
 use super::metadata::{self, OpenedMetadata, RaftHandle};
 use super::settings::{connection_config, limit, login_failures_max};
 use super::{StartError, messages, random};
-use crate::clock::Clock;
+use crate::clock::{Clock, thread_time};
 use crate::cluster::start::{ClusterEndpoint, ControlPlane};
 use crate::cluster::{self, PeerHandler};
 use crate::config::Config;
@@ -16,6 +16,7 @@ use crate::storage::{Storage, reserve};
 use leveret_cluster::{MemberConfig, RaftState};
 use leveret_ctl::control_api::AppState;
 use leveret_engine::Timestamp;
+use leveret_engine::topology::Capacity;
 use leveret_node::{Membership, Node, NodeConfig};
 use leveret_store::{RocksMeta, RocksStore};
 use std::sync::Arc;
@@ -88,11 +89,13 @@ async fn open_metadata(
 
 fn new_node(
     config: &Config,
-    state: RaftState,
+    mut state: RaftState,
     membership: Option<Membership>,
     raft: &RaftHandle,
     now: Timestamp,
 ) -> Arc<Node> {
+    let memory_bytes = Thresholds::new(config, resources::memory_total()).memory;
+    state.topology.set_capacity(Capacity { memory_bytes, stopwatch: thread_time });
     let config = NodeConfig {
         name: config.node_name.as_str().into(),
         connection: connection_config(config),

@@ -5,6 +5,7 @@
 //! with an automaton for each regular part. The library limits each automaton by itself and counts
 //! only backtracks, so their sum and the work between two backtracks are bounded here.
 
+use crate::footprint::Weight;
 use crate::limits::{NAME_BYTES_MAX, REGEX_AUTOMATA_MAX, REGEX_STEPS_MAX, REGEX_TOTAL_BYTES_MAX};
 use fancy_regex::Expr;
 use std::num::Saturating;
@@ -21,6 +22,9 @@ const STATE_BYTES: usize = 32;
 const UTF8_CLASS_BYTES: usize = 1024;
 /// The approximate compiled size of a Unicode property, such as `\p{L}`.
 const PROPERTY_BYTES: usize = 48 * 1024;
+
+/// The approximate fixed size of an automaton, per unit of its weight.
+const AUTOMATON_BYTES: usize = 1024;
 
 /// The weight of an automaton with choices, whose cache of states grows with the names it sees.
 const BRANCHING_WEIGHT: Count = Saturating(8);
@@ -64,6 +68,30 @@ impl Cost {
     /// Returns how many backtracks fit into `steps`.
     pub(super) fn backtracks_within(self, steps: usize) -> usize {
         steps / self.steps.0.max(1)
+    }
+}
+
+/// Returns the weight of a pattern. That of one from release 0.1.0 may exceed the budget.
+pub(super) fn weigh(pattern: &Expr) -> Weight {
+    let cost = Cost::of(pattern);
+    let bytes = cost.bytes.0.min(REGEX_TOTAL_BYTES_MAX);
+    let states = if is_linear(pattern) { (bytes / STATE_BYTES) as u64 } else { Weight::BACKTRACKS };
+    Weight {
+        bytes: (bytes + cost.automata.0.min(REGEX_AUTOMATA_MAX) * AUTOMATON_BYTES) as u64,
+        states,
+    }
+}
+
+/// Returns whether each automaton of a pattern passes over the name once: the pattern is regular,
+/// or has only regular look-arounds, which directly follow a leading `^`.
+fn is_linear(pattern: &Expr) -> bool {
+    let Expr::Concat(all) = pattern else { return is_regular(pattern) };
+    let is_guard = |part: &&Expr| matches!(part, Expr::LookAround(child, _) if is_regular(child));
+    match all.split_first() {
+        Some((Expr::Assertion(fancy_regex::Assertion::StartText), rest)) => {
+            rest.iter().skip_while(is_guard).all(is_regular)
+        }
+        _ => is_regular(pattern),
     }
 }
 

@@ -1,8 +1,12 @@
-//! Tests the policy keys that feature level 1 introduces.
+//! Tests the checks of a policy before it is proposed.
+
+use std::cell::RefCell;
+use std::sync::Arc;
 
 use leveret_engine::command::{ApplyTo, PolicySpec};
 
 use super::*;
+use crate::Node;
 
 #[test]
 fn new_policy_key_is_refused_until_the_level_rises() {
@@ -24,4 +28,33 @@ fn new_policy_key_is_refused_until_the_level_rises() {
     world.commit_topology(1, command);
     let cell = world.node(0).unwrap().state().queues().get(queue).unwrap();
     assert!(cell.queue.lock().has_groups());
+}
+
+#[test]
+fn policy_is_matched_under_no_lock_before_it_is_proposed() {
+    thread_local!(static NODE: RefCell<Option<Arc<Node>>> = const { RefCell::new(None) });
+    let mut world = ready(World::new(3, 1));
+    world.declare(0, "q");
+    let node = world.node(1).unwrap();
+    NODE.set(Some(Arc::clone(node)));
+    node.set_blocking_runner(|work| {
+        assert!(NODE.take().is_none_or(|node| !node.state().topology().is_locked()));
+        work();
+    });
+    let command = Command::PutPolicy(PolicySpec {
+        vhost: "/".into(),
+        name: "slow".into(),
+        pattern: "^(a+)+(?=b)$|q".into(),
+        apply_to: ApplyTo::Queues,
+        priority: 0,
+        definition: vec![("max-length".into(), 1.into())],
+    });
+    world.commit_topology(1, command);
+    assert!(NODE.take().is_none(), "the runner was not called");
+    world.run_for(APPLIED_WITHIN_MS);
+    for on in 0..3 {
+        let node = world.node(on).unwrap();
+        let topology = node.state().topology().read();
+        assert!(topology.queue("/", "q").unwrap().policy.is_some());
+    }
 }

@@ -1,0 +1,197 @@
+//! The bounds on what users without the `administrator` tag can claim in one vhost.
+//!
+//! They are checked before a command is proposed, never when it is applied, so stored data that
+//! exceeds them still opens. The defaults protect vhosts from each other, and therefore do not
+//! apply to a broker with one vhost. The global parameter [`VHOST_BOUNDS`] replaces them.
+
+use super::{Topology, parameters};
+use crate::auth::{Dialect, OPERATOR};
+use crate::command::{Command, PolicySpec, TopologyCommand};
+use crate::error::BrokerError;
+use crate::footprint;
+use crate::limits::{VHOST_DEFINITION_BYTES, VHOST_MATCHING_MS, VHOST_OBJECT_BYTES_MIN};
+use crate::parameter::ParameterValue;
+use crate::policy::PolicyOwner;
+use std::time::Duration;
+
+/// The global parameter that sets the bounds. Only administrators may change it.
+#[doc(hidden)]
+pub const VHOST_BOUNDS: &str = "vhost_bounds";
+
+/// The memory of a vhost's policies and parameters, and that of the global parameters.
+const DEFINITION_BYTES: &str = "definition-bytes";
+
+/// The memory of a vhost's queues, exchanges and bindings, without messages.
+const OBJECT_BYTES: &str = "object-bytes";
+
+/// The time for matching the patterns of one policy change.
+pub(super) const MATCHING_MS: &str = "matching-ms";
+
+const KEYS: [&str; 3] = [DEFINITION_BYTES, OBJECT_BYTES, MATCHING_MS];
+
+/// The node's means, from which the default bounds follow.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct Capacity {
+    /// The memory watermark.
+    pub memory_bytes: u64,
+    /// Reads a monotonic clock. Only a [`super::Rehearsal`] calls it.
+    pub stopwatch: fn() -> Duration,
+}
+
+impl Default for Capacity {
+    fn default() -> Self {
+        Self { memory_bytes: u64::MAX, stopwatch: || Duration::ZERO }
+    }
+}
+
+/// The memory that a command adds to a pool, and that it frees by replacing a definition.
+struct Claim {
+    used: u64,
+    added: u64,
+    freed: u64,
+}
+
+impl Topology {
+    /// Sets the node's means. They affect only the admission of commands.
+    #[doc(hidden)]
+    pub fn set_capacity(&mut self, capacity: Capacity) {
+        self.capacity = capacity;
+    }
+
+    /// Rejects a command that would take its vhost beyond a bound on memory. A definition may
+    /// always be replaced by one that is no larger.
+    pub(super) fn check_bounds(&self, command: &TopologyCommand) -> Result<(), BrokerError> {
+        let basic = command.basic().map(Command::inner);
+        if let Some(Command::PutGlobalParameter { name, value }) = basic
+            && &**name == VHOST_BOUNDS
+        {
+            return check_value(value);
+        }
+        if !self.is_bounded(command) {
+            return Ok(());
+        }
+        let (key, what, claim): (_, _, fn(&Self, &TopologyCommand) -> _) = match basic {
+            Some(Command::DeclareQueue(_) | Command::DeclareExchange(_) | Command::Bind(_)) => {
+                (OBJECT_BYTES, "the vhost's queues, exchanges and bindings", Self::object_claim)
+            }
+            Some(Command::PutGlobalParameter { .. }) => {
+                (DEFINITION_BYTES, "the global parameters", Self::definition_claim)
+            }
+            _ => (DEFINITION_BYTES, "the vhost's policies and parameters", Self::definition_claim),
+        };
+        let Some(bound) = self.bound(key) else { return Ok(()) };
+        match claim(self, command) {
+            Some(Claim { used, added, freed }) if added > freed && used + added - freed > bound => {
+                Err(exceeded(&format!("{what} would take more than {bound} bytes"), key))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether a user who is not known to be an administrator has issued the command.
+    pub(super) fn is_bounded(&self, command: &TopologyCommand) -> bool {
+        command.actor().is_some_and(|name| {
+            self.user(name).map_or(&**name != OPERATOR, |user| !user.has_tag("administrator"))
+        })
+    }
+
+    /// Returns the bound with this key. `None` is unlimited.
+    pub(super) fn bound(&self, key: &str) -> Option<u64> {
+        match self.global_parameter(VHOST_BOUNDS).and_then(|all| all.get(key)?.as_i64()) {
+            Some(given) => u64::try_from(given).ok(),
+            None if self.vhosts.len() < 2 => None,
+            None => Some(match key {
+                DEFINITION_BYTES => VHOST_DEFINITION_BYTES,
+                OBJECT_BYTES => (self.capacity.memory_bytes / 2).max(VHOST_OBJECT_BYTES_MIN),
+                _ => VHOST_MATCHING_MS,
+            }),
+        }
+    }
+
+    /// Returns the claim of a command that creates a queue, an exchange or a binding.
+    fn object_claim(&self, command: &TopologyCommand) -> Option<Claim> {
+        let (vhost, added) = match command.basic()?.inner() {
+            Command::DeclareQueue(it) if self.queue(&it.vhost, &it.name).is_none() => {
+                (&it.vhost, footprint::object(&it.arguments))
+            }
+            Command::DeclareExchange(it) if self.exchange(&it.vhost, &it.name).is_none() => {
+                (&it.vhost, footprint::object(&it.arguments))
+            }
+            Command::Bind(it) if !self.is_bound(it) => {
+                let arguments = (!it.arguments.is_empty()).then(|| it.arguments.to_bytes());
+                (&it.vhost, footprint::binding(&it.key, arguments.as_deref()))
+            }
+            _ => return None,
+        };
+        Some(Claim { used: self.vhost(vhost)?.object_bytes, added, freed: 0 })
+    }
+
+    /// Returns the claim of a command that sets a policy or a parameter.
+    fn definition_claim(&self, command: &TopologyCommand) -> Option<Claim> {
+        let basic = match command {
+            TopologyCommand::By { command, .. } => return self.definition_claim(command),
+            TopologyCommand::PutLink(it) => {
+                return self.parameter_claim(&it.vhost, &it.component, &it.name, &it.value);
+            }
+            other => other.basic()?.inner(),
+        };
+        if let Some((owner, spec)) = parameters::policy_of(basic) {
+            return self.policy_claim(owner, &spec);
+        }
+        match basic {
+            Command::PutParameter { vhost, component, name, value } => {
+                self.parameter_claim(vhost, component, name, value)
+            }
+            Command::PutGlobalParameter { name, value } => Some(Claim {
+                used: self.global_parameter_bytes,
+                added: footprint::parameter(name, value),
+                freed: self.global_parameter(name).map_or(0, |it| footprint::parameter(name, it)),
+            }),
+            _ => None,
+        }
+    }
+
+    fn policy_claim(&self, owner: PolicyOwner, spec: &PolicySpec) -> Option<Claim> {
+        let vhost = self.vhost(&spec.vhost)?;
+        let old = vhost.policy_set(owner).get(&spec.name);
+        Some(Claim {
+            used: vhost.definition_bytes(),
+            added: footprint::policy(spec, Dialect::Ascii).bytes,
+            freed: old
+                .map_or(0, |it| footprint::policy(&it.as_written(), it.pattern.dialect()).bytes),
+        })
+    }
+
+    fn parameter_claim(
+        &self,
+        vhost: &str,
+        component: &str,
+        name: &str,
+        value: &ParameterValue,
+    ) -> Option<Claim> {
+        let vhost = self.vhost(vhost)?;
+        Some(Claim {
+            used: vhost.definition_bytes(),
+            added: footprint::parameter(name, value),
+            freed: vhost.parameter(component, name).map_or(0, |it| footprint::parameter(name, it)),
+        })
+    }
+}
+
+/// Returns the error for a command that exceeds the bound `key`.
+pub(super) fn exceeded(reason: &str, key: &str) -> BrokerError {
+    let text =
+        format!("{reason}; an administrator can raise {key} in the parameter {VHOST_BOUNDS}");
+    BrokerError::Validation(text.into())
+}
+
+fn check_value(value: &ParameterValue) -> Result<(), BrokerError> {
+    let is_bound =
+        |key: &str, value: &ParameterValue| KEYS.contains(&key) && value.as_i64().is_some();
+    if value.as_object().is_some_and(|all| all.iter().all(|(key, it)| is_bound(key, it))) {
+        return Ok(());
+    }
+    let text = format!("{VHOST_BOUNDS} should map some of {} to integers", KEYS.join(", "));
+    Err(BrokerError::Validation(text.into()))
+}
