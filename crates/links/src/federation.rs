@@ -7,6 +7,7 @@ mod upstream;
 
 pub use exchange::ExchangeLink;
 pub use queue::{FederatedQueue, QueueLink};
+pub(crate) use upstream::Selector;
 pub use upstream::{Selected, Upstream, Upstreams, federates, federates_exchange};
 
 use crate::LinkContext;

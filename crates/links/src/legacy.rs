@@ -15,7 +15,7 @@ impl Definitions {
     /// Places the links. `leads` says whether this node is the leader of a queue.
     #[must_use]
     pub fn plan(&self, placement: &Placement, leads: &dyn Fn(QueueId) -> bool) -> Plan {
-        let Schedule { mut plan, defined_at } = self.schedule(placement, leads);
+        let Schedule { mut plan, defined_at, .. } = self.schedule(placement, leads);
         for (id, wanted) in &mut plan.here {
             if let (Definition::Shovel(value), Some(owner), Some(at)) =
                 (&mut wanted.definition, &wanted.owner, defined_at.get(id))

@@ -1,11 +1,12 @@
 //! Derives the links that a node should run from the topology and the configuration. It does no IO.
 
+mod allowance;
 mod definition;
 #[cfg(test)]
 mod tests;
 mod upstream_queues;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,7 @@ use leveret_engine::topology::Vhost;
 use leveret_engine::view::{LinkId, LinkKind};
 use leveret_engine::{Exchange, QueueId, QueueMeta, Timestamp, Topology};
 
+use self::allowance::Allowance;
 pub use self::definition::{Definition, StaticShovel};
 pub use self::upstream_queues::UpstreamQueues;
 use crate::federation::{FederatedQueue, Selected, Upstreams, federates, federates_exchange};
@@ -48,6 +50,8 @@ pub struct Schedule {
     /// The time of each shovel that is placed on this node and has an owner. The shovel is replaced
     /// when it changes.
     pub defined_at: BTreeMap<LinkId, Timestamp>,
+    /// The vhosts that ask for more federation links than the plan has.
+    pub incomplete: BTreeSet<Arc<str>>,
 }
 
 /// A link that is placed on this node.
@@ -108,8 +112,8 @@ impl Definitions {
     #[doc(hidden)]
     #[must_use]
     pub fn schedule(&self, placement: &Placement, leads: &dyn Fn(QueueId) -> bool) -> Schedule {
-        let (plan, defined_at) = Default::default();
-        let mut planner = Planner { plan, defined_at, placement, leads };
+        let (plan, defined_at, incomplete) = Default::default();
+        let mut planner = Planner { plan, defined_at, incomplete, placement, leads };
         for (name, shovel) in self.statics.iter() {
             planner.add(shovel_id(LinkKind::StaticShovel, "", name), true, || Wanted {
                 definition: Definition::StaticShovel(shovel.clone()),
@@ -122,7 +126,8 @@ impl Definitions {
             planner.add_shovels(vhost);
             planner.add_federation(vhost);
         }
-        Schedule { plan: planner.plan, defined_at: planner.defined_at }
+        let Planner { plan, defined_at, incomplete, .. } = planner;
+        Schedule { plan, defined_at, incomplete }
     }
 }
 
@@ -140,11 +145,16 @@ impl VhostLinks {
         if exchanges.is_empty() && queues.is_empty() && of(SHOVEL).next().is_none() {
             return None;
         }
-        let upstream_vhosts: Vec<String> =
-            of(UPSTREAM).flat_map(|it| uris::local_vhosts(UPSTREAM, name, it.2)).collect();
+        // The work under the lock must not be the product of two numbers that a user chooses.
+        let existing = |names: Vec<String>| {
+            BTreeSet::from_iter(names.into_iter().filter(|it| topology.vhost(it).is_some()))
+        };
+        let upstream_vhosts = existing(
+            of(UPSTREAM).flat_map(|it| uris::local_vhosts(UPSTREAM, name, it.2)).collect(),
+        );
         let read = |component| {
             let copy = |(_, key, value): (_, &Arc<str>, &ParameterValue)| {
-                let own_vhosts = uris::local_vhosts(component, name, value);
+                let own_vhosts = existing(uris::local_vhosts(component, name, value));
                 let vhosts = if component == UPSTREAM_SET { &upstream_vhosts } else { &own_vhosts };
                 let ownership = vhost.ownership(component, key);
                 let (owner, since) = ownership.map(|it| (it.owner.clone(), it.since)).unzip();
@@ -190,6 +200,7 @@ impl VhostLinks {
 struct Planner<'a> {
     plan: Plan,
     defined_at: BTreeMap<LinkId, Timestamp>,
+    incomplete: BTreeSet<Arc<str>>,
     placement: &'a Placement,
     leads: &'a dyn Fn(QueueId) -> bool,
 }
@@ -221,13 +232,14 @@ impl Planner<'_> {
         }
     }
 
+    /// Adds the links of a vhost in the order of their names, so that all nodes leave out the same.
     fn add_federation(&mut self, vhost: &VhostLinks) {
+        let (mut exchanges, mut queues) =
+            (Vec::from_iter(&vhost.exchanges), Vec::from_iter(&vhost.queues));
+        exchanges.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        queues.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         let upstreams = vhost.selection();
-        let mut by_policy: HashMap<Arc<str>, Arc<[Arc<Selected>]>> = HashMap::new();
-        let mut select = |policy: &Policy| {
-            let selected = || upstreams.select(policy).into_iter().map(Arc::new).collect();
-            Arc::clone(by_policy.entry(Arc::clone(&policy.name)).or_insert_with(selected))
-        };
+        let mut allowance = Allowance::new(&upstreams, self.placement.members.len());
         let link_id = |kind, name: &Arc<str>, selected: &Selected, resource: &str| LinkId {
             kind,
             vhost: Arc::clone(&vhost.name),
@@ -236,9 +248,12 @@ impl Planner<'_> {
             upstream_resource: resource.into(),
         };
         for (exchange, policy) in
-            vhost.exchanges.iter().filter_map(|it| Some((it, it.policy.as_ref()?)))
+            exchanges.into_iter().filter_map(|it| Some((it, it.policy.as_ref()?)))
         {
-            for selected in select(policy).iter() {
+            for (selected, bytes) in allowance.select(policy).iter() {
+                if !allowance.take(*bytes, &exchange.arguments) {
+                    break;
+                }
                 let resource = selected.exchange(&exchange.name);
                 let id = link_id(LinkKind::FederatedExchange, &exchange.name, selected, resource);
                 self.plan.upstream_queues.add(&id, selected);
@@ -247,11 +262,16 @@ impl Planner<'_> {
                 self.add(id.clone(), self.placement.holds(&id), wanted);
             }
         }
-        for (queue, policy) in vhost.queues.iter().filter_map(|it| Some((it, it.policy.as_ref()?)))
-        {
-            let (all, is_here) = (select(policy), (self.leads)(queue.id));
+        for (queue, policy) in queues.into_iter().filter_map(|it| Some((it, it.policy.as_ref()?))) {
+            if FederatedQueue::new(queue, 1).is_none() {
+                continue;
+            }
+            let (all, is_here) = (allowance.select(policy), (self.leads)(queue.id));
             let Some(federated) = FederatedQueue::new(queue, all.len()) else { continue };
-            for selected in all.iter() {
+            for (selected, bytes) in all.iter() {
+                if !allowance.take(*bytes, &queue.arguments) {
+                    break;
+                }
                 let resource = selected.queue(&queue.name);
                 let id = link_id(LinkKind::FederatedQueue, &queue.name, selected, resource);
                 let definition = Definition::Queue(
@@ -262,6 +282,7 @@ impl Planner<'_> {
                 self.add(id.clone(), is_here, || vhost.federated(&id, "queue", policy, definition));
             }
         }
+        self.incomplete.extend(allowance.is_exceeded().then(|| Arc::clone(&vhost.name)));
     }
 }
 
@@ -271,8 +292,8 @@ pub(crate) fn shovel_id(kind: LinkKind, vhost: &str, name: &str) -> LinkId {
 }
 
 /// See [`Wanted::access`].
-fn access_digest(topology: &Topology, owner: Option<&Owner>, vhosts: &[String]) -> u64 {
-    let (Some(Owner::User(name)), [_, ..]) = (owner, vhosts) else { return 0 };
+fn access_digest(topology: &Topology, owner: Option<&Owner>, vhosts: &BTreeSet<String>) -> u64 {
+    let (Some(Owner::User(name)), false) = (owner, vhosts.is_empty()) else { return 0 };
     let mut digest = DefaultHasher::new();
     topology.user(name).map(|user| &user.tags).hash(&mut digest);
     for vhost in vhosts.iter().filter_map(|vhost| topology.vhost(vhost)) {

@@ -5,6 +5,8 @@
 
 pub(crate) mod backoff;
 pub(crate) mod log;
+mod pace;
+mod shares;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -22,12 +24,18 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tracing::warn;
 
+use self::pace::Pacer;
+use self::shares::Demand;
 use self::task::{Instance, Task};
 use crate::plan::{Definition, Plan, Schedule, Wanted};
 use crate::{Host, Link, LinkError, StopSignal};
 
-/// The most links that run on one node. Further ones are stopped until others are removed.
+/// The most links that run on one node. Vhosts that want more get equal shares, and their further
+/// links are stopped.
 pub const LINKS_MAX: usize = 10_000;
+
+const INCOMPLETE_WARNING: &str = "the vhost's federation asks for too many links, or its upstream \
+    patterns are too slow; some of its links are neither run nor listed";
 
 /// The process around the supervisor.
 pub trait Environment: Send + Sync {
@@ -98,7 +106,11 @@ struct State {
     retired: Vec<Arc<Instance>>,
     /// The counters of the other links that have left.
     retired_counts: LinkCounts,
+    /// By vhost.
+    pacers: BTreeMap<Arc<str>, Arc<Pacer>>,
     n_over_limit: usize,
+    /// See [`Schedule::incomplete`].
+    incomplete: BTreeSet<Arc<str>>,
     is_shut_down: bool,
 }
 
@@ -108,6 +120,13 @@ struct Entry {
     defined_at: Option<Timestamp>,
     instance: Result<Arc<Instance>, LinkError>,
     activity: Activity,
+}
+
+/// The share of a vhost: the running links that stay, and the further ones that start.
+#[derive(Default)]
+struct Room {
+    n_kept: usize,
+    n_new: usize,
 }
 
 enum Activity {
@@ -132,7 +151,7 @@ impl Supervisor {
 
     /// Starts, replaces and stops links. It does not wait for any of them.
     #[doc(hidden)]
-    pub fn follow(&self, Schedule { plan, defined_at }: Schedule) {
+    pub fn follow(&self, Schedule { plan, defined_at, incomplete }: Schedule) {
         let Plan { here, elsewhere, start_delay, upstream_queues } = plan;
         let state = &mut *self.state.lock();
         if state.is_shut_down {
@@ -145,7 +164,9 @@ impl Supervisor {
                 Some(entry) if entry.is_defined_by(&wanted, defined_at) => entry.update(wanted),
                 replaced => {
                     state.retired.extend(replaced.and_then(|entry| entry.instance.ok()));
-                    let instance = Instance::new(&self.environment, &id, &wanted, defined_at);
+                    let pacer = state.pacer(&id.vhost);
+                    let instance =
+                        Instance::new(&self.environment, pacer, &id, &wanted, defined_at);
                     Entry { wanted, defined_at, instance, activity: Activity::New }
                 }
             };
@@ -156,11 +177,17 @@ impl Supervisor {
             if entry.is_started() {
                 log::left(&id, is_removed);
             }
-            let cleans_up =
-                is_removed && !upstream_queues.has_successor(&id, &entry.wanted.definition);
+            // A link that the plan had no room for is still defined, and keeps its upstream queue.
+            let is_left_out = incomplete.contains(&id.vhost) && !id.upstream.is_empty();
+            let cleans_up = is_removed
+                && !is_left_out
+                && !upstream_queues.has_successor(&id, &entry.wanted.definition);
             self.retire(state, id, entry, cleans_up);
         }
-        state.elsewhere = elsewhere;
+        for vhost in incomplete.difference(&state.incomplete) {
+            warn!(vhost = &**vhost, "{INCOMPLETE_WARNING}");
+        }
+        (state.elsewhere, state.incomplete) = (elsewhere, incomplete);
         self.start_or_stop(state, start_delay);
         state.forget_ended();
     }
@@ -203,24 +230,27 @@ impl Supervisor {
     }
 
     fn start_or_stop(&self, state: &mut State, delay: Duration) {
-        let keeps_running = |entry: &&Entry| entry.is_started() && entry.wanted.halt.is_none();
-        let mut n_started = state.entries.values().filter(keeps_running).count();
+        let mut rooms = self.rooms(&state.entries);
         let (now, mut n_over_limit) = (self.environment.now(), 0);
         let over_limit: Arc<str> =
             format!("this node runs {} links already, which is its limit", self.links_max).into();
         for (id, entry) in &mut state.entries {
+            let room = rooms.entry(Arc::clone(&id.vhost)).or_default();
             let reason = match (&entry.wanted.halt, &entry.instance) {
                 (Some(reason), _) => Arc::clone(reason),
                 (None, Err(error)) => error.to_string().into(),
-                (None, Ok(_)) if entry.is_started() => continue,
-                (None, Ok(_)) if n_started >= self.links_max => {
+                (None, Ok(_)) if entry.is_started() && room.n_kept > 0 => {
+                    room.n_kept -= 1;
+                    continue;
+                }
+                (None, Ok(_)) if entry.is_started() || room.n_new == 0 => {
                     n_over_limit += 1;
                     entry.stop(&over_limit, now);
                     continue;
                 }
                 (None, Ok(instance)) => match self.start(&mut state.tasks, instance, delay) {
                     Ok(activity) => {
-                        (entry.activity, n_started) = (activity, n_started + 1);
+                        (entry.activity, room.n_new) = (activity, room.n_new - 1);
                         continue;
                     }
                     Err(error) => error.to_string().into(),
@@ -233,6 +263,23 @@ impl Supervisor {
         if std::mem::replace(&mut state.n_over_limit, n_over_limit) == 0 && n_over_limit > 0 {
             warn!("{n_over_limit} shovels or federation links are stopped: {over_limit}");
         }
+    }
+
+    /// Divides the slots among the vhosts. Static shovels count as one more vhost.
+    fn rooms(&self, entries: &BTreeMap<LinkId, Entry>) -> BTreeMap<Arc<str>, Room> {
+        let mut demands = BTreeMap::<_, Demand>::new();
+        for (id, entry) in entries {
+            if entry.wanted.halt.is_none() && entry.instance.is_ok() {
+                let demand = demands.entry(Arc::clone(&id.vhost)).or_default();
+                demand.n_wanted += 1;
+                demand.n_started += usize::from(entry.is_started());
+            }
+        }
+        let room = |(vhost, share): (Arc<str>, usize)| {
+            let n_kept = demands[&vhost].n_started.min(share);
+            (vhost, Room { n_kept, n_new: share - n_kept })
+        };
+        shares::divide(self.links_max, &demands).into_iter().map(room).collect()
     }
 
     fn start(
@@ -282,7 +329,12 @@ impl Links for Supervisor {
 }
 
 impl State {
+    fn pacer(&mut self, vhost: &Arc<str>) -> Arc<Pacer> {
+        Arc::clone(self.pacers.entry(Arc::clone(vhost)).or_insert_with(|| Arc::new(Pacer::new())))
+    }
+
     fn forget_ended(&mut self) {
+        self.pacers.retain(|_, pacer| Arc::strong_count(pacer) > 1);
         self.tasks.retain(|_, task| !task.has_ended());
         // Each task of an instance has a reference to it.
         for instance in self.retired.extract_if(.., |instance| Arc::strong_count(instance) == 1) {

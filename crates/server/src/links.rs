@@ -5,6 +5,7 @@ mod host;
 mod planner;
 pub(crate) mod restored;
 mod runtime;
+mod sockets;
 
 use self::environment::Process;
 use self::host::LocalBroker;

@@ -12,6 +12,7 @@ use crate::LinkError;
 use crate::endpoint::Endpoints;
 use crate::transfer::AckMode;
 
+pub(crate) use selection::Selector;
 pub use selection::{Selected, Upstreams, federates, federates_exchange};
 
 const DEFAULT_PREFETCH_COUNT: u16 = 1000;

@@ -199,3 +199,37 @@ fn schedule_has_the_users_value_and_the_time_beside_it() {
     assert!(schedule.plan.here[&id].definition == Definition::Shovel(value.clone()));
     assert_eq!(schedule.defined_at, [(id, Timestamp(1))].into());
 }
+
+/// Returns a broker with 100 federated queues, each from `n_members` queues of one upstream.
+fn with_set(n_members: usize, consumer_tag: &str) -> Broker {
+    let mut broker = Broker::new();
+    (0..100).for_each(|n| broker.declare(&format!("q{n}"), None));
+    let upstream = object(&[("uri", "amqp://there"), ("consumer-tag", consumer_tag)]);
+    broker.put(UPSTREAM, "up", user("ann"), upstream);
+    let member = |n| object(&[("upstream", "up"), ("queue", &format!("source-{n}"))]);
+    let set = ParameterValue::List((0..n_members).map(member).collect());
+    broker.put(UPSTREAM_SET, "set", user("ann"), set);
+    broker.federate("^q", &[(UPSTREAM_SET, "set")]);
+    broker
+}
+
+fn n_planned(broker: &Broker, members: &[u64]) -> (usize, bool) {
+    let placement = Placement { members: members.into(), ..Placement::default() };
+    let Schedule { plan, incomplete, .. } = broker.definitions().schedule(&placement, &|_| true);
+    (plan.here.len(), incomplete.contains("/"))
+}
+
+#[test]
+fn plan_has_a_bounded_number_of_one_vhosts_links() {
+    use super::allowance::PLANNED_PER_NODE_MAX;
+    assert_eq!(n_planned(&with_set(110, "t"), &[]), (PLANNED_PER_NODE_MAX, false));
+    let mut broker = with_set(1000, "t");
+    broker.put_shovel("s", user("ann"), "amqp://");
+    assert_eq!(n_planned(&broker, &[]), (PLANNED_PER_NODE_MAX + 1, true));
+    assert_eq!(n_planned(&broker, &[0, 1]).0 / 10, 2 * PLANNED_PER_NODE_MAX / 10);
+}
+
+#[test]
+fn large_definition_counts_as_several_links() {
+    assert_eq!(n_planned(&with_set(100, &"t".repeat(999 * 4096)), &[]), (11, true));
+}

@@ -19,6 +19,7 @@ use tracing::{info, warn};
 use super::Environment;
 use super::backoff::Backoff;
 use super::log::{self, Named};
+use super::pace::Pacer;
 use crate::plan::{Definition, Wanted};
 use crate::{Ending, Host, Link, LinkContext, LinkError, LinkStatus, StopSignal};
 
@@ -37,6 +38,7 @@ pub(super) struct Instance {
     link: Arc<dyn Link>,
     host: Arc<dyn Host>,
     environment: Arc<dyn Environment>,
+    pacer: Arc<Pacer>,
     /// The parameter to delete on completion, for a dynamic shovel.
     parameter: Option<ParameterValue>,
     /// The time at which that parameter was set.
@@ -50,6 +52,7 @@ pub(super) struct Instance {
 impl Instance {
     pub(super) fn new(
         environment: &Arc<dyn Environment>,
+        pacer: Arc<Pacer>,
         id: &LinkId,
         wanted: &Wanted,
         defined_at: Option<Timestamp>,
@@ -60,6 +63,7 @@ impl Instance {
             link: catch_unwind(build).unwrap_or_else(|_| Err(panicked()))?,
             host: environment.host(id, wanted.owner.as_ref()),
             environment: Arc::clone(environment),
+            pacer,
             parameter: match &wanted.definition {
                 Definition::Shovel(value) => Some(value.clone()),
                 _ => None,
@@ -120,9 +124,12 @@ impl Task {
         Self::after(runtime, previous, async move {
             let (_running, stop) = StopSignal::channel();
             let cx = instance.context(stop);
+            let turn = instance.pacer.turn().await;
             let cleaned =
                 timeout(STOP_TIMEOUT, isolated(async { instance.link.clean_up(&cx).await }));
-            if let Err(error) = cleaned.await.unwrap_or_else(|_| Err(LinkError::new("timed out"))) {
+            if let Err(error) =
+                turn.begin(cleaned).await.unwrap_or_else(|_| Err(LinkError::new("timed out")))
+            {
                 warn!("{} may have left resources at its upstream: {error}", Named(&cx.id));
             }
         })
@@ -189,7 +196,12 @@ impl Runner {
     async fn forward(&self, mut delay: Duration) -> bool {
         let mut history = History::default();
         while self.pause(delay).await {
-            let ending = self.attempt(&mut history).await;
+            let turn = tokio::select! {
+                biased;
+                () = self.cx.stop.requested() => break,
+                turn = self.instance.pacer.turn() => turn,
+            };
+            let ending = turn.begin(self.attempt(&mut history)).await;
             self.cx.status.count(|counts| counts.pending = 0);
             let error = match ending {
                 Ok(Ending::Completed) => return true,

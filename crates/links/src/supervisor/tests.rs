@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use leveret_engine::view::LinkKind;
 use tokio::time::sleep;
 
+use super::pace::{TURN_TIME, TURNS_MAX};
 use super::task::{HEALTHY_AFTER, STOP_TIMEOUT};
 use super::*;
 use crate::plan::shovel_id;
@@ -169,7 +170,11 @@ async fn equal_shovel_that_was_defined_again_is_replaced() {
     let it = Fixture::new();
     let follow = |at| {
         let defined_at = [(id("s"), Timestamp(at))].into();
-        it.supervisor.follow(Schedule { plan: plan(&[("s", "same")]), defined_at });
+        it.supervisor.follow(Schedule {
+            plan: plan(&[("s", "same")]),
+            defined_at,
+            ..Schedule::default()
+        });
         it.events(9)
     };
     assert_eq!(follow(1).await, ["run same"]);
@@ -269,6 +274,42 @@ async fn link_beyond_the_limit_waits_and_displaces_no_other() {
     let reason = "this node runs 2 links already, which is its limit";
     assert_eq!(it.states()[0], LinkState::Stopped(reason.into()));
     assert_eq!(it.apply(plan(&[("a", "a"), ("b", "b")]), 0).await, ["run a"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn vhost_that_has_all_slots_yields_one_to_another() {
+    let (it, links) = (Fixture::new(), [("a", "a"), ("b", "b")]);
+    it.apply(plan(&links), 0).await;
+    let mut both = plan(&links);
+    let other = plan(&[("c", "c")]).here.into_values();
+    both.here.extend(other.map(|link| (shovel_id(LinkKind::DynamicShovel, "two", "c"), link)));
+    assert_eq!(it.apply(both, 9).await, ["run c", "stopped b"]);
+    assert_eq!(it.apply(plan(&links), 0).await, ["run b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_attempts_of_one_vhost_do_not_delay_another() {
+    let world = World::default();
+    let supervisor = Supervisor::new(Arc::new(world.clone()), LINKS_MAX);
+    let link = plan(&[("", "hangs")]).here.pop_first().unwrap().1;
+    let ids = (0..2 * TURNS_MAX).map(|n| id(&n.to_string()));
+    let ids = ids.chain([shovel_id(LinkKind::DynamicShovel, "two", "s")]);
+    supervisor.apply(Plan { here: ids.map(|id| (id, link.clone())).collect(), ..Plan::default() });
+    sleep(TURN_TIME / 2).await;
+    assert_eq!(world.events.lock().len(), TURNS_MAX + 1);
+    assert_eq!(supervisor.list().last().unwrap().state, LinkState::Running);
+    sleep(TURN_TIME).await;
+    assert_eq!(world.events.lock().len(), 2 * TURNS_MAX + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_that_a_plan_has_no_room_for_is_not_cleaned_up() {
+    let it = Fixture::new();
+    let federated = LinkId { upstream: "up".into(), ..id("x") };
+    let here = plan(&[("x", "x")]).here.into_values().map(|link| (federated.clone(), link));
+    it.apply(Plan { here: here.collect(), ..Plan::default() }, 0).await;
+    it.supervisor.follow(Schedule { incomplete: ["/".into()].into(), ..Schedule::default() });
+    assert_eq!(it.events(9).await, ["stopped x"]);
 }
 
 #[tokio::test(start_paused = true)]

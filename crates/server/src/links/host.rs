@@ -1,5 +1,6 @@
 //! [`Host`] for the links of this node: connections to the local broker, and their permissions.
 
+use super::sockets::{LinkSockets, Tenancy};
 use crate::admin::process_view::ProcessView;
 use crate::clock::Clock;
 use crate::config::Config;
@@ -51,7 +52,7 @@ pub(super) struct LocalBroker {
     pub(super) clock: Arc<Clock>,
     pub(super) config: watch::Receiver<Arc<Config>>,
     view: Arc<ProcessView>,
-    slots: ConnectionSlots,
+    sockets: LinkSockets,
     /// Whether plain AMQP is served on a loopback address.
     listens_on_loopback: bool,
     n_connections: AtomicU64,
@@ -74,7 +75,7 @@ impl LocalBroker {
             clock: Arc::clone(clock),
             config,
             view: Arc::clone(view),
-            slots,
+            sockets: LinkSockets::new(slots),
             listens_on_loopback: amqp
                 .any(|(_, at)| at.ip().is_loopback() || at.ip().is_unspecified()),
             n_connections: AtomicU64::new(0),
@@ -278,7 +279,9 @@ impl Host for LinkHost {
 
 impl Services for LinkHost {
     fn reserve_socket(&self) -> Result<Box<dyn Send + Sync>, LinkError> {
-        let slot = self.broker.slots.try_acquire_for_link().ok_or_else(|| {
+        let is_shared = self.broker.read(|topology| topology.vhosts().nth(1).is_some());
+        let tenancy = if is_shared { Tenancy::Shared } else { Tenancy::Sole };
+        let slot = self.broker.sockets.try_acquire(&self.id.vhost, tenancy).ok_or_else(|| {
             LinkError::new("no file descriptor is left for links; raise the open file limit")
         })?;
         Ok(Box::new(slot))

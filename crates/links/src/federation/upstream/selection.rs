@@ -45,6 +45,23 @@ pub struct Selected {
     pub value: ParameterValue,
 }
 
+/// The key of a policy that selects its upstreams.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Selector<'a> {
+    Name(&'a str),
+    Pattern(&'a str),
+    Set(&'a str),
+}
+
+impl<'a> Selector<'a> {
+    pub(crate) fn of(definition: &'a [(Arc<str>, ParameterValue)]) -> Option<Self> {
+        let text = |key: &str| definition.iter().find(|(name, _)| &**name == key)?.1.as_str();
+        (text(UPSTREAM).map(Self::Name))
+            .or_else(|| text(UPSTREAM_PATTERN).map(Self::Pattern))
+            .or_else(|| text(UPSTREAM_SET).map(Self::Set))
+    }
+}
+
 impl Upstreams {
     /// Copies the definitions from a list of components, names and values.
     pub fn new<'a>(
@@ -74,29 +91,38 @@ impl Upstreams {
     /// several of the keys, a name overrides a pattern, and a pattern a set.
     #[must_use]
     pub fn select_by(&self, definition: &[(Arc<str>, ParameterValue)]) -> Vec<Selected> {
-        let text = |key: &str| definition.iter().find(|(name, _)| &**name == key)?.1.as_str();
-        match (text(UPSTREAM), text(UPSTREAM_PATTERN), text(UPSTREAM_SET)) {
-            (Some(name), ..) => self.named(name).into_iter().collect(),
-            (_, Some(pattern), _) => match Pattern::new(pattern) {
-                Ok(pattern) => self.matching(|name| pattern.matches(name)),
-                Err(_) => Vec::new(),
-            },
-            (.., Some(ALL)) => self.matching(|_| true),
-            (.., Some(set)) => {
-                let members = self.sets.get(set).and_then(ParameterValue::as_list);
-                members.into_iter().flatten().filter_map(|member| self.member(member)).collect()
+        let Some(selector) = Selector::of(definition) else { return Vec::new() };
+        let pattern = match selector {
+            Selector::Pattern(source) => Pattern::new(source).ok(),
+            _ => None,
+        };
+        self.selected_by(selector, |name| pattern.as_ref().is_some_and(|it| it.matches(name)))
+            .collect()
+    }
+
+    /// Copies the selected upstreams one at a time. `matches` stands for the selector's pattern.
+    pub(crate) fn selected_by<'a>(
+        &'a self,
+        selector: Selector<'_>,
+        mut matches: impl FnMut(&str) -> bool + 'a,
+    ) -> Box<dyn Iterator<Item = Selected> + 'a> {
+        let names = self.upstreams.keys();
+        match selector {
+            Selector::Name(name) => Box::new(self.named(name).into_iter()),
+            Selector::Pattern(_) => {
+                Box::new(names.filter(move |name| matches(name)).filter_map(|it| self.named(it)))
             }
-            (None, None, None) => Vec::new(),
+            Selector::Set(ALL) => Box::new(names.filter_map(|it| self.named(it))),
+            Selector::Set(set) => {
+                let members = self.sets.get(set).and_then(ParameterValue::as_list);
+                Box::new(members.into_iter().flatten().filter_map(|member| self.member(member)))
+            }
         }
     }
 
     fn named(&self, name: &str) -> Option<Selected> {
         let (name, value) = self.upstreams.get_key_value(name)?;
         Some(Selected { name: Arc::clone(name), value: value.clone() })
-    }
-
-    fn matching(&self, keep: impl Fn(&str) -> bool) -> Vec<Selected> {
-        self.upstreams.keys().filter(|name| keep(name)).filter_map(|it| self.named(it)).collect()
     }
 
     fn member(&self, member: &ParameterValue) -> Option<Selected> {

@@ -58,9 +58,11 @@ impl ConnectionSlots {
         let _all = self.free.acquire_many(self.n).await;
     }
 
-    /// Takes a slot for a link's socket, unless only the reserve for clients is left.
-    pub(crate) fn try_acquire_for_link(&self) -> Option<OwnedSemaphorePermit> {
-        let has_room = self.free.available_permits() > (self.n / CLIENT_RESERVE_DIVISOR) as usize;
+    /// Takes a slot for a link's socket, unless only the reserve for clients and `n_spared` more
+    /// are left.
+    pub(crate) fn try_acquire_for_link(&self, n_spared: usize) -> Option<OwnedSemaphorePermit> {
+        let n_reserved = (self.n / CLIENT_RESERVE_DIVISOR) as usize + n_spared;
+        let has_room = self.free.available_permits() > n_reserved;
         has_room.then(|| Arc::clone(&self.free).try_acquire_owned().ok()).flatten()
     }
 
