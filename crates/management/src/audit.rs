@@ -5,6 +5,7 @@
 //! if their login fails.
 
 use crate::Client;
+use crate::budget::REQUESTER;
 use crate::caller::{AuthenticatedUser, credentials};
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
@@ -22,7 +23,7 @@ pub(crate) async fn log(mut request: Request, next: Next) -> Response {
     let claimed_name = credentials(request.headers()).map(|(name, _)| name).ok();
     let authenticated = AuthenticatedUser::default();
     request.extensions_mut().insert(authenticated.clone());
-    let response = next.run(request).await;
+    let response = REQUESTER.scope(authenticated.clone(), next.run(request)).await;
     let status = response.status().as_u16();
     let user = authenticated.user().map(name);
     // An unauthenticated request may still have claimed a user name.

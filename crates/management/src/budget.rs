@@ -2,11 +2,18 @@
 //!
 //! Each limit is a static, because a process has one of each however many listeners serve the API.
 //! A request waits for its share, and gets a 503 after [`WAIT_MAX`].
+//!
+//! The requests of a user who is not an administrator first wait for each other, so that they hold
+//! at most half of any memory, and queue for at most one round of the threads.
 
+mod share;
+
+use self::share::Shares;
+use crate::caller::AuthenticatedUser;
 use crate::error::ApiError;
 use crate::task::join_task;
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -17,26 +24,40 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// small ones. The limit on connections bounds the sum.
 pub(crate) const UNRESERVED_BYTES: usize = 64 * 1024;
 
+tokio::task_local! {
+    /// The user of the request that the task serves.
+    pub(crate) static REQUESTER: AuthenticatedUser;
+}
+
 /// An amount of memory that requests share.
 pub(crate) struct MemoryBudget {
     free_kib: Semaphore,
     total_kib: u32,
+    shares_kib: Shares,
 }
 
 /// A part of a [`MemoryBudget`], which is returned on drop.
 #[derive(Debug, Default)]
-pub(crate) struct Reservation(Option<SemaphorePermit<'static>>);
+pub(crate) struct Reservation(Option<SemaphorePermit<'static>>, Option<OwnedSemaphorePermit>);
 
 impl MemoryBudget {
     pub(crate) const fn mib(mib: u32) -> Self {
-        Self { free_kib: Semaphore::const_new(mib as usize * 1024), total_kib: mib * 1024 }
+        let total_kib = mib * 1024;
+        Self {
+            free_kib: Semaphore::const_new(total_kib as usize),
+            total_kib,
+            shares_kib: Shares::new(total_kib / 2),
+        }
     }
 
     /// Waits for `bytes`. A request for more than the total gets all of it.
     pub(crate) async fn reserve(&'static self, bytes: usize) -> Result<Reservation, ApiError> {
-        let Some(kib) = self.share_kib(bytes) else { return Ok(Reservation(None)) };
-        match timeout(WAIT_MAX, self.free_kib.acquire_many(kib)).await {
-            Ok(Ok(permit)) => Ok(Reservation(Some(permit))),
+        let Some(kib) = self.share_kib(bytes) else { return Ok(Reservation::default()) };
+        let both = async {
+            (own_share(&self.shares_kib, kib).await, self.free_kib.acquire_many(kib).await)
+        };
+        match timeout(WAIT_MAX, both).await {
+            Ok((share, Ok(permit))) => Ok(Reservation(Some(permit), share)),
             _ => Err(busy()),
         }
     }
@@ -44,7 +65,7 @@ impl MemoryBudget {
     /// Like [`Self::reserve`], but does not wait, for memory that is already in use.
     pub(crate) fn try_reserve(&'static self, bytes: usize) -> Result<Reservation, ApiError> {
         let permit = self.share_kib(bytes).map(|kib| self.free_kib.try_acquire_many(kib));
-        permit.transpose().map(Reservation).map_err(|_| busy())
+        permit.transpose().map(|permit| Reservation(permit, None)).map_err(|_| busy())
     }
 
     fn share_kib(&self, bytes: usize) -> Option<u32> {
@@ -59,16 +80,19 @@ impl Reservation {
         if let Some(permit) = &mut self.0 {
             drop(permit.split(permit.num_permits().saturating_sub(bytes.div_ceil(1024))));
         }
+        if let Some(share) = &mut self.1 {
+            drop(share.split(share.num_permits().saturating_sub(bytes.div_ceil(1024))));
+        }
     }
 }
 
 /// A number of blocking threads for one kind of work, which keeps it off the threads that serve
 /// connections.
-pub(crate) struct Workers(Semaphore);
+pub(crate) struct Workers(Semaphore, Shares);
 
 impl Workers {
     pub(crate) const fn new(n_threads: usize) -> Self {
-        Self(Semaphore::const_new(n_threads))
+        Self(Semaphore::const_new(n_threads), Shares::new(n_threads as u32))
     }
 
     /// Waits for a thread and runs `work` on it.
@@ -76,7 +100,7 @@ impl Workers {
         &'static self,
         work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
-        let permit = timeout(WAIT_MAX, self.0.acquire()).await.map_err(|_| busy())?;
+        let permit = timeout(WAIT_MAX, self.acquire()).await.map_err(|_| busy())?;
         run_holding(permit, work).await
     }
 
@@ -85,8 +109,27 @@ impl Workers {
         &'static self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
-        run_holding(self.0.acquire().await, work).await
+        run_holding(self.acquire().await, work).await
     }
+
+    async fn acquire(&'static self) -> impl Send + 'static {
+        (own_share(&self.1, 1).await, self.0.acquire().await)
+    }
+}
+
+/// Waits for `n` units of the requesting user's share. Administrators have no such limit.
+async fn own_share(shares: &Shares, n: u32) -> Option<OwnedSemaphorePermit> {
+    let name = REQUESTER.try_with(|requester| {
+        requester.user().filter(|user| !user.has_tag("administrator")).map(|user| user.name.clone())
+    });
+    shares.acquire(&name.ok().flatten()?, n).await
+}
+
+/// Waits until no other request changes a policy of `vhost`. A change makes the rehearsals of
+/// concurrent ones useless, and Raft would then wait for their patterns.
+pub(crate) async fn policy_turn(vhost: &str) -> Result<Option<OwnedSemaphorePermit>, ApiError> {
+    static TURNS: Shares = Shares::new(1);
+    timeout(WAIT_MAX, TURNS.acquire(&vhost.into(), 1)).await.map_err(|_| busy())
 }
 
 /// Runs `work` on a blocking thread, which holds `permit` even if the request is cancelled.
@@ -108,6 +151,7 @@ fn busy() -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use leveret_engine::auth::User;
     use std::future::poll_fn;
     use std::pin::{Pin, pin};
     use std::task::Poll;
@@ -126,6 +170,40 @@ mod tests {
         assert!(is_pending(waiting.as_mut()).await);
         all.shrink_to(1 << 20);
         waiting.await.unwrap();
+    }
+
+    fn by<T>(name: &str, request: impl Future<Output = T>) -> impl Future<Output = T> {
+        let user = User { name: name.into(), tags: Vec::new(), ..User::operator() };
+        REQUESTER.scope(AuthenticatedUser::of(user), request)
+    }
+
+    #[tokio::test]
+    async fn one_user_holds_at_most_half_of_the_memory() {
+        static BUDGET: MemoryBudget = MemoryBudget::mib(2);
+        let held = by("ann", BUDGET.reserve(1 << 20)).await.unwrap();
+        let mut waiting = pin!(by("ann", BUDGET.reserve(1 << 20)));
+        assert!(is_pending(waiting.as_mut()).await);
+        by("bert", BUDGET.reserve(1 << 20)).await.unwrap();
+        drop(held);
+        waiting.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn backlog_of_one_user_does_not_delay_the_next_of_another() {
+        static WORKERS: Workers = Workers::new(1);
+        let running = by("ann", WORKERS.acquire()).await;
+        let mut backlog = pin!(by("ann", WORKERS.acquire()));
+        let mut other = pin!(by("bert", WORKERS.acquire()));
+        assert!(is_pending(backlog.as_mut()).await && is_pending(other.as_mut()).await);
+        drop(running);
+        assert!(is_pending(backlog.as_mut()).await && !is_pending(other).await);
+    }
+
+    #[tokio::test]
+    async fn policy_changes_take_turns_within_a_vhost() {
+        let _turn = policy_turn("turns-1").await.unwrap();
+        assert!(is_pending(pin!(policy_turn("turns-1"))).await);
+        assert!(!is_pending(pin!(policy_turn("turns-2"))).await);
     }
 
     #[tokio::test]

@@ -39,6 +39,11 @@ pub(crate) struct TokensOnly;
 pub(crate) struct AuthenticatedUser(Arc<OnceLock<Arc<User>>>);
 
 impl AuthenticatedUser {
+    #[cfg(test)]
+    pub(crate) fn of(user: User) -> Self {
+        Self(Arc::new(Arc::new(user).into()))
+    }
+
     pub(crate) fn user(&self) -> Option<&User> {
         self.0.get().map(|user| &**user)
     }

@@ -533,6 +533,24 @@ async fn parameters_and_cluster_name_are_stored() {
     expect(&fake, "PUT", "/api/vhost-limits/%2F/max-cars", Some(json!({"value": 1})), 400).await;
 }
 
+#[tokio::test]
+async fn only_an_administrator_changes_the_bounds_of_vhosts() {
+    let (fake, path) = (Fake::new(), "/api/global-parameters/vhost_bounds");
+    add_user(&fake, "pol", "policymaker").await;
+    permit(&fake, "pol", ".*").await;
+    let bounds = json!({"value": {"definition-bytes": 1}});
+    expect(&fake, "PUT", path, Some(bounds.clone()), 201).await;
+    let policy = json!({"pattern": "^q", "definition": {"max-length": 5}});
+    for (method, path, body, status) in [
+        ("PUT", path, Some(bounds), 401),
+        ("DELETE", path, None, 401),
+        ("PUT", "/api/policies/%2F/p", Some(policy), 400),
+    ] {
+        let reply = fake.call_as("pol:pw", method, path, body).await;
+        assert_eq!(reply.status.as_u16(), status, "{method} {path}: {}", reply.body);
+    }
+}
+
 // ---- connections --------------------------------------------------------------------------------
 
 fn add_client(fake: &Fake) {

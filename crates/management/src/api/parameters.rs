@@ -3,6 +3,7 @@
 use super::link_owners::{self, ParameterName};
 use super::{ApiResult, App};
 use crate::body::RequestBody;
+use crate::budget::policy_turn;
 use crate::caller::{Caller, check_exists};
 use crate::error::ApiError;
 use crate::json;
@@ -10,7 +11,7 @@ use crate::list::{ListQuery, Rows};
 use axum::extract::{Path, State};
 use leveret_engine::command::Command;
 use leveret_engine::parameter::{owner, uris};
-use leveret_engine::topology::{Topology, Vhost};
+use leveret_engine::topology::{Topology, VHOST_BOUNDS, Vhost};
 use serde_json::{Value, json};
 
 const OPERATOR_POLICY: &str = "operator_policy";
@@ -153,6 +154,7 @@ pub(super) async fn delete(
 ) -> ApiResult {
     allow(&app, &caller, &vhost)?;
     check_component(&caller, &component)?;
+    let _turn = if component == "policy" { policy_turn(&vhost).await? } else { None };
     app.remove(
         &caller,
         Command::DeleteParameter {
@@ -191,13 +193,17 @@ pub(super) async fn global(
     query.reply_one(&found.ok_or_else(ApiError::not_found)?)
 }
 
+fn allow_global_change(caller: &Caller, name: &str) -> Result<(), ApiError> {
+    if name == VHOST_BOUNDS { caller.require_administrator() } else { caller.require_policymaker() }
+}
+
 pub(super) async fn put_global(
     State(app): State<App>,
     Path(name): Path<String>,
     caller: Caller,
     body: RequestBody,
 ) -> ApiResult {
-    caller.require_policymaker()?;
+    allow_global_change(&caller, &name)?;
     let fields = body.fields().await?;
     fields.require(&["value"])?;
     let value = json::to_parameter(fields.0.get("value").unwrap_or(&Value::Null));
@@ -209,6 +215,6 @@ pub(super) async fn delete_global(
     Path(name): Path<String>,
     caller: Caller,
 ) -> ApiResult {
-    caller.require_policymaker()?;
+    allow_global_change(&caller, &name)?;
     app.remove(&caller, Command::DeleteGlobalParameter { name: name.into() }).await
 }

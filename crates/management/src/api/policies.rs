@@ -2,6 +2,7 @@
 
 use super::{ApiResult, App, parameters};
 use crate::body::{Fields, RequestBody};
+use crate::budget::policy_turn;
 use crate::caller::Caller;
 use crate::error::{ApiError, bad_pattern};
 use crate::filter::{FILTERING, Filter};
@@ -240,6 +241,7 @@ async fn set(
     spec: PolicySpec,
     command: fn(PolicySpec) -> Command,
 ) -> ApiResult {
+    let _turn = policy_turn(&spec.vhost).await?;
     check_matching_cost(app, &spec).await?;
     let unknown = unknown_nodes(app, &spec);
     let (name, vhost) = (Arc::clone(&spec.name), Arc::clone(&spec.vhost));
@@ -256,8 +258,8 @@ async fn set(
     ))
 }
 
-/// Fails if the pattern is too slow on the vhost's present names. Every node will match them with
-/// its topology locked.
+/// Fails if the pattern is too slow on the vhost's present names, including those that policies
+/// of a higher priority cover at present.
 async fn check_matching_cost(app: &App, spec: &PolicySpec) -> Result<(), ApiError> {
     let (app, vhost, pattern) =
         (Arc::clone(app), Arc::clone(&spec.vhost), spec.pattern.to_string());
@@ -336,6 +338,7 @@ pub(super) async fn delete(
     caller: Caller,
 ) -> ApiResult {
     allow(PolicyOwner::User, &app, &caller, &vhost)?;
+    let _turn = policy_turn(&vhost).await?;
     app.remove(&caller, Command::DeletePolicy { vhost: vhost.into(), name: name.into() }).await
 }
 
@@ -345,6 +348,7 @@ pub(super) async fn operator_delete(
     caller: Caller,
 ) -> ApiResult {
     allow(PolicyOwner::Operator, &app, &caller, &vhost)?;
+    let _turn = policy_turn(&vhost).await?;
     app.remove(&caller, Command::DeleteOperatorPolicy { vhost: vhost.into(), name: name.into() })
         .await
 }

@@ -5,9 +5,11 @@
 
 mod job;
 mod selector;
+mod slots;
 mod worker;
 
 use self::job::{Job, Plan};
+use self::slots::{ReplaySlots, Slot};
 use crate::clock::Clock;
 use leveret_engine::browse::{Cursor, START, Selection};
 use leveret_engine::view::{
@@ -20,12 +22,6 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use tokio::sync::Semaphore;
-
-/// The maximum number of concurrent jobs. Each that moves messages has an internal connection.
-const RUNNING_MAX: usize = 8;
-
-/// The number of jobs whose status is retained, including the running ones.
-const HISTORY_MAX: usize = 50;
 
 /// The maximum number of messages that one job examines.
 const EXAMINED_MAX: u64 = 10_000_000;
@@ -41,6 +37,7 @@ const CONTENT_HEADER_BYTES: usize = 12;
 pub(crate) struct NodeWorkbench {
     broker: Arc<Broker>,
     jobs: Mutex<Jobs>,
+    replays: ReplaySlots,
     frame_max: usize,
 }
 
@@ -71,6 +68,7 @@ impl NodeWorkbench {
         Self {
             broker: Arc::new(Broker { node, clock, store, scanning: Semaphore::new(1) }),
             jobs: Mutex::new(Jobs { last_id, all: VecDeque::new() }),
+            replays: ReplaySlots::default(),
             frame_max: frame_max as usize,
         }
     }
@@ -122,6 +120,7 @@ impl NodeWorkbench {
             let text = format!("the properties exceed amqp.frame_max ({} bytes)", self.frame_max);
             return Err(WorkbenchError::Refused(text));
         }
+        let slot = self.replays.of(&replay.source.vhost).acquire_owned().await;
         let request = Redrive {
             user: Arc::clone(&replay.user),
             vhost: Arc::clone(&replay.source.vhost),
@@ -138,7 +137,11 @@ impl NodeWorkbench {
         let plan = Plan { replay: Some(replay), ..self.plan(request, scope)? };
         let job = Arc::new(Job::new(0, plan, self.broker.clock.now()));
         // The task outlives a dropped request, so that a confirmed copy's original is removed.
-        let task = tokio::spawn(worker::run(Arc::clone(&self.broker), Arc::clone(&job)));
+        let run = worker::run(Arc::clone(&self.broker), Arc::clone(&job));
+        let task = tokio::spawn(async move {
+            let _slot = slot;
+            run.await
+        });
         task.await.map_err(|error| WorkbenchError::Unavailable(error.to_string()))??;
         job.replayed()
     }
@@ -152,17 +155,16 @@ impl Workbench for NodeWorkbench {
     fn start(&self, request: Redrive, scope: JobScope) -> Result<u64, WorkbenchError> {
         let plan = self.plan(request, scope)?;
         let mut jobs = self.jobs.lock();
-        if jobs.all.iter().filter(|job| job.is_running()).count() >= RUNNING_MAX {
+        let taken = Vec::from_iter(jobs.all.iter().map(|job| slot_of(job)));
+        if !slots::has_room(&taken, &plan.request.vhost, &plan.request.user) {
             let text = "too many redrives are running; wait for one to finish or cancel one";
             return Err(WorkbenchError::Refused(text.to_owned()));
         }
-        jobs.last_id += 1;
-        let job = Arc::new(Job::new(jobs.last_id, plan, self.broker.clock.now()));
-        if jobs.all.len() >= HISTORY_MAX
-            && let Some(ended) = jobs.all.iter().position(|job| !job.is_running())
-        {
+        if let Some(ended) = slots::to_forget(&taken) {
             jobs.all.remove(ended);
         }
+        jobs.last_id += 1;
+        let job = Arc::new(Job::new(jobs.last_id, plan, self.broker.clock.now()));
         jobs.all.push_back(Arc::clone(&job));
         tokio::spawn(worker::run(Arc::clone(&self.broker), job));
         Ok(jobs.last_id)
@@ -182,6 +184,11 @@ impl Broker {
         let stopped = || WorkbenchError::Unavailable("the broker is shutting down".to_owned());
         self.node.browser().scan(scan, &*self.store.upgrade().ok_or_else(stopped)?, visit)
     }
+}
+
+fn slot_of(job: &Job) -> Slot<'_> {
+    let Redrive { vhost, user, .. } = &job.plan().request;
+    Slot { vhost, user: &user.name, is_running: job.is_running() }
 }
 
 /// Returns the number of examined messages at which a job with this `limit` ends.
