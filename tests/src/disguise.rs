@@ -1,4 +1,5 @@
 //! A proxy that makes a broker treat links like any other client, as RabbitMQ does.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -15,8 +16,8 @@ const CAPABILITY: &[u8] = b"leveret_link";
 /// If no port can be bound.
 #[must_use]
 pub fn uri_without_links(broker: &Broker) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let (address, target) = (listener.local_addr().expect("its address"), broker.amqp());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (address, target) = (listener.local_addr().unwrap(), broker.amqp());
     thread::spawn(move || listener.incoming().flatten().try_for_each(|it| join(it, target)));
     format!("amqp://guest:guest@{address}")
 }

@@ -239,6 +239,7 @@ fn timeout_applies_to_each_request() {
         thread::spawn(move || std::io::copy(&mut back.0, &mut back.1));
         let mut request = [0; 1024];
         while let Ok(len @ 1..) = near.read(&mut request) {
+            #[expect(clippy::disallowed_methods, reason = "the relay simulates a slow network")]
             thread::sleep(Duration::from_millis(100));
             far.write_all(&request[..len]).unwrap();
         }

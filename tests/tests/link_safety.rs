@@ -149,7 +149,7 @@ fn timeouts_limits_and_retry_delays_of_the_source_ignore_a_link() {
         define(&broker, &json!({"src-uri": source}));
         // The delays before these retries add up to more than the visibility timeout.
         eventually("six retries", TIMEOUT, || {
-            let status = Management(broker.management()).get("/api/shovels")[0].take();
+            let status = Management(broker.management()).get("/api/shovels")[0].clone();
             let is_current = (status["src_uri"] == "amqp://") == (source == "amqp://");
             (is_current && status["refused"].as_u64()? >= 16).then_some(())
         });
@@ -433,7 +433,7 @@ fn unroutable_messages_are_counted_or_wait_for_a_binding() {
     settings["dest-mandatory"] = json!(true);
     define(&broker, &settings);
     eventually("the new definition runs", TIMEOUT, || {
-        let status = Management(broker.management()).get("/api/shovels")[0].take();
+        let status = Management(broker.management()).get("/api/shovels")[0].clone();
         (status["state"] == "running" && status["unroutable"].is_null()).then_some(())
     });
     publish(&mut client, 3..10);

@@ -38,7 +38,7 @@ fn ctl(broker: &Broker, arguments: &[&str]) {
 #[track_caller]
 fn wait_for_status(broker: &Broker, text: &str) -> Value {
     eventually(text, TIMEOUT, || {
-        let status = Management(broker.management()).get("/api/shovels")[0].take();
+        let status = Management(broker.management()).get("/api/shovels")[0].clone();
         status.to_string().contains(text).then_some(status)
     })
 }

@@ -113,8 +113,8 @@ impl Keys {
     }
 
     /// Uses the key files that have changed and are valid.
-    pub(crate) fn refresh_files(&self, now: std::time::SystemTime) {
-        self.providers.values().for_each(|provider| provider.refresh_files(now));
+    pub(crate) fn refresh_files(&self) {
+        self.providers.values().for_each(|provider| provider.refresh_files());
     }
 
     /// Replaces the keys from files. Tokens signed with a removed key are rejected from now on.

@@ -6,7 +6,6 @@ use super::trust::{Identity, Trust, certified_key};
 use crate::tls::{FileWatch, TlsError};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::SystemTime;
 use tokio_rustls::rustls::client::ResolvesClientCert;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
@@ -33,7 +32,7 @@ impl<T> Renewing<T> {
 
     fn current(&self, load: impl FnOnce() -> Result<T, TlsError>) -> Arc<T> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(renewed) = state.0.reload(&self.paths, SystemTime::now(), load) {
+        if let Some(renewed) = state.0.reload(&self.paths, load) {
             state.1 = Arc::new(renewed);
         }
         Arc::clone(&state.1)
@@ -147,6 +146,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "the files settle in real time")]
     fn outgoing_connections_follow_their_files() {
         let directory = std::env::temp_dir().join(format!("leveret-renew-{}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();

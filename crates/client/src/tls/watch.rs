@@ -51,7 +51,16 @@ impl FileWatch {
     }
 
     /// Returns the result of `load` if the files have changed and are valid, and logs the outcome.
+    #[expect(clippy::disallowed_methods, reason = "file times are those of the system's clock")]
     pub fn reload<T, E: Display>(
+        &mut self,
+        paths: &[PathBuf],
+        load: impl FnOnce() -> Result<T, E>,
+    ) -> Option<T> {
+        self.reload_at(paths, SystemTime::now(), load)
+    }
+
+    fn reload_at<T, E: Display>(
         &mut self,
         paths: &[PathBuf],
         now: SystemTime,
@@ -124,7 +133,7 @@ mod tests {
             let path = self.path();
             let now = Version::of(&path).unwrap().changed + age;
             let read = || load(fs::read_to_string(&path).unwrap()).ok_or("invalid");
-            self.watch.reload(std::slice::from_ref(&path), now, read)
+            self.watch.reload_at(std::slice::from_ref(&path), now, read)
         }
 
         fn number_after(&mut self, age: Duration) -> Option<u32> {

@@ -184,6 +184,7 @@ impl ExchangeLink {
             self.memory.lock().taken_since = None;
             return Ok(shared.clone());
         }
+        #[expect(clippy::disallowed_methods, reason = "tokio's clock is virtual in tests")]
         let since = *self.memory.lock().taken_since.get_or_insert_with(Instant::now);
         // The default name is a node name, which all brokers on one host have.
         let is_default_name = cx.host.downstream_name().contains('@');

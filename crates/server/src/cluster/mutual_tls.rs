@@ -10,7 +10,6 @@ use parking_lot::{Mutex, MutexGuard};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::SystemTime;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
@@ -52,8 +51,7 @@ impl MutualTls {
     fn current(&self) -> MutexGuard<'_, Endpoints> {
         let mut current = self.0.lock();
         let Endpoints { tls, files, .. } = &mut *current;
-        if let Some(renewed) = files.reload(&paths(tls), SystemTime::now(), || Endpoints::load(tls))
-        {
+        if let Some(renewed) = files.reload(&paths(tls), || Endpoints::load(tls)) {
             *current = renewed;
         }
         current

@@ -15,7 +15,6 @@ use crate::net::tls::TlsError;
 use crate::oauth2::KeysError;
 use crate::startup::{Server, connection_config, login_failures_max};
 use std::sync::Arc;
-use std::time::SystemTime;
 use toml::{Table, Value};
 use tracing::{info, warn};
 
@@ -86,10 +85,10 @@ pub(crate) fn reload(
 /// Uses the listeners' certificates and the token signing keys whose files have been replaced.
 /// Peers and outgoing connections check their files when they connect.
 pub(crate) fn refresh_files(server: &Server) {
-    let (config, now) = (Arc::clone(&server.live.config.borrow()), SystemTime::now());
-    server.live.acceptors.refresh(&config, now);
+    let config = Arc::clone(&server.live.config.borrow());
+    server.live.acceptors.refresh(&config);
     if let Some(tokens) = &server.live.tokens {
-        tokens.refresh_files(now);
+        tokens.refresh_files();
     }
 }
 

@@ -11,7 +11,6 @@ use leveret_engine::auth::TokenError;
 use parking_lot::{Mutex, RwLock};
 use serde::de::IgnoredAny;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 /// The standard algorithms that the JWT library lacks. They may be listed, and match no token.
 const UNSUPPORTED_ALGORITHMS: [&str; 5] = ["ES256K", "ES512", "Ed25519", "Ed25519ph", "Ed448"];
@@ -55,8 +54,8 @@ impl Provider {
     }
 
     /// Uses the key files if they have changed and are valid.
-    pub(super) fn refresh_files(&self, now: SystemTime) {
-        let renewed = self.watch.lock().reload(&paths(&self.config), now, || self.read_files());
+    pub(super) fn refresh_files(&self) {
+        let renewed = self.watch.lock().reload(&paths(&self.config), || self.read_files());
         if let Some(keys) = renewed {
             self.trust(keys);
         }

@@ -161,6 +161,7 @@ async fn binds_are_repeated_while_the_shovel_runs() {
         let mut harness = harness();
         let (attempt, mut source, mut destination) = start(&mut harness, shovel.unwrap()).await;
         source.until_consume().await;
+        #[expect(clippy::disallowed_methods, reason = "tokio's clock is paused")]
         let (rebind, started) = (Seen::Request(bind("amq.gen-1")), Instant::now());
         assert_eq!(source.next().await, rebind);
         assert_eq!(started.elapsed(), REBIND_INTERVAL);

@@ -139,8 +139,10 @@ impl Response {
 
 type Error<'a> = nom::error::Error<&'a [u8]>;
 
-/// Parses an entry into its DN and its values.
-fn entry(input: &[u8]) -> IResult<&[u8], (&[u8], Vec<&[u8]>)> {
+/// The DN and the values of an entry.
+type RawEntry<'a> = (&'a [u8], Vec<&'a [u8]>);
+
+fn entry(input: &[u8]) -> IResult<&[u8], RawEntry<'_>> {
     let values = tagged(SET).and_then(all_consuming(many0(tagged(OCTET_STRING))));
     let attribute = tagged(SEQUENCE).and_then((tagged(OCTET_STRING), values)).map(|it| it.1);
     let attributes = tagged(SEQUENCE).and_then(all_consuming(many0(attribute)));

@@ -10,7 +10,6 @@ use leveret_client::tls::FileWatch;
 use leveret_engine::view::CertificateView;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::SystemTime;
 use tokio::sync::watch;
 use tokio_rustls::rustls::ServerConnection;
 
@@ -65,11 +64,11 @@ impl Acceptors {
     }
 
     /// Makes new connections use the files that have changed and are valid.
-    pub(crate) fn refresh(&self, config: &Config, now: SystemTime) {
+    pub(crate) fn refresh(&self, config: &Config) {
         for served in self.0.iter().filter(|served| served.service.is_enabled(config)) {
             let settings = served.service.settings(config);
             let load = || listener_acceptor(settings);
-            let renewed = served.files.lock().reload(&settings.paths(), now, load);
+            let renewed = served.files.lock().reload(&settings.paths(), load);
             if let Some(renewed) = renewed {
                 served.acceptor.send_replace(renewed);
             }
