@@ -4,7 +4,7 @@ use leveret_engine::{Command, QueueKind};
 
 use super::Scene;
 use crate::node::Node;
-use crate::state::{QueueCell, first_id, node_of_id};
+use crate::state::{QueueCell, attempt_of, connection_of, node_of_id, own_connection};
 
 /// Returns an error with the formatted text unless the condition holds.
 macro_rules! ensure {
@@ -69,9 +69,10 @@ fn check_no_sessions(node: &Node, scene: &Scene) -> Result<(), String> {
         if let Some(replica) = cell.replica.lock().as_ref().and_then(|driver| driver.replica()) {
             producers.extend(replica.open_producers().map(|producer| (producer, 0)));
         }
-        // A node's own producer, which sends dead letters, lasts as long as its process.
-        let of_client =
-            producers.iter().find(|(it, _)| it.channel != first_id(node_of_id(it.channel)));
+        // A node's own producers, which send dead letters, last as long as its process.
+        let of_client = producers.iter().find(|(it, _)| {
+            connection_of(*it) != own_connection(node_of_id(it.channel), attempt_of(*it))
+        });
         ensure!(of_client.is_none(), "a producer of {}: {of_client:?}", queue.name());
     }
     Ok(())
