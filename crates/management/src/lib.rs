@@ -126,7 +126,7 @@ impl std::fmt::Display for Client {
 
 /// Builds the router for the HTTP API under `/api` and for the web UI.
 pub fn router(state: State) -> Router {
-    api::router(Arc::new(state)).merge(web_ui::router()).merge(sign_on::router())
+    api::router(Arc::new(state)).merge(web_ui::router())
 }
 
 /// Builds the router for the Prometheus endpoint at `path`, usually `/metrics`. As in RabbitMQ, it

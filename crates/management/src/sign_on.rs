@@ -100,7 +100,8 @@ impl From<ProviderError> for ApiError {
 
 impl SignOn {
     /// Makes a router of this crate offer these ways to log in.
-    pub fn add_to(self, mut router: Router) -> Router {
+    pub fn add_to(self, router: Router) -> Router {
+        let mut router = router.merge(routes());
         if self.portal().is_some() {
             router = router.layer(from_fn(drop_password_challenge));
         }
@@ -112,10 +113,9 @@ impl SignOn {
     }
 }
 
-/// The settings of a listener, which has none without single sign-on.
-type Settings = Option<Extension<Arc<SignOn>>>;
+type Settings = Extension<Arc<SignOn>>;
 
-pub(crate) fn router() -> Router {
+fn routes() -> Router {
     Router::new()
         .route("/sign-on/authorize", post(authorize))
         .route("/sign-on/token", post(redeem_code))
@@ -152,9 +152,6 @@ fn has_bearer_token(headers: &HeaderMap) -> bool {
 
 /// Describes the login page. The page sends no token here, so one in the request is a proxy's.
 async fn options(settings: Settings, headers: HeaderMap) -> Json<Value> {
-    let Some(Extension(settings)) = settings else {
-        return Json(json!({"password": true, "resources": []}));
-    };
     let describe = |Resource { id, label, flow }: &Resource| match flow {
         Flow::Code(_) => json!({"id": id, "label": label}),
         Flow::Portal { url, .. } => json!({"id": id, "label": label, "portal": url}),
@@ -252,7 +249,7 @@ struct Logout {
 async fn log_out(settings: Settings, Json(logout): Json<Logout>) -> Result<Json<Value>, ApiError> {
     let resource = match &logout.resource {
         Some(id) => Some(find(&settings, id)?),
-        None => settings.as_ref().and_then(|settings| settings.portal()),
+        None => settings.portal(),
     };
     let url = match resource.map(|resource| &resource.flow) {
         Some(Flow::Code(provider)) => {
@@ -276,7 +273,7 @@ async fn accept_portal_token(
     settings: Settings,
     Form(login): Form<PortalLogin>,
 ) -> Result<Response, ApiError> {
-    if settings.is_none_or(|settings| settings.portal().is_none()) {
+    if settings.portal().is_none() {
         return Err(ApiError::missing("Logins from a portal (idp_initiated) are not enabled."));
     }
     let token = login.access_token.trim();
@@ -294,7 +291,7 @@ fn is_token(text: &str) -> bool {
 }
 
 fn find<'a>(settings: &'a Settings, id: &str) -> Result<&'a Resource, ApiError> {
-    let mut all = settings.iter().flat_map(|settings| &settings.resources);
+    let mut all = settings.resources.iter();
     let unknown = || ApiError::missing("This node has no single sign-on for that resource.");
     all.find(|resource| resource.id == id).ok_or_else(unknown)
 }

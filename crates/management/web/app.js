@@ -242,7 +242,8 @@ async function start() {
     show();
   } catch (error) {
     const refused = error.status === 401 ? storedTokens() : null;
-    logOut();
+    // Tokens outlast a failure of the broker, so that a reload continues the session.
+    if (refused || !storedTokens()) logOut();
     login(error.message, refused);
   }
 }

@@ -63,11 +63,19 @@ async fn get(router: Router, path: &str, authorization: &str) -> Reply {
 
 #[tokio::test]
 async fn without_sign_on_the_page_offers_only_passwords() {
-    let plain = router(Fake::new().state());
+    let settings = SignOn { resources: vec![], offers_password: true, uses_logout_callback: false };
+    let plain = settings.add_to(router(Fake::new().state()));
     let options = get(plain.clone(), "/sign-on/options", "Bearer t").await;
-    assert_eq!(options.body, json!({"password": true, "resources": []}));
+    assert_eq!(options.body["password"], true);
+    assert_eq!(options.body["resources"], json!([]));
     let reply = post(plain, "refresh", json!({"resource": "mq", "refresh_token": "r"})).await;
     assert_eq!(reply.status, 404);
+}
+
+#[tokio::test]
+async fn public_router_leaves_the_login_path_to_its_embedder() {
+    let own = Router::new().route("/login", axum::routing::get(async || axum::Json("own")));
+    assert_eq!(get(router(Fake::new().state()).merge(own), "/login", "").await.body, "own");
 }
 
 #[tokio::test]

@@ -101,13 +101,15 @@ impl Plan {
             }
         }
         let unset = WebResource::default();
+        let has_one_provider = audiences.windows(2).all(|two| two[0].provider == two[1].provider);
         for Audience { id, provider, .. } in audiences {
             let own = entries.clone().find(|entry| *entry.0 == id).map_or(&unset, |entry| entry.1);
             if own.disabled {
                 continue;
             }
             let label = own.label.as_ref().unwrap_or(&id).clone();
-            match (Settings { tokens, web, own, provider: &provider }).way() {
+            let is_main_provider = has_one_provider || provider == tokens.default_oauth_provider;
+            match (Settings { tokens, web, own, provider: &provider, is_main_provider }).way() {
                 Ok(way) => self.choices.push(Choice { id, label, way }),
                 Err(reason) => self.warn(&format!("omits `{id}`: {reason}")),
             }
@@ -126,6 +128,8 @@ struct Settings<'a> {
     own: &'a WebResource,
     /// The name of the audience's provider; empty for the root provider.
     provider: &'a str,
+    /// Whether that is the provider for which `web` was written.
+    is_main_provider: bool,
 }
 
 impl Settings<'_> {
@@ -159,17 +163,21 @@ impl Settings<'_> {
         if client_id.is_empty() {
             return Err("client_id is not set".to_owned());
         }
-        // Another client may belong to another provider, which must not see this secret.
+        // Another provider must not see the secret, nor token parameters, which may be secret too.
+        let is_same_provider = self.is_main_provider
+            && own.provider_url.as_ref().is_none_or(|url| *url == web.provider_url)
+            && own.metadata_url.as_ref().is_none_or(|url| *url == web.metadata_url);
         let is_same_client = web.client_id.is_empty() || client_id == web.client_id;
-        let inherited = Some(&web.client_secret).filter(|_| is_same_client);
+        let inherited = Some(&web.client_secret).filter(|_| is_same_provider && is_same_client);
         let secret = own.client_secret.as_ref().or(inherited).filter(|it| !it.0.is_empty());
         let discovery = self.discovery(provider)?;
         let known = discovery.as_ref().or_else(|| overrides.complete().map(|(_, token)| token));
         let server = known.ok_or("neither provider_url nor an issuer is set")?.clone();
         let login = own.authorization_endpoint_params.as_ref();
         let login_params = login.unwrap_or(&web.authorization_endpoint_params).clone();
-        let token = own.token_endpoint_params.as_ref();
-        let token_params = token.unwrap_or(&web.token_endpoint_params).clone();
+        let inherited = Some(&web.token_endpoint_params).filter(|_| is_same_provider);
+        let token_params =
+            own.token_endpoint_params.as_ref().or(inherited).cloned().unwrap_or_default();
         let mut names = login_params.keys().chain(token_params.keys());
         if let Some(name) = names.find(|name| RESERVED_PARAMS.contains(&name.as_str())) {
             return Err(format!("the endpoint parameter `{name}` is set by the flow itself"));

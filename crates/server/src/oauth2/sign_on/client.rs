@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{Mutex, Semaphore};
 use tracing::warn;
-use url::form_urlencoded;
+use url::{Url, form_urlencoded};
 
 /// The time for which a discovery is reused, in milliseconds.
 const DISCOVERY_REUSE_MS: u64 = 300_000;
@@ -66,6 +66,18 @@ struct Discovered {
     http: HttpClient,
 }
 
+impl Discovered {
+    /// Returns whether an `iss` names this provider. Without a discovered issuer, it must have the
+    /// origin of one of the endpoints.
+    fn is_issuer(&self, named: &str) -> bool {
+        if let Some(own) = &self.issuer {
+            return named == own;
+        }
+        let origins = [&self.authorization, &self.token].map(|url| url.as_url().origin());
+        Url::parse(named).is_ok_and(|named| origins.contains(&named.origin()))
+    }
+}
+
 /// The outcome of the last discovery.
 struct Cached {
     found: Result<Arc<Discovered>, String>,
@@ -108,7 +120,7 @@ impl Provider for Client {
         Box::pin(async move {
             let provider = self.discovered().await?;
             // spec: RFC 9207; another provider's code must not be sent to this one
-            if issuer.zip(provider.issuer.as_deref()).is_some_and(|(named, own)| named != own) {
+            if issuer.is_some_and(|named| !provider.is_issuer(named)) {
                 let reason = "The response comes from another identity provider.";
                 return Err(ProviderError::Refused(reason.to_owned()));
             }

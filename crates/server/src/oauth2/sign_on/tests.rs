@@ -112,6 +112,32 @@ fn audience_inherits_settings_but_not_the_secret_of_another_client() {
     );
 }
 
+#[test]
+fn another_provider_inherits_neither_the_secret_nor_token_parameters() {
+    let plan = plan(
+        "issuer = 'https://root'
+        resource_servers = { a = {}, b = { oauth_provider_id = 'p' }, c = {} }
+        oauth_providers.p.issuer = 'https://other'",
+        "client_id = 'ui'
+        client_secret = 's'
+        token_endpoint_params.key = 'k'
+        resource_servers.c.provider_url = 'https://third'",
+    );
+    let found = plan.choices.into_iter().map(registration);
+    let found = found.map(|it| (it.secret.is_some(), it.token_params.len()));
+    assert_eq!(Vec::from_iter(found), [(true, 1), (false, 0), (false, 0)]);
+}
+
+#[tokio::test]
+async fn without_a_discovered_issuer_a_response_must_come_from_an_endpoints_origin() {
+    let mut document = document();
+    document["issuer"] = Value::Null;
+    let (client, _) = client(document, "").await;
+    assert!(client.request_tokens(&[("code", "c")], Some("https://id/realm")).await.is_ok());
+    let foreign = client.request_tokens(&[("code", "c")], Some("https://other")).await;
+    assert!(matches!(foreign, Err(ProviderError::Refused(_))));
+}
+
 #[tokio::test]
 async fn one_discovery_serves_login_tokens_and_logout() {
     let web = "authorization_endpoint_params.audience = 'mq'\ntoken_endpoint_params.x = 'y'";
