@@ -72,6 +72,7 @@ pub struct Wanted {
 pub struct Definitions {
     vhosts: Vec<VhostLinks>,
     statics: Arc<BTreeMap<String, StaticShovel>>,
+    stopwatch: fn() -> Duration,
 }
 
 struct VhostLinks {
@@ -99,7 +100,8 @@ impl Definitions {
     #[must_use]
     pub fn read(topology: &Topology, statics: &Arc<BTreeMap<String, StaticShovel>>) -> Self {
         let vhosts = topology.vhosts().filter_map(|vhost| VhostLinks::read(topology, vhost));
-        Self { vhosts: vhosts.collect(), statics: Arc::clone(statics) }
+        let stopwatch = topology.capacity().stopwatch;
+        Self { vhosts: vhosts.collect(), statics: Arc::clone(statics), stopwatch }
     }
 
     /// Returns whether no link is defined.
@@ -124,7 +126,7 @@ impl Definitions {
         }
         for vhost in &self.vhosts {
             planner.add_shovels(vhost);
-            planner.add_federation(vhost);
+            planner.add_federation(vhost, self.stopwatch);
         }
         let Planner { plan, defined_at, incomplete, .. } = planner;
         Schedule { plan, defined_at, incomplete }
@@ -233,13 +235,13 @@ impl Planner<'_> {
     }
 
     /// Adds the links of a vhost in the order of their names, so that all nodes leave out the same.
-    fn add_federation(&mut self, vhost: &VhostLinks) {
+    fn add_federation(&mut self, vhost: &VhostLinks, stopwatch: fn() -> Duration) {
         let (mut exchanges, mut queues) =
             (Vec::from_iter(&vhost.exchanges), Vec::from_iter(&vhost.queues));
         exchanges.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         queues.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         let upstreams = vhost.selection();
-        let mut allowance = Allowance::new(&upstreams, self.placement.members.len());
+        let mut allowance = Allowance::new(&upstreams, self.placement.members.len(), stopwatch);
         let link_id = |kind, name: &Arc<str>, selected: &Selected, resource: &str| LinkId {
             kind,
             vhost: Arc::clone(&vhost.name),

@@ -120,6 +120,8 @@ struct Entry {
     defined_at: Option<Timestamp>,
     instance: Result<Arc<Instance>, LinkError>,
     activity: Activity,
+    /// Whether the link was running here when it lost its slot to another vhost.
+    was_displaced: bool,
 }
 
 /// The share of a vhost: the running links that stay, and the further ones that start.
@@ -167,7 +169,8 @@ impl Supervisor {
                     let pacer = state.pacer(&id.vhost);
                     let instance =
                         Instance::new(&self.environment, pacer, &id, &wanted, defined_at);
-                    Entry { wanted, defined_at, instance, activity: Activity::New }
+                    let activity = Activity::New;
+                    Entry { wanted, defined_at, instance, activity, was_displaced: false }
                 }
             };
             state.entries.insert(id, entry);
@@ -217,9 +220,9 @@ impl Supervisor {
     /// Stops a link that is no longer placed here. Only a link that ran here is cleaned up: the
     /// resources of a stopped one may belong to another broker.
     fn retire(&self, state: &mut State, id: LinkId, entry: Entry, cleans_up: bool) {
-        let is_started = entry.is_started();
+        let ran_here = entry.is_started() || (entry.was_displaced && entry.wanted.halt.is_none());
         let Ok(instance) = entry.instance else { return };
-        if is_started
+        if ran_here
             && cleans_up
             && let Ok(runtime) = self.environment.runtime()
         {
@@ -245,6 +248,7 @@ impl Supervisor {
                 }
                 (None, Ok(_)) if entry.is_started() || room.n_new == 0 => {
                     n_over_limit += 1;
+                    entry.was_displaced |= entry.is_started();
                     entry.stop(&over_limit, now);
                     continue;
                 }

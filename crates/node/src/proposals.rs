@@ -80,6 +80,8 @@ impl MetadataProposer {
         // rehearse the pending change themselves.
         for _ in 0..2 {
             let Some(rehearsal) = self.state.topology().read().rehearsal(command) else { break };
+            // A rehearsal keeps its results, so a command that will be refused must not get one.
+            self.state.topology().read().check_bounds(command)?;
             // Without peers, a slow deletion delays nobody else.
             let is_free = rehearsal.is_deletion() && self.state.peers().membership().is_none();
             let mut result = Ok(());

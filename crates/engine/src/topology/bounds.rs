@@ -35,7 +35,7 @@ const KEYS: [&str; 3] = [DEFINITION_BYTES, OBJECT_BYTES, MATCHING_MS];
 pub struct Capacity {
     /// The memory watermark.
     pub memory_bytes: u64,
-    /// Reads a monotonic clock. Only a [`super::Rehearsal`] calls it.
+    /// Reads the thread's CPU time. It bounds pattern matching; applying a command never calls it.
     pub stopwatch: fn() -> Duration,
 }
 
@@ -59,9 +59,20 @@ impl Topology {
         self.capacity = capacity;
     }
 
+    /// Returns the node's means.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn capacity(&self) -> Capacity {
+        self.capacity
+    }
+
     /// Rejects a command that would take its vhost beyond a bound on memory. A definition may
     /// always be replaced by one that is no larger.
-    pub(super) fn check_bounds(&self, command: &TopologyCommand) -> Result<(), BrokerError> {
+    ///
+    /// # Errors
+    /// [`BrokerError::Validation`] with the bound and the way to change it.
+    #[doc(hidden)]
+    pub fn check_bounds(&self, command: &TopologyCommand) -> Result<(), BrokerError> {
         let basic = command.basic().map(Command::inner);
         if let Some(Command::PutGlobalParameter { name, value }) = basic
             && &**name == VHOST_BOUNDS

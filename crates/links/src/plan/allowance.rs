@@ -10,7 +10,6 @@ use std::time::Duration;
 use leveret_engine::auth::Pattern;
 use leveret_engine::policy::Policy;
 use leveret_engine::{Table, footprint};
-use tokio::time::Instant;
 
 use crate::federation::{Selected, Selector, Upstreams};
 use crate::supervisor::LINKS_MAX;
@@ -22,11 +21,8 @@ pub(super) const PLANNED_PER_NODE_MAX: usize = LINKS_MAX + LINKS_MAX / 10;
 /// A link counts once more for each such amount of its definition, of which it holds copies.
 const LINK_BYTES: u64 = 4096;
 
-/// The time for the upstream patterns of one vhost.
+/// The CPU time for the upstream patterns of one vhost.
 const MATCHING_TIME_MAX: Duration = Duration::from_millis(500);
-
-/// The most that one search counts towards that time, so that a pause of the process stops no link.
-const SEARCH_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// An upstream of a policy, with the estimated memory of its definition.
 pub(super) type Weighed = (Arc<Selected>, u64);
@@ -38,16 +34,23 @@ pub(super) struct Allowance<'a> {
     selections: HashMap<Selector<'a>, Arc<[Weighed]>>,
     n_links_left: u64,
     time_left: Duration,
+    /// Reads the thread's CPU time, so that a busy machine stops no link.
+    stopwatch: fn() -> Duration,
     is_exceeded: bool,
 }
 
 impl<'a> Allowance<'a> {
-    pub(super) fn new(upstreams: &'a Upstreams, n_nodes: usize) -> Self {
+    pub(super) fn new(
+        upstreams: &'a Upstreams,
+        n_nodes: usize,
+        stopwatch: fn() -> Duration,
+    ) -> Self {
         Self {
             upstreams,
             selections: HashMap::new(),
             n_links_left: (PLANNED_PER_NODE_MAX * n_nodes.max(1)) as u64,
             time_left: MATCHING_TIME_MAX,
+            stopwatch,
             is_exceeded: false,
         }
     }
@@ -106,23 +109,25 @@ impl<'a> Allowance<'a> {
             self.is_exceeded = true;
             return None;
         }
-        let started = Instant::now();
+        let started = (self.stopwatch)();
         let found = search();
-        self.time_left = self.time_left.saturating_sub(started.elapsed().min(SEARCH_TIME_MAX));
+        self.time_left = self.time_left.saturating_sub((self.stopwatch)().saturating_sub(started));
         Some(found)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
 
     #[test]
     fn searches_end_when_their_time_is_spent() {
+        thread_local!(static SPENT: Cell<Duration> = const { Cell::new(Duration::ZERO) });
         let upstreams = Upstreams::default();
-        let mut allowance = Allowance::new(&upstreams, 1);
-        allowance.time_left = Duration::from_nanos(1);
-        assert!(allowance.timed(|| std::thread::sleep(Duration::from_nanos(1))).is_some());
+        let mut allowance = Allowance::new(&upstreams, 1, || SPENT.get());
+        assert!(allowance.timed(|| SPENT.set(MATCHING_TIME_MAX)).is_some());
         assert!(!allowance.is_exceeded());
         assert!(allowance.timed(|| ()).is_none() && allowance.is_exceeded());
     }

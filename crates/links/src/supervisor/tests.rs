@@ -288,6 +288,19 @@ async fn vhost_that_has_all_slots_yields_one_to_another() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn displaced_link_is_cleaned_up_when_it_is_removed() {
+    let it = Fixture::new();
+    it.apply(plan(&[("a", "a"), ("b", "b")]), 0).await;
+    let beside_another_vhost = |links| {
+        let (mut both, other) = (plan(links), plan(&[("c", "c")]).here.into_values());
+        both.here.extend(other.map(|link| (shovel_id(LinkKind::DynamicShovel, "two", "c"), link)));
+        both
+    };
+    it.apply(beside_another_vhost(&[("a", "a"), ("b", "b")]), 9).await;
+    assert_eq!(it.apply(beside_another_vhost(&[("a", "a")]), 9).await, ["clean up b"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn many_attempts_of_one_vhost_do_not_delay_another() {
     let world = World::default();
     let supervisor = Supervisor::new(Arc::new(world.clone()), LINKS_MAX);

@@ -6,8 +6,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::OwnedSemaphorePermit;
 
-/// A vhost leaves one socket free for each this many that it holds. The sockets that it leaves
-/// shrink as others use them, but never run out for a vhost that has few.
+/// A vhost leaves one socket free for each this many that it holds. One vhost therefore cannot take
+/// them all, but several that each take all they can may.
 const HELD_PER_FREE: usize = 7;
 
 /// Whether other vhosts exist, which may need sockets later.
