@@ -263,13 +263,28 @@ pub async fn send(
     request: RequestBuilder,
     body_bytes_max: usize,
 ) -> Result<HttpResponse, HttpError> {
+    let response = send_for_prefix(request, body_bytes_max.saturating_add(1)).await?;
+    if response.body.len() > body_bytes_max {
+        return Err(HttpError::TooLarge(body_bytes_max));
+    }
+    Ok(response)
+}
+
+/// Sends a request, and reads no more than the first `n_bytes` of the response's body.
+///
+/// # Errors
+/// Fails if the server cannot be reached or does not answer in time.
+#[doc(hidden)]
+pub async fn send_for_prefix(
+    request: RequestBuilder,
+    n_bytes: usize,
+) -> Result<HttpResponse, HttpError> {
     let mut response = request.send().await?;
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await? {
-        if chunk.len() > body_bytes_max - body.len() {
-            return Err(HttpError::TooLarge(body_bytes_max));
-        }
-        body.extend_from_slice(&chunk);
+    while body.len() < n_bytes
+        && let Some(chunk) = response.chunk().await?
+    {
+        body.extend_from_slice(&chunk[..chunk.len().min(n_bytes - body.len())]);
     }
     let headers = std::mem::take(response.headers_mut());
     Ok(HttpResponse { status: response.status(), headers, body: body.into() })

@@ -11,6 +11,7 @@ use leveret_client::http::{
 use leveret_engine::ResourceKind;
 use leveret_engine::auth::{AccessCheck, Authorizer, Subject, Unavailable};
 use leveret_engine::view::BoxFuture;
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
@@ -20,7 +21,7 @@ use url::form_urlencoded::Serializer;
 /// of logins does not delay established connections. Further requests wait.
 const CONCURRENT_MAX: usize = 64;
 
-/// The maximum size of a response body in bytes. A larger one counts as an outage.
+/// The maximum size of a response body in bytes. A larger one cannot grant access.
 const RESPONSE_BYTES_MAX: usize = 16 * 1024;
 
 /// The validated URLs and method.
@@ -229,7 +230,7 @@ impl Service {
             let request = self.client.request(Method::POST, url);
             request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(form)
         };
-        http::send(request, RESPONSE_BYTES_MAX).await
+        http::send_for_prefix(request, RESPONSE_BYTES_MAX + 1).await
     }
 }
 
@@ -238,6 +239,9 @@ impl Service {
 fn judge(question: Question, status: StatusCode, body: &[u8]) -> Result<Verdict, String> {
     let is_permission = question == Question::Permission;
     match (status.as_u16(), parse(body)) {
+        (200 | 201, Some(Verdict::Allow(_)) | None) if body.len() > RESPONSE_BYTES_MAX => {
+            Err(HttpError::TooLarge(RESPONSE_BYTES_MAX).to_string())
+        }
         (200 | 201, Some(Verdict::Allow(words))) if is_permission && !words.is_empty() => {
             Ok(Verdict::Deny("only a login's `allow` may be followed by text".to_owned()))
         }
@@ -249,11 +253,14 @@ fn judge(question: Question, status: StatusCode, body: &[u8]) -> Result<Verdict,
     }
 }
 
-/// Parses `allow TAG...` or `deny REASON`, ignoring case.
+/// Parses `allow TAG...` or `deny REASON`, ignoring case and a byte order mark. A reason may be in any
+/// encoding.
 fn parse(body: &[u8]) -> Option<Verdict> {
-    let body = str::from_utf8(body).ok()?.trim();
+    let text = String::from_utf8_lossy(body);
+    let is_utf8 = matches!(text, Cow::Borrowed(_));
+    let body = text.trim_start_matches('\u{feff}').trim();
     let (word, rest) = body.split_once(char::is_whitespace).unwrap_or((body, ""));
-    if word.eq_ignore_ascii_case("allow") {
+    if is_utf8 && word.eq_ignore_ascii_case("allow") {
         return Some(Verdict::Allow(
             rest.to_lowercase().split_whitespace().map(Arc::from).collect(),
         ));
@@ -270,6 +277,7 @@ mod tests {
         let tags = vec!["administrator".into(), "x".into()];
         assert_eq!(parse(b"Allow  Administrator x\r\n"), Some(Verdict::Allow(tags)));
         assert_eq!(parse(b"deny Not today"), Some(Verdict::Deny("Not today".to_owned())));
+        assert!(matches!(parse(b"deny gesperrt f\xfcr Sie"), Some(Verdict::Deny(_))));
         for body in [&b""[..], b"allowance", b"<html>allow", b"allow \xff"] {
             assert_eq!(parse(body), None);
         }
@@ -283,6 +291,10 @@ mod tests {
             (200, "allow\nfalse", Some(false)),
             (403, "allow", Some(false)),
             (401, "deny", Some(false)),
+            (200, "\u{feff}deny", Some(false)),
+            (403, &"x".repeat(RESPONSE_BYTES_MAX + 1), Some(false)),
+            (200, &format!("deny {:RESPONSE_BYTES_MAX$}", "x"), Some(false)),
+            (200, &format!("allow{:RESPONSE_BYTES_MAX$}", ""), None),
             (200, "<html>maintenance", None),
             (404, "", None),
             (503, "deny", None),
