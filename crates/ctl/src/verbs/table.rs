@@ -181,7 +181,9 @@ fn binary(text: &str) -> String {
 /// Returns whether a spreadsheet could evaluate a cell. Some trim it first. Leading apostrophes are
 /// skipped too, so that a reader can tell the apostrophe that marks text from those of the value.
 fn is_formula(text: &str) -> bool {
-    let is_skipped = |letter: char| letter.is_whitespace() || letter.is_control() || letter == '\'';
+    let is_skipped = |letter: char| {
+        letter.is_whitespace() || letter.is_control() || matches!(letter, '\'' | '\u{feff}')
+    };
     text.trim_start_matches(is_skipped).starts_with(['=', '+', '-', '@'])
 }
 
@@ -268,7 +270,7 @@ mod tests {
 
     #[test]
     fn csv_marks_formulas_as_text_and_leaves_numbers() {
-        for text in ["=1+1", "+1", "-1", "@SUM(A1)", " =1", "'=1"] {
+        for text in ["=1+1", "+1", "-1", "@SUM(A1)", " =1", "'=1", "\u{feff}=1"] {
             assert_eq!(csv_of(&json!(text)), format!("'{text}\n"));
         }
         assert_eq!(csv_of(&json!("\t=A(1,2)")), "\"'\t=A(1,2)\"\n");

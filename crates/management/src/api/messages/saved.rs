@@ -3,11 +3,12 @@
 
 use super::{decode_payload, properties};
 use crate::body::Fields;
+use crate::error::ApiError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_engine::limits::TTL_MS_MAX;
 use leveret_engine::view::Properties;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 /// A valid message from a file.
 #[doc(hidden)]
@@ -45,7 +46,7 @@ impl SavedMessage {
         if fields.get("truncated") == Some(&Value::Bool(true)) {
             return Err("the payload is truncated; use export_messages".to_owned());
         }
-        let properties = properties::read(&fields).map_err(|error| error.reason())?;
+        let properties = read_properties(&fields).map_err(|error| describe(&error))?;
         if Properties::new(&properties).expiration().is_some_and(|text| !is_expiration(text)) {
             return Err(format!("expiration is not a number of milliseconds up to {TTL_MS_MAX}"));
         }
@@ -106,7 +107,65 @@ impl SavedMessage {
     }
 }
 
+/// Reads the properties of a line. What a user has edited in `properties` overrides
+/// `properties_base64`, which still gives the AMQP types of the rest.
+fn read_properties(fields: &Fields) -> Result<Vec<u8>, ApiError> {
+    let encoded = properties::read(fields)?;
+    // An empty object is a placeholder for the field, which RabbitMQ requires.
+    let given =
+        fields.get("properties").filter(|it| it.as_object().is_some_and(|it| !it.is_empty()));
+    let (Some(_), Some(given)) = (fields.text("properties_base64")?, given) else {
+        return Ok(encoded);
+    };
+    // Parsing can round a float, so both sides are parsed.
+    let exported = properties::to_json(&encoded).to_string();
+    let exported: Value = serde_json::from_str(&exported).unwrap_or_default();
+    let mut changes = changed_keys(&exported, given);
+    if let Some(headers @ Value::Object(_)) = changes.get_mut("headers") {
+        *headers = changed_keys(&exported["headers"], headers).into();
+    }
+    if changes.is_empty() { Ok(encoded) } else { properties::edit(&encoded, &changes.into()) }
+}
+
+/// Returns the keys in which two objects differ, with the new value, or `null` for a removed key.
+fn changed_keys(old: &Value, new: &Value) -> Map<String, Value> {
+    let keys = [old, new].into_iter().filter_map(Value::as_object).flat_map(Map::keys);
+    keys.filter(|key| old[key] != new[key]).map(|key| (key.clone(), new[key].clone())).collect()
+}
+
+/// Returns the reason of an error in words. The API gives some as RabbitMQ's `[kind, key]`.
+fn describe(error: &ApiError) -> String {
+    let reason = error.reason();
+    match serde_json::from_str::<[String; 2]>(&reason) {
+        Ok([_, key]) => format!("the property {key} has a value of the wrong type or size"),
+        Err(_) => reason,
+    }
+}
+
 fn is_expiration(text: &[u8]) -> bool {
     let ms = str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok());
     ms.and_then(|ms| u64::try_from(ms).ok()).is_some_and(|ms| ms <= TTL_MS_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &Value) -> SavedMessage {
+        SavedMessage::parse(&line.to_string()).unwrap()
+    }
+
+    #[test]
+    fn edits_of_an_exported_line_apply() {
+        let given = json!({"app_id": "a", "type": "t", "headers": {"x": 0.1, "y": 1, "z": 2}});
+        let line = json!({"properties": given, "payload": "", "payload_encoding": "string"});
+        let mut exported = parse(&line).into_publish_request("q");
+        assert_eq!(parse(&exported).properties(), parse(&line).properties());
+        exported["properties"] = json!({"app_id": "b", "headers": {"x": 0.1, "y": "two"}});
+        assert_eq!(properties::to_json(parse(&exported).properties()), exported["properties"]);
+
+        exported["properties"]["priority"] = "high".into();
+        let error = SavedMessage::parse(&exported.to_string()).unwrap_err();
+        assert_eq!(error, "the property priority has a value of the wrong type or size");
+    }
 }
