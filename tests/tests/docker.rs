@@ -14,6 +14,8 @@ use leveret_tests::{Folder, Options, TIMEOUT, eventually, leveret};
 use serde_json::Value;
 use yaml_rust2::{Yaml, YamlLoader};
 
+use crate::tls::Certificates;
+
 fn docker() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("docker")
 }
@@ -51,7 +53,9 @@ fn dashboard_and_alerts_query_only_exported_series() {
     }
     wanted.extend(alert_rules().iter().flat_map(|rule| queried(rule["expr"].as_str().unwrap())));
     assert!(wanted.len() > 50, "{wanted:?}");
-    let Some((first, second)) = Node::new(1, SECRET).zip(Node::new(2, SECRET)) else { return };
+    let certificates = Certificates::for_nodes("dashboard");
+    let node = |id| Node::with(id, SECRET, &certificates.node_settings());
+    let Some((first, second)) = node(1).zip(node(2)) else { return };
     first.cluster_ok(&["init"]);
     second.cluster_ok(&["join", &first.address.to_string()]);
     let shown = exported(&metrics(first.broker(), "/metrics"));

@@ -25,6 +25,8 @@ pub(crate) struct Certificates {
     pub(crate) dir: PathBuf,
     authority: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
+    /// The names in the server's certificate.
+    names: Vec<String>,
 }
 
 fn authority() -> (rcgen::Certificate, Issuer<'static, KeyPair>) {
@@ -38,11 +40,21 @@ fn authority() -> (rcgen::Certificate, Issuer<'static, KeyPair>) {
 
 impl Certificates {
     pub(crate) fn new(name: &str) -> Self {
+        Self::with_names(name, &["localhost"])
+    }
+
+    /// Creates files that also serve cluster peers, which dial an address.
+    pub(crate) fn for_nodes(name: &str) -> Self {
+        Self::with_names(name, &["localhost", "127.0.0.1"])
+    }
+
+    fn with_names(name: &str, names: &[&str]) -> Self {
+        let names = names.iter().map(|name| (*name).to_owned()).collect();
         let dir = std::env::temp_dir().join(format!("leveret-tls-{}-{name}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let (certificate, issuer) = authority();
         fs::write(dir.join("ca.pem"), certificate.pem()).unwrap();
-        let this = Self { dir, authority: certificate.der().clone(), issuer };
+        let this = Self { dir, authority: certificate.der().clone(), issuer, names };
         this.renew();
         this
     }
@@ -56,8 +68,7 @@ impl Certificates {
 
     /// Replaces the server certificate and key files.
     fn renew(&self) {
-        let (certificate, key) =
-            self.issue("localhost", &["localhost", "127.0.0.1"].map(str::to_owned));
+        let (certificate, key) = self.issue("localhost", &self.names);
         fs::write(self.dir.join("server.pem"), certificate.pem()).unwrap();
         fs::write(self.dir.join("server.key"), key.serialize_pem()).unwrap();
     }
@@ -79,7 +90,7 @@ impl Certificates {
     }
 
     /// Returns the settings of a cluster node that uses the files for clients and for peers.
-    fn node_settings(&self) -> Vec<(&'static str, String)> {
+    pub(crate) fn node_settings(&self) -> Vec<(&'static str, String)> {
         let path = |file: &str| self.dir.join(file).display().to_string();
         vec![
             ("LEVERET_TLS_CERTFILE", path("server.pem")),
@@ -284,7 +295,7 @@ fn renewed_certificate_is_served_after_sighup() {
 
 #[test]
 fn eval_applies_renewed_certificates_or_names_the_invalid_file() {
-    let mut certificates = Certificates::new("eval");
+    let mut certificates = Certificates::for_nodes("eval");
     let Some(node) = Node::with(1, SECRET, &certificates.node_settings()) else { return };
     let clear = || node.ctl(&["eval", "ssl:clear_pem_cache()."]);
     fs::write(certificates.dir.join("server.key"), "no key").unwrap();
@@ -296,8 +307,24 @@ fn eval_applies_renewed_certificates_or_names_the_invalid_file() {
 }
 
 #[test]
+fn expired_certificate_does_not_replace_a_valid_one() {
+    let certificates = Certificates::for_nodes("expired");
+    let Some(node) = Node::with(1, SECRET, &certificates.node_settings()) else { return };
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::new(certificates.names.clone()).unwrap();
+    params.not_after = rcgen::date_time_ymd(2001, 1, 1);
+    let expired = params.signed_by(&key, &certificates.issuer).unwrap();
+    fs::write(certificates.dir.join("server.pem"), expired.pem()).unwrap();
+    fs::write(certificates.dir.join("server.key"), key.serialize_pem()).unwrap();
+    eventually("the listener and the peer port refuse it", TIMEOUT, || {
+        (node.broker().log().matches("has expired; the previous").count() >= 2).then_some(())
+    });
+    exchange(log_in(node.broker(), certificates.client(None), &Login::default()));
+}
+
+#[test]
 fn three_nodes_change_their_ca_under_clients_without_a_signal() {
-    let mut certificates = Certificates::new("rotation");
+    let mut certificates = Certificates::for_nodes("rotation");
     let Some(mut nodes) = cluster_with(&certificates.node_settings()) else { return };
     let (ca_file, old_only) = (certificates.dir.join("ca.pem"), certificates.client(None));
     let connect = |node: &Node, config: &Arc<ClientConfig>| {

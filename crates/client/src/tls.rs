@@ -85,5 +85,10 @@ fn read_pem(path: &Path) -> Result<Vec<u8>, PemError> {
 }
 
 fn pem_error(key: &'static str, what: &'static str, path: &Path, error: &PemError) -> TlsError {
-    TlsError::Pem { key, what, path: path.to_owned(), reason: error.to_string() }
+    let reason = match error {
+        PemError::MissingSectionEnd { .. } => "an END line is missing; the file is cut off".into(),
+        PemError::IllegalSectionStart { .. } => "a BEGIN line is malformed".into(),
+        other => other.to_string(),
+    };
+    TlsError::Pem { key, what, path: path.to_owned(), reason }
 }

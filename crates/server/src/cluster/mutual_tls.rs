@@ -2,7 +2,7 @@
 
 use crate::config::ClusterTls;
 use crate::config::tls::NamedFile;
-use crate::net::tls::{TlsError, certificates, identity, provider, views};
+use crate::net::tls::{TlsError, certificates, check_renewal, identity, provider, views};
 use leveret_client::tls::FileWatch;
 use leveret_cluster::transport::{BoxFuture, Stream, TlsWrapper};
 use leveret_engine::view::CertificateView;
@@ -50,8 +50,12 @@ impl MutualTls {
 
     fn current(&self) -> MutexGuard<'_, Endpoints> {
         let mut current = self.0.lock();
-        let Endpoints { tls, files, .. } = &mut *current;
-        if let Some(renewed) = files.reload(&paths(tls), || Endpoints::load(tls)) {
+        let Endpoints { tls, files, shown, .. } = &mut *current;
+        let load = || {
+            let renewed = Endpoints::load(tls).map_err(|error| error.to_string())?;
+            check_renewal(shown, &renewed.shown).map(|()| renewed)
+        };
+        if let Some(renewed) = files.reload(&paths(tls), load) {
             *current = renewed;
         }
         current

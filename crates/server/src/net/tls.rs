@@ -16,11 +16,14 @@ mod version1;
 #[cfg(test)]
 mod tests;
 
+use crate::clock::wall_time;
 use crate::config::tls::{NamedFile, TlsService, TlsSettings};
 use crate::config::{CertLoginFrom, CrlCheck, ListenerTls, Tls};
 use key_file::Password;
+use leveret_engine::Timestamp;
 use leveret_engine::view::CertificateView;
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::CryptoProvider;
@@ -122,6 +125,22 @@ pub(crate) fn views<'a>(
     let expiries = chain.filter_map(|certificate| certificate::not_after(certificate));
     let file: Arc<str> = file.path.display().to_string().into();
     expiries.map(|not_after| CertificateView { file: Arc::clone(&file), not_after }).collect()
+}
+
+/// Refuses new files whose own certificate, the first that is shown, has expired, unless the one in
+/// use expired no later.
+pub(crate) fn check_renewal(
+    current: &[CertificateView],
+    renewed: &[CertificateView],
+) -> Result<(), String> {
+    let now =
+        Timestamp(wall_time().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64);
+    match current.first().zip(renewed.first()) {
+        Some((old, new)) if new.not_after < now.min(old.not_after) => {
+            Err(format!("the certificate in {} has expired", new.file))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns the error for a file that does not yield `what`.

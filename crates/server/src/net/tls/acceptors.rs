@@ -2,7 +2,8 @@
 //! of files replaces those that use them.
 
 use super::{
-    Acceptor, Certificates, TlsError, TlsInfo, certificate, listener_acceptor, session_info,
+    Acceptor, Certificates, TlsError, TlsInfo, certificate, check_renewal, listener_acceptor,
+    session_info,
 };
 use crate::config::tls::TlsService;
 use crate::config::{Config, SanLogin};
@@ -67,7 +68,10 @@ impl Acceptors {
     pub(crate) fn refresh(&self, config: &Config) {
         for served in self.0.iter().filter(|served| served.service.is_enabled(config)) {
             let settings = served.service.settings(config);
-            let load = || listener_acceptor(settings);
+            let load = || {
+                let renewed = listener_acceptor(settings).map_err(|error| error.to_string())?;
+                check_renewal(&served.acceptor.borrow().shown, &renewed.shown).map(|()| renewed)
+            };
             let renewed = served.files.lock().reload(&settings.paths(), load);
             if let Some(renewed) = renewed {
                 served.acceptor.send_replace(renewed);
