@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use leveret_tests::codec::REFUSAL;
 use leveret_tests::node::{Node, SECRET, cluster_with};
+use leveret_tests::series::metrics;
 use leveret_tests::{
     Broker, Client, Closed, Login, Management, Options, Outgoing, TIMEOUT, eventually, leveret,
 };
@@ -317,6 +318,8 @@ fn expired_certificate_does_not_replace_a_valid_one() {
     fs::write(certificates.dir.join("server.pem"), expired.pem()).unwrap();
     fs::write(certificates.dir.join("server.key"), key.serialize_pem()).unwrap();
     eventually("the listener and the peer port refuse it", TIMEOUT, || {
+        // Without peers, only a scrape looks at the files of the peer port.
+        drop(metrics(node.broker(), "/metrics"));
         (node.broker().log().matches("has expired; the previous").count() >= 2).then_some(())
     });
     exchange(log_in(node.broker(), certificates.client(None), &Login::default()));

@@ -253,8 +253,8 @@ fn judge(question: Question, status: StatusCode, body: &[u8]) -> Result<Verdict,
     }
 }
 
-/// Parses `allow TAG...` or `deny REASON`, ignoring case and a byte order mark. A reason may be in any
-/// encoding.
+/// Parses `allow TAG...` or `deny REASON`, ignoring case and a byte order mark. A reason may be in
+/// any encoding.
 fn parse(body: &[u8]) -> Option<Verdict> {
     let text = String::from_utf8_lossy(body);
     let is_utf8 = matches!(text, Cow::Borrowed(_));
