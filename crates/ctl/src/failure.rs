@@ -6,8 +6,8 @@ use std::process::ExitCode;
 pub const USAGE: u8 = 64;
 /// The exit code after a second interrupt, as a shell reports an interrupted command.
 pub(crate) const INTERRUPTED: u8 = 130;
-/// `EX_DATAERR`: the object does not exist.
-const NOT_FOUND: u8 = 65;
+/// `EX_DATAERR`: the object does not exist, or a value is wrong.
+const BAD_DATA: u8 = 65;
 /// `EX_NOUSER`: the user does not exist.
 const NO_USER: u8 = 67;
 /// `EX_UNAVAILABLE`: the broker is unreachable or does not support the operation.
@@ -28,6 +28,10 @@ pub struct Failure {
 impl Failure {
     pub(crate) fn usage(text: impl Into<String>) -> Self {
         Self { code: USAGE, text: text.into() }
+    }
+
+    pub(crate) fn bad_data(text: impl Into<String>) -> Self {
+        Self { code: BAD_DATA, text: text.into() }
     }
 
     pub(crate) fn unavailable(text: impl Into<String>) -> Self {
@@ -53,20 +57,20 @@ impl Failure {
             ["users" | "user-limits", user, ..] => {
                 (NO_USER, format!("User \"{user}\" does not exist"))
             }
-            ["nodes", node, ..] => (NOT_FOUND, format!("Node {node} does not exist")),
-            ["connections", name] => (NOT_FOUND, format!("Connection {name} does not exist")),
+            ["nodes", node, ..] => (BAD_DATA, format!("Node {node} does not exist")),
+            ["connections", name] => (BAD_DATA, format!("Connection {name} does not exist")),
             ["leveret", "queues", vhost, name, ..] => {
-                (NOT_FOUND, format!("there is no such queue: '{name}' in virtual host '{vhost}'"))
+                (BAD_DATA, format!("there is no such queue: '{name}' in virtual host '{vhost}'"))
             }
             ["queues" | "exchanges" | "policies" | "operator-policies", vhost, name, ..] => {
                 let kind = parts[0].trim_end_matches('s').replace("policie", "policy");
                 let text = format!("there is no such {kind}: '{name}' in virtual host '{vhost}'");
-                (NOT_FOUND, text)
+                (BAD_DATA, text)
             }
             ["vhosts", vhost, ..] | [_, vhost] => {
-                (NOT_FOUND, format!("Virtual host '{vhost}' does not exist"))
+                (BAD_DATA, format!("Virtual host '{vhost}' does not exist"))
             }
-            _ => (NOT_FOUND, format!("not found: {path}")),
+            _ => (BAD_DATA, format!("not found: {path}")),
         };
         Self { code, text }
     }
@@ -84,17 +88,17 @@ mod tests {
     #[test]
     fn not_found_error_names_the_object() {
         for (path, code, text) in [
-            ("/api/queues/%2Fnope", NOT_FOUND, "Virtual host '/nope' does not exist"),
-            ("/api/vhosts/a/permissions", NOT_FOUND, "Virtual host 'a' does not exist"),
+            ("/api/queues/%2Fnope", BAD_DATA, "Virtual host '/nope' does not exist"),
+            ("/api/vhosts/a/permissions", BAD_DATA, "Virtual host 'a' does not exist"),
             ("/api/user-limits/anna/max-channels", NO_USER, "User \"anna\" does not exist"),
             (
                 "/api/queues/%2F/jobs?if-empty=false",
-                NOT_FOUND,
+                BAD_DATA,
                 "there is no such queue: 'jobs' in virtual host '/'",
             ),
             (
                 "/api/operator-policies/a/b",
-                NOT_FOUND,
+                BAD_DATA,
                 "there is no such operator-policy: 'b' in virtual host 'a'",
             ),
         ] {

@@ -12,10 +12,11 @@
 //! | `replicas` | cluster status, queue replicas |
 //! | `messages`, `redrive`, `workbench` | publishing, searching, moving and deleting messages |
 //! | `publish_file` | restoring exported messages |
-//! | `node`, `report` | node status and health checks |
+//! | `node`, `status`, `memory`, `report` | node status and health checks |
 //! | `maintenance` | `drain`, `revive` and the waits before them |
 //! | `local` | verbs that need the control socket |
 //! | `app` | `stop_app`, `reset`, `join_cluster` and `start_app` |
+//! | `eval` | the Erlang expressions that common tools send |
 //! | `compat` | RabbitMQ verbs that map to another command or do not apply |
 //!
 //! A new verb also needs an entry in [`VERB_GROUPS`], which lays out `--help`.
@@ -23,11 +24,14 @@
 mod app;
 mod columns;
 mod compat;
+mod eval;
 mod help;
 mod links;
 mod list;
+mod listeners;
 mod local;
 mod maintenance;
+mod memory;
 mod message_filter;
 mod messages;
 mod node;
@@ -40,6 +44,7 @@ mod report;
 mod request;
 mod resources;
 mod selection;
+mod status;
 mod table;
 mod users;
 mod workbench;
@@ -66,6 +71,20 @@ pub struct CtlArgs {
     options: Options,
     #[command(subcommand)]
     verb: Verb,
+}
+
+/// Hashes a password with the named `auth.password_hashing` algorithm, or else with the one that a
+/// broker started in this environment would use. Returns the hash in base64.
+type HashPassword = fn(Option<&str>, &str) -> anyhow::Result<String>;
+
+impl CtlArgs {
+    /// Lets `hash_password` work without a running broker.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_hasher(mut self, hasher: HashPassword) -> Self {
+        self.options.hasher = Some(hasher);
+        self
+    }
 }
 
 const EXAMPLES: &str = "\
@@ -109,6 +128,8 @@ struct Options {
     /// `import_definitions` or `sync_queue`.
     #[arg(short, long, value_name = "SECONDS", default_value_t = 60, global = true)]
     timeout: u64,
+    #[arg(skip)]
+    hasher: Option<HashPassword>,
 }
 
 /// All verbs of `leveret ctl`.

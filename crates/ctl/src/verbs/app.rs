@@ -3,11 +3,9 @@
 
 use super::Options;
 use crate::control_api::{
-    APP, AppState, AppStatus, CONFIGURATION, JOIN_CLUSTER, Named, RESET, ResetRequest, START_APP,
-    STOP_APP,
+    APP, AppState, AppStatus, JOIN_CLUSTER, Named, RESET, ResetRequest, START_APP, STOP_APP,
 };
 use crate::failure::Failure;
-use crate::output::print_line;
 use crate::target::Target;
 use clap::Subcommand;
 use leveret_client::http::Method;
@@ -18,18 +16,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a process may take to open its control socket after `rabbitmq-server -detached`.
 const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The startup probe of RabbitMQ's Kubernetes operator.
-const TARGET_SIZE_PROBE: &str = "rabbit_nodes:reached_target_cluster_size().";
-
-/// The expression with which RabbitMQ's guides apply renewed certificates.
-const CLEAR_PEM_CACHE: &str = "ssl:clear_pem_cache().";
-
-/// Returns whether an Erlang expression is `known`, but for white space and the final full stop.
-fn is_expression(text: &str, known: &str) -> bool {
-    let compact: String = text.split_whitespace().collect();
-    compact.trim_end_matches('.') == known.trim_end_matches('.')
-}
 
 /// Verbs that stop, reset and start the broker, and join a cluster.
 #[derive(Debug, Subcommand)]
@@ -99,21 +85,7 @@ impl AppVerb {
                 options.print_info("Nothing to do: every node stores the metadata on disk");
                 Ok(())
             }
-            Self::Eval { expression } if is_expression(expression, TARGET_SIZE_PROBE) => {
-                status(target).await?;
-                let check = target.get("/api/health/checks/reached-target-cluster-size").await;
-                print_line(&check.is_ok().to_string());
-                Ok(())
-            }
-            Self::Eval { expression } if is_expression(expression, CLEAR_PEM_CACHE) => {
-                // Every change of the configuration reads the files again, even an empty one.
-                target.call(Method::POST, CONFIGURATION, Some(&json!({}))).await?;
-                print_line("ok");
-                Ok(())
-            }
-            Self::Eval { .. } => {
-                Err(Failure::unavailable("leveret cannot evaluate Erlang expressions").into())
-            }
+            Self::Eval { expression } => super::eval::run(options, expression).await,
         }
     }
 }

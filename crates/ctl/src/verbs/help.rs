@@ -40,6 +40,7 @@ pub const VERB_GROUPS: &[(&str, &[&str])] = &[
         &[
             "ping",
             "check_running",
+            "is_booting",
             "check_alarms",
             "check_virtual_hosts",
             "check_port_connectivity",
@@ -55,7 +56,13 @@ pub const VERB_GROUPS: &[(&str, &[&str])] = &[
     ),
     (
         "Maintenance",
-        &["await_online_quorum_plus_one", "await_online_synchronized_mirror", "drain", "revive"],
+        &[
+            "await_online_quorum_plus_one",
+            "await_online_synchronized_mirror",
+            "drain",
+            "revive",
+            "post_upgrade",
+        ],
     ),
     ("Cluster", &["cluster_status", "join_cluster", "forget_cluster_node", "set_cluster_name"]),
     (

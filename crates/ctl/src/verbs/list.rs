@@ -195,7 +195,7 @@ const PERMISSIONS: &[&str] = &["user", "configure", "write", "read"];
 const POLICIES: &[&str] = &["vhost", "name", "pattern", "apply-to", "definition", "priority"];
 
 /// Resolves the requested columns by rabbitmqctl or API name. Returns the defaults if none were
-/// requested.
+/// requested. Commas separate columns too, and a repeated column is printed once.
 fn resolve_columns<'a>(given: &'a [String], defaults: &[&'a str]) -> Vec<&'a str> {
     if given.is_empty() {
         return defaults.to_vec();
@@ -205,7 +205,14 @@ fn resolve_columns<'a>(given: &'a [String], defaults: &[&'a str]) -> Vec<&'a str
         let shown = |column: &&str| column.split_once('=').is_some_and(|(shown, _)| shown == name);
         all.clone().copied().find(shown)
     };
-    given.iter().map(|name| known(name).unwrap_or(name)).collect()
+    let mut columns = Vec::new();
+    for name in given.iter().flat_map(|names| names.split(',')).map(str::trim) {
+        let column = known(name).unwrap_or(name);
+        if !name.is_empty() && !columns.contains(&column) {
+            columns.push(column);
+        }
+    }
+    columns
 }
 
 impl ListVerb {
@@ -235,7 +242,14 @@ impl ListVerb {
             print_json(&limits);
             return Ok(());
         }
-        options.print_table(&Table::from_json(&list, &listing.columns));
+        let mut table = Table::from_json(&list, &listing.columns);
+        // The JSON and Erlang formats keep the value's structure.
+        if let Some(column) = self.json_column()
+            && !matches!(options.formatter, Format::Json | Format::Erlang)
+        {
+            table.serialise_column(column);
+        }
+        options.print_table(&table);
         Ok(())
     }
 
@@ -336,6 +350,16 @@ impl ListVerb {
                 format!("user-limits/{}", path_segment(user)),
                 vec!["user", "limits=value"],
             ),
+        }
+    }
+
+    /// Returns the column that rabbitmqctl prints as JSON text.
+    fn json_column(&self) -> Option<&'static str> {
+        match self {
+            Self::ListPolicies | Self::ListOperatorPolicies => Some("definition"),
+            Self::ListParameters | Self::ListGlobalParameters => Some("value"),
+            Self::ListVhostLimits { .. } | Self::ListUserLimits { .. } => Some("limits"),
+            _ => None,
         }
     }
 

@@ -6,7 +6,7 @@ use super::table::Format;
 use crate::output::{print_json, print_line};
 use clap::Subcommand;
 use leveret_client::http::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 const MAINTENANCE: &str = "/api/leveret/maintenance";
@@ -37,6 +37,8 @@ pub(super) enum MaintenanceVerb {
     ///
     /// Waits up to --timeout seconds until each of them has an in-sync mirror.
     AwaitOnlineSynchronizedMirror,
+    /// Spread the queue leaders evenly after the last node is upgraded.
+    PostUpgrade,
 }
 
 impl MaintenanceVerb {
@@ -47,6 +49,14 @@ impl MaintenanceVerb {
                 let node = node_name(options).await?;
                 options.print_info(&format!("Taking node {node} out of maintenance mode ..."));
                 options.target.call(Method::DELETE, MAINTENANCE, None).await?;
+            }
+            Self::PostUpgrade => {
+                options.print_info("Executing post upgrade tasks...");
+                options.print_info("Rebalancing queue leaders...");
+                options
+                    .target
+                    .call(Method::POST, "/api/rebalance/queues", Some(&json!({})))
+                    .await?;
             }
             Self::AwaitOnlineQuorumPlusOne => {
                 refuse_if_always_critical(options).await?;
@@ -128,7 +138,6 @@ async fn await_check(options: &Options, check: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn only_the_voter_of_two_nodes_cannot_wait_for_a_majority() {

@@ -1,14 +1,14 @@
 //! Verbs for the status and health of a node.
 
-use super::Options;
+use super::memory::{self, Unit};
 use super::table::{Format, Table};
-use crate::control_api::AppState;
-use crate::output::{print_json, print_line, print_text, printable};
+use super::{Options, listeners, status};
+use crate::control_api::{AppState, AppStatus};
+use crate::output::{print_json, print_line};
 use anyhow::Context as _;
 use clap::Subcommand;
 use leveret_client::http::Method;
 use serde_json::{Value, json};
-use std::fmt::Write as _;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
@@ -20,7 +20,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[command(rename_all = "snake_case")]
 pub(super) enum NodeVerb {
     /// Show the node's resources, alarms, totals and listeners.
-    Status,
+    Status {
+        /// Unit of sizes: bytes, kb, mb, gb or tb.
+        #[arg(long, default_value = "gb", value_parser = Unit::parse)]
+        unit: Unit,
+    },
     /// Exit with 0 if the broker's process responds.
     ///
     /// Also succeeds after `stop_app`, and while the node waits for other nodes.
@@ -28,6 +32,8 @@ pub(super) enum NodeVerb {
     /// Exit with 0 if the broker serves clients.
     #[command(aliases = ["is_running", "node_health_check"])]
     CheckRunning,
+    /// Say whether the broker is still starting.
+    IsBooting,
     /// Exit with 0 if no memory or disk alarm is active.
     #[command(alias = "check_local_alarms")]
     CheckAlarms,
@@ -57,7 +63,11 @@ pub(super) enum NodeVerb {
     /// List the active memory and disk alarms of all nodes.
     Alarms,
     /// Show the node's memory use by category.
-    MemoryBreakdown,
+    MemoryBreakdown {
+        /// Unit of sizes: bytes, kb, mb, gb or tb.
+        #[arg(long, default_value = "gb", value_parser = Unit::parse)]
+        unit: Unit,
+    },
     /// Print the RabbitMQ version that is reported to clients.
     #[command(alias = "server_version")]
     Version,
@@ -94,16 +104,20 @@ pub(super) enum NodeVerb {
         name: String,
     },
     /// Print the hash of a password, for a definitions file.
+    ///
+    /// Uses the broker's `auth.password_hashing`. If no broker runs, takes that setting from the
+    /// configuration in this environment.
     HashPassword {
-        /// The password in plain text.
-        password: String,
+        /// The password in plain text [default: read from standard input].
+        password: Option<String>,
     },
 }
 
 impl NodeVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
         match self {
-            Self::Status => status(options).await,
+            Self::Status { unit } => status::print(options, unit).await,
+            Self::IsBooting => is_booting(options).await,
             Self::Ping | Self::CheckRunning => {
                 let states = [AppState::Running, AppState::Waiting, AppState::Stopped];
                 let wanted = if matches!(self, Self::Ping) { &states[..] } else { &states[..1] };
@@ -125,7 +139,7 @@ impl NodeVerb {
                 check(options, &format!("certificate-expiration/{within}/{unit}")).await
             }
             Self::Alarms => alarms(options).await,
-            Self::MemoryBreakdown => memory(options).await,
+            Self::MemoryBreakdown { unit } => memory::print(options, unit).await,
             Self::Version => {
                 let overview = options.target.get("/api/overview").await?;
                 print_line(&text(&overview["rabbitmq_version"]));
@@ -142,7 +156,7 @@ impl NodeVerb {
                 options.print_info(&format!("Resetting statistics database on node {node}"));
                 options.target.call(Method::DELETE, "/api/reset", None).await.map(drop)
             }
-            Self::Listeners => listeners(options).await,
+            Self::Listeners => print_listeners(options).await,
             Self::EnableFeatureFlag { name } if name == "all" => Ok(()),
             Self::EnableFeatureFlag { name } => {
                 let path = format!("/api/feature-flags/{}/enable", super::path_segment(name));
@@ -150,10 +164,7 @@ impl NodeVerb {
                 Ok(())
             }
             Self::HashPassword { password } => {
-                let path = format!("/api/auth/hash_password/{}", super::path_segment(password));
-                let response = options.target.get(&path).await?;
-                print_line(&text(&response["ok"]));
-                Ok(())
+                super::password::print_hash(options, password.as_deref()).await
             }
         }
     }
@@ -215,25 +226,25 @@ fn alarms_of(node: &Value) -> impl Iterator<Item = &'static str> {
     all.into_iter().filter(move |(key, _)| node[*key] == true).map(|(_, alarm)| alarm)
 }
 
-async fn memory(options: &Options) -> anyhow::Result<()> {
-    let overview = options.target.get("/api/overview").await?;
-    let name = text(&overview["node"]);
-    let path = format!("/api/nodes/{}/memory", super::path_segment(&name));
-    let memory = options.target.get(&path).await?;
-    options.print_info(&format!("Reporting memory breakdown on node {name}..."));
-    let parts = memory["memory"].as_object().into_iter().flatten();
-    let mut parts: Vec<(&String, u64)> =
-        parts.filter_map(|(part, n)| Some((part, n.as_u64()?))).filter(|(_, n)| *n > 0).collect();
-    parts.sort_by_key(|(_, n)| std::cmp::Reverse(*n));
-    for (part, n) in parts {
-        print_line(&format!("{part}: {}", format_bytes(&json!(n))));
+async fn is_booting(options: &Options) -> anyhow::Result<()> {
+    let AppStatus { node, state } = super::app::status(&options.target).await?;
+    let is_booting = matches!(state, AppState::Starting | AppState::Waiting);
+    options.print_info(&format!("Asking node {node} for its boot status ..."));
+    if options.formatter == Format::Json {
+        print_json(&json!({"result": is_booting}).to_string());
+    } else if is_booting {
+        print_line(&format!("RabbitMQ on node {node} is booting"));
+    } else {
+        print_line(&format!(
+            "RabbitMQ on node {node} is fully booted (check with is_running), stopped or has not started booting yet"
+        ));
     }
     Ok(())
 }
 
 async fn check_ports(options: &Options) -> anyhow::Result<()> {
     let overview = options.target.get("/api/overview").await?;
-    for listener in own_listeners(&overview) {
+    for listener in listeners::own(&overview) {
         let (ip, port) = (text(&listener["ip_address"]), text(&listener["port"]));
         let host = match &*ip {
             "0.0.0.0" => "127.0.0.1",
@@ -284,134 +295,20 @@ async fn login_attempts(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn listeners(options: &Options) -> anyhow::Result<()> {
+async fn print_listeners(options: &Options) -> anyhow::Result<()> {
     let overview = options.target.get("/api/overview").await?;
+    let (node, listeners) = (text(&overview["node"]), listeners::own(&overview));
+    options.print_info(&format!("Asking node {node} to report its protocol listeners ..."));
     if options.formatter == Format::Json {
-        let listeners: Vec<_> = own_listeners(&overview).collect();
-        print_json(&json!({"listeners": listeners}).to_string());
-        return Ok(());
+        print_json(&json!({"result": "ok", "node": node, "listeners": listeners}).to_string());
+    } else {
+        listeners.iter().for_each(|listener| print_line(&listeners::line(listener)));
     }
-    print_text(&listener_lines(&printable(&overview)));
     Ok(())
 }
 
-/// Returns the listeners of the node that responded. An overview has those of all nodes.
-fn own_listeners(overview: &Value) -> impl Iterator<Item = &Value> {
-    let all = overview["listeners"].as_array().into_iter().flatten();
-    all.filter(|listener| listener["node"] == overview["node"])
-}
-
-fn listener_lines(overview: &Value) -> String {
-    let mut lines = String::new();
-    for listener in own_listeners(overview) {
-        let _ = writeln!(
-            lines,
-            "Interface: {}, port: {}, protocol: {}",
-            text(&listener["ip_address"]),
-            listener["port"],
-            text(&listener["protocol"])
-        );
-    }
-    lines
-}
-
-async fn status(options: &Options) -> anyhow::Result<()> {
-    let overview = options.target.get("/api/overview").await?;
-    let name = text(&overview["node"]);
-    let node = options.target.get(&format!("/api/nodes/{}", super::path_segment(&name))).await?;
-    if options.formatter == Format::Json {
-        print_json(&format!("{:#}", json!({"overview": overview, "node": node})));
-        return Ok(());
-    }
-    options.print_info(&format!("Status of node {name} ..."));
-    print_text(&status_text(&printable(&overview), &printable(&node)));
-    Ok(())
-}
-
-fn status_text(overview: &Value, node: &Value) -> String {
-    let mut out = String::new();
-    let mut section = |title: &str, lines: &[(&str, String)]| {
-        let _ = writeln!(out, "{title}\n");
-        for (name, value) in lines {
-            let _ = writeln!(out, "{name}: {value}");
-        }
-        out.push('\n');
-    };
-    let uptime = node["uptime"].as_u64().unwrap_or(0) / 1000;
-    section(
-        "Runtime",
-        &[
-            ("OS PID", text(&node["os_pid"])),
-            ("Uptime (seconds)", uptime.to_string()),
-            ("Version", format!("leveret {}", env!("CARGO_PKG_VERSION"))),
-            ("RabbitMQ version for clients", text(&overview["rabbitmq_version"])),
-            ("Cluster name", text(&overview["cluster_name"])),
-        ],
-    );
-    let alarms = blocking_alarms(node);
-    let alarms = if alarms.is_empty() { "(none)".to_owned() } else { alarms.join(", ") };
-    section(
-        "Resources",
-        &[
-            ("Alarms", alarms),
-            ("Memory used", format_usage(node, "mem_used", "mem_limit")),
-            (
-                "Disk free",
-                format!(
-                    "{}, alarm below {}",
-                    format_bytes(&node["disk_free"]),
-                    format_bytes(&node["disk_free_limit"])
-                ),
-            ),
-            ("File descriptors", format!("{} of {}", node["fd_used"], node["fd_total"])),
-        ],
-    );
-    let totals = &overview["object_totals"];
-    let queued = &overview["queue_totals"];
-    section(
-        if node["leveret_cluster"].is_null() { "Totals" } else { "Totals of the cluster" },
-        &[
-            ("Connection count", text(&totals["connections"])),
-            ("Channel count", text(&totals["channels"])),
-            ("Queue count", text(&totals["queues"])),
-            ("Consumer count", text(&totals["consumers"])),
-            ("Messages ready", text(&queued["messages_ready"])),
-            ("Messages unacknowledged", text(&queued["messages_unacknowledged"])),
-        ],
-    );
-    if let Some(store) = node.get("leveret_store").filter(|store| store.is_object()) {
-        section(
-            "Message store",
-            &[
-                ("Group commits", text(&store["groups"])),
-                ("Mean sync", format!("{} µs", text(&store["sync_micros_mean"]))),
-                (
-                    "In the log",
-                    format!(
-                        "{} in {} records",
-                        format_bytes(&store["window_bytes"]),
-                        store["window_records"]
-                    ),
-                ),
-                ("Chunks", text(&store["chunks"])),
-                ("On disk", format_bytes(&store["disk_bytes"])),
-                (
-                    "Memory of the database",
-                    format!("{} in write buffers", format_bytes(&store["memory_bytes"])),
-                ),
-                ("Slow writes", text(&store["slow_writes"])),
-            ],
-        );
-    }
-    let _ = writeln!(out, "Listeners\n\n{}", listener_lines(overview));
-    out
-}
-
-fn format_usage(node: &Value, used: &str, limit: &str) -> String {
-    format!("{} of {}", format_bytes(&node[used]), format_bytes(&node[limit]))
-}
-
-fn text(value: &Value) -> String {
+/// Returns a string as it is, and any other value as JSON.
+pub(super) fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
@@ -429,46 +326,6 @@ pub(crate) fn format_bytes(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn status_shows_alarms_totals_and_listeners() {
-        let overview = json!({
-            "node": "rabbit@a", "cluster_name": "c", "rabbitmq_version": "4.1.0",
-            "object_totals": {"queues": 3}, "queue_totals": {"messages_ready": 7},
-            "listeners": [{"node": "rabbit@a", "ip_address": "::", "port": 5672, "protocol": "amqp"}],
-        });
-        let node = json!({
-            "uptime": 61_500, "os_pid": "12", "mem_used": 1_500_000, "mem_limit": 2_000_000_000u64,
-            "mem_alarm": false, "disk_free_alarm": true, "disk_free": 10, "disk_free_limit": 50_000_000,
-            "leveret_store": {"groups": 5, "chunks": 2},
-        });
-        let text = status_text(&overview, &node);
-        for line in [
-            "Uptime (seconds): 61",
-            "Alarms: disk",
-            "Memory used: 1.5 MB of 2.0 GB",
-            "Disk free: 10 bytes, alarm below 50.0 MB",
-            "Queue count: 3",
-            "Messages ready: 7",
-            "Group commits: 5",
-            "Interface: ::, port: 5672, protocol: amqp",
-        ] {
-            assert!(text.lines().any(|l| l == line), "{line} is not in\n{text}");
-        }
-    }
-
-    #[test]
-    fn status_of_a_cluster_node_separates_its_own_figures_from_those_of_its_peers() {
-        let listener = |node, port| json!({"node": node, "port": port});
-        let overview = json!({"node": "a", "listeners": [listener("a", 1), listener("b", 2)]});
-        let alarms = [json!({"node": "b", "resource": "disk"})];
-        let node = json!({"leveret_cluster": {}, "leveret_peer_alarms": alarms});
-        let text = status_text(&overview, &node);
-        for part in ["Alarms: disk on b\n", "Totals of the cluster\n", "port: 1,"] {
-            assert!(text.contains(part), "{part} is not in\n{text}");
-        }
-        assert!(!text.contains("port: 2,"), "{text}");
-    }
 
     #[test]
     fn alarm_of_an_unreachable_node_is_listed_once() {

@@ -1,10 +1,34 @@
-//! Reads a password from standard input, which other users of the machine cannot see, unlike the
-//! command line.
+//! Reads and hashes passwords. Other users of the machine can see the command line, but not standard
+//! input.
 
+use super::{Options, path_segment};
+use crate::control_api::CONFIGURATION;
+use crate::failure::Failure;
+use crate::output::print_line;
 use crate::text_lines::TextLines;
 use anyhow::{Context as _, bail};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::io::{self, Write as _};
+
+/// Prints the hash of a password. Unlike rabbitmqctl, never prints the password.
+pub(super) async fn print_hash(options: &Options, given: Option<&str>) -> anyhow::Result<()> {
+    let (target, password) = (&options.target, password_or_stdin(given)?);
+    let hash = if let Some(hasher) = options.hasher.filter(|_| !target.is_url()) {
+        let running = target.get(CONFIGURATION).await.unwrap_or_default();
+        hasher(running["auth"]["password_hashing"].as_str(), &password)?
+    } else {
+        // The path of the second request holds the password, and its errors may quote that path.
+        target.get("/api/whoami").await?;
+        let response =
+            target.get(&format!("/api/auth/hash_password/{}", path_segment(&password))).await;
+        let hash = response.ok().and_then(|response| response["ok"].as_str().map(str::to_owned));
+        hash.ok_or_else(|| {
+            Failure::refused("the broker did not hash the password; this needs an administrator")
+        })?
+    };
+    print_line(&hash);
+    Ok(())
+}
 
 /// Returns `given`, or else the next line of standard input. On a terminal, prompts with echo
 /// disabled.
@@ -28,7 +52,7 @@ pub(super) fn password_or_stdin(given: Option<&str>) -> anyhow::Result<String> {
     let password =
         read.context("cannot read the password from standard input")?.unwrap_or_default();
     if password.is_empty() {
-        bail!("no password given; pass it after the user name or on standard input");
+        bail!("no password given; pass it as the last argument or on standard input");
     }
     Ok(password)
 }

@@ -3,8 +3,9 @@
 use super::Options;
 use super::list::{ListVerb, QueueFilter};
 use super::local::LocalVerb;
-use super::node::NodeVerb;
+use super::memory::Unit;
 use super::replicas::ReplicaVerb;
+use super::status;
 use crate::output::print_line;
 use leveret_management::redact_parameters;
 
@@ -13,7 +14,7 @@ use leveret_management::redact_parameters;
 // rabbitmq: rabbitmqctl report, in its order
 pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
     let all = Vec::new;
-    NodeVerb::Status.run(options).await?;
+    status::print(options, &Unit::default()).await?;
     print_error(ReplicaVerb::ClusterStatus.run(options).await);
     print_error(LocalVerb::Environment.run(options).await);
     for list in [

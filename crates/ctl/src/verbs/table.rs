@@ -42,6 +42,14 @@ impl Table {
         }
     }
 
+    /// Replaces the values of a column with their JSON text, which has no control characters.
+    pub(super) fn serialise_column(&mut self, name: &str) {
+        let Some(index) = self.columns.iter().position(|column| column == name) else { return };
+        for row in &mut self.rows {
+            row[index] = escape::json(&row[index].to_string()).into();
+        }
+    }
+
     /// Renders the table in the given format.
     pub(crate) fn render(&self, format: Format, headers: bool) -> String {
         match format {

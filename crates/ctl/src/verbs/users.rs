@@ -246,12 +246,26 @@ async fn add(
 
 async fn authenticate(options: &Options, user: &str, password: &str) -> anyhow::Result<()> {
     options.print_info(&format!("Authenticating user \"{user}\" ..."));
-    let body = json!({"name": user, "password": password});
-    let response =
-        options.target.call(Method::POST, "/api/leveret/authenticate", Some(&body)).await;
-    response.with_context(|| format!("failed to authenticate user \"{user}\""))?;
+    if !is_valid_login(options, user, password).await? {
+        let text = format!("failed to authenticate user \"{user}\": invalid credentials");
+        return Err(Failure::bad_data(text).into());
+    }
     options.print_info("Success");
     Ok(())
+}
+
+/// Returns whether the broker accepts a user and password. Fails if it could not be asked.
+pub(super) async fn is_valid_login(
+    options: &Options,
+    user: &str,
+    password: &str,
+) -> anyhow::Result<bool> {
+    let body = json!({"name": user, "password": password});
+    match options.target.call(Method::POST, "/api/leveret/authenticate", Some(&body)).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.to_string().ends_with(" - invalid credentials") => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// Builds the PUT body that changes one of a user's current fields.

@@ -10,13 +10,13 @@ use crate::cluster::app::{App, Order};
 use crate::cluster::{Tunnel, count_messages, stopped};
 use crate::config::load::Validated;
 use crate::config::reload;
-use crate::config::{ConfigError, data_location};
+use crate::config::{ConfigError, PasswordHashing, data_location};
 use crate::monitor::logging;
 use crate::monitor::logging::LogControl;
 use crate::monitor::resources;
-use crate::startup::Server;
 use crate::startup::service_manager::{self, Phase};
 use crate::startup::signals::{INTERRUPTED, SignalAction, Signals};
+use crate::startup::{Server, random};
 use crate::storage::private;
 use crate::version::Build;
 use anyhow::Context as _;
@@ -24,6 +24,7 @@ use clap::Parser as _;
 use leveret_client::escape;
 use leveret_ctl::control_api::AppState;
 use leveret_ctl::{Failure, LocalHost, USAGE, cluster, migrate, plugins, top, verbs};
+use leveret_engine::auth::{PasswordHash, SALT_BYTES};
 use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::ExitCode;
@@ -49,7 +50,7 @@ pub fn run() -> ExitCode {
         Command::Restore(options) => data_commands::restore(&options),
         Command::Config { command } => config_commands::run(&command),
         Command::Cluster(options) => cluster::run(options, local_host()),
-        Command::Ctl(options) => verbs::run(options, local_host()),
+        Command::Ctl(options) => verbs::run(options.with_hasher(hash_password), local_host()),
         Command::Doctor(options) => Ok(crate::doctor::run(&options)),
         Command::Migrate(options) => migrate::run(options, local_host()),
         Command::Plugins(options) => plugins::run(&options),
@@ -164,6 +165,19 @@ pub(crate) fn local_host() -> LocalHost {
         memory_total: resources::memory_total(),
         open_tunnel: Some(open_tunnel),
     }
+}
+
+/// Hashes a password with the named algorithm, or else with the one that this environment
+/// configures.
+fn hash_password(algorithm: Option<&str>, password: &str) -> anyhow::Result<String> {
+    let hashing: PasswordHashing = if let Some(name) = algorithm {
+        serde_json::from_value(name.into())?
+    } else {
+        let config = std::env::var_os("LEVERET_CONFIG").map(Into::into);
+        Serve { config, ..Serve::default() }.load(environment())?.config.auth.password_hashing
+    };
+    Ok(PasswordHash::new::<SALT_BYTES>(hashing.algorithm(), password.as_bytes(), random())
+        .to_base64())
 }
 
 /// Opens a tunnel to another node with the cluster secret of this environment.

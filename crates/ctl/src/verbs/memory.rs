@@ -1,0 +1,99 @@
+//! Sizes in rabbitmqctl's units, and the memory breakdown of a node.
+
+use super::table::Format;
+use super::{Options, node, path_segment};
+use crate::output::{print_json, print_line};
+use serde_json::Value;
+
+/// The unit of the sizes in a report.
+#[derive(Clone, Debug)]
+pub(super) struct Unit {
+    /// The name as it was given, which is also printed.
+    name: String,
+    bytes: f64,
+}
+
+impl Unit {
+    /// Parses the value of `--unit`.
+    pub(super) fn parse(name: &str) -> Result<Self, String> {
+        let name = name.to_lowercase();
+        let bytes = match &*name {
+            "bytes" => 1.0,
+            "kb" | "kilobytes" => 1e3,
+            "mb" | "megabytes" => 1e6,
+            "gb" | "gigabytes" => 1e9,
+            "tb" | "terabytes" => 1e12,
+            _ => return Err("expected bytes, kb, mb, gb or tb".to_owned()),
+        };
+        Ok(Self { name, bytes })
+    }
+
+    /// Formats a number of bytes with at most four decimals.
+    pub(super) fn format(&self, bytes: &Value) -> String {
+        if self.name == "bytes" {
+            return format!("{} bytes", bytes.as_u64().unwrap_or(0));
+        }
+        format!("{} {}", decimal(bytes.as_f64().unwrap_or(0.0) / self.bytes, 4), self.name)
+    }
+}
+
+impl Default for Unit {
+    fn default() -> Self {
+        Self { name: "gb".to_owned(), bytes: 1e9 }
+    }
+}
+
+/// Rounds a number, and keeps one decimal at least.
+fn decimal(number: f64, n_decimals: usize) -> String {
+    let text = format!("{number:.n_decimals$}");
+    let text = text.trim_end_matches('0');
+    if text.ends_with('.') { format!("{text}0") } else { text.to_owned() }
+}
+
+/// Returns the bytes that a node uses, by category.
+pub(super) async fn fetch(options: &Options, node: &str) -> anyhow::Result<Value> {
+    let path = format!("/api/nodes/{}/memory", path_segment(node));
+    Ok(options.target.get(&path).await?["memory"].clone())
+}
+
+/// Prints the memory breakdown.
+pub(super) async fn print(options: &Options, unit: &Unit) -> anyhow::Result<()> {
+    let name = node::node_name(options).await?;
+    let memory = fetch(options, &name).await?;
+    if options.formatter == Format::Json {
+        print_json(&memory.to_string());
+        return Ok(());
+    }
+    options.print_info(&format!("Reporting memory breakdown on node {name}..."));
+    lines(&memory, unit).iter().for_each(|line| print_line(line));
+    Ok(())
+}
+
+/// Returns one line per category, the largest first.
+pub(super) fn lines(memory: &Value, unit: &Unit) -> Vec<String> {
+    let parts = memory.as_object().into_iter().flatten();
+    let mut parts: Vec<_> = parts.filter_map(|(part, n)| Some((part, n.as_u64()?))).collect();
+    parts.sort_by_key(|(_, n)| std::cmp::Reverse(*n));
+    let total = parts.iter().map(|(_, n)| *n as f64).sum::<f64>().max(1.0);
+    let line = |(part, n): (&String, u64)| {
+        format!("{part}: {} ({} %)", unit.format(&n.into()), decimal(100.0 * n as f64 / total, 2))
+    };
+    parts.into_iter().map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn breakdown_is_sorted_and_converted_to_the_unit() {
+        let memory = json!({"code": 0, "binary": 1_000_000, "other": 2_000_123, "strategy": "rss"});
+        let in_unit = |name| lines(&memory, &Unit::parse(name).unwrap());
+        let expected =
+            ["other: 2.0001 mb (66.67 %)", "binary: 1.0 mb (33.33 %)", "code: 0.0 mb (0.0 %)"];
+        assert_eq!(in_unit("MB"), expected);
+        assert_eq!(in_unit("bytes")[0], "other: 2000123 bytes (66.67 %)");
+        assert!(Unit::parse("pints").is_err());
+    }
+}
