@@ -346,6 +346,22 @@ async fn conditional_delete_succeeds_after_purge() {
 }
 
 #[tokio::test]
+async fn location_of_a_new_binding_is_relative() {
+    let fake = Fake::new();
+    expect(&fake, "PUT", "/api/queues/%2F/a%2Fb%3Ac", Some(json!({})), 201).await;
+    for (kind, destination, key, expected) in [
+        ("q", "a%2Fb%3Ac", "a.# b", "a%2Fb%3Ac/a.%2523%2Bb"),
+        ("e", "amq.fanout", "", "amq.fanout/~"),
+    ] {
+        let base = format!("/api/bindings/%2F/e/amq.topic/{kind}");
+        let body = json!({"routing_key": key});
+        let reply = fake.call("POST", &format!("{base}/{destination}"), Some(body)).await;
+        assert_eq!(reply.headers[header::LOCATION], expected);
+        assert_eq!(fake.get(&format!("{base}/{expected}")).await["routing_key"], key);
+    }
+}
+
+#[tokio::test]
 async fn bindings_are_created_listed_and_deleted() {
     let fake = Fake::new();
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({})), 201).await;
@@ -354,7 +370,8 @@ async fn bindings_are_created_listed_and_deleted() {
     let body = json!({"routing_key": "a b", "arguments": {"x-match": "any", "n": 1}});
     let reply = fake.call("POST", path, Some(body)).await;
     assert_eq!(reply.status, StatusCode::CREATED);
-    let location = reply.headers[header::LOCATION].to_str().unwrap().to_owned();
+    let location = reply.headers[header::LOCATION].to_str().unwrap();
+    let location = format!("/api/bindings/%2F/e/x/q/{location}");
     let found = fake.get(&location).await;
     assert_eq!(found["routing_key"], "a b");
     assert_eq!(found["arguments"], json!({"x-match": "any", "n": 1}));

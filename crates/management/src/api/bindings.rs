@@ -10,7 +10,7 @@ use crate::error::ApiError;
 use crate::json;
 use crate::list::{Key, ListQuery, Rows};
 use axum::extract::{Path, State};
-use axum::http::{HeaderValue, StatusCode, Uri, header};
+use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -24,8 +24,8 @@ use std::sync::Arc;
 /// Characters that are percent-encoded in a properties key.
 const KEY_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
-/// Characters that are percent-encoded when a properties key is the last segment of a path. `~`
-/// stays, because tools read the key back from that segment.
+/// Characters that are percent-encoded in the segments of a binding's location. `~` stays,
+/// because tools read the properties key back from there.
 // rabbitmq: seen with 3.10 and 4.3
 const PATH_ESCAPES: &AsciiSet = &KEY_ESCAPES.remove(b'~');
 
@@ -213,10 +213,10 @@ pub(super) async fn between(
 pub(super) async fn post(
     State(app): State<App>,
     Path((vhost, source, kind, destination)): Path<(String, String, String, String)>,
-    uri: Uri,
     caller: Caller,
     body: RequestBody,
 ) -> ApiResult {
+    let last_segment = utf8_percent_encode(&destination, PATH_ESCAPES).to_string();
     let (source, destination) = ends(&source, &kind, &destination)?;
     // The permission for the routing key is checked once the body is read.
     app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
@@ -236,10 +236,8 @@ pub(super) async fn post(
     let spec = spec(&vhost, binding);
     caller.authorize(|| authorise(&app, &caller, &spec)).await?;
     app.propose(&caller, Command::Bind(spec)).await?;
-    let segment = utf8_percent_encode(&key, PATH_ESCAPES);
-    // A nested router sees the path without the `/api` prefix.
-    let location = HeaderValue::from_str(&format!("/api{}/{segment}", uri.path()))
-        .map_err(|_| ApiError::bad_request("the request path is not a valid Location header"))?;
+    // rabbitmq: the location is relative to the request, and tools take its second segment
+    let location = format!("{last_segment}/{}", utf8_percent_encode(&key, PATH_ESCAPES));
     Ok((StatusCode::CREATED, [(header::LOCATION, location)]).into_response())
 }
 
