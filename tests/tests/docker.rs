@@ -190,10 +190,10 @@ fn entrypoint_runs_leveret_and_rabbitmq_commands() {
     assert!(entrypoint(&["--version"]).starts_with("leveret "));
     assert!(entrypoint(&["rabbitmq-server", "--help"]).contains("--amqp-listen"));
     assert!(entrypoint(&["rabbitmqctl", "help"]).contains("list_queues"));
-    let plugins =
-        ["rabbitmq-plugins", "enable", "--offline", "rabbitmq_management", "rabbitmq_mqtt"];
-    let plugins = entrypoint(&plugins);
-    assert!(plugins.contains("rabbitmq_management: built in"), "{plugins}");
+    let enable = "rabbitmq-plugins enable --offline --enabled-plugins-file /dev/null \
+        rabbitmq_management rabbitmq_mqtt";
+    let plugins = entrypoint(&enable.split(' ').collect::<Vec<_>>());
+    assert!(plugins.contains("\n  rabbitmq_management\n"), "{plugins}");
     assert!(plugins.contains("rabbitmq_mqtt: not supported by leveret"), "{plugins}");
     assert_eq!(entrypoint(&["sh", "-c", "echo shell"]), "shell\n");
     assert!(entrypoint(&["rabbitmqadmin", "--help"]).contains("declare queue"));

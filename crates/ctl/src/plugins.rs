@@ -1,48 +1,62 @@
-//! `leveret plugins`: accepts the `rabbitmq-plugins` commands found in Dockerfiles and scripts.
+//! `leveret plugins`: the `rabbitmq-plugins` commands of Dockerfiles, scripts and configuration
+//! management, with RabbitMQ's output.
 //!
 //! Leveret has no plugins. Each RabbitMQ plugin's feature is either built in or unsupported, as
-//! [`support`] says. The commands keep `enabled_plugins` up to date, so that the broker can name
-//! the missing plugins when it starts.
+//! [`support`] says. The commands keep `enabled_plugins` up to date, so that tools read back the
+//! state that they set, and the broker can name the missing plugins when it starts. No command
+//! contacts the broker.
 
+mod change;
+mod enabled;
+mod listing;
 mod table;
 
 pub use table::{Support, support};
 
-use anyhow::Context as _;
+use crate::Failure;
+use crate::output::print_text;
+use change::Change;
 use clap::{Args, Subcommand};
-use leveret_management::decode_text;
+use enabled::{Enabled, EnabledFile};
+use listing::ListOptions;
+use serde_json::json;
 use std::collections::BTreeSet;
-use std::io::{ErrorKind, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// The name of the file that lists the enabled plugins.
 pub const ENABLED_FILE: &str = "enabled_plugins";
 
+/// A sorted set of plugin names.
+type Names = BTreeSet<String>;
+
 /// Show which RabbitMQ plugins are built in, with the commands of rabbitmq-plugins.
 ///
-/// Each feature is either built in or unsupported. The list of enabled plugins only decides which
-/// missing ones the broker names when it starts.
+/// Each feature is either built in or unsupported. The list of enabled plugins only decides what
+/// `list` shows, and which missing ones the broker names when it starts.
 #[derive(Debug, Args)]
 pub struct PluginsArgs {
     #[command(subcommand)]
     verb: Verb,
-    /// File that lists the enabled plugins [default: enabled_plugins beside RABBITMQ_CONFIG_FILE].
+    /// File that lists the enabled plugins [default: enabled_plugins beside RABBITMQ_CONFIG_FILE,
+    /// or in /etc/leveret].
     #[arg(long, value_name = "FILE", env = "RABBITMQ_ENABLED_PLUGINS_FILE", global = true)]
     enabled_plugins_file: Option<PathBuf>,
     #[command(flatten)]
-    ignored: IgnoredOptions,
+    options: Options,
+    #[command(flatten)]
+    list: ListOptions,
 }
 
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 enum Verb {
-    /// Add plugins to the list and report whether each is built in; always succeeds.
+    /// Add plugins to the list, and name those that are not built in; any name is accepted.
     Enable {
         /// Plugin names, such as `rabbitmq_management`.
         plugins: Vec<String>,
     },
-    /// Remove plugins from the list; built-in features stay available.
+    /// Remove plugins and their dependants from the list; built-in features stay available.
     Disable {
         /// Plugin names, such as `rabbitmq_management`.
         plugins: Vec<String>,
@@ -54,46 +68,45 @@ enum Verb {
     },
     /// Print the path of the list.
     Directories,
-    /// Exit with 0 if all the named plugins are built in.
+    /// Exit with 0 if all the named plugins are built in, and otherwise with 69.
     IsEnabled {
         /// Plugin names, such as `rabbitmq_management`.
         plugins: Vec<String>,
     },
-    /// List the built-in plugins.
+    /// List the built-in plugins and the enabled ones.
     List {
-        /// List only names that contain this text [default: all plugins].
-        pattern: Option<String>,
+        /// List only names that match this regular expression.
+        #[arg(default_value = ".*")]
+        pattern: String,
     },
 }
 
-/// Options of rabbitmq-plugins that are accepted and ignored.
+/// The general options of rabbitmq-plugins. The hidden ones are accepted and ignored.
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "they are rabbitmq-plugins' flags")]
-struct IgnoredOptions {
-    #[arg(long, global = true, hide = true)]
+struct Options {
+    /// Word the result as for a stopped node; `is_enabled` then also checks the list.
+    #[arg(long, global = true)]
     offline: bool,
+    /// Enable all built-in plugins, or disable all plugins.
+    #[arg(long, global = true)]
+    all: bool,
+    /// Omit the banner and the legend.
+    #[arg(short, long, global = true)]
+    quiet: bool,
+    /// The same as --quiet.
+    #[arg(short, long, global = true)]
+    silent: bool,
+    /// With `json`, `list` and `is_enabled` print JSON.
+    #[arg(long, global = true)]
+    formatter: Option<String>,
+    /// Node name to print [default: LEVERET_NODE_NAME, RABBITMQ_NODENAME or rabbit@HOST].
+    #[arg(short, long, global = true)]
+    node: Option<String>,
     #[arg(long, global = true, hide = true)]
     online: bool,
-    #[arg(long, global = true, hide = true)]
-    all: bool,
-    #[arg(short, long, global = true, hide = true)]
-    quiet: bool,
-    #[arg(short, long, global = true, hide = true)]
-    silent: bool,
-    #[arg(short, long, global = true, hide = true)]
-    minimal: bool,
-    #[arg(short = 'e', long, global = true, hide = true)]
-    enabled: bool,
-    #[arg(short = 'E', long, global = true, hide = true)]
-    implicitly_enabled: bool,
-    #[arg(short, long, global = true, hide = true)]
-    verbose: bool,
     #[arg(short, long, global = true, hide = true)]
     longnames: bool,
-    #[arg(long, global = true, hide = true)]
-    formatter: Option<String>,
-    #[arg(short, long, global = true, hide = true)]
-    node: Option<String>,
     #[arg(short, long, global = true, hide = true)]
     timeout: Option<u64>,
 }
@@ -101,37 +114,11 @@ struct IgnoredOptions {
 /// Runs `leveret plugins`.
 ///
 /// # Errors
-/// Fails if `is_enabled` names a plugin that is not built in.
+/// Fails if `is_enabled` names a plugin that is not built in, or the arguments are invalid.
 pub fn run(args: &PluginsArgs) -> anyhow::Result<ExitCode> {
-    let text = match &args.verb {
-        Verb::Enable { plugins } | Verb::Set { plugins } | Verb::Disable { plugins } => {
-            // A Dockerfile must build even if the file cannot be written.
-            if let Some(path) = args.enabled_plugins_file.clone().or_else(default_file)
-                && let Err(error) = record(&args.verb, &path)
-            {
-                let _ = writeln!(std::io::stderr(), "warning: {error:#}");
-            }
-            names(plugins).map(|name| describe(&name)).collect()
-        }
-        Verb::IsEnabled { plugins } => {
-            if let Some(missing) = names(plugins).find(|name| !support(name).is_built_in()) {
-                anyhow::bail!("Plugin {missing} is not enabled: leveret does not support it");
-            }
-            format!("{}: enabled\n", plugins.join(", "))
-        }
-        Verb::List { pattern } => {
-            let pattern = pattern.as_deref().unwrap_or_default();
-            let names = table::built_in().filter(|name| name.contains(pattern));
-            names.flat_map(|name| [name, "\n"]).collect()
-        }
-        Verb::Directories => {
-            let path = args.enabled_plugins_file.clone().or_else(default_file);
-            let line = |path: PathBuf| format!("Enabled plugins file: {}\n", path.display());
-            path.map(line).unwrap_or_default()
-        }
-    };
-    // A closed pipe is not an error.
-    let _ = std::io::stdout().write_all(text.as_bytes());
+    let lines = args.execute()?;
+    let lines = lines.iter().flat_map(|line| [line.as_str(), "\n"]);
+    print_text(&lines.collect::<String>());
     Ok(ExitCode::SUCCESS)
 }
 
@@ -153,82 +140,104 @@ pub fn parse_names(list: &str) -> impl Iterator<Item = String> {
     names.filter(|name| !name.is_empty()).map(str::to_ascii_lowercase)
 }
 
-fn names(arguments: &[String]) -> impl Iterator<Item = String> {
-    arguments.iter().flat_map(|argument| parse_names(argument))
-}
-
-/// Returns the file beside `RABBITMQ_CONFIG_FILE`, where the broker looks for it.
-fn default_file() -> Option<PathBuf> {
-    let main = std::env::var_os("RABBITMQ_CONFIG_FILE").filter(|path| !path.is_empty())?;
-    Some(Path::new(&main).with_file_name(ENABLED_FILE))
-}
-
-/// Applies a verb to the file.
-fn record(verb: &Verb, path: &Path) -> anyhow::Result<()> {
-    let read = || match std::fs::read(path) {
-        Ok(bytes) => parse_enabled(&decode_text(&bytes))
-            .with_context(|| format!("{} is not a list of plugins", path.display())),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeSet::new()),
-        Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
-    };
-    let enabled: BTreeSet<String> = match verb {
-        Verb::Enable { plugins } => read()?.into_iter().chain(names(plugins)).collect(),
-        Verb::Disable { plugins } => &read()? - &names(plugins).collect(),
-        Verb::Set { plugins } => names(plugins).collect(),
-        _ => return Ok(()),
-    };
-    let atom = |name: String| {
-        let is_bare = name.starts_with(|letter: char| letter.is_ascii_lowercase())
-            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-        if is_bare { name } else { format!("'{name}'") }
-    };
-    let list = enabled.into_iter().map(atom).collect::<Vec<_>>().join(",");
-    // The file may be a mount point, so it is not replaced by a rename.
-    std::fs::write(path, format!("[{list}].\n"))
-        .with_context(|| format!("cannot write {}", path.display()))
-}
-
-fn describe(name: &str) -> String {
-    match support(name) {
-        Support::BuiltIn => format!("{name}: built in, always enabled\n"),
-        Support::Unneeded(advice) | Support::Missing(advice) => {
-            format!("{name}: not supported by leveret, ignored; {advice}\n")
-        }
+impl PluginsArgs {
+    /// Runs the verb and returns the lines of its output.
+    fn execute(&self) -> Result<Vec<String>, Failure> {
+        let options = &self.options;
+        let file = EnabledFile::locate(self.enabled_plugins_file.clone());
+        let change = match &self.verb {
+            Verb::Enable { .. } if options.all => Change::Enable(enabled::built_in()),
+            Verb::Disable { .. } if options.all => Change::Disable(file.read()),
+            Verb::Enable { plugins } => Change::Enable(at_least_one(plugins)?),
+            Verb::Disable { plugins } => Change::Disable(at_least_one(plugins)?),
+            Verb::Set { plugins } => Change::Set(names(plugins)),
+            Verb::IsEnabled { plugins } => {
+                return is_enabled(&at_least_one(plugins)?, &file, options);
+            }
+            Verb::List { pattern } => {
+                return self.list.lines(&Enabled::with_variables(file.read()), pattern, options);
+            }
+            Verb::Directories => {
+                let line = file.path().map(|it| format!("Enabled plugins file: {}", it.display()));
+                return Ok(Vec::from_iter(line));
+            }
+        };
+        Ok(change.apply(&file, options))
     }
+}
+
+impl Options {
+    fn is_json(&self) -> bool {
+        self.formatter.as_deref() == Some("json")
+    }
+
+    fn is_quiet(&self) -> bool {
+        self.quiet || self.silent
+    }
+
+    fn node(&self) -> String {
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let named = self.node.clone().or_else(|| variable("LEVERET_NODE_NAME"));
+        let named = named.or_else(|| variable("RABBITMQ_NODENAME"));
+        let name = named.as_deref().unwrap_or("rabbit");
+        if name.contains('@') {
+            return name.to_owned();
+        }
+        let system = rustix::system::uname();
+        let host = system.nodename().to_string_lossy();
+        format!("{name}@{}", host.split('.').next().unwrap_or_default())
+    }
+}
+
+fn names(arguments: &[String]) -> Names {
+    arguments.iter().flat_map(|argument| parse_names(argument)).collect()
+}
+
+fn at_least_one(arguments: &[String]) -> Result<Names, Failure> {
+    let names = names(arguments);
+    if names.is_empty() {
+        return Err(Failure::usage("not enough arguments: name at least one plugin"));
+    }
+    Ok(names)
+}
+
+/// The health check. A node runs all built-in plugins, so only `--offline` consults the list.
+// rabbitmq: rabbitmq-plugins is_enabled
+fn is_enabled(
+    plugins: &Names,
+    file: &EnabledFile,
+    options: &Options,
+) -> Result<Vec<String>, Failure> {
+    let join = |names: &Names| Vec::from_iter(names.iter().cloned()).join(", ");
+    let subject = |noun: &str, names: &Names| match names.len() {
+        1 => format!("{noun} {} is", join(names)),
+        _ => format!("{noun}s {} are", join(names)),
+    };
+    let (node, mut available) = (options.node(), enabled::built_in());
+    if options.offline {
+        available = &available & &Enabled::with_variables(file.read()).all;
+    }
+    let place = if options.offline { String::new() } else { format!(" on node {node}") };
+    let missing = plugins - &available;
+    if !missing.is_empty() {
+        return Err(Failure::unavailable(format!(
+            "{} not enabled{place}. Enabled plugins and dependencies: {}",
+            subject("Plugin", &missing),
+            join(&available)
+        )));
+    }
+    let message = format!("{} enabled{place}", subject("Plugin", plugins));
+    let subject = subject("plugin", plugins);
+    Ok(if options.is_json() {
+        vec![json!({"result": "ok", "message": message}).to_string()]
+    } else if options.is_quiet() {
+        vec![message]
+    } else if options.offline {
+        vec![format!("Inferring if {subject} from local environment..."), message]
+    } else {
+        vec![format!("Asking node {node} if {subject} enabled..."), message]
+    })
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn describes_built_in_and_unsupported_plugins() {
-        assert!(describe("rabbitmq_management").contains("built in"));
-        assert!(describe("rabbitmq_mqtt").contains("not supported"));
-    }
-
-    #[test]
-    fn lists_are_read_in_any_layout() {
-        for text in ["[a,b].", "% c, d\n[ 'B' ,\n\n a % e\n] .\n", "[b, a]"] {
-            assert_eq!(Vec::from_iter(parse_enabled(text).unwrap()), ["a", "b"], "{text}");
-        }
-        assert_eq!(parse_enabled("\n"), Some(BTreeSet::new()));
-        assert_eq!(parse_enabled("[a, b"), None);
-    }
-
-    #[test]
-    fn verbs_keep_the_file_up_to_date() {
-        let path = std::env::temp_dir().join(format!("leveret-plugins-{}", std::process::id()));
-        let plugins = |list: &str| vec![list.to_owned()];
-        for (verb, expected) in [
-            (Verb::Enable { plugins: plugins("b,x-y") }, "[b,'x-y'].\n"),
-            (Verb::Enable { plugins: plugins("a b") }, "[a,b,'x-y'].\n"),
-            (Verb::Disable { plugins: plugins("x-y") }, "[a,b].\n"),
-            (Verb::Set { plugins: Vec::new() }, "[].\n"),
-        ] {
-            record(&verb, &path).unwrap();
-            assert_eq!(std::fs::read_to_string(&path).unwrap(), expected);
-        }
-        std::fs::remove_file(path).unwrap();
-    }
-}
+mod tests;

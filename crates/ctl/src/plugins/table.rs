@@ -1,5 +1,6 @@
 //! The table of RabbitMQ's plugins and their support in leveret.
 
+use super::Names;
 use Support::{BuiltIn, Missing, Unneeded};
 
 /// The support of a plugin's feature.
@@ -82,6 +83,33 @@ const PLUGINS: [(&str, Support); 51] = [
     ("sysmon_handler", Unneeded("it monitors the Erlang runtime")),
 ];
 
+/// The direct dependencies between plugins.
+// rabbitmq: the applications of each plugin in 4.3
+const DEPENDENCIES: [(&str, &[&str]); 22] = [
+    ("rabbitmq_exchange_federation", &["rabbitmq_federation_common"]),
+    ("rabbitmq_federation", &["rabbitmq_exchange_federation", "rabbitmq_queue_federation"]),
+    ("rabbitmq_federation_management", &["rabbitmq_federation", "rabbitmq_management"]),
+    ("rabbitmq_federation_prometheus", &["rabbitmq_federation", "rabbitmq_prometheus"]),
+    ("rabbitmq_management", &["rabbitmq_management_agent", "rabbitmq_web_dispatch"]),
+    ("rabbitmq_management_agent", &["rabbitmq_web_dispatch"]),
+    ("rabbitmq_peer_discovery_aws", &["rabbitmq_peer_discovery_common"]),
+    ("rabbitmq_peer_discovery_consul", &["rabbitmq_peer_discovery_common"]),
+    ("rabbitmq_peer_discovery_etcd", &["rabbitmq_peer_discovery_common"]),
+    ("rabbitmq_peer_discovery_k8s", &["rabbitmq_peer_discovery_common"]),
+    ("rabbitmq_prometheus", &["rabbitmq_management_agent", "rabbitmq_web_dispatch"]),
+    ("rabbitmq_queue_federation", &["rabbitmq_federation_common"]),
+    ("rabbitmq_shovel_management", &["rabbitmq_management", "rabbitmq_shovel"]),
+    ("rabbitmq_shovel_prometheus", &["rabbitmq_prometheus", "rabbitmq_shovel"]),
+    ("rabbitmq_stream", &["rabbitmq_stream_common"]),
+    ("rabbitmq_stream_management", &["rabbitmq_management", "rabbitmq_stream"]),
+    ("rabbitmq_top", &["rabbitmq_management"]),
+    ("rabbitmq_tracing", &["rabbitmq_management"]),
+    ("rabbitmq_web_mqtt", &["rabbitmq_mqtt"]),
+    ("rabbitmq_web_mqtt_examples", &["rabbitmq_web_dispatch", "rabbitmq_web_mqtt"]),
+    ("rabbitmq_web_stomp", &["rabbitmq_stomp"]),
+    ("rabbitmq_web_stomp_examples", &["rabbitmq_web_dispatch", "rabbitmq_web_stomp"]),
+];
+
 /// Returns the support of a plugin. An unknown plugin is missing.
 #[must_use]
 pub fn support(plugin: &str) -> Support {
@@ -93,6 +121,27 @@ pub(super) fn built_in() -> impl Iterator<Item = &'static str> {
     PLUGINS.into_iter().filter(|(_, support)| support.is_built_in()).map(|(name, _)| name)
 }
 
+/// Returns the plugins that a plugin depends on directly.
+pub(super) fn dependencies(plugin: &str) -> &'static [&'static str] {
+    DEPENDENCIES
+        .iter()
+        .find(|(name, _)| *name == plugin)
+        .map(|(_, names)| *names)
+        .unwrap_or_default()
+}
+
+/// Returns the plugins and all that they depend on.
+pub(super) fn with_dependencies<'a>(plugins: impl IntoIterator<Item = &'a String>) -> Names {
+    let mut pending: Vec<&str> = plugins.into_iter().map(String::as_str).collect();
+    let mut all = Names::new();
+    while let Some(name) = pending.pop() {
+        if all.insert(name.to_owned()) {
+            pending.extend(dependencies(name).iter().copied());
+        }
+    }
+    all
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -101,6 +150,16 @@ mod tests {
     fn plugins_of_shovels_and_federation_are_built_in() {
         let is_link = |name: &&str| name.contains("shovel") || name.contains("federation");
         assert_eq!(built_in().filter(is_link).count(), 9);
+    }
+
+    #[test]
+    fn dependencies_are_known_and_built_in_if_their_dependant_is() {
+        for (plugin, needed) in DEPENDENCIES {
+            for name in needed {
+                assert!(![support(plugin), support(name)].contains(&UNKNOWN), "{plugin} {name}");
+                assert!(support(name).is_built_in() || !support(plugin).is_built_in(), "{name}");
+            }
+        }
     }
 
     #[test]

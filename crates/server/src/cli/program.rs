@@ -71,14 +71,14 @@ pub fn run() -> ExitCode {
     })
 }
 
-/// Prints the requested help or the usage error. For `leveret ctl`, a usage error has rabbitmqctl's
-/// exit code.
+/// Prints the requested help or the usage error. For `leveret ctl` and `leveret plugins`, a usage
+/// error has rabbitmqctl's exit code.
 fn show_usage(error: &clap::Error) -> ExitCode {
     let _ = error.print();
     if !error.use_stderr() {
         return ExitCode::SUCCESS;
     }
-    let for_ctl = std::env::args_os().nth(1).is_some_and(|word| word == "ctl");
+    let for_ctl = std::env::args_os().nth(1).is_some_and(|word| word == "ctl" || word == "plugins");
     ExitCode::from(if for_ctl { USAGE } else { 2 })
 }
 

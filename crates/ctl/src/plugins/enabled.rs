@@ -1,0 +1,97 @@
+//! The `enabled_plugins` file, and the plugins that it enables.
+
+use super::{ENABLED_FILE, Names, parse_enabled, parse_names, table};
+use anyhow::Context as _;
+use leveret_management::decode_text;
+use std::io::{ErrorKind, Write as _};
+use std::path::{Path, PathBuf};
+
+/// The configuration directory of the Debian package. `/etc/rabbitmq` is no default, because it
+/// may belong to a RabbitMQ on the same machine.
+const PACKAGE_DIR: &str = "/etc/leveret";
+
+/// The list of enabled plugins. Its errors are warnings: it changes no behaviour of the broker,
+/// and a Dockerfile must build even if it cannot be written.
+pub(super) struct EnabledFile {
+    path: Option<PathBuf>,
+}
+
+impl EnabledFile {
+    pub(super) fn locate(named: Option<PathBuf>) -> Self {
+        // The broker looks for the file there too.
+        let beside_main_file = || {
+            let main = std::env::var_os("RABBITMQ_CONFIG_FILE").filter(|path| !path.is_empty())?;
+            Some(Path::new(&main).with_file_name(ENABLED_FILE))
+        };
+        let package = Path::new(PACKAGE_DIR);
+        let in_package = || package.is_dir().then(|| package.join(ENABLED_FILE));
+        Self { path: named.or_else(beside_main_file).or_else(in_package) }
+    }
+
+    pub(super) fn path(&self) -> Option<&Path> {
+        self.path.as_deref()
+    }
+
+    /// Returns the listed plugins. Without a usable list, those are the built-in ones.
+    pub(super) fn read(&self) -> Names {
+        self.try_read().unwrap_or_else(|error| {
+            warn(&error);
+            built_in()
+        })
+    }
+
+    pub(super) fn try_read(&self) -> anyhow::Result<Names> {
+        let Some(path) = &self.path else { return Ok(built_in()) };
+        match std::fs::read(path) {
+            Ok(bytes) => parse_enabled(&decode_text(&bytes))
+                .with_context(|| format!("{} is not a list of plugins", path.display())),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Names::new()),
+            Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+        }
+    }
+
+    pub(super) fn write(&self, plugins: &Names) -> anyhow::Result<()> {
+        let path =
+            self.path().context("the list is not stored; set RABBITMQ_ENABLED_PLUGINS_FILE")?;
+        let atom = |name: &String| {
+            let is_bare = name.starts_with(|letter: char| letter.is_ascii_lowercase())
+                && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+            if is_bare { name.clone() } else { format!("'{name}'") }
+        };
+        let list = plugins.iter().map(atom).collect::<Vec<_>>().join(",");
+        // The file may be a mount point, so it is not replaced by a rename.
+        std::fs::write(path, format!("[{list}].\n"))
+            .with_context(|| format!("cannot write {}", path.display()))
+    }
+}
+
+/// The plugins that count as enabled.
+pub(super) struct Enabled {
+    /// Those in the file.
+    pub(super) explicit: Names,
+    /// Those in the file or in a variable, and their dependencies.
+    pub(super) all: Names,
+}
+
+impl Enabled {
+    /// Adds the plugins of RabbitMQ's and Bitnami's variables. They are implicit, because
+    /// `disable` cannot remove them.
+    pub(super) fn with_variables(explicit: Names) -> Self {
+        let mut named = explicit.clone();
+        for variable in ["RABBITMQ_ENABLED_PLUGINS", "RABBITMQ_PLUGINS"] {
+            match std::env::var(variable).unwrap_or_default().as_str() {
+                "ALL" => named.extend(built_in()),
+                list => named.extend(parse_names(list)),
+            }
+        }
+        Self { explicit, all: table::with_dependencies(&named) }
+    }
+}
+
+pub(super) fn built_in() -> Names {
+    table::built_in().map(str::to_owned).collect()
+}
+
+pub(super) fn warn(error: &anyhow::Error) {
+    let _ = writeln!(std::io::stderr(), "warning: {error:#}");
+}

@@ -1,0 +1,158 @@
+//! Tests of `leveret plugins`. The expected phrases are those of RabbitMQ 4.3.
+
+use super::*;
+use clap::FromArgMatches as _;
+
+/// An `enabled_plugins` file of one test.
+struct Scratch(PathBuf);
+
+impl Scratch {
+    fn new(name: &str, text: &str) -> Self {
+        let name = format!("leveret-plugins-{name}-{}", std::process::id());
+        let path = std::env::temp_dir().join(name);
+        std::fs::write(&path, text).unwrap();
+        Self(path)
+    }
+
+    fn try_run(&self, line: &str) -> Result<String, Failure> {
+        let words = ["plugins", "-n", "a@b", "--enabled-plugins-file", self.0.to_str().unwrap()];
+        let command = PluginsArgs::augment_args(clap::Command::new("plugins"));
+        let matches = command.try_get_matches_from(words.into_iter().chain(line.split(' ')));
+        Ok(PluginsArgs::from_arg_matches(&matches.unwrap()).unwrap().execute()?.join("\n"))
+    }
+
+    fn run(&self, line: &str) -> String {
+        self.try_run(line).unwrap()
+    }
+
+    fn text(&self) -> String {
+        std::fs::read_to_string(&self.0).unwrap()
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+#[test]
+fn lists_are_read_in_any_layout() {
+    for text in ["[a,b].", "% c, d\n[ 'B' ,\n\n a % e\n] .\n", "[b, a]"] {
+        assert_eq!(Vec::from_iter(parse_enabled(text).unwrap()), ["a", "b"], "{text}");
+    }
+    assert_eq!(parse_enabled("\n"), Some(BTreeSet::new()));
+    assert_eq!(parse_enabled("[a, b"), None);
+}
+
+#[test]
+fn verbs_keep_the_file_up_to_date() {
+    let file = Scratch::new("verbs", "");
+    for (line, expected) in [
+        ("enable b,x-y", "[b,'x-y'].\n"),
+        ("enable a b", "[a,b,'x-y'].\n"),
+        ("disable x-y", "[a,b].\n"),
+        ("set", "[].\n"),
+        ("set a rabbitmq_shovel_management", "[a,rabbitmq_shovel_management].\n"),
+        ("disable rabbitmq_web_dispatch", "[a].\n"),
+        ("disable --all", "[].\n"),
+    ] {
+        file.run(line);
+        assert_eq!(file.text(), expected, "{line}");
+    }
+    file.run("enable --all");
+    assert_eq!(parse_enabled(&file.text()), Some(enabled::built_in()));
+}
+
+#[test]
+fn only_set_replaces_a_list_that_cannot_be_read() {
+    let file = Scratch::new("invalid", "[a, b");
+    file.run("enable c");
+    assert_eq!(file.text(), "[a, b");
+    file.run("set c");
+    assert_eq!(file.text(), "[c].\n");
+}
+
+#[test]
+fn changes_are_reported_in_rabbitmqs_words() {
+    let file = Scratch::new("words", "[].");
+    let expected = "\
+Enabling plugins on node a@b:
+rabbitmq_management_agent
+The following plugins have been configured:
+  rabbitmq_management_agent
+  rabbitmq_web_dispatch
+Applying plugin configuration to a@b...
+The following plugins have been enabled:
+  rabbitmq_management_agent
+  rabbitmq_web_dispatch
+
+set 2 plugins.
+Offline change; changes will take effect at broker restart.";
+    assert_eq!(file.run("enable --offline rabbitmq_management_agent"), expected);
+    for (line, end) in [
+        ("enable rabbitmq_management_agent", "...\nPlugin configuration unchanged."),
+        ("enable --online rabbitmq_shovel", "  rabbitmq_shovel\n\nstarted 1 plugins."),
+        ("set rabbitmq_event_exchange", "...\nstarted 1 plugins and stopped 3 plugins."),
+        ("set rabbitmq_event_exchange", "...\nnothing to do."),
+        ("disable rabbitmq_mqtt", "...\nPlugin configuration unchanged."),
+        ("disable rabbitmq_event_exchange", "rabbitmq_event_exchange: built in, stays available"),
+    ] {
+        let output = file.run(line);
+        assert!(output.ends_with(end), "{line}: {output}");
+    }
+    assert!(file.run("enable rabbitmq_mqtt").contains("rabbitmq_mqtt: not supported by leveret"));
+}
+
+#[test]
+fn list_separates_explicit_implicit_and_built_in_plugins() {
+    let file = Scratch::new("list", "[rabbitmq_management_agent,rabbitmq_mqtt].");
+    let explicit = "rabbitmq_management_agent\nrabbitmq_mqtt";
+    let banner = "Listing plugins with pattern \".*\" ...";
+    assert_eq!(file.run("list -E -m"), format!("{banner}\n{explicit}"));
+    assert_eq!(file.run("-q -m list -e"), format!("{explicit}\nrabbitmq_web_dispatch"));
+    let version = env!("CARGO_PKG_VERSION");
+    assert_eq!(
+        file.run("list -s (mqtt|shovel|dispatch)$"),
+        format!(
+            "[E ] rabbitmq_mqtt         unsupported\n\
+             [ *] rabbitmq_shovel       {version}\n\
+             [e*] rabbitmq_web_dispatch {version}"
+        )
+    );
+    assert!(file.run("list -v agent").contains("\n     Dependencies:\t[rabbitmq_web_dispatch]\n"));
+    let json: serde_json::Value =
+        serde_json::from_str(&file.run("list --formatter json dispatch")).unwrap();
+    let plugin = &json["plugins"][0];
+    assert_eq!((&plugin["enabled"], &plugin["running"]), (&json!("implicit"), &json!(true)));
+}
+
+#[test]
+fn is_enabled_passes_for_built_in_plugins() {
+    let file = Scratch::new("check", "[rabbitmq_federation_management].");
+    assert_eq!(
+        file.run("is_enabled rabbitmq_shovel"),
+        "Asking node a@b if plugin rabbitmq_shovel is enabled...\n\
+         Plugin rabbitmq_shovel is enabled on node a@b"
+    );
+    assert_eq!(
+        file.run("-q is_enabled --offline rabbitmq_federation rabbitmq_management"),
+        "Plugins rabbitmq_federation, rabbitmq_management are enabled"
+    );
+}
+
+#[test]
+fn failures_have_rabbitmqs_exit_codes() {
+    let file = Scratch::new("failures", "[rabbitmq_mqtt].");
+    for (line, code, start) in [
+        ("is_enabled rabbitmq_mqtt rabbitmq_shovel", 69, "Plugin rabbitmq_mqtt is not enabled on"),
+        ("is_enabled --offline rabbitmq_shovel", 69, "Plugin rabbitmq_shovel is not enabled. "),
+        ("is_enabled", 64, "not enough arguments"),
+        ("enable", 64, "not enough arguments"),
+        ("list (", 64, "invalid pattern"),
+    ] {
+        let error = anyhow::Error::from(file.try_run(line).unwrap_err());
+        assert!(error.to_string().starts_with(start), "{error}");
+        assert_eq!(Failure::code_of(&error), ExitCode::from(code), "{line}");
+    }
+}
