@@ -4,6 +4,7 @@ import os
 import shlex
 import subprocess
 import sys
+import time
 
 import pytest
 from conftest import HOST, PORT, SCRIPT
@@ -73,3 +74,49 @@ def test_version_2_commands(vhost, tmp_path):
     assert there("--non-interactive queues list --columns name") == "q\n"
     there("health_check local_alarms")
     assert ours("health_check port_listener --port 1")[0] == 1
+
+
+def listed(line):
+    status, output = ours(f"-f raw_json {line}")
+    assert status == 0, line
+    return json.loads(output)
+
+
+def await_row(line, **wanted):
+    end = time.monotonic() + 20
+    while not (found := [row for row in listed(line) if wanted.items() <= row.items()]):
+        assert time.monotonic() < end, listed(line)
+        time.sleep(0.1)
+    return found[0]
+
+
+def test_version_2_manages_shovels_and_federation(vhost):
+    def there(line):
+        assert ours(f"--vhost {vhost} {line}")[0] == 0, line
+
+    uri = f"amqp://guest:guest@/{vhost.replace('/', '%2F')}"
+    there(f"shovels declare_amqp091 --name s --source-uri {uri} --source-queue a "
+          f"--destination-uri {uri} --destination-queue b")
+    shovel = await_row(f"-V {vhost} shovels list", name="s", state="running", source="a", destination="b")
+    assert "guest" not in shovel["source_uri"]
+    await_row("shovels list_all", name="s", vhost=vhost, type="dynamic")
+    there("shovels delete --name s")
+    there("shovels delete --name s --idempotently")
+
+    there(f"federation declare_upstream_for_queues --name u --uri {uri} --queue-name a --prefetch-count 7")
+    upstream = await_row("federation list_all_upstreams", vhost=vhost, queue="a", prefetch_count=7)
+    assert "guest" not in upstream["uri"]
+    there("""policies declare --name p --pattern ^b$ --definition '{"federation-upstream":"u"}'""")
+    await_row("federation list_all_links", vhost=vhost, upstream="u", type="queue", status="running")
+    there("federation delete_upstream --name u")
+    assert [it for it in listed("list parameters") if it["vhost"] == vhost] == []
+
+
+def test_version_2_reports():
+    assert listed("show churn")[0]["key"] == "Client connections opened"
+    assert all(isinstance(row["value"], int) for row in listed("show churn"))
+    features = {row["name"] for row in listed("deprecated_features list")}
+    assert {row["name"] for row in listed("deprecated_features list_used")} < features
+    node = listed("list nodes")[0]["name"]
+    assert listed(f"nodes memory_breakdown_in_bytes --node {node}")[0]["value"] > 1_000_000
+    assert listed(f"show memory_breakdown_in_percent --node {node}")[0] == {"key": "total", "percentage": "100%"}

@@ -6,8 +6,11 @@
 
 mod arguments;
 mod endpoint;
+mod links;
 mod listing;
 mod operations;
+mod reports;
+mod verification;
 
 use crate::output::{print_json, print_line, print_text};
 use crate::verbs::path_segment;
@@ -19,9 +22,11 @@ use endpoint::Endpoint;
 use leveret_client::http::Method;
 use listing::Listing;
 use operations::Operation;
+use reports::Report;
 use serde_json::Value;
 use std::io::Read as _;
 use std::process::ExitCode;
+use verification::Verification;
 
 /// Run a rabbitmqadmin command.
 #[derive(Debug, clap::Args)]
@@ -56,6 +61,19 @@ A field is written as name=VALUE or as --name VALUE. `queues declare` means `dec
 Commands:
   list OBJECTS [COLUMN...]
   show overview [COLUMN...]
+  show churn
+  show memory_breakdown_in_bytes | memory_breakdown_in_percent --node NAME
+  deprecated_features list | list_used
+  shovels list | list_all
+  shovels declare_amqp091 | declare_amqp10 | delete, as `declare shovel` and others below
+  shovels disable_tls_peer_verification_for_all_source_uris | ..._destination_uris
+  shovels enable_tls_peer_verification_for_all_source_uris | ..._destination_uris FILES
+  federation list_all_upstreams | list_all_links
+  federation declare_upstream[_for_exchanges | _for_queues] | delete_upstream, as below
+  federation disable_tls_peer_verification_for_all_upstreams
+  federation enable_tls_peer_verification_for_all_upstreams FILES
+    FILES: --node-local-ca-certificate-bundle-path, --node-local-client-certificate-file-path
+    and --node-local-client-private-key-file-path
   export FILE
   import FILE
   health_check local_alarms | cluster_wide_alarms | node_is_quorum_critical
@@ -89,7 +107,14 @@ struct Command {
 
 impl Command {
     async fn run(&self) -> anyhow::Result<()> {
-        match &*self.invocation.verb {
+        let Invocation { verb, object, .. } = &self.invocation;
+        if let Some(report) = Report::find(verb, object) {
+            return report.print(&self.invocation, &self.endpoint).await;
+        }
+        if let Some(verification) = Verification::find(verb, object) {
+            return verification.apply(self).await;
+        }
+        match &**verb {
             "" => bail!("no command is given; `rabbitmqadmin help` lists them"),
             "list" | "show" => self.list().await,
             "export" | "import" => self.transfer_definitions().await,

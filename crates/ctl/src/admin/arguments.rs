@@ -4,6 +4,7 @@
 //! and version 2 reuses option names, such as `--password`, for fields.
 
 use super::operations::Operation;
+use super::verification::{self, Verification};
 use anyhow::{Context as _, bail, ensure};
 use std::collections::BTreeMap;
 
@@ -48,6 +49,27 @@ const SWITCHES: [&str; 12] = [
     "version",
 ];
 
+/// The fields that version 2 sets without a value.
+const FIELD_SWITCHES: [&str; 2] = ["predeclared-destination", "predeclared-source"];
+
+/// The commands of version 2 that follow no general pattern, each with its verb and object.
+#[rustfmt::skip]
+const IRREGULAR: [([&str; 2], [&str; 2]); 13] = [
+    (["deprecated_features", "list_used"], ["list", "deprecated_features_in_use"]),
+    (["federation", "declare_upstream"], ["declare", "upstream"]),
+    (["federation", "declare_upstream_for_exchanges"], ["declare", "exchange_upstream"]),
+    (["federation", "declare_upstream_for_queues"], ["declare", "queue_upstream"]),
+    (["federation", "delete_upstream"], ["delete", "upstream"]),
+    (["federation", "list_all_links"], ["list", "federation_links"]),
+    (["federation", "list_all_upstreams"], ["list", "federation_upstreams"]),
+    (["nodes", "memory_breakdown_in_bytes"], ["show", "memory_breakdown_in_bytes"]),
+    (["nodes", "memory_breakdown_in_percent"], ["show", "memory_breakdown_in_percent"]),
+    (["shovels", "declare_amqp091"], ["declare", "shovel"]),
+    (["shovels", "declare_amqp10"], ["declare", "amqp10_shovel"]),
+    (["shovels", "list"], ["list", "vhost_shovels"]),
+    (["shovels", "list_all"], ["list", "shovels"]),
+];
+
 /// A command in the terms of version 1.
 #[derive(Debug, Default)]
 pub(super) struct Invocation {
@@ -76,7 +98,8 @@ impl Invocation {
                 }
                 continue;
             };
-            let is_switch = option_name(name).and_then(|it| canonical(&SWITCHES, it)).is_some();
+            let is_switch = option_name(name).and_then(|it| canonical(&SWITCHES, it)).is_some()
+                || FIELD_SWITCHES.contains(&name);
             let value =
                 attached.or_else(|| if is_switch { Some("true") } else { arguments.next() });
             let value = value.with_context(|| format!("{argument} needs a value"))?;
@@ -133,7 +156,9 @@ impl Invocation {
     /// Moves the leading words into `verb` and `object`.
     fn take_command(&mut self) {
         let word = |index: usize| self.words.get(index).map_or("", String::as_str);
-        let (verb, object, count) = match (word(0), word(1)) {
+        let irregular = IRREGULAR.iter().find(|(words, _)| *words == [word(0), word(1)]);
+        let [first, second] = irregular.map_or_else(|| [word(0), word(1)], |(_, regular)| *regular);
+        let (verb, object, count) = match (first, second) {
             (verb @ ("export" | "import"), "definitions")
             | ("definitions", verb @ ("export" | "import")) => (verb, "cluster".to_owned(), 2),
             ("definitions", "export_from_vhost") => ("export", String::new(), 2),
@@ -164,9 +189,17 @@ impl Invocation {
         if self.verb == "health_check" {
             return matches!(option, "port" | "protocol").then(|| option.to_owned());
         }
+        if self.verb == "show" && self.object.starts_with("memory_breakdown") {
+            return (option == "node").then(|| option.to_owned());
+        }
+        if Verification::find(&self.verb, &self.object).is_some() {
+            let is_file = verification::FILES.iter().any(|(name, _)| *name == option);
+            return is_file.then(|| option.to_owned());
+        }
         let operation = Operation::find(&self.verb, &self.object).ok()?;
         let field = match option {
-            "ack-mode" => "ackmode".to_owned(),
+            "n" => "name".to_owned(),
+            "ack-mode" if self.verb == "get" => "ackmode".to_owned(),
             "apply-to" => option.to_owned(),
             "type" if self.object == "queue" => "queue_type".to_owned(),
             "username" => "user".to_owned(),

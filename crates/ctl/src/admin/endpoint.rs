@@ -4,10 +4,12 @@
 use super::arguments::Invocation;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
+use leveret_client::escape;
 use leveret_client::http::{
     self, HttpClient, HttpOptions, HttpUrl, Identity, Method, Redirects, StatusCode, Trust, header,
 };
 use serde_json::Value;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -132,6 +134,10 @@ impl Endpoint {
         let response = http::send(request, crate::target::RESPONSE_BYTES_MAX).await;
         let address = self.base.as_url().authority();
         let response = response.with_context(|| format!("no response from {address}"))?;
+        if let Some(warning) = response.headers.get(leveret_management::WARNING) {
+            let warning = String::from_utf8_lossy(warning.as_bytes());
+            let _ = writeln!(std::io::stderr(), "warning: {}", escape::line(&warning));
+        }
         let status = response.status;
         if status.is_success() {
             return Ok(response.body);

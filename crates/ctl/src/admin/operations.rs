@@ -1,5 +1,6 @@
 //! The objects that `leveret admin` lists and changes, and the HTTP request of each command.
 
+use super::links;
 use crate::verbs::path_segment;
 use anyhow::{Context as _, bail};
 use leveret_client::http::Method;
@@ -84,6 +85,8 @@ const fn operation(
 }
 
 const BINDING: &str = "/bindings/:vhost/e/:source/:destination_type/:destination";
+const SHOVEL: &str = "/parameters/shovel/:vhost/:name";
+const UPSTREAM: &str = "/parameters/federation-upstream/:vhost/:name";
 const POLICY: &str = "name pattern definition priority=0 apply-to?";
 
 /// The fields whose values are JSON.
@@ -93,7 +96,7 @@ const JSON_FIELDS: [&str; 5] = ["arguments", "definition", "priority", "properti
 const BOOLEAN_FIELDS: [&str; 4] = ["auto_delete", "durable", "internal", "tracing"];
 
 #[rustfmt::skip]
-static OPERATIONS: [Operation; 28] = [
+static OPERATIONS: [Operation; 35] = [
     operation("declare", "binding", BINDING,
         "source destination destination_type=queue routing_key= arguments={}"),
     operation("declare", "exchange", "/exchanges/:vhost/:name",
@@ -110,6 +113,25 @@ static OPERATIONS: [Operation; 28] = [
     operation("declare", "user_limit", "/user-limits/:user/:name", "user name value"),
     operation("declare", "vhost", "/vhosts/:name", "name default_queue_type? description? tracing?"),
     operation("declare", "vhost_limit", "/vhost-limits/:vhost/:name", "name value"),
+    operation("declare", "shovel", SHOVEL,
+        "name source_uri destination_uri source_queue? source_exchange? \
+         source_exchange_routing_key? destination_queue? destination_exchange? \
+         destination_exchange_routing_key? predeclared_source? predeclared_destination? \
+         ack_mode=on-confirm reconnect_delay=5 publish_properties?"),
+    operation("declare", "amqp10_shovel", SHOVEL,
+        "name source_uri destination_uri source_address destination_address ack_mode=on-confirm \
+         reconnect_delay=5"),
+    operation("declare", "upstream", UPSTREAM,
+        "name uri reconnect_delay=5 trust_user_id=true prefetch_count=1000 ack_mode=on-confirm \
+         bind_using_nowait=false channel_use_mode=multiple exchange_name? queue_type? max_hops=1 \
+         resource_cleanup_mode=default ttl? message_ttl? queue_name? consumer_tag?"),
+    operation("declare", "exchange_upstream", UPSTREAM,
+        "name uri reconnect_delay=5 trust_user_id=true prefetch_count=1000 ack_mode=on-confirm \
+         bind_using_nowait=false channel_use_mode=multiple exchange_name? queue_type? max_hops=1 \
+         resource_cleanup_mode=default ttl? message_ttl?"),
+    operation("declare", "queue_upstream", UPSTREAM,
+        "name uri reconnect_delay=5 trust_user_id=true prefetch_count=1000 ack_mode=on-confirm \
+         bind_using_nowait=false channel_use_mode=multiple queue_name? consumer_tag?"),
     operation("delete", "binding", BINDING,
         "source destination destination_type=queue properties_key? routing_key= arguments={}"),
     operation("delete", "exchange", "/exchanges/:vhost/:name", "name"),
@@ -119,6 +141,8 @@ static OPERATIONS: [Operation; 28] = [
     operation("delete", "permission", "/permissions/:vhost/:user", "user"),
     operation("delete", "policy", "/policies/:vhost/:name", "name"),
     operation("delete", "queue", "/queues/:vhost/:name", "name"),
+    operation("delete", "shovel", SHOVEL, "name"),
+    operation("delete", "upstream", UPSTREAM, "name"),
     operation("delete", "user", "/users/:name", "name"),
     operation("delete", "user_limit", "/user-limits/:user/:name", "user name"),
     operation("delete", "vhost", "/vhosts/:name", "name"),
@@ -180,7 +204,12 @@ impl Operation {
             ("declare", _) => Method::PUT,
             _ => Method::DELETE,
         };
-        Ok((method, path, self.body(&fields)?))
+        let body = match (self.verb, self.path) {
+            ("declare", SHOVEL) => links::shovel(&fields)?,
+            ("declare", UPSTREAM) => links::upstream(&fields)?,
+            _ => self.body(&fields)?,
+        };
+        Ok((method, path, body))
     }
 
     fn with_defaults<'a>(
@@ -242,7 +271,7 @@ mod tests {
     fn every_path_field_is_required_or_has_a_default() {
         for operation in &OPERATIONS {
             for name in operation.path.split('/').filter_map(|it| it.strip_prefix(':')) {
-                let is_optional = operation.fields.contains(&format!("{name}?"));
+                let is_optional = operation.fields.split(' ').any(|it| it == format!("{name}?"));
                 assert!(name == "vhost" || operation.accepts(name) && !is_optional, "{name}");
             }
         }
@@ -255,6 +284,37 @@ mod tests {
         assert_eq!((method, &*path), (Method::PUT, "/queues/%2F/a%2Fb"));
         let expected = serde_json::json!({"x-max-length": 5, "x-queue-type": "quorum"});
         assert_eq!(body["arguments"], expected);
+    }
+
+    #[test]
+    fn shovel_flags_become_a_parameter() {
+        let line = "shovels declare_amqp091 -n s --source-uri amqp:// --predeclared-source \
+            --source-exchange x --source-exchange-routing-key 1 --destination-uri amqp://h \
+            --destination-queue q --ack-mode no-ack --publish-properties {\"priority\":2}";
+        let (method, path, body) = request(line).unwrap();
+        assert_eq!((method, &*path), (Method::PUT, "/parameters/shovel/%2F/s"));
+        let expected = serde_json::json!({
+            "src-protocol": "amqp091", "src-uri": "amqp://", "src-predeclared": true,
+            "src-exchange": "x", "src-exchange-key": "1",
+            "dest-protocol": "amqp091", "dest-uri": "amqp://h", "dest-queue": "q",
+            "dest-publish-properties": {"priority": 2}, "ack-mode": "no-ack", "reconnect-delay": 5,
+        });
+        assert_eq!(body["value"], expected);
+    }
+
+    #[test]
+    fn upstream_flags_become_a_parameter() {
+        let line = "federation declare_upstream_for_exchanges --name u --uri amqp://h --ttl 9 \
+            --queue-type quorum --trust-user-id false";
+        let (_, path, body) = request(line).unwrap();
+        assert_eq!(path, "/parameters/federation-upstream/%2F/u");
+        let expected = serde_json::json!({
+            "uri": "amqp://h", "expires": 9, "queue-type": "quorum", "trust-user-id": false,
+            "ack-mode": "on-confirm", "bind-nowait": false, "channel-use-mode": "multiple",
+            "max-hops": 1, "prefetch-count": 1000, "reconnect-delay": 5,
+            "resource-cleanup-mode": "default",
+        });
+        assert_eq!(body["value"], expected);
     }
 
     #[test]
@@ -272,6 +332,10 @@ mod tests {
             ("declare queue name=a durabel=true", "unknown field \"durabel\""),
             ("declare queue name=a arguments={", "arguments is not valid JSON"),
             ("declare user name=a tags=x", "password"),
+            ("declare shovel name=a source_uri=b destination_uri=c", "exactly one of"),
+            ("declare upstream name=a uri=b ttl=soon", "ttl is not a whole number"),
+            ("declare upstream name=a uri=b consumer_tag=c", "consumer_tag needs queue_name"),
+            ("declare queue_upstream name=a uri=b ttl=1", "unknown field \"ttl\""),
             ("declare rabbit name=a", "unknown command \"declare rabbit\""),
         ] {
             assert!(request(line).unwrap_err().to_string().contains(error), "{line}");
