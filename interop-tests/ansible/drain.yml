@@ -1,0 +1,7 @@
+# Puts the node into maintenance mode.
+- hosts: localhost
+  gather_facts: false
+  tasks:
+    - name: drain
+      community.rabbitmq.rabbitmq_upgrade:
+        action: drain
