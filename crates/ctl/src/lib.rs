@@ -28,10 +28,13 @@ mod output;
 pub mod plugins;
 pub mod progress;
 mod reason;
+mod socket_path;
 mod target;
 mod text_lines;
 pub mod top;
 pub mod verbs;
 
 pub use failure::{Failure, USAGE};
+#[doc(hidden)]
+pub use socket_path::SocketPath;
 pub use target::{LocalHost, Target, TlsOptions, Tunnel};

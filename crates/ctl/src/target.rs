@@ -9,6 +9,7 @@ pub(crate) use remote::parse_url;
 use crate::control_api::{APP_STOPPED, LOCAL_ONLY_PREFIX, SOCKET, UNREACHABLE};
 use crate::failure::Failure;
 use crate::reason;
+use crate::socket_path::SocketPath;
 use anyhow::bail;
 use leveret_client::http::{
     self, HttpClient, HttpError, HttpOptions, HttpUrl, Method, Redirects, StatusCode, header,
@@ -135,7 +136,7 @@ impl Target {
     /// Sends a request and returns the response, whatever its status.
     async fn send(&self, request: ApiRequest<'_>) -> anyhow::Result<(StatusCode, Value)> {
         check_path(request.path)?;
-        let (client, base) = self.client(request.path)?;
+        let (client, base, _socket) = self.client(request.path)?;
         let mut builder = client.request(request.method, &base.clone().with_path(request.path));
         if let Some(reason) = request.reason {
             builder = builder.header("x-reason", reason);
@@ -160,8 +161,9 @@ impl Target {
         Ok((response.status, body))
     }
 
-    /// Returns the client and the base URL for a request to `path`.
-    fn client(&self, path: &str) -> anyhow::Result<(HttpClient, HttpUrl)> {
+    /// Returns the client and the base URL for a request to `path`, and the control socket's path,
+    /// which must outlive the request.
+    fn client(&self, path: &str) -> anyhow::Result<(HttpClient, HttpUrl, Option<SocketPath>)> {
         let options = HttpOptions {
             trust: self.trust.trust(),
             identity: None,
@@ -172,7 +174,10 @@ impl Target {
             redirects: Redirects::SameRequest,
         };
         let Some(url) = &self.url else {
-            return Ok((HttpClient::unix(&self.socket(), options)?, "http://localhost".parse()?));
+            let base = "http://localhost".parse()?;
+            let socket = SocketPath::new(&self.socket())
+                .map_err(|error| self.explain(HttpError::Connect(error.to_string()), &base))?;
+            return Ok((HttpClient::unix(socket.as_ref(), options)?, base, Some(socket)));
         };
         if path.starts_with(LOCAL_ONLY_PREFIX) {
             bail!(
@@ -181,10 +186,10 @@ impl Target {
         }
         let url = parse_url(url)?;
         if let Some(client) = self.remote_client.get() {
-            return Ok((client.clone(), url));
+            return Ok((client.clone(), url, None));
         }
         let client = HttpClient::new(&url, options)?;
-        Ok((self.remote_client.get_or_init(|| client).clone(), url))
+        Ok((self.remote_client.get_or_init(|| client).clone(), url, None))
     }
 
     /// Adds the broker's address and the remedy to a failed request.

@@ -13,6 +13,7 @@ use axum::extract::{Json, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use leveret_ctl::SocketPath;
 use leveret_ctl::control_api::{BACKUP, BackupDone, BackupRequest, CONFIGURATION, SOCKET, STOP};
 use leveret_management::Client;
 use std::fs;
@@ -57,7 +58,7 @@ pub(crate) fn listen(data_dir: &Path) -> Option<UnixListener> {
     let path = data_dir.join(SOCKET);
     // This process holds the directory lock, so an existing socket file is stale.
     let _ = fs::remove_file(&path);
-    let opened = UnixListener::bind(&path).and_then(|listener| {
+    let opened = SocketPath::new(&path).and_then(UnixListener::bind).and_then(|listener| {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
         Ok(listener)
     });

@@ -15,6 +15,7 @@ use hyper::{Request, header};
 use hyper_util::rt::TokioIo;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::transport::{HandshakeError, Stream, StreamHandler, open_control_stream};
+use leveret_ctl::SocketPath;
 use leveret_ctl::control_api::{SOCKET, UNREACHABLE};
 use leveret_management::Client;
 use serde::Serialize;
@@ -188,7 +189,8 @@ impl Tunnel {
         let directory = std::env::temp_dir().join(format!("leveret-{unique:016x}"));
         std::fs::DirBuilder::new().mode(0o700).create(&directory).ok()?;
         let tunnel = Self(directory);
-        let (listener, name) = (UnixListener::bind(tunnel.0.join(SOCKET)).ok()?, name.to_owned());
+        let socket = SocketPath::new(&tunnel.0.join(SOCKET));
+        let (listener, name) = (socket.and_then(UnixListener::bind).ok()?, name.to_owned());
         tokio::spawn(async move {
             while let Ok((local, _)) = listener.accept().await {
                 tokio::spawn(forward(local, settings.clone(), name.clone()));
