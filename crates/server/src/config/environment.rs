@@ -41,7 +41,7 @@ pub(super) struct Environment {
     given: Option<PathBuf>,
     /// Whether the process runs in the container image with its default paths.
     is_image: bool,
-    /// Whether the directories of Bitnami's image are in use.
+    /// Whether the deployment was written for Bitnami's image, and uses its directories.
     is_bitnami: bool,
     /// The path of `rabbitmq-env.conf`, if it was read.
     script: Option<PathBuf>,

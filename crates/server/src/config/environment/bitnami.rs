@@ -1,7 +1,7 @@
 //! Recognises a deployment of Bitnami's image, and renames its variables to RabbitMQ's. Those that
 //! stand for `rabbitmq.conf` keys are translated in `rabbitmq::bitnami`.
 
-use super::Environment;
+use super::{Environment, PREFIX};
 use crate::config::files::Files;
 use crate::config::layout::BITNAMI_HOMES;
 use std::path::Path;
@@ -19,7 +19,32 @@ const ALIASES: [(&str, &str); 6] = [
     ("SSL_CACERT_FILE", "SSL_CACERTFILE"),
 ];
 
-pub(super) fn complete(environment: &mut Environment, files: &Files) {
+/// The variables that Bitnami's image or chart has and RabbitMQ's image lacks, besides [`ALIASES`]
+/// and `PASSWORD`.
+const OWN_VARIABLES: [&str; 18] = [
+    "CLUSTER_NODE_NAME",
+    "CLUSTER_PARTITION_HANDLING",
+    "COMMUNITY_PLUGINS",
+    "DEFINITIONS_FILE",
+    "DISK_FREE_ABSOLUTE_LIMIT",
+    "DISK_FREE_RELATIVE_LIMIT",
+    "ENABLE_LDAP",
+    "FORCE_BOOT",
+    "LOAD_DEFINITIONS",
+    "MANAGEMENT_ALLOW_WEB_ACCESS",
+    "MANAGEMENT_BIND_IP",
+    "MANAGEMENT_PORT_NUMBER",
+    "NODE_TYPE",
+    "PLUGINS",
+    "SECURE_PASSWORD",
+    "ULIMIT_NOFILES",
+    "USERNAME",
+    "VHOSTS",
+];
+
+/// `all` holds all variables of the process.
+pub(super) fn complete(environment: &mut Environment, all: &[(String, String)], files: &Files) {
+    let has_variables = has_own_variables(environment, all);
     for (other, name) in ALIASES {
         environment.alias(other, name);
     }
@@ -33,20 +58,36 @@ pub(super) fn complete(environment: &mut Environment, files: &Files) {
     }
     // The image has these directories, so only a mount or contents show that they are in use.
     let mount_points = files.mount_points();
+    let has_entries =
+        |directory: &&str| files.list(Path::new(directory)).is_ok_and(|it| !it.is_empty());
     let is_used = |directory: &&str| {
-        let directory = Path::new(directory);
-        let mut own = directory.ancestors().filter(|at| at.iter().any(|name| name == "bitnami"));
-        own.any(|at| mount_points.iter().any(|point| point == at))
-            || files.list(directory).is_ok_and(|entries| !entries.is_empty())
+        let ancestors = Path::new(directory).ancestors();
+        let mut own = ancestors.filter(|at| at.iter().any(|name| name == "bitnami"));
+        own.any(|at| mount_points.iter().any(|point| point == at)) || has_entries(directory)
     };
     let data = DATA.into_iter().find(is_used);
     if let Some(data) = data {
         environment.set_default("MNESIA_BASE", data);
     }
-    environment.is_bitnami = data.is_some() || BITNAMI_HOMES.iter().any(is_used);
+    // Projects that have moved to RabbitMQ's image often keep the volume, so it proves nothing.
+    let has_volume = data.is_some() || BITNAMI_HOMES.iter().any(is_used);
+    environment.is_bitnami = (has_volume && has_variables) || BITNAMI_HOMES.iter().any(has_entries);
     if environment.is_bitnami {
         set_tls_defaults(environment);
+    } else if has_volume && !environment.values.contains_key("DEFAULT_USER") {
+        environment.notes.push(format!(
+            "a volume on /bitnami alone does not select Bitnami's default user; set \
+             {PREFIX}USERNAME and {PREFIX}PASSWORD if the clients expect it"
+        ));
     }
+}
+
+fn has_own_variables(environment: &Environment, all: &[(String, String)]) -> bool {
+    let mut names = OWN_VARIABLES.into_iter().chain(ALIASES.map(|(name, _)| name));
+    names.any(|name| environment.values.contains_key(name))
+        // An application that logs in as guest may share its variables with the broker.
+        || environment.values.get("PASSWORD").is_some_and(|password| password != "guest")
+        || all.iter().any(|(name, _)| name.starts_with("BITNAMI_"))
 }
 
 /// Bitnami's image asks for client certificates on the management port only.

@@ -78,7 +78,7 @@ impl Environment {
         environment.alias("CONF_FILE", "CONFIG_FILE");
         environment.add_script(all, files)?;
         environment.add_secret_files(files)?;
-        bitnami::complete(&mut environment, files);
+        bitnami::complete(&mut environment, all, files);
         environment.add_node_arguments();
         for (name, value) in &environment.values {
             let name = format!("{PREFIX}{name}");

@@ -196,7 +196,7 @@ fn bitnami_account_yields_to_files_and_to_rabbitmq_variables() {
     let cases: [(Pairs<'_>, Pairs<'_>, _); 7] = [
         (&[], &[password], ("user", "hush")),
         (&[], &[("RABBITMQ_PASSWORD", "guest")], ("guest", "guest")),
-        (&[("bitnami/rabbitmq/mnesia/any", "")], &[], ("user", "bitnami")),
+        (&[("bitnami/rabbitmq/conf/custom.conf", "")], &[], ("user", "bitnami")),
         (&[("bitnami/rabbitmq/conf/custom.conf", "default_user = c")], &[password], ("c", "hush")),
         (&mounted, &[name, password], ("u", "p")),
         (&mounted, &[password, ("RABBITMQ_SECURE_PASSWORD", "yes")], ("u", "hush")),
@@ -206,6 +206,34 @@ fn bitnami_account_yields_to_files_and_to_rabbitmq_variables() {
         assert_eq!(account(&config(files, variables)), expected, "{files:?} {variables:?}");
     }
     assert!(messages(&[], &[name, ("RABBITMQ_PASSWORD_FILE", "/none")]).contains("cannot read"));
+}
+
+#[test]
+fn leftover_bitnami_volume_needs_a_variable_to_select_bitnamis_defaults() {
+    let volume = [("bitnami/rabbitmq/mnesia/any", "")];
+    let (guest, user) = (("guest", "guest"), ("user", "bitnami"));
+    let cases: [(Pairs<'_>, _); 6] = [
+        (&[], guest),
+        (&[("RABBITMQ_USER", "guest"), ("RABBITMQ_PASSWORD", "guest")], guest),
+        (&[("RABBITMQ_DEFAULT_PASS", "hush"), ("RABBITMQ_NODENAME", "a@b")], ("guest", "hush")),
+        (&[("RABBITMQ_SECURE_PASSWORD", "yes")], user),
+        (&[("RABBITMQ_NODE_NAME", "a@b")], user),
+        (&[("BITNAMI_DEBUG", "false")], user),
+    ];
+    for (variables, expected) in cases {
+        assert_eq!(account(&config(&volume, variables)), expected, "{variables:?}");
+    }
+    assert!(messages(&volume, &[]).contains("/bitnami alone does not select"));
+    let tls = ["RABBITMQ_SSL_CACERTFILE", "RABBITMQ_SSL_CERTFILE", "RABBITMQ_SSL_KEYFILE"];
+    assert!(config(&volume, &tls.map(|name| (name, "/pem"))).tls.fail_if_no_peer_cert);
+}
+
+#[test]
+fn bitnamis_default_password_is_mentioned_only_if_nothing_replaces_it() {
+    let name = ("RABBITMQ_USERNAME", "anna");
+    assert!(messages(&[], &[name]).contains("default password"));
+    assert_eq!(messages(&[(CONF, "default_pass = hush")], &[name]), "");
+    assert_eq!(messages(&[], &[name, ("RABBITMQ_DEFAULT_PASS", "hush")]), "");
 }
 
 #[test]

@@ -64,17 +64,21 @@ impl Bitnami<'_> {
         let is_wanted = has_image_defaults || password.is_some_and(|it| it != "guest");
         let user = named.or(name).unwrap_or(if is_wanted { "user" } else { "guest" }).to_owned();
         if !is_named && user != "guest" {
+            let has_password = password.is_some()
+                || environment.get("DEFAULT_PASS").is_some()
+                || self.settings.get("default_pass").is_some();
             self.set("USERNAME", "default_user", &user);
             self.set("PASSWORD", "default_pass", password.unwrap_or("bitnami"));
             // Outside the image, a well-known password must be no more exposed than guest's.
             if password.is_none() && environment.image_homes().next().is_none() {
                 self.set_loopback("USERNAME", &user, true);
             }
-            if name.is_none() || password.is_none() {
-                let which = if password.is_none() { " and the password `bitnami`" } else { "" };
+            if name.is_none() || !has_password {
+                // The banner names the password, because only the stored user tells whether it applies.
+                let which = if has_password { "" } else { " and Bitnami's default password" };
                 self.warnings.push(format!(
-                    "as in Bitnami's image, the default user has the name `{user}`{which}; set \
-                     {PREFIX}USERNAME and {PREFIX}PASSWORD to change that"
+                    "as in Bitnami's image, the default user of a new broker has the name \
+                     `{user}`{which}; set {PREFIX}USERNAME and {PREFIX}PASSWORD to change that"
                 ));
             }
         }
