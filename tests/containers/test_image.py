@@ -28,12 +28,48 @@ def user_of_the_broker(node):
 def test_root_takes_over_a_bind_mount_but_not_rabbitmq_data(tmp_path):
     old = tmp_path / "mnesia" / "rabbit@old" / "msg_stores"
     old.mkdir(parents=True)
-    node = start("-v", f"{tmp_path}:/var/lib/rabbitmq")
+    node = start("-v", f"{tmp_path}:/var/lib/rabbitmq", "-e", "LEVERET_IGNORE_RABBITMQ_DATA=true")
     keep_a_message(node)
     assert user_of_the_broker(node) == "999"
     data = (tmp_path / "mnesia" / "leveret").stat()
     assert (data.st_uid, data.st_mode & 0o777) == (999, 0o700)
     assert old.stat().st_uid == 0
+
+
+@pytest.mark.parametrize("mount, node, marker, mode", [
+    ("/var/lib/rabbitmq", "mnesia/rabbit@old", "schema.DAT", 0o755),
+    ("/var/lib/rabbitmq/mnesia", "rabbit@old", "coordination", 0o755),
+    # Bitnami's image runs as another user, whose directory the broker may not list.
+    ("/bitnami", "rabbitmq/mnesia/rabbit@old", "msg_stores", 0o750),
+])
+def test_rabbitmq_data_stops_every_start_with_the_default_guest(tmp_path, mount, node, marker, mode):
+    (tmp_path / node / marker).mkdir(parents=True)
+    (tmp_path / node).chmod(mode)
+    (tmp_path / f"{node}-feature_flags").touch()
+    tmp_path.chmod(0o755)
+    for _ in range(2):
+        with pytest.raises(OSError, match="rabbit@old holds RabbitMQ data"):
+            docker("run", "--rm", "-v", f"{tmp_path}:{mount}", "leveret")
+    started = start("-v", f"{tmp_path}:{mount}", "-e", "RABBITMQ_DEFAULT_PASS=secret")
+    assert "rabbit@old" in started.run("curl", "-fsS", "-u", "guest:secret", "localhost:15672/api/nodes")
+
+
+def test_a_leftover_bitnami_volume_keeps_guest(tmp_path):
+    tmp_path.chmod(0o755)
+    (tmp_path / "rabbitmq" / "mnesia").mkdir(parents=True)
+    node = start("-v", f"{tmp_path}:/bitnami")
+    assert node.run("rabbitmqctl", "-s", "list_users").split() == ["guest", "[administrator]"]
+
+
+def test_the_environment_of_bitnamis_chart_passes_its_probes(tmp_path):
+    os.chown(tmp_path, 1001, 0)
+    name = "rabbit@my-release-rabbitmq-0.my-release-rabbitmq-headless.default.svc.cluster.local"
+    mnesia = "/opt/bitnami/rabbitmq/.rabbitmq/mnesia"
+    variables = [f"NODE_NAME={name}", f"MNESIA_DIR={mnesia}/{name}", "USERNAME=user", "PASSWORD=secret"]
+    node = start("--user", "1001", "-v", f"{tmp_path}:{mnesia}", *(f"--env=RABBITMQ_{it}" for it in variables))
+    node.run("rabbitmq-diagnostics", "-q", "ping")
+    node.run("rabbitmqctl", "authenticate_user", "user", "secret")
+    assert (tmp_path / name / "leveret.sock").is_socket()
 
 
 @pytest.mark.parametrize("user", ["999:999", "4242", "1000680000:0"])

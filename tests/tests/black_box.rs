@@ -49,6 +49,7 @@ mod reload;
 mod restart;
 mod shovels;
 mod shutdown;
+mod startup;
 mod streams;
 mod tls;
 mod traces;

@@ -158,6 +158,11 @@ pub trait NodeView: Send + Sync {
     fn connection_max(&self) -> Option<u64>;
     /// Returns the path of the data directory.
     fn data_dir(&self) -> String;
+    /// Returns the directories with RabbitMQ's data that the node found when it started.
+    #[doc(hidden)]
+    fn unread_data(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// Returns the current configuration in human-readable form, without secrets.
     fn configuration(&self) -> String {
         String::new()

@@ -78,6 +78,7 @@ async function leave() {
 
 const main = h("main", { id: "main", tabindex: -1 });
 const alarms = h("div");
+const notices = h("div");
 let health = null;
 const cluster = h("span", { class: "soft cluster" });
 const counts = {};
@@ -137,7 +138,7 @@ function show() {
   current = view(names, query, refresh);
   const title = places.find(([place]) => place === section)?.[1].toLowerCase() ?? "not found";
   document.title = [names[1], names[0] ?? (SCOPED.includes(section) && selectedVhost()), title, "leveret"].filter(Boolean).join(" · ");
-  main.replaceChildren(alarms, current.node);
+  main.replaceChildren(alarms, notices, current.node);
   for (const link of document.querySelectorAll(".side a")) {
     const here = link.dataset.place === section;
     if (!here) link.removeAttribute("aria-current");
@@ -218,11 +219,21 @@ function warn(texts) {
 async function alarmed() {
   const nodes = watches ? await get("nodes") : [];
   main.classList.toggle("alone", nodes.length === 1);
+  noteUnreadData(nodes);
   const found = nodes.flatMap(wrong);
   if (!watches) {
     await get("health/checks/alarms").catch((error) => error.status === 503 && found.push("A memory or disk alarm is active. Publishers are blocked until it clears."));
   }
   return found;
+}
+
+// Names RabbitMQ's data beside a node's own. It blocks nothing, so it does not count as an alarm.
+function noteUnreadData(nodes) {
+  const texts = nodes.filter((node) => node.leveret_unread_data).map(({ name, leveret_unread_data: [newest, ...older] }) =>
+    `${name} has not read RabbitMQ's data in ${newest}${older.length ? ` and ${older.length} more` : ""}. `
+    + "To copy its users, queues and messages, start RabbitMQ on that data and run leveret migrate.");
+  if (texts.join("") === notices.textContent) return;
+  notices.replaceChildren(...texts.map((text) => h("div", { class: "cause", role: "status" }, text)));
 }
 
 function wrong(node) {

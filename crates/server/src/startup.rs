@@ -7,6 +7,7 @@ mod level;
 mod listeners;
 mod messages;
 mod metadata;
+pub(crate) mod old_volume;
 mod recovery;
 pub(crate) mod service_manager;
 mod settings;

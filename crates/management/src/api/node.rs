@@ -432,6 +432,10 @@ fn node(app: &App, query: &ListQuery) -> Value {
         "proc_used": 1 + totals.connections + totals.channels + totals.queues,
         "proc_total": PROCESSES_MAX,
     });
+    let unread = node.unread_data();
+    if !unread.is_empty() {
+        value["leveret_unread_data"] = json!(unread);
+    }
     for name in ERLANG_COUNTERS {
         value[name] = json!(0);
         value[format!("{name}_details")] = json!({"rate": 0.0});

@@ -29,6 +29,8 @@ pub(crate) struct ProcessInfo {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) product_version: String,
     pub(crate) data_dir: PathBuf,
+    /// The directories with RabbitMQ's data.
+    pub(crate) unread_data: Vec<PathBuf>,
     pub(crate) connection_max: Option<u64>,
     pub(crate) sockets_total: u64,
     pub(crate) listeners: Vec<ListenerView>,
@@ -117,6 +119,10 @@ impl NodeView for ProcessView {
 
     fn data_dir(&self) -> String {
         self.info.data_dir.display().to_string()
+    }
+
+    fn unread_data(&self) -> Vec<String> {
+        self.info.unread_data.iter().map(|path| path.display().to_string()).collect()
     }
 
     fn configuration(&self) -> String {

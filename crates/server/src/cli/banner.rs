@@ -1,18 +1,34 @@
 //! The startup banner: listen addresses, the default user and next steps.
 
+mod ready_lines;
+
 use crate::config::LogFormat;
-use crate::startup::{Protocol, ServerInfo};
+use crate::startup::{Protocol, Server, ServerInfo};
+use leveret_engine::view::Registry as _;
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use tracing::{info, warn};
 
-/// Prints the banner, or logs a single line if the log format is JSON.
-pub(crate) fn show(info: &ServerInfo, format: LogFormat, warning: Option<String>) {
-    if format == LogFormat::Plain {
-        let mut out = std::io::stdout().lock();
-        // A closed stdout must not stop the broker.
-        let _ = out.write_all(text(info).as_bytes()).and_then(|()| out.flush());
+/// The default passwords of RabbitMQ's and Bitnami's images. No other password is ever printed.
+const DEFAULT_PASSWORDS: [&str; 2] = ["guest", "bitnami"];
+
+/// A stored user that the banner names.
+struct Account {
+    name: Arc<str>,
+    /// The user's password, if it is one of [`DEFAULT_PASSWORDS`].
+    default_password: Option<&'static str>,
+    is_loopback_only: bool,
+}
+
+/// Prints the banner, or logs a single line if the log format is JSON. The lines that other
+/// programs wait for follow in either format.
+pub(crate) fn show(server: &Server, warning: Option<String>) {
+    let (info, config) = (server.info(), Arc::clone(&server.live.config.borrow()));
+    let mut printed = String::new();
+    if config.log.format == LogFormat::Plain {
+        printed = text(&info, &accounts(server, &info.default_user, &config.auth.loopback_users));
     } else {
         let listeners: Vec<String> = info
             .listeners
@@ -26,12 +42,39 @@ pub(crate) fn show(info: &ServerInfo, format: LogFormat, warning: Option<String>
             "leveret is ready"
         );
     }
+    printed.push_str(&ready_lines::text(&info, config.log.format));
+    print(&printed);
     if let Some(warning) = warning {
         warn!("{warning}");
     }
 }
 
-fn text(info: &ServerInfo) -> String {
+fn print(text: &str) {
+    let mut out = std::io::stdout().lock();
+    // A closed stdout must not stop the broker.
+    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+}
+
+/// Returns the default user, and `guest` if it has a default password. The configuration only says
+/// how a new broker begins, so both are looked up in the topology.
+fn accounts(server: &Server, default_user: &str, loopback_users: &[String]) -> Vec<Account> {
+    let mut users = Vec::new();
+    server.node().with_topology(&mut |topology| {
+        users.extend([default_user, "guest"].iter().filter_map(|it| topology.user(it)).cloned());
+    });
+    users.dedup_by(|a, b| a.name == b.name);
+    let accounts = users.iter().filter_map(|user| {
+        let hash = user.password.as_ref()?;
+        Some(Account {
+            name: Arc::clone(&user.name),
+            default_password: DEFAULT_PASSWORDS.into_iter().find(|it| hash.verify(it.as_bytes())),
+            is_loopback_only: loopback_users.iter().any(|name| **name == *user.name),
+        })
+    });
+    accounts.filter(|it| *it.name == *default_user || it.default_password.is_some()).collect()
+}
+
+fn text(info: &ServerInfo, accounts: &[Account]) -> String {
     let mut text = format!(
         "\nleveret {} is ready: node {}, data in {}\n\n",
         env!("CARGO_PKG_VERSION"),
@@ -44,7 +87,7 @@ fn text(info: &ServerInfo) -> String {
         let _ = writeln!(text, "  {label:<12}{url}{}", wildcard_note(*address));
     }
     text.push('\n');
-    text.push_str(&login_hint(info));
+    text.push_str(&login_hints(info, accounts));
     text.push_str(
         "  Stop with Ctrl-C or SIGTERM. List all settings with: leveret config reference\n\n",
     );
@@ -77,20 +120,28 @@ fn wildcard_note(address: SocketAddr) -> &'static str {
     if address.ip().is_unspecified() { "  (all interfaces)" } else { "" }
 }
 
-fn login_hint(info: &ServerInfo) -> String {
-    let user = &info.default_user;
-    if user.is_empty() {
-        return "  Internal users cannot log in; auth.backends does not list them.\n".to_owned();
-    }
+fn login_hints(info: &ServerInfo, accounts: &[Account]) -> String {
     let ctl = &info.ctl_options;
-    let password = if info.well_known_password { " (password: guest)" } else { "" };
-    if info.loopback_only {
+    if info.default_user.is_empty() {
+        "  Internal users cannot log in; auth.backends does not list them.\n".to_owned()
+    } else if accounts.is_empty() {
+        format!("  List the users with: leveret ctl{ctl} list_users\n")
+    } else {
+        accounts.iter().map(|account| login_hint(account, ctl)).collect()
+    }
+}
+
+fn login_hint(account: &Account, ctl: &str) -> String {
+    let user = &account.name;
+    let password =
+        account.default_password.map(|it| format!(" (password: {it})")).unwrap_or_default();
+    if account.is_loopback_only {
         return format!(
             "  User {user}{password} may log in from this machine only. For remote clients, add a user:\n  \
              leveret ctl{ctl} add_user NAME PASSWORD\n  leveret ctl{ctl} set_permissions NAME '.*' '.*' '.*'\n"
         );
     }
-    let advice = if info.well_known_password {
+    let advice = if account.default_password.is_some() {
         ".\n  This is the default password: change it before exposing the broker to a network"
     } else {
         ""
@@ -102,8 +153,13 @@ fn login_hint(info: &ServerInfo) -> String {
 mod tests {
     use super::*;
 
-    fn info(loopback_only: bool) -> ServerInfo {
-        ServerInfo {
+    fn banner(loopback_only: bool) -> String {
+        let guest = Account {
+            name: "guest".into(),
+            default_password: Some("guest"),
+            is_loopback_only: loopback_only,
+        };
+        let info = ServerInfo {
             node_name: "rabbit@hare".to_owned(),
             data_dir: "/var/lib/leveret".into(),
             default_user: "guest".to_owned(),
@@ -116,12 +172,13 @@ mod tests {
                 (Protocol::Amqp, "0.0.0.0:5672".parse().unwrap()),
                 (Protocol::Http, "127.0.0.1:15672".parse().unwrap()),
             ],
-        }
+        };
+        text(&info, &[guest])
     }
 
     #[test]
     fn banner_lists_addresses_and_default_user() {
-        let text = text(&info(true));
+        let text = banner(true);
         for part in [
             "node rabbit@hare, data in /var/lib/leveret",
             "AMQP        amqp://localhost:5672  (all interfaces)\n",
@@ -136,6 +193,6 @@ mod tests {
 
     #[test]
     fn banner_warns_about_remote_default_password() {
-        assert!(text(&info(false)).contains("This is the default password"));
+        assert!(banner(false).contains("This is the default password"));
     }
 }

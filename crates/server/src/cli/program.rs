@@ -16,7 +16,7 @@ use crate::monitor::logging::LogControl;
 use crate::monitor::resources;
 use crate::startup::service_manager::{self, Phase};
 use crate::startup::signals::{INTERRUPTED, SignalAction, Signals};
-use crate::startup::{Server, random};
+use crate::startup::{Server, old_volume, random};
 use crate::storage::private;
 use crate::version::Build;
 use anyhow::Context as _;
@@ -103,6 +103,7 @@ fn format_error_chain(error: &anyhow::Error) -> String {
 fn serve(options: &Serve) -> anyhow::Result<ExitCode> {
     private::restrict_umask();
     let loaded = options.load(environment())?;
+    old_volume::check(&loaded.config, &loaded.additions, &loaded.unread_data)?;
     let log = logging::start(&loaded.config.log)?;
     let Build { version, commit } = Build::own();
     info!(%version, %commit, "starting leveret");
@@ -192,7 +193,7 @@ fn open_tunnel(node: &str, cookie: Option<&str>) -> Option<leveret_ctl::Tunnel> 
 
 async fn serve_until_shutdown(
     options: &Serve,
-    Validated { config, additions, .. }: Validated,
+    Validated { config, additions, unread_data, .. }: Validated,
     log: &LogControl,
 ) -> anyhow::Result<AfterShutdown> {
     // Install the handlers first, so that a signal cannot kill a half-started broker.
@@ -205,9 +206,8 @@ async fn serve_until_shutdown(
     }
     let app = App::new(&config.node_name, AppState::Starting);
     let limit = resources::raise_descriptor_limit();
-    let format = config.log.format;
     let mut server = tokio::select! {
-        started = Server::start_as(config, additions, Arc::clone(&app)) => started?,
+        started = Server::start_as(config, additions, unread_data, Arc::clone(&app)) => started?,
         // Startup may wait for other nodes. No client is connected yet, so exiting is safe.
         _ = signals.shutdown_requested() => return Ok(AfterShutdown::Exit(ExitCode::SUCCESS)),
         order = app.next_order() => return Ok(match order {
@@ -215,7 +215,7 @@ async fn serve_until_shutdown(
             Order::Exit | Order::StartApp => AfterShutdown::Exit(ExitCode::SUCCESS),
         }),
     };
-    banner::show(&server.info(), format, resources::descriptor_warning(limit));
+    banner::show(&server, resources::descriptor_warning(limit));
     service_manager::notify(Phase::Ready);
     let mut requests = server.take_requests();
     let mut seconds = tokio::time::interval(Duration::from_secs(1));

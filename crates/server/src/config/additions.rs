@@ -16,6 +16,9 @@ use toml::{Table, Value};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Additions {
+    /// Whether a new broker starts empty beside RabbitMQ's data although its default user has the
+    /// default password and may log in from any address. It deletes nothing.
+    pub(crate) ignore_rabbitmq_data: bool,
     pub(crate) management: Management,
     pub(crate) auth: Auth,
 }

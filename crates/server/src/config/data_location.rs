@@ -6,6 +6,8 @@
 //! cover that path, it does not depend on the host name, and it is not a RabbitMQ node directory. A
 //! volume with data in `data`, the directory of version 0.1.0, keeps using it.
 
+pub(crate) mod rabbitmq_nodes;
+
 use super::Config;
 use super::environment::Environment;
 use super::files::Files;
@@ -170,25 +172,46 @@ pub(super) fn is_named_by_variable(environment: &[(String, String)]) -> bool {
     Environment::of(environment).data_dir("").is_some()
 }
 
-/// Returns a warning if a new data directory is in or beside RabbitMQ's data, which leveret cannot
+/// Returns a warning if a data directory is in or beside RabbitMQ's data, which leveret cannot
 /// read.
 pub(super) fn rabbitmq_data_near(data_dir: &Path) -> Option<String> {
-    if has_data(data_dir).unwrap_or(true) {
-        return None;
-    }
-    let parent = data_dir.parent()?;
-    let lists = [parent.to_owned(), parent.join(MNESIA)].map(std::fs::read_dir);
-    let neighbours = lists.into_iter().flatten().flatten().flatten();
-    let nodes = neighbours.filter(|entry| entry.file_name().to_string_lossy().contains('@'));
-    let mut directories = std::iter::once(data_dir.to_owned()).chain(nodes.map(|node| node.path()));
-    // The second name is that of versions before 3.7.
-    let stores = ["msg_stores", "msg_store_persistent"];
-    let found = directories.find(|at| stores.iter().any(|store| at.join(store).is_dir()))?;
+    let nodes = rabbitmq_nodes::near(data_dir);
+    let (newest, older) = nodes.split_first()?;
+    let more =
+        if older.is_empty() { String::new() } else { format!(" (and {} more)", older.len()) };
     Some(format!(
-        "{} holds RabbitMQ data, which leveret neither reads nor changes; `leveret migrate` moves definitions and messages \
+        "{}{more} holds RabbitMQ data, which leveret neither reads nor changes; `leveret migrate` moves definitions and messages \
          from a running RabbitMQ",
-        found.display()
+        newest.display()
     ))
+}
+
+/// Returns the directories with RabbitMQ's data that a broker leaves unread, and warns about them.
+/// In a container they may be on another volume than `data_dir`.
+pub(super) fn unread_data(
+    data_dir: &Path,
+    container: Option<&Container>,
+    warnings: &mut Vec<String>,
+) -> Vec<PathBuf> {
+    let others = container.into_iter().flat_map(|it| [it.current.as_path(), it.usual.as_path()]);
+    let mut unread = Vec::new();
+    for place in std::iter::once(data_dir).chain(others) {
+        let mut nodes = rabbitmq_nodes::near(place);
+        nodes.retain(|node| !unread.contains(node));
+        if !nodes.is_empty() {
+            warnings.extend(rabbitmq_data_near(place));
+        }
+        unread.append(&mut nodes);
+    }
+    unread
+}
+
+/// Returns whether a broker has run in a directory. A reset leaves its stores under other names.
+pub(crate) fn has_run_in(data_dir: &Path) -> bool {
+    let mut entries = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
+    let retired = format!("{META}.");
+    has_data(data_dir).unwrap_or(false)
+        || entries.any(|entry| entry.file_name().to_string_lossy().starts_with(&retired))
 }
 
 fn has_data(directory: &Path) -> Result<bool, ConfigError> {

@@ -142,6 +142,8 @@ pub(crate) struct Validated {
     pub(crate) config: Config,
     pub(crate) additions: Additions,
     pub(crate) warnings: Vec<String>,
+    /// The directories with RabbitMQ's data.
+    pub(crate) unread_data: Vec<PathBuf>,
 }
 
 impl Validated {
@@ -162,6 +164,7 @@ pub(crate) struct Merged {
     pub(crate) plugins: BTreeSet<String>,
     /// RabbitMQ's files that were read.
     pub(crate) files: Vec<PathBuf>,
+    unread_data: Vec<PathBuf>,
     unsupported: Unsupported,
 }
 
@@ -187,7 +190,7 @@ impl Merged {
         validate(&config)?;
         crate::auth::validate(&config.auth, &additions.auth.ldap.ssl_options)?;
         warnings.extend(sign_on::Plan::new(&config, &additions.management.oauth).warnings);
-        Ok(Validated { config, additions, warnings })
+        Ok(Validated { config, additions, warnings, unread_data: self.unread_data })
     }
 }
 
@@ -252,15 +255,17 @@ pub(crate) fn merge_layers(
     if config.node_name.is_empty() {
         config.node_name = format!("rabbit@{host}");
     }
+    let mut unread_data = Vec::new();
     if files.is_local() {
-        if let Some(container) = container {
+        if let Some(container) = &container {
             let explicit = names_data_dir.then(|| config.data_dir.clone());
             config.data_dir = container.data_dir(explicit, &mut warnings)?;
         }
         if config.data_dir == earlier_data_dir {
             warnings.append(&mut data_warnings);
         }
-        warnings.extend(data_location::rabbitmq_data_near(&config.data_dir));
+        unread_data =
+            data_location::unread_data(&config.data_dir, container.as_ref(), &mut warnings);
     }
     super::formation::apply(&mut config, &all_variables, &mut warnings)?;
     if names_issuer && !config.auth.oauth2.verify_issuer {
@@ -276,6 +281,7 @@ pub(crate) fn merge_layers(
         without_effect,
         plugins,
         files: read.files,
+        unread_data,
         unsupported,
     })
 }

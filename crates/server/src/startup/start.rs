@@ -17,6 +17,7 @@ use crate::cluster::{
     self, ClusterView, GracefulStop, Maintenance, MajorityWatch, PeerHttpService,
 };
 use crate::config::additions::Additions;
+use crate::config::data_location::rabbitmq_nodes;
 use crate::config::formation::Formation;
 use crate::config::{Config, LdapTls};
 use crate::links::LinkService;
@@ -33,6 +34,7 @@ use crate::storage::paging;
 use axum::Router;
 use leveret_ctl::control_api::AppState;
 use leveret_management::{PasswordHasher, State};
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -67,6 +69,7 @@ pub(crate) fn check_integrations(config: &Config) -> Result<(), StartError> {
 /// The parts of a [`Server`] that exist before recovery.
 struct Process {
     additions: Arc<Additions>,
+    unread_data: Vec<PathBuf>,
     info: ServerInfo,
     tls: Acceptors,
     clock: Arc<Clock>,
@@ -82,13 +85,16 @@ impl Server {
     /// Returns the first problem that prevents the start. Nothing is left running then.
     pub async fn start(config: Config) -> Result<Self, StartError> {
         let app = App::new(&config.node_name, AppState::Starting);
-        Self::start_as(config, Additions::default(), app).await
+        let unread_data = rabbitmq_nodes::near(&config.data_dir);
+        Self::start_as(config, Additions::default(), unread_data, app).await
     }
 
-    /// Like [`Server::start`], and reports its progress to `app`.
+    /// Like [`Server::start`], and reports its progress to `app`. The management API shows
+    /// `unread_data`, the directories with RabbitMQ's data.
     pub(crate) async fn start_as(
         config: Config,
         additions: Additions,
+        unread_data: Vec<PathBuf>,
         app: Arc<App>,
     ) -> Result<Self, StartError> {
         let config = Arc::new(config);
@@ -117,7 +123,8 @@ impl Server {
             meta: Arc::clone(&recovered.raft.store),
         };
         let additions = Arc::new(additions);
-        let process = Process { additions, info, tls, clock, background, closing, data_dir };
+        let process =
+            Process { additions, unread_data, info, tls, clock, background, closing, data_dir };
         let mut server = Self::assemble(&config, process, recovered, cluster.as_ref());
 
         // Start the background tasks and import the definitions.
@@ -154,7 +161,7 @@ impl Server {
     /// Builds the server around a recovered node and takes the first resource readings.
     fn assemble(
         config: &Arc<Config>,
-        Process { additions, info, tls, clock, background, closing, data_dir }: Process,
+        Process { additions, unread_data, info, tls, clock, background, closing, data_dir }: Process,
         RecoveredNode { storage, node, raft, store, .. }: RecoveredNode,
         cluster: Option<&ClusterEndpoint>,
     ) -> Self {
@@ -167,7 +174,7 @@ impl Server {
             store,
             Arc::clone(&raft.consensus),
             Arc::clone(&clock),
-            process_info(config, &additions, &info, sockets, cluster),
+            process_info(config, &additions, unread_data, &info, sockets, cluster),
             (thresholds, tls.clone(), peer_tls.clone()),
             live_config.subscribe(),
         ));
@@ -345,6 +352,7 @@ fn server_info(config: &Config, data_dir: &DataDir, listeners: &[BoundListener])
 fn process_info(
     config: &Config,
     additions: &Arc<Additions>,
+    unread_data: Vec<PathBuf>,
     info: &ServerInfo,
     sockets_total: u64,
     cluster: Option<&ClusterEndpoint>,
@@ -354,6 +362,7 @@ fn process_info(
         cluster: cluster.and_then(|it| Some(it.record.as_ref()?.cluster())),
         product_version: config.amqp.product_version.clone(),
         data_dir: info.data_dir.clone(),
+        unread_data,
         connection_max: limit(config.amqp.connection_max),
         sockets_total,
         listeners: info.views(),

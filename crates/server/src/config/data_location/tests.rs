@@ -102,12 +102,47 @@ fn an_empty_volume_mounted_on_data_is_used_unless_mnesia_is_mounted_too() {
 }
 
 #[test]
-fn data_of_rabbitmq_is_reported_at_the_first_start() {
+fn data_of_rabbitmq_is_reported_at_every_start() {
     let volume = Volume::with("rabbitmq", &["mnesia/rabbit@old/msg_stores"]);
     let warnings = volume.expect(&[], "mnesia/leveret");
     assert!(warnings.contains("rabbit@old") && warnings.contains("leveret migrate"), "{warnings}");
+    assert_eq!(warnings.lines().count(), 1, "{warnings}");
     std::fs::create_dir_all(volume.0.join("mnesia/leveret/meta")).unwrap();
-    assert_eq!(volume.expect(&[], "mnesia/leveret"), "");
+    assert_eq!(volume.expect(&[], "mnesia/leveret"), warnings);
+    // A leftover mount, such as Bitnami's, puts leveret's data on another volume.
+    assert_eq!(
+        volume.expect(&[("RABBITMQ_MNESIA_BASE", "a/b")], "a/b/leveret").lines().last(),
+        Some(&*warnings)
+    );
+}
+
+#[test]
+fn node_directories_are_recognised_in_every_layout() {
+    for (data_dir, node, marker) in [
+        ("mnesia/leveret", "mnesia/rabbit@mnesia", "schema.DAT"),
+        ("mnesia/leveret", "mnesia/rabbit@khepri", "coordination/rabbit@khepri"),
+        ("mnesia/leveret", "mnesia/rabbit@ancient", "msg_store_persistent"),
+        ("data", "mnesia/rabbit@first-image", "msg_stores"),
+        ("mnesia/rabbit@chart", "mnesia/rabbit@chart", "msg_stores"),
+        ("lib/leveret", "lib/rabbitmq/mnesia/rabbit@debian", "msg_stores"),
+    ] {
+        let others =
+            ["mnesia/rabbit@reset", "mnesia/rabbit@reset-plugins-expand", "mnesia/own@h/meta"];
+        let volume = Volume::with("layouts", &others);
+        std::fs::create_dir_all(volume.0.join(node).join(marker)).unwrap();
+        assert_eq!(rabbitmq_nodes::near(&volume.0.join(data_dir)), [volume.0.join(node)]);
+    }
+}
+
+#[test]
+fn the_newest_of_several_nodes_is_named() {
+    let volume = Volume::with("several", &["mnesia/r@a/msg_stores", "mnesia/r@b/msg_stores"]);
+    for (seconds, older, newest) in [(2, "mnesia/r@a", "r@b"), (1, "mnesia/r@b", "r@a")] {
+        let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds);
+        std::fs::File::open(volume.0.join(older)).unwrap().set_modified(time).unwrap();
+        let warnings = volume.expect(&[], "mnesia/leveret");
+        assert!(warnings.contains(&format!("{newest} (and 1 more) holds")), "{warnings}");
+    }
 }
 
 #[test]
