@@ -35,10 +35,11 @@ impl SocketPath {
         }
         Ok(Self { path: alias.join(name), _directory: Some(directory) })
     }
-}
 
-impl AsRef<Path> for SocketPath {
-    fn as_ref(&self) -> &Path {
+    /// Returns the path. This is no `AsRef`, because a function that took the value could drop it,
+    /// and so close the descriptor, before it uses the path.
+    #[must_use]
+    pub fn as_path(&self) -> &Path {
         &self.path
     }
 }

@@ -177,7 +177,7 @@ impl Target {
             let base = "http://localhost".parse()?;
             let socket = SocketPath::new(&self.socket())
                 .map_err(|error| self.explain(HttpError::Connect(error.to_string()), &base))?;
-            return Ok((HttpClient::unix(socket.as_ref(), options)?, base, Some(socket)));
+            return Ok((HttpClient::unix(socket.as_path(), options)?, base, Some(socket)));
         };
         if path.starts_with(LOCAL_ONLY_PREFIX) {
             bail!(

@@ -58,7 +58,8 @@ pub(crate) fn listen(data_dir: &Path) -> Option<UnixListener> {
     let path = data_dir.join(SOCKET);
     // This process holds the directory lock, so an existing socket file is stale.
     let _ = fs::remove_file(&path);
-    let opened = SocketPath::new(&path).and_then(UnixListener::bind).and_then(|listener| {
+    let opened = SocketPath::new(&path).and_then(|socket| {
+        let listener = UnixListener::bind(socket.as_path())?;
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
         Ok(listener)
     });

@@ -189,8 +189,8 @@ impl Tunnel {
         let directory = std::env::temp_dir().join(format!("leveret-{unique:016x}"));
         std::fs::DirBuilder::new().mode(0o700).create(&directory).ok()?;
         let tunnel = Self(directory);
-        let socket = SocketPath::new(&tunnel.0.join(SOCKET));
-        let (listener, name) = (socket.and_then(UnixListener::bind).ok()?, name.to_owned());
+        let socket = SocketPath::new(&tunnel.0.join(SOCKET)).ok()?;
+        let (listener, name) = (UnixListener::bind(socket.as_path()).ok()?, name.to_owned());
         tokio::spawn(async move {
             while let Ok((local, _)) = listener.accept().await {
                 tokio::spawn(forward(local, settings.clone(), name.clone()));
