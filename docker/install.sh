@@ -21,6 +21,12 @@ for directory in /var/lib/rabbitmq /var/lib/rabbitmq/mnesia /var/log/rabbitmq /e
     chmod 1777 "$ROOT$directory"
 done
 
+# Alpine has no such link, so images derived from it copy a zone to this path, which fails if the link points to that
+# zone and overwrites UTC otherwise. Without the file, the zone is UTC.
+if [ -L "$ROOT/etc/localtime" ]; then
+    rm "$ROOT/etc/localtime"
+fi
+
 # link TARGET NAME
 link() {
     mkdir -p "$(dirname "$ROOT$2")"

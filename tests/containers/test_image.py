@@ -2,7 +2,7 @@
 import os
 
 import pytest
-from engine import Node, docker
+from engine import Node, docker, output
 from nodes import until
 
 
@@ -94,6 +94,35 @@ def test_bitnami_variables_and_volume(tmp_path):
     assert tmp_path.stat().st_uid == 1001
 
 
+def test_a_key_that_only_bitnamis_user_reads_selects_that_user_and_keeps_the_data(tmp_path):
+    tls, data = tmp_path / "tls", tmp_path / "data"
+    tls.mkdir()
+    data.mkdir()
+    files = ["-keyout", str(tls / "key.pem"), "-out", str(tls / "cert.pem")]
+    output("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost", *files)
+    (tls / "key.pem").chmod(0o400)
+    variables = ["USERNAME=anna", "PASSWORD=secret", "SSL_KEYFILE=/tls/key.pem", "SSL_CERTFILE=/tls/cert.pem",
+                 "SSL_CACERTFILE=/tls/cert.pem"]
+    options = ["-v", f"{tls}:/tls:ro", "-v", f"{data}:/bitnami/rabbitmq/mnesia"]
+    options += [f"--env=RABBITMQ_{it}" for it in variables]
+    for n, owner in enumerate([999, 1001, 999]):
+        os.chown(tls / "key.pem", owner, 0)
+        node = start(*options)
+        assert user_of_the_broker(node) == str(owner)
+        node.run("rabbitmqctl", "add_vhost", f"kept{n}")
+        assert node.run("rabbitmqctl", "list_vhosts").count("kept") == n + 1
+        docker("rm", "--force", "--volumes", node.host)
+    os.chown(tls / "key.pem", 4242, 0)
+    with pytest.raises(OSError, match=r"key\.pem.*Permission denied"):
+        docker("run", "--rm", *options, "leveret")
+    assert (data / "leveret").stat().st_uid == 999
+
+
+def test_extra_arguments_do_not_stop_rabbitmq_server():
+    node = start(command=["rabbitmq-server", "anything", "--node-name", "own@broker"])
+    assert "node own@broker" in until(lambda: docker("logs", node.host))
+
+
 def test_a_derived_image_with_plugins_and_a_setup_script(tmp_path):
     (tmp_path / "delayed.ez").write_text("")
     (tmp_path / "rabbitmq.config").write_text('[{rabbit, [{default_user, <<"anna">>}, {default_pass, <<"secret">>}]}].')
@@ -140,8 +169,17 @@ def test_apk_calls_apt_get(tmp_path, line, calls):
     stub = tmp_path / "apt-get"
     stub.write_text('#!/bin/sh\necho "called $*"\n')
     stub.chmod(0o755)
-    output = docker("run", "-v", f"{stub}:/usr/local/bin/apt-get", "leveret", "apk", *line.split())
-    assert [it.removeprefix("called ") for it in output.splitlines() if it.startswith("called ")] == calls
+    printed = docker("run", "-v", f"{stub}:/usr/local/bin/apt-get", "leveret", "apk", *line.split())
+    assert [it.removeprefix("called ") for it in printed.splitlines() if it.startswith("called ")] == calls
+
+
+@pytest.mark.parametrize("install", ["true", "apk add tzdata"])
+def test_a_zone_can_be_copied_to_localtime(tmp_path, install):
+    stub = tmp_path / "apt-get"
+    stub.write_text("#!/bin/sh\nln -sf /zone /etc/localtime\n")
+    stub.chmod(0o755)
+    script = f"echo UTC >/zone; {install}; cp /zone /etc/localtime; stat -c %F /etc/localtime"
+    assert docker("run", "-v", f"{stub}:/usr/local/bin/apt-get", "leveret", "sh", "-ec", script) == "regular file"
 
 
 def test_the_binary_does_not_need_libstdcxx():

@@ -207,6 +207,33 @@ fn entrypoint_runs_leveret_and_rabbitmq_commands() {
 }
 
 #[test]
+fn rabbitmq_server_ignores_unknown_arguments_and_keeps_flags() {
+    let folder = Folder::new("extra-arguments");
+    let path =
+        format!("{}:{}", leveret().parent().unwrap().display(), std::env::var("PATH").unwrap());
+    // A missing file ends the start, and its name in the error shows that the flag has arrived.
+    let missing = folder.path().join("no such=file.toml").display().to_string();
+    let joined = format!("--config={missing}");
+    let cases: [(&[&str], Option<u32>); 4] = [
+        (&["--config", &missing], None),
+        (&["anything", "--config", &missing], Some(1)),
+        (&[&joined, "--hostname", "hush", ""], Some(3)),
+        (&["-setcookie", "hush", "--log-level", "error", &joined], Some(2)),
+    ];
+    for (arguments, n_ignored) in cases {
+        let mut script = Command::new(docker().join("rabbitmq-server"));
+        let output = script.args(arguments).env("PATH", &path).output().unwrap();
+        let text = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.code() == Some(1) && text.contains(&missing), "{text}");
+        let count = text.split_once("ignoring ").and_then(|(_, it)| it.split(' ').next());
+        assert_eq!(count.map(|it| it.parse().unwrap()), n_ignored, "{text}");
+        assert!(!text.contains("hush"), "{text}");
+    }
+    let strict = Command::new(leveret()).args(["serve", "anything"]).output().unwrap();
+    assert_eq!(strict.status.code(), Some(2));
+}
+
+#[test]
 fn install_script_creates_the_user_and_directories() {
     if !rustix::process::geteuid().is_root() {
         eprintln!("not run: creating users and changing owners needs root");
@@ -217,12 +244,15 @@ fn install_script_creates_the_user_and_directories() {
     for file in ["etc/passwd", "etc/group"] {
         fs::write(folder.path().join(file), "").unwrap();
     }
+    let localtime = folder.path().join("etc/localtime");
+    std::os::unix::fs::symlink("/usr/share/zoneinfo/Etc/UTC", &localtime).unwrap();
     // The script is idempotent.
     for _ in 0..2 {
         let script = docker().join("install.sh");
         let done = Command::new("sh").arg(script).env("ROOT", folder.path()).status().unwrap();
         assert!(done.success());
     }
+    assert!(!localtime.is_symlink());
     let users = fs::read_to_string(folder.path().join("etc/passwd")).unwrap();
     assert_eq!(users.lines().count(), 1, "{users}");
     assert!(users.starts_with("rabbitmq:x:999:999:"), "{users}");

@@ -42,6 +42,10 @@ const OWN_VARIABLES: [&str; 18] = [
     "VHOSTS",
 ];
 
+/// The variables that select Bitnami's defaults without a volume. Applications and the scripts of
+/// derived images read many of the others, such as `PLUGINS`.
+const EXCLUSIVE_VARIABLES: [&str; 2] = ["COMMUNITY_PLUGINS", "SECURE_PASSWORD"];
+
 /// `all` holds all variables of the process.
 pub(super) fn complete(environment: &mut Environment, all: &[(String, String)], files: &Files) {
     let has_variables = has_own_variables(environment, all);
@@ -71,7 +75,9 @@ pub(super) fn complete(environment: &mut Environment, all: &[(String, String)], 
     }
     // Projects that have moved to RabbitMQ's image often keep the volume, so it proves nothing.
     let has_volume = data.is_some() || BITNAMI_HOMES.iter().any(is_used);
-    environment.is_bitnami = (has_volume && has_variables) || BITNAMI_HOMES.iter().any(has_entries);
+    environment.is_bitnami = (has_volume && has_variables)
+        || has_exclusive_variables(environment)
+        || BITNAMI_HOMES.iter().any(has_entries);
     if environment.is_bitnami {
         set_tls_defaults(environment);
     } else if has_volume && !environment.values.contains_key("DEFAULT_USER") {
@@ -88,6 +94,14 @@ fn has_own_variables(environment: &Environment, all: &[(String, String)]) -> boo
         // An application that logs in as guest may share its variables with the broker.
         || environment.values.get("PASSWORD").is_some_and(|password| password != "guest")
         || all.iter().any(|(name, _)| name.starts_with("BITNAMI_"))
+}
+
+/// Beside the account variables of RabbitMQ's image, they are left over from a move to that image.
+fn has_exclusive_variables(environment: &Environment) -> bool {
+    let is_set = |name| environment.values.contains_key(name);
+    EXCLUSIVE_VARIABLES.into_iter().any(is_set)
+        && !is_set("DEFAULT_USER")
+        && !is_set("DEFAULT_PASS")
 }
 
 /// Bitnami's image asks for client certificates on the management port only.

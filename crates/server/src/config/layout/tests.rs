@@ -229,6 +229,22 @@ fn leftover_bitnami_volume_needs_a_variable_to_select_bitnamis_defaults() {
 }
 
 #[test]
+fn only_exclusive_variables_select_bitnamis_defaults_without_a_volume() {
+    let plugins = ("RABBITMQ_PLUGINS", "rabbitmq_delayed_message_exchange");
+    let community = ("RABBITMQ_COMMUNITY_PLUGINS", "https://example.com/delayed.ez");
+    let cases: [(Pairs<'_>, _); 5] = [
+        (&[plugins, community], ("user", "bitnami")),
+        (&[("RABBITMQ_SECURE_PASSWORD", "no")], ("user", "bitnami")),
+        (&[plugins], ("guest", "guest")),
+        (&[("RABBITMQ_NODE_NAME", "a@b")], ("guest", "guest")),
+        (&[community, ("RABBITMQ_DEFAULT_PASS", "hush")], ("guest", "hush")),
+    ];
+    for (variables, expected) in cases {
+        assert_eq!(account(&config(&[], variables)), expected, "{variables:?}");
+    }
+}
+
+#[test]
 fn bitnamis_default_password_is_mentioned_only_if_nothing_replaces_it() {
     let name = ("RABBITMQ_USERNAME", "anna");
     assert!(messages(&[], &[name]).contains("default password"));
