@@ -1,5 +1,5 @@
-//! Tests `leveret migrate` with large messages, queues that restrict their consumers, targets that
-//! refuse messages, and signals.
+//! Tests `leveret migrate` with streams, large messages, queues that restrict their consumers,
+//! targets that refuse messages, and signals.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::io::{BufRead as _, BufReader};
@@ -104,6 +104,118 @@ fn messages_up_to_the_largest_size_move_in_order_without_redelivery() {
     let moved = std::iter::from_fn(|| client.get(1, "large", true));
     assert_eq!(moved.map(|message| message.body.len()).collect::<Vec<_>>(), sizes);
     assert_eq!((brokers.counts("large"), brokers.redeliveries()), ([0, 0], 0));
+}
+
+fn stream() -> FieldTable {
+    arguments([("x-queue-type", text("stream"))])
+}
+
+/// Returns the first `n` messages of a stream, after checking that it has no others.
+fn read_stream(broker: &Broker, name: &str, n: usize) -> Vec<leveret_tests::Message> {
+    let mut client = Client::connect(broker);
+    assert_eq!(client.counts(1, name).0 as usize, n);
+    client.prefetch(1, u16::MAX);
+    let arguments = arguments([("x-stream-offset", text("first"))]);
+    client.call(1, basic::Consume { queue: name.into(), arguments, ..Default::default() });
+    (0..n).map(|_| client.next_message(1)).collect()
+}
+
+fn body_sizes(broker: &Broker, name: &str, n: usize) -> Vec<usize> {
+    read_stream(broker, name, n).iter().map(|message| message.body.len()).collect()
+}
+
+#[test]
+fn stream_is_copied_once_with_its_properties_and_continued_by_later_runs() {
+    let Some(mut brokers) = Brokers::start(&Options::default()) else { return };
+    brokers.fill("empty", stream(), &[]);
+    brokers.fill("log", stream(), &[1, 2]);
+    let properties = PropertiesWriter { message_id: Some(b"id"), ..Default::default() };
+    brokers.client.publish_confirmed(1, &Outgoing::new("", "log", "abc").with(&properties));
+    let (succeeded, output_text) = brokers.migrate();
+    assert!(succeeded && output_text.contains("new offsets and arrival times"), "{output_text}");
+    brokers.publish("log", &[4, 5]);
+    assert!(brokers.migrate().0);
+    // A client of the target does not disturb a run that has nothing to add.
+    let mut client = Client::connect(&brokers.new);
+    client.confirms(1);
+    client.publish_confirmed(1, &Outgoing::new("", "log", "client"));
+    assert!(brokers.migrate().0);
+    assert_eq!(body_sizes(&brokers.old, "log", 5), [1, 2, 3, 4, 5]);
+    brokers.publish("log", &[7]);
+    brokers.migrate_fails_with("log in /: the stream at the target has other messages");
+    assert_eq!(body_sizes(&brokers.new, "log", 6), [1, 2, 3, 4, 5, 6]);
+    let copy = &read_stream(&brokers.new, "log", 6)[2];
+    assert_eq!(copy.properties().message_id(), Some(&b"id"[..]));
+    assert_eq!(copy.headers().get("x-migrated-offset").unwrap().as_i64(), Some(2));
+}
+
+#[test]
+fn failed_copy_of_a_stream_is_repeated_without_duplicates() {
+    let Some(mut brokers) = Brokers::with_small_target() else { return };
+    brokers.fill("log", stream(), &[1, 2, 1_000_000, 4]);
+    for _ in 0..2 {
+        brokers.migrate_fails_with("log in /: a message of 1000000 bytes is too large");
+        assert_eq!(body_sizes(&brokers.new, "log", 2), [1, 2]);
+    }
+}
+
+#[test]
+fn copy_of_a_stream_is_not_continued_from_another_stream_or_across_a_gap() {
+    let Some(mut brokers) = Brokers::start(&Options::default()) else { return };
+    let mut limited = stream();
+    limited.insert("x-max-length-bytes".into(), 2000.into());
+    limited.insert("x-stream-max-segment-size-bytes".into(), 1000.into());
+    brokers.fill("a-replaced", stream(), &[1, 2]);
+    brokers.fill("b-limited", limited, &[1]);
+    assert!(brokers.migrate().0);
+    brokers.client.call(1, queue::Delete { queue: "a-replaced".into(), ..Default::default() });
+    brokers.fill("a-replaced", stream(), &[3, 4, 5]);
+    brokers.publish("b-limited", &[1000; 10]);
+    let (succeeded, output_text) = brokers.migrate();
+    for reason in ["is a copy of another stream", "has removed the offsets 1 to"] {
+        assert!(!succeeded && output_text.contains(reason), "{output_text}");
+    }
+    assert_eq!([brokers.counts("a-replaced")[1], brokers.counts("b-limited")[1]], [2, 1]);
+}
+
+#[test]
+fn duplicates_from_simultaneous_copies_of_a_stream_are_reported() {
+    let Some(mut brokers) = Brokers::start(&Options::default()) else { return };
+    brokers.fill("log", stream(), &[1]);
+    assert!(brokers.migrate().0);
+    let headers = read_stream(&brokers.new, "log", 1)[0].headers().as_bytes().to_vec();
+    let properties = PropertiesWriter { headers: Some(&headers), ..Default::default() };
+    let mut client = Client::connect(&brokers.new);
+    client.confirms(1);
+    client.publish_confirmed(1, &Outgoing::new("", "log", "x").with(&properties));
+    brokers.migrate_fails_with("two runs have written");
+}
+
+#[test]
+fn refused_vhost_names_the_command_for_its_broker_and_a_remaining_guest_is_named() {
+    let Some(mut brokers) = Brokers::start(&Options::default()) else { return };
+    brokers.fill("log", stream(), &[1]);
+    let (old, new) = (Management(brokers.old.management()), Management(brokers.new.management()));
+    for (api, name) in [(&old, "anna"), (&new, "ben")] {
+        let user = format!(r#"{{"password": "{name}", "tags": "administrator"}}"#);
+        assert_eq!(api.request("PUT", &format!("/api/users/{name}"), &user).0, 201);
+    }
+    let migrate = || {
+        let mut command = Command::new(leveret());
+        command.args(["migrate", "--from", &format!("http://anna:anna@{}", old.0)]);
+        command.args(["--amqp", &format!("amqp://anna:anna@{}", brokers.old.amqp())]);
+        let output = command.args(["--url", &format!("http://ben:ben@{}", new.0)]).output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    };
+    let output_text = migrate();
+    assert!(output_text.contains("rabbitmqctl set_permissions -p / anna '.*'"), "{output_text}");
+    assert!(!output_text.contains("delete_user guest"), "{output_text}");
+    let all = r#"{"configure": ".*", "write": ".*", "read": ".*"}"#;
+    assert_eq!(old.request("PUT", "/api/permissions/%2F/anna", all).0, 201);
+    assert_eq!(old.request("DELETE", "/api/users/guest", "").0, 204);
+    let output_text = migrate();
+    assert!(output_text.contains("leveret ctl set_permissions -p / ben '.*'"), "{output_text}");
+    assert!(output_text.contains("leveret ctl delete_user guest"), "{output_text}");
 }
 
 #[test]

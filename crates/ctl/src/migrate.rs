@@ -3,13 +3,15 @@
 //! Definitions are imported first. Each message is then consumed from the old broker (`source`),
 //! stored in the target's queue of the same name with its original exchange and routing key
 //! (`sink`), and acknowledged once it is on the target's disk. `requeue` returns the messages in
-//! flight after a failure.
+//! flight after a failure. A stream is copied instead (`stream`).
 
+mod access;
 mod connection;
 mod interrupt;
 mod requeue;
 mod sink;
 mod source;
+mod stream;
 mod uri_parser;
 
 use crate::output::print_line;
@@ -31,7 +33,8 @@ use std::process::ExitCode;
 ///
 /// Before moving messages, stop the old broker's clients or switch them to leveret. The command can
 /// be interrupted and run again: moved messages are removed from the old broker, and only those in
-/// flight at the interruption may be duplicated. Streams and exclusive queues are not drained.
+/// flight at the interruption may be duplicated. Streams are copied, with new offsets, and stay at
+/// the old broker. Exclusive queues are not drained.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct MigrateArgs {
@@ -50,6 +53,15 @@ pub struct MigrateArgs {
     /// Move only the messages of this virtual host [default: all virtual hosts].
     #[arg(short = 'p', long, value_name = "VHOST")]
     vhost: Option<String>,
+}
+
+impl MigrateArgs {
+    /// Returns the value of `--from`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn source(&self) -> &str {
+        &self.from
+    }
 }
 
 const HELP: &str = "\
@@ -90,6 +102,9 @@ pub fn run(mut args: MigrateArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
         let import = progress::shown("Definitions", import, detail).await;
         import.context("cannot import the definitions of the old broker")?;
         print_line(&import_summary(&definitions));
+        if let Some(warning) = access::guest_warning(&definitions, &args.target).await {
+            print_line(warning);
+        }
         if has_links(&definitions) {
             print_line(LINKS_STOPPED);
         }
@@ -170,14 +185,15 @@ async fn move_messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::
     let mut incomplete: Vec<String> =
         missing.map(|name| format!("{name}: the old broker has no such queue")).collect();
     let interrupt = Interrupt::listen().context("cannot handle signals")?;
-    let mut n_moved = 0;
+    let (mut n_moved, mut has_copies) = (0, false);
     for queue in queues {
         let (vhost, name) = (text(&queue["vhost"]), text(&queue["name"]));
         let mut outcome = Outcome::default();
-        if let Some(reason) = skip_reason(queue) {
-            outcome.problems.push(reason.to_owned());
-        } else if let Err(error) = drain(args, uri, queue, &interrupt, &mut outcome).await {
-            outcome.problems.insert(0, format!("{error:#}"));
+        let endpoint = Endpoint { uri: uri.with_vhost(vhost), trust: &args.target };
+        if let Err(error) = move_queue(&endpoint, queue, &interrupt, &mut outcome).await {
+            outcome.problems.insert(0, access::explain(&error, &endpoint.uri, &args.target).await);
+        } else if queue["type"] == "stream" {
+            // Its consumers take no messages away.
         } else if let Some(n @ 1..) = queue["messages_unacknowledged"].as_u64() {
             outcome
                 .problems
@@ -194,9 +210,13 @@ async fn move_messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::
             print_line(&format!("{name} in {vhost}: {} messages", outcome.n_moved));
         }
         n_moved += outcome.n_moved;
+        has_copies |= outcome.n_moved > 0 && queue["type"] == "stream";
         if !outcome.problems.is_empty() {
             incomplete.push(format!("{name} in {vhost}: {}", outcome.problems.join("; ")));
         }
+    }
+    if has_copies {
+        print_line(stream::OFFSETS_ARE_NEW);
     }
     if incomplete.is_empty() {
         return Ok(ExitCode::SUCCESS);
@@ -219,34 +239,39 @@ struct Outcome {
     problems: Vec<String>,
 }
 
-/// Returns the reason why a queue cannot be drained, if there is one.
-fn skip_reason(queue: &Value) -> Option<&'static str> {
-    match (text(&queue["type"]), queue["exclusive"] == true) {
-        (_, true) => Some("an exclusive queue is accessible only to its own connection"),
-        ("stream", _) => Some("a stream cannot be drained"),
-        _ => None,
-    }
-}
-
-/// Moves the ready messages of a queue. `queue` is its entry in the old broker's HTTP API.
-async fn drain(
-    args: &MigrateArgs,
-    uri: &Uri,
+/// Moves or copies the messages of a queue, according to its type.
+async fn move_queue(
+    endpoint: &Endpoint<'_>,
     queue: &Value,
     interrupt: &Interrupt,
     outcome: &mut Outcome,
 ) -> anyhow::Result<()> {
+    if queue["exclusive"] == true {
+        bail!("an exclusive queue is accessible only to its own connection");
+    }
     interrupt.check().context("not started")?;
+    if queue["type"] == "stream" {
+        return stream::copy(endpoint, queue, interrupt, outcome).await;
+    }
+    drain(endpoint, queue, interrupt, outcome).await
+}
+
+/// Moves the ready messages of a queue. `queue` is its entry in the old broker's HTTP API.
+async fn drain(
+    endpoint: &Endpoint<'_>,
+    queue: &Value,
+    interrupt: &Interrupt,
+    outcome: &mut Outcome,
+) -> anyhow::Result<()> {
     let (vhost, name) = (text(&queue["vhost"]), text(&queue["name"]));
-    let endpoint = Endpoint { uri: uri.with_vhost(vhost), trust: &args.target };
-    let mut source = Source::open(&endpoint, name, interrupt.clone())?;
+    let mut source = Source::open(endpoint, name, interrupt.clone())?;
     outcome.n_consumers = source.n_consumers();
     if source.is_empty() {
         return source.close();
     }
     let mut unacked = Vec::new();
     let transfer = async {
-        let sink = Sink::open(&args.target, vhost, name).await?;
+        let sink = Sink::open(endpoint.trust, vhost, name).await?;
         interrupt.check()?;
         source.start(queue)?;
         loop {
@@ -265,7 +290,7 @@ async fn drain(
     let transferred = interrupt.run_with_grace_period(transfer).await;
     progress::overwrite_line("");
     if let Err(error) = transferred {
-        let requeuer = Requeuer::new(&endpoint, name, source.counted_limit(queue));
+        let requeuer = Requeuer::new(endpoint, name, source.counted_limit(queue));
         outcome.problems = requeuer.run(source, unacked);
         return Err(error);
     }
@@ -316,13 +341,5 @@ mod tests {
         add_internal_exchanges(&mut definitions, &json!(all));
         let names = definitions["exchanges"].as_array().unwrap().iter().map(|x| text(&x["name"]));
         assert_eq!(names.collect::<Vec<_>>(), ["outer", "known", "inner"]);
-    }
-
-    #[test]
-    fn streams_and_exclusive_queues_are_skipped() {
-        assert!(skip_reason(&json!({"type": "stream", "exclusive": false})).is_some());
-        assert!(skip_reason(&json!({"type": "classic", "exclusive": true})).is_some());
-        assert!(skip_reason(&json!({"type": "quorum", "exclusive": false})).is_none());
-        assert!(skip_reason(&json!({})).is_none());
     }
 }

@@ -39,6 +39,8 @@ impl<T: Read + Write> Stream for T {}
 #[derive(Debug, Default)]
 pub(super) struct Message {
     pub(super) tag: u64,
+    /// Empty for `basic.get`.
+    pub(super) consumer_tag: String,
     pub(super) exchange: String,
     pub(super) routing_key: String,
     pub(super) properties: Vec<u8>,
@@ -84,7 +86,7 @@ pub(super) enum Event {
 #[derive(Clone)]
 pub(super) struct Endpoint<'a> {
     pub(super) uri: Uri,
-    /// Supplies the TLS trust settings.
+    /// The target, which also supplies the TLS trust settings.
     pub(super) trust: &'a Target,
 }
 
@@ -163,17 +165,24 @@ fn assemble(
     partial: &mut Option<(Message, Option<u64>)>,
     frame: &Frame<'_>,
 ) -> Result<Option<Event>, ClientError> {
-    let begin = |tag, exchange: &str, routing_key: &str| {
+    let begin = |tag, consumer: &str, exchange: &str, routing_key: &str| {
+        let consumer_tag = consumer.to_owned();
         let (exchange, routing_key) = (exchange.to_owned(), routing_key.to_owned());
-        Some((Message { tag, exchange, routing_key, ..Message::default() }, None))
+        Some((Message { tag, consumer_tag, exchange, routing_key, ..Message::default() }, None))
     };
     match (frame.kind, partial.as_mut()) {
         (FrameKind::METHOD, _) => match decode_method(frame.payload)? {
             Method::Other(AMQPClass::Basic(basic::AMQPMethod::Deliver(it))) => {
-                *partial = begin(it.delivery_tag, it.exchange.as_str(), it.routing_key.as_str());
+                *partial = begin(
+                    it.delivery_tag,
+                    it.consumer_tag.as_str(),
+                    it.exchange.as_str(),
+                    it.routing_key.as_str(),
+                );
             }
             Method::Other(AMQPClass::Basic(basic::AMQPMethod::GetOk(it))) => {
-                *partial = begin(it.delivery_tag, it.exchange.as_str(), it.routing_key.as_str());
+                *partial =
+                    begin(it.delivery_tag, "", it.exchange.as_str(), it.routing_key.as_str());
             }
             Method::Other(AMQPClass::Basic(basic::AMQPMethod::Return(_))) | Method::Nack { .. } => {
                 return Ok(Some(Event::Refused));

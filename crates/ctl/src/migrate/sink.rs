@@ -28,6 +28,7 @@ pub(super) struct Sink<'a> {
     /// Maximum size of the messages in one request, in bytes.
     request_bytes: usize,
     has_length_limit: bool,
+    is_stream: bool,
 }
 
 /// The capacity left before a queue reaches its length limits.
@@ -46,16 +47,24 @@ impl<'a> Sink<'a> {
         let alarms = target.get("/api/health/checks/alarms").await;
         alarms.context("the target is not ready for messages")?;
         let queue_path = format!("{}/{}", path_segment(vhost), path_segment(queue));
-        let mut sink = Self { target, queue_path, request_bytes: 0, has_length_limit: true };
+        let mut sink =
+            Self { target, queue_path, request_bytes: 0, has_length_limit: true, is_stream: false };
         let limit = sink.post(&[]).await?["request_bytes_max"].as_u64();
         let limit = limit.map_or(REQUEST_BYTES_ASSUMED, |bytes| bytes as usize);
         sink.request_bytes = limit.saturating_sub(ENVELOPE_BYTES);
-        let capacity = sink.capacity().await?;
+        let queue = sink.queue().await?;
+        sink.is_stream = queue["type"] == "stream";
+        // A stream's limit is its retention, which removes old messages and refuses none.
+        let capacity = if sink.is_stream { Capacity::UNLIMITED } else { Capacity::of(&queue) };
         if capacity.n_messages == 0 || capacity.bytes == 0 {
             bail!(FULL);
         }
         sink.has_length_limit = capacity.n_messages < u64::MAX || capacity.bytes < u64::MAX;
         Ok(sink)
+    }
+
+    pub(super) fn is_stream(&self) -> bool {
+        self.is_stream
     }
 
     /// Stores the longest prefix of `messages` that fits, at least one message. Returns its length
@@ -81,8 +90,11 @@ impl<'a> Sink<'a> {
         if !self.has_length_limit {
             return Ok(Capacity::UNLIMITED);
         }
-        let queue = self.target.get(&format!("/api/queues/{}", self.queue_path)).await;
-        Ok(Capacity::of(&queue.context("the target")?))
+        Ok(Capacity::of(&self.queue().await?))
+    }
+
+    async fn queue(&self) -> anyhow::Result<Value> {
+        self.target.get(&format!("/api/queues/{}", self.queue_path)).await.context("the target")
     }
 }
 
@@ -167,7 +179,7 @@ mod tests {
         for (name, size) in [("", 0), ("\u{1}\"", 1), ("key", 1000)] {
             let (exchange, routing_key) = (name.repeat(50), name.repeat(50));
             let (properties, body) = (vec![0; size], vec![0; size]);
-            let message = Message { tag: 1, exchange, routing_key, properties, body };
+            let message = Message { exchange, routing_key, properties, body, ..Message::default() };
             assert!(message.to_json().to_string().len() < message.json_bytes());
         }
     }

@@ -32,7 +32,7 @@ const PREFETCH_UNKNOWN_SIZE: u16 = 100;
 const PREFETCH_BYTES: u64 = 16 * 1024 * 1024;
 
 /// How long a queue may report ready messages without delivering one before its migration fails.
-const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// After a signal, how long a prefetch window that is not full must stay idle before the consumer
 /// is cancelled.
@@ -288,13 +288,13 @@ impl Source {
     }
 }
 
-fn passive_declare(queue: &str) -> AMQPClass {
+pub(super) fn passive_declare(queue: &str) -> AMQPClass {
     let declare =
         queue::Declare { queue: short_string(queue), passive: true, ..queue::Declare::default() };
     AMQPClass::Queue(queue::AMQPMethod::Declare(declare))
 }
 
-fn prefetch(queue_info: &Value) -> u16 {
+pub(super) fn prefetch(queue_info: &Value) -> u16 {
     let totals = queue_info["message_bytes"].as_u64().zip(queue_info["messages"].as_u64());
     let Some(average) = totals.and_then(|(bytes, n_messages)| bytes.checked_div(n_messages)) else {
         return PREFETCH_UNKNOWN_SIZE;

@@ -1,0 +1,173 @@
+//! Reads a stream of the old broker over AMQP 0-9-1, which has no method that returns its end.
+
+use crate::migrate::connection::{CHANNEL, Connection, Endpoint, Event, Message};
+use crate::migrate::interrupt::Interrupt;
+use crate::migrate::source::{STALL_TIMEOUT, passive_declare, prefetch};
+use crate::migrate::text;
+use anyhow::{Context as _, bail, ensure};
+use leveret_client::POLL_INTERVAL;
+use leveret_codec::amqp::{AMQPClass, basic, queue};
+use leveret_codec::amqp_types::{AMQPValue, FieldTable};
+use leveret_codec::{Properties, put_ack, short_string};
+use serde_json::Value;
+use std::time::Duration;
+
+/// The consumer argument and the header with an offset.
+pub(super) const OFFSET: &str = "x-stream-offset";
+
+/// The last batch of a stream is complete if no message follows for this long, nor before the
+/// response to a request that is sent afterwards.
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
+
+/// The prefetch for the last batch.
+const PREFETCH_LAST: u16 = 100;
+
+/// Returns an offset above those of all present messages, or `None` if the stream is empty.
+///
+/// The count in `queue.declare-ok` is a statistic that lags, so two consumers find the end: one
+/// reads the last batch, and the first new message ends the search if publishers are active.
+pub(super) fn find_end(
+    endpoint: &Endpoint<'_>,
+    name: &str,
+    interrupt: &Interrupt,
+) -> anyhow::Result<Option<u64>> {
+    let mut connection = connect(endpoint, PREFETCH_LAST)?;
+    for start in ["last", "next"] {
+        consume(&mut connection, name, start, AMQPValue::LongString(start.into()))?;
+    }
+    // `quiet` counts from the last message, or else from the start of the consumers.
+    let (mut end, mut quiet, mut is_waiting) = (None, Duration::ZERO, true);
+    connection.send(&passive_declare(name))?;
+    loop {
+        interrupt.check()?;
+        match next_event(&mut connection)? {
+            Event::Message(message) if message.consumer_tag == "next" => {
+                end = Some(offset_of(&message)?).filter(|offset| *offset > 0);
+                break;
+            }
+            Event::Message(message) => {
+                (end, quiet) = (Some(offset_of(&message)? + 1), Duration::ZERO);
+            }
+            Event::Idle if !is_waiting => {
+                quiet += POLL_INTERVAL;
+                is_waiting = quiet >= QUIET_PERIOD;
+                if is_waiting {
+                    connection.send(&passive_declare(name))?;
+                }
+            }
+            Event::Method(AMQPClass::Queue(queue::AMQPMethod::DeclareOk(counts))) => {
+                is_waiting = false;
+                let n = counts.message_count;
+                if quiet >= QUIET_PERIOD && (end.is_some() || n == 0) {
+                    break;
+                }
+                ensure!(quiet < STALL_TIMEOUT, "the old broker has {n} messages and delivers none");
+            }
+            _ => {}
+        }
+    }
+    connection.close()?;
+    Ok(end)
+}
+
+/// A consumer of the messages below an offset.
+pub(super) struct Reader<'a> {
+    connection: Connection,
+    interrupt: &'a Interrupt,
+    /// The lowest offset that the next message may have.
+    next: u64,
+    end: u64,
+}
+
+impl<'a> Reader<'a> {
+    /// Starts at the offset `from`, or else at the oldest message.
+    pub(super) fn open(
+        endpoint: &Endpoint<'_>,
+        queue: &Value,
+        from: Option<u64>,
+        end: u64,
+        interrupt: &'a Interrupt,
+    ) -> anyhow::Result<Self> {
+        let mut connection = connect(endpoint, prefetch(queue))?;
+        let start = match from {
+            Some(offset) => AMQPValue::LongLongInt(offset.try_into()?),
+            None => AMQPValue::LongString("first".into()),
+        };
+        consume(&mut connection, text(&queue["name"]), "leveret-migrate", start)?;
+        Ok(Self { connection, interrupt, next: from.unwrap_or(0), end })
+    }
+
+    /// Waits for the next message and returns it with its offset. Offsets may have gaps, because
+    /// RabbitMQ's records of the readers' positions take offsets too.
+    pub(super) fn next(&mut self) -> anyhow::Result<Option<(u64, Message)>> {
+        let mut stalled = Duration::ZERO;
+        while self.next < self.end {
+            match next_event(&mut self.connection)? {
+                Event::Message(message) => {
+                    let offset = offset_of(&message)?;
+                    ensure!(offset >= self.next, "the old broker repeated the offset {offset}");
+                    self.next = offset + 1;
+                    return Ok((offset < self.end).then_some((offset, message)));
+                }
+                Event::Idle => {
+                    self.interrupt.check()?;
+                    stalled += POLL_INTERVAL;
+                    let (next, end) = (self.next, self.end);
+                    ensure!(
+                        stalled < STALL_TIMEOUT,
+                        "the old broker does not deliver the offsets from {next} to {end}"
+                    );
+                }
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) fn close(self) -> anyhow::Result<()> {
+        Ok(self.connection.close()?)
+    }
+}
+
+fn connect(endpoint: &Endpoint<'_>, prefetch_count: u16) -> anyhow::Result<Connection> {
+    let mut connection = Connection::open(endpoint)?;
+    let qos = basic::Qos { prefetch_count, global: false };
+    connection.send(&AMQPClass::Basic(basic::AMQPMethod::Qos(qos)))?;
+    Ok(connection)
+}
+
+fn consume(
+    connection: &mut Connection,
+    name: &str,
+    tag: &str,
+    start: AMQPValue,
+) -> anyhow::Result<()> {
+    let mut arguments = FieldTable::default();
+    arguments.insert(OFFSET.into(), start);
+    let (queue, consumer_tag) = (short_string(name), short_string(tag));
+    let consume = basic::Consume { queue, consumer_tag, arguments, ..basic::Consume::default() };
+    Ok(connection.send(&AMQPClass::Basic(basic::AMQPMethod::Consume(consume)))?)
+}
+
+/// Waits for an event. A message is acknowledged at once, which in a stream only grants credit.
+fn next_event(connection: &mut Connection) -> anyhow::Result<Event> {
+    let event = connection.next_event()?;
+    match &event {
+        Event::Message(message) => {
+            connection.send_frames(|out, _| put_ack(out, CHANNEL, message.tag, false))?;
+        }
+        Event::Method(AMQPClass::Basic(basic::AMQPMethod::Cancel(_))) => {
+            bail!("the old broker cancelled the consumer; the stream was deleted or is down")
+        }
+        _ => {}
+    }
+    Ok(event)
+}
+
+fn offset_of(message: &Message) -> anyhow::Result<u64> {
+    number_header(&message.properties, OFFSET).context("the old broker sent no stream offset")
+}
+
+pub(super) fn number_header(properties: &[u8], name: &str) -> Option<u64> {
+    Properties::new(properties).headers()?.get(name)?.as_i64()?.try_into().ok()
+}
