@@ -7,47 +7,64 @@
 //! |---|---|
 //! | `broker` | reads a running RabbitMQ through its management API |
 //! | `directory` | finds the deployments in a directory, with `compose` and `dockerfile` |
+//! | `kubernetes` | finds the deployments in manifests and Helm values, which `yaml` parses |
+//! | `automation` | judges Testcontainers, Ansible, Puppet, Salt and shell scripts |
+//! | `commands` | judges the calls of RabbitMQ's tools |
+//! | `volume` | recognises RabbitMQ's data |
 //! | `deployment` | loads the files and variables of one deployment |
 //! | `features` | judges definitions, plugins and cluster sizes from either source |
 //! | `links` | judges shovels and federation |
-//! | `report` | collects and prints the findings |
+//! | `report` | collects and prints the findings, from which `secrets` removes credentials |
 
+mod automation;
 mod broker;
+mod commands;
 mod compose;
 mod deployment;
 mod directory;
 mod dockerfile;
 mod features;
+mod kubernetes;
 mod links;
 mod report;
+mod secrets;
+pub(crate) mod volume;
+mod yaml;
 
 #[cfg(test)]
 mod tests;
 
+use anyhow::Context as _;
 use clap::{Args, ValueEnum};
 use leveret_client::escape;
 use leveret_client::http::redact;
 use leveret_ctl::{Target, TlsOptions};
 use report::{Report, Status};
-use std::io::Write as _;
+use std::io::{Read, Write as _};
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 use std::process::ExitCode;
 
 /// The exit code when the source cannot be examined.
 const NOT_EXAMINED: u8 = 3;
 
+/// The maximum size of a manifest or script in bytes. A larger one is not examined.
+const TEXT_BYTES_MAX: u64 = 32 * 1024 * 1024;
+
 /// Report what works, differs or is unsupported if leveret replaces a RabbitMQ.
 ///
 /// Reads a running RabbitMQ with GET requests, or a directory with its configuration, definitions,
-/// compose files and Dockerfiles. Changes nothing, and prints no credentials. On a running leveret,
-/// it also reports the shovels and federation links that are failing or stopped.
+/// compose files, Dockerfiles, Kubernetes manifests, Helm values, automation or data. Changes
+/// nothing, and prints no credentials. On a running leveret, it also
+/// reports the shovels and federation links that are failing or stopped.
 ///
 /// Exits with 0 if nothing is unsupported, 1 if something is, 2 for a usage error, and 3 if the
 /// source cannot be examined.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct DoctorArgs {
-    /// A directory, a file or a management URL [default: --url, or else the current directory].
+    /// A directory, a file, a management URL, or - for manifests on standard input [default: --url,
+    /// or else the current directory].
     source: Option<String>,
     /// Management URL with an administrator's login: http://USER:PASSWORD@HOST:15672.
     #[arg(long, value_name = "URL", env = "LEVERET_URL", hide_env_values = true)]
@@ -66,6 +83,7 @@ const EXAMPLES: &str = "\
 Examples:
   leveret doctor /etc/rabbitmq
   leveret doctor http://guest:guest@localhost:15672
+  helm template mq CHART -f values.yaml | leveret doctor -
   leveret doctor --format json . > report.json";
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -98,6 +116,13 @@ fn exit_code(args: &DoctorArgs, examined: &anyhow::Result<Report>) -> u8 {
 
 fn examine(args: &DoctorArgs) -> anyhow::Result<Report> {
     let source = args.source.as_deref().or(args.url.as_deref()).unwrap_or(".");
+    if source == "-" {
+        return examine_manifests("standard input", std::io::stdin());
+    }
+    // A shell's `<(...)` names a pipe.
+    if Path::new(source).metadata().is_ok_and(|it| it.file_type().is_fifo()) {
+        return examine_manifests(source, std::fs::File::open(source)?);
+    }
     if Path::new(source).exists() {
         let mut report = Report::new(source);
         directory::examine(Path::new(source), &mut report)?;
@@ -110,4 +135,30 @@ fn examine(args: &DoctorArgs) -> anyhow::Result<Report> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(broker::examine(&target, &mut report))?;
     Ok(report)
+}
+
+/// Examines the manifests or values in a stream.
+fn examine_manifests(name: &str, input: impl Read) -> anyhow::Result<Report> {
+    let text = decode(input).with_context(|| format!("cannot read {name}"))?;
+    let (mut manifests, mut report) = (kubernetes::Manifests::default(), Report::new(name));
+    manifests.add_text(Path::new(name), &text, true);
+    match (manifests.examine(true, &mut report)?, manifests.first_unread()) {
+        (0, Some(reason)) => anyhow::bail!("{reason}"),
+        (0, None) => anyhow::bail!("{name} has no manifest or chart values of a RabbitMQ"),
+        _ => Ok(report),
+    }
+}
+
+fn read_text(path: &Path) -> std::io::Result<String> {
+    decode(std::fs::File::open(path)?)
+}
+
+/// Reads at most [`TEXT_BYTES_MAX`], in any encoding that the configuration loader accepts.
+fn decode(input: impl Read) -> std::io::Result<String> {
+    let mut bytes = Vec::new();
+    if input.take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > TEXT_BYTES_MAX {
+        return Err(std::io::ErrorKind::FileTooLarge.into());
+    }
+    // Files that were joined with `cat` keep their byte order marks.
+    Ok(leveret_management::decode_text(&bytes).replace("\r\n", "\n").replace("\n\u{feff}", "\n"))
 }

@@ -52,7 +52,8 @@ pub fn run() -> ExitCode {
         Command::Cluster(options) => cluster::run(options, local_host()),
         Command::Ctl(options) => verbs::run(options.with_hasher(hash_password), local_host()),
         Command::Doctor(options) => Ok(crate::doctor::run(&options)),
-        Command::Migrate(options) => migrate::run(options, local_host()),
+        Command::Migrate(options) => crate::doctor::volume::refuse_as_source(options.source())
+            .and_then(|()| migrate::run(options, local_host())),
         Command::Plugins(options) => plugins::run(&options),
         Command::Top(options) => top::run(options, local_host()),
         Command::Completion { shell } => {

@@ -101,8 +101,9 @@ fn queue(queue: &Value, report: &mut Report) {
         return;
     }
     let found = if text(queue, "type") == "stream" {
-        let summary = "`leveret migrate` does not move the messages of streams";
-        report.differs("messages", summary, "republish them, or let consumers finish on RabbitMQ")
+        let summary = "`leveret migrate` copies streams, but offsets and arrival times are new";
+        let next = "translate stored offsets with the header x-migrated-offset of the copies";
+        report.differs("messages", summary, next)
     } else {
         let summary =
             "leveret does not read RabbitMQ's data directory, and these queues hold messages";

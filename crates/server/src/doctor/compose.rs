@@ -2,23 +2,18 @@
 
 use super::deployment::{Deployment, PLACEHOLDER};
 use super::directory::{directory_of, joined, lower_name};
-use super::dockerfile;
 use super::report::Report;
+use super::yaml::{self, pairs};
+use super::{dockerfile, secrets};
 use crate::config::files::{Files, Mount, has_extension};
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use yaml_rust2::parser::{Event, Parser};
-use yaml_rust2::{Yaml, YamlLoader};
-
-/// The maximum nesting of a file, and its maximum number of values once aliases are expanded. A
-/// file beyond either is an error.
-const DEPTH_MAX: usize = 64;
-const VALUES_MAX: usize = 1_000_000;
 
 /// The maximum length of an expanded value, which is the limit of a variable on Linux. A file with
 /// a longer one counts as unreadable.
-const VALUE_BYTES_MAX: usize = 128 * 1024;
+pub(super) const VALUE_BYTES_MAX: usize = 128 * 1024;
 
 type Variables = BTreeMap<String, String>;
 
@@ -38,24 +33,25 @@ pub(super) fn read(
     report: &mut Report,
 ) -> anyhow::Result<Vec<Deployment>> {
     let text = Files::default().read(path)?.text;
-    let root = match parse(&text) {
+    let documents = match yaml::parse(&text) {
         Err(_) if !text.to_ascii_lowercase().contains("rabbit") => return Ok(Vec::new()),
         parsed => parsed.with_context(|| format!("cannot read {}", path.display()))?,
     };
+    let root = documents.into_iter().next().unwrap_or_default();
     let directory = directory_of(path);
     let mut variables = read_variables(&directory.join(".env")).unwrap_or_default();
     variables.insert("PWD".to_owned(), ".".to_owned());
     let project = Project { root: &root, directory, variables };
     // Files of version 1 have their services at the top.
-    let services = pairs(get(&root, "services").unwrap_or(&root));
+    let services = pairs(root.get("services").unwrap_or(&root));
     let mut brokers = Vec::new();
     for (name, service) in services {
         if let Some(mut broker) = project.image(service, built, report) {
             broker.name = format!("{name} in {}", path.display());
             project.add_variables(service, &mut broker, report);
             project.add_mounts(service, &mut broker, report);
-            let check = get(service, "healthcheck").and_then(|check| get(check, "test"));
-            for command in [get(service, "command"), get(service, "entrypoint"), check] {
+            let check = service.get("healthcheck").and_then(|check| check.get("test"));
+            for command in [service.get("command"), service.get("entrypoint"), check] {
                 let words: Vec<_> = items(command).filter_map(|it| project.text(it)).collect();
                 dockerfile::command(&words.join(" "), &mut broker, report);
             }
@@ -114,7 +110,7 @@ pub(super) fn read_variables(path: &Path) -> Option<Variables> {
 
 /// A Compose file with the variables of its `.env`.
 struct Project<'a> {
-    root: &'a Yaml,
+    root: &'a Value,
     directory: &'a Path,
     variables: Variables,
 }
@@ -123,11 +119,11 @@ impl Project<'_> {
     /// Describes the image of a service, if that is a broker.
     fn image(
         &self,
-        service: &Yaml,
+        service: &Value,
         built: &mut Vec<PathBuf>,
         report: &mut Report,
     ) -> Option<Deployment> {
-        let from_build = get(service, "build").and_then(|build| {
+        let from_build = service.get("build").and_then(|build| {
             let context = self.text(build).or_else(|| self.field(build, "context"));
             let context = joined(self.directory, &context.unwrap_or_default());
             let file = self.field(build, "dockerfile");
@@ -142,8 +138,8 @@ impl Project<'_> {
         })
     }
 
-    fn add_variables(&self, service: &Yaml, broker: &mut Deployment, report: &mut Report) {
-        let files = items(get(service, "env_file"));
+    fn add_variables(&self, service: &Value, broker: &mut Deployment, report: &mut Report) {
+        let files = items(service.get("env_file"));
         for file in files.filter_map(|it| self.text(it).or_else(|| self.field(it, "path"))) {
             let path = joined(self.directory, &file);
             match read_variables(&path) {
@@ -151,13 +147,13 @@ impl Project<'_> {
                 None => report.skip(&format!("{}: the file is missing", path.display())),
             }
         }
-        let environment = get(service, "environment");
+        let environment = service.get("environment");
         let listed = items(environment).filter_map(|item| self.text(item)).map(|item| {
             let (name, value) = item.split_once('=').map_or((&*item, None), |(n, v)| (n, Some(v)));
             (name.to_owned(), value.map(str::to_owned))
         });
-        let mapped = environment.map(pairs).unwrap_or_default();
-        let mapped = mapped.into_iter().map(|(name, value)| (name.to_owned(), self.text(value)));
+        let mapped = environment.into_iter().flat_map(pairs);
+        let mapped = mapped.map(|(name, value)| (name.to_owned(), self.text(value)));
         for (name, value) in listed.chain(mapped) {
             // A name without a value takes that of the project.
             let value =
@@ -173,9 +169,9 @@ impl Project<'_> {
         }
     }
 
-    fn add_mounts(&self, service: &Yaml, broker: &mut Deployment, report: &mut Report) {
+    fn add_mounts(&self, service: &Value, broker: &mut Deployment, report: &mut Report) {
         let mut mounts: Vec<(String, Option<String>)> = Vec::new();
-        for volume in items(get(service, "volumes")) {
+        for volume in items(service.get("volumes")) {
             let short = self.text(volume).unwrap_or_default();
             let (source, target) = match short.split(':').collect::<Vec<_>>()[..] {
                 [""] => (self.field(volume, "source"), self.field(volume, "target")),
@@ -184,17 +180,17 @@ impl Project<'_> {
             };
             // Any other source is the name of a volume.
             let is_path = |source: &String| source.starts_with('.') || source.contains('/');
+            broker.volumes.extend(target.as_ref().filter(|_| source.is_some()).map(PathBuf::from));
             mounts.extend(target.map(|target| (target, source.filter(is_path))));
         }
         for (kind, directory) in [("configs", "/"), ("secrets", "/run/secrets")] {
-            for item in items(get(service, kind)) {
+            for item in items(service.get(kind)) {
                 let Some(name) = self.text(item).or_else(|| self.field(item, "source")) else {
                     continue;
                 };
                 let target =
                     Path::new(directory).join(self.field(item, "target").as_ref().unwrap_or(&name));
-                let file =
-                    get(self.root, kind).and_then(|all| self.field(get(all, &name)?, "file"));
+                let file = self.root.get(kind).and_then(|all| self.field(all.get(&name)?, "file"));
                 if file.is_none() {
                     report.skip(&format!("{name} in {kind}: its content is not in a file"));
                 }
@@ -212,19 +208,13 @@ impl Project<'_> {
         }
     }
 
-    fn field(&self, map: &Yaml, key: &str) -> Option<String> {
-        self.text(get(map, key)?)
+    fn field(&self, map: &Value, key: &str) -> Option<String> {
+        self.text(map.get(key)?)
     }
 
     /// Returns a scalar with its variables replaced.
-    fn text(&self, value: &Yaml) -> Option<String> {
-        match value {
-            Yaml::String(text) => Some(interpolate(text, &self.variables)),
-            Yaml::Real(text) => Some(text.clone()),
-            Yaml::Integer(number) => Some(number.to_string()),
-            Yaml::Boolean(truth) => Some(truth.to_string()),
-            _ => None,
-        }
+    fn text(&self, value: &Value) -> Option<String> {
+        Some(interpolate(value.as_str()?, &self.variables))
     }
 }
 
@@ -249,67 +239,16 @@ pub(super) fn interpolate(text: &str, variables: &Variables) -> String {
             continue;
         }
         let default = operator.trim_start_matches(':').strip_prefix('-');
-        let is_credential = ["COOKIE", "PASS", "SECRET", "USER"].iter().any(|it| name.contains(it));
+        let is_credential = secrets::is_login(name);
         let set = variables.get(name).map(String::as_str).filter(|value| !value.is_empty());
         result.push_str(set.or(default).unwrap_or(if is_credential { PLACEHOLDER } else { "" }));
     }
     result + rest
 }
 
-/// Parses the first document, after checking that it is within the limits.
-fn parse(text: &str) -> anyhow::Result<Yaml> {
-    let mut parser = Parser::new_from_str(text);
-    // The anchor and the first value of each open collection, and the size of each anchor.
-    let (mut open, mut sizes, mut n_values) = (Vec::new(), BTreeMap::new(), 0);
-    loop {
-        match parser.next_token()?.0 {
-            Event::StreamEnd => break,
-            Event::MappingStart(anchor, _) | Event::SequenceStart(anchor, _) => {
-                open.push((anchor, n_values));
-            }
-            Event::MappingEnd | Event::SequenceEnd => {
-                sizes.extend(open.pop().map(|(anchor, first)| (anchor, n_values - first)));
-            }
-            Event::Alias(anchor) => n_values += sizes.get(&anchor).unwrap_or(&0),
-            _ => {}
-        }
-        n_values += 1;
-        ensure!(open.len() <= DEPTH_MAX && n_values <= VALUES_MAX, "the file is too complex");
-    }
-    let documents = YamlLoader::load_from_str(&number_merge_keys(text))?;
-    Ok(documents.into_iter().next().unwrap_or(Yaml::Null))
-}
-
-/// Makes the keys `<<` distinct. Compose 1 accepts several in a mapping, and the loader does not.
-fn number_merge_keys(text: &str) -> String {
-    let number = |(index, line): (usize, &str)| match line.split_once("<<:") {
-        Some((indent, rest)) if indent.trim().is_empty() => format!("{indent}<<{index:08}:{rest}"),
-        _ => line.to_owned(),
-    };
-    text.split_inclusive('\n').enumerate().map(number).collect()
-}
-
-/// Returns the entries of a mapping, including those that it merges with `<<`.
-fn pairs(map: &Yaml) -> BTreeMap<&str, &Yaml> {
-    let own = map.as_hash().into_iter().flatten();
-    let own = own.filter_map(|(key, it)| Some((key.as_str()?, it)));
-    let (merged, mut all): (BTreeMap<_, _>, _) = own.partition(|(key, _)| key.starts_with("<<"));
-    // A later key overrides an earlier one, but in a list the first mapping counts.
-    for (key, value) in merged.into_values().rev().flat_map(|it| items(Some(it))).flat_map(pairs) {
-        all.entry(key).or_insert(value);
-    }
-    all
-}
-
-fn get<'a>(map: &'a Yaml, key: &str) -> Option<&'a Yaml> {
-    pairs(map).remove(key)
-}
-
 /// Returns the items of a list. Any other value is a list of itself.
-fn items(value: Option<&Yaml>) -> impl Iterator<Item = &Yaml> {
-    value
-        .into_iter()
-        .flat_map(|it| it.as_vec().map_or_else(|| std::slice::from_ref(it), Vec::as_slice))
+fn items(value: Option<&Value>) -> impl Iterator<Item = &Value> {
+    value.into_iter().flat_map(yaml::items)
 }
 
 #[cfg(test)]
@@ -321,14 +260,5 @@ mod tests {
         let variables = Variables::from([("A".to_owned(), "1".to_owned())]);
         let text = "$A-${A:-2}-${B:-3}-${B}-$$A-$-${MQ_PASS:?unset}";
         assert_eq!(interpolate(text, &variables), format!("1-1-3--$A-$-{PLACEHOLDER}"));
-    }
-
-    #[test]
-    fn nesting_and_aliases_are_bounded() {
-        let doubled = (0..40).map(|n| format!("k{n}: &a{} [*a{n}, *a{n}]\n", n + 1));
-        let doubled = format!("k: &a0 [x]\n{}", doubled.collect::<String>());
-        for text in [doubled, "- ".repeat(DEPTH_MAX + 1) + "x"] {
-            assert_eq!(parse(&text).unwrap_err().to_string(), "the file is too complex");
-        }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::features::{self, Evidence};
 use super::report::Report;
+use super::{secrets, volume};
 use crate::cli::config_commands::check_files;
 use crate::config::data_location::VOLUME;
 use crate::config::environment::complete::IMAGE_DEFAULTS;
@@ -32,6 +33,10 @@ pub(super) struct Deployment {
     pub(super) image: String,
     pub(super) variables: BTreeMap<String, String>,
     pub(super) mounts: Vec<Mount>,
+    /// The mount points whose contents outlive the container.
+    pub(super) volumes: Vec<PathBuf>,
+    /// The values that no finding may show, besides those of variables with a credential's name.
+    pub(super) secrets: BTreeSet<String>,
     /// The plugins that commands enable.
     pub(super) plugins: BTreeSet<String>,
     /// The number of brokers that are deployed with it, including itself.
@@ -46,6 +51,7 @@ impl Deployment {
     pub(super) fn examine(&self, report: &mut Report) -> Vec<PathBuf> {
         let files = Files::mounted(self.mounts.clone());
         features::image(&self.image, report);
+        volume::mounts(self, report);
         self.plugins.iter().for_each(|name| features::plugin(name, Evidence::Files, report));
         let mut merged = match self.merge(&files) {
             Ok(merged) => merged,
@@ -65,7 +71,7 @@ impl Deployment {
                 let warnings = loaded.warnings.iter();
                 for warning in warnings.filter(|text| !text.starts_with("ignore_unsupported")) {
                     let next = "check that the deployment does not depend on it";
-                    report.differs("configuration", warning, next).at(&self.name);
+                    report.differs("configuration", &self.hide(warning), next).at(&self.name);
                 }
                 self.certificates(&loaded.config, &files, report);
                 capabilities(&loaded.config, report);
@@ -105,8 +111,19 @@ impl Deployment {
     }
 
     fn refuse(&self, reason: &str, report: &mut Report) {
+        if reason.contains(PLACEHOLDER) {
+            let name = &self.name;
+            return report.skip(&format!("{name}: a setting whose value is not in these files"));
+        }
         let next = "the broker would not start; correct this, and run `leveret doctor` again";
-        report.lacks("configuration", reason, next).at(&self.name);
+        report.lacks("configuration", &self.hide(reason), next).at(&self.name);
+    }
+
+    /// Returns a loader's message without the secrets that it quotes.
+    fn hide(&self, message: &str) -> String {
+        let named = self.variables.iter().filter(|(name, _)| secrets::is_secret(name));
+        let values = named.filter(|(name, _)| !name.ends_with("_FILE")).map(|(_, value)| value);
+        secrets::hide(message, &values.chain(&self.secrets).cloned().collect())
     }
 
     fn cluster(&self, config: &Config, report: &mut Report) {
@@ -114,7 +131,9 @@ impl Deployment {
         let n_listed = keys.keys().filter(|key| key.starts_with("classic_config.nodes.")).count();
         let hint = keys.get("target_cluster_size_hint").and_then(|hint| hint.parse().ok());
         let mut names = self.variables.keys();
-        let is_clustered = n_listed > 0 || names.any(|name| name.contains("_COOKIE"));
+        let is_clustered = n_listed > 0
+            || keys.contains_key("peer_discovery_backend")
+            || names.any(|name| name.contains("_COOKIE"));
         let n_deployed = if is_clustered { self.n_brokers } else { 0 };
         features::cluster(n_listed.max(n_deployed).max(hint.unwrap_or(0)), report);
     }

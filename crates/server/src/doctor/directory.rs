@@ -1,14 +1,16 @@
 //! Finds the RabbitMQ deployments in a directory tree: compose services, then Dockerfiles that no
-//! service builds, then files that neither of them uses.
+//! service builds, then files that neither of them uses. Manifests, automation and data directories
+//! are examined on their own.
 
 use super::deployment::Deployment;
+use super::kubernetes::Manifests;
 use super::report::Report;
-use super::{compose, dockerfile, features};
+use super::{automation, compose, dockerfile, features, volume};
 use crate::config::Config;
 use crate::config::files::{Files, Mount, has_extension};
 use crate::config::layout::{HOME, is_rabbitmq_file};
 use crate::startup::{assume_referenced_objects, new_topology, read_definitions};
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -19,7 +21,7 @@ pub(super) const DEPTH_MAX: usize = 6;
 const SKIPPED: [&str; 6] = [".git", ".venv", "mnesia", "node_modules", "target", "vendor"];
 
 /// The names of RabbitMQ's files.
-const OWN_FILES: [&str; 5] =
+pub(super) const OWN_FILES: [&str; 5] =
     ["advanced.config", "enabled_plugins", "rabbitmq-env.conf", "rabbitmq.conf", "rabbitmq.config"];
 
 /// Examines a directory, or the deployment in one file.
@@ -28,15 +30,22 @@ const OWN_FILES: [&str; 5] =
 /// Fails if the directory cannot be read or has nothing of RabbitMQ.
 pub(super) fn examine(source: &Path, report: &mut Report) -> anyhow::Result<()> {
     let mut paths = BTreeSet::new();
+    let mut n_found = 0;
     if source.is_dir() {
-        list(source, 0, &mut paths, report)
+        n_found += list(source, 0, &mut paths, report)
             .with_context(|| format!("cannot read {}", source.display()))?;
     } else {
         paths.insert(Path::new(".").join(source));
     }
+    let mut manifests = Manifests::default();
+    for path in &paths {
+        manifests.add_file(path, source.is_file());
+        n_found += usize::from(automation::examine(path, report));
+    }
+    n_found += manifests.examine(source.is_file(), report)?;
     let mut deployments = Vec::new();
     let mut built = Vec::new();
-    for path in paths.iter().filter(|path| compose::is_named(path)) {
+    for path in paths.iter().filter(|path| compose::is_named(path) && !manifests.claims(path)) {
         deployments.extend(compose::read(path, &mut built, report)?);
     }
     for path in paths.iter().filter(|path| dockerfile::is_named(path)) {
@@ -58,21 +67,26 @@ pub(super) fn examine(source: &Path, report: &mut Report) -> anyhow::Result<()> 
     let others = paths.iter().filter(|path| has_extension(path, "json"));
     let others = others.filter(|path| !covered.iter().any(|other| is_within(path, other)));
     let n_others = others.filter(|path| unconfigured_definitions(path, report)).count();
-    ensure!(
-        !deployments.is_empty() || n_others > 0,
-        "{} has no RabbitMQ configuration, definitions, compose service or Dockerfile",
-        source.display()
-    );
-    Ok(())
+    match (deployments.len() + n_others + n_found, manifests.first_unread()) {
+        (0, Some(reason)) => bail!("{reason}"),
+        (0, None) => bail!(
+            "{} has no RabbitMQ configuration, definitions, container, manifest, chart values, \
+             automation or data",
+            source.display()
+        ),
+        _ => Ok(()),
+    }
 }
 
-/// Collects the files of a tree. Links to directories are not followed.
+/// Collects the files of a tree, and returns the number of directories with RabbitMQ's data, which
+/// it reports. Links to directories are not followed.
 fn list(
     directory: &Path,
     depth: usize,
     paths: &mut BTreeSet<PathBuf>,
     report: &mut Report,
-) -> std::io::Result<()> {
+) -> std::io::Result<usize> {
+    let mut n_volumes = usize::from(volume::examine(directory, report));
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         let path = entry.path();
@@ -82,11 +96,14 @@ fn list(
             // Neither a file nor a directory to search.
         } else if depth == DEPTH_MAX {
             report.skip(&format!("directories more than {DEPTH_MAX} levels down"));
-        } else if let Err(error) = list(&path, depth + 1, paths, report) {
-            report.skip(&format!("{}: {error}", path.display()));
+        } else if n_volumes == 0 || !lower_name(&path).contains('@') {
+            match list(&path, depth + 1, paths, report) {
+                Ok(n) => n_volumes += n,
+                Err(error) => report.skip(&format!("{}: {error}", path.display())),
+            }
         }
     }
-    Ok(())
+    Ok(n_volumes)
 }
 
 /// Returns the directory that would be `/etc/rabbitmq`, if the file is one of RabbitMQ's.

@@ -1,24 +1,17 @@
 //! Reads the files, variables and plugins that a Dockerfile adds to RabbitMQ's image.
 
+use super::commands;
 use super::compose::interpolate;
 use super::deployment::Deployment;
 use super::directory::{joined, lower_name};
 use super::report::Report;
 use crate::config::files::{Files, Mount};
 use crate::config::layout::HOME;
-use leveret_ctl::plugins::parse_names;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The parts of the names of images that have `rabbitmq` in them but are not brokers.
 const OTHER_IMAGES: [&str; 5] = ["admin", "client", "exporter", "operator", "perf"];
-
-/// The commands that fail in leveret's image, and their replacements.
-const MISSING_COMMANDS: [(&str, &str); 3] = [
-    ("rabbitmqctl eval", "use another verb; `rabbitmq-diagnostics check_running` checks health"),
-    ("epmd -names", "use `rabbitmq-diagnostics ping`"),
-    ("erl -", "remove it; the image has no Erlang"),
-];
 
 pub(super) fn is_named(path: &Path) -> bool {
     let name = lower_name(path);
@@ -75,23 +68,8 @@ pub(super) fn read(path: &Path, context: &Path, report: &mut Report) -> Option<D
 
 /// Adds the plugins that a command line enables, and reports its commands that would fail.
 pub(super) fn command(line: &str, deployment: &mut Deployment, report: &mut Report) {
-    let plain = line.replace("\\\n", " ").replace(['"', '\'', '[', ']', ','], " ");
-    for part in plain.split([';', '&', '|', '\n', '>']) {
-        let mut words = part.split_whitespace().skip_while(|it| !it.ends_with("rabbitmq-plugins"));
-        if words.any(|word| matches!(word, "enable" | "set")) {
-            let names = words.filter(|word| word.starts_with(char::is_alphabetic));
-            deployment.plugins.extend(names.flat_map(parse_names));
-        }
-    }
-    let names = plain.split_whitespace().filter(|word| !matches!(*word, "-q" | "--quiet"));
-    let names: Vec<&str> = names.filter_map(|word| word.rsplit('/').next()).collect();
-    let names = format!(" {}", names.join(" "));
-    for (command, next) in MISSING_COMMANDS {
-        if names.contains(&format!(" {command}")) {
-            let summary = format!("`{}` does not work", command.trim_end_matches(" -"));
-            report.lacks("commands", &summary, next).at(&deployment.name);
-        }
-    }
+    deployment.plugins.extend(commands::enabled_plugins(line));
+    commands::in_container(line, &deployment.name, report);
     if line.contains(".conf") || line.contains(".sh") || line.contains("rabbitmqctl") {
         report.skip(&format!("{}: the effects of its commands and scripts", deployment.name));
     }

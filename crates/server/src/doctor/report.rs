@@ -83,6 +83,18 @@ impl Report {
         Objects(self.findings.entry(finding).or_default())
     }
 
+    /// Adds the findings of `examine`, without `prefix` in their texts.
+    pub(super) fn without_prefix(&mut self, prefix: &str, examine: impl FnOnce(&mut Self)) {
+        let mut part = Self::new("");
+        examine(&mut part);
+        let strip = |text: String| text.replace(prefix, "");
+        for (finding, objects) in part.findings {
+            let finding = Finding { summary: strip(finding.summary), ..finding };
+            self.findings.entry(finding).or_default().extend(objects.into_iter().map(strip));
+        }
+        self.not_examined.extend(part.not_examined.into_iter().map(strip));
+    }
+
     /// Removes the findings that a topic works.
     pub(super) fn retract_works(&mut self, topic: &str) {
         self.findings.retain(|it, _| it.status != Status::Works || it.topic != topic);

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Returns the findings as lines of status, topic, summary and objects.
-fn lines(report: &Report) -> String {
+pub(super) fn lines(report: &Report) -> String {
     let report = report.json();
     let line = |it: &Value| {
         let [status, topic, summary] =
@@ -22,14 +22,14 @@ fn lines(report: &Report) -> String {
     report["findings"].as_array().unwrap().iter().map(line).collect()
 }
 
-fn of_files(files: Pairs<'_>) -> (String, Report) {
+pub(super) fn of_files(files: Pairs<'_>) -> (String, Report) {
     let (tree, mut report) = (Tree::with(files), Report::new(""));
     directory::examine(&tree.0, &mut report).unwrap();
     (lines(&report).replace(&format!("{}/", tree.0.display()), ""), report)
 }
 
 #[track_caller]
-fn assert_has(lines: &str, expected: &[(&str, &str)]) {
+pub(super) fn assert_has(lines: &str, expected: &[(&str, &str)]) {
     for (start, part) in expected {
         let is_it = |line: &str| line.starts_with(start) && line.contains(part);
         assert!(lines.lines().any(is_it), "{start} ... {part}\n{lines}");
@@ -175,13 +175,14 @@ fn brokers_cannot_share_a_data_mount() {
 services:\n  a: *mq\n  b: *mq\n  c: {<<: *mq, environment: [RABBITMQ_MNESIA_DIR=/var/lib/rabbitmq/mnesia/c]}";
     let (lines, _) = of_files(&[("compose.yaml", compose)]);
     assert_has(&lines, &[("unsupported data", ": a in compose.yaml, b in compose.yaml")]);
-    assert!(!lines.contains("c in compose.yaml"), "{lines}");
+    let mut refusals = lines.lines().filter(|line| line.starts_with("unsupported"));
+    assert!(!refusals.any(|line| line.contains("c in compose.yaml")), "{lines}");
 }
 
 #[test]
 fn health_checks_that_need_erlang_are_unsupported() {
     let compose = "services:\n  mq:\n    image: rabbitmq
-    healthcheck: {test: [CMD, rabbitmqctl, -q, eval, 'rabbit:is_running().']}";
+    healthcheck: {test: [CMD, rabbitmqctl, -q, eval, 'rabbit:other().']}";
     let dockerfile = "ARG BASE=rabbitmq:4\nFROM ${BASE}\nRUN perl -v\nHEALTHCHECK CMD epmd -names";
     let (lines, _) = of_files(&[("compose.yaml", compose), ("other/Dockerfile", dockerfile)]);
     assert_has(
@@ -192,6 +193,93 @@ fn health_checks_that_need_erlang_are_unsupported() {
         ],
     );
     assert!(!lines.contains("`erl`"), "{lines}");
+}
+
+#[test]
+fn scripts_are_warned_only_of_calls_that_fail() {
+    let script = r#"#!/bin/sh
+echo "waiting for rabbitmqctl to start"
+# rabbitmqctl force_gc
+rabbitmqctl -n rabbit@a add_user anna s3_cret && rabbitmqctl eval 'ssl:clear_pem_cache().'
+/usr/sbin/rabbitmq-streams -q \
+  add_super_stream orders"#;
+    let (lines, report) = of_files(&[("setup.sh", script)]);
+    assert_has(&lines, &[("works commands", ": add_user, eval")]);
+    assert_has(
+        &lines,
+        &[("unsupported commands: `rabbitmq-streams add_super_stream`", "setup.sh")],
+    );
+    assert_eq!(report.count(Status::Unsupported), 1, "{lines}");
+}
+
+#[test]
+fn testcontainers_gets_the_line_that_selects_the_image() {
+    let java = "import org.testcontainers.containers.RabbitMQContainer;";
+    let substitute = "parse(\"leveret\").asCompatibleSubstituteFor(\"rabbitmq\")";
+    let go = "import \"github.com/testcontainers/testcontainers-go/modules/rabbitmq\"";
+    for (file, text, status, step) in [
+        ("A.java", java.to_owned(), "differs", "asCompatibleSubstituteFor"),
+        ("A.java", format!("{java} \"leveret\""), "unsupported", "asCompatibleSubstituteFor"),
+        ("A.java", format!("{java} {substitute}"), "works", ""),
+        ("a_test.go", go.to_owned(), "differs", "rabbitmq.Run"),
+    ] {
+        let (lines, report) = of_files(&[(file, &text)]);
+        assert!(lines.starts_with(status) && report.text().contains(step), "{text}: {lines}");
+    }
+}
+
+#[test]
+fn configuration_management_is_warned_of_the_package_and_the_service() {
+    let install = "- name: Install it\n  apt:\n    name:\n      - rabbitmq-server\n";
+    let service = "- name: Start it\n  ansible.builtin.service:\n    name: rabbitmq-server\n";
+    let users = "- name: Add to rabbitmq-server\n  community.rabbitmq.rabbitmq_user: {user: a}\n";
+    let class = "class { 'rabbitmq':\n  service_name => 'leveret',\n}";
+    for (file, text, expected) in [
+        ("tasks.yml", install, [true, false]),
+        ("tasks.yml", service, [false, true]),
+        ("tasks.yml", users, [false, false]),
+        ("init.sls", "rabbitmq-server:\n  pkg.installed: []\n  service.running: []", [true, true]),
+        ("site.pp", "include ::rabbitmq", [true, true]),
+        ("site.pp", class, [true, false]),
+    ] {
+        let (lines, _) = of_files(&[(file, text)]);
+        assert_eq!(["the package", "the service"].map(|it| lines.contains(it)), expected, "{text}");
+    }
+    let (lines, _) =
+        of_files(&[("a.pp", "rabbitmq_plugin { 'rabbitmq_mqtt': ensure => present }")]);
+    assert_has(&lines, &[("unsupported plugins", ": rabbitmq_mqtt")]);
+}
+
+#[test]
+fn volume_of_rabbitmq_gets_the_steps_at_any_level() {
+    let tree = Tree::with(&[("data/mnesia/rabbit@mq/msg_stores/vhosts/a", ""), ("other/a", "")]);
+    for path in ["data", "data/mnesia", "data/mnesia/rabbit@mq"] {
+        let path = tree.0.join(path).display().to_string();
+        let report = examine(&parse(&[&path])).unwrap();
+        let refusal = volume::refuse_as_source(&path).unwrap_err().to_string();
+        assert_eq!(report.count(Status::Unsupported), 1, "{path}");
+        for text in [report.text(), refusal] {
+            assert!(text.contains("RABBITMQ_NODENAME=rabbit@mq") && text.contains("@mq:15672"));
+        }
+    }
+    let other = volume::refuse_as_source(tree.0.join("other").to_str().unwrap());
+    assert!(other.unwrap_err().to_string().contains("is a path"));
+    volume::refuse_as_source("http://old:15672").unwrap();
+}
+
+#[test]
+fn persistent_volume_is_reported_unless_leveret_has_written_it() {
+    for (image, volume, is_reported) in [
+        ("rabbitmq", "data:/var/lib/rabbitmq", true),
+        ("bitnami/rabbitmq", "data:/bitnami", true),
+        ("rabbitmq", "data:/bitnami", false),
+        ("rabbitmq", "logs:/var/log/rabbitmq", false),
+        ("leveret", "data:/var/lib/rabbitmq", false),
+    ] {
+        let compose = format!("services:\n  mq: {{image: {image}, volumes: ['{volume}']}}");
+        let (lines, _) = of_files(&[("compose.yaml", &compose)]);
+        assert_eq!(lines.contains("differs data"), is_reported, "{compose}");
+    }
 }
 
 #[test]
