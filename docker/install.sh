@@ -51,6 +51,13 @@ for command in rabbitmq-diagnostics rabbitmq-plugins rabbitmq-queues rabbitmq-se
 done
 link /usr/local/bin/docker-entrypoint.sh /opt/bitnami/scripts/rabbitmq/entrypoint.sh
 link /usr/local/bin/rabbitmq-server /opt/bitnami/scripts/rabbitmq/run.sh
+# The init container of Bitnami's chart reads its logging functions from this file.
+cat >"$ROOT"/opt/bitnami/scripts/liblog.sh <<'END'
+debug() { :; }
+info() { echo "INFO $*" >&2; }
+warn() { echo "WARN $*" >&2; }
+error() { echo "ERROR $*" >&2; }
+END
 link gosu /usr/local/bin/su-exec
 link /usr/local/bin/docker-entrypoint.sh /docker-entrypoint.sh
 link /var/lib/rabbitmq/.erlang.cookie ~root/.erlang.cookie

@@ -253,6 +253,9 @@ fn install_script_creates_the_user_and_directories() {
         assert!(done.success());
     }
     assert!(!localtime.is_symlink());
+    let logging = folder.path().join("opt/bitnami/scripts/liblog.sh");
+    let init = Command::new("sh").args(["-ec", ". \"$0\"; info copying"]).arg(logging).output();
+    assert_eq!(init.unwrap().stderr, b"INFO copying\n");
     let users = fs::read_to_string(folder.path().join("etc/passwd")).unwrap();
     assert_eq!(users.lines().count(), 1, "{users}");
     assert!(users.starts_with("rabbitmq:x:999:999:"), "{users}");

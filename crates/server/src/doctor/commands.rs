@@ -35,7 +35,7 @@ const PLAIN_VERBS: [&str; 5] = ["decode", "encode", "exec", "observer", "autocom
 const REFUSED_VERBS: [(&str, &str); 1] = [("suspend_listeners", "use `rabbitmq-upgrade drain`")];
 
 /// The scripts of Bitnami's image that leveret's image has.
-const BITNAMI_SCRIPTS: [&str; 2] = ["rabbitmq/entrypoint.sh", "rabbitmq/run.sh"];
+const BITNAMI_SCRIPTS: [&str; 3] = ["liblog.sh", "rabbitmq/entrypoint.sh", "rabbitmq/run.sh"];
 
 /// The definition of `leveret ctl`.
 static CTL: LazyLock<clap::Command> =
@@ -149,7 +149,7 @@ mod tests {
         let install = include_str!("../../../../docker/install.sh");
         let words = install.split_whitespace();
         let mut names: Vec<_> =
-            words.filter_map(|it| it.strip_prefix("/opt/bitnami/scripts/")).collect();
+            words.filter_map(|it| Some(it.split_once("/opt/bitnami/scripts/")?.1)).collect();
         names.sort_unstable();
         assert_eq!(names, BITNAMI_SCRIPTS);
     }

@@ -52,9 +52,6 @@ const SECTIONS: [(&str, &str); 8] = [
     ("rabbitmqWebSTOMPPlugin", "rabbitmq_web_stomp"),
 ];
 
-/// The use that the init container of Bitnami's chart makes of the broker's image.
-const BITNAMI_INIT_CONTAINER: &str = ". /opt/bitnami/scripts/liblog.sh";
-
 /// The paths of a chart's name and values in the objects of Flux, Argo CD and K3s.
 const RELEASES: [(&str, &str); 4] = [
     ("spec.chart.spec.chart", "spec.values"),
@@ -163,10 +160,6 @@ fn container(
         let next = "set global.security.allowInsecureImages to true, along with image.registry, \
                     image.repository and image.tag";
         report.differs("image", summary, next).at(&container.deployment.name);
-    }
-    if is_current {
-        let place = format!("the init container of {}", container.deployment.name);
-        commands::in_container(BITNAMI_INIT_CONTAINER, &place, report);
     }
     for script in pairs(&values["initScripts"]).filter_map(|(_, script)| script.as_str()) {
         container.add_mount_point("/docker-entrypoint-initdb.d");
