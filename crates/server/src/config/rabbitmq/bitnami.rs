@@ -74,7 +74,7 @@ impl Bitnami<'_> {
                 self.set_loopback("USERNAME", &user, true);
             }
             if name.is_none() || !has_password {
-                // The banner names the password, because only the stored user tells whether it applies.
+                // The banner names the password: only the stored user tells whether it applies.
                 let which = if has_password { "" } else { " and Bitnami's default password" };
                 self.warnings.push(format!(
                     "as in Bitnami's image, the default user of a new broker has the name \
