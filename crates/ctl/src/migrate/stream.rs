@@ -63,6 +63,7 @@ pub(super) async fn copy(
     let transfer = async {
         while next.is_some() {
             let mut batch = fill_batch(&mut reader, &mut next, start + outcome.n_moved)?;
+            reader.check_gaps()?;
             while !batch.is_empty() {
                 let n = sink.store(&batch).await?;
                 batch.drain(..n);

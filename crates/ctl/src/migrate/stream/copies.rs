@@ -68,11 +68,17 @@ pub(super) struct Copied {
     pub(super) position: u64,
     body_bytes: u64,
     body_start: Vec<u8>,
+    properties: Vec<u8>,
 }
 
 impl Copied {
     pub(super) fn is_of(&self, message: &Message) -> bool {
-        message.body.len() as u64 == self.body_bytes && message.body.starts_with(&self.body_start)
+        let (own, other) =
+            (Properties::new(&self.properties), Properties::new(&message.properties));
+        message.body.len() as u64 == self.body_bytes
+            && message.body.starts_with(&self.body_start)
+            && own.message_id() == other.message_id()
+            && own.correlation_id() == other.correlation_id()
     }
 }
 
@@ -135,6 +141,7 @@ impl<'a> Copies<'a> {
                 position,
                 body_bytes: message["payload_bytes"].as_u64().unwrap_or(0),
                 body_start: STANDARD.decode(text(&message["payload"]))?,
+                properties,
             }),
         };
         Ok((position, found))

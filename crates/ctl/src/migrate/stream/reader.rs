@@ -72,8 +72,11 @@ pub(super) fn find_end(
 
 /// A consumer of the messages below an offset.
 pub(super) struct Reader<'a> {
+    endpoint: &'a Endpoint<'a>,
+    queue: &'a Value,
     connection: Connection,
     interrupt: &'a Interrupt,
+    gaps: Gaps,
     /// The lowest offset that the next message may have.
     next: u64,
     end: u64,
@@ -82,8 +85,8 @@ pub(super) struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// Starts at the offset `from`, or else at the oldest message.
     pub(super) fn open(
-        endpoint: &Endpoint<'_>,
-        queue: &Value,
+        endpoint: &'a Endpoint<'a>,
+        queue: &'a Value,
         from: Option<u64>,
         end: u64,
         interrupt: &'a Interrupt,
@@ -94,7 +97,8 @@ impl<'a> Reader<'a> {
             None => AMQPValue::LongString("first".into()),
         };
         consume(&mut connection, text(&queue["name"]), "leveret-migrate", start)?;
-        Ok(Self { connection, interrupt, next: from.unwrap_or(0), end })
+        let gaps = Gaps::default();
+        Ok(Self { endpoint, queue, connection, interrupt, gaps, next: from.unwrap_or(0), end })
     }
 
     /// Waits for the next message and returns it with its offset. Offsets may have gaps, because
@@ -107,6 +111,7 @@ impl<'a> Reader<'a> {
                     let offset = offset_of(&message)?;
                     ensure!(offset >= self.next, "the old broker repeated the offset {offset}");
                     self.next = offset + 1;
+                    self.gaps.note(offset);
                     return Ok((offset < self.end).then_some((offset, message)));
                 }
                 Event::Idle => {
@@ -124,8 +129,46 @@ impl<'a> Reader<'a> {
         Ok(None)
     }
 
-    pub(super) fn close(self) -> anyhow::Result<()> {
+    /// Fails if retention may have caused a gap among the offsets read since the previous call.
+    pub(super) fn check_gaps(&mut self) -> anyhow::Result<()> {
+        let (endpoint, queue, interrupt) = (self.endpoint, self.queue, self.interrupt);
+        self.gaps.check(|| {
+            let mut probe = Reader::open(endpoint, queue, None, u64::MAX, interrupt)?;
+            let (oldest, _) = probe.next()?.context("the old stream has no oldest message")?;
+            probe.connection.close()?;
+            Ok(oldest)
+        })
+    }
+
+    pub(super) fn close(mut self) -> anyhow::Result<()> {
+        self.check_gaps()?;
         Ok(self.connection.close()?)
+    }
+}
+
+/// The gaps between the offsets that a reader has seen.
+#[derive(Default)]
+struct Gaps {
+    previous: Option<u64>,
+    /// The start of the earliest gap that has not been checked.
+    unchecked: Option<u64>,
+}
+
+impl Gaps {
+    fn note(&mut self, offset: u64) {
+        let expected = self.previous.replace(offset).map(|previous| previous + 1);
+        self.unchecked = self.unchecked.or_else(|| expected.filter(|expected| *expected < offset));
+    }
+
+    /// A gap is harmless if the stream still begins before it. `oldest` reads its first offset.
+    fn check(&mut self, oldest: impl FnOnce() -> anyhow::Result<u64>) -> anyhow::Result<()> {
+        let Some(start) = self.unchecked.take() else { return Ok(()) };
+        ensure!(
+            oldest()? <= start,
+            "retention at the old broker has overtaken the copy at the offset {start}; raise the \
+             limits there or stop the publishers, and run this again"
+        );
+        Ok(())
     }
 }
 
@@ -170,4 +213,23 @@ fn offset_of(message: &Message) -> anyhow::Result<u64> {
 
 pub(super) fn number_header(properties: &[u8], name: &str) -> Option<u64> {
     Properties::new(properties).headers()?.get(name)?.as_i64()?.try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(offsets: &[u64]) -> Gaps {
+        let mut gaps = Gaps::default();
+        offsets.iter().for_each(|offset| gaps.note(*offset));
+        gaps
+    }
+
+    #[test]
+    fn gap_is_a_loss_only_if_the_stream_now_begins_after_it() {
+        assert!(after(&[7, 8, 9]).check(|| bail!("no gap needs a probe")).is_ok());
+        assert!(after(&[7, 9, 20]).check(|| Ok(7)).is_ok());
+        let error = after(&[7, 20, 22]).check(|| Ok(20)).unwrap_err().to_string();
+        assert!(error.contains("overtaken the copy at the offset 8"), "{error}");
+    }
 }
