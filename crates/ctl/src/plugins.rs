@@ -33,7 +33,7 @@ type Names = BTreeSet<String>;
 /// Show which RabbitMQ plugins are built in, with the commands of rabbitmq-plugins.
 ///
 /// Each feature is either built in or unsupported. The list of enabled plugins only decides what
-/// `list` shows, and which missing ones the broker names when it starts.
+/// `list` shows. If it is among RabbitMQ's files, the broker also warns about missing plugins.
 #[derive(Debug, Args)]
 pub struct PluginsArgs {
     #[command(subcommand)]
@@ -146,8 +146,12 @@ impl PluginsArgs {
         let options = &self.options;
         let file = EnabledFile::locate(self.enabled_plugins_file.clone());
         let change = match &self.verb {
-            Verb::Enable { .. } if options.all => Change::Enable(enabled::built_in()),
-            Verb::Disable { .. } if options.all => Change::Disable(file.read()),
+            Verb::Enable { plugins } if options.all => {
+                Change::Enable(enabled::built_in().into_iter().chain(names(plugins)).collect())
+            }
+            Verb::Disable { plugins } if options.all && plugins.is_empty() => {
+                Change::Disable(file.read())
+            }
             Verb::Enable { plugins } => Change::Enable(at_least_one(plugins)?),
             Verb::Disable { plugins } => Change::Disable(at_least_one(plugins)?),
             Verb::Set { plugins } => Change::Set(names(plugins)),

@@ -52,7 +52,8 @@ impl Verification {
         let settings = self.settings(command)?;
         let endpoint = &command.endpoint;
         let path = format!("/parameters/{}", self.component);
-        let mut parameters = endpoint.json(Method::GET, &path, None).await?;
+        let selected = format!("{path}{}", command.vhost_segment());
+        let mut parameters = endpoint.json(Method::GET, &selected, None).await?;
         let links = endpoint.json(Method::GET, self.status.0, None).await?;
         let mut skipped = Vec::new();
         for parameter in parameters.as_array_mut().context("the response is not a list")? {

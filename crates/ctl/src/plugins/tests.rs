@@ -55,6 +55,8 @@ fn verbs_keep_the_file_up_to_date() {
         ("set", "[].\n"),
         ("set a rabbitmq_shovel_management", "[a,rabbitmq_shovel_management].\n"),
         ("disable rabbitmq_web_dispatch", "[a].\n"),
+        ("enable b", "[a,b].\n"),
+        ("disable --all b", "[a].\n"),
         ("disable --all", "[].\n"),
     ] {
         file.run(line);
