@@ -35,6 +35,7 @@ fn commands_find_the_broker(volume: &Folder, expected: &str) {
     let shown = printed(volume, &["config", "check"]);
     assert!(shown.contains(&format!("data  {}\n", data_dir.display())), "{shown}");
     let broker = Broker::with(&Options { data_dir: Some(data_dir), ..Options::default() });
+    broker.wait_for_banner();
     Client::connect(&broker).declare_durable(1, "kept", FieldTable::default());
     printed(volume, &["ctl", "--quiet", "ping"]);
     assert!(printed(volume, &["ctl", "list_queues"]).contains("kept"));

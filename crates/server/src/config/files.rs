@@ -5,7 +5,7 @@ use super::ConfigError;
 use leveret_management::decode_text;
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read as _};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 /// The maximum size of a configuration file in bytes. A larger file stops the start.
 pub(super) const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -47,6 +47,8 @@ impl Files {
     /// Returns the path on this machine, if the view has one.
     pub(crate) fn locate(&self, path: &Path) -> Option<PathBuf> {
         let Some(mounts) = &self.mounts else { return Some(path.to_owned()) };
+        // `..` must not lead out of a mount, to this machine's other files.
+        let path = if path.is_absolute() { absolute(path) } else { path.to_owned() };
         let covering = mounts.iter().filter(|mount| path.starts_with(&mount.target));
         let mount = covering.max_by_key(|mount| mount.target.components().count())?;
         let mut located = mount.source.clone()?;
@@ -150,6 +152,19 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
     reached[name.len()]
 }
 
+/// Returns an absolute path without `.` and `..`.
+pub(crate) fn absolute(path: &Path) -> PathBuf {
+    let mut result = PathBuf::from("/");
+    for component in path.components() {
+        match component {
+            Component::Normal(name) => result.push(name),
+            Component::ParentDir => _ = result.pop(),
+            _ => {}
+        }
+    }
+    result
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -177,7 +192,7 @@ mod tests {
             mount("/etc", Some("all")),
             mount("/etc/volume", None),
         ]);
-        let located = ["/etc/a", "/etc/b/c", "/etc/volume/d", "/proc"];
+        let located = ["/etc/a", "/etc/b/c", "/etc/volume/d", "/etc/../proc"];
         let located = located.map(|path| files.locate(Path::new(path)));
         assert_eq!(located, [Some("file".into()), Some("all/b/c".into()), None, None]);
     }

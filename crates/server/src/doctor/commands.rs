@@ -119,8 +119,15 @@ pub(super) fn enabled_plugins(script: &str) -> Vec<String> {
     for words in commands(script) {
         let mut words = words.iter().skip_while(|word| !word.ends_with("rabbitmq-plugins"));
         if words.any(|word| word == "enable" || word == "set") {
-            let names = words.filter(|word| word.starts_with(char::is_alphabetic));
-            plugins.extend(names.flat_map(|name| parse_names(name)));
+            // A comment or a template expression ends the names that can be known.
+            let mut words = words.take_while(|word| !word.starts_with(['#', '{']));
+            while let Some(word) = words.next() {
+                if OPTIONS_WITH_VALUE.contains(&word.as_str()) {
+                    words.next();
+                } else if word.starts_with(char::is_alphabetic) {
+                    plugins.extend(parse_names(word));
+                }
+            }
         }
     }
     plugins
@@ -143,6 +150,13 @@ fn base_name(word: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn values_comments_and_variables_are_not_plugins() {
+        let script = "rabbitmq-plugins enable --erlang-cookie s3cret a # for devices
+            rabbitmq-plugins enable b {{ item }}";
+        assert_eq!(enabled_plugins(script), ["a", "b"]);
+    }
 
     #[test]
     fn image_has_the_scripts_that_count_as_present() {

@@ -3,7 +3,7 @@
 //! The loaders of definitions and certificates read from disk, so the files are written to a
 //! private temporary directory for the time of the examination.
 
-use crate::config::files::Mount;
+use crate::config::files::{Mount, absolute};
 use crate::doctor::deployment::{Deployment, PLACEHOLDER};
 use crate::doctor::report::Report;
 use crate::doctor::{commands, secrets};
@@ -12,16 +12,21 @@ use leveret_ctl::plugins::parse_names;
 use leveret_management::decode_text;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 /// The directory of the files that the container gets in a way that is not examined.
 const ELSEWHERE: &str = "/elsewhere";
+
+/// The limit on the sum of a container's files. A container with more is not examined.
+pub(super) const FILES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The description of a container.
 pub(super) struct Container {
     pub(super) deployment: Deployment,
     /// The contents of files, by their paths in the container.
     files: BTreeMap<PathBuf, Vec<u8>>,
+    /// The size of all files that were added, including those over the limit.
+    n_file_bytes: usize,
     /// Whether scripts or missing objects may add files and variables.
     pub(super) is_partial: bool,
 }
@@ -29,7 +34,7 @@ pub(super) struct Container {
 impl Container {
     pub(super) fn new(name: String, image: &str) -> Self {
         let deployment = Deployment { name, image: image.to_owned(), ..Deployment::default() };
-        Self { deployment, files: BTreeMap::new(), is_partial: false }
+        Self { deployment, files: BTreeMap::new(), n_file_bytes: 0, is_partial: false }
     }
 
     pub(super) fn set_replicas(&mut self, count: &str) {
@@ -49,7 +54,8 @@ impl Container {
     /// Adds a file, unless it is empty.
     pub(super) fn add_file(&mut self, path: impl AsRef<Path>, bytes: impl Into<Vec<u8>>) {
         let bytes = bytes.into();
-        if !bytes.trim_ascii().is_empty() {
+        self.n_file_bytes += bytes.len();
+        if self.n_file_bytes <= FILES_BYTES_MAX && !bytes.trim_ascii().is_empty() {
             self.files.insert(absolute(path.as_ref()), bytes);
         }
     }
@@ -86,6 +92,10 @@ impl Container {
 
     /// Adds the findings.
     pub(super) fn examine(mut self, report: &mut Report) -> anyhow::Result<()> {
+        if self.n_file_bytes > FILES_BYTES_MAX {
+            report.skip(&format!("{}: its files exceed 64 MiB", self.deployment.name));
+            return Ok(());
+        }
         self.add_stand_ins();
         let scratch = Scratch::new().context("cannot create a temporary directory")?;
         let mut deployment = self.deployment;
@@ -132,19 +142,6 @@ impl Container {
     }
 }
 
-/// Returns an absolute path without `.` and `..`.
-fn absolute(path: &Path) -> PathBuf {
-    let mut result = PathBuf::from("/");
-    for component in path.components() {
-        match component {
-            Component::Normal(name) => result.push(name),
-            Component::ParentDir => _ = result.pop(),
-            _ => {}
-        }
-    }
-    result
-}
-
 /// A directory that only this user can read. It is removed when it is dropped.
 struct Scratch(PathBuf);
 
@@ -180,6 +177,17 @@ impl Drop for Scratch {
 mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt as _;
+
+    #[test]
+    fn container_with_too_many_bytes_keeps_no_more_and_is_not_judged() {
+        let mut container = Container::new("mq".to_owned(), "rabbitmq");
+        container.add_file("/etc/rabbitmq/enabled_plugins", "[rabbitmq_mqtt].");
+        container.add_file("/large", vec![b'x'; FILES_BYTES_MAX]);
+        assert_eq!(container.files.len(), 1);
+        let mut report = Report::new("");
+        container.examine(&mut report).unwrap();
+        assert_eq!(report.count(crate::doctor::report::Status::Unsupported), 0);
+    }
 
     #[test]
     fn files_stay_in_a_private_directory_that_is_removed() {

@@ -3,7 +3,7 @@
 //! The keys are those of the charts of Bitnami, CloudPirates and groundhog2k, and of the former
 //! `stable/rabbitmq` and `stable/rabbitmq-ha`. They do not conflict, so any chart's apply.
 
-use super::container::Container;
+use super::container::{Container, FILES_BYTES_MAX};
 use super::objects::Objects;
 use super::{Document, pod};
 use crate::config::files::has_extension;
@@ -284,7 +284,14 @@ fn generated_objects(document: &Document, values: &Value) -> Vec<Document> {
         Some(text) => yaml::parse(text).ok()?.pop(),
         None => Some(it.clone()),
     });
-    let plain = secrets.chain(listed).filter(|root| !root.to_string().contains("{{"));
+    // Each text has a limit of its own on aliases, so their sum needs one too.
+    let mut room = FILES_BYTES_MAX;
+    let plain = secrets.chain(listed).map_while(|root| {
+        let text = root.to_string();
+        room = room.checked_sub(text.len())?;
+        Some((!text.contains("{{")).then_some(root))
+    });
+    let plain = plain.flatten();
     plain.map(|root| Document { file: document.file.clone(), root }).collect()
 }
 
