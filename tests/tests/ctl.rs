@@ -117,6 +117,7 @@ fn failures_use_rabbitmqctl_exit_codes() {
         (&["list_queues", "bogus"], 64, "Info key(s) bogus are not supported"),
         (&["set_permissions", "guest", "*", "*", "*"], 70, "\"*\" is not a valid regular"),
         (&["set_policy", "p", "a", "{\"b\":1}"], 70, "Validation failed: \"b\": 1 are not"),
+        (&["authenticate_user", "guest", "x"], 65, "failed to authenticate user \"guest\""),
         (&["no_such_verb"], 64, "no_such_verb"),
         (&["add_user"], 64, "Usage"),
         (&["-n", "rabbit@there", "set_cluster_name", "x"], 69, "neither this broker"),
@@ -173,7 +174,10 @@ fn queues_are_listed_purged_and_deleted_and_connections_closed() {
     ctl(&data, &["close_all_connections", "enough"]);
     client.expect_close(0, 320, "CONNECTION_FORCED - enough");
     ctl(&data, &["delete_queue", "jobs"]);
-    assert_eq!(ctl(&data, &["list_queues"]), "Listing queues for vhost / ...\n");
+    assert_eq!(
+        ctl(&data, &["list_queues"]),
+        "Timeout: 60.0 seconds ...\nListing queues for vhost / ...\n"
+    );
     let data = data.to_str().unwrap();
     assert!(fails(&["ctl", "--data-dir", data, "delete_queue", "jobs"]).contains("no such"));
 }
@@ -274,7 +278,7 @@ fn runtime_settings_can_be_shown_and_changed() {
     ctl(&data, &["check_alarms"]);
     ctl(&data, &["set_vm_memory_high_watermark", "0"]);
     eventually("the memory alarm is on", TIMEOUT, || {
-        ctl(&data, &["alarms"]).contains("memory alarm on").then_some(())
+        ctl(&data, &["alarms"]).contains("Memory alarm on").then_some(())
     });
     ctl(&data, &["set_vm_memory_high_watermark", "absolute", "1TB"]);
     ctl(&data, &["set_disk_free_limit", "1MB"]);
@@ -384,6 +388,50 @@ fn link_that_cannot_run_is_stored_with_a_warning() {
         assert!(warning.contains(reason.unwrap_or_default()), "{warning}");
     }
     assert!(ctl(&data, &["list_parameters"]).contains("amqp://a amqp://b"));
+}
+
+#[test]
+fn hash_password_uses_the_algorithm_of_the_broker_or_else_of_the_configuration() {
+    let folder = Folder::new("hash");
+    let (data, config) = (folder.data(), folder.path().join("leveret.toml"));
+    std::fs::write(&config, "[auth]\npassword_hashing = 'sha512'").unwrap();
+    let mut offline = Command::new(leveret());
+    offline.args(["ctl", "hash_password", "secret", "--data-dir"]).arg(&data);
+    let hash = text(&offline.env("LEVERET_CONFIG", &config).output().unwrap().stdout);
+    assert!(ctl(&data, &["hash_password", "secret"]).len() < hash.len(), "sha256 is the default");
+
+    let Some(broker) = folder.broker(Options::default().set("LEVERET_CONFIG", &config)) else {
+        return;
+    };
+    let url = format!("http://guest:guest@{}", broker.management());
+    let remote = succeeds(&["ctl", "--url", &url, "hash_password", "secret"]);
+    let local = ctl(&data, &["hash_password", "secret"]);
+    for (user, hash) in [("offline", hash), ("local", local), ("remote", remote)] {
+        ctl(&data, &["add_user", user, hash.trim(), "--pre-hashed-password"]);
+        ctl(&data, &["authenticate_user", user, "secret"]);
+    }
+}
+
+#[test]
+fn password_checks_never_show_the_password() {
+    let folder = Folder::new("eval");
+    let Some(broker) = folder.broker(Options::default().set("LEVERET_LOG_LEVEL", "debug")) else {
+        return;
+    };
+    let data = folder.data();
+    ctl(&data, &["add_user", "anna", "s3cret"]);
+    let check = |user: &str| {
+        format!("rabbit_access_control:check_user_pass_login(<<\"{user}\">>, <<\"s3cret\">>).")
+    };
+    let mut shown = [check("anna"), check("guest")].map(|it| ctl(&data, &["eval", &it])).concat();
+    assert!(shown.starts_with("{ok,") && shown.contains("\n{refused,"), "{shown}");
+    let data = data.to_str().unwrap();
+    shown += &fails(&["ctl", "--data-dir", data, "eval", &format!("{} halt().", check("anna"))]);
+    let url = format!("http://guest:wrong@{}", broker.management());
+    shown += &fails(&["ctl", "--url", &url, "eval", &check("anna")]);
+    shown += &fails(&["ctl", "--url", &url, "hash_password", "s3cret"]);
+    shown += &broker.log();
+    assert!(!shown.contains("s3cret"), "{shown}");
 }
 
 #[test]

@@ -46,6 +46,14 @@ impl Failure {
         Self { code: TIMED_OUT, text: text.into() }
     }
 
+    /// Gives the broker's refusal of a health check the exit code of a failed check.
+    pub(crate) fn check_failed(mut error: anyhow::Error) -> anyhow::Error {
+        if let Some(failure) = error.downcast_mut::<Self>().filter(|it| it.code == REFUSED) {
+            failure.code = UNAVAILABLE;
+        }
+        error
+    }
+
     /// Builds the error for a 404 response, naming the object in the request path.
     // rabbitmq: rabbitmqctl's error texts
     pub(crate) fn not_found(path: &str) -> Self {

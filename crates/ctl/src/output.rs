@@ -4,6 +4,9 @@
 use leveret_client::escape;
 use serde_json::Value;
 use std::io::{self, IsTerminal as _, Write as _};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+static HAS_PRINTED: AtomicBool = AtomicBool::new(false);
 
 /// Prints one line.
 pub(crate) fn print_line(text: &str) {
@@ -40,7 +43,13 @@ pub(crate) fn printable(value: &Value) -> Value {
     }
 }
 
+/// Returns whether this process has printed a result, even an empty one.
+pub(crate) fn has_printed() -> bool {
+    HAS_PRINTED.load(Ordering::Relaxed)
+}
+
 fn write(text: &str) {
+    HAS_PRINTED.store(true, Ordering::Relaxed);
     let mut out = io::stdout();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }

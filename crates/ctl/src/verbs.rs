@@ -12,7 +12,7 @@
 //! | `replicas` | cluster status, queue replicas |
 //! | `messages`, `redrive`, `workbench` | publishing, searching, moving and deleting messages |
 //! | `publish_file` | restoring exported messages |
-//! | `node`, `status`, `memory`, `report` | node status and health checks |
+//! | `node`, `health`, `status`, `memory`, `report` | node status and health checks |
 //! | `maintenance` | `drain`, `revive` and the waits before them |
 //! | `local` | verbs that need the control socket |
 //! | `app` | `stop_app`, `reset`, `join_cluster` and `start_app` |
@@ -25,6 +25,7 @@ mod app;
 mod columns;
 mod compat;
 mod eval;
+mod health;
 mod help;
 mod links;
 mod list;
@@ -53,10 +54,11 @@ pub use self::help::VERB_GROUPS;
 pub(crate) use self::node::{blocking_alarms, format_bytes};
 use self::table::{Format, Table};
 use crate::failure::Failure;
-use crate::output::{print_csv, print_json, print_line, print_text};
+use crate::output::{has_printed, print_csv, print_json, print_line, print_text};
 use crate::target::{LocalHost, Target};
 use clap::{Args, Subcommand};
-use serde_json::Value;
+use leveret_client::http::Method;
+use serde_json::{Value, json};
 use std::process::ExitCode;
 
 /// Manage a running broker with rabbitmqctl's commands.
@@ -186,6 +188,12 @@ impl Verb {
         }
     }
 
+    /// Returns whether `--formatter json` prints an object if the verb has no other output. The
+    /// output of the verbs for messages may be empty, such as an export of no messages.
+    fn confirms_in_json(&self) -> bool {
+        !matches!(self, Self::Message(_) | Self::Redrive(_) | Self::Workbench(_))
+    }
+
     /// Returns whether the result depends on which node of the cluster handles the verb.
     fn is_node_specific(&self) -> bool {
         match self {
@@ -204,6 +212,48 @@ impl Options {
         if !self.quiet && !self.silent && !is_machine_readable {
             print_line(message);
         }
+    }
+
+    fn is_json(&self) -> bool {
+        self.formatter == Format::Json
+    }
+
+    /// Prints the outcome of a verb, even if the output is quiet. As JSON it is an object with
+    /// `message`, `result` and `fields`.
+    fn print_result(&self, message: &str, fields: Value) {
+        if !self.is_json() {
+            return print_line(message);
+        }
+        let mut result = json!({"result": "ok", "message": message});
+        if let (Some(result), Value::Object(fields)) = (result.as_object_mut(), fields) {
+            result.extend(fields);
+        }
+        print_json(&result.to_string());
+    }
+
+    /// Like [`Self::print_result`], for the verbs whose JSON has the outcome in `value`.
+    async fn print_value(&self, value: &str) -> anyhow::Result<()> {
+        let node = if self.is_json() { Some(self.node_name().await?) } else { None };
+        self.print_result(value, json!({"node": node, "value": value}));
+        Ok(())
+    }
+
+    /// Returns the name of the node, whatever the state of its broker.
+    async fn node_name(&self) -> anyhow::Result<String> {
+        Ok(app::status(&self.target).await?.node)
+    }
+
+    /// Fails with rabbitmqctl's exit code if the user or vhost at `path` does not exist. Other
+    /// errors are left to the verb's own request, which may need fewer permissions.
+    async fn require(&self, path: &str) -> Result<(), Failure> {
+        match self.target.call_optional(Method::GET, &format!("{path}?columns=name")).await {
+            Ok(None) => Err(Failure::not_found(path)),
+            Ok(Some(_)) | Err(_) => Ok(()),
+        }
+    }
+
+    async fn require_vhost(&self) -> Result<(), Failure> {
+        self.require(&format!("/api/vhosts/{}", path_segment(&self.vhost))).await
     }
 
     fn print_table(&self, table: &Table) {
@@ -248,7 +298,7 @@ pub fn run(mut args: CtlArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
     runtime.block_on(async {
         let work = async {
             let _tunnel = selection::select_node(&mut args.options, &args.verb).await?;
-            match &args.verb {
+            let result = match &args.verb {
                 Verb::List(verb) => verb.run(&args.options).await,
                 Verb::Resource(verb) => verb.run(&args.options).await,
                 Verb::Replica(verb) => verb.run(&args.options).await,
@@ -264,7 +314,16 @@ pub fn run(mut args: CtlArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
                 Verb::Message(verb) => verb.run(&args.options).await,
                 Verb::Redrive(verb) => verb.run(&args.options).await,
                 Verb::Workbench(verb) => verb.run(&args.options).await,
+            };
+            if result.is_ok()
+                && args.options.is_json()
+                && args.verb.confirms_in_json()
+                && !has_printed()
+            {
+                let node = args.options.node_name().await.ok();
+                print_json(&json!({"node": node, "result": "ok"}).to_string());
             }
+            result
         };
         if ignores_timeout {
             return work.await;

@@ -5,7 +5,6 @@ use super::table::term;
 use super::{Options, app, users};
 use crate::control_api::CONFIGURATION;
 use crate::failure::Failure;
-use crate::output::print_line;
 use leveret_client::http::Method;
 use nom::branch::alt;
 use nom::bytes::complete::{tag, take_while_m_n};
@@ -55,8 +54,7 @@ pub(super) async fn run(options: &Options, expression: &str) -> anyhow::Result<(
             return Err(Failure::unavailable("leveret cannot evaluate Erlang expressions").into());
         }
     };
-    print_line(&result);
-    Ok(())
+    options.print_value(&result).await
 }
 
 /// Formats a node name as an Erlang atom.

@@ -1,6 +1,7 @@
 //! The `list_*` verbs: rabbitmqctl's listings, built from the management API's.
 
 use super::node::node_name;
+use super::policies::VHOST_LIMITS;
 use super::table::{Format, Table};
 use super::{Options, columns, path_segment};
 use crate::failure::Failure;
@@ -227,6 +228,9 @@ impl ListVerb {
         edit: fn(&mut Value),
     ) -> anyhow::Result<()> {
         let listing = self.listing(&options.vhost);
+        if matches!(self, Self::ListVhostLimits { all: false }) {
+            options.require_vhost().await?;
+        }
         let mut list = options.target.get(&listing.path).await?;
         edit(&mut list);
         self.adapt(&mut list, options).await?;
@@ -235,11 +239,16 @@ impl ListVerb {
             let unknown = unknown.join(",");
             return Err(Failure::usage(format!("Info key(s) {unknown} are not supported")).into());
         }
+        if matches!(self, Self::ListQueues { .. }) {
+            // rabbitmq: scripts skip this line by its number
+            options.print_info(&format!("Timeout: {}.0 seconds ...", options.timeout));
+        }
         options.print_info(&format!("{} ...", listing.title));
         if self.is_single_limits() && options.formatter == Format::Table {
             // rabbitmq: the limits of one vhost or user, as JSON
-            let limits = list[0].get("value").map_or_else(|| "{}".to_owned(), Value::to_string);
-            print_json(&limits);
+            let mut limits = list[0].get("value").cloned().unwrap_or_else(|| json!({}));
+            limits.sort_all_objects();
+            print_json(&limits.to_string());
             return Ok(());
         }
         let mut table = Table::from_json(&list, &listing.columns);
@@ -379,7 +388,16 @@ impl ListVerb {
                 let own = if filter.local { node_name(options).await? } else { String::new() };
                 list.retain(|queue| filter.matches(queue, &own));
             }
+            // Ansible sets an absent limit as -1, and expects to read that back.
+            Self::ListVhostLimits { all: false } => {
+                for limits in list.iter_mut().filter_map(|row| row["value"].as_object_mut()) {
+                    for name in VHOST_LIMITS {
+                        limits.entry(name).or_insert_with(|| json!(-1));
+                    }
+                }
+            }
             Self::ListParameters => {
+                options.require_vhost().await?;
                 list.retain(|parameter| parameter["vhost"] == *options.vhost);
             }
             Self::ListBindings { .. } => {

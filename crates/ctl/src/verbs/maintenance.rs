@@ -73,8 +73,9 @@ impl MaintenanceVerb {
 async fn drain(options: &Options) -> anyhow::Result<()> {
     let node = node_name(options).await?;
     options.print_info(&format!("Putting node {node} into maintenance mode ..."));
-    let report = options.target.call(Method::PUT, MAINTENANCE, None).await?;
+    let mut report = options.target.call(Method::PUT, MAINTENANCE, None).await?;
     if options.formatter == Format::Json {
+        (report["node"], report["result"]) = (json!(node), json!("ok"));
         print_json(&format!("{report:#}"));
         return Ok(());
     }

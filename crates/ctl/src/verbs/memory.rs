@@ -3,7 +3,7 @@
 use super::table::Format;
 use super::{Options, node, path_segment};
 use crate::output::{print_json, print_line};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The unit of the sizes in a report.
 #[derive(Clone, Debug)]
@@ -61,35 +61,42 @@ pub(super) async fn print(options: &Options, unit: &Unit) -> anyhow::Result<()> 
     let name = node::node_name(options).await?;
     let memory = fetch(options, &name).await?;
     if options.formatter == Format::Json {
-        print_json(&memory.to_string());
+        let part = |(name, bytes, percentage): (&String, u64, String)| {
+            (name.clone(), json!({"bytes": bytes, "percentage": percentage.parse::<f64>().ok()}))
+        };
+        print_json(&Value::from_iter(parts(&memory).into_iter().map(part)).to_string());
         return Ok(());
     }
     options.print_info(&format!("Reporting memory breakdown on node {name}..."));
-    lines(&memory, unit).iter().for_each(|line| print_line(line));
+    lines(&memory, unit, "%").iter().for_each(|line| print_line(line));
     Ok(())
 }
 
-/// Returns one line per category, the largest first.
-pub(super) fn lines(memory: &Value, unit: &Unit) -> Vec<String> {
+/// Returns one line per category. rabbitmqctl's reports differ in the `percent_sign`.
+pub(super) fn lines(memory: &Value, unit: &Unit, percent_sign: &str) -> Vec<String> {
+    let line = |(name, bytes, percentage): (&String, u64, String)| {
+        format!("{name}: {} ({percentage}{percent_sign})", unit.format(&bytes.into()))
+    };
+    parts(memory).into_iter().map(line).collect()
+}
+
+/// Returns the name, bytes and percentage of each category, the largest first.
+fn parts(memory: &Value) -> Vec<(&String, u64, String)> {
     let parts = memory.as_object().into_iter().flatten();
     let mut parts: Vec<_> = parts.filter_map(|(part, n)| Some((part, n.as_u64()?))).collect();
     parts.sort_by_key(|(_, n)| std::cmp::Reverse(*n));
     let total = parts.iter().map(|(_, n)| *n as f64).sum::<f64>().max(1.0);
-    let line = |(part, n): (&String, u64)| {
-        format!("{part}: {} ({} %)", unit.format(&n.into()), decimal(100.0 * n as f64 / total, 2))
-    };
-    parts.into_iter().map(line).collect()
+    parts.into_iter().map(|(part, n)| (part, n, decimal(100.0 * n as f64 / total, 2))).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn breakdown_is_sorted_and_converted_to_the_unit() {
         let memory = json!({"code": 0, "binary": 1_000_000, "other": 2_000_123, "strategy": "rss"});
-        let in_unit = |name| lines(&memory, &Unit::parse(name).unwrap());
+        let in_unit = |name| lines(&memory, &Unit::parse(name).unwrap(), " %");
         let expected =
             ["other: 2.0001 mb (66.67 %)", "binary: 1.0 mb (33.33 %)", "code: 0.0 mb (0.0 %)"];
         assert_eq!(in_unit("MB"), expected);

@@ -1,16 +1,14 @@
 //! Verbs for the status and health of a node.
 
+use super::health::{self, Check};
 use super::memory::{self, Unit};
 use super::table::{Format, Table};
 use super::{Options, listeners, status};
-use crate::control_api::{AppState, AppStatus};
 use crate::output::{print_json, print_line};
-use anyhow::Context as _;
 use clap::Subcommand;
 use leveret_client::http::Method;
 use serde_json::{Value, json};
 use std::time::Duration;
-use tokio::net::TcpStream;
 
 /// Interval between polls while waiting for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -117,32 +115,26 @@ impl NodeVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
         match self {
             Self::Status { unit } => status::print(options, unit).await,
-            Self::IsBooting => is_booting(options).await,
-            Self::Ping | Self::CheckRunning => {
-                let states = [AppState::Running, AppState::Waiting, AppState::Stopped];
-                let wanted = if matches!(self, Self::Ping) { &states[..] } else { &states[..1] };
-                super::app::check_state(&options.target, wanted).await?;
-                options.print_info("Ping succeeded");
-                Ok(())
-            }
-            Self::CheckAlarms => check(options, "alarms").await,
-            Self::CheckVirtualHosts => check(options, "virtual-hosts").await,
-            Self::CheckPortListener { port } => {
-                check(options, &format!("port-listener/{port}")).await
-            }
-            Self::CheckPortConnectivity => check_ports(options).await,
+            Self::IsBooting => health::is_booting(options).await,
+            Self::Ping => health::ping(options).await,
+            Self::CheckRunning => health::check_running(options).await,
+            Self::CheckAlarms => Check::Alarms.run(options).await,
+            Self::CheckVirtualHosts => Check::VirtualHosts.run(options).await,
+            Self::CheckPortListener { port } => Check::Port(*port).run(options).await,
+            Self::CheckPortConnectivity => health::check_ports(options).await,
             Self::CheckProtocolListener { protocol } => {
-                check(options, &format!("protocol-listener/{}", super::path_segment(protocol)))
-                    .await
+                Check::Protocol(protocol).run(options).await
             }
             Self::CheckCertificateExpiration { within, unit } => {
-                check(options, &format!("certificate-expiration/{within}/{unit}")).await
+                Check::Certificates { within: *within, unit }.run(options).await
             }
-            Self::Alarms => alarms(options).await,
+            Self::Alarms => health::alarms(options).await,
             Self::MemoryBreakdown { unit } => memory::print(options, unit).await,
             Self::Version => {
                 let overview = options.target.get("/api/overview").await?;
-                print_line(&text(&overview["rabbitmq_version"]));
+                let version = text(&overview["rabbitmq_version"]);
+                let fields = json!({"node": overview["node"], "value": {"version": version}});
+                options.print_result(&version, fields);
                 Ok(())
             }
             Self::AwaitStartup | Self::Wait { .. } => {
@@ -157,8 +149,12 @@ impl NodeVerb {
                 options.target.call(Method::DELETE, "/api/reset", None).await.map(drop)
             }
             Self::Listeners => print_listeners(options).await,
-            Self::EnableFeatureFlag { name } if name == "all" => Ok(()),
+            Self::EnableFeatureFlag { name } if name == "all" => {
+                options.print_info("Enabling all feature flags ...");
+                Ok(())
+            }
             Self::EnableFeatureFlag { name } => {
+                options.print_info(&format!("Enabling feature flag \"{name}\" ..."));
                 let path = format!("/api/feature-flags/{}/enable", super::path_segment(name));
                 options.target.call(Method::PUT, &path, Some(&json!({}))).await?;
                 Ok(())
@@ -180,40 +176,6 @@ impl NodeVerb {
     }
 }
 
-/// Runs one of the API's health checks.
-pub(super) async fn check(options: &Options, what: &str) -> anyhow::Result<()> {
-    options.target.get(&format!("/api/health/checks/{what}")).await?;
-    options.print_info(&format!("{what}: passed"));
-    Ok(())
-}
-
-async fn alarms(options: &Options) -> anyhow::Result<()> {
-    let mut lines = alarm_lines(&options.target.get("/api/nodes").await?);
-    if lines.is_empty() {
-        lines.push("No alarms on any node".to_owned());
-    }
-    lines.iter().for_each(|line| print_line(line));
-    Ok(())
-}
-
-/// Returns one line per alarm, whether reported by its node or by a peer whose publishers it
-/// blocks.
-fn alarm_lines(nodes: &Value) -> Vec<String> {
-    let mut lines = Vec::new();
-    for node in nodes.as_array().into_iter().flatten() {
-        let own = alarms_of(node).map(|alarm| format!("{alarm} alarm on {}", text(&node["name"])));
-        let peers = node["leveret_peer_alarms"].as_array().into_iter().flatten();
-        let peers =
-            peers.map(|it| format!("{} alarm on {}", text(&it["resource"]), text(&it["node"])));
-        for line in own.chain(peers) {
-            if !lines.contains(&line) {
-                lines.push(line);
-            }
-        }
-    }
-    lines
-}
-
 /// Returns the alarms that block a node's publishers: its own, then those of its peers.
 pub(crate) fn blocking_alarms(node: &Value) -> Vec<String> {
     let peers = node["leveret_peer_alarms"].as_array().into_iter().flatten();
@@ -224,40 +186,6 @@ pub(crate) fn blocking_alarms(node: &Value) -> Vec<String> {
 fn alarms_of(node: &Value) -> impl Iterator<Item = &'static str> {
     let all = [("mem_alarm", "memory"), ("disk_free_alarm", "disk")];
     all.into_iter().filter(move |(key, _)| node[*key] == true).map(|(_, alarm)| alarm)
-}
-
-async fn is_booting(options: &Options) -> anyhow::Result<()> {
-    let AppStatus { node, state } = super::app::status(&options.target).await?;
-    let is_booting = matches!(state, AppState::Starting | AppState::Waiting);
-    options.print_info(&format!("Asking node {node} for its boot status ..."));
-    if options.formatter == Format::Json {
-        print_json(&json!({"result": is_booting}).to_string());
-    } else if is_booting {
-        print_line(&format!("RabbitMQ on node {node} is booting"));
-    } else {
-        print_line(&format!(
-            "RabbitMQ on node {node} is fully booted (check with is_running), stopped or has not started booting yet"
-        ));
-    }
-    Ok(())
-}
-
-async fn check_ports(options: &Options) -> anyhow::Result<()> {
-    let overview = options.target.get("/api/overview").await?;
-    for listener in listeners::own(&overview) {
-        let (ip, port) = (text(&listener["ip_address"]), text(&listener["port"]));
-        let host = match &*ip {
-            "0.0.0.0" => "127.0.0.1",
-            "::" => "::1",
-            ip => ip,
-        };
-        let port: u16 = port.parse()?;
-        TcpStream::connect((host, port))
-            .await
-            .with_context(|| format!("cannot connect to {host}, port {port}"))?;
-    }
-    options.print_info("Connection to every listener succeeded");
-    Ok(())
 }
 
 async fn await_startup(options: &Options) {
@@ -321,20 +249,4 @@ pub(crate) fn format_bytes(value: &Value) -> String {
         }
     }
     format!("{n} bytes")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn alarm_of_an_unreachable_node_is_listed_once() {
-        let peer = |node| serde_json::json!({"node": node, "resource": "memory"});
-        let nodes = serde_json::json!([
-            {"name": "a", "mem_alarm": true, "leveret_peer_alarms": [peer("c")]},
-            {"name": "b", "leveret_peer_alarms": [peer("a"), peer("c")]},
-            {"name": "c", "running": false},
-        ]);
-        assert_eq!(alarm_lines(&nodes), ["memory alarm on a", "memory alarm on c"]);
-    }
 }

@@ -4,10 +4,10 @@
 use super::{Options, path_segment};
 use crate::control_api::CONFIGURATION;
 use crate::failure::Failure;
-use crate::output::print_line;
 use crate::text_lines::TextLines;
 use anyhow::{Context as _, bail};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use serde_json::json;
 use std::io::{self, Write as _};
 
 /// Prints the hash of a password. Unlike rabbitmqctl, never prints the password.
@@ -26,7 +26,7 @@ pub(super) async fn print_hash(options: &Options, given: Option<&str>) -> anyhow
             Failure::refused("the broker did not hash the password; this needs an administrator")
         })?
     };
-    print_line(&hash);
+    options.print_result(&hash, json!({}));
     Ok(())
 }
 

@@ -6,6 +6,9 @@ use anyhow::bail;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
+/// The names of a vhost's limits.
+pub(super) const VHOST_LIMITS: [&str; 2] = ["max-connections", "max-queues"];
+
 /// Verbs for policies, parameters and limits.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
@@ -90,13 +93,11 @@ impl PolicyVerb {
         let (message, requests) = match self {
             Self::SetVhostLimits { definition } => (
                 format!("Setting vhost limits to \"{definition}\" for vhost \"{vhost}\" ..."),
-                limits(definition, &format!("/api/vhost-limits/{v}"))?,
+                vhost_limits(definition, &format!("/api/vhost-limits/{v}"))?,
             ),
             Self::ClearVhostLimits => (
                 format!("Clearing vhost \"{vhost}\" limits ..."),
-                ["max-connections", "max-queues"]
-                    .map(|limit| delete(format!("/api/vhost-limits/{v}/{limit}")))
-                    .into(),
+                VHOST_LIMITS.map(|limit| delete(format!("/api/vhost-limits/{v}/{limit}"))).into(),
             ),
             Self::SetPolicy(policy) => (
                 policy.message("policy", vhost),
@@ -142,7 +143,17 @@ impl PolicyVerb {
                 vec![put("/api/cluster-name".into(), json!({"name": name}))],
             ),
         };
-        send_all(options, &message, requests).await
+        let result = send_all(options, &message, requests).await;
+        let is_global = matches!(
+            self,
+            Self::SetGlobalParameter { .. }
+                | Self::ClearGlobalParameter { .. }
+                | Self::SetClusterName { .. }
+        );
+        if result.is_err() && !is_global {
+            options.require_vhost().await?;
+        }
+        result
     }
 }
 
@@ -171,6 +182,16 @@ impl PolicyArgs {
         });
         Ok(put(format!("{base_path}/{}", path_segment(&self.name)), body))
     }
+}
+
+/// Builds the requests that replace all limits of a vhost. Removals come last, so that a refused
+/// definition lifts no limit.
+fn vhost_limits(definition: &str, base_path: &str) -> anyhow::Result<Vec<Request>> {
+    let (mut requests, given) =
+        (limits(definition, base_path)?, parse_json("definition", definition)?);
+    let others = VHOST_LIMITS.into_iter().filter(|name| given.get(name).is_none());
+    requests.extend(others.map(|name| delete(format!("{base_path}/{name}"))));
+    Ok(requests)
 }
 
 /// Builds one request per limit in a JSON definition.

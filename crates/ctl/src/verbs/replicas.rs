@@ -1,8 +1,9 @@
 //! Verbs for cluster status and queue replicas, from rabbitmqctl and rabbitmq-queues.
 
+use super::health::Check;
 use super::request::{Request, delete_with_body, post, send_all};
 use super::table::{Format, Table};
-use super::{Options, path_segment};
+use super::{Options, listeners, path_segment};
 use crate::failure::Failure;
 use crate::output::{print_json, print_line, print_text, printable};
 use crate::progress::{self, Progress};
@@ -220,10 +221,10 @@ impl ReplicaVerb {
                 lead(queue, "promote", node),
             ),
             Self::CheckIfNodeIsQuorumCritical => {
-                return super::node::check(options, "node-is-quorum-critical").await;
+                return Check::QuorumCritical.run(options).await;
             }
             Self::CheckIfNodeIsMirrorSyncCritical => {
-                return super::node::check(options, "node-is-mirror-sync-critical").await;
+                return Check::MirrorSyncCritical.run(options).await;
             }
         };
         send_all(options, &message, vec![request]).await
@@ -238,7 +239,8 @@ async fn print_replicas(options: &Options, name: &str, kind: &str) -> anyhow::Re
         let text = format!("'{name}' is not a {kind} queue: its type is {}", queue["type"]);
         return Err(Failure::usage(text).into());
     }
-    options.print_info(&format!("Status of queue {name} ..."));
+    let (noun, node) = (if kind == "stream" { kind } else { "queue" }, options.node_name().await?);
+    options.print_info(&format!("Status of {noun} {name} on node {node} ..."));
     let table = if kind == "quorum" {
         let replicas = options.target.get(&format!("/api/queues/quorum/{place}/status")).await?;
         Table::from_json(&replicas, &QUORUM_COLUMNS)
@@ -327,12 +329,21 @@ async fn print_results(options: &Options, request: Request) -> anyhow::Result<()
 async fn cluster_status(options: &Options) -> anyhow::Result<()> {
     let nodes = options.target.get("/api/nodes").await?;
     let name = options.target.get("/api/cluster-name").await?;
+    let overview = options.target.get("/api/overview").await?;
+    let flags = options.target.get("/api/feature-flags").await.unwrap_or_default();
+    let mut status = status_json(&nodes, &name);
+    status["listeners"] = listeners::by_node(&overview);
+    status["cluster_tags"] = overview["cluster_tags"].clone();
+    status["feature_flags"] = flags;
     if options.formatter == Format::Json {
-        print_json(&format!("{:#}", status_json(&nodes, &name)));
+        print_json(&format!("{status:#}"));
         return Ok(());
     }
-    options.print_info("Cluster status of node ...");
-    print_text(&status_text(&printable(&nodes), &printable(&name)));
+    options.print_info(&format!(
+        "Cluster status of node {} ...",
+        super::node::text(&overview["node"])
+    ));
+    print_text(&status_text(&printable(&nodes), &printable(&status)));
     Ok(())
 }
 
@@ -374,23 +385,30 @@ fn status_json(nodes: &Value, name: &Value) -> Value {
             json!(if node["being_drained"] == true { "under maintenance" } else { "not under maintenance" })
         }),
         "versions": of(&|node| {
-            json!({"rabbitmq_version": node["rabbitmq_version"], "leveret": node["erlang_full_version"]})
+            json!({
+                "rabbitmq_name": "RabbitMQ", "rabbitmq_version": node["rabbitmq_version"],
+                "erlang_version": node["erlang_version"], "leveret": node["erlang_full_version"],
+            })
         }),
+        "cpu_cores": of(&|node| node["processors"].clone()),
         "nodes": nodes.as_array().into_iter().flatten().map(|node| {
             json!({"name": node["name"], "cluster": node["leveret_cluster"]})
         }).collect::<Vec<_>>(),
     })
 }
 
-fn status_text(nodes: &Value, name: &Value) -> String {
+/// Formats the result of [`status_json`] in rabbitmqctl's sections, followed by leveret's.
+fn status_text(nodes: &Value, status: &Value) -> String {
     let mut out = String::new();
     let mut section = |title: &str, lines: Vec<String>| {
         let lines = if lines.is_empty() { vec!["(none)".to_owned()] } else { lines };
         let _ = writeln!(out, "{title}\n\n{}\n", lines.join("\n"));
     };
     let all = || nodes.as_array().into_iter().flatten();
-    let name = name["name"].as_str().unwrap_or_default();
-    section("Basics", vec![format!("Cluster name: {name}")]);
+    let name = status["cluster_name"].as_str().unwrap_or_default();
+    let n_cores: u64 = all().filter_map(|node| node["processors"].as_u64()).sum();
+    let cores = format!("Total CPU cores available cluster-wide: {n_cores}");
+    section("Basics", vec![format!("Cluster name: {name}"), cores]);
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let described = |node: &Value| {
         let own = &node["leveret_cluster"];
@@ -412,11 +430,32 @@ fn status_text(nodes: &Value, name: &Value) -> String {
             own["copies"],
         )
     };
-    section("Nodes", all().map(described).collect());
-    let running = names(nodes, |node| node["running"] == true);
-    section("Running Nodes", running.into_iter().map(str::to_owned).collect());
-    let drained = names(nodes, |node| node["being_drained"] == true);
-    section("Under Maintenance", drained.into_iter().map(str::to_owned).collect());
+    let fields = |key: &str| status[key].as_object().into_iter().flatten();
+    let each = |key: &str, line: &dyn Fn(&String, &Value) -> String| {
+        fields(key).map(|(name, value)| line(name, value)).collect::<Vec<_>>()
+    };
+    let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
+    section("Cluster Tags", each("cluster_tags", &|tag, value| format!("{tag}: {}", text(value))));
+    section("Disk Nodes", items(&status["disk_nodes"]).iter().map(text).collect());
+    section("Running Nodes", items(&status["running_nodes"]).iter().map(text).collect());
+    section(
+        "Versions",
+        each("versions", &|node, it| {
+            format!(
+                "{node}: RabbitMQ {} on {}",
+                text(&it["rabbitmq_version"]),
+                text(&it["leveret"])
+            )
+        }),
+    );
+    section(
+        "CPU Cores",
+        each("cpu_cores", &|node, n| format!("Node: {node}, available CPU cores: {n}")),
+    );
+    section(
+        "Maintenance status",
+        each("maintenance_status", &|node, it| format!("Node: {node}, status: {}", text(it))),
+    );
     let alarm = |node: &Value| {
         let on = alarms(node);
         (!on.is_empty()).then(|| format!("{}: {}", text(&node["name"]), on.join(", ")))
@@ -429,6 +468,17 @@ fn status_text(nodes: &Value, name: &Value) -> String {
             .then(|| format!("{} cannot reach {}", text(&node["name"]), unreachable.join(", ")))
     };
     section("Network Partitions", all().filter_map(unreachable).collect());
+    let listener =
+        |it: Value| format!("Node: {}, interface: {}", text(&it["node"]), listeners::address(&it));
+    section(
+        "Listeners",
+        fields("listeners").flat_map(|(_, all)| items(all)).map(listener).collect(),
+    );
+    let flag = |it: &Value| format!("Flag: {}, state: {}", text(&it["name"]), text(&it["state"]));
+    section("Feature flags", items(&status["feature_flags"]).iter().map(flag).collect());
+    section("Nodes", all().map(described).collect());
+    let drained = names(nodes, |node| node["being_drained"] == true);
+    section("Under Maintenance", drained.into_iter().map(str::to_owned).collect());
     out
 }
 
@@ -464,7 +514,7 @@ mod tests {
                                  "leads_agreement": false, "queues_led": 0, "copies": 0}},
         ]);
         let name = json!({"name": "hares"});
-        let text = status_text(&nodes, &name);
+        let text = status_text(&nodes, &status_json(&nodes, &name));
         for line in [
             "Cluster name: hares",
             "rabbit@a  up, data, Raft leader, leads 2 queues, has 5 replicas",

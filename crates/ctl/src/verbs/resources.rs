@@ -102,6 +102,9 @@ pub(super) enum ResourceVerb {
     },
     /// Close all client connections of a virtual host.
     CloseAllConnections {
+        /// Close the connections of all virtual hosts.
+        #[arg(long = "global")]
+        all: bool,
         /// Explanation sent to the clients.
         reason: String,
     },
@@ -173,46 +176,71 @@ impl ResourceVerb {
                 format!("Deleting vhost \"{name}\" ..."),
                 vec![delete(format!("/api/vhosts/{}", path_segment(name)))],
             ),
-            Self::DeleteQueue { name, if_empty, if_unused } => (
-                format!("Deleting queue '{name}' on vhost '{vhost}' ..."),
-                vec![delete(format!(
-                    "/api/queues/{v}/{}?if-empty={if_empty}&if-unused={if_unused}",
-                    path_segment(name)
-                ))],
-            ),
+            Self::DeleteQueue { name, if_empty, if_unused } => {
+                let query = format!("if-empty={if_empty}&if-unused={if_unused}");
+                return delete_queue(options, name, &query).await;
+            }
             Self::PurgeQueue { name } => (
                 format!("Purging queue '{name}' in vhost '{vhost}' ..."),
                 vec![delete(format!("/api/queues/{v}/{}/contents", path_segment(name)))],
             ),
-            Self::TraceOn => (
-                format!("Starting tracing for vhost \"{vhost}\" ..."),
-                vec![put(format!("/api/vhosts/{v}"), json!({"tracing": true}))],
-            ),
-            Self::TraceOff => (
-                format!("Stopping tracing for vhost \"{vhost}\" ..."),
-                vec![put(format!("/api/vhosts/{v}"), json!({"tracing": false}))],
-            ),
+            Self::TraceOn | Self::TraceOff => return self.set_tracing(options).await,
             Self::CloseConnection { name, reason } => {
                 options.print_info(&format!("Closing connection {name}, reason: {reason}..."));
                 return close(options, &connection_name(name), reason).await;
             }
-            Self::CloseAllConnections { reason } => {
-                options.print_info(&format!(
-                    "Closing all connections in vhost {vhost}, reason: {reason}..."
-                ));
-                return close_matching(options, reason, |c| c["vhost"] == **vhost).await;
+            Self::CloseAllConnections { all, reason } => {
+                let scope =
+                    if *all { "across all vhosts".into() } else { format!("in vhost {vhost}") };
+                options
+                    .print_info(&format!("Closing all connections {scope}, reason: {reason}..."));
+                let n = close_matching(options, reason, |c| *all || c["vhost"] == **vhost).await?;
+                return options.print_value(&format!("Closed {n} connections")).await;
             }
             Self::CloseAllUserConnections { user, reason } => {
                 options.print_info(&format!(
-                    "Closing all connections of user {user}, reason: {reason}..."
+                    "Closing connections of user {user}, reason: {reason}..."
                 ));
-                return close_matching(options, reason, |c| c["user"] == **user).await;
+                return close_matching(options, reason, |c| c["user"] == **user).await.map(drop);
             }
             Self::ImportDefinitions { file } => return import(options, file).await,
             Self::ExportDefinitions { file } => return export(options, file).await,
         };
-        send_all(options, &message, requests).await
+        let result = send_all(options, &message, requests).await;
+        if let Self::DeleteVhost { name } = self
+            && result.is_err()
+        {
+            options.require(&format!("/api/vhosts/{}", path_segment(name))).await?;
+        }
+        result
     }
+
+    /// A plain PUT would create a missing vhost, and reset the metadata of an existing one.
+    async fn set_tracing(&self, options: &Options) -> anyhow::Result<()> {
+        let (vhost, is_on) = (&options.vhost, matches!(self, Self::TraceOn));
+        let (action, state) =
+            if is_on { ("Starting", "enabled") } else { ("Stopping", "disabled") };
+        let message = format!("{action} tracing for vhost \"{vhost}\" ...");
+        update_vhost(options, &message, vhost, Map::from_iter([("tracing".into(), json!(is_on))]))
+            .await?;
+        options.print_value(&format!("Trace {state} for vhost {vhost}")).await
+    }
+}
+
+async fn delete_queue(options: &Options, name: &str, query: &str) -> anyhow::Result<()> {
+    let vhost = &options.vhost;
+    options.print_info(&format!("Deleting queue '{name}' on vhost '{vhost}' ..."));
+    let path = format!("/api/queues/{}/{}", path_segment(vhost), path_segment(name));
+    // A queue that is down has no count, and can still be deleted.
+    let queue =
+        options.target.get(&format!("{path}?columns=messages_ready")).await.unwrap_or_default();
+    delete(format!("{path}?{query}")).send(options).await?;
+    let n_ready = queue["messages_ready"].as_u64().unwrap_or(0);
+    options.print_result(
+        &format!("Queue was successfully deleted with {n_ready} ready messages"),
+        json!({}),
+    );
+    Ok(())
 }
 
 fn protection_path(vhost: &str) -> String {
@@ -236,7 +264,7 @@ async fn update_vhost(
     let path = format!("/api/vhosts/{}", path_segment(name));
     let current = options.target.get(&path).await?;
     let mut body = Map::new();
-    for key in ["description", "default_queue_type"] {
+    for key in ["description", "default_queue_type", "tracing"] {
         body.insert(key.to_owned(), current[key].clone());
     }
     let tags = current["tags"].as_array().into_iter().flatten().filter_map(Value::as_str);
@@ -250,7 +278,8 @@ async fn restart_vhost(options: &Options) -> anyhow::Result<()> {
     options.print_info(&format!("Trying to restart vhost '{vhost}' on node '{node}' ..."));
     let path = format!("/api/vhosts/{}/start/{}", path_segment(vhost), path_segment(&node));
     options.target.call(Method::POST, &path, Some(&json!({}))).await?;
-    options.print_info(&format!("Vhost '{vhost}' is already running on node '{node}'"));
+    options
+        .print_result(&format!("Vhost '{vhost}' is already running on node '{node}'"), json!({}));
     Ok(())
 }
 
@@ -259,17 +288,19 @@ async fn close(options: &Options, name: &str, reason: &str) -> anyhow::Result<()
     options.target.close_connection(&path, reason).await
 }
 
+/// Closes the matching connections, and returns their number.
 async fn close_matching(
     options: &Options,
     reason: &str,
     is_match: impl Fn(&Value) -> bool,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<usize> {
     let connections = options.target.get("/api/connections").await?;
-    let names = connections.as_array().into_iter().flatten().filter(|c| is_match(c));
-    for name in names.filter_map(|connection| connection["name"].as_str()) {
+    let matching = connections.as_array().into_iter().flatten().filter(|c| is_match(c));
+    let names: Vec<_> = matching.filter_map(|connection| connection["name"].as_str()).collect();
+    for name in &names {
         close(options, name, reason).await?;
     }
-    Ok(())
+    Ok(names.len())
 }
 
 async fn import(options: &Options, file: &str) -> anyhow::Result<()> {

@@ -156,7 +156,7 @@ fn memory_lines(status: &Value, unit: &Unit) -> Vec<String> {
         ("Memory high watermark setting", &json!(format!("{limit}, computed to: {limit}"))),
     ]);
     lines.push(String::new());
-    lines.extend(memory::lines(&status["memory"], unit));
+    lines.extend(memory::lines(&status["memory"], unit, " %"));
     lines
 }
 

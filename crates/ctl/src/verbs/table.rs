@@ -42,10 +42,12 @@ impl Table {
         }
     }
 
-    /// Replaces the values of a column with their JSON text, which has no control characters.
+    /// Replaces the values of a column with their JSON text, with sorted keys and no control
+    /// characters.
     pub(super) fn serialise_column(&mut self, name: &str) {
         let Some(index) = self.columns.iter().position(|column| column == name) else { return };
         for row in &mut self.rows {
+            row[index].sort_all_objects();
             row[index] = escape::json(&row[index].to_string()).into();
         }
     }

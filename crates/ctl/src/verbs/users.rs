@@ -3,6 +3,7 @@
 use super::password::password_or_stdin;
 use super::request::{delete, delete_if_exists, put, send_all};
 use super::{Options, names_of, path_segment};
+use crate::control_api::CONFIGURATION;
 use crate::failure::Failure;
 use anyhow::{Context as _, bail};
 use clap::Subcommand;
@@ -153,7 +154,7 @@ impl UserVerb {
             }
             Self::ClearPermissions { user } => (
                 format!("Clearing permissions for user \"{user}\" in vhost \"{vhost}\" ..."),
-                vec![delete(path(&format!("permissions/{v}"), user))],
+                vec![delete_if_exists(path(&format!("permissions/{v}"), user))],
             ),
             Self::SetTopicPermissions { user, exchange, write, read } => (
                 format!(
@@ -166,14 +167,16 @@ impl UserVerb {
             ),
             Self::ClearTopicPermissions { user, exchange } => {
                 let of = path(&format!("topic-permissions/{v}"), user);
-                let of = match exchange {
-                    Some(exchange) => format!("{of}/{}", path_segment(exchange)),
-                    None => of,
+                let (of, on) = match exchange {
+                    Some(name) => {
+                        (format!("{of}/{}", path_segment(name)), format!(" on \"{name}\""))
+                    }
+                    None => (of, String::new()),
                 };
                 let message = format!(
-                    "Clearing topic permissions for user \"{user}\" in vhost \"{vhost}\" ..."
+                    "Clearing topic permissions{on} for user \"{user}\" in vhost \"{vhost}\" ..."
                 );
-                (message, vec![delete(of)])
+                (message, vec![delete_if_exists(of)])
             }
             Self::SetUserLimits { user, definition } => (
                 format!("Setting user limits to \"{definition}\" for user \"{user}\" ..."),
@@ -188,10 +191,31 @@ impl UserVerb {
                 if selected.is_empty() {
                     bail!("unknown limit {limit}; expected {} or all", all.join(", "));
                 }
-                (format!("Clearing \"{limit}\" limits for user \"{user}\" ..."), selected)
+                let what =
+                    if limit == "all" { "all limits".into() } else { format!("\"{limit}\" limit") };
+                (format!("Clearing {what} for user \"{user}\" ..."), selected)
             }
         };
-        send_all(options, &message, requests).await
+        let result = send_all(options, &message, requests).await;
+        self.name_missing(options, result).await
+    }
+
+    /// Replaces the API's error for permissions that cannot be set, which does not say whether the
+    /// user or the vhost is missing.
+    async fn name_missing(
+        &self,
+        options: &Options,
+        result: anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        if let Self::SetPermissions { user, .. }
+        | Self::SetPermissionsGlobally { user, .. }
+        | Self::SetTopicPermissions { user, .. } = self
+            && result.is_err()
+        {
+            options.require(&path("users", user)).await?;
+            options.require_vhost().await?;
+        }
+        result
     }
 
     /// Updates one attribute of a user and preserves the others.
@@ -233,24 +257,44 @@ async fn add(
     options.print_info(&format!("Adding user \"{user}\" ..."));
     let path = path("users", user);
     let key = if hashed { "password_hash" } else { "password" };
-    let body = json!({key: password_or_stdin(password)?, "tags": ""});
+    let password = password_or_stdin(password)?;
+    let mut body = json!({key: password, "tags": ""});
+    if hashed && let Some(algorithm) = algorithm_of(options, &password).await {
+        body["hashing_algorithm"] = json!(format!("rabbit_password_hashing_{algorithm}"));
+    }
     if options.target.call_optional(Method::GET, &path).await?.is_some() {
         return Err(Failure::refused(format!("User \"{user}\" already exists")).into());
     }
     options.target.call(Method::PUT, &path, Some(&body)).await?;
-    options.print_info(
-        "Done. Don't forget to grant the user permissions to some virtual hosts! See 'leveret ctl help set_permissions' to learn more.",
-    );
+    let done = "Done. Don't forget to grant the user permissions to some virtual hosts! See 'leveret ctl help set_permissions' to learn more.";
+    if options.is_json() {
+        options.print_result(done, json!({"node": options.node_name().await?, "status": "ok"}));
+    }
+    options.print_info(done);
     Ok(())
+}
+
+/// Returns the algorithm of a hash from `hash_password`, unless it is the API's default, SHA-256.
+/// Only the broker's configuration tells PBKDF2 from that, and it needs the control socket.
+async fn algorithm_of(options: &Options, hash: &str) -> Option<&'static str> {
+    /// The base64 length of a 16-byte salt and a 32-byte digest.
+    const SHA256_CHARS: usize = 64;
+    if hash.len() > SHA256_CHARS {
+        return Some("sha512");
+    }
+    let configuration = options.target.get(CONFIGURATION).await.ok()?;
+    let is_pbkdf2 = configuration["auth"]["password_hashing"] == "pbkdf2_sha256";
+    (is_pbkdf2 && hash.len() == SHA256_CHARS).then_some("pbkdf2_sha256")
 }
 
 async fn authenticate(options: &Options, user: &str, password: &str) -> anyhow::Result<()> {
     options.print_info(&format!("Authenticating user \"{user}\" ..."));
     if !is_valid_login(options, user, password).await? {
-        let text = format!("failed to authenticate user \"{user}\": invalid credentials");
+        let text =
+            format!("failed to authenticate user \"{user}\": user '{user}' - invalid credentials");
         return Err(Failure::bad_data(text).into());
     }
-    options.print_info("Success");
+    options.print_result("Success", json!({}));
     Ok(())
 }
 
