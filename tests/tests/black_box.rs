@@ -11,6 +11,7 @@ mod configuration;
 mod conformance;
 mod crash;
 mod ctl;
+mod ctl_recordings;
 mod dashboards;
 mod disk_errors;
 mod docker;
