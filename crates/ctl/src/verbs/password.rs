@@ -1,5 +1,5 @@
-//! Reads and hashes passwords. Other users of the machine can see the command line, but not standard
-//! input.
+//! Reads and hashes passwords. Other users of the machine can see the command line, but not
+//! standard input.
 
 use super::{Options, path_segment};
 use crate::control_api::CONFIGURATION;
