@@ -184,6 +184,12 @@ async fn move_messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::
     let missing = args.queue.iter().filter(is_missing);
     let mut incomplete: Vec<String> =
         missing.map(|name| format!("{name}: the old broker has no such queue")).collect();
+    if let Some(vhost) = args.vhost.as_ref().filter(|_| queues.is_empty()) {
+        let path = format!("/api/vhosts/{}", crate::verbs::path_segment(vhost));
+        if from.call_optional(Method::GET, &path).await?.is_none() {
+            incomplete.push(format!("{vhost}: the old broker has no such vhost"));
+        }
+    }
     let interrupt = Interrupt::listen().context("cannot handle signals")?;
     let (mut n_moved, mut has_copies) = (0, false);
     for queue in queues {

@@ -38,6 +38,7 @@ pub(crate) struct Cli {
 
 /// The top-level commands.
 #[derive(Debug, Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "a process has one command")]
 pub(crate) enum Command {
     /// Run the broker in the foreground.
     Serve(Serve),

@@ -15,6 +15,7 @@ pub(super) enum Change {
 impl Change {
     /// Updates the file and returns the lines of the report.
     pub(super) fn apply(&self, file: &EnabledFile, options: &Options) -> Vec<String> {
+        let _lock = file.lock();
         let listed = file.try_read();
         let before = listed.as_ref().cloned().unwrap_or_default();
         let after = self.applied_to(&before);

@@ -3,6 +3,7 @@
 use super::{ENABLED_FILE, Names, parse_enabled, parse_names, table};
 use anyhow::Context as _;
 use leveret_management::decode_text;
+use std::fs::File;
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
@@ -30,6 +31,14 @@ impl EnabledFile {
 
     pub(super) fn path(&self) -> Option<&Path> {
         self.path.as_deref()
+    }
+
+    /// Waits until no other command is changing the list, and keeps others waiting until the result
+    /// is dropped. It locks the directory, because the file may not exist yet. Without a lock the
+    /// change proceeds, and reports its own errors.
+    pub(super) fn lock(&self) -> Option<File> {
+        let directory = File::open(std::path::absolute(self.path()?).ok()?.parent()?).ok()?;
+        directory.lock().ok().map(|()| directory)
     }
 
     /// Returns the listed plugins. Without a usable list, those are the built-in ones.

@@ -67,6 +67,17 @@ fn verbs_keep_the_file_up_to_date() {
 }
 
 #[test]
+fn concurrent_changes_all_last() {
+    let file = &Scratch::new("concurrent", "[].");
+    std::thread::scope(|scope| {
+        for n in 0..32 {
+            scope.spawn(move || file.run(&format!("enable p{n}")));
+        }
+    });
+    assert_eq!(parse_enabled(&file.text()).unwrap().len(), 32);
+}
+
+#[test]
 fn only_set_replaces_a_list_that_cannot_be_read() {
     let file = Scratch::new("invalid", "[a, b");
     file.run("enable c");

@@ -235,9 +235,9 @@ async fn delete_queue(options: &Options, name: &str, query: &str) -> anyhow::Res
     let queue =
         options.target.get(&format!("{path}?columns=messages_ready")).await.unwrap_or_default();
     delete(format!("{path}?{query}")).send(options).await?;
-    let n_ready = queue["messages_ready"].as_u64().unwrap_or(0);
+    let count = queue["messages_ready"].as_u64().map(|n| format!(" with {n} ready messages"));
     options.print_result(
-        &format!("Queue was successfully deleted with {n_ready} ready messages"),
+        &format!("Queue was successfully deleted{}", count.unwrap_or_default()),
         json!({}),
     );
     Ok(())

@@ -3,7 +3,6 @@
 use super::password::password_or_stdin;
 use super::request::{delete, delete_if_exists, put, send_all};
 use super::{Options, names_of, path_segment};
-use crate::control_api::CONFIGURATION;
 use crate::failure::Failure;
 use anyhow::{Context as _, bail};
 use clap::Subcommand;
@@ -259,7 +258,7 @@ async fn add(
     let key = if hashed { "password_hash" } else { "password" };
     let password = password_or_stdin(password)?;
     let mut body = json!({key: password, "tags": ""});
-    if hashed && let Some(algorithm) = algorithm_of(options, &password).await {
+    if hashed && let Some(algorithm) = algorithm_of(&password) {
         body["hashing_algorithm"] = json!(format!("rabbit_password_hashing_{algorithm}"));
     }
     if options.target.call_optional(Method::GET, &path).await?.is_some() {
@@ -275,16 +274,13 @@ async fn add(
 }
 
 /// Returns the algorithm of a hash from `hash_password`, unless it is the API's default, SHA-256.
-/// Only the broker's configuration tells PBKDF2 from that, and it needs the control socket.
-async fn algorithm_of(options: &Options, hash: &str) -> Option<&'static str> {
-    /// The base64 length of a 16-byte salt and a 32-byte digest.
-    const SHA256_CHARS: usize = 64;
-    if hash.len() > SHA256_CHARS {
-        return Some("sha512");
+/// The lengths in base64 differ: the salt has 4 bytes with SHA-2, and 16 with PBKDF2.
+fn algorithm_of(hash: &str) -> Option<&'static str> {
+    match hash.len() {
+        64 => Some("pbkdf2_sha256"),
+        92 => Some("sha512"),
+        _ => None,
     }
-    let configuration = options.target.get(CONFIGURATION).await.ok()?;
-    let is_pbkdf2 = configuration["auth"]["password_hashing"] == "pbkdf2_sha256";
-    (is_pbkdf2 && hash.len() == SHA256_CHARS).then_some("pbkdf2_sha256")
 }
 
 async fn authenticate(options: &Options, user: &str, password: &str) -> anyhow::Result<()> {

@@ -46,6 +46,7 @@ fn check(options: &Serve) -> anyhow::Result<String> {
     let loaded = options.load(crate::cli::program::environment())?;
     let config = &loaded.config;
     check_files(config)?;
+    crate::startup::old_volume::check(config, &loaded.additions, &loaded.unread_data)?;
     let definitions = check_definitions(config)?;
     let mut lines = vec!["the configuration is valid: a broker can start with it".to_owned()];
     lines.extend(loaded.warnings.iter().map(|warning| format!("warning: {warning}")));

@@ -7,6 +7,7 @@ use crate::config::files::{Mount, absolute};
 use crate::doctor::deployment::{Deployment, PLACEHOLDER};
 use crate::doctor::report::Report;
 use crate::doctor::{commands, secrets};
+use crate::startup::random;
 use anyhow::Context as _;
 use leveret_ctl::plugins::parse_names;
 use leveret_management::decode_text;
@@ -147,7 +148,7 @@ struct Scratch(PathBuf);
 
 impl Scratch {
     fn new() -> std::io::Result<Self> {
-        let name = format!("leveret-doctor-{:016x}", rand::random::<u64>());
+        let name = format!("leveret-doctor-{:016x}", u64::from_le_bytes(random()));
         let path = std::env::temp_dir().join(name);
         std::fs::DirBuilder::new().mode(0o700).create(&path)?;
         Ok(Self(path))
