@@ -56,6 +56,8 @@ fn output_and_exit_codes_are_those_of_rabbitmq() {
     }
     faults.extend(allowed.unused());
     assert!(faults.is_empty(), "{} differences:\n{}", faults.len(), faults.join("\n"));
+    let (status, log) = broker.wait();
+    assert!(status.success(), "the recorded `stop` ends the broker: {log}");
 }
 
 /// Returns each verb that both programs have, with each format in which it has no recording.
