@@ -176,7 +176,10 @@ fn assert_imports(version: &str) {
         ctl(&folder, &["list_user_limits", "--user", "sha256", "-s"]),
         "{\"max-channels\":20}\n"
     );
-    assert_eq!(ctl(&folder, &["list_vhost_limits", "-p", "shop", "-s"]), "{\"max-queues\":50}\n");
+    assert_eq!(
+        ctl(&folder, &["list_vhost_limits", "-p", "shop", "-s"]),
+        "{\"max-connections\":-1,\"max-queues\":50}\n"
+    );
     let bindings =
         ctl(&folder, &["list_bindings", "-p", "shop", "-s", "source_name", "destination_name"]);
     assert!(bindings.contains("events\torders\n"), "{bindings}");
