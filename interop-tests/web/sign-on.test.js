@@ -157,7 +157,7 @@ test('a portal posts the token, or a proxy adds it to each request', () => scene
   await button(page, SIGN_IN).click();
   await button(page, 'Open the broker').click();
   await loggedInAs(page, 'ann');
-  assert.strictEqual(page.url(), `${root}#/`);
+  await page.waitForURL(`${root}#/`);
   await button(page, 'Log out').click();
   await page.waitForURL(`${provider.url}/portal?bye`);
 
