@@ -262,7 +262,8 @@ impl Broker {
     /// moment after the listeners open.
     #[track_caller]
     pub fn wait_for_banner(&self) {
-        eventually("the banner", LIMIT, || self.log().contains(" is ready").then_some(()));
+        let is_ready = |log: &str| log.contains(" is ready") || log.contains("startup complete");
+        eventually("the banner", LIMIT, || is_ready(&self.log()).then_some(()));
     }
 
     /// Returns the AMQP address.

@@ -45,7 +45,9 @@ impl Folder {
     /// If the broker fails to start.
     #[must_use]
     pub fn broker(&self, options: Options) -> Option<Broker> {
+        // The listeners open a moment before the control socket admits commands.
         Broker::own(&Options { data_dir: Some(self.data()), ..options })
+            .inspect(Broker::wait_for_banner)
     }
 
     /// Like [`Folder::broker`], with default options.
