@@ -35,8 +35,13 @@ def peer_addresses():
 
 def lasting(definitions):
     """Leaves out the internal exchanges of federation links, which a link replaces whenever it connects."""
-    exchanges = [each for each in definitions["exchanges"] if not each["name"].startswith("federation: ")]
-    bindings = [each for each in definitions["bindings"] if not each["destination"].startswith("federation: ")]
+    purposes = {each["name"]: each.get("arguments") or {} for each in definitions["exchanges"]}
+
+    def is_internal(name):
+        return name.startswith("federation: ") or "x-internal-purpose" in purposes.get(name, {})
+
+    exchanges = [each for each in definitions["exchanges"] if not is_internal(each["name"])]
+    bindings = [each for each in definitions["bindings"] if not is_internal(each["destination"])]
     return {**definitions, "exchanges": exchanges, "bindings": bindings}
 
 
