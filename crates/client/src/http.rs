@@ -196,7 +196,7 @@ impl HttpClient {
 fn builder(tls: ClientConfig, options: &HttpOptions, has_login: bool) -> reqwest::ClientBuilder {
     let HttpOptions { connect_timeout, timeout, keep_alive, redirects, .. } = *options;
     let mut builder = reqwest::Client::builder()
-        .use_preconfigured_tls(tls)
+        .tls_backend_preconfigured(tls)
         .user_agent(USER_AGENT)
         .referer(false)
         .connect_timeout(connect_timeout)

@@ -10,13 +10,14 @@ mod key;
 mod provider;
 mod scopes;
 pub(crate) mod sign_on;
+mod signature;
 
 use crate::clock::Clock;
 use crate::config::OAuth2;
 use crate::net::http_client::AddressError;
 use audience::Audience;
-use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::{DecodingKey, TokenData, Validation, decode};
+use jsonwebtoken::TokenData;
+use jsonwebtoken::dangerous::insecure_decode;
 use key::Key;
 use leveret_engine::Timestamp;
 use leveret_engine::auth::{TokenError, TokenValidator, User};
@@ -154,7 +155,7 @@ impl Keys {
 
     /// Parses a token and selects its audience.
     fn open<'a>(&'a self, text: &'a str) -> Result<OpenedToken<'a>, TokenError> {
-        let unverified = read_unverified(text, None)?;
+        let unverified = read_unverified(text)?;
         let audience = Audience::select(&self.audiences, &unverified.claims)?;
         Ok(OpenedToken {
             text,
@@ -170,15 +171,16 @@ impl Keys {
         let expires = seconds(claims, "exp");
         let expired = || TokenError::Expired { at: expires.unwrap_or_default(), now: now() };
         token.provider.verify(token.text, header, expired)?;
-        // The library accepts the second of `exp` itself, and skips an `nbf` that is no number.
+        // The library accepts the second of `exp` itself, and has one leeway for both times.
         let expires = expires.ok_or(TokenError::Malformed)?;
         if expires <= now() {
             return Err(expired());
         }
         if !claims["nbf"].is_null() {
-            seconds(claims, "nbf").ok_or(TokenError::Malformed)?;
-            // The library has one leeway for both times, so `nbf` takes a pass of its own.
-            read_unverified(token.text, Some(self.leeway_seconds))?;
+            let begins = seconds(claims, "nbf").ok_or(TokenError::Malformed)?;
+            if begins > now() + self.leeway_seconds {
+                return Err(TokenError::NotYet);
+            }
         }
         if self.verify_issuer && !token.provider.is_issuer(claims["iss"].as_str()) {
             return Err(TokenError::Issuer);
@@ -212,18 +214,9 @@ struct OpenedToken<'a> {
     provider: &'a Provider,
 }
 
-/// Parses a token without checking its signature. With a leeway, checks `nbf`.
-fn read_unverified(token: &str, nbf_leeway: Option<u64>) -> Result<TokenData<Value>, TokenError> {
-    let mut validation = Validation::default();
-    validation.insecure_disable_signature_validation();
-    validation.required_spec_claims.clear();
-    (validation.validate_exp, validation.validate_aud) = (false, false);
-    validation.validate_nbf = nbf_leeway.is_some();
-    validation.leeway = nbf_leeway.unwrap_or_default();
-    decode(token, &DecodingKey::from_secret(&[]), &validation).map_err(|error| match error.kind() {
-        ErrorKind::ImmatureSignature => TokenError::NotYet,
-        _ => TokenError::Malformed,
-    })
+/// Parses a token without checking its signature.
+fn read_unverified(token: &str) -> Result<TokenData<Value>, TokenError> {
+    insecure_decode(token).map_err(|_| TokenError::Malformed)
 }
 
 /// Reads a claim in seconds since the Unix epoch. Some issuers include a fraction.

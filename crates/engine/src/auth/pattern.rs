@@ -174,13 +174,15 @@ fn build(text: &PatternText, backtracks_max: usize) -> Result<Regex, BrokerError
         .delegate_dfa_size_limit(REGEX_BYTES_MAX)
         .build()
         .map_err(|error| match &error {
-            fancy_regex::Error::CompileError(fancy_regex::CompileError::InnerError(inner))
-                if inner.size_limit().is_some() =>
-            {
+            fancy_regex::Error::CompileError(error) if exceeds_size_limit(error) => {
                 refusal(text, Pattern::TOO_LARGE)
             }
             _ => malformed(text, &error),
         })
+}
+
+fn exceeds_size_limit(error: &fancy_regex::CompileError) -> bool {
+    matches!(error, fancy_regex::CompileError::InnerError(inner) if inner.size_limit().is_some())
 }
 
 /// Returns the error for a pattern that does not compile, in PCRE's words if they are known.

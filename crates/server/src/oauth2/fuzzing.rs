@@ -16,7 +16,7 @@ use leveret_engine::{Permission, Timestamp};
 pub fn fuzz_token(input: &[u8]) -> bool {
     let _ = (key::read_set(input), key::read_pem("id", input));
     let [header, claims] = [br#"{"alg":"RS256"}"#, input].map(|part| URL_SAFE_NO_PAD.encode(part));
-    let Ok(token) = read_unverified(&format!("{header}.{claims}."), Some(60)) else { return false };
+    let Ok(token) = read_unverified(&format!("{header}.{claims}.")) else { return false };
     let config = OAuth2 {
         resource_server_type: "broker".to_owned(),
         additional_scopes_key: vec!["roles".to_owned(), "realm_access.roles".to_owned()],

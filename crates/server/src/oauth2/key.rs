@@ -1,6 +1,6 @@
 //! Parses signing keys from JSON Web Key Sets and PEM files.
 //!
-//! A key keeps the type that its source gives it, and the JWT library refuses an algorithm of
+//! A key keeps the type that its source gives it, and verification refuses an algorithm of
 //! another type. A public key can therefore never act as an HMAC secret.
 
 use base64::Engine as _;
@@ -51,11 +51,8 @@ fn read_jwk(jwk: &Value) -> Option<Key> {
         // An uncompressed point is the byte 4, then both coordinates.
         "EC" => DecodingKey::from_ec_der(&[vec![4], bytes("x")?, bytes("y")?].concat()),
         "OKP" if jwk["crv"] == "Ed25519" => DecodingKey::from_ed_der(&bytes("x")?),
-        "oct" => DecodingKey::from_secret(&bytes("k")?),
-        "MAC" => {
-            let secret = jwk["value"].as_str().filter(|secret| !secret.is_empty())?;
-            DecodingKey::from_secret(secret.as_bytes())
-        }
+        "oct" => DecodingKey::from_secret(&bytes("k")?).ok()?,
+        "MAC" => DecodingKey::from_secret(jwk["value"].as_str()?.as_bytes()).ok()?,
         _ => return None,
     };
     let algorithm = match jwk["alg"].as_str() {

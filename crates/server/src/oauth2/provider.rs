@@ -5,11 +5,10 @@ use super::fetch::KeyServer;
 use super::key::{Key, read_inline, read_pem, read_set};
 use crate::config::{OAuth2, OAuthProvider};
 use jsonwebtoken::errors::{Error, ErrorKind};
-use jsonwebtoken::{Algorithm, Header, Validation, decode};
+use jsonwebtoken::{Algorithm, Header, Validation};
 use leveret_client::tls::FileWatch;
 use leveret_engine::auth::TokenError;
 use parking_lot::{Mutex, RwLock};
-use serde::de::IgnoredAny;
 use std::path::{Path, PathBuf};
 
 /// The standard algorithms that the JWT library lacks. They may be listed, and match no token.
@@ -120,8 +119,8 @@ impl Provider {
             if key.algorithm.is_some_and(|own| own != header.alg) {
                 continue;
             }
-            match decode::<IgnoredAny>(token, &key.key, &validation).map_err(Error::into_kind) {
-                Ok(_) => return Ok(()),
+            match super::signature::verify(token, &key.key, &validation).map_err(Error::into_kind) {
+                Ok(()) => return Ok(()),
                 Err(ErrorKind::ExpiredSignature) => return Err(expired()),
                 Err(ErrorKind::MissingRequiredClaim(_)) => return Err(TokenError::Malformed),
                 Err(_) => {}

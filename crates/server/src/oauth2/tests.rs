@@ -5,10 +5,12 @@ use crate::net::http_client::testing::web_server;
 use axum::response::{IntoResponse as _, Redirect};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use jsonwebtoken::{Algorithm, EncodingKey, Header, encode, get_current_timestamp as now};
+use jsonwebtoken::{Algorithm, Header, get_current_timestamp as now};
 use leveret_engine::Permission;
 use parking_lot::Mutex;
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
+use ring::hmac;
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair};
 use serde_json::json;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
@@ -32,7 +34,9 @@ impl Issuer {
     fn sign(&self, claims: &Value) -> String {
         let kid = Some(self.id.to_owned()).filter(|id| !id.is_empty());
         let header = Header { kid, ..Header::new(Algorithm::ES256) };
-        encode(&header, claims, &EncodingKey::from_ec_der(&self.key.serialize_der())).unwrap()
+        let random = ring::rand::SystemRandom::new();
+        let key = EcdsaKeyPair::from_pkcs8(&ES256, &self.key.serialize_der(), &random).unwrap();
+        encode(&header, claims, |message| key.sign(&random, message).unwrap())
     }
 
     fn key_set(&self) -> KeyFile {
@@ -104,7 +108,15 @@ fn with(key: &str, value: impl Into<Value>) -> Value {
 
 fn sign_with_secret(kid: &str, secret: &[u8]) -> String {
     let header = Header { kid: Some(kid.to_owned()), ..Header::new(Algorithm::HS256) };
-    encode(&header, &claims(), &EncodingKey::from_secret(secret)).unwrap()
+    let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
+    encode(&header, &claims(), |message| hmac::sign(&key, message))
+}
+
+fn encode<S: AsRef<[u8]>>(header: &Header, claims: &Value, sign: impl Fn(&[u8]) -> S) -> String {
+    let parts =
+        [json!(header), claims.clone()].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
+    let message = parts.join(".");
+    format!("{message}.{}", URL_SAFE_NO_PAD.encode(sign(message.as_bytes())))
 }
 
 #[test]

@@ -96,17 +96,7 @@ fn is_linear(pattern: &Expr) -> bool {
 }
 
 fn children(expr: &Expr) -> Vec<&Expr> {
-    match expr {
-        Expr::Concat(all) | Expr::Alt(all) => all.iter().collect(),
-        Expr::Group(child)
-        | Expr::LookAround(child, _)
-        | Expr::AtomicGroup(child)
-        | Expr::Repeat { child, .. } => vec![child],
-        Expr::Conditional { condition, true_branch, false_branch } => {
-            vec![condition, true_branch, false_branch]
-        }
-        _ => Vec::new(),
-    }
+    expr.children_iter().collect()
 }
 
 fn sum(expr: &Expr, of: fn(&Expr) -> Count) -> Count {
