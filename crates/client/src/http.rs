@@ -9,9 +9,10 @@ mod renewing;
 mod trust;
 mod url;
 
+pub use self::url::{HttpUrl, UrlError};
+pub use leveret_text::redact;
 #[doc(hidden)]
-pub use self::url::redact_path;
-pub use self::url::{HttpUrl, UrlError, redact};
+pub use leveret_text::redact_path;
 #[doc(hidden)]
 pub use renewing::IdentityFiles;
 pub use reqwest::{Method, RequestBuilder, StatusCode, header};

@@ -37,7 +37,6 @@ mod samples;
 #[doc(hidden)]
 pub mod sign_on;
 mod task;
-mod text;
 mod timestamp;
 mod web_ui;
 
@@ -51,10 +50,10 @@ pub use api::SavedMessage;
 pub use api::{DefinitionNote, examine_definitions};
 pub use api::{PLUGINS, WARNING, dry_run_definitions, message_json, redact_parameters};
 pub use hashing::PasswordHasher;
+pub use leveret_text::decode_text;
 #[expect(deprecated, reason = "re-exports the deprecated aliases")]
 pub use renamed::{Hashing, ROUND_EVERY, rehearse_definitions};
 pub use samples::{SAMPLE_INTERVAL, Samples};
-pub use text::decode_text;
 
 use axum::Router;
 use leveret_engine::view::{Cluster, NodeView, Proposer, Registry};

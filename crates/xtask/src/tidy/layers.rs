@@ -26,10 +26,12 @@ const PERF: &str = "leveret-perf";
 const PROTOCOL: &str = "leveret-protocol";
 const SERVER: &str = "leveret-server";
 const STORE: &str = "leveret-store";
+const TEXT: &str = "leveret-text";
 
-const LAYERS: [Layer; 18] = [
+const LAYERS: &[Layer] = &[
     Layer { package: CODEC, may_use: &[], reason: "the codec is independent of broker state" },
     Layer { package: STORE, may_use: &[], reason: "the store sees slots and bytes, not AMQP" },
+    Layer { package: TEXT, may_use: &[], reason: "every edge may use these functions" },
     Layer {
         package: ENGINE,
         may_use: &[CODEC],
@@ -40,7 +42,11 @@ const LAYERS: [Layer; 18] = [
         may_use: &[ENGINE, CODEC],
         reason: "the contract depends on neither the node nor a client protocol",
     },
-    Layer { package: CLIENT, may_use: &[CODEC], reason: "a client knows only the wire format" },
+    Layer {
+        package: CLIENT,
+        may_use: &[CODEC, TEXT],
+        reason: "a client knows only the wire format",
+    },
     Layer {
         package: LINKS,
         may_use: &[CLIENT, ENGINE, CODEC],
@@ -73,7 +79,7 @@ const LAYERS: [Layer; 18] = [
     },
     Layer {
         package: MANAGEMENT,
-        may_use: &[ENGINE],
+        may_use: &[ENGINE, TEXT],
         reason: "the HTTP API reads and commands through the engine's traits",
     },
     Layer { package: GIT_COMMIT, may_use: &[], reason: "the macro runs inside the compiler" },
@@ -173,7 +179,7 @@ mod tests {
 
     #[test]
     fn table_has_no_cycle() {
-        for layer in &LAYERS {
+        for layer in LAYERS {
             for below in layer.may_use {
                 let below = LAYERS.iter().find(|other| other.package == *below).unwrap();
                 assert!(!below.may_use.contains(&layer.package), "{}", layer.package);
