@@ -4,6 +4,8 @@
 //! Proxies come from `HTTP_PROXY`, `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`, in upper or lower
 //! case. No error or [`HttpUrl`] prints the credentials or the query of a URL.
 
+#[doc(hidden)]
+pub mod address;
 mod pinned;
 mod renewing;
 mod trust;

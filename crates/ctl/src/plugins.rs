@@ -9,9 +9,8 @@
 mod change;
 mod enabled;
 mod listing;
-mod table;
 
-pub use table::{Support, support};
+pub use leveret_config::plugins::{ENABLED_FILE, Support, parse_enabled, parse_names, support};
 
 use crate::Failure;
 use crate::output::print_text;
@@ -23,9 +22,6 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::ExitCode;
-
-/// The name of the file that lists the enabled plugins.
-pub const ENABLED_FILE: &str = "enabled_plugins";
 
 /// A sorted set of plugin names.
 type Names = BTreeSet<String>;
@@ -120,24 +116,6 @@ pub fn run(args: &PluginsArgs) -> anyhow::Result<ExitCode> {
     let lines = lines.iter().flat_map(|line| [line.as_str(), "\n"]);
     print_text(&lines.collect::<String>());
     Ok(ExitCode::SUCCESS)
-}
-
-/// Returns the names in the text of an `enabled_plugins` file, or `None` if it is not a list.
-#[must_use]
-pub fn parse_enabled(text: &str) -> Option<BTreeSet<String>> {
-    let lines = text.lines().map(|line| line.split('%').next().unwrap_or_default());
-    let text = lines.collect::<Vec<_>>().join(" ");
-    let list = match text.trim().trim_end_matches('.').trim_end() {
-        "" => "",
-        list => list.strip_prefix('[')?.strip_suffix(']')?,
-    };
-    Some(parse_names(list).collect())
-}
-
-/// Splits a list of names at commas, semicolons and whitespace, and folds their case.
-pub fn parse_names(list: &str) -> impl Iterator<Item = String> {
-    let names = list.split(|letter: char| letter.is_whitespace() || ",;'\"".contains(letter));
-    names.filter(|name| !name.is_empty()).map(str::to_ascii_lowercase)
 }
 
 impl PluginsArgs {

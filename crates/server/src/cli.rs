@@ -11,7 +11,6 @@ use crate::cli::config_commands::ConfigCommand;
 use crate::cli::data_commands::{BackupArgs, DataArgs, RestoreArgs};
 use crate::config::files::Files;
 use crate::config::{ConfigError, Flags, load};
-use crate::doctor::DoctorArgs;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use clap_complete::Shell;
 use leveret_ctl::admin::AdminArgs;
@@ -20,6 +19,7 @@ use leveret_ctl::migrate::MigrateArgs;
 use leveret_ctl::plugins::PluginsArgs;
 use leveret_ctl::top::TopArgs;
 use leveret_ctl::verbs::CtlArgs;
+use leveret_doctor::DoctorArgs;
 use leveret_perf::PerfArgs;
 use std::path::PathBuf;
 
@@ -155,7 +155,8 @@ impl Serve {
         };
         let memory = crate::monitor::resources::memory_total();
         let (file, environment) = (self.config.as_deref(), environment.into_iter().collect());
-        load::merge_layers(file, environment, &flags, memory, &Files::default())?.validate()
+        load::merge_layers(file, environment, &flags, memory, &Files::default())?
+            .validate(load::check_parts)
     }
 }
 

@@ -62,14 +62,18 @@ impl Clock {
         &self.wall_offset
     }
 
-    /// Creates a clock as if the wall clock had been `slow_ms` behind at startup.
-    #[cfg(test)]
-    pub(crate) fn started_slow(slow_ms: u64) -> Self {
-        Self { epoch: (wall_ms() - slow_ms).into(), ..Self::start() }
-    }
-
     fn elapsed(&self) -> Duration {
         uptime().saturating_sub(self.start)
+    }
+}
+
+impl leveret_auth::Clock for Clock {
+    fn now(&self) -> Timestamp {
+        self.now()
+    }
+
+    fn wall_offset(&self) -> &WallClockOffset {
+        self.wall_offset()
     }
 }
 

@@ -31,7 +31,6 @@ use leveret_engine::view::Registry as _;
 
 pub(crate) use maintenance::Maintenance;
 pub(crate) use majority::MajorityWatch;
-pub(crate) use membership::{is_member, is_new};
 pub(crate) use peering::{PeerHandler, watch_lease};
 pub(crate) use remote::Tunnel;
 pub(crate) use rivals::{Displacement, check_former_member};

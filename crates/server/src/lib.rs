@@ -12,10 +12,6 @@
 //! | `admin` | the management API's backend and the control socket |
 //! | `links` | runs shovels and federation links, and connects them to the node |
 //! | [`monitor`] | alarms, timers, logging, trace export and the event webhook |
-//! | `auth` | the chain of authentication backends, with the HTTP, LDAP and cache backends |
-//! | `doctor` | reports how a RabbitMQ deployment would run on leveret |
-//! | `erlang` | a parser for the Erlang terms in RabbitMQ's configuration |
-//! | `oauth2` | bearer token validation |
 //! | [`clock`] | the process clock |
 //!
 //! Start reading at [`startup::Server::start`].
@@ -23,19 +19,15 @@
 #![forbid(unsafe_code)]
 
 mod admin;
-mod auth;
 mod cli;
 pub mod clock;
 mod cluster;
 pub mod config;
-mod doctor;
-mod erlang;
 #[cfg(test)]
 mod generated_docs;
 mod links;
 pub mod monitor;
 pub mod net;
-mod oauth2;
 mod renamed;
 pub mod startup;
 pub mod storage;
@@ -43,7 +35,7 @@ mod version;
 
 pub use cli::program::run;
 #[doc(hidden)]
-pub use oauth2::fuzzing::fuzz_token;
+pub use leveret_auth::oauth2::fuzzing::fuzz_token;
 #[doc(hidden)]
 pub use renamed::modules::*;
 #[doc(hidden)]

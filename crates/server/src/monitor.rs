@@ -4,6 +4,7 @@ pub mod alarms;
 pub mod allocator;
 pub(crate) mod disk_usage;
 pub mod logging;
+mod post;
 pub mod resources;
 pub(crate) mod timers;
 pub(crate) mod traces;

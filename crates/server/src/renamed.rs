@@ -1,13 +1,11 @@
 //! The paths of release 0.1.0 for modules and items that have been moved or renamed.
 
-use crate::config::DefaultQueueType;
 use crate::monitor::alarms::Thresholds;
 use crate::monitor::resources::Readings;
 use crate::net::listener::accept::ConnectionSlots;
 use crate::startup::signals::Signals;
 use crate::startup::{Server, ServerInfo};
 use crate::storage::data_dir::{DataDir, DataDirError};
-use leveret_engine::QueueKind;
 use std::path::Path;
 
 /// The old top-level modules, re-exported by the crate root.
@@ -76,15 +74,6 @@ impl DataDir {
     #[doc(hidden)]
     pub fn take(path: &Path) -> Result<Self, DataDirError> {
         Self::lock(path)
-    }
-}
-
-impl DefaultQueueType {
-    /// Renamed to [`Self::vhost_default`].
-    #[deprecated(note = "renamed to `vhost_default`")]
-    #[doc(hidden)]
-    pub fn of_vhosts(self) -> Option<QueueKind> {
-        self.vhost_default()
     }
 }
 

@@ -9,6 +9,7 @@ mod messages;
 mod metadata;
 pub(crate) mod old_volume;
 mod recovery;
+pub(crate) mod reload;
 pub(crate) mod service_manager;
 mod settings;
 pub mod signals;
@@ -27,9 +28,9 @@ use crate::config::additions::Additions;
 use crate::links::LinkService;
 use crate::net::listener::accept::ConnectionSlots;
 use crate::net::tls::Acceptors;
-use crate::oauth2::Keys;
 use crate::storage::Storage;
 use crate::storage::data_dir::DataDir;
+use leveret_auth::oauth2::Keys;
 use leveret_cluster::transport::Transport;
 use leveret_engine::view::ListenerView;
 use leveret_node::Node;
@@ -41,15 +42,10 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
-pub use definitions::DefinitionsError;
+pub use crate::config::definitions::DefinitionsError;
 pub(crate) use definitions::check as check_definitions;
-pub(crate) use definitions::{
-    assume_referenced_objects, new_topology, read_all as read_definitions,
-};
 pub use error::StartError;
-pub(crate) use messages::FOLDER as MESSAGES;
-pub(crate) use metadata::{FOLDER as META, read_topology};
-pub(crate) use settings::{connection_config, login_failures_max};
+pub(crate) use metadata::read_topology;
 pub(crate) use start::check_integrations;
 
 /// The reply text sent to clients at shutdown.

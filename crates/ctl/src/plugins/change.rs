@@ -2,8 +2,8 @@
 //! `Plugin configuration unchanged`, to decide whether a task changed anything.
 
 use super::enabled::{EnabledFile, warn};
-use super::table::with_dependencies;
 use super::{Names, Options, Support, support};
+use leveret_config::plugins::with_dependencies;
 
 /// A change of the list, with the plugins that the command names.
 pub(super) enum Change {

@@ -1,7 +1,8 @@
 //! The `enabled_plugins` file, and the plugins that it enables.
 
-use super::{ENABLED_FILE, Names, parse_enabled, parse_names, table};
+use super::{ENABLED_FILE, Names, parse_enabled, parse_names};
 use anyhow::Context as _;
+use leveret_config::plugins;
 use leveret_management::decode_text;
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
@@ -93,12 +94,12 @@ impl Enabled {
                 list => named.extend(parse_names(list)),
             }
         }
-        Self { explicit, all: table::with_dependencies(&named) }
+        Self { explicit, all: plugins::with_dependencies(&named) }
     }
 }
 
 pub(super) fn built_in() -> Names {
-    table::built_in().map(str::to_owned).collect()
+    plugins::built_in().map(str::to_owned).collect()
 }
 
 pub(super) fn warn(error: &anyhow::Error) {

@@ -1,9 +1,9 @@
 //! `list`. Ansible reads `-E -m`, and Puppet and Salt read `-e -m`.
 
 use super::enabled::{Enabled, built_in};
-use super::table::dependencies;
 use super::{Options, Support, support};
 use crate::Failure;
+use leveret_config::plugins::dependencies;
 use serde_json::{Value, json};
 
 /// The options of `list`. rabbitmq-plugins also takes them before the verb.

@@ -169,3 +169,10 @@ fn failures_have_rabbitmqs_exit_codes() {
         assert_eq!(Failure::code_of(&error), ExitCode::from(code), "{line}");
     }
 }
+
+#[test]
+fn plugins_of_the_management_api_are_built_in() {
+    for name in leveret_management::PLUGINS {
+        assert_eq!(support(name), Support::BuiltIn, "{name}");
+    }
+}

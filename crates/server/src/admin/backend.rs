@@ -60,7 +60,7 @@ impl AdminBackend {
             clock,
             workbench: Arc::new(workbench),
             links,
-            vhost_defaults: VhostDefaults::new(config),
+            vhost_defaults: VhostDefaults::new(config, crate::startup::random),
             message_bytes_max,
         }
     }

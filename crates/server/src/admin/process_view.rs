@@ -4,11 +4,11 @@ use crate::clock::Clock;
 use crate::cluster::mutual_tls::MutualTls;
 use crate::config::Config;
 use crate::config::additions::Additions;
+use crate::config::data_files::MESSAGES;
 use crate::monitor::alarms::{Alarms, Thresholds};
 use crate::monitor::disk_usage::DiskUsage;
 use crate::monitor::resources::{self, Readings};
 use crate::net::tls::Acceptors;
-use crate::startup::MESSAGES;
 use leveret_cluster::RaftConsensus;
 use leveret_cluster::wire::ClusterId;
 use leveret_engine::view::{

@@ -2,9 +2,9 @@
 //! a running broker.
 
 use crate::cli::program::{environment, local_host};
-use crate::cluster::is_member;
+use crate::config::data_files::{MESSAGES, META, is_member};
 use crate::config::{Config, data_location};
-use crate::startup::{MESSAGES, META, read_topology};
+use crate::startup::read_topology;
 use crate::storage::backup::restore_to;
 use crate::storage::data_dir::DataDir;
 use crate::storage::private;

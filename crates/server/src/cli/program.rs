@@ -8,15 +8,14 @@ use crate::cli::data_commands;
 use crate::cli::{self, Cli, Command, Serve};
 use crate::cluster::app::{App, Order};
 use crate::cluster::{Tunnel, count_messages, stopped};
-use crate::config::load::Validated;
-use crate::config::reload;
+use crate::config::load::{Validated, check_parts};
 use crate::config::{ConfigError, PasswordHashing, data_location};
 use crate::monitor::logging;
 use crate::monitor::logging::LogControl;
 use crate::monitor::resources;
 use crate::startup::service_manager::{self, Phase};
 use crate::startup::signals::{INTERRUPTED, SignalAction, Signals};
-use crate::startup::{Server, old_volume, random};
+use crate::startup::{Server, old_volume, random, reload};
 use crate::storage::private;
 use crate::version::Build;
 use anyhow::Context as _;
@@ -51,8 +50,8 @@ pub fn run() -> ExitCode {
         Command::Config { command } => config_commands::run(&command),
         Command::Cluster(options) => cluster::run(options, local_host()),
         Command::Ctl(options) => verbs::run(options.with_hasher(hash_password), local_host()),
-        Command::Doctor(options) => Ok(crate::doctor::run(&options)),
-        Command::Migrate(options) => crate::doctor::volume::refuse_as_source(options.source())
+        Command::Doctor(options) => Ok(leveret_doctor::run(&options, doctor_host())),
+        Command::Migrate(options) => leveret_doctor::refuse_as_source(options.source())
             .and_then(|()| migrate::run(options, local_host())),
         Command::Plugins(options) => plugins::run(&options),
         Command::Top(options) => top::run(options, local_host()),
@@ -169,6 +168,11 @@ pub(crate) fn local_host() -> LocalHost {
     }
 }
 
+fn doctor_host() -> leveret_doctor::Host {
+    let (check_files, memory_total) = (config_commands::check_files, resources::memory_total());
+    leveret_doctor::Host { check_parts, check_files, memory_total }
+}
+
 /// Hashes a password with the named algorithm, or else with the one that this environment
 /// configures.
 fn hash_password(algorithm: Option<&str>, password: &str) -> anyhow::Result<String> {
@@ -277,6 +281,23 @@ async fn serve_until_shutdown(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use leveret_config::testing::Tree;
+
+    #[test]
+    fn doctor_runs_the_checks_of_a_starting_broker() {
+        let listener = "listeners.ssl.1 = 5671\nssl_options.certfile = /tls/cert.pem\n";
+        for (line, named) in [("", "cert.pem"), ("ssl_options.versions.1 = tls13", "`tls13`")] {
+            let conf = format!("{listener}{line}");
+            let tree = Tree::with(&[("rabbitmq.conf", &conf), ("cert.pem", "not a certificate")]);
+            let cli = Cli::parse_from(["leveret", "doctor", tree.0.to_str().unwrap()]);
+            let Command::Doctor(args) = cli.command else { panic!("not doctor") };
+            let report = leveret_doctor::examine(&args, doctor_host()).unwrap().json();
+            let mut findings = report["findings"].as_array().unwrap().iter();
+            let refusal = findings.find(|it| it["status"] == "unsupported").unwrap();
+            assert_eq!(refusal["topic"], "configuration");
+            assert!(refusal["summary"].as_str().unwrap().contains(named), "{refusal}");
+        }
+    }
 
     #[test]
     fn error_chain_omits_repeated_causes() {

@@ -126,6 +126,12 @@ fn cli_page_is_up_to_date() {
 }
 
 #[test]
+fn configuration_page_is_up_to_date() {
+    let page = crate::config::reference::page();
+    crate::generated_docs::assert_up_to_date("docs/reference/configuration.md", &page);
+}
+
+#[test]
 fn page_covers_subcommands_and_lists_global_options_once() {
     let page = page();
     for part in ["## leveret perf\n", "### leveret ctl list_queues\n", "`LEVERET_CONFIG`"] {

@@ -7,7 +7,7 @@
 //! | `cluster.leaving` | the broker starts standalone next time, or as new if the file says `reset` |
 //! | `cluster.former` | the addresses of the cluster that the stores were taken from |
 
-use crate::startup::{MESSAGES, META};
+use crate::config::data_files::{JOINING, LEAVING, MEMBER, MESSAGES, META, RESET};
 use crate::storage::data_dir::write_atomically;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::NodeRole;
@@ -19,13 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tracing::info;
 
-const MEMBER: &str = "cluster.json";
-const JOINING: &str = "cluster.joining";
-const LEAVING: &str = "cluster.leaving";
 const FORMER: &str = "cluster.former";
-
-/// The contents of [`LEAVING`] that make the directory a new one, which uses its seeds again.
-const RESET: &[u8] = b"reset";
 
 /// The suffix for retired store directories, as in `meta.before-1`.
 const RETIRED_SUFFIX: &str = "before";
@@ -127,20 +121,6 @@ impl MemberRecord {
         let others = self.others.iter();
         others.map(|(node, address)| (NodeId(*node), Arc::clone(address))).collect()
     }
-}
-
-/// Returns whether no broker has run in this directory. Only a new node uses seed discovery: an
-/// existing broker keeps its data, and one that has left a cluster must not rejoin it.
-pub(crate) fn is_new(data_dir: &Path) -> bool {
-    match fs::read(data_dir.join(LEAVING)) {
-        Ok(contents) => contents == RESET,
-        Err(_) => ![META, LEAVING].iter().any(|name| data_dir.join(name).exists()),
-    }
-}
-
-/// Returns whether the directory belongs to a cluster node.
-pub(crate) fn is_member(data_dir: &Path) -> bool {
-    data_dir.join(MEMBER).exists()
 }
 
 /// Completes a pending join or leave, and returns the resulting membership.

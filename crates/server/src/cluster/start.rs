@@ -9,7 +9,8 @@ use super::standing::{Member, Rank, Role, STANDING, Standing};
 use super::{rendezvous, secret_file};
 use crate::admin::control;
 use crate::clock::Clock;
-use crate::config::{ClusterRole, Config};
+use crate::config::formation::SECRET_MIN;
+use crate::config::{ClusterRole, Config, data_files};
 use crate::net::listener::{self, ListenError, address};
 use crate::net::tls::TlsError;
 use axum::routing::post;
@@ -63,9 +64,6 @@ pub enum ClusterError {
     #[error("cluster.listen: {0}")]
     Listen(#[from] ListenError),
 }
-
-/// The minimum length of the secret in characters.
-pub(crate) const SECRET_MIN: usize = 8;
 
 /// The validated cluster configuration.
 #[derive(Clone)]
@@ -158,7 +156,7 @@ pub(crate) async fn open(
     clock: &Arc<Clock>,
     control: &mut ControlPlane,
 ) -> Result<Option<ClusterEndpoint>, ClusterError> {
-    let is_new = membership::is_new(data_dir);
+    let is_new = data_files::is_new(data_dir);
     let mut record = membership::apply_pending(data_dir)?;
     let Some((mut settings, mut socket)) = bind(config, clock, record.as_ref())? else {
         return Ok(None);

@@ -1,17 +1,11 @@
-//! The `[shovels]` section: static shovels, in the keys of a shovel parameter.
+//! Converts the `[shovels]` section to the static shovels that `leveret-links` runs.
 
-use super::{Config, ConfigError};
-use leveret_engine::ParameterValue;
-use leveret_engine::parameter::{self, uris};
+use super::{Config, ConfigError, ShovelSettings};
+use leveret_config::shovels::DECLARATIONS;
+use leveret_engine::{ParameterValue, parameter};
 use leveret_links::amqp::{Binding, Request, table_of};
 use leveret_links::plan::{Definition, SHOVEL, StaticShovel};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fmt;
-
-/// The keys of the declarations at the source and at the destination.
-pub(super) const DECLARATIONS: [&str; 2] = ["src-declarations", "dest-declarations"];
 
 /// The methods that a declaration can name, with their fields.
 const METHODS: [(&str, &[&str]); 10] = [
@@ -30,61 +24,20 @@ const METHODS: [(&str, &[&str]); 10] = [
     ("basic.qos", &["prefetch_size", "prefetch_count", "global"]),
 ];
 
-/// The settings of a static shovel. Its `Debug` form has no credentials.
-#[derive(Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(transparent)]
-pub struct ShovelSettings(
-    #[schemars(with = "BTreeMap<String, serde_json::Value>")] pub ParameterValue,
-);
-
-impl fmt::Debug for ShovelSettings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        uris::without_secrets(&self.0).fmt(f)
-    }
-}
-
-impl ShovelSettings {
-    /// Removes the credentials and queries of the URIs.
-    pub(super) fn redact(&mut self) {
-        self.0 = uris::without_secrets(&self.0);
-    }
-
-    fn parse(&self, name: &str) -> Result<StaticShovel, String> {
-        let mut fields = self.0.as_object().ok_or("expected a table")?.to_vec();
-        fields.retain(|(key, _)| !DECLARATIONS.contains(&&**key));
-        let value = ParameterValue::Object(fields);
-        parameter::check_link_value(SHOVEL, name, &value).map_err(|error| error.explain())?;
-        let [source, destination] = DECLARATIONS.map(|key| {
-            let parsed = self.0.get(key).map(declarations).transpose();
-            parsed.map_err(|reason| format!("{key}: {reason}"))
-        });
-        let declarations = match (source?, destination?) {
-            (None, None) => None,
-            (source, destination) => {
-                Some((source.unwrap_or_default(), destination.unwrap_or_default()))
-            }
-        };
-        Ok(StaticShovel { value, declarations })
-    }
-}
-
-impl Config {
-    /// Returns the static shovels. An invalid one, which loading refuses, is logged and left out.
-    pub(crate) fn static_shovels(&self) -> BTreeMap<String, StaticShovel> {
-        let parse = |(name, settings): (&String, &ShovelSettings)| {
-            let log =
-                |reason: &String| tracing::error!("static shovel '{name}' is invalid: {reason}");
-            Some((name.clone(), settings.parse(name).inspect_err(log).ok()?))
-        };
-        self.shovels.iter().filter_map(parse).collect()
-    }
+/// Returns the static shovels. An invalid one, which loading refuses, is logged and left out.
+pub(crate) fn static_shovels(config: &Config) -> BTreeMap<String, StaticShovel> {
+    let entry = |(name, settings): (&String, &ShovelSettings)| {
+        let log = |reason: &String| tracing::error!("static shovel '{name}' is invalid: {reason}");
+        Some((name.clone(), parse(settings, name).inspect_err(log).ok()?))
+    };
+    config.shovels.iter().filter_map(entry).collect()
 }
 
 /// Checks the static shovels. One that needs AMQP 1.0 is valid, and is reported as stopped.
 pub(super) fn validate(config: &Config) -> Result<(), ConfigError> {
     for (name, settings) in &config.shovels {
         let protocols = ["src-protocol", "dest-protocol"].map(|key| settings.0.get(key)?.as_str());
-        let built = settings.parse(name).and_then(|shovel| {
+        let built = parse(settings, name).and_then(|shovel| {
             match Definition::StaticShovel(shovel).build_at(None) {
                 Err(error) if !protocols.contains(&Some("amqp10")) => Err(error.to_string()),
                 _ => Ok(()),
@@ -96,6 +49,24 @@ pub(super) fn validate(config: &Config) -> Result<(), ConfigError> {
         })?;
     }
     Ok(())
+}
+
+fn parse(settings: &ShovelSettings, name: &str) -> Result<StaticShovel, String> {
+    let mut fields = settings.0.as_object().ok_or("expected a table")?.to_vec();
+    fields.retain(|(key, _)| !DECLARATIONS.contains(&&**key));
+    let value = ParameterValue::Object(fields);
+    parameter::check_link_value(SHOVEL, name, &value).map_err(|error| error.explain())?;
+    let [source, destination] = DECLARATIONS.map(|key| {
+        let parsed = settings.0.get(key).map(declarations).transpose();
+        parsed.map_err(|reason| format!("{key}: {reason}"))
+    });
+    let declarations = match (source?, destination?) {
+        (None, None) => None,
+        (source, destination) => {
+            Some((source.unwrap_or_default(), destination.unwrap_or_default()))
+        }
+    };
+    Ok(StaticShovel { value, declarations })
 }
 
 fn declarations(list: &ParameterValue) -> Result<Vec<Request>, String> {
@@ -160,45 +131,4 @@ fn declaration(value: &ParameterValue) -> Result<Option<Request>, String> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SHOVEL: &str = "[shovels.out]\nsrc-uri = 'amqp://'\nsrc-queue = 'q'\n\
-                          dest-uri = ['amqps://me:secret@there?password=secret']\n";
-
-    fn config(more: &str) -> Config {
-        toml::from_str(&format!("{SHOVEL}{more}")).unwrap()
-    }
-
-    #[test]
-    fn invalid_shovel_is_refused_by_name() {
-        for (more, expected) in [
-            ("dest_uri = 'amqp://me:secret@there'", "Unrecognised terms"),
-            ("ack-mode = 'maybe'", "ack-mode should be one of"),
-            ("src-declarations = 1", "src-declarations: expected a list"),
-            ("src-declarations = [{ method = 'basic.get' }]", "expected one of queue.declare"),
-            ("dest-declarations = [{ method = 'queue.bind', key = 'k' }]", "has no field 'key'"),
-            (
-                "src-declarations = [{ method = 'queue.declare', durable = 1 }]",
-                "must be true or false",
-            ),
-        ] {
-            let error = validate(&config(more)).unwrap_err().to_string();
-            assert!(error.starts_with("shovels: 'out': ") && error.contains(expected), "{error}");
-            assert!(!error.contains("secret"), "{error}");
-        }
-    }
-
-    #[test]
-    fn dumps_have_no_credentials() {
-        let config = config("");
-        validate(&config).unwrap();
-        assert!(config.static_shovels()["out"].declarations.is_none());
-        for dump in [
-            format!("{:?}", config.shovels),
-            toml::to_string(&config.without_secrets().shovels).unwrap(),
-        ] {
-            assert!(dump.contains("amqps://there") && !dump.contains("secret"), "{dump}");
-        }
-    }
-}
+mod tests;

@@ -2,6 +2,7 @@
 
 use super::host::LocalBroker;
 use super::restored;
+use crate::config::shovels::static_shovels;
 use crate::net::listener::switch::ListenerSwitch;
 use leveret_cluster::RaftConsensus;
 use leveret_cluster::metadata::{FeatureLevel, NodeInfo, NodeRole, NodeState};
@@ -58,7 +59,7 @@ impl Planner {
         let mut is_first = true;
         loop {
             let started = clock.now();
-            let statics = Arc::new(config.borrow_and_update().static_shovels());
+            let statics = Arc::new(static_shovels(&config.borrow_and_update()));
             node.link_watch().set_has_links(true);
             let definitions = self.broker.read(|topology| Definitions::read(topology, &statics));
             node.link_watch().set_has_links(!definitions.is_empty());

@@ -3,9 +3,10 @@
 //! than unbounded buffering.
 // opentelemetry: OTLP/HTTP; semantic conventions for RabbitMQ
 
+use super::post::{PostError, post};
 use crate::config::Traces;
-use crate::net::http_client::{Address, AddressError, PostError};
 use crate::startup::random;
+use leveret_client::http::address::{Address, AddressError};
 use leveret_client::http::header::{HeaderMap, HeaderName, HeaderValue};
 use leveret_client::http::{Redirects, Trust};
 use leveret_engine::TraceSampler;
@@ -70,7 +71,7 @@ impl Exporter {
     async fn post(&self, body: &str) -> Result<(), PostError> {
         let mut n_retries = 0;
         loop {
-            let Err(error) = self.address.post(&self.headers, body).await else { return Ok(()) };
+            let Err(error) = post(&self.address, &self.headers, body).await else { return Ok(()) };
             tokio::time::sleep(retry_pause(&error, n_retries).ok_or(error)?).await;
             n_retries += 1;
         }
@@ -188,25 +189,25 @@ fn number(key: &str, value: usize) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::http_client::testing::web_server;
     use axum::http::StatusCode;
-    use axum::response::IntoResponse as _;
     use parking_lot::Mutex;
 
     #[tokio::test]
     async fn only_temporary_failures_are_retried() {
-        let statuses = Mutex::new([503, 200, 400, 429].into_iter());
-        let server = web_server(move |_, headers, body| {
+        let statuses = Arc::new(Mutex::new([503, 200, 400, 429].into_iter()));
+        let router = axum::Router::new().fallback(async move |headers: HeaderMap, body: String| {
             assert_eq!((&*body, headers["authorization"].as_bytes()), ("{}", &b"Basic dTpw"[..]));
             let status = StatusCode::from_u16(statuses.lock().next().unwrap()).unwrap();
-            (status, [("retry-after", if status == 503 { "0" } else { "30" })]).into_response()
+            (status, [("retry-after", if status == 503 { "0" } else { "30" })])
         });
-        let url = format!("http://u:p@{}/v1/traces", server.await);
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://u:p@{}/v1/traces", listener.local_addr().unwrap());
+        tokio::spawn(async move { axum::serve(listener, router).await });
         let exporter = Exporter::new(&Traces { url, ..Traces::default() }).unwrap().unwrap();
         exporter.post("{}").await.unwrap();
         assert_eq!(exporter.post("{}").await.unwrap_err().status, Some(StatusCode::BAD_REQUEST));
 
-        let mut busy = exporter.address.post(&HeaderMap::new(), "{}").await.unwrap_err();
+        let mut busy = post(&exporter.address, &HeaderMap::new(), "{}").await.unwrap_err();
         assert_eq!(retry_pause(&busy, 0), Some(Duration::from_secs(30)));
         assert_eq!(retry_pause(&busy, RETRY_PAUSES_MS.len()), None);
         busy.retry_after = Some(Duration::MAX);

@@ -1,9 +1,10 @@
 //! Posts cluster events to the webhook in order, one JSON object each. An event is retried until it
 //! is accepted, another node has delivered it, or the retries run out.
 
+use super::post::post;
 use crate::cluster::majority::MajorityEvent;
 use crate::config::Webhook;
-use crate::net::http_client::{Address, AddressError};
+use leveret_client::http::address::{Address, AddressError};
 use leveret_client::http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use leveret_client::http::{Redirects, Trust};
 use leveret_engine::Timestamp;
@@ -68,7 +69,7 @@ impl WebhookClient {
         let (url, body) = (self.address.origin(), body.to_string());
         let mut pauses = Pauses::default();
         while is_pending() {
-            let Err(reason) = self.address.post(&self.headers, &body).await else {
+            let Err(reason) = post(&self.address, &self.headers, &body).await else {
                 if !pauses.total.is_zero() {
                     info!(%url, "event webhook recovered");
                 }

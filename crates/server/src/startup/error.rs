@@ -1,14 +1,14 @@
 //! [`StartError`]: the reasons why a broker does not start.
 
-use super::definitions::DefinitionsError;
 use crate::cluster::start::ClusterError;
 use crate::config::ConfigError;
+use crate::config::definitions::DefinitionsError;
 use crate::monitor::traces::TracesError;
 use crate::monitor::webhook::WebhookError;
 use crate::net::listener::ListenError;
 use crate::net::tls::TlsError;
-use crate::oauth2::KeysError;
 use crate::storage::data_dir::DataDirError;
+use leveret_auth::oauth2::KeysError;
 use leveret_cluster::OpenError;
 use leveret_engine::BrokerError;
 use leveret_node::RecoveryError;

@@ -10,10 +10,10 @@ use crate::net::listener::{self, Bound, accept, address};
 use crate::net::proxy::Proxies;
 use crate::net::tls::ClientTls;
 use crate::net::workers::Workers;
-use crate::oauth2::sign_on;
 use axum::Router;
 use axum::response::Redirect;
 use axum::routing::get;
+use leveret_auth::oauth2::sign_on;
 use leveret_management::State;
 use leveret_management::sign_on::SignOn;
 use leveret_protocol::Connection;
@@ -65,8 +65,8 @@ impl Server {
         let context =
             Arc::new(Context { node: Arc::clone(&self.node), clock: Arc::clone(&self.clock) });
         let workers = Workers::for_runtime().map_err(StartError::Threads)?;
-        let sign_on =
-            sign_on::Plan::new(config, &self.live.additions.management.oauth).start(&self.clock);
+        let sign_on = sign_on::Plan::new(config, &self.live.additions.management.oauth)
+            .start(Arc::clone(&self.clock) as _);
         let (api, metrics) = (api_router(config, state, sign_on), metrics_router(config, state));
         for BoundListener { key, protocol, socket } in listeners {
             let failed = |source| StartError::Listen { key, source };

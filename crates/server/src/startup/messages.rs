@@ -3,6 +3,7 @@
 use super::StartError;
 use super::delivered;
 use crate::clock::Clock;
+use crate::config::data_files::{MESSAGES, META};
 use crate::storage::Storage;
 use crate::storage::budget::MemoryBudget;
 use crate::storage::data_dir::DataDir;
@@ -11,9 +12,6 @@ use leveret_store::{MessageStore as _, RocksOptions, RocksStore, StoreId, failpo
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::info;
-
-/// The message store's directory within the data directory.
-pub(crate) const FOLDER: &str = "messages";
 
 /// A recovery that takes longer than this is logged even if it found no messages.
 const SLOW: Duration = Duration::from_secs(1);
@@ -27,7 +25,7 @@ pub(super) fn open(
     budget: &MemoryBudget,
 ) -> Result<Arc<RocksStore>, StartError> {
     let id = StoreId(u128::from_le_bytes(super::random()));
-    let store = RocksStore::open(&data_dir.path().join(FOLDER), &options(id, budget))?;
+    let store = RocksStore::open(&data_dir.path().join(MESSAGES), &options(id, budget))?;
     // The store's directory may be new, and `cluster.json` may just have been renamed.
     data_dir.sync()?;
     Ok(Arc::new(store))
@@ -39,7 +37,7 @@ pub(super) fn open(
 /// # Errors
 /// Returns `NoQueues` in that case, or an error if the store cannot be read.
 pub(super) fn require_metadata(data_dir: &DataDir, store: &RocksStore) -> Result<(), StartError> {
-    let meta = std::fs::read_dir(data_dir.path().join(super::META));
+    let meta = std::fs::read_dir(data_dir.path().join(META));
     if meta.is_ok_and(|mut files| files.next().is_some()) {
         return Ok(());
     }

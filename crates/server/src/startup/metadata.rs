@@ -2,26 +2,19 @@
 //! before the first client connects and close after the last has left.
 
 use super::StartError;
-use super::settings::limit;
 use crate::clock::Clock;
-use crate::config::vhost_defaults::VhostDefaults;
-use crate::config::{Config, Permissions};
+use crate::config::Config;
+use crate::config::data_files::META;
+use crate::config::topology::{initial_commands, topology_config};
 use leveret_cluster::ids::Incarnation;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::{MemberConfig, OpenError, OpenedRaft, RaftConsensus, RaftOptions, RaftState};
-use leveret_engine::auth::{PasswordHash, SALT_BYTES};
-use leveret_engine::command::{PermissionSpec, VhostSpec};
-use leveret_engine::limits::TopologyLimits;
+use leveret_engine::Topology;
 use leveret_engine::time::Timestamp;
-use leveret_engine::topology::{TopologyConfig, default_commands};
-use leveret_engine::{Command, Topology, TopologyCommand};
 use leveret_store::{MetaStore, RocksMeta};
 use std::path::Path;
 use std::sync::Arc;
 use tracing::error;
-
-/// The metadata store's directory within the data directory.
-pub(crate) const FOLDER: &str = "meta";
 
 /// The exit code after a disk failure: `EX_IOERR` from sysexits.h.
 const DISK_FAILED: i32 = 74;
@@ -48,7 +41,7 @@ pub(super) struct OpenedMetadata {
 
 /// Opens the metadata store.
 pub(super) fn open_store(data_dir: &Path) -> Result<Arc<RocksMeta>, StartError> {
-    Ok(Arc::new(RocksMeta::open(&data_dir.join(FOLDER))?))
+    Ok(Arc::new(RocksMeta::open(&data_dir.join(META))?))
 }
 
 /// Starts Raft on `store`. On a cluster node, this blocks until a majority is reachable. A new
@@ -68,7 +61,7 @@ pub(super) fn open(
         failed: Box::new(exit_on_failure),
     };
     let level_max = FeatureLevel(config.cluster.feature_level_max);
-    let opening = opening.with_bootstrap(initial_commands(config));
+    let opening = opening.with_bootstrap(initial_commands(config, super::random));
     let opened = opening.and_then(|it| RaftConsensus::open_with_level_max(it, level_max));
     let opened = opened.map_err(|error| match error {
         OpenError::First(reason) => StartError::Defaults(reason),
@@ -87,66 +80,6 @@ pub(crate) fn read_topology(data_dir: &Path) -> Result<Topology, StartError> {
     let OpenedMetadata { state, .. } =
         open(&config, open_store(data_dir)?, None, Clock::start().now())?;
     Ok(state.topology)
-}
-
-pub(super) fn topology_config(config: &Config, starts: u64) -> TopologyConfig {
-    let limits = TopologyLimits {
-        queues: limit(config.limits.cluster_queue_limit),
-        exchanges: limit(config.limits.cluster_exchange_limit),
-        vhosts: limit(config.limits.vhost_max),
-        ..TopologyLimits::default()
-    };
-    let loopback_users = config.auth.loopback_users.iter();
-    TopologyConfig {
-        limits,
-        loopback_users: loopback_users.map(|name| name.as_str().into()).collect(),
-        // Only the low bits are used.
-        boot: starts as u32,
-    }
-}
-
-/// Returns the commands that initialise a new broker. There are none if definitions files are
-/// configured, unless `definitions.create_default_user` is set.
-// rabbitmq: with load_definitions there is no default user
-pub(super) fn initial_commands(config: &Config) -> Vec<TopologyCommand> {
-    if !config.definitions.load.is_empty() && !config.definitions.create_default_user {
-        return Vec::new();
-    }
-    let auth = &config.auth;
-    let password = auth.default_pass.0.as_bytes();
-    let hashing = auth.password_hashing.algorithm();
-    let password = PasswordHash::new::<SALT_BYTES>(hashing, password, super::random());
-    let (vhost, user) = (auth.default_vhost.as_str().into(), auth.default_user.as_str().into());
-    let tags = auth.default_user_tags.iter().map(|tag| tag.as_str().into()).collect();
-    let mut commands = default_commands(&vhost, &user, password, tags);
-    // Insert after the vhost and before the default user, whose settings must win.
-    commands.splice(1..1, VhostDefaults::new(config).commands(&vhost));
-    let mut vhosts = vec![vhost];
-    for name in &auth.additional_vhosts {
-        let name: Arc<str> = name.as_str().into();
-        if !vhosts.contains(&name) {
-            commands
-                .push(Command::PutVhost(VhostSpec { name: name.clone(), ..VhostSpec::default() }));
-            commands.extend(VhostDefaults::new(config).commands(&name));
-            vhosts.push(name);
-        }
-    }
-    for command in &mut commands {
-        if let Command::PutVhost(vhost) = command {
-            vhost.default_queue_type = config.default_queue_type.vhost_default();
-        }
-    }
-    let Permissions { configure, write, read } = &auth.default_permissions;
-    commands.extend(vhosts.into_iter().map(|vhost| {
-        Command::SetPermission(PermissionSpec {
-            user: Arc::clone(&user),
-            vhost,
-            configure: configure.as_str().into(),
-            write: write.as_str().into(),
-            read: read.as_str().into(),
-        })
-    }));
-    commands.into_iter().map(Into::into).collect()
 }
 
 /// Exits the process. A failed write is not retried, because the kernel may have dropped the dirty

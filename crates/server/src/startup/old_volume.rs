@@ -2,7 +2,6 @@
 //!
 //! The check runs before anything is written, so a container that restarts is refused again.
 
-use crate::auth;
 use crate::config::additions::Additions;
 use crate::config::{Config, ConfigError, data_location};
 use std::path::{Path, PathBuf};
@@ -32,7 +31,7 @@ pub(crate) fn check(
 /// Returns whether a new broker accepts a default account from any address.
 fn opens_default_account(Config { auth, definitions, .. }: &Config) -> bool {
     (definitions.load.is_empty() || definitions.create_default_user)
-        && auth::accepts_internal_users(auth)
+        && leveret_auth::accepts_internal_users(auth)
         && DEFAULT_ACCOUNTS.contains(&(auth.default_user.as_str(), auth.default_pass.0.as_str()))
         && !auth.loopback_users.contains(&auth.default_user)
 }
@@ -66,7 +65,7 @@ To start empty on purpose, set LEVERET_IGNORE_RABBITMQ_DATA=true. RabbitMQ's dat
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::testing::{Pairs, Tree};
+    use leveret_config::testing::{Pairs, Tree};
 
     const OPEN: (&str, &str) = ("etc/rabbitmq/conf.d/a.conf", "loopback_users.guest = false");
 

@@ -8,7 +8,6 @@ use super::{Live, Server, ServerInfo, StartError, definitions, random};
 use crate::admin::backend::AdminBackend;
 use crate::admin::control::{self, ControlState};
 use crate::admin::process_view::{ProcessInfo, ProcessView};
-use crate::auth::{self, Chain};
 use crate::clock::Clock;
 use crate::cluster::app::App;
 use crate::cluster::routes::ClusterControl;
@@ -27,11 +26,12 @@ use crate::monitor::webhook::{self, WebhookClient};
 use crate::monitor::{resources, timers};
 use crate::net::listener::accept::ConnectionSlots;
 use crate::net::tls::Acceptors;
-use crate::oauth2::Keys;
 use crate::storage::backup::BackupSources;
 use crate::storage::data_dir::DataDir;
 use crate::storage::paging;
 use axum::Router;
+use leveret_auth::Chain;
+use leveret_auth::oauth2::Keys;
 use leveret_ctl::control_api::AppState;
 use leveret_management::{PasswordHasher, State};
 use std::path::PathBuf;
@@ -51,7 +51,7 @@ impl Integrations {
         Ok(Self {
             webhook: WebhookClient::new(&config.notices.webhook)?,
             traces: Exporter::new(&config.traces)?,
-            tokens: Keys::new(&config.auth.oauth2, clock)?.map(Arc::new),
+            tokens: Keys::new(&config.auth.oauth2, Arc::<Clock>::clone(clock))?.map(Arc::new),
         })
     }
 }
@@ -61,8 +61,7 @@ pub(crate) fn check_integrations(config: &Config) -> Result<(), StartError> {
     let clock = Arc::new(Clock::start());
     let integrations = Integrations::new(config, &clock)?;
     // The server names have been checked with the configuration.
-    let backends =
-        Chain::new(&config.auth, &LdapTls::default(), integrations.tokens.as_ref(), &clock);
+    let backends = Chain::new(&config.auth, &LdapTls::default(), integrations.tokens, clock);
     backends.map(drop).map_err(StartError::AuthBackends)
 }
 
@@ -105,8 +104,13 @@ impl Server {
         let clock = Arc::new(Clock::start());
         let integrations = Integrations::new(&config, &clock)?;
         let ldap_tls = &additions.auth.ldap.ssl_options;
-        let backends = Chain::new(&config.auth, ldap_tls, integrations.tokens.as_ref(), &clock)
-            .map_err(StartError::AuthBackends)?;
+        let backends = Chain::new(
+            &config.auth,
+            ldap_tls,
+            integrations.tokens.clone(),
+            Arc::<Clock>::clone(&clock),
+        )
+        .map_err(StartError::AuthBackends)?;
 
         // Open the control socket before any port, so that a reachable broker always has one.
         let starting = control::starting(&app);
@@ -333,7 +337,7 @@ impl Server {
 
 fn server_info(config: &Config, data_dir: &DataDir, listeners: &[BoundListener]) -> ServerInfo {
     let auth = &config.auth;
-    let default_user = auth::accepts_internal_users(auth).then_some(&auth.default_user);
+    let default_user = leveret_auth::accepts_internal_users(auth).then_some(&auth.default_user);
     let is_default = config.data_dir == Config::default().data_dir;
     let named = || format!(" --data-dir {}", data_dir.path().display());
     ServerInfo {

@@ -5,7 +5,7 @@
 //! between them are removed at startup. In the opposite order, messages could be restored without
 //! their queue.
 
-use crate::startup::{MESSAGES, META};
+use crate::config::data_files::{MESSAGES, META};
 use crate::storage::data_dir::DataDir;
 use crate::storage::private;
 use anyhow::Context as _;

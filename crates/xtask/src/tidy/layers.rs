@@ -12,10 +12,13 @@ struct Layer {
     reason: &'static str,
 }
 
+const AUTH: &str = "leveret-auth";
 const CLIENT: &str = "leveret-client";
 const CLUSTER: &str = "leveret-cluster";
 const CODEC: &str = "leveret-codec";
+const CONFIG: &str = "leveret-config";
 const CTL: &str = "leveret-ctl";
+const DOCTOR: &str = "leveret-doctor";
 const ENGINE: &str = "leveret-engine";
 const FRONTEND: &str = "leveret-frontend";
 const GIT_COMMIT: &str = "leveret-git-commit";
@@ -59,7 +62,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: CTL,
-        may_use: &[CLIENT, MANAGEMENT, CODEC],
+        may_use: &[CLIENT, MANAGEMENT, CONFIG, CODEC],
         reason: "the tools reach a broker through its HTTP API and AMQP",
     },
     Layer {
@@ -82,12 +85,27 @@ const LAYERS: &[Layer] = &[
         may_use: &[ENGINE, TEXT],
         reason: "the HTTP API reads and commands through the engine's traits",
     },
+    Layer {
+        package: CONFIG,
+        may_use: &[FRONTEND, ENGINE, TEXT],
+        reason: "the other edges read their settings from it, so their checks are passed in",
+    },
+    Layer {
+        package: AUTH,
+        may_use: &[CONFIG, CLIENT, MANAGEMENT, ENGINE, TEXT],
+        reason: "the backends see the node's users only through the engine's traits",
+    },
+    Layer {
+        package: DOCTOR,
+        may_use: &[CONFIG, AUTH, CTL, CLIENT, MANAGEMENT, ENGINE, TEXT],
+        reason: "the doctor judges files and HTTP responses, and opens no store or listener",
+    },
     Layer { package: GIT_COMMIT, may_use: &[], reason: "the macro runs inside the compiler" },
     Layer {
         package: SERVER,
         may_use: &[
             CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, CLIENT, LINKS,
-            PERF, CTL, GIT_COMMIT,
+            PERF, CTL, GIT_COMMIT, CONFIG, AUTH, DOCTOR,
         ],
         reason: "the binary may see all, but not the tests or the development commands",
     },

@@ -1,0 +1,278 @@
+//! The web UI's OAuth 2 client: it discovers a provider's endpoints and requests tokens.
+//!
+//! Anonymous users cause these requests, so discovery is cached and token requests are limited.
+
+use crate::Clock;
+use leveret_client::http::address::Address;
+use leveret_client::http::{HttpClient, HttpUrl, Method, Redirects, Trust, header, send};
+use leveret_config::Secret;
+use leveret_engine::Timestamp;
+use leveret_management::sign_on::{Params, Pending, Provider, ProviderError};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::{Mutex, Semaphore};
+use tracing::warn;
+use url::{Url, form_urlencoded};
+
+/// The time for which a discovery is reused, in milliseconds.
+const DISCOVERY_REUSE_MS: u64 = 300_000;
+
+/// That time after a failed discovery.
+const FAILURE_REUSE_MS: u64 = 2_000;
+
+/// The maximum number of concurrent token requests of one client. Further ones wait.
+pub(super) const TOKEN_REQUESTS_MAX: usize = 16;
+
+/// The size limit of a provider's response in bytes. A larger one fails the login.
+pub(super) const RESPONSE_BYTES_MAX: usize = 256 * 1024;
+
+/// The settings of a client that is registered at a provider.
+pub(super) struct Registration {
+    pub(super) client_id: String,
+    pub(super) secret: Option<Secret>,
+    pub(super) scopes: String,
+    pub(super) login_params: BTreeMap<String, String>,
+    pub(super) token_params: BTreeMap<String, String>,
+    /// The first URL that the broker requests: `discovery`, or else the token endpoint.
+    pub(super) server: HttpUrl,
+    pub(super) discovery: Option<HttpUrl>,
+    pub(super) overrides: Urls,
+    pub(super) trust: Trust,
+}
+
+/// Some of a provider's endpoints.
+pub(super) struct Urls {
+    pub(super) authorization: Option<HttpUrl>,
+    pub(super) token: Option<HttpUrl>,
+    pub(super) end_session: Option<HttpUrl>,
+}
+
+impl Urls {
+    /// Returns the authorisation and token endpoints, which are enough for a login.
+    pub(super) fn complete(&self) -> Option<(&HttpUrl, &HttpUrl)> {
+        self.authorization.as_ref().zip(self.token.as_ref())
+    }
+}
+
+/// A provider's endpoints, and the means to reach them.
+struct Discovered {
+    authorization: HttpUrl,
+    token: HttpUrl,
+    end_session: Option<HttpUrl>,
+    issuer: Option<String>,
+    /// Whether the secret goes into the `Authorization` header instead of the form.
+    needs_basic_auth: bool,
+    http: HttpClient,
+}
+
+impl Discovered {
+    /// Returns whether an `iss` names this provider. Without a discovered issuer, it must have the
+    /// origin of one of the endpoints.
+    fn is_issuer(&self, named: &str) -> bool {
+        if let Some(own) = &self.issuer {
+            return named == own;
+        }
+        let origins = [&self.authorization, &self.token].map(|url| url.as_url().origin());
+        Url::parse(named).is_ok_and(|named| origins.contains(&named.origin()))
+    }
+}
+
+/// The outcome of the last discovery.
+struct Cached {
+    found: Result<Arc<Discovered>, String>,
+    until: Timestamp,
+}
+
+pub(super) struct Client {
+    registration: Registration,
+    clock: Arc<dyn Clock>,
+    /// Locked during a discovery, so that concurrent logins share it.
+    cached: Mutex<Option<Cached>>,
+    pub(super) token_requests: Semaphore,
+}
+
+impl Provider for Client {
+    fn authorization_url<'a>(&'a self, params: Params<'a>) -> Pending<'a, String> {
+        Box::pin(async move {
+            let Registration { client_id, scopes, login_params, .. } = &self.registration;
+            let mut query = vec![("client_id", &**client_id)];
+            if !scopes.is_empty() && !login_params.contains_key("scope") {
+                query.push(("scope", scopes));
+            }
+            query.extend(params.iter().copied().chain(pairs(login_params)));
+            Ok(self
+                .discovered()
+                .await?
+                .authorization
+                .clone()
+                .with_query(query)
+                .as_url()
+                .to_string())
+        })
+    }
+
+    fn request_tokens<'a>(
+        &'a self,
+        grant: Params<'a>,
+        issuer: Option<&'a str>,
+    ) -> Pending<'a, Value> {
+        Box::pin(async move {
+            let provider = self.discovered().await?;
+            // spec: RFC 9207; another provider's code must not be sent to this one
+            if issuer.is_some_and(|named| !provider.is_issuer(named)) {
+                let reason = "The response comes from another identity provider.";
+                return Err(ProviderError::Refused(reason.to_owned()));
+            }
+            // The semaphore is never closed.
+            let _permit = self.token_requests.acquire().await;
+            self.post_grant(&provider, grant).await
+        })
+    }
+
+    fn logout_url<'a>(&'a self, params: Params<'a>) -> Pending<'a, Option<String>> {
+        Box::pin(async move {
+            let query =
+                params.iter().copied().chain([("client_id", &*self.registration.client_id)]);
+            let url = self.discovered().await?.end_session.clone();
+            Ok(url.map(|url| url.with_query(query).as_url().to_string()))
+        })
+    }
+}
+
+impl Client {
+    pub(super) fn new(registration: Registration, clock: Arc<dyn Clock>) -> Self {
+        let token_requests = Semaphore::new(TOKEN_REQUESTS_MAX);
+        Self { registration, clock, cached: Mutex::default(), token_requests }
+    }
+
+    /// Returns the provider's endpoints. Known ones outlast a failed discovery.
+    async fn discovered(&self) -> Result<Arc<Discovered>, ProviderError> {
+        let mut cached = self.cached.lock().await;
+        if let Some(Cached { found, until }) = &*cached
+            && self.clock.now() < *until
+        {
+            return found.clone().map_err(ProviderError::Unavailable);
+        }
+        let known = cached.as_ref().and_then(|cached| cached.found.clone().ok());
+        let (found, reuse_ms) = match self.discover().await {
+            Ok(found) => (Ok(found), DISCOVERY_REUSE_MS),
+            Err(reason) => {
+                let url = &self.registration.server;
+                warn!(%url, reason, "cannot discover the identity provider for single sign-on");
+                let text = format!("The broker cannot use the identity provider {url}: {reason}.");
+                (known.or_else(|| self.configured().ok()).ok_or(text), FAILURE_REUSE_MS)
+            }
+        };
+        *cached = Some(Cached { found: found.clone(), until: self.clock.now().plus(reuse_ms) });
+        found.map_err(ProviderError::Unavailable)
+    }
+
+    async fn discover(&self) -> Result<Arc<Discovered>, String> {
+        let Some(url) = &self.registration.discovery else { return self.configured() };
+        let request = self.http(Redirects::Any)?.request(Method::GET, url);
+        let request = request.header(header::ACCEPT, "application/json");
+        let response = send(request, RESPONSE_BYTES_MAX).await.map_err(|it| it.to_string())?;
+        if !response.status.is_success() {
+            return Err(format!("HTTP status {}", response.status));
+        }
+        let document = serde_json::from_slice(&response.body);
+        self.read(&document.map_err(|_| "the discovery document is not JSON")?)
+    }
+
+    /// Returns the endpoints that are known without a discovery document.
+    fn configured(&self) -> Result<Arc<Discovered>, String> {
+        self.read(&Value::Null)
+    }
+
+    fn read(&self, document: &Value) -> Result<Arc<Discovered>, String> {
+        let Registration { server, overrides, .. } = &self.registration;
+        let optional = |name: &str, own: &Option<HttpUrl>| -> Result<Option<HttpUrl>, String> {
+            let Some(text) = document[name].as_str().filter(|it| own.is_none() && !it.is_empty())
+            else {
+                return Ok(own.clone());
+            };
+            let url: HttpUrl = text.parse().map_err(|error| format!("{name}: {error}"))?;
+            if server.is_https() && !url.is_https() {
+                return Err(format!("the {name} of an https provider must be https, not {url}"));
+            }
+            Ok(Some(url))
+        };
+        let required = |name: &str, own: &Option<HttpUrl>| {
+            optional(name, own)?.ok_or_else(|| format!("the discovery document has no {name}"))
+        };
+        let methods = document["token_endpoint_auth_methods_supported"].as_array();
+        let supports = |name: &str| methods.into_iter().flatten().any(|method| method == name);
+        Ok(Arc::new(Discovered {
+            authorization: required("authorization_endpoint", &overrides.authorization)?,
+            token: required("token_endpoint", &overrides.token)?,
+            end_session: optional("end_session_endpoint", &overrides.end_session)?,
+            issuer: document["issuer"].as_str().map(str::to_owned),
+            // rabbitmq: the secret is a form field
+            needs_basic_auth: supports("client_secret_basic") && !supports("client_secret_post"),
+            http: self.http(Redirects::SameRequest)?,
+        }))
+    }
+
+    /// Builds an HTTP client, which reads the CA certificates anew.
+    fn http(&self, redirects: Redirects) -> Result<HttpClient, String> {
+        let Registration { server, trust, .. } = &self.registration;
+        let address = Address::new(server.clone(), trust.clone(), redirects);
+        address.map(|address| address.client).map_err(|error| error.to_string())
+    }
+
+    async fn post_grant(
+        &self,
+        provider: &Discovered,
+        grant: Params<'_>,
+    ) -> Result<Value, ProviderError> {
+        let Registration { client_id, secret, token_params, .. } = &self.registration;
+        let url = &provider.token;
+        let mut request = provider.http.request(Method::POST, url);
+        let mut fields = Vec::from_iter(grant.iter().copied().chain(pairs(token_params)));
+        fields.push(("client_id", client_id));
+        match secret {
+            // spec: RFC 6749 section 2.3.1
+            Some(Secret(secret)) if provider.needs_basic_auth => {
+                request = request.basic_auth(encode(client_id), Some(encode(secret)));
+            }
+            Some(Secret(secret)) => fields.push(("client_secret", secret)),
+            None => {}
+        }
+        let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
+        let request = request
+            .header(header::ACCEPT, "application/json")
+            .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
+        let unavailable = |reason: String| {
+            warn!(%url, reason, "cannot request a token for single sign-on");
+            ProviderError::Unavailable(format!("The token request to {url} failed: {reason}."))
+        };
+        let response = send(request.body(form), RESPONSE_BYTES_MAX).await;
+        let response = response.map_err(|error| unavailable(error.to_string()))?;
+        let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        match (response.status.as_u16(), body["error"].as_str()) {
+            (200, None) => Ok(body),
+            (200 | 400..=403, Some(error)) => {
+                Err(self.refusal(error, body["error_description"].as_str()))
+            }
+            _ => Err(unavailable(format!("HTTP status {}", response.status))),
+        }
+    }
+
+    /// Describes a provider's error, without the secret, which some providers quote.
+    fn refusal(&self, error: &str, description: Option<&str>) -> ProviderError {
+        let mut text = description.map_or_else(|| error.to_owned(), |it| format!("{it} ({error})"));
+        if let Some(Secret(secret)) = &self.registration.secret {
+            text = text.replace(secret, "***").replace(&encode(secret), "***");
+        }
+        ProviderError::Refused(format!("The identity provider refused the login: {text}"))
+    }
+}
+
+fn pairs(params: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, &str)> {
+    params.iter().map(|(name, value)| (&**name, &**value))
+}
+
+fn encode(text: &str) -> String {
+    form_urlencoded::byte_serialize(text.as_bytes()).collect()
+}

@@ -1,0 +1,624 @@
+//! Merges the configuration layers. From lowest to highest precedence: defaults, RabbitMQ's files,
+//! leveret's TOML file, RabbitMQ's variables, leveret's variables, flags.
+//!
+//! An unknown key in a file is an error that suggests the nearest known key, because a silently
+//! ignored setting is noticed too late.
+
+use super::additions::{self, Additions};
+use super::data_location::{self, Container};
+use super::environment::Environment;
+use super::files::Files;
+use super::formation::NODE_TIMEOUT_MS_MIN;
+use super::layout::is_rabbitmq_file;
+use super::toml_error;
+use super::unsupported::{Unenforced, Unsupported};
+use super::{CertLoginFrom, Cluster, ClusterTls, Config, Tls, Verify, aliases, plugins, rabbitmq};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use toml::{Table, Value};
+
+/// The prefix of leveret's environment variables.
+pub const ENVIRONMENT_PREFIX: &str = "LEVERET_";
+
+/// Variables that have the prefix but are not configuration keys.
+const OTHER_VARIABLES: [&str; 2] = ["LEVERET_CONFIG", data_location::VOLUME];
+
+/// Settings from command-line flags. `None` or an empty list means that the flag was not given.
+#[derive(Clone, Debug, Default)]
+pub struct Flags {
+    /// `data_dir`.
+    pub data_dir: Option<PathBuf>,
+    /// `node_name`.
+    pub node_name: Option<String>,
+    /// `amqp.listen`.
+    pub amqp_listen: Vec<String>,
+    /// `amqp.tls_listen`.
+    pub amqp_tls_listen: Vec<String>,
+    /// `management.listen`.
+    pub management_listen: Vec<String>,
+    /// `prometheus.listen`.
+    pub prometheus_listen: Vec<String>,
+    /// `cluster.listen`.
+    pub cluster_listen: Option<String>,
+    /// `log.level`.
+    pub log_level: Option<String>,
+}
+
+/// An invalid configuration.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// A file cannot be read.
+    #[error("cannot read the configuration file {}: {source}", path.display())]
+    Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// The system error.
+        source: std::io::Error,
+    },
+    /// The file is not valid TOML, or a value has the wrong type.
+    #[error("{}: {source}", path.display())]
+    BadFile {
+        /// The file.
+        path: PathBuf,
+        /// The parse error, with its position.
+        source: Box<toml::de::Error>,
+    },
+    /// The file has an unknown key.
+    #[error("{}: unknown key `{key}`{}", path.display(), did_you_mean(nearest.as_deref()))]
+    UnknownKey {
+        /// The file.
+        path: PathBuf,
+        /// The key's dotted path.
+        key: String,
+        /// The most similar known key.
+        nearest: Option<String>,
+    },
+    /// A line of one of RabbitMQ's files is invalid.
+    #[error("{}:{line}: {reason}", path.display())]
+    BadLine {
+        /// The file.
+        path: PathBuf,
+        /// The line number, starting at 1.
+        line: usize,
+        /// The reason.
+        reason: String,
+    },
+    /// An environment variable has an invalid value.
+    #[error("environment variable {name}: {reason}")]
+    BadVariable {
+        /// The variable.
+        name: String,
+        /// The reason. Must not include the value, which may be a secret.
+        reason: String,
+    },
+    /// A value has the right type but is out of range or conflicts with another.
+    #[error("{key}: {reason}")]
+    Unusable {
+        /// The key.
+        key: &'static str,
+        /// The reason and the accepted values.
+        reason: String,
+    },
+}
+
+fn did_you_mean(nearest: Option<&str>) -> String {
+    nearest.map_or_else(String::new, |key| format!("; did you mean `{key}`?"))
+}
+
+/// The configuration and the warnings from loading it.
+///
+/// An unknown `LEVERET_*` variable is only a warning, because Kubernetes sets several for every
+/// service named `leveret`. One that looks like a misspelt restriction is an error.
+#[derive(Debug)]
+pub struct Loaded {
+    /// The effective configuration.
+    pub config: Config,
+    /// A message for each ignored or suspicious setting.
+    pub warnings: Vec<String>,
+}
+
+/// Checks the settings that only the crates above this one can judge: cipher suites, static shovels
+/// and authentication backends. Returns their warnings, or the first invalid setting.
+pub type CheckParts = fn(&Config, &Additions) -> Result<Vec<String>, ConfigError>;
+
+/// The whole configuration and the warnings from loading it.
+#[derive(Debug)]
+pub struct Validated {
+    pub config: Config,
+    pub additions: Additions,
+    pub warnings: Vec<String>,
+    /// The directories with RabbitMQ's data.
+    pub unread_data: Vec<PathBuf>,
+}
+
+impl Validated {
+    pub fn into_loaded(self) -> Loaded {
+        Loaded { config: self.config, warnings: self.warnings }
+    }
+}
+
+/// The merged layers before validation, with the facts that `leveret doctor` reports.
+#[derive(Debug)]
+pub struct Merged {
+    pub config: Config,
+    additions: Additions,
+    pub warnings: Vec<String>,
+    /// RabbitMQ's keys and flags that have no effect.
+    pub without_effect: Vec<String>,
+    /// The enabled plugins.
+    pub plugins: BTreeSet<String>,
+    /// RabbitMQ's files that were read.
+    pub files: Vec<PathBuf>,
+    unread_data: Vec<PathBuf>,
+    unsupported: Unsupported,
+}
+
+impl Merged {
+    /// Returns the restrictions that would not be enforced.
+    pub fn unenforced(&self) -> Vec<Unenforced> {
+        self.unsupported.unmet(&self.config)
+    }
+
+    /// Validates the configuration and completes the warnings.
+    ///
+    /// # Errors
+    /// Returns the first invalid setting.
+    pub fn validate(self, check_parts: CheckParts) -> Result<Validated, ConfigError> {
+        let Self { config, additions, mut warnings, without_effect, plugins, unsupported, .. } =
+            self;
+        if !without_effect.is_empty() {
+            let keys = without_effect.join(", ");
+            warnings.push(format!("these RabbitMQ keys have no effect in leveret: {keys}"));
+        }
+        warnings.extend(plugins::warning(&plugins));
+        warnings.extend(unsupported.check(&config)?);
+        validate(&config)?;
+        warnings.extend(check_parts(&config, &additions)?);
+        Ok(Validated { config, additions, warnings, unread_data: self.unread_data })
+    }
+}
+
+/// Reads and merges the layers. `file` is TOML, or in one of RabbitMQ's formats if its name ends in
+/// `.conf` or `.config`. `environment` holds all variables of the process. `memory_total` is the
+/// number of bytes that relative limits refer to.
+///
+/// # Errors
+/// Returns the first setting that cannot be read.
+pub fn merge_layers(
+    file: Option<&Path>,
+    mut environment: Vec<(String, String)>,
+    flags: &Flags,
+    memory_total: Option<u64>,
+    files: &Files,
+) -> Result<Merged, ConfigError> {
+    let known = known_keys();
+    let rabbitmq_file = file.filter(|path| is_rabbitmq_file(path));
+    // Unlike a file that a variable names, this one must exist.
+    rabbitmq_file.map(|path| files.read(path)).transpose()?;
+    let has_data_variable = data_location::is_named_by_variable(&environment);
+    let host = host_name();
+    let earlier_data_dir = data_location::by_process_variables(&environment, &host);
+    let rabbitmq = Environment::complete(&mut environment, rabbitmq_file, files)?;
+    let mut warnings = rabbitmq.warnings();
+    let mut table = rabbitmq.below_files();
+    let mut read = rabbitmq::read(&rabbitmq, &environment, files, memory_total)?;
+    warnings.append(&mut read.warnings);
+    read.files.extend(rabbitmq.script().map(Path::to_owned));
+    let names_issuer = leaf(&read.table, "auth.oauth2.verify_issuer").is_some();
+    merge(&mut table, read.table);
+    let mut unsupported = Unsupported::default();
+    unsupported.extend(read.restrictions);
+    if let Some(path) = file.filter(|path| !is_rabbitmq_file(path)) {
+        merge(&mut table, read_file(path, files, &known, &mut warnings)?);
+    }
+    let all_variables = environment.clone();
+    let container = Container::of(&environment);
+    let mut variables = rabbitmq.above_files(|path| leaf(&known, path), &host)?;
+    // In the container image, RabbitMQ's variables only set the default location.
+    if container.is_some() || (table.contains_key("data_dir") && !has_data_variable) {
+        variables.remove("data_dir");
+    }
+    let mut data_warnings = Vec::new();
+    if let Some(Value::String(named)) = variables.get_mut("data_dir").filter(|_| files.is_local()) {
+        let chosen = data_location::existing_or(
+            PathBuf::from(&*named),
+            &earlier_data_dir,
+            &mut data_warnings,
+        );
+        *named = chosen.to_string_lossy().into_owned();
+    }
+    // rabbitmq: `-rabbit default_user` overrides RABBITMQ_DEFAULT_USER
+    if let Some(Value::Table(auth)) = variables.get_mut("auth") {
+        auth.retain(|key, _| !read.from_arguments.iter().any(|argument| argument == key));
+    }
+    merge(&mut table, variables);
+    warnings.extend(overlay_environment(&mut table, environment, &known, &mut unsupported)?);
+    overlay_flags(&mut table, flags);
+    let names_data_dir = table.contains_key("data_dir");
+    let (mut config, additions) = additions::split(table).map_err(|source| {
+        ConfigError::Unusable { key: "configuration", reason: toml_error::describe(&source) }
+    })?;
+    if config.node_name.is_empty() {
+        config.node_name = format!("rabbit@{host}");
+    }
+    let mut unread_data = Vec::new();
+    if files.is_local() {
+        if let Some(container) = &container {
+            let explicit = names_data_dir.then(|| config.data_dir.clone());
+            config.data_dir = container.data_dir(explicit, &mut warnings)?;
+        }
+        if config.data_dir == earlier_data_dir {
+            warnings.append(&mut data_warnings);
+        }
+        unread_data =
+            data_location::unread_data(&config.data_dir, container.as_ref(), &mut warnings);
+    }
+    super::formation::apply(&mut config, &all_variables, &mut warnings)?;
+    if names_issuer && !config.auth.oauth2.verify_issuer {
+        warnings.push(UNCHECKED_ISSUER.to_owned());
+    }
+    let plugins = plugins::enabled(&rabbitmq, files, &mut warnings);
+    unsupported.scan(&rabbitmq);
+    let without_effect = read.without_effect;
+    Ok(Merged {
+        config,
+        additions,
+        warnings,
+        without_effect,
+        plugins,
+        files: read.files,
+        unread_data,
+        unsupported,
+    })
+}
+
+/// The warning for an OAuth 2 issuer in RabbitMQ's files.
+const UNCHECKED_ISSUER: &str = "auth_oauth2.issuer only locates the signing keys: as in RabbitMQ, \
+    the `iss` claim of a token is not checked; LEVERET_AUTH_OAUTH2_VERIFY_ISSUER=true checks it";
+
+/// Merges `above` into `below` recursively. Values in `above` win.
+pub(super) fn merge(below: &mut Table, above: Table) {
+    for (key, value) in above {
+        match (below.get_mut(&key), value) {
+            (Some(Value::Table(below)), Value::Table(above)) => merge(below, above),
+            (_, value) => {
+                below.insert(key, value);
+            }
+        }
+    }
+}
+
+fn read_file(
+    path: &Path,
+    files: &Files,
+    known: &Table,
+    warnings: &mut Vec<String>,
+) -> Result<Table, ConfigError> {
+    let text = files.read(path)?.text;
+    let bad = |error| ConfigError::BadFile {
+        path: path.to_owned(),
+        source: Box::new(toml_error::in_file(&error, &text)),
+    };
+    let mut table: Table = toml::from_str(&text).map_err(bad)?;
+    let is_folded = fold_keys(&mut table, known) | fold_keywords(&mut table, known);
+    warnings.extend(aliases::normalize(&mut table));
+    if let Some(key) = unknown_key(&table, known, "") {
+        let nearest = nearest(&key, &paths(known, ""));
+        return Err(ConfigError::UnknownKey { path: path.to_owned(), key, nearest });
+    }
+    if !additions::take(&mut table.clone()).is_empty() {
+        // `Config` alone would reject the text.
+        additions::split(table.clone()).map_err(bad)?;
+        return Ok(table);
+    }
+    // Parse the text, not the table, so that a type error shows its line.
+    let parsed = match toml::from_str::<Config>(&text) {
+        Err(_) if is_folded => table.clone().try_into(),
+        // serde rejects a key beside its former name, which `table` has already resolved.
+        Err(error) if error.message().starts_with("duplicate field") => table.clone().try_into(),
+        parsed => parsed,
+    };
+    parsed.map_err(bad)?;
+    Ok(table)
+}
+
+/// Renames the keys that are known in lower case. Returns whether there were any.
+fn fold_keys(table: &mut Table, known: &Table) -> bool {
+    let mut is_folded = false;
+    for key in table.keys().cloned().collect::<Vec<_>>() {
+        let lower = key.to_ascii_lowercase();
+        if known.contains_key(&lower)
+            && !table.contains_key(&lower)
+            && let Some(value) = table.remove(&key)
+        {
+            table.insert(lower.clone(), value);
+            is_folded = true;
+        }
+        if let (Some(Value::Table(inner)), Some(Value::Table(known))) =
+            (table.get_mut(&lower), known.get(&lower))
+        {
+            is_folded |= fold_keys(inner, known);
+        }
+    }
+    is_folded
+}
+
+/// Replaces the values that are valid only in lower case. Returns whether there were any.
+fn fold_keywords(table: &mut Table, known: &Table) -> bool {
+    let is_valid = |path: &str, text: &str| {
+        let mut single = Table::new();
+        put(&mut single, path, text.into());
+        additions::split(single).is_ok()
+    };
+    let mut is_folded = false;
+    for path in paths(known, "") {
+        let Some(text) = leaf(table, &path).and_then(Value::as_str) else { continue };
+        let lower = text.to_ascii_lowercase();
+        if !is_valid(&path, text) && is_valid(&path, &lower) {
+            put(table, &path, lower.into());
+            is_folded = true;
+        }
+    }
+    is_folded
+}
+
+/// Returns every key with an example value of its type.
+pub(crate) fn known_keys() -> Table {
+    let mut example = Config {
+        tls: Tls {
+            certfile: Some(PathBuf::new()),
+            keyfile: Some(PathBuf::new()),
+            cacertfile: Some(PathBuf::new()),
+            verify: Verify::VerifyNone,
+            fail_if_no_peer_cert: false,
+            cert_login_from: CertLoginFrom::DistinguishedName,
+        },
+        cluster: Cluster {
+            tls: ClusterTls {
+                certfile: Some(PathBuf::new()),
+                keyfile: Some(PathBuf::new()),
+                cacertfile: Some(PathBuf::new()),
+            },
+            ..Cluster::default()
+        },
+        ..Config::default()
+    };
+    super::tls::set_examples(&mut example);
+    let mut known = Table::try_from(example).unwrap_or_default();
+    merge(&mut known, additions::defaults());
+    known
+}
+
+fn unknown_key(given: &Table, known: &Table, prefix: &str) -> Option<String> {
+    given.iter().find_map(|(key, value)| match (known.get(key), value) {
+        (None, _) => Some(format!("{prefix}{key}")),
+        // A free-form table accepts any key.
+        (Some(Value::Table(inner)), Value::Table(_)) if inner.is_empty() => None,
+        (Some(Value::Table(inner)), Value::Table(value)) => {
+            unknown_key(value, inner, &format!("{prefix}{key}."))
+        }
+        _ => None,
+    })
+}
+
+/// Returns the dotted paths of all leaves.
+fn paths(known: &Table, prefix: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for (key, value) in known {
+        match value {
+            Value::Table(inner) => found.extend(paths(inner, &format!("{prefix}{key}."))),
+            _ => found.push(format!("{prefix}{key}")),
+        }
+    }
+    found
+}
+
+/// The longest name that gets a spelling hint, in bytes. The cost of a comparison is the product of
+/// both lengths, and a candidate may contain segments of the name.
+const HINTED_BYTES_MAX: usize = 128;
+
+/// Returns the known key that is most similar to `written`: one with the same last segment in
+/// another section, or within a small edit distance. A name over [`HINTED_BYTES_MAX`] has none.
+pub(super) fn nearest(written: &str, known: &[String]) -> Option<String> {
+    if written.len() > HINTED_BYTES_MAX {
+        return None;
+    }
+    let ranked = known.iter().map(|key| {
+        let whole = distance(written, key);
+        let has_same_name = written.rsplit('.').next() == key.rsplit('.').next();
+        ((if has_same_name { whole.min(2) } else { whole }, whole), key)
+    });
+    let ((near, _), best) = ranked.min_by_key(|(rank, _)| *rank)?;
+    (near <= 3.max(written.len() / 3)).then(|| best.clone())
+}
+
+/// Returns the Levenshtein distance.
+pub(super) fn distance(a: &str, b: &str) -> usize {
+    let b: Vec<char> = b.chars().collect();
+    let mut row: Vec<usize> = (0..=b.len()).collect();
+    for (i, x) in a.chars().enumerate() {
+        let mut diagonal = row[0];
+        row[0] = i + 1;
+        for (j, y) in b.iter().enumerate() {
+            let cost = diagonal + usize::from(x != *y);
+            diagonal = row[j + 1];
+            row[j + 1] = cost.min(row[j] + 1).min(diagonal + 1);
+        }
+    }
+    row[b.len()]
+}
+
+/// Returns the environment variable of a key.
+pub(super) fn variable_name(path: &str) -> String {
+    ENVIRONMENT_PREFIX.to_owned() + &path.replace('.', "_").to_uppercase()
+}
+
+fn overlay_environment(
+    table: &mut Table,
+    mut environment: Vec<(String, String)>,
+    known: &Table,
+    unsupported: &mut Unsupported,
+) -> Result<Vec<String>, ConfigError> {
+    let paths = paths(known, "");
+    let names: Vec<String> = paths.iter().map(|path| variable_name(path)).collect();
+    let mut warnings = aliases::normalize_variables(&mut environment);
+    for (name, text) in environment {
+        if !name.starts_with(ENVIRONMENT_PREFIX) || OTHER_VARIABLES.contains(&name.as_str()) {
+            continue;
+        }
+        let Some(at) = names.iter().position(|known| *known == name) else {
+            let nearest = nearest(&name, &names);
+            unsupported.add_unknown_variable(&name, &text, nearest.as_deref());
+            let hint = did_you_mean(nearest.as_deref());
+            warnings.push(format!("ignoring unknown environment variable {name}{hint}"));
+            continue;
+        };
+        let kind = leaf(known, &paths[at]);
+        let value = parse_variable(&text, kind)
+            .map_err(|reason| ConfigError::BadVariable { name: name.clone(), reason })?;
+        let mut single = Table::new();
+        put(&mut single, &paths[at], value.clone());
+        if let Err(error) = additions::split(single) {
+            return Err(ConfigError::BadVariable { name, reason: toml_error::reason(&error) });
+        }
+        put(table, &paths[at], value);
+    }
+    Ok(warnings)
+}
+
+/// Parses a variable as the type of `kind`. A numeric key's value that is not a number stays a
+/// string, because sizes may have a unit; deserialisation validates it.
+pub(super) fn parse_variable(text: &str, kind: Option<&Value>) -> Result<Value, String> {
+    let texts = |text: &str| {
+        let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
+        Value::Array(parts.map(|part| Value::String(part.to_owned())).collect())
+    };
+    Ok(match kind {
+        Some(Value::Array(_)) => texts(text),
+        Some(Value::Boolean(_)) => {
+            Value::Boolean(text.trim().parse().map_err(|_| "expected true or false".to_owned())?)
+        }
+        Some(Value::Integer(_) | Value::Float(_)) => {
+            let text = text.trim();
+            let whole = text.parse().map(Value::Integer);
+            let number = whole.or_else(|_| text.parse().map(Value::Float));
+            number.unwrap_or_else(|_| Value::String(text.to_owned()))
+        }
+        _ => Value::String(text.to_owned()),
+    })
+}
+
+pub(super) fn leaf<'a>(table: &'a Table, path: &str) -> Option<&'a Value> {
+    match path.split_once('.') {
+        None => table.get(path),
+        Some((section, rest)) => leaf(table.get(section)?.as_table()?, rest),
+    }
+}
+
+pub(super) fn put(table: &mut Table, path: &str, value: Value) {
+    put_at(table, &path.split('.').collect::<Vec<_>>(), value);
+}
+
+/// Like [`put`], for path segments that may contain dots.
+pub(super) fn put_at(table: &mut Table, path: &[&str], value: Value) {
+    let [section, rest @ ..] = path else { return };
+    if rest.is_empty() {
+        table.insert((*section).to_owned(), value);
+        return;
+    }
+    let inner = table.entry(*section).or_insert_with(|| Value::Table(Table::new()));
+    if let Value::Table(inner) = inner {
+        put_at(inner, rest, value);
+    }
+}
+
+fn overlay_flags(table: &mut Table, flags: &Flags) {
+    let mut text = |path: &str, value: Option<String>| {
+        if let Some(value) = value {
+            put(table, path, Value::String(value));
+        }
+    };
+    text("data_dir", flags.data_dir.as_ref().map(|dir| dir.to_string_lossy().into_owned()));
+    text("node_name", flags.node_name.clone());
+    text("cluster.listen", flags.cluster_listen.clone());
+    text("log.level", flags.log_level.clone());
+    for (path, list) in [
+        ("amqp.listen", &flags.amqp_listen),
+        ("amqp.tls_listen", &flags.amqp_tls_listen),
+        ("management.listen", &flags.management_listen),
+        ("prometheus.listen", &flags.prometheus_listen),
+    ] {
+        if !list.is_empty() {
+            put(table, path, Value::Array(list.iter().cloned().map(Value::String).collect()));
+        }
+    }
+}
+
+pub(super) fn host_name() -> String {
+    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let short = name.split('.').next().unwrap_or_default();
+    if short.is_empty() { "localhost".to_owned() } else { short.to_owned() }
+}
+
+/// The valid range of `cluster.node_timeout`.
+const NODE_TIMEOUT_MS: std::ops::RangeInclusive<u64> = NODE_TIMEOUT_MS_MIN..=3_600_000;
+
+/// Validates ranges and combinations of values.
+fn validate(config: &Config) -> Result<(), ConfigError> {
+    let unusable =
+        |key, reason: &str| Err(ConfigError::Unusable { key, reason: reason.to_owned() });
+    super::tls::validate(config)?;
+    if !config.amqp.trusted_proxies.is_empty() && !config.amqp.proxy_protocol {
+        return unusable("amqp.trusted_proxies", "requires amqp.proxy_protocol = true");
+    }
+    if !config.management.trusted_proxies.is_empty() && !config.management.proxy_protocol {
+        return unusable("management.trusted_proxies", "requires management.proxy_protocol = true");
+    }
+    if config.amqp.frame_max < 4096 {
+        return unusable("amqp.frame_max", "must be at least 4096");
+    }
+    if !matches!(config.amqp.initial_frame_max, 0 | 4096..=1_048_576) {
+        return unusable("amqp.initial_frame_max", "must be 0, or 4096 to 1048576");
+    }
+    if !(0.0..=1.0).contains(&config.traces.share) {
+        return unusable("traces.sample_ratio", "must be 0 to 1");
+    }
+    if !NODE_TIMEOUT_MS.contains(&config.cluster.node_timeout) {
+        return unusable("cluster.node_timeout", "must be 4000 to 3600000 milliseconds");
+    }
+    if config.amqp.channel_max == 0 {
+        return unusable("amqp.channel_max", "must be 1 to 65535");
+    }
+    if config.amqp.max_message_size.0 > 536_870_912 {
+        return unusable("amqp.max_message_size", "must be at most 536870912");
+    }
+    if config.amqp.max_message_size.0 > 134_217_728 && !config.cluster.listen.is_empty() {
+        return unusable("amqp.max_message_size", "must be at most 134217728 in a cluster");
+    }
+    const MECHANISMS: [&str; 3] = ["PLAIN", "AMQPLAIN", "EXTERNAL"];
+    if config.amqp.auth_mechanisms.iter().any(|name| !MECHANISMS.contains(&name.as_str())) {
+        return unusable("amqp.auth_mechanisms", "expected PLAIN, AMQPLAIN or EXTERNAL");
+    }
+    for (key, path) in [
+        ("management.path_prefix", &config.management.path_prefix),
+        ("prometheus.path", &config.prometheus.path),
+    ] {
+        let usable = path.starts_with('/') && !path.contains(['{', '}', '?', '#', ' ']);
+        if !path.is_empty() && !usable {
+            return unusable(key, "expected a path such as /broker");
+        }
+    }
+    if let Some(reason) = config.new_vhosts.validation_error() {
+        return unusable("new_vhosts", reason);
+    }
+    if config.resources.monitor_interval == 0 {
+        return unusable("resources.monitor_interval", "must be at least 1 millisecond");
+    }
+    if config.node_name.chars().any(|c| c.is_whitespace() || c.is_control()) {
+        return unusable(
+            "node_name",
+            "a node name must not contain whitespace or control characters",
+        );
+    }
+    Ok(())
+}

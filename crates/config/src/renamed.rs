@@ -1,0 +1,13 @@
+//! Released names of items that have been renamed.
+
+use crate::DefaultQueueType;
+use leveret_engine::QueueKind;
+
+impl DefaultQueueType {
+    /// Renamed to [`Self::vhost_default`].
+    #[deprecated(note = "renamed to `vhost_default`")]
+    #[doc(hidden)]
+    pub fn of_vhosts(self) -> Option<QueueKind> {
+        self.vhost_default()
+    }
+}

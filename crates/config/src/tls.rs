@@ -1,0 +1,305 @@
+//! The TLS settings of each listener, and their combination with the defaults of `[tls]`.
+
+use super::{Config, ConfigError, Secret, Tls, Verify, values};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+
+/// The entry of `crl_sources` that stands for a certificate's CRL distribution points.
+pub const CRL_SOURCE_HTTP: &str = "http";
+
+/// The `[amqp.tls]`, `[management.tls]` and `[prometheus.tls]` sections.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct ListenerTls {
+    /// PEM file with the server certificate. Defaults to `tls.certfile`.
+    pub certfile: Option<PathBuf>,
+    /// PEM file with the private key. Defaults to this section's `certfile`, or else `tls.keyfile`.
+    pub keyfile: Option<PathBuf>,
+    /// Password of the private key, if it is encrypted.
+    pub password: Secret,
+    /// PEM file with the CA certificates. Defaults to `tls.cacertfile`.
+    pub cacertfile: Option<PathBuf>,
+    /// `verify_none` or `verify_peer`. Defaults to `tls.verify`.
+    pub verify: Option<Verify>,
+    /// Whether to reject clients that send no certificate. With `verify_peer`, defaults to
+    /// `tls.fail_if_no_peer_cert`.
+    pub fail_if_no_peer_cert: Option<bool>,
+    /// Maximum number of intermediate CAs between a client certificate and its root. A longer chain
+    /// is rejected, as is any with more than 6.
+    pub depth: u8,
+    /// Allowed protocol versions: `tlsv1.2`, `tlsv1.3`. An empty list allows both.
+    #[serde(deserialize_with = "values::one_or_many")]
+    pub versions: Vec<String>,
+    /// Allowed cipher suites by OpenSSL or IANA name, the preferred one first. An empty list allows
+    /// all that are supported.
+    #[serde(deserialize_with = "values::one_or_many")]
+    pub ciphers: Vec<String>,
+    /// Whether the server's order of cipher suites decides instead of the client's.
+    pub honor_cipher_order: bool,
+    /// Whether clients may resume a session. They never can while `crl_check` is on.
+    pub reuse_sessions: bool,
+    /// Revocation check of client certificates: `off`, `peer` for the certificate itself, or
+    /// `chain` for its intermediate CAs too. Without a current revocation list the client is
+    /// rejected. `best_effort` is `chain`, but accepts such a client.
+    pub crl_check: CrlCheck,
+    /// Sources of certificate revocation lists (CRLs): paths of files or directories, and `http`
+    /// for the distribution points that a certificate names.
+    #[serde(deserialize_with = "values::one_or_many")]
+    pub crl_sources: Vec<String>,
+    /// Time in milliseconds to download a revocation list. It is part of the 5 seconds that a
+    /// handshake may take.
+    pub crl_timeout: u64,
+}
+
+impl Default for ListenerTls {
+    fn default() -> Self {
+        Self {
+            certfile: None,
+            keyfile: None,
+            password: Secret::default(),
+            cacertfile: None,
+            verify: None,
+            fail_if_no_peer_cert: None,
+            depth: 10,
+            versions: Vec::new(),
+            ciphers: Vec::new(),
+            honor_cipher_order: false,
+            reuse_sessions: true,
+            crl_check: CrlCheck::Off,
+            crl_sources: vec![CRL_SOURCE_HTTP.to_owned()],
+            crl_timeout: 3000,
+        }
+    }
+}
+
+/// The certificates of a client's chain that are checked for revocation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CrlCheck {
+    /// None.
+    Off,
+    /// The client's own certificate.
+    Peer,
+    /// All below the root.
+    Chain,
+    /// All below the root for which a revocation list is available.
+    BestEffort,
+}
+
+/// The `[amqp.cert_login_san]` section.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct SanLogin {
+    /// Type of the name: `dns`, `ip`, `email`, `uri` or `other_name`. If set, it overrides
+    /// `tls.cert_login_from`, and a certificate without such a name cannot log in.
+    #[serde(rename = "type")]
+    pub kind: Option<SanType>,
+    /// Position among the certificate's names of that type, starting at 0.
+    pub index: usize,
+}
+
+/// The type of a subject alternative name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SanType {
+    /// A host name.
+    Dns,
+    /// An IP address.
+    Ip,
+    /// An email address.
+    Email,
+    /// A URI, such as a SPIFFE ID.
+    Uri,
+    /// A string with an object identifier, such as a Windows user principal name.
+    OtherName,
+}
+
+/// The service behind a TLS listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TlsService {
+    Amqp,
+    Management,
+    Prometheus,
+}
+
+/// The full names of a section's keys, for errors.
+#[derive(Debug)]
+pub struct KeyNames {
+    listen: &'static str,
+    /// The start of all the section's keys.
+    pub prefix: &'static str,
+    certfile: &'static str,
+    keyfile: &'static str,
+    pub password: &'static str,
+    cacertfile: &'static str,
+    fail_if_no_peer_cert: &'static str,
+    versions: &'static str,
+    ciphers: &'static str,
+    pub crl_sources: &'static str,
+    /// The prefix of the same settings in `rabbitmq.conf`.
+    rabbitmq: &'static str,
+}
+
+macro_rules! key_names {
+    ($section:literal, $rabbitmq:literal) => {
+        &KeyNames {
+            listen: concat!($section, ".tls_listen"),
+            prefix: concat!($section, ".tls."),
+            certfile: concat!($section, ".tls.certfile"),
+            keyfile: concat!($section, ".tls.keyfile"),
+            password: concat!($section, ".tls.password"),
+            cacertfile: concat!($section, ".tls.cacertfile"),
+            fail_if_no_peer_cert: concat!($section, ".tls.fail_if_no_peer_cert"),
+            versions: concat!($section, ".tls.versions"),
+            ciphers: concat!($section, ".tls.ciphers"),
+            crl_sources: concat!($section, ".tls.crl_sources"),
+            rabbitmq: $rabbitmq,
+        }
+    };
+}
+
+impl TlsService {
+    pub const ALL: [Self; 3] = [Self::Amqp, Self::Management, Self::Prometheus];
+
+    /// Returns whether the service has a TLS listener.
+    pub fn is_enabled(self, config: &Config) -> bool {
+        let listen = match self {
+            Self::Amqp => &config.amqp.tls_listen,
+            Self::Management => &config.management.tls_listen,
+            Self::Prometheus => &config.prometheus.tls_listen,
+        };
+        !listen.is_empty()
+    }
+
+    /// Returns the service's effective settings.
+    pub fn settings(self, config: &Config) -> TlsSettings<'_> {
+        let own = match self {
+            Self::Amqp => &config.amqp.tls,
+            Self::Management => &config.management.tls,
+            Self::Prometheus => &config.prometheus.tls,
+        };
+        TlsSettings { own, shared: &config.tls, names: self.names() }
+    }
+
+    pub fn names(self) -> &'static KeyNames {
+        match self {
+            Self::Amqp => key_names!("amqp", "ssl_options"),
+            Self::Management => key_names!("management", "management.ssl"),
+            Self::Prometheus => key_names!("prometheus", "prometheus.ssl"),
+        }
+    }
+}
+
+/// A configured file, with the key that names it.
+#[derive(Clone, Copy, Debug)]
+pub struct NamedFile<'a> {
+    pub key: &'static str,
+    pub path: &'a Path,
+}
+
+impl<'a> NamedFile<'a> {
+    pub fn new(key: &'static str, path: Option<&'a PathBuf>) -> Option<Self> {
+        Some(Self { key, path: path? })
+    }
+}
+
+/// A listener's own settings above the defaults of `[tls]`.
+#[derive(Clone, Copy, Debug)]
+pub struct TlsSettings<'a> {
+    pub own: &'a ListenerTls,
+    pub shared: &'a Tls,
+    pub names: &'static KeyNames,
+}
+
+impl<'a> TlsSettings<'a> {
+    pub fn certfile(self) -> Option<NamedFile<'a>> {
+        NamedFile::new(self.names.certfile, self.own.certfile.as_ref())
+            .or_else(|| NamedFile::new("tls.certfile", self.shared.certfile.as_ref()))
+    }
+
+    // rabbitmq: without a keyfile, the key is in the certfile
+    pub fn keyfile(self) -> Option<NamedFile<'a>> {
+        NamedFile::new(self.names.keyfile, self.own.keyfile.as_ref())
+            .or_else(|| NamedFile::new(self.names.keyfile, self.own.certfile.as_ref()))
+            .or_else(|| NamedFile::new("tls.keyfile", self.shared.keyfile.as_ref()))
+            .or_else(|| NamedFile::new("tls.keyfile", self.shared.certfile.as_ref()))
+    }
+
+    pub fn cacertfile(self) -> Option<NamedFile<'a>> {
+        NamedFile::new(self.names.cacertfile, self.own.cacertfile.as_ref())
+            .or_else(|| NamedFile::new("tls.cacertfile", self.shared.cacertfile.as_ref()))
+    }
+
+    /// Returns the certificate, key and CA files.
+    pub fn paths(self) -> Vec<PathBuf> {
+        let files = [self.certfile(), self.keyfile(), self.cacertfile()];
+        files.into_iter().flatten().map(|file| file.path.to_owned()).collect()
+    }
+
+    pub fn verifies_peer(self) -> bool {
+        self.own.verify.unwrap_or(self.shared.verify) == Verify::VerifyPeer
+    }
+
+    pub fn requires_certificate(self) -> bool {
+        let inherited = self.verifies_peer() && self.shared.fail_if_no_peer_cert;
+        self.own.fail_if_no_peer_cert.unwrap_or(inherited)
+    }
+
+    /// Returns the error for `versions` with which no handshake is possible.
+    pub fn unusable_versions(self, reason: &str) -> ConfigError {
+        self.unusable(self.names.versions, "versions", reason)
+    }
+
+    /// Returns the error for `ciphers` with which no handshake is possible.
+    pub fn unusable_ciphers(self, reason: &str) -> ConfigError {
+        self.unusable(self.names.ciphers, "ciphers", reason)
+    }
+
+    fn unusable(self, key: &'static str, setting: &str, reason: &str) -> ConfigError {
+        let reason = format!("{reason} (in rabbitmq.conf, see {}.{setting})", self.names.rabbitmq);
+        ConfigError::Unusable { key, reason }
+    }
+
+    fn validate(self) -> Result<(), ConfigError> {
+        let KeyNames { certfile, cacertfile, .. } = self.names;
+        let unusable = |key, setting: &str, reason: &str| Err(self.unusable(key, setting, reason));
+        if self.certfile().is_none() {
+            let reason = format!("a TLS listener needs tls.certfile or {certfile}");
+            return unusable(self.names.listen, "certfile", &reason);
+        }
+        if self.verifies_peer() && self.cacertfile().is_none() {
+            let reason = format!("verify_peer needs the CAs in tls.cacertfile or {cacertfile}");
+            return unusable(self.names.listen, "cacertfile", &reason);
+        }
+        if self.requires_certificate() && !self.verifies_peer() {
+            return unusable(self.names.fail_if_no_peer_cert, "verify", "requires verify_peer");
+        }
+        if self.own.crl_check != CrlCheck::Off && self.own.crl_sources.is_empty() {
+            return unusable(self.names.crl_sources, "crl_check", "crl_check needs a source");
+        }
+        Ok(())
+    }
+}
+
+/// Validates `[tls]` and the settings of each TLS listener.
+pub(super) fn validate(config: &Config) -> Result<(), ConfigError> {
+    if config.tls.fail_if_no_peer_cert && config.tls.verify == Verify::VerifyNone {
+        let reason = "requires tls.verify = verify_peer".to_owned();
+        return Err(ConfigError::Unusable { key: "tls.fail_if_no_peer_cert", reason });
+    }
+    let mut enabled = TlsService::ALL.into_iter().filter(|service| service.is_enabled(config));
+    enabled.try_for_each(|service| service.settings(config).validate())
+}
+
+/// Gives each optional key of the listeners an example value of its type.
+pub(super) fn set_examples(config: &mut Config) {
+    for tls in [&mut config.amqp.tls, &mut config.management.tls, &mut config.prometheus.tls] {
+        for file in [&mut tls.certfile, &mut tls.keyfile, &mut tls.cacertfile] {
+            *file = Some(PathBuf::new());
+        }
+        tls.verify = Some(Verify::VerifyNone);
+        tls.fail_if_no_peer_cert = Some(false);
+    }
+    config.amqp.cert_login_san.kind = Some(SanType::Dns);
+}
