@@ -2,10 +2,13 @@
 //! too many failures.
 
 mod admission;
+mod built_in;
 mod failures;
 mod passwords;
 
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, Waker};
 
 use leveret_engine::auth::{
     AuthBackends, Credentials, HashAlgorithm, InternalUsers, LoginCounts, LoginError,
@@ -17,6 +20,7 @@ use parking_lot::Mutex;
 use tracing::warn;
 
 use self::admission::Admission;
+use self::built_in::BuiltIn;
 use self::failures::{FailureKey, Failures};
 use self::passwords::Passwords;
 use crate::state::NodeState;
@@ -27,10 +31,17 @@ pub use self::passwords::BlockingRunner;
 pub struct Authenticator {
     state: Arc<NodeState>,
     logins: Mutex<Logins>,
-    backends: OnceLock<Arc<dyn AuthBackends>>,
+    chain: OnceLock<Chain>,
     tokens: OnceLock<Arc<dyn TokenValidator>>,
     passwords: Passwords,
     admission: Admission,
+}
+
+/// The backends that the server has set.
+struct Chain {
+    backends: Arc<dyn AuthBackends>,
+    /// Whether they admit the same users as [`BuiltIn`].
+    is_default: bool,
 }
 
 /// The login counters and the recent failures.
@@ -109,7 +120,7 @@ impl Authenticator {
         Arc::new(Self {
             state: Arc::clone(state),
             logins: Mutex::new(Logins { failures_max: login_failures_max, ..Logins::default() }),
-            backends: OnceLock::default(),
+            chain: OnceLock::default(),
             tokens: OnceLock::default(),
             passwords: Passwords::default(),
             admission: Admission::new(connection_max),
@@ -122,9 +133,6 @@ impl Authenticator {
         login: &LoginRequest<'_>,
         now: Timestamp,
     ) -> BoxFuture<'static, LoginResult> {
-        let Some(backends) = self.backends.get().cloned() else {
-            return Box::pin(std::future::ready(self.log_in(login, now).map_err(Into::into)));
-        };
         let password = match login.proof {
             Credentials::Password(password) => Some(password.to_vec()),
             Credentials::Certificate => None,
@@ -134,14 +142,17 @@ impl Authenticator {
         Box::pin(async move {
             let proof = password.as_deref().map_or(Credentials::Certificate, Credentials::Password);
             let login = LoginRequest { protocol, user: &user, proof, address: &address, loopback };
-            let key = this.begin(&login, now)?;
-            let result = backends.log_in(&login, &*this).await;
-            this.finish(&login, key, result, now)
+            let built_in = this.built_in(now);
+            let backends: &dyn AuthBackends = match this.chain.get() {
+                Some(chain) => &*chain.backends,
+                None => &built_in,
+            };
+            this.attempt(backends, &login, now).await
         })
     }
 
-    /// Authenticates an internal user or a token without waiting. If backends are set without a
-    /// token validator, only they may admit a user, so every login is refused here.
+    /// Authenticates an internal user or a token without waiting. The broker itself uses
+    /// [`Self::authenticate`]; this serves the released `log_in` methods.
     ///
     /// # Errors
     /// The reason for the refusal, which must not be sent to the client.
@@ -150,22 +161,27 @@ impl Authenticator {
         login: &LoginRequest<'_>,
         now: Timestamp,
     ) -> Result<Arc<User>, AuthError> {
-        let key = self.begin(login, now)?;
-        let needs_backends = self.backends.get().is_some() && self.tokens.get().is_none();
-        let result = match self.tokens.get().zip(login.token()) {
-            _ if needs_backends => Err(AuthError::InvalidCredentials),
-            Some((tokens, token)) => tokens.user(token, now).map(Arc::new).map_err(Into::into),
-            None => self.check_internal(login).ok_or(AuthError::InvalidCredentials),
-        };
-        self.finish(login, key, result.map_err(Into::into), now).map_err(|error| match error {
-            LoginError::Refused(error) => error,
-            LoginError::Unavailable(_) => AuthError::InvalidCredentials,
-        })
+        let built_in = self.built_in(now);
+        let attempt = pin!(self.attempt(&built_in, login, now));
+        match attempt.poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(Ok(user)) => Ok(user),
+            Poll::Ready(Err(LoginError::Refused(error))) => Err(error),
+            Poll::Ready(Err(LoginError::Unavailable(_))) | Poll::Pending => {
+                unreachable!("the built-in backend does no IO")
+            }
+        }
     }
 
     /// Sets the backends that authenticate all logins. Only the first call has an effect.
     pub fn set_backends(&self, backends: Arc<dyn AuthBackends>) {
-        let _ = self.backends.set(backends);
+        let _ = self.chain.set(Chain { backends, is_default: false });
+    }
+
+    /// Like [`Self::set_backends`], for backends that admit exactly the stored users and the tokens
+    /// of the node's validator. `Node::log_in` then keeps admitting those.
+    #[doc(hidden)]
+    pub fn set_default_backends(&self, backends: Arc<dyn AuthBackends>) {
+        let _ = self.chain.set(Chain { backends, is_default: true });
     }
 
     /// Sets the validator for passwords that are bearer tokens. Only the first call has an effect.
@@ -206,24 +222,16 @@ impl Authenticator {
         &self.admission
     }
 
-    /// Applies the limit on failed logins, and returns the key under which this one is counted.
-    fn begin(&self, login: &LoginRequest<'_>, now: Timestamp) -> Result<FailureKey, AuthError> {
-        // Clients with tokens often send the same name or none, so the token identifies them.
-        let token = login.token().filter(|_| self.find(login.user).is_none());
-        let mut logins = self.logins.lock();
-        let key = logins.failures.key(login.ip(), token.unwrap_or(login.user));
-        logins.check_limit(login, key, now).map(|()| key)
-    }
-
-    /// Applies `loopback_users` to the user of any backend, and counts the outcome.
-    fn finish(
+    /// Runs one login. Every login of every protocol passes here, so the limit on failures,
+    /// `loopback_users` and the counters apply to the users of any backend.
+    async fn attempt(
         &self,
+        backends: &dyn AuthBackends,
         login: &LoginRequest<'_>,
-        key: FailureKey,
-        result: LoginResult,
         now: Timestamp,
     ) -> LoginResult {
-        let result = result.and_then(|user| {
+        let key = self.check_limit(login, now)?;
+        let result = backends.log_in(login, self).await.and_then(|user| {
             let peer = PeerAddress { loopback: login.loopback };
             self.state.topology().read().check_loopback(&user, peer)?;
             Ok(user)
@@ -231,11 +239,25 @@ impl Authenticator {
         self.logins.lock().record(login, key, result, now)
     }
 
-    fn check_internal(&self, login: &LoginRequest<'_>) -> Option<Arc<User>> {
-        self.find(login.user).filter(|user| match login.proof {
-            Credentials::Password(password) => self.verify(user, password),
-            Credentials::Certificate => true,
-        })
+    /// Applies the limit on failed logins, and returns the key under which this one is counted.
+    fn check_limit(
+        &self,
+        login: &LoginRequest<'_>,
+        now: Timestamp,
+    ) -> Result<FailureKey, AuthError> {
+        // Clients with tokens often send the same name or none, so the token identifies them.
+        let token = login.token().filter(|_| self.find(login.user).is_none());
+        let mut logins = self.logins.lock();
+        let key = logins.failures.key(login.ip(), token.unwrap_or(login.user));
+        logins.check_limit(login, key, now).map(|()| key)
+    }
+
+    fn built_in(&self, now: Timestamp) -> BuiltIn<'_> {
+        let tokens = self.tokens.get().map(|tokens| &**tokens);
+        match self.chain.get() {
+            Some(chain) if !chain.is_default && tokens.is_none() => BuiltIn::Superseded,
+            _ => BuiltIn::Active { tokens, now },
+        }
     }
 }
 

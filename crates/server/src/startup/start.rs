@@ -132,15 +132,7 @@ impl Server {
         let mut server = Self::assemble(&config, process, recovered, cluster.as_ref());
 
         // Start the background tasks and import the definitions.
-        // Without a chain the node checks its own users, and `Node::log_in` can admit them.
-        if !config.auth.backends.is_empty() || integrations.tokens.is_some() {
-            server.node.authenticator().set_backends(Arc::new(backends));
-        }
-        // The default chain is stored users and tokens, which `Node::log_in` can check too.
-        if let Some(keys) = integrations.tokens.clone().filter(|_| config.auth.backends.is_empty())
-        {
-            server.node.set_tokens(keys);
-        }
+        server.set_backends(backends, &config, integrations.tokens.clone());
         server.start_integrations(integrations);
         server.start_lease_watch();
         let state = server.management_state(&config);
@@ -223,6 +215,18 @@ impl Server {
             storage,
             raft,
             data_dir,
+        }
+    }
+
+    /// Sends every login through `chain`.
+    fn set_backends(&self, chain: Chain, config: &Config, tokens: Option<Arc<Keys>>) {
+        if !config.auth.backends.is_empty() {
+            return self.node.authenticator().set_backends(Arc::new(chain));
+        }
+        // The released `Node::log_in` can admit the users of the default chain without waiting.
+        self.node.authenticator().set_default_backends(Arc::new(chain));
+        if let Some(keys) = tokens {
+            self.node.set_tokens(keys);
         }
     }
 
