@@ -1,9 +1,10 @@
-//! Parses the Erlang terms that RabbitMQ's configuration contains. Arguments and queries are
-//! literals; files may also have the expressions of the module `expression`.
+//! Parses the Erlang terms in RabbitMQ's configuration, in its error texts and in the calls that
+//! scripts pass to `eval`. Arguments, queries and errors are literals; files and calls may also
+//! have the expressions of the module `expression`.
 
 mod expression;
 
-use expression::expression;
+use expression::{call, expression};
 use nom::branch::alt;
 use nom::bytes::complete::{tag, take_till, take_while, take_while_m_n, take_while1};
 use nom::character::complete::{anychar, char, digit1, multispace1, none_of, one_of, satisfy};
@@ -53,9 +54,27 @@ pub struct Entry {
     pub line: usize,
 }
 
+/// A call of a function.
+#[derive(Debug, PartialEq)]
+pub struct Call {
+    /// The name, after `MODULE:` if the call has a module.
+    pub function: String,
+    pub arguments: Vec<Term>,
+}
+
 /// Parses one term, which may end with a full stop. `%` starts a comment.
 pub fn parse(text: &str) -> Result<Term, SyntaxError> {
     whole(text, |input| term(input, 0))
+}
+
+/// Parses the term at the start of a text, and returns it after the remaining text.
+pub fn parse_prefix(text: &str) -> Option<(&str, Term)> {
+    term(text, 0).ok()
+}
+
+/// Parses one call, which may end with a full stop. Its arguments are expressions.
+pub fn parse_call(text: &str) -> Result<Call, SyntaxError> {
+    whole(text, |input| call(input, 0))
 }
 
 /// Parses one expression, which may end with a full stop.
@@ -378,6 +397,16 @@ mod tests {
             let error = parse_config(text).unwrap_err();
             assert!(error.line == 2 && error.reason.starts_with(reason), "{error}");
         }
+    }
+
+    #[test]
+    fn prefix_leaves_the_rest_and_a_call_is_the_whole_text() {
+        assert_eq!(parse_prefix("[1] is odd"), Some((" is odd", parse("[1]").unwrap())));
+        assert_eq!(parse_prefix("[1 is odd"), None);
+        let arguments = vec![Term::Binary(b"a".into()), Term::Integer(2)];
+        let call = Call { function: "m:f".to_owned(), arguments };
+        assert_eq!(parse_call(r#" m : f(list_to_binary("a"), 1 + 1)."#), Ok(call));
+        assert!(parse_call("f(), g().").is_err() && parse_call("f").is_err());
     }
 
     #[test]

@@ -208,6 +208,7 @@ mod tests {
                 json!(r#"was #{<<"a">> => [<<>>,<<97,1>>]} here"#),
                 "was {\"a\": [\"\", \"a\u{1}\"]} here",
             ),
+            (json!(r#"was [<<"a\"b\\\n">>,0.5]"#), r#"was ["a\"b\\\n", 0.5]"#),
             (json!("some_new_atom"), "some new atom"),
         ] {
             assert_eq!(describe(&reason, "/api/x"), expected);

@@ -50,6 +50,9 @@ mod table;
 mod users;
 mod workbench;
 
+#[doc(hidden)]
+pub use eval::EVAL_FUNCTIONS;
+
 pub use self::help::VERB_GROUPS;
 pub(crate) use self::node::{blocking_alarms, format_bytes};
 use self::table::{Format, Table};

@@ -3,7 +3,7 @@
 use super::report::Report;
 use clap::Args as _;
 use leveret_config::plugins::parse_names;
-use leveret_ctl::verbs::CtlArgs;
+use leveret_ctl::verbs::{CtlArgs, EVAL_FUNCTIONS};
 use std::sync::LazyLock;
 
 /// The commands that `leveret ctl` stands in for.
@@ -18,14 +18,6 @@ const TOOLS: [&str; 5] = [
 /// The options that may precede a verb and take a value.
 const OPTIONS_WITH_VALUE: [&str; 8] =
     ["-n", "--node", "-p", "--vhost", "-t", "--timeout", "--formatter", "--erlang-cookie"];
-
-/// The functions whose calls `leveret ctl eval` accepts, besides `node()`.
-const KNOWN_CALLS: [&str; 4] = [
-    "rabbit_access_control:check_user_pass_login",
-    "rabbit_auth_backend_internal:check_user_login",
-    "rabbit_nodes:reached_target_cluster_size",
-    "ssl:clear_pem_cache",
-];
 
 /// RabbitMQ's verbs without an underscore that leveret may lack. Other such words after the name of
 /// a tool are usually prose.
@@ -94,7 +86,7 @@ fn call(tool: &str, verb: &str, arguments: &[String], place: &str, report: &mut 
     let refused = REFUSED_VERBS.iter().find(|(name, _)| *name == verb).map(|(_, next)| *next);
     let is_known_call = || {
         let expression = arguments.concat();
-        expression.starts_with("node.") || KNOWN_CALLS.iter().any(|it| expression.contains(it))
+        expression.starts_with("node.") || EVAL_FUNCTIONS.iter().any(|it| expression.contains(it))
     };
     let next = match verb {
         _ if !is_verb => return false,

@@ -2,7 +2,7 @@
 //! pure functions are computed. Other calls and all funs become [`Term::Code`], and never run.
 
 use super::Term::{self, Binary, Code, Float, Integer, List};
-use super::{bare_atom, blank, enter, escape, literal, quoted, sequence, string, token};
+use super::{Call, bare_atom, blank, enter, escape, literal, quoted, sequence, string, token};
 use nom::branch::alt;
 use nom::bytes::complete::{tag, take_while1};
 use nom::character::complete::{anychar, char, digit1, one_of};
@@ -72,13 +72,20 @@ fn apply(left: Term, operator: &str, right: Term) -> Option<Term> {
     })
 }
 
+/// Parses a call that is nested `depth` levels deep.
+pub(super) fn call(input: &str, depth: usize) -> IResult<&str, Call> {
+    let arguments = sequence("(", move |input| expression(input, depth + 1), ")");
+    let (rest, (module, name, arguments)) =
+        (opt(terminated(atom, token(":"))), atom, preceded(blank, arguments)).parse(input)?;
+    let function = module.map_or_else(|| name.to_owned(), |module| format!("{module}:{name}"));
+    Ok((rest, Call { function, arguments }))
+}
+
 fn operand(input: &str, depth: usize) -> IResult<&str, Term> {
     let inner = move |input| expression(input, depth + 1);
-    let call =
-        (opt(terminated(atom, token(":"))), atom, preceded(blank, sequence("(", inner, ")")));
     alt((
         recognize(function).map(|source: &str| Code(source.to_owned())),
-        call.map(|(module, name, arguments)| evaluate(module, name, arguments)),
+        (|input| call(input, depth)).map(evaluate),
         delimited(char('('), cut(inner), cut(token(")"))),
         character.map(|letter| Integer(u32::from(letter).into())),
         preceded((char('~'), opt(char('b'))), string).map(|text| Binary(text.into_bytes())),
@@ -88,20 +95,19 @@ fn operand(input: &str, depth: usize) -> IResult<&str, Term> {
 }
 
 /// Returns the result of a call, or the call itself without blanks and comments.
-fn evaluate(module: Option<&str>, name: &str, arguments: Vec<Term>) -> Term {
-    let result = match (module, name, &arguments[..]) {
-        (Some("timer"), "seconds", [Integer(n)]) => n.checked_mul(1000).map(Integer),
-        (Some("timer"), "minutes", [Integer(n)]) => n.checked_mul(60_000).map(Integer),
-        (Some("timer"), "hours", [Integer(n)]) => n.checked_mul(3_600_000).map(Integer),
-        (None | Some("erlang"), "list_to_binary", [Term::String(text)]) => {
+fn evaluate(Call { function, arguments }: Call) -> Term {
+    let result = match (&*function, &arguments[..]) {
+        ("timer:seconds", [Integer(n)]) => n.checked_mul(1000).map(Integer),
+        ("timer:minutes", [Integer(n)]) => n.checked_mul(60_000).map(Integer),
+        ("timer:hours", [Integer(n)]) => n.checked_mul(3_600_000).map(Integer),
+        ("list_to_binary" | "erlang:list_to_binary", [Term::String(text)]) => {
             Some(Binary(text.clone().into_bytes()))
         }
         _ => None,
     };
     result.unwrap_or_else(|| {
-        let module = module.map(|module| format!("{module}:")).unwrap_or_default();
         let arguments: Vec<String> = arguments.iter().map(Term::to_string).collect();
-        Code(format!("{module}{name}({})", arguments.join(", ")))
+        Code(format!("{function}({})", arguments.join(", ")))
     })
 }
 

@@ -1,23 +1,15 @@
-//! Parses the Erlang terms and JSON values that the management API quotes in its errors.
+//! Reduces the Erlang terms and JSON values that the management API quotes in its errors to one
+//! form for display.
 
-use nom::branch::alt;
-use nom::bytes::complete::{tag, take_while1};
-use nom::character::complete::{anychar, char, multispace0, none_of, u8 as byte};
-use nom::combinator::{opt, recognize};
-use nom::error::{Error, ErrorKind};
-use nom::multi::{many0_count, separated_list0};
-use nom::sequence::{delimited, preceded, separated_pair, terminated};
-use nom::{IResult, Parser};
-
-/// The maximum nesting of a term, which bounds the stack. A deeper term does not parse.
-const DEPTH_MAX: usize = 16;
+use leveret_config::erlang;
+use serde_json::Value;
 
 /// A term, or a JSON value.
 #[derive(Debug, PartialEq)]
 pub(super) enum Term {
     /// An atom or a number.
     Word(String),
-    /// A string or a binary, with its escapes left in.
+    /// A string or a binary, escaped for display between quotes.
     Text(String),
     List(Vec<Self>),
     Tuple(Vec<Self>),
@@ -26,41 +18,49 @@ pub(super) enum Term {
 
 /// Parses the term at the start of `input`, and returns it after the remaining text.
 pub(super) fn parse(input: &str) -> Option<(&str, Term)> {
-    term(input, 0).ok()
-}
-
-fn term(input: &str, depth: usize) -> IResult<&str, Term> {
-    if depth > DEPTH_MAX {
-        return Err(nom::Err::Failure(Error::new(input, ErrorKind::TooLarge)));
+    // A list may be valid in both notations, whose escapes differ.
+    let mut values = serde_json::Deserializer::from_str(input).into_iter::<Value>();
+    match values.next() {
+        Some(Ok(value)) => Some((&input[values.byte_offset()..], value.into())),
+        _ => erlang::parse_prefix(input).map(|(rest, term)| (rest, term.into())),
     }
-    let inner = move |input| term(input, depth + 1);
-    let comma = || (char(','), multispace0);
-    let items = |open, close| delimited(char(open), separated_list0(comma(), inner), char(close));
-    let field = separated_pair(inner, tag(" => "), inner);
-    // The key is not any term, so that a nested tuple is parsed only once.
-    let member = (terminated(quoted, char(':')).map(|key| Term::Text(key.into())), inner);
-    let word = take_while1(|c: char| c.is_ascii_alphanumeric() || "_-+.@".contains(c));
-    alt((
-        quoted.map(|text| Term::Text(text.into())),
-        delimited(tag("<<"), binary, tag(">>")).map(Term::Text),
-        items('[', ']').map(Term::List),
-        delimited(tag("#{"), separated_list0(comma(), field), char('}')).map(Term::Map),
-        delimited(char('{'), separated_list0(comma(), member), char('}')).map(Term::Map),
-        items('{', '}').map(Term::Tuple),
-        word.map(|word: &str| Term::Word(word.into())),
-    ))
-    .parse(input)
 }
 
-fn quoted(input: &str) -> IResult<&str, &str> {
-    let character = alt((preceded(char('\\'), anychar), none_of("\"")));
-    delimited(char('"'), recognize(many0_count(character)), char('"')).parse(input)
+impl From<Value> for Term {
+    fn from(value: Value) -> Self {
+        match value {
+            Value::String(string) => text(&string),
+            Value::Array(items) => Self::List(all(items)),
+            Value::Object(fields) => {
+                Self::Map(fields.into_iter().map(|(key, it)| (text(&key), it.into())).collect())
+            }
+            scalar => Self::Word(scalar.to_string()),
+        }
+    }
 }
 
-/// Parses the content of a binary: a string, or bytes in decimal.
-fn binary(input: &str) -> IResult<&str, String> {
-    let text = terminated(quoted, opt(tag("/utf8"))).map(str::to_owned);
-    let bytes = separated_list0(char(','), byte);
-    alt((text, bytes.map(|bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned())))
-        .parse(input)
+impl From<erlang::Term> for Term {
+    fn from(term: erlang::Term) -> Self {
+        match term {
+            erlang::Term::Atom(word) | erlang::Term::Code(word) => Self::Word(word),
+            erlang::Term::Integer(number) => Self::Word(number.to_string()),
+            erlang::Term::Float(number) => Self::Word(format!("{number:?}")),
+            erlang::Term::String(string) => text(&string),
+            erlang::Term::Binary(bytes) => text(&String::from_utf8_lossy(&bytes)),
+            erlang::Term::List(items) => Self::List(all(items)),
+            erlang::Term::Tuple(items) => Self::Tuple(all(items)),
+            erlang::Term::Map(fields) => {
+                Self::Map(fields.into_iter().map(|(key, it)| (key.into(), it.into())).collect())
+            }
+        }
+    }
+}
+
+fn all(items: Vec<impl Into<Term>>) -> Vec<Term> {
+    items.into_iter().map(Into::into).collect()
+}
+
+fn text(raw: &str) -> Term {
+    let escapes = [('\\', r"\\"), ('"', r#"\""#), ('\n', r"\n"), ('\r', r"\r"), ('\t', r"\t")];
+    Term::Text(escapes.iter().fold(raw.to_owned(), |text, (from, to)| text.replace(*from, to)))
 }

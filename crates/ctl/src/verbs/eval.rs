@@ -6,14 +6,17 @@ use super::{Options, app, users};
 use crate::control_api::CONFIGURATION;
 use crate::failure::Failure;
 use leveret_client::http::Method;
-use nom::branch::alt;
-use nom::bytes::complete::{tag, take_while_m_n};
-use nom::character::complete::{anychar, char, none_of};
-use nom::combinator::all_consuming;
-use nom::multi::many0;
-use nom::sequence::{delimited, preceded};
-use nom::{IResult, Parser as _};
+use leveret_config::erlang::{self, Call, Term};
 use serde_json::json;
+
+const REACHED_TARGET_SIZE: &str = "rabbit_nodes:reached_target_cluster_size";
+const CLEAR_PEM_CACHE: &str = "ssl:clear_pem_cache";
+const CHECK_USER_PASS_LOGIN: &str = "rabbit_access_control:check_user_pass_login";
+const CHECK_USER_LOGIN: &str = "rabbit_auth_backend_internal:check_user_login";
+
+/// The functions whose calls `eval` accepts, besides `node()`.
+pub const EVAL_FUNCTIONS: [&str; 4] =
+    [REACHED_TARGET_SIZE, CLEAR_PEM_CACHE, CHECK_USER_PASS_LOGIN, CHECK_USER_LOGIN];
 
 /// A supported expression.
 #[derive(Debug, PartialEq)]
@@ -65,55 +68,29 @@ fn atom(name: &str) -> String {
 }
 
 fn recognise(expression: &str) -> Option<Expression> {
-    let (shape, strings) = split_strings(expression)?;
-    let shape = shape.replace("list_to_binary(\")", "<<\">>");
-    match (shape.trim_end_matches('.'), &strings[..]) {
-        ("node()", []) => Some(Expression::Node),
-        ("rabbit_nodes:reached_target_cluster_size()", []) => Some(Expression::ReachedTargetSize),
-        ("ssl:clear_pem_cache()", []) => Some(Expression::ClearPemCache),
-        (
-            r#"rabbit_access_control:check_user_pass_login(<<">>,<<">>)"#
-            | r#"rabbit_auth_backend_internal:check_user_login(<<">>,[{password,<<">>}])"#,
-            [user, password],
-        ) => Some(Expression::Login { user: user.clone(), password: password.clone() }),
+    let Call { function, arguments } = erlang::parse_call(expression).ok()?;
+    match (&*function, &arguments[..]) {
+        ("node", []) => Some(Expression::Node),
+        (REACHED_TARGET_SIZE, []) => Some(Expression::ReachedTargetSize),
+        (CLEAR_PEM_CACHE, []) => Some(Expression::ClearPemCache),
+        (CHECK_USER_PASS_LOGIN, [user, password]) => login(user, password),
+        (CHECK_USER_LOGIN, [user, Term::List(properties)]) => {
+            let [Term::Tuple(pair)] = &properties[..] else { return None };
+            match &pair[..] {
+                [Term::Atom(key), password] if key == "password" => login(user, password),
+                _ => None,
+            }
+        }
         _ => None,
     }
 }
 
-/// Returns the expression without white space and with one `"` in place of each string, and the
-/// values of the strings.
-fn split_strings(expression: &str) -> Option<(String, Vec<String>)> {
-    let token = alt((string.map(|text| ('"', Some(text))), none_of("\"").map(|c| (c, None))));
-    let (_, tokens) = all_consuming(many0(token)).parse(expression).ok()?;
-    let shape = tokens.iter().map(|(c, _)| *c).filter(|c| !c.is_whitespace()).collect();
-    Some((shape, tokens.into_iter().filter_map(|(_, text)| text).collect()))
-}
-
-fn string(input: &str) -> IResult<&str, String> {
-    let character = alt((preceded(char('\\'), escape), none_of("\"\\")));
-    delimited(char('"'), many0(character), char('"')).map(String::from_iter).parse(input)
-}
-
-/// Parses the rest of an Erlang escape sequence.
-fn escape(input: &str) -> IResult<&str, char> {
-    let code = |min, max, radix| {
-        take_while_m_n(min, max, move |c: char| c.is_digit(radix))
-            .map_opt(move |digits: &str| char::from_u32(u32::from_str_radix(digits, radix).ok()?))
+fn login(user: &Term, password: &Term) -> Option<Expression> {
+    let text = |term: &Term| match term {
+        Term::Binary(bytes) => String::from_utf8(bytes.clone()).ok(),
+        _ => None,
     };
-    let named = anychar.map(|c| match c {
-        'b' => '\u{8}',
-        'd' => '\u{7f}',
-        'e' => '\u{1b}',
-        'f' => '\u{c}',
-        'n' => '\n',
-        'r' => '\r',
-        's' => ' ',
-        't' => '\t',
-        'v' => '\u{b}',
-        other => other,
-    });
-    let braced = delimited(tag("x{"), code(1, 6, 16), char('}'));
-    alt((code(1, 3, 8), braced, preceded(char('x'), code(2, 2, 16)), named)).parse(input)
+    Some(Expression::Login { user: text(user)?, password: text(password)? })
 }
 
 #[cfg(test)]
