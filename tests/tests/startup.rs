@@ -155,7 +155,10 @@ fn rabbitmq_data_stops_an_open_first_start_and_is_named_at_every_later_one() {
     let open = open.set("LEVERET_AUTH_LOOPBACK_USERS", "");
     for _ in 0..2 {
         let (status, log) = Broker::try_launch(&open).unwrap_err();
-        assert!(status.code() == Some(1) && log.contains("\n  1. Start RabbitMQ"), "{log}");
+        assert!(
+            status.code() == Some(1) && log.contains("\n  1. Start the same release of RabbitMQ"),
+            "{log}"
+        );
         assert!(!data_dir.exists());
     }
     for options in [&open.clone().set("LEVERET_IGNORE_RABBITMQ_DATA", "true"), &open] {

@@ -86,16 +86,7 @@ fn nodes(directory: &Path) -> Vec<PathBuf> {
 
 fn steps(node: &Path) -> String {
     let node = node.canonicalize().unwrap_or_else(|_| node.to_owned());
-    let name = node.file_name().unwrap_or_default().to_string_lossy();
-    // RabbitMQ finds its data by its node name.
-    let (identity, host) = match name.split_once('@') {
-        Some((_, host)) => (format!("the host name {host} and RABBITMQ_NODENAME={name}"), host),
-        None => ("its former host name and node name".to_owned(), "HOST"),
-    };
-    format!(
-        "(1) start the same release of RabbitMQ on this data once more, with {identity}; \
-         (2) start leveret beside it on a new volume; (3) stop the clients, and run `leveret \
-         migrate --from http://USER:PASSWORD@{host}:15672 --amqp \
-         amqp://USER:PASSWORD@{host}:5672`; (4) point the clients at leveret"
-    )
+    let steps = (1..).zip(rabbitmq_nodes::migration_steps(&node));
+    let steps = steps.map(|(number, step)| format!("({number}) {}", step.replace('\n', " ")));
+    steps.collect::<Vec<_>>().join("; ")
 }

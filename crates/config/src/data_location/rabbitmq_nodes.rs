@@ -1,4 +1,5 @@
-//! Recognises the directories of RabbitMQ nodes, whose data leveret cannot read.
+//! Recognises the directories of RabbitMQ nodes, whose data leveret cannot read, and gives the
+//! steps that move it.
 
 use super::MNESIA;
 use std::cmp::Reverse;
@@ -32,6 +33,29 @@ pub fn near(data_dir: &Path) -> Vec<PathBuf> {
     // A container without a fixed host name leaves a directory for each name that it has had.
     found.sort_by_cached_key(|node| Reverse(fs::metadata(node).and_then(|it| it.modified()).ok()));
     found
+}
+
+/// Returns the steps that move the contents of a node's directory to leveret. Their line breaks
+/// suit a terminal, and may be replaced by spaces.
+pub fn migration_steps(node: &Path) -> [String; 4] {
+    let name = node.file_name().unwrap_or_default().to_string_lossy();
+    // RabbitMQ finds its data by its node name.
+    let (identity, host) = match name.split_once('@') {
+        Some((_, host)) => (format!("the host name {host} and RABBITMQ_NODENAME={name}"), host),
+        None => ("its former host name and node name".to_owned(), "HOST"),
+    };
+    [
+        format!("Start the same release of RabbitMQ on this data again,\nwith {identity}"),
+        "Start leveret beside it, with a new volume or data directory, and with\n\
+         RABBITMQ_DEFAULT_USER and RABBITMQ_DEFAULT_PASS set"
+            .to_owned(),
+        format!(
+            "Stop the clients, and run this where leveret runs, with the login of a RabbitMQ \
+             administrator:\nleveret migrate --from http://USER:PASSWORD@{host}:15672 --amqp \
+             amqp://USER:PASSWORD@{host}:5672"
+        ),
+        "Point the clients at leveret".to_owned(),
+    ]
 }
 
 fn nodes_in(base: &Path) -> Vec<PathBuf> {

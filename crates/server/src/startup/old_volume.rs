@@ -3,7 +3,8 @@
 //! The check runs before anything is written, so a container that restarts is refused again.
 
 use crate::config::additions::Additions;
-use crate::config::{Config, ConfigError, data_location};
+use crate::config::data_location::{self, rabbitmq_nodes};
+use crate::config::{Config, ConfigError};
 use std::path::{Path, PathBuf};
 
 /// The default users of RabbitMQ's and Bitnami's images, with their passwords.
@@ -37,12 +38,10 @@ fn opens_default_account(Config { auth, definitions, .. }: &Config) -> bool {
 }
 
 fn steps(node: &Path, user: &str) -> String {
-    let name = node.file_name().unwrap_or_default().to_string_lossy();
-    // RabbitMQ finds its data by its node name.
-    let (identity, host) = match name.split_once('@') {
-        Some((_, host)) => (format!("the host name {host} and the node name {name}"), host),
-        None => ("its former host name and node name".to_owned(), "HOST"),
-    };
+    let steps = (1..).zip(rabbitmq_nodes::migration_steps(node));
+    let steps =
+        steps.map(|(number, step)| format!("  {number}. {}\n", step.replace('\n', "\n     ")));
+    let steps: String = steps.collect();
     format!(
         "{} holds RabbitMQ data, which leveret cannot read.
 
@@ -50,13 +49,7 @@ This start would create an empty broker, where `{user}` logs in with the default
 address. No data has been written.
 
 To keep the users, queues and messages:
-  1. Start RabbitMQ on this data again, with {identity}.
-  2. Start leveret beside it, with a new volume or data directory, and with RABBITMQ_DEFAULT_USER
-     and RABBITMQ_DEFAULT_PASS set.
-  3. Stop the clients, and run this where leveret runs, with the login of a RabbitMQ administrator:
-       leveret migrate --from http://USER:PASSWORD@{host}:15672 --amqp amqp://USER:PASSWORD@{host}:5672
-  4. Point the clients at leveret.
-
+{steps}
 To start empty on purpose, set LEVERET_IGNORE_RABBITMQ_DATA=true. RabbitMQ's data stays as it is.",
         node.display()
     )
