@@ -172,10 +172,8 @@ pub(super) fn is_named_by_variable(environment: &[(String, String)]) -> bool {
     Environment::of(environment).data_dir("").is_some()
 }
 
-/// Returns a warning if a data directory is in or beside RabbitMQ's data, which leveret cannot
-/// read.
-pub(super) fn rabbitmq_data_near(data_dir: &Path) -> Option<String> {
-    let nodes = rabbitmq_nodes::near(data_dir);
+/// Returns a warning about directories with RabbitMQ's data, the newest first, if there are any.
+fn unread_warning(nodes: &[PathBuf]) -> Option<String> {
     let (newest, older) = nodes.split_first()?;
     let more =
         if older.is_empty() { String::new() } else { format!(" (and {} more)", older.len()) };
@@ -197,10 +195,9 @@ pub(super) fn unread_data(
     let mut unread = Vec::new();
     for place in std::iter::once(data_dir).chain(others) {
         let mut nodes = rabbitmq_nodes::near(place);
+        let warning = unread_warning(&nodes);
         nodes.retain(|node| !unread.contains(node));
-        if !nodes.is_empty() {
-            warnings.extend(rabbitmq_data_near(place));
-        }
+        warnings.extend(warning.filter(|_| !nodes.is_empty()));
         unread.append(&mut nodes);
     }
     unread

@@ -2,9 +2,8 @@
 //! Salt and shell scripts. The files are searched as text, because most of them are templates.
 
 use super::report::Report;
-use super::{commands, features, read_text};
+use super::{LazyFile, commands, features};
 use leveret_config::plugins::parse_names;
-use std::path::Path;
 
 /// For the extensions of each language: a name in its module for RabbitMQ, in lower case, and the
 /// code that selects another image.
@@ -34,26 +33,27 @@ const MODULES: [&str; 5] =
     ["rabbitmq_user", "rabbitmq_vhost", "rabbitmq_policy", "rabbitmq_parameter", "rabbitmq_plugin"];
 
 /// Examines a file, and returns whether it starts or manages RabbitMQ.
-pub(super) fn examine(path: &Path, report: &mut Report) -> bool {
+pub(super) fn examine(file: &LazyFile<'_>, report: &mut Report) -> bool {
+    let path = file.path;
     let extension = path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
     let language = TESTCONTAINERS.iter().find(|(extensions, ..)| extensions.contains(&&*extension));
     let is_managing = matches!(&*extension, "yml" | "yaml" | "sls" | "pp" | "sh" | "bash");
     if language.is_none() && !is_managing {
         return false;
     }
-    let Ok(text) = read_text(path) else { return false };
+    let Ok(text) = file.text() else { return false };
     let place = path.display().to_string();
     if let Some((_, marker, code)) = language {
-        return testcontainers(&text, (marker, code), &place, report);
+        return testcontainers(text, (marker, code), &place, report);
     }
     let is_yaml = extension.starts_with('y');
     // Manifests, values and compose files have their own readers.
-    if !text.contains("rabbitmq") || (is_yaml && !is_ansible(&text)) {
+    if !text.contains("rabbitmq") || (is_yaml && !is_ansible(text)) {
         return false;
     }
     let lines: Vec<&str> = text.lines().filter(|it| !it.trim_start().starts_with('#')).collect();
-    let n_calls = commands::calls_of_tools(&text, &place, report);
-    let mut plugins = commands::enabled_plugins(&text);
+    let n_calls = commands::calls_of_tools(text, &place, report);
+    let mut plugins = commands::enabled_plugins(text);
     let uses_modules = MODULES.iter().any(|name| lines.iter().any(|line| line.contains(name)));
     if uses_modules && !matches!(&*extension, "sh" | "bash") {
         report.works("automation", "modules for users, vhosts, policies and plugins").at(&place);

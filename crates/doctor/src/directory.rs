@@ -5,7 +5,7 @@
 use super::deployment::Deployment;
 use super::kubernetes::Manifests;
 use super::report::Report;
-use super::{Host, automation, compose, dockerfile, features, volume};
+use super::{Host, LazyFile, automation, compose, dockerfile, features, volume};
 use anyhow::{Context as _, bail};
 use leveret_config::files::{Files, Mount, has_extension};
 use leveret_config::layout::{HOME, is_rabbitmq_file};
@@ -39,8 +39,9 @@ pub(super) fn examine(source: &Path, host: Host, report: &mut Report) -> anyhow:
     }
     let mut manifests = Manifests::default();
     for path in &paths {
-        manifests.add_file(path, source.is_file());
-        n_found += usize::from(automation::examine(path, report));
+        let file = LazyFile::new(path);
+        manifests.add_file(&file, source.is_file());
+        n_found += usize::from(automation::examine(&file, report));
     }
     n_found += manifests.examine(source.is_file(), host, report)?;
     let mut deployments = Vec::new();

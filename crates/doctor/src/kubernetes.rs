@@ -20,7 +20,7 @@ mod tests;
 use super::directory::{directory_of, lower_name};
 use super::report::Report;
 use super::yaml::{self, at, items, text_at};
-use super::{Host, commands, dockerfile, read_text};
+use super::{Host, LazyFile, commands, dockerfile};
 use container::Container;
 use leveret_config::files::has_extension;
 use objects::Objects;
@@ -60,15 +60,16 @@ pub(super) struct Manifests {
 
 impl Manifests {
     /// Adds a file, if it is YAML or a manifest in JSON. `is_named` is whether the user named it.
-    pub(super) fn add_file(&mut self, path: &Path, is_named: bool) {
+    pub(super) fn add_file(&mut self, file: &LazyFile<'_>, is_named: bool) {
+        let path = file.path;
         let is_yaml = has_extension(path, "yaml") || has_extension(path, "yml");
         let is_template = [".yaml.", ".yml."].iter().any(|it| lower_name(path).contains(it));
         if !(is_yaml || is_template || is_named || has_extension(path, "json")) {
             return;
         }
-        match read_text(path) {
+        match file.text() {
             Ok(text) if is_yaml || text.contains("apiVersion") => {
-                self.add_text(path, &text, is_named)
+                self.add_text(path, text, is_named)
             }
             Err(error) if is_yaml => self.unread.push(format!("{}: {error}", path.display())),
             _ => {}

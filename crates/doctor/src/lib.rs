@@ -50,6 +50,7 @@ use leveret_config::load::CheckParts;
 use leveret_ctl::{Target, TlsOptions};
 use leveret_text::redact;
 use report::Status;
+use std::cell::OnceCell;
 use std::io::{Read, Write as _};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
@@ -174,8 +175,20 @@ fn examine_manifests(name: &str, input: impl Read, host: Host) -> anyhow::Result
     }
 }
 
-fn read_text(path: &Path) -> std::io::Result<String> {
-    decode(std::fs::File::open(path)?)
+/// A file that is read when the first examiner asks for its text.
+struct LazyFile<'a> {
+    path: &'a Path,
+    text: OnceCell<std::io::Result<String>>,
+}
+
+impl<'a> LazyFile<'a> {
+    fn new(path: &'a Path) -> Self {
+        Self { path, text: OnceCell::new() }
+    }
+
+    fn text(&self) -> Result<&str, &std::io::Error> {
+        self.text.get_or_init(|| decode(std::fs::File::open(self.path)?)).as_deref()
+    }
 }
 
 /// Reads at most [`TEXT_BYTES_MAX`], in any encoding that the configuration loader accepts.

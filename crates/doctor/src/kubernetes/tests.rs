@@ -194,8 +194,7 @@ fn values_are_found_alone_as_a_dependency_and_in_a_release() {
                 ("works definitions", "vhosts: 1"),
             ],
         );
-        let n_scripts = lines.matches("Bitnami's script").count();
-        assert_eq!(report.count(Status::Unsupported) - n_scripts, 2, "{lines}");
+        assert_eq!(report.count(Status::Unsupported), 2, "{lines}");
     }
 }
 
