@@ -28,6 +28,7 @@ mod generated_docs;
 mod links;
 pub mod monitor;
 pub mod net;
+mod random;
 mod renamed;
 pub mod startup;
 pub mod storage;

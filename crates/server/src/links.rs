@@ -3,7 +3,7 @@
 mod environment;
 mod host;
 mod planner;
-pub(crate) mod restored;
+mod restored;
 mod runtime;
 mod sockets;
 

@@ -1,11 +1,11 @@
-//! Monitoring: resource alarms, periodic tasks, logging, trace export and the event webhook.
+//! Monitoring: resource alarms, logging, trace export and the event webhook.
 
 pub mod alarms;
 pub mod allocator;
 pub(crate) mod disk_usage;
 pub mod logging;
+pub(crate) mod majority_event;
 mod post;
 pub mod resources;
-pub(crate) mod timers;
 pub(crate) mod traces;
 pub(crate) mod webhook;

@@ -2,6 +2,7 @@
 
 mod connection_log;
 pub mod connection_task;
+pub(crate) mod control_socket;
 mod deadline;
 pub mod http;
 pub mod listener;

@@ -14,6 +14,7 @@ pub(crate) mod service_manager;
 mod settings;
 pub mod signals;
 mod start;
+mod timers;
 
 #[cfg(test)]
 mod tests;
@@ -253,10 +254,4 @@ impl Server {
         }
         left
     }
-}
-
-/// Returns cryptographically secure random bytes, for salts, ids and the seed of generated names.
-#[expect(clippy::disallowed_methods, reason = "the server is the source of randomness")]
-pub(crate) fn random<const N: usize>() -> [u8; N] {
-    rand::random()
 }

@@ -5,6 +5,7 @@ use crate::admin::workbench::NodeWorkbench;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::config::vhost_defaults::VhostDefaults;
+use crate::random::random;
 use leveret_engine::auth::{LoginRequest, LoginResult, User};
 use leveret_engine::command::Outcome;
 use leveret_engine::view::{
@@ -60,7 +61,7 @@ impl AdminBackend {
             clock,
             workbench: Arc::new(workbench),
             links,
-            vhost_defaults: VhostDefaults::new(config, crate::startup::random),
+            vhost_defaults: VhostDefaults::new(config, random),
             message_bytes_max,
         }
     }

@@ -79,6 +79,13 @@ impl App {
         router.with_state(Arc::clone(self))
     }
 
+    /// Returns the router used during startup, which answers most requests with 503. A cluster
+    /// node stays in this phase until a majority of nodes is reachable.
+    pub(crate) fn starting_router(self: &Arc<Self>) -> Router {
+        let reason = "this broker is starting; a cluster node waits for a majority of the nodes, so start the others and check this node's log";
+        self.idle_router("starting", reason)
+    }
+
     /// Returns the routes of a broker that does not run. Any other request gets status 503 with
     /// `error` and `reason`.
     pub(crate) fn idle_router(self: &Arc<Self>, error: &str, reason: &str) -> Router {

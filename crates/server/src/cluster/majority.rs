@@ -5,6 +5,7 @@
 //! Each node therefore reports these events for itself.
 
 use crate::clock::Clock;
+use crate::monitor::majority_event::{MajorityChange, MajorityEvent};
 use leveret_cluster::RaftConsensus;
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::transport::Transport;
@@ -28,37 +29,6 @@ const LEASE_EXPIRED_FOR_MS: u64 = 10_000;
 
 /// The most events that wait for the webhook. Beyond it, the oldest are dropped.
 const WAITING_MAX: usize = 64;
-
-/// A change in this node's contact with the majority, or with one peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MajorityChange {
-    Lost,
-    Restored,
-    Partitioned,
-    Reconnected,
-}
-
-impl MajorityChange {
-    /// Returns the name of the event.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Lost => "cluster.majority_lost",
-            Self::Restored => "cluster.majority_restored",
-            Self::Partitioned => "node.partitioned",
-            Self::Reconnected => "node.reconnected",
-        }
-    }
-}
-
-/// A [`MajorityChange`] with its details.
-#[derive(Clone, Debug)]
-pub(crate) struct MajorityEvent {
-    pub(crate) change: MajorityChange,
-    /// This node's name.
-    pub(crate) node: Arc<str>,
-    pub(crate) at: Timestamp,
-    pub(crate) detail: String,
-}
 
 /// This node's contact with its cluster at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,6 +7,7 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::config::formation::{DEFAULT_PORT, address_of, host_of, port_of};
 use crate::net::http;
+use crate::random::random;
 use axum::body::{Body, to_bytes};
 use axum::http::StatusCode;
 use axum::{Json, Router};
@@ -185,7 +186,7 @@ impl Tunnel {
             return None;
         }
         let settings = super::start::settings(config, &Arc::new(Clock::start())).ok()?;
-        let unique = u64::from_le_bytes(crate::startup::random());
+        let unique = u64::from_le_bytes(random());
         let directory = std::env::temp_dir().join(format!("leveret-{unique:016x}"));
         std::fs::DirBuilder::new().mode(0o700).create(&directory).ok()?;
         let tunnel = Self(directory);

@@ -1,11 +1,10 @@
 //! Keeps a broker that runs alone from serving in the place of a cluster's member.
 
-use super::membership;
+use super::membership::{self, MembershipFileError};
 use super::remote;
 use super::routes::ClusterControl;
 use super::standing::Role;
 use super::start::ClusterSettings;
-use crate::startup::StartError;
 use leveret_cluster::admission::rivals::{Claim, Rival, claim};
 use leveret_cluster::wire::ClusterId;
 use leveret_cluster::{OpenError, stored_member_addresses};
@@ -57,14 +56,22 @@ impl Displacement {
     }
 }
 
+/// The reason why [`check_former_member`] stops a start.
+pub(crate) enum FormerMemberError {
+    /// The member's state cannot be read, or its cluster still has that member.
+    Raft(OpenError),
+    /// The member's peers cannot be recorded.
+    File(MembershipFileError),
+}
+
 /// Checks a data directory without `cluster.json`, before Raft converts a member's state for a
 /// standalone broker. It records that member's peers for [`watch`].
 pub(crate) async fn check_former_member(
     settings: &ClusterSettings,
     store: &dyn MetaStore,
     data_dir: &Path,
-) -> Result<(), StartError> {
-    let peers = stored_member_addresses(store).map_err(StartError::Agreement)?;
+) -> Result<(), FormerMemberError> {
+    let peers = stored_member_addresses(store).map_err(FormerMemberError::Raft)?;
     if peers.len() < 2 {
         return Ok(());
     }
@@ -77,15 +84,14 @@ pub(crate) async fn check_former_member(
         }
     };
     if let Ok(Claim::Claimed { by, member }) = timeout(START_TIMEOUT, settled).await {
-        return Err(StartError::Agreement(OpenError::Cluster(format!(
+        return Err(FormerMemberError::Raft(OpenError::Cluster(format!(
             "its data directory is a copy of a member's, and would serve as a second broker beside \
              the cluster of {by}, which still has the member {member}. To rejoin, start with an \
              empty data directory. To run this copy on its own, run `leveret cluster forget \
              {member}` on {by} first, or give it another node name and cluster address"
         ))));
     }
-    let stored = membership::store_former_peers(data_dir, &peers);
-    stored.map_err(|error| StartError::Cluster(error.into()))
+    membership::store_former_peers(data_dir, &peers).map_err(FormerMemberError::File)
 }
 
 /// Asks the seeds and the former peers for as long as the broker is standalone or the only member.

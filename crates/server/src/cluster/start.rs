@@ -7,12 +7,13 @@ use super::mutual_tls::MutualTls;
 use super::remote::ControlService;
 use super::standing::{Member, Rank, Role, STANDING, Standing};
 use super::{rendezvous, secret_file};
-use crate::admin::control;
 use crate::clock::Clock;
 use crate::config::formation::SECRET_MIN;
 use crate::config::{ClusterRole, Config, data_files};
+use crate::net::control_socket;
 use crate::net::listener::{self, ListenError, address};
 use crate::net::tls::TlsError;
+use crate::random::random;
 use axum::routing::post;
 use axum::{Json, Router};
 use leveret_cluster::ids::{DataDirId, Incarnation, NodeId};
@@ -93,15 +94,15 @@ impl ControlPlane {
     pub(crate) fn open(app: Arc<App>, data_dir: &Path, router: Router) -> Self {
         let (router, closing) = (watch::Sender::new(router), watch::Sender::new(false));
         let mut tasks = JoinSet::new();
-        if let Some(listener) = control::listen(data_dir) {
-            tasks.spawn(control::run(listener, router.subscribe(), closing.subscribe()));
+        if let Some(listener) = control_socket::listen(data_dir) {
+            tasks.spawn(control_socket::run(listener, router.subscribe(), closing.subscribe()));
         }
         Self { app, router, closing, tasks }
     }
 
     /// Serves `routes` beside those of a starting broker.
     fn serve_while_starting(&self, routes: Router) {
-        drop(self.router.send_replace(control::starting(&self.app).merge(routes)));
+        drop(self.router.send_replace(self.app.starting_router().merge(routes)));
     }
 
     /// Accepts peers and control streams on `socket`.
@@ -268,7 +269,7 @@ pub(super) fn settings(
         secret: secret.as_bytes().into(),
         wrap: tls.clone().map(|tls| tls as _),
         clock: Arc::new(move || clock.now()),
-        draw: crate::startup::random,
+        draw: random,
     };
     let address = if cluster.advertise.is_empty() {
         default_advertise(config)
@@ -335,7 +336,7 @@ impl ClusterSettings {
 
     /// Returns the membership of the first node of a new cluster.
     pub(crate) fn create_cluster(&self) -> MemberRecord {
-        let cluster = ClusterId(u128::from_le_bytes(crate::startup::random()));
+        let cluster = ClusterId(u128::from_le_bytes(random()));
         MemberRecord::new(cluster, NodeId(1), &self.address, self.role, &[])
     }
 }

@@ -12,7 +12,6 @@ use super::standing::{Rank, Role, STANDING, Standing};
 use super::start::{self, ClusterSettings, ControlPlane};
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::startup::StartError;
 use crate::storage::data_dir::DataDir;
 use axum::Router;
 use axum::extract::{Json, State};
@@ -56,7 +55,7 @@ pub(crate) async fn run(
     config: &Config,
     n_messages: u64,
     interrupted: impl Future,
-) -> Result<Order, StartError> {
+) -> anyhow::Result<Order> {
     let data_dir = DataDir::lock(&config.data_dir)?;
     let app = App::new(&config.node_name, AppState::Stopped);
     let record = membership::apply_pending(data_dir.path()).map_err(start::ClusterError::from)?;

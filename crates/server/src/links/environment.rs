@@ -2,6 +2,7 @@
 
 use super::host::{LinkHost, LocalBroker};
 use super::runtime::LinkRuntime;
+use crate::random::random;
 use leveret_engine::parameter::owner::Owner;
 use leveret_engine::view::{BoxFuture, LinkId};
 use leveret_engine::{Command, ParameterValue, Timestamp};
@@ -68,6 +69,6 @@ impl Environment for Process {
     }
 
     fn random(&self) -> u32 {
-        u32::from_le_bytes(crate::startup::random())
+        u32::from_le_bytes(random())
     }
 }

@@ -5,7 +5,7 @@
 //! the static shovels.
 
 use super::host::LocalBroker;
-use crate::storage::data_dir::write_atomically;
+use crate::storage::backup::{PARAMETERS_FILE, STATICS_FILE};
 use leveret_engine::link::{LinkProgress, ProgressKey, ProgressSpec};
 use leveret_engine::policy::federation::UPSTREAM;
 use leveret_engine::{Topology, TopologyCommand};
@@ -15,16 +15,6 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-
-const PARAMETERS_FILE: &str = "restored-links";
-const STATICS_FILE: &str = "static-shovels-stopped";
-
-/// Marks a data directory as restored.
-pub(crate) fn mark(data_dir: &Path) -> io::Result<()> {
-    let text = b"This data directory was restored from a backup, so its links are stopped.\n";
-    write_atomically(&data_dir.join(PARAMETERS_FILE), text)?;
-    write_atomically(&data_dir.join(STATICS_FILE), text)
-}
 
 /// Stops the links of a marked data directory. Call it before any link runs.
 pub(super) async fn stop_links(broker: &LocalBroker, data_dir: &Path) -> Result<(), LinkError> {

@@ -5,7 +5,7 @@
 
 use super::post::{PostError, post};
 use crate::config::Traces;
-use crate::startup::random;
+use crate::random::random;
 use leveret_client::http::address::{Address, AddressError};
 use leveret_client::http::header::{HeaderMap, HeaderName, HeaderValue};
 use leveret_client::http::{Redirects, Trust};

@@ -1,8 +1,8 @@
 //! Posts cluster events to the webhook in order, one JSON object each. An event is retried until it
 //! is accepted, another node has delivered it, or the retries run out.
 
+use super::majority_event::MajorityEvent;
 use super::post::post;
-use crate::cluster::majority::MajorityEvent;
 use crate::config::Webhook;
 use leveret_client::http::address::{Address, AddressError};
 use leveret_client::http::header::{AUTHORIZATION, HeaderMap, HeaderValue};

@@ -4,6 +4,7 @@ use super::StartError;
 use super::delivered;
 use crate::clock::Clock;
 use crate::config::data_files::{MESSAGES, META};
+use crate::random::random;
 use crate::storage::Storage;
 use crate::storage::budget::MemoryBudget;
 use crate::storage::data_dir::DataDir;
@@ -24,7 +25,7 @@ pub(super) fn open(
     data_dir: &DataDir,
     budget: &MemoryBudget,
 ) -> Result<Arc<RocksStore>, StartError> {
-    let id = StoreId(u128::from_le_bytes(super::random()));
+    let id = StoreId(u128::from_le_bytes(random()));
     let store = RocksStore::open(&data_dir.path().join(MESSAGES), &options(id, budget))?;
     // The store's directory may be new, and `cluster.json` may just have been renamed.
     data_dir.sync()?;

@@ -6,6 +6,7 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::config::data_files::META;
 use crate::config::topology::{initial_commands, topology_config};
+use crate::random::random;
 use leveret_cluster::ids::Incarnation;
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::{MemberConfig, OpenError, OpenedRaft, RaftConsensus, RaftOptions, RaftState};
@@ -61,7 +62,7 @@ pub(super) fn open(
         failed: Box::new(exit_on_failure),
     };
     let level_max = FeatureLevel(config.cluster.feature_level_max);
-    let opening = opening.with_bootstrap(initial_commands(config, super::random));
+    let opening = opening.with_bootstrap(initial_commands(config, random));
     let opened = opening.and_then(|it| RaftConsensus::open_with_level_max(it, level_max));
     let opened = opened.map_err(|error| match error {
         OpenError::First(reason) => StartError::Defaults(reason),

@@ -2,13 +2,14 @@
 
 use super::metadata::{self, OpenedMetadata, RaftHandle};
 use super::settings::{connection_config, limit, login_failures_max};
-use super::{StartError, messages, random};
+use super::{StartError, messages, timers};
 use crate::clock::{Clock, thread_time};
 use crate::cluster::start::{ClusterEndpoint, ControlPlane};
-use crate::cluster::{self, PeerHandler};
+use crate::cluster::{self, FormerMemberError, PeerHandler};
 use crate::config::Config;
 use crate::monitor::alarms::Thresholds;
-use crate::monitor::{resources, timers};
+use crate::monitor::resources;
+use crate::random::random;
 use crate::storage::budget::MemoryBudget;
 use crate::storage::data_dir::DataDir;
 use crate::storage::key_files::KeyFiles;
@@ -53,7 +54,11 @@ pub(super) async fn recover(
     let meta = metadata::open_store(data_dir.path())?;
     reserve::retain_part(data_dir.path());
     if let Some(cluster) = cluster.as_ref().filter(|_| member.is_none()) {
-        cluster::check_former_member(&cluster.settings, &*meta, data_dir.path()).await?;
+        let checked = cluster::check_former_member(&cluster.settings, &*meta, data_dir.path());
+        checked.await.map_err(|error| match error {
+            FormerMemberError::Raft(error) => StartError::Agreement(error),
+            FormerMemberError::File(error) => StartError::Cluster(error.into()),
+        })?;
     }
     let OpenedMetadata { state, incarnation, raft } =
         open_metadata(config, meta, member, clock.now()).await?;

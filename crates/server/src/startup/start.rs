@@ -4,7 +4,7 @@
 use super::listeners::{self, BoundListener};
 use super::recovery::{self, RecoveredNode};
 use super::settings::limit;
-use super::{Live, Server, ServerInfo, StartError, definitions, random};
+use super::{Live, Server, ServerInfo, StartError, definitions, timers};
 use crate::admin::backend::AdminBackend;
 use crate::admin::control::{self, ControlState};
 use crate::admin::process_view::{ProcessInfo, ProcessView};
@@ -21,11 +21,12 @@ use crate::config::formation::Formation;
 use crate::config::{Config, LdapTls};
 use crate::links::LinkService;
 use crate::monitor::alarms::Thresholds;
+use crate::monitor::resources;
 use crate::monitor::traces::{self, Exporter};
 use crate::monitor::webhook::{self, WebhookClient};
-use crate::monitor::{resources, timers};
 use crate::net::listener::accept::ConnectionSlots;
 use crate::net::tls::Acceptors;
+use crate::random::random;
 use crate::storage::backup::BackupSources;
 use crate::storage::data_dir::DataDir;
 use crate::storage::paging;
@@ -113,7 +114,7 @@ impl Server {
         .map_err(StartError::AuthBackends)?;
 
         // Open the control socket before any port, so that a reachable broker always has one.
-        let starting = control::starting(&app);
+        let starting = app.starting_router();
         let mut plane = ControlPlane::open(app, data_dir.path(), starting);
         let listeners = listeners::bind(&config)?;
         let info = server_info(&config, &data_dir, &listeners);

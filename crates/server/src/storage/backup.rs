@@ -6,7 +6,7 @@
 //! their queue.
 
 use crate::config::data_files::{MESSAGES, META};
-use crate::storage::data_dir::DataDir;
+use crate::storage::data_dir::{DataDir, write_atomically};
 use crate::storage::private;
 use anyhow::Context as _;
 use leveret_store::{
@@ -15,6 +15,11 @@ use leveret_store::{
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+/// The files that keep the links of a restored data directory stopped: those of parameters, and
+/// the static shovels.
+pub(crate) const PARAMETERS_FILE: &str = "restored-links";
+pub(crate) const STATICS_FILE: &str = "static-shovels-stopped";
 
 /// The stores of a running broker.
 #[derive(Clone)]
@@ -75,7 +80,7 @@ pub(crate) fn restore_to(from: &Path, target: &Path, id: StoreId) -> anyhow::Res
             existing.display()
         );
     }
-    crate::links::restored::mark(dir.path()).context("cannot mark the directory as restored")?;
+    mark_restored(dir.path()).context("cannot mark the directory as restored")?;
     let restored = restore(&from.join(MESSAGES), &messages, id)
         .context("cannot restore the messages")
         .and_then(|report| {
@@ -95,4 +100,10 @@ pub(crate) fn restore_to(from: &Path, target: &Path, id: StoreId) -> anyhow::Res
         // The restore error matters more than a failed cleanup.
         let _ = fs::remove_dir_all(&messages);
     })
+}
+
+fn mark_restored(data_dir: &Path) -> std::io::Result<()> {
+    let text = b"This data directory was restored from a backup, so its links are stopped.\n";
+    write_atomically(&data_dir.join(PARAMETERS_FILE), text)?;
+    write_atomically(&data_dir.join(STATICS_FILE), text)
 }

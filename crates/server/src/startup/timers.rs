@@ -18,7 +18,7 @@ use tokio::time::MissedTickBehavior;
 use tracing::{info, warn};
 
 /// Ticks the node whenever one of its deadlines is due. Runs until it is dropped.
-pub(crate) async fn deadlines(node: Arc<Node>, clock: Arc<Clock>) {
+pub(super) async fn deadlines(node: Arc<Node>, clock: Arc<Clock>) {
     let mut sleep = pin!(tokio::time::sleep(Duration::ZERO));
     std::future::poll_fn::<(), _>(|context| {
         loop {
@@ -40,7 +40,7 @@ pub(crate) async fn deadlines(node: Arc<Node>, clock: Arc<Clock>) {
 }
 
 /// Collects the samples from which the management API computes rates. Runs until it is dropped.
-pub(crate) async fn samples(state: leveret_management::State, clock: Arc<Clock>) {
+pub(super) async fn samples(state: leveret_management::State, clock: Arc<Clock>) {
     let mut interval = tokio::time::interval(leveret_management::SAMPLE_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -54,7 +54,7 @@ pub(crate) async fn samples(state: leveret_management::State, clock: Arc<Clock>)
 }
 
 /// Checks memory, disk and descriptors, and raises or clears the alarms. Runs until it is dropped.
-pub(crate) async fn alarms(
+pub(super) async fn alarms(
     node: Arc<Node>,
     view: Arc<ProcessView>,
     mut config: watch::Receiver<Arc<Config>>,
@@ -78,14 +78,14 @@ pub(crate) async fn alarms(
 }
 
 /// Takes one set of readings and passes the alarm state to the node.
-pub(crate) fn check_alarms(node: &Node, view: &ProcessView, thresholds: Thresholds) -> Alarms {
+pub(super) fn check_alarms(node: &Node, view: &ProcessView, thresholds: Thresholds) -> Alarms {
     let (readings, alarms) = set_alarms(node, view.data_dir(), thresholds);
     view.record(readings, alarms);
     alarms
 }
 
 /// Like [`check_alarms`], for a node that has no view yet.
-pub(crate) fn set_alarms(
+pub(super) fn set_alarms(
     node: &Node,
     data_dir: &Path,
     thresholds: Thresholds,
