@@ -71,6 +71,8 @@ pub use network::Network;
 pub use new_vhosts::{NewLimits, NewPolicy, NewUser, NewVhosts};
 pub use oauth2::{OAuth2, OAuthProvider, ResourceServer};
 pub use password_hashing::PasswordHashing;
+#[expect(deprecated, reason = "re-exports a released name")]
+pub use renamed::Notices;
 pub use shovels::ShovelSettings;
 pub use tls::{CrlCheck, ListenerTls, SanLogin, SanType};
 pub use traces::Traces;

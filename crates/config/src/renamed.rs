@@ -1,7 +1,11 @@
 //! Released names of items that have been renamed.
 
-use crate::DefaultQueueType;
+use crate::{DefaultQueueType, Events};
 use leveret_engine::QueueKind;
+
+/// Renamed to `Events`.
+#[deprecated(note = "renamed to `Events`")]
+pub type Notices = Events;
 
 impl DefaultQueueType {
     /// Renamed to [`Self::vhost_default`].

@@ -10,7 +10,7 @@ pub(crate) mod shovels;
 
 #[doc(hidden)]
 #[expect(deprecated, reason = "re-exports a released name")]
-pub use crate::renamed::items::Notices;
+pub use leveret_config::Notices;
 pub use leveret_config::{
     Amqp, Auth, AuthCache, BackendTls, ByteSize, CertLoginFrom, Cluster, ClusterRole, ClusterTls,
     Config, ConfigError, CrlCheck, DefaultQueueType, Definitions, Events, Flags, HttpAuth,

@@ -1,18 +1,23 @@
-//! The leveret daemon and command line. This crate supplies the sockets, threads, clock and
-//! configuration for the IO-free crates below it, and contains no broker rules.
+//! The leveret daemon and command line. This crate supplies the sockets, threads and clock for the
+//! IO-free crates below it, and wires the edges to them.
+//!
+//! A module imports only from the modules below it in this table; `cargo xtask tidy` checks that.
 //!
 //! | Module | Job |
 //! |---|---|
 //! | `cli` | parses the command line and dispatches to the daemon or a tool |
-//! | [`config`] | loads, validates and reloads the configuration |
-//! | [`startup`] | starts and shuts down a broker |
-//! | [`net`] | listeners, TLS, and one task per client connection |
-//! | [`storage`] | the data directory and the message store's threads |
-//! | `cluster` | cluster membership, discovery and graceful stop |
-//! | `admin` | the management API's backend and the control socket |
+//! | [`startup`] | starts, reloads and shuts down a broker, and runs its timers |
 //! | `links` | runs shovels and federation links, and connects them to the node |
-//! | [`monitor`] | alarms, timers, logging, trace export and the event webhook |
+//! | `admin` | the management API's backend and the control socket's routes |
+//! | `cluster` | cluster membership, discovery and graceful stop |
+//! | [`storage`] | the data directory and the message store's threads |
+//! | [`net`] | listeners, TLS, and one task per client connection |
+//! | [`monitor`] | alarms, logging, trace export and the event webhook |
+//! | [`config`] | re-exports `leveret-config`, and completes its validation |
 //! | [`clock`] | the process clock |
+//! | `random` | the source of randomness |
+//! | `version` | the version and commit of the build |
+//! | `generated_docs` | test support for the generated reference pages |
 //!
 //! Start reading at [`startup::Server::start`].
 

@@ -52,13 +52,6 @@ pub(crate) mod modules {
     }
 }
 
-/// Old names in modules that have kept their path.
-pub(crate) mod items {
-    /// Renamed to `Events`.
-    #[deprecated(note = "renamed to `Events`")]
-    pub type Notices = crate::config::Events;
-}
-
 impl ConnectionSlots {
     /// Renamed to [`Self::wait_until_empty`].
     #[deprecated(note = "renamed to `wait_until_empty`")]

@@ -4,6 +4,7 @@
 //! length is checked by clippy's `too_many_lines`.
 
 mod docs;
+mod imports;
 mod layers;
 mod links;
 mod manifest;
@@ -16,6 +17,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 
 use crate::checkout::Checkout;
+use imports::{ImportOrder, ORDERED_CRATES};
 
 /// Names of version control data, build output and downloaded packages.
 const IGNORED: [&str; 6] = [".git", ".venv", "__pycache__", "data", "node_modules", "target"];
@@ -40,14 +42,18 @@ pub(crate) fn run(checkout: &Checkout) -> anyhow::Result<()> {
     list_files(root, root, &mut paths)?;
     paths.sort();
     let mut findings = Vec::new();
-    let node = node::Rules::parse(&std::fs::read_to_string(root.join(node::LIB))?)?;
+    let mut orders = Vec::new();
+    for sources in ORDERED_CRATES {
+        let lib = std::fs::read_to_string(root.join(sources).join("lib.rs"))?;
+        orders.push(ImportOrder::parse(sources, &lib)?);
+    }
     for path in &paths {
         let bytes =
             std::fs::read(root.join(path)).with_context(|| format!("{path}: unreadable"))?;
         // Binary files have no lines to check.
         let Ok(text) = String::from_utf8(bytes) else { continue };
         findings.extend(check_file(root, path, &text)?);
-        findings.extend(node.check(path, &text));
+        findings.extend(orders.iter().flat_map(|order| order.check(path, &text)));
     }
     for Finding { path, line, what } in &findings {
         match line {
@@ -66,6 +72,7 @@ fn check_file(root: &Path, path: &str, text: &str) -> anyhow::Result<Vec<Finding
     let mut findings = words::check(path, text);
     if path.ends_with(".rs") {
         findings.extend(source::check(path, text));
+        findings.extend(node::check(path, text));
         findings.extend(docs::check_comments(path, text, |named| root.join(named).exists()));
     } else if path == "Cargo.toml" {
         findings.extend(manifest::check_workspace(path, text));
