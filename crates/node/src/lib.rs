@@ -22,6 +22,7 @@
 //! | Module | Owner types | Job |
 //! |---|---|---|
 //! | `renamed` | | deprecated aliases |
+//! | `workbench` | `Jobs`, `Job`, `Selector` | jobs that move or delete selected messages |
 //! | `node` | `Node` | construction and entry points |
 //! | `client` | `ClientSession`, `NodeBroker`, `ClientServices` | client connections |
 //! | `commit` | `GroupCommit` | group commit, checkpoints, recovery |
@@ -84,6 +85,8 @@ mod stats;
 #[cfg(test)]
 mod testing;
 mod views;
+#[doc(hidden)]
+pub mod workbench;
 
 pub use auth::{Authenticator, BlockingRunner};
 pub use client::{ClientSession, OutputState};

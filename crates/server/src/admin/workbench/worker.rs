@@ -4,13 +4,14 @@
 //! target's confirm. Otherwise it returns to its position.
 
 use super::Broker;
-use super::job::Job;
-use super::selector::{Batch, MessageCopy, Selector};
 use crate::admin::internal_client::session::InternalSession;
-use leveret_engine::auth::{Decisions, Resource, User};
-use leveret_engine::view::{AdminError, RedriveState, Registry as _, WorkbenchError};
-use leveret_engine::{Permission, QueueId, Seq};
+use leveret_engine::auth::{Decisions, User};
+use leveret_engine::view::{AdminError, RedriveState, WorkbenchError};
+use leveret_engine::{QueueId, Seq};
 use leveret_frontend::{Confirmation, Put};
+use leveret_node::workbench::{
+    Batch, Job, MessageCopy, Selector, accepted, check_access, check_login,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,13 +63,13 @@ impl Drop for Held<'_> {
 impl Worker<'_> {
     async fn run(mut self) -> Result<(), WorkbenchError> {
         let (clock, rate) = (&self.broker.clock, self.job.plan().request.rate);
-        let mut selector = Selector::new(Arc::clone(self.broker), Arc::clone(self.job));
+        let mut selector = Selector::new(Arc::clone(&self.broker.node), Arc::clone(self.job));
         while !self.job.is_cancelled() {
             let started = clock.now();
             check_permissions(self.broker, self.job, &self.user).await?;
             let batch;
             (selector, batch) = next_batch(self.broker, selector).await?;
-            let (n, is_last) = (batch.len() as u64, batch.is_last);
+            let (n, is_last) = (batch.n_messages() as u64, batch.is_last);
             if !batch.deletions.is_empty() {
                 self.delete(&batch.deletions).await?;
             } else if !batch.copies.is_empty() {
@@ -118,7 +119,7 @@ impl Worker<'_> {
 
         let mut answered = Vec::new();
         let outcome = publisher.publish(copies, &mut answered).await;
-        let accepted = accepted(broker, job, answered);
+        let accepted = accepted(node, job, answered);
         if plan.replay.as_ref().is_none_or(|replay| !replay.keeps_original) {
             let n_removed = node.browser().remove_held(queue, &accepted, clock.now());
             job.note_removed(n_removed);
@@ -185,74 +186,28 @@ async fn await_confirms<T>(
     })
 }
 
-/// Records the answers, and returns the positions of the messages whose copies were accepted.
-fn accepted(broker: &Broker, job: &Job, answered: Vec<(MessageCopy, Confirmation)>) -> Vec<Seq> {
-    let mut accepted = Vec::new();
-    for (copy, confirm) in answered {
-        let target = &copy.target;
-        // A deleted queue confirms its publishes too.
-        let found = broker.node.find_queue(&target.vhost, &target.name);
-        let problem = match confirm {
-            Confirmation::Nack { .. } => "is full and rejects publishes",
-            Confirmation::Ack { .. } if found.is_ok_and(|found| found.id == target.id) => {
-                job.note_moved(&target.name);
-                accepted.push(copy.id.cursor.seq);
-                continue;
-            }
-            Confirmation::Ack { .. } => "was deleted",
-        };
-        job.note_failure(|| copy.failure(format!("queue '{}' {problem}", target.name)));
-    }
-    accepted
-}
-
 async fn next_batch(
-    broker: &Broker,
+    broker: &Arc<Broker>,
     mut selector: Selector,
 ) -> Result<(Selector, Batch), WorkbenchError> {
     let _turn = broker.scanning.acquire().await;
-    let scan = move || selector.next_batch().map(|batch| (selector, batch));
+    let broker = Arc::clone(broker);
+    let scan = move || {
+        let batch = selector.next_batch(&*broker.store()?, || broker.clock.now())?;
+        Ok((selector, batch))
+    };
     let joined = tokio::task::spawn_blocking(scan).await;
     joined.map_err(|error| WorkbenchError::Unavailable(error.to_string()))?
 }
 
 /// Checks that the user still has the permissions with which the job was started.
 async fn check_permissions(broker: &Broker, job: &Job, user: &User) -> Result<(), WorkbenchError> {
-    let (request, deletes) = (&job.plan().request, job.plan().scope.deletes);
-    if user.expires_at().is_some_and(|at| at <= broker.clock.now()) {
-        return Err(WorkbenchError::Refused("the user's token has expired".to_owned()));
-    }
-    if has_lost_tag(broker, user) {
-        return Err(WorkbenchError::Refused("the user is no longer a policymaker".to_owned()));
-    }
-    loop {
-        let mut checked = Ok(());
-        broker.node.with_topology(&mut |topology| {
-            let check = |permission, on| topology.check(user, &request.vhost, permission, on);
-            checked = check(Permission::Read, Resource::Queue(&request.queue));
-            if checked.is_ok() && !deletes {
-                checked = check(Permission::Write, Resource::Exchange(""));
-            }
-        });
-        let Err(error) = checked else { return Ok(()) };
+    check_login(&broker.node, user, broker.clock.now())?;
+    while let Err(error) = check_access(&broker.node, job, user) {
         // An external backend is asked again once its decision has expired.
-        let inquiry = user.decisions().and_then(Decisions::inquire);
-        inquiry.ok_or_else(|| WorkbenchError::Refused(error.explain()))?.await;
+        user.decisions().and_then(Decisions::inquire).ok_or(error)?.await;
     }
-}
-
-/// Returns whether a stored user no longer has a tag that allows jobs. The tags from a token or an
-/// external backend hold until the login expires.
-fn has_lost_tag(broker: &Broker, user: &User) -> bool {
-    let mut has_lost = false;
-    if !user.operator && user.grant.is_none() {
-        broker.node.with_topology(&mut |topology| {
-            has_lost = topology
-                .user(&user.name)
-                .is_some_and(|now| !now.has_tag("policymaker") && !now.has_tag("administrator"));
-        });
-    }
-    has_lost
+    Ok(())
 }
 
 /// Repeats `attempt` while the queue is paused, for [`PAUSE_TIMEOUT`] at most.

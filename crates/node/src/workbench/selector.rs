@@ -1,7 +1,7 @@
 //! [`Selector`]: scans a job's queue, and decides which messages go where.
 
-use super::Broker;
 use super::job::{Job, Plan};
+use crate::node::Node;
 use leveret_engine::browse::{BrowsedMessage, MessageId, has_deduplication_key_in};
 use leveret_engine::dead_letter::{Death, may_come_from};
 use leveret_engine::record::sections::{Sections, SectionsBuf};
@@ -10,6 +10,7 @@ use leveret_engine::view::{
 };
 use leveret_engine::{BrokerError, QueueMeta, Seq, Timestamp};
 use leveret_frontend::encode_address;
+use leveret_store::MessageStore;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -27,28 +28,29 @@ const BATCH_MS: u64 = 100;
 
 /// The selected messages of one stretch of the queue. A dry run's batches are empty.
 #[derive(Default)]
-pub(super) struct Batch {
-    pub(super) deletions: Vec<Seq>,
-    pub(super) copies: Vec<MessageCopy>,
+pub struct Batch {
+    pub deletions: Vec<Seq>,
+    pub copies: Vec<MessageCopy>,
     bytes: usize,
     /// Whether the job has examined all its messages.
-    pub(super) is_last: bool,
+    pub is_last: bool,
 }
 
 /// A message as it is published to its target.
-pub(super) struct MessageCopy {
-    pub(super) id: MessageId,
+pub struct MessageCopy {
+    pub id: MessageId,
     /// The 1-based position among the examined messages.
     position: u64,
-    pub(super) target: Arc<QueueMeta>,
-    pub(super) address: Vec<u8>,
-    pub(super) properties: Vec<u8>,
-    pub(super) body: Vec<u8>,
-    pub(super) sections: SectionsBuf,
+    pub target: Arc<QueueMeta>,
+    pub address: Vec<u8>,
+    pub properties: Vec<u8>,
+    pub body: Vec<u8>,
+    pub sections: SectionsBuf,
 }
 
-pub(super) struct Selector {
-    broker: Arc<Broker>,
+/// The position of a job's scan.
+pub struct Selector {
+    node: Arc<Node>,
     job: Arc<Job>,
     scan: Scan,
     n_examined: u64,
@@ -58,7 +60,7 @@ pub(super) struct Selector {
 type LastTarget = Option<Arc<QueueMeta>>;
 
 impl Batch {
-    pub(super) fn len(&self) -> usize {
+    pub fn n_messages(&self) -> usize {
         self.deletions.len() + self.copies.len()
     }
 }
@@ -70,20 +72,23 @@ impl MessageCopy {
 }
 
 impl Selector {
-    pub(super) fn new(broker: Arc<Broker>, job: Arc<Job>) -> Self {
-        Self { broker, scan: job.plan().scan.clone(), job, n_examined: 0 }
+    pub fn new(node: Arc<Node>, job: Arc<Job>) -> Self {
+        Self { node, scan: job.plan().scan.clone(), job, n_examined: 0 }
     }
 
-    /// Scans until a batch is full. It reads the disk.
-    pub(super) fn next_batch(&mut self) -> Result<Batch, WorkbenchError> {
-        let (plan, now) = (self.job.plan(), self.broker.clock.now());
+    /// Scans until a batch is full. It reads `store`, and asks `clock` for the time as it goes.
+    pub fn next_batch(
+        &mut self,
+        store: &dyn MessageStore,
+        clock: impl Fn() -> Timestamp,
+    ) -> Result<Batch, WorkbenchError> {
+        let (plan, now) = (self.job.plan(), clock());
         let size = if plan.scope.deletes { BATCH_DELETIONS } else { BATCH_COPIES };
         let size = plan.request.rate.map_or(size, |rate| size.min(rate.max(1) as usize));
         let (mut batch, mut last_target, mut position) = (Batch::default(), None, self.n_examined);
-        let scanned = self.broker.scan(&self.scan, &mut |message| {
-            let is_late =
-                || position > self.n_examined && self.broker.clock.now().since(now) >= BATCH_MS;
-            let is_full = batch.len() >= size || batch.bytes >= BATCH_BYTES;
+        let scanned = self.node.browser().scan(&self.scan, store, &mut |message| {
+            let is_late = || position > self.n_examined && clock().since(now) >= BATCH_MS;
+            let is_full = batch.n_messages() >= size || batch.bytes >= BATCH_BYTES;
             if is_full || position == plan.n_examined_max || is_late() {
                 return ControlFlow::Break(());
             }
@@ -91,7 +96,7 @@ impl Selector {
             let is_selected = is_selected(plan, message, now);
             self.job.note_examined(!is_selected);
             if is_selected {
-                self.add(message, position, &mut last_target, &mut batch);
+                self.add(message, position, now, &mut last_target, &mut batch);
             }
             ControlFlow::Continue(())
         })?;
@@ -104,6 +109,7 @@ impl Selector {
         &self,
         message: &BrowsedMessage<'_>,
         position: u64,
+        now: Timestamp,
         last_target: &mut LastTarget,
         batch: &mut Batch,
     ) {
@@ -122,7 +128,7 @@ impl Selector {
             .ok_or_else(|| "not a dead letter: no x-death header".to_owned())
             .and_then(|name| self.find_target(name, last_target))
             .and_then(|target| self.check_movable(message, target))
-            .and_then(|target| self.check_not_duplicate(target, properties, death));
+            .and_then(|target| self.check_not_duplicate(target, properties, death, now));
         let target = match target {
             Ok(target) if request.dry_run => return self.job.note_counted(seq, Some(&target.name)),
             Ok(target) => target,
@@ -160,7 +166,7 @@ impl Selector {
         if let Some(target) = last.as_ref().filter(|target| *target.name == *name) {
             return Ok(Arc::clone(target));
         }
-        let found = self.broker.node.find_queue(&self.job.plan().request.vhost, name);
+        let found = self.node.find_queue(&self.job.plan().request.vhost, name);
         let target = found.map_err(|error| error.explain())?;
         // Any publisher can forge the x-death header that names the target.
         if target.is_backing_queue() {
@@ -180,7 +186,7 @@ impl Selector {
         }
         let mut is_confirmed = self.job.plan().request.to.is_some();
         if !is_confirmed {
-            self.broker.node.with_topology(&mut |topology| {
+            self.node.with_topology(&mut |topology| {
                 let vhost = topology.vhost(&target.vhost);
                 is_confirmed =
                     vhost.is_some_and(|it| may_come_from(&message.record, &target.name, it));
@@ -203,11 +209,12 @@ impl Selector {
         target: Arc<QueueMeta>,
         properties: &[u8],
         death: Option<Death<'_>>,
+        now: Timestamp,
     ) -> Result<Arc<QueueMeta>, String> {
         let Some(window) = target.settings.deduplication.as_deref() else { return Ok(target) };
         let remembers = |death: Death<'_>| match (window.ttl, death.at) {
             // The time of death is rounded down to seconds.
-            (Some(ttl), Some(at)) => self.broker.clock.now() < at.plus(ttl).plus(1000),
+            (Some(ttl), Some(at)) => now < at.plus(ttl).plus(1000),
             (ttl, _) => ttl.is_some() || window.size.is_some(),
         };
         let has_seen = target.id == self.job.plan().source.id

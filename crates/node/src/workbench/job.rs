@@ -16,20 +16,21 @@ use tracing::info;
 const AUDIT: &str = "audit";
 
 /// The fixed part of a job.
-pub(super) struct Plan {
-    pub(super) request: Redrive,
-    pub(super) scope: JobScope,
+pub struct Plan {
+    pub request: Redrive,
+    pub scope: JobScope,
     /// The edit, if the job is a replay.
-    pub(super) replay: Option<Replay>,
-    pub(super) source: Arc<QueueMeta>,
-    pub(super) era: Era,
+    pub replay: Option<Replay>,
+    pub source: Arc<QueueMeta>,
+    pub era: Era,
     pub(super) scan: Scan,
     /// The expected number of messages to examine.
     pub(super) total: u64,
     pub(super) n_examined_max: u64,
 }
 
-pub(super) struct Job {
+/// A redrive, move, deletion or replay.
+pub struct Job {
     id: u64,
     /// Its user has no password and no permissions, because the plan stays in the history.
     plan: Plan,
@@ -64,35 +65,35 @@ impl Job {
     }
 
     /// Takes the user whose permissions the job has.
-    pub(super) fn take_caller(&self) -> Arc<User> {
+    pub fn take_caller(&self) -> Arc<User> {
         self.caller.lock().take().unwrap_or_else(|| unreachable!("a job has one worker"))
     }
 
-    pub(super) fn id(&self) -> u64 {
+    pub fn id(&self) -> u64 {
         self.id
     }
 
-    pub(super) fn plan(&self) -> &Plan {
+    pub fn plan(&self) -> &Plan {
         &self.plan
     }
 
-    pub(super) fn view(&self) -> RedriveView {
+    pub fn view(&self) -> RedriveView {
         self.progress.lock().view.clone()
     }
 
-    pub(super) fn details(&self) -> JobDetails {
+    pub fn details(&self) -> JobDetails {
         self.progress.lock().details.clone()
     }
 
-    pub(super) fn is_running(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.progress.lock().view.state == RedriveState::Running
     }
 
-    pub(super) fn cancel(&self) {
+    pub fn cancel(&self) {
         self.is_cancelled.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn is_cancelled(&self) -> bool {
+    pub fn is_cancelled(&self) -> bool {
         self.is_cancelled.load(Ordering::Relaxed)
     }
 
@@ -124,7 +125,7 @@ impl Job {
     }
 
     /// Returns the result of a replay that has ended.
-    pub(super) fn replayed(&self) -> Result<Replayed, WorkbenchError> {
+    pub fn replayed(&self) -> Result<Replayed, WorkbenchError> {
         let Progress { view, n_removed, .. } = &*self.progress.lock();
         match (view.moved.keys().next(), view.failures.first()) {
             (Some(queue), _) => {
@@ -158,15 +159,15 @@ impl Job {
         *self.progress.lock().view.moved.entry(Arc::clone(queue)).or_default() += 1;
     }
 
-    pub(super) fn note_removed(&self, n: u64) {
+    pub fn note_removed(&self, n: u64) {
         self.progress.lock().n_removed += n;
     }
 
-    pub(super) fn note_deleted(&self, n: u64) {
+    pub fn note_deleted(&self, n: u64) {
         self.progress.lock().details.n_deleted += n;
     }
 
-    pub(super) fn note_missing(&self, n: u64) {
+    pub fn note_missing(&self, n: u64) {
         self.progress.lock().details.n_missing += n;
     }
 
@@ -181,7 +182,7 @@ impl Job {
         }
     }
 
-    pub(super) fn end(&self, outcome: &Result<(), WorkbenchError>, now: Timestamp) {
+    pub fn end(&self, outcome: &Result<(), WorkbenchError>, now: Timestamp) {
         let state = match outcome {
             Err(error) => RedriveState::Failed(error.to_string()),
             Ok(()) if self.is_cancelled() => RedriveState::Cancelled,
@@ -196,7 +197,7 @@ impl Job {
     }
 
     /// Logs the request and its effect so far, unless it is a dry run. Bodies are never logged.
-    pub(super) fn audit(&self, state: &RedriveState) {
+    pub fn audit(&self, state: &RedriveState) {
         let Plan { request, scope, replay, .. } = &self.plan;
         if request.dry_run {
             return;
@@ -252,7 +253,7 @@ mod tests {
             auto_delete: false,
             kind: QueueKind::Classic,
             exclusive_owner: None,
-            arguments: leveret_codec::Table::new(),
+            arguments: Default::default(),
             settings: Arc::default(),
             policy: None,
             operator_policy: None,

@@ -1,10 +1,7 @@
 //! Shares the job slots and the job history of a node among its vhosts and users.
 
 use leveret_engine::auth::User;
-use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::Arc;
-use tokio::sync::Semaphore;
 
 /// The running jobs of a vhost from which only a user without one there can start another. Each
 /// job that moves messages has an internal connection.
@@ -18,22 +15,6 @@ const VHOST_FIRST_JOBS_MAX: usize = 16;
 
 /// The number of jobs whose status is retained, including up to [`VHOST_RUNNING_MAX`] running ones.
 const HISTORY_MAX: usize = 50;
-
-/// The maximum number of concurrent replays in one vhost. Further ones wait.
-const REPLAYS_MAX: usize = 8;
-
-/// The slots of each vhost that has a replay.
-#[derive(Default)]
-pub(super) struct ReplaySlots(Mutex<HashMap<Arc<str>, Arc<Semaphore>>>);
-
-impl ReplaySlots {
-    pub(super) fn of(&self, vhost: &Arc<str>) -> Arc<Semaphore> {
-        let mut by_vhost = self.0.lock();
-        by_vhost.retain(|_, slots| Arc::strong_count(slots) > 1);
-        let new = || Arc::new(Semaphore::new(REPLAYS_MAX));
-        Arc::clone(by_vhost.entry(Arc::clone(vhost)).or_insert_with(new))
-    }
-}
 
 /// A job in the history.
 pub(super) struct Slot<'a> {
@@ -92,14 +73,6 @@ mod tests {
         let users = ["ann", "1", "2", "3", "4", "5", "6", "7", "8", "9", "admin"];
         let started = users.map(|user| fill(&mut jobs, "a", user));
         assert_eq!(started, [8, 1, 1, 1, 1, 1, 1, 1, 1, 0, 1]);
-    }
-
-    #[test]
-    fn each_vhost_has_its_own_replay_slots() {
-        let slots = ReplaySlots::default();
-        let take = |vhost: &str| slots.of(&vhost.into()).try_acquire_owned().ok();
-        let held = Vec::from_iter(std::iter::from_fn(|| take("a")).take(99));
-        assert_eq!((held.len(), take("b").is_some()), (REPLAYS_MAX, true));
     }
 
     #[test]
