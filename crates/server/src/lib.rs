@@ -10,10 +10,12 @@
 //! | `links` | runs shovels and federation links, and connects them to the node |
 //! | `admin` | the management API's backend and the control socket's routes |
 //! | `cluster` | cluster membership, discovery and graceful stop |
+//! | [`config::load`] | loads the configuration, with the checks that `leveret-config` leaves open |
 //! | [`storage`] | the data directory and the message store's threads |
 //! | [`net`] | listeners, TLS, and one task per client connection |
 //! | [`monitor`] | alarms, logging, trace export and the event webhook |
-//! | [`config`] | re-exports `leveret-config`, and completes its validation |
+//! | [`config`] | re-exports `leveret-config`, and converts its static shovels |
+//! | `info` | the name, data directory and listeners of a running broker |
 //! | [`clock`] | the process clock |
 //! | `random` | the source of randomness |
 //! | `version` | the version and commit of the build |
@@ -30,6 +32,7 @@ mod cluster;
 pub mod config;
 #[cfg(test)]
 mod generated_docs;
+mod info;
 mod links;
 pub mod monitor;
 pub mod net;

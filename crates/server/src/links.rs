@@ -13,9 +13,9 @@ use self::planner::Planner;
 use crate::admin::process_view::ProcessView;
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::info::ServerInfo;
 use crate::net::listener::accept::ConnectionSlots;
 use crate::net::listener::switch::ListenerSwitch;
-use crate::startup::ServerInfo;
 use leveret_cluster::RaftConsensus;
 use leveret_engine::view::{LinkState, LinkView, Links};
 use leveret_links::LinkError;
@@ -28,8 +28,6 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-
-pub(crate) use self::host::is_link;
 
 /// How long links may take to settle their messages at shutdown. Clients get five seconds after
 /// that, and container runtimes kill the process after ten.

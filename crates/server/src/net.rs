@@ -5,6 +5,7 @@ pub mod connection_task;
 pub(crate) mod control_socket;
 mod deadline;
 pub mod http;
+pub(crate) mod link_peer;
 pub mod listener;
 pub mod proxy;
 mod send_timer;

@@ -6,6 +6,7 @@ use super::GracefulStop;
 use super::majority::MajorityWatch;
 use super::view::propose;
 use crate::clock::Clock;
+use crate::net::link_peer::is_link;
 use crate::net::listener::switch::ListenerSwitch;
 use leveret_cluster::RaftConsensus;
 use leveret_cluster::ids::NodeId;
@@ -149,7 +150,7 @@ impl Maintenance {
         let mut clients = self.node.connections();
         clients.retain(|client| self.is_on() && &*client.peer != INTERNAL_PEER);
         // Links close their own connections, after they have settled the messages in flight.
-        for client in clients.iter().filter(|client| !crate::links::is_link(&client.peer)) {
+        for client in clients.iter().filter(|client| !is_link(&client.peer)) {
             self.node.close_connection(client.id, CLOSE_TEXT);
         }
         clients.len() as u64

@@ -4,9 +4,10 @@ use super::sockets::{LinkSockets, Tenancy};
 use crate::admin::process_view::ProcessView;
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::info::{Protocol, ServerInfo};
 use crate::net::connection_task::serve_in_process;
+use crate::net::link_peer::PEER_PREFIX;
 use crate::net::listener::accept::ConnectionSlots;
-use crate::startup::{Protocol, ServerInfo};
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::link::{LinkProgress, ProgressKey, ProgressSpec};
 use leveret_engine::parameter::owner::{self, Owner};
@@ -29,9 +30,6 @@ use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{oneshot, watch};
 use tracing::info_span;
 
-/// The start of the peer address of a link's connection. A number follows.
-const PEER_PREFIX: &str = "link:";
-
 /// The most bytes in transit in each direction of a connection, which is one read of its task.
 const PIPE_BYTES: usize = 256 * 1024;
 
@@ -40,11 +38,6 @@ const HANG_UP_DELAY: Duration = Duration::from_millis(500);
 
 /// The user name of the downstream side of federation links.
 const DOWNSTREAM_USER: &str = "rmq-federation";
-
-/// Returns whether a connection's peer address is that of a link.
-pub(crate) fn is_link(peer: &str) -> bool {
-    peer.starts_with(PEER_PREFIX)
-}
 
 /// The parts of the broker that all links share.
 pub(super) struct LocalBroker {

@@ -5,7 +5,9 @@ mod sections;
 use super::*;
 use crate::config::Config;
 use leveret_engine::auth::{Credentials, LoginProtocol, LoginRequest};
+use std::net::SocketAddr;
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::path::PathBuf;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
