@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn abandoned_search_fails_the_query() {
-        let search = |subject: String| any_matches(&[subject], &["^(a+)+(?=b)$".to_owned()]);
+        let search = |subject: String| any_matches(&[subject], &["^(a|aa)+(?=b)$".to_owned()]);
         assert_eq!(search("aa".to_owned()), Ok(Some(false)));
         assert!(search("a".repeat(255)).unwrap_err().ends_with("backtracks too much"));
     }

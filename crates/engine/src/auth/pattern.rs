@@ -4,6 +4,7 @@
 pub(crate) mod ascii;
 mod cost;
 mod dialect;
+mod grammar;
 mod syntax_error;
 
 use crate::error::BrokerError;
@@ -84,10 +85,8 @@ impl Pattern {
 
     /// Estimates the memory and the work of a pattern, without compiling it.
     pub(crate) fn weigh(text: &PatternText) -> Weight {
-        let is_short = text.regex.len() <= PATTERN_BYTES_MAX;
-        let tree = is_short.then(|| Expr::parse_tree(&escape_pcre_literals(&text.regex)).ok());
-        // Such a pattern does not compile.
-        tree.flatten().map_or_else(Weight::default, |tree| cost::weigh(&tree.expr))
+        // A pattern that does not parse is never compiled.
+        parse(text).map_or_else(|_| Weight::default(), |(_, tree)| cost::weigh(&tree))
     }
 
     /// Compiles the pattern of a committed command. This is a rule of Raft apply, so neither the
@@ -155,20 +154,25 @@ impl PartialEq for Pattern {
 
 /// Adds the cost of a pattern to `before`, and fails if the sum exceeds the budget.
 fn add_cost(before: Cost, text: &PatternText) -> Result<Cost, BrokerError> {
-    if text.regex.len() > PATTERN_BYTES_MAX {
-        return Err(refusal(text, Pattern::TOO_LARGE));
-    }
-    let tree = Expr::parse_tree(&escape_pcre_literals(&text.regex));
-    let tree = tree.map_err(|error| malformed(text, &error))?;
-    let total = before.plus(Cost::of(&tree.expr));
+    let total = before.plus(Cost::of(&parse(text)?.1));
     if total.is_within_budget() { Ok(total) } else { Err(refusal(text, Pattern::TOO_LARGE)) }
 }
 
-fn build(text: &PatternText, backtracks_max: usize) -> Result<Regex, BrokerError> {
+/// Returns a valid pattern in the regex library's syntax, and its syntax tree.
+fn parse(text: &PatternText) -> Result<(String, Expr), BrokerError> {
     if text.regex.len() > PATTERN_BYTES_MAX {
         return Err(refusal(text, Pattern::TOO_LARGE));
     }
-    RegexBuilder::new(&escape_pcre_literals(&text.regex))
+    let regex = grammar::respell(&escape_pcre_literals(&text.regex)).into_owned();
+    let tree = Expr::parse_tree(&regex).map_err(|error| malformed(text, &error.to_string()))?.expr;
+    if !grammar::allows(&regex, &tree) {
+        return Err(malformed(text, "unsupported syntax"));
+    }
+    Ok((regex, tree))
+}
+
+fn build(text: &PatternText, backtracks_max: usize) -> Result<Regex, BrokerError> {
+    RegexBuilder::new(&parse(text)?.0)
         .backtrack_limit(backtracks_max)
         .delegate_size_limit(REGEX_BYTES_MAX)
         .delegate_dfa_size_limit(REGEX_BYTES_MAX)
@@ -177,7 +181,7 @@ fn build(text: &PatternText, backtracks_max: usize) -> Result<Regex, BrokerError
             fancy_regex::Error::CompileError(error) if exceeds_size_limit(error) => {
                 refusal(text, Pattern::TOO_LARGE)
             }
-            _ => malformed(text, &error),
+            _ => malformed(text, &error.to_string()),
         })
 }
 
@@ -186,13 +190,13 @@ fn exceeds_size_limit(error: &fancy_regex::CompileError) -> bool {
 }
 
 /// Returns the error for a pattern that does not compile, in PCRE's words if they are known.
-fn malformed(text: &PatternText, error: &fancy_regex::Error) -> BrokerError {
+fn malformed(text: &PatternText, reason: &str) -> BrokerError {
     match syntax_error::diagnose(&text.source) {
         Some((reason, at)) => {
             let pattern = text.source.as_str().into();
             BrokerError::InvalidPattern { pattern, reason: reason.into(), at }
         }
-        None => refusal(text, &error.to_string()),
+        None => refusal(text, reason),
     }
 }
 
@@ -330,6 +334,45 @@ mod tests {
     }
 
     #[test]
+    fn syntax_that_earlier_releases_refuse_is_refused_when_committed() {
+        for source in [
+            r"(a)\g<1>",
+            r"(a|b(?1))",
+            r"(?~a)",
+            r"a(*FAIL)",
+            r"a\R",
+            r"\N",
+            r"(?R)a",
+            r"^*a",
+            r"(?<=a+)b",
+            r"(a)(?<=\1)",
+            r"\2(a)(b)",
+            r"(?<a-b>c)",
+            r"(?<n>a)\1",
+            r"a{2,1}",
+            r"\p{Word}",
+        ] {
+            let text = PatternText::new(source, Dialect::Ascii);
+            assert!(Pattern::from_committed(&text).is_err(), "{source}");
+        }
+    }
+
+    #[test]
+    fn unusual_syntax_that_earlier_releases_accept_is_accepted() {
+        check(r"^a$|\0", &["a"], &["\0", "0", ""]);
+        check(r"a\K?b", &["ab"], &["a"]);
+        check(r"a{2,1}(?=b)|c", &["c"], &["b"]);
+        check(r"\G+a", &["a"], &["ba"]);
+        check(r"(?<=a|bb)c", &["ac", "bbc"], &["bc"]);
+        check(r"^[(?R]\\N$", &[r"R\N"], &["R"]);
+    }
+
+    #[test]
+    fn reference_to_the_enclosing_group_does_not_panic() {
+        check(r"(?:(\1|a)b){2}", &["abab"], &["ab"]);
+    }
+
+    #[test]
     fn classes_and_word_boundaries_are_ascii() {
         check(r"^\w+$", &["a_Z9"], &["ü", "a-b"]);
         check(r"^\W$", &["ü", "-"], &["a"]);
@@ -403,7 +446,7 @@ mod tests {
 
     #[test]
     fn catastrophic_backtracking_is_bounded() {
-        let pattern = Pattern::new("^(a+)+(?=b)$").unwrap();
+        let pattern = Pattern::new("^(a|aa)+(?=b)$").unwrap();
         assert!(!pattern.matches(&"a".repeat(255)));
         assert_eq!(pattern.try_match(&"a".repeat(255)), None);
     }

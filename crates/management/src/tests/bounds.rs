@@ -104,7 +104,7 @@ async fn expensive_filters_are_refused() {
     }
     for (pattern, reason) in [
         ("(?=.{900})".repeat(10), "regular expression is too large"),
-        ("^(a+)+(?=b)$".to_owned(), "regular expression takes too long to match"),
+        ("^(a|aa)+(?=b)$".to_owned(), "regular expression takes too long to match"),
     ] {
         let policy = json!({"pattern": pattern, "definition": {"max-length": 1}});
         let refusal = expect(&fake, "PUT", "/api/policies/%2F/p", Some(policy), 400).await;

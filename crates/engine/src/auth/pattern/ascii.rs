@@ -96,7 +96,7 @@ pub(crate) fn braced_escape(rest: &str) -> Option<&str> {
 }
 
 /// Returns the length of the token at the start of `rest`, and notes where a class opens or closes.
-fn token_len(rest: &str, in_class: &mut bool) -> usize {
+pub(super) fn token_len(rest: &str, in_class: &mut bool) -> usize {
     let chars = |n: usize| rest.chars().take(n).map(char::len_utf8).sum();
     let through = |end: &str| rest.find(end).map_or(1, |at| at + end.len());
     match (rest.as_bytes(), *in_class) {

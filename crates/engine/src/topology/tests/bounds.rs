@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 use std::time::Duration;
 
 /// A pattern that is not known to take linear time.
-const BACKTRACKS: &str = "^(a+)+(?=b)$";
+const BACKTRACKS: &str = "^(a|aa)+(?=b)$";
 
 fn tenants() -> Topology {
     let mut topology = topology();

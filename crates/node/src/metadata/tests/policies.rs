@@ -44,7 +44,7 @@ fn policy_is_matched_under_no_lock_before_it_is_proposed() {
     let command = Command::PutPolicy(PolicySpec {
         vhost: "/".into(),
         name: "slow".into(),
-        pattern: "^(a+)+(?=b)$|q".into(),
+        pattern: "^(a|aa)+(?=b)$|q".into(),
         apply_to: ApplyTo::Queues,
         priority: 0,
         definition: vec![("max-length".into(), 1.into())],
