@@ -233,7 +233,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, peer: b}
             exp_annotations:
-              summary: 'a has no link to b'
+              summary: 'a has no connection to b'
               description: 'If both nodes are running, check the network between their cluster ports.'
 
   - interval: 1m

@@ -143,7 +143,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} has no link to {{ $labels.peer }}'
+          summary: '{{ $labels.instance }} has no connection to {{ $labels.peer }}'
           description: 'If both nodes are running, check the network between their cluster ports.'
 
       - alert: LeveretOutOfService

@@ -89,7 +89,7 @@ fn both_nodes_report_a_cut_from_the_raft_leader() {
             });
         }
     };
-    // Nodes report their links from feature level 1.
+    // Nodes report their connections from feature level 1.
     eventually("the feature level rises", TIMEOUT, || {
         nodes.iter().all(|node| node.status()["feature_level"] != 0).then_some(())
     });

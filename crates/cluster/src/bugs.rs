@@ -57,7 +57,7 @@ pub enum Regression {
     MoveCancelsConsumers,
     /// A dead letter whose target has no room counts as refused.
     FullTargetDropsLetters,
-    /// Senders do not wait for a full link, so it overflows and is reset.
+    /// Senders do not wait for a full connection, so it overflows and is reset.
     FullLinkResets,
     /// A queue that cannot commit keeps all later commit records on disk.
     StalledQueuePinsWindow,
@@ -76,7 +76,7 @@ pub enum Regression {
     EarlyBindingIsLost,
     /// A fenced node's subscribers stay connected although they have missed messages.
     SubscriberMissesGap,
-    /// A link reset fails the deliveries that remote consumers hold.
+    /// A connection reset fails the deliveries that remote consumers hold.
     ResetFailsDeliveries,
     /// A new leader makes the first consumer that returns the single active one.
     MoveSwitchesActiveConsumer,
@@ -84,7 +84,7 @@ pub enum Regression {
     RemembersRefusedKey,
     /// A follower with manual sync joins the ISR without the deduplication window.
     JoinsWithoutWindow,
-    /// A purge that is resent after a link reset runs again.
+    /// A purge that is resent after a connection reset runs again.
     PurgeRepeats,
     /// A quorum queue or stream does not regain the replica of a forgotten node.
     #[doc(hidden)]
@@ -95,7 +95,7 @@ pub enum Regression {
     /// A delayed message is routed twice.
     #[doc(hidden)]
     DelayedMessageRepeats,
-    /// Acks are dropped while the link to the queue's leader is down.
+    /// Acks are dropped while the connection to the queue's leader is down.
     #[doc(hidden)]
     ResetDropsAcks,
     /// A node keeps its machine's wall clock instead of the cluster time.

@@ -30,10 +30,10 @@ rare_branches! {
     /// An out-of-sync replica is promoted.
     UncleanPromotion,
 
-    // Links and proxies.
-    /// A publisher or consumer waits for room on a link.
+    // Connections and proxies.
+    /// A publisher or consumer waits for room on a connection.
     SenderWaitsForLink,
-    /// Replication frames wait for room on a link.
+    /// Replication frames wait for room on a connection.
     ReplicationParked,
     /// A leader rejects publishes whose predecessors were lost in transit.
     PublishGap,

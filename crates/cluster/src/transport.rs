@@ -374,7 +374,7 @@ impl Transport {
     }
 
     /// Like [`Transport::call`], for a large request. Other calls do not wait behind it, and it
-    /// survives any link speed. A peer of protocol version 3 gets it as an ordinary call.
+    /// survives any connection speed. A peer of protocol version 3 gets it as an ordinary call.
     pub(crate) async fn call_bulk(
         &self,
         node: NodeId,

@@ -1,5 +1,5 @@
-//! Reports this node's links and disk to the Raft leader, and holds the partial partitions
-//! that the leader finds in the reports of all nodes.
+//! Reports this node's peer connections and disk to the Raft leader, and holds the partial
+//! partitions that the leader finds in the reports of all nodes.
 
 #[cfg(test)]
 mod tests;
@@ -22,7 +22,7 @@ const DISK_STALLED_AFTER_MS: u64 = 6_000;
 /// milliseconds. Both nodes then report themselves as out of service.
 const UNRESOLVED_AFTER_MS: u64 = 4_000;
 
-/// The state of a node's links and disk.
+/// The state of a node's peer connections and disk.
 pub struct Health {
     state: Arc<NodeState>,
     peers: Arc<Peers>,
@@ -55,7 +55,7 @@ impl Health {
 
     /// Returns the peers with which this node exchanges frames in both directions.
     pub fn linked_peers(&self) -> Vec<NodeId> {
-        self.peers.linked_nodes()
+        self.peers.reachable_nodes()
     }
 
     fn is_disk_stalled(&self, now: Timestamp) -> bool {

@@ -36,7 +36,7 @@
 //! | `remote` | `RemoteClients` | a leader's producers and remote consumers |
 //! | `dedup` | `Deduplicator` | deduplication exchanges |
 //! | `proposals` | `MetadataProposer`, `Deletions`, `PeerAcks` | proposing metadata changes |
-//! | `health` | `Health` | link and disk reports, partial partitions |
+//! | `health` | `Health` | peer connection and disk reports, partial partitions |
 //! | `events` | `Events`, `ClusterEvents` | event exchange and cluster events |
 //! | `alarms` | `Alarms` | resource alarms |
 //! | `auth` | `Authenticator` | logins and connection limits |
@@ -58,8 +58,8 @@
 //! 4. The commit window or the reclaimer's waiting queues, then the pending checkpoints.
 //! 5. One queue, never two, and then its replica.
 //! 6. One queue proxy, then the request table, then the inbox of a proxied consumer.
-//! 7. The remaining tables, such as the journal, the Raft metadata, the links, the timers and the
-//!    mailboxes. None of the locks above is taken under them.
+//! 7. The remaining tables, such as the journal, the Raft metadata, the peer connections, the
+//!    timers and the mailboxes. None of the locks above is taken under them.
 #![forbid(unsafe_code)]
 
 mod alarms;

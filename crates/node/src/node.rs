@@ -581,7 +581,7 @@ impl Node {
         self.state.is_synced_with_peers()
     }
 
-    /// Returns the state of this node's links and disk.
+    /// Returns the state of this node's peer connections and disk.
     pub fn health(&self) -> &Health {
         &self.health
     }
@@ -624,12 +624,12 @@ impl Node {
         waker: &Waker,
         has_room: &dyn Fn(NodeId) -> bool,
     ) -> Vec<(NodeId, Frame)> {
-        self.state.peers().links().take(waker, has_room)
+        self.state.peers().outboxes().take(waker, has_room)
     }
 
-    /// Resumes the senders that wait for room on a link, until it is full again.
+    /// Resumes the senders that wait for room on a peer connection, until it is full again.
     pub fn resume_senders(&self, now: Timestamp) {
-        while let Some(sender) = self.state.peers().links().next_sender() {
+        while let Some(sender) = self.state.peers().outboxes().next_sender() {
             let turn = &mut Turn::new(now);
             match sender {
                 Sender::Publishes(queue) => self.origin.publishes().resume_publishes(queue, turn),
@@ -661,10 +661,10 @@ impl Node {
 
     /// Reports that the connection to a peer is up, so frames reach it from now on.
     pub fn peer_up(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
-        self.state.peers().links().open(node);
+        self.state.peers().outboxes().open(node);
         self.replicas.peer_reconnected(node, now);
         let sync_topology = || self.applier.transient().send_all_to(node, incarnation, now);
-        self.coordinator.link_up(node, incarnation, now, sync_topology);
+        self.coordinator.outbound_connected(node, incarnation, now, sync_topology);
         self.cluster_events.send_sent_events(node);
         self.alarms.send_alarm_to(node, incarnation, now);
         self.dedup.sharing().peer_up(node, now);
@@ -672,15 +672,15 @@ impl Node {
 
     /// Reports that the connection to a peer has ended. Frames that were sent may be lost.
     pub fn peer_down(&self, node: NodeId, now: Timestamp) {
-        self.state.peers().links().close(node);
-        self.coordinator.link_down(node, now);
+        self.state.peers().outboxes().close(node);
+        self.coordinator.outbound_disconnected(node, now);
         self.dedup.sharing().peer_down(node, now);
     }
 
     /// Reports that the connection from a peer to this node has ended.
     pub fn peer_silent(&self, node: NodeId, now: Timestamp) {
         self.alarms.receive_alarm(node, None, now);
-        self.coordinator.inbound_link_down(node, now);
+        self.coordinator.inbound_disconnected(node, now);
     }
 }
 

@@ -12,8 +12,8 @@
 //! - Publishes are numbered per connection and queue ([`producer`]) and retained until the leader
 //!   confirms them ([`confirms`]). After a failover the origin resends the unconfirmed ones in
 //!   order, and the leader skips those that it has ([`crate::remote`]).
-//! - A proxied consumer is an inbox that the leader fills. It resumes after a link reset or a
-//!   failover without its client noticing.
+//! - A proxied consumer is an inbox that the leader fills. It resumes after a peer connection reset
+//!   or a failover without its client noticing.
 //! - A request is resent until it is answered.
 //!
 //! *Invariant:* the publishes of one connection to one queue are sent in order, by one thread at a

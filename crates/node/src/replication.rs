@@ -37,9 +37,9 @@ use crate::state::{Armed, NodeState, Peers, QueueCell, Timer, Turn};
 pub(crate) use self::assignment::refill;
 pub use self::scrub::Scrub;
 
-/// How long a leader sends nothing more to a follower without a link, in milliseconds. A new link
-/// ends the wait.
-const UNLINKED_RESEND_MS: u64 = 3_600_000;
+/// How long a leader sends nothing more to a follower without a peer connection, in milliseconds. A
+/// new peer connection ends the wait.
+const DISCONNECTED_RESEND_MS: u64 = 3_600_000;
 
 /// Feeds peer messages, fsync completions and timer ticks to the replicas on this node.
 pub(crate) struct ReplicaManager {
@@ -182,11 +182,11 @@ impl ReplicaManager {
         }
     }
 
-    /// Runs a replica's timers. Resends are postponed for peers whose link is down or applies
-    /// backpressure.
+    /// Runs a replica's timers. Resends are postponed for peers whose peer connection is down or
+    /// applies backpressure.
     fn tick_replica(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
         self.executor.with_replica(cell, turn, |replica, now, fx| {
-            for node in self.peers.links().parked_for(cell.id) {
+            for node in self.peers.outboxes().parked_for(cell.id) {
                 replica.postpone_resend(node, now);
             }
             replica.tick(now, fx);
@@ -198,7 +198,7 @@ impl ReplicaManager {
                 if !linked.contains(&follower.node)
                     && replica.snapshot_bytes_in_flight(follower.node) == 0
                 {
-                    replica.postpone_resend(follower.node, now.plus(UNLINKED_RESEND_MS));
+                    replica.postpone_resend(follower.node, now.plus(DISCONNECTED_RESEND_MS));
                 }
             }
         });

@@ -11,9 +11,9 @@ mod id_map;
 mod ids;
 mod journal;
 mod letters;
-mod links;
 mod mailbox;
 mod outbox;
+mod outboxes;
 mod peers;
 mod queues;
 mod ranges;
@@ -65,9 +65,9 @@ pub(crate) use self::journal::{
     JournalState, ReplicaWrite, Scope, chunk_key,
 };
 pub(crate) use self::letters::{DeletedSource, Letter, LetterOutcome, LetterTracker, RetryPolicy};
-pub(crate) use self::links::Sender;
 pub(crate) use self::mailbox::{Mail, Ready, Retry, Source};
 pub(crate) use self::outbox::{Outbox, Outboxes, Outgoing, assert_not_routing};
+pub(crate) use self::outboxes::Sender;
 pub use self::peers::{Leads, Membership};
 pub(crate) use self::peers::{Peers, Route, queue_of};
 pub(crate) use self::queues::{
@@ -183,7 +183,7 @@ impl NodeState {
         &self.topology
     }
 
-    /// Returns the cluster membership and the links to other nodes.
+    /// Returns the cluster membership and the connections to other nodes.
     #[inline]
     pub(crate) fn peers(&self) -> &Arc<Peers> {
         &self.peers

@@ -249,12 +249,12 @@ impl Registry for NodeViews {
     }
 
     fn backlogs(&self) -> Backlogs {
-        let links = self.peers.links().waiting_bytes().into_iter();
-        let links = links.filter(|(node, _)| self.peers.is_linked(*node));
+        let waiting = self.peers.outboxes().waiting_bytes().into_iter();
+        let waiting = waiting.filter(|(node, _)| self.peers.is_reachable(*node));
         Backlogs {
             journal_bytes: self.state.journal().waiting_bytes() as u64,
             is_throttling: self.state.journal().is_congested(),
-            link_bytes: links.map(|(node, bytes)| (node.0, bytes as u64)).collect(),
+            link_bytes: waiting.map(|(node, bytes)| (node.0, bytes as u64)).collect(),
         }
     }
 

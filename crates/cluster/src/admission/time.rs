@@ -27,7 +27,7 @@ pub struct Reading {
 }
 
 /// Returns the smallest lead that fits a clock which showed `theirs` between two local times.
-/// Synchronised clocks therefore have a lead of 0 over any link.
+/// Synchronised clocks therefore have a lead of 0 over any connection.
 pub(crate) fn lead_ms(theirs: Timestamp, asked_at: Timestamp, answered_at: Timestamp) -> i64 {
     theirs.since(answered_at).cast_signed() - asked_at.since(theirs).cast_signed()
 }

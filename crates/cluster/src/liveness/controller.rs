@@ -136,7 +136,7 @@ impl Controller {
         }
     }
 
-    /// Records the state of a node's links and disk.
+    /// Records the state of a node's connections and disk.
     pub fn report(
         &mut self,
         node: NodeId,

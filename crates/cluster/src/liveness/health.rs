@@ -1,10 +1,10 @@
 //! Finds the nodes that send heartbeats but cannot do their work, and chooses which to *exclude*.
 //!
-//! Every node reports its links and its disk to the Raft leader. A *fault* is a stalled disk, or a
-//! partial partition: two running nodes without a link. An excluded node gets no lease, is fenced
-//! once its last lease has expired, and stays fenced while the fault lasts. The live nodes
-//! therefore all reach each other, and every queue leader among them can be used through any node.
-//! Where no node can be excluded, the queue leaders [move](moves) instead.
+//! Every node reports its connections and its disk to the Raft leader. A *fault* is a stalled disk,
+//! or a partial partition: two running nodes without a connection. An excluded node gets no lease,
+//! is fenced once its last lease has expired, and stays fenced while the fault lasts. The live
+//! nodes therefore all reach each other, and every queue leader among them can be used through any
+//! node. Where no node can be excluded, the queue leaders [move](moves) instead.
 
 mod moves;
 
@@ -19,8 +19,8 @@ use super::LEASE_OVER_MS;
 use crate::ids::{Incarnation, NodeId};
 use crate::metadata::{ClusterCommand, Metadata, NodeInfo, NodeRole, NodeState, PromotionPolicy};
 
-/// How long a fault must last without a break before it counts, in milliseconds. A link that is
-/// only reset reconnects well within it.
+/// How long a fault must last without a break before it counts, in milliseconds. A connection that
+/// is only reset reconnects well within it.
 const FAULT_AFTER_MS: u64 = 5_000;
 
 /// How long a fault that counts must be absent before it has ended, in milliseconds.
@@ -37,8 +37,8 @@ const PROBATION_MAX_MS: u64 = 64_000;
 /// How long after its last fault a node's exclusions are forgotten, in milliseconds.
 const FORGIVE_AFTER_MS: u64 = 600_000;
 
-/// The state of a node's links and disk, which it sends to the Raft leader with each heartbeat from
-/// feature level 1 on.
+/// The state of a node's connections and disk, which it sends to the Raft leader with each
+/// heartbeat from feature level 1 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthReport {
     /// The peers with which the node exchanges frames in both directions.
@@ -50,7 +50,7 @@ pub struct HealthReport {
 /// The partial partitions of a cluster, as the Raft leader sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Partitions {
-    /// The pairs of running nodes without a link, each with the lower id first.
+    /// The pairs of running nodes without a connection, each with the lower id first.
     pub pairs: Vec<(NodeId, NodeId)>,
 }
 
@@ -58,14 +58,14 @@ pub struct Partitions {
 enum Fault {
     Disk(NodeId),
     /// The lower id is first.
-    Link(NodeId, NodeId),
+    Partition(NodeId, NodeId),
 }
 
 impl Fault {
     fn nodes(self) -> [NodeId; 2] {
         match self {
             Self::Disk(node) => [node, node],
-            Self::Link(a, b) => [a, b],
+            Self::Partition(a, b) => [a, b],
         }
     }
 
@@ -101,7 +101,7 @@ struct Probation {
     last_fault: Timestamp,
 }
 
-/// The controller's view of the nodes' links and disks.
+/// The controller's view of the nodes' connections and disks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct HealthMonitor {
     reports: BTreeMap<NodeId, Received>,
@@ -159,8 +159,8 @@ impl HealthMonitor {
         self.update_exclusions(metadata, patience_ms, now);
     }
 
-    /// Returns the faults in the current reports. A node that neither reports nor has a link to a
-    /// node that does is starting, paused or down, and has no faults.
+    /// Returns the faults in the current reports. A node that neither reports nor has a connection
+    /// to a node that does is starting, paused or down, and has no faults.
     fn reported_faults(&self, metadata: &Metadata) -> BTreeSet<Fault> {
         let linked = self.reports.values().flat_map(|it| &it.report.linked);
         let mut running: BTreeSet<_> = self.reports.keys().chain(linked).copied().collect();
@@ -169,13 +169,13 @@ impl HealthMonitor {
         for (&node, Received { report, .. }) in &self.reports {
             faults.extend(report.is_disk_stalled.then_some(Fault::Disk(node)));
             let missing = running.iter().filter(|it| **it != node && !report.linked.contains(it));
-            faults.extend(missing.map(|&peer| Fault::Link(node.min(peer), node.max(peer))));
+            faults.extend(missing.map(|&peer| Fault::Partition(node.min(peer), node.max(peer))));
         }
         faults
     }
 
-    /// Returns a voter that is linked to a majority of the voters, if a partition leaves the Raft
-    /// leader without one.
+    /// Returns a voter that is connected to a majority of the voters, if a partition leaves the
+    /// Raft leader without one.
     pub(super) fn successor(&self, leader: NodeId, voters: &[NodeId]) -> Option<NodeId> {
         let has_majority = |node: NodeId| {
             let linked = &self.reports.get(&node)?.report.linked;
@@ -189,7 +189,7 @@ impl HealthMonitor {
 
     fn update_partitions(&mut self) {
         let pairs = self.faults.iter().filter_map(|(fault, seen)| match *fault {
-            Fault::Link(a, b) if seen.lasted_ms() >= FAULT_AFTER_MS => Some((a, b)),
+            Fault::Partition(a, b) if seen.lasted_ms() >= FAULT_AFTER_MS => Some((a, b)),
             _ => None,
         });
         self.partitions.pairs = pairs.collect();
@@ -221,7 +221,7 @@ impl HealthMonitor {
     pub(super) fn leader_moves(&self, metadata: &Metadata) -> Vec<ClusterCommand> {
         let is_serving = |node: &NodeId| metadata.is_live(*node) && !self.is_excluded(*node);
         let cut = |fault: &Fault| match *fault {
-            Fault::Link(a, b) if is_serving(&a) && is_serving(&b) => Some([a, b]),
+            Fault::Partition(a, b) if is_serving(&a) && is_serving(&b) => Some([a, b]),
             _ => None,
         };
         let lasting = Cuts(self.unresolved.iter().filter_map(cut).collect());
@@ -251,7 +251,8 @@ impl HealthMonitor {
         let is_serving =
             |node: &NodeId| metadata.is_live(*node) && !self.excluded.contains_key(node);
         let ranked = candidates.into_iter().filter_map(|node| {
-            // The links of one node fail at different times, so younger faults count here too.
+            // The connections of one node fail at different times, so younger faults count here
+            // too.
             let own = self.faults.keys().filter(|fault| fault.involves(node));
             let n_faults = own.filter(|fault| fault.nodes().iter().all(is_serving)).count();
             let has_disk = !open.contains(&Fault::Disk(node));

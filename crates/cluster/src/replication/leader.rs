@@ -404,7 +404,7 @@ impl Replica {
         self.resend(node, now, fx);
     }
 
-    /// Restarts the resend timeout of a follower at `from`, because its link is full or down.
+    /// Restarts the resend timeout of a follower at `from`, because its connection is full or down.
     pub fn postpone_resend(&mut self, node: NodeId, from: Timestamp) {
         if let Role::Leader(leader) = &mut self.role
             && let Some(follower) = leader.follower(node)

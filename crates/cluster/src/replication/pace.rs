@@ -70,7 +70,7 @@ struct Period {
     elapsed_ms: u64,
     n_samples: u64,
     held_ms: u64,
-    /// The part of `held_ms` in which the majority's links had nothing to carry.
+    /// The part of `held_ms` in which the majority's connections had nothing to carry.
     idle_ms: u64,
     /// Whether one entry has been held for a whole period.
     has_long_hold: bool,
@@ -78,8 +78,8 @@ struct Period {
 
 impl Period {
     /// Returns whether the queue would be much faster without the follower. A follower that fell
-    /// behind once stays behind on a link that is as fast as the others, if they are all saturated;
-    /// the majority is then never idle.
+    /// behind once stays behind on a connection that is as fast as the others, if they are all
+    /// saturated; the majority is then never idle.
     fn is_slow(&self) -> bool {
         3 * self.held_ms >= 2 * self.elapsed_ms
             && self.held_ms >= HELD_MIN_MS * self.n_samples

@@ -48,12 +48,12 @@ impl Backoff {
 /// a slow network and disk.
 const PART_BYTES_PER_MS: usize = 512;
 
-/// The most entry bytes that are sent again on a mere timeout. On a slow link the originals are
-/// still on their way, and repeating more would fill it with duplicates.
+/// The most entry bytes that are sent again on a mere timeout. On a slow connection the originals
+/// are still on their way, and repeating more would fill it with duplicates.
 const RESEND_BYTES_MAX: usize = 4 << 10;
 
 /// The divisor of the byte window for a follower that has left the ISR for being slow. Its backlog
-/// keeps the link full, and all other frames to its node wait behind the window.
+/// keeps the connection full, and all other frames to its node wait behind the window.
 const SLOW_WINDOW_DIVISOR: usize = 8;
 
 /// The leader's state for one follower.

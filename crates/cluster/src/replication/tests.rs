@@ -3,4 +3,4 @@
 mod model;
 mod replicas;
 mod simulation;
-mod slow_links;
+mod slow_network;

@@ -81,7 +81,7 @@ impl Distributor {
         while let Some(&(to, _)) = taken.peek() {
             let frames = std::iter::from_fn(|| taken.next_if(|(node, _)| *node == to));
             let known = outboxes.iter().find(|(node, _)| *node == to);
-            // The peer may have been added, and its link opened, since the list was made.
+            // The peer may have been added, and its connection opened, since the list was made.
             let outbox = known.map(|(_, outbox)| Arc::clone(outbox));
             let frames: Vec<_> = frames.map(|(_, frame)| frame).collect();
             if let Some(outbox) = outbox.or_else(|| transport.peers.lock().get(&to)?.outbox()) {

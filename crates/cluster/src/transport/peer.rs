@@ -278,7 +278,7 @@ impl Dialer {
                     let incarnation = connection.theirs.incarnation;
                     let span = self.span(Some(&connection.theirs.name), ConnectionKind::Frames);
                     outbox.open(connection.version(), span.clone());
-                    let up = LinkGuard { node: self.node, outbox: &outbox, frames: &*to };
+                    let up = ConnectionGuard { node: self.node, outbox: &outbox, frames: &*to };
                     span.in_scope(|| to.up(self.node, incarnation));
                     let Err(ended) = frames::send(connection, &outbox).await;
                     let _entered = span.enter();
@@ -295,13 +295,13 @@ impl Dialer {
 
 /// Closes the outbox and calls [`FrameHandler::down`] when dropped, including when the task is
 /// aborted.
-struct LinkGuard<'a> {
+struct ConnectionGuard<'a> {
     node: NodeId,
     outbox: &'a Outbox,
     frames: &'a dyn FrameHandler,
 }
 
-impl Drop for LinkGuard<'_> {
+impl Drop for ConnectionGuard<'_> {
     fn drop(&mut self) {
         self.outbox.close();
         self.frames.down(self.node);

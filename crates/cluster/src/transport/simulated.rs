@@ -23,10 +23,10 @@ thread_local! {
 
 /// A handle to the network. A host is identified by its one address.
 #[derive(Clone, Default)]
-pub(crate) struct Network(Arc<Mutex<Links>>);
+pub(crate) struct Network(Arc<Mutex<Paths>>);
 
 #[derive(Default)]
-struct Links {
+struct Paths {
     /// The hosts that listen, with the connections that they have not accepted yet.
     backlogs: BTreeMap<SocketAddr, Vec<(Halves, SocketAddr)>>,
     /// The directions in which no packet passes.
@@ -56,13 +56,13 @@ struct PipeWriter(Arc<Mutex<Pipe>>);
 pub(super) fn dial(address: &str) -> Option<BoxFuture<io::Result<Halves>>> {
     let (network, from) = CURRENT.with_borrow(Clone::clone)?;
     let to: SocketAddr = address.parse().unwrap();
-    let mut links = network.0.lock();
-    if links.cuts.contains(&(from, to)) || links.cuts.contains(&(to, from)) {
+    let mut paths = network.0.lock();
+    if paths.cuts.contains(&(from, to)) || paths.cuts.contains(&(to, from)) {
         return Some(Box::pin(std::future::pending()));
     }
     let ((our_writer, their_reader), (their_writer, our_reader)) =
-        (links.pipe(from, to), links.pipe(to, from));
-    let dialled = match links.backlogs.get_mut(&to) {
+        (paths.pipe(from, to), paths.pipe(to, from));
+    let dialled = match paths.backlogs.get_mut(&to) {
         None => Err(ErrorKind::ConnectionRefused.into()),
         Some(backlog) => {
             backlog.push(((Box::new(their_reader), Box::new(their_writer)), from));
@@ -117,14 +117,14 @@ impl Network {
     }
 
     pub(crate) fn heal(&self) {
-        let mut links = self.0.lock();
-        links.cuts.clear();
-        links.delays_ms.clear();
+        let mut paths = self.0.lock();
+        paths.cuts.clear();
+        paths.delays_ms.clear();
     }
 
     /// Sends the written bytes, and delivers those that are due at `now_ms`.
     pub(crate) fn step(&self, now_ms: u64) {
-        let Links { pipes, cuts, delays_ms, .. } = &mut *self.0.lock();
+        let Paths { pipes, cuts, delays_ms, .. } = &mut *self.0.lock();
         pipes.retain(|pipe| {
             let mut pipe = pipe.lock();
             if !pipe.written.is_empty() || pipe.is_closing {
@@ -139,7 +139,7 @@ impl Network {
     }
 }
 
-impl Links {
+impl Paths {
     fn pipe(&mut self, from: SocketAddr, to: SocketAddr) -> (PipeWriter, PipeReader) {
         let pipe = Arc::new(Mutex::new(Pipe {
             route: (from, to),

@@ -200,7 +200,7 @@ async fn calls_get_responses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn frames_arrive_in_order_and_the_link_reconnects() {
+async fn frames_arrive_in_order_and_the_connection_reconnects() {
     let (mut a, mut b) = (start(identity(1)).await, start(identity(2)).await);
     a.transport.add_peer(NodeId(2), &b.address);
     assert_eq!(a.next_event().await, Event::Up(NodeId(2), Incarnation(20)));

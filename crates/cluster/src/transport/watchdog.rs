@@ -13,7 +13,7 @@ use tokio::time::{Interval, MissedTickBehavior};
 use super::stream::StreamError;
 
 /// How long a connection may be silent while a response is due before it is closed.
-pub(super) const LINK_TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(4);
 
 /// How often that timeout is checked, and how often a receiver reports progress.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,10 +49,10 @@ impl Watchdog {
         self.n_silent.store(0, Ordering::Relaxed);
     }
 
-    /// Counts a probe interval, and fails after [`LINK_TIMEOUT`] of silence.
+    /// Counts a probe interval, and fails after [`SILENCE_MAX`] of silence.
     pub(super) fn tick(&self) -> Result<(), StreamError> {
         let n_silent = self.n_silent.fetch_add(1, Ordering::Relaxed) + 1;
-        if PROBE_INTERVAL * n_silent > LINK_TIMEOUT { Err(StreamError::TimedOut) } else { Ok(()) }
+        if PROBE_INTERVAL * n_silent > SILENCE_MAX { Err(StreamError::TimedOut) } else { Ok(()) }
     }
 
     /// Writes `bytes`, however long that takes. The caller ticks the watchdog concurrently.

@@ -155,7 +155,7 @@ pub enum ProxyRequest {
         /// The messages that never reached the client.
         untaken: Vec<SeqRange>,
     },
-    /// Resumes a consumer after a link reset or a leader change. The response is
+    /// Resumes a consumer after a connection reset or a leader change. The response is
     /// [`ProxyResponse::Consuming`]. Feature level 1.
     Resume {
         /// The request id, echoed in the response.

@@ -74,13 +74,14 @@ pub struct Backlogs {
     pub journal_bytes: u64,
     /// Whether publishers are throttled, because writing or paging falls behind.
     pub is_throttling: bool,
-    /// The node number of each peer whose link is up in both directions, and the bytes that wait
-    /// for that link.
+    /// The node number of each peer whose peer connection is up in both directions, and the bytes
+    /// that wait for that peer connection.
     pub link_bytes: Vec<(u64, u64)>,
 }
 
 impl Backlogs {
-    /// Returns the bytes that wait for the link to a peer, or `None` if the link is down.
+    /// Returns the bytes that wait for the connection to a peer, or `None` if the peer connection
+    /// is down.
     #[must_use]
     pub fn of_link(&self, node: u64) -> Option<u64> {
         self.link_bytes.iter().find(|(peer, _)| *peer == node).map(|(_, bytes)| *bytes)

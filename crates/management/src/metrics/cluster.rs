@@ -74,9 +74,9 @@ pub(super) fn collect(state: &State, scrape: &mut Scrape) {
         return;
     }
     // `/api/nodes` reports the same nodes as running: this one, and those that it can ask.
-    let links = state.registry.backlogs();
+    let backlogs = state.registry.backlogs();
     let is_up = |it: &&MemberView| {
-        it.here || it.is_running() && it.connected && links.of_link(it.number).is_some()
+        it.here || it.is_running() && it.connected && backlogs.of_link(it.number).is_some()
     };
     let raft_leader = count(|one| one.here && one.leads_agreement);
     for (name, help, n) in [

@@ -1,5 +1,5 @@
-//! Metrics of replication and links: follower lag and sync progress, per peer or per queue and
-//! peer. A queue's followers are reported by its leader.
+//! Metrics of replication and peer connections: follower lag and sync progress, per peer or per
+//! queue and peer. A queue's followers are reported by its leader.
 
 use super::Selection;
 use super::collector::{Labels, labels};
@@ -110,7 +110,7 @@ pub(super) fn collect(state: &State, selection: &Selection, scrape: &mut Scrape)
     if selection.groups.is_none() {
         let help = "Size of the replication logs in memory, of all replicas on this node";
         scrape.gauge("leveret_replication_log_bytes", help, log_bytes);
-        links(state, &peers, scrape);
+        peer_connections(state, &peers, scrape);
     }
 }
 
@@ -124,20 +124,20 @@ fn queues(state: &State, selection: &Selection) -> Vec<Arc<QueueMeta>> {
     queues
 }
 
-fn links(state: &State, peers: &[MemberView], scrape: &mut Scrape) {
+fn peer_connections(state: &State, peers: &[MemberView], scrape: &mut Scrape) {
     let backlogs = state.registry.backlogs();
-    let links = || peers.iter().map(|peer| (peer_label(peer), backlogs.of_link(peer.number)));
+    let connections = || peers.iter().map(|peer| (peer_label(peer), backlogs.of_link(peer.number)));
     scrape.series(
         Kind::Gauge,
         "leveret_cluster_link_up",
         "1 if queue traffic flows to and from the peer, otherwise 0",
-        links().map(|(peer, bytes)| (peer, u64::from(bytes.is_some()))),
+        connections().map(|(peer, bytes)| (peer, u64::from(bytes.is_some()))),
     );
     scrape.series(
         Kind::Gauge,
         "leveret_cluster_link_backlog_bytes",
         "Bytes that wait for room on the connection to the peer",
-        links().map(|(peer, bytes)| (peer, bytes.unwrap_or(0))),
+        connections().map(|(peer, bytes)| (peer, bytes.unwrap_or(0))),
     );
 }
 

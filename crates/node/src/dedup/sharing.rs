@@ -116,7 +116,8 @@ impl KeySharing {
         if keys.is_empty() || !self.shares_keys() {
             return acks;
         }
-        // Under the lock, so that batches leave in order and a lost link finds its batch listed.
+        // Under the lock, so that batches leave in order and a lost peer connection finds its batch
+        // listed.
         let mut sharing = self.sharing.lock();
         sharing.last_batch += 1;
         let (number, peers) = (sharing.last_batch, self.peers.connected_nodes());
@@ -160,8 +161,8 @@ impl KeySharing {
         self.advance_sharing(now);
     }
 
-    /// Starts a resync in both directions when the link to `peer` comes up, since either side may
-    /// have missed keys.
+    /// Starts a resync in both directions when the connection to `peer` comes up, since either side
+    /// may have missed keys.
     pub(crate) fn peer_up(&self, peer: NodeId, now: Timestamp) {
         let exchanges = self.state.exchanges().deduplicating();
         if exchanges.is_empty() {
@@ -174,7 +175,7 @@ impl KeySharing {
         self.advance_sharing(now);
     }
 
-    /// Stops confirms from waiting for `peer`, whose link is down.
+    /// Stops confirms from waiting for `peer`, whose peer connection is down.
     pub(crate) fn peer_down(&self, peer: NodeId, now: Timestamp) {
         self.sharing.lock().answered(peer, u64::MAX);
         self.advance_sharing(now);

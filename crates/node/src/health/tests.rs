@@ -51,7 +51,7 @@ fn every_node_in_service_confirms_during_a_partial_partition() {
             assert_eq!(publisher.answers(), [(*at as u32, true)]);
         }
         world.run_for(20_000);
-        world.heal_link(0, 1);
+        world.heal_between(0, 1);
         world.run_for(8_000);
         assert_eq!(troubles(&world), []);
         assert!(world.node(1).unwrap().state().is_current(world.time()));

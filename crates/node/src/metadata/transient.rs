@@ -395,7 +395,7 @@ impl TransientSync {
             }
         });
         if all {
-            self.coordinator.inbound_link_up(from, now);
+            self.coordinator.inbound_connected(from, now);
         }
         // Acknowledge last: the peer may then serve clients, so changes must already wait for it.
         if is_adopted {

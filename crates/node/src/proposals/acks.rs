@@ -122,7 +122,7 @@ impl PeerAcks {
         if inner.is_relayed {
             return expected.iter().all(has_acked);
         }
-        let linked = self.peers.linked_nodes();
+        let linked = self.peers.reachable_nodes();
         expected.iter().all(|node| linked.contains(node)) && linked.iter().all(has_acked)
     }
 
@@ -278,8 +278,8 @@ impl PeerAcks {
         self.peers.send_frame(peer, Frame::Knows { upto });
     }
 
-    /// Handles a new outbound link. The peer may have restarted or missed frames, so this discards
-    /// its acknowledgement and repeats this node's.
+    /// Handles a new outbound connection. The peer may have restarted or missed frames, so this
+    /// discards its acknowledgement and repeats this node's.
     pub(crate) fn reset_peer(&self, node: NodeId) {
         let mut inner = self.inner.lock();
         inner.acked_by.remove(&node);
@@ -288,7 +288,7 @@ impl PeerAcks {
         }
     }
 
-    /// Handles the loss of an inbound link. The peer's numbers start over if it restarts.
+    /// Handles the loss of an inbound connection. The peer's numbers start over if it restarts.
     pub(crate) fn forget_peer(&self, node: NodeId) {
         self.inner.lock().received.remove(&node);
         self.release_waiters();

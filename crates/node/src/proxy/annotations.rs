@@ -11,7 +11,8 @@ use leveret_engine::{Annotation, Effects, Queue, QueueId, Seq, Settle, Settlemen
 use parking_lot::Mutex;
 
 /// The time after which an annotation is given up, in milliseconds. Its settlement has then been
-/// lost with a link or a queue, or has waited ten times as long as a consumer does for a leader.
+/// lost with a peer connection or a queue, or has waited ten times as long as a consumer does for a
+/// leader.
 const HELD_MS_MAX: u64 = 600_000;
 
 /// The annotations whose settlements are on their way through this node. Its lock is a leaf.

@@ -1,4 +1,4 @@
-//! Applies leader changes, queue deletions and link changes to both sides of the proxy.
+//! Applies leader changes, queue deletions and peer connection changes to both sides of the proxy.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::remote::RemoteClients;
 use crate::replication::ReplicaManager;
 use crate::state::{Leads, NodeState, Peers, Turn, node_of_id};
 
-/// Applies leader changes, queue deletions and link changes to both sides of the proxy.
+/// Applies leader changes, queue deletions and peer connection changes to both sides of the proxy.
 pub(crate) struct ProxyCoordinator {
     state: Arc<NodeState>,
     peers: Arc<Peers>,
@@ -113,11 +113,11 @@ impl ProxyCoordinator {
         }
     }
 
-    /// Handles a new outbound link to this incarnation of a node.
+    /// Handles a new outbound connection to this incarnation of a node.
     ///
     /// `sync_topology` sends the transient topology. It runs once frames reach the node, and before
     /// the proxies resend their requests.
-    pub(crate) fn link_up(
+    pub(crate) fn outbound_connected(
         &self,
         node: NodeId,
         incarnation: Incarnation,
@@ -149,9 +149,9 @@ impl ProxyCoordinator {
         self.state.finish(&mut turn);
     }
 
-    /// Handles a new inbound link. The node's earlier frames may be lost, and it may have requeued
-    /// messages that local clients hold, so the proxies of its queues resynchronize.
-    pub(crate) fn inbound_link_up(&self, node: NodeId, now: Timestamp) {
+    /// Handles a new inbound connection. The node's earlier frames may be lost, and it may have
+    /// requeued messages that local clients hold, so the proxies of its queues resynchronize.
+    pub(crate) fn inbound_connected(&self, node: NodeId, now: Timestamp) {
         self.peers.note_inbound(node);
         self.acks.release_waiters();
         let mut turn = Turn::new(now);
@@ -159,10 +159,10 @@ impl ProxyCoordinator {
         self.state.finish(&mut turn);
     }
 
-    /// Handles the loss of an inbound link. The node's cancels and acks may be lost, so its
+    /// Handles the loss of an inbound connection. The node's cancels and acks may be lost, so its
     /// consumers are suspended until it resumes them. It may also requeue the deliveries that wait
     /// here, so they are discarded.
-    pub(crate) fn inbound_link_down(&self, node: NodeId, now: Timestamp) {
+    pub(crate) fn inbound_disconnected(&self, node: NodeId, now: Timestamp) {
         self.peers.forget_inbound(node);
         self.acks.forget_peer(node);
         self.detach_consumers_from(node);
@@ -171,9 +171,10 @@ impl ProxyCoordinator {
         self.state.finish(&mut turn);
     }
 
-    /// Resynchronizes the proxies of the queues that `node` leads, if both links to it are up.
+    /// Resynchronizes the proxies of the queues that `node` leads, if both connections to it are
+    /// up.
     fn resync_with(&self, node: NodeId, turn: &mut Turn<'_>) {
-        if !self.peers.is_linked(node) {
+        if !self.peers.is_reachable(node) {
             return;
         }
         for proxy in self.proxies.all() {
@@ -184,9 +185,9 @@ impl ProxyCoordinator {
         self.leader.roll_call().review_roll_calls(turn.now);
     }
 
-    /// Handles the loss of an outbound link: suspends the node's consumers, and detaches the local
-    /// consumers that it served.
-    pub(crate) fn link_down(&self, node: NodeId, now: Timestamp) {
+    /// Handles the loss of an outbound connection: suspends the node's consumers, and detaches the
+    /// local consumers that it served.
+    pub(crate) fn outbound_disconnected(&self, node: NodeId, now: Timestamp) {
         self.peers.forget_outbound(node);
         self.acks.release_waiters();
         let mut turn = Turn::new(now);

@@ -155,8 +155,8 @@ impl LeaderProxy {
             return;
         }
         if expects_response(&message) && !self.peers.reaches(from) {
-            // Only the inbound link is up, so a response would be lost. The origin resends once the
-            // outbound link is up too.
+            // Only the inbound connection is up, so a response would be lost. The origin resends
+            // once the outbound connection is up too.
             return;
         }
         if needs_takeover(&message) && self.await_takeover(queue, from, removal_of(&message)) {

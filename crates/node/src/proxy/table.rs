@@ -97,7 +97,7 @@ pub(super) enum Service {
     Full,
     /// The leader is reachable, but lacks the majority that it needs to confirm and deliver.
     NoMajority,
-    /// There is no leader, or no link to it.
+    /// There is no leader, or no connection to it.
     Unreachable,
 }
 
@@ -268,7 +268,8 @@ impl ProxyState {
         has_requests: bool,
         now: Timestamp,
     ) -> Service {
-        // Publishes that were sent before a link broke are unconfirmed, but not in `waiting`.
+        // Publishes that were sent before a peer connection broke are unconfirmed, but not in
+        // `waiting`.
         let waits = service != Service::Full
             && (has_requests
                 || !self.waiting.is_empty()
@@ -366,8 +367,8 @@ impl ProxyTable {
     }
 
     /// Calls `review` with each proxy that was looked up since its last review, or for which that
-    /// review returned `true`. Every change of a proxy, its leader or its link looks it up, so idle
-    /// proxies cost nothing.
+    /// review returned `true`. Every change of a proxy, its leader or its peer connection looks it
+    /// up, so idle proxies cost nothing.
     pub(super) fn review_active(&self, mut review: impl FnMut(&QueueProxy) -> bool) {
         let mut active = std::mem::take(&mut *self.active.lock());
         active.sort_unstable();
@@ -445,7 +446,7 @@ impl ProxyTable {
     pub(super) fn forward_settles(&self, from: NodeId, queue: QueueId, settles: Vec<SettledRange>) {
         match self.peers.leader_of(queue) {
             // Never send them back to their sender, which could loop.
-            Leads::There(leader) if leader != from && self.peers.is_linked(leader) => {
+            Leads::There(leader) if leader != from && self.peers.is_reachable(leader) => {
                 self.send_settles(leader, queue, settles);
             }
             _ => self.get_or_create(queue).state.lock().buffer_settles(settles),

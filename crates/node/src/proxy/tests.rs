@@ -213,7 +213,7 @@ fn requests_are_resent_once_the_leader_applies_the_declare() {
 }
 
 #[test]
-fn publishes_lost_with_a_link_are_resent_and_enqueued_once() {
+fn publishes_lost_with_a_connection_are_resent_and_enqueued_once() {
     let cluster = Cluster::new(2);
     let queue = cluster.declare(1, "q");
     let mut client = cluster.client(2);
@@ -222,7 +222,7 @@ fn publishes_lost_with_a_link_are_resent_and_enqueued_once() {
     client.publish(queue, &["b"]);
     cluster.cut(1, 2);
     client.publish(queue, &["c"]);
-    cluster.heal_link(1, 2);
+    cluster.heal_between(1, 2);
     client.publish(queue, &["d"]);
     cluster.flow();
     // The confirm is lost.
@@ -231,7 +231,7 @@ fn publishes_lost_with_a_link_are_resent_and_enqueued_once() {
         cluster.node(to.0).receive_frame(NodeId(2), frame, support::NOW);
     }
     cluster.cut(1, 2);
-    cluster.heal_link(1, 2);
+    cluster.heal_between(1, 2);
     cluster.flow();
     client.look();
     assert_eq!(client.accepted(), [1, 2, 3, 4, 5]);
@@ -242,7 +242,7 @@ fn publishes_lost_with_a_link_are_resent_and_enqueued_once() {
 }
 
 #[test]
-fn consumer_resumes_after_link_reset_with_buffered_ack() {
+fn consumer_resumes_after_connection_reset_with_buffered_ack() {
     let cluster = Cluster::new(2);
     let queue = cluster.declare(1, "q");
     let mut client = cluster.client(2);
@@ -254,7 +254,7 @@ fn consumer_resumes_after_link_reset_with_buffered_ack() {
     assert_eq!(bodies(&first), ["a"]);
     cluster.cut(1, 2);
     client.settle(queue, &first[0], Settlement::Ack);
-    cluster.heal_link(1, 2);
+    cluster.heal_between(1, 2);
     cluster.flow();
     // The ack arrived before the requeue timeout, so the next message is a first delivery.
     let taken = client.take();
@@ -323,7 +323,7 @@ fn resource_alarm_propagates_to_connected_nodes() {
     assert_eq!(reason(2).as_deref(), Some("low on disk"));
     cluster.cut(1, 2);
     assert_eq!(reason(2), None);
-    cluster.heal_link(1, 2);
+    cluster.heal_between(1, 2);
     cluster.flow();
     assert!(reason(2).is_some());
     cluster.node(1).set_alarm(None);

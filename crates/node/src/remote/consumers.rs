@@ -51,7 +51,7 @@ struct Subscription {
 #[derive(Default)]
 struct Gets {
     current: RangeSet,
-    /// Sent before the link was lost, so the node may not have them.
+    /// Sent before the peer connection was lost, so the node may not have them.
     suspended: RangeSet,
 }
 
@@ -250,7 +250,8 @@ impl RemoteConsumers {
         std::mem::take(&mut it.waiting)
     }
 
-    /// Records whether a node has claims in a queue, so that the loss of its link ends them.
+    /// Records whether a node has claims in a queue, so that the loss of its peer connection ends
+    /// them.
     pub(crate) fn note_claims(&self, node: NodeId, queue: &Queue) {
         let (claims, key) = (&mut self.inner.lock().claims, (queue.id(), node));
         _ = if queue.has_claims(node.0) { claims.insert(key) } else { claims.remove(&key) };
@@ -261,8 +262,8 @@ impl RemoteConsumers {
         self.inner.lock().gets.entry((queue, node)).or_default().current.insert(row(range));
     }
 
-    /// Forgets a fetched message that was sent before the link was lost. Returns whether it was
-    /// still outstanding.
+    /// Forgets a fetched message that was sent before the peer connection was lost. Returns whether
+    /// it was still outstanding.
     pub(crate) fn forget_suspended_get(
         &self,
         node: NodeId,
@@ -368,8 +369,8 @@ impl RemoteConsumers {
         self.inner.lock().by_id.get(&id).is_some_and(|it| !it.suspended)
     }
 
-    /// Forgets and returns the messages sent to a node before its link was lost, except `held`
-    /// and those of the consumers that `resumes` names.
+    /// Forgets and returns the messages sent to a node before its peer connection was lost, except
+    /// `held` and those of the consumers that `resumes` names.
     pub(crate) fn release(
         &self,
         (queue, node): (QueueId, NodeId),
@@ -418,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn only_gets_from_before_the_link_was_lost_are_released() {
+    fn only_gets_from_before_the_connection_was_lost_are_released() {
         let consumers = RemoteConsumers::default();
         consumers.note_get(NODE, QUEUE, range(0, 3));
         consumers.suspend(QUEUE, NODE, Epoch(1));

@@ -142,7 +142,7 @@ fn confirms_wait_for_a_silent_follower_until_it_leaves_the_isr() {
     world.run_until("out of sync", |world| world.in_sync(queue).len() == 2);
     world.run_for(100);
     assert_eq!(publisher.answers(), [(1, true), (2, true), (3, true)]);
-    world.heal_link(leader, other);
+    world.heal_between(leader, other);
     wait_in_sync(&mut world, queue);
     assert_eq!(drain(&mut world, queue), [1, 2, 3]);
 }
@@ -321,7 +321,7 @@ fn partitioned_leader_confirms_nothing_and_rolls_back_uncommitted_ops() {
     assert_eq!(publisher.answers(), []);
     publish(&mut world, queue, 20..30);
     for other in (0..3).filter(|other| *other != old) {
-        world.heal_link(old, other);
+        world.heal_between(old, other);
     }
     world.set_raft_partitioned(old, false);
     wait_in_sync(&mut world, queue);

@@ -1,4 +1,5 @@
-//! The cluster as this node sees it: membership, Raft metadata, queue leaders and links to peers.
+//! The cluster as this node sees it: membership, Raft metadata, queue leaders and connections to
+//! peers.
 //!
 //! On a standalone node each query costs only a check that there is no membership.
 
@@ -22,7 +23,7 @@ use leveret_engine::{Command, QueueFormat, QueueId, QueueMeta, Timestamp, Topolo
 use parking_lot::{RwLock, RwLockReadGuard, RwLockUpgradableReadGuard};
 
 use super::ids::{is_created_by, node_of_id};
-use super::links::Links;
+use super::outboxes::Outboxes;
 
 /// For how long a node has received no frame at all when it takes itself for the cut-off one, in
 /// milliseconds. Every live peer sends one at each lease renewal. The end allows for a pause.
@@ -76,7 +77,7 @@ pub(crate) struct Peers {
     metadata: RwLock<Metadata>,
     /// The feature level of `metadata`, readable without its lock.
     feature_level: AtomicU8,
-    links: Links,
+    outboxes: Outboxes,
     /// The peers that this node's frames reach.
     outbound: RwLock<BTreeSet<NodeId>>,
     /// The peers whose frames arrive here.
@@ -92,7 +93,7 @@ impl Peers {
             membership,
             metadata: RwLock::new(metadata),
             feature_level,
-            links: Links::default(),
+            outboxes: Outboxes::default(),
             outbound: RwLock::default(),
             inbound: RwLock::default(),
             heard_at: AtomicU64::new(0),
@@ -206,14 +207,14 @@ impl Peers {
         read(&self.metadata())
     }
 
-    /// Returns the peers with an open outgoing link.
+    /// Returns the peers with an open outgoing connection.
     pub(crate) fn connected_nodes(&self) -> Vec<NodeId> {
-        self.links.connected()
+        self.outboxes.connected()
     }
 
     /// Sends a frame if the peer is connected. Delivery is not guaranteed.
     pub(crate) fn send_frame(&self, to: NodeId, frame: Frame) {
-        self.links.send(to, frame);
+        self.outboxes.send(to, frame);
     }
 
     /// Returns the location of a queue's leader. Takes no lock on a standalone node.
@@ -351,8 +352,8 @@ impl Peers {
     }
 
     /// Returns whether frames flow in both directions, as requests require. Each node dials the
-    /// other independently, so a link can be one-way for a while.
-    pub(crate) fn is_linked(&self, node: NodeId) -> bool {
+    /// other independently, so a peer connection can be one-way for a while.
+    pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
         self.reaches(node) && self.inbound.read().contains(&node)
     }
 
@@ -362,8 +363,8 @@ impl Peers {
     }
 
     /// Returns the outgoing frame queues.
-    pub(crate) fn links(&self) -> &Links {
-        &self.links
+    pub(crate) fn outboxes(&self) -> &Outboxes {
+        &self.outboxes
     }
 
     /// Records that frames reach `node`, and returns whether they did already.
@@ -403,8 +404,8 @@ impl Peers {
         self.outbound.read().iter().copied().collect()
     }
 
-    /// Returns the peers for which [`Self::is_linked`] holds.
-    pub(crate) fn linked_nodes(&self) -> Vec<NodeId> {
+    /// Returns the peers for which [`Self::is_reachable`] holds.
+    pub(crate) fn reachable_nodes(&self) -> Vec<NodeId> {
         let inbound = self.inbound.read();
         inbound.intersection(&self.outbound.read()).copied().collect()
     }

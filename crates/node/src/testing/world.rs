@@ -69,7 +69,8 @@ pub(crate) struct World {
     window: Option<u64>,
     /// Whether the nodes survey their disks and rewrite sparse chunks at every heartbeat.
     pub(crate) reclaims: bool,
-    /// Whether the nodes report their links and disks, so that the controller pauses faulty ones.
+    /// Whether the nodes report their peer connections and disks, so that the controller pauses
+    /// faulty ones.
     pub(crate) reports_health: bool,
     /// The bytes sent as snapshot parts.
     pub(crate) copied: usize,
@@ -119,14 +120,14 @@ enum Event {
     Frame {
         from: usize,
         to: usize,
-        link: u32,
+        path: u32,
         frame: Box<Frame>,
     },
     /// The connection from `of` to `to` is established.
     Up {
         of: usize,
         to: usize,
-        link: u32,
+        path: u32,
     },
     Commit(Box<Proposal>),
     Apply {
@@ -482,9 +483,9 @@ impl World {
     }
 
     fn connect_one(&mut self, of: usize, to: usize) {
-        let link = self.network.number(of, to);
+        let path = self.network.number(of, to);
         let delay = self.random.random_range(0..CONNECT_MS);
-        self.at(delay, Event::Up { of, to, link });
+        self.at(delay, Event::Up { of, to, path });
     }
 
     fn up(&mut self, of: usize, to: usize) {
@@ -570,16 +571,16 @@ impl World {
                     self.handle_event(missed);
                 }
             }
-            Event::Frame { from, to, link, frame } => {
-                if self.network.arrives(from, to, link) {
+            Event::Frame { from, to, path, frame } => {
+                if self.network.arrives(from, to, path) {
                     let id = self.machines[from].id;
                     if let Some(node) = self.node(to) {
                         node.receive_frame(id, *frame, now);
                     }
                 }
             }
-            Event::Up { of, to, link } => {
-                if self.network.arrives(of, to, link) {
+            Event::Up { of, to, path } => {
+                if self.network.arrives(of, to, path) {
                     self.up(of, to);
                 }
             }
@@ -750,9 +751,9 @@ impl World {
             self.copied += snapshot_part_bytes(&frame);
             let delay = self.random.random_range(1..6);
             self.network.occupy(of, to, self.now, self.transmission_ms(bytes.len()));
-            if let Some((at, link)) = self.network.send(of, to, self.now, delay) {
+            if let Some((at, path)) = self.network.send(of, to, self.now, delay) {
                 let frame = Box::new(frame);
-                self.at(at - self.now, Event::Frame { from: of, to, link, frame });
+                self.at(at - self.now, Event::Frame { from: of, to, path, frame });
             }
         }
         has_frames

@@ -1,8 +1,8 @@
-//! Detects and reports that this node has lost or regained the majority of its cluster, or its link
-//! to a running peer.
+//! Detects and reports that this node has lost or regained the majority of its cluster, or its peer
+//! connection to a running peer.
 //!
-//! Other cluster events derive from the Raft log, which records neither its own failure nor links.
-//! Each node therefore reports these events for itself.
+//! Other cluster events derive from the Raft log, which records neither its own failure nor peer
+//! connections. Each node therefore reports these events for itself.
 
 use crate::clock::Clock;
 use crate::monitor::majority_event::{MajorityChange, MajorityEvent};
@@ -239,7 +239,7 @@ impl Detector {
 /// Turns the partitions that the Raft leader lists into changes.
 ///
 /// A partition also leaves that list when its peer stops, or when a deposed leader no longer gets
-/// the reports of other nodes. It therefore ends only once this node has its link again.
+/// the reports of other nodes. It therefore ends only once this node has its peer connection again.
 #[derive(Default)]
 struct PartitionDetector {
     /// The peers that were reported as partitioned, and not yet as reconnected.
@@ -247,7 +247,8 @@ struct PartitionDetector {
 }
 
 impl PartitionDetector {
-    /// Returns the changes, each with its peer. `linked` lists the peers that have a link.
+    /// Returns the changes, each with its peer. `linked` lists the peers that have a peer
+    /// connection.
     fn observe(
         &mut self,
         partitioned: &[Arc<str>],
@@ -307,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn partition_ends_only_when_the_link_is_back() {
+    fn partition_ends_only_when_the_connection_is_back() {
         let names = |all: &[&str]| Vec::from_iter(all.iter().map(|name| Arc::from(*name)));
         let mut detector = PartitionDetector::default();
         let mut observe = |partitioned: &[&str], linked: &[&str]| {

@@ -1,9 +1,9 @@
-//! Sends `AppendEntries` to one follower over a link of any speed.
+//! Sends `AppendEntries` to one follower over a connection of any speed.
 //!
 //! openraft abandons a request after one heartbeat interval and then repeats it. On a slow or
-//! distant link no request would ever complete, and the copies would fill the link. A request
-//! therefore runs in a task of its own, and a repetition waits for that task instead of sending
-//! anything again.
+//! distant connection no request would ever complete, and the copies would fill the connection. A
+//! request therefore runs in a task of its own, and a repetition waits for that task instead of
+//! sending anything again.
 
 use openraft::EntryPayload;
 use openraft::error::Unreachable;

@@ -44,7 +44,7 @@ pub(super) enum RaftRequest {
     TransferLeader(u64),
     /// Asks the receiver to respond once it has applied the log up to this index.
     AwaitApplied(u64),
-    /// Reports the sender's links and disk to the leader. Feature level 1.
+    /// Reports the sender's connections and disk to the leader. Feature level 1.
     Health { incarnation: Incarnation, report: HealthReport },
 }
 

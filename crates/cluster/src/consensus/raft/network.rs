@@ -19,7 +19,7 @@ use crate::transport::{CallError, Transport};
 use crate::wire::Frame;
 
 /// The timeout for transferring and storing entries or a snapshot. The transport fails a call much
-/// sooner if its link stalls.
+/// sooner if its connection stalls.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The timeout of an `AppendEntries` request without entries.

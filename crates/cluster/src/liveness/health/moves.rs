@@ -12,7 +12,7 @@ use crate::metadata::{ClusterCommand, Metadata, QueueAssignment};
 /// with the next heartbeats.
 pub(super) const MOVES_MAX: usize = 1_024;
 
-/// Pairs of serving nodes without a link.
+/// Pairs of serving nodes without a connection.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cuts(pub(super) Vec<[NodeId; 2]>);
 

@@ -70,9 +70,9 @@ impl Cluster {
             if self.controller.grants_lease(node) {
                 self.leases.insert(node, self.now.plus(LEASE_MS));
             }
-            let is_linked =
+            let is_reachable =
                 |peer: &NodeId| *peer != node && !self.missing.contains(&(node.0, peer.0));
-            let linked = nodes.iter().map(|(id, _)| *id).filter(is_linked).collect();
+            let linked = nodes.iter().map(|(id, _)| *id).filter(is_reachable).collect();
             let report = HealthReport { linked, is_disk_stalled: self.stalled.contains(&node.0) };
             if !self.starting.contains(&node.0) {
                 self.controller.report(node, incarnation, report, self.now);
@@ -110,13 +110,17 @@ fn raft_leader_without_a_majority_yields_to_a_voter_with_one() {
         cluster.controller.successor(NodeId(1), &voters)
     };
     assert_eq!(successor(&[(1, &[2, 3, 5])], 8_000), Some(NodeId(4)));
-    assert_eq!(successor(&[(1, &[2, 3, 5])], 2_000), None, "the links may only have been reset");
+    assert_eq!(
+        successor(&[(1, &[2, 3, 5])], 2_000),
+        None,
+        "the connections may only have been reset"
+    );
     assert_eq!(successor(&[(1, &[2, 3])], 8_000), None, "the leader has a majority");
     assert_eq!(successor(&[(1, &[2, 3, 5]), (4, &[2, 3, 5])], 8_000), None, "a minority side");
 }
 
 #[test]
-fn link_resets_and_a_starting_node_are_no_faults() {
+fn connection_resets_and_a_starting_node_are_no_faults() {
     let mut cluster = Cluster::new(3);
     for _ in 0..10 {
         cluster.cut(1, &[2]);

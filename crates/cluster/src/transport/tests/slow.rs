@@ -1,4 +1,4 @@
-//! Connections over a slow link in virtual time, and the separation of calls from other work.
+//! Connections over a slow connection in virtual time, and the separation of calls from other work.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
@@ -8,13 +8,13 @@ use super::*;
 use crate::transport::handshake::Connection;
 use crate::transport::outbox::Outbox;
 use crate::transport::stream::{FrameReader, Reader, StreamError};
-use crate::transport::watchdog::LINK_TIMEOUT;
+use crate::transport::watchdog::SILENCE_MAX;
 
-/// The link carries this much per [`STEP`], about 1 Mbit/s.
+/// The connection carries this much per [`STEP`], about 1 Mbit/s.
 const STEP_BYTES: usize = 12 << 10;
 const STEP: Duration = Duration::from_millis(100);
 
-/// The socket buffer and a large frame. Each takes several times [`LINK_TIMEOUT`] to pass.
+/// The socket buffer and a large frame. Each takes several times [`SILENCE_MAX`] to pass.
 const BUFFER_BYTES: usize = 2 << 20;
 const LARGE_BYTES: usize = 4 << 20;
 
@@ -24,8 +24,8 @@ fn large_frame() -> Frame {
     Frame::Agreement(vec![0; LARGE_BYTES].into())
 }
 
-/// Returns the dialling and the accepting end of a slow link that stalls after `bytes_max`.
-fn slow_link(bytes_max: usize) -> (Connection, Connection) {
+/// Returns the dialling and the accepting end of a slow connection that stalls after `bytes_max`.
+fn slow_path(bytes_max: usize) -> (Connection, Connection) {
     let (near_writer, mut buffered) = tokio::io::duplex(BUFFER_BYTES);
     let (mut arrived, far_reader) = tokio::io::duplex(STEP_BYTES);
     let (far_writer, near_reader) = tokio::io::duplex(STEP_BYTES);
@@ -50,7 +50,7 @@ fn slow_link(bytes_max: usize) -> (Connection, Connection) {
     (end(near_reader, near_writer, 2), end(far_reader, far_writer, 1))
 }
 
-/// Answers every call after a delay that exceeds the link timeout.
+/// Answers every call after a delay that exceeds the connection timeout.
 struct SlowHandler;
 
 impl CallHandler for SlowHandler {
@@ -60,14 +60,14 @@ impl CallHandler for SlowHandler {
 
     fn call(&self, _: NodeId, _: Frame) -> BoxFuture<Option<Frame>> {
         Box::pin(async {
-            sleep(3 * LINK_TIMEOUT).await;
+            sleep(3 * SILENCE_MAX).await;
             Some(numbered_frame(1))
         })
     }
 }
 
 async fn bulk_call(bytes_max: usize) -> Result<Frame, CallError> {
-    let (near, far) = slow_link(bytes_max);
+    let (near, far) = slow_path(bytes_max);
     let (requests, mut receiver) = mpsc::channel(1);
     tokio::spawn(calls::run_server(far, ConnectionKind::Bulk, Arc::new(SlowHandler)));
     tokio::spawn(async move { calls::run_client(near, None, &mut receiver).await });
@@ -75,13 +75,13 @@ async fn bulk_call(bytes_max: usize) -> Result<Frame, CallError> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bulk_call_survives_a_slow_link_and_fails_on_a_stalled_one() {
+async fn bulk_call_survives_a_slow_connection_and_fails_on_a_stalled_one() {
     assert_eq!(bulk_call(usize::MAX).await, Ok(numbered_frame(1)));
     assert_eq!(bulk_call(LARGE_BYTES / 2).await, Err(CallError::NotConnected(NodeId(2))));
 }
 
 async fn send_large_frame(bytes_max: usize) -> Result<Event, StreamError> {
-    let (near, far) = slow_link(bytes_max);
+    let (near, far) = slow_path(bytes_max);
     let (outbox, (mailbox, mut events)) = (Outbox::default(), Mailbox::new());
     outbox.open(VERSION_MAX, Span::none());
     outbox.send([large_frame()]);
@@ -93,7 +93,7 @@ async fn send_large_frame(bytes_max: usize) -> Result<Event, StreamError> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn frame_connection_survives_a_slow_link_and_closes_on_a_stalled_one() {
+async fn frame_connection_survives_a_slow_connection_and_closes_on_a_stalled_one() {
     assert_eq!(send_large_frame(usize::MAX).await.unwrap(), Event::Frame(NodeId(1), large_frame()));
     let stalled = send_large_frame(LARGE_BYTES / 2).await;
     assert!(matches!(stalled, Err(StreamError::TimedOut)), "{stalled:?}");

@@ -85,7 +85,8 @@ fn allows_start(rest: &str, is_in_class: bool) -> bool {
         [b'\\', b'b' | b'B', b'{', ..] => is_in_class,
         [b'\\', b'p' | b'P', b'{', ..] => {
             let name = rest[3..].split('}').next().unwrap_or_default();
-            !name.starts_with('^') && !LATER_PROPERTIES.iter().any(|it| it.eq_ignore_ascii_case(name))
+            !name.starts_with('^')
+                && !LATER_PROPERTIES.iter().any(|it| it.eq_ignore_ascii_case(name))
         }
         [b'\\', letter, ..] if letter.is_ascii_alphabetic() => ESCAPES.contains(*letter as char),
         _ if is_in_class => true,
@@ -168,7 +169,9 @@ fn fixed_len(expr: &Expr) -> Option<usize> {
         Expr::Literal { val, .. } => Some(val.chars().count()),
         Expr::Backref { .. } => None,
         Expr::LookAround(..) => Some(0),
-        Expr::Repeat { child, lo, hi, .. } => fixed_len(child)?.checked_mul(*lo).filter(|_| lo == hi),
+        Expr::Repeat { child, lo, hi, .. } => {
+            fixed_len(child)?.checked_mul(*lo).filter(|_| lo == hi)
+        }
         Expr::Alt(all) => {
             let first = fixed_len(all.first()?)?;
             all[1..].iter().all(|one| fixed_len(one) == Some(first)).then_some(first)

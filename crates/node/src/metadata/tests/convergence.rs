@@ -1,5 +1,5 @@
-//! Random topology changes on all nodes, under delays, pauses, network partitions, link resets,
-//! restarts and snapshots.
+//! Random topology changes on all nodes, under delays, pauses, network partitions, peer connection
+//! resets, restarts and snapshots.
 //!
 //! After every step, each serving node must have every binding that was confirmed to a client. At
 //! the end all routing tables must be equal.
@@ -151,7 +151,7 @@ impl Run {
         for of in 0..self.world.len() {
             self.world.set_raft_partitioned(of, false);
             self.world.start(of);
-            (0..of).for_each(|other| self.world.heal_link(of, other));
+            (0..of).for_each(|other| self.world.heal_between(of, other));
         }
     }
 

@@ -202,7 +202,7 @@ fn deletion_by_a_partitioned_leader_is_ignored_after_failover() {
     world.run_for(100);
     let mut client = client(&world, 1);
     subscribe(&mut world, &mut client, queue);
-    (1..3).for_each(|other| world.heal_link(0, other));
+    (1..3).for_each(|other| world.heal_between(0, other));
     world.set_raft_partitioned(0, false);
     world.run_for(6_000);
     assert_eq!([0, 1, 2].map(|on| route(&world, on, "", "q")), [[queue]; 3]);

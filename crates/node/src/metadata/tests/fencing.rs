@@ -91,7 +91,7 @@ fn node_stops_serving_when_a_majority_restarts_without_hearing_from_it() {
     apply(&mut world, 1, Command::DeclareExchange(transient_exchange("x")));
     assert!(world.metadata().is_live(world.id(0)));
     assert!(!serves(&world, 0), "it lacks the exchange");
-    (1..3).for_each(|of| world.heal_link(0, of));
+    (1..3).for_each(|of| world.heal_between(0, of));
     assert_converged(&ready(world), "after the partition");
 }
 

@@ -10,7 +10,7 @@ fn isolate_first(world: &mut World) {
 /// Reconnects node 0, and checks that `queue` keeps the name on all nodes.
 fn assert_keeps_name(mut world: World, queue: QueueId) {
     world.set_raft_partitioned(0, false);
-    (1..3).for_each(|of| world.heal_link(0, of));
+    (1..3).for_each(|of| world.heal_between(0, of));
     world.run_for(6_000);
     assert_eq!([0, 1, 2].map(|on| route(&world, on, "", "q")), [[queue]; 3]);
     assert!(all_serve(&world));
@@ -48,7 +48,7 @@ fn declare_waits_for_a_node_that_missed_the_deletion_of_the_previous_queue() {
     let mut deleter = client(&world, 0);
     send(&mut world, &mut deleter, Call::Command(delete_queue("q")));
     world.run_for(50);
-    world.heal_link(0, 1);
+    world.heal_between(0, 1);
     while !route(&world, 1, "", "q").is_empty() {
         assert_eq!(route(&world, 2, "", "q"), [old]);
         assert!(world.now < World::BEGINS + 60_000, "node 1 misses the deletion");

@@ -102,7 +102,7 @@ fn removals_that_a_node_has_missed_reach_it_and_are_not_undone() {
     fall_behind(&mut world);
     apply(&mut world, 1, Command::Unbind(binding("shop", "orders", "new")));
     apply(&mut world, 1, delete_exchange("old"));
-    (0..2).for_each(|other| world.heal_link(other, 2));
+    (0..2).for_each(|other| world.heal_between(other, 2));
     catch_up(&mut world);
     assert_eq!(route(&world, 0, "shop", "new"), []);
     assert!(world.node(0).unwrap().state().topology().read().exchange("/", "old").is_none());
@@ -142,7 +142,7 @@ fn changes_of_a_partitioned_peer_are_relayed_by_another() {
     world.run_for(5_000);
     publisher.look();
     assert_eq!(publisher.settled, []);
-    world.heal_link(0, 2);
+    world.heal_between(0, 2);
     world.run_for(1_000);
     publisher.look();
     assert_eq!(publisher.accepted(), [1]);
@@ -169,7 +169,7 @@ fn a_bind_is_not_answered_while_a_serving_node_cannot_learn_of_it() {
         send(&mut world, &mut client, Call::Command(Command::Bind(binding("shop", "orders", "k"))));
         world.run_for(20_000);
         assert!(serves(&world, 2) && !client.has_response());
-        world.heal_link(0, 2);
+        world.heal_between(0, 2);
         assert!(matches!(answer(&mut world, &mut client), Answer::Applied(Ok(_))));
         assert_eq!(route(&world, 2, "shop", "k"), [queue]);
     }

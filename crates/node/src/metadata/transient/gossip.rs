@@ -97,7 +97,7 @@ impl TransientSync {
             self.handle_routing((from, incarnation), body.into_current(), now);
         }
         if opens_link {
-            self.coordinator.inbound_link_up(from, now);
+            self.coordinator.inbound_connected(from, now);
         }
     }
 

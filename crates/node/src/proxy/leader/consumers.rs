@@ -281,7 +281,8 @@ impl ConsumerHandler {
         let queue = cell.id;
         let found = found.map(|(delivery, left)| (encode_delivery(&delivery), left));
         if found.is_some() && !self.peers.reaches(from) {
-            // The link went down meanwhile, so the origin would never settle this message.
+            // The peer connection went down meanwhile, so the origin would never settle this
+            // message.
             self.roll_call.suspend_node(from, turn);
         }
         self.peers.send_event(

@@ -1,4 +1,5 @@
-//! Sends deliveries to the consumers of other nodes, within their credit and the link's budget.
+//! Sends deliveries to the consumers of other nodes, within their credit and the peer connection's
+//! budget.
 
 use std::sync::Arc;
 
@@ -65,7 +66,7 @@ impl DeliverySender {
         while more {
             more = self.executor.with_queue(&cell, turn, |queue, fx| {
                 let Some(room) = self.remote.consumers().room(consumer) else { return false };
-                if !self.peers.links().admits(node, Sender::Deliveries(consumer)) {
+                if !self.peers.outboxes().admits(node, Sender::Deliveries(consumer)) {
                     return false;
                 }
                 let bytes =

@@ -34,7 +34,7 @@ struct Executed {
 struct Get {
     epoch: Epoch,
     position: Option<Seq>,
-    /// Whether the link that carried the response has been replaced.
+    /// Whether the peer connection that carried the response has been replaced.
     may_be_lost: bool,
 }
 
@@ -95,8 +95,8 @@ impl ExecutedRequests {
         remember(&mut self.by_node.lock().entry(node).or_default().gets, request, get);
     }
 
-    /// Records that a new link to a node is open, so that earlier responses may be lost.
-    pub(super) fn link_replaced(&self, node: NodeId) {
+    /// Records that a new connection to a node is open, so that earlier responses may be lost.
+    pub(super) fn connection_replaced(&self, node: NodeId) {
         if let Some(executed) = self.by_node.lock().get_mut(&node) {
             executed.gets.values_mut().for_each(|get| get.may_be_lost = true);
         }

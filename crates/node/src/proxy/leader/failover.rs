@@ -1,11 +1,11 @@
-//! Keeps remote consumers intact across link resets and leader changes.
+//! Keeps remote consumers intact across peer connection resets and leader changes.
 //!
 //! The leader runs a *roll call*: it asks each origin node for its *roster*, the list of its
 //! consumers on the queue.
 //!
 //! ```text
 //!  consumer's node                     leader
-//!                  (link lost)         suspends the node's consumers
+//!                  (peer connection lost)         suspends the node's consumers
 //!                  ◀── RollCall ──     repeated until answered
 //!                  ─── Resume ───▶     one per consumer, with the messages it holds
 //!                  ─── Roster ───▶     consumers that are not listed have left
@@ -37,7 +37,7 @@ use crate::state::{NodeState, Peers, ProxyWork, QueueCell, Route, Turn};
 /// An epoch above all others, which selects consumers regardless of when they subscribed.
 const ANY_EPOCH: Epoch = Epoch(u64::MAX);
 
-/// Suspends, resumes and cancels remote consumers after a failover or a lost link.
+/// Suspends, resumes and cancels remote consumers after a failover or a lost peer connection.
 pub(crate) struct RollCallDriver {
     state: Arc<NodeState>,
     peers: Arc<Peers>,
@@ -139,7 +139,7 @@ impl RollCallDriver {
         self.state.finish(&mut turn);
     }
 
-    /// Handles a new link to a node. Cancels the consumers of its previous process, if it has
+    /// Handles a new connection to a node. Cancels the consumers of its previous process, if it has
     /// restarted, because the new one uses their ids again.
     pub(crate) fn drop_previous_process(
         &self,
@@ -148,7 +148,7 @@ impl RollCallDriver {
         turn: &mut Turn<'_>,
     ) {
         let now = turn.now;
-        self.executed.link_replaced(node);
+        self.executed.connection_replaced(node);
         if !self.roll_calls.lock().connected(node, incarnation, now) {
             return;
         }
@@ -243,8 +243,8 @@ impl RollCallDriver {
         self.start_roll_call_if_elected(queue, now);
         self.executor.with_queue(&cell, turn, |queue, fx| {
             let consumers = self.remote.consumers();
-            // A subscription can arrive after the link to its node was reset. If the client has
-            // left during the reset, its node has sent no cancel.
+            // A subscription can arrive after the connection to its node was reset. If the client
+            // has left during the reset, its node has sent no cancel.
             for consumer in consumers.suspend_unlisted((cell.id, from), roster) {
                 if !queue.is_stream() {
                     queue.suspend(consumer, now, fx);
@@ -339,8 +339,8 @@ impl RollCallDriver {
             let state = match state {
                 Liveness::Stopped => PeerState::Stopped,
                 Liveness::Fenced => PeerState::Fenced,
-                _ if self.peers.is_linked(node) => PeerState::Linked,
-                _ => PeerState::Unlinked,
+                _ if self.peers.is_reachable(node) => PeerState::Connected,
+                _ => PeerState::Disconnected,
             };
             self.roll_calls.lock().observe(node, state, now);
         }

@@ -1,8 +1,8 @@
 //! Tracks the nodes from which a queue's leader still expects a consumer roster.
 //!
-//! A leader does not know a node's consumers after it was elected, or after its link to that node
-//! was reset. Until the node answers or is given up, the queue is not deleted for being unused.
-//! This file holds the state and the timeouts; [`super::failover`] acts on them.
+//! A leader does not know a node's consumers after it was elected, or after its connection to that
+//! node was reset. Until the node answers or is given up, the queue is not deleted for being
+//! unused. This file holds the state and the timeouts; [`super::failover`] acts on them.
 
 use std::collections::BTreeMap;
 
@@ -38,9 +38,9 @@ const REVIEWS_MAX: usize = 4096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PeerState {
     /// Live, and frames flow in both directions.
-    Linked,
+    Connected,
     /// Live, but not connected.
-    Unlinked,
+    Disconnected,
     /// Fenced. It may be paused or partitioned, with its clients still connected.
     Fenced,
     /// Stopped or forgotten.
@@ -132,7 +132,7 @@ impl RollCalls {
         incarnation: Incarnation,
         now: Timestamp,
     ) -> bool {
-        let new = Peer { state: PeerState::Unlinked, since: now, incarnation: None };
+        let new = Peer { state: PeerState::Disconnected, since: now, incarnation: None };
         let peer = self.peers.entry(node).or_insert(new);
         peer.incarnation.replace(incarnation) != Some(incarnation)
     }
@@ -244,8 +244,8 @@ impl RollCalls {
             let (state, since) = peer.map_or((PeerState::Stopped, now), |it| (it.state, it.since));
             let (waited, lasted) = (now.since(missing.since), now.since(since));
             let is_over = match state {
-                PeerState::Linked if !peers_answer => waited.min(lasted) >= NO_ROSTER_MS,
-                PeerState::Linked | PeerState::Unlinked => waited >= UNREACHABLE_MS,
+                PeerState::Connected if !peers_answer => waited.min(lasted) >= NO_ROSTER_MS,
+                PeerState::Connected | PeerState::Disconnected => waited >= UNREACHABLE_MS,
                 PeerState::Fenced => lasted >= FENCED_MS,
                 PeerState::Stopped => true,
             };
@@ -258,7 +258,7 @@ impl RollCalls {
                 missing.held = Held::Unknown;
                 steps.push((*node, Step::Release));
             }
-            if state == PeerState::Linked && peers_answer {
+            if state == PeerState::Connected && peers_answer {
                 steps.push((*node, Step::Ask));
             }
             true
@@ -274,7 +274,7 @@ impl RollCalls {
         };
         let is_live = |node: &NodeId| {
             let state = self.peers.get(node).map(|peer| peer.state);
-            matches!(state, Some(PeerState::Linked | PeerState::Unlinked))
+            matches!(state, Some(PeerState::Connected | PeerState::Disconnected))
         };
         let any_live = call.missing.keys().any(is_live);
         call.takeover.take_if(|takeover| {
@@ -322,12 +322,12 @@ mod tests {
 
     #[test]
     fn missing_node_loses_its_messages_before_its_consumers() {
-        assert_eq!(due(PeerState::Unlinked, true, Step::Release), RELEASE_MS);
-        assert_eq!(due(PeerState::Unlinked, true, Step::GiveUp), UNREACHABLE_MS);
+        assert_eq!(due(PeerState::Disconnected, true, Step::Release), RELEASE_MS);
+        assert_eq!(due(PeerState::Disconnected, true, Step::GiveUp), UNREACHABLE_MS);
         assert_eq!(due(PeerState::Fenced, true, Step::Release), 0);
         assert_eq!(due(PeerState::Fenced, true, Step::GiveUp), FENCED_MS);
         assert_eq!(due(PeerState::Stopped, true, Step::GiveUp), 0);
-        assert_eq!(due(PeerState::Linked, false, Step::GiveUp), NO_ROSTER_MS);
+        assert_eq!(due(PeerState::Connected, false, Step::GiveUp), NO_ROSTER_MS);
     }
 
     #[test]
@@ -341,7 +341,7 @@ mod tests {
 
     #[test]
     fn new_leader_of_message_groups_waits_until_the_release() {
-        let mut calls = missing(PeerState::Unlinked);
+        let mut calls = missing(PeerState::Disconnected);
         calls.take_over((QUEUE, Epoch(2)), Some(SingleActive::No), Timestamp(0));
         calls.gather_until_release(QUEUE);
         assert_eq!(calls.advance(QUEUE, Timestamp(RELEASE_MS - 1)), ConsumerWait::HoldDeliveries);
@@ -354,7 +354,7 @@ mod tests {
             (SingleActive::No, ConsumerWait::KeepQueue),
             (SingleActive::Yes, ConsumerWait::HoldDeliveries),
         ] {
-            let mut calls = missing(PeerState::Linked);
+            let mut calls = missing(PeerState::Connected);
             calls.take_over((QUEUE, Epoch(2)), Some(single_active), Timestamp(0));
             let early = calls.advance(QUEUE, Timestamp(GATHER_MS - 1));
             assert!(early == ConsumerWait::HoldDeliveries && calls.is_gathering(QUEUE));

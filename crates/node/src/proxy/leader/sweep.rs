@@ -1,8 +1,8 @@
 //! Ends the producers that a queue's leader still tracks although their connection has closed.
 //!
-//! The end of a producer is not acknowledged, so a link reset or a leader change can lose it, and a
-//! leader that is elected later misses the restart of the producer's node. Its state would then
-//! stay in the log and in every checkpoint.
+//! The end of a producer is not acknowledged, so a peer connection reset or a leader change can
+//! lose it, and a leader that is elected later misses the restart of the producer's node. Its state
+//! would then stay in the log and in every checkpoint.
 
 use std::sync::Arc;
 

@@ -108,7 +108,7 @@ impl ProxyConsumers {
     /// Returns whether the consumer's leader is reachable, so that a cancel can fetch its final
     /// deliveries.
     pub(crate) fn is_served(&self, consumer: &ProxyConsumer) -> bool {
-        consumer.attached_to().is_some_and(|leader| self.peers.is_linked(leader))
+        consumer.attached_to().is_some_and(|leader| self.peers.is_reachable(leader))
     }
 
     /// Cancels a consumer and returns the deliveries to send before `basic.cancel-ok`: the contents

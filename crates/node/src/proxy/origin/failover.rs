@@ -168,7 +168,7 @@ impl OriginFailover {
     /// for the local queue.
     fn report_consumers(&self, proxy: &QueueProxy, route: Route, turn: &mut Turn<'_>) {
         if let Route::There(leader, epoch) = route {
-            if self.peers.uses_rosters() && self.peers.is_linked(leader) {
+            if self.peers.uses_rosters() && self.peers.is_reachable(leader) {
                 self.consumers.send_roster(proxy, leader, epoch);
             }
             return;

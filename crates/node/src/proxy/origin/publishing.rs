@@ -130,7 +130,7 @@ impl PublishForwarder {
         let leader = self.peers.leader_of(proxy.id);
         let remote_leader = match leader {
             Leads::Here => None,
-            Leads::There(node) if self.peers.is_linked(node) => Some(node),
+            Leads::There(node) if self.peers.is_reachable(node) => Some(node),
             _ => return NextSend::Done,
         };
         let Some(connection) = state.waiting.front().copied() else { return NextSend::Done };
@@ -143,9 +143,9 @@ impl PublishForwarder {
             return NextSend::Sent;
         };
         if remote_leader
-            .is_some_and(|node| !self.peers.links().admits(node, Sender::Publishes(proxy.id)))
+            .is_some_and(|node| !self.peers.outboxes().admits(node, Sender::Publishes(proxy.id)))
         {
-            // Another connection goes first when the link has room.
+            // Another connection goes first when the peer connection has room.
             state.waiting.rotate_left(1);
             return NextSend::Done;
         }
@@ -171,15 +171,15 @@ impl PublishForwarder {
         }
     }
 
-    /// Resumes sending after backpressure on the link to the queue's leader.
+    /// Resumes sending after backpressure on the connection to the queue's leader.
     pub(crate) fn resume_publishes(&self, queue: QueueId, turn: &mut Turn<'_>) {
         if let Some(proxy) = self.proxies.get(queue) {
             self.send_waiting(&proxy, turn);
         }
     }
 
-    /// Sends a connection's waiting publishes past the link's budget, so that its get, purge or
-    /// delete does not overtake them. The connection's own limit bounds them.
+    /// Sends a connection's waiting publishes past the peer connection's budget, so that its get,
+    /// purge or delete does not overtake them. The connection's own limit bounds them.
     pub(super) fn flush_publishes(
         &self,
         (leader, queue): (NodeId, QueueId),
@@ -209,7 +209,7 @@ impl PublishForwarder {
     ) {
         match self.peers.leader_of(queue) {
             Leads::Here => self.leader.publishes().end_producer(queue, producer, turn),
-            Leads::There(leader) if self.peers.is_linked(leader) => {
+            Leads::There(leader) if self.peers.is_reachable(leader) => {
                 self.peers
                     .send_request(leader, ProxyRequest::EndSession { queue, session: producer });
             }

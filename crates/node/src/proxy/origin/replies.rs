@@ -48,7 +48,7 @@ impl ReplyForwarder {
             ReplyTarget::Node(node) => {
                 let block = block.pack(0..block.len()).into();
                 let reply = Frame::Tell(ProxyEvent::Reply { token: Arc::from(token), block });
-                self.peers.links().send_reply(node, reply, publisher);
+                self.peers.outboxes().send_reply(node, reply, publisher);
                 true
             }
         }

@@ -1,8 +1,8 @@
 //! Sends client requests, such as consume, get, purge and delete, to queue leaders.
 //!
-//! A request stays open until it is answered, and is resent after a link reset or a failover. If
-//! this node becomes the leader meanwhile, it executes the request locally. A request keeps its
-//! number, by which the leader recognizes a repeat; a consumer is recognized by its id.
+//! A request stays open until it is answered, and is resent after a peer connection reset or a
+//! failover. If this node becomes the leader meanwhile, it executes the request locally. A request
+//! keeps its number, by which the leader recognizes a repeat; a consumer is recognized by its id.
 
 mod table;
 
@@ -110,7 +110,7 @@ impl Requester {
             match route {
                 Route::Here(_) | Route::There(..)
                     if holds_gets && self.open_requests.hold_if_get(number) => {}
-                Route::There(node, epoch) if self.peers.is_linked(node) => {
+                Route::There(node, epoch) if self.peers.is_reachable(node) => {
                     let (proxy, is_v1) = (self.proxies.get(queue), self.peers.uses_rosters());
                     // Locked, so that no ack overtakes the list of messages that a consumer holds.
                     let mut state = proxy.as_ref().map(|proxy| proxy.state.lock());

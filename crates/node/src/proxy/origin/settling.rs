@@ -75,7 +75,7 @@ impl SettleForwarder {
         let mut state = proxy.state.lock();
         settles.iter().for_each(|settle| state.note_forwarded(settle));
         match leads {
-            Leads::There(leader) if self.peers.is_linked(leader) => {
+            Leads::There(leader) if self.peers.is_reachable(leader) => {
                 let acks = settles.iter().filter(|settle| settle.how == Settlement::Ack);
                 state.note_acked(acks.map(|settle| settle.range));
                 let settles = settles.iter().map(to_wire).collect();
@@ -219,7 +219,7 @@ impl SettleForwarder {
             return;
         }
         match (leads, self.state.queues().get(queue)) {
-            (Leads::There(leader), _) if self.peers.is_linked(leader) => {
+            (Leads::There(leader), _) if self.peers.is_reachable(leader) => {
                 self.proxies.send_settles(leader, queue, late);
             }
             (Leads::Here, Some(cell)) => {

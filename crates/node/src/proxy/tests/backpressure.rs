@@ -1,4 +1,4 @@
-//! Tests backpressure on dead letters and on all traffic that shares a link.
+//! Tests backpressure on dead letters and on all traffic that shares a peer connection.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -162,7 +162,7 @@ fn beyond_its_own_backlog_a_node_throttles_dead_letters_and_drops_only_diagnosti
 }
 
 #[test]
-fn publishes_to_many_queues_wait_for_their_link_and_keep_their_order() {
+fn publishes_to_many_queues_wait_for_their_connection_and_keep_their_order() {
     let cluster = Cluster::new(2);
     let queues: Vec<_> = (0..24).map(|n| cluster.declare(2, &format!("q{n}"))).collect();
     let mut client = cluster.client(1);
@@ -178,7 +178,7 @@ fn publishes_to_many_queues_wait_for_their_link_and_keep_their_order() {
 }
 
 #[test]
-fn deliveries_to_many_consumers_wait_for_their_link() {
+fn deliveries_to_many_consumers_wait_for_their_connection() {
     let cluster = Cluster::new(2);
     let queues: Vec<_> = (0..24).map(|n| cluster.declare(1, &format!("q{n}"))).collect();
     let (mut publisher, mut consumer) = (cluster.client(1), cluster.client(2));
@@ -194,7 +194,7 @@ fn deliveries_to_many_consumers_wait_for_their_link() {
 }
 
 #[test]
-fn replication_of_many_queues_waits_for_its_link_and_is_not_resent_meanwhile() {
+fn replication_of_many_queues_waits_for_its_connection_and_is_not_resent_meanwhile() {
     let mut world = World::new(2, 1);
     world.set_policy("q", &[("ha-mode", ParameterValue::String("all".into()))]);
     let queues: Vec<_> = (0..12).map(|n| world.declare(0, &format!("q{n}"))).collect();
@@ -203,10 +203,10 @@ fn replication_of_many_queues_waits_for_its_link_and_is_not_resent_meanwhile() {
     let mut client = Client::new(&node, world.time());
     queues.iter().for_each(|queue| publish(&mut client, *queue, 1, MIB));
     let n_parked = queues.len() - Limits::get().link_bytes / MIB;
-    assert_eq!(node.state().peers().links().n_parked(follower), n_parked);
+    assert_eq!(node.state().peers().outboxes().n_parked(follower), n_parked);
     client.publish(queues[11], &["small"]);
     node.tick(world.time().plus(1_000));
-    assert_eq!(node.state().peers().links().n_parked(follower), n_parked + 1);
+    assert_eq!(node.state().peers().outboxes().n_parked(follower), n_parked + 1);
     world.pump();
     world.run_for(2_000);
     client.look();
@@ -214,7 +214,7 @@ fn replication_of_many_queues_waits_for_its_link_and_is_not_resent_meanwhile() {
 }
 
 #[test]
-fn direct_replies_on_a_full_link_block_their_publisher() {
+fn direct_replies_on_a_full_connection_block_their_publisher() {
     let cluster = Cluster::new(2);
     let (mut server, mut caller) = (cluster.client(1), cluster.client(2));
     cluster.flow();

@@ -78,7 +78,7 @@ fn late_requeue_does_not_return_a_second_delivery() {
     fixture.world.cut(0, 2);
     fixture.run(7_000);
     let second = fetch(&mut fixture, &mut other).unwrap();
-    fixture.world.heal_link(0, 2);
+    fixture.world.heal_between(0, 2);
     fixture.run(2_000);
     fixture.settle(&mut other, &[second], Settlement::Requeue);
     assert!(fetch(&mut fixture, &mut neighbour).is_none(), "its first client still holds it");

@@ -1,4 +1,4 @@
-//! Tests that link resets, leader moves and pauses are invisible to consumers.
+//! Tests that peer connection resets, leader moves and pauses are invisible to consumers.
 
 use leveret_cluster::metadata::ClusterCommand;
 use leveret_engine::command::QueueDeclare;
@@ -117,14 +117,14 @@ impl Fixture {
         self.run(20_000);
     }
 
-    /// Pauses a node for seven seconds, during which its links time out.
+    /// Pauses a node for seven seconds, during which its peer connections time out.
     fn pause(&mut self, node: usize) {
         let others = (0..3).filter(|other| *other != node);
         self.world.hang(node, 7_000);
         self.run(4_000);
         others.clone().for_each(|other| self.world.cut(node, other));
         self.run(3_000);
-        others.for_each(|other| self.world.heal_link(node, other));
+        others.for_each(|other| self.world.heal_between(node, other));
     }
 }
 
@@ -201,7 +201,7 @@ fn new_leader_does_not_auto_delete_while_a_consumer_is_unreachable() {
     fixture.run(500);
     fixture.cancel(&mut leaves, id);
     fixture.run(3_000);
-    fixture.world.heal_link(1, 2);
+    fixture.world.heal_between(1, 2);
     fixture.run(20_000);
     assert!(fixture.exists());
 }
@@ -213,7 +213,7 @@ fn a_cancel_during_an_outage_deletes_the_auto_delete_queue_afterwards() {
     fixture.world.cut(0, 1);
     fixture.cancel(&mut client, id);
     assert!(fixture.exists());
-    fixture.world.heal_link(0, 1);
+    fixture.world.heal_between(0, 1);
     fixture.run(1_000);
     assert!(!fixture.exists());
 }
@@ -262,7 +262,7 @@ fn a_consumer_keeps_its_messages_and_no_delivery_counts_as_failed() {
 }
 
 #[test]
-fn deliveries_and_acks_lost_with_a_link_are_resent() {
+fn deliveries_and_acks_lost_with_a_connection_are_resent() {
     let mut fixture = Fixture::new(6, |_| {});
     let (mut client, _) = fixture.consume(1);
     fixture.publish(0, &["acked"]);
@@ -395,7 +395,7 @@ fn a_purge_that_is_sent_again_does_not_remove_later_messages() {
     cluster.flow_from(2);
     cluster.cut(1, 2);
     publisher.publish(queue, &["new"]);
-    cluster.heal_link(1, 2);
+    cluster.heal_between(1, 2);
     cluster.flow();
     assert!(matches!(purger.answer(), Answer::Purged(Ok(1))));
     let mut getter = Client::new(cluster.node(1), NOW);

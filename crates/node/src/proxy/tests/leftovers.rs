@@ -54,7 +54,8 @@ fn unfenced_node_drops_the_remote_consumers_of_its_non_durable_queue() {
     world.run_for(1_000);
     assert_eq!(n_consumers(), 1);
 
-    // The links stay up, so only the fence tells the home node that its consumer was cancelled.
+    // The peer connections stay up, so only the fence tells the home node that its consumer was
+    // cancelled.
     world.set_raft_partitioned(0, true);
     world.run_for(6_000);
     client.look();
@@ -95,7 +96,7 @@ fn cancel_ends_a_consumer_whose_node_leads_briefly_before_the_response() {
 }
 
 #[test]
-fn consumer_that_leaves_during_a_link_reset_ends_although_its_request_arrives_later() {
+fn consumer_that_leaves_during_a_connection_reset_ends_although_its_request_arrives_later() {
     for is_resumed in [false, true] {
         let mut world = World::new(3, 1);
         let queue = world.declare(0, "main");
@@ -125,7 +126,7 @@ fn consumer_that_leaves_during_a_link_reset_ends_although_its_request_arrives_la
         leaves.now = world.time();
         leaves.leave();
         world.pump();
-        world.heal_link(0, 1);
+        world.heal_between(0, 1);
         world.run_for(5_000);
         assert_eq!(cell.queue.lock().counts().consumers, 1, "resumed: {is_resumed}");
         stays.now = world.time();
@@ -146,7 +147,7 @@ fn cancel_by_the_leader_that_crosses_a_resume_ends_the_consumer_on_both_nodes() 
     let consumer = client.consume(queue, spec);
     cluster.flow();
     cluster.cut(1, 2);
-    cluster.heal_link(1, 2);
+    cluster.heal_between(1, 2);
     cluster.flow_from(1);
     let cancelled = Frame::Tell(ProxyEvent::Cancelled { queue, consumer });
     cluster.node(2).receive_frame(NodeId(1), cancelled, NOW);

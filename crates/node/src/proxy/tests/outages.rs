@@ -26,7 +26,7 @@ fn client(world: &World, on: usize) -> Client {
 }
 
 #[test]
-fn a_publish_that_was_sent_before_the_link_broke_is_nacked() {
+fn a_publish_that_was_sent_before_the_connection_broke_is_nacked() {
     let mut world = World::at_v0(3, 1);
     let queue = world.declare(0, "q");
     let mut publisher = Publisher::connect(&world, 1, queue);

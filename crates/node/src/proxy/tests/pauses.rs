@@ -31,8 +31,8 @@ fn assigned(world: &mut World, on: usize, queue: QueueId) -> Amqp {
     client
 }
 
-/// Pauses a node until just before it handles its first event. Its links time out meanwhile, and
-/// another client receives the message.
+/// Pauses a node until just before it handles its first event. Its peer connections time out
+/// meanwhile, and another client receives the message.
 fn pause(world: &mut World, node: usize, queue: QueueId) {
     world.hang(node, PAUSE_MS + 1);
     world.run_for(PAUSE_MS - 1_000);
@@ -44,7 +44,7 @@ fn pause(world: &mut World, node: usize, queue: QueueId) {
 
 fn recover(world: &mut World, node: usize) {
     world.run_for(1);
-    (0..3).filter(|other| *other != node).for_each(|other| world.heal_link(node, other));
+    (0..3).filter(|other| *other != node).for_each(|other| world.heal_between(node, other));
     world.run_for(5_000);
 }
 
@@ -104,7 +104,8 @@ fn a_get_that_was_answered_during_a_pause_is_repeated() {
     let mut client = Client::new(world.node(1).unwrap(), world.time());
     client.call(Call::Get { queue, no_ack: false });
     world.pump();
-    // The response waits in the socket, and the leader's side of the link is reset after it.
+    // The response waits in the socket, and the leader's side of the peer connection is reset after
+    // it.
     world.hang(1, PAUSE_MS);
     world.run_for(PAUSE_MS - 1_000);
     world.node(0).unwrap().peer_silent(world.id(1), world.time());

@@ -54,7 +54,7 @@ fn a_get_whose_response_was_lost_returns_the_same_message() {
     client.call(Call::Get { queue, no_ack: false });
     cluster.flow_from(2);
     cluster.cut(1, 2);
-    cluster.heal_link(1, 2);
+    cluster.heal_between(1, 2);
     cluster.flow();
     assert_eq!(fetched(&mut client), ("a".to_owned(), true));
 }
@@ -78,15 +78,15 @@ fn concurrent_purges_of_one_node_keep_their_counts() {
     clients.iter_mut().for_each(|client| client.call(Call::Purge { queue }));
     cluster.flow_from(2);
     cluster.cut(1, 2);
-    cluster.heal_link(1, 2);
+    cluster.heal_between(1, 2);
     cluster.flow();
     assert!(matches!(clients[0].answer(), Answer::Purged(Ok(2))));
     assert!(matches!(clients[1].answer(), Answer::Purged(Ok(0))));
 }
 
-/// Resets the link from node 2 to node 1, and delivers the frames of node 2 before those that node
-/// 1 has sent earlier.
-fn reset_link_to_leader(cluster: &Cluster) {
+/// Resets the connection from node 2 to node 1, and delivers the frames of node 2 before those that
+/// node 1 has sent earlier.
+fn reset_connection_to_leader(cluster: &Cluster) {
     cluster.node(2).peer_down(NodeId(1), NOW);
     cluster.node(1).peer_silent(NodeId(2), NOW);
     cluster.node(2).peer_up(NodeId(1), Incarnation(1), NOW);
@@ -103,7 +103,7 @@ fn deliveries_that_cross_a_resume_reach_the_client_once() {
     cluster.flow();
     assert_eq!(bodies(&client.take()), ["a", "b"]);
     cluster.client(1).publish(queue, &["c"]);
-    reset_link_to_leader(&cluster);
+    reset_connection_to_leader(&cluster);
     assert_eq!(bodies(&client.take()), ["c"]);
 }
 
@@ -125,7 +125,7 @@ fn a_fetched_message_that_crosses_a_roster_stays_with_its_client() {
     let mut client = cluster.client(2);
     client.call(Call::Get { queue, no_ack: false });
     cluster.flow_from(2);
-    reset_link_to_leader(&cluster);
+    reset_connection_to_leader(&cluster);
     assert_eq!(fetched(&mut client), ("a".to_owned(), false));
     client.call(Call::Get { queue, no_ack: false });
     cluster.flow();

@@ -1,5 +1,5 @@
-//! Randomized test with clients on three nodes and link resets: no confirmed message is lost, and
-//! every repeated delivery is marked as redelivered.
+//! Randomized test with clients on three nodes and peer connection resets: no confirmed message is
+//! lost, and every repeated delivery is marked as redelivered.
 
 use std::collections::BTreeMap;
 
@@ -106,7 +106,7 @@ impl World {
             self.publish();
             self.settle();
         }
-        self.cluster.heal_link(1, other);
+        self.cluster.heal_between(1, other);
     }
 
     fn end(&mut self) {
@@ -143,7 +143,7 @@ impl World {
 }
 
 #[test]
-fn link_resets_cause_no_loss_or_unflagged_duplicates() {
+fn connection_resets_cause_no_loss_or_unflagged_duplicates() {
     for seed in 0..SEEDS {
         let mut world = World::new(seed);
         for _ in 0..STEPS {

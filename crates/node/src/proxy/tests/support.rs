@@ -170,7 +170,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn heal_link(&self, a: u64, b: u64) {
+    pub(super) fn heal_between(&self, a: u64, b: u64) {
         self.node(a).peer_up(NodeId(b), Incarnation(b), NOW);
         self.node(b).peer_up(NodeId(a), Incarnation(a), NOW);
     }

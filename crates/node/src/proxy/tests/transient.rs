@@ -83,7 +83,7 @@ fn declare_ok_waits_for_all_nodes() {
     assert!(!client.has_response());
     cluster.cut(1, 3);
     assert!(!client.has_response());
-    cluster.heal_link(1, 3);
+    cluster.heal_between(1, 3);
     cluster.flow();
     let Answer::Declared(Ok(declared)) = client.answer() else { panic!("not declared") };
     assert!((1..=3).all(|n| has_queue(&cluster, n, declared.queue.id)));
@@ -112,7 +112,7 @@ fn starting_node_serves_clients_after_syncing_with_peers() {
     cluster.cut(2, 3);
     let queue = declare(&cluster, 2, transient("q"));
     assert_eq!([1, 2, 3].map(|n| cluster.node(n).state().is_current(NOW)), [true, false, false]);
-    cluster.heal_link(2, 3);
+    cluster.heal_between(2, 3);
     cluster.flow_from(2);
     assert!(has_queue(&cluster, 3, queue) && !cluster.node(3).state().is_current(NOW));
     cluster.flow();
@@ -137,7 +137,7 @@ fn fenced_node_serves_clients_after_unfence_and_sync() {
     let cluster = Cluster::new(3);
     cluster.flow();
     cluster.lose(3);
-    cluster.heal_link(1, 3);
+    cluster.heal_between(1, 3);
     cluster.flow();
     let serves_after = |ms| {
         cluster.lease(3, ms);
@@ -147,7 +147,7 @@ fn fenced_node_serves_clients_after_unfence_and_sync() {
     cluster.decide(ClusterCommand::Unfence { node: NodeId(3), incarnation: Incarnation(3) });
     cluster.flow();
     assert!(!serves_after(20_000));
-    cluster.heal_link(2, 3);
+    cluster.heal_between(2, 3);
     cluster.flow();
     assert!(cluster.node(3).state().is_current(NOW));
 }
@@ -246,7 +246,7 @@ fn reconnect_syncs_missed_changes() {
     cluster.propose(1, delete("old"));
     cluster.propose(1, Command::Unbind(bind("kept")));
     let new = declare(&cluster, 1, transient("new"));
-    cluster.heal_link(1, 2);
+    cluster.heal_between(1, 2);
     cluster.flow();
     let known = [old, kept, new].map(|queue| has_queue(&cluster, 2, queue));
     assert_eq!(known, [false, true, true]);
@@ -260,7 +260,7 @@ fn queues_of_an_unfenced_node_reappear() {
     let (node, incarnation) = (NodeId(1), Incarnation(1));
     cluster.decide(ClusterCommand::Fence { node, incarnation, lease_over: true });
     assert!(!has_queue(&cluster, 2, queue));
-    // Its links stayed up.
+    // Its peer connections stayed up.
     cluster.decide(ClusterCommand::Unfence { node, incarnation });
     cluster.flow();
     assert!((1..=3).all(|n| has_queue(&cluster, n, queue)));
@@ -364,7 +364,7 @@ fn one_concurrent_exclusive_declare_wins() {
         }
         cluster.flow();
         if !is_connected {
-            cluster.heal_link(1, 2);
+            cluster.heal_between(1, 2);
             cluster.flow();
         }
         let has_it = clients.map(|mut client| matches!(client.answer(), Answer::Declared(Ok(_))));
@@ -372,7 +372,8 @@ fn one_concurrent_exclusive_declare_wins() {
     }
 }
 
-/// Nodes declare the same name and change their own queue, while each link has random delays.
+/// Nodes declare the same name and change their own queue, while each peer connection has random
+/// delays.
 #[test]
 fn name_conflicts_converge_in_any_frame_order() {
     for seed in 0..500 {

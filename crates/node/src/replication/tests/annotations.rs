@@ -135,8 +135,8 @@ fn annotated_settlement_waits_for_the_next_leader() {
         let mut client = consumer(&mut world, machine, queue);
         let delivery = deliver(&mut world, &mut client, queue);
         world.crash(0, 0);
-        world.run_until("a lost link", |world| {
-            !world.node(machine).unwrap().state().peers().is_linked(world.id(0))
+        world.run_until("a lost connection", |world| {
+            !world.node(machine).unwrap().state().peers().is_reachable(world.id(0))
         });
         settle(&mut world, &mut client, (queue, &delivery), how);
         if how == Settlement::Requeue {

@@ -57,7 +57,7 @@ fn retry_of_an_uncommitted_publish_is_not_a_duplicate() {
     world.crash(0, 0);
     wait_for_leader(&mut world, queue);
     world.set_raft_partitioned(0, false);
-    (1..3).for_each(|other| world.heal_link(0, other));
+    (1..3).for_each(|other| world.heal_between(0, other));
     world.start(0);
     wait_in_sync(&mut world, queue);
     world.move_leader(queue, 0);

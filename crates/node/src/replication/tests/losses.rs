@@ -86,7 +86,7 @@ fn old_leader_quarantines_its_messages_after_an_unclean_promotion() {
         world.crash(0, 0);
         assert_eq!(wait_for_leader(&mut world, queue), 1);
         world.run_for(away_ms);
-        world.heal_link(0, 1);
+        world.heal_between(0, 1);
         world.start(0);
         world.run_for(5_000);
         assert_eq!(world.set_aside, Vec::from_iter((0..50).map(u32::to_be_bytes)));

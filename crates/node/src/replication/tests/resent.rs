@@ -45,7 +45,7 @@ fn run(seed: u64, plant_bug: bool) -> Result<(), String> {
     if answers.len() != N as usize || answers.values().any(|n| *n != 1) {
         return Err(format!("seed {seed}: answers {answers:?}"));
     }
-    (0..3).for_each(|other| world.heal_link(other, (other + 1) % 3));
+    (0..3).for_each(|other| world.heal_between(other, (other + 1) % 3));
     world.set_raft_partitioned(leader, false);
     world.start(leader);
     wait_in_sync(&mut world, queue);

@@ -106,7 +106,7 @@ fn a_restarted_follower_without_a_leader_does_not_pin_the_window() {
         wait_for_leader(&mut world, other);
         assert_bounded(&mut world, 1, other);
     }
-    world.heal_link(0, 1);
+    world.heal_between(0, 1);
     wait_in_sync(&mut world, queue);
     world.move_leader(queue, 1);
     assert_eq!(wait_for_leader(&mut world, queue), 1);
@@ -128,7 +128,7 @@ fn a_deposed_leader_with_a_pending_checkpoint_does_not_pin_the_window() {
     (1..3).for_each(|at| world.cut(0, at));
     world.move_leader(queue, 1);
     assert_bounded(&mut world, 0, other);
-    (1..3).for_each(|at| world.heal_link(0, at));
+    (1..3).for_each(|at| world.heal_between(0, at));
     wait_in_sync(&mut world, queue);
     assert_bounded(&mut world, 0, other);
     world.crash(0, 0);

@@ -263,7 +263,7 @@ impl Run {
             }
             81..85 => self.world.cut(target, next),
             85..86 => self.world.flap(target, next),
-            86..93 => self.world.heal_link(target, next),
+            86..93 => self.world.heal_between(target, next),
             93..96 => self.world.move_leader(self.queue, target),
             _ => {
                 let away = self.world.random.random_bool(0.5);
@@ -278,7 +278,7 @@ impl Run {
     /// Heals all faults, then makes each replica the leader in turn and reads it.
     fn end(mut self) -> Outcome {
         for machine in 0..3 {
-            self.world.heal_link(machine, (machine + 1) % 3);
+            self.world.heal_between(machine, (machine + 1) % 3);
             self.world.set_raft_partitioned(machine, false);
             self.world.start(machine);
         }

@@ -20,8 +20,8 @@ const SEND_BUFFER_MS: u64 = 20;
 pub(crate) struct Detail {
     /// A node that lacks this many Raft entries gets a snapshot instead.
     pub(crate) snapshot_lag: usize,
-    /// The bytes that a link carries per millisecond.
-    pub(crate) link_rate: u64,
+    /// The bytes that a peer connection carries per millisecond.
+    pub(crate) path_rate: u64,
 }
 
 /// The machines that an event may have changed.
@@ -74,9 +74,9 @@ impl World {
         self.detail.is_none() || self.network.busy_until(of, to) <= self.now + SEND_BUFFER_MS
     }
 
-    /// Returns the time that a frame of this size occupies its link, in milliseconds.
+    /// Returns the time that a frame of this size occupies its peer connection, in milliseconds.
     pub(super) fn transmission_ms(&self, bytes: usize) -> u64 {
-        self.detail.map_or(0, |detail| bytes as u64 / detail.link_rate)
+        self.detail.map_or(0, |detail| bytes as u64 / detail.path_rate)
     }
 
     /// Returns whether a burst of frames ends its connection, as it did in release 0.1.0.

@@ -44,7 +44,7 @@ impl World {
     }
 
     /// Heals the partition between two machines.
-    pub(crate) fn heal_link(&mut self, a: usize, b: usize) {
+    pub(crate) fn heal_between(&mut self, a: usize, b: usize) {
         for (of, to) in [(a, b), (b, a)] {
             if self.network.is_cut(of, to) {
                 self.note(format!("mend {of} {to}"));

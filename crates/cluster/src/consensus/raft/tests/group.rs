@@ -59,22 +59,22 @@ struct Router {
     rafts: Mutex<BTreeMap<u64, Raft<Config>>>,
     cut: Mutex<BTreeSet<(u64, u64)>>,
     random: Mutex<StdRng>,
-    /// The links to these nodes are slow.
-    slow: Mutex<BTreeMap<u64, SlowLink>>,
+    /// The connections to these nodes are slow.
+    slow: Mutex<BTreeMap<u64, SlowPath>>,
 }
 
-/// The link to one node.
+/// The connection to one node.
 #[derive(Clone, Copy, Default)]
-struct SlowLink {
+struct SlowPath {
     latency_ms: u64,
     bytes_per_ms: usize,
     /// The bytes of entries that it has carried.
     carried: usize,
 }
 
-/// The link from one node to another is cut.
+/// The connection from one node to another is cut.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("the link from {0} to {1} is cut")]
+#[error("the connection from {0} to {1} is cut")]
 struct Cut(u64, u64);
 
 impl Router {
@@ -104,30 +104,30 @@ impl RaftNetworkFactory<Config> for SimNetwork {
     type Network = SimClient;
 
     async fn new_client(&mut self, target: u64, _node: &BasicNode) -> SimClient {
-        let link = SimLink { router: Arc::clone(&self.router), me: self.me, target };
-        SimClient { link, appender: Appender::new(target) }
+        let path = SimPath { router: Arc::clone(&self.router), me: self.me, target };
+        SimClient { path, appender: Appender::new(target) }
     }
 }
 
 /// The client from one node to another.
 struct SimClient {
-    link: SimLink,
+    path: SimPath,
     appender: Appender,
 }
 
 #[derive(Clone)]
-struct SimLink {
+struct SimPath {
     router: Arc<Router>,
     me: u64,
     target: u64,
 }
 
-impl SimLink {
+impl SimPath {
     async fn append(self, rpc: AppendEntriesRequest<Config>) -> AppendResult {
         let bytes: usize = rpc.entries.iter().map(payload_bytes).sum();
-        let ms = self.router.slow.lock().get_mut(&self.target).map_or(0, |link| {
-            link.carried += bytes;
-            link.latency_ms + (bytes / link.bytes_per_ms) as u64
+        let ms = self.router.slow.lock().get_mut(&self.target).map_or(0, |path| {
+            path.carried += bytes;
+            path.latency_ms + (bytes / path.bytes_per_ms) as u64
         });
         tokio::time::sleep(Duration::from_millis(ms)).await;
         self.call(async move |raft| raft.append_entries(rpc).await).await
@@ -153,8 +153,8 @@ impl RaftNetwork<Config> for SimClient {
         rpc: AppendEntriesRequest<Config>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
-        let Self { link, appender } = self;
-        Ok(appender.append(rpc, |rpc| link.clone().append(rpc)).await?)
+        let Self { path, appender } = self;
+        Ok(appender.append(rpc, |rpc| path.clone().append(rpc)).await?)
     }
 
     async fn vote(
@@ -162,7 +162,7 @@ impl RaftNetwork<Config> for SimClient {
         rpc: VoteRequest<u64>,
         _option: RPCOption,
     ) -> Result<VoteResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
-        Ok(self.link.call(async move |raft| raft.vote(rpc).await).await?)
+        Ok(self.path.call(async move |raft| raft.vote(rpc).await).await?)
     }
 
     async fn full_snapshot(
@@ -173,7 +173,7 @@ impl RaftNetwork<Config> for SimClient {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<Config, Fatal<u64>>> {
         Ok(self
-            .link
+            .path
             .call(async move |raft| raft.install_full_snapshot(vote, snapshot).await)
             .await?)
     }

@@ -1,5 +1,6 @@
-//! Seeded fault injection. Processes crash or hang. Disks are slow, lost or rolled back. Links
-//! break in one or both directions. Operators drain nodes, move leaders and change policies.
+//! Seeded fault injection. Processes crash or hang. Disks are slow, lost or rolled back.
+//! Connections break in one or both directions. Operators drain nodes, move leaders and change
+//! policies.
 
 use super::world::{Event, World, id_of, index_of};
 use crate::ids::DataDirId;

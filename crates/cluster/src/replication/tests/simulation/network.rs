@@ -4,15 +4,15 @@
 use rand::Rng;
 use rand::rngs::StdRng;
 
-/// The links between all nodes.
+/// The connections between all nodes.
 #[derive(Debug)]
 pub(super) struct Network {
     n: usize,
-    links: Vec<Link>,
+    paths: Vec<Path>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Link {
+struct Path {
     cut: bool,
     /// Increases whenever the connection breaks.
     generation: u32,
@@ -22,43 +22,43 @@ struct Link {
 
 impl Network {
     pub(super) fn new(n: usize) -> Self {
-        Self { n, links: vec![Link::default(); n * n] }
+        Self { n, paths: vec![Path::default(); n * n] }
     }
 
-    fn link(&mut self, from: usize, to: usize) -> &mut Link {
-        &mut self.links[from * self.n + to]
+    fn path(&mut self, from: usize, to: usize) -> &mut Path {
+        &mut self.paths[from * self.n + to]
     }
 
     pub(super) fn is_up(&self, from: usize, to: usize) -> bool {
-        from == to || !self.links[from * self.n + to].cut
+        from == to || !self.paths[from * self.n + to].cut
     }
 
-    /// Returns whether the link works in both directions.
+    /// Returns whether the connection works in both directions.
     pub(super) fn talk(&self, a: usize, b: usize) -> bool {
         self.is_up(a, b) && self.is_up(b, a)
     }
 
     pub(super) fn cut(&mut self, from: usize, to: usize) {
-        let link = self.link(from, to);
-        link.cut = true;
-        link.generation += 1;
+        let path = self.path(from, to);
+        path.cut = true;
+        path.generation += 1;
     }
 
-    /// Restores all links, and returns those that were cut.
+    /// Restores all connections, and returns those that were cut.
     pub(super) fn heal(&mut self) -> Vec<(usize, usize)> {
-        let cut = (0..self.links.len()).filter(|at| self.links[*at].cut);
+        let cut = (0..self.paths.len()).filter(|at| self.paths[*at].cut);
         let healed: Vec<_> = cut.map(|at| (at / self.n, at % self.n)).collect();
-        self.links.iter_mut().for_each(|link| link.cut = false);
+        self.paths.iter_mut().for_each(|path| path.cut = false);
         healed
     }
 
     /// Breaks and re-establishes a connection.
     pub(super) fn reset(&mut self, from: usize, to: usize) {
-        self.link(from, to).generation += 1;
+        self.path(from, to).generation += 1;
     }
 
-    /// Returns the arrival time and connection generation of a packet sent now; `None` if the link
-    /// is cut.
+    /// Returns the arrival time and connection generation of a packet sent now; `None` if the
+    /// connection is cut.
     pub(super) fn send(
         &mut self,
         from: usize,
@@ -71,16 +71,16 @@ impl Network {
             1..10 => random.random_range(3..20),
             _ => random.random_range(0..3),
         };
-        let link = self.link(from, to);
-        if link.cut && from != to {
+        let path = self.path(from, to);
+        if path.cut && from != to {
             return None;
         }
-        link.last = link.last.max(now + delay);
-        Some((link.last, link.generation))
+        path.last = path.last.max(now + delay);
+        Some((path.last, path.generation))
     }
 
     pub(super) fn arrives(&self, from: usize, to: usize, generation: u32) -> bool {
-        let link = &self.links[from * self.n + to];
-        from == to || !link.cut && link.generation == generation
+        let path = &self.paths[from * self.n + to];
+        from == to || !path.cut && path.generation == generation
     }
 }

@@ -76,7 +76,7 @@ impl OriginFailover {
     fn service(&self, queue: QueueId) -> Service {
         match self.peers.leader_of(queue) {
             Leads::Nobody => Service::Unreachable,
-            Leads::There(node) if !self.peers.is_linked(node) => Service::Unreachable,
+            Leads::There(node) if !self.peers.is_reachable(node) => Service::Unreachable,
             _ if !self.peers.has_majority(queue) => Service::NoMajority,
             _ => Service::Full,
         }

@@ -15,11 +15,11 @@ use crate::testing::World;
 /// The maximum duration of a self-healing fault, in milliseconds; longer than the fencing timeout.
 const FAULT_MS_MAX: u64 = 6_000;
 
-/// The least time between two link resets in a calm cluster, in milliseconds. A new leader waits
-/// only a second for the consumers of other nodes.
+/// The least time between two peer connection resets in a calm cluster, in milliseconds. A new
+/// leader waits only a second for the consumers of other nodes.
 const RESET_INTERVAL_MS: u64 = 700;
 
-/// The time that the frames of a stalled link need to arrive afterwards, in milliseconds.
+/// The time that the frames of a stalled connection need to arrive afterwards, in milliseconds.
 const BACKLOG_MS: u64 = 200;
 
 /// The error of a wrong wall clock, in milliseconds.
@@ -34,7 +34,7 @@ const MACHINES_MAX: usize = 7;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Fault {
     MoveLeader,
-    ResetLink,
+    ResetConnection,
     PageOut,
     SlowDisk,
     ChangePolicy,
@@ -57,7 +57,7 @@ pub(super) enum Fault {
     /// Cuts two nodes off from each other; both still reach Raft and the others.
     PartialPartition,
     OneWayPartition,
-    StallLink,
+    StallConnection,
     /// Cuts a node off from Raft only.
     LoseRaft,
     Isolate,
@@ -73,7 +73,7 @@ impl Fault {
     /// The faults that clients must not notice, with their weights.
     pub(super) const GENTLE: &[(Self, usize)] = &[
         (Self::MoveLeader, 3),
-        (Self::ResetLink, 2),
+        (Self::ResetConnection, 2),
         (Self::PageOut, 1),
         (Self::SlowDisk, 2),
         (Self::ChangePolicy, 2),
@@ -94,7 +94,7 @@ impl Fault {
         (Self::Pause, 2),
         (Self::PartialPartition, 1),
         (Self::OneWayPartition, 1),
-        (Self::StallLink, 1),
+        (Self::StallConnection, 1),
         (Self::LoseRaft, 2),
         (Self::Isolate, 1),
         (Self::ReplaceNode, 1),
@@ -123,10 +123,11 @@ impl Run {
         let ms = FAULT_MS_MAX >> random.random_range(0..6);
         let faults = &self.scene.plan.faults;
         let mut fault = faults.choose(random).filter(|_| random.random_ratio(3, 4)).copied();
-        // A purge is rare, and only a link reset makes the same leader get it twice.
-        if aim.is_some_and(|aim| aim.action == Action::Purge) && faults.contains(&Fault::ResetLink)
+        // A purge is rare, and only a peer connection reset makes the same leader get it twice.
+        if aim.is_some_and(|aim| aim.action == Action::Purge)
+            && faults.contains(&Fault::ResetConnection)
         {
-            fault = fault.map(|_| Fault::ResetLink);
+            fault = fault.map(|_| Fault::ResetConnection);
         }
         match fault {
             Some(fault) if fault.is_gentle() => self.fail_gently(fault, (at, other), queue, ms),
@@ -158,7 +159,7 @@ impl Run {
                     to.filter(|to| Some(*to) != world.leader(queue)).unwrap_or(at),
                 );
             }
-            Fault::ResetLink => {
+            Fault::ResetConnection => {
                 let is_calm = self.scene.ledger.is_calm_since(world.now);
                 if !is_calm || world.now >= self.last_reset + RESET_INTERVAL_MS {
                     self.last_reset = world.now;
@@ -220,7 +221,7 @@ impl Run {
             Fault::Pause => world.hang(at, ms),
             Fault::PartialPartition => world.cut(at, other),
             Fault::OneWayPartition => world.cut_one_way(at, other),
-            Fault::StallLink => {
+            Fault::StallConnection => {
                 let stalled_until = &mut self.scene.ledger.stalled_until;
                 *stalled_until = (world.now + ms + BACKLOG_MS).max(*stalled_until);
                 world.stall(at, other, ms);
@@ -383,7 +384,7 @@ impl Run {
     pub(super) fn heal(&mut self, machines: &[usize]) {
         let world = &mut self.scene.world;
         for &at in machines {
-            machines.iter().for_each(|other| world.heal_link(at, *other));
+            machines.iter().for_each(|other| world.heal_between(at, *other));
             if world.is_raft_partitioned(at) {
                 world.set_raft_partitioned(at, false);
             }

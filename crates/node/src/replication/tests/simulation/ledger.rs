@@ -57,11 +57,11 @@ pub(super) struct Ledger {
     plan: Plan,
     pub(super) now: u64,
     /// The time until which a fault may have separated a client from a queue. While the cluster is
-    /// calm, link resets and leader moves must be invisible to clients.
+    /// calm, peer connection resets and leader moves must be invisible to clients.
     pub(super) disturbed_until: u64,
-    /// The time until which a delivery on a stalled link may arrive after its own redelivery.
+    /// The time until which a delivery on a stalled connection may arrive after its own redelivery.
     pub(super) stalled_until: u64,
-    /// The time of the last link reset.
+    /// The time of the last peer connection reset.
     pub(super) reset_at: u64,
     /// The time of the last leader change of a delayed exchange.
     delays_moved_at: u64,

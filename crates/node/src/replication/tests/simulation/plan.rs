@@ -114,8 +114,8 @@ pub(super) struct Plan {
     /// With large bodies, a few messages are stored as a chunk inside their commit record.
     pub(super) body_bytes: usize,
     pub(super) has_transient_messages: bool,
-    /// Whether the controller pauses nodes with broken links or stalled disks. Without that, a
-    /// partial partition lasts, as when no node can be spared.
+    /// Whether the controller pauses nodes with broken peer connections or stalled disks. Without
+    /// that, a partial partition lasts, as when no node can be spared.
     pub(super) pauses_nodes: bool,
     /// Whether faults may last for minutes, so that publishes time out and replicas are replaced.
     pub(super) is_long: bool,
@@ -209,7 +209,7 @@ impl Plan {
             limits: shrunk_limits(random),
             detail: Detail {
                 snapshot_lag: *[2, 4, NO_SNAPSHOTS].choose(random).unwrap(),
-                link_rate: *[2 << 10, 1 << 20, 1 << 20].choose(random).unwrap(),
+                path_rate: *[2 << 10, 1 << 20, 1 << 20].choose(random).unwrap(),
             },
             memory_bytes: *[None, None, Some(0), Some(16 << 10)].choose(random).unwrap(),
             body_bytes: *[0, 0, 0, 300, 300, 6_000].choose(random).unwrap(),

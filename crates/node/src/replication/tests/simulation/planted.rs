@@ -146,7 +146,7 @@ fn can_show_regression(fault: Regression, plan: &Plan) -> bool {
     let does = |action| plan.actions.contains(&action);
     let is_calm = plan.faults.iter().all(|fault| fault.is_gentle());
     let moves = is_calm && has_fault(plan, &[Fault::MoveLeader]);
-    let resets = is_calm && has_fault(plan, &[Fault::ResetLink]);
+    let resets = is_calm && has_fault(plan, &[Fault::ResetConnection]);
     let replicated = |feature| {
         has_queue(plan, |it| it.has(feature) && it.is_durable() && it.kind != Kind::Single)
     };

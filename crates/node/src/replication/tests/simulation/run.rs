@@ -24,7 +24,7 @@ pub(super) struct Run {
     /// The clients by seat. A seat is empty after its connection has ended.
     pub(super) users: Vec<Option<User>>,
     pub(super) aim: Option<Aim>,
-    /// The time of the last link reset.
+    /// The time of the last peer connection reset.
     pub(super) last_reset: u64,
     /// Whether a replica was lost with its disk, or an operator has changed a queue's members.
     pub(super) has_lost_members: bool,

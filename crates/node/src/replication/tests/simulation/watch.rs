@@ -228,7 +228,7 @@ impl Watch {
         for cell in node.state().queues().all() {
             let is_reachable = match peers.leader_of(cell.id) {
                 Leads::Here => true,
-                Leads::There(leader) => peers.is_linked(leader),
+                Leads::There(leader) => peers.is_reachable(leader),
                 Leads::Nobody => false,
             };
             let usable_at = self.usable_at.entry((machine, cell.id)).or_insert(0);

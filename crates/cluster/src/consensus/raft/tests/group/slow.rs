@@ -1,4 +1,4 @@
-//! Raft over slow and distant links, and snapshots that finish out of order.
+//! Raft over slow and distant connections, and snapshots that finish out of order.
 
 use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::RaftStateMachine as _;
@@ -22,7 +22,7 @@ fn applied(group: &Group, node: u64) -> u64 {
 }
 
 #[test]
-fn lagging_node_gets_each_entry_once_over_a_slow_link_and_registers_only_then() {
+fn lagging_node_gets_each_entry_once_over_a_slow_connection_and_registers_only_then() {
     // 8 Mbit/s nearby, and 400 kbit/s with a delay above the heartbeat interval.
     for (bytes_per_ms, latency_ms) in [(1000, 0), (50, 300)] {
         in_virtual_time(async {
@@ -37,8 +37,8 @@ fn lagging_node_gets_each_entry_once_over_a_slow_link_and_registers_only_then() 
             let stored = group.stores[&leader].read(0, u64::MAX).unwrap();
             let log_bytes: usize = stored.iter().map(|(_, entry)| entry.len()).sum();
             let term = group.raft(leader).metrics().borrow().current_term;
-            let link = SlowLink { latency_ms, bytes_per_ms, carried: 0 };
-            group.router.slow.lock().insert(lagging, link);
+            let path = SlowPath { latency_ms, bytes_per_ms, carried: 0 };
+            group.router.slow.lock().insert(lagging, path);
             group.start(lagging).await;
             // An election at the start would be unrelated to the transfer.
             group.raft(lagging).runtime_config().elect(false);
@@ -62,13 +62,13 @@ fn leadership_is_confirmed_by_a_distant_majority_and_not_by_a_minority() {
         let (group, leader) = started().await;
         let confirm = async |me| {
             let send =
-                |target, rpc| SimLink { router: Arc::clone(&group.router), me, target }.append(rpc);
+                |target, rpc| SimPath { router: Arc::clone(&group.router), me, target }.append(rpc);
             confirm_leadership(&group.raft(me), send).await
         };
         let (near, far) = (leader % NODES + 1, (leader + 1) % NODES + 1);
         assert_eq!(confirm(near).await, None, "a follower");
-        let link = SlowLink { latency_ms: 600, bytes_per_ms: 1000, carried: 0 };
-        group.router.slow.lock().insert(far, link);
+        let path = SlowPath { latency_ms: 600, bytes_per_ms: 1000, carried: 0 };
+        group.router.slow.lock().insert(far, path);
         group.router.cut.lock().extend([(leader, near), (near, leader)]);
         assert_eq!(confirm(leader).await, Some(applied(&group, leader)));
         group.router.cut.lock().extend([(leader, far), (far, leader)]);

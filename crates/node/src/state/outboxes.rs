@@ -1,8 +1,9 @@
 //! The frames that wait to be sent to each peer, and the byte budget that makes senders wait.
 //!
-//! A link never discards a frame while it is up. Bulk senders (forwarded publishes, deliveries,
-//! replication, direct replies) check the budget first and queue up for it; control frames are
-//! always accepted. Each bulk sender has its own window, so waiting holds bounded memory.
+//! A peer connection never discards a frame while it is up. Bulk senders (forwarded publishes,
+//! deliveries, replication, direct replies) check the budget first and queue up for it; control
+//! frames are always accepted. Each bulk sender has its own window, so waiting holds bounded
+//! memory.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use super::id_map::IdMap;
 /// The size that is assumed for a frame or replication message without its payload.
 const OVERHEAD_BYTES: usize = 64;
 
-/// A sender that stopped because its link was full.
+/// A sender that stopped because its peer connection was full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Sender {
     /// Publishes for a queue that the peer leads.
@@ -52,21 +53,21 @@ impl Drop for Charge {
     }
 }
 
-/// The outgoing links of this node.
+/// The outgoing connections of this node.
 #[derive(Default)]
-pub(crate) struct Links {
+pub(crate) struct Outboxes {
     inner: Mutex<Inner>,
 }
 
 #[derive(Default)]
 pub(crate) struct Inner {
     /// Connected peers. Frames for others are dropped; their protocols resend after a reconnect.
-    up: BTreeMap<NodeId, Link>,
+    up: BTreeMap<NodeId, Outbox>,
     waker: Option<Waker>,
 }
 
 #[derive(Default)]
-struct Link {
+struct Outbox {
     frames: Vec<Frame>,
     bytes: usize,
     /// The payload of the last frame in `frames`.
@@ -78,7 +79,7 @@ struct Link {
     parked: IdMap<QueueId, Vec<Frame>>,
 }
 
-impl Link {
+impl Outbox {
     fn is_full(&self) -> bool {
         self.bytes >= Limits::get().link_bytes && !Regression::FullLinkResets.is_planted()
     }
@@ -110,17 +111,17 @@ fn wake(mut inner: MutexGuard<'_, Inner>) {
     waker.into_iter().for_each(Waker::wake);
 }
 
-impl Links {
-    /// Opens the link to a peer that has connected.
+impl Outboxes {
+    /// Opens the connection to a peer that has connected.
     pub(crate) fn open(&self, node: NodeId) {
         self.inner.lock().up.entry(node).or_default();
     }
 
-    /// Closes the link to a peer, and discards its frames and waiting senders.
+    /// Closes the connection to a peer, and discards its frames and waiting senders.
     pub(crate) fn close(&self, node: NodeId) {
-        let link = self.inner.lock().up.remove(&node);
+        let outbox = self.inner.lock().up.remove(&node);
         // Drop outside the lock, because releasing a `Charge` can wake a connection.
-        drop(link);
+        drop(outbox);
     }
 
     /// Returns the connected peers.
@@ -130,14 +131,14 @@ impl Links {
 
     /// Returns each connected peer with the bytes that count against its budget.
     pub(crate) fn waiting_bytes(&self) -> Vec<(NodeId, usize)> {
-        self.inner.lock().up.iter().map(|(node, link)| (*node, link.bytes)).collect()
+        self.inner.lock().up.iter().map(|(node, outbox)| (*node, outbox.bytes)).collect()
     }
 
     /// Queues a frame regardless of the budget.
     pub(crate) fn send(&self, to: NodeId, frame: Frame) {
         let mut inner = self.inner.lock();
-        if let Some(link) = inner.up.get_mut(&to) {
-            link.push(frame);
+        if let Some(outbox) = inner.up.get_mut(&to) {
+            outbox.push(frame);
             wake(inner);
         }
     }
@@ -145,15 +146,18 @@ impl Links {
     /// Returns whether a bulk sender may send. If not, [`Self::next_sender`] returns it later.
     pub(crate) fn admits(&self, to: NodeId, sender: Sender) -> bool {
         let mut inner = self.inner.lock();
-        let Some(link) = inner.up.get_mut(&to).filter(|link| link.is_full()) else { return true };
+        let Some(outbox) = inner.up.get_mut(&to).filter(|outbox| outbox.is_full()) else {
+            return true;
+        };
         Rare::SenderWaitsForLink.reached();
-        if link.senders.insert(sender) {
-            link.waiters.push_back(Waiter::Sender(sender));
+        if outbox.senders.insert(sender) {
+            outbox.waiters.push_back(Waiter::Sender(sender));
         }
         false
     }
 
-    /// Queues the replication messages of one queue, or parks them until the link has room.
+    /// Queues the replication messages of one queue, or parks them until the peer connection has
+    /// room.
     pub(crate) fn send_replication(
         &self,
         to: NodeId,
@@ -162,15 +166,15 @@ impl Links {
     ) {
         let frame = Frame::Copies(messages);
         let mut inner = self.inner.lock();
-        let Some(link) = inner.up.get_mut(&to) else { return };
-        if let Some(parked) = link.parked.get_mut(&queue) {
+        let Some(outbox) = inner.up.get_mut(&to) else { return };
+        if let Some(parked) = outbox.parked.get_mut(&queue) {
             parked.push(frame);
-        } else if link.is_full() && frame.payload_bytes() > 0 {
+        } else if outbox.is_full() && frame.payload_bytes() > 0 {
             Rare::ReplicationParked.reached();
-            link.parked.insert(queue, vec![frame]);
-            link.waiters.push_back(Waiter::Replication(queue));
+            outbox.parked.insert(queue, vec![frame]);
+            outbox.waiters.push_back(Waiter::Replication(queue));
         } else {
-            link.push(frame);
+            outbox.push(frame);
             wake(inner);
         }
     }
@@ -178,7 +182,7 @@ impl Links {
     /// Returns the peers for which replication frames of a queue are parked.
     pub(crate) fn parked_for(&self, queue: QueueId) -> Vec<NodeId> {
         let inner = self.inner.lock();
-        let parked = inner.up.iter().filter(|(_, link)| link.parked.contains_key(&queue));
+        let parked = inner.up.iter().filter(|(_, outbox)| outbox.parked.contains_key(&queue));
         parked.map(|(node, _)| *node).collect()
     }
 
@@ -188,16 +192,16 @@ impl Links {
         self.inner.lock().up[&node].parked.values().map(Vec::len).sum()
     }
 
-    /// Queues a direct reply. On a full link it counts against its publisher's connection.
+    /// Queues a direct reply. On a full connection it counts against its publisher's connection.
     pub(crate) fn send_reply(&self, to: NodeId, frame: Frame, publisher: &Arc<ConnectionHandle>) {
         let mut inner = self.inner.lock();
-        let Some(link) = inner.up.get_mut(&to) else { return };
-        if link.is_full() {
+        let Some(outbox) = inner.up.get_mut(&to) else { return };
+        if outbox.is_full() {
             let bytes = OVERHEAD_BYTES + frame.payload_bytes();
             publisher.unconfirmed.add(bytes);
-            link.waiters.push_back(Waiter::Replies(Charge(Arc::clone(publisher), bytes)));
+            outbox.waiters.push_back(Waiter::Replies(Charge(Arc::clone(publisher), bytes)));
         }
-        link.push(frame);
+        outbox.push(frame);
         wake(inner);
     }
 
@@ -213,30 +217,30 @@ impl Links {
             inner.waker = Some(waker.clone());
         }
         let mut taken = Vec::new();
-        for (&node, link) in &mut inner.up {
-            if !link.frames.is_empty() && has_room(node) {
-                link.bytes = 0;
-                taken.extend(std::mem::take(&mut link.frames).into_iter().map(|it| (node, it)));
+        for (&node, outbox) in &mut inner.up {
+            if !outbox.frames.is_empty() && has_room(node) {
+                outbox.bytes = 0;
+                taken.extend(std::mem::take(&mut outbox.frames).into_iter().map(|it| (node, it)));
             }
         }
         taken
     }
 
-    /// Serves the waiters of links that have room, and stops at the first sender. The caller must
-    /// resume that sender.
+    /// Serves the waiters of peer connections that have room, and stops at the first sender. The
+    /// caller must resume that sender.
     pub(crate) fn next_sender(&self) -> Option<Sender> {
         let (mut sender, mut unparked, mut charges) = (None, false, Vec::new());
         let mut inner = self.inner.lock();
-        for link in inner.up.values_mut() {
+        for outbox in inner.up.values_mut() {
             while sender.is_none()
-                && !link.is_full()
-                && let Some(waiter) = link.waiters.pop_front()
+                && !outbox.is_full()
+                && let Some(waiter) = outbox.waiters.pop_front()
             {
                 match waiter {
-                    Waiter::Sender(next) => sender = link.senders.take(&next),
+                    Waiter::Sender(next) => sender = outbox.senders.take(&next),
                     Waiter::Replication(queue) => {
-                        let frames = link.parked.remove(&queue).unwrap_or_default();
-                        frames.into_iter().for_each(|frame| link.push(frame));
+                        let frames = outbox.parked.remove(&queue).unwrap_or_default();
+                        frames.into_iter().for_each(|frame| outbox.push(frame));
                         unparked = true;
                     }
                     Waiter::Replies(charge) => charges.push(charge),

@@ -1,4 +1,4 @@
-//! A quorum queue whose followers are behind links of limited bandwidth, in virtual time.
+//! A quorum queue whose followers are behind connections of limited bandwidth, in virtual time.
 
 use super::super::pace::KEEP_UP_MS;
 use super::super::{Effects, OpBytes, RecoveredReplica, Replica, ReplicaMessage, WriteTicket};
@@ -9,7 +9,7 @@ use leveret_engine::{QueueId, Table, Timestamp};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Link speeds in bytes per millisecond: 10 and 200 Mbit/s.
+/// Connection speeds in bytes per millisecond: 10 and 200 Mbit/s.
 const SLOW: u64 = 1_250;
 const FAST: u64 = 25_000;
 
@@ -27,12 +27,12 @@ const SMALL_WINDOW: Load = Load { bytes: 4_000, window: 50 };
 const LARGE_WINDOW: Load = Load { bytes: 100_000, window: 160 };
 const IDLE: Load = Load { bytes: 0, window: 0 };
 
-/// One replica, with its disk and the link from the leader.
+/// One replica, with its disk and the connection from the leader.
 struct Member {
     replica: Replica,
     bytes_per_ms: u64,
-    /// The messages on the link, each with its arrival time in microseconds.
-    link: VecDeque<(u64, ReplicaMessage)>,
+    /// The messages on the connection, each with its arrival time in microseconds.
+    path: VecDeque<(u64, ReplicaMessage)>,
     carried_bytes: u64,
     unsynced: Option<WriteTicket>,
     syncing: Option<(u64, WriteTicket)>,
@@ -49,23 +49,23 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn quorum(links: &[u64]) -> Self {
+    fn quorum(paths: &[u64]) -> Self {
         let mut arguments = Table::new();
         arguments.insert("x-queue-type", "quorum");
         arguments.insert("x-quorum-initial-group-size", 5);
-        Self::new(links, arguments)
+        Self::new(paths, arguments)
     }
 
-    fn new(links: &[u64], arguments: Table) -> Self {
-        let mut meta = TestMetadata::at_v1(links.len() as u64 + 1);
+    fn new(paths: &[u64], arguments: Table) -> Self {
+        let mut meta = TestMetadata::at_v1(paths.len() as u64 + 1);
         let queue = Queues::new(&[("ha-mode", "all".into())]).declare("q", arguments);
         meta.add(&queue, 1);
-        let members = (1..).map(NodeId).zip([FAST].iter().chain(links)).map(|(node, speed)| {
+        let members = (1..).map(NodeId).zip([FAST].iter().chain(paths)).map(|(node, speed)| {
             let incarnation = meta.metadata.node(node).unwrap().incarnation;
             Member {
                 replica: Replica::new(queue.id, node, incarnation, RecoveredReplica::default()),
                 bytes_per_ms: *speed,
-                link: VecDeque::new(),
+                path: VecDeque::new(),
                 carried_bytes: 0,
                 unsynced: None,
                 syncing: None,
@@ -92,10 +92,10 @@ impl Cluster {
         member.unsynced = fx.writes.last().map(|write| write.ticket).or(member.unsynced);
         for (to, message) in fx.sends {
             let to = &mut self.members[usize::try_from(to.0 - 1).unwrap()];
-            let free_at = to.link.back().map_or(0, |(at, _)| *at).max(self.now * 1_000);
+            let free_at = to.path.back().map_or(0, |(at, _)| *at).max(self.now * 1_000);
             let bytes = message.byte_len() as u64;
             to.carried_bytes += bytes;
-            to.link.push_back((free_at + bytes * 1_000 / to.bytes_per_ms, message));
+            to.path.push_back((free_at + bytes * 1_000 / to.bytes_per_ms, message));
         }
         for change in fx.alterations {
             self.n_isr_changes +=
@@ -109,7 +109,7 @@ impl Cluster {
             let incarnation = self.members[at].replica.incarnation;
             self.with(at, |it, now, fx| it.apply_assignment(&assignment, incarnation, now, fx));
         }
-        while let Some((_, message)) = self.members[at].link.pop_front_if(|it| it.0 <= now * 1_000)
+        while let Some((_, message)) = self.members[at].path.pop_front_if(|it| it.0 <= now * 1_000)
         {
             self.with(at, |replica, now, fx| replica.receive(message, now, fx));
         }
@@ -172,8 +172,8 @@ fn equally_slow_followers_stay_in_the_isr_and_get_each_entry_once() {
     for load in [ONE_AT_A_TIME, SMALL_WINDOW, LARGE_WINDOW] {
         let mut cluster = Cluster::quorum(&[SLOW, SLOW]);
         cluster.run_for(1_000, load);
-        // One of them falls behind, and cannot catch up on its saturated link.
-        cluster.members[2].link.iter_mut().for_each(|(at, _)| *at += 300_000);
+        // One of them falls behind, and cannot catch up on its saturated connection.
+        cluster.members[2].path.iter_mut().for_each(|(at, _)| *at += 300_000);
         let rate = cluster.run_for(10_000, load);
         assert!(rate > SLOW * 3 / 4 && cluster.n_isr_changes == 0, "{load:?}: {rate} bytes/ms");
         let logged = cluster.members[0].replica.log().byte_len() as u64;
