@@ -1,6 +1,6 @@
 //! A directory tree for tests, which stands in for the file system of a container.
 
-#![cfg_attr(not(test), expect(clippy::unwrap_used, reason = "test support"))]
+#![expect(clippy::unwrap_used, reason = "test support")]
 
 use super::data_location::VOLUME;
 use super::environment::complete::IMAGE_DEFAULTS;
