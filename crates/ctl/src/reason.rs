@@ -209,6 +209,7 @@ mod tests {
                 "was {\"a\": [\"\", \"a\u{1}\"]} here",
             ),
             (json!(r#"was [<<"a\"b\\\n">>,0.5]"#), r#"was ["a\"b\\\n", 0.5]"#),
+            (json!(r#"was <<"a\u{a0}\\u{b}">>"#), "was \"a\u{a0}\\\\u{b}\""),
             (json!("some_new_atom"), "some new atom"),
         ] {
             assert_eq!(describe(&reason, "/api/x"), expected);

@@ -22,8 +22,18 @@ pub(super) fn parse(input: &str) -> Option<(&str, Term)> {
     let mut values = serde_json::Deserializer::from_str(input).into_iter::<Value>();
     match values.next() {
         Some(Ok(value)) => Some((&input[values.byte_offset()..], value.into())),
-        _ => erlang::parse_prefix(input).map(|(rest, term)| (rest, term.into())),
+        _ => {
+            let respelt = with_erlang_escapes(input);
+            let (rest, term) = erlang::parse_prefix(&respelt)?;
+            Some((&input[input.len() - rest.len()..], term.into()))
+        }
     }
+}
+
+/// Replaces leveret's `\u{a0}` by Erlang's `\x{a0}`, which has the same length.
+fn with_erlang_escapes(input: &str) -> String {
+    let parts: Vec<_> = input.split(r"\\").map(|part| part.replace(r"\u{", r"\x{")).collect();
+    parts.join(r"\\")
 }
 
 impl From<Value> for Term {
