@@ -14,6 +14,13 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 /// The most verbose level of a span that is always enabled.
 const CONTEXT_LEVEL: Level = Level::INFO;
 
+/// Modules of the server that are now crates, each with its present log target.
+const MOVED_TARGETS: [(&str, &str); 3] = [
+    ("leveret_server::auth", "leveret_auth"),
+    ("leveret_server::config", "leveret_config"),
+    ("leveret_server::net::tls", "leveret_tls"),
+];
+
 /// The filter for `log.level`.
 pub(super) struct LevelGate {
     directives: reload::Layer<EnvFilter, Registry>,
@@ -116,12 +123,38 @@ fn parse(level: &str) -> Result<EnvFilter, LogError> {
     // openraft's logs are off unless the filter names it. leveret itself logs fatal Raft errors and
     // unreachable nodes.
     let quiet = if level.contains("openraft") { "" } else { ",openraft=off" };
-    EnvFilter::try_new(format!("{level}{quiet}")).map_err(|_| wrong())
+    EnvFilter::try_new(format!("{}{level}{quiet}", moved_directives(level))).map_err(|_| wrong())
+}
+
+/// Returns the directives that extend a filter for the server to the crates that were part of it.
+/// They go first, so that a directive which names such a crate replaces them.
+fn moved_directives(level: &str) -> String {
+    let mut directives: Vec<_> = level.split(',').filter_map(|it| it.split_once('=')).collect();
+    // The most specific target wins, as among the directives themselves.
+    directives.sort_by_key(|(target, _)| target.len());
+    let mut moved = String::new();
+    for (former, present) in MOVED_TARGETS {
+        for (target, level) in &directives {
+            if target.starts_with("leveret_server") && former.starts_with(target) {
+                moved.extend([present, "=", level, ","]);
+            }
+        }
+    }
+    moved
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn filter_for_the_server_covers_the_crates_that_were_part_of_it() {
+        let shown = |level| parse(level).unwrap().to_string();
+        let all = shown("error,leveret_server::auth=trace,leveret_server=warn");
+        assert!(all.contains("leveret_auth=trace") && all.contains("leveret_config=warn"), "{all}");
+        let named = shown("leveret_auth=off,leveret_server=debug");
+        assert!(named.contains("leveret_auth=off") && !named.contains("leveret_auth=debug"));
+    }
 
     #[test]
     fn levels_and_filters_are_validated() {
