@@ -222,8 +222,8 @@ impl Authenticator {
         &self.admission
     }
 
-    /// Runs one login. Every login of every protocol passes here, so the limit on failures,
-    /// `loopback_users` and the counters apply to the users of any backend.
+    /// Runs one login. Every login with credentials passes here, so the limit on failures,
+    /// `loopback_users` and the counters apply to any protocol and backend.
     async fn attempt(
         &self,
         backends: &dyn AuthBackends,
