@@ -624,12 +624,12 @@ impl Node {
         waker: &Waker,
         has_room: &dyn Fn(NodeId) -> bool,
     ) -> Vec<(NodeId, Frame)> {
-        self.state.peers().outboxes().take(waker, has_room)
+        self.state.peers().send_queues().take(waker, has_room)
     }
 
     /// Resumes the senders that wait for room on a peer connection, until it is full again.
     pub fn resume_senders(&self, now: Timestamp) {
-        while let Some(sender) = self.state.peers().outboxes().next_sender() {
+        while let Some(sender) = self.state.peers().send_queues().next_sender() {
             let turn = &mut Turn::new(now);
             match sender {
                 Sender::Publishes(queue) => self.origin.publishes().resume_publishes(queue, turn),
@@ -661,7 +661,7 @@ impl Node {
 
     /// Reports that the connection to a peer is up, so frames reach it from now on.
     pub fn peer_up(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
-        self.state.peers().outboxes().open(node);
+        self.state.peers().send_queues().open(node);
         self.replicas.peer_reconnected(node, now);
         let sync_topology = || self.applier.transient().send_all_to(node, incarnation, now);
         self.coordinator.outbound_connected(node, incarnation, now, sync_topology);
@@ -672,7 +672,7 @@ impl Node {
 
     /// Reports that the connection to a peer has ended. Frames that were sent may be lost.
     pub fn peer_down(&self, node: NodeId, now: Timestamp) {
-        self.state.peers().outboxes().close(node);
+        self.state.peers().send_queues().close(node);
         self.coordinator.outbound_disconnected(node, now);
         self.dedup.sharing().peer_down(node, now);
     }

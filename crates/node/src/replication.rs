@@ -186,7 +186,7 @@ impl ReplicaManager {
     /// applies backpressure.
     fn tick_replica(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
         self.executor.with_replica(cell, turn, |replica, now, fx| {
-            for node in self.peers.outboxes().parked_for(cell.id) {
+            for node in self.peers.send_queues().parked_for(cell.id) {
                 replica.postpone_resend(node, now);
             }
             replica.tick(now, fx);

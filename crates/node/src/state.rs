@@ -13,13 +13,13 @@ mod journal;
 mod letters;
 mod mailbox;
 mod outbox;
-mod outboxes;
 mod peers;
 mod queues;
 mod ranges;
 mod removal;
 mod replica;
 mod replies;
+mod send_queues;
 mod throttle;
 mod timers;
 mod turn;
@@ -67,7 +67,6 @@ pub(crate) use self::journal::{
 pub(crate) use self::letters::{DeletedSource, Letter, LetterOutcome, LetterTracker, RetryPolicy};
 pub(crate) use self::mailbox::{Mail, Ready, Retry, Source};
 pub(crate) use self::outbox::{Outbox, Outboxes, Outgoing, assert_not_routing};
-pub(crate) use self::outboxes::Sender;
 pub use self::peers::{Leads, Membership};
 pub(crate) use self::peers::{Peers, Route, queue_of};
 pub(crate) use self::queues::{
@@ -77,6 +76,7 @@ pub(crate) use self::ranges::{range_of, ranges_of, row};
 pub(crate) use self::removal::Removal;
 pub(crate) use self::replica::{ReplicaDriver, SnapshotStage, decode_entry_ops};
 pub(crate) use self::replies::{Replies, ReplyTarget};
+pub(crate) use self::send_queues::Sender;
 pub(crate) use self::timers::{Armed, Timer};
 pub(crate) use self::turn::{
     DEDUP_CHANNEL, DrainTurn, LocalMail, ProxyWork, Turn, is_deduplicated, post,

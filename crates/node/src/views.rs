@@ -249,7 +249,7 @@ impl Registry for NodeViews {
     }
 
     fn backlogs(&self) -> Backlogs {
-        let waiting = self.peers.outboxes().waiting_bytes().into_iter();
+        let waiting = self.peers.send_queues().waiting_bytes().into_iter();
         let waiting = waiting.filter(|(node, _)| self.peers.is_reachable(*node));
         Backlogs {
             journal_bytes: self.state.journal().waiting_bytes() as u64,

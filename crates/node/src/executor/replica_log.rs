@@ -173,7 +173,7 @@ impl ReplicaLog {
 
     pub(crate) fn send_messages(&self, queue: QueueId, sends: Vec<(NodeId, ReplicaMessage)>) {
         for (to, messages) in frames_of(sends) {
-            self.peers.outboxes().send_replication(to, queue, messages);
+            self.peers.send_queues().send_replication(to, queue, messages);
         }
     }
 }

@@ -23,7 +23,7 @@ use leveret_engine::{Command, QueueFormat, QueueId, QueueMeta, Timestamp, Topolo
 use parking_lot::{RwLock, RwLockReadGuard, RwLockUpgradableReadGuard};
 
 use super::ids::{is_created_by, node_of_id};
-use super::outboxes::Outboxes;
+use super::send_queues::SendQueues;
 
 /// For how long a node has received no frame at all when it takes itself for the cut-off one, in
 /// milliseconds. Every live peer sends one at each lease renewal. The end allows for a pause.
@@ -77,7 +77,7 @@ pub(crate) struct Peers {
     metadata: RwLock<Metadata>,
     /// The feature level of `metadata`, readable without its lock.
     feature_level: AtomicU8,
-    outboxes: Outboxes,
+    send_queues: SendQueues,
     /// The peers that this node's frames reach.
     outbound: RwLock<BTreeSet<NodeId>>,
     /// The peers whose frames arrive here.
@@ -93,7 +93,7 @@ impl Peers {
             membership,
             metadata: RwLock::new(metadata),
             feature_level,
-            outboxes: Outboxes::default(),
+            send_queues: SendQueues::default(),
             outbound: RwLock::default(),
             inbound: RwLock::default(),
             heard_at: AtomicU64::new(0),
@@ -209,12 +209,12 @@ impl Peers {
 
     /// Returns the peers with an open outgoing connection.
     pub(crate) fn connected_nodes(&self) -> Vec<NodeId> {
-        self.outboxes.connected()
+        self.send_queues.connected()
     }
 
     /// Sends a frame if the peer is connected. Delivery is not guaranteed.
     pub(crate) fn send_frame(&self, to: NodeId, frame: Frame) {
-        self.outboxes.send(to, frame);
+        self.send_queues.send(to, frame);
     }
 
     /// Returns the location of a queue's leader. Takes no lock on a standalone node.
@@ -363,8 +363,8 @@ impl Peers {
     }
 
     /// Returns the outgoing frame queues.
-    pub(crate) fn outboxes(&self) -> &Outboxes {
-        &self.outboxes
+    pub(crate) fn send_queues(&self) -> &SendQueues {
+        &self.send_queues
     }
 
     /// Records that frames reach `node`, and returns whether they did already.

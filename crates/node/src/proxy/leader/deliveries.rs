@@ -66,7 +66,7 @@ impl DeliverySender {
         while more {
             more = self.executor.with_queue(&cell, turn, |queue, fx| {
                 let Some(room) = self.remote.consumers().room(consumer) else { return false };
-                if !self.peers.outboxes().admits(node, Sender::Deliveries(consumer)) {
+                if !self.peers.send_queues().admits(node, Sender::Deliveries(consumer)) {
                     return false;
                 }
                 let bytes =

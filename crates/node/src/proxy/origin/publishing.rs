@@ -143,7 +143,7 @@ impl PublishForwarder {
             return NextSend::Sent;
         };
         if remote_leader
-            .is_some_and(|node| !self.peers.outboxes().admits(node, Sender::Publishes(proxy.id)))
+            .is_some_and(|node| !self.peers.send_queues().admits(node, Sender::Publishes(proxy.id)))
         {
             // Another connection goes first when the peer connection has room.
             state.waiting.rotate_left(1);

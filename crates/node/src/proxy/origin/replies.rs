@@ -48,7 +48,7 @@ impl ReplyForwarder {
             ReplyTarget::Node(node) => {
                 let block = block.pack(0..block.len()).into();
                 let reply = Frame::Tell(ProxyEvent::Reply { token: Arc::from(token), block });
-                self.peers.outboxes().send_reply(node, reply, publisher);
+                self.peers.send_queues().send_reply(node, reply, publisher);
                 true
             }
         }

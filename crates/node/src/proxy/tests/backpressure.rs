@@ -203,10 +203,10 @@ fn replication_of_many_queues_waits_for_its_connection_and_is_not_resent_meanwhi
     let mut client = Client::new(&node, world.time());
     queues.iter().for_each(|queue| publish(&mut client, *queue, 1, MIB));
     let n_parked = queues.len() - Limits::get().link_bytes / MIB;
-    assert_eq!(node.state().peers().outboxes().n_parked(follower), n_parked);
+    assert_eq!(node.state().peers().send_queues().n_parked(follower), n_parked);
     client.publish(queues[11], &["small"]);
     node.tick(world.time().plus(1_000));
-    assert_eq!(node.state().peers().outboxes().n_parked(follower), n_parked + 1);
+    assert_eq!(node.state().peers().send_queues().n_parked(follower), n_parked + 1);
     world.pump();
     world.run_for(2_000);
     client.look();

@@ -233,10 +233,10 @@ fn small_replication_messages_of_many_queues_share_frames() {
     Limits::set(|limits| limits.frame_messages = 4);
     let world = World::new(2, 1);
     let (node, peer) = (world.node(0).unwrap(), world.id(1));
-    let outboxes = node.state().peers().outboxes();
+    let send_queues = node.state().peers().send_queues();
     let stale = |queue| ReplicaMessage::Stale(StaleEpoch { queue, promised: Epoch(1) });
     for queue in (0..6).map(QueueId) {
-        outboxes.send_replication(peer, queue, vec![stale(queue)]);
+        send_queues.send_replication(peer, queue, vec![stale(queue)]);
     }
     let frames = node.take_frames(std::task::Waker::noop());
     let expected = [0..4, 4..6].map(|ids| Frame::Copies(ids.map(QueueId).map(stale).collect()));

@@ -55,19 +55,19 @@ impl Drop for Charge {
 
 /// The outgoing connections of this node.
 #[derive(Default)]
-pub(crate) struct Outboxes {
+pub(crate) struct SendQueues {
     inner: Mutex<Inner>,
 }
 
 #[derive(Default)]
 pub(crate) struct Inner {
     /// Connected peers. Frames for others are dropped; their protocols resend after a reconnect.
-    up: BTreeMap<NodeId, Outbox>,
+    up: BTreeMap<NodeId, SendQueue>,
     waker: Option<Waker>,
 }
 
 #[derive(Default)]
-struct Outbox {
+struct SendQueue {
     frames: Vec<Frame>,
     bytes: usize,
     /// The payload of the last frame in `frames`.
@@ -79,7 +79,7 @@ struct Outbox {
     parked: IdMap<QueueId, Vec<Frame>>,
 }
 
-impl Outbox {
+impl SendQueue {
     fn is_full(&self) -> bool {
         self.bytes >= Limits::get().link_bytes && !Regression::FullLinkResets.is_planted()
     }
@@ -111,7 +111,7 @@ fn wake(mut inner: MutexGuard<'_, Inner>) {
     waker.into_iter().for_each(Waker::wake);
 }
 
-impl Outboxes {
+impl SendQueues {
     /// Opens the connection to a peer that has connected.
     pub(crate) fn open(&self, node: NodeId) {
         self.inner.lock().up.entry(node).or_default();
@@ -119,9 +119,9 @@ impl Outboxes {
 
     /// Closes the connection to a peer, and discards its frames and waiting senders.
     pub(crate) fn close(&self, node: NodeId) {
-        let outbox = self.inner.lock().up.remove(&node);
+        let peer = self.inner.lock().up.remove(&node);
         // Drop outside the lock, because releasing a `Charge` can wake a connection.
-        drop(outbox);
+        drop(peer);
     }
 
     /// Returns the connected peers.
@@ -131,14 +131,14 @@ impl Outboxes {
 
     /// Returns each connected peer with the bytes that count against its budget.
     pub(crate) fn waiting_bytes(&self) -> Vec<(NodeId, usize)> {
-        self.inner.lock().up.iter().map(|(node, outbox)| (*node, outbox.bytes)).collect()
+        self.inner.lock().up.iter().map(|(node, peer)| (*node, peer.bytes)).collect()
     }
 
     /// Queues a frame regardless of the budget.
     pub(crate) fn send(&self, to: NodeId, frame: Frame) {
         let mut inner = self.inner.lock();
-        if let Some(outbox) = inner.up.get_mut(&to) {
-            outbox.push(frame);
+        if let Some(peer) = inner.up.get_mut(&to) {
+            peer.push(frame);
             wake(inner);
         }
     }
@@ -146,12 +146,12 @@ impl Outboxes {
     /// Returns whether a bulk sender may send. If not, [`Self::next_sender`] returns it later.
     pub(crate) fn admits(&self, to: NodeId, sender: Sender) -> bool {
         let mut inner = self.inner.lock();
-        let Some(outbox) = inner.up.get_mut(&to).filter(|outbox| outbox.is_full()) else {
+        let Some(peer) = inner.up.get_mut(&to).filter(|peer| peer.is_full()) else {
             return true;
         };
         Rare::SenderWaitsForLink.reached();
-        if outbox.senders.insert(sender) {
-            outbox.waiters.push_back(Waiter::Sender(sender));
+        if peer.senders.insert(sender) {
+            peer.waiters.push_back(Waiter::Sender(sender));
         }
         false
     }
@@ -166,15 +166,15 @@ impl Outboxes {
     ) {
         let frame = Frame::Copies(messages);
         let mut inner = self.inner.lock();
-        let Some(outbox) = inner.up.get_mut(&to) else { return };
-        if let Some(parked) = outbox.parked.get_mut(&queue) {
+        let Some(peer) = inner.up.get_mut(&to) else { return };
+        if let Some(parked) = peer.parked.get_mut(&queue) {
             parked.push(frame);
-        } else if outbox.is_full() && frame.payload_bytes() > 0 {
+        } else if peer.is_full() && frame.payload_bytes() > 0 {
             Rare::ReplicationParked.reached();
-            outbox.parked.insert(queue, vec![frame]);
-            outbox.waiters.push_back(Waiter::Replication(queue));
+            peer.parked.insert(queue, vec![frame]);
+            peer.waiters.push_back(Waiter::Replication(queue));
         } else {
-            outbox.push(frame);
+            peer.push(frame);
             wake(inner);
         }
     }
@@ -182,7 +182,7 @@ impl Outboxes {
     /// Returns the peers for which replication frames of a queue are parked.
     pub(crate) fn parked_for(&self, queue: QueueId) -> Vec<NodeId> {
         let inner = self.inner.lock();
-        let parked = inner.up.iter().filter(|(_, outbox)| outbox.parked.contains_key(&queue));
+        let parked = inner.up.iter().filter(|(_, peer)| peer.parked.contains_key(&queue));
         parked.map(|(node, _)| *node).collect()
     }
 
@@ -195,13 +195,13 @@ impl Outboxes {
     /// Queues a direct reply. On a full connection it counts against its publisher's connection.
     pub(crate) fn send_reply(&self, to: NodeId, frame: Frame, publisher: &Arc<ConnectionHandle>) {
         let mut inner = self.inner.lock();
-        let Some(outbox) = inner.up.get_mut(&to) else { return };
-        if outbox.is_full() {
+        let Some(peer) = inner.up.get_mut(&to) else { return };
+        if peer.is_full() {
             let bytes = OVERHEAD_BYTES + frame.payload_bytes();
             publisher.unconfirmed.add(bytes);
-            outbox.waiters.push_back(Waiter::Replies(Charge(Arc::clone(publisher), bytes)));
+            peer.waiters.push_back(Waiter::Replies(Charge(Arc::clone(publisher), bytes)));
         }
-        outbox.push(frame);
+        peer.push(frame);
         wake(inner);
     }
 
@@ -217,10 +217,10 @@ impl Outboxes {
             inner.waker = Some(waker.clone());
         }
         let mut taken = Vec::new();
-        for (&node, outbox) in &mut inner.up {
-            if !outbox.frames.is_empty() && has_room(node) {
-                outbox.bytes = 0;
-                taken.extend(std::mem::take(&mut outbox.frames).into_iter().map(|it| (node, it)));
+        for (&node, peer) in &mut inner.up {
+            if !peer.frames.is_empty() && has_room(node) {
+                peer.bytes = 0;
+                taken.extend(std::mem::take(&mut peer.frames).into_iter().map(|it| (node, it)));
             }
         }
         taken
@@ -231,16 +231,16 @@ impl Outboxes {
     pub(crate) fn next_sender(&self) -> Option<Sender> {
         let (mut sender, mut unparked, mut charges) = (None, false, Vec::new());
         let mut inner = self.inner.lock();
-        for outbox in inner.up.values_mut() {
+        for peer in inner.up.values_mut() {
             while sender.is_none()
-                && !outbox.is_full()
-                && let Some(waiter) = outbox.waiters.pop_front()
+                && !peer.is_full()
+                && let Some(waiter) = peer.waiters.pop_front()
             {
                 match waiter {
-                    Waiter::Sender(next) => sender = outbox.senders.take(&next),
+                    Waiter::Sender(next) => sender = peer.senders.take(&next),
                     Waiter::Replication(queue) => {
-                        let frames = outbox.parked.remove(&queue).unwrap_or_default();
-                        frames.into_iter().for_each(|frame| outbox.push(frame));
+                        let frames = peer.parked.remove(&queue).unwrap_or_default();
+                        frames.into_iter().for_each(|frame| peer.push(frame));
                         unparked = true;
                     }
                     Waiter::Replies(charge) => charges.push(charge),
