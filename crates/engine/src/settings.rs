@@ -1,6 +1,7 @@
 //! The effective settings of a queue. [`crate::policy`] computes them from its arguments and
 //! policies.
 
+use crate::queue::storage::ops::DropReason;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -59,6 +60,11 @@ impl QueueSettings {
     #[must_use]
     pub fn dead_letters_refused(&self) -> bool {
         self.overflow == Overflow::RejectPublishDlx && self.dead_letter.is_some()
+    }
+
+    /// Returns whether messages that leave for this reason are dead-lettered.
+    pub(crate) fn dead_letters(&self, reason: DropReason) -> bool {
+        self.dead_letter.is_some() && reason.death().is_some()
     }
 
     /// Returns the queue type.

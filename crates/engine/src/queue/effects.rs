@@ -5,7 +5,7 @@ use crate::block::Block;
 use crate::dead_letter::{DeadLetter, DeathCount};
 use crate::drops::Dropped;
 use crate::exchange::delay::DueMessage;
-use crate::ids::{ChannelKey, ConnectionId, ConsumerId, Seq};
+use crate::ids::{ChannelKey, ConnectionId, ConsumerId, Seq, SeqRange};
 use crate::queue::latency::LatencySample;
 use crate::queue::storage::checkpoint::ChunkId;
 use crate::queue::storage::ops::{LoggedOp, ReturnCounts};
@@ -117,6 +117,10 @@ impl Delivery {
         self.first += n;
         self.n -= n;
         self.first_seq = self.first_seq.plus(u64::from(n));
+    }
+
+    pub(super) fn range(&self) -> SeqRange {
+        SeqRange { first: self.first_seq, n: self.n }
     }
 }
 

@@ -1,13 +1,14 @@
 //! Optional queue behaviour selected by arguments and policies: TTLs, length limits, dead-letter
 //! and retry parking, deduplication, message groups and streams.
 
-mod annotations;
+pub(super) mod annotations;
 pub mod deduplication;
+pub(super) mod delays;
 pub(super) mod expiry;
-mod extensions;
 pub(super) mod groups;
-mod limits;
+pub(super) mod limits;
 pub mod parked;
-mod steps;
+pub(super) mod priorities;
+pub(super) mod steps;
 pub mod stream;
 pub(super) mod throttle;

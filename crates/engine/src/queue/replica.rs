@@ -1,45 +1,43 @@
-//! Leader and follower roles of a queue replica, and the transitions between them.
+//! The role of a queue replica, and what it may do in that role.
 //!
 //! A follower changes only through [`Queue::apply_op`]. It serves no consumers, expires nothing,
 //! enforces no limits and emits no ops.
 
-use super::features::throttle::LetterFlow;
-use super::storage::level::Level;
-use super::storage::ops::{LogMode, OpIndex, Visibility};
-use super::{Effects, Queue};
 use crate::ids::Seq;
-use crate::queue::stats::Amount;
-use crate::time::Timestamp;
+#[cfg(doc)]
+use crate::queue::Queue;
+use crate::queue::delivery::failover::ConsumerWait;
+use crate::settings::QueueSettings;
 
 /// The low bits of a position count messages; the bits above them count leader epochs.
 const MESSAGE_BITS: u32 = Seq::INDEX_BITS - u16::BITS;
 
 /// The replication role of one replica of a queue.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ReplicaState {
+pub(super) struct Replica {
     /// Whether this replica is the queue leader.
-    pub(super) is_leader: bool,
+    is_leader: bool,
     /// Whether messages may be delivered, expired or dead-lettered. True only on a leader, and
     /// false while that leader cannot be sure that it still leads.
-    pub(super) delivery_enabled: bool,
+    delivery_enabled: bool,
     /// Whether this replica ever stepped down or paused. Clients may then still settle messages
     /// that were delivered before the interruption.
-    pub(super) was_interrupted: bool,
+    was_interrupted: bool,
     /// Whether delivery has not been enabled since the last step-down or pause. The messages that
     /// consumers hold count as ready meanwhile.
-    pub(super) is_taking_over: bool,
+    is_taking_over: bool,
     /// Whether the queue has other replicas. A stored chunk is then never extended, because a
     /// snapshot transfer may be reading it.
-    pub(super) is_replicated: bool,
+    is_replicated: bool,
     /// Whether dead letters are parked until their targets confirm, whatever the strategy.
-    pub(super) always_parks_dead_letters: bool,
-    /// Whether a disk alarm holds back letters.
-    pub(super) letter_flow: LetterFlow,
-    /// Whether delivery waits until expired messages at the head are dead-lettered.
-    pub(super) head_waits: bool,
+    always_parks_dead_letters: bool,
+    /// Whether other nodes may have consumers that are not known here yet.
+    consumer_wait: ConsumerWait,
+    /// The number of earlier leaders, whose positions no new message may get.
+    n_earlier_leaders: u16,
 }
 
-impl ReplicaState {
+impl Replica {
     /// The state of a new queue: the leader and only replica.
     pub(super) const STANDALONE: Self = Self {
         is_leader: true,
@@ -48,111 +46,62 @@ impl ReplicaState {
         is_taking_over: false,
         is_replicated: false,
         always_parks_dead_letters: false,
-        letter_flow: LetterFlow::Free,
-        head_waits: false,
+        consumer_wait: ConsumerWait::None,
+        n_earlier_leaders: 0,
     };
-}
 
-impl Queue {
-    /// Whether this replica is the leader, which accepts publishes, serves consumers and emits ops.
-    /// The only replica of a queue always is.
-    #[must_use]
-    pub fn is_leader(&self) -> bool {
-        self.replica.is_leader
+    pub(super) fn is_leader(&self) -> bool {
+        self.is_leader
     }
 
-    /// Returns the value from [`Queue::set_delivery_enabled`], or `false` after a pause or
-    /// step-down.
-    #[must_use]
-    pub fn is_delivery_enabled(&self) -> bool {
-        self.replica.delivery_enabled
+    pub(super) fn is_delivery_enabled(&self) -> bool {
+        self.delivery_enabled
     }
 
-    /// Becomes a follower. Unacknowledged messages become ready, and consumers are not served until
-    /// they move to the new leader. Pending publishes are nacked, although their messages may
-    /// survive.
-    pub fn step_down(&mut self, fx: &mut Effects) {
-        self.replica.is_leader = false;
-        self.replica.delivery_enabled = false;
-        if let Some(log) = &mut self.log {
-            log.refuse_all(fx);
-        }
-        self.requeue_all();
+    pub(super) fn was_interrupted(&self) -> bool {
+        self.was_interrupted
     }
 
-    /// Pauses delivery while the queue is leaderless and no other replica could take over.
-    /// Unacknowledged messages become ready, and nothing is delivered until
-    /// [`Queue::set_delivery_enabled`]. Publisher confirms continue.
-    pub fn pause(&mut self) {
-        self.replica.delivery_enabled = false;
-        self.requeue_all();
+    pub(super) fn is_replicated(&self) -> bool {
+        self.is_replicated
     }
 
-    /// Makes all assigned and unacknowledged messages ready.
-    fn requeue_all(&mut self) {
-        (self.replica.was_interrupted, self.replica.is_taking_over) = (true, true);
-        self.unassign_all();
-        if let Some(mut consumers) = self.consumers.take() {
-            // Otherwise a redelivered message would count twice against the consumer's prefetch,
-            // but be settled only once.
-            consumers.clear_unacked();
-            self.restore_consumers(consumers);
-        }
-        let again = !self.is_stream();
-        let ready = self.levels.iter_mut().map(|level| level.requeue_all(again));
-        self.ready = ready.fold(Amount::default(), |sum, part| sum + part);
-        (self.unacked, self.in_flight) = (Amount::default(), Amount::default());
-        self.unsettled_gets = 0;
-        self.claims.iter_mut().for_each(|claims| claims.forget_reserved());
-        self.requeue_order = None;
-        self.groups.iter_mut().for_each(|groups| groups.forget_look_ahead());
-        self.rebuild_parked();
+    pub(super) fn consumer_wait(&self) -> ConsumerWait {
+        self.consumer_wait
     }
 
-    /// Discards all messages and becomes a follower. Consumers stay until they move to the new
-    /// leader.
-    pub fn reset(&mut self, log: LogMode, now: Timestamp, fx: &mut Effects) {
-        let (vhost, name) = (self.vhost.clone(), self.name.clone());
-        let empty = Self::create(self.id, vhost, name, self.settings.clone(), now);
-        let before = std::mem::replace(self, empty);
-        (self.consumers, self.stats) = (before.consumers, before.stats);
-        (self.format, self.has_released_ops) = (before.format, before.has_released_ops);
-        (self.last_used, self.groups) = (before.last_used, before.groups);
-        self.replica.always_parks_dead_letters = before.replica.always_parks_dead_letters;
-        self.throttle_letters(before.replica.letter_flow != LetterFlow::Free);
-        if let Some((own, before)) = self.dedup.as_mut().zip(before.dedup) {
-            own.key_source = before.key_source;
-        }
-        (self.consumer_wait, self.consumer_left) = (before.consumer_wait, before.consumer_left);
-        self.claims = before.claims;
-        self.set_log(log, now, fx);
-        self.step_down(fx);
+    /// Whether deliveries wait for consumers that may be missing.
+    pub(super) fn holds_deliveries(&self) -> bool {
+        self.consumer_wait == ConsumerWait::HoldDeliveries
     }
 
-    /// Becomes the leader, continuing the log after op `last`. All stored messages are marked as
-    /// delivered before. Nothing is delivered or dropped until [`Queue::set_delivery_enabled`].
-    pub fn become_leader(&mut self, last: OpIndex, now: Timestamp, fx: &mut Effects) {
-        self.skip_op(last);
-        if self.replica.is_leader {
-            return;
-        }
-        self.replica.is_leader = true;
-        if !self.is_stream() {
-            self.levels.iter_mut().for_each(Level::mark_all_redelivered);
-        }
-        self.last_used = now;
-        self.remember_last_replicated(fx);
-        self.park_undelayed(now, fx);
-        self.truncate(now, fx);
+    /// Whether ready messages may be delivered or expire.
+    pub(super) fn is_serving(&self) -> bool {
+        self.delivery_enabled && !self.holds_deliveries()
     }
 
-    /// Moves new messages to positions that none of the `n` earlier leaders used. Those leaders may
-    /// have delivered messages that were lost with them, and clients may still settle these
-    /// positions. Streams are exempt.
-    pub fn skip_earlier_epochs(&mut self, n: u64) {
-        if !self.is_stream() {
-            self.n_earlier_leaders = u16::try_from(n).unwrap_or(u16::MAX);
-        }
+    /// Whether consumers that have yet to resume may hold ready messages. None expires or is
+    /// dropped meanwhile, because those limits do not apply to unacknowledged messages.
+    pub(super) fn awaits_holders(&self) -> bool {
+        self.is_taking_over || self.holds_deliveries()
+    }
+
+    /// Whether all of the queue's consumers are known. A leader without a lease may have been
+    /// replaced, and its successor may have consumers.
+    pub(super) fn knows_consumers(&self) -> bool {
+        self.delivery_enabled && self.consumer_wait == ConsumerWait::None
+    }
+
+    /// Whether dead letters are parked whatever the strategy. With replicas, the removal here could
+    /// otherwise be replicated before the arrival at the target.
+    pub(super) fn parks_dead_letters(&self) -> bool {
+        self.is_replicated || self.always_parks_dead_letters
+    }
+
+    /// Whether the confirms of persistent messages wait until their op is durable. They do in a
+    /// replicated non-durable queue too, because a failover preserves only durable ops.
+    pub(super) fn confirms_when_durable(&self, settings: &QueueSettings) -> bool {
+        settings.durable || self.is_replicated
     }
 
     /// Returns the lowest position that a newly published message may get, in any priority.
@@ -160,43 +109,50 @@ impl Queue {
         u64::from(self.n_earlier_leaders) << MESSAGE_BITS
     }
 
-    /// Makes all assigned but untaken messages ready again, because they must no longer be
-    /// delivered.
-    pub fn unassign_all(&mut self) {
-        let Some(mut consumers) = self.consumers.take() else { return };
-        let ids: Vec<_> = consumers.iter().map(|(consumer, _)| consumer.spec.id).collect();
-        let keys: Vec<_> = ids.into_iter().filter_map(|id| consumers.key(id)).collect();
-        self.unassign(&mut consumers, &keys);
-        keys.into_iter().for_each(|key| consumers.add_to_ring(key));
-        self.restore_consumers(consumers);
+    /// Enables or disables delivery. On a follower it stays disabled.
+    pub(super) fn set_delivery_enabled(&mut self, enabled: bool) {
+        self.delivery_enabled = enabled && self.is_leader;
     }
 
-    /// Sets whether the queue has other replicas. If so, messages are delivered only once
-    /// replicated, and stored chunks are never extended, because a snapshot transfer may be
-    /// reading them.
-    pub fn set_replicated(&mut self, replicated: bool, now: Timestamp, fx: &mut Effects) {
-        self.replica.is_replicated = replicated;
-        if replicated {
-            // From here on ops go to the replication log, so earlier record locations do not apply.
-            self.forget_commit_records();
-            self.levels.iter_mut().for_each(Level::make_persistent);
-        }
-        let visibility = if replicated || self.is_stream() {
-            Visibility::WhenVisible
-        } else {
-            Visibility::AtOnce
-        };
-        let Some(log) = &mut self.log else { return };
-        log.set_visibility(visibility);
-        if visibility == Visibility::AtOnce {
-            self.mark_visible(OpIndex(u64::MAX), now, fx);
-        }
+    /// Ends a takeover once delivery is enabled, and returns whether it has ended now.
+    pub(super) fn end_takeover(&mut self) -> bool {
+        self.delivery_enabled && std::mem::take(&mut self.is_taking_over)
     }
 
-    /// Returns a lower bound for the ops that published the live messages; 0 if unknown.
-    #[must_use]
-    pub fn oldest_op(&self) -> OpIndex {
-        let oldest = self.levels.iter().filter_map(Level::oldest_op).min();
-        OpIndex(oldest.unwrap_or_else(|| self.last_op().unwrap_or_default().0 + 1))
+    /// Disables delivery, after which the messages that consumers hold count as ready.
+    pub(super) fn interrupt(&mut self) {
+        (self.delivery_enabled, self.was_interrupted, self.is_taking_over) = (false, true, true);
+    }
+
+    pub(super) fn step_down(&mut self) {
+        (self.is_leader, self.delivery_enabled) = (false, false);
+    }
+
+    /// Returns `false` if this replica was the leader already.
+    pub(super) fn become_leader(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_leader, true)
+    }
+
+    /// Returns the state for an emptied queue, which keeps what the node has set.
+    pub(super) fn emptied(&self) -> Self {
+        let Self { always_parks_dead_letters, consumer_wait, .. } = *self;
+        Self { always_parks_dead_letters, consumer_wait, ..Self::STANDALONE }
+    }
+
+    pub(super) fn set_replicated(&mut self, replicated: bool) {
+        self.is_replicated = replicated;
+    }
+
+    pub(super) fn always_park_dead_letters(&mut self) {
+        self.always_parks_dead_letters = true;
+    }
+
+    /// Returns the previous value.
+    pub(super) fn replace_consumer_wait(&mut self, wait: ConsumerWait) -> ConsumerWait {
+        std::mem::replace(&mut self.consumer_wait, wait)
+    }
+
+    pub(super) fn set_earlier_leaders(&mut self, n: u64) {
+        self.n_earlier_leaders = u16::try_from(n).unwrap_or(u16::MAX);
     }
 }

@@ -1,5 +1,6 @@
 //! A queue's gauges and counters. They are plain numbers, updated once per range of messages.
 
+use super::storage::ops::DropReason;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 
 /// A message count with the total size of the bodies.
@@ -142,5 +143,29 @@ impl QueueStats {
     /// Returns the total number of deliveries and fetches, including redeliveries.
     pub(super) fn n_delivered(&self) -> u64 {
         self.delivered + self.delivered_no_ack + self.got + self.got_no_ack
+    }
+
+    /// Counts `n` messages that a consumer has taken.
+    pub(super) fn count_delivery(&mut self, n: u64, no_ack: bool, redelivered: bool) {
+        let delivered = if no_ack { &mut self.delivered_no_ack } else { &mut self.delivered };
+        *delivered += n;
+        if redelivered {
+            self.redelivered += n;
+        }
+    }
+}
+
+impl Discarded {
+    /// Returns the counter of the messages that are dropped for `reason`.
+    pub(super) fn counter(&mut self, reason: DropReason) -> &mut u64 {
+        match reason {
+            DropReason::DeliveryLimit => &mut self.over_delivery_limit,
+            DropReason::Expired => &mut self.expired,
+            DropReason::Lost => &mut self.lost,
+            DropReason::MaxLength => &mut self.dropped,
+            DropReason::Passed => &mut self.passed,
+            DropReason::Rejected => &mut self.rejected,
+            DropReason::Truncated => &mut self.truncated,
+        }
     }
 }

@@ -9,11 +9,12 @@
 pub(super) mod annotations;
 mod arrival;
 pub mod checkpoint;
-mod checkpoint_cost;
 pub(super) mod chunk;
+pub(super) mod disk;
 pub(super) mod level;
 pub(super) mod log;
-mod marks;
+pub(super) mod marks;
+pub(super) mod messages;
 pub mod ops;
 pub mod paging;
 pub mod recovery;

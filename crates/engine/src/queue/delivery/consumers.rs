@@ -8,16 +8,18 @@
 
 use crate::ids::{ChannelKey, ConsumerId, Seq, SeqRange};
 use crate::limits::{LATE_PROBES_MIN, LATE_WINDOW};
-use crate::queue::ConsumerView;
 use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::effects::Effects;
 use crate::queue::features::stream::{Reader, StreamRead};
+use crate::queue::{ConsumerView, positions};
 use crate::time::Timestamp;
+use crate::view::{ConsumerFlow, ConsumerState};
 use leveret_codec::Table;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The maximum number of messages assigned to a consumer and not yet taken. It plays the role of
@@ -136,7 +138,24 @@ impl Consumer {
         ConsumerView { spec: &self.spec, active, unacked: self.unacked() }
     }
 
-    pub(in crate::queue) fn is_suspended(&self) -> bool {
+    /// Returns the state that decides whether it gets messages, for diagnosis.
+    pub(in crate::queue) fn flow(&self, active: bool) -> ConsumerFlow {
+        let (unacked, prefetch) = (self.unacked(), u32::from(self.spec.prefetch));
+        let state = match &self.spec.channel_credit {
+            _ if !active => ConsumerState::Waiting,
+            _ if self.suspended => ConsumerState::Suspended,
+            _ if !self.spec.no_ack && prefetch > 0 && unacked >= prefetch => {
+                ConsumerState::PrefetchFull(prefetch)
+            }
+            Some(credit) if credit.limit() > 0 && credit.used() >= credit.limit() => {
+                ConsumerState::ChannelPrefetchFull(credit.limit())
+            }
+            _ => ConsumerState::Open,
+        };
+        ConsumerFlow { tag: Arc::clone(&self.spec.tag), unacked, state }
+    }
+
+    pub(super) fn is_suspended(&self) -> bool {
         self.suspended
     }
 
@@ -185,7 +204,7 @@ impl Consumer {
     /// Returns the limit on messages per `take`, if any. A large prefetch is delivered in halves so
     /// that broker and client work concurrently, instead of waiting alternately for deliveries and
     /// acks.
-    pub(super) fn burst(&self) -> Option<u32> {
+    pub(in crate::queue) fn burst(&self) -> Option<u32> {
         let prefetch = u32::from(self.spec.prefetch);
         (!self.spec.no_ack && prefetch >= BURST_PREFETCH_MIN).then_some(prefetch / 2)
     }
@@ -290,7 +309,7 @@ impl Consumer {
         self.assigned_n
     }
 
-    pub(super) fn has_assigned(&self) -> bool {
+    pub(in crate::queue) fn has_assigned(&self) -> bool {
         !self.assigned.is_empty()
     }
 
@@ -382,12 +401,15 @@ impl Consumers {
     }
 
     /// Whether two consumers may be on the same channel.
-    pub(super) fn share_channels(&self) -> bool {
+    pub(in crate::queue) fn share_channels(&self) -> bool {
         self.share_channels
     }
 
     /// Returns the consumers on a channel, including cancelled ones.
-    pub(super) fn on_channel(&self, channel: ChannelKey) -> impl Iterator<Item = &Consumer> {
+    pub(in crate::queue) fn on_channel(
+        &self,
+        channel: ChannelKey,
+    ) -> impl Iterator<Item = &Consumer> {
         let on_it = self.by_channel.range((channel, 0)..=(channel, u32::MAX));
         on_it.filter_map(|(_, key)| self.get(*key))
     }
@@ -398,6 +420,14 @@ impl Consumers {
 
     pub(in crate::queue) fn get(&self, key: u32) -> Option<&Consumer> {
         self.entries.get(key as usize)?.as_ref()
+    }
+
+    pub(in crate::queue) fn find(&self, id: ConsumerId) -> Option<&Consumer> {
+        self.get(self.key(id)?)
+    }
+
+    pub(in crate::queue) fn find_mut(&mut self, id: ConsumerId) -> Option<&mut Consumer> {
+        self.get_mut(self.key(id)?)
     }
 
     pub(in crate::queue) fn get_mut(&mut self, key: u32) -> Option<&mut Consumer> {
@@ -459,8 +489,7 @@ impl Consumers {
 
     /// Returns whether a consumer is that of a shovel or federation link.
     pub(in crate::queue) fn is_link(&self, id: ConsumerId) -> bool {
-        let consumer = self.key(id).and_then(|key| self.get(key));
-        consumer.is_some_and(|it| crate::link::is_consumer(&it.spec.arguments))
+        self.find(id).is_some_and(|it| crate::link::is_consumer(&it.spec.arguments))
     }
 
     /// Cancels a consumer, and returns `false` if it was cancelled already. The caller must
@@ -493,7 +522,7 @@ impl Consumers {
     }
 
     /// Suspends or resumes a consumer. The caller must unassign its messages.
-    pub(super) fn set_suspended(&mut self, key: u32, suspended: bool) {
+    pub(in crate::queue) fn set_suspended(&mut self, key: u32, suspended: bool) {
         self.remove_candidate(key);
         let Some(consumer) = self.get_mut(key) else { return };
         (consumer.suspended, consumer.awake) = (suspended, false);
@@ -591,7 +620,7 @@ impl Consumers {
     /// Puts the consumers that have waited longer for the shared credit of this consumer's channel
     /// back in turn, before it settles messages. It would otherwise reuse all the credit it frees.
     #[inline]
-    pub(super) fn readmit_longer_waiting(&mut self, key: u32) {
+    pub(in crate::queue) fn readmit_longer_waiting(&mut self, key: u32) {
         let Some(settling) = self.get(key).filter(|_| self.share_channels) else { return };
         if settling.spec.channel_credit.as_ref().is_none_or(|credit| credit.limit() == 0) {
             return;
@@ -607,7 +636,7 @@ impl Consumers {
     }
 
     /// Removes a consumer from its ring.
-    pub(super) fn remove_from_ring(&mut self, key: u32) {
+    pub(in crate::queue) fn remove_from_ring(&mut self, key: u32) {
         let Some(consumer) = self.get_mut(key).filter(|consumer| consumer.in_ring) else { return };
         consumer.in_ring = false;
         let (priority, previous, next) = (consumer.spec.priority, consumer.previous, consumer.next);
@@ -635,7 +664,7 @@ impl Consumers {
     }
 
     /// Whether any consumer is in turn.
-    pub(super) fn any_in_turn(&self) -> bool {
+    pub(in crate::queue) fn any_in_turn(&self) -> bool {
         !self.rings.is_empty()
     }
 
@@ -672,8 +701,14 @@ impl Consumers {
         }
     }
 
+    /// Returns the positions that are assigned and not yet taken, with their priority.
+    pub(in crate::queue) fn assigned_ranges(&self) -> Vec<(u8, Range<u64>)> {
+        let assigned = self.iter().flat_map(|(consumer, _)| &consumer.assigned);
+        assigned.map(|assigned| (assigned.first.level(), positions(*assigned))).collect()
+    }
+
     /// Whether any of these messages is assigned and not yet taken.
-    pub(super) fn is_assigned_any(&self, range: SeqRange) -> bool {
+    pub(in crate::queue) fn is_assigned_any(&self, range: SeqRange) -> bool {
         let overlaps = |assigned: &Assigned| {
             let assigned = SeqRange::from(*assigned);
             assigned.first < range.end() && range.first < assigned.end()

@@ -13,61 +13,57 @@
 
 use super::consumers::Consumers;
 use crate::ids::ConsumerId;
-use crate::queue::{Effects, Queue};
+#[cfg(doc)]
+use crate::queue::Queue;
+use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 
-impl Queue {
-    /// Assigns nothing to a consumer for `ms` milliseconds, or ends its rest if `ms` is 0. If all
-    /// other consumers rest, it takes their place. A sole or single active consumer never rests.
-    /// Any consumer with a prefetch limit is late from such a call until one with an `ms` of 0.
-    pub fn rest_consumer(
-        &mut self,
-        consumer: ConsumerId,
-        ms: u64,
-        now: Timestamp,
-        fx: &mut Effects,
-    ) {
-        let is_stream = self.is_stream();
-        let Some(mut consumers) = self.consumers.take_if(|_| !is_stream) else { return };
-        if let Some(key) = consumers.key(consumer) {
-            if let Some(late) = consumers.get_mut(key) {
-                if ms > 0 { late.note_timeout() } else { late.lost_probes = None }
-            }
-            let ms = if self.settings.single_active_consumer { 0 } else { ms };
-            consumers.rests.remove(&key);
-            if ms > 0 && !is_any_served(&consumers, Some(consumer)) {
-                end_rests(&mut consumers, Timestamp(u64::MAX));
-            }
-            if ms > 0 && is_any_served(&consumers, Some(consumer)) {
-                consumers.start_rest(key, now.plus(ms));
-                self.unassign(&mut consumers, &[key]);
-            } else {
-                if consumers.get(key).is_some_and(|it| it.room() == 0) {
-                    consumers.remove_from_ring(key);
-                }
-                consumers.add_to_ring(key);
-            }
-        }
-        self.restore_consumers(consumers);
-        self.assign(now, fx);
+/// Rests the consumer with this key for `ms` milliseconds, as [`Queue::rest_consumer`] describes.
+/// Returns whether it rests, in which case the caller must unassign its messages.
+pub(in crate::queue) fn rest(
+    consumers: &mut Consumers,
+    key: u32,
+    ms: u64,
+    settings: &QueueSettings,
+    now: Timestamp,
+) -> bool {
+    let Some(late) = consumers.get_mut(key) else { unreachable!("a key names a consumer") };
+    if ms > 0 {
+        late.note_timeout()
+    } else {
+        late.lost_probes = None
     }
+    let (id, may_rest) = (Some(late.spec.id), ms > 0 && !settings.single_active_consumer);
+    consumers.rests.remove(&key);
+    if may_rest && !is_any_served(consumers, id) {
+        end_rests(consumers, Timestamp(u64::MAX));
+    }
+    if may_rest && is_any_served(consumers, id) {
+        consumers.start_rest(key, now.plus(ms));
+        return true;
+    }
+    if consumers.get(key).is_some_and(|it| it.room() == 0) {
+        consumers.remove_from_ring(key);
+    }
+    consumers.add_to_ring(key);
+    false
+}
 
-    /// Ends the rests that are over, or all rests if no consumer is left to be served.
-    pub(in crate::queue) fn review_rests(&mut self, now: Timestamp, fx: &mut Effects) {
-        let Some(consumers) = self.consumers.as_deref_mut().filter(|it| !it.rests.is_empty())
-        else {
-            return;
-        };
-        let until = if is_any_served(consumers, None) { now } else { Timestamp(u64::MAX) };
-        end_rests(consumers, until);
-        self.assign(now, fx);
+/// Ends the rests that are over, or all rests if no consumer is left to be served. Returns whether
+/// any consumer was resting.
+pub(in crate::queue) fn review(consumers: &mut Consumers, now: Timestamp) -> bool {
+    if consumers.rests.is_empty() {
+        return false;
     }
+    let until = if is_any_served(consumers, None) { now } else { Timestamp(u64::MAX) };
+    end_rests(consumers, until);
+    true
+}
 
-    /// Returns the time at which the next rest ends.
-    #[inline]
-    pub(in crate::queue) fn next_rest_end(&self) -> Option<Timestamp> {
-        self.consumers.as_ref()?.rests.values().min().copied()
-    }
+/// Returns the time at which the next rest ends.
+#[inline]
+pub(in crate::queue) fn next_end(consumers: &Consumers) -> Option<Timestamp> {
+    consumers.rests.values().min().copied()
 }
 
 /// Whether a consumer other than `except` gets messages when it has room.

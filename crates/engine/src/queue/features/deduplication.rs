@@ -11,14 +11,15 @@
 
 use crate::block::Block;
 use crate::dead_letter::count_deaths;
-use crate::drops::DropCause;
 use crate::exchange::deduplication::{Key, KeySource, key_after_deaths};
 use crate::ids::{Seq, SeqRange};
 use crate::limits::SEEN_KEYS_MAX;
-use crate::queue::effects::confirms_for;
-use crate::queue::effects::{ConfirmOutcome, ConfirmRun, PublishBatch};
+#[cfg(doc)]
+use crate::queue::Queue;
+use crate::queue::effects::ConfirmRun;
+use crate::queue::storage::log::OpLog;
+use crate::queue::storage::messages::Messages;
 use crate::queue::storage::ops::{OpIndex, QueueOp};
-use crate::queue::{Attempt, Effects, Queue};
 use crate::settings::Deduplication;
 use crate::time::Timestamp;
 use foldhash::{HashMap, HashSet};
@@ -49,7 +50,7 @@ pub struct SeenKey {
 #[derive(Debug)]
 pub(in crate::queue) struct DeduplicationWindow {
     window: Deduplication,
-    pub(in crate::queue) key_source: KeySource,
+    key_source: KeySource,
     keys: KeyIndex,
     /// The keys and their expiry by position, which is arrival order within each priority.
     order: BTreeMap<Seq, (Key, Timestamp)>,
@@ -96,6 +97,19 @@ impl DeduplicationWindow {
         let (keys, order, last, complete_from, repeating, unremembered) = Default::default();
         let key_source = KeySource::default();
         Self { window, key_source, keys, order, last, complete_from, repeating, unremembered }
+    }
+
+    pub(in crate::queue) fn key_source(&self) -> KeySource {
+        self.key_source
+    }
+
+    pub(in crate::queue) fn set_key_source(&mut self, source: KeySource) {
+        self.key_source = source;
+    }
+
+    /// Returns the last op that added keys.
+    pub(in crate::queue) fn last_op(&self) -> OpIndex {
+        self.last
     }
 
     /// Applies op `index`, which adds these keys.
@@ -220,157 +234,99 @@ impl DeduplicationWindow {
     }
 }
 
-impl Queue {
-    /// Publishes the messages of a batch that are not duplicates. Duplicates are dropped but still
-    /// confirmed.
-    pub(in crate::queue) fn publish_deduplicated(
-        &mut self,
-        block: &Block,
-        confirms: &[ConfirmRun],
-        attempt: Attempt,
-        now: Timestamp,
-        fx: &mut Effects,
-    ) {
-        let mut at = 0;
-        while at < block.len() {
-            let n = self.unseen(block, at, now);
-            if n == 0 {
-                self.discarded.get_or_insert_default().duplicates += 1;
-                self.report_drop(DropCause::Duplicate, 1, fx);
-                self.confirm_duplicate(confirms, at, fx);
-                at += 1;
-                continue;
-            }
-            let mut part =
-                PublishBatch { confirms: part_of(confirms, at..at + n), ..PublishBatch::default() };
-            part.block.append_from(block, at..at + n);
-            self.publish_unique(part, attempt, now, fx);
-            at += n;
-        }
-    }
-
-    /// Confirms a duplicate once the original message is durable.
-    fn confirm_duplicate(&mut self, confirms: &[ConfirmRun], at: u32, fx: &mut Effects) {
-        let answers = confirms_for(confirms, at..at + 1, ConfirmOutcome::Accepted);
-        let last = self.dedup.as_ref().map(|seen| seen.last).unwrap_or_default();
-        let is_durable = self.confirms_when_durable();
-        match &mut self.log {
-            Some(log) if is_durable => log.wait_for(last, answers, fx),
-            _ => fx.settled.extend(answers),
-        }
-    }
-
+/// Decisions of the leader, and recovery.
+impl DeduplicationWindow {
     /// Counts the leading records from `from` that duplicate neither a remembered key nor each
     /// other.
-    fn unseen(&mut self, block: &Block, from: u32, now: Timestamp) -> u32 {
-        self.dedup.iter_mut().for_each(|seen| seen.forget_expired(now));
-        let Some(seen) = &self.dedup else { return block.len() - from };
+    pub(in crate::queue) fn n_unseen(
+        &mut self,
+        queue: &str,
+        block: &Block,
+        from: u32,
+        messages: &Messages,
+        now: Timestamp,
+    ) -> u32 {
+        self.forget_expired(now);
+        let has_died =
+            |at: Seq| messages.marks_of(at).is_some_and(|marks| marks.death(at.index()).is_some());
         let is_seen = |key: &Key| {
-            seen.find(key, now).is_some_and(|at| seen.outlives_messages() || !self.has_died(at))
+            self.find(key, now).is_some_and(|at| self.outlives_messages() || !has_died(at))
         };
         let mut fresh = HashSet::default();
         let is_fresh = |at: &u32| {
-            seen.key_at(&self.name, block, *at)
-                .is_none_or(|key| !is_seen(&key) && fresh.insert(key))
+            self.key_at(queue, block, *at).is_none_or(|key| !is_seen(&key) && fresh.insert(key))
         };
         (from..block.len()).take_while(is_fresh).count() as u32
     }
 
-    /// Whether a message is a parked dead letter.
-    fn has_died(&self, message: Seq) -> bool {
-        let marks = self.level_index(message.level()).and_then(|at| self.levels[at].marks.as_ref());
-        marks.is_some_and(|marks| marks.death(message.index()).is_some())
+    /// Returns the op that remembers the keys of a block at position `first`, if it has any.
+    pub(in crate::queue) fn keys_op(
+        &self,
+        queue: &str,
+        first: Seq,
+        block: &Block,
+        now: Timestamp,
+    ) -> Option<QueueOp> {
+        let until = self.window.ttl.map_or(Timestamp(u64::MAX), |ttl| now.plus(ttl));
+        remember_op((0..block.len()).filter_map(|at| {
+            Some(SeenKey { at: first.plus(at.into()), key: self.key_at(queue, block, at)?, until })
+        }))
     }
 
-    /// Makes the keys of messages that move to another queue expire, if they would outlive them.
-    pub(in crate::queue) fn expire_keys(
-        &mut self,
+    /// Returns the op that remembers the keys of a publish with which the previous leader's log
+    /// ends.
+    pub(in crate::queue) fn take_unremembered(&mut self, queue: &str) -> Option<QueueOp> {
+        let (first, at, block) = self.unremembered.take()?;
+        self.keys_op(queue, first, &block, at)
+    }
+
+    /// Returns the op that makes the keys of messages expire that move to another queue, if the
+    /// keys would outlive them.
+    pub(in crate::queue) fn expiry_op(
+        &self,
         moved: &[SeqRange],
         now: Timestamp,
-        fx: &mut Effects,
-    ) {
-        let Some(seen) = self.dedup.as_ref().filter(|seen| seen.outlives_messages()) else {
-            return;
-        };
-        let keys = moved.iter().flat_map(|range| seen.within(range.first..range.end()));
-        let keys: Box<[SeenKey]> = keys.map(|key| SeenKey { until: now, ..key }).collect();
-        if !keys.is_empty() {
-            self.emit(QueueOp::Remember(keys), fx);
+    ) -> Option<QueueOp> {
+        if !self.outlives_messages() {
+            return None;
         }
+        let keys = moved.iter().flat_map(|range| self.within(range.first..range.end()));
+        remember_op(keys.map(|key| SeenKey { until: now, ..key }))
     }
 
-    /// Remembers the keys of an appended block.
-    pub(in crate::queue) fn remember(
-        &mut self,
-        first: Seq,
-        keys: Vec<(u32, Key)>,
-        now: Timestamp,
-        fx: &mut Effects,
-    ) {
-        let Some(seen) = &self.dedup else { return };
-        let until = seen.window.ttl.map_or(Timestamp(u64::MAX), |ttl| now.plus(ttl));
-        let one = |(at, key): (u32, Key)| SeenKey { at: first.plus(at.into()), key, until };
-        let keys: Box<[SeenKey]> = keys.into_iter().map(one).collect();
-        if !keys.is_empty() {
-            self.emit(QueueOp::Remember(keys), fx);
-        }
+    /// Returns the value of [`Queue::window_complete_from`].
+    pub(in crate::queue) fn complete_from(&self) -> Option<OpIndex> {
+        self.has_window().then_some(self.complete_from)
     }
 
-    /// Remembers the keys of a publish with which the previous leader's log ends.
-    pub(in crate::queue) fn remember_last_replicated(&mut self, fx: &mut Effects) {
-        if let Some((first, at, block)) =
-            self.dedup.as_mut().and_then(|seen| seen.unremembered.take())
-        {
-            self.remember(first, self.keys_in(&block), at, fx);
-        }
-    }
-
-    /// Returns the op from which the log contains the whole deduplication window, or `None` if no
-    /// key outlives its message.
-    #[must_use]
-    pub fn window_complete_from(&self) -> Option<OpIndex> {
-        self.dedup.as_ref().filter(|seen| seen.has_window()).map(|seen| seen.complete_from)
-    }
-
-    /// Writes the deduplication window to the log again, for a follower that has only the ops after
-    /// `after`. Each call emits at most one op, and none until the previous one is durable. The
-    /// window is complete when [`Self::window_complete_from`] exceeds `after`.
-    pub fn repeat_window(&mut self, after: OpIndex, fx: &mut Effects) {
-        let (Some(seen), Some(log), true) = (&mut self.dedup, &self.log, self.replica.is_leader)
-        else {
-            return;
-        };
-        if !seen.has_window() {
-            return;
-        }
-        let keys = seen.next_repeated(after, log.next, log.durable);
-        if !keys.is_empty() {
-            self.emit(QueueOp::Remember(keys.into()), fx);
-        }
-    }
-
-    /// Returns the keys of a block by record index. Empty unless the queue deduplicates.
-    pub(in crate::queue) fn keys_in(&self, block: &Block) -> Vec<(u32, Key)> {
-        let Some(seen) = &self.dedup else { return Vec::new() };
-        (0..block.len()).filter_map(|at| Some((at, seen.key_at(&self.name, block, at)?))).collect()
+    /// Returns the next op of [`Queue::repeat_window`], if one is due.
+    pub(in crate::queue) fn repeat_op(&mut self, after: OpIndex, log: &OpLog) -> Option<QueueOp> {
+        let (last, durable) = log.last().zip(log.last_durable()).filter(|_| self.has_window())?;
+        remember_op(self.next_repeated(after, OpIndex(last.0 + 1), durable))
     }
 
     /// Restores the recovered keys that still apply.
-    pub(in crate::queue) fn recover_seen(&mut self, all: &[SeenKey]) {
-        let Some(mut seen) = self.dedup.take() else { return };
+    pub(in crate::queue) fn recover(&mut self, all: &[SeenKey], messages: &Messages) {
         for one in all {
-            let level = self.level_index(one.at.level()).map(|at| &self.levels[at]);
-            let is_there = level.is_some_and(|level| level.is_live(one.at.index()));
-            if is_there || seen.outlives_messages() {
-                seen.remember(one);
+            let is_there =
+                messages.level(one.at.level()).is_some_and(|it| it.is_live(one.at.index()));
+            if is_there || self.outlives_messages() {
+                self.remember(one);
             }
         }
-        self.dedup = Some(seen);
     }
 }
 
+fn remember_op(keys: impl IntoIterator<Item = SeenKey>) -> Option<QueueOp> {
+    let keys: Box<[SeenKey]> = keys.into_iter().collect();
+    (!keys.is_empty()).then_some(QueueOp::Remember(keys))
+}
+
 /// Returns the confirm runs for `records`, renumbered for a block that holds only those records.
-fn part_of(confirms: &[ConfirmRun], records: Range<u32>) -> SmallVec<[ConfirmRun; 2]> {
+pub(in crate::queue) fn part_of(
+    confirms: &[ConfirmRun],
+    records: Range<u32>,
+) -> SmallVec<[ConfirmRun; 2]> {
     let part = |run: &ConfirmRun| {
         let start = run.first_record.max(records.start);
         let end = (run.first_record + run.n).min(records.end);

@@ -16,12 +16,15 @@ mod index;
 mod key;
 
 use super::expiry::count_leading;
+use super::parked::Parked;
 use crate::ids::{Seq, SeqRange};
-use crate::queue::delivery::failover::ConsumerWait;
+use crate::queue::effects::Effects;
+use crate::queue::replica::Replica;
 use crate::queue::stats::Amount;
 use crate::queue::storage::level::{Level, Piece};
+use crate::queue::storage::log::OpLog;
+use crate::queue::storage::messages::Messages;
 use crate::queue::storage::ops::{DiskFootprint, OpIndex};
-use crate::queue::{Effects, Queue};
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use crate::view::GroupFlow;
@@ -37,9 +40,12 @@ const SCAN_STEP: u32 = 256;
 /// A level index and positions of that level.
 type Run = (usize, Range<u64>);
 
-/// The state of a queue with message groups.
+/// The message groups of a queue. It is empty unless the queue has a group header.
+#[derive(Debug, Default)]
+pub(in crate::queue) struct Groups(Option<Box<Grouping>>);
+
 #[derive(Debug)]
-pub(in crate::queue) struct Groups {
+struct Grouping {
     header: Arc<str>,
     /// The last op that removed messages and must be written.
     last_removal: OpIndex,
@@ -65,28 +71,13 @@ struct LookAhead {
     has_changed: bool,
 }
 
-impl Groups {
-    pub(in crate::queue) fn new(header: Arc<str>) -> Self {
-        Self { header, last_removal: OpIndex::default(), look_ahead: None }
-    }
-
-    pub(in crate::queue) fn header(&self) -> &Arc<str> {
-        &self.header
-    }
-
-    /// Discards the look-ahead, which the next delivery builds again.
-    pub(in crate::queue) fn forget_look_ahead(&mut self) {
-        self.look_ahead = None;
-    }
-}
-
 impl LookAhead {
     fn new(levels: &[Level], barrier: OpIndex) -> Self {
         let mut unread = RangeSet::new();
         for level in levels {
             let delayed = level.marks.iter().flat_map(|marks| marks.delayed());
             let delayed = delayed.map(|(at, _)| at..at + 1);
-            let held = level.marks.iter().flat_map(|marks| marks.held.iter());
+            let held = level.marks.iter().flat_map(|marks| marks.held().iter());
             for range in level.unacked_ranges().into_iter().chain(delayed).chain(held) {
                 let first = rank_of(Seq::new(level.priority, range.start));
                 unread.insert(first..first + (range.end - range.start));
@@ -166,137 +157,130 @@ fn messages(level: &Level, piece: Piece<'_>, header: &str) -> impl Iterator<Item
 }
 
 /// Delivery.
-impl Queue {
-    /// Whether the queue has message groups.
-    #[must_use]
-    pub fn has_groups(&self) -> bool {
-        self.groups.is_some()
+impl Groups {
+    pub(in crate::queue) fn new(header: Option<Arc<str>>) -> Self {
+        let grouping =
+            |header| Grouping { header, last_removal: OpIndex::default(), look_ahead: None };
+        Self(header.map(grouping).map(Box::new))
     }
 
-    /// Whether a `basic.get` that found nothing may find a message once the settlements among the
-    /// ops up to `upto` are durable, or once the consumers of an earlier leader have resumed.
-    #[must_use]
-    pub fn may_free_group(&self, upto: OpIndex) -> bool {
+    #[inline]
+    pub(in crate::queue) fn is_enabled(&self) -> bool {
+        self.0.is_some()
+    }
+
+    pub(in crate::queue) fn header(&self) -> Option<&Arc<str>> {
+        self.0.as_ref().map(|grouping| &grouping.header)
+    }
+
+    /// Whether a group waits for missing consumers, or for an op up to `upto` to be durable.
+    pub(in crate::queue) fn may_free(&self, upto: OpIndex, replica: &Replica, log: &OpLog) -> bool {
         let is_settling = |it: &LookAhead| it.index.first_settling().is_some_and(|op| op <= upto);
-        self.has_groups()
-            && self.ready.n > 0
-            && (self.are_all_groups_blocked() || self.look_ahead().is_some_and(is_settling))
+        self.is_enabled()
+            && (self.are_all_blocked(replica, log) || self.look_ahead().is_some_and(is_settling))
     }
 
-    fn are_all_groups_blocked(&self) -> bool {
-        self.consumer_wait == ConsumerWait::HoldDeliveries
-            || self.look_ahead().is_some_and(|it| !self.is_op_durable(it.barrier))
+    fn are_all_blocked(&self, replica: &Replica, log: &OpLog) -> bool {
+        replica.holds_deliveries()
+            || self.look_ahead().is_some_and(|it| !log.is_durable(it.barrier))
     }
 
-    fn is_op_durable(&self, op: OpIndex) -> bool {
-        self.log.as_ref().is_none_or(|log| op <= log.durable)
+    /// Builds the look-ahead if needed, and reads the groups of the outstanding messages. Returns
+    /// `false` while one of them is being loaded.
+    pub(in crate::queue) fn prepare(
+        &mut self,
+        messages: &mut Messages,
+        parked: &mut Parked,
+        fx: &mut Effects,
+    ) -> bool {
+        let Some(Grouping { header, last_removal, look_ahead }) = self.0.as_deref_mut() else {
+            unreachable!("only a queue with groups has a look-ahead")
+        };
+        let it = look_ahead.get_or_insert_with(|| LookAhead::new(messages, *last_removal));
+        let unread = it.read_outstanding(messages, header);
+        (it.is_loading, it.has_changed) = (unread.is_some(), false);
+        match unread {
+            Some((at, position)) => it.load_outstanding(at, position, messages, parked, fx),
+            None => it.fetched = None,
+        }
+        unread.is_none()
     }
 
     /// Returns the messages to deliver next, or messages that the caller must load or discard as
-    /// expired before it asks again.
-    pub(in crate::queue) fn next_in_groups(
+    /// expired before it asks again. [`Self::prepare`] must have succeeded.
+    pub(in crate::queue) fn next(
         &mut self,
+        levels: &[Level],
+        replica: &Replica,
+        log: &OpLog,
         expired_by: Timestamp,
-        fx: &mut Effects,
     ) -> Option<Run> {
-        let Groups { header, last_removal, look_ahead } = self.groups.as_deref_mut()?;
-        let it = look_ahead.get_or_insert_with(|| LookAhead::new(&self.levels, *last_removal));
-        (it.is_loading, it.has_changed) = (false, false);
-        if let Some((at, position)) = it.read_outstanding(&self.levels, header) {
-            self.load_outstanding(at, position, fx);
+        if self.are_all_blocked(replica, log) {
             return None;
         }
-        it.fetched = None;
-        if self.are_all_groups_blocked() {
-            return None;
-        }
-        let Groups { header, look_ahead, .. } = self.groups.as_deref_mut()?;
+        let Grouping { header, look_ahead, .. } = self.0.as_deref_mut()?;
         let it = look_ahead.as_mut()?;
-        let (at, range) = it.search(&self.levels, header, expired_by)?;
-        it.is_loading = self.levels[at].needs_load(range.start);
+        let (at, range) = it.search(levels, header, expired_by)?;
+        it.is_loading = levels[at].needs_load(range.start);
         Some((at, range))
     }
 
-    /// Requests the chunk of an unread message, and evicts the one that was read before: delayed
-    /// messages can lie in more chunks than fit in memory. None of its messages is assigned,
-    /// because all groups have been blocked since it was requested.
-    fn load_outstanding(&mut self, at: usize, position: u64, fx: &mut Effects) {
-        let level = &mut self.levels[at];
-        level.request_chunks(position, 1, &mut fx.loads);
-        let first = level.slot(position).map(|slot| Seq::new(level.priority, slot.first()));
-        let Some(it) = self.look_ahead_mut() else { return };
-        it.is_loading = true;
-        if let Some(read) = std::mem::replace(&mut it.fetched, first)
-            && let Some(at) = self.level_index(read.level())
-            && let Some(slot) = self.levels[at].slot(read.index())
-            && slot.first() == read.index()
-            && slot.block.is_some()
-            && !slot.is_fetched()
-        {
-            self.evict(at, read.index());
-        }
-    }
-
-    /// Returns whether the next message is being loaded, or `None` without groups.
-    pub(in crate::queue) fn is_loading_groups(&self) -> Option<bool> {
-        self.has_groups().then(|| self.look_ahead().is_some_and(|it| it.is_loading))
+    /// Whether the next message is being loaded.
+    pub(in crate::queue) fn is_loading(&self) -> bool {
+        self.look_ahead().is_some_and(|it| it.is_loading)
     }
 
     /// Returns the level index and position at which the scan continues.
-    pub(in crate::queue) fn group_scan_position(&self) -> Option<(usize, u64)> {
-        self.look_ahead()?.unscanned(&self.levels).map(|(at, range)| (at, range.start))
+    pub(in crate::queue) fn scan_position(&self, levels: &[Level]) -> Option<(usize, u64)> {
+        self.look_ahead()?.unscanned(levels).map(|(at, range)| (at, range.start))
     }
 
     /// Whether messages have left without an assignment afterwards, as in expiry. That can free a
     /// group or make room in the look-ahead.
-    pub(in crate::queue) fn have_groups_changed(&self) -> bool {
+    pub(in crate::queue) fn have_changed(&self) -> bool {
         self.look_ahead().is_some_and(|it| it.has_changed)
-            && self.ready.n > 0
-            && self.has_ready_consumer()
     }
 
-    /// Assigns the messages for which [`Self::have_groups_changed`] is true.
-    pub(in crate::queue) fn serve_changed_groups(&mut self, now: Timestamp, fx: &mut Effects) {
-        if self.look_ahead_mut().is_some_and(|it| std::mem::take(&mut it.has_changed)) {
-            self.assign(now, fx);
-        }
+    /// Returns and resets [`Self::have_changed`].
+    pub(in crate::queue) fn take_changed(&mut self) -> bool {
+        self.look_ahead_mut().is_some_and(|it| std::mem::take(&mut it.has_changed))
     }
 
     /// Returns the ready messages that are known to wait behind others of their groups.
-    pub(in crate::queue) fn waiting_in_groups(&self) -> Amount {
+    pub(in crate::queue) fn waiting(&self) -> Amount {
         self.look_ahead().map(|it| it.index.waiting()).unwrap_or_default()
     }
 
     /// Returns the state of the groups, for diagnosis.
-    pub(in crate::queue) fn group_flow(&self) -> Option<GroupFlow> {
+    pub(in crate::queue) fn flow(&self) -> Option<GroupFlow> {
         let index = self.look_ahead().map(|it| &it.index);
         Some(GroupFlow {
-            header: Arc::clone(&self.groups.as_ref()?.header),
-            n_waiting: self.waiting_in_groups().n,
+            header: Arc::clone(self.header()?),
+            n_waiting: self.waiting().n,
             n_blocked_groups: index.map_or(0, GroupIndex::n_blocked_groups),
             is_look_ahead_full: index.is_some_and(GroupIndex::is_full),
         })
     }
 
     /// Returns the approximate memory of the look-ahead in bytes.
-    pub(in crate::queue) fn group_memory(&self) -> usize {
+    pub(in crate::queue) fn memory(&self) -> usize {
         self.look_ahead().map_or(0, |it| it.index.memory())
     }
 
     fn look_ahead(&self) -> Option<&LookAhead> {
-        self.groups.as_ref()?.look_ahead.as_ref()
+        self.0.as_ref()?.look_ahead.as_ref()
     }
 
     fn look_ahead_mut(&mut self) -> Option<&mut LookAhead> {
-        self.groups.as_mut()?.look_ahead.as_mut()
+        self.0.as_mut()?.look_ahead.as_mut()
     }
 }
 
 /// The changes of message state that the look-ahead follows.
-impl Queue {
+impl Groups {
     /// Records that live messages are outstanding or delayed.
     #[inline]
-    pub(in crate::queue) fn withhold_in_groups(&mut self, range: SeqRange) {
+    pub(in crate::queue) fn withhold(&mut self, range: SeqRange) {
         if let Some(it) = self.look_ahead_mut() {
             it.index.withhold(ranks_of(range), &mut it.unread);
         }
@@ -304,7 +288,7 @@ impl Queue {
 
     /// Records that outstanding or delayed messages are ready again.
     #[inline]
-    pub(in crate::queue) fn release_in_groups(&mut self, range: SeqRange) {
+    pub(in crate::queue) fn release(&mut self, range: SeqRange) {
         if let Some(it) = self.look_ahead_mut() {
             it.unread.remove(ranks_of(range));
             it.index.release(ranks_of(range), rank_of(it.cursor(range.first.level())));
@@ -313,12 +297,14 @@ impl Queue {
 
     /// Records that the op being executed removes messages or parks them as dead letters.
     #[inline]
-    pub(in crate::queue) fn remove_from_groups(&mut self, range: SeqRange, on_disk: DiskFootprint) {
-        if !self.has_groups() {
-            return;
-        }
-        let until = self.last_op().filter(|_| on_disk != DiskFootprint::None);
-        let Some(groups) = &mut self.groups else { return };
+    pub(in crate::queue) fn remove(
+        &mut self,
+        range: SeqRange,
+        on_disk: DiskFootprint,
+        log: &OpLog,
+    ) {
+        let Some(groups) = &mut self.0 else { return };
+        let until = log.last().filter(|_| on_disk != DiskFootprint::None);
         groups.last_removal = until.unwrap_or(groups.last_removal);
         let Some(it) = &mut groups.look_ahead else { return };
         if it.unread.remove(ranks_of(range)) > 0 {
@@ -330,30 +316,52 @@ impl Queue {
 
     /// Blocks all groups until the removals so far are durable. Ready messages were settled, and
     /// the look-ahead may not know their groups.
-    pub(in crate::queue) fn block_groups_until_durable(&mut self) {
-        if let Some(Groups { last_removal, look_ahead: Some(it), .. }) = self.groups.as_deref_mut()
-        {
+    pub(in crate::queue) fn block_until_durable(&mut self) {
+        if let Some(Grouping { last_removal, look_ahead: Some(it), .. }) = self.0.as_deref_mut() {
             it.barrier = *last_removal;
         }
     }
 
-    /// Frees the groups that waited for the ops up to `upto`, and assigns their messages.
-    pub(in crate::queue) fn free_settled_groups(
-        &mut self,
-        upto: OpIndex,
-        now: Timestamp,
-        fx: &mut Effects,
-    ) {
-        if let Some(it) = self.look_ahead_mut() {
-            it.index.mark_durable(upto);
-            self.assign(now, fx);
-        }
+    /// Frees the groups that waited for the ops up to `upto`. Returns whether there is a
+    /// look-ahead, whose messages may then be deliverable.
+    pub(in crate::queue) fn mark_durable(&mut self, upto: OpIndex) -> bool {
+        self.look_ahead_mut().map(|it| it.index.mark_durable(upto)).is_some()
+    }
+
+    /// Discards the look-ahead, which the next delivery builds again.
+    pub(in crate::queue) fn forget_look_ahead(&mut self) {
+        self.0.iter_mut().for_each(|grouping| grouping.look_ahead = None);
     }
 
     /// Forgets all state except the header, because the queue starts a new log.
-    pub(in crate::queue) fn restart_groups(&mut self) {
-        if let Some(groups) = &mut self.groups {
-            **groups = Groups::new(Arc::clone(&groups.header));
+    pub(in crate::queue) fn restart(&mut self) {
+        *self = Self::new(self.header().cloned());
+    }
+}
+
+impl LookAhead {
+    /// Requests the chunk of an unread message, and evicts the one that was read before: delayed
+    /// messages can lie in more chunks than fit in memory. None of its messages is assigned,
+    /// because all groups have been blocked since it was requested.
+    fn load_outstanding(
+        &mut self,
+        at: usize,
+        position: u64,
+        messages: &mut Messages,
+        parked: &mut Parked,
+        fx: &mut Effects,
+    ) {
+        let level = &mut messages[at];
+        level.request_chunks(position, 1, &mut fx.loads);
+        let first = level.slot(position).map(|slot| Seq::new(level.priority, slot.first()));
+        if let Some(read) = std::mem::replace(&mut self.fetched, first)
+            && let Some(at) = messages.index_of(read.level())
+            && let Some(slot) = messages[at].slot(read.index())
+            && slot.first() == read.index()
+            && slot.block.is_some()
+            && !slot.is_fetched()
+        {
+            messages.evict(at, read.index(), parked);
         }
     }
 }

@@ -12,22 +12,26 @@ mod read_ahead;
 mod recent;
 mod sending;
 
+use super::throttle::LetterFlow;
 use crate::block::Block;
 use crate::drops::DropCause;
-use crate::exchange::delay::delay_of;
 use crate::ids::{QueueId, Seq, SeqRange};
-use crate::limits::{DELAYED_MESSAGES_MAX, DELAYED_RETRY_STEP_MESSAGES, LETTER_GRANT_BATCH_BYTES};
+use crate::limits::{DELAYED_MESSAGES_MAX, LETTER_GRANT_BATCH_BYTES};
+#[cfg(doc)]
+use crate::queue::Queue;
 use crate::queue::stats::Amount;
-use crate::queue::storage::level::Level;
-use crate::queue::storage::ops::{DropReason, QueueOp};
-use crate::queue::{Effects, Queue, positions, push_seq_ranges, seq_range};
-use crate::record::Record;
+use crate::queue::storage::level::{Finished, Level};
+use crate::queue::storage::messages::Messages;
+use crate::queue::storage::messages::transition::Parking;
+use crate::queue::storage::ops::DropReason;
+use crate::queue::{positions, push_seq_ranges};
 use crate::seq::RangeSet;
+use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use letters::Letters;
-use leveret_codec::Properties;
 use read_ahead::{DueKey, ReadAhead};
 use recent::RecentReads;
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -51,13 +55,18 @@ pub enum LetterAnswer {
     Dropped(DropCause),
 }
 
-/// The derived state of a queue's parked messages.
+pub(in crate::queue) use sending::LetterSource;
+
+/// The derived state of a queue's parked messages. It is empty until a message is parked.
 #[derive(Debug, Default)]
-pub(in crate::queue) struct Parked {
+pub(in crate::queue) struct Parked(Option<Box<ParkedState>>);
+
+#[derive(Debug, Default)]
+struct ParkedState {
     /// Dead letters that their targets have not confirmed.
-    pub(in crate::queue) dead: Amount,
+    dead: Amount,
     /// Messages that wait for a retry or for their delay to end.
-    pub(in crate::queue) delayed: Amount,
+    delayed: Amount,
     /// The delayed messages that were not handed out, ordered by due time.
     due: BTreeSet<DueKey>,
     /// Messages of a delayed message exchange may be handed out if they are due before this time.
@@ -75,7 +84,7 @@ pub(in crate::queue) struct Parked {
     /// The node's memory limit for messages, in bytes.
     memory_limit: Option<usize>,
     /// The letters that the queue may still send while it is [throttled](super::throttle).
-    pub(super) grant: Amount,
+    grant: Amount,
 }
 
 /// The send state of the dead letters of one priority.
@@ -88,26 +97,10 @@ struct DeadLetterState {
     next: u64,
 }
 
-impl Parked {
-    /// Returns the memory of the messages that were read ahead, in bytes.
-    pub(in crate::queue) fn memory(&self) -> usize {
-        self.due_ahead.memory() + self.held_ahead.memory()
-    }
-
-    /// Frees about `bytes` of that memory, and returns the bytes freed.
-    pub(in crate::queue) fn shrink_by(&mut self, bytes: usize) -> usize {
-        let freed = self.held_ahead.shrink_by(bytes);
-        freed + self.due_ahead.shrink_by(bytes.saturating_sub(freed))
-    }
-
-    /// Whether dead letters wait for their first hand-out.
-    pub(in crate::queue) fn has_unsent_dead_letters(&self) -> bool {
-        self.dead_letters.iter().any(|dead_letters| !dead_letters.waiting.is_empty())
-    }
-
+impl ParkedState {
     /// Returns how many of the leading `records` the grant covers. Only a single letter may use
     /// more than [`LETTER_GRANT_BATCH_BYTES`] of it.
-    pub(super) fn n_granted(&self, block: &Block, records: Range<u32>) -> u32 {
+    fn n_granted(&self, block: &Block, records: Range<u32>) -> u32 {
         let fits = |at: &u32| {
             let bytes = block.body_bytes(records.start..at + 1);
             bytes <= self.grant.bytes && (*at == records.start || bytes <= LETTER_GRANT_BATCH_BYTES)
@@ -148,85 +141,104 @@ impl DeadLetterState {
     }
 }
 
-impl Queue {
-    /// Sets the node's memory limit for messages. A delayed message exchange uses most of it to
-    /// read ahead, and yields that memory to [`Self::page_out`]. The limit also bounds the bytes of
-    /// unconfirmed letters.
-    pub fn set_memory_limit(&mut self, bytes: usize) {
-        self.set_memory_limits(bytes, crate::limits::DEAD_LETTERS_SENT_BYTES_MIN);
+/// Totals and memory.
+impl Parked {
+    /// Returns the dead letters that their targets have not confirmed.
+    pub(in crate::queue) fn dead(&self) -> Amount {
+        self.0.as_ref().map(|parked| parked.dead).unwrap_or_default()
     }
 
-    /// Like [`Self::set_memory_limit`], with the least that the bound on letters may be.
-    pub fn set_memory_limits(&mut self, bytes: usize, letter_bytes_min: u64) {
-        if let Some(parked) = &mut self.parked {
+    /// Returns the messages that wait for a retry or for their delay to end.
+    pub(in crate::queue) fn delayed(&self) -> Amount {
+        self.0.as_ref().map(|parked| parked.delayed).unwrap_or_default()
+    }
+
+    /// Returns the requeued messages that wait for their delay to end.
+    #[inline]
+    pub(in crate::queue) fn delayed_retries(&self, settings: &QueueSettings) -> Amount {
+        if settings.delays_for.is_none() { self.delayed() } else { Amount::default() }
+    }
+
+    /// Whether `n` more delayed messages would exceed [`DELAYED_MESSAGES_MAX`].
+    pub(in crate::queue) fn is_full_of_delayed(&self, n: u32, settings: &QueueSettings) -> bool {
+        settings.delays_for.is_some() && self.delayed().n + u64::from(n) > DELAYED_MESSAGES_MAX
+    }
+
+    /// Whether dead letters wait for their first hand-out.
+    pub(in crate::queue) fn has_unsent_dead_letters(&self) -> bool {
+        self.0.iter().flat_map(|parked| &parked.dead_letters).any(|it| !it.waiting.is_empty())
+    }
+
+    /// Returns the memory of the messages that were read ahead, in bytes.
+    pub(in crate::queue) fn memory(&self) -> usize {
+        self.0.as_ref().map_or(0, |parked| parked.due_ahead.memory() + parked.held_ahead.memory())
+    }
+
+    /// Frees about `bytes` of that memory, and returns the bytes freed.
+    pub(in crate::queue) fn shrink_by(&mut self, bytes: usize) -> usize {
+        let Some(parked) = &mut self.0 else { return 0 };
+        let freed = parked.held_ahead.shrink_by(bytes);
+        freed + parked.due_ahead.shrink_by(bytes.saturating_sub(freed))
+    }
+
+    /// Does the work of [`Queue::set_memory_limits`].
+    pub(in crate::queue) fn set_memory_limits(&mut self, bytes: usize, letter_bytes_min: u64) {
+        if let Some(parked) = &mut self.0 {
             parked.memory_limit = Some(bytes);
             parked.letters.set_memory_limit(bytes as u64, letter_bytes_min);
         }
     }
 
-    /// Parks dead letters until their targets confirm them.
-    pub(in crate::queue) fn park_dead(
+    /// Records the read of a chunk, and pages out earlier ones that only wait for targets.
+    pub(in crate::queue) fn note_read(
         &mut self,
-        at: usize,
-        range: Range<u64>,
-        reason: DropReason,
-        fx: &mut Effects,
+        first: Seq,
+        bytes: usize,
+        messages: &mut Messages,
     ) {
-        self.count_deaths(range.end - range.start, reason, fx);
-        let range = seq_range(self.levels[at].priority, &range);
-        self.emit(QueueOp::Die { range, reason }, fx);
-        self.send_dead_letters(fx);
-    }
-
-    /// Executes [`QueueOp::Die`].
-    pub(in crate::queue) fn execute_die(&mut self, range: SeqRange, reason: DropReason) {
-        let Some(at) = self.level_index(range.first.level()) else { return };
-        for (part, amount) in self.remove_for_parking(at, positions(range)) {
-            let level = &mut self.levels[at];
-            level.marks.get_or_insert_default().park_dead(part.clone(), reason);
-            let parked = self.parked.get_or_insert_default();
-            parked.dead += amount;
-            parked.dead_letters_of(level.priority).waiting.insert(part);
+        self.0.iter_mut().for_each(|parked| parked.recent.push(first, bytes));
+        while let Some(parked) = &mut self.0
+            && let Some(first) = parked.recent.pop_excess()
+        {
+            if let Some(at) = messages.index_of(first.level())
+                && recent::is_spent(&messages[at], first.index(), &parked.letters)
+            {
+                messages.evict(at, first.index(), self);
+            }
         }
     }
+}
 
-    /// Executes [`QueueOp::Delay`].
-    pub(in crate::queue) fn execute_delay(&mut self, range: SeqRange, until: Timestamp) {
-        let Some(at) = self.level_index(range.first.level()) else { return };
-        for (part, amount) in self.remove_for_parking(at, positions(range)) {
-            self.withhold_in_groups(seq_range(range.first.level(), &part));
-            let level = &mut self.levels[at];
-            level.marks.get_or_insert_default().park_until(part.clone(), until);
-            let parked = self.parked.get_or_insert_default();
-            parked.delayed += amount;
-            // A message that is due already still needs a deadline.
-            parked.due_before = parked.due_before.min(until);
-            parked.due.extend(part.map(|position| (until, Seq::new(level.priority, position))));
+/// The changes of message state that the totals and timers follow.
+impl Parked {
+    /// Records that messages of this `amount` are parked, of which `delayed` were delayed before.
+    pub(in crate::queue) fn note_parked(
+        &mut self,
+        range: SeqRange,
+        parking: Parking,
+        amount: Amount,
+        delayed: Amount,
+    ) {
+        let parked = self.0.get_or_insert_default();
+        parked.delayed -= delayed;
+        match parking {
+            Parking::Dead(_) => {
+                parked.dead += amount;
+                parked.dead_letters_of(range.first.level()).waiting.insert(positions(range));
+            }
+            Parking::Until(until) => {
+                parked.delayed += amount;
+                // A message that is due already still needs a deadline.
+                parked.due_before = parked.due_before.min(until);
+                parked.due.extend((0..range.n).map(|n| (until, range.first.plus(n.into()))));
+            }
         }
-    }
-
-    /// Removes the live messages of a range from the ready, unacknowledged and delayed totals. On a
-    /// follower they may still be marked as delayed, because no op records the end of a delay.
-    fn remove_for_parking(&mut self, at: usize, range: Range<u64>) -> Vec<(Range<u64>, Amount)> {
-        self.forget_due(at, &range);
-        let (level, mut parts) = (&mut self.levels[at], Vec::new());
-        level.live_parts(range, &mut parts);
-        let take = |part: Range<u64>| {
-            let (amount, (_, delayed)) = (level.amount(part.clone()), level.parked_amounts(&part));
-            let ready = level.remove_ready(&part);
-            self.ready -= ready;
-            self.unacked -= amount - ready - delayed;
-            self.parked.get_or_insert_default().delayed -= delayed;
-            (part, amount)
-        };
-        parts.into_iter().map(take).collect()
     }
 
     /// Cancels the timers of the delayed messages in a range.
     #[inline]
-    pub(in crate::queue) fn forget_due(&mut self, at: usize, range: &Range<u64>) {
-        let level = &self.levels[at];
-        let (Some(parked), Some(marks)) = (&mut self.parked, &level.marks) else { return };
+    pub(in crate::queue) fn cancel_timers(&mut self, level: &Level, range: &Range<u64>) {
+        let (Some(parked), Some(marks)) = (&mut self.0, &level.marks) else { return };
         for (position, until) in marks.delayed_in(range) {
             let key = (until, Seq::new(level.priority, position));
             parked.due.remove(&key);
@@ -235,14 +247,21 @@ impl Queue {
         }
     }
 
+    /// Records that delayed messages are ready.
+    pub(in crate::queue) fn note_released(&mut self, amount: Amount) {
+        let Some(parked) = &mut self.0 else { unreachable!("a delayed message is counted") };
+        parked.delayed -= amount;
+    }
+
     /// Updates the parked state for messages that are done.
-    pub(in crate::queue) fn note_parked_finished(
+    #[inline]
+    pub(in crate::queue) fn note_finished(
         &mut self,
         range: SeqRange,
         dead: Amount,
         delayed: Amount,
     ) {
-        let Some(parked) = &mut self.parked else { return };
+        let Some(parked) = &mut self.0 else { return };
         parked.dead -= dead;
         parked.delayed -= delayed;
         parked.dead_letters_of(range.first.level()).waiting.remove(positions(range));
@@ -250,285 +269,18 @@ impl Queue {
         parked.loading.extract_if(range.first..range.end(), |_, _| true).for_each(drop);
     }
 
-    /// Whether messages are being dead-lettered. The queue then neither expires nor is
-    /// auto-deleted, because they could be lost with it.
-    pub(in crate::queue) fn owes_dead_letters(&self) -> bool {
-        self.parked.as_ref().is_some_and(|parked| parked.dead.n > 0)
-            || self.settings.dead_letter.is_some() && self.is_between_steps()
-    }
-
-    /// Returns the number of requeued messages that wait for their delay to end. The messages of a
-    /// delayed message exchange are not among them.
-    #[must_use]
-    pub fn n_delayed_retries(&self) -> u64 {
-        self.delayed_retries().n
-    }
-
-    #[inline]
-    pub(in crate::queue) fn delayed_retries(&self) -> Amount {
-        let parked = self.parked.as_ref().filter(|_| self.settings.delays_for.is_none());
-        parked.map(|parked| parked.delayed).unwrap_or_default()
-    }
-
-    /// Parks a requeued message until `until`, or until it expires. If it is paged out and may
-    /// expire first, its chunk is requested for [`Self::shorten_retries`].
-    pub(in crate::queue) fn park_retry(
-        &mut self,
-        at: usize,
-        index: u64,
-        until: Timestamp,
-        fx: &mut Effects,
-    ) {
-        let level = &mut self.levels[at];
-        let earliest = level.slot(index).and_then(|slot| slot.paged_out_expiry());
-        if earliest.is_some_and(|earliest| earliest < until) {
-            level.request_chunks(index, 1, &mut fx.loads);
+    /// Adjusts the totals after the byte counts of a block switched between exact and estimated.
+    pub(in crate::queue) fn recount(&mut self, before: &Finished, after: &Finished) {
+        if let Some(parked) = &mut self.0 {
+            parked.dead = parked.dead + after.dead - before.dead;
+            parked.delayed = parked.delayed + after.delayed - before.delayed;
         }
-        let until = expiry_of(level, index).map_or(until, |expiry| expiry.min(until));
-        let range = seq_range(level.priority, &(index..index + 1));
-        self.emit(QueueOp::Delay { range, until }, fx);
-    }
-
-    /// Ends the delayed retries in a loaded chunk no later than their messages expire.
-    pub(in crate::queue) fn shorten_retries(
-        &mut self,
-        at: usize,
-        chunk: &Range<u64>,
-        fx: &mut Effects,
-    ) {
-        let level = &self.levels[at];
-        if self.n_delayed_retries() == 0 || !level.any_expires() {
-            return;
-        }
-        let delayed = level.marks.iter().flat_map(|marks| marks.delayed_in(chunk));
-        let late = delayed.filter(|(index, until)| {
-            expiry_of(level, *index).is_some_and(|expiry| expiry < *until)
-        });
-        for (index, until) in Vec::from_iter(late) {
-            self.park_retry(at, index, until, fx);
-        }
-    }
-
-    /// Returns the delays of a block's messages as (count, milliseconds) runs. Empty unless the
-    /// queue backs a delayed message exchange.
-    pub(in crate::queue) fn delays_in(&self, block: &Block) -> Vec<(u32, u64)> {
-        let mut runs: Vec<(u32, u64)> = Vec::new();
-        if self.settings.delays_for.is_none() {
-            return runs;
-        }
-        for at in 0..block.len() {
-            let headers = Properties::new(block.record(at).properties()).headers();
-            let delay = delay_of(headers).unwrap_or(0);
-            match runs.last_mut() {
-                Some((n, last)) if *last == delay => *n += 1,
-                _ => runs.push((1, delay)),
-            }
-        }
-        runs
-    }
-
-    /// Parks newly appended messages until they are due.
-    pub(in crate::queue) fn park_published(
-        &mut self,
-        first: Seq,
-        delays: &[(u32, u64)],
-        now: Timestamp,
-        fx: &mut Effects,
-    ) {
-        let mut first = first;
-        for (n, delay) in delays {
-            let range = SeqRange { first, n: *n };
-            self.emit(QueueOp::Delay { range, until: now.plus(*delay) }, fx);
-            first = range.end();
-        }
-    }
-
-    /// Parks the ready messages of a delayed message exchange on a new leader. A publish and its
-    /// delays are separate ops, and the previous leader may have replicated only the first. The
-    /// delays start again; a message that is paged out stays ready until it is loaded.
-    pub(in crate::queue) fn park_undelayed(&mut self, now: Timestamp, fx: &mut Effects) {
-        if self.settings.delays_for.is_none() || !self.replica.is_leader {
-            return;
-        }
-        let mut delays = Vec::new();
-        for level in &mut self.levels {
-            for index in Vec::from_iter(level.ready_ranges()).into_iter().flatten() {
-                let Some(piece) = level.piece(index..index + 1) else {
-                    level.request_chunks(index, 1, &mut fx.loads);
-                    continue;
-                };
-                let record = piece.block.record(piece.first);
-                let delay = delay_of(Properties::new(record.properties()).headers());
-                delays.push((Seq::new(level.priority, index), delay.unwrap_or(0)));
-            }
-        }
-        for (first, delay) in delays {
-            self.park_published(first, &[(1, delay)], now, fx);
-        }
-    }
-
-    /// Whether `n` more delayed messages would exceed [`DELAYED_MESSAGES_MAX`].
-    pub(in crate::queue) fn is_full_of_delayed(&self, n: u32) -> bool {
-        let delayed = self.parked.as_ref().map_or(0, |parked| parked.delayed.n);
-        self.settings.delays_for.is_some() && delayed + u64::from(n) > DELAYED_MESSAGES_MAX
-    }
-
-    /// Returns the delayed messages, soonest first: position, due time, and the record if it is in
-    /// memory.
-    pub fn delayed(&self) -> impl Iterator<Item = (Seq, Timestamp, Option<Record<'_>>)> {
-        let due = self.parked.iter().flat_map(|parked| parked.due.iter());
-        due.map(|(at, position)| {
-            let index = position.index();
-            let level = self.level_index(position.level()).map(|at| &self.levels[at]);
-            let piece = level.and_then(|level| level.piece(index..index + 1));
-            (*position, *at, piece.map(|piece| piece.block.record(piece.first)))
-        })
-    }
-
-    /// Removes a delayed message. Returns `false` if there is none at this position, if it was
-    /// already handed out, or if this replica is not the leader.
-    pub fn cancel_delayed(&mut self, position: Seq, fx: &mut Effects) -> bool {
-        if !self.replica.is_leader {
-            return false;
-        }
-        let level = self.level_index(position.level()).and_then(|at| self.levels.get(at));
-        let marks = level.and_then(|level| level.marks.as_ref());
-        let until = marks.and_then(|marks| marks.due(position.index()));
-        let Some(parked) = &mut self.parked else { return false };
-        if !until.is_some_and(|until| parked.due.remove(&(until, position))) {
-            return false;
-        }
-        self.report_drop(DropCause::Purged, 1, fx);
-        self.emit(QueueOp::Purge(Box::new([SeqRange { first: position, n: 1 }])), fx);
-        true
-    }
-
-    /// Removes the delayed messages that are not in flight to a target, and returns their number.
-    /// That includes due messages that wait for a full or unavailable target.
-    pub(in crate::queue) fn cancel_all_delayed(&mut self, fx: &mut Effects) -> u64 {
-        let Some(parked) = &mut self.parked else { return 0 };
-        parked.due.clear();
-        let in_flight = parked.letters.in_flight();
-        // In position order the messages form runs, which keeps the op small and quick to apply.
-        let mut ranges: Vec<SeqRange> = Vec::new();
-        for level in &self.levels {
-            let delayed = level.marks.iter().flat_map(|marks| marks.delayed());
-            let all = delayed.map(|(index, _)| Seq::new(level.priority, index));
-            for first in all.filter(|position| !in_flight.contains(position)) {
-                match ranges.last_mut() {
-                    Some(last) if last.end() == first => last.n += 1,
-                    _ => ranges.push(SeqRange { first, n: 1 }),
-                }
-            }
-        }
-        let n = ranges.iter().map(|range| u64::from(range.n)).sum();
-        if n > 0 {
-            self.report_drop(DropCause::Purged, n, fx);
-            self.emit(QueueOp::Purge(ranges.into_boxed_slice()), fx);
-        }
-        n
-    }
-
-    /// Purges the dead letters that cannot be sent, and returns their number: all of them while the
-    /// queue has no dead-letter exchange, and the unsent ones while a disk alarm denies them.
-    pub(in crate::queue) fn purge_blocked_letters(&mut self, fx: &mut Effects) -> u64 {
-        let mut ranges = Vec::new();
-        if self.settings.dead_letter.is_none() {
-            for level in &self.levels {
-                let dead = level.marks.iter().flat_map(|marks| marks.dead());
-                dead.for_each(|(_, range)| push_seq_ranges(level.priority, range, &mut ranges));
-            }
-        } else if self.is_denied_letters() {
-            for state in self.parked.iter().flat_map(|parked| &parked.dead_letters) {
-                let waiting = state.waiting.iter();
-                waiting.for_each(|range| push_seq_ranges(state.priority, range, &mut ranges));
-            }
-        }
-        let n = ranges.iter().map(|range| u64::from(range.n)).sum();
-        if n > 0 {
-            ranges.sort_unstable_by_key(|range| range.first);
-            self.report_drop(DropCause::Purged, n, fx);
-            self.emit(QueueOp::Purge(ranges.into_boxed_slice()), fx);
-            self.delete_if_abandoned(fx);
-        }
-        n
-    }
-
-    /// Handles due timers: delayed retries become ready at their original positions, due messages
-    /// are handed out, and refused dead letters are sent again.
-    pub(in crate::queue) fn release_due(&mut self, now: Timestamp, fx: &mut Effects) {
-        let Some(parked) = self.parked.as_mut().filter(|_| self.replica.delivery_enabled) else {
-            return;
-        };
-        parked.letters.tick(now);
-        parked.due_before = now.plus(1);
-        self.send_dead_letters(fx);
-        let mut n_released = 0;
-        while self.settings.delays_for.is_none()
-            && n_released < DELAYED_RETRY_STEP_MESSAGES
-            && let Some(parked) = &mut self.parked
-            && let Some((at, seq)) = parked.due.first().copied()
-            && at <= now
-        {
-            parked.due.pop_first();
-            self.unpark(seq);
-            n_released += 1;
-        }
-        if n_released > 0 {
-            self.drop_excess(fx);
-            self.expire(now, fx);
-            self.assign(now, fx);
-        }
-    }
-
-    /// Ends the delays of messages that a client holds. An earlier leader has delivered them again,
-    /// and no op records the end of a delay.
-    pub(in crate::queue) fn unpark_held(&mut self, at: usize, held: SeqRange) {
-        let range = positions(held);
-        self.forget_due(at, &range);
-        let marks = self.levels[at].marks.iter();
-        for (index, _) in Vec::from_iter(marks.flat_map(|marks| marks.delayed_in(&range))) {
-            self.unpark(Seq::new(held.first.level(), index));
-        }
-    }
-
-    fn unpark(&mut self, seq: Seq) {
-        let Some(at) = self.level_index(seq.level()) else { return };
-        let range = seq.index()..seq.index() + 1;
-        let level = &mut self.levels[at];
-        let Some(marks) = level.marks.as_mut().filter(|marks| marks.due(range.start).is_some())
-        else {
-            return;
-        };
-        marks.release(range.start);
-        marks.redeliver(range.clone());
-        let amount = level.amount(range.clone());
-        level.give_back(range);
-        self.note_requeued(SeqRange { first: seq, n: 1 });
-        self.ready += amount;
-        if let Some(parked) = &mut self.parked {
-            parked.delayed -= amount;
-        }
-    }
-
-    /// Returns the next time at which [`Self::release_due`] has work.
-    pub(super) fn next_parked_deadline(&self) -> Option<Timestamp> {
-        let parked = self.parked.as_ref().filter(|_| self.replica.delivery_enabled)?;
-        if parked.letters.is_step_full() {
-            // Any time in the past makes the next step due.
-            return Some(self.last_used);
-        }
-        // Earlier messages of an exchange are handed out as soon as there is room.
-        let from =
-            if self.settings.delays_for.is_some() { parked.due_before } else { Timestamp(0) };
-        let due = parked.due.range((from, Seq(0))..).next().map(|(at, _)| *at);
-        due.into_iter().chain(parked.letters.next_deadline()).min()
     }
 
     /// Rebuilds the parked state from the marks, after recovery or a step-down.
-    pub(in crate::queue) fn rebuild_parked(&mut self) {
-        let mut parked = Parked::default();
-        for level in &self.levels {
+    pub(in crate::queue) fn rebuild(&mut self, levels: &[Level]) {
+        let mut parked = ParkedState::default();
+        for level in levels {
             let Some(marks) = &level.marks else { continue };
             for (_, range) in marks.dead() {
                 parked.dead += level.amount(range.clone());
@@ -540,12 +292,201 @@ impl Queue {
             }
         }
         let any = !parked.due.is_empty() || !parked.dead_letters.is_empty();
-        self.parked = any.then(|| Box::new(parked));
+        self.0 = any.then(|| Box::new(parked));
     }
 }
 
-/// Returns the expiry of a message, if it has one and is in memory.
-fn expiry_of(level: &Level, index: u64) -> Option<Timestamp> {
-    let piece = level.piece(index..index + 1)?;
-    piece.block.expires_at(piece.first)
+/// Timers and removal.
+impl Parked {
+    /// Returns the due time and position of the delayed messages, soonest first.
+    pub(in crate::queue) fn timers(&self) -> impl Iterator<Item = (Timestamp, Seq)> {
+        self.0.iter().flat_map(|parked| parked.due.iter().copied())
+    }
+
+    /// Runs the timers of the letters, and lets the messages that are due by `now` be handed out.
+    pub(in crate::queue) fn tick(&mut self, now: Timestamp) {
+        if let Some(parked) = &mut self.0 {
+            parked.letters.tick(now);
+            parked.due_before = now.plus(1);
+        }
+    }
+
+    /// Removes the earliest timer if it is due, and returns its message.
+    pub(in crate::queue) fn pop_due(&mut self, now: Timestamp) -> Option<Seq> {
+        let due = &mut self.0.as_mut()?.due;
+        due.first().filter(|(at, _)| *at <= now)?;
+        due.pop_first().map(|(_, position)| position)
+    }
+
+    /// Returns the next time at which a timer has work. `past` stands for at once.
+    pub(in crate::queue) fn next_deadline(
+        &self,
+        settings: &QueueSettings,
+        past: Timestamp,
+    ) -> Option<Timestamp> {
+        let parked = self.0.as_ref()?;
+        if parked.letters.is_step_full() {
+            return Some(past);
+        }
+        // Earlier messages of an exchange are handed out as soon as there is room.
+        let from = if settings.delays_for.is_some() { parked.due_before } else { Timestamp(0) };
+        let due = parked.due.range((from, Seq(0))..).next().map(|(at, _)| *at);
+        due.into_iter().chain(parked.letters.next_deadline()).min()
+    }
+
+    /// Cancels the timer of a delayed message. Returns `false` if it has none, or was handed out.
+    pub(in crate::queue) fn cancel(&mut self, position: Seq, messages: &Messages) -> bool {
+        let found = self.0.as_mut().zip(due_key(messages, position));
+        found.is_some_and(|(parked, key)| parked.due.remove(&key))
+    }
+
+    /// Cancels all timers, and returns the delayed messages that are not in flight to a target.
+    /// That includes due messages that wait for a full or unavailable target.
+    pub(in crate::queue) fn cancel_all(&mut self, levels: &[Level]) -> Vec<SeqRange> {
+        let Some(parked) = &mut self.0 else { return Vec::new() };
+        parked.due.clear();
+        let in_flight = parked.letters.in_flight();
+        // In position order the messages form runs, which keeps the op small and quick to apply.
+        let mut ranges: Vec<SeqRange> = Vec::new();
+        for level in levels {
+            let delayed = level.marks.iter().flat_map(|marks| marks.delayed());
+            let all = delayed.map(|(index, _)| Seq::new(level.priority, index));
+            for first in all.filter(|position| !in_flight.contains(position)) {
+                match ranges.last_mut() {
+                    Some(last) if last.end() == first => last.n += 1,
+                    _ => ranges.push(SeqRange { first, n: 1 }),
+                }
+            }
+        }
+        ranges
+    }
+
+    /// Returns the dead letters that cannot be sent, in ascending order: all of them while the
+    /// queue has no dead-letter exchange, and the unsent ones while a disk alarm denies them.
+    pub(in crate::queue) fn blocked_letters(
+        &self,
+        messages: &Messages,
+        settings: &QueueSettings,
+        flow: LetterFlow,
+    ) -> Vec<SeqRange> {
+        let mut ranges = Vec::new();
+        if settings.dead_letter.is_none() {
+            ranges = messages.ranges(|level| {
+                level.marks.iter().flat_map(|marks| marks.dead()).map(|(_, range)| range)
+            });
+        } else if flow == LetterFlow::Denied {
+            for state in self.0.iter().flat_map(|parked| &parked.dead_letters) {
+                let waiting = state.waiting.iter();
+                waiting.for_each(|range| push_seq_ranges(state.priority, range, &mut ranges));
+            }
+        }
+        ranges.sort_unstable_by_key(|range| range.first);
+        ranges
+    }
+}
+
+/// The grant of a [throttled](super::throttle) queue.
+impl Parked {
+    pub(in crate::queue) fn set_grant(&mut self, grant: Amount) {
+        self.0.get_or_insert_default().grant = grant;
+    }
+
+    pub(in crate::queue) fn revoke_grant(&mut self) {
+        self.0.iter_mut().for_each(|parked| parked.grant = Amount::default());
+    }
+
+    /// Whether all of this grant is left.
+    pub(in crate::queue) fn is_unused(&self, grant: Amount) -> bool {
+        self.0.as_ref().is_some_and(|parked| parked.grant == grant)
+    }
+
+    /// Returns how many leading messages of a resident range the grant lets die now.
+    pub(in crate::queue) fn n_granted(&self, level: &Level, range: Range<u64>) -> u32 {
+        let parked = self.0.as_ref().filter(|_| !self.has_unsent_dead_letters());
+        parked
+            .zip(level.piece(range))
+            .map_or(0, |(parked, piece)| parked.n_granted(piece.block, piece.records()))
+    }
+}
+
+/// The routing of letters and their answers, in the steps that `sending` describes.
+impl Parked {
+    pub(in crate::queue) fn is_resend(&self, position: Seq) -> bool {
+        self.0.as_ref().is_some_and(|parked| parked.letters.is_resend(position))
+    }
+
+    pub(in crate::queue) fn admit(
+        &mut self,
+        position: Seq,
+        targets: &[LetterTarget],
+    ) -> SmallVec<[QueueId; 2]> {
+        self.0.as_mut().map(|parked| parked.letters.admit(position, targets)).unwrap_or_default()
+    }
+
+    /// Ends the routing of a letter, and returns whether it is finished.
+    pub(in crate::queue) fn end_routing(&mut self, position: Seq, now: Timestamp) -> bool {
+        self.0.as_mut().is_some_and(|parked| parked.letters.end_routing(position, now))
+    }
+
+    pub(in crate::queue) fn postpone(
+        &mut self,
+        position: Seq,
+        messages: &Messages,
+        settings: &QueueSettings,
+        now: Timestamp,
+    ) {
+        let Some(parked) = &mut self.0 else { return };
+        if !parked.letters.postpone(position, now) {
+            return;
+        }
+        match due_key(messages, position).filter(|_| settings.delays_for.is_some()) {
+            Some(key) => _ = parked.due.insert(key),
+            None => parked.dead_letters_of(position.level()).put_back(position.index()),
+        }
+    }
+
+    /// Records one target's answer, and returns whether the letter is finished.
+    pub(in crate::queue) fn answer(
+        &mut self,
+        position: Seq,
+        target: QueueId,
+        answer: LetterAnswer,
+        now: Timestamp,
+    ) -> bool {
+        let Some(parked) = &mut self.0 else { return false };
+        if answer == LetterAnswer::Refused {
+            parked.held_ahead.shrink_by(usize::MAX);
+        }
+        parked.letters.answer(position, target, answer, now)
+    }
+
+    /// Whether a letter waits for one answer that covers all its targets.
+    pub(in crate::queue) fn awaits_whole_answer(&self, position: Seq) -> bool {
+        self.0.as_ref().is_some_and(|parked| parked.letters.awaits_whole_answer(position))
+    }
+
+    /// Schedules a letter to be routed again.
+    pub(in crate::queue) fn retry(&mut self, position: Seq, now: Timestamp) {
+        self.0.iter_mut().for_each(|parked| parked.letters.retry(position, now));
+    }
+
+    /// Returns the cause with which a target has dropped the letter, if any.
+    pub(in crate::queue) fn drop_cause(&self, position: Seq) -> Option<DropCause> {
+        self.0.as_ref()?.letters.drop_cause(position)
+    }
+}
+
+/// Returns the reason with which a parked message will leave the queue.
+pub(in crate::queue) fn drop_reason(
+    messages: &Messages,
+    position: Seq,
+    settings: &QueueSettings,
+) -> Option<DropReason> {
+    let marks = messages.marks_of(position)?;
+    let passes = settings.delays_for.is_some() && marks.due(position.index()).is_some();
+    marks.death(position.index()).or_else(|| passes.then_some(DropReason::Passed))
+}
+
+fn due_key(messages: &Messages, position: Seq) -> Option<DueKey> {
+    Some((messages.marks_of(position)?.due(position.index())?, position))
 }

@@ -12,12 +12,15 @@ mod retention;
 use crate::block::Block;
 use crate::ids::{ConsumerId, Seq};
 use crate::limits::STREAM_SCAN_RECORDS;
-use crate::queue::delivery::consumers::Consumer;
-use crate::queue::effects::{Budget, Delivery};
-use crate::queue::storage::level::Piece;
+use crate::queue::delivery::consumers::{Consumer, Consumers};
+use crate::queue::delivery::settle::{Settle, Settlement};
+use crate::queue::effects::{Budget, Delivery, Effects};
+use crate::queue::replica::Replica;
+use crate::queue::stats::QueueStats;
+use crate::queue::storage::level::{Level, Piece};
+use crate::queue::storage::messages::Messages;
 use crate::queue::storage::ops::ReturnCounts;
 use crate::queue::storage::paging::READ_AHEAD;
-use crate::queue::{Effects, Queue, Settle, Settlement};
 use crate::time::Timestamp;
 use leveret_codec::Properties;
 use std::sync::Arc;
@@ -28,7 +31,7 @@ pub(in crate::queue) use retention::{Batch, Segments};
 const FILTER_VALUE: &str = "x-stream-filter-value";
 
 /// The priority level of all messages in a stream.
-const LEVEL: u8 = 0;
+pub(in crate::queue) const LEVEL: u8 = 0;
 
 /// Where a stream consumer starts: `x-stream-offset`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -91,6 +94,34 @@ pub(in crate::queue) struct Reader {
 }
 
 impl Reader {
+    /// Creates the reader for a new consumer.
+    pub(in crate::queue) fn new(
+        from: StreamOffset,
+        messages: &Messages,
+        segments: Option<&Segments>,
+        now: Timestamp,
+    ) -> Self {
+        let ((first, _), level) = (offsets(messages), messages.level(LEVEL));
+        // Messages that are not yet durable count as future messages.
+        let end = level.map_or(0, |level| level.visible());
+        // Such a reader starts at the last block that began before the time.
+        let since = |since| {
+            let next = level.map_or(end, |level| level.position_before(since));
+            Self { next, since: Some((since, end)), ..Self::default() }
+        };
+        let next = match from {
+            StreamOffset::First => first,
+            StreamOffset::Last => {
+                segments.map_or(first, Segments::last_batch).clamp(first, end.max(first))
+            }
+            StreamOffset::Next => end,
+            StreamOffset::At(offset) => offset.max(first),
+            StreamOffset::Since(time) => return since(time),
+            StreamOffset::Ago(ms) => return since(Timestamp(now.0.saturating_sub(ms))),
+        };
+        Self { next, ..Self::default() }
+    }
+
     pub(in crate::queue) fn next(&self) -> u64 {
         self.next
     }
@@ -132,111 +163,107 @@ enum ReadOutcome {
     End,
 }
 
-impl Queue {
-    /// Whether the queue is a stream.
-    #[must_use]
-    pub fn is_stream(&self) -> bool {
-        self.stream.is_some()
-    }
+/// Serves the consumers of a stream.
+pub(in crate::queue) struct Readers<'a> {
+    consumers: &'a mut Consumers,
+    source: Source<'a>,
+}
 
-    /// Returns the offsets of the oldest message and of the next message to be published.
-    #[must_use]
-    pub fn offsets(&self) -> (u64, u64) {
-        let level = self.level_index(LEVEL).and_then(|at| self.levels.get(at));
-        let Some(level) = level else { return (0, 0) };
-        let next = level.next();
-        (level.ready_head().map_or(next, |head| head.start), next)
-    }
+/// The log from which they read.
+struct Source<'a> {
+    /// `None` until the first publish.
+    level: Option<&'a mut Level>,
+    is_delivery_enabled: bool,
+    stats: &'a mut QueueStats,
+}
 
-    /// Returns a consumer's next offset, or `None` if it is unknown or the queue is not a stream.
-    #[must_use]
-    pub fn next_offset_of(&self, consumer: ConsumerId) -> Option<u64> {
-        let consumers = self.consumers.as_ref().filter(|_| self.is_stream())?;
-        Some(consumers.get(consumers.key(consumer)?)?.reader.next)
-    }
-
-    /// Creates the reader for a new consumer.
-    pub(in crate::queue) fn reader(&self, from: StreamOffset, now: Timestamp) -> Reader {
-        let (first, _) = self.offsets();
-        let level = self.level_index(LEVEL).and_then(|at| self.levels.get(at));
-        // Messages that are not yet durable count as future messages.
-        let end = level.map_or(0, |level| level.visible());
-        let next = match from {
-            StreamOffset::First => first,
-            StreamOffset::Last => {
-                let last = self.stream.as_ref().map_or(first, |segments| segments.last_batch());
-                last.clamp(first, end.max(first))
-            }
-            StreamOffset::Next => end,
-            StreamOffset::At(offset) => offset.max(first),
-            StreamOffset::Since(since) => return self.reader_since(since, end),
-            StreamOffset::Ago(ms) => {
-                return self.reader_since(Timestamp(now.0.saturating_sub(ms)), end);
-            }
-        };
-        Reader { next, ..Reader::default() }
-    }
-
-    /// Creates a reader at the last block that began before `since`.
-    fn reader_since(&self, since: Timestamp, end: u64) -> Reader {
-        let level = self.level_index(LEVEL).and_then(|at| self.levels.get(at));
-        let next = level.map_or(end, |level| level.position_before(since));
-        Reader { next, since: Some((since, end)), ..Reader::default() }
+impl<'a> Readers<'a> {
+    pub(in crate::queue) fn new(
+        consumers: &'a mut Consumers,
+        messages: &'a mut Messages,
+        replica: &Replica,
+        stats: &'a mut QueueStats,
+    ) -> Self {
+        let (level, is_delivery_enabled) =
+            (messages.level_mut(LEVEL), replica.is_delivery_enabled());
+        Self { consumers, source: Source { level, is_delivery_enabled, stats } }
     }
 
     /// Wakes every reader that has room and a message to read, and requests paged-out blocks.
-    pub(in crate::queue) fn wake_readers(&mut self, fx: &mut Effects) {
-        let Some(mut consumers) = self.consumers.take() else { return };
-        for consumer in consumers.all_mut() {
-            self.wake_reader(consumer, fx);
-        }
-        self.consumers = Some(consumers);
+    pub(in crate::queue) fn wake_all(&mut self, fx: &mut Effects) {
+        self.consumers.all_mut().for_each(|consumer| self.source.wake(consumer, fx));
     }
 
-    /// Like [`Self::wake_readers`], for one consumer.
-    pub(in crate::queue) fn wake_one_reader(&mut self, id: ConsumerId, fx: &mut Effects) {
-        let may_read = self.ready.n > 0 && !self.waits_for_hidden();
-        let Some(mut consumers) = self.consumers.take_if(|_| may_read) else { return };
-        if let Some(consumer) = consumers.key(id).and_then(|key| consumers.get_mut(key)) {
-            self.wake_reader(consumer, fx);
+    /// Like [`Self::wake_all`], for one consumer.
+    pub(in crate::queue) fn wake(&mut self, id: ConsumerId, fx: &mut Effects) {
+        if let Some(consumer) = self.consumers.find_mut(id) {
+            self.source.wake(consumer, fx);
         }
-        self.consumers = Some(consumers);
     }
 
-    fn wake_reader(&mut self, consumer: &mut Consumer, fx: &mut Effects) {
-        let could = self.replica.delivery_enabled && consumer.is_idle_reader();
+    /// Reads messages for a consumer, within its prefetch and the budget. Returns `true` if there
+    /// may be more, in which case the caller must call again.
+    pub(in crate::queue) fn read(
+        &mut self,
+        id: ConsumerId,
+        mut left: Budget,
+        out: &mut Vec<Delivery>,
+        fx: &mut Effects,
+    ) -> bool {
+        let Some(consumer) = self.consumers.find_mut(id) else { return false };
+        let (mut more, mut scanned) = (true, 0);
+        while more && !left.is_spent() && scanned < STREAM_SCAN_RECORDS {
+            match self.source.read_piece(consumer, &mut left, out, fx) {
+                Some(skipped) => scanned += skipped,
+                None => more = false,
+            }
+        }
+        consumer.set_awake(more);
+        more
+    }
+
+    /// Settles stream deliveries, which only frees prefetch. A nack or reject acts like an ack,
+    /// because the message stays in the stream.
+    // rabbitmq: streams, basic.ack and basic.nack
+    pub(in crate::queue) fn settle(&mut self, settles: &[Settle], fx: &mut Effects) {
+        let mut shares_credit = false;
+        for settle in settles {
+            if settle.how == Settlement::Ack {
+                self.source.stats.acked += u64::from(settle.range.n);
+            }
+            let Some(key) = settle.consumer.and_then(|id| self.consumers.key(id)) else { continue };
+            self.consumers.note_settled(key, settle.range.n);
+            if let Some(consumer) = self.consumers.get_mut(key) {
+                shares_credit |= consumer.spec.channel_credit.is_some();
+                self.source.wake(consumer, fx);
+            }
+        }
+
+        if shares_credit {
+            self.wake_all(fx);
+        }
+    }
+}
+
+impl Source<'_> {
+    fn wake(&mut self, consumer: &mut Consumer, fx: &mut Effects) {
+        let could = self.is_delivery_enabled && consumer.is_idle_reader();
         if could && matches!(self.advance_reader(&mut consumer.reader, fx), ReadOutcome::Message) {
             consumer.wake(fx);
         }
     }
 
-    /// Whether most tailing readers are more than `records` messages or `bytes` body bytes behind
-    /// the end. A single slow or replaying reader must not throttle publishers for the others.
-    pub(in crate::queue) fn readers_lag(&self, records: u64, bytes: u64) -> bool {
-        let Some(consumers) = &self.consumers else { return false };
-        let (_, end) = self.offsets();
-        let average = self.ready.bytes / self.ready.n.max(1);
-        let limit = records.min(bytes / average.max(1));
-        let following = consumers.all().map(|consumer| &consumer.reader);
-        let (mut all, mut behind) = (0, 0);
-        for reader in following.filter(|reader| reader.follows) {
-            all += 1;
-            behind += u32::from(end.saturating_sub(reader.next) > limit);
-        }
-        behind * 2 > all
-    }
-
     /// Advances a reader past removed messages, and returns the state at its new position.
     fn advance_reader(&mut self, reader: &mut Reader, fx: &mut Effects) -> ReadOutcome {
-        let found = self.level_index(LEVEL).and_then(|at| {
-            let next = self.levels[at].live_from(reader.next)?;
-            (next < self.levels[at].visible()).then_some((at, next))
+        let found = self.level.as_deref_mut().and_then(|level| {
+            let next = level.live_from(reader.next)?;
+            (next < level.visible()).then_some((level, next))
         });
-        let Some((at, next)) = found else {
+        let Some((level, next)) = found else {
             reader.follows = true;
             return ReadOutcome::End;
         };
-        let level = &mut self.levels[at];
+
         reader.next = next;
         if level.has_paged_out() {
             level.request_chunks(next, 1 + READ_AHEAD, &mut fx.loads);
@@ -245,33 +272,6 @@ impl Queue {
             }
         }
         ReadOutcome::Message
-    }
-
-    /// Reads messages for a consumer, within its prefetch and the budget. Returns `true` if there
-    /// may be more, in which case the caller must call again.
-    pub(in crate::queue) fn read(
-        &mut self,
-        consumer: ConsumerId,
-        mut left: Budget,
-        out: &mut Vec<Delivery>,
-        fx: &mut Effects,
-    ) -> bool {
-        let Some(mut consumers) = self.consumers.take() else { return false };
-        let key = consumers.key(consumer);
-        let mut more = false;
-        if let Some(consumer) = key.and_then(|key| consumers.get_mut(key)) {
-            more = true;
-            let mut scanned = 0;
-            while more && !left.is_spent() && scanned < STREAM_SCAN_RECORDS {
-                match self.read_piece(consumer, &mut left, out, fx) {
-                    Some(skipped) => scanned += skipped,
-                    None => more = false,
-                }
-            }
-            consumer.set_awake(more);
-        }
-        self.consumers = Some(consumers);
-        more
     }
 
     /// Reads one run from a block. Returns the number of records skipped before it, or `None` if
@@ -284,11 +284,11 @@ impl Queue {
         fx: &mut Effects,
     ) -> Option<u32> {
         let room = consumer.room();
-        let may = self.replica.delivery_enabled && room > 0 && !consumer.is_cancelled();
+        let may = self.is_delivery_enabled && room > 0 && !consumer.is_cancelled();
         if !may || !matches!(self.advance_reader(&mut consumer.reader, fx), ReadOutcome::Message) {
             return None;
         }
-        let level = &self.levels[self.level_index(LEVEL)?];
+        let level = self.level.as_deref()?;
         let piece = level.piece(consumer.reader.next..level.visible())?;
         let wanted = piece.n.min(room).min(left.records);
         let filter = consumer.spec.read.filter.as_deref();
@@ -307,40 +307,48 @@ impl Queue {
         self.stats.delivered += u64::from(n);
         Some(skipped)
     }
+}
 
-    /// Settles stream deliveries, which only frees prefetch. A nack or reject acts like an ack,
-    /// because the message stays in the stream.
-    // rabbitmq: streams, basic.ack and basic.nack
-    pub(in crate::queue) fn settle_read(&mut self, settles: &[Settle], fx: &mut Effects) {
-        let Some(mut consumers) = self.consumers.take() else { return };
-        let mut shares_credit = false;
-        for settle in settles {
-            if settle.how == Settlement::Ack {
-                self.stats.acked += u64::from(settle.range.n);
-            }
-            let Some(key) = settle.consumer.and_then(|id| consumers.key(id)) else { continue };
-            consumers.note_settled(key, settle.range.n);
-            if let Some(consumer) = consumers.get_mut(key) {
-                shares_credit |= consumer.spec.channel_credit.is_some();
-                self.wake_reader(consumer, fx);
-            }
-        }
-        self.restore_consumers(consumers);
-        if shares_credit {
-            self.wake_readers(fx);
-        }
-    }
+/// Returns the offsets of the oldest message and of the next message to be published.
+pub(in crate::queue) fn offsets(messages: &Messages) -> (u64, u64) {
+    let Some(level) = messages.level(LEVEL) else { return (0, 0) };
+    let next = level.next();
+    (level.ready_head().map_or(next, |head| head.start), next)
+}
 
-    /// Returns the next `n` slots of each reader.
-    pub(in crate::queue) fn near_readers(&self, n: usize) -> Vec<(usize, u64)> {
-        let Some(at) = self.level_index(LEVEL) else { return Vec::new() };
-        let readers = self.consumers.iter().flat_map(|consumers| consumers.all());
-        let slots = readers.flat_map(|consumer| {
-            let slots = self.levels[at].slots_from(consumer.reader.next);
-            slots.take(n).map(move |slot| (at, slot.first()))
-        });
-        slots.collect()
+/// Whether most tailing readers are more than `records` messages or `bytes` body bytes behind
+/// the end. A single slow or replaying reader must not throttle publishers for the others.
+pub(in crate::queue) fn readers_lag(
+    consumers: &Consumers,
+    messages: &Messages,
+    records: u64,
+    bytes: u64,
+) -> bool {
+    let (_, end) = offsets(messages);
+    let average = messages.ready().bytes / messages.ready().n.max(1);
+    let limit = records.min(bytes / average.max(1));
+    let following = consumers.all().map(|consumer| &consumer.reader);
+    let (mut all, mut behind) = (0, 0);
+    for reader in following.filter(|reader| reader.follows) {
+        all += 1;
+        behind += u32::from(end.saturating_sub(reader.next) > limit);
     }
+    behind * 2 > all
+}
+
+/// Returns the next `n` slots of each reader.
+pub(in crate::queue) fn near_readers(
+    messages: &Messages,
+    consumers: Option<&Consumers>,
+    n: usize,
+) -> Vec<(usize, u64)> {
+    let Some(at) = messages.index_of(LEVEL) else { return Vec::new() };
+    let readers = consumers.into_iter().flat_map(|consumers| consumers.all());
+    let slots = readers.flat_map(|consumer| {
+        let slots = messages[at].slots_from(consumer.reader.next);
+        slots.take(n).map(move |slot| (at, slot.first()))
+    });
+    slots.collect()
 }
 
 fn delivery(block: &Arc<Block>, first: u32, n: u32, start: u64, to: ConsumerId) -> Delivery {

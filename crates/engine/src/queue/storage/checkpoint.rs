@@ -22,8 +22,9 @@
 
 pub(crate) mod parts;
 
-pub use super::chunk::{check_chunk, cut_chunk};
+use super::disk::{Disk, entry_cost};
 use super::level::Level;
+use super::messages::Messages;
 use super::ops::encode::{LoggedChunk, read_death, read_seen, reason_to_u8, write_seen};
 use super::ops::{DropReason, OpIndex, ReturnCounts};
 use super::slot::{Durability, Slot};
@@ -31,14 +32,19 @@ use crate::format::QueueFormat;
 use crate::ids::Seq;
 use crate::legacy;
 use crate::legacy::queue::FoldedParts;
+#[cfg(doc)]
 use crate::queue::Queue;
-use crate::queue::features::deduplication::SeenKey;
-pub use crate::renamed::checkpoint::*;
+use crate::queue::features::deduplication::{DeduplicationWindow, SeenKey};
+use crate::queue::features::stream;
+use crate::queue::features::stream::Segments;
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader, put_varint};
 use parts::Parts;
 use std::ops::Range;
+
+pub use super::chunk::{check_chunk, cut_chunk};
+pub use crate::renamed::checkpoint::*;
 
 /// The format version, stored in the first byte.
 const VERSION: u8 = 5;
@@ -139,21 +145,36 @@ pub struct Checkpoint {
     pub retires: OpIndex,
 }
 
-impl Queue {
-    /// Builds a checkpoint that makes the ops up to `upto` obsolete. Live messages published by
-    /// those ops are flushed to chunks; newer messages are not.
-    ///
-    /// The caller must write every checkpoint, in the order of the calls, and call
-    /// [`Self::checkpoint_stored`] for each. Ops emitted before this call must be written in the
-    /// same batch or an earlier one.
-    #[must_use]
-    pub fn checkpoint(&mut self, upto: OpIndex) -> Checkpoint {
+/// Builds the checkpoints of a queue.
+pub(in crate::queue) struct Checkpointer<'a> {
+    pub(in crate::queue) messages: &'a mut Messages,
+    pub(in crate::queue) disk: &'a mut Disk,
+    pub(in crate::queue) sources: StateSources<'a>,
+    /// The number of messages in any state.
+    pub(in crate::queue) n_messages: u64,
+    /// Whether a stored chunk may be extended.
+    pub(in crate::queue) may_grow: bool,
+}
+
+/// The state that a checkpoint stores besides that of the messages.
+#[derive(Clone, Copy)]
+pub(in crate::queue) struct StateSources<'a> {
+    pub(in crate::queue) dedup: Option<&'a DeduplicationWindow>,
+    pub(in crate::queue) segments: Option<&'a Segments>,
+    /// The last op.
+    pub(in crate::queue) last: OpIndex,
+    pub(in crate::queue) format: QueueFormat,
+}
+
+impl Checkpointer<'_> {
+    /// Builds a checkpoint that flushes the durable messages of the ops up to `upto`.
+    pub(in crate::queue) fn checkpoint(&mut self, upto: OpIndex) -> Checkpoint {
         self.checkpoint_of(|_, slot| slot.kind != Durability::Transient && slot.first_op <= upto.0)
     }
 
     /// Builds a checkpoint that flushes the slots selected by `wanted(priority, slot)`.
     pub(super) fn checkpoint_of(&mut self, wanted: impl Fn(u8, &Slot) -> bool) -> Checkpoint {
-        let (may_grow, format) = (!self.replica.is_replicated, self.format);
+        let (may_grow, format) = (self.may_grow, self.sources.format);
         self.checkpoint_with(|level, number, chunks| {
             let priority = level.priority;
             level.flush(number, may_grow, format, |slot| wanted(priority, slot), chunks);
@@ -165,123 +186,53 @@ impl Queue {
         &mut self,
         flush: impl Fn(&mut Level, u64, &mut Vec<StoredChunk>),
     ) -> Checkpoint {
-        let disk = self.disk.get_or_insert_default();
-        disk.checkpoints += 1;
-        let mut checkpoint = Checkpoint { number: disk.checkpoints, ..Checkpoint::default() };
-        for level in &mut self.levels {
+        let number = self.disk.begin_checkpoint();
+        let mut checkpoint = Checkpoint { number, ..Checkpoint::default() };
+        for level in self.messages.iter_mut() {
             flush(level, checkpoint.number, &mut checkpoint.chunks);
             level.take_dropped(&mut checkpoint.dropped);
         }
-        let firsts: Vec<_> = checkpoint.chunks.iter().map(|chunk| chunk.first).collect();
-        if !firsts.is_empty() {
-            self.disk.get_or_insert_default().writing.push((checkpoint.number, firsts));
-        }
-        let last = self.last_op().unwrap_or_default();
+        let last = self.sources.last;
         let unflushed =
-            self.levels.iter().filter_map(Level::first_unflushed).map(|slot| slot.first_op);
+            self.messages.iter().filter_map(Level::first_unflushed).map(|slot| slot.first_op);
         checkpoint.retires =
             unflushed.min().map_or(last, |op| OpIndex(op.saturating_sub(1)).min(last));
-        self.write_state(last, ChunkScope::Own, &mut checkpoint.state);
-        self.note_checkpoint_size(checkpoint.state.len());
+        checkpoint.state.reserve(usize::try_from(self.cost()).unwrap_or_default());
+        self.sources.write(self.messages, ChunkScope::Own, &mut checkpoint.state);
+        self.disk.note_writing(&checkpoint, entry_cost(self.messages, self.sources.dedup));
         checkpoint
     }
 
-    /// Records that group commit `gcn` wrote a block in chunk format, so that a checkpoint can
-    /// refer to it instead of writing it again.
-    pub fn note_logged_chunk(&mut self, block: &LoggedChunk, gcn: u64) {
-        let LoggedChunk { first, n, bytes, bodies } = block;
-        let location = |bytes: &Range<usize>| {
-            Some((u32::try_from(bytes.start).ok()?, u32::try_from(bytes.len()).ok()?))
-        };
-        let Some((at, len)) = location(bytes) else { return };
-        // The bodies precede the chunk in the commit record, so their offset fits a `u32` too.
-        let bodies = bodies.as_ref().and_then(location);
-        if let Some(level) = self.level_index(first.level()) {
-            self.levels[level].note_logged_chunk(
-                first.index(),
-                *n,
-                ChunkLocation { gcn, at, len, bodies },
-            );
-        }
+    /// Returns the [cost of a checkpoint](Queue::checkpoint_cost).
+    pub(super) fn cost(&self) -> u64 {
+        self.disk.checkpoint_cost(entry_cost(self.messages, self.sources.dedup), self.n_messages)
+    }
+}
+
+impl StateSources<'_> {
+    /// Encodes the state for another replica, whose chunks differ.
+    pub(in crate::queue) fn write_snapshot(&self, messages: &Messages, out: &mut Vec<u8>) {
+        self.write(messages, ChunkScope::AnyReplica, out);
     }
 
-    /// Forgets which commit records hold blocks in chunk format, because those commit records are
-    /// about to be retired.
-    pub fn forget_commit_records(&mut self) {
-        self.levels.iter_mut().for_each(Level::forget_commit_records);
-    }
-
-    /// Whether the queue is waiting for this chunk to be loaded.
-    #[must_use]
-    pub fn awaits_chunk(&self, id: ChunkId) -> bool {
-        self.level_index(id.first.level()).is_some_and(|at| self.levels[at].waits_for(id).is_some())
-    }
-
-    /// Returns the state to send to another replica in a snapshot. Call it right after a checkpoint
-    /// that flushed everything. The state is valid for any set of chunks that together hold all
-    /// live messages.
-    #[must_use]
-    pub fn snapshot_state(&self) -> Vec<u8> {
-        let mut state = Vec::new();
-        self.write_state(self.last_op().unwrap_or_default(), ChunkScope::AnyReplica, &mut state);
-        state
-    }
-
-    /// Returns the position of the next message for each priority.
-    #[must_use]
-    pub fn next_positions(&self) -> Vec<(u8, u64)> {
-        self.levels.iter().map(|level| (level.priority, level.next())).collect()
-    }
-
-    /// Whether a checkpoint up to op `upto` would write no chunk, because all messages of those ops
-    /// are done. This is a quick check that may return a false negative.
-    #[must_use]
-    pub fn needs_no_chunks(&self, upto: OpIndex) -> bool {
-        self.levels.iter().all(|level| level.needs_ops_from() > upto.0)
-    }
-
-    /// Returns the number of obsolete chunks on disk. The next checkpoint deletes them.
-    #[must_use]
-    pub fn n_obsolete_chunks(&self) -> usize {
-        self.levels.iter().map(Level::n_dropped).sum()
-    }
-
-    /// Records that a checkpoint's batch was written, though perhaps not yet fsynced, so that its
-    /// chunks are readable. Evicts the blocks that were waiting for this.
-    pub fn checkpoint_stored(&mut self, number: u64, gcn: u64) {
-        let Some(disk) = &mut self.disk else { return };
-        let at = disk.writing.iter().position(|(writing, _)| *writing == number);
-        let firsts = at.map(|at| disk.writing.remove(at).1).unwrap_or_default();
-        let pinned = self.assigned();
-        for first in firsts {
-            let Some(at) = self.level_index(first.level()) else { continue };
-            let first = first.index();
-            let leaving = self.levels[at].note_chunk_stored(first, number, gcn);
-            if leaving && !self.is_pinned(at, first, &pinned) {
-                self.evict(at, first);
-            }
-        }
-    }
-
-    fn write_state(&self, last: OpIndex, chunks: ChunkScope, out: &mut Vec<u8>) {
-        out.reserve(usize::try_from(self.checkpoint_cost()).unwrap_or_default());
-        let inherited = self.levels.iter().flat_map(|level| {
+    fn write(&self, messages: &Messages, chunks: ChunkScope, out: &mut Vec<u8>) {
+        let inherited = messages.iter().flat_map(|level| {
             let all = level.marks.iter().flat_map(|marks| marks.all_inherited());
             all.map(|(at, n)| (Seq::new(level.priority, at), n))
         });
         let parts = Parts {
             inherited_failures: inherited.collect(),
-            reasons: self.reasons().map(|(at, reason)| (at, reason.clone())).collect(),
-            segments: self.stream.as_ref().map(|segments| segments.stored(self.offsets().1)),
+            reasons: messages.reasons().map(|(at, reason)| (at, reason.clone())).collect(),
+            segments: self.segments.map(|segments| segments.stored(stream::offsets(messages).1)),
         };
         let (version, mut folded) = match self.format {
             QueueFormat::Legacy => (legacy::queue::CHECKPOINT_VERSION, legacy::queue::fold(&parts)),
             QueueFormat::V2 => (VERSION, FoldedParts::default()),
         };
         out.push(version);
-        put_varint(out, last.0);
-        put_varint(out, self.levels.len() as u64);
-        for level in &self.levels {
+        put_varint(out, self.last.0);
+        put_varint(out, messages.len() as u64);
+        for level in messages.iter() {
             out.push(level.priority);
             let covered = level.first_unflushed().map_or_else(|| level.next(), Slot::first);
             put_varint(out, covered);
@@ -312,6 +263,20 @@ impl Queue {
         if version >= VERSION_PARTS {
             parts.write(out);
         }
+    }
+}
+
+/// Records that group commit `gcn` wrote a block in chunk format.
+pub(in crate::queue) fn note_logged_chunk(messages: &mut Messages, block: &LoggedChunk, gcn: u64) {
+    let LoggedChunk { first, n, bytes, bodies } = block;
+    let location = |bytes: &Range<usize>| {
+        Some((u32::try_from(bytes.start).ok()?, u32::try_from(bytes.len()).ok()?))
+    };
+    let Some((at, len)) = location(bytes) else { return };
+    // The bodies precede the chunk in the commit record, so their offset fits a `u32` too.
+    let bodies = bodies.as_ref().and_then(location);
+    if let Some(level) = messages.level_mut(first.level()) {
+        level.note_logged_chunk(first.index(), *n, ChunkLocation { gcn, at, len, bodies });
     }
 }
 

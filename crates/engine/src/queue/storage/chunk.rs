@@ -249,7 +249,7 @@ impl Slot {
     }
 
     /// Ends a load that failed, so that the chunk is requested again when its messages are needed.
-    pub(super) fn abandon_load(&mut self) {
+    pub(in crate::queue) fn abandon_load(&mut self) {
         if let Some(chunk_ref) = &mut self.chunk_ref {
             chunk_ref.loading = false;
             chunk_ref.usage.note_unreadable(self.live);

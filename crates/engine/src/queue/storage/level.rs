@@ -153,7 +153,7 @@ impl Level {
 
     /// Appends a block published by op `op`. A small block is copied, into the tail block if that
     /// is not shared, and is then returned for reuse.
-    pub(in crate::queue) fn append(
+    pub(super) fn append(
         &mut self,
         block: Arc<Block>,
         at: Timestamp,
@@ -202,7 +202,7 @@ impl Level {
     }
 
     /// Advances the position of the next record to `next`. The skipped positions are done.
-    pub(in crate::queue) fn skip_to(&mut self, next: u64) {
+    pub(super) fn skip_to(&mut self, next: u64) {
         if next <= self.next {
             return;
         }
@@ -219,6 +219,11 @@ impl Level {
     /// Marks a range as delivered before.
     pub(in crate::queue) fn mark_redelivered(&mut self, range: Range<u64>) {
         self.marks.get_or_insert_default().redeliver(range);
+    }
+
+    /// Records a failed delivery of a range.
+    pub(in crate::queue) fn mark_failed(&mut self, range: Range<u64>) {
+        self.marks.get_or_insert_default().failed.insert(range);
     }
 
     /// Marks all current messages as delivered before.
@@ -307,7 +312,7 @@ impl Level {
     }
 
     /// Marks a ready range as outstanding.
-    pub(in crate::queue) fn assign(&mut self, range: Range<u64>) {
+    pub(super) fn assign(&mut self, range: Range<u64>) {
         if range.start >= self.read {
             self.returned.insert(self.read..range.start);
             self.read = range.end;
@@ -321,7 +326,7 @@ impl Level {
     ///
     /// If a later message was already handed out, the range is marked as redelivered. RabbitMQ
     /// would have sent it by then, and first deliveries must stay in order.
-    pub(in crate::queue) fn unassign(&mut self, range: Range<u64>) {
+    pub(super) fn unassign(&mut self, range: Range<u64>) {
         let had = self.marks.as_ref().map_or(0, |marks| marks.redelivered_upto());
         let overtaken_upto = if range.end < self.read { range.end } else { had.min(range.end) };
         if range.start < overtaken_upto {
@@ -331,7 +336,7 @@ impl Level {
     }
 
     /// Makes an outstanding range ready again at its original position.
-    pub(in crate::queue) fn give_back(&mut self, range: Range<u64>) {
+    pub(super) fn give_back(&mut self, range: Range<u64>) {
         debug_assert!(range.end <= self.read, "returned range was not outstanding");
         if range.end < self.read {
             return self.returned.insert(range);
@@ -404,7 +409,7 @@ impl Level {
     }
 
     /// Marks a range as done, whatever its state. Positions that were already done are not counted.
-    pub(in crate::queue) fn finish(&mut self, range: Range<u64>) -> Finished {
+    pub(super) fn finish(&mut self, range: Range<u64>) -> Finished {
         let range = range.start..range.end.min(self.next);
         if range.is_empty() {
             return Finished::default();
@@ -433,7 +438,7 @@ impl Level {
     }
 
     /// Marks the ready part of `range` as outstanding, and returns its amount.
-    pub(in crate::queue) fn remove_ready(&mut self, range: &Range<u64>) -> Amount {
+    pub(super) fn remove_ready(&mut self, range: &Range<u64>) -> Amount {
         let mut amount = Amount::default();
         if !self.returned.is_empty() {
             let mut at = range.start;

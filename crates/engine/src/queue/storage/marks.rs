@@ -15,7 +15,7 @@ pub(in crate::queue) struct Marks {
     /// All positions below this one are assumed to have been delivered before.
     redelivered_below: u64,
     /// Live positions with a failed delivery, through `basic.reject` or a closed channel.
-    pub(in crate::queue) failed: RangeSet,
+    pub(super) failed: RangeSet,
     /// The counts of logged `Return` ops for each live position. Durable.
     returns: BTreeMap<u64, ReturnCounts>,
     /// The part of those failures that happened in other queues. Durable from format 2 on.
@@ -26,7 +26,7 @@ pub(in crate::queue) struct Marks {
     delayed: BTreeMap<u64, Timestamp>,
     pub(in crate::queue) annotations: Annotations,
     /// Live positions that are held while their messages are copied to another queue.
-    pub(in crate::queue) held: RangeSet,
+    pub(super) held: RangeSet,
 }
 
 impl Marks {
@@ -52,7 +52,7 @@ impl Marks {
     }
 
     /// Parks positions as dead letters.
-    pub(in crate::queue) fn park_dead(&mut self, range: Range<u64>, reason: DropReason) {
+    pub(super) fn park_dead(&mut self, range: Range<u64>, reason: DropReason) {
         // No op records the end of a delay, so a follower may still have these marked as delayed.
         self.delayed.extract_if(range.clone(), |_, _| true).for_each(drop);
         match self.dead.iter_mut().find(|(own, _)| *own == reason) {
@@ -66,12 +66,12 @@ impl Marks {
     }
 
     /// Parks positions until a due time.
-    pub(in crate::queue) fn park_until(&mut self, range: Range<u64>, until: Timestamp) {
+    pub(super) fn park_until(&mut self, range: Range<u64>, until: Timestamp) {
         self.delayed.extend(range.map(|at| (at, until)));
     }
 
     /// Ends the delay of position `at`.
-    pub(in crate::queue) fn release(&mut self, at: u64) {
+    pub(super) fn release(&mut self, at: u64) {
         self.delayed.remove(&at);
     }
 
@@ -83,6 +83,10 @@ impl Marks {
     /// Returns the due time if position `at` is delayed.
     pub(in crate::queue) fn due(&self, at: u64) -> Option<Timestamp> {
         self.delayed.get(&at).copied()
+    }
+
+    pub(in crate::queue) fn held(&self) -> &RangeSet {
+        &self.held
     }
 
     /// Returns the ranges of parked dead letters.
@@ -135,7 +139,7 @@ impl Marks {
     }
 
     /// Marks positions as delivered before.
-    pub(in crate::queue) fn redeliver(&mut self, range: Range<u64>) {
+    pub(super) fn redeliver(&mut self, range: Range<u64>) {
         self.redelivered.insert(range.start.max(self.redelivered_below)..range.end);
     }
 

@@ -8,17 +8,22 @@ use super::checkpoint::{ChunkId, ChunkMeta, Entry, State, read_state};
 use super::chunk::{CHUNK_BYTES_MIN, ChunkRef, ChunkState, nominal_bytes};
 use super::level::Level;
 use super::marks::Marks;
-use super::ops::{LogMode, OpIndex, QueueOp};
+use super::messages::Messages;
+use super::ops::{OpIndex, QueueOp};
 use super::slot::{Durability, Slot};
 use super::usage::ChunkUsage;
 use crate::annotation::Reason;
 use crate::block::Block;
 use crate::format::QueueFormat;
 use crate::ids::{Seq, SeqRange};
-use crate::queue::features::deduplication::SeenKey;
-use crate::queue::features::stream::Batch;
-use crate::queue::{Effects, Queue, positions, push_seq_ranges};
+#[cfg(doc)]
+use crate::queue::Queue;
+use crate::queue::features::deduplication::{DeduplicationWindow, SeenKey};
+use crate::queue::features::parked::Parked;
+use crate::queue::features::stream::{Batch, Segments};
+use crate::queue::positions;
 use crate::seq::RangeSet;
+use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use crate::wire::Corrupt;
 use std::ops::Range;
@@ -209,6 +214,36 @@ impl Recovery {
         OpIndex(self.last.0 + 1)
     }
 
+    /// Installs the recovered state in the empty parts of a queue. Returns a stream's segments.
+    pub(in crate::queue) fn install(
+        self,
+        messages: &mut Messages,
+        parked: &mut Parked,
+        dedup: Option<&mut DeduplicationWindow>,
+        settings: &QueueSettings,
+        now: Timestamp,
+    ) -> Option<Segments> {
+        debug_assert!(messages.is_empty(), "recovered into a queue that was in use");
+        let redelivered = self.delivered.is_none() && settings.stream.is_none();
+        for RecoveredLevel { mut level, next, gone, .. } in self.levels {
+            gone.iter().for_each(|range| level.restore_done(range));
+            let ready = level.finish_restore(next, redelivered);
+            level.last_arrival = now;
+            messages.add_recovered(level, ready);
+        }
+        for range in self.delivered.into_iter().flatten() {
+            if let Some(level) = messages.level_mut(range.first.level()) {
+                level.mark_redelivered(positions(range));
+            }
+        }
+        if let Some(dedup) = dedup {
+            dedup.recover(&self.seen, messages);
+        }
+        parked.rebuild(messages);
+        let stream = settings.stream.as_deref()?;
+        Some(Segments::recover(self.segments, &self.batches, messages, stream, now))
+    }
+
     fn set_reason(&mut self, at: Seq, reason: Reason) {
         let marks = self.level(at.level()).level.marks.get_or_insert_default();
         marks.annotations.set_reason(at.index(), reason);
@@ -311,51 +346,4 @@ fn chunk_slot(id: ChunkId, meta: &ChunkMeta, entry: Option<&Entry>) -> Option<Sl
         }
     }
     slot.is_live().then_some(slot)
-}
-
-impl Queue {
-    /// Returns the ranges that were delivered at least once. Returns `None` while there are
-    /// consumers, because more may be delivered at any moment.
-    #[must_use]
-    pub fn delivered_ranges(&self) -> Option<Vec<SeqRange>> {
-        if self.counts().consumers > 0 {
-            return None;
-        }
-        let mut ranges = Vec::new();
-        for level in self.levels.iter().filter(|_| self.stream.is_none()) {
-            let all = level.redelivered().chain(level.unacked_ranges());
-            all.for_each(|range| push_seq_ranges(level.priority, range, &mut ranges));
-        }
-        Some(ranges)
-    }
-
-    /// Installs the recovered state in this queue, which must be new and empty. All messages are
-    /// marked as delivered before, unless [`Recovery::set_delivered`] was called. The log must
-    /// continue at [`Recovery::next_op`].
-    // rabbitmq: classic queues, recovery
-    pub fn recover(&mut self, recovery: Recovery, log: LogMode, now: Timestamp, fx: &mut Effects) {
-        debug_assert!(self.levels.is_empty(), "recovered into a queue that was in use");
-        self.disk.get_or_insert_default();
-        self.set_log(log, now, fx);
-        for mut recovered in recovery.levels {
-            let redelivered = recovery.delivered.is_none() && !self.is_stream();
-            recovered.gone.iter().for_each(|range| recovered.level.restore_done(range));
-            self.ready += recovered.level.finish_restore(recovered.next, redelivered);
-            recovered.level.last_arrival = now;
-            self.levels.push(recovered.level);
-        }
-        for range in recovery.delivered.into_iter().flatten() {
-            if let Some(at) = self.level_index(range.first.level()) {
-                self.levels[at].mark_redelivered(positions(range));
-            }
-        }
-        self.recover_seen(&recovery.seen);
-        self.rebuild_parked();
-        self.recover_segments(recovery.segments, &recovery.batches, now);
-        self.truncate(now, fx);
-        self.send_dead_letters(fx);
-        self.drop_excess(fx);
-        self.expire(now, fx);
-        self.assign(now, fx);
-    }
 }

@@ -10,7 +10,10 @@ use super::ops::ReturnCounts;
 use crate::block::Block;
 use crate::browse::{BrowsedMessage, Cursor, Era};
 use crate::ids::Seq;
+#[cfg(doc)]
 use crate::queue::Queue;
+use crate::queue::features::parked::Parked;
+use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader};
 use bytes::Bytes;
@@ -45,32 +48,21 @@ struct Run {
     delayed_until: Option<Timestamp>,
 }
 
-impl Queue {
-    /// Returns the position after the last deliverable message of each priority.
-    #[must_use]
-    pub fn level_ends(&self) -> Vec<Seq> {
-        self.levels.iter().map(|level| Seq::new(level.priority, level.visible())).collect()
-    }
-
-    /// Returns the first block's worth of ready messages and delayed retries at or after `from` in
-    /// scan order. `until` is a result of [`Self::level_ends`]; messages that have arrived since
-    /// are left out.
-    #[must_use]
-    pub fn slice(&self, from: Seq, until: &[Seq]) -> Option<Slice> {
-        let mut levels = self.levels.iter().filter(|level| level.priority <= from.level());
-        levels.find_map(|level| {
-            let end = until.iter().find(|end| end.level() == level.priority)?.index();
-            let start = if level.priority == from.level() { from.index() } else { 0 };
-            let listing = Listing { level, has_retries: self.n_delayed_retries() > 0 };
-            first_slice(listing, start..end.min(level.visible()), self.is_stream())
-        })
-    }
-
-    /// Whether the queue has other replicas.
-    #[must_use]
-    pub fn has_replicas(&self) -> bool {
-        self.replica.is_replicated
-    }
+/// Does the work of [`Queue::slice`].
+pub(in crate::queue) fn first(
+    levels: &[Level],
+    from: Seq,
+    until: &[Seq],
+    parked: &Parked,
+    settings: &QueueSettings,
+) -> Option<Slice> {
+    let has_retries = parked.delayed_retries(settings).n > 0;
+    levels.iter().filter(|level| level.priority <= from.level()).find_map(|level| {
+        let end = until.iter().find(|end| end.level() == level.priority)?.index();
+        let start = if level.priority == from.level() { from.index() } else { 0 };
+        let listing = Listing { level, has_retries };
+        first_slice(listing, start..end.min(level.visible()), settings.stream.is_some())
+    })
 }
 
 /// The messages of a level that a scan visits.

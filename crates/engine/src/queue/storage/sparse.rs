@@ -9,11 +9,13 @@
 //! survey_disk ──▶ load_sparse_chunks ──▶ chunk_loaded ──▶ rewrite_sparse_chunks
 //! ```
 
-use super::checkpoint::{Checkpoint, ChunkId};
+use super::checkpoint::ChunkId;
+use super::level::Level;
 use super::slot::{Durability, Slot};
 use super::usage::Stage;
+#[cfg(doc)]
 use crate::queue::Queue;
-use std::collections::BTreeMap;
+use crate::settings::QueueSettings;
 use std::ops::Range;
 
 /// The result of [`Queue::survey_disk`]. Sizes are those of whole records, in bytes.
@@ -25,99 +27,70 @@ pub struct DiskSurvey {
     pub garbage: u64,
 }
 
-impl Queue {
-    /// Finds the chunks that may be sparse and have not changed since the previous call. The
-    /// interval between calls is thus the time for which a chunk must be idle.
-    pub fn survey_disk(&mut self) -> DiskSurvey {
-        let mut survey = DiskSurvey::default();
-        // A stream is only truncated, so at most its first chunk is sparse.
-        let rewrites = !self.is_stream();
-        for slot in self.levels.iter_mut().flat_map(|level| level.slots_mut()) {
-            survey.unflushed += slot.unflushed_bytes();
-            if rewrites {
-                survey.garbage += slot.survey();
-            }
+/// Does the work of [`Queue::survey_disk`].
+pub(in crate::queue) fn survey(levels: &mut [Level], settings: &QueueSettings) -> DiskSurvey {
+    let mut survey = DiskSurvey::default();
+    // A stream is only truncated, so at most its first chunk is sparse.
+    let rewrites = settings.stream.is_none();
+    for slot in levels.iter_mut().flat_map(|level| level.slots_mut()) {
+        survey.unflushed += slot.unflushed_bytes();
+        if rewrites {
+            survey.garbage += slot.survey();
         }
-        survey
     }
+    survey
+}
 
-    /// Requests the paged-out chunks that the survey found, until `budget` bytes are spent. Chunks
-    /// that are already requested or in memory count too. Returns whether any chunk is still due.
-    ///
-    /// Here and in the rewrite, any budget left reaches for as many bytes as the checkpoint
-    /// [costs](Queue::checkpoint_cost).
-    pub fn load_sparse_chunks(&mut self, budget: &mut u64, loads: &mut Vec<ChunkId>) -> bool {
-        let due = self.due_chunks(budget, |_| true);
-        for &(at, first) in &due {
-            let level = &mut self.levels[at];
-            let before = loads.len();
-            level.request_chunks(first, 1, loads);
-            if loads.len() > before
-                && let Some(slot) = level.slot_mut(first)
-            {
-                slot.set_stage(Stage::Fetched);
-            }
+/// Does the work of [`Queue::load_sparse_chunks`]. `cost` is that of a checkpoint.
+pub(in crate::queue) fn load(
+    levels: &mut [Level],
+    cost: u64,
+    budget: &mut u64,
+    loads: &mut Vec<ChunkId>,
+) -> bool {
+    let due = due_chunks(levels, cost, budget, |_| true);
+    for &(at, first) in &due {
+        let before = loads.len();
+        levels[at].request_chunks(first, 1, loads);
+        if loads.len() > before
+            && let Some(slot) = levels[at].slot_mut(first)
+        {
+            slot.set_stage(Stage::Fetched);
         }
-        !due.is_empty()
     }
+    !due.is_empty()
+}
 
-    /// Whether the rewrite should wait for chunks that are still being read, so that one costly
-    /// checkpoint covers them all.
-    #[must_use]
-    pub fn awaits_sparse_chunks(&self) -> bool {
-        let is_read = |slot: &Slot| {
-            slot.is_fetched() && slot.chunk_ref.as_ref().is_some_and(|chunk| chunk.loading)
-        };
-        self.checkpoint_cost() > 0 && self.levels.iter().flat_map(|it| it.slots()).any(is_read)
-    }
+/// Whether a chunk is being read for a rewrite.
+pub(in crate::queue) fn is_loading(levels: &[Level]) -> bool {
+    let is_read = |slot: &Slot| {
+        slot.is_fetched() && slot.chunk_ref.as_ref().is_some_and(|chunk| chunk.loading)
+    };
+    levels.iter().flat_map(|level| level.slots()).any(is_read)
+}
 
-    /// Builds a checkpoint that rewrites the sparse chunks whose blocks are in memory, until chunks
-    /// of `budget` bytes are replaced. Blocks that were loaded for this are evicted again, and the
-    /// others shrink to their live records. The rules of [`Queue::checkpoint`] apply to it.
-    ///
-    /// The caller must not be sending a snapshot of the queue: that needs the old chunks.
-    #[must_use]
-    pub fn rewrite_sparse_chunks(&mut self, budget: &mut u64) -> Option<Checkpoint> {
-        let mut sparse = BTreeMap::new();
-        let assigned = self.assigned();
-        for (at, first) in self.due_chunks(budget, |slot| slot.block.is_some()) {
-            let Some(slot) = self.levels[at].slot_mut(first) else { continue };
-            let was_fetched = slot.set_stage(Stage::Kept) == Stage::Fetched;
-            if slot.measured_garbage() > 0 {
-                sparse.insert((self.levels[at].priority, first), was_fetched);
-            } else if was_fetched && !self.is_pinned(at, first, &assigned) {
-                self.evict(at, first);
+/// Returns the level index and first position of the due slots that match `filter`, and
+/// subtracts their chunks from `budget`. The last one may exceed it.
+pub(super) fn due_chunks(
+    levels: &[Level],
+    cost: u64,
+    budget: &mut u64,
+    filter: impl Fn(&Slot) -> bool,
+) -> Vec<(usize, u64)> {
+    let mut due = Vec::new();
+    let mut left = if *budget == 0 { 0 } else { cost.max(*budget) };
+    for (at, level) in levels.iter().enumerate() {
+        for slot in level.slots() {
+            if left == 0 {
+                return due;
+            }
+            if let Some(bytes) = slot.due_bytes().filter(|_| filter(slot)) {
+                (*budget, left) = (budget.saturating_sub(bytes), left.saturating_sub(bytes));
+                due.push((at, slot.first()));
             }
         }
-        if sparse.is_empty() {
-            return None;
-        }
-        Some(self.checkpoint_with(|level, number, chunks| {
-            let own = sparse.range((level.priority, 0)..=(level.priority, u64::MAX));
-            for ((_, first), was_fetched) in own {
-                chunks.extend(level.rewrite(*first, *was_fetched, number));
-            }
-        }))
     }
-
-    /// Returns the level index and first position of the due slots that match `filter`, and
-    /// subtracts their chunks from `budget`. The last one may exceed it.
-    fn due_chunks(&self, budget: &mut u64, filter: impl Fn(&Slot) -> bool) -> Vec<(usize, u64)> {
-        let mut due = Vec::new();
-        let mut left = if *budget == 0 { 0 } else { self.checkpoint_cost().max(*budget) };
-        for (at, level) in self.levels.iter().enumerate() {
-            for slot in level.slots() {
-                if left == 0 {
-                    return due;
-                }
-                if let Some(bytes) = slot.due_bytes().filter(|_| filter(slot)) {
-                    (*budget, left) = (budget.saturating_sub(bytes), left.saturating_sub(bytes));
-                    due.push((at, slot.first()));
-                }
-            }
-        }
-        due
-    }
+    due
 }
 
 impl Slot {
@@ -158,7 +131,7 @@ impl Slot {
 
     /// Returns the garbage of a sparse chunk, or else 0. While the block is paged out, this is an
     /// upper bound.
-    fn measured_garbage(&mut self) -> u64 {
+    pub(super) fn measured_garbage(&mut self) -> u64 {
         let is_stale = self.chunk_ref.as_ref().is_some_and(|it| !it.usage.is_measured(self.live));
         let live = (is_stale && self.block.is_some()).then(|| self.live_records());
         let Some(chunk_ref) = &mut self.chunk_ref else { return 0 };
@@ -177,6 +150,11 @@ impl Slot {
             Stage::Fetched => true,
         };
         is_due.then(|| usage.stored())
+    }
+
+    /// Ends the chunk's wait for a rewrite, and returns whether its block was fetched for that.
+    pub(super) fn keep(&mut self) -> bool {
+        self.set_stage(Stage::Kept) == Stage::Fetched
     }
 
     /// Sets the stage of the chunk, and returns the previous one.

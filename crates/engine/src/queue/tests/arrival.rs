@@ -88,7 +88,7 @@ fn busy_queues_and_the_legacy_format_store_no_times() {
     let plain = batch(&drafts(0..20)).block.byte_len();
     for (format, gap_ms) in [(QueueFormat::V2, 50), (QueueFormat::Legacy, 5000)] {
         let bench = filled(format, gap_ms);
-        let blocks = bench.queue.levels[0].slots().filter_map(|slot| slot.block.as_ref());
+        let blocks = bench.queue.messages()[0].slots().filter_map(|slot| slot.block.as_ref());
         assert_eq!(blocks.map(|block| block.byte_len()).sum::<usize>(), plain);
     }
 }

@@ -149,10 +149,10 @@ impl Disk {
 
 /// Loads all paged-out blocks.
 pub(super) fn load_all(queue: &mut Queue, disk: &Disk, now: Timestamp, fx: &mut Effects) {
-    for at in 0..queue.levels.len() {
-        let firsts: Vec<_> = queue.levels[at].slots().map(|slot| slot.first()).collect();
+    for at in 0..queue.messages().len() {
+        let firsts: Vec<_> = queue.messages()[at].slots().map(|slot| slot.first()).collect();
         for first in firsts {
-            queue.levels[at].request_chunks(first, 1, &mut fx.loads);
+            queue.messages_mut()[at].request_chunks(first, 1, &mut fx.loads);
         }
     }
     disk.answer_loads(queue, now, fx);
@@ -161,7 +161,7 @@ pub(super) fn load_all(queue: &mut Queue, disk: &Disk, now: Timestamp, fx: &mut 
 /// Returns position, body number and expiry of every live message.
 pub(super) fn contents(queue: &Queue) -> Vec<(Seq, u64, Option<Timestamp>)> {
     let mut all = Vec::new();
-    for level in &queue.levels {
+    for level in queue.messages().iter() {
         for range in level.live_ranges().iter() {
             for piece in level.pieces(range) {
                 all.extend(piece.records().map(|record| {

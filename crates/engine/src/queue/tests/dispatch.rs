@@ -217,7 +217,7 @@ fn credit_of_a_cancelled_consumer_returns_when_its_messages_are_settled() {
     assert_eq!((credit.used(), bench.queue.counts().consumers), (1, 0));
     bench.settle(1, 0, 1, Settlement::Ack);
     assert_eq!(credit.used(), 0);
-    assert!(bench.queue.consumers.is_none(), "the cancelled consumer is removed");
+    assert!(bench.queue.all_consumers().is_none(), "the cancelled consumer is removed");
 }
 
 #[test]

@@ -112,7 +112,7 @@ fn failures_in_other_queues_do_not_count_towards_the_limit_after_a_restart() {
         let (_, queue) = restarted(bench);
         let counts: Vec<_> = queue.delivery_counts().map(|(_, counts)| counts.failed).collect();
         assert_eq!(counts, [21]);
-        let marks = queue.levels[0].marks.as_ref().unwrap();
+        let marks = queue.messages()[0].marks.as_ref().unwrap();
         assert_eq!(marks.own_failures(0), 0);
     }
 }

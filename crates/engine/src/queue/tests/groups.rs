@@ -304,7 +304,9 @@ fn backlog_beyond_the_deliveries_stays_paged_out() {
         queue.sync();
     }
     assert!(taken.is_sorted());
-    assert!(queue.bench.queue.paged_out().0 > 9_000 && queue.bench.queue.group_memory() < 100_000);
+    assert!(
+        queue.bench.queue.paged_out().0 > 9_000 && queue.bench.queue.groups().memory() < 100_000
+    );
 }
 
 #[test]
@@ -478,7 +480,7 @@ fn delayed_retry_expires_on_time_and_frees_its_group() {
         assert_eq!(queue.take(1), [1]);
         if is_paged_out {
             queue.page_out();
-            assert!(queue.bench.queue.levels[0].needs_load(0));
+            assert!(queue.bench.queue.messages()[0].needs_load(0));
         }
         queue.settle(1, 1, Settlement::Requeue);
         assert_eq!(queue.take(1), [0; 0]);

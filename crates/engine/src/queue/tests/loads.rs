@@ -2,7 +2,7 @@
 //! once and in order, and the counts must always be right.
 
 use super::disk::Disk;
-use super::support::{Draft, batch, number_of, queue, spec};
+use super::support::{Draft, assigned_ranges, batch, number_of, queue, spec};
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::Queue;
 use crate::queue::delivery::settle::{Settle, Settlement};
@@ -110,7 +110,7 @@ impl Harness {
             Step::Load(which) => self.load(*which),
             Step::Purge => {
                 // A purge spares assigned messages, which are not ready.
-                let assigned = self.queue.assigned();
+                let assigned = assigned_ranges(&self.queue);
                 self.ready.retain(|at| assigned.iter().any(|(_, range)| range.contains(at)));
                 self.queue.purge(&mut self.fx);
             }
@@ -175,7 +175,7 @@ impl Harness {
     fn check(&mut self) {
         let live: BTreeSet<u64> = self
             .queue
-            .levels
+            .messages()
             .iter()
             .flat_map(|level| level.live_ranges().iter().flatten().collect::<Vec<_>>())
             .collect();
@@ -184,11 +184,11 @@ impl Harness {
         assert_eq!(live, expected);
         let counts = self.queue.counts();
         let assigned: u64 =
-            self.queue.assigned().iter().map(|(_, range)| range.end - range.start).sum();
+            assigned_ranges(&self.queue).iter().map(|(_, range)| range.end - range.start).sum();
         assert_eq!(counts.ready + assigned, self.ready.len() as u64);
         assert_eq!(counts.unacked - assigned, (self.taken.len() + self.waiting.len()) as u64);
         assert_eq!(self.waiting.len(), self.rejected.len());
-        for level in &self.queue.levels {
+        for level in self.queue.messages().iter() {
             assert_eq!(level.has_paged_out(), level.slots().any(|slot| slot.is_paged_out()));
         }
         if live.is_empty() {

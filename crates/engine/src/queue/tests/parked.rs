@@ -498,7 +498,7 @@ fn new_leader_parks_a_message_whose_delay_was_not_replicated() {
     let block = std::sync::Arc::new(batch(&drafts(1..3)).block);
     bench.queue.apply_op(
         OpIndex(1),
-        crate::queue::QueueOp::Publish { first: Seq(0), at: bench.now, block },
+        crate::queue::storage::ops::QueueOp::Publish { first: Seq(0), at: bench.now, block },
     );
     bench.queue.become_leader(OpIndex(1), bench.now, &mut bench.fx);
     assert_eq!((bench.ready(), bench.queue.counts().delayed), (0, 2));

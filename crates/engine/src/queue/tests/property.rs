@@ -648,12 +648,12 @@ impl Harness {
     }
 
     fn assigned(&self, id: ConsumerId) -> Vec<u64> {
-        let consumers = self.queue.consumers.as_ref().unwrap();
+        let consumers = self.queue.all_consumers().unwrap();
         let consumer = consumers.get(consumers.key(id).unwrap()).unwrap();
         let mut all = Vec::new();
         for assigned in &consumer.assigned {
-            let level = self.queue.level_index(assigned.first.level()).unwrap();
-            for piece in self.queue.levels[level].pieces(positions(*assigned)) {
+            let level = self.queue.messages().index_of(assigned.first.level()).unwrap();
+            for piece in self.queue.messages()[level].pieces(positions(*assigned)) {
                 all.extend(piece.records().map(|record| number_of(piece.block, record)));
             }
         }
@@ -700,7 +700,9 @@ impl Harness {
         // No op records the end of a delay.
         let n_live = own.ready + own.unacked + own.in_flight + own.delayed;
         assert_eq!(other.ready + other.delayed, n_live);
-        let bytes = self.queue.ready.bytes + self.queue.unacked.bytes + self.queue.in_flight.bytes;
+        let bytes = self.queue.messages().ready().bytes
+            + self.queue.messages().unacked().bytes
+            + self.queue.messages().in_flight().bytes;
         if self.queue.paged_out().0 == 0 {
             assert_eq!(other.ready_bytes + other.delayed_bytes, bytes + own.delayed_bytes);
         }
@@ -759,7 +761,10 @@ impl Harness {
         // With single active consumer, the previously active consumer may have no reader left.
         assert_eq!(left, (0, 0, 0), "the queue did not drain");
         assert_eq!(self.credit.used(), 0);
-        assert_eq!(self.queue.levels.iter().map(|level| level.live_ranges().len()).sum::<u64>(), 0);
+        assert_eq!(
+            self.queue.messages().iter().map(|level| level.live_ranges().len()).sum::<u64>(),
+            0
+        );
     }
 }
 

@@ -54,7 +54,7 @@ fn messages_are_delivered_in_publish_order() {
         bench.settle(1, 0, 20_000, Settlement::Ack);
     }
     assert_eq!(all, (0..20_000).collect::<Vec<_>>());
-    assert_eq!(bench.queue.memory(), bench.queue.levels[0].memory());
+    assert_eq!(bench.queue.memory(), bench.queue.messages()[0].memory());
     assert!(bench.queue.memory() < 1024, "{} bytes are still allocated", bench.queue.memory());
 }
 
@@ -197,7 +197,7 @@ fn idle_queue_is_small() {
     assert_eq!(drain(&mut bench).len(), 100);
     bench.settle(0, 0, 100, Settlement::Ack);
     let bytes = size_of_val(&bench.queue) + bench.queue.memory();
-    let levels = bench.queue.levels.capacity() * size_of_val(&bench.queue.levels[0]);
+    let levels = bench.queue.messages().level_list_bytes();
     assert!(bytes + levels < 2048, "{bytes} + {levels} bytes");
 }
 

@@ -5,7 +5,7 @@ use crate::block::Block;
 use crate::format::QueueFormat;
 use crate::ids::{ChannelKey, ConnectionId, ConsumerId, QueueId, Seq, SeqRange};
 use crate::queue::Queue;
-use crate::queue::delivery::consumers::{ConsumerSpec, HandOver};
+use crate::queue::delivery::consumers::{ConsumerSpec, Consumers, HandOver};
 use crate::queue::delivery::settle::{Settle, Settlement};
 use crate::queue::effects::{Budget, ConfirmOutcome, ConfirmRun, Delivery, Effects, PublishBatch};
 use crate::queue::features::stream::StreamRead;
@@ -13,6 +13,7 @@ use crate::record::{BODY_BY_REFERENCE, Body, NewRecord};
 use crate::settings::{DeadLetterTarget, QueueExtensions, QueueSettings};
 use crate::time::Timestamp;
 use bytes::Bytes;
+use std::ops::Range;
 
 pub(super) const ALL: Budget = Budget { records: u32::MAX, bytes: u32::MAX };
 
@@ -32,6 +33,11 @@ pub(super) fn grouped_by(header: Option<&str>) -> QueueExtensions {
     let mut extensions = QueueExtensions::default();
     extensions.message_group_header.clone_from(&header.map(Into::into));
     extensions
+}
+
+/// Returns the positions that are assigned and not yet taken, with their priority.
+pub(super) fn assigned_ranges(queue: &Queue) -> Vec<(u8, Range<u64>)> {
+    queue.all_consumers().map(Consumers::assigned_ranges).unwrap_or_default()
 }
 
 pub(super) fn dead_letter() -> Option<DeadLetterTarget> {
@@ -106,7 +112,7 @@ pub(super) fn confirmed(drafts: &[Draft]) -> PublishBatch {
     incoming
 }
 
-pub(super) fn drafts(ids: std::ops::Range<u64>) -> Vec<Draft> {
+pub(super) fn drafts(ids: Range<u64>) -> Vec<Draft> {
     ids.map(|id| Draft { id, ..Draft::default() }).collect()
 }
 
@@ -146,7 +152,7 @@ impl Bench {
         Self { queue, now, fx: Effects::default() }
     }
 
-    pub(super) fn publish(&mut self, ids: std::ops::Range<u64>) {
+    pub(super) fn publish(&mut self, ids: Range<u64>) {
         self.publish_drafts(&drafts(ids));
     }
 

@@ -7,9 +7,10 @@
 //! *Invariant:* such chunks stay in memory only while they are among the most recently read, or
 //! wait to be rewritten.
 
+use super::letters::Letters;
 use crate::ids::Seq;
 use crate::limits::LETTERS_READ_BYTES_MAX;
-use crate::queue::Queue;
+use crate::queue::storage::level::Level;
 use std::collections::VecDeque;
 
 /// The most recently read chunks of a queue with parked messages.
@@ -21,13 +22,13 @@ pub(super) struct RecentReads {
 }
 
 impl RecentReads {
-    fn push(&mut self, first: Seq, bytes: usize) {
+    pub(super) fn push(&mut self, first: Seq, bytes: usize) {
         self.chunks.push_back((first, bytes));
         self.bytes += bytes;
     }
 
     /// Removes the oldest chunk if the later ones alone reach the limit.
-    fn pop_excess(&mut self) -> Option<Seq> {
+    pub(super) fn pop_excess(&mut self) -> Option<Seq> {
         let is_excess = |it: &mut (Seq, usize)| self.bytes - it.1 >= LETTERS_READ_BYTES_MAX;
         let (first, bytes) = self.chunks.pop_front_if(is_excess)?;
         self.bytes -= bytes;
@@ -35,32 +36,15 @@ impl RecentReads {
     }
 }
 
-impl Queue {
-    /// Records the read of a chunk, and pages out earlier ones that only wait for targets.
-    pub(in crate::queue) fn limit_read_letters(&mut self, first: Seq, bytes: usize) {
-        let Some(parked) = &mut self.parked else { return };
-        parked.recent.push(first, bytes);
-        while let Some(first) = self.parked.as_mut().and_then(|it| it.recent.pop_excess()) {
-            if let Some(at) = self.level_index(first.level())
-                && self.has_only_letters(at, first.index())
-                && !self.levels[at].slot(first.index()).is_some_and(|slot| slot.is_fetched())
-            {
-                self.evict(at, first.index());
-            }
-        }
-    }
-
-    /// Whether a chunk is in memory, and all its live messages are dead letters or due messages
-    /// that were handed out.
-    fn has_only_letters(&self, at: usize, first: u64) -> bool {
-        let level = &self.levels[at];
-        let slot = level.slot(first).filter(|slot| slot.first() == first && slot.block.is_some());
-        let (Some(slot), Some(marks), Some(parked)) = (slot, &level.marks, &self.parked) else {
-            return false;
-        };
-        let range = slot.positions();
-        let amounts = level.amounts_by_state(&range);
-        let is_handed_out = |(index, _)| parked.letters.contains(Seq::new(level.priority, index));
-        amounts.ready.n + amounts.outstanding.n == 0 && marks.delayed_in(&range).all(is_handed_out)
-    }
+/// Whether a chunk is in memory and not for a rewrite, and all its live messages are dead letters
+/// or due messages that were handed out.
+pub(super) fn is_spent(level: &Level, first: u64, letters: &Letters) -> bool {
+    let slot = level.slot(first).filter(|slot| slot.first() == first && slot.block.is_some());
+    let (Some(slot), Some(marks)) = (slot, &level.marks) else { return false };
+    let range = slot.positions();
+    let amounts = level.amounts_by_state(&range);
+    let is_handed_out = |(index, _)| letters.contains(Seq::new(level.priority, index));
+    amounts.ready.n + amounts.outstanding.n == 0
+        && marks.delayed_in(&range).all(is_handed_out)
+        && !slot.is_fetched()
 }

@@ -6,8 +6,6 @@
 
 mod stored;
 
-use super::LEVEL;
-use crate::queue::{DropReason, Effects, Queue, QueueOp, push_seq_ranges};
 use crate::settings::StreamSettings;
 use crate::time::Timestamp;
 use std::collections::VecDeque;
@@ -80,7 +78,11 @@ impl Segments {
     }
 
     /// Returns the position up to which messages must be removed, if any.
-    fn excess(&self, settings: &StreamSettings, now: Timestamp) -> Option<u64> {
+    pub(in crate::queue) fn excess(
+        &self,
+        settings: &StreamSettings,
+        now: Timestamp,
+    ) -> Option<u64> {
         // rabbitmq: size is checked when a segment fills, before the next one has any messages
         let mut kept = self.bytes - self.open.bytes;
         let goes = |segment: &&Segment| {
@@ -94,31 +96,7 @@ impl Segments {
     }
 
     /// Returns the time at which the oldest full segment exceeds the maximum age.
-    fn deadline(&self, settings: &StreamSettings) -> Option<Timestamp> {
+    pub(in crate::queue) fn deadline(&self, settings: &StreamSettings) -> Option<Timestamp> {
         Some(self.full.front()?.last_at.plus(settings.max_age?))
-    }
-}
-
-impl Queue {
-    /// Removes the segments that exceed the size or age limit.
-    pub(in crate::queue) fn truncate(&mut self, now: Timestamp, fx: &mut Effects) {
-        let (Some(segments), Some(settings), true) =
-            (&self.stream, &self.settings.stream, self.replica.is_leader)
-        else {
-            return;
-        };
-        let (first, _) = self.offsets();
-        let Some(end) = segments.excess(settings, now).filter(|end| *end > first) else { return };
-        self.report_drop_op(DropReason::Truncated, end - first, fx);
-        let mut ranges = Vec::new();
-        push_seq_ranges(LEVEL, first..end, &mut ranges);
-        for range in ranges {
-            self.emit(QueueOp::Drop { range, reason: DropReason::Truncated }, fx);
-        }
-    }
-
-    /// Returns the next time at which [`Self::truncate`] has work.
-    pub(in crate::queue) fn truncation_due(&self) -> Option<Timestamp> {
-        self.stream.as_ref()?.deadline(self.settings.stream.as_ref()?)
     }
 }

@@ -4,6 +4,7 @@
 use super::{Grouped, with_retry};
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::storage::level::Level;
+use crate::queue::tests::support::assigned_ranges;
 use crate::queue::tests::support::{Bench, Draft, GROUP_HEADER, dead_letter};
 use crate::queue::{Queue, Settle, Settlement};
 use crate::settings::{DeadLetterStrategy, QueueSettings};
@@ -63,7 +64,7 @@ struct Run {
 }
 
 fn level_of(queue: &Queue, position: Seq) -> &Level {
-    &queue.levels[queue.level_index(position.level()).unwrap()]
+    &queue.messages()[queue.messages().index_of(position.level()).unwrap()]
 }
 
 /// Whether a message is live and not a dead letter.
@@ -86,7 +87,7 @@ impl Run {
         let Bench { queue, now, fx } = &mut self.queue.bench;
         match *step {
             Step::Publish { ref groups, priority, ttl } => {
-                let first = Seq::new(priority, queue.level_for(priority).next());
+                let first = Seq::new(priority, queue.messages_mut().next_position(priority));
                 let all = (0..).map(|n| first.plus(n)).zip(groups.bytes());
                 self.groups.extend(all.filter(|(_, group)| *group != b'-'));
                 let expires_at = ttl.map(|ttl| now.0 + ttl);
@@ -121,7 +122,7 @@ impl Run {
                 // A position whose message was never written is used again.
                 let queue = &self.queue.bench.queue;
                 self.groups.retain(|at, _| {
-                    queue.level_index(at.level()).is_some() && is_pending(queue, *at)
+                    queue.messages().index_of(at.level()).is_some() && is_pending(queue, *at)
                 });
                 self.connect();
             }
@@ -157,7 +158,7 @@ impl Run {
     /// Checks that each assigned message is alone in its group, and first in its priority.
     fn check_order(&self) {
         let queue = &self.queue.bench.queue;
-        for (priority, range) in queue.assigned().into_iter().filter(|_| queue.has_groups()) {
+        for (priority, range) in assigned_ranges(queue).into_iter().filter(|_| queue.has_groups()) {
             for position in range.map(|index| Seq::new(priority, index)) {
                 for other in self.siblings(position) {
                     assert!(is_ready(queue, other), "{position:?} goes out beside {other:?}");
@@ -180,7 +181,7 @@ impl Run {
             }
         }
         let queue = &self.queue.bench.queue;
-        for level in queue.levels.iter().filter(|_| queue.has_ready_consumer()) {
+        for level in queue.messages().iter().filter(|_| queue.has_ready_consumer()) {
             for position in level.ready_ranges().flatten().map(|at| Seq::new(level.priority, at)) {
                 let is_blocked = self.siblings(position).any(|other| !is_ready(queue, other));
                 assert!(queue.has_groups() && is_blocked, "{position:?} is not delivered");

@@ -3,16 +3,18 @@
 //! Messages after the checkpoint are accounted for from their replayed ops, or else estimated from
 //! their blocks.
 
-use super::{LEVEL, Segment, Segments};
+use super::Segment;
 use crate::block::Block;
 use crate::ids::Seq;
-use crate::legacy;
 use crate::limits::STREAM_SEGMENTS_STORED_MAX;
-use crate::queue::Queue;
+use crate::queue::features::stream;
+use crate::queue::features::stream::{LEVEL, Segments};
 use crate::queue::storage::checkpoint::parts::{StoredSegment, StoredSegments};
 use crate::queue::storage::level::Level;
-use crate::record;
+use crate::queue::storage::messages::Messages;
+use crate::settings::StreamSettings;
 use crate::time::Timestamp;
+use crate::{legacy, record};
 use std::ops::Range;
 
 /// A publish to a stream that recovery has replayed.
@@ -51,6 +53,31 @@ impl Segments {
         StoredSegments { segments, last_batch: if is_inside { self.last_batch } else { 0 } }
     }
 
+    /// Rebuilds the segments after recovery, from the checkpoint and the replayed publishes.
+    pub(in crate::queue) fn recover(
+        stored: Option<StoredSegments>,
+        replayed: &[Batch],
+        messages: &mut Messages,
+        settings: &StreamSettings,
+        now: Timestamp,
+    ) -> Self {
+        let (mut segments, (first, next)) = (Self::default(), stream::offsets(messages));
+        let Some(level) = messages.level_mut(LEVEL) else { return segments };
+        let marks = level.marks.take();
+        let counts = marks.iter().flat_map(|marks| marks.all_returns());
+        let stored = stored.unwrap_or_else(|| legacy::queue::segments_in(counts));
+        let mut end = segments.restore(first, stored);
+        for Batch { positions, bytes, at } in replayed {
+            if positions.start >= end && positions.end <= next {
+                segments.estimate(level, end..positions.start, settings.segment_bytes, *at);
+                segments.appended(positions.start, *bytes, *at, settings.segment_bytes);
+                end = positions.end;
+            }
+        }
+        segments.estimate(level, end..next, settings.segment_bytes, now);
+        segments
+    }
+
     /// Restores the segments of a stream that now starts at `first`. Returns the position after the
     /// last one.
     fn restore(&mut self, mut first: u64, stored: StoredSegments) -> u64 {
@@ -86,33 +113,5 @@ impl Segments {
             let last_at = slots.peek().map_or(now, |next| next.arrived_at());
             self.appended(part.start, bytes, last_at, segment_bytes);
         }
-    }
-}
-
-impl Queue {
-    /// Rebuilds the segments after recovery, from the checkpoint and the replayed publishes.
-    pub(in crate::queue) fn recover_segments(
-        &mut self,
-        stored: Option<StoredSegments>,
-        replayed: &[Batch],
-        now: Timestamp,
-    ) {
-        let Some(settings) = self.settings.stream.as_deref().copied() else { return };
-        let (mut segments, (mut end, next)) = (Segments::default(), self.offsets());
-        if let Some(level) = self.level_index(LEVEL).and_then(|at| self.levels.get_mut(at)) {
-            let marks = level.marks.take();
-            let counts = marks.iter().flat_map(|marks| marks.all_returns());
-            end =
-                segments.restore(end, stored.unwrap_or_else(|| legacy::queue::segments_in(counts)));
-            for Batch { positions, bytes, at } in replayed {
-                if positions.start >= end && positions.end <= next {
-                    segments.estimate(level, end..positions.start, settings.segment_bytes, *at);
-                    segments.appended(positions.start, *bytes, *at, settings.segment_bytes);
-                    end = positions.end;
-                }
-            }
-            segments.estimate(level, end..next, settings.segment_bytes, now);
-        }
-        self.stream = Some(Box::new(segments));
     }
 }

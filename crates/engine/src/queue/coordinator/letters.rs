@@ -1,0 +1,232 @@
+//! Parked messages: the end of their delays, and the exchange of letters with the node, which
+//! routes them. Letters are parked dead letters and due messages.
+
+use super::Queue;
+use crate::ids::{QueueId, Seq, SeqRange};
+use crate::limits::DELAYED_RETRY_STEP_MESSAGES;
+use crate::queue::deaths::DeadLetterRoute;
+use crate::queue::effects::Effects;
+use crate::queue::features::delays;
+use crate::queue::features::parked::{LetterAnswer, LetterSource, LetterTarget, drop_reason};
+use crate::queue::features::throttle::{LetterFlow, grant_of};
+use crate::queue::storage::messages::transition::{Return, Transition};
+use crate::queue::storage::ops::QueueOp;
+use crate::queue::{deaths, positions};
+use crate::settings::DeadLetterStrategy;
+use crate::time::Timestamp;
+use smallvec::SmallVec;
+
+impl Queue {
+    /// Parks dead letters until their targets confirm them, whatever the dead-letter strategy.
+    /// Needed when targets may be on other nodes.
+    pub fn always_park_dead_letters(&mut self) {
+        self.replica.always_park_dead_letters();
+    }
+
+    /// Sets the node's memory limit for messages. A delayed message exchange uses most of it to
+    /// read ahead, and yields that memory to [`Self::page_out`]. The limit also bounds the bytes of
+    /// unconfirmed letters.
+    pub fn set_memory_limit(&mut self, bytes: usize) {
+        self.set_memory_limits(bytes, crate::limits::DEAD_LETTERS_SENT_BYTES_MIN);
+    }
+
+    /// Like [`Self::set_memory_limit`], with the least that the bound on letters may be.
+    pub fn set_memory_limits(&mut self, bytes: usize, letter_bytes_min: u64) {
+        self.parked.set_memory_limits(bytes, letter_bytes_min);
+    }
+
+    /// Whether a letter that was just handed out has been routed before, and is sent again for one
+    /// target. Stateful exchanges must then not see it a second time.
+    #[must_use]
+    pub fn is_letter_resent(&self, position: Seq) -> bool {
+        self.parked.is_resend(position)
+    }
+
+    /// Returns those of a letter's targets to which it is published now. For the others it waits
+    /// behind their earlier letters, and is handed out again.
+    pub fn admit_letter(
+        &mut self,
+        position: Seq,
+        targets: &[LetterTarget],
+    ) -> SmallVec<[QueueId; 2]> {
+        self.parked.admit(position, targets)
+    }
+
+    /// Reports that a letter is routed. Further letters are handed out once all earlier ones are.
+    pub fn end_letter_routing(&mut self, position: Seq, now: Timestamp, fx: &mut Effects) {
+        if self.parked.end_routing(position, now) {
+            self.finish_letter(position, fx);
+        }
+        self.send_dead_letters(fx);
+    }
+
+    /// Takes back a letter instead of routing it, and pauses all hand-outs for a while.
+    pub fn postpone_letter(&mut self, position: Seq, now: Timestamp) {
+        self.parked.postpone(position, &self.messages, &self.settings, now);
+    }
+
+    /// Reports the answer of one target that [`Self::admit_letter`] returned. The letter leaves the
+    /// queue once every target has accepted or dropped it.
+    pub fn answer_letter(
+        &mut self,
+        position: Seq,
+        target: QueueId,
+        answer: LetterAnswer,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        if self.parked.answer(position, target, answer, now) {
+            self.finish_letter(position, fx);
+        }
+        self.send_dead_letters(fx);
+    }
+
+    /// Reports the outcome of a parked dead letter or due message that was handed out. If `taken`,
+    /// every target has accepted it and it leaves the queue. Otherwise a target refused it or it
+    /// had no route, and it is sent again later.
+    pub fn confirm_dead_letter(
+        &mut self,
+        position: Seq,
+        taken: bool,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        if !self.parked.awaits_whole_answer(position) {
+            return;
+        }
+        if taken {
+            self.finish_letter(position, fx);
+        } else {
+            self.parked.retry(position, now);
+        }
+        self.send_dead_letters(fx);
+    }
+
+    /// Hands out the unsent at-most-once dead letters that are in memory, because the queue is
+    /// being deleted. Returns how many letters are now in flight; the others are lost with the
+    /// queue.
+    pub fn flush_dead_letters(&self, fx: &mut Effects) -> u64 {
+        let mut n = self.parked.n_in_flight();
+        if let Some(route) = DeadLetterRoute::of(&self.identity, &self.settings) {
+            n += self.disk.flush_waiting(&self.messages, route, fx);
+            let is_at_most_once =
+                self.settings.dead_letter_strategy == DeadLetterStrategy::AtMostOnce;
+            if self.replica.is_leader() && is_at_most_once {
+                n += self.parked.flush(&self.messages, route, fx);
+            }
+        }
+        n
+    }
+
+    /// Starts or ends the throttling. A queue that [wants a grant](Self::wants_letter_grant) at the
+    /// end continues at [`Self::grant_letters`].
+    #[doc(hidden)]
+    #[inline]
+    pub fn throttle_letters(&mut self, is_throttled: bool) {
+        self.letter_flow.set_throttled(is_throttled);
+    }
+
+    /// Whether letters wait for [`Self::grant_letters`].
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn wants_letter_grant(&self) -> bool {
+        self.letter_flow.wants_grant()
+    }
+
+    /// Whether the last grant was too small for the next letter.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_denied_letters(&self) -> bool {
+        self.letter_flow == LetterFlow::Denied
+    }
+
+    /// Lets a throttled queue send letters of up to `bytes` in all, and sends them. A grant that is
+    /// too small for the next letter denies it.
+    #[doc(hidden)]
+    pub fn grant_letters(&mut self, bytes: u64, now: Timestamp, fx: &mut Effects) {
+        let grant = grant_of(bytes);
+        if self.letter_flow.is_throttled() {
+            self.letter_flow = LetterFlow::Throttled;
+            self.parked.set_grant(grant);
+        }
+        self.send_dead_letters(fx);
+        self.drop_excess(fx);
+        self.expire(now, fx);
+        if self.head_waits {
+            self.resume_head(now, fx);
+        }
+        if self.wants_letter_grant() && self.parked.is_unused(grant) {
+            self.letter_flow = LetterFlow::Denied;
+            self.resume_head(now, fx);
+        }
+        self.delete_if_abandoned(fx);
+    }
+
+    /// Withdraws the unused part of a grant.
+    #[doc(hidden)]
+    pub fn revoke_letter_grant(&mut self) {
+        self.parked.revoke_grant();
+    }
+
+    /// Hands out parked dead letters or due messages for routing, up to the in-flight limits.
+    pub(super) fn send_dead_letters(&mut self, fx: &mut Effects) {
+        if self.replica.is_delivery_enabled() {
+            let Self { identity, settings, messages, letter_flow, parked, .. } = self;
+            parked.send(LetterSource { identity, settings, messages, letter_flow }, fx);
+        }
+    }
+
+    /// Removes a letter that its targets have answered.
+    fn finish_letter(&mut self, position: Seq, fx: &mut Effects) {
+        let Some(reason) = drop_reason(&self.messages, position, &self.settings) else { return };
+        if let Some(cause) = self.parked.drop_cause(position) {
+            self.report_drop(cause, 1, fx);
+        }
+        deaths::count_confirmed(&self.settings, reason, fx);
+        self.emit(QueueOp::Drop { range: SeqRange { first: position, n: 1 }, reason }, fx);
+        self.delete_if_abandoned(fx);
+    }
+
+    /// Handles due timers: delayed retries become ready at their original positions, due messages
+    /// are handed out, and refused dead letters are sent again.
+    pub(super) fn release_due(&mut self, now: Timestamp, fx: &mut Effects) {
+        if !self.replica.is_delivery_enabled() {
+            return;
+        }
+        self.parked.tick(now);
+        self.send_dead_letters(fx);
+        let mut n_released = 0;
+        while self.settings.delays_for.is_none()
+            && n_released < DELAYED_RETRY_STEP_MESSAGES
+            && let Some(first) = self.parked.pop_due(now)
+        {
+            self.transition(SeqRange { first, n: 1 }, Transition::Ready(Return::Due));
+            n_released += 1;
+        }
+        if n_released > 0 {
+            self.drop_excess(fx);
+            self.expire(now, fx);
+            self.assign(now, fx);
+        }
+    }
+
+    /// Ends the delays of messages that a client holds. An earlier leader has delivered them again,
+    /// and no op records the end of a delay.
+    pub(super) fn unpark_held(&mut self, held: SeqRange) {
+        let Some(level) = self.messages.level(held.first.level()) else { return };
+        let range = positions(held);
+        let delayed = level.marks.iter().flat_map(|marks| marks.delayed_in(&range));
+        for first in Vec::from_iter(delayed.map(|(index, _)| Seq::new(level.priority, index))) {
+            self.transition(SeqRange { first, n: 1 }, Transition::Ready(Return::Due));
+        }
+    }
+
+    /// Parks the ready messages of a delayed message exchange, if this replica leads its queue.
+    pub(super) fn park_undelayed(&mut self, now: Timestamp, fx: &mut Effects) {
+        if self.settings.delays_for.is_some() && self.replica.is_leader() {
+            let ops = delays::undelayed(&mut self.messages, now, fx);
+            self.emit_all(ops, fx);
+        }
+    }
+}

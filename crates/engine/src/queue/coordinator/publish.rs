@@ -1,0 +1,331 @@
+//! Publishing: applies TTL, length limits and priorities, and issues publisher confirms. Hot path.
+
+use super::Queue;
+use crate::block::Block;
+use crate::drops::DropCause;
+use crate::ids::{Seq, SeqRange};
+use crate::queue::backpressure::{BACKLOG_BYTES, BACKLOG_RECORDS, is_long};
+use crate::queue::deaths;
+use crate::queue::deaths::DeadLetterRoute;
+use crate::queue::effects::{ConfirmOutcome, ConfirmRun, Effects, PublishBatch, confirms_for};
+use crate::queue::features::deduplication::part_of;
+use crate::queue::features::expiry::{expired_by, first_expiry};
+use crate::queue::features::{delays, priorities, stream};
+use crate::queue::storage::ops::{DropReason, OpIndex, QueueOp, ReturnCause, Visibility};
+use crate::settings::Overflow;
+use crate::time::Timestamp;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The maximum number of failed deliveries carried over from other queues, each as one op. It
+/// exceeds the default delivery limit of 20.
+const FAILURES_COUNTED_MAX: u16 = 32;
+
+/// Whether the sender of a batch keeps a message that the queue refuses.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Attempt {
+    /// The refusal is final, so `reject-publish-dlx` dead-letters the message.
+    Final,
+    /// The sender tries again, so a dead letter would be a duplicate.
+    Retried,
+}
+
+impl Queue {
+    /// Publishes a batch. Messages that are assigned to a consumer at once never count as ready.
+    #[inline]
+    pub fn publish(&mut self, batch: PublishBatch, now: Timestamp, fx: &mut Effects) {
+        self.publish_as(batch, Attempt::Final, now, fx);
+    }
+
+    /// Like [`Self::publish`], for any kind of attempt.
+    #[doc(hidden)]
+    pub fn publish_as(
+        &mut self,
+        batch: PublishBatch,
+        attempt: Attempt,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        if !self.replica.is_leader() {
+            return self.identity.refuse_records(&batch.confirms, 0..batch.block.len(), fx);
+        }
+        if self.closed {
+            let n = batch.block.len();
+            self.report_drop(DropCause::QueueDeleted, n.into(), fx);
+            return fx.settled.extend(confirms_for(
+                &batch.confirms,
+                0..n,
+                ConfirmOutcome::Accepted,
+            ));
+        }
+        if self.dedup.is_some() {
+            let PublishBatch { block, confirms } = batch;
+            return self.publish_deduplicated(&block, &confirms, attempt, now, fx);
+        }
+        self.publish_unique(batch, attempt, now, fx);
+    }
+
+    /// Whether the backlog is long although consumers are making progress. A queue without active
+    /// consumption never asks for backpressure, because its job is to buffer.
+    #[must_use]
+    pub fn needs_backpressure(&mut self, now: Timestamp) -> bool {
+        let (is_long, finished) = if self.is_stream() {
+            let lag =
+                |all| stream::readers_lag(all, &self.messages, BACKLOG_RECORDS, BACKLOG_BYTES);
+            (self.consumers.as_deref().is_some_and(lag), self.stats.delivered)
+        } else {
+            (is_long(self.messages.ready(), self.groups.waiting()), self.stats.finished)
+        };
+        is_long && self.progress.observe(finished, now)
+    }
+
+    /// Returns whether a block should be published only once deliveries are no longer held: the
+    /// queue would refuse it, perhaps only because messages that consumers hold count as ready.
+    #[doc(hidden)]
+    pub fn should_postpone(&mut self, block: &Block) -> bool {
+        self.replica.holds_deliveries() && self.n_accepted(block, 0).is_some()
+    }
+
+    /// Publishes the messages of a batch that are not duplicates. Duplicates are dropped but still
+    /// confirmed.
+    fn publish_deduplicated(
+        &mut self,
+        block: &Block,
+        confirms: &[ConfirmRun],
+        attempt: Attempt,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let mut at = 0;
+        while let Some(seen) = self.dedup.as_mut().filter(|_| at < block.len()) {
+            let n = seen.n_unseen(&self.identity.name, block, at, &self.messages, now);
+            if n == 0 {
+                // A duplicate is confirmed once the original message is durable.
+                let is_durable = self.replica.confirms_when_durable(&self.settings);
+                let original = if is_durable { seen.last_op() } else { OpIndex::default() };
+                let answers = confirms_for(confirms, at..at + 1, ConfirmOutcome::Accepted);
+                self.log.confirm_after(original, answers, fx);
+                self.discarded.get_or_insert_default().duplicates += 1;
+                self.report_drop(DropCause::Duplicate, 1, fx);
+
+                at += 1;
+                continue;
+            }
+            let mut part =
+                PublishBatch { confirms: part_of(confirms, at..at + n), ..PublishBatch::default() };
+            part.block.append_from(block, at..at + n);
+            self.publish_unique(part, attempt, now, fx);
+            at += n;
+        }
+    }
+
+    /// Publishes a batch that contains no duplicates.
+    fn publish_unique(
+        &mut self,
+        batch: PublishBatch,
+        attempt: Attempt,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let PublishBatch { mut block, confirms } = batch;
+        if block.is_empty() {
+            return;
+        }
+        if let Some(ttl) = self.settings.message_ttl {
+            block.limit_expiry(now.plus(ttl));
+        }
+        if self.log.persists_all(&self.replica) {
+            block.make_persistent();
+        }
+        if self.settings.quorum_consumers {
+            // rabbitmq: seen with 4.3; earlier versions count bodies only
+            block.count_properties();
+        }
+        if self.is_stream() {
+            block.stamp(now);
+        }
+        // A dead letter that goes straight to a consumer of a classic queue is not flagged as
+        // redelivered for failures in other queues.
+        // rabbitmq: seen with 4.3
+        if block.is_redelivered() && !self.settings.quorum_consumers && self.has_waiting_consumer()
+        {
+            block.hide_redelivered();
+        }
+        if self.parked.is_full_of_delayed(block.len(), &self.settings) {
+            self.identity.refuse_records(&confirms, 0..block.len(), fx);
+            self.discarded.get_or_insert_default().refused += u64::from(block.len());
+            return;
+        }
+        let before = self.drops_undelivered().then(|| self.next_positions());
+        let one_by_one =
+            priorities::is_small_and_mixed(&block, &self.settings) && self.has_waiting_consumer();
+        if one_by_one || self.n_accepted(&block, 0).is_some() {
+            self.publish_within_limits(&block, one_by_one, &confirms, attempt, now, fx);
+        } else {
+            let (all, fresh) = (0..block.len(), expired_by(first_expiry(&block), now));
+            self.accept(block, &confirms, all, now, fx);
+            self.assign(fresh, fx);
+        }
+        if let Some(before) = before {
+            self.drop_undelivered(&before, fx);
+        }
+        self.truncate(now, fx);
+        self.drop_excess(fx);
+        self.expire(now, fx);
+    }
+
+    /// Whether a message is dropped unless it is delivered at once, even behind unexpired messages.
+    /// Messages that will be dead-lettered, or that must be replicated first, instead expire at the
+    /// head.
+    // rabbitmq: seen with 4.3 and 3.10
+    fn drops_undelivered(&self) -> bool {
+        self.settings.message_ttl == Some(0)
+            && self.settings.dead_letter.is_none()
+            && !self.settings.quorum_consumers
+            && self.replica.is_delivery_enabled()
+            && self.log.visibility() == Visibility::AtOnce
+    }
+
+    /// Drops the messages that are still ready and were appended after the positions in `before`.
+    fn drop_undelivered(&mut self, before: &[(u8, u64)], fx: &mut Effects) {
+        for at in 0..self.messages.len() {
+            let (priority, end) = (self.messages[at].priority, self.messages[at].next());
+            let known = before.iter().find(|(own, _)| *own == priority);
+            let first = known.map_or(0, |(_, next)| *next);
+            while let Some(range) = self.messages[at].first_ready(first..end) {
+                self.discard(at, range, DropReason::Expired, fx);
+            }
+        }
+    }
+
+    /// Whether the next message would go straight to a consumer.
+    fn has_waiting_consumer(&self) -> bool {
+        self.messages.ready().n == 0 && self.has_ready_consumer()
+    }
+
+    /// Returns how many records of a block, starting at `first`, fit within the limits, or `None`
+    /// if all of them do.
+    #[inline]
+    fn n_accepted(&mut self, block: &Block, first: u32) -> Option<u32> {
+        if self.settings.overflow == Overflow::DropHead {
+            return None;
+        }
+        if !self.settings.quorum_consumers {
+            return self.backlog().n_fitting(block, first);
+        }
+        let rejects = self.backlog().should_reject();
+        if !self.replica.awaits_holders() {
+            self.is_rejecting = rejects;
+        }
+        rejects.then_some(0)
+    }
+
+    /// Accepts the messages that fit and refuses the others. Accepted messages are assigned before
+    /// the next is checked, so the limit behaves exactly as if they had arrived one by one.
+    // rabbitmq: maxlength, reject-publish
+    fn publish_within_limits(
+        &mut self,
+        block: &Block,
+        one_by_one: bool,
+        confirms: &[ConfirmRun],
+        attempt: Attempt,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let (mut first, fresh) = (0, expired_by(first_expiry(block), now));
+        while first < block.len() {
+            let n = self.n_accepted(block, first).unwrap_or(block.len() - first);
+            let n = if one_by_one { n.min(1) } else { n };
+            if n == 0 {
+                self.refuse(block, first, confirms, attempt, fx);
+                first += 1;
+                continue;
+            }
+            let mut part = Block::new();
+            part.append_from(block, first..first + n);
+            self.accept(part, confirms, first..first + n, now, fx);
+            self.assign(fresh, fx);
+            first += n;
+        }
+    }
+
+    fn refuse(
+        &mut self,
+        block: &Block,
+        at: u32,
+        confirms: &[ConfirmRun],
+        attempt: Attempt,
+        fx: &mut Effects,
+    ) {
+        self.discarded.get_or_insert_default().refused += 1;
+        if attempt == Attempt::Retried {
+            return self.identity.refuse_records(confirms, at..at + 1, fx);
+        }
+        if self.settings.dead_letters_refused() {
+            fx.settled.extend(confirms_for(confirms, at..at + 1, ConfirmOutcome::Rejected));
+        } else {
+            self.identity.refuse_records(confirms, at..at + 1, fx);
+        }
+        if self.settings.overflow != Overflow::RejectPublishDlx {
+            return;
+        }
+        deaths::count(&self.settings, 1, DropReason::MaxLength, fx);
+        let route = DeadLetterRoute::of(&self.identity, &self.settings);
+        fx.dead_letters.extend(route.map(|route| route.refused(block, at)));
+    }
+
+    /// Appends a block, split by priority if needed. Confirms it, as `records` of its batch, at
+    /// once or when its op is visible or durable.
+    fn accept(
+        &mut self,
+        block: Block,
+        confirms: &[ConfirmRun],
+        records: Range<u32>,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let any_persistent = block.any_persistent();
+        if let Some(priority) = priorities::common_level(&block, &self.settings) {
+            self.append(priority, block, now, fx);
+        } else {
+            for (priority, part) in priorities::split(&block, &self.settings) {
+                self.append(priority, part, now, fx);
+            }
+        }
+        if !confirms.is_empty() {
+            let is_durable = any_persistent && self.replica.confirms_when_durable(&self.settings);
+            self.log.confirm(
+                confirms_for(confirms, records, ConfirmOutcome::Accepted),
+                is_durable,
+                fx,
+            );
+        }
+    }
+
+    fn append(&mut self, priority: u8, mut block: Block, now: Timestamp, fx: &mut Effects) {
+        let failures = if self.settings.counts_deliveries { block.take_failures() } else { 0 };
+        let next = self.messages.next_position(priority);
+        let first = Seq::new(priority, next.max(self.replica.min_position()));
+        if !self.is_stream() {
+            self.latency.on_published(first, now);
+        }
+        let keys = self
+            .dedup
+            .as_ref()
+            .and_then(|seen| seen.keys_op(&self.identity.name, first, &block, now));
+        let delays =
+            self.settings.delays_for.as_ref().map(|_| delays::published(first, &block, now));
+        self.emit(QueueOp::Publish { first, at: now, block: Arc::new(block) }, fx);
+        if let Some(keys) = keys {
+            self.emit(keys, fx);
+        }
+        for _ in 0..failures.min(FAILURES_COUNTED_MAX) {
+            let from = ReturnCause::OtherQueue;
+            self.emit(QueueOp::Return { range: SeqRange { first, n: 1 }, from }, fx);
+        }
+        if let Some(delays) = delays {
+            self.emit_all(delays, fx);
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! Checkpoints, paging and recovery.
+
+use super::Queue;
+use crate::ids::SeqRange;
+use crate::queue::effects::Effects;
+use crate::queue::features::delays;
+use crate::queue::storage::checkpoint::{
+    Checkpoint, Checkpointer, ChunkId, StateSources, note_logged_chunk,
+};
+use crate::queue::storage::disk::entry_cost;
+use crate::queue::storage::level::Level;
+use crate::queue::storage::ops::encode::LoggedChunk;
+use crate::queue::storage::ops::{DropReason, LogMode, OpIndex};
+use crate::queue::storage::paging::{PagedOut, Pager};
+use crate::queue::storage::recovery::Recovery;
+use crate::queue::storage::sparse;
+use crate::queue::storage::sparse::DiskSurvey;
+use crate::time::Timestamp;
+use bytes::Bytes;
+
+/// Checkpoints and recovery.
+impl Queue {
+    /// Builds a checkpoint that makes the ops up to `upto` obsolete. Live messages published by
+    /// those ops are flushed to chunks; newer messages are not.
+    ///
+    /// The caller must write every checkpoint, in the order of the calls, and call
+    /// [`Self::checkpoint_stored`] for each. Ops emitted before this call must be written in the
+    /// same batch or an earlier one.
+    #[must_use]
+    pub fn checkpoint(&mut self, upto: OpIndex) -> Checkpoint {
+        self.pager().checkpointer.checkpoint(upto)
+    }
+
+    /// Records that a checkpoint's batch was written, though perhaps not yet fsynced, so that its
+    /// chunks are readable. Evicts the blocks that were waiting for this.
+    pub fn checkpoint_stored(&mut self, number: u64, gcn: u64) {
+        self.pager().note_stored(number, gcn);
+    }
+
+    /// Returns the cost of a checkpoint besides its chunks, as the number of message bytes that
+    /// take about as long to write. It is 0 if the state is small. Takes constant time.
+    #[must_use]
+    pub fn checkpoint_cost(&self) -> u64 {
+        self.disk
+            .checkpoint_cost(entry_cost(&self.messages, self.dedup.as_deref()), self.n_messages())
+    }
+
+    /// Decides whether a periodic sweep checkpoints the queue to delete its obsolete chunks. While
+    /// they are smaller than the checkpoint's cost, only every sixth sweep does.
+    pub fn joins_sweep(&mut self) -> bool {
+        let n_obsolete = self.n_obsolete_chunks();
+        n_obsolete > 0 && self.disk.joins_sweep(n_obsolete, self.checkpoint_cost())
+    }
+
+    /// Records that group commit `gcn` wrote a block in chunk format, so that a checkpoint can
+    /// refer to it instead of writing it again.
+    pub fn note_logged_chunk(&mut self, block: &LoggedChunk, gcn: u64) {
+        note_logged_chunk(&mut self.messages, block, gcn);
+    }
+
+    /// Forgets which commit records hold blocks in chunk format, because those commit records are
+    /// about to be retired.
+    pub fn forget_commit_records(&mut self) {
+        self.messages.iter_mut().for_each(Level::forget_commit_records);
+    }
+
+    /// Returns the state to send to another replica in a snapshot. Call it right after a checkpoint
+    /// that flushed everything. The state is valid for any set of chunks that together hold all
+    /// live messages.
+    #[must_use]
+    pub fn snapshot_state(&self) -> Vec<u8> {
+        let mut state = Vec::with_capacity(usize::try_from(self.checkpoint_cost()).unwrap_or(0));
+        let (dedup, segments) = (self.dedup.as_deref(), self.stream.as_deref());
+        let (last, format) = (self.last_op().unwrap_or_default(), self.format);
+        StateSources { dedup, segments, last, format }.write_snapshot(&self.messages, &mut state);
+        state
+    }
+
+    /// Whether a checkpoint up to op `upto` would write no chunk, because all messages of those ops
+    /// are done. This is a quick check that may return a false negative.
+    #[must_use]
+    pub fn needs_no_chunks(&self, upto: OpIndex) -> bool {
+        self.messages.iter().all(|level| level.needs_ops_from() > upto.0)
+    }
+
+    /// Returns the number of obsolete chunks on disk. The next checkpoint deletes them.
+    #[must_use]
+    pub fn n_obsolete_chunks(&self) -> usize {
+        self.messages.iter().map(Level::n_dropped).sum()
+    }
+
+    /// Returns the ranges that were delivered at least once. Returns `None` while there are
+    /// consumers, because more may be delivered at any moment.
+    #[must_use]
+    pub fn delivered_ranges(&self) -> Option<Vec<SeqRange>> {
+        if self.counts().consumers > 0 {
+            return None;
+        }
+        if self.is_stream() {
+            return Some(Vec::new());
+        }
+        Some(self.messages.ranges(|level| level.redelivered().chain(level.unacked_ranges())))
+    }
+
+    /// Installs the recovered state in this queue, which must be new and empty. All messages are
+    /// marked as delivered before, unless [`Recovery::set_delivered`] was called. The log must
+    /// continue at [`Recovery::next_op`].
+    // rabbitmq: classic queues, recovery
+    pub fn recover(&mut self, recovery: Recovery, log: LogMode, now: Timestamp, fx: &mut Effects) {
+        self.disk.note_recovered();
+        self.set_log(log, now, fx);
+        let Self { messages, parked, dedup, settings, .. } = self;
+        let segments = recovery.install(messages, parked, dedup.as_deref_mut(), settings, now);
+        self.stream = segments.map(Box::new);
+        self.truncate(now, fx);
+        self.send_dead_letters(fx);
+        self.drop_excess(fx);
+        self.expire(now, fx);
+        self.assign(now, fx);
+    }
+}
+
+/// Paging.
+impl Queue {
+    /// Frees about `bytes` bytes of memory, or as much as possible, starting at the tail. Unflushed
+    /// blocks are evicted after the returned checkpoint is written; the rules of
+    /// [`Queue::checkpoint`] apply to it. They stay until they outweigh
+    /// [its cost](Queue::checkpoint_cost).
+    pub fn page_out(&mut self, wanted: usize) -> PagedOut {
+        self.pager().page_out(wanted)
+    }
+
+    /// Requests all paged-out blocks from the first ready message on.
+    pub fn load_ready(&mut self, fx: &mut Effects) {
+        for level in self.messages.iter_mut() {
+            if let Some(head) = level.ready_head() {
+                level.request_chunks(head.start, usize::MAX, &mut fx.loads);
+            }
+        }
+    }
+
+    /// Whether the next message is paged out. A `basic.get` that finds nothing should be retried
+    /// after [`Self::chunk_loaded`].
+    #[must_use]
+    pub fn is_loading(&self) -> bool {
+        if self.has_groups() {
+            return self.groups.is_loading();
+        }
+        let head = self.messages.iter().find_map(|level| Some((level, level.visible_head()?)));
+        head.is_some_and(|(level, head)| level.needs_load(head.start))
+    }
+
+    /// Whether the queue is waiting for this chunk to be loaded.
+    #[must_use]
+    pub fn awaits_chunk(&self, id: ChunkId) -> bool {
+        self.messages.level(id.first.level()).is_some_and(|level| level.waits_for(id).is_some())
+    }
+
+    /// Accepts a chunk requested through [`Effects::loads`]; `data` is `None` if it could not be
+    /// read.
+    ///
+    /// Returns `false` if the chunk is unreadable or corrupt, in which case a leader drops its live
+    /// messages as lost. A chunk that is no longer awaited is ignored.
+    pub fn chunk_loaded(
+        &mut self,
+        id: ChunkId,
+        data: Option<&Bytes>,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> bool {
+        let at = self.messages.index_of(id.first.level());
+        let Some((at, range)) =
+            at.and_then(|at| Some((at, self.messages[at].waits_for(id)?.positions())))
+        else {
+            // Its messages have left meanwhile, so nothing else restarts the work that waited.
+            self.resume_after_load(now, fx);
+            return true;
+        };
+        let level = &mut self.messages[at];
+        if data.is_some_and(|data| self.parked.read_due_ahead(level, &range, data, &self.settings))
+        {
+            self.disk.count_read();
+            self.park_undelayed(now, fx);
+            self.send_dead_letters(fx);
+            return true;
+        }
+
+        let first = id.first.index();
+        let here =
+            data.is_some_and(|data| self.messages.load(at, first, &range, data, &mut self.parked));
+        if here {
+            self.disk.count_read();
+        } else if self.replica.is_leader() {
+            let mut lost = Vec::new();
+            self.messages[at].live_parts(range.clone(), &mut lost);
+            lost.into_iter().for_each(|part| self.discard(at, part, DropReason::Lost, fx));
+        } else if let Some(slot) = self.messages[at].slot_mut(first) {
+            slot.abandon_load();
+        }
+        if !self.replica.is_leader() {
+            return here;
+        }
+        if self.n_delayed_retries() > 0 {
+            self.emit_all(delays::shortened_retries(&self.messages[at], &range), fx);
+        }
+        self.resume_after_load(now, fx);
+        self.parked.note_read(id.first, data.map_or(0, Bytes::len), &mut self.messages);
+        here
+    }
+
+    /// Finds the chunks that may be sparse and have not changed since the previous call. The
+    /// interval between calls is thus the time for which a chunk must be idle.
+    pub fn survey_disk(&mut self) -> DiskSurvey {
+        sparse::survey(&mut self.messages, &self.settings)
+    }
+
+    /// Requests the paged-out chunks that the survey found, until `budget` bytes are spent. Chunks
+    /// that are already requested or in memory count too. Returns whether any chunk is still due.
+    ///
+    /// Here and in the rewrite, any budget left reaches for as many bytes as the checkpoint
+    /// [costs](Queue::checkpoint_cost).
+    pub fn load_sparse_chunks(&mut self, budget: &mut u64, loads: &mut Vec<ChunkId>) -> bool {
+        let cost = self.checkpoint_cost();
+        sparse::load(&mut self.messages, cost, budget, loads)
+    }
+
+    /// Whether the rewrite should wait for chunks that are still being read, so that one costly
+    /// checkpoint covers them all.
+    #[must_use]
+    pub fn awaits_sparse_chunks(&self) -> bool {
+        self.checkpoint_cost() > 0 && sparse::is_loading(&self.messages)
+    }
+
+    /// Builds a checkpoint that rewrites the sparse chunks whose blocks are in memory, until chunks
+    /// of `budget` bytes are replaced. Blocks that were loaded for this are evicted again, and the
+    /// others shrink to their live records. The rules of [`Queue::checkpoint`] apply to it.
+    ///
+    /// The caller must not be sending a snapshot of the queue: that needs the old chunks.
+    #[must_use]
+    pub fn rewrite_sparse_chunks(&mut self, budget: &mut u64) -> Option<Checkpoint> {
+        self.pager().rewrite_sparse_chunks(budget)
+    }
+
+    /// Continues a leader's work that stops at a paged-out block.
+    fn resume_after_load(&mut self, now: Timestamp, fx: &mut Effects) {
+        if self.replica.is_leader() {
+            self.park_undelayed(now, fx);
+            self.discard_waiting(fx);
+            self.send_dead_letters(fx);
+            self.drop_excess(fx);
+            self.expire(now, fx);
+            self.assign(now, fx);
+        }
+    }
+
+    fn pager(&mut self) -> Pager<'_> {
+        let (n_messages, may_grow) = (self.n_messages(), !self.replica.is_replicated());
+        let (last, format) = (self.last_op().unwrap_or_default(), self.format);
+        let Self { messages, disk, parked, consumers, groups, settings, dedup, stream, .. } = self;
+        let sources =
+            StateSources { dedup: dedup.as_deref(), segments: stream.as_deref(), last, format };
+        let checkpointer = Checkpointer { messages, disk, sources, n_messages, may_grow };
+        Pager { checkpointer, parked, consumers: consumers.as_deref(), groups, settings }
+    }
+}
