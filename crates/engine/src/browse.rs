@@ -12,6 +12,7 @@ use crate::ids::{QueueId, Seq};
 use crate::queue::delivery::return_headers::with_returns;
 use crate::queue::storage::ops::ReturnCounts;
 use crate::record::Record;
+use crate::settings::DeliveryLimitRules;
 use crate::time::Timestamp;
 use leveret_codec::Properties;
 use sha2::{Digest, Sha256};
@@ -172,7 +173,8 @@ pub fn has_deduplication_key(properties: &[u8]) -> bool {
 #[doc(hidden)]
 #[must_use]
 pub fn has_deduplication_key_in(queue: &crate::QueueMeta, properties: &[u8]) -> bool {
-    let source = KeySource::new(queue.extensions().deduplicates_message_id);
+    let settings = queue.effective_settings(DeliveryLimitRules::default());
+    let source = KeySource::new(settings.deduplicates_message_id);
     source.key_of(Properties::new(properties)).is_some()
 }
 

@@ -23,6 +23,8 @@ pub mod settings;
 pub mod time;
 
 pub use ids::{ChannelKey, ConnectionId, ConsumerId, QueueId, Seq, SeqRange};
+#[doc(hidden)]
+pub use settings::EffectiveSettings;
 pub use settings::{
     DeadLetterStrategy, DeadLetterTarget, Deduplication, DelayedRetry, Overflow, QueueExtensions,
     QueueKind, QueueSettings, StreamSettings,

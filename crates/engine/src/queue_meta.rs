@@ -4,7 +4,7 @@ use crate::error::{BrokerError, ResourceName};
 use crate::exchange::{delay, history};
 use crate::ids::{ConnectionId, QueueId};
 use crate::policy::{Policy, merge};
-use crate::settings::{DeliveryLimitRules, QueueExtensions, QueueKind, QueueSettings};
+use crate::settings::{DeliveryLimitRules, EffectiveSettings, QueueKind, QueueSettings};
 use crate::view::DeleteConditions;
 use leveret_codec::{Table, Value};
 use serde::{Deserialize, Serialize};
@@ -46,12 +46,6 @@ impl QueueMeta {
         ResourceName::queue(&self.vhost, self.name.clone())
     }
 
-    /// Computes the settings that [`Self::settings`] lacks, from the arguments and the policies.
-    #[must_use]
-    pub fn extensions(&self) -> QueueExtensions {
-        merge::extensions(self.sources())
-    }
-
     /// Returns whether the queue has a requeue limit, so that every requeue by a client counts as a
     /// failed delivery.
     #[must_use]
@@ -59,16 +53,12 @@ impl QueueMeta {
         self.settings.delivery_limit.is_some() && merge::requeue_limit(self.sources()).is_some()
     }
 
-    /// Returns the settings that apply on a node with these rules. [`Self::settings`] has those of
-    /// the default rules, because the topology is the same on every node.
+    /// Computes the settings that apply on a node with these rules. [`Self::settings`] follows the
+    /// default rules, because the topology is the same on every node.
     #[doc(hidden)]
     #[must_use]
-    pub fn settings_under(&self, rules: DeliveryLimitRules) -> Arc<QueueSettings> {
-        if rules == DeliveryLimitRules::Rabbit3 && merge::has_default_delivery_limit(self.sources())
-        {
-            return Arc::new(QueueSettings { delivery_limit: None, ..(*self.settings).clone() });
-        }
-        Arc::clone(&self.settings)
+    pub fn effective_settings(&self, rules: DeliveryLimitRules) -> EffectiveSettings {
+        merge::effective(&self.settings, self.sources(), rules)
     }
 
     /// Returns whether every requeue by a client counts as a failed delivery under these rules.

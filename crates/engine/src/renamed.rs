@@ -28,7 +28,9 @@ use crate::queue_meta::QueueMeta;
 use crate::record::Record;
 use crate::router::{Routable, Routed};
 use crate::seq::RangeSet;
-use crate::settings::{DelayedRetry, QueueSettings};
+use crate::settings::{
+    DelayedRetry, DeliveryLimitRules, EffectiveSettings, QueueExtensions, QueueSettings,
+};
 use crate::time::Timestamp;
 use crate::topology::Topology;
 use crate::view::{Redrive, RedriveView};
@@ -62,6 +64,26 @@ pub(crate) mod root {
     pub type WholeBlock = crate::queue::storage::ops::encode::LoggedChunk;
     #[deprecated(note = "renamed to `DeathCount`")]
     pub type Deaths = crate::dead_letter::DeathCount;
+}
+
+pub(crate) mod settings {
+    use std::sync::Arc;
+
+    /// The effective settings of a queue beyond [`QueueSettings`](crate::QueueSettings).
+    /// [`QueueMeta::extensions`](crate::QueueMeta::extensions) computes them.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    #[non_exhaustive]
+    pub struct QueueExtensions {
+        /// The header whose value is a message's group. Never set for a stream.
+        pub message_group_header: Option<Arc<str>>,
+        /// The time after which an unsettled delivery is requeued as a failed attempt, in
+        /// milliseconds. At least 1, and never set for a stream. Such a queue counts deliveries.
+        pub visibility_timeout: Option<u64>,
+        /// Whether a deduplicating queue takes `message_id` as the key of a message that has no
+        /// deduplication header.
+        #[doc(hidden)]
+        pub deduplicates_message_id: bool,
+    }
 }
 
 pub(crate) mod names {
@@ -212,6 +234,34 @@ pub(crate) mod view {
 }
 
 impl Queue {
+    /// Replaces the settings. Length limits apply at once; a message TTL applies only to later
+    /// publishes.
+    pub fn set_settings(
+        &mut self,
+        settings: impl Into<Arc<QueueSettings>>,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        self.replace_stored_settings(settings.into(), now, fx);
+    }
+
+    /// Replaces the extensions, which a new queue does not have. They apply at once, also to the
+    /// messages that the queue already holds.
+    pub fn set_extensions(
+        &mut self,
+        extensions: &QueueExtensions,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let settings = EffectiveSettings {
+            message_group_header: extensions.message_group_header.clone(),
+            visibility_timeout_ms: extensions.visibility_timeout,
+            deduplicates_message_id: extensions.deduplicates_message_id,
+            ..QueueSettings::default().into()
+        };
+        self.configure_parts(&settings, now, fx);
+    }
+
     #[deprecated(note = "renamed to `detach_consumers`")]
     pub fn dismiss(&mut self) -> Vec<ConsumerSpec> {
         self.detach_consumers()
@@ -623,6 +673,17 @@ impl Routed {
 }
 
 impl QueueMeta {
+    /// Computes the settings that [`Self::settings`] lacks, from the arguments and the policies.
+    #[must_use]
+    pub fn extensions(&self) -> QueueExtensions {
+        let settings = self.effective_settings(DeliveryLimitRules::default());
+        QueueExtensions {
+            visibility_timeout: settings.visibility_timeout_ms,
+            deduplicates_message_id: settings.deduplicates_message_id,
+            message_group_header: settings.message_group_header,
+        }
+    }
+
     #[deprecated(note = "renamed to `is_backing_queue`")]
     pub fn is_of_exchange(&self) -> bool {
         self.is_backing_queue()

@@ -3,9 +3,56 @@
 
 use crate::queue::storage::ops::DropReason;
 use serde::{Deserialize, Serialize};
+use std::ops::Deref;
 use std::sync::Arc;
 
-/// The effective settings of a queue: its arguments merged with its policies.
+pub use crate::renamed::settings::*;
+
+/// All settings of a queue on one node, from
+/// [`QueueMeta::effective_settings`](crate::QueueMeta::effective_settings). A new setting is a
+/// field of this type. It dereferences to the stored ones.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EffectiveSettings {
+    /// Usually shared with the topology.
+    pub(crate) stored: Arc<QueueSettings>,
+    /// The header whose value is a message's group. Never set for a stream.
+    pub message_group_header: Option<Arc<str>>,
+    /// The time after which an unsettled delivery is requeued as a failed attempt, in milliseconds.
+    /// At least 1, and never set for a stream. Such a queue counts deliveries.
+    pub visibility_timeout_ms: Option<u64>,
+    /// Whether a deduplicating queue takes `message_id` as the key of a message that has no
+    /// deduplication header.
+    pub deduplicates_message_id: bool,
+}
+
+impl Deref for EffectiveSettings {
+    type Target = QueueSettings;
+
+    fn deref(&self) -> &QueueSettings {
+        &self.stored
+    }
+}
+
+impl From<Arc<QueueSettings>> for EffectiveSettings {
+    fn from(stored: Arc<QueueSettings>) -> Self {
+        Self {
+            stored,
+            message_group_header: None,
+            visibility_timeout_ms: None,
+            deduplicates_message_id: false,
+        }
+    }
+}
+
+impl From<QueueSettings> for EffectiveSettings {
+    fn from(stored: QueueSettings) -> Self {
+        Arc::new(stored).into()
+    }
+}
+
+/// The settings of a queue that the topology stores: its arguments merged with its policies. The
+/// fields and their encoding are released.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueSettings {
     /// Whether the queue survives a restart. Never for an exclusive queue.
@@ -76,22 +123,6 @@ impl QueueSettings {
             (None, false) => QueueKind::Classic,
         }
     }
-}
-
-/// The effective settings of a queue beyond [`QueueSettings`], whose fields and encoding are
-/// released. [`QueueMeta::extensions`](crate::QueueMeta::extensions) computes them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct QueueExtensions {
-    /// The header whose value is a message's group. Never set for a stream.
-    pub message_group_header: Option<Arc<str>>,
-    /// The time after which an unsettled delivery is requeued as a failed attempt, in milliseconds.
-    /// At least 1, and never set for a stream. Such a queue counts deliveries.
-    pub visibility_timeout: Option<u64>,
-    /// Whether a deduplicating queue takes `message_id` as the key of a message that has no
-    /// deduplication header.
-    #[doc(hidden)]
-    pub deduplicates_message_id: bool,
 }
 
 /// The RabbitMQ series whose delivery limit the quorum queues of a node have.

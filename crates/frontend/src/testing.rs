@@ -12,6 +12,7 @@ use leveret_engine::auth::{
 };
 use leveret_engine::command::{Change, Outcome};
 use leveret_engine::exchange::{ExchangeCounters, RetainedMessage};
+use leveret_engine::settings::DeliveryLimitRules;
 use leveret_engine::topology::RouteVersions;
 use leveret_engine::topology::default_commands;
 use leveret_engine::{
@@ -115,18 +116,16 @@ impl FakeNode {
                 let (vhost, name) = (meta.vhost.clone(), meta.name.clone());
                 let queue = Queue::new(meta.id, vhost, name, meta.settings.clone(), now);
                 self.queues.insert(meta.id, queue);
-                let extensions = meta.extensions();
-                self.with_queue(meta.id, |queue, fx| queue.set_extensions(&extensions, now, fx));
+                let settings = meta.effective_settings(DeliveryLimitRules::default());
+                self.with_queue(meta.id, |queue, fx| queue.configure(settings, now, fx));
             }
             Change::QueueRemoved(meta) => {
                 self.with_queue(meta.id, |queue, fx| queue.close(now, fx));
                 self.queues.remove(&meta.id);
             }
             Change::QueueChanged(meta) => {
-                self.with_queue(meta.id, |queue, fx| {
-                    queue.set_extensions(&meta.extensions(), now, fx);
-                    queue.set_settings(meta.settings.clone(), now, fx)
-                });
+                let settings = meta.effective_settings(DeliveryLimitRules::default());
+                self.with_queue(meta.id, |queue, fx| queue.configure(settings, now, fx));
             }
             Change::ExchangeAdded(meta) => {
                 if let Some(state) = ExchangeState::new(&meta) {

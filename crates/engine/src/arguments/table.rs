@@ -2,8 +2,8 @@
 //!
 //! Validation, redeclare equivalence, policy validation, merging and `docs/reference/arguments.md`
 //! all read this table. Adding an argument takes one row, one
-//! [`QueueExtensions`](crate::settings::QueueExtensions) field (filled from the row in
-//! [`merge::extensions`](crate::policy::merge::extensions)) and the behaviour itself.
+//! [`EffectiveSettings`](crate::settings::EffectiveSettings) field (filled from the row in
+//! [`merge::effective`](crate::policy::merge::effective)) and the behaviour itself.
 //!
 //! | Part of a row | Meaning |
 //! |---|---|

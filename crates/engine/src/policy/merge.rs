@@ -10,8 +10,8 @@ use crate::limits::{
 };
 use crate::parameter::ParameterValue;
 use crate::settings::{
-    DeadLetterStrategy, DeadLetterTarget, Deduplication, DelayedRetry, Overflow, QueueExtensions,
-    QueueKind, QueueSettings, RetryKind, StreamSettings,
+    DeadLetterStrategy, DeadLetterTarget, Deduplication, DelayedRetry, DeliveryLimitRules,
+    EffectiveSettings, Overflow, QueueKind, QueueSettings, RetryKind, StreamSettings,
 };
 use leveret_codec::{Table, Value};
 use std::sync::Arc;
@@ -155,7 +155,7 @@ pub(crate) struct Flags {
     pub(crate) auto_delete: bool,
 }
 
-/// Computes the effective settings of a queue whose arguments were validated at declaration.
+/// Computes the stored settings of a queue whose arguments were validated at declaration.
 pub(crate) fn settings(flags: Flags, sources: Sources<'_>) -> QueueSettings {
     let is_quorum = sources.kind == QueueKind::Quorum;
     let is_stream = sources.kind == QueueKind::Stream;
@@ -189,16 +189,26 @@ pub(crate) fn settings(flags: Flags, sources: Sources<'_>) -> QueueSettings {
     }
 }
 
-/// Computes the extensions of a queue. Its arguments may date from a release that did not validate
-/// them.
-pub(crate) fn extensions(sources: Sources<'_>) -> QueueExtensions {
+/// Completes the `stored` settings of a queue for a node with these rules. The queue's arguments
+/// may date from a release that did not validate them.
+pub(crate) fn effective(
+    stored: &Arc<QueueSettings>,
+    sources: Sources<'_>,
+    rules: DeliveryLimitRules,
+) -> EffectiveSettings {
+    let stored = if rules == DeliveryLimitRules::Rabbit3 && has_default_delivery_limit(sources) {
+        Arc::new(QueueSettings { delivery_limit: None, ..(**stored).clone() })
+    } else {
+        Arc::clone(stored)
+    };
     if sources.kind == QueueKind::Stream {
-        return QueueExtensions::default();
+        return stored.into();
     }
     let header = |name: &str| is_header_name(name).then(|| name.into());
-    QueueExtensions {
+    EffectiveSettings {
+        stored,
         message_group_header: sources.parsed(&table::MESSAGE_GROUP_HEADER, header),
-        visibility_timeout: visibility_timeout(sources),
+        visibility_timeout_ms: visibility_timeout(sources),
         deduplicates_message_id: sources.text(&table::DEDUPLICATION_PROPERTY) == Some(MESSAGE_ID),
     }
 }
@@ -275,7 +285,7 @@ pub(crate) fn requeue_limit(sources: Sources<'_>) -> Option<u32> {
 }
 
 /// Whether the delivery limit is the default of the queue type.
-pub(crate) fn has_default_delivery_limit(sources: Sources<'_>) -> bool {
+fn has_default_delivery_limit(sources: Sources<'_>) -> bool {
     sources.kind == QueueKind::Quorum
         && sources.integer(&table::DELIVERY_LIMIT, i64::MIN).is_none()
         && requeue_limit(sources).is_none()

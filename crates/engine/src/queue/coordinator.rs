@@ -39,7 +39,7 @@ use crate::queue::storage::log::OpLog;
 use crate::queue::storage::messages::Messages;
 use crate::queue::storage::messages::transition::{Moved, Observers, Transition};
 use crate::queue::storage::ops::LogMode;
-use crate::settings::{Overflow, QueueExtensions, QueueSettings};
+use crate::settings::{EffectiveSettings, Overflow, QueueSettings};
 use crate::time::Timestamp;
 use std::sync::Arc;
 
@@ -49,6 +49,8 @@ pub use publish::Attempt;
 #[derive(Debug)]
 pub struct Queue {
     identity: Identity,
+    /// The stored settings. The parts keep the rest of [`EffectiveSettings`], so that a queue
+    /// without those features has no memory for them.
     settings: Arc<QueueSettings>,
     replica: Replica,
     messages: Messages,
@@ -101,18 +103,20 @@ impl Queue {
         id: QueueId,
         vhost: Arc<str>,
         name: Arc<str>,
-        settings: impl Into<Arc<QueueSettings>>,
+        settings: impl Into<EffectiveSettings>,
         now: Timestamp,
     ) -> Self {
-        let settings = settings.into();
+        let settings: EffectiveSettings = settings.into();
         let stream = settings.stream.as_ref().map(|_| Box::default());
         let dedup = settings
             .deduplication
             .as_ref()
-            .map(|window| Box::new(DeduplicationWindow::new(**window)));
+            .map(|window| Box::new(DeduplicationWindow::new(**window, key_source(&settings))));
+        let groups =
+            Groups::new(settings.message_group_header.clone().filter(|_| stream.is_none()));
         Self {
             identity: Identity { id, vhost, name },
-            settings,
+            settings: settings.stored,
             replica: Replica::STANDALONE,
             messages: Messages::default(),
             log: OpLog::default(),
@@ -121,7 +125,7 @@ impl Queue {
             claims: Claims::default(),
             requeue_order: RequeueOrder::default(),
             parked: Parked::default(),
-            groups: Groups::default(),
+            groups,
             dedup,
             stream,
             stats: QueueStats::default(),
@@ -175,36 +179,25 @@ impl Queue {
         self.stream.is_some()
     }
 
-    /// Replaces the settings. Length limits apply at once; a message TTL applies only to later
-    /// publishes.
-    pub fn set_settings(
-        &mut self,
-        settings: impl Into<Arc<QueueSettings>>,
-        now: Timestamp,
-        fx: &mut Effects,
-    ) {
-        self.settings = settings.into();
-        if !self.replica.is_leader() {
-            return;
-        }
-        self.send_dead_letters(fx);
-        self.truncate(now, fx);
-        self.drop_excess(fx);
-        self.expire(now, fx);
+    /// Replaces the settings. Length limits and message groups apply at once, also to the messages
+    /// that the queue already holds; a message TTL applies only to later publishes.
+    #[doc(hidden)]
+    pub fn configure(&mut self, settings: EffectiveSettings, now: Timestamp, fx: &mut Effects) {
+        self.configure_parts(&settings, now, fx);
+        self.replace_stored_settings(settings.stored, now, fx);
     }
 
-    /// Replaces the extensions, which a new queue does not have. They apply at once, also to the
-    /// messages that the queue already holds.
-    pub fn set_extensions(
+    /// Passes their settings to deduplication and the groups.
+    pub(crate) fn configure_parts(
         &mut self,
-        extensions: &QueueExtensions,
+        settings: &EffectiveSettings,
         now: Timestamp,
         fx: &mut Effects,
     ) {
         if let Some(seen) = &mut self.dedup {
-            seen.set_key_source(KeySource::new(extensions.deduplicates_message_id));
+            seen.set_key_source(key_source(settings));
         }
-        let header = extensions.message_group_header.as_ref().filter(|_| !self.is_stream());
+        let header = settings.message_group_header.as_ref().filter(|_| !self.is_stream());
         if self.groups.header() == header {
             return;
         }
@@ -213,6 +206,23 @@ impl Queue {
         self.groups = Groups::new(header.cloned());
         self.requeue_order.clear();
         self.assign(now, fx);
+    }
+
+    /// Replaces the stored settings, and enforces their limits.
+    pub(crate) fn replace_stored_settings(
+        &mut self,
+        settings: Arc<QueueSettings>,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        self.settings = settings;
+        if !self.replica.is_leader() {
+            return;
+        }
+        self.send_dead_letters(fx);
+        self.truncate(now, fx);
+        self.drop_excess(fx);
+        self.expire(now, fx);
     }
 
     /// Runs the timers that are due: stream retention, parked messages, resting consumers, the
@@ -387,4 +397,8 @@ impl Queue {
             is_rejecting: self.is_rejecting,
         }
     }
+}
+
+fn key_source(settings: &EffectiveSettings) -> KeySource {
+    KeySource::new(settings.deduplicates_message_id)
 }

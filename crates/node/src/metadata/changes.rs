@@ -190,12 +190,10 @@ impl ChangeHandler {
             }
             FollowUp::Reconfigure(meta) => {
                 if let Some(cell) = self.state.queues().get(meta.id) {
-                    let settings = meta.settings_under(self.state.queues().rules());
-                    let extensions = meta.extensions();
+                    let settings = meta.effective_settings(self.state.queues().rules());
                     let had_groups = self.executor.with_queue(&cell, &mut turn, |queue, fx| {
                         let had_groups = queue.has_groups();
-                        queue.set_extensions(&extensions, now, fx);
-                        queue.set_settings(settings, now, fx);
+                        queue.configure(settings, now, fx);
                         had_groups
                     });
                     if had_groups {

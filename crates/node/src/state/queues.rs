@@ -54,10 +54,9 @@ impl QueueCell {
             meta.id,
             Arc::clone(&meta.vhost),
             Arc::clone(&meta.name),
-            meta.settings_under(rules),
+            meta.effective_settings(rules),
             now,
         );
-        queue.set_extensions(&meta.extensions(), now, &mut Effects::default());
         if clustered {
             queue.always_park_dead_letters();
         }

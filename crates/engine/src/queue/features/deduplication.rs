@@ -93,9 +93,8 @@ struct Repeating {
 }
 
 impl DeduplicationWindow {
-    pub(in crate::queue) fn new(window: Deduplication) -> Self {
+    pub(in crate::queue) fn new(window: Deduplication, key_source: KeySource) -> Self {
         let (keys, order, last, complete_from, repeating, unremembered) = Default::default();
-        let key_source = KeySource::default();
         Self { window, key_source, keys, order, last, complete_from, repeating, unremembered }
     }
 
