@@ -9,6 +9,7 @@ mod layers;
 mod links;
 mod manifest;
 mod node;
+mod queue;
 mod source;
 mod words;
 
@@ -73,6 +74,7 @@ fn check_file(root: &Path, path: &str, text: &str) -> anyhow::Result<Vec<Finding
     if path.ends_with(".rs") {
         findings.extend(source::check(path, text));
         findings.extend(node::check(path, text));
+        findings.extend(queue::check(path, text));
         findings.extend(docs::check_comments(path, text, |named| root.join(named).exists()));
     } else if path == "Cargo.toml" {
         findings.extend(manifest::check_workspace(path, text));
