@@ -1,7 +1,6 @@
 //! The LDAP backend: authenticates with a simple bind, and authorises with queries.
 // rabbitmq: rabbit_auth_backend_ldap
 
-mod common_name;
 mod connection;
 mod directory;
 mod evaluate;

@@ -1,10 +1,10 @@
 //! The interface and the TLS settings that the backends with network IO share.
 
 use super::unusable;
-use leveret_client::http::{IdentityFiles, Trust};
 use leveret_config::{BackendTls, ConfigError, Verify};
 use leveret_engine::auth::{Authorizer, Unavailable};
 use leveret_engine::view::BoxFuture;
+use leveret_tls::{IdentityFiles, Trust};
 use std::sync::Arc;
 
 /// A backend that is asked over the network.

@@ -6,23 +6,19 @@
 
 #[doc(hidden)]
 pub mod address;
-mod pinned;
-mod renewing;
-mod trust;
 mod url;
 
 pub use self::url::{HttpUrl, UrlError};
 pub use leveret_text::redact;
 #[doc(hidden)]
 pub use leveret_text::redact_path;
-#[doc(hidden)]
-pub use renewing::IdentityFiles;
+pub use leveret_tls::{Identity, Trust};
 pub use reqwest::{Method, RequestBuilder, StatusCode, header};
-pub use trust::{Identity, Trust};
 
 use crate::tls::TlsError;
 use bytes::Bytes;
 use header::HeaderMap;
+use leveret_tls::{IdentityFiles, ServerVerifier};
 use reqwest::redirect::{Action, Attempt, Policy};
 use std::error::Error as _;
 use std::path::Path;
@@ -165,11 +161,11 @@ impl HttpClient {
         mut options: HttpOptions,
         identity: Option<IdentityFiles>,
     ) -> Result<reqwest::ClientBuilder, TlsError> {
-        let roots = match options.trust.roots() {
-            Err(_) if !url.is_https() => trust::Roots::None,
-            roots => roots?,
+        let verifier = match ServerVerifier::new(&options.trust) {
+            Err(_) if !url.is_https() => ServerVerifier::without_authorities(),
+            verifier => verifier?,
         };
-        let mut tls = roots.client_config(options.identity.take())?;
+        let mut tls = verifier.client_config(options.identity.take())?;
         if let Some(identity) = identity {
             identity.present(&mut tls);
         }
@@ -181,7 +177,7 @@ impl HttpClient {
     /// # Errors
     /// Fails if the client certificate is unusable.
     pub fn unix(socket: &Path, mut options: HttpOptions) -> Result<Self, HttpError> {
-        let tls = trust::Roots::None.client_config(options.identity.take())?;
+        let tls = ServerVerifier::without_authorities().client_config(options.identity.take())?;
         let builder = builder(tls, &options, false);
         Ok(Self(builder.no_proxy().unix_socket(socket).build()?))
     }

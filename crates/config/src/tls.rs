@@ -199,7 +199,7 @@ pub struct NamedFile<'a> {
 }
 
 impl<'a> NamedFile<'a> {
-    pub fn new(key: &'static str, path: Option<&'a PathBuf>) -> Option<Self> {
+    fn new(key: &'static str, path: Option<&'a PathBuf>) -> Option<Self> {
         Some(Self { key, path: path? })
     }
 }

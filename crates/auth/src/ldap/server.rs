@@ -1,10 +1,10 @@
 //! The address of an LDAP server, and how a connection to it is opened and secured.
 
-use super::common_name::CommonNameVerifier;
 use super::connection::{Connection, RequestError, Stream};
 use crate::remote::read_tls;
 use crate::unusable;
 use leveret_config::{ConfigError, LdapAuth, LdapTls};
+use leveret_tls::{CommonName, ServerVerifier};
 use std::fmt;
 use std::net::Ipv6Addr;
 use std::sync::Arc;
@@ -103,14 +103,17 @@ fn server_name(host: &str, names: &LdapTls) -> Result<ServerName<'static>, Confi
 fn connector(config: &LdapAuth, names: &LdapTls) -> Result<TlsConnector, ConfigError> {
     let key = "auth.ldap.ssl_options";
     let (trust, identity) = read_tls(&config.ssl_options, key)?;
-    let mut tls = trust.client_config(None).map_err(|error| unusable(key, error))?;
+    let common_name = if names.accept_common_name {
+        CommonName::Accepted
+    } else {
+        CommonName::Refused("auth.ldap.ssl_options.accept_common_name")
+    };
+    let mut tls = ServerVerifier::new(&trust)
+        .and_then(|verifier| verifier.with_common_name(common_name).client_config(None))
+        .map_err(|error| unusable(key, error))?;
     if let Some(identity) = identity {
         identity.present(&mut tls);
     }
     tls.enable_sni = !NO_SNI.contains(&&*names.sni);
-    if let Some(usual) = trust.server_verifier().map_err(|error| unusable(key, error))? {
-        let verifier = CommonNameVerifier { usual, accepts: names.accept_common_name };
-        tls.dangerous().set_certificate_verifier(Arc::new(verifier));
-    }
     Ok(Arc::new(tls).into())
 }

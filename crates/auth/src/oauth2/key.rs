@@ -86,7 +86,7 @@ pub(super) fn read_inline(id: &str, text: &str) -> Result<Key, String> {
 /// Parses the first public key or certificate of a PEM file. A certificate only carries the key:
 /// its issuer and dates are not checked.
 pub(super) fn read_pem(id: &str, bytes: &[u8]) -> Result<Key, String> {
-    let text = leveret_client::tls::normalize_pem(bytes);
+    let text = leveret_tls::normalize_pem(bytes);
     let key =
         Pem::iter_from_buffer(&text).map_while(Result::ok).find_map(|pem| match &*pem.label {
             "RSA PUBLIC KEY" => Some(DecodingKey::from_rsa_der(&pem.contents)),

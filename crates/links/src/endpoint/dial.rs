@@ -6,15 +6,11 @@ use std::io::Read as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use leveret_client::http::{Identity, Trust};
-use leveret_client::tls::TlsError;
+use leveret_tls::{Identity, TlsError, Trust};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
-use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::pki_types::{
-    CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName,
-};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
 use super::options::TlsOptions;
 use super::{Address, Endpoint};
@@ -110,26 +106,16 @@ pub(super) fn client_config(options: &TlsOptions) -> Result<ClientConfig, LinkEr
 }
 
 fn certificates(key: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, LinkError> {
-    let text = read(key, path)?;
-    let found = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
-    let found = found.ok().filter(|found| !found.is_empty());
-    found.ok_or_else(|| file_error(key, path, "it contains no valid PEM certificate"))
+    leveret_tls::certificates_in(&read(key, path)?)
+        .map_err(|_| file_error(key, path, "it contains no valid PEM certificate"))
 }
 
 fn private_key(path: &Path, options: &TlsOptions) -> Result<PrivateKeyDer<'static>, LinkError> {
-    let text = read("keyfile", path)?;
-    let key = PrivateKeyDer::from_pem_slice(&text).ok();
-    key.or_else(|| decrypt(&text, options.key_password.as_ref()?)).ok_or_else(|| {
+    let password = options.key_password.as_deref().unwrap_or_default();
+    leveret_tls::private_key_in(&read("keyfile", path)?, password).ok_or_else(|| {
         let reason = "it contains no plain private key, and no PKCS #8 key that password decrypts";
         file_error("keyfile", path, reason)
     })
-}
-
-fn decrypt(text: &[u8], password: &str) -> Option<PrivateKeyDer<'static>> {
-    let sections = pem::parse_many(text).ok()?;
-    let section = sections.iter().find(|section| section.tag() == "ENCRYPTED PRIVATE KEY")?;
-    let encrypted = pkcs8::EncryptedPrivateKeyInfo::try_from(section.contents()).ok()?;
-    Some(PrivatePkcs8KeyDer::from(encrypted.decrypt(password).ok()?.as_bytes().to_vec()).into())
 }
 
 /// Reads a regular file. Opening a FIFO or a device could block for ever, as could reading a file
@@ -144,7 +130,7 @@ fn read(key: &str, path: &Path) -> Result<Vec<u8>, LinkError> {
     let mut text = Vec::new();
     let file = std::fs::File::open(path).map_err(failed)?;
     file.take(PEM_BYTES_MAX).read_to_end(&mut text).map_err(failed)?;
-    Ok(leveret_client::tls::normalize_pem(&text))
+    Ok(text)
 }
 
 fn file_error(key: &str, path: &Path, reason: &str) -> LinkError {

@@ -1,20 +1,17 @@
 //! Mutual TLS 1.3 for connections between nodes.
 
 use crate::config::ClusterTls;
-use crate::config::tls::NamedFile;
-use crate::net::tls::{TlsError, certificates, check_renewal, identity, provider, views};
-use leveret_client::tls::FileWatch;
+use crate::net::tls::{check_renewal, views};
 use leveret_cluster::transport::{BoxFuture, Stream, TlsWrapper};
 use leveret_engine::view::CertificateView;
-use parking_lot::{Mutex, MutexGuard};
+use leveret_tls::peer::PeerConfigs;
+use leveret_tls::{NamedFile, Renewing, TlsError};
+use parking_lot::Mutex;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::sign::SingleCertAndKey;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, version};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// The TLS layer of peer connections. New connections use its current files, also while the node
@@ -48,27 +45,19 @@ impl MutualTls {
         self.current().shown.clone()
     }
 
-    fn current(&self) -> MutexGuard<'_, Endpoints> {
-        let mut current = self.0.lock();
-        let Endpoints { tls, files, shown, .. } = &mut *current;
-        let load = || {
-            let renewed = Endpoints::load(tls).map_err(|error| error.to_string())?;
-            check_renewal(shown, &renewed.shown).map(|()| renewed)
-        };
-        if let Some(renewed) = files.reload(&paths(tls), load) {
-            *current = renewed;
-        }
-        current
+    fn current(&self) -> Arc<Loaded> {
+        let Endpoints { tls, loaded } = &*self.0.lock();
+        loaded.current(|previous| {
+            let renewed = Loaded::read(tls).map_err(|error| error.to_string())?;
+            check_renewal(&previous.shown, &renewed.shown).map(|()| renewed)
+        })
     }
 }
 
-/// The connector and acceptor for one set of certificates.
+/// The configured files, and their contents when they were last valid.
 pub(crate) struct Endpoints {
-    connector: TlsConnector,
-    acceptor: TlsAcceptor,
-    shown: Vec<CertificateView>,
     tls: ClusterTls,
-    files: FileWatch,
+    loaded: Renewing<Loaded>,
 }
 
 impl Endpoints {
@@ -77,40 +66,31 @@ impl Endpoints {
     /// # Errors
     /// Names the first file that is missing or invalid.
     pub(crate) fn load(tls: &ClusterTls) -> Result<Self, TlsError> {
-        let files = FileWatch::new(&paths(tls));
-        let required = |key, path| NamedFile::new(key, path).ok_or(TlsError::Unset(key));
-        let certfile = required("cluster.tls.certfile", tls.certfile.as_ref())?;
-        let keyfile = required("cluster.tls.keyfile", tls.keyfile.as_ref())?;
-        let cacertfile = required("cluster.tls.cacertfile", tls.cacertfile.as_ref())?;
-        let authorities = certificates(cacertfile.key, cacertfile.path)?;
-        let identity = identity::load(certfile, keyfile, None, &authorities)?;
-        identity::require_version_3(certfile, &identity)?;
-        let own = identity.cert.iter().filter(|own| !authorities.contains(own));
-        let shown = [views(certfile, own), views(cacertfile, authorities.iter())].concat();
-        let identity = Arc::new(SingleCertAndKey::from(identity));
-        let mut roots = RootCertStore::empty();
-        for authority in authorities {
-            roots.add(authority)?;
-        }
-        let (roots, provider) = (Arc::new(roots), Arc::new(provider()));
-        let client_verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
-                .build()
-                .map_err(|error| TlsError::Verifier(error.to_string()))?;
-        let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(&[&version::TLS13])?
-            .with_client_cert_verifier(client_verifier)
-            .with_cert_resolver(Arc::clone(&identity) as _);
-        let client = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&version::TLS13])?
-            .with_root_certificates(roots)
-            .with_client_cert_resolver(identity);
+        Ok(Self { tls: tls.clone(), loaded: Renewing::new(paths(tls), || Loaded::read(tls))? })
+    }
+}
+
+/// The connector and acceptor for one set of certificates.
+struct Loaded {
+    connector: TlsConnector,
+    acceptor: TlsAcceptor,
+    shown: Vec<CertificateView>,
+}
+
+impl Loaded {
+    fn read(tls: &ClusterTls) -> Result<Self, TlsError> {
+        let required = |key, path: Option<_>| {
+            path.map(|path| NamedFile { key, path }).ok_or(TlsError::Unset(key))
+        };
+        let PeerConfigs { client, server, expiries } = PeerConfigs::load(
+            required("cluster.tls.certfile", tls.certfile.as_deref())?,
+            required("cluster.tls.keyfile", tls.keyfile.as_deref())?,
+            required("cluster.tls.cacertfile", tls.cacertfile.as_deref())?,
+        )?;
         Ok(Self {
-            connector: TlsConnector::from(Arc::new(client)),
-            acceptor: TlsAcceptor::from(Arc::new(server)),
-            shown,
-            tls: tls.clone(),
-            files,
+            connector: Arc::new(client).into(),
+            acceptor: Arc::new(server).into(),
+            shown: views(expiries),
         })
     }
 }

@@ -5,7 +5,7 @@ use super::additions::Additions;
 use super::files::Files;
 use super::tls::{TlsService, TlsSettings};
 use super::{Config, shovels};
-use crate::net::tls::suites::{self, SuitesError};
+use leveret_tls::suites::{self, SuitesError};
 use std::path::Path;
 
 pub use leveret_config::load::{ConfigError, ENVIRONMENT_PREFIX, Flags, Loaded};
@@ -43,7 +43,7 @@ pub(crate) fn check_parts(
 }
 
 fn check_suites(settings: TlsSettings<'_>) -> Result<(), ConfigError> {
-    match suites::select(settings.own) {
+    match suites::select(&settings.own.versions, &settings.own.ciphers) {
         Ok(_) => Ok(()),
         Err(error @ (SuitesError::UnknownVersion(_) | SuitesError::NoVersion)) => {
             Err(settings.unusable_versions(&error.to_string()))

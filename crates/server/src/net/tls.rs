@@ -1,44 +1,34 @@
-//! Server-side TLS: builds the acceptor from PEM files and extracts session details. Certificates
-//! are loaded at startup, on SIGHUP and when their files change, so a bad file is reported then and
-//! not at the first connection.
+//! The TLS of the listeners: converts their settings for `leveret-tls`, and extracts session
+//! details. Certificates are loaded at startup, on SIGHUP and when their files change, so a bad
+//! file is reported then and not at the first connection.
 
 mod acceptors;
 mod certificate;
-mod crypto;
-pub(crate) mod identity;
-mod key_file;
-mod revocation;
-mod signed;
-pub(crate) mod suites;
-mod verifier;
-mod version1;
+mod crl_download;
 
 #[cfg(test)]
 mod tests;
 
 use crate::clock::wall_time;
-use crate::config::tls::{NamedFile, TlsService, TlsSettings};
+use crate::config::tls::{CRL_SOURCE_HTTP, NamedFile, TlsService, TlsSettings};
 use crate::config::{CertLoginFrom, CrlCheck, ListenerTls, Tls};
-use key_file::Password;
+use crl_download::HttpDownloader;
 use leveret_engine::Timestamp;
 use leveret_engine::view::CertificateView;
+use leveret_tls::certificate::Expiry;
+use leveret_tls::listener::ListenerOptions;
+use leveret_tls::revocation::{Mode, RevocationOptions};
+use leveret_tls::{Password, Verification};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::crypto::CryptoProvider;
-use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_rustls::rustls::server::NoServerSessionStorage;
-use tokio_rustls::rustls::sign::SingleCertAndKey;
-use tokio_rustls::rustls::{self, ServerConfig, ServerConnection};
-use tracing::warn;
-use verifier::ClientVerifier;
+use tokio_rustls::rustls::ServerConnection;
 
 pub(crate) use acceptors::{Acceptors, ClientAcceptor, ClientTls};
 pub use certificate::PeerCertificate;
-pub(crate) use crypto::provider;
-pub use leveret_client::tls::TlsError;
-pub(crate) use leveret_client::tls::certificates;
+pub use leveret_tls::TlsError;
 
 /// The details of a TLS session, for the management API and SASL EXTERNAL.
 #[derive(Clone, Debug, Default)]
@@ -78,53 +68,53 @@ pub fn acceptor(tls: &Tls) -> Result<Acceptor, TlsError> {
 
 fn listener_acceptor(settings: TlsSettings<'_>) -> Result<Acceptor, TlsError> {
     let own = settings.own;
-    let certfile = settings.certfile().ok_or(TlsError::Unset("tls.certfile"))?;
-    let keyfile = settings.keyfile().ok_or(TlsError::Unset("tls.keyfile"))?;
-    let cacertfile = settings.cacertfile();
-    let authorities = cacertfile.map(|file| certificates(file.key, file.path));
-    let authorities = authorities.transpose()?.unwrap_or_default();
-    let password = Password { key: settings.names.password, secret: &own.password };
-    let identity = identity::load(certfile, keyfile, Some(password), &authorities)?;
-    let mut shown = views(certfile, identity.cert.iter().filter(|own| !authorities.contains(own)));
-    shown.extend(cacertfile.into_iter().flat_map(|file| views(file, authorities.iter())));
-
-    let suites = suites::select(own).map_err(|error| rustls::Error::General(error.to_string()))?;
-    if !suites.skipped.is_empty() {
-        warn!(names = suites.skipped.join(", "), "skipping unsupported TLS versions and ciphers");
-    }
-    let algorithm = identity.key.algorithm();
-    if !suites.ciphers.iter().any(|suite| suite.usable_for_signature_algorithm(algorithm)) {
-        let file = keyfile.path.display();
-        let reason = format!("none of the `ciphers` works with the {algorithm:?} key in {file}");
-        return Err(rustls::Error::General(reason).into());
-    }
-    let provider = CryptoProvider { cipher_suites: suites.ciphers, ..provider() };
-    let builder = ServerConfig::builder_with_provider(Arc::new(provider))
-        .with_protocol_versions(&suites.versions)?;
-    let builder = if settings.verifies_peer() {
-        builder.with_client_cert_verifier(Arc::new(ClientVerifier::new(settings, authorities)?))
-    } else {
-        builder.with_no_client_auth()
+    let options = ListenerOptions {
+        certfile: settings.certfile().map(named).ok_or(TlsError::Unset("tls.certfile"))?,
+        keyfile: settings.keyfile().map(named).ok_or(TlsError::Unset("tls.keyfile"))?,
+        password: Password { key: settings.names.password, secret: &own.password.0 },
+        cacertfile: settings.cacertfile().map(named),
+        verification: settings.verifies_peer().then(|| verification(settings)),
+        versions: &own.versions,
+        ciphers: &own.ciphers,
+        honors_cipher_order: own.honor_cipher_order,
+        reuses_sessions: own.reuse_sessions && own.crl_check == CrlCheck::Off,
     };
-    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
-    config.ignore_client_order = own.honor_cipher_order;
-    // A resumed session skips the verifier, so it would outlive a revocation.
-    if !own.reuse_sessions || own.crl_check != CrlCheck::Off {
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
-    }
+    let (config, expiries) = options.load()?;
     let rustls = TlsAcceptor::from(Arc::new(config));
-    Ok(Acceptor { rustls, login_from: settings.shared.cert_login_from, shown })
+    Ok(Acceptor { rustls, login_from: settings.shared.cert_login_from, shown: views(expiries) })
 }
 
-/// Returns the file name and expiry of each certificate.
-pub(crate) fn views<'a>(
-    file: NamedFile<'_>,
-    chain: impl Iterator<Item = &'a CertificateDer<'static>>,
-) -> Vec<CertificateView> {
-    let expiries = chain.filter_map(|certificate| certificate::not_after(certificate));
-    let file: Arc<str> = file.path.display().to_string().into();
-    expiries.map(|not_after| CertificateView { file: Arc::clone(&file), not_after }).collect()
+fn named(NamedFile { key, path }: NamedFile<'_>) -> leveret_tls::NamedFile<'_> {
+    leveret_tls::NamedFile { key, path }
+}
+
+fn verification(settings: TlsSettings<'_>) -> Verification {
+    let own = settings.own;
+    let mode = match own.crl_check {
+        CrlCheck::Off => None,
+        CrlCheck::Peer => Some(Mode::Peer),
+        CrlCheck::Chain => Some(Mode::Chain),
+        CrlCheck::BestEffort => Some(Mode::BestEffort),
+    };
+    let (http, paths): (Vec<_>, Vec<_>) =
+        own.crl_sources.iter().partition(|source| *source == CRL_SOURCE_HTTP);
+    let revocation = mode.map(|mode| RevocationOptions {
+        mode,
+        key: settings.names.crl_sources,
+        paths: paths.into_iter().map(PathBuf::from).collect(),
+        downloader: (!http.is_empty()).then(|| Arc::new(HttpDownloader) as _),
+        timeout: Duration::from_millis(own.crl_timeout),
+    });
+    Verification { is_mandatory: settings.requires_certificate(), depth: own.depth, revocation }
+}
+
+/// Converts expiries for the management API.
+pub(crate) fn views(expiries: Vec<Expiry>) -> Vec<CertificateView> {
+    let view = |Expiry { file, not_after_s }| CertificateView {
+        file,
+        not_after: Timestamp(not_after_s * 1000),
+    };
+    expiries.into_iter().map(view).collect()
 }
 
 /// Refuses new files whose own certificate, the first that is shown, has expired, unless the one in
@@ -141,11 +131,6 @@ pub(crate) fn check_renewal(
         }
         _ => Ok(()),
     }
-}
-
-/// Returns the error for a file that does not yield `what`.
-fn file_error(file: NamedFile<'_>, what: &'static str, reason: String) -> TlsError {
-    TlsError::Pem { key: file.key, what, path: file.path.to_owned(), reason }
 }
 
 /// Extracts the details of a completed handshake.

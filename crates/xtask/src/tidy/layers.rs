@@ -30,11 +30,13 @@ const PROTOCOL: &str = "leveret-protocol";
 const SERVER: &str = "leveret-server";
 const STORE: &str = "leveret-store";
 const TEXT: &str = "leveret-text";
+const TLS: &str = "leveret-tls";
 
 const LAYERS: &[Layer] = &[
     Layer { package: CODEC, may_use: &[], reason: "the codec is independent of broker state" },
     Layer { package: STORE, may_use: &[], reason: "the store sees slots and bytes, not AMQP" },
     Layer { package: TEXT, may_use: &[], reason: "every edge may use these functions" },
+    Layer { package: TLS, may_use: &[], reason: "every user of TLS passes it plain options" },
     Layer {
         package: ENGINE,
         may_use: &[CODEC],
@@ -47,12 +49,12 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: CLIENT,
-        may_use: &[CODEC, TEXT],
+        may_use: &[TLS, CODEC, TEXT],
         reason: "a client knows only the wire format",
     },
     Layer {
         package: LINKS,
-        may_use: &[CLIENT, ENGINE, CODEC],
+        may_use: &[CLIENT, TLS, ENGINE, CODEC],
         reason: "a link is a client of both brokers, with no other access to the node",
     },
     Layer {
@@ -92,7 +94,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: AUTH,
-        may_use: &[CONFIG, CLIENT, MANAGEMENT, ENGINE, TEXT],
+        may_use: &[CONFIG, CLIENT, TLS, MANAGEMENT, ENGINE, TEXT],
         reason: "the backends see the node's users only through the engine's traits",
     },
     Layer {
@@ -105,7 +107,7 @@ const LAYERS: &[Layer] = &[
         package: SERVER,
         may_use: &[
             CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, CLIENT, LINKS,
-            PERF, CTL, GIT_COMMIT, CONFIG, AUTH, DOCTOR,
+            PERF, CTL, GIT_COMMIT, CONFIG, AUTH, DOCTOR, TLS,
         ],
         reason: "the binary may see all, but not the tests or the development commands",
     },

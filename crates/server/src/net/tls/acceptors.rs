@@ -7,8 +7,8 @@ use super::{
 };
 use crate::config::tls::TlsService;
 use crate::config::{Config, SanLogin};
-use leveret_client::tls::FileWatch;
 use leveret_engine::view::CertificateView;
+use leveret_tls::FileWatch;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::watch;

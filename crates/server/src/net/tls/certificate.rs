@@ -1,12 +1,7 @@
-//! Formats the names in a client certificate exactly as RabbitMQ does. The subject is the user name
-//! for SASL EXTERNAL, so any difference would lock users out.
+//! The client certificate of a session, and the user name that it stands for.
 
 use crate::config::{CertLoginFrom, SanType};
-use leveret_engine::Timestamp;
-use std::fmt::Write as _;
-use std::net::IpAddr;
-use x509_parser::asn1_rs::{Any, Class, Tag};
-use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate, X509Name};
+use leveret_tls::certificate::{self, Details, NameKind};
 
 /// The fields of a verified client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,21 +20,8 @@ impl PeerCertificate {
     /// Parses a DER certificate. Returns `None` if it is malformed, which a verified one never is.
     #[must_use]
     pub fn read(der: &[u8]) -> Option<Self> {
-        let (_, certificate) = X509Certificate::from_der(der).ok()?;
-        let names = certificate.subject().iter_common_name().map(|name| text(name.attr_value()));
-        let names = names.collect::<Option<Vec<_>>>().filter(|names| !names.is_empty());
-        let common_name = names.map(|names| names.join(","));
-        let validity = certificate.validity();
-        Some(Self {
-            subject: rfc4514(certificate.subject()),
-            issuer: rfc4514(certificate.issuer()),
-            validity: format!(
-                "{} - {}",
-                format_time(&validity.not_before),
-                format_time(&validity.not_after)
-            ),
-            common_name,
-        })
+        let Details { subject, issuer, validity, common_name } = Details::read(der)?;
+        Some(Self { subject, issuer, validity, common_name })
     }
 
     /// Returns the user name for SASL EXTERNAL.
@@ -53,142 +35,13 @@ impl PeerCertificate {
 }
 
 /// Returns the subject alternative name at `index` among those of one type.
-// rabbitmq: ssl_cert_login_from = subject_alternative_name
 pub(super) fn alternative_name(der: &[u8], kind: SanType, index: usize) -> Option<String> {
-    let (_, certificate) = X509Certificate::from_der(der).ok()?;
-    let names = &certificate.subject_alternative_name().ok()??.value.general_names;
-    let mut values = names.iter().filter_map(|name| match (kind, name) {
-        (SanType::Dns, GeneralName::DNSName(name))
-        | (SanType::Email, GeneralName::RFC822Name(name))
-        | (SanType::Uri, GeneralName::URI(name)) => Some(Some((*name).to_owned())),
-        (SanType::Ip, GeneralName::IPAddress(bytes)) => Some(ip_address(bytes)),
-        (SanType::OtherName, GeneralName::OtherName(_, value)) => Some(other_name(value)),
-        _ => None,
-    });
-    // A malformed name would shift the positions of the others.
-    let is_intact = !names.iter().any(|name| matches!(name, GeneralName::Invalid(..)));
-    values.nth(index).flatten().filter(|_| is_intact)
-}
-
-fn ip_address(bytes: &[u8]) -> Option<String> {
-    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
-    Some(address.ok()?.to_string())
-}
-
-/// Decodes the value of an `otherName`: a string inside an explicit tag.
-fn other_name(tagged: &[u8]) -> Option<String> {
-    let (_, tagged) = Any::from_der(tagged).ok()?;
-    text(&Any::from_der(tagged.data).ok()?.1)
-}
-
-/// Returns the expiry time of a DER certificate.
-pub(super) fn not_after(der: &[u8]) -> Option<Timestamp> {
-    let (_, certificate) = X509Certificate::from_der(der).ok()?;
-    let seconds = certificate.validity().not_after.timestamp();
-    Some(Timestamp(u64::try_from(seconds).unwrap_or(0) * 1000))
-}
-
-fn format_time(time: &x509_parser::time::ASN1Time) -> String {
-    let time = time.to_datetime();
-    let date = time.date();
-    let (hour, minute, second) = time.time().as_hms();
-    format!(
-        "{:04}-{:02}-{:02}T{hour:02}:{minute:02}:{second:02}Z",
-        date.year(),
-        u8::from(date.month()),
-        date.day()
-    )
-}
-
-// rabbitmq: ssl_cert_login_from = distinguished_name
-fn rfc4514(name: &X509Name<'_>) -> String {
-    let mut parts: Vec<String> = Vec::new();
-    for relative in name.iter_rdn() {
-        let values: Vec<String> = relative
-            .iter()
-            .map(|attribute| {
-                let kind = attribute.attr_type().to_id_string();
-                let value = attribute.attr_value();
-                let value = text(value).map_or_else(|| hexadecimal(value), |text| escape(&text));
-                format!("{}={value}", short_name(&kind))
-            })
-            .collect();
-        parts.push(values.join("+"));
-    }
-    parts.reverse();
-    parts.join(",")
-}
-
-/// Returns RabbitMQ's short name for an attribute OID, or the OID itself if there is none.
-fn short_name(oid: &str) -> &str {
-    match oid {
-        "2.5.4.3" => "CN",
-        "2.5.4.4" => "SN",
-        "2.5.4.5" => "SERIALNUMBER",
-        "2.5.4.6" => "C",
-        "2.5.4.7" => "L",
-        "2.5.4.8" => "ST",
-        "2.5.4.10" => "O",
-        "2.5.4.11" => "OU",
-        "2.5.4.12" => "TITLE",
-        "2.5.4.42" => "GIVENNAME",
-        "2.5.4.43" => "INITIALS",
-        "2.5.4.44" => "GENERATIONQUALIFIER",
-        "2.5.4.65" => "PSEUDONYM",
-        "0.9.2342.19200300.100.1.1" => "UID",
-        "0.9.2342.19200300.100.1.25" => "DC",
-        "1.2.840.113549.1.9.1" => "EMAILADDRESS",
-        other => other,
-    }
-}
-
-/// Decodes an ASN.1 string of any type. Returns `None` for other values and invalid encodings.
-fn text(value: &Any<'_>) -> Option<String> {
-    let characters = |width: usize| {
-        let code = |unit: &[u8]| unit.iter().fold(0, |code, byte| (code << 8) | u32::from(*byte));
-        let units = value.data.chunks(width);
-        units.map(|unit| char::from_u32(code(unit)).filter(|_| unit.len() == width)).collect()
+    let kind = match kind {
+        SanType::Dns => NameKind::Dns,
+        SanType::Ip => NameKind::Ip,
+        SanType::Email => NameKind::Email,
+        SanType::Uri => NameKind::Uri,
+        SanType::OtherName => NameKind::OtherName,
     };
-    match value.tag() {
-        _ if value.class() != Class::Universal => None,
-        Tag::Utf8String
-        | Tag::PrintableString
-        | Tag::Ia5String
-        | Tag::NumericString
-        | Tag::VisibleString => String::from_utf8(value.data.to_vec()).ok(),
-        // rabbitmq: a TeletexString is Latin-1
-        Tag::T61String => characters(1),
-        Tag::BmpString => characters(2),
-        Tag::UniversalString => characters(4),
-        _ => None,
-    }
-}
-
-/// Formats the tag and content of a value that is not a string, so that different values never
-/// yield the same user name. No string looks like this, because [`escape`] quotes a leading `#`.
-fn hexadecimal(value: &Any<'_>) -> String {
-    value.data.iter().fold(format!("#{:02X}", value.tag().0), |mut out, byte| {
-        let _ = write!(out, "{byte:02X}");
-        out
-    })
-}
-
-// rabbitmq: also escapes `~`, control characters and each byte of a non-ASCII character
-fn escape(value: &str) -> String {
-    let mut out = String::with_capacity(value.len());
-    for (i, byte) in value.bytes().enumerate() {
-        let is_special = b",+\"\\<>;".contains(&byte)
-            || (byte == b'#' && i == 0)
-            || (byte == b' ' && (i == 0 || i + 1 == value.len()));
-        if is_special {
-            out.push('\\');
-        }
-        if (b' '..b'~').contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            let _ = write!(out, "\\{byte:02X}");
-        }
-    }
-    out
+    certificate::alternative_name(der, kind, index)
 }

@@ -2,14 +2,14 @@
 
 mod chains;
 mod keys;
-mod mutations;
-mod names;
 mod pki;
 mod revocation;
 mod settings;
 
 use super::*;
 use crate::config::Verify;
+use leveret_tls::testing::ALL_NAMES;
+use leveret_tls::{certificates, provider};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, IsCa, KeyPair,
 };
@@ -19,7 +19,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
 
 /// Temporary files with a CA, a server certificate for `localhost` and a client certificate.
 struct Files {
@@ -190,6 +190,15 @@ async fn certificate_from_untrusted_ca_is_rejected() {
     }
     let refused = handshake(acceptor(&files.mutual(false)).unwrap(), files.client(true)).await;
     assert!(refused.is_err());
+}
+
+#[test]
+fn each_type_of_alternative_name_is_a_login() {
+    use crate::config::SanType::{Dns, Email, Ip, OtherName, Uri};
+    let der = rustls::pki_types::CertificateDer::from_pem_slice(ALL_NAMES.as_bytes()).unwrap();
+    let name = |kind| certificate::alternative_name(&der, kind, 0).unwrap();
+    let expected = ["a.b", "10.1.2.3", "e@x", "spiffe://a/b", "upn@example.com"];
+    assert_eq!([Dns, Ip, Email, Uri, OtherName].map(name), expected);
 }
 
 #[test]

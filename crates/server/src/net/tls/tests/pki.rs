@@ -1,100 +1,10 @@
-//! Issues certificates and revocation lists, and connects their holders to an AMQP TLS listener.
+//! Connects the holders of certificates to an AMQP TLS listener.
 
 use super::*;
 use crate::config::Config;
-use pkcs8::der::asn1::{AnyRef, BitStringRef};
-use pkcs8::der::{Decode as _, Encode as _, Tagged as _};
-use rcgen::{
-    CertificateRevocationListParams, Issuer, KeyIdMethod, RevokedCertParams, SigningKey as _,
-    date_time_ymd,
-};
-use std::sync::atomic::{AtomicU64, Ordering};
+pub(super) use leveret_tls::testing::{Holder, ca, expired, leaf, list_of, pem_of};
 use tokio_rustls::rustls::SupportedProtocolVersion;
-use tokio_rustls::rustls::sign::CertifiedKey;
-
-/// A certificate with its key.
-pub(super) struct Holder {
-    pub(super) der: CertificateDer<'static>,
-    pub(super) params: CertificateParams,
-    pub(super) key: KeyPair,
-}
-
-pub(super) fn leaf(name: &str) -> CertificateParams {
-    static SERIAL: AtomicU64 = AtomicU64::new(0x80);
-    let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
-    params.distinguished_name = distinguished_name(&[(DnType::CommonName, name)]);
-    params.serial_number = Some(SERIAL.fetch_add(1, Ordering::Relaxed).into());
-    params
-}
-
-pub(super) fn ca(name: &str) -> CertificateParams {
-    let mut params = leaf(name);
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params
-}
-
-pub(super) fn expired(mut params: CertificateParams) -> CertificateParams {
-    params.not_after = date_time_ymd(2001, 1, 1);
-    params
-}
-
-/// Returns a current list that revokes `revoked`.
-pub(super) fn list_of(revoked: &[&Holder]) -> CertificateRevocationListParams {
-    let entry = |holder: &&Holder| RevokedCertParams {
-        serial_number: holder.params.serial_number.clone().unwrap(),
-        revocation_time: date_time_ymd(2000, 1, 1),
-        reason_code: None,
-        invalidity_date: None,
-    };
-    CertificateRevocationListParams {
-        this_update: date_time_ymd(2000, 1, 1),
-        next_update: date_time_ymd(4000, 1, 1),
-        crl_number: 1.into(),
-        issuing_distribution_point: None,
-        revoked_certs: revoked.iter().map(entry).collect(),
-        key_identifier_method: KeyIdMethod::Sha256,
-    }
-}
-
-pub(super) fn pem_of(holders: &[&Holder]) -> String {
-    let section = |holder: &&Holder| pem::Pem::new("CERTIFICATE", holder.der.to_vec());
-    pem::encode_many(&holders.iter().map(section).collect::<Vec<_>>())
-}
-
-impl Holder {
-    pub(super) fn root() -> Self {
-        let (params, key) = (ca("root"), KeyPair::generate().unwrap());
-        Self { der: params.self_signed(&key).unwrap().into(), params, key }
-    }
-
-    pub(super) fn issue(&self, params: CertificateParams) -> Self {
-        let (issuer, key) = (Issuer::from_params(&self.params, &self.key), KeyPair::generate());
-        let key = key.unwrap();
-        Self { der: params.signed_by(&key, &issuer).unwrap().into(), params, key }
-    }
-
-    pub(super) fn issue_version_1(&self, params: CertificateParams) -> Self {
-        let holder = self.issue(params);
-        Self { der: self.sign_as_version_1(&holder.der).into(), ..holder }
-    }
-
-    pub(super) fn sign_list(&self, list: &CertificateRevocationListParams) -> Vec<u8> {
-        list.signed_by(&Issuer::from_params(&self.params, &self.key)).unwrap().der().to_vec()
-    }
-
-    /// Removes the version and the extensions of a certificate or list, and signs it again.
-    pub(super) fn sign_as_version_1(&self, der: &[u8]) -> Vec<u8> {
-        let [content, algorithm, _] = signed::split(der).unwrap();
-        let content = content.to_der().unwrap();
-        let mut fields = Vec::<AnyRef<'_>>::from_der(&content).unwrap().split_off(1);
-        fields.retain(|field| !field.tag().is_context_specific());
-        let content = fields.to_der().unwrap();
-        let signature = self.key.sign(&content).unwrap();
-        let signature = BitStringRef::from_bytes(&signature).unwrap().to_der().unwrap();
-        let any = |der| AnyRef::from_der(der).unwrap();
-        vec![any(&content), algorithm, any(&signature)].to_der().unwrap()
-    }
-}
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 /// The configuration of a listener that demands client certificates, with its files and root CA.
 pub(super) struct Listener {

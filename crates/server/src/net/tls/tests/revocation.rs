@@ -2,7 +2,8 @@
 
 use super::pki::{Holder, Listener, ca, leaf, list_of};
 use super::*;
-use crate::net::tls::revocation::{LIST_BYTES_MAX, REFRESH_SECONDS};
+use leveret_tls::ClientVerifier;
+use leveret_tls::revocation::{LIST_BYTES_MAX, REFRESH_SECONDS};
 use parking_lot::Mutex;
 use rcgen::{CrlDistributionPoint, CrlIssuingDistributionPoint, date_time_ymd};
 use std::time::Duration;
@@ -103,7 +104,7 @@ async fn distribution_point_is_downloaded_again_after_the_refresh_interval() {
     let mut params = leaf("a");
     params.crl_distribution_points = vec![CrlDistributionPoint { uris: vec![url] }];
     let (root, settings) = (&listener.root, TlsService::Amqp.settings(&listener.config));
-    let verifier = ClientVerifier::new(settings, vec![root.der.clone()]).unwrap();
+    let verifier = ClientVerifier::new(verification(settings), vec![root.der.clone()]).unwrap();
     let verdict = |holder: &Holder, n_intervals: u64| {
         let seconds = 2_000_000_000 + n_intervals * (60 + REFRESH_SECONDS);
         let now = UnixTime::since_unix_epoch(Duration::from_secs(seconds));

@@ -1,9 +1,10 @@
 //! Reads a private key from a PEM file: plain, encrypted PKCS #8, or encrypted in OpenSSL's
 //! traditional format. No error contains the password or any part of the key.
+//!
+//! rustls reads only plain keys. The `pkcs8` crate decrypts PKCS #8; the key derivation of the
+//! traditional format is written out here.
 
-use super::{TlsError, file_error};
-use crate::config::Secret;
-use crate::config::tls::NamedFile;
+use crate::{NamedFile, TlsError, normalize_pem};
 use cbc::cipher::block_padding::Pkcs7;
 use cbc::cipher::{BlockCipher, BlockDecryptMut, KeyInit, KeyIvInit as _};
 use md5::{Digest as _, Md5};
@@ -11,35 +12,62 @@ use pem::Pem;
 use pkcs8::EncryptedPrivateKeyInfo;
 use pkcs8::der::Decode as _;
 use pkcs8::der::asn1::AnyRef;
+use std::path::Path;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 
 /// A key's password, with the setting that holds it.
 #[derive(Clone, Copy)]
-pub(crate) struct Password<'a> {
-    pub(super) key: &'static str,
-    pub(super) secret: &'a Secret,
+pub struct Password<'a> {
+    /// The setting, for errors.
+    pub key: &'static str,
+    /// The password, which is empty if the setting is not set.
+    pub secret: &'a str,
 }
 
 /// The reason why a file yields no key.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum KeyError {
+pub(crate) enum KeyError {
     Malformed,
     NoPassword,
     WrongPassword,
     UnsupportedEncryption,
 }
 
-/// Reads the first private key of a file. `password` is `None` if no setting can supply one.
-pub(super) fn read(
+/// Reads a client's private key. No setting supplies a password for it. `key` names the setting or
+/// flag in errors.
+///
+/// # Errors
+/// Fails if the file is unreadable or contains no plain key.
+pub fn private_key(key: &'static str, path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    read(NamedFile { key, path }, None, parse_plain_first)
+}
+
+/// Returns a client's private key from the contents of a PEM file. `password` may be empty.
+#[must_use]
+pub fn private_key_in(text: &[u8], password: &str) -> Option<PrivateKeyDer<'static>> {
+    parse_plain_first(text, password).ok()
+}
+
+/// Reads the first private key of a listener's or node's file. `password` is `None` if no setting
+/// can supply one.
+pub(crate) fn first_key(
     file: NamedFile<'_>,
     password: Option<Password<'_>>,
 ) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let failed = |reason| file_error(file, "a private key", reason);
-    let text = std::fs::read(file.path).map_err(|error| failed(error.to_string()))?;
+    read(file, password, parse)
+}
+
+fn read(
+    file: NamedFile<'_>,
+    password: Option<Password<'_>>,
+    parse: fn(&[u8], &str) -> Result<PrivateKeyDer<'static>, KeyError>,
+) -> Result<PrivateKeyDer<'static>, TlsError> {
+    let what = "a private key";
+    let text = file.read(what)?;
     let path = file.path.display();
-    parse(&text, password.map_or("", |password| &password.secret.0)).map_err(|error| {
-        failed(match (error, password) {
+    parse(&text, password.map_or("", |password| password.secret)).map_err(|error| {
+        let reason = match (error, password) {
             (KeyError::Malformed, _) => "the file contains no valid PEM private key".to_owned(),
             (_, None) => {
                 format!("the key is encrypted; decrypt it with `openssl pkey -in {path} -out NEW`")
@@ -54,12 +82,18 @@ pub(super) fn read(
                 "the key's encryption is not supported; convert it with \
                  `openssl pkey -provider legacy -provider default -in {path} -aes256 -out NEW`"
             ),
-        })
+        };
+        file.error(what, reason)
     })
 }
 
-pub(super) fn parse(text: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, KeyError> {
-    let text = &leveret_client::tls::normalize_pem(text);
+/// Like [`parse`], but a plain key also wins over an encrypted one before it.
+fn parse_plain_first(text: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, KeyError> {
+    PrivateKeyDer::from_pem_slice(&normalize_pem(text)).or_else(|_| parse(text, password))
+}
+
+pub(crate) fn parse(text: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, KeyError> {
+    let text = &normalize_pem(text);
     let sections = pem::parse_many(text).unwrap_or_default();
     let first = sections.iter().find(|section| section.tag().ends_with("PRIVATE KEY"));
     let Some(section) = first.filter(|section| is_encrypted(section)) else {

@@ -1,5 +1,7 @@
 //! The cryptography of TLS: ring, plus the ECDSA variants that it lacks: the curve P-521, and
 //! SHA-512 with the other curves.
+//!
+//! rustls has these only with aws-lc-rs, which would be a second cryptography library in C.
 
 use p521::ecdsa::signature::Signer as _;
 use p521::ecdsa::signature::hazmat::PrehashVerifier as _;
@@ -54,8 +56,8 @@ static RING_SCHEMES: LazyLock<Vec<(SignatureScheme, Vec<Algorithm>)>> = LazyLock
         .collect()
 });
 
-/// Returns the cryptography of the listeners and of the connections between nodes.
-pub(crate) fn provider() -> CryptoProvider {
+/// Returns the cryptography of all TLS connections.
+pub fn provider() -> CryptoProvider {
     let algorithms = WebPkiSupportedAlgorithms { all: &ALGORITHMS, mapping: &SCHEMES };
     CryptoProvider {
         signature_verification_algorithms: algorithms,
@@ -188,7 +190,7 @@ mod tests {
     use tokio_rustls::rustls::server::WebPkiClientVerifier;
     use tokio_rustls::rustls::sign::CertifiedKey;
 
-    const FILE: &[u8] = include_bytes!("../../../fixtures/tls/p521.pem");
+    const FILE: &[u8] = include_bytes!("../fixtures/p521.pem");
 
     fn certificates() -> Vec<CertificateDer<'static>> {
         CertificateDer::pem_slice_iter(FILE).map(Result::unwrap).collect()
@@ -197,7 +199,7 @@ mod tests {
     #[test]
     fn certificates_are_verified_with_every_added_curve_and_hash() {
         let mut issued = certificates();
-        let others = include_bytes!("../../../fixtures/tls/ecdsa-sha512.pem");
+        let others = include_bytes!("../fixtures/ecdsa-sha512.pem");
         issued.extend(CertificateDer::pem_slice_iter(others).map(Result::unwrap));
         let mut roots = RootCertStore::empty();
         for at in [6, 4, 0] {

@@ -1,8 +1,10 @@
-//! Notices that certificate, key and CA files have been replaced.
+//! Notices that certificate, key and CA files have been replaced. rustls reads no files.
 
+use parking_lot::Mutex;
 use std::fmt::Display;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tracing::{info, warn};
 
@@ -12,6 +14,34 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// How often invalid files are tried again without a change, in case the cause lay elsewhere.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The value that some files held when they were last valid. Each use checks for a change.
+#[derive(Debug)]
+pub struct Renewing<T> {
+    paths: Vec<PathBuf>,
+    state: Mutex<(FileWatch, Arc<T>)>,
+}
+
+impl<T> Renewing<T> {
+    /// Loads the first value from the files at `paths`.
+    ///
+    /// # Errors
+    /// Fails if `load` does.
+    pub fn new<E>(paths: Vec<PathBuf>, load: impl FnOnce() -> Result<T, E>) -> Result<Self, E> {
+        let watch = FileWatch::new(&paths);
+        Ok(Self { state: Mutex::new((watch, Arc::new(load()?))), paths })
+    }
+
+    /// Returns the value. If the files have changed, `load` first gets the previous value and makes
+    /// the next; if it fails, the previous one stays.
+    pub fn current<E: Display>(&self, load: impl FnOnce(&T) -> Result<T, E>) -> Arc<T> {
+        let (watch, value) = &mut *self.state.lock();
+        if let Some(renewed) = watch.reload(&self.paths, || load(value)) {
+            *value = Arc::new(renewed);
+        }
+        Arc::clone(value)
+    }
+}
 
 /// The versions of a set of files that are in use together.
 #[derive(Clone, Debug)]
@@ -23,24 +53,24 @@ pub struct FileWatch {
 
 /// The attributes that change with the content of a file, or with the target of a symbolic link.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Version {
+pub(crate) struct Version {
     inode: u64,
-    bytes: u64,
+    pub(crate) bytes: u64,
     changed: SystemTime,
 }
 
 impl Version {
-    fn of(path: &Path) -> Option<Self> {
-        let found = std::fs::metadata(path).ok()?;
+    pub(crate) fn of(path: &Path) -> std::io::Result<Self> {
+        let found = std::fs::metadata(path)?;
         let seconds = Duration::from_secs(found.ctime().unsigned_abs());
         let since_epoch = seconds + Duration::from_nanos(found.ctime_nsec().unsigned_abs());
         let changed = SystemTime::UNIX_EPOCH + since_epoch;
-        Some(Self { inode: found.ino(), bytes: found.len(), changed })
+        Ok(Self { inode: found.ino(), bytes: found.len(), changed })
     }
 }
 
 fn versions(paths: &[PathBuf]) -> Vec<Option<Version>> {
-    paths.iter().map(|path| Version::of(path)).collect()
+    paths.iter().map(|path| Version::of(path).ok()).collect()
 }
 
 impl FileWatch {

@@ -3,21 +3,19 @@
 //! rustls verifies certificates synchronously, so a handshake that needs a download blocks its
 //! thread, after handing the thread's other tasks to another one.
 
-use super::LIST_BYTES_MAX;
 use super::list::List;
-use leveret_client::http::{self, HttpClient, HttpOptions, HttpUrl, Method};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 use tokio_rustls::rustls::CertificateError;
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tracing::warn;
 
 /// The time after a download, successful or not, before a handshake starts the next one.
-pub(in crate::net::tls) const REFRESH_SECONDS: u64 = 10;
+pub const REFRESH_SECONDS: u64 = 10;
 
 /// The maximum number of handshakes that wait for downloads, each on a thread. A further one uses
 /// the previous lists, or fails if there are none.
@@ -26,9 +24,26 @@ const WAITERS_MAX: usize = 64;
 /// The maximum number of cached URLs. A further one replaces the least recently downloaded.
 const URLS_MAX: usize = 256;
 
+/// The HTTP client for distribution points, which lives above this crate.
+pub trait Downloader: Debug + Send + Sync {
+    /// Returns `url` as a log may show it, or `None` if it is not an HTTP URL.
+    fn describe(&self, url: &str) -> Option<String>;
+
+    /// Hands the thread's other tasks to another thread, and calls `work`. Does not call it if this
+    /// thread must not block.
+    fn run_blocking(&self, work: &mut dyn FnMut());
+
+    /// Returns the body at `url`. Only the `work` of [`Self::run_blocking`] calls this.
+    ///
+    /// # Errors
+    /// Fails with the reason, also if the body exceeds [`super::LIST_BYTES_MAX`].
+    fn download(&self, url: &str, timeout: Duration) -> Result<Vec<u8>, String>;
+}
+
 /// The downloads of one listener.
 #[derive(Debug)]
 pub(super) struct Downloads {
+    downloader: Arc<dyn Downloader>,
     timeout: Duration,
     points: Mutex<BTreeMap<String, Arc<Point>>>,
     waiters: Semaphore,
@@ -51,8 +66,8 @@ struct Attempt {
 }
 
 impl Downloads {
-    pub(super) fn new(timeout: Duration) -> Self {
-        Self { timeout, points: Mutex::default(), waiters: Semaphore::new(WAITERS_MAX) }
+    pub(super) fn new(downloader: Arc<dyn Downloader>, timeout: Duration) -> Self {
+        Self { downloader, timeout, points: Mutex::default(), waiters: Semaphore::new(WAITERS_MAX) }
     }
 
     /// Returns the lists at `url`: none if it is not HTTP or has never answered.
@@ -60,33 +75,38 @@ impl Downloads {
     /// # Errors
     /// Fails if the first download from `url` is due and this handshake cannot wait for it.
     pub(super) fn get(&self, url: &str, now: UnixTime) -> Result<Arc<[List]>, CertificateError> {
-        let Ok(parsed) = url.parse::<HttpUrl>() else { return Ok(Arc::default()) };
+        let Some(shown) = self.downloader.describe(url) else { return Ok(Arc::default()) };
         let point = self.point(url);
         let now_s = now.as_secs();
         if let Some(lists) = point.fresh(now_s) {
             return Ok(lists);
         }
-        let runtime = Handle::try_current().ok();
-        let runtime = runtime.filter(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread);
-        let (Some(runtime), Ok(_permit)) = (runtime, self.waiters.try_acquire()) else {
-            return point.previous().ok_or(CertificateError::UnknownRevocationStatus);
+        let mut lists = None;
+        if let Ok(_permit) = self.waiters.try_acquire() {
+            let mut refresh = || lists = Some(self.refresh(&point, url, &shown, now_s));
+            self.downloader.run_blocking(&mut refresh);
+        }
+        lists.or_else(|| point.previous()).ok_or(CertificateError::UnknownRevocationStatus)
+    }
+
+    /// Downloads the lists of a point, or waits for the handshake that does so.
+    fn refresh(&self, point: &Point, url: &str, shown: &str, now_s: u64) -> Arc<[List]> {
+        let _downloading = point.downloading.lock();
+        if let Some(lists) = point.fresh(now_s) {
+            return lists;
+        }
+        let body = self.downloader.download(url, self.timeout);
+        let lists = match body.and_then(|body| Ok(List::parse_all(&body)?)) {
+            Ok(lists) => lists.into(),
+            Err(reason) => {
+                warn!(url = %shown, reason, "cannot download a CRL");
+                point.previous().unwrap_or_default()
+            }
         };
-        Ok(crate::net::workers::run_blocking(|| {
-            let _downloading = point.downloading.lock();
-            point.fresh(now_s).unwrap_or_else(|| {
-                let lists = match runtime.block_on(download(&parsed, self.timeout)) {
-                    Ok(lists) => lists.into(),
-                    Err(reason) => {
-                        warn!(url = %parsed, reason, "cannot download a CRL");
-                        point.previous().unwrap_or_default()
-                    }
-                };
-                // The latest possible end, so that a slow server is not asked again at once.
-                let ended_at_s = now_s.saturating_add(self.timeout.as_secs());
-                *point.last.lock() = Some(Attempt { ended_at_s, lists: Arc::clone(&lists) });
-                lists
-            })
-        }))
+        // The latest possible end, so that a slow server is not asked again at once.
+        let ended_at_s = now_s.saturating_add(self.timeout.as_secs());
+        *point.last.lock() = Some(Attempt { ended_at_s, lists: Arc::clone(&lists) });
+        lists
     }
 
     fn point(&self, url: &str) -> Arc<Point> {
@@ -113,24 +133,30 @@ impl Point {
     }
 }
 
-async fn download(url: &HttpUrl, timeout: Duration) -> Result<Vec<List>, String> {
-    let options = HttpOptions { timeout: Some(timeout), keep_alive: None, ..Default::default() };
-    let client = HttpClient::new(url, options).map_err(|error| error.to_string())?;
-    let response = http::send(client.request(Method::GET, url), LIST_BYTES_MAX).await;
-    let response = response.map_err(|error| error.to_string())?;
-    if !response.status.is_success() {
-        return Err(format!("status {}", response.status));
-    }
-    Ok(List::parse_all(&response.body)?)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    #[derive(Debug)]
+    struct Unreachable;
+
+    impl Downloader for Unreachable {
+        fn describe(&self, url: &str) -> Option<String> {
+            Some(url.to_owned())
+        }
+
+        fn run_blocking(&self, work: &mut dyn FnMut()) {
+            work();
+        }
+
+        fn download(&self, _: &str, _: Duration) -> Result<Vec<u8>, String> {
+            Err("unreachable".to_owned())
+        }
+    }
+
     #[test]
     fn cache_keeps_a_bounded_number_of_urls() {
-        let downloads = Downloads::new(Duration::ZERO);
+        let downloads = Downloads::new(Arc::new(Unreachable), Duration::ZERO);
         for n in 0..=URLS_MAX as u64 {
             let attempt = Attempt { ended_at_s: n, lists: Arc::default() };
             *downloads.point(&format!("url-{n}")).last.lock() = Some(attempt);
@@ -140,17 +166,16 @@ mod tests {
         assert!(!points.contains_key("url-0") && points.contains_key("url-1"));
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn handshake_beyond_the_waiter_limit_uses_the_previous_lists_or_fails() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}/ca.crl", listener.local_addr().unwrap());
-        let downloads = Downloads::new(Duration::ZERO);
+    #[test]
+    fn handshake_beyond_the_waiter_limit_uses_the_previous_lists_or_fails() {
+        let url = "http://127.0.0.1/ca.crl";
+        let downloads = Downloads::new(Arc::new(Unreachable), Duration::ZERO);
         let _all = downloads.waiters.try_acquire_many(WAITERS_MAX as u32).unwrap();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(REFRESH_SECONDS));
-        assert!(downloads.get(&url, now).is_err());
+        assert!(downloads.get(url, now).is_err());
         let lists: Arc<[List]> = Vec::new().into();
         let attempt = Attempt { ended_at_s: 0, lists: Arc::clone(&lists) };
-        *downloads.point(&url).last.lock() = Some(attempt);
-        assert!(Arc::ptr_eq(&downloads.get(&url, now).unwrap(), &lists));
+        *downloads.point(url).last.lock() = Some(attempt);
+        assert!(Arc::ptr_eq(&downloads.get(url, now).unwrap(), &lists));
     }
 }

@@ -1,6 +1,9 @@
 //! One certificate revocation list: parsing, and the status that it gives a certificate.
+//!
+//! x509-parser reads it, because webpki's parser refuses version 1, delta and indirect lists, and
+//! does not expose a list's validity period.
 
-use crate::net::tls::signed;
+use crate::{normalize_pem, signed};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::OnceLock;
@@ -29,7 +32,7 @@ pub(super) enum Status {
 
 /// A parsed list of version 1 or 2. Its signature is checked when its issuer's key is known.
 #[derive(Debug)]
-pub(in crate::net::tls) struct List {
+pub(crate) struct List {
     der: Vec<u8>,
     issuer: Vec<u8>,
     /// The key that has been found to sign the list, so that a large list is hashed only once.
@@ -51,11 +54,11 @@ struct Scope {
 
 impl List {
     /// Parses one list in DER, or any number in PEM.
-    pub(in crate::net::tls) fn parse_all(bytes: &[u8]) -> Result<Vec<Self>, &'static str> {
+    pub(crate) fn parse_all(bytes: &[u8]) -> Result<Vec<Self>, &'static str> {
         if let Some(list) = Self::parse(bytes) {
             return Ok(vec![list]);
         }
-        let text = leveret_client::tls::normalize_pem(bytes);
+        let text = normalize_pem(bytes);
         let sections = CertificateRevocationListDer::pem_slice_iter(&text);
         let lists: Option<Vec<Self>> = sections.map(|der| Self::parse(&der.ok()?)).collect();
         lists.filter(|lists| !lists.is_empty()).ok_or("not a revocation list in PEM or DER")

@@ -5,7 +5,7 @@
 //! check the copy's signature against the original bytes. Every other check runs unchanged. Without
 //! extensions the copy is no CA, so it cannot issue certificates.
 
-use super::signed;
+use crate::signed;
 use pkcs8::der::asn1::AnyRef;
 use pkcs8::der::{Decode as _, Encode as _, Tag, Tagged as _};
 use tokio_rustls::rustls::pki_types::{
@@ -20,8 +20,8 @@ const N_FIELDS: usize = 6;
 
 /// A version 1 certificate, re-encoded as version 3.
 #[derive(Debug)]
-pub(super) struct Upgraded {
-    pub(super) certificate: CertificateDer<'static>,
+pub(crate) struct Upgraded {
+    pub(crate) certificate: CertificateDer<'static>,
     /// The content of `certificate`.
     content: Vec<u8>,
     /// The content that the issuer signed.
@@ -30,7 +30,7 @@ pub(super) struct Upgraded {
 
 impl Upgraded {
     /// Returns `None` unless `der` has exactly the fields of version 1.
-    pub(super) fn new(der: &[u8]) -> Option<Self> {
+    pub(crate) fn new(der: &[u8]) -> Option<Self> {
         let [content, algorithm, signature] = signed::split(der)?;
         let signed_content = content.to_der().ok()?;
         let mut fields = Vec::<AnyRef<'_>>::from_der(&signed_content).ok()?;
@@ -45,14 +45,14 @@ impl Upgraded {
     }
 
     /// Adapts a signature algorithm to the validation of this certificate's chain.
-    pub(super) fn adapt(&self, inner: &'static dyn SignatureVerificationAlgorithm) -> Adapted<'_> {
+    pub(crate) fn adapt(&self, inner: &'static dyn SignatureVerificationAlgorithm) -> Adapted<'_> {
         Adapted { inner, upgraded: self }
     }
 }
 
 /// An algorithm that verifies the original content in place of the re-encoded one.
 #[derive(Debug)]
-pub(super) struct Adapted<'a> {
+pub(crate) struct Adapted<'a> {
     inner: &'static dyn SignatureVerificationAlgorithm,
     upgraded: &'a Upgraded,
 }

@@ -1,7 +1,8 @@
 //! Selects the protocol versions and cipher suites that a listener's settings allow. The settings
 //! are allow-lists, so skipping an unsupported entry never admits another client.
+//!
+//! rustls knows the suites only by their IANA names, and RabbitMQ's settings also use OpenSSL's.
 
-use crate::config::ListenerTls;
 use tokio_rustls::rustls::crypto::ring::cipher_suite as ring;
 use tokio_rustls::rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
 
@@ -20,29 +21,35 @@ static CIPHERS: [(&str, &SupportedCipherSuite); 9] = [
 
 /// The allowed versions and cipher suites. Each version has a suite, and each suite a version.
 #[derive(Debug)]
-pub(crate) struct Suites {
-    pub(super) versions: Vec<&'static SupportedProtocolVersion>,
-    pub(super) ciphers: Vec<SupportedCipherSuite>,
+pub struct Suites {
+    pub(crate) versions: Vec<&'static SupportedProtocolVersion>,
+    pub(crate) ciphers: Vec<SupportedCipherSuite>,
     /// The configured names that are not supported.
-    pub(super) skipped: Vec<String>,
+    pub(crate) skipped: Vec<String>,
 }
 
 /// Settings with which no handshake is possible.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SuitesError {
+pub enum SuitesError {
+    /// A name is not that of any version.
     #[error("`{0}` is not a TLS version; expected tlsv1.2 or tlsv1.3")]
     UnknownVersion(String),
+    /// All listed versions are obsolete.
     #[error("only tlsv1.2 and tlsv1.3 are supported")]
     NoVersion,
+    /// No listed suite is usable. The text names those that are.
     #[error("no listed cipher suite is supported with the allowed versions; expected any of {0}")]
     NoCipher(String),
 }
 
-/// Applies `versions` and `ciphers`.
-pub(crate) fn select(settings: &ListenerTls) -> Result<Suites, SuitesError> {
+/// Applies the lists of allowed names. An empty list allows all that are supported.
+///
+/// # Errors
+/// Fails if a version is unknown, or no handshake is possible.
+pub fn select(version_names: &[String], cipher_names: &[String]) -> Result<Suites, SuitesError> {
     let mut skipped = Vec::new();
     let mut versions = Vec::new();
-    for name in &settings.versions {
+    for name in version_names {
         match name.to_ascii_lowercase().as_str() {
             "tlsv1.3" => versions.push(&version::TLS13),
             "tlsv1.2" => versions.push(&version::TLS12),
@@ -50,14 +57,14 @@ pub(crate) fn select(settings: &ListenerTls) -> Result<Suites, SuitesError> {
             _ => return Err(SuitesError::UnknownVersion(name.clone())),
         }
     }
-    if settings.versions.is_empty() {
+    if version_names.is_empty() {
         versions = vec![&version::TLS13, &version::TLS12];
     } else if versions.is_empty() {
         return Err(SuitesError::NoVersion);
     }
     let possible = || CIPHERS.iter().filter(|(_, suite)| versions.contains(&suite.version()));
     let mut ciphers = Vec::new();
-    for name in settings.ciphers.iter().flat_map(|entry| entry.split(':')) {
+    for name in cipher_names.iter().flat_map(|entry| entry.split(':')) {
         let is_named = |(openssl, suite): &&(&str, &SupportedCipherSuite)| {
             *openssl == name || suite.suite().as_str() == Some(name)
         };
@@ -66,7 +73,7 @@ pub(crate) fn select(settings: &ListenerTls) -> Result<Suites, SuitesError> {
             None => skipped.push(name.to_owned()),
         }
     }
-    if settings.ciphers.is_empty() {
+    if cipher_names.is_empty() {
         ciphers.extend(possible().map(|(_, suite)| **suite));
     } else if ciphers.is_empty() {
         let names: Vec<&str> = possible().map(|(name, _)| *name).collect();

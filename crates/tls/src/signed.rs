@@ -1,4 +1,6 @@
 //! The envelope that certificates and revocation lists share: content, algorithm and signature.
+//!
+//! webpki checks the signature, but does not expose these parts outside its path validation.
 
 use pkcs8::der::asn1::{AnyRef, BitStringRef};
 use pkcs8::der::{Decode as _, Encode as _, Tag, Tagged as _};
@@ -6,13 +8,13 @@ use tokio_rustls::rustls::pki_types::SubjectPublicKeyInfoDer;
 use webpki::RawPublicKeyEntity;
 
 /// Splits a signed structure into its content, signature algorithm and signature.
-pub(super) fn split(der: &[u8]) -> Option<[AnyRef<'_>; 3]> {
+pub(crate) fn split(der: &[u8]) -> Option<[AnyRef<'_>; 3]> {
     Vec::<AnyRef<'_>>::from_der(der).ok()?.try_into().ok()
 }
 
 /// Returns whether `der` has a valid signature of the key in the SubjectPublicKeyInfo `spki`, made
 /// with a supported algorithm.
-pub(super) fn is_signed_by(der: &[u8], spki: &[u8]) -> bool {
+pub(crate) fn is_signed_by(der: &[u8], spki: &[u8]) -> bool {
     let verify = || {
         let [content, algorithm, signature] = split(der)?;
         // The signature does not cover this tag.
@@ -21,7 +23,7 @@ pub(super) fn is_signed_by(der: &[u8], spki: &[u8]) -> bool {
         let signature = BitStringRef::try_from(signature).ok()?.as_bytes()?;
         let spki = SubjectPublicKeyInfoDer::from(spki);
         let key = RawPublicKeyEntity::try_from(&spki).ok()?;
-        let supported = super::provider().signature_verification_algorithms.all.iter();
+        let supported = crate::provider().signature_verification_algorithms.all.iter();
         supported
             .filter(|candidate| candidate.signature_alg_id().as_ref() == algorithm.value())
             .find_map(|candidate| key.verify_signature(*candidate, &content, signature).ok())

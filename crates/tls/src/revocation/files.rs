@@ -3,18 +3,20 @@
 
 use super::LIST_BYTES_MAX;
 use super::list::List;
+use crate::watch::Version;
 use parking_lot::Mutex;
 use std::fmt::Display;
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+type Versions = Vec<(PathBuf, Version)>;
 
 /// The configured paths, and the lists that they last held.
 #[derive(Debug)]
 pub(super) struct Files {
     paths: Vec<PathBuf>,
-    loaded: Mutex<(Vec<Version>, Arc<[List]>)>,
+    loaded: Mutex<(Versions, Arc<[List]>)>,
 }
 
 /// A file or directory that yields no lists.
@@ -22,15 +24,6 @@ pub(super) struct Files {
 pub(super) struct FileError {
     pub(super) path: PathBuf,
     pub(super) reason: String,
-}
-
-/// A file, and the attributes that change with its content.
-#[derive(Debug, PartialEq, Eq)]
-struct Version {
-    path: PathBuf,
-    inode: u64,
-    bytes: u64,
-    changed: (i64, i64),
 }
 
 impl Files {
@@ -43,19 +36,17 @@ impl Files {
         let mut versions = Vec::new();
         for path in &self.paths {
             for file in files_at(path).map_err(|error| failed(path, error))? {
-                let found = fs::metadata(&file).map_err(|error| failed(&file, error))?;
-                let (inode, changed) = (found.ino(), (found.ctime(), found.ctime_nsec()));
-                versions.push(Version { path: file, inode, bytes: found.len(), changed });
+                let version = Version::of(&file).map_err(|error| failed(&file, error))?;
+                versions.push((file, version));
             }
         }
         let mut loaded = self.loaded.lock();
         if loaded.0 != versions {
             let mut lists = Vec::new();
-            for version in &versions {
+            for (file, version) in &versions {
                 // A directory may also hold certificates and other files.
-                let is_required =
-                    self.paths.contains(&version.path) || is_named_like_a_list(&version.path);
-                match read(version) {
+                let is_required = self.paths.contains(file) || is_named_like_a_list(file);
+                match read(file, version) {
                     Ok(found) => lists.extend(found),
                     Err(error) if is_required => return Err(error),
                     Err(_) => {}
@@ -89,8 +80,8 @@ fn is_named_like_a_list(file: &Path) -> bool {
     suffix == "crl" || suffix.strip_prefix('r').is_some_and(|n| n.parse::<u32>().is_ok())
 }
 
-fn read(Version { path, bytes, .. }: &Version) -> Result<Vec<List>, FileError> {
-    if *bytes > LIST_BYTES_MAX as u64 {
+fn read(path: &Path, version: &Version) -> Result<Vec<List>, FileError> {
+    if version.bytes > LIST_BYTES_MAX as u64 {
         return Err(failed(path, format!("the file is larger than {LIST_BYTES_MAX} bytes")));
     }
     let bytes = fs::read(path).map_err(|error| failed(path, error))?;

@@ -1,11 +1,13 @@
-//! Verifies client certificates. webpki validates the path, as it does for rustls's own verifier;
-//! this one adds version 1 certificates, a depth limit and revocation lists that change.
+//! Verifies client certificates. webpki validates the path, as it does for rustls's own verifier.
+//!
+//! That verifier cannot be used: it has no depth limit, its revocation lists are fixed when it is
+//! built, and version 1 certificates need signature algorithms that differ per handshake. rustls
+//! keeps its conversion of webpki's errors private, so that is repeated here.
 
-use super::identity::{is_self_issued, parse};
-use super::revocation::{Link, Revocation};
-use super::version1::Upgraded;
-use super::{TlsError, provider, signed};
-use crate::config::tls::TlsSettings;
+use crate::certificate::{is_self_issued, parse};
+use crate::revocation::{Issued, Revocation, RevocationOptions};
+use crate::version1::Upgraded;
+use crate::{TlsError, provider, signed};
 use std::sync::Arc;
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::crypto::{self, WebPkiSupportedAlgorithms};
@@ -18,9 +20,20 @@ use tokio_rustls::rustls::{
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 use x509_parser::prelude::X509Version;
 
+/// The settings of a [`ClientVerifier`].
+#[derive(Debug)]
+pub struct Verification {
+    /// Whether a client without a certificate is rejected.
+    pub is_mandatory: bool,
+    /// The maximum number of intermediate CAs in a client's path.
+    pub depth: u8,
+    /// The revocation check, if there is one.
+    pub revocation: Option<RevocationOptions>,
+}
+
 /// The client verification of one listener.
 #[derive(Debug)]
-pub(super) struct ClientVerifier {
+pub struct ClientVerifier {
     roots: RootCertStore,
     /// The configured CAs that a configured root has issued, directly or not. They are not roots,
     /// so that their expiry, depth and revocation count.
@@ -38,8 +51,8 @@ impl ClientVerifier {
     ///
     /// # Errors
     /// Fails if there is no CA, or a CA certificate or revocation list is invalid.
-    pub(super) fn new(
-        settings: TlsSettings<'_>,
+    pub fn new(
+        settings: Verification,
         authorities: Vec<CertificateDer<'static>>,
     ) -> Result<Self, TlsError> {
         if authorities.is_empty() {
@@ -60,9 +73,9 @@ impl ClientVerifier {
             // CAs that have only signed each other have no root above them.
             roots: if roots.is_empty() { all } else { roots },
             intermediates,
-            is_mandatory: settings.requires_certificate(),
-            depth: usize::from(settings.own.depth),
-            revocation: Revocation::new(settings)?,
+            is_mandatory: settings.is_mandatory,
+            depth: usize::from(settings.depth),
+            revocation: settings.revocation.map(Revocation::new).transpose()?,
             algorithms: provider().signature_verification_algorithms,
         })
     }
@@ -87,7 +100,7 @@ impl ClientVerifier {
             .verify_for_usage(algorithms, roots, &candidates, now, usage, None, Some(&check_depth))
             .map_err(rejection)?;
         if let Some(revocation) = &self.revocation {
-            revocation.check(&links(&path), now)?;
+            revocation.check(&with_issuers(&path), now)?;
         }
         Ok(ClientCertVerified::assertion())
     }
@@ -158,16 +171,16 @@ fn is_intermediate(der: &[u8], authorities: &[CertificateDer<'_>]) -> bool {
 }
 
 /// Pairs each certificate of a path with its issuer's key, starting with the client's own.
-fn links<'p>(path: &'p VerifiedPath<'p>) -> Vec<Link> {
+fn with_issuers<'p>(path: &'p VerifiedPath<'p>) -> Vec<Issued> {
     let above = || path.intermediate_certificates();
     let certificates = std::iter::once(path.end_entity().der()).chain(above().map(|ca| ca.der()));
     let root_key = webpki::spki_for_anchor(path.anchor());
     let keys = above().map(|ca| ca.subject_public_key_info()).chain([root_key]);
-    let link = |(certificate, issuer_key): (CertificateDer<'_>, _)| Link {
+    let issued = |(certificate, issuer_key): (CertificateDer<'_>, _)| Issued {
         certificate: certificate.into_owned(),
         issuer_key,
     };
-    certificates.zip(keys).map(link).collect()
+    certificates.zip(keys).map(issued).collect()
 }
 
 /// Converts webpki's verdict, which determines the alert that the client receives.

@@ -1,16 +1,17 @@
 //! Fuzzes the parsers of certificates, revocation lists and keys with seeded mutations. None may
 //! panic, and no changed certificate or list may pass verification.
 
-use super::keys::{CERTIFICATE, TRADITIONAL, sections};
-use super::pki::{Listener, leaf, list_of};
-use super::*;
-use crate::config::SanType;
-use crate::net::tls::revocation::list::List;
+use super::keys::TRADITIONAL;
+use crate::certificate::{self, Details, NameKind};
+use crate::revocation::list::List;
+use crate::testing::{ALL_NAMES, Holder, leaf, list_of, sections};
+use crate::{ClientVerifier, Verification, key_file, signed};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use rcgen::PublicKeyData as _;
 use std::time::Duration;
-use tokio_rustls::rustls::pki_types::UnixTime;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier as _;
 
 const N_MUTANTS: u64 = 3000;
@@ -34,12 +35,12 @@ fn mutants(original: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 
 #[test]
 fn mutated_version_1_certificate_is_never_accepted() {
-    let listener = Listener::new("mutants");
-    let settings = TlsService::Amqp.settings(&listener.config);
-    let verifier = ClientVerifier::new(settings, vec![listener.root.der.clone()]).unwrap();
+    let root = Holder::root();
+    let settings = Verification { is_mandatory: true, depth: 10, revocation: None };
+    let verifier = ClientVerifier::new(settings, vec![root.der.clone()]).unwrap();
     let now = UnixTime::since_unix_epoch(Duration::from_secs(2_000_000_000));
     let accepts = |der: &[u8]| verifier.verify_client_cert(&der.into(), &[], now).is_ok();
-    let original = listener.root.issue_version_1(leaf("anna")).der;
+    let original = root.issue_version_1(leaf("anna")).der;
     assert!(accepts(&original));
     for mutant in mutants(&original) {
         assert!(!accepts(&mutant), "{mutant:02x?}");
@@ -48,7 +49,7 @@ fn mutated_version_1_certificate_is_never_accepted() {
 
 #[test]
 fn mutated_list_never_has_a_valid_signature() {
-    let root = pki::Holder::root();
+    let root = Holder::root();
     let original = root.sign_list(&list_of(&[&root.issue(leaf("a"))]));
     let key = root.key.subject_public_key_info();
     let accepts = |der: &[u8]| List::parse_all(der).is_ok() && signed::is_signed_by(der, &key);
@@ -66,11 +67,11 @@ fn mutated_list_never_has_a_valid_signature() {
 
 #[test]
 fn mutated_subject_is_printable_ascii() {
-    let original = CertificateDer::from_pem_slice(CERTIFICATE.as_bytes()).unwrap();
+    let original = CertificateDer::from_pem_slice(ALL_NAMES.as_bytes()).unwrap();
     for mutant in mutants(&original) {
-        let Some(certificate) = PeerCertificate::read(&mutant) else { continue };
+        let Some(certificate) = Details::read(&mutant) else { continue };
         assert!(certificate.subject.bytes().all(|byte| (b' '..b'~').contains(&byte)));
-        for kind in [SanType::Dns, SanType::Ip, SanType::OtherName] {
+        for kind in [NameKind::Dns, NameKind::Ip, NameKind::OtherName] {
             assert_eq!(certificate::alternative_name(&mutant, kind, 50), None);
         }
     }
