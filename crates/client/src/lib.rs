@@ -26,4 +26,6 @@ pub use connection::{
 };
 pub use error::ClientError;
 pub use uri::Uri;
+#[doc(hidden)]
+pub use uri::syntax as uri_syntax;
 pub use wire::{ReadBuffer, decode_method_frame, is_timeout};

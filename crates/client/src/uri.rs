@@ -1,14 +1,16 @@
-//! Parses `amqp://user:password@host:port/vhost` and `amqps://` URIs as RabbitMQ's clients do.
-//! Query parameters are not supported.
+//! The meaning of `amqp://user:password@host:port/vhost` and `amqps://` URIs to the tools, which is
+//! that of RabbitMQ's clients. Query parameters are not supported.
+
+pub mod syntax;
 
 use std::fmt;
 use std::str::FromStr;
 
-use leveret_codec::SHORT_STRING_MAX;
-use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
-use url::Url;
-
+use self::syntax::{UriParts, decode, decode_vhost, split_address};
 use crate::error::ClientError;
+
+// spec: URL standard, forbidden host code point
+const FORBIDDEN_IN_HOST: [char; 9] = ['\0', ' ', '<', '>', '[', '\\', ']', '^', '|'];
 
 /// A broker address with credentials and a virtual host. `Debug` hides the password.
 #[derive(Clone, PartialEq, Eq)]
@@ -55,59 +57,43 @@ impl FromStr for Uri {
     type Err = ClientError;
 
     fn from_str(text: &str) -> Result<Self, ClientError> {
-        let (secure, default_port, rest) = match text.split_once("://") {
-            Some(("amqp", rest)) => (false, 5672, rest),
-            Some(("amqps", rest)) => (true, 5671, rest),
-            _ => return Err(invalid("it must start with amqp:// or amqps://")),
-        };
-        if rest.contains(['?', '#']) {
-            return Err(invalid("query parameters are not supported"));
-        }
-        // The vhost is a name, which the URL parser would change if it is `.` or `..`.
-        let (authority, vhost) = rest.split_once('/').unwrap_or((rest, "%2F"));
-        let vhost = decode(vhost)?;
-        if vhost.len() > SHORT_STRING_MAX {
-            return Err(invalid("the vhost is longer than 255 bytes"));
-        }
-        let (url, zone) = parse_authority(authority)?;
-        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-        Ok(Self {
-            secure,
-            host: decode(&format!("{host}{zone}"))?,
-            port: url.port().unwrap_or(default_port),
-            user: decode(url.username())?,
-            password: decode(url.password().unwrap_or_default())?,
-            vhost,
-        })
+        read(text).map_err(|reason| ClientError::Uri(format!("invalid AMQP URI: {reason}")))
     }
 }
 
-/// Parses `user:password@host:port`, and returns it with the zone of an IPv6 host. Unlike a URL, an
-/// AMQP URI may have such a zone or omit the host.
-fn parse_authority(authority: &str) -> Result<(Url, &str), ClientError> {
-    let (login, address) = authority.rsplit_once('@').unwrap_or(("guest:guest", authority));
-    let (address, zone) = match (address.find('%'), address.find(']')) {
-        (Some(start), Some(end)) if start < end => {
-            (format!("{}{}", &address[..start], &address[end..]), &address[start..end])
-        }
-        _ if address.is_empty() || address.starts_with(':') => (format!("127.0.0.1{address}"), ""),
-        _ => (address.to_owned(), ""),
+fn read(text: &str) -> Result<Uri, String> {
+    let parts = UriParts::split(text)?;
+    if parts.query.or(parts.fragment).is_some() {
+        return Err("query parameters are not supported".into());
+    }
+    let address = tidy_address(parts.address);
+    let (host, port) = split_address(&address)?;
+    let is_blank = host.is_empty() && !parts.address.is_empty() && !parts.address.starts_with(':');
+    if is_blank || (!address.starts_with('[') && host.contains(FORBIDDEN_IN_HOST)) {
+        return Err("the host is malformed".into());
+    }
+    let (user, password) = match parts.user {
+        Some(user) => (user, parts.password.unwrap_or_default()),
+        None => ("guest", "guest"),
     };
-    // The URL parser would drop tabs and line breaks.
-    let login = utf8_percent_encode(login, CONTROLS);
-    let url = Url::parse(&format!("amqp://{login}@{address}"));
-    Ok((url.map_err(|error| invalid(&error.to_string()))?, zone))
+    Ok(Uri {
+        secure: parts.is_tls(),
+        host: decode(if host.is_empty() { "127.0.0.1" } else { host }, "the host")?,
+        port: port.unwrap_or_else(|| parts.default_port()),
+        user: decode(user, "the user name")?,
+        password: decode(password, "the password")?,
+        vhost: decode_vhost(parts.path.strip_prefix('/').unwrap_or("/"))?,
+    })
 }
 
-fn decode(text: &str) -> Result<String, ClientError> {
-    match percent_decode_str(text).decode_utf8() {
-        Ok(text) => Ok(text.into_owned()),
-        Err(_) => Err(invalid("a %-escape is not UTF-8")),
-    }
-}
-
-fn invalid(reason: &str) -> ClientError {
-    ClientError::Uri(format!("invalid AMQP URI: {reason}"))
+/// Removes the text that the URL standard ignores: tabs, line breaks, trailing spaces, and an empty
+/// port. A backslash ends a port.
+fn tidy_address(address: &str) -> String {
+    let address = address.trim_end_matches(|letter| letter <= ' ').replace(['\t', '\n', '\r'], "");
+    let ipv6_end = address.find(']').filter(|_| address.starts_with('[')).unwrap_or(0);
+    let Some(colon) = address[ipv6_end..].find(':').map(|at| ipv6_end + at) else { return address };
+    let port_bytes = address[colon..].find('\\').unwrap_or(address.len() - colon);
+    address[..if port_bytes == 1 { colon } else { colon + port_bytes }].to_owned()
 }
 
 #[cfg(test)]
@@ -141,6 +127,8 @@ mod tests {
         check("amqp://:@:1/..", "127.0.0.1", 1, "", "", "..");
         check("amqp://u:a@b:\t é@ho%61st/a/b c", "hoast", 5672, "u", "a@b:\t é", "a/b c");
         check("amqp://[fe80::1%25eth0]:1", "fe80::1%eth0", 1, "guest", "guest", "/");
+        check("amqp://u:100%@h:", "h", 5672, "u", "100%", "/");
+        check("amqp://h:1 \r\n", "h", 1, "guest", "guest", "/");
     }
 
     #[test]
@@ -150,6 +138,7 @@ mod tests {
         {
             assert!(text.parse::<Uri>().is_err(), "{text}");
         }
+        assert!("amqp:// ".parse::<Uri>().is_err() && "amqp://a b".parse::<Uri>().is_err());
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! AMQP URIs, read as RabbitMQ's Erlang client reads them.
+//! The meaning of an AMQP URI to a link, which is that of RabbitMQ's Erlang client.
 //!
 //! No error quotes a part of a URI, because any part of a malformed URI may be a password.
 // rabbitmq: uri-spec, uri-query-parameters
@@ -7,13 +7,13 @@ mod dial;
 mod options;
 
 use std::fmt;
-use std::net::Ipv6Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use leveret_client::uri_syntax::{self, INVALID_IPV6, INVALID_PORT, UriParts};
 use leveret_codec::SHORT_STRING_MAX;
 use leveret_engine::parameter::{ParameterValue, uris};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 pub(crate) use options::{Mechanism, Options};
 
@@ -22,8 +22,6 @@ use crate::{Identity, LinkError};
 /// The maximum number of URIs in a list. A longer list is rejected.
 pub const URIS_MAX: usize = 64;
 
-const PORT: u16 = 5672;
-const TLS_PORT: u16 = 5671;
 const DEFAULT_LOGIN: &str = "guest";
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
@@ -213,19 +211,15 @@ const STRAY_AT: &str = "percent-encode '/', '?', '#' and '@' in the credentials 
 const STRAY_PASSWORD: &str = "the query must start with '?' and separate its parameters with '&'";
 
 fn parse(uri: &str) -> Result<Endpoint, String> {
-    let (scheme, rest) = uri.split_once("://").unwrap_or_default();
-    let is_tls = match scheme.to_ascii_lowercase().as_str() {
-        "amqp" => false,
-        "amqps" => true,
-        _ => return Err("it must start with amqp:// or amqps://".into()),
-    };
-    if ["amqp://", "amqps://"].iter().any(|scheme| rest.to_ascii_lowercase().contains(scheme)) {
+    let parts = UriParts::split(uri)?;
+    let UriParts { scheme, address: host_and_port, path, .. } = parts;
+    let (query, is_tls) = (parts.query.unwrap_or_default(), parts.is_tls());
+    let rest = uri[scheme.len()..].to_ascii_lowercase();
+    if ["amqp://", "amqps://"].iter().any(|scheme| rest.contains(scheme)) {
         return Err("one string has several URIs; write them as a list".into());
     }
-    let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
-    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    if fragment.contains('@') || (!authority.is_empty() && path.contains('@')) {
+    let has_authority = parts.user.is_some() || !host_and_port.is_empty();
+    if parts.fragment.is_some_and(|it| it.contains('@')) || (has_authority && path.contains('@')) {
         return Err(STRAY_AT.into());
     }
     if uris::has_password_parameter(path) {
@@ -234,17 +228,13 @@ fn parse(uri: &str) -> Result<Endpoint, String> {
     if uris::path_may_have_password(path, query) {
         return Err("the vhost looks like a login; percent-encode its ':' and '/'".into());
     }
-    let (login, host_and_port) = authority.rsplit_once('@').unwrap_or(("", authority));
     let options = Options::parse(query, host_and_port.is_empty())?;
-    let (user, password) = match login.split_once(':') {
-        Some((user, password)) => (user, Some(decode(password, "the password")?)),
-        None => (login, None),
-    };
-    let user = Some(decode(user, "the user name")?).filter(|user| !user.is_empty());
+    let password = parts.password.map(|password| decode(password, "the password")).transpose()?;
+    let user = decode(parts.user.unwrap_or_default(), "the user name")?;
+    let user = Some(user).filter(|user| !user.is_empty());
     let address = match split_host(host_and_port)? {
         (host, port) if !host.is_empty() => {
-            let port = port.unwrap_or(if is_tls { TLS_PORT } else { PORT });
-            Address::Remote { host, port, is_tls }
+            Address::Remote { host, port: port.unwrap_or_else(|| parts.default_port()), is_tls }
         }
         (_, Some(_)) => return Err("a port requires a host".into()),
         _ if is_tls => return Err("amqps requires a host".into()),
@@ -257,24 +247,22 @@ fn parse(uri: &str) -> Result<Endpoint, String> {
     Ok(Endpoint { address, user, password, vhost: vhost(path)?, options, redacted })
 }
 
+/// Returns the host and the port. Refuses an IPv6 zone, port 0, and a host that may be a login.
 fn split_host(text: &str) -> Result<(String, Option<u16>), String> {
-    let (host, port) = match text.strip_prefix('[') {
-        Some(rest) => rest
-            .split_once(']')
-            .filter(|(host, _)| host.parse::<Ipv6Addr>().is_ok())
-            .ok_or("the IPv6 address is malformed")?,
-        None => text.split_at(text.find(':').unwrap_or(text.len())),
-    };
-    let is_plain = text.starts_with('[') || uris::is_address(host);
+    let (host, port) = uri_syntax::split_address(text)?;
+    let is_ipv6 = text.starts_with('[');
+    if is_ipv6 && host.contains('%') {
+        return Err(INVALID_IPV6.into());
+    }
+    let is_plain = is_ipv6 || uris::is_address(host);
     let host = decode(host, "the host")?;
     if host.len() > SHORT_STRING_MAX || !is_plain {
         return Err("the host is malformed".into());
     }
-    if port.is_empty() {
-        return Ok((host, None));
+    if port == Some(0) {
+        return Err(INVALID_PORT.into());
     }
-    let port = port.strip_prefix(':').and_then(|port| port.parse().ok()).filter(|&port| port != 0);
-    Ok((host, Some(port.ok_or("the port must be a number from 1 to 65535")?)))
+    Ok((host, port))
 }
 
 /// Reads the path. No vhost has an empty name, so a lone `/` selects the default.
@@ -283,20 +271,22 @@ fn vhost(path: &str) -> Result<Option<String>, String> {
     if name.contains('/') {
         return Err("write a '/' in the vhost as %2F".into());
     }
-    let name = decode(name, "the vhost")?;
-    if name.len() > SHORT_STRING_MAX {
-        return Err(format!("the vhost is longer than {SHORT_STRING_MAX} bytes"));
-    }
-    Ok(Some(name).filter(|name| !name.is_empty()))
+    check_escapes(name, "the vhost")?;
+    Ok(Some(uri_syntax::decode_vhost(name)?).filter(|name| !name.is_empty()))
 }
 
 fn decode(text: &str, part: &str) -> Result<String, String> {
+    check_escapes(text, part)?;
+    uri_syntax::decode(text, part)
+}
+
+/// Refuses a `%` that starts no escape.
+fn check_escapes(text: &str, part: &str) -> Result<(), String> {
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     if !text.split('%').skip(1).all(is_escape) {
         return Err(format!("{part} has a malformed percent-encoding"));
     }
-    let decoded = percent_decode_str(text).decode_utf8();
-    decoded.map(Into::into).map_err(|_| format!("{part} is not UTF-8"))
+    Ok(())
 }
 
 #[cfg(test)]
