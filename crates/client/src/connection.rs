@@ -8,18 +8,19 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use leveret_codec::amqp::{AMQPClass, basic, channel, confirm, connection};
-use leveret_codec::amqp_types::{AMQPValue, FieldTable};
-use leveret_codec::{Frame, FrameKind, Method, REFUSAL, Splitter, put_method};
+use leveret_codec::{Frame, FrameKind, Method, Splitter, Table, Value, put_method};
 
 use crate::error::ClientError;
+use crate::handshake::{
+    Agreed, FRAME_BYTES_DEFAULT, Handshake, HandshakeError, Login, Mechanism, Mechanisms, Step,
+    client_properties,
+};
 use crate::socket;
 use crate::uri::Uri;
 use crate::wire::{ReadBuffer, decode_method_frame, is_timeout};
 
 /// Timeout for the TCP connect, for a write and for each response from the broker.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The frame size requested when the broker sets no limit; RabbitMQ's default.
-const FRAME_MAX_DEFAULT: u32 = 131_072;
 /// The socket read timeout. Blocking calls return at least this often, so that a thread can check
 /// whether it should stop.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -71,7 +72,7 @@ impl<S: Read + Write> Client<S> {
         buffer: usize,
     ) -> Result<Self, ClientError> {
         let mut client = Self::unopened(stream, buffer);
-        client.handshake(uri, &start_ok(uri, name, None), heartbeat)?;
+        client.handshake(uri, client_properties(name, None), heartbeat)?;
         Ok(client)
     }
 
@@ -85,7 +86,7 @@ impl<S: Read + Write> Client<S> {
         buffer: usize,
     ) -> Result<Self, ClientError> {
         let mut client = Self::unopened(stream, buffer);
-        client.handshake(uri, &start_ok(uri, name, Some(LINK_CAPABILITY)), 0)?;
+        client.handshake(uri, client_properties(name, Some(LINK_CAPABILITY)), 0)?;
         Ok(client)
     }
 
@@ -100,7 +101,7 @@ impl<S: Read + Write> Client<S> {
             stream,
             input: ReadBuffer::new(buffer),
             output: BytesMut::with_capacity(512),
-            frame_max: FRAME_MAX_DEFAULT,
+            frame_max: FRAME_BYTES_DEFAULT,
             heartbeat: 0,
             broker: String::new(),
             knows_links: false,
@@ -113,43 +114,60 @@ impl<S: Read + Write> Client<S> {
         (self.stream, self.input)
     }
 
-    // spec: 2.2.4 the connection class
     fn handshake(
         &mut self,
         uri: &Uri,
-        login: &AMQPClass,
+        properties: Table,
         heartbeat: u16,
     ) -> Result<(), ClientError> {
-        self.stream.write_all(&REFUSAL)?;
-        let start = self.await_response(0, "the protocol header", |method| match method {
-            AMQPClass::Connection(connection::AMQPMethod::Start(start)) => Some(start),
-            _ => None,
-        })?;
-        self.broker = product_name(&start.server_properties);
-        self.send(0, login)?;
-        let tune = self
-            .await_response(0, "connection.start-ok", |method| match method {
-                AMQPClass::Connection(connection::AMQPMethod::Tune(tune)) => Some(tune),
-                _ => None,
-            })
-            .map_err(|error| login_error(error, &uri.user))?;
-        self.frame_max = if tune.frame_max == 0 { FRAME_MAX_DEFAULT } else { tune.frame_max };
-        self.heartbeat = match (heartbeat, tune.heartbeat) {
-            (0, _) => 0,
-            (ours, 0) => ours,
-            (ours, theirs) => ours.min(theirs),
+        let login = Login {
+            user: &uri.user,
+            password: &uri.password,
+            vhost: uri.vhost.as_str().into(),
+            mechanisms: Mechanisms::Fixed(Mechanism::Plain),
+            properties,
+            channel_max: 0,
+            frame_max: 0,
+            heartbeat_seconds: Some(heartbeat).filter(|&seconds| seconds > 0),
         };
-        let tune_ok = connection::TuneOk {
-            channel_max: tune.channel_max,
-            frame_max: self.frame_max,
-            heartbeat: self.heartbeat,
+        let mut handshake = Handshake::start(login, &mut self.output);
+        let agreed = loop {
+            self.flush()?;
+            match self.await_step(&mut handshake) {
+                Ok(None) => {}
+                Ok(Some(agreed)) => break agreed,
+                Err(error) => {
+                    // The output may hold a `close-ok`, and the socket may be closed already.
+                    let _ = self.flush();
+                    let is_login = handshake.step() == Step::Tune;
+                    return Err(if is_login { login_error(error, &uri.user) } else { error });
+                }
+            }
         };
-        put_method(&mut self.output, 0, &connection_class(connection::AMQPMethod::TuneOk(tune_ok)));
-        let open = connection::Open { virtual_host: uri.vhost.as_str().into() };
-        self.send(0, &connection_class(connection::AMQPMethod::Open(open)))?;
-        self.await_response(0, "connection.open", |method| {
-            matches!(method, AMQPClass::Connection(connection::AMQPMethod::OpenOk(_))).then_some(())
-        })
+        self.broker = product_name(&agreed.server_properties);
+        (self.frame_max, self.heartbeat) = (agreed.frame_max, agreed.heartbeat_seconds);
+        self.knows_links = agreed.knows_links;
+        Ok(())
+    }
+
+    /// Passes frames to the handshake until its current step is complete.
+    fn await_step(&mut self, handshake: &mut Handshake<'_>) -> Result<Option<Agreed>, ClientError> {
+        let (step, deadline) = (handshake.step(), Instant::now() + RESPONSE_TIMEOUT);
+        let request = match step {
+            Step::Start => "the protocol header",
+            Step::Tune => "connection.start-ok",
+            Step::OpenOk => "connection.open",
+        };
+        loop {
+            while let Some(frame) = self.input.next_frame(Splitter::new(self.frame_max))? {
+                let agreed =
+                    handshake.on_frame(frame, &mut self.output).map_err(handshake_error)?;
+                if agreed.is_some() || handshake.step() != step {
+                    return Ok(agreed);
+                }
+            }
+            self.fill(deadline, request)?;
+        }
     }
 
     /// Opens a channel.
@@ -231,7 +249,6 @@ impl<S: Read + Write> Client<S> {
         loop {
             let splitter = Splitter::new(self.frame_max);
             while let Some((frame_channel, method)) = self.input.take_frame(splitter, |frame| {
-                self.knows_links |= frame.kind == FrameKind::DESCRIPTION;
                 decode_cold_method(&frame).map(|method| (frame.channel, method))
             })? {
                 let Some(method) = method else { continue };
@@ -344,39 +361,21 @@ pub fn tcp_connect(uri: &Uri) -> Result<TcpStream, ClientError> {
 /// The Linux error number for "too many open files".
 const EMFILE: i32 = 24;
 
-fn start_ok(uri: &Uri, name: &str, capability: Option<&'static str>) -> AMQPClass {
-    let mut properties = FieldTable::default();
-    let text = |value: &str| AMQPValue::LongString(value.into());
-    properties.insert("product".into(), text("leveret"));
-    properties.insert("version".into(), text(env!("CARGO_PKG_VERSION")));
-    properties.insert("platform".into(), text("Rust"));
-    properties.insert("connection_name".into(), text(name));
-    let mut capabilities = FieldTable::default();
-    let names = [
-        "authentication_failure_close",
-        "basic.nack",
-        "connection.blocked",
-        "consumer_cancel_notify",
-        "publisher_confirms",
-    ];
-    for capability in names.into_iter().chain(capability) {
-        capabilities.insert(capability.into(), AMQPValue::Boolean(true));
-    }
-    properties.insert("capabilities".into(), AMQPValue::FieldTable(capabilities));
-    connection_class(connection::AMQPMethod::StartOk(connection::StartOk {
-        client_properties: properties,
-        mechanism: "PLAIN".into(),
-        response: format!("\0{}\0{}", uri.user, uri.password).as_str().into(),
-        locale: "en_US".into(),
-    }))
-}
-
 fn connection_class(method: connection::AMQPMethod) -> AMQPClass {
     AMQPClass::Connection(method)
 }
 
 fn timeout_error(request: &'static str) -> ClientError {
     ClientError::Timeout { request, seconds: RESPONSE_TIMEOUT.as_secs() }
+}
+
+fn handshake_error(error: HandshakeError) -> ClientError {
+    match error {
+        HandshakeError::Closed { code, text } => {
+            ClientError::ConnectionClosed { code, text: text.as_str().to_owned() }
+        }
+        other => ClientError::Protocol(other.to_string()),
+    }
 }
 
 /// Converts the two signs of a refused login into [`ClientError::Login`]: `connection.close` with
@@ -391,13 +390,8 @@ fn login_error(error: ClientError, user: &str) -> ClientError {
     ClientError::Login { user: user.to_owned(), text }
 }
 
-fn product_name(properties: &FieldTable) -> String {
-    let text = |key: &str| match properties.inner().get(key) {
-        Some(AMQPValue::LongString(value)) => {
-            String::from_utf8_lossy(value.as_bytes()).into_owned()
-        }
-        _ => String::new(),
-    };
+fn product_name(properties: &Table) -> String {
+    let text = |key| properties.get(key).and_then(Value::as_str).unwrap_or("");
     let name = format!("{} {}", text("product"), text("version")).trim().to_owned();
     if name.is_empty() { "unnamed broker".to_owned() } else { name }
 }

@@ -5,7 +5,10 @@
 //! `leveret-codec`, and either exchange them through [`Client::queue_frames`] and [`Client::poll`]
 //! or take over the socket with [`Client::into_parts`].
 //!
-//! [`socket`] and [`tls`] hold the socket options and TLS helpers that the broker also uses, and
+//! The URI syntax, the handshake and [`ReadBuffer`] do not depend on the kind of IO, so shovels and
+//! federation use them on asynchronous sockets.
+//!
+//! [`socket`] holds the socket options that the broker also uses, [`tls`] builds connectors, and
 //! [`http`] is the client for all outgoing HTTP.
 //! [`escape`] makes the text of a peer safe for terminals and logs.
 
@@ -15,6 +18,8 @@
 mod connection;
 mod error;
 pub mod escape;
+#[doc(hidden)]
+pub mod handshake;
 pub mod http;
 pub mod socket;
 pub mod tls;

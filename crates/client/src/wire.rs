@@ -1,4 +1,4 @@
-//! Helpers between a blocking socket and the codec: the read buffer and timeout detection.
+//! Helpers between a socket and the codec: the read buffer and timeout detection.
 
 use std::io::{self, Read};
 
@@ -36,15 +36,45 @@ impl ReadBuffer {
     /// Reads once from `from`; `Ok(0)` means end of stream. Unread bytes first move to the front,
     /// and the buffer grows if a frame does not fit.
     pub fn fill(&mut self, from: &mut impl Read) -> io::Result<usize> {
-        self.bytes.copy_within(self.start..self.end, 0);
-        self.end -= self.start;
-        self.start = 0;
-        if self.end == self.bytes.len() {
-            self.bytes.resize(self.end * 2, 0);
-        }
-        let n = from.read(&mut self.bytes[self.end..])?;
-        self.end += n;
+        let n = from.read(self.spare(0))?;
+        self.advance(n);
         Ok(n)
+    }
+
+    /// Returns the space for the next read, which [`Self::advance`] completes. Besides growing for
+    /// a frame, a buffer of less than `batch_bytes_max` doubles if the last read has filled it.
+    #[doc(hidden)]
+    #[inline]
+    pub fn spare(&mut self, batch_bytes_max: usize) -> &mut [u8] {
+        let was_full = self.end == self.bytes.len();
+        if self.start > 0 {
+            self.bytes.copy_within(self.start..self.end, 0);
+            (self.start, self.end) = (0, self.end - self.start);
+        }
+        // The splitter rejects an oversized frame by its header, which bounds the growth.
+        if self.end == self.bytes.len() || (was_full && self.bytes.len() < batch_bytes_max) {
+            self.bytes.resize(self.bytes.len() * 2, 0);
+        }
+        &mut self.bytes[self.end..]
+    }
+
+    /// Adds the first `n` bytes of [`Self::spare`] to the unread ones.
+    #[doc(hidden)]
+    #[inline]
+    pub fn advance(&mut self, n: usize) {
+        self.end += n;
+        debug_assert!(self.end <= self.bytes.len());
+    }
+
+    /// Consumes and returns the first frame. Returns `None` if it is incomplete.
+    #[doc(hidden)]
+    #[inline]
+    pub fn next_frame(&mut self, splitter: Splitter) -> Result<Option<Frame<'_>>, DecodeError> {
+        let Some((frame, len)) = splitter.split(&self.bytes[self.start..self.end])? else {
+            return Ok(None);
+        };
+        self.start += len;
+        Ok(Some(frame))
     }
 
     /// Passes the first frame to `f` and consumes it. Returns `None` if the frame is incomplete.

@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
+use leveret_client::ReadBuffer;
 use leveret_codec::{Frame, Splitter, put_heartbeat};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, AsyncWriteExt as _, ReadBuf};
 use tokio::time::{Interval, MissedTickBehavior};
@@ -34,10 +35,7 @@ const SILENT_TICKS_MAX: u32 = 4;
 
 pub(super) struct Wire {
     stream: Box<dyn Transport>,
-    /// `input[start..end]` has been read but not parsed.
-    input: Vec<u8>,
-    start: usize,
-    end: usize,
+    input: ReadBuffer,
     /// Unsent frames. It never ends inside a frame.
     pub(super) output: BytesMut,
     needs_flush: bool,
@@ -49,9 +47,7 @@ impl Wire {
     pub(super) fn new(stream: Box<dyn Transport>) -> Self {
         Self {
             stream,
-            input: vec![0; READ_BYTES_MIN],
-            start: 0,
-            end: 0,
+            input: ReadBuffer::new(READ_BYTES_MIN),
             output: BytesMut::new(),
             needs_flush: false,
             ticks: None,
@@ -91,16 +87,7 @@ impl Wire {
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Result<bool, LinkError> {
-        let was_full = self.end == self.input.len();
-        if self.start > 0 {
-            self.input.copy_within(self.start..self.end, 0);
-            (self.start, self.end) = (0, self.end - self.start);
-        }
-        // The splitter rejects an oversized frame by its header, which bounds the growth.
-        if self.end == self.input.len() || (was_full && self.input.len() < READ_BYTES_MAX) {
-            self.input.resize(self.input.len() * 2, 0);
-        }
-        let mut free = ReadBuf::new(&mut self.input[self.end..]);
+        let mut free = ReadBuf::new(self.input.spare(READ_BYTES_MAX));
         match Pin::new(&mut self.stream).poll_read(cx, &mut free) {
             Poll::Pending => Ok(false),
             Poll::Ready(Err(error)) => Err(lost(&error)),
@@ -108,7 +95,8 @@ impl Wire {
                 Err(lost(&io::ErrorKind::UnexpectedEof.into()))
             }
             Poll::Ready(Ok(())) => {
-                self.end += free.filled().len();
+                let n_bytes = free.filled().len();
+                self.input.advance(n_bytes);
                 Ok(true)
             }
         }
@@ -148,10 +136,8 @@ impl Wire {
     /// Takes the next whole frame, and lends the output for a reply to it.
     #[inline]
     pub(super) fn next_frame(&mut self) -> Result<Option<(Frame<'_>, &mut BytesMut)>, LinkError> {
-        let split = Splitter::new(FRAME_BYTES_MAX).split(&self.input[self.start..self.end]);
-        let Some((frame, n_bytes)) = split.map_err(violation)? else { return Ok(None) };
-        self.start += n_bytes;
-        Ok(Some((frame, &mut self.output)))
+        let frame = self.input.next_frame(Splitter::new(FRAME_BYTES_MAX)).map_err(violation)?;
+        Ok(frame.map(|frame| (frame, &mut self.output)))
     }
 
     pub(super) fn is_flushed(&self) -> bool {

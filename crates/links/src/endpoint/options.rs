@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use leveret_client::handshake::Mechanism;
 use leveret_engine::parameter::uris;
 
 use super::{STRAY_AT, STRAY_PASSWORD, decode};
@@ -13,24 +14,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The default heartbeat interval in seconds, which is that of RabbitMQ's links.
 const HEARTBEAT_SECONDS: u16 = 10;
-
-/// A SASL mechanism.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mechanism {
-    Plain,
-    AmqPlain,
-    External,
-}
-
-impl Mechanism {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Plain => "PLAIN",
-            Self::AmqPlain => "AMQPLAIN",
-            Self::External => "EXTERNAL",
-        }
-    }
-}
 
 /// The settings of a connection. For the three negotiated values, 0 accepts the broker's.
 #[derive(Clone, PartialEq, Eq)]
