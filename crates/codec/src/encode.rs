@@ -322,16 +322,6 @@ pub fn put_body(out: &mut BytesMut, channel: u16, frame_max: u32, body: &[u8]) {
     }
 }
 
-/// Appends a message's extension sections in frames of at most `frame_max` bytes.
-#[doc(hidden)]
-pub fn put_sections(out: &mut BytesMut, channel: u16, frame_max: u32, sections: &[u8]) {
-    for piece in sections.chunks(body_frame_max(frame_max)) {
-        out.extend_from_slice(&frame_head(FrameKind::SECTIONS, channel, piece.len()));
-        out.extend_from_slice(piece);
-        out.extend_from_slice(&[FRAME_END]);
-    }
-}
-
 /// Appends a frame of type [`FrameKind::DESCRIPTION`] with the encoded fields of a small table.
 pub fn put_description(out: &mut BytesMut, channel: u16, fields: &[u8]) {
     out.extend_from_slice(&frame_head(FrameKind::DESCRIPTION, channel, fields.len()));

@@ -18,9 +18,6 @@ impl FrameKind {
     pub const BODY: Self = Self(3);
     /// A heartbeat. The receiver checks that its payload is empty and its channel is 0.
     pub const HEARTBEAT: Self = Self(8);
-    /// A piece of the next message's extension sections. Valid only within the broker's process.
-    #[doc(hidden)]
-    pub const SECTIONS: Self = Self(200);
     /// A field table that describes the subject of the next reply. The broker sends it only to a
     /// shovel or federation link that has asked for it.
     #[doc(hidden)]

@@ -36,12 +36,12 @@ mod table;
 pub use amq_protocol::protocol as amqp;
 pub use amq_protocol::types as amqp_types;
 
+#[doc(hidden)]
+pub use encode::put_description;
 pub use encode::{
     DeliveryFrames, body_frame_head, put_ack, put_body, put_content_header, put_deliver,
     put_delivery, put_get_ok, put_heartbeat, put_method, put_nack, put_publish, put_return,
 };
-#[doc(hidden)]
-pub use encode::{put_description, put_sections};
 pub use error::DecodeError;
 pub use frame::{FRAME_END, FRAME_OVERHEAD, Frame, FrameKind};
 pub use header::{BASIC_CLASS, ContentHeader, decode_content_header};

@@ -1,11 +1,25 @@
 //! Connection settings, and the listener's information about the peer.
 
+use leveret_codec::{Table, Value};
 use leveret_engine::auth::{Credentials, LoginProtocol, LoginRequest, User};
 use std::sync::Arc;
 
 /// The RabbitMQ version that is advertised by default; see
 /// `docs/internals/decisions/003-advertised-version.md`.
 pub const PRODUCT_VERSION: &str = "4.3.6";
+
+/// RabbitMQ's extensions to AMQP 0-9-1. All are supported.
+const CAPABILITIES: [&str; 9] = [
+    "publisher_confirms",
+    "exchange_exchange_bindings",
+    "basic.nack",
+    "consumer_cancel_notify",
+    "connection.blocked",
+    "consumer_priorities",
+    "authentication_failure_close",
+    "per_consumer_qos",
+    "direct_reply_to",
+];
 
 /// Settings shared by all connections of a listener.
 #[derive(Clone, Debug)]
@@ -45,6 +59,31 @@ pub struct ConnectionConfig {
     /// closed; `None` disables the timeout. Applies to quorum queues. A queue of any type can set
     /// its own with `x-consumer-timeout`.
     pub consumer_timeout_ms: Option<u64>,
+}
+
+impl ConnectionConfig {
+    /// Returns the server properties, from which clients decide which features to use.
+    // rabbitmq: connection.start
+    #[doc(hidden)]
+    #[must_use]
+    pub fn advertised_properties(&self) -> Table {
+        let mut capabilities = Table::new();
+        for name in CAPABILITIES {
+            capabilities.insert(name, true);
+        }
+        let mut table = Table::new();
+        table.insert("capabilities", Value::Table(capabilities));
+        table.insert("cluster_name", self.cluster_name.as_str());
+        table.insert("copyright", "Copyright (c) the leveret authors.");
+        table.insert("information", "Licensed under the Apache License 2.0.");
+        table.insert("platform", self.platform.as_str());
+        table.insert("product", "RabbitMQ");
+        table.insert("version", self.product_version.as_str());
+        for (key, value) in &self.server_properties {
+            table.insert(key.as_str(), value.as_str());
+        }
+        table
+    }
 }
 
 impl Default for ConnectionConfig {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use leveret_codec::{DecodeError, ReplyCode, SHORT_STRING_MAX};
 use leveret_engine::BrokerError;
 
+use crate::config::Mechanism;
 use crate::limits::BODY_BYTES_CEILING;
 
 pub use octets::format_octets;
@@ -56,6 +57,18 @@ impl ErrorReply {
     #[must_use]
     pub fn credential_expired() -> Self {
         Self::new(ReplyCode::CONNECTION_FORCED, "credential expired")
+    }
+
+    /// Returns the reply to a failed login, whose reason is only logged.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn login_refused(mechanism: Mechanism) -> Self {
+        let text = format!(
+            "Login was refused using authentication mechanism {}. For details see the broker \
+             logfile.",
+            mechanism.name()
+        );
+        Self::new(ReplyCode::ACCESS_REFUSED, &text)
     }
 
     /// Returns the reply for an acknowledgement of a delivery that is not outstanding.

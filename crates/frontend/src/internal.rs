@@ -1,20 +1,25 @@
 //! A client inside the broker process, with typed requests and responses instead of frames. The
-//! management API uses it to publish, get and redrive messages.
+//! management API uses it to publish, get and redrive messages, and a link for its local end.
 //!
-//! To the node it is an ordinary connection with one channel. The same permissions, limits, alarms
-//! and error texts apply as to an AMQP client, and it appears in the same statistics and events.
+//! To the node it is an ordinary connection. The same permissions, limits, alarms and error texts
+//! apply as to an AMQP client, and it appears in the same statistics and events.
 //!
 //! ```text
-//! Starting → Opening → Admitting → Running → Closing → Closed
+//! Starting → (LoggingIn) → Opening → Admitting → Running → Closing → Closed
 //! ```
 
 mod channel;
+mod lane;
+mod link;
+mod message;
 mod request;
+mod responses;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
-use leveret_codec::{FRAME_OVERHEAD, ReplyCode, Table, Value};
+use leveret_codec::{ReplyCode, Table, Value};
+use leveret_engine::auth::LoginResult;
+use leveret_engine::link::{IGNORE_CC, is_client_with};
 use leveret_engine::{
     BrokerError, ChannelKey, Command, ConnectionId, Delivery, Timestamp, Topology,
 };
@@ -26,24 +31,29 @@ use crate::client::ClientState;
 use crate::config::{ConnectionConfig, Mechanism, Peer};
 use crate::confirms::Confirmation;
 use crate::deferred::Deferred;
-use crate::error::{ErrorReply, format_octets};
+use crate::error::ErrorReply;
 use crate::info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState,
 };
 use crate::output::Output;
 use crate::protocol::{Protocol, Put};
-use crate::publisher::message::check_body_size;
-use channel::{Channel, Context};
+use crate::subscriber::{Consumers, Role, Subscriber};
+use channel::{Channel, Context, Publishing};
+use lane::Lane;
 
-pub use request::{FetchedMessage, Publish, Request, Response};
-
-/// The bytes of an AMQP content header before the properties.
-const CONTENT_HEADER_FIXED: usize = 12;
+pub use crate::subscriber::FetchedMessage;
+#[doc(hidden)]
+pub use link::{Introduction, Login};
+#[doc(hidden)]
+pub use message::{DeliveredRun, PackedMessage};
+pub use request::{Publish, Request, Response};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// The first turn has not run.
     Starting,
+    /// Waiting for an authentication backend.
+    LoggingIn,
     /// Waiting for [`Request::Open`].
     Opening,
     /// Waiting for the node to admit the connection.
@@ -66,18 +76,90 @@ enum Phase {
 #[derive(Debug)]
 pub struct InternalClient {
     client: ClientState,
+    consumers: Consumers,
     config: Arc<ConnectionConfig>,
     phase: Phase,
     alarm: AlarmState,
-    channel: Option<Channel>,
-    requests: VecDeque<Request>,
-    responses: VecDeque<Response>,
-    confirms: VecDeque<Confirmation>,
+    /// The reason of the alarm for which a publish waits.
+    blocked_reason: Option<Arc<str>>,
+    /// One for each channel number from 1. The first also serves the connection's own requests.
+    lanes: Vec<Lane>,
+    n_channels_opened: u32,
+    /// `Some` if the client is a link.
+    link: Option<Box<Introduction>>,
+    /// The result of a link's login, while it is pending.
+    login: Option<Deferred<LoginResult>>,
     /// The permissions that the user's external backend is being asked for.
     inquiry: Option<Deferred<()>>,
+    /// The channel whose first request must be repeated as soon as the backend has answered.
+    retrying: Option<u16>,
+    /// The error that has closed the connection.
     error: Option<ErrorReply>,
     connected_at: Timestamp,
+    delivery_time: Timestamp,
     end: ConnectionEnd,
+}
+
+/// The interface of a link. It has a second channel, and reopens a channel after an error. Its
+/// unread results count as bytes of the [`Output`], which the caller advances as it reads them.
+#[doc(hidden)]
+impl InternalClient {
+    /// The highest channel number.
+    pub const LINK_CHANNEL_MAX: u16 = 2;
+
+    /// Makes the client a link.
+    ///
+    /// # Panics
+    /// After the first request has been processed.
+    pub fn introduce(&mut self, link: Introduction) {
+        assert_eq!(self.phase, Phase::Starting);
+        self.lanes.resize_with(Self::LINK_CHANNEL_MAX.into(), Lane::default);
+        self.consumers.set_role(Role::Link);
+        self.link = Some(Box::new(link));
+    }
+
+    /// Returns the settings of the connection.
+    #[must_use]
+    pub fn config(&self) -> &ConnectionConfig {
+        &self.config
+    }
+
+    /// Like [`Self::submit`], for any channel. A pending call delays only its own channel.
+    #[inline]
+    pub fn submit_on(&mut self, channel: u16, request: Request) {
+        if self.error.is_none() && self.lane(channel).error.is_none() {
+            self.lane(channel).requests.push_back(request);
+        }
+    }
+
+    /// Returns whether all requests have been processed or discarded.
+    #[must_use]
+    pub fn is_flushed(&self) -> bool {
+        self.lanes.iter().all(|lane| lane.requests.is_empty())
+    }
+
+    /// Like [`Self::next_response`], for any channel.
+    pub fn next_response_on(&mut self, channel: u16) -> Option<Response> {
+        self.lane(channel).responses.pop()
+    }
+
+    /// Takes the error that has closed a channel, after its last response. The channel can then be
+    /// opened again.
+    pub fn take_channel_error(&mut self, channel: u16) -> Option<ErrorReply> {
+        self.lane(channel).error.take()
+    }
+
+    /// Returns the error that has closed the connection.
+    #[must_use]
+    pub fn connection_error(&self) -> Option<&ErrorReply> {
+        self.error.as_ref()
+    }
+
+    /// Returns the reason of the alarm that blocks the connection, if one does.
+    #[must_use]
+    pub fn blocked_reason(&self) -> Option<&str> {
+        self.blocked_reason.as_deref()
+    }
 }
 
 impl InternalClient {
@@ -86,122 +168,214 @@ impl InternalClient {
 
     /// Queues a request.
     pub fn submit(&mut self, request: Request) {
-        if self.error.is_none() {
-            self.requests.push_back(request);
-        }
+        self.submit_on(Self::CHANNEL, request);
     }
 
     /// Returns whether [`Protocol::receive`] would make progress.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        !self.requests.is_empty() && self.wants_read()
+        self.next_channel().is_some() && self.wants_read()
     }
 
     /// Takes the oldest response.
     pub fn next_response(&mut self) -> Option<Response> {
-        self.responses.pop_front()
+        self.next_response_on(Self::CHANNEL)
     }
 
     /// Takes the oldest publisher confirm. [`Request::Publish`] and [`Protocol::put`] share one
     /// sequence of tags.
     pub fn next_confirm(&mut self) -> Option<Confirmation> {
-        self.confirms.pop_front()
+        self.lane(Self::CHANNEL).responses.pop_confirm()
     }
 
     /// Returns the error that stopped the client. Results from before the error remain readable.
     #[must_use]
     pub fn error(&self) -> Option<&ErrorReply> {
-        self.error.as_ref()
+        self.lanes[0].error.as_ref().or(self.error.as_ref())
+    }
+
+    #[inline]
+    fn lane(&mut self, channel: u16) -> &mut Lane {
+        &mut self.lanes[usize::from(channel) - 1]
+    }
+
+    /// Returns the channel whose request is next.
+    fn next_channel(&self) -> Option<u16> {
+        let is_ready = |lane: &Lane| !lane.requests.is_empty() && !lane.is_waiting();
+        self.retrying.or_else(|| Some(self.lanes.iter().position(is_ready)? as u16 + 1))
+    }
+
+    /// Processes the next request of a channel, and any messages that can go with it.
+    fn advance<B: Broker>(&mut self, number: u16, now: Timestamp, broker: &mut B) {
+        let Some(request) = self.lane(number).requests.pop_front() else {
+            unreachable!("channel {number} has no request");
+        };
+        let checked = request.check_size(&self.config);
+        if checked.is_ok() && request.is_publish() {
+            self.blocked_reason = self.alarm.on_publish();
+            if self.blocked_reason.is_some() {
+                return self.lane(number).requests.push_front(request);
+            }
+        }
+        let is_retry = self.retrying.take().is_some();
+        let result = checked.and_then(|()| self.process(number, &request, now, broker));
+        if result.is_err() && self.phase == Phase::Running && self.inquire(broker) {
+            self.retrying = Some(number);
+            return self.lane(number).requests.push_front(request);
+        }
+        if self.link.is_some() {
+            // A link's request counts as one frame.
+            self.client.counters.frames_received += 1;
+            self.client.counters.bytes_received += request.n_bytes() as u64;
+            if is_retry {
+                self.client.end_inquiry(now);
+            }
+        }
+        self.check(number, result, now, broker);
     }
 
     fn process<B: Broker>(
         &mut self,
-        request: Request,
+        number: u16,
+        request: &Request,
         now: Timestamp,
         broker: &mut B,
     ) -> Result<(), ErrorReply> {
+        let can_open = self.phase == Phase::Running && self.lane(number).channel.is_none();
         match request {
-            Request::Open { vhost } if self.phase == Phase::Opening => self.open(vhost, broker),
-            Request::OpenChannel { confirm }
-                if self.phase == Phase::Running && self.channel.is_none() =>
-            {
-                let key = ChannelKey { number: Self::CHANNEL, incarnation: 1, ..self.client.key() };
-                self.channel = Some(Channel::new(key, confirm));
-                self.with_channel(now, broker, Channel::open)
+            Request::Open { vhost } if self.phase == Phase::Opening => {
+                return self.open(vhost.clone(), now, broker);
             }
-            Request::Open { .. } | Request::OpenChannel { .. } => Err(out_of_order()),
-            Request::Publish(publish) => {
-                self.check_size(&publish)?;
-                if self.alarm.on_publish().is_some() {
-                    self.requests.push_front(Request::Publish(publish));
-                    return Ok(());
-                }
-                self.with_channel(now, broker, |channel, cx| channel.publish(&publish, cx))
-                    .or_else(|error| self.retry_later(Request::Publish(publish), error, broker))
+            Request::OpenChannel { .. } if can_open => self.add_channel(number),
+            Request::Open { .. } | Request::OpenChannel { .. } => return Err(out_of_order()),
+            Request::CloseChannel => {
+                let closed = self.close_channel(number, now, broker);
+                self.lane(number).confirm_close(closed);
+                return Ok(());
             }
-            Request::Get { queue, no_ack } => self
-                .with_channel(now, broker, |channel, cx| channel.get(&queue, no_ack, cx))
-                .or_else(|error| self.retry_later(Request::Get { queue, no_ack }, error, broker)),
-            Request::Settle { tag, how } => {
-                self.with_channel(now, broker, |channel, cx| channel.settle(tag, how, cx))
-            }
-            Request::SettleAll(how) => self.with_channel(now, broker, |channel, cx| {
-                channel.settle_all(how, cx);
-                Ok(())
-            }),
             Request::Close => {
                 self.close(now, broker);
-                Ok(())
+                return Ok(());
+            }
+            _ => {}
+        }
+        let Self { client, consumers, lanes, config, .. } = self;
+        let Lane { channel, requests, responses, .. } = &mut lanes[usize::from(number) - 1];
+        let channel = channel.as_mut().ok_or_else(out_of_order)?;
+        let context = &mut Context { client, consumers, responses, broker, now };
+        channel.process(request, context)?;
+        if let Request::Forward { message, .. } = request {
+            channel.forward_run(message.address(), config.max_message_size, requests, context);
+        }
+        Ok(())
+    }
+
+    fn add_channel(&mut self, number: u16) {
+        let mut publishing = Publishing::default();
+        if let Some(link) = &self.link {
+            let ignores_cc = is_client_with(&link.client_properties, IGNORE_CC);
+            publishing = Publishing { is_link: true, ignores_cc };
+            // rabbitmq: a new channel starts without cached permissions
+            if let Some(decisions) = self.client.decisions() {
+                decisions.clear_cache();
             }
         }
+        self.n_channels_opened += 1;
+        let key = ChannelKey { number, incarnation: self.n_channels_opened, ..self.client.key() };
+        let prefetch = self.config.default_consumer_prefetch;
+        self.lane(number).channel = Some(Channel::new(key, prefetch, publishing));
     }
 
-    /// Requeues a failed request if it only lacks a decision from the user's external backend.
-    fn retry_later<B: Broker>(
-        &mut self,
-        request: Request,
-        error: ErrorReply,
-        broker: &B,
-    ) -> Result<(), ErrorReply> {
-        self.inquire_or(error, broker)?;
-        self.requests.push_front(request);
-        Ok(())
-    }
-
-    /// Asks the user's external backend for undecided checks. Returns `error` if there are none.
-    fn inquire_or<B: Broker>(&mut self, error: ErrorReply, broker: &B) -> Result<(), ErrorReply> {
-        self.inquiry = Some(self.client.inquire(self.client.key(), broker).ok_or(error)?);
-        broker.waker(self.client.key()).wake();
-        Ok(())
-    }
-
-    fn poll_backend<B: Broker>(&mut self, broker: &B) -> Result<(), ErrorReply> {
-        let is_decided = self.inquiry.take_if(|inquiry| inquiry.poll().is_some()).is_some();
-        if is_decided && self.phase == Phase::Admitting { self.enter_vhost(broker) } else { Ok(()) }
-    }
-
-    fn enter_vhost<B: Broker>(&mut self, broker: &B) -> Result<(), ErrorReply> {
-        let permitted = Access::new(&self.client, &broker.topology()).check_vhost();
-        if let Err(error) = permitted {
-            return self.inquire_or(error.into(), broker);
-        }
-        self.phase = Phase::Running;
-        self.responses.push_back(Response::Opened);
-        Ok(())
-    }
-
+    /// Runs `work` on the channel if `key` still identifies it, and acts on its error.
     fn with_channel<B: Broker>(
         &mut self,
+        key: ChannelKey,
         now: Timestamp,
         broker: &mut B,
         work: impl FnOnce(&mut Channel, &mut Context<'_, B>) -> Result<(), ErrorReply>,
-    ) -> Result<(), ErrorReply> {
-        let Self { client, responses, channel, .. } = self;
-        let channel = channel.as_mut().ok_or_else(out_of_order)?;
-        work(channel, &mut Context { client, responses, broker, now })
+    ) {
+        let Self { client, consumers, lanes, .. } = self;
+        let found = lanes.iter_mut().find_map(|Lane { channel, responses, .. }| {
+            Some((channel.as_mut().filter(|it| it.key == key)?, responses))
+        });
+        if let Some((channel, responses)) = found {
+            let result = work(channel, &mut Context { client, consumers, responses, broker, now });
+            self.check(key.number, result, now, broker);
+        }
     }
 
-    fn open<B: Broker>(&mut self, vhost: Arc<str>, broker: &mut B) -> Result<(), ErrorReply> {
+    /// Leaves [`Phase::Starting`], and logs in a link that has credentials.
+    fn start<B: Broker>(&mut self, now: Timestamp, broker: &B) -> Result<(), ErrorReply> {
+        let Some(Login { user, password }) = self.link.as_ref().and_then(|it| it.login.as_ref())
+        else {
+            self.phase = Phase::Opening;
+            return Ok(());
+        };
+        if !self.config.mechanisms.contains(&Mechanism::Plain) {
+            let reason = "unknown authentication mechanism 'PLAIN'".to_owned();
+            self.set_end(ConnectionEnd::Handshake(reason));
+            return Err(ErrorReply::login_refused(Mechanism::Plain));
+        }
+        let result = broker.authenticate(&self.client.peer.log_in(user, password.as_bytes()), now);
+        self.login = Some(Deferred::new(result, broker.waker(self.client.key())));
+        self.phase = Phase::LoggingIn;
+        self.poll_backend(now, broker)
+    }
+
+    fn on_login(&mut self, result: LoginResult) -> Result<(), ErrorReply> {
+        match result {
+            Ok(user) => self.client.set_user(user),
+            Err(error) => {
+                let login = self.link.as_ref().and_then(|link| link.login.as_ref());
+                let user = login.map(|login| login.user.clone()).unwrap_or_default();
+                self.set_end(ConnectionEnd::LoginRefused { user, reason: error.to_string() });
+                return Err(ErrorReply::login_refused(Mechanism::Plain));
+            }
+        }
+        self.phase = Phase::Opening;
+        Ok(())
+    }
+
+    /// Asks the user's external backend for undecided checks. Returns `false` if there are none.
+    fn inquire<B: Broker>(&mut self, broker: &B) -> bool {
+        self.inquiry = self.client.inquire(self.client.key(), broker);
+        if self.inquiry.is_some() {
+            broker.waker(self.client.key()).wake();
+        }
+        self.inquiry.is_some()
+    }
+
+    fn poll_backend<B: Broker>(&mut self, now: Timestamp, broker: &B) -> Result<(), ErrorReply> {
+        if let Some(result) = self.login.as_mut().and_then(Deferred::poll) {
+            self.login = None;
+            return self.on_login(result);
+        }
+        let is_decided = self.inquiry.take_if(|inquiry| inquiry.poll().is_some()).is_some();
+        if is_decided && self.phase == Phase::Admitting {
+            return self.enter_vhost(now, broker);
+        }
+        Ok(())
+    }
+
+    fn enter_vhost<B: Broker>(&mut self, now: Timestamp, broker: &B) -> Result<(), ErrorReply> {
+        let permitted = Access::new(&self.client, &broker.topology()).check_vhost();
+        if let Err(error) = permitted {
+            return if self.inquire(broker) { Ok(()) } else { Err(error.into()) };
+        }
+        if self.link.is_some() {
+            self.client.end_inquiry(now);
+        }
+        self.phase = Phase::Running;
+        self.lane(Self::CHANNEL).responses.push(Response::Opened);
+        Ok(())
+    }
+
+    fn open<B: Broker>(
+        &mut self,
+        vhost: Arc<str>,
+        now: Timestamp,
+        broker: &mut B,
+    ) -> Result<(), ErrorReply> {
         if broker.topology().vhost(&vhost).is_none() {
             return Err(BrokerError::VhostNotFound(vhost).into());
         }
@@ -209,18 +383,23 @@ impl InternalClient {
         self.phase = Phase::Admitting;
         let call = Call::Open { vhost, user: self.client.user_name.clone() };
         match broker.call(self.client.key(), call) {
-            Some(answer) => self.on_answer(answer, broker),
+            Some(answer) => self.on_answer(answer, now, broker),
             None => Ok(()),
         }
     }
 
     /// Handles the answer to a call of the connection itself.
-    fn on_answer<B: Broker>(&mut self, answer: Answer, broker: &B) -> Result<(), ErrorReply> {
+    fn on_answer<B: Broker>(
+        &mut self,
+        answer: Answer,
+        now: Timestamp,
+        broker: &B,
+    ) -> Result<(), ErrorReply> {
         match (self.phase, answer) {
             (Phase::Admitting, Answer::Opened(result)) => {
                 // As in RabbitMQ, the limits are checked before the permission.
                 result?;
-                self.enter_vhost(broker)?;
+                self.enter_vhost(now, broker)?;
             }
             (Phase::Closing, _) => self.finish_close(),
             _ => {}
@@ -228,25 +407,11 @@ impl InternalClient {
         Ok(())
     }
 
-    /// Applies the size limits that an AMQP client is subject to. The properties must fit in one
-    /// frame, or the message could not be delivered to AMQP consumers.
-    fn check_size(&self, publish: &Publish) -> Result<(), ErrorReply> {
-        let size = CONTENT_HEADER_FIXED + publish.properties.len();
-        let frame_max = self.config.frame_max as usize;
-        // rabbitmq: framing errors; a payload may exceed the stated maximum by the frame overhead
-        if frame_max != 0 && size > frame_max {
-            let (octets, max) = (format_octets(&[]), frame_max.saturating_sub(FRAME_OVERHEAD));
-            let explanation = format!("type 2, {octets}: {{frame_too_large,{size},{max}}}");
-            return Err(ErrorReply::new(ReplyCode::FRAME_ERROR, &explanation));
-        }
-        Ok(check_body_size(publish.body.len() as u64, self.config.max_message_size)?)
-    }
-
     /// Closes in the same way as an AMQP client. The answer to the final command shows that the
     /// node has processed the earlier publishes and settlements.
     fn close<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
         self.set_end(ConnectionEnd::ByClient { code: 200, text: "Goodbye".to_owned() });
-        self.close_channel(now, broker);
+        self.release(now, broker);
         self.phase = Phase::Closing;
         let command = Command::DeleteOwned { connection: self.client.id };
         if self.client.call(self.client.key(), Call::Command(command), broker).is_some() {
@@ -256,40 +421,69 @@ impl InternalClient {
 
     fn finish_close(&mut self) {
         self.phase = Phase::Closed;
-        self.responses.push_back(Response::Closed);
+        self.lane(Self::CHANNEL).responses.push(Response::Closed);
     }
 
-    fn close_channel<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
-        let Self { client, responses, confirms, .. } = self;
-        if let Some(mut channel) = self.channel.take() {
-            channel.flush_confirms(client, confirms);
-            channel.close(&mut Context { client, responses, broker, now });
-        }
-    }
-
-    /// Completes a call from the node: acts on an error, then flushes the pending settlement.
-    ///
-    /// An error closes the channel. It also closes the connection if its reply code is a connection
-    /// error or the connection is not open yet.
-    fn finish<B: Broker>(
+    /// Closes a channel if it is open, and returns its key and its subscriber.
+    fn close_channel<B: Broker>(
         &mut self,
+        number: u16,
+        now: Timestamp,
+        broker: &mut B,
+    ) -> Option<(ChannelKey, Subscriber)> {
+        let Self { client, consumers, lanes, .. } = self;
+        let Lane { channel, responses, .. } = &mut lanes[usize::from(number) - 1];
+        Some(channel.take()?.close(&mut Context { client, consumers, responses, broker, now }))
+    }
+
+    /// Closes all channels, and abandons their requests and any wait for a backend.
+    fn release<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
+        for number in 1..=self.lanes.len() as u16 {
+            self.close_channel(number, now, broker);
+            self.lane(number).requests.clear();
+        }
+        (self.login, self.inquiry, self.retrying) = (None, None, None);
+    }
+
+    /// Acts on the error of a channel. It closes the connection if its reply code is a connection
+    /// error or the connection is not open yet, and otherwise the channel.
+    fn check<B: Broker>(
+        &mut self,
+        number: u16,
         result: Result<(), ErrorReply>,
         now: Timestamp,
         broker: &mut B,
     ) {
-        if let Err(error) = result {
-            self.close_channel(now, broker);
-            self.requests.clear();
-            if error.code.is_hard() || self.phase != Phase::Running {
-                self.set_end(ConnectionEnd::ByServer {
-                    code: error.code,
-                    text: error.text.clone(),
-                });
-                self.phase = Phase::Closed;
-            }
-            self.error.get_or_insert(error);
+        let Err(error) = result else { return };
+        if error.code.is_hard() || self.phase != Phase::Running {
+            return self.abort(error, now, broker);
         }
-        self.client.flush_settles(broker);
+        // A link's status omits the refusals that it recovers from.
+        if self.link.is_some()
+            && let Some(channel) = &self.lanes[usize::from(number) - 1].channel
+        {
+            channel.log(&error, &self.client, broker);
+        }
+        self.close_channel(number, now, broker);
+        self.retrying.take_if(|retrying| *retrying == number);
+        self.lane(number).requests.clear();
+        self.lane(number).error.get_or_insert(error);
+    }
+
+    /// Closes the connection because of an error.
+    fn abort<B: Broker>(&mut self, error: ErrorReply, now: Timestamp, broker: &mut B) {
+        self.release(now, broker);
+        self.set_end(ConnectionEnd::ByServer { code: error.code, text: error.text.clone() });
+        self.phase = Phase::Closed;
+        self.error.get_or_insert(error);
+    }
+
+    /// Adds a link's new results to the output.
+    fn count_sent(&mut self, out: &mut Output) {
+        let n_bytes = self.lanes.iter_mut().map(|lane| lane.responses.take_new_bytes()).sum();
+        if self.link.is_some() {
+            out.push_external(n_bytes);
+        }
     }
 
     fn set_end(&mut self, end: ConnectionEnd) {
@@ -298,11 +492,12 @@ impl InternalClient {
         }
     }
 
-    fn owns(&self, key: ChannelKey) -> bool {
-        self.channel.as_ref().is_some_and(|channel| channel.key == key)
+    fn channels(&mut self) -> impl Iterator<Item = &mut Channel> {
+        self.lanes.iter_mut().filter_map(|lane| lane.channel.as_mut())
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl Protocol for InternalClient {
     /// Messages, reply codes and error texts are those of AMQP 0-9-1.
     const NAME: &'static str = "AMQP 0-9-1";
@@ -315,16 +510,20 @@ impl Protocol for InternalClient {
         }
         Self {
             client,
+            consumers: Consumers::new(Arc::clone(&config), Role::Operator),
             config,
             phase: Phase::Starting,
             alarm: AlarmState::Clear,
-            channel: None,
-            requests: VecDeque::new(),
-            responses: VecDeque::new(),
-            confirms: VecDeque::new(),
+            blocked_reason: None,
+            lanes: vec![Lane::default()],
+            n_channels_opened: 0,
+            link: None,
+            login: None,
             inquiry: None,
+            retrying: None,
             error: None,
             connected_at: now,
+            delivery_time: now,
             end: ConnectionEnd::Open,
         }
     }
@@ -340,49 +539,58 @@ impl Protocol for InternalClient {
     ) -> usize {
         let phase = self.phase;
         if phase == Phase::Starting {
-            self.phase = Phase::Opening;
+            let started = self.start(now, broker);
+            self.check(Self::CHANNEL, started, now, broker);
         }
         self.client.budget.begin_turn();
-        let mut result = Ok(());
-        while result.is_ok()
-            && self.phase == phase
+        while self.phase == phase
             && self.wants_read()
             && self.client.budget.remaining() > 0
-            && let Some(request) = self.requests.pop_front()
+            && let Some(number) = self.next_channel()
         {
-            result = self.process(request, now, broker);
+            self.advance(number, now, broker);
         }
-        self.finish(result, now, broker);
+        self.client.flush_settles(broker);
         0
     }
 
     fn event<B: Broker>(&mut self, event: Event, now: Timestamp, broker: &mut B, _: &mut Output) {
         let mut result = Ok(());
         match event {
-            Event::Answer { answer: Answer::Noted, .. } => result = self.poll_backend(broker),
+            Event::Answer { answer: Answer::Noted, .. } => result = self.poll_backend(now, broker),
             Event::Answer { channel, answer } if channel == self.client.key() => {
-                result = self.on_answer(answer, broker);
-            }
-            Event::Answer { channel, answer } if self.owns(channel) => {
-                result = self.with_channel(now, broker, |it, cx| it.on_answer(answer, cx));
+                result = self.on_answer(answer, now, broker);
             }
             Event::Answer { channel, answer } => {
-                self.client.requeue_abandoned(channel, &answer, broker);
-            }
-            Event::Settled(response) => {
-                if let Some(channel) = self.channel.as_mut().filter(|it| it.key == response.channel)
-                {
-                    channel.on_confirm(&response, &mut self.client);
+                self.lanes.iter_mut().for_each(|lane| lane.on_late_answer(channel, &answer));
+                if !self.client.requeue_abandoned(channel, &answer, broker) {
+                    self.with_channel(channel, now, broker, |it, cx| it.on_answer(answer, cx));
                 }
             }
+            Event::Settled(confirm) => self.with_channel(confirm.channel, now, broker, |it, cx| {
+                it.on_confirm(&confirm, cx.client);
+                Ok(())
+            }),
+            Event::Cancelled { channel, consumer } => {
+                self.with_channel(channel, now, broker, |it, cx| {
+                    it.on_cancelled(consumer, cx);
+                    Ok(())
+                });
+            }
             Event::Alarm(Some(reason)) => self.alarm.raise(reason),
-            Event::Alarm(None) => _ = self.alarm.clear(),
+            Event::Alarm(None) => {
+                self.alarm.clear();
+                self.blocked_reason = None;
+            }
             Event::Close { .. } if matches!(self.phase, Phase::Closing | Phase::Closed) => {}
             Event::Close { code, text } => result = Err(ErrorReply::new(code, &text)),
-            // An internal client has no consumers.
-            Event::Cancelled { .. } | Event::Reply { .. } => {}
+            // An internal client opens no direct reply-to address.
+            Event::Reply { .. } => {}
         }
-        self.finish(result, now, broker);
+        if let Err(error) = result {
+            self.abort(error, now, broker);
+        }
+        self.client.flush_settles(broker);
     }
 
     fn put<B: Broker>(
@@ -393,29 +601,57 @@ impl Protocol for InternalClient {
         broker: &mut B,
         _out: &mut Output,
     ) {
-        if channel == Self::CHANNEL && self.channel.is_some() {
-            let result = self.with_channel(now, broker, |channel, cx| channel.put(put, cx));
-            self.finish(result, now, broker);
+        let key = self.channels().map(|it| it.key).find(|key| key.number == channel);
+        if let Some(key) = key {
+            self.with_channel(key, now, broker, |channel, cx| channel.put(put, cx));
+            self.client.flush_settles(broker);
         }
     }
 
     fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, _out: &mut Output) {
-        if self.next_deadline().is_some_and(|at| now >= at) {
-            self.finish(Err(ErrorReply::credential_expired()), now, broker);
+        if self.client.expire_decisions(now) {
+            self.channels().for_each(Channel::clear_routes);
+        }
+        if self.phase == Phase::Running && self.client.token_deadline().is_some_and(|at| now >= at)
+        {
+            self.abort(ErrorReply::credential_expired(), now, broker);
+            self.client.flush_settles(broker);
         }
     }
 
-    fn batch_end(&mut self, _out: &mut Output) {
-        if let Some(channel) = &mut self.channel {
-            channel.flush_confirms(&mut self.client, &mut self.confirms);
+    fn batch_end(&mut self, out: &mut Output) {
+        for Lane { channel, responses, .. } in &mut self.lanes {
+            if let Some(channel) = channel {
+                channel.flush_confirms(&mut self.client, responses);
+            }
         }
+        self.count_sent(out);
     }
 
-    fn deliver(&mut self, _delivery: &Delivery, _out: &mut Output) -> bool {
-        false
+    fn set_delivery_time(&mut self, now: Timestamp) {
+        self.delivery_time = now;
     }
 
-    fn tap<B: Broker>(&self, _delivery: &Delivery, _watchers: Watchers, _broker: &mut B) {}
+    fn refresh_settings(&mut self, topology: &Topology) {
+        self.consumers.refresh_settings(topology);
+    }
+
+    fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {
+        let Some(recipient) = self.consumers.recipient(delivery, self.delivery_time) else {
+            return false;
+        };
+        let lane = &mut self.lanes[usize::from(recipient.channel()) - 1];
+        let Some(channel) = &mut lane.channel else {
+            unreachable!("a channel cancels its consumers when it closes");
+        };
+        channel.deliver(recipient, &mut self.client, &mut lane.responses);
+        self.count_sent(out);
+        true
+    }
+
+    fn tap<B: Broker>(&self, delivery: &Delivery, watchers: Watchers, broker: &mut B) {
+        self.consumers.tap(&self.client, delivery, watchers, broker);
+    }
 
     fn is_traced(&self, topology: &Topology) -> bool {
         self.client.is_traced(topology)
@@ -423,7 +659,7 @@ impl Protocol for InternalClient {
 
     fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B) {
         self.set_end(ConnectionEnd::SocketLost);
-        self.close_channel(now, broker);
+        self.release(now, broker);
         self.client.flush_settles(broker);
         self.phase = Phase::Closed;
     }
@@ -435,23 +671,37 @@ impl Protocol for InternalClient {
                 !self.alarm.is_blocked()
                     && self.inquiry.is_none()
                     && !self.client.has_too_many_unconfirmed()
-                    && !self.channel.as_ref().is_some_and(Channel::is_waiting)
+                    && !self.lanes.iter().all(Lane::is_waiting)
             }
-            Phase::Admitting | Phase::Closing | Phase::Closed => false,
+            Phase::LoggingIn | Phase::Admitting | Phase::Closing | Phase::Closed => false,
         }
     }
+
+    /// Requests stay in their queue until they are processed, so none is consumed early.
+    fn has_deferred_input(&self) -> bool {
+        false
+    }
+
+    /// As for [`Self::has_deferred_input`].
+    fn has_buffered_input(&self) -> bool {
+        false
+    }
+
+    /// The client's silence never counts against it: it has no heartbeats and no timeouts.
+    fn set_input_paused(&mut self, _paused: bool) {}
 
     fn is_closed(&self) -> bool {
         self.phase == Phase::Closed
     }
 
     fn next_deadline(&self) -> Option<Timestamp> {
-        self.client.token_deadline().filter(|_| self.phase == Phase::Running)
+        let deadlines = [self.client.token_deadline(), self.client.decisions_deadline()];
+        deadlines.into_iter().flatten().min().filter(|_| self.phase == Phase::Running)
     }
 
     fn state(&self) -> ConnectionState {
         match self.phase {
-            Phase::Starting => ConnectionState::Starting,
+            Phase::Starting | Phase::LoggingIn => ConnectionState::Starting,
             Phase::Opening | Phase::Admitting => ConnectionState::Opening,
             Phase::Running => self.alarm.connection_state(),
             Phase::Closing => ConnectionState::Closing,
@@ -468,27 +718,31 @@ impl Protocol for InternalClient {
     }
 
     fn info(&self) -> ConnectionInfo {
+        let link = self.link.as_deref();
+        let has_login = link.is_some_and(|link| link.login.is_some());
+        let name = link.and_then(|link| link.client_properties.get("connection_name")?.as_str());
         ConnectionInfo {
             id: self.client.id,
             peer: self.client.peer.address.clone(),
             user: self.client.user_name.clone(),
             vhost: self.client.vhost.clone(),
-            mechanism: Mechanism::External.name(),
-            client_properties: client_properties(),
-            user_provided_name: None,
+            mechanism: if has_login { Mechanism::Plain } else { Mechanism::External }.name(),
+            client_properties: link
+                .map_or_else(client_properties, |it| it.client_properties.clone()),
+            user_provided_name: name.map(str::to_owned),
             state: self.state(),
-            channel_max: self.config.channel_max,
-            frame_max: self.config.frame_max,
+            channel_max: link.map_or(self.config.channel_max, |link| link.channel_max),
+            frame_max: link.map_or(self.config.frame_max, |link| link.frame_max),
             heartbeat: 0,
-            channels: usize::from(self.channel.is_some()),
+            channels: self.lanes.iter().filter(|lane| lane.channel.is_some()).count(),
             connected_at: self.connected_at,
             counters: self.counters(),
         }
     }
 
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {
-        let prefetch = self.config.default_consumer_prefetch;
-        self.channel.iter_mut().map(|channel| channel.info(prefetch)).collect()
+        let channels = self.lanes.iter_mut().filter_map(|lane| lane.channel.as_mut());
+        channels.map(|channel| channel.info(&self.consumers)).collect()
     }
 }
 

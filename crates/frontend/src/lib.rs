@@ -22,8 +22,10 @@
 //! | [`ClientState`] | connection | identity, counters, settlement batching, firehose |
 //! | [`Access`] | request | permission checks and topology lookups |
 //! | [`AlarmState`] | connection | blocks publishers during a resource alarm |
+//! | `subscriber::Consumers` | connection | finds the consumer of a delivery; timers |
 //! | [`Publisher`] | channel | admission, routing and publisher confirms |
-//! | [`Unacked`] | channel | deliveries that wait for an acknowledgement |
+//! | `Subscriber` | channel | consumers, prefetch, settlements, timeouts and receipts |
+//! | `Declarer` | channel | declare, delete, purge, bind and unbind |
 //! | [`ChannelStats`] | channel | message counters by exchange and queue |
 
 #![forbid(unsafe_code)]
@@ -34,6 +36,8 @@ mod broker;
 mod client;
 mod config;
 mod confirms;
+#[doc(hidden)]
+pub mod declarer;
 mod deferred;
 mod error;
 mod firehose;
@@ -45,6 +49,8 @@ mod protocol;
 mod publisher;
 mod route_cache;
 mod stats;
+#[doc(hidden)]
+pub mod subscriber;
 mod tag_runs;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -59,6 +65,8 @@ pub use broker::{
 pub use client::ClientState;
 pub use config::{ConnectionConfig, Mechanism, PRODUCT_VERSION, Peer};
 pub use confirms::{ConfirmTracker, Confirmation};
+#[doc(hidden)]
+pub use declarer::Declarer;
 pub use deferred::Deferred;
 pub use error::{ChannelException, ErrorReply, PublishError, format_octets};
 pub use info::{
@@ -74,6 +82,8 @@ pub use publisher::message::{
 pub use publisher::route::route_deferred;
 pub use publisher::{PublishContext, PublishHooks, Publisher, Staged};
 pub use stats::{ChannelStats, ExchangeIndex};
+#[doc(hidden)]
+pub use subscriber::Subscriber;
 pub use tag_runs::{Run, RunValue, TagRuns};
 pub use turn_budget::TurnBudget;
 pub use unacked::{Delivered, Unacked};

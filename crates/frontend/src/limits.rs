@@ -42,3 +42,36 @@ pub const QUEUES_COUNTED: usize = 1024;
 /// The time in milliseconds for which a connection reuses the permissions that an external backend
 /// granted. It bounds how long a revoked permission stays usable.
 pub const DECISIONS_CACHED_MS: u64 = 60_000;
+
+/// The maximum number of uncommitted settlements per channel, counted in runs of consecutive tags.
+#[doc(hidden)]
+pub const TRANSACTION_ACKS_MAX: usize = 1_000_000;
+
+/// The number of consumers that a closing channel cancels in one step, which takes a few
+/// milliseconds. Other clients are served between and during the steps.
+#[doc(hidden)]
+pub const CANCELS_PER_STEP: usize = 1024;
+
+/// The resolution of delivery acknowledgement timeouts, in milliseconds. A timeout fires at most
+/// this much late.
+#[doc(hidden)]
+pub const CONSUMER_TIMEOUT_TICK_MS: u64 = 1000;
+
+/// The resolution of a visibility timeout, as the number of ticks in it. A timeout fires at most
+/// one tick late.
+#[doc(hidden)]
+pub const VISIBILITY_TICKS: u64 = 100;
+
+/// The longest such tick, in milliseconds.
+#[doc(hidden)]
+pub const VISIBILITY_TICK_MS_MAX: u64 = 1000;
+
+/// The time in milliseconds by which visibility timeouts are postponed, repeatedly, while the
+/// broker holds back the client's input. It lets the settlements that have waited be read first.
+#[doc(hidden)]
+pub const VISIBILITY_GRACE_MS: u64 = 250;
+
+/// The maximum number of ranges of timed-out delivery tags for which a channel ignores a late
+/// settlement. Beyond it the oldest are forgotten, and settling one is an unknown delivery tag.
+#[doc(hidden)]
+pub const TIMED_OUT_RANGES_MAX: usize = 1024;

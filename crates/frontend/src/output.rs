@@ -32,6 +32,7 @@ pub struct Output {
     consumed: u64,
     /// Large bodies, each with the position in `tail` at which it is inserted.
     shared: VecDeque<(u64, Bytes)>,
+    /// The unwritten bytes outside `tail`: those of `shared`, or else external ones.
     shared_bytes: usize,
     total_shared: u64,
     deliveries: Spans,
@@ -94,6 +95,15 @@ impl Output {
         self.shared.push_back((self.position(), bytes));
     }
 
+    /// Counts bytes that a protocol without a wire format holds for its client, so that the same
+    /// backpressure, leases and statistics apply to them. Such a protocol appends nothing else.
+    #[doc(hidden)]
+    pub fn push_external(&mut self, n: usize) {
+        debug_assert!(self.tail.is_empty() && self.shared.is_empty());
+        self.shared_bytes += n;
+        self.total_shared += n as u64;
+    }
+
     /// Returns the number of bytes not yet written to the socket.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -103,7 +113,7 @@ impl Output {
     /// Returns whether everything has been written.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.tail.is_empty() && self.shared.is_empty()
+        self.tail.is_empty() && self.shared_bytes == 0
     }
 
     /// Returns the number of bytes ever appended. The heartbeat timer uses it to detect outgoing
@@ -195,7 +205,8 @@ impl Output {
                 break;
             }
             let Some((_, body)) = self.shared.front_mut() else {
-                debug_assert!(false, "advanced past the end of the output");
+                debug_assert!(n <= self.shared_bytes, "advanced past the end of the output");
+                self.shared_bytes = self.shared_bytes.saturating_sub(n);
                 break;
             };
             let step = n.min(body.len());

@@ -19,8 +19,12 @@ use crate::output::Output;
 /// argument. No method blocks, reads a clock or touches a socket.
 ///
 /// The methods are generic over the broker, so the per-message path has no dynamic dispatch.
+///
+/// The defaults are released, and suit only a protocol without consumers and without buffered
+/// input. Each implementation in this workspace has `#[deny(clippy::missing_trait_methods)]`.
 pub trait Protocol: Sized {
-    /// The protocol's name in the management API, such as `AMQP 0-9-1`.
+    /// The protocol's name in the management API, such as `AMQP 0-9-1`. Its letters and digits, in
+    /// lower case, are the `protocol` label of metrics.
     const NAME: &'static str;
 
     /// Creates the state machine for a client that has just connected.

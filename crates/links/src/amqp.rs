@@ -2,10 +2,14 @@
 //!
 //! A connection has no task: it reads, writes and sends heartbeats while one of its futures is
 //! polled. It uses one channel for messages, and one for requests so that a refused request does
-//! not interrupt the messages.
+//! not interrupt the messages. Its end is a stream of frames, or the local broker itself.
 
+mod cc;
 mod control;
+mod end;
+mod event;
 mod handshake;
+mod local;
 mod request;
 mod wire;
 
@@ -14,13 +18,18 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::BytesMut;
 use leveret_codec::amqp::{AMQPClass, channel, confirm, connection, queue};
-use leveret_codec::{Frame, FrameKind, Table, Value, put_method};
+use leveret_codec::{FRAME_OVERHEAD, Table, Value, put_body, put_content_header, put_publish};
+use leveret_engine::Settlement;
 use leveret_engine::link::Description;
+use leveret_frontend::internal::PackedMessage;
 use tokio::time::{Sleep, sleep, timeout};
 
-use control::Control;
+pub(crate) use cc::copy_unrouted;
+use control::{Control, Outlet as _};
+use end::End;
+pub(crate) use event::{Envelope, Event};
+use local::Local;
 pub(crate) use request::short;
 pub use request::{Binding, Reply, Request, table_of};
 use wire::Wire;
@@ -76,7 +85,7 @@ pub(crate) struct Publishing {
 
 /// An open connection. Its errors name the link's side and the URI.
 pub struct Connection {
-    wire: Wire,
+    end: End,
     control: Control,
     reply_timer: Option<Pin<Box<Sleep>>>,
     endpoint: Endpoint,
@@ -144,14 +153,26 @@ impl Connection {
         let late = |step| LinkError::new(format!("{step} timed out after {limit:?}"));
         let budget = host.services().filter(|_| !endpoint.is_local());
         let reservation = budget.map(Services::reserve_socket).transpose()?;
-        let stream =
-            timeout(limit, endpoint.dial(host)).await.map_err(|_| late("connecting"))??;
-        let mut wire = Wire::new(stream);
-        let agreed = timeout(limit, handshake::run(&mut wire, endpoint, name, publishing)).await;
-        let agreed = agreed.map_err(|_| late("the AMQP handshake"))??;
-        wire.start_heartbeats(agreed.heartbeat_seconds);
+        let (end, agreed) = if let Some((services, identity)) =
+            host.services().zip(endpoint.local_identity())
+        {
+            let properties = handshake::client_properties(name, publishing);
+            let opened =
+                Local::open(services.open_session(identity)?, (endpoint, identity), properties);
+            let (local, agreed) = timeout(limit, opened).await.map_err(|_| late("the login"))??;
+            (End::Local(local), agreed)
+        } else {
+            let stream =
+                timeout(limit, endpoint.dial(host)).await.map_err(|_| late("connecting"))??;
+            let mut wire = Wire::new(stream);
+            let agreed =
+                timeout(limit, handshake::run(&mut wire, endpoint, name, publishing)).await;
+            let agreed = agreed.map_err(|_| late("the AMQP handshake"))??;
+            wire.start_heartbeats(agreed.heartbeat_seconds);
+            (End::Remote(wire), agreed)
+        };
         Ok(Self {
-            wire,
+            end,
             control: Control::new(agreed.channel_max),
             reply_timer: None,
             endpoint: endpoint.clone(),
@@ -205,7 +226,7 @@ impl Connection {
         let delete =
             queue::Delete { queue: short(name)?, if_unused: true, if_empty: true, nowait: false };
         let methods = vec![AMQPClass::Queue(queue::AMQPMethod::Delete(delete))];
-        self.control.start(self.control.request_channel(), methods, &mut self.wire.output);
+        self.control.start(self.control.request_channel(), methods, &mut self.end);
         self.finish_call().await.map(drop)
     }
 
@@ -307,9 +328,9 @@ impl Connection {
         self.close_data_channel().await?;
         let close = connection::Close { reply_code: 200, ..Default::default() };
         let close = AMQPClass::Connection(connection::AMQPMethod::Close(close));
-        put_method(&mut self.wire.output, 0, &close);
+        self.end.send(0, &close);
         self.wait(|control| control.is_closed().then_some(())).await?;
-        self.wire.shut_down().await;
+        self.end.shut_down().await;
         Ok(())
     }
 
@@ -336,7 +357,7 @@ impl Connection {
     }
 
     async fn open_data_channel(&mut self, setup: Vec<AMQPClass>) -> Result<(), LinkError> {
-        self.control.start(DATA_CHANNEL, setup, &mut self.wire.output);
+        self.control.start(DATA_CHANNEL, setup, &mut self.end);
         self.finish_call().await?;
         self.control.protect_data_channel();
         Ok(())
@@ -346,7 +367,7 @@ impl Connection {
     pub(crate) fn start_call(&mut self, requests: &[Request]) {
         match requests.iter().map(Request::to_method).collect() {
             Ok(methods) => {
-                self.control.start(self.control.request_channel(), methods, &mut self.wire.output);
+                self.control.start(self.control.request_channel(), methods, &mut self.end);
             }
             Err(error) => self.control.reject(error),
         }
@@ -381,18 +402,17 @@ impl Connection {
         self.poll_step(cx, Reading::On, |_| Ok(()))
     }
 
-    /// Reads and writes once, and passes the frames of class basic and their content to `handle`.
+    /// Reads and writes once, and passes the events of the data channel to `handle`.
     /// Returns whether anything happened. If not, the task is woken when it can.
     pub(crate) fn poll_step(
         &mut self,
         cx: &mut Context<'_>,
         reading: Reading,
-        handle: impl FnMut(Frame<'_>) -> Result<(), LinkError>,
+        handle: impl FnMut(Event<'_>) -> Result<(), LinkError>,
     ) -> Result<bool, LinkError> {
         self.try_step(cx, reading, handle).map_err(|error| {
             self.is_broken |= self.control.is_closed();
-            // Sends the close-ok, if the stream takes it at once.
-            let _ = self.wire.poll_write(cx);
+            self.end.try_flush(cx);
             self.describe(error)
         })
     }
@@ -401,25 +421,14 @@ impl Connection {
         &mut self,
         cx: &mut Context<'_>,
         reading: Reading,
-        mut handle: impl FnMut(Frame<'_>) -> Result<(), LinkError>,
+        handle: impl FnMut(Event<'_>) -> Result<(), LinkError>,
     ) -> Result<bool, LinkError> {
         if self.is_broken || self.control.is_closed() {
             return Err(LinkError::new("the connection is closed"));
         }
-        let has_progressed =
-            self.wire.poll_io(cx, reading).inspect_err(|_| self.is_broken = true)?;
-        let mut is_answering = false;
-        while reading == Reading::On && !self.control.is_closed() {
-            let next = self.wire.next_frame().inspect_err(|_| self.is_broken = true)?;
-            let Some((frame, output)) = next else { break };
-            is_answering |= frame.channel != 0;
-            if frame.kind == FrameKind::SECTIONS && !self.endpoint.is_local() {
-                return Err(violation("a remote broker has sent extension sections"));
-            }
-            if self.control.passes(frame, output)? {
-                handle(frame)?;
-            }
-        }
+        let Self { end, control, is_broken, .. } = self;
+        let has_progressed = end.poll_io(cx, reading).inspect_err(|_| *is_broken = true)?;
+        let is_answering = reading == Reading::On && end.read(control, is_broken, handle)?;
         // A reply may be queued behind deliveries, and a blocked connection is not read.
         let is_due = self.control.awaits_reply() && self.control.blocked_reason().is_none();
         if is_answering || !is_due || reading == Reading::Suspended {
@@ -437,17 +446,57 @@ impl Connection {
     /// Buffers a method for [`DATA_CHANNEL`].
     pub(crate) fn send(&mut self, method: &AMQPClass) {
         self.control.note_sent(method);
-        put_method(&mut self.wire.output, DATA_CHANNEL, method);
+        self.end.send(DATA_CHANNEL, method);
     }
 
-    /// Returns the buffer of unsent frames. The caller appends whole frames only.
-    pub(crate) fn output(&mut self) -> &mut BytesMut {
-        &mut self.wire.output
+    /// Buffers the ack of a delivery, or with `is_multiple` of all up to it.
+    pub(crate) fn ack(&mut self, tag: u64, is_multiple: bool) {
+        self.end.settle(tag, is_multiple, Settlement::Ack);
     }
 
-    /// Returns whether the stream has accepted all buffered frames.
+    /// Like [`Self::ack`], for a requeue. With `is_multiple`, tag 0 covers all deliveries.
+    pub(crate) fn requeue(&mut self, tag: u64, is_multiple: bool) {
+        self.end.settle(tag, is_multiple, Settlement::Requeue);
+    }
+
+    /// Buffers a message, or one more frame of it if `body_offset` bytes of its body are buffered
+    /// already. Returns the next offset, unless the message is complete.
+    #[inline]
+    pub(crate) fn publish(
+        &mut self,
+        message: &PackedMessage,
+        is_mandatory: bool,
+        body_offset: Option<usize>,
+    ) -> Option<usize> {
+        let hides_cc = self.needs_cc_hidden();
+        let out = match &mut self.end {
+            End::Remote(wire) => &mut wire.output,
+            End::Local(local) => {
+                local.publish(message, is_mandatory);
+                return None;
+            }
+        };
+        if body_offset.is_none() {
+            let hidden = if hides_cc { cc::hide(message.properties()) } else { None };
+            let properties = hidden.as_deref().unwrap_or_else(|| message.properties());
+            put_publish(out, DATA_CHANNEL, message.address(), is_mandatory);
+            put_content_header(out, DATA_CHANNEL, message.body().len() as u64, properties);
+        }
+        let (body, start) = (message.body(), body_offset.unwrap_or(0));
+        let end = body.len().min(start + self.frame_max as usize - FRAME_OVERHEAD);
+        put_body(out, DATA_CHANNEL, self.frame_max, &body[start..end]);
+        (end < body.len()).then_some(end)
+    }
+
+    /// Returns the size of all that is buffered.
+    #[inline]
+    pub(crate) fn unsent_bytes(&self) -> usize {
+        self.end.unsent_bytes()
+    }
+
+    /// Returns whether the stream or the local broker has accepted all that was buffered.
     pub(crate) fn is_flushed(&self) -> bool {
-        self.wire.is_flushed()
+        self.end.is_flushed()
     }
 
     /// Returns whether frames can still be sent on [`DATA_CHANNEL`].

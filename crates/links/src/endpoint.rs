@@ -85,6 +85,14 @@ impl Endpoint {
         self
     }
 
+    /// Returns the permissions of a connection to this endpoint, if it is local.
+    pub(crate) fn local_identity(&self) -> Option<Identity> {
+        match self.address {
+            Address::Local(identity) => Some(identity),
+            Address::Remote { .. } => None,
+        }
+    }
+
     pub(crate) fn options(&self) -> &Options {
         &self.options
     }

@@ -1,11 +1,13 @@
 //! The interface through which a link reaches the broker that runs it.
 
 use std::sync::Arc;
+use std::task::Context;
 
 use leveret_engine::QueueId;
 use leveret_engine::link::LinkProgress;
 use leveret_engine::topology::BindingWatch;
 use leveret_engine::view::BoxFuture;
+use leveret_frontend::InternalClient;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 
@@ -32,8 +34,10 @@ pub enum Identity {
 pub trait Host: Send + Sync {
     /// Opens a connection to the local broker without a socket. The caller starts with the protocol
     /// header, and authenticates with SASL `PLAIN` for [`Identity::Login`] and with `EXTERNAL`
-    /// otherwise.
-    fn connect(&self, identity: Identity) -> BoxFuture<'_, Result<Box<dyn Transport>, LinkError>>;
+    /// otherwise. leveret's own server needs no such stream, and keeps the default, which fails.
+    fn connect(&self, _identity: Identity) -> BoxFuture<'_, Result<Box<dyn Transport>, LinkError>> {
+        Box::pin(std::future::ready(Err(LinkError::new("this host has no stream to its broker"))))
+    }
     /// Subscribes to the bindings from an exchange of the link's vhost, if that exchange exists.
     fn watch_bindings(&self, _exchange: &str) -> Option<BindingWatch> {
         None
@@ -63,9 +67,31 @@ pub trait Host: Send + Sync {
     }
 }
 
-/// The server's descriptor budget, and its storage for one link.
+/// The broker's side of a connection without frames. Dropping it disconnects.
+#[doc(hidden)]
+pub trait LocalSession: Send {
+    /// Returns the client, which queues the requests and the results.
+    fn client(&mut self) -> &mut InternalClient;
+    /// Lets the broker process requests, events and timers, and deliver while there is room.
+    /// Returns whether anything happened. If not, the task is woken when it can.
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> bool;
+    /// Returns whether the results may be read. If so, the caller must read all of them, which
+    /// makes room for more.
+    ///
+    /// # Errors
+    /// Fails if they include deliveries that may have gone to other consumers. The connection has
+    /// ended then.
+    fn take_output(&mut self) -> Result<bool, LinkError>;
+}
+
+/// The server's local connections, its descriptor budget, and its storage for one link.
 #[doc(hidden)]
 pub trait Services: Send + Sync {
+    /// Opens a connection to the local broker, in place of [`Host::connect`].
+    ///
+    /// # Errors
+    /// Fails if the link has no owner whose permissions it could use.
+    fn open_session(&self, identity: Identity) -> Result<Box<dyn LocalSession>, LinkError>;
     /// Takes one descriptor from the budget, until the result is dropped.
     ///
     /// # Errors

@@ -25,7 +25,7 @@ pub mod transfer;
 
 pub use defect::defect;
 pub use error::LinkError;
-pub use host::{Host, Identity, Services, Transport};
+pub use host::{Host, Identity, LocalSession, Services, Transport};
 pub use link::{Ending, Link, LinkContext, StopSignal};
 pub use shovel::Shovel;
 pub use status::LinkStatus;

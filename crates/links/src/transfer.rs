@@ -5,7 +5,6 @@
 //! requeueing it would count against the source's delivery limit.
 
 mod calls;
-mod cc;
 mod consumer;
 mod gate;
 mod intake;
@@ -25,7 +24,6 @@ use leveret_codec::{Table, Value};
 use tokio::sync::watch;
 
 pub use calls::{Caller, Calls, calls};
-pub(crate) use cc::copy_unrouted;
 pub use intake::MESSAGE_BYTES_MAX;
 pub(crate) use outage::{Downstream, Redial};
 pub use progress::Progress;

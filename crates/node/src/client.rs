@@ -38,9 +38,6 @@ pub(crate) use self::broker::NodeBroker;
 pub use self::leased::OutputState;
 pub use self::session::ClientSession;
 
-/// The least `frame_max` that a link's connection within this process is offered.
-const LINK_FRAME_BYTES: u32 = 1 << 20;
-
 /// The parts of the node that client sessions call. Each session holds a reference to it.
 pub(crate) struct ClientServices {
     state: Arc<NodeState>,
@@ -122,26 +119,15 @@ impl ClientServices {
         config
     }
 
-    /// Like [`Self::config_for`], for a peer that sends frames. One within this process is a link,
-    /// which adds headers to messages that may have filled a frame already.
-    pub(crate) fn framed_config_for(&self, peer: &Peer) -> Arc<ConnectionConfig> {
-        let mut config = self.config_for(peer);
-        if peer.known.is_some() && (1..LINK_FRAME_BYTES).contains(&config.frame_max) {
-            Arc::make_mut(&mut config).frame_max = LINK_FRAME_BYTES;
-        }
-        config
-    }
-
     /// Registers a connection and returns its session.
     pub(crate) fn open_session<P: Protocol>(
         self: &Arc<Self>,
-        config: Arc<ConnectionConfig>,
         peer: Peer,
         endpoints: Endpoints,
         now: Timestamp,
     ) -> ClientSession<P> {
         let id = self.state.ids().connection();
-        let connection = P::new(id, config, peer, now);
+        let connection = P::new(id, self.config_for(&peer), peer, now);
         let handle = Arc::new(ConnectionHandle::new(id, endpoints));
         self.state.connections().add(&handle);
         self.alarms.notify_client(&handle);
@@ -174,6 +160,6 @@ impl ClientServices {
             known: Some(Arc::clone(user)),
         };
         let endpoints = Endpoints { local: Arc::from("management"), tls: None };
-        self.open_session(self.config_for(&peer), peer, endpoints, now)
+        self.open_session(peer, endpoints, now)
     }
 }

@@ -20,8 +20,8 @@ use leveret_engine::drops::DropTotal;
 use leveret_engine::event::cluster::ClusterEvent;
 use leveret_engine::view::{
     Backlogs, ChannelFlows, ChannelView, ConnectionView, ConsumerView, DelayedMessageView,
-    DeleteConditions, Distribution, ExchangeTotals, PeerAlarm, QueueFlow, QueueMetrics, Registry,
-    ReplicaLogView, RoutedTotals, Totals, VhostTotals,
+    DeleteConditions, Distribution, ExchangeTotals, PeerAlarm, QueueFlow,
+    QueueMetrics, Registry, ReplicaLogView, RoutedTotals, Totals, VhostTotals,
 };
 use leveret_engine::{
     AuthError, BrokerError, Command, ConnectionId, DeathCount, QueueId, QueueMeta, QueueResidence,
@@ -191,7 +191,7 @@ impl Node {
         endpoints: Endpoints,
         now: Timestamp,
     ) -> ClientSession<P> {
-        self.clients.open_session(self.clients.framed_config_for(&peer), peer, endpoints, now)
+        self.clients.open_session(peer, endpoints, now)
     }
 
     /// Opens a session within this process, without heartbeats, for an authenticated user.

@@ -5,10 +5,8 @@
 //!                  \----error, close-----> ClosedByServer --close-ok received-------------> Gone
 //! ```
 
-mod ack_timeout;
-mod acks;
+mod annotation;
 mod authorize;
-mod bcc;
 pub(crate) mod buffered_frames;
 mod calls;
 mod close;
@@ -16,46 +14,31 @@ mod confirms;
 mod consume;
 mod content;
 mod deliver;
-mod exchange_methods;
 mod method_names;
 mod publish;
-mod qos;
-mod queue_methods;
-mod receipts;
 mod reply_to;
-mod sections;
-mod stream_offset;
+mod topology;
 mod transaction;
-mod visibility;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
-use leveret_codec::amqp::{AMQPClass, access as access_class, basic, channel, exchange, queue, tx};
+use leveret_codec::amqp::{AMQPClass, access as access_class, basic, channel, tx};
 use leveret_codec::{
     DecodeError, FRAME_END, Frame, FrameKind, Method, Splitter, decode_method, method_id,
     put_method,
 };
-use leveret_engine::{ChannelCredit, ChannelKey, ConsumerId, QueueId, Settlement};
-use leveret_frontend::{
-    Broker, Call, ChannelInfo, ChannelStats, ConsumerInfo, Delivered, Publisher, Run, Unacked,
-};
+use leveret_engine::{ChannelKey, ConsumerId, Settlement};
+use leveret_frontend::subscriber::{Consumers, SubscriberInfo};
+use leveret_frontend::{Broker, Call, ChannelInfo, ChannelStats, Declarer, Publisher, Subscriber};
 
 use crate::connection::shared::{Context, Shared};
 use crate::error::{ConnectionError, Fault};
 
-pub(crate) use ack_timeout::AckTimer;
-use ack_timeout::TimedOut;
 use authorize::{Authorizing, Operation};
 use buffered_frames::BufferedFrames;
-pub(crate) use consume::Consumer;
 use content::Content;
-use receipts::Receipts;
+pub(crate) use deliver::DeliveryEncoder;
 use reply_to::ReplyConsumer;
-use sections::PendingSections;
+use topology::OkMethod;
 use transaction::Transaction;
-use visibility::Visibility;
-pub(crate) use visibility::VisibilityTimer;
 
 /// The class and method id of basic.publish. Errors in content frames report them.
 const BASIC_PUBLISH: (u16, u16) = (60, 40);
@@ -79,14 +62,10 @@ pub(crate) enum State {
 #[derive(Debug)]
 enum PendingCall {
     Open,
-    Applied(Option<Box<AMQPClass>>),
-    DeclareQueue { nowait: bool },
-    Passive { name: Arc<str>, nowait: bool },
-    DeleteQueue { nowait: bool },
-    Purge { nowait: bool },
-    Consume { consumer: Box<Consumer>, nowait: bool },
-    Cancel { consumer: ConsumerId, nowait: bool },
-    Get { queue: QueueId, no_ack: bool, visibility_ms: u64 },
+    Topology(Option<OkMethod>),
+    Consume { nowait: bool },
+    Cancel { nowait: bool },
+    Get,
     Commit,
     Authorize(Box<Authorizing>),
 }
@@ -99,41 +78,20 @@ pub(crate) struct Channel {
     /// The class and method id being handled, for close methods; `(0, 0)` if none.
     method: (u16, u16),
     content: Content,
-    /// `Some` if the connection carries extension sections.
-    sections: Option<Box<PendingSections>>,
     publisher: Publisher,
+    subscriber: Subscriber,
+    declarer: Declarer,
     /// `Some` in transactional mode, which excludes confirm mode.
     transaction: Option<Box<Transaction>>,
-    unacked: Unacked,
-    /// `Some` once a delivery has been requeued because it timed out.
-    timed_out: Option<Box<TimedOut>>,
-    /// `Some` once a delivery has had a visibility timeout.
-    visibility: Option<Box<Visibility>>,
-    /// `Some` once a consumer has asked for receipts.
-    receipts: Option<Box<Receipts>>,
-    next_delivery_tag: u64,
-    consumers: BTreeMap<Arc<str>, ConsumerId>,
-    prefetch: u16,
-    credit: Option<Arc<ChannelCredit>>,
-    /// Whether the shared credit may have increased since the queues were last notified.
-    credit_changed: bool,
-    /// A round-robin counter that selects the consumer to be offered freed shared credit first.
-    credit_turn: u32,
-    last_queue: Option<Arc<str>>,
-    /// The name for a server-named queue, kept while an external backend decides on it.
-    generated_name: Option<String>,
     reply: Option<ReplyConsumer>,
     waiting: Option<PendingCall>,
     /// Consumers that the broker cancelled during a pending call. The client is notified after the
     /// call's reply.
     deferred_cancels: Vec<ConsumerId>,
-    /// The number of unanswered consumer cancellations of a closing channel or after a timeout.
-    cancelling: u32,
     buffered: BufferedFrames,
     buffered_bytes: usize,
     /// Whether the channel is in the connection's list of channels with confirms to send.
     dirty: bool,
-    scratch_runs: Vec<Run<Delivered>>,
     stats: ChannelStats,
 }
 
@@ -145,29 +103,16 @@ impl Channel {
             state: State::Opening,
             method: (0, 0),
             content: Content::Method,
-            sections: None,
             publisher: Publisher::new(key),
+            subscriber: Subscriber::new(key, prefetch),
+            declarer: Declarer::default(),
             transaction: None,
-            unacked: Unacked::default(),
-            timed_out: None,
-            visibility: None,
-            receipts: None,
-            next_delivery_tag: 1,
-            consumers: BTreeMap::new(),
-            prefetch,
-            credit: None,
-            credit_changed: false,
-            credit_turn: 0,
-            last_queue: None,
-            generated_name: None,
             reply: None,
             waiting: None,
             deferred_cancels: Vec::new(),
-            cancelling: 0,
             buffered: BufferedFrames::default(),
             buffered_bytes: 0,
             dirty: false,
-            scratch_runs: Vec::new(),
             stats: ChannelStats::default(),
         }
     }
@@ -187,17 +132,12 @@ impl Channel {
         self.waiting.is_some()
     }
 
-    pub(crate) fn credit_has_changed(&self) -> bool {
-        self.credit_changed
-    }
-
     /// Asks the node to admit the channel under its limits.
     pub(crate) fn open<B: Broker>(&mut self, context: &mut Context<'_, B>) -> Result<(), Fault> {
         // rabbitmq: a new channel starts without cached permissions
         if let Some(decisions) = context.shared.client.decisions() {
             decisions.clear_cache();
         }
-        self.sections = context.shared.carries_sections.then(Box::default);
         let user = context.shared.client.user_name.clone();
         self.call(Call::OpenChannel { user }, PendingCall::Open, context)
     }
@@ -241,10 +181,7 @@ impl Channel {
         }
         if frame.kind != FrameKind::METHOD {
             self.method = (0, 0);
-            let pending = self.sections.as_mut().filter(|_| frame.kind == FrameKind::SECTIONS);
-            let pending = pending.ok_or(ConnectionError::ExpectedMethod)?;
-            pending.add(frame.payload).map_err(ConnectionError::Sections)?;
-            return Ok(0);
+            return Err(ConnectionError::ExpectedMethod.into());
         }
         match decode_method(frame.payload) {
             Ok(Method::Publish(publish)) => {
@@ -319,7 +256,7 @@ impl Channel {
             basic::AMQPMethod::Consume(method) => self.consume(method, context),
             basic::AMQPMethod::Cancel(method) => self.cancel(method, context),
             // rabbitmq: 4.3 accepts this reply to the basic.cancel of a consumer timeout
-            basic::AMQPMethod::CancelOk(_) if self.timed_out.is_some() => Ok(()),
+            basic::AMQPMethod::CancelOk(_) if self.subscriber.has_had_ack_timeout() => Ok(()),
             basic::AMQPMethod::Get(method) => self.get(method, context),
             basic::AMQPMethod::RecoverAsync(method) => self.recover(method.requeue, context),
             basic::AMQPMethod::Recover(method) => {
@@ -328,37 +265,6 @@ impl Channel {
                 self.reply(AMQPClass::Basic(ok), context);
                 Ok(())
             }
-            _ => Err(ConnectionError::UnimplementedMethod.into()),
-        }
-    }
-
-    fn queue<B: Broker>(
-        &mut self,
-        method: &queue::AMQPMethod,
-        payload: &[u8],
-        context: &mut Context<'_, B>,
-    ) -> Result<(), Fault> {
-        match method {
-            queue::AMQPMethod::Declare(method) => self.queue_declare(method, payload, context),
-            queue::AMQPMethod::Bind(method) => self.queue_bind(method, payload, context),
-            queue::AMQPMethod::Unbind(method) => self.queue_unbind(method, payload, context),
-            queue::AMQPMethod::Purge(method) => self.queue_purge(method, context),
-            queue::AMQPMethod::Delete(method) => self.queue_delete(method, context),
-            _ => Err(ConnectionError::UnimplementedMethod.into()),
-        }
-    }
-
-    fn exchange<B: Broker>(
-        &mut self,
-        method: &exchange::AMQPMethod,
-        payload: &[u8],
-        context: &mut Context<'_, B>,
-    ) -> Result<(), Fault> {
-        match method {
-            exchange::AMQPMethod::Declare(method) => self.exchange_declare(method, context),
-            exchange::AMQPMethod::Delete(method) => self.exchange_delete(method, context),
-            exchange::AMQPMethod::Bind(method) => self.exchange_bind(method, payload, context),
-            exchange::AMQPMethod::Unbind(method) => self.exchange_unbind(method, payload, context),
             _ => Err(ConnectionError::UnimplementedMethod.into()),
         }
     }
@@ -405,27 +311,19 @@ impl Channel {
     }
 
     /// Returns a snapshot for the management API.
-    pub(crate) fn info<'a>(
-        &mut self,
-        consumers: impl Fn(ConsumerId) -> Option<&'a Consumer>,
-    ) -> ChannelInfo {
-        let (uncommitted, uncommitted_acks) =
-            self.transaction.as_ref().map_or((0, 0), |transaction| transaction.uncommitted());
+    pub(crate) fn info(&mut self, consumers: &Consumers) -> ChannelInfo {
+        let SubscriberInfo { consumers, unacked, uncommitted_acks, prefetch, global_prefetch } =
+            self.subscriber.info(consumers);
         self.stats.flush();
         ChannelInfo {
             key: self.key,
-            consumers: self
-                .consumers
-                .values()
-                .filter_map(|id| consumers(*id))
-                .map(consumer_info)
-                .collect(),
-            unacked: self.unacked.len(),
+            consumers,
+            unacked,
             unconfirmed: self.publisher.unconfirmed(),
-            uncommitted,
+            uncommitted: self.transaction.as_ref().map_or(0, |it| it.n_uncommitted()),
             uncommitted_acks,
-            prefetch: self.prefetch,
-            global_prefetch: self.credit.as_ref().map_or(0, |credit| credit.limit()),
+            prefetch,
+            global_prefetch,
             confirm: self.publisher.is_confirming(),
             transactional: self.transaction.is_some(),
             waiting: self.is_waiting(),
@@ -437,18 +335,5 @@ impl Channel {
     /// Discards the cached routes, which depend on the user's permissions.
     pub(crate) fn clear_routes(&mut self) {
         self.publisher.clear_routes();
-    }
-}
-
-fn consumer_info(consumer: &Consumer) -> ConsumerInfo {
-    ConsumerInfo {
-        id: consumer.id,
-        tag: consumer.tag.clone(),
-        queue: consumer.queue,
-        queue_name: consumer.queue_name.clone(),
-        no_ack: consumer.no_ack,
-        exclusive: consumer.exclusive,
-        prefetch: consumer.prefetch,
-        arguments: consumer.arguments.clone(),
     }
 }

@@ -28,6 +28,7 @@ use leveret_frontend::{
     ConnectionInfo, ConnectionState, Output, Peer, Watchers,
 };
 
+use crate::channel::DeliveryEncoder;
 use crate::handshake::Login;
 use crate::limits::BUFFERED_BYTES_MAX;
 
@@ -126,13 +127,6 @@ impl Connection {
         }
     }
 
-    /// Lets messages travel with their extension sections. Call it before any input, and only for a
-    /// peer within the process.
-    #[doc(hidden)]
-    pub fn carry_sections(&mut self) {
-        self.shared.carries_sections = true;
-    }
-
     /// Processes input and returns the number of bytes consumed.
     ///
     /// Input remains if a frame is incomplete or the connection applies backpressure
@@ -166,13 +160,12 @@ impl Connection {
     #[must_use]
     pub fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool {
         let Self { shared, channels, .. } = self;
-        let Some(consumer) = shared.consumers.get(&delivery.consumer) else { return false };
-        let Some(channel) = channels.get_mut(consumer.channel) else { return false };
-        let deadline = shared.ack_timer.start(consumer.ack_timeout_ms(), shared.now);
-        let counted = channel.deliver(consumer, delivery, deadline, shared.frame_max, out);
-        let timer = &mut shared.visibility_timer;
-        channel.start_visibility_timeout(delivery.n, consumer.visibility_ms, timer, shared.now);
-        shared.client.counters.messages.add(&counted);
+        let Some(recipient) = shared.consumers.recipient(delivery, shared.now) else {
+            return false;
+        };
+        let Some(channel) = channels.get_mut(recipient.channel()) else { return false };
+        let mut encoder = DeliveryEncoder::new(shared.frame_max, out);
+        channel.deliver(recipient, &mut shared.client, &mut encoder);
         true
     }
 
@@ -184,14 +177,7 @@ impl Connection {
 
     /// Reports delivered messages to the firehose and to distributed tracing.
     pub fn tap<B: Broker>(&self, delivery: &Delivery, watchers: Watchers, broker: &mut B) {
-        let Some(consumer) = self.shared.consumers.get(&delivery.consumer) else { return };
-        self.shared.client.tap_delivered(
-            consumer.channel,
-            consumer.queue,
-            delivery,
-            watchers,
-            broker,
-        );
+        self.shared.consumers.tap(&self.shared.client, delivery, watchers, broker);
     }
 
     /// Ends a turn and sends the publisher confirms that are ready.
@@ -287,7 +273,7 @@ impl Connection {
     pub fn channel_infos(&mut self) -> Vec<ChannelInfo> {
         let Self { shared, channels, .. } = self;
         let numbers = channels.numbers().into_iter();
-        let info = |number| Some(channels.get_mut(number)?.info(|id| shared.consumers.get(&id)));
+        let info = |number| Some(channels.get_mut(number)?.info(&shared.consumers));
         numbers.filter_map(info).collect()
     }
 
@@ -309,7 +295,7 @@ impl Connection {
         let Self { shared, channels, .. } = self;
         let mut context = Context { shared, broker, out, now };
         context.flush_settles();
-        for channel in channels.iter_mut().filter(|channel| channel.credit_has_changed()) {
+        for channel in channels.iter_mut() {
             channel.announce_credit(&mut context);
         }
     }

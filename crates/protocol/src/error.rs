@@ -2,9 +2,7 @@
 //! because clients match on them. Errors common to all protocols arrive as an [`ErrorReply`].
 
 use leveret_codec::{DecodeError, ReplyCode, method_id};
-use leveret_engine::annotation::InvalidAnnotation;
-use leveret_engine::record::sections::SectionError;
-use leveret_engine::{BrokerError, ResourceName};
+use leveret_engine::BrokerError;
 use leveret_frontend::{ErrorReply, PublishError, format_octets};
 
 /// An error that closes a channel. The connection and its other channels stay open.
@@ -13,8 +11,6 @@ use leveret_frontend::{ErrorReply, PublishError, format_octets};
 pub(crate) enum ChannelError {
     /// An error from the broker or the frontend with a channel-level reply code.
     Refused(ErrorReply),
-    /// An empty queue name on a channel that has declared no queue.
-    NoPreviousQueue,
     /// tx.commit or tx.rollback without tx.select.
     NotTransactional,
     /// confirm.select after tx.select.
@@ -29,19 +25,6 @@ pub(crate) enum ChannelError {
     ReplyConsumerSet,
     /// A direct reply-to consumer with manual acknowledgement.
     ReplyConsumerAcks,
-    /// A stream consumer without a prefetch.
-    StreamPrefetch(ResourceName),
-    /// An annotation with an invalid header.
-    Annotation(InvalidAnnotation),
-    /// An annotation with a body.
-    AnnotationBody,
-    /// A delivery was not acked in time.
-    AckTimeout {
-        /// The channel number.
-        channel: u16,
-        /// The timeout in milliseconds.
-        timeout_ms: u64,
-    },
 }
 
 /// An error that closes the connection.
@@ -100,11 +83,6 @@ pub(crate) enum ConnectionError {
     },
     /// A method on channel 0 that is not legal in this state.
     UnexpectedMethod(&'static str),
-    /// A failed login with this mechanism; sent only to clients with the
-    /// `authentication_failure_close` capability.
-    LoginRefused(String),
-    /// A connection within the process has sent invalid extension sections.
-    Sections(SectionError),
     /// basic.publish with the `immediate` flag.
     Immediate,
     /// basic.qos with a non-zero `prefetch_size`.
@@ -113,10 +91,6 @@ pub(crate) enum ConnectionError {
     FlowOff,
     /// basic.recover without requeue.
     RecoverWithoutRequeue,
-    /// A consumer tag that is already in use on the channel.
-    ConsumerTagReused(String),
-    /// More consumers on a channel than configured.
-    ConsumerMax(u32),
     /// The node closes the connection.
     Forced {
         /// The reply code.
@@ -144,9 +118,6 @@ impl ChannelError {
     pub(crate) fn reply(&self) -> ErrorReply {
         let explanation = match self {
             Self::Refused(reply) => return reply.clone(),
-            Self::NoPreviousQueue => {
-                return ErrorReply::new(ReplyCode::NOT_FOUND, "no previously declared queue");
-            }
             Self::NotTransactional => "channel is not transactional",
             Self::TxToConfirm => "cannot switch from tx to confirm mode",
             Self::ConfirmToTx => "cannot switch from confirm to tx mode",
@@ -154,16 +125,6 @@ impl ChannelError {
             Self::TransactionTooLarge => "transaction is too large",
             Self::ReplyConsumerSet => "reply consumer already set",
             Self::ReplyConsumerAcks => "reply consumer cannot acknowledge",
-            Self::StreamPrefetch(queue) => {
-                &format!("consumer prefetch count is not set for stream {queue}")
-            }
-            Self::Annotation(error) => &format!("invalid annotation: {error}"),
-            Self::AnnotationBody => "invalid annotation: the body must be empty",
-            Self::AckTimeout { channel, timeout_ms } => &format!(
-                "delivery acknowledgement on channel {channel} timed out. Timeout value used: \
-                 {timeout_ms} ms. This timeout value can be configured, see consumers doc guide \
-                 to learn more"
-            ),
         };
         ErrorReply::new(ReplyCode::PRECONDITION_FAILED, explanation)
     }
@@ -191,10 +152,9 @@ impl ConnectionError {
     fn code(&self) -> ReplyCode {
         match self {
             Self::Refused(reply) | Self::Undecodable(_, reply) => reply.code,
-            Self::UnknownFrame { .. }
-            | Self::Framing { .. }
-            | Self::BodyTooLong
-            | Self::Sections(_) => ReplyCode::FRAME_ERROR,
+            Self::UnknownFrame { .. } | Self::Framing { .. } | Self::BodyTooLong => {
+                ReplyCode::FRAME_ERROR
+            }
             Self::UnexpectedFrame { .. }
             | Self::ExpectedMethod
             | Self::ExpectedHeader
@@ -204,10 +164,7 @@ impl ConnectionError {
             Self::ChannelNotOpen | Self::ChannelOpenTwice | Self::UnexpectedMethod(_) => {
                 ReplyCode::CHANNEL_ERROR
             }
-            Self::ChannelMax { .. } | Self::ConsumerTagReused(_) | Self::ConsumerMax(_) => {
-                ReplyCode::NOT_ALLOWED
-            }
-            Self::LoginRefused(_) => ReplyCode::ACCESS_REFUSED,
+            Self::ChannelMax { .. } => ReplyCode::NOT_ALLOWED,
             Self::Immediate
             | Self::PrefetchSize(_)
             | Self::FlowOff
@@ -236,14 +193,7 @@ impl ConnectionError {
             Self::UnexpectedMethod(state) => {
                 format!("unexpected method in connection state {state}")
             }
-            Self::LoginRefused(mechanism) => format!(
-                "Login was refused using authentication mechanism {mechanism}. For details see \
-                 the broker logfile."
-            ),
-            Self::Sections(error) => error.to_string(),
             Self::PrefetchSize(size) => format!("prefetch_size!=0 ({size})"),
-            Self::ConsumerTagReused(tag) => format!("attempt to reuse consumer tag '{tag}'"),
-            Self::ConsumerMax(max) => format!("reached maximum ({max}) of consumers per channel"),
             Self::Forced { text, .. } => text.clone(),
             fixed => fixed.fixed_text().to_owned(),
         }
@@ -320,6 +270,13 @@ impl From<ErrorReply> for Fault {
     }
 }
 
+impl From<Box<ErrorReply>> for Fault {
+    #[cold]
+    fn from(reply: Box<ErrorReply>) -> Self {
+        (*reply).into()
+    }
+}
+
 impl From<BrokerError> for Fault {
     #[cold]
     fn from(error: BrokerError) -> Self {
@@ -373,7 +330,8 @@ mod tests {
 
     #[test]
     fn long_reply_text_is_truncated_to_255_bytes() {
-        let error = ConnectionError::ConsumerTagReused("t".repeat(255));
+        let error =
+            ConnectionError::Refused(leveret_frontend::subscriber::tag_in_use(&"t".repeat(255)));
         let text = error.reply().text;
         assert_eq!(text.len(), 255);
         assert!(text.starts_with("NOT_ALLOWED - attempt to reuse consumer tag 'ttt"));

@@ -13,7 +13,9 @@ use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{ProtocolHeader, REFUSAL, Table, put_method};
 use leveret_engine::auth::{Credentials, LoginRequest, LoginResult};
 use leveret_engine::{BrokerError, Timestamp};
-use leveret_frontend::{Access, Answer, Broker, Call, ConnectionEnd, Deferred, Mechanism, Output};
+use leveret_frontend::{
+    Access, Answer, Broker, Call, ConnectionEnd, Deferred, ErrorReply, Mechanism, Output,
+};
 
 use crate::connection::backend::BackendWait;
 use crate::connection::shared::Capabilities;
@@ -76,7 +78,7 @@ impl Connection {
         out: &mut Output,
     ) {
         self.login.client_properties = Table::from(&method.client_properties);
-        self.shared.capabilities = capabilities(&self.login.client_properties);
+        self.shared.set_capabilities(capabilities(&self.login.client_properties));
         let name = method.mechanism.as_str();
         let mechanism = Mechanism::parse(name).filter(|mechanism| self.offers(*mechanism));
         let Some(mechanism) = mechanism else {
@@ -140,7 +142,7 @@ impl Connection {
     ) {
         self.set_end(ConnectionEnd::LoginRefused { user: user.to_owned(), reason });
         if self.shared.capabilities.authentication_failure_close {
-            let error = ConnectionError::LoginRefused(mechanism.name().to_owned());
+            let error = ConnectionError::Refused(ErrorReply::login_refused(mechanism));
             self.put_close(&error, (0, 0), now, out);
         } else {
             self.silent_close(String::new(), now);

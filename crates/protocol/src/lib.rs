@@ -3,18 +3,17 @@
 //! This crate does no IO, reads no clock, draws no random numbers and starts no tasks. The node
 //! drives a [`Connection`] through [`leveret_frontend::Protocol`] with socket input and events, and
 //! the server writes its [`Output`]. The connection reaches the rest of the broker through
-//! [`Broker`]. Permission checks, routing and confirm tracking are shared with other protocols, in
-//! [`leveret_frontend`].
+//! [`Broker`]. The broker's rules are in [`leveret_frontend`]; this crate maps frames onto them.
 //!
 //! ```text
-//!                    ┌ handshake ┐                    ┌ publish → Publisher ┐
-//! bytes → Connection ┤  frames   ├→ Channel (methods) ┤ acks → Unacked      ├→ Broker
-//!                    └ heartbeat ┘                    └ consume, get, …     ┘
+//!                    ┌ handshake ┐                    ┌ publish  → Publisher  ┐
+//! bytes → Connection ┤  frames   ├→ Channel (methods) ┤ consume  → Subscriber ├→ Broker
+//!                    └ heartbeat ┘                    └ topology → Declarer   ┘
 //! Broker → Event / Delivery → Channel → confirms, deliver → Output → bytes
 //! ```
 //!
 //! Start reading at `connection.rs`, then `channel.rs`. The hot path is in `channel/publish.rs`,
-//! `channel/deliver.rs` and `channel/acks.rs`.
+//! `channel/deliver.rs` and `channel/consume.rs`.
 
 #![forbid(unsafe_code)]
 

@@ -36,35 +36,9 @@ pub const FRAME_MIN: u32 = 4096;
 /// with 406. RabbitMQ has no such limit.
 pub const TRANSACTION_BYTES_MAX: usize = 128 * 1024 * 1024;
 
-/// The maximum number of uncommitted settlements per channel, counted in runs of consecutive tags.
-pub const TRANSACTION_ACKS_MAX: usize = 1_000_000;
-
 /// The delay in milliseconds between a handshake error and closing the socket. It slows down
 /// password guessing. The value is RabbitMQ's.
 pub const SILENT_CLOSE_MS: u64 = 3_000;
 
 /// The maximum time in milliseconds that the server waits for close-ok.
 pub const CLOSE_WAIT_MS_MAX: u64 = 30_000;
-
-/// The number of consumers that a closing channel cancels in one step, which takes a few
-/// milliseconds. Other clients are served between and during the steps.
-pub const CANCELS_PER_STEP: usize = 1024;
-
-/// The resolution of delivery acknowledgement timeouts, in milliseconds. A timeout fires at most
-/// this much late.
-pub const CONSUMER_TIMEOUT_TICK_MS: u64 = 1000;
-
-/// The resolution of a visibility timeout, as the number of ticks in it. A timeout fires at most
-/// one tick late.
-pub const VISIBILITY_TICKS: u64 = 100;
-
-/// The longest such tick, in milliseconds.
-pub const VISIBILITY_TICK_MS_MAX: u64 = 1000;
-
-/// The time in milliseconds by which visibility timeouts are postponed, repeatedly, while the
-/// broker holds back the client's input. It lets the settlements that have waited be read first.
-pub const VISIBILITY_GRACE_MS: u64 = 250;
-
-/// The maximum number of ranges of timed-out delivery tags for which a channel ignores a late
-/// settlement. Beyond it the oldest are forgotten, and settling one is an unknown delivery tag.
-pub const TIMED_OUT_RANGES_MAX: usize = 1024;

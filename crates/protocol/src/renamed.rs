@@ -1,4 +1,4 @@
-//! Paths of release 0.1.0 whose items have moved to `leveret_frontend` or `leveret_engine`.
+//! Released paths whose items have moved to `leveret_frontend` or `leveret_engine`.
 
 pub use leveret_engine::with_returns;
 pub use leveret_frontend::{
@@ -13,6 +13,27 @@ pub(crate) mod limits {
         BODY_BYTES_CEILING, EXCHANGES_COUNTED, QUEUES_COUNTED, ROUTE_ADDRESS_MAX, ROUTES_CACHED,
         UNCONFIRMED_MAX,
     };
+
+    /// Moved to `leveret_frontend::limits`.
+    pub const CANCELS_PER_STEP: usize = leveret_frontend::limits::CANCELS_PER_STEP;
+
+    /// Moved to `leveret_frontend::limits`.
+    pub const CONSUMER_TIMEOUT_TICK_MS: u64 = leveret_frontend::limits::CONSUMER_TIMEOUT_TICK_MS;
+
+    /// Moved to `leveret_frontend::limits`.
+    pub const TIMED_OUT_RANGES_MAX: usize = leveret_frontend::limits::TIMED_OUT_RANGES_MAX;
+
+    /// Moved to `leveret_frontend::limits`.
+    pub const TRANSACTION_ACKS_MAX: usize = leveret_frontend::limits::TRANSACTION_ACKS_MAX;
+
+    /// Moved to `leveret_frontend::limits`.
+    pub const VISIBILITY_GRACE_MS: u64 = leveret_frontend::limits::VISIBILITY_GRACE_MS;
+
+    /// Moved to `leveret_frontend::limits`.
+    pub const VISIBILITY_TICK_MS_MAX: u64 = leveret_frontend::limits::VISIBILITY_TICK_MS_MAX;
+
+    /// Moved to `leveret_frontend::limits`.
+    pub const VISIBILITY_TICKS: u64 = leveret_frontend::limits::VISIBILITY_TICKS;
 
     /// The old name of [`crate::limits::BUFFERED_BYTES_MAX`].
     #[deprecated(note = "renamed to `BUFFERED_BYTES_MAX`")]

@@ -1,9 +1,9 @@
 //! Sockets: AMQP and HTTP listeners, the task of each client connection, and TLS.
 
-mod connection_log;
+pub(crate) mod connection_log;
 pub mod connection_task;
 pub(crate) mod control_socket;
-mod deadline;
+pub(crate) mod deadline;
 pub mod http;
 pub(crate) mod link_peer;
 pub mod listener;

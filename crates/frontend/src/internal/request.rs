@@ -1,10 +1,21 @@
 //! The requests and responses of an [`InternalClient`](super::InternalClient).
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leveret_engine::{Delivery, Record, Settlement, with_returns};
+use leveret_codec::{FRAME_OVERHEAD, ReplyCode, Table};
+use leveret_engine::Settlement;
+
+use super::message::{DeliveredRun, PackedMessage};
+use super::responses::OVERHEAD_BYTES;
+use crate::config::ConnectionConfig;
+use crate::declarer::{Binding, TopologyReply, TopologyRequest};
+use crate::error::{ErrorReply, format_octets};
+use crate::publisher::message::check_body_size;
+use crate::subscriber::FetchedMessage;
+
+/// The bytes of an AMQP content header before the properties.
+const CONTENT_HEADER_FIXED: usize = 12;
 
 /// An operation that an internal client performs. Requests are processed in order.
 #[derive(Clone, Debug)]
@@ -16,7 +27,7 @@ pub enum Request {
         /// The vhost's name.
         vhost: Arc<str>,
     },
-    /// Opens the client's only channel, subject to the channel limits. Responds with
+    /// Opens the channel, subject to the channel limits. Responds with
     /// [`Response::Opened`].
     OpenChannel {
         /// Whether publisher confirms are on.
@@ -44,6 +55,112 @@ pub enum Request {
     /// Requeues the unacknowledged messages as failed deliveries and closes the connection.
     /// Responds with [`Response::Closed`] once the node has processed all earlier requests.
     Close,
+    /// Closes the channel, which can then be opened again. Responds with
+    /// [`Response::ChannelClosed`] once its consumers are cancelled.
+    #[doc(hidden)]
+    CloseChannel,
+    /// Turns publisher confirms on. Responds with [`Response::Done`].
+    #[doc(hidden)]
+    EnableConfirms,
+    /// Like [`Request::Publish`], for a link. A return is a [`Response::Unroutable`].
+    #[doc(hidden)]
+    Forward { message: PackedMessage, mandatory: bool },
+    /// Sets the prefetch of later consumers. Has no response.
+    #[doc(hidden)]
+    SetPrefetch(u16),
+    /// Starts a consumer without timeouts. Responds with [`Response::Subscribed`], which its
+    /// deliveries follow.
+    #[doc(hidden)]
+    Subscribe { queue: Box<str>, tag: Box<str>, no_ack: bool, arguments: Table },
+    /// Cancels a consumer. Responds with [`Response::Unsubscribed`] after its last delivery.
+    #[doc(hidden)]
+    Unsubscribe { tag: Box<str> },
+    /// Like [`Request::Settle`], for all deliveries up to `tag`.
+    #[doc(hidden)]
+    SettleThrough { tag: u64, how: Settlement },
+    /// Reads or changes the topology. Responds with [`Response::Done`].
+    #[doc(hidden)]
+    Topology(Box<TopologyRequest>),
+}
+
+impl Request {
+    /// Returns whether a resource alarm makes the request wait.
+    #[inline]
+    pub(super) fn is_publish(&self) -> bool {
+        matches!(self, Self::Publish(_) | Self::Forward { .. })
+    }
+
+    /// Returns the size that a link's request has in the statistics of its connection.
+    #[inline]
+    pub(super) fn n_bytes(&self) -> usize {
+        match self {
+            Self::Forward { message, .. } => OVERHEAD_BYTES + message.n_bytes(),
+            _ => OVERHEAD_BYTES,
+        }
+    }
+
+    /// Applies the size limits that an AMQP client is subject to. The properties must fit in one
+    /// frame, or the message could not be delivered to AMQP consumers; a link checks that itself.
+    pub(super) fn check_size(&self, config: &ConnectionConfig) -> Result<(), ErrorReply> {
+        let body_bytes = match self {
+            Self::Publish(publish) => {
+                check_properties_size(&publish.properties, config.frame_max as usize)?;
+                publish.body.len()
+            }
+            Self::Forward { message, .. } => message.body().len(),
+            _ => return Ok(()),
+        };
+        Ok(check_body_size(body_bytes as u64, config.max_message_size)?)
+    }
+
+    /// Returns the name of the AMQP method with the same effect, which the log shows.
+    pub(super) fn method_name(&self) -> &'static str {
+        use leveret_engine::Destination::Queue;
+        match self {
+            Self::Open { .. } | Self::Close | Self::CloseChannel => "none",
+            Self::OpenChannel { .. } => "channel.open",
+            Self::EnableConfirms => "confirm.select",
+            Self::Publish(_) | Self::Forward { .. } => "basic.publish",
+            Self::Get { .. } => "basic.get",
+            Self::SetPrefetch(_) => "basic.qos",
+            Self::Subscribe { .. } => "basic.consume",
+            Self::Unsubscribe { .. } => "basic.cancel",
+            Self::Settle { how, .. } | Self::SettleThrough { how, .. } | Self::SettleAll(how) => {
+                if *how == Settlement::Ack {
+                    "basic.ack"
+                } else {
+                    "basic.nack"
+                }
+            }
+            Self::Topology(request) => {
+                use TopologyRequest as T;
+                match &**request {
+                    T::DeclareQueue { .. } | T::CheckQueue { .. } => "queue.declare",
+                    T::DeleteQueue { .. } => "queue.delete",
+                    T::PurgeQueue { .. } => "queue.purge",
+                    T::DeclareExchange { .. } | T::CheckExchange { .. } => "exchange.declare",
+                    T::DeleteExchange { .. } => "exchange.delete",
+                    T::Bind(Binding { destination: Queue(_), .. }) => "queue.bind",
+                    T::Bind(_) => "exchange.bind",
+                    T::Unbind { binding: Binding { destination: Queue(_), .. }, .. } => {
+                        "queue.unbind"
+                    }
+                    T::Unbind { .. } => "exchange.unbind",
+                }
+            }
+        }
+    }
+}
+
+// rabbitmq: framing errors; a payload may exceed the stated maximum by the frame overhead
+fn check_properties_size(properties: &[u8], frame_max: usize) -> Result<(), ErrorReply> {
+    let size = CONTENT_HEADER_FIXED + properties.len();
+    if frame_max == 0 || size <= frame_max {
+        return Ok(());
+    }
+    let (octets, max) = (format_octets(&[]), frame_max.saturating_sub(FRAME_OVERHEAD));
+    let explanation = format!("type 2, {octets}: {{frame_too_large,{size},{max}}}");
+    Err(ErrorReply::new(ReplyCode::FRAME_ERROR, &explanation))
 }
 
 /// A message for [`Request::Publish`].
@@ -75,34 +192,25 @@ pub enum Response {
     Empty,
     /// The connection is closed.
     Closed,
-}
-
-/// A message fetched by [`Request::Get`]. It shares the queue's storage; nothing is copied.
-#[derive(Debug)]
-pub struct FetchedMessage {
-    /// The delivery tag, counted from 1.
-    pub tag: u64,
-    /// The number of ready messages left in the queue.
-    pub remaining: u64,
-    pub(super) delivery: Delivery,
-}
-
-impl FetchedMessage {
-    /// Returns the stored message, with its exchange, routing key and body.
-    #[must_use]
-    pub fn record(&self) -> Record<'_> {
-        self.delivery.block.record(self.delivery.first)
-    }
-
-    /// Returns the properties as a consumer sees them, including the delivery count headers.
-    #[must_use]
-    pub fn properties(&self) -> Cow<'_, [u8]> {
-        with_returns(self.record().properties(), self.delivery.returns)
-    }
-
-    /// Returns whether the message was delivered before.
-    #[must_use]
-    pub fn is_redelivered(&self) -> bool {
-        self.delivery.redelivered || self.record().redelivered()
-    }
+    /// The channel is closed.
+    #[doc(hidden)]
+    ChannelClosed,
+    /// The request is complete.
+    #[doc(hidden)]
+    Done(TopologyReply),
+    /// Like [`Response::Returned`], for a link.
+    #[doc(hidden)]
+    Unroutable { address: Box<[u8]>, body_bytes: usize },
+    /// The consumer has started.
+    #[doc(hidden)]
+    Subscribed { tag: Arc<str> },
+    /// Messages for a consumer.
+    #[doc(hidden)]
+    Delivered(DeliveredRun),
+    /// The consumer has stopped.
+    #[doc(hidden)]
+    Unsubscribed,
+    /// The broker has cancelled a consumer, because its queue is gone.
+    #[doc(hidden)]
+    Cancelled,
 }

@@ -1,5 +1,7 @@
 //! Tests of the internal client against the fake node.
 
+mod link;
+
 use leveret_codec::{Change, Properties, PropertyChanges, TableWriter, ValueView, rewrite};
 use leveret_engine::auth::Grant;
 use leveret_engine::command::{

@@ -17,6 +17,17 @@ pub(super) const REQUESTS_IN_FLIGHT_MAX: usize = 64;
 /// The channel for requests, unless the connection allows only one channel.
 const REQUEST_CHANNEL: u16 = 2;
 
+/// A buffer of the methods for a broker.
+pub(super) trait Outlet {
+    fn send(&mut self, channel: u16, method: &AMQPClass);
+}
+
+impl Outlet for BytesMut {
+    fn send(&mut self, channel: u16, method: &AMQPClass) {
+        put_method(self, channel, method);
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Control {
     request_channel: u16,
@@ -45,7 +56,7 @@ impl Control {
 
     /// Starts a call, and opens its channel if necessary. The result is the reply to the last
     /// method. The methods follow those of an abandoned call.
-    pub(super) fn start(&mut self, channel: u16, methods: Vec<AMQPClass>, out: &mut BytesMut) {
+    pub(super) fn start(&mut self, channel: u16, methods: Vec<AMQPClass>, out: &mut impl Outlet) {
         if self.n_unanswered > 0 && channel != self.call_channel {
             return self.reject(LinkError::new("an abandoned request is still unanswered"));
         }
@@ -54,7 +65,7 @@ impl Control {
         self.unsent.extend(methods);
         if !self.is_open(channel) && self.n_unanswered == 0 {
             let open = channel::AMQPMethod::Open(channel::Open {});
-            put_method(out, channel, &AMQPClass::Channel(open));
+            out.send(channel, &AMQPClass::Channel(open));
             self.n_unanswered = 1;
         }
         self.continue_call(Reply::default(), out);
@@ -65,12 +76,12 @@ impl Control {
         self.result = Some(Err(error));
     }
 
-    fn continue_call(&mut self, reply: Reply, out: &mut BytesMut) {
+    fn continue_call(&mut self, reply: Reply, out: &mut impl Outlet) {
         while self.is_open(self.call_channel)
             && self.n_unanswered < REQUESTS_IN_FLIGHT_MAX
             && let Some(method) = self.unsent.pop_front()
         {
-            put_method(out, self.call_channel, &method);
+            out.send(self.call_channel, &method);
             self.n_unanswered += 1;
         }
         if self.n_unanswered == 0 {
@@ -97,13 +108,11 @@ impl Control {
     ) -> Result<bool, LinkError> {
         match (frame.kind, frame.channel, frame.payload) {
             (FrameKind::METHOD, DATA_CHANNEL, [0, 60, 0, 21 | 31, ..]) => {
-                self.n_unanswered_basic = self.n_unanswered_basic.saturating_sub(1);
+                self.on_basic_reply();
                 Ok(true)
             }
             (FrameKind::METHOD, DATA_CHANNEL, [0, 60, ..])
-            | (FrameKind::HEADER | FrameKind::BODY | FrameKind::SECTIONS, DATA_CHANNEL, _) => {
-                Ok(true)
-            }
+            | (FrameKind::HEADER | FrameKind::BODY, DATA_CHANNEL, _) => Ok(true),
             (FrameKind::HEARTBEAT, ..) => Ok(false),
             (FrameKind::DESCRIPTION, _, fields) => {
                 self.description = Description::from_bytes(fields);
@@ -150,36 +159,84 @@ impl Control {
         out: &mut BytesMut,
     ) -> Result<(), LinkError> {
         use channel::AMQPMethod::{Close, CloseOk, Flow, FlowOk};
-        let is_calling = number == self.call_channel && self.n_unanswered > 0;
         match method {
             AMQPClass::Channel(Close(close)) => {
-                self.is_open[usize::from(number)] = false;
                 put_method(out, number, &AMQPClass::Channel(CloseOk(channel::CloseOk {})));
                 let error = closed("channel", close.reply_code, &close.reply_text);
-                if number == DATA_CHANNEL && self.is_data_channel_protected {
-                    return Err(error);
-                }
-                if is_calling {
-                    self.unsent.clear();
-                    self.n_unanswered = 0;
-                    self.reject(error);
-                }
+                self.on_channel_error(number, error)?;
             }
-            AMQPClass::Channel(CloseOk(_)) => self.is_open[usize::from(number)] = false,
+            AMQPClass::Channel(CloseOk(_)) => self.on_channel_closed(number),
             AMQPClass::Channel(Flow(channel::Flow { active })) => {
                 if number == DATA_CHANNEL {
                     self.is_flow_stopped = !active;
                 }
                 put_method(out, number, &AMQPClass::Channel(FlowOk(channel::FlowOk { active })));
             }
-            _ if !is_calling => return Err(violation("a reply without a request")),
-            reply => {
-                self.is_open[usize::from(number)] = true;
-                self.n_unanswered -= 1;
-                self.continue_call(reply_of(reply), out);
-            }
+            reply => self.on_reply(number, reply_of(reply), out)?,
         }
         Ok(())
+    }
+
+    /// Handles the reply to the oldest unanswered method of the current call.
+    pub(super) fn on_reply(
+        &mut self,
+        channel: u16,
+        reply: Reply,
+        out: &mut impl Outlet,
+    ) -> Result<(), LinkError> {
+        if !self.is_calling(channel) {
+            return Err(violation("a reply without a request"));
+        }
+        self.is_open[usize::from(channel)] = true;
+        self.n_unanswered -= 1;
+        self.continue_call(reply, out);
+        Ok(())
+    }
+
+    /// Handles the reply to a basic.consume or basic.cancel.
+    pub(super) fn on_basic_reply(&mut self) {
+        self.n_unanswered_basic = self.n_unanswered_basic.saturating_sub(1);
+    }
+
+    /// Handles a channel that the broker has closed. Fails if it is the protected data channel.
+    pub(super) fn on_channel_error(
+        &mut self,
+        channel: u16,
+        error: LinkError,
+    ) -> Result<(), LinkError> {
+        self.on_channel_closed(channel);
+        if channel == DATA_CHANNEL && self.is_data_channel_protected {
+            return Err(error);
+        }
+        if self.is_calling(channel) {
+            self.unsent.clear();
+            self.n_unanswered = 0;
+            self.reject(error);
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_channel_closed(&mut self, channel: u16) {
+        self.is_open[usize::from(channel)] = false;
+    }
+
+    pub(super) fn on_closed(&mut self) {
+        self.is_closed = true;
+    }
+
+    /// Records the reason for which the broker accepts no messages, if there is one.
+    pub(super) fn set_blocked(&mut self, reason: Option<&str>) {
+        if reason.is_some() != self.blocked_reason.is_some() {
+            self.blocked_reason = reason.map(printable);
+        }
+    }
+
+    pub(super) fn set_description(&mut self, description: Description) {
+        self.description = description;
+    }
+
+    fn is_calling(&self, channel: u16) -> bool {
+        channel == self.call_channel && self.n_unanswered > 0
     }
 
     /// Makes a closure of the data channel an error of the connection instead of a call's result.

@@ -3,9 +3,8 @@
 use std::future::poll_fn;
 use std::task::Poll;
 
-pub(super) use leveret_client::handshake::Agreed;
 use leveret_client::handshake::{
-    self, Handshake, HandshakeError, Login, Mechanisms, Step, negotiate,
+    self, Agreed, Handshake, HandshakeError, Login, Mechanisms, Step, negotiate,
 };
 use leveret_codec::Table;
 use leveret_engine::link;

@@ -1,6 +1,7 @@
 //! Tests the handshake, calls, heartbeats and time limits of a connection.
 
-use leveret_codec::{FRAME_END, put_heartbeat};
+use bytes::BytesMut;
+use leveret_codec::{FRAME_END, put_heartbeat, put_method};
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::view::LinkKind;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -24,6 +25,11 @@ async fn connected(uri: &str) -> (Connection, Peer) {
     let (host, uris) = (harness.cx.host.clone(), [uri]);
     let (connection, peer) = tokio::join!(open(&*host, &uris), harness.accept());
     (connection.unwrap(), peer)
+}
+
+fn wire(connection: &mut Connection) -> &mut Wire {
+    let End::Remote(wire) = &mut connection.end else { panic!("the connection has no stream") };
+    wire
 }
 
 fn check(name: &str) -> Request {
@@ -131,7 +137,7 @@ async fn unanswered_requests_are_limited_and_time_out() {
 #[tokio::test(start_paused = true)]
 async fn heartbeats_are_sent_and_a_silent_peer_is_noticed_only_while_reading() {
     let (mut connection, peer) = connected("amqp://").await;
-    connection.wire.start_heartbeats(2);
+    wire(&mut connection).start_heartbeats(2);
     let suspended = poll_fn(|cx| {
         while connection.poll_step(cx, Reading::Suspended, |_| Ok(())).unwrap() {}
         Poll::<()>::Pending
@@ -159,7 +165,7 @@ async fn frames_and_unsent_output_are_bounded() {
 
     let (mut connection, peer) = connected("amqp://").await;
     peer.change(|script| script.is_reading = false);
-    connection.output().resize(OUTPUT_BYTES_MAX + 1, 0);
+    wire(&mut connection).output.resize(OUTPUT_BYTES_MAX + 1, 0);
     let error = connection.during(sleep(SECOND)).await.unwrap_err();
     assert!(error.to_string().ends_with("does not read its connection"), "{error}");
 }

@@ -7,11 +7,11 @@
 use leveret_codec::amqp::AMQPClass;
 use leveret_codec::amqp::basic::{self, AMQPMethod};
 use leveret_codec::amqp_types::ShortString;
-use leveret_codec::{Method, decode_method, short_string};
+use leveret_codec::short_string;
 
 use super::{AckMode, Limit, Transfer};
 use crate::LinkError;
-use crate::amqp::{Connection, printable, short, violation};
+use crate::amqp::{Connection, Event, printable, short, violation};
 
 #[derive(PartialEq, Eq)]
 enum State {
@@ -111,23 +111,18 @@ impl Consumer {
         self.n_unanswered_cancels += 1;
     }
 
-    /// Handles a method of class basic other than a delivery.
-    pub(super) fn accept(&mut self, payload: &[u8]) -> Result<(), LinkError> {
-        let Method::Other(AMQPClass::Basic(method)) = decode_method(payload).map_err(violation)?
-        else {
-            return Err(violation("unexpected method on a consuming channel"));
-        };
-        match method {
-            AMQPMethod::QosOk(_) => {}
-            AMQPMethod::ConsumeOk(ok) if self.state == State::Starting => {
-                self.confirmed_tag = Some(ok.consumer_tag.clone());
-                self.state = State::Active(ok.consumer_tag);
+    /// Handles an event other than a delivery.
+    pub(super) fn accept(&mut self, event: Event<'_>) -> Result<(), LinkError> {
+        match event {
+            Event::Subscribed(tag) if self.state == State::Starting => {
+                self.confirmed_tag = Some(tag.clone());
+                self.state = State::Active(tag);
             }
-            AMQPMethod::CancelOk(_) if self.n_unanswered_cancels > 0 => {
+            Event::Unsubscribed if self.n_unanswered_cancels > 0 => {
                 self.n_unanswered_cancels -= 1;
                 self.ack_end = self.next_ack_end;
             }
-            AMQPMethod::Cancel(_) => {
+            Event::Cancelled => {
                 self.state = State::Idle;
                 let queue = printable(self.method.queue.as_str());
                 return Err(LinkError::new(format!(

@@ -3,11 +3,7 @@
 
 use std::collections::VecDeque;
 
-use bytes::BytesMut;
-use leveret_codec::put_ack;
-
 use super::Progress;
-use crate::amqp::DATA_CHANNEL;
 
 pub(super) struct Gate {
     /// The withheld delivery tags, each with the revision of the progress that covers it.
@@ -32,13 +28,11 @@ impl Gate {
         }
     }
 
-    /// Appends one ack for the deliveries that the stored revision covers.
-    pub(super) fn release(&mut self, stored: u64, out: &mut BytesMut) {
+    /// Returns the tag up to which the stored revision newly covers the deliveries.
+    pub(super) fn release(&mut self, stored: u64) -> Option<u64> {
         let n_covered = self.held.partition_point(|(_, revision)| *revision <= stored);
-        if let Some((tag, _)) = self.held.drain(..n_covered).next_back() {
-            self.last_acked = tag;
-            put_ack(out, DATA_CHANNEL, tag, true);
-        }
+        (self.last_acked, _) = self.held.drain(..n_covered).next_back()?;
+        Some(self.last_acked)
     }
 }
 
@@ -54,10 +48,7 @@ mod tests {
             gate.hold(tag.cast_unsigned(), &progress);
         }
         for (stored, tag) in [(0, None), (2, Some(20)), (2, None), (3, Some(30))] {
-            let (mut sent, mut expected) = (BytesMut::new(), BytesMut::new());
-            gate.release(stored, &mut sent);
-            tag.into_iter().for_each(|tag| put_ack(&mut expected, DATA_CHANNEL, tag, true));
-            assert_eq!(sent, expected);
+            assert_eq!(gate.release(stored), tag);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Assembles the frames of deliveries into messages.
+//! Assembles the parts of deliveries into messages.
 //!
 //! A broker closes a connection that is not read for 30 s, which counts against the delivery limit
 //! of all its unacknowledged messages and deletes its exclusive queues. Before that happens the
@@ -8,17 +8,16 @@
 //! Hot path: small messages share an allocation.
 
 use bytes::BytesMut;
-use leveret_codec::{
-    Frame, FrameKind, Properties, decode_content_header, decode_deliver, put_nack,
-};
+use leveret_codec::Properties;
 use leveret_engine::link::Landmark;
+use leveret_frontend::internal::PackedMessage;
 
 use super::progress::STREAM_OFFSET;
 use super::stream::digest;
-use super::window::{Message, WINDOW_MESSAGES_MAX, Window};
+use super::window::{WINDOW_MESSAGES_MAX, Window};
 use super::{Delivery, Outgoing, Rewrite, Verdict};
 use crate::LinkError;
-use crate::amqp::{DATA_CHANNEL, violation};
+use crate::amqp::{Connection, Envelope, violation};
 
 /// The maximum size of a message body, which is also RabbitMQ's. A larger one fails the attempt.
 pub const MESSAGE_BYTES_MAX: u64 = 512 << 20;
@@ -29,7 +28,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// The size of a content header frame without its properties.
 const HEADER_FRAME_BYTES: usize = 20;
 
-/// The next frame of a delivery.
+/// The next part of a delivery.
 #[derive(Clone, Copy)]
 enum Expected {
     Deliver,
@@ -55,7 +54,7 @@ pub(super) struct Intake<'a> {
     expected: Expected,
     tag: u64,
     is_redelivered: bool,
-    /// The extension sections of the message, which only the local broker sends.
+    /// The extension sections of the message, which only the local broker hands over.
     sections: Vec<u8>,
     address: Vec<u8>,
     outgoing: Outgoing,
@@ -98,7 +97,7 @@ impl<'a> Intake<'a> {
 
     /// Returns whether a message has partly arrived.
     pub(super) fn is_busy(&self) -> bool {
-        !matches!(self.expected, Expected::Deliver) || !self.sections.is_empty()
+        !matches!(self.expected, Expected::Deliver)
     }
 
     pub(super) fn is_stream(&self) -> bool {
@@ -134,45 +133,63 @@ impl<'a> Intake<'a> {
 
     /// Requeues the discarded messages. Their nacks must precede the window's acks, or the source
     /// would use that credit for newer messages.
-    pub(super) fn stop_shedding(&mut self, out: &mut BytesMut) {
+    pub(super) fn stop_shedding(&mut self, source: &mut Connection) {
         for tag in self.shed.take().unwrap_or_default() {
-            put_nack(out, DATA_CHANNEL, tag, false, true);
+            source.requeue(tag, false);
         }
     }
 
-    /// Handles a basic.deliver or a content frame, and adds a complete message to the window.
-    pub(super) fn accept(
+    /// Handles the start of a delivery.
+    pub(super) fn on_deliver(&mut self, envelope: &Envelope<'_>) -> Result<(), LinkError> {
+        let Expected::Deliver = self.expected else { return Err(out_of_order()) };
+        // An ack of multiple messages relies on this order.
+        if envelope.tag <= self.tag {
+            return Err(violation("delivery tags do not increase"));
+        }
+        (self.tag, self.is_redelivered) = (envelope.tag, envelope.is_redelivered);
+        envelope.sections.clone_into(&mut self.sections);
+        envelope.address.clone_into(&mut self.address);
+        self.expected = Expected::Header;
+        Ok(())
+    }
+
+    /// Handles the properties of a delivery.
+    pub(super) fn on_header(
         &mut self,
-        frame: Frame<'_>,
+        body_bytes: u64,
+        properties: &[u8],
         window: &mut Window,
     ) -> Result<(), LinkError> {
-        let n_bytes_left = match (self.expected, frame.kind) {
-            (Expected::Deliver, FrameKind::METHOD) => return self.on_deliver(frame.payload),
-            (Expected::Deliver, FrameKind::SECTIONS) => {
-                self.sections.extend_from_slice(frame.payload);
-                return Ok(());
-            }
-            (Expected::Header, FrameKind::HEADER) => {
-                let body_bytes = self.on_header(frame.payload, window)?;
-                self.sections.clear();
-                body_bytes
-            }
-            (Expected::Body { n_bytes_left }, FrameKind::BODY) => {
-                let rest = n_bytes_left.checked_sub(frame.payload.len());
-                let rest = rest.ok_or_else(|| violation("a body exceeds its announced size"))?;
-                if matches!(self.fate, Fate::Stored(_)) {
-                    self.chunk.extend_from_slice(frame.payload);
-                }
-                rest
-            }
-            _ => return Err(violation("content frames are out of order")),
-        };
+        let Expected::Header = self.expected else { return Err(out_of_order()) };
+        if body_bytes > MESSAGE_BYTES_MAX {
+            let text = format!("a message of {body_bytes} bytes exceeds {MESSAGE_BYTES_MAX} bytes");
+            return Err(LinkError::new(text));
+        }
+        self.fate = self.decide(body_bytes as usize, properties, window)?;
+        self.expect_body(body_bytes as usize, window);
+        Ok(())
+    }
+
+    /// Handles a piece of a body.
+    pub(super) fn on_body(&mut self, piece: &[u8], window: &mut Window) -> Result<(), LinkError> {
+        let Expected::Body { n_bytes_left } = self.expected else { return Err(out_of_order()) };
+        let rest = n_bytes_left.checked_sub(piece.len());
+        let rest = rest.ok_or_else(|| violation("a body exceeds its announced size"))?;
+        if matches!(self.fate, Fate::Stored(_)) {
+            self.chunk.extend_from_slice(piece);
+        }
+        self.expect_body(rest, window);
+        Ok(())
+    }
+
+    /// Adds the message to the window if no bytes are left.
+    fn expect_body(&mut self, n_bytes_left: usize, window: &mut Window) {
         self.expected = Expected::Body { n_bytes_left };
         if n_bytes_left == 0 {
             self.expected = Expected::Deliver;
             match self.fate {
                 Fate::Stored(layout) => {
-                    let message = Message::new(self.chunk.split(), layout);
+                    let message = PackedMessage::new(self.chunk.split(), layout);
                     self.landmark = self.stream_offset.map(|offset| {
                         let body = message.body();
                         Landmark { offset, digest: digest(body.len() as u64, body) }
@@ -187,37 +204,21 @@ impl<'a> Intake<'a> {
                 self.chunk = BytesMut::new();
             }
         }
-        Ok(())
     }
 
-    fn on_deliver(&mut self, payload: &[u8]) -> Result<(), LinkError> {
-        let deliver = decode_deliver(payload).map_err(violation)?;
-        // An ack of multiple messages relies on this order.
-        if deliver.delivery_tag <= self.tag {
-            return Err(violation("delivery tags do not increase"));
-        }
-        (self.tag, self.is_redelivered) = (deliver.delivery_tag, deliver.redelivered);
-        self.address.clear();
-        self.address.extend_from_slice(deliver.address);
-        self.expected = Expected::Header;
-        Ok(())
-    }
-
-    /// Applies the hook and stores the address and the properties. Returns the size of the body.
-    fn on_header(&mut self, payload: &[u8], window: &Window) -> Result<usize, LinkError> {
-        let header = decode_content_header(payload).map_err(violation)?;
-        if header.body_size > MESSAGE_BYTES_MAX {
-            let size = header.body_size;
-            let text = format!("a message of {size} bytes exceeds {MESSAGE_BYTES_MAX} bytes");
-            return Err(LinkError::new(text));
-        }
-        let body_bytes = header.body_size as usize;
+    /// Applies the hook, and stores all but the body of a message that is forwarded.
+    fn decide(
+        &mut self,
+        body_bytes: usize,
+        properties: &[u8],
+        window: &Window,
+    ) -> Result<Fate, LinkError> {
         let (exchange, rest) = self.address[1..].split_at(self.address[0].into());
         let delivery = Delivery {
             exchange,
             routing_key: &rest[1..],
             redelivered: self.is_redelivered,
-            properties: Properties::new(header.properties),
+            properties: Properties::new(properties),
         };
         self.outgoing.clear();
         if self.is_stream != Some(false) {
@@ -225,19 +226,17 @@ impl<'a> Intake<'a> {
             self.stream_offset = headers.get(STREAM_OFFSET).and_then(|offset| offset.as_i64());
             self.is_stream.get_or_insert_with(|| self.stream_offset.is_some());
         }
-        self.fate = Fate::Left;
         if let Some(tags) = &mut self.shed {
             tags.push(self.tag);
-            return Ok(body_bytes);
+            return Ok(Fate::Left);
         }
         if window.n_received() >= self.quota {
-            return Ok(body_bytes);
+            return Ok(Fate::Left);
         }
         if self.hook.rewrite(&delivery, &mut self.outgoing)? == Verdict::Skip {
-            self.fate = Fate::Skipped;
-            return Ok(body_bytes);
+            return Ok(Fate::Skipped);
         }
-        let [address, properties] = self.outgoing.or(&self.address, header.properties);
+        let [address, properties] = self.outgoing.or(&self.address, properties);
         if properties.len() + HEADER_FRAME_BYTES > self.destination_frame_max {
             return Err(LinkError::new(format!(
                 "a message has {} bytes of properties, too many for the destination's frame_max {}",
@@ -253,7 +252,10 @@ impl<'a> Intake<'a> {
         self.chunk.extend_from_slice(&self.sections);
         self.chunk.extend_from_slice(address);
         self.chunk.extend_from_slice(properties);
-        self.fate = Fate::Stored([self.sections.len(), address.len(), properties.len()]);
-        Ok(body_bytes)
+        Ok(Fate::Stored([self.sections.len(), address.len(), properties.len()]))
     }
+}
+
+fn out_of_order() -> LinkError {
+    violation("content frames are out of order")
 }

@@ -7,17 +7,13 @@ use std::pin::Pin;
 use std::task::Context;
 use std::time::Duration;
 
-use leveret_codec::{
-    FRAME_OVERHEAD, Frame, FrameKind, Method, decode_method, put_body, put_content_header,
-    put_publish, put_sections,
-};
 use tokio::time::{Sleep, sleep};
 
+use super::Transfer;
 use super::surplus::Surplus;
 use super::window::{Outcome, Window};
-use super::{Transfer, cc};
 use crate::LinkError;
-use crate::amqp::{Connection, DATA_CHANNEL, Request, violation};
+use crate::amqp::{Connection, Event, Request, violation};
 
 /// The size of one write to the destination.
 const BATCH_BYTES: usize = 256 << 10;
@@ -101,34 +97,15 @@ impl Publisher {
             Retry::None => self.streak.saturating_sub(SINGLE_STEPS).max(1),
             _ => 0,
         };
-        let frame_max = destination.frame_max();
-        let piece_bytes = frame_max as usize - FRAME_OVERHEAD;
-        let is_local = destination.endpoint().is_local();
-        let hides_cc = destination.needs_cc_hidden();
-        let out = destination.output();
-        while out.len() < BATCH_BYTES
+        while destination.unsent_bytes() < BATCH_BYTES
             && (self.body_offset.is_some() || window.n_in_flight() < in_flight_max)
             && let Some(message) = window.next_waiting()
             && (self.body_offset.is_some()
                 || self.surplus.admit(message.properties().len() + message.body().len()))
         {
-            let body = message.body();
-            let start = self.body_offset.take().unwrap_or_else(|| {
-                if is_local {
-                    put_sections(out, DATA_CHANNEL, frame_max, message.sections());
-                }
-                put_publish(out, DATA_CHANNEL, message.address(), self.is_mandatory);
-                let hidden = if hides_cc { cc::hide(message.properties()) } else { None };
-                let properties = hidden.as_deref().unwrap_or_else(|| message.properties());
-                put_content_header(out, DATA_CHANNEL, body.len() as u64, properties);
-                0
-            });
-            let end = body.len().min(start + piece_bytes);
-            put_body(out, DATA_CHANNEL, frame_max, &body[start..end]);
-            if end == body.len() {
+            self.body_offset = destination.publish(message, self.is_mandatory, self.body_offset);
+            if self.body_offset.is_none() {
                 window.mark_published();
-            } else {
-                self.body_offset = Some(end);
             }
         }
     }
@@ -145,33 +122,29 @@ impl Publisher {
         self.surplus.is_full() && window.n_in_flight() == 0
     }
 
-    /// Handles a frame from the destination.
+    /// Handles an event from the destination.
     pub(super) fn accept(
         &mut self,
-        frame: Frame<'_>,
+        event: Event<'_>,
         window: &mut Window,
     ) -> Result<(), LinkError> {
-        if frame.kind != FrameKind::METHOD {
+        match event {
+            Event::Ack { sequence, is_multiple } => {
+                window.settle(sequence, is_multiple, |sequence, to| self.on_ack(sequence, to))?;
+            }
+            Event::Nack { sequence, is_multiple } => {
+                window.settle(sequence, is_multiple, |_, _| self.refuse(Refusal::Nack))?;
+            }
+            Event::Returned { address, omitted_bytes } => {
+                window.tally.returned_bytes += omitted_bytes as u64;
+                self.on_return(address, window);
+            }
             // The content of a returned message, of which the window has a copy.
-            if frame.kind == FrameKind::BODY {
-                window.tally.returned_bytes += frame.payload.len() as u64;
-            }
-            return Ok(());
+            Event::Header { .. } => {}
+            Event::Body(piece) => window.tally.returned_bytes += piece.len() as u64,
+            _ => return Err(violation("unexpected method on a publishing channel")),
         }
-        // A return repeats the routing key, which may not be UTF-8 and so cannot be decoded.
-        if let [0, 60, 0, 50, _, _, text_len, rest @ ..] = frame.payload {
-            self.on_return(rest.get(usize::from(*text_len)..).unwrap_or_default(), window);
-            return Ok(());
-        }
-        match decode_method(frame.payload).map_err(violation)? {
-            Method::Ack { delivery_tag, multiple } => {
-                window.settle(delivery_tag, multiple, |sequence, to| self.on_ack(sequence, to))
-            }
-            Method::Nack { delivery_tag, multiple, .. } => {
-                window.settle(delivery_tag, multiple, |_, _| self.refuse(Refusal::Nack))
-            }
-            _ => Err(violation("unexpected method on a publishing channel")),
-        }
+        Ok(())
     }
 
     fn on_return(&mut self, address: &[u8], window: &mut Window) {

@@ -6,7 +6,6 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use leveret_codec::{Frame, FrameKind, put_nack};
 use leveret_engine::view::LinkState;
 use tokio::sync::watch;
 use tokio::time::{Sleep, sleep};
@@ -19,7 +18,7 @@ use super::outage::Outage;
 use super::publisher::{Publisher, Refusal};
 use super::window::{Tally, Window};
 use super::{AckMode, Calls, Extras, Limit, Rewrite, Transfer, Unroutable};
-use crate::amqp::{Connection, DATA_CHANNEL, PRECONDITION_FAILED, Reading, Request, printable};
+use crate::amqp::{Connection, Event, PRECONDITION_FAILED, Reading, Request, printable};
 use crate::{Ending, LinkContext, LinkError};
 
 /// The period of the checks for an idle source and a stalled destination. An idle transfer without
@@ -203,7 +202,7 @@ impl<'a> Session<'a> {
             self.n_stalled_ticks = 0;
             return Ok(true);
         };
-        match destination.poll_step(cx, Reading::On, |frame| publisher.accept(frame, window)) {
+        match destination.poll_step(cx, Reading::On, |event| publisher.accept(event, window)) {
             Ok(has_progressed) if !publisher.poll_retry(cx, window, destination) => {
                 return Ok(has_progressed);
             }
@@ -214,7 +213,7 @@ impl<'a> Session<'a> {
             Err(error) => return Err(error),
         }
         if self.source.is_usable() {
-            self.window.ack_overtakers(self.ack_end(), self.source.output());
+            self.window.ack_overtakers(self.ack_end(), &mut self.source);
         }
         Ok(true)
     }
@@ -239,11 +238,13 @@ impl<'a> Session<'a> {
         }
         let reading = if is_reading { Reading::On } else { Reading::Suspended };
         let (intake, consumer, window) = (&mut self.intake, &mut self.consumer, &mut self.window);
-        let step = self.source.poll_step(cx, reading, |frame| match frame {
-            Frame { kind: FrameKind::METHOD, payload, .. } if !is_deliver(payload) => {
-                consumer.accept(payload)
+        let step = self.source.poll_step(cx, reading, |event| match event {
+            Event::Deliver(envelope) => intake.on_deliver(&envelope),
+            Event::Header { body_bytes, properties } => {
+                intake.on_header(body_bytes, properties, window)
             }
-            _ => intake.accept(frame, window),
+            Event::Body(piece) => intake.on_body(piece, window),
+            _ => consumer.accept(event),
         });
         step.unwrap_or_else(|error| {
             self.has_source_failed = true;
@@ -337,7 +338,7 @@ impl<'a> Session<'a> {
         self.ending.get_or_insert(result);
     }
 
-    /// Buffers the frames that the last round has made due, and updates the status.
+    /// Buffers the requests that the last round has made due, and updates the status.
     fn advance(&mut self) {
         let n_received = self.window.n_received();
         self.is_exhausted |= n_received >= quota(self.settings.limit);
@@ -363,7 +364,7 @@ impl<'a> Session<'a> {
                 self.consumer.start(n_received, &mut self.source);
             }
             if self.intake.is_shedding() && self.window.n_pending() == 0 && !self.intake.is_busy() {
-                self.intake.stop_shedding(self.source.output());
+                self.intake.stop_shedding(&mut self.source);
                 // The source does not count as idle before it has had time to deliver them again.
                 self.n_received_at_tick = u64::MAX;
             }
@@ -384,13 +385,15 @@ impl<'a> Session<'a> {
     fn send_acks(&mut self) {
         let stored = self.stored.as_ref().filter(|_| self.intake.is_stream());
         let Some(stored) = stored.map(|revision| *revision.borrow()) else {
-            return self.window.ack_prefix(self.ack_end(), self.source.output());
+            return self.window.ack_prefix(self.ack_end(), &mut self.source);
         };
         if let Some(tag) = self.window.take_prefix(self.ack_end()) {
             self.report_counts();
             self.gate.hold(tag, &self.settings.progress);
         }
-        self.gate.release(stored, self.source.output());
+        if let Some(tag) = self.gate.release(stored) {
+            self.source.ack(tag, true);
+        }
     }
 
     /// Returns the position up to which messages may be acknowledged now.
@@ -516,14 +519,14 @@ impl<'a> Session<'a> {
     async fn close(mut self, result: &Result<Ending, LinkError>) {
         if self.source.is_usable() {
             self.consumer.cancel(&mut self.source);
-            self.intake.stop_shedding(self.source.output());
-            self.window.ack_prefix(u64::MAX, self.source.output());
-            self.window.ack_overtakers(u64::MAX, self.source.output());
+            self.intake.stop_shedding(&mut self.source);
+            self.window.ack_prefix(u64::MAX, &mut self.source);
+            self.window.ack_overtakers(u64::MAX, &mut self.source);
             // Every attempt may fail in the same way. RabbitMQ 4.3 counts a closed channel against
             // a quorum queue's delivery limit, but not a nack. Tag 0 covers all deliveries.
             let can_requeue = self.settings.ack_mode != AckMode::NoAck && !self.intake.is_stream();
             if can_requeue && (result.is_err() || self.window.has_unacked()) {
-                put_nack(self.source.output(), DATA_CHANNEL, 0, true, true);
+                self.source.requeue(0, true);
             }
         }
         self.note_ending(result.as_ref().err().and_then(LinkError::reply_code));
@@ -553,10 +556,6 @@ fn quota(limit: Option<Limit>) -> u64 {
 /// Returns whether a destination has closed its channel because of a message.
 fn is_rejection(reply_code: Option<u16>) -> bool {
     matches!(reply_code, Some(400..500))
-}
-
-fn is_deliver(payload: &[u8]) -> bool {
-    matches!(payload, [0, 60, 0, 60, ..])
 }
 
 /// Polls a timer, and removes it when it fires.

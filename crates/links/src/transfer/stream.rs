@@ -10,14 +10,12 @@ use std::time::Duration;
 
 use leveret_codec::amqp::AMQPClass;
 use leveret_codec::amqp::basic::{self, AMQPMethod};
-use leveret_codec::{
-    Frame, FrameKind, Properties, Table, Value, decode_content_header, decode_deliver,
-};
+use leveret_codec::{Properties, Table, Value};
 use leveret_engine::link::{Landmark, StreamPosition};
 use tokio::time::timeout;
 
 use super::{Progress, STREAM_OFFSET};
-use crate::amqp::{Connection, PRECONDITION_FAILED, Reading, Reply, short, violation};
+use crate::amqp::{Connection, Event, PRECONDITION_FAILED, Reading, Reply, short, violation};
 use crate::hash::fnv1a;
 use crate::supervisor::log;
 use crate::{LinkContext, LinkError};
@@ -186,13 +184,13 @@ struct Arriving {
 }
 
 impl Probe {
-    /// Waits for frames of the readers, and handles them.
+    /// Waits for events of the readers, and handles them.
     async fn read(&mut self, connection: &mut Connection) -> Result<(), LinkError> {
         poll_fn(|cx| {
             let mut has_read = false;
-            let has_progressed = connection.poll_step(cx, Reading::On, |frame| {
+            let has_progressed = connection.poll_step(cx, Reading::On, |event| {
                 has_read = true;
-                self.accept(frame)
+                self.accept(event)
             })?;
             if has_read {
                 return Poll::Ready(Ok(()));
@@ -205,30 +203,28 @@ impl Probe {
         .await
     }
 
-    fn accept(&mut self, frame: Frame<'_>) -> Result<(), LinkError> {
-        let message = match (frame.kind, frame.payload, &mut self.arriving) {
-            (FrameKind::METHOD, [0, 60, 0, 60, ..], _) => {
-                let tag = decode_deliver(frame.payload).map_err(violation)?.consumer_tag;
-                let is_at_start = tag == AT_START.as_bytes();
+    fn accept(&mut self, event: Event<'_>) -> Result<(), LinkError> {
+        let message = match (event, &mut self.arriving) {
+            (Event::Deliver(envelope), _) => {
+                let is_at_start = envelope.consumer_tag == AT_START.as_bytes();
                 self.arriving = Some(Arriving { is_at_start, ..Arriving::default() });
                 return Ok(());
             }
-            (FrameKind::METHOD, [0, 60, 0, 21, ..], _) => {
+            (Event::Subscribed(_), _) => {
                 self.n_subscribed += 1;
                 return Ok(());
             }
-            (FrameKind::METHOD, [0, 60, 0, 30, ..], _) => {
+            (Event::Cancelled, _) => {
                 return Err(LinkError::new("the stream is deleted or unavailable"));
             }
-            (FrameKind::HEADER, payload, Some(message)) => {
-                let header = decode_content_header(payload).map_err(violation)?;
-                let headers = Properties::new(header.properties).headers().unwrap_or_default();
+            (Event::Header { body_bytes, properties }, Some(message)) => {
+                let headers = Properties::new(properties).headers().unwrap_or_default();
                 let offset = headers.get(STREAM_OFFSET).and_then(|offset| offset.as_i64());
                 message.offset = offset.ok_or_else(|| violation("a message has no offset"))?;
-                message.body_bytes = header.body_size;
+                message.body_bytes = body_bytes;
                 message
             }
-            (FrameKind::BODY, piece, Some(message)) => {
+            (Event::Body(piece), Some(message)) => {
                 let n_wanted = DIGEST_BYTES - message.body_start.len();
                 message.body_start.extend(piece.iter().take(n_wanted));
                 message.n_bytes_read += piece.len() as u64;

@@ -7,12 +7,11 @@
 
 use std::collections::VecDeque;
 
-use bytes::{Bytes, BytesMut};
-use leveret_codec::put_ack;
+use leveret_frontend::internal::PackedMessage;
 
 use super::AckMode;
 use crate::LinkError;
-use crate::amqp::{DATA_CHANNEL, violation};
+use crate::amqp::{Connection, violation};
 
 /// The size of the unconfirmed messages at which a link stops reading from its source. The last
 /// message may exceed it.
@@ -21,42 +20,6 @@ pub const WINDOW_BYTES_MAX: usize = 16 << 20;
 /// The number of unsettled messages at which a link stops reading from its source. It exceeds
 /// every prefetch count.
 pub const WINDOW_MESSAGES_MAX: usize = 1 << 16;
-
-/// A message as it is published: the extension sections, the encoded address, the properties and
-/// the body.
-#[derive(Default)]
-pub(super) struct Message {
-    bytes: Bytes,
-    address_at: u32,
-    properties_at: u32,
-    body_at: u32,
-}
-
-impl Message {
-    /// Takes the lengths of the parts that precede the body.
-    pub(super) fn new(bytes: BytesMut, lengths: [usize; 3]) -> Self {
-        let [address_at, address_len, properties_len] = lengths.map(|len| len as u32);
-        let properties_at = address_at + address_len;
-        let body_at = properties_at + properties_len;
-        Self { bytes: bytes.freeze(), address_at, properties_at, body_at }
-    }
-
-    pub(super) fn sections(&self) -> &[u8] {
-        &self.bytes[..self.address_at as usize]
-    }
-
-    pub(super) fn address(&self) -> &[u8] {
-        &self.bytes[self.address_at as usize..self.properties_at as usize]
-    }
-
-    pub(super) fn properties(&self) -> &[u8] {
-        &self.bytes[self.properties_at as usize..self.body_at as usize]
-    }
-
-    pub(super) fn body(&self) -> &[u8] {
-        &self.bytes[self.body_at as usize..]
-    }
-}
 
 /// The result of a publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +54,7 @@ enum Stage {
 struct Entry {
     tag: u64,
     stream_offset: Option<i64>,
-    message: Message,
+    message: PackedMessage,
     stage: Stage,
     is_acked: bool,
 }
@@ -125,18 +88,23 @@ impl Window {
     }
 
     /// Adds a delivery. `None` is a skipped message.
-    pub(super) fn push(&mut self, tag: u64, stream_offset: Option<i64>, message: Option<Message>) {
+    pub(super) fn push(
+        &mut self,
+        tag: u64,
+        stream_offset: Option<i64>,
+        message: Option<PackedMessage>,
+    ) {
         self.last_stream_offset = stream_offset;
         let stage = if message.is_some() { Stage::Waiting } else { Stage::Done };
         self.n_pending += u64::from(message.is_some());
         let message = message.unwrap_or_default();
-        self.pending_bytes += message.bytes.len();
+        self.pending_bytes += message.n_bytes();
         let is_acked = self.mode == AckMode::NoAck;
         self.entries.push_back(Entry { tag, stream_offset, message, stage, is_acked });
     }
 
     /// Returns the next message to publish. It stays the same until [`Self::mark_published`].
-    pub(super) fn next_waiting(&mut self) -> Option<&Message> {
+    pub(super) fn next_waiting(&mut self) -> Option<&PackedMessage> {
         self.publish_cursor = self.publish_cursor.max(self.first);
         loop {
             let entry = self.entries.get((self.publish_cursor - self.first) as usize)?;
@@ -226,14 +194,14 @@ impl Window {
         } else {
             entry.stage = Stage::Done;
             self.n_pending -= 1;
-            self.pending_bytes -= std::mem::take(&mut entry.message).bytes.len();
+            self.pending_bytes -= std::mem::take(&mut entry.message).n_bytes();
         }
     }
 
-    /// Appends one ack for the oldest messages, as far as the mode allows and up to position `end`.
-    pub(super) fn ack_prefix(&mut self, end: u64, out: &mut BytesMut) {
+    /// Buffers one ack for the oldest messages, as far as the mode allows and up to position `end`.
+    pub(super) fn ack_prefix(&mut self, end: u64, source: &mut Connection) {
         if let Some(tag) = self.take_prefix(end) {
-            put_ack(out, DATA_CHANNEL, tag, true);
+            source.ack(tag, true);
         }
     }
 
@@ -261,9 +229,9 @@ impl Window {
         last_tag
     }
 
-    /// Appends an ack for each message before position `end` that has overtaken an unconfirmed one,
+    /// Buffers an ack for each message before position `end` that has overtaken an unconfirmed one,
     /// so that it is not forwarded again after a failure. Takes time linear in the window.
-    pub(super) fn ack_overtakers(&mut self, end: u64, out: &mut BytesMut) {
+    pub(super) fn ack_overtakers(&mut self, end: u64, source: &mut Connection) {
         if self.last_stream_offset.is_some() {
             // The next transfer reads these again, and counts them then.
             return;
@@ -272,7 +240,7 @@ impl Window {
             if entry.stage == Stage::Done && !entry.is_acked {
                 entry.is_acked = true;
                 self.tally.n_acked += 1;
-                put_ack(out, DATA_CHANNEL, entry.tag, false);
+                source.ack(entry.tag, false);
             }
         }
     }

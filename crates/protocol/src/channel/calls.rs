@@ -2,8 +2,8 @@
 //! asynchronously.
 
 use leveret_codec::amqp::{AMQPClass, channel};
-use leveret_engine::{BrokerError, ResourceName};
-use leveret_frontend::{Answer, Broker, Call, Counts};
+use leveret_engine::BrokerError;
+use leveret_frontend::{Answer, Broker, Call};
 
 use crate::channel::{Channel, PendingCall, State};
 use crate::connection::shared::Context;
@@ -33,12 +33,8 @@ impl Channel {
         answer: Answer,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        if !matches!(self.state, State::Open | State::Opening) {
-            self.on_answer_after_close(&answer, context);
-            return Ok(());
-        }
-        if self.cancelling > 0 && matches!(answer, Answer::Cancelled(_)) {
-            self.cancelling -= 1;
+        if self.subscriber.absorb(&answer) || !matches!(self.state, State::Open | State::Opening) {
+            self.finish_close(context);
             return Ok(());
         }
         match self.waiting.take() {
@@ -62,43 +58,17 @@ impl Channel {
                 result?;
                 self.on_opened(context);
             }
-            (PendingCall::Applied(reply), Answer::Applied(result)) => {
-                result?;
-                if let Some(reply) = reply {
-                    self.reply(*reply, context);
-                }
+            (PendingCall::Topology(ok), answer) => {
+                let reply = self.declarer.finish(answer, &context.shared.client)?;
+                self.topology_ok(&reply, ok, context);
             }
-            (PendingCall::DeclareQueue { nowait }, Answer::Declared(result)) => {
-                let declared = result?;
-                let counts = Counts { ready: declared.ready, consumers: declared.consumers };
-                self.declare_ok(&declared.queue.name, counts, nowait, context);
+            (PendingCall::Consume { nowait }, Answer::Consuming(result)) => {
+                self.on_consume_result(result, nowait, context)?;
             }
-            (PendingCall::Passive { name, nowait }, Answer::Counts(counts)) => {
-                let gone = || {
-                    BrokerError::NotFound(ResourceName::queue(
-                        &context.shared.client.vhost,
-                        name.clone(),
-                    ))
-                };
-                let counts = counts?.ok_or_else(gone)?;
-                self.declare_ok(&name, counts, nowait, context);
+            (PendingCall::Cancel { nowait }, Answer::Cancelled(last)) => {
+                self.on_cancel_completed(&last, nowait, context);
             }
-            (PendingCall::DeleteQueue { nowait }, Answer::Deleted(result)) => {
-                self.delete_ok(result?, nowait, context);
-            }
-            (PendingCall::Purge { nowait }, Answer::Purged(result)) => {
-                self.purge_ok(result?, nowait, context);
-            }
-            (PendingCall::Consume { consumer, nowait }, Answer::Consuming(result)) => {
-                result?;
-                self.on_consume_accepted(*consumer, nowait, context);
-            }
-            (PendingCall::Cancel { consumer, nowait }, Answer::Cancelled(last)) => {
-                self.on_cancel_completed(consumer, &last, nowait, context);
-            }
-            (PendingCall::Get { queue, no_ack, visibility_ms }, Answer::Got(result)) => {
-                self.on_get_result(queue, no_ack, visibility_ms, result?.as_ref(), context);
-            }
+            (PendingCall::Get, Answer::Got(result)) => self.on_get_result(result, context)?,
             (waiting, answer) => return Err(mismatch(&waiting, &answer).into()),
         }
         Ok(())

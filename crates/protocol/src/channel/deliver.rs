@@ -3,20 +3,16 @@
 //! This is on the hot path. A record is copied once, from its block into the output. Large bodies
 //! are passed by reference.
 
-use std::borrow::Cow;
-
 use bytes::Bytes;
 use leveret_codec::{
     DeliveryFrames, FRAME_END, FRAME_OVERHEAD, ReplyCode, body_frame_head, put_body,
     put_content_header, put_deliver, put_delivery, put_get_ok, put_return,
 };
-use leveret_engine::{
-    Block, Body, Delivery, NewRecord, QueueId, Record, ReturnCounts, with_returns,
-};
-use leveret_frontend::{Delivered, MessageCounters, Output, Run};
+use leveret_engine::{Block, Body, Delivery, NewRecord, Record};
+use leveret_frontend::subscriber::{Consumer, DeliverySink, FetchedMessage, Outgoing, Recipient};
+use leveret_frontend::{ClientState, Output};
 
-use crate::channel::stream_offset::OffsetProperties;
-use crate::channel::{Channel, Consumer, bcc, sections};
+use crate::channel::Channel;
 use crate::connection::shared::Shared;
 
 /// The channel and consumer that a delivery is encoded for.
@@ -26,179 +22,76 @@ struct DeliveryTarget<'a> {
     consumer_tag: &'a [u8],
 }
 
-impl Channel {
-    /// Encodes a run of messages for one consumer and records those that need an ack. Returns the
-    /// counts to add to the connection's counters.
-    pub(crate) fn deliver(
-        &mut self,
-        consumer: &Consumer,
-        delivery: &Delivery,
-        deadline: u32,
-        frame_max: u32,
-        out: &mut Output,
-    ) -> MessageCounters {
-        let first_tag = self.next_delivery_tag;
-        let consumer_tag = consumer.tag.as_bytes();
-        let target = DeliveryTarget { channel: self.key.number, frame_max, consumer_tag };
-        let mut counted = if self.sections.is_some() {
-            self.put_with_sections(&target, consumer, delivery, out)
-        } else {
-            self.put_run(&target, consumer, delivery, out)
-        };
-        if consumer.no_ack {
-            counted.deliver_no_ack = u64::from(delivery.n);
-        } else {
-            counted.deliver = u64::from(delivery.n);
-            let value = Delivered {
-                queue: consumer.queue,
-                consumer: Some(consumer.id),
-                seq: delivery.first_seq,
-                deadline,
-                timeout_ms: u32::try_from(consumer.ack_timeout_ms()).unwrap_or(u32::MAX),
-            };
-            self.unacked.push(Run { first: first_tag, n: delivery.n, value });
-        }
-        self.stats.totals.add(&counted);
-        self.stats.record_queue(consumer.queue, |stats| {
-            stats.deliver += counted.deliver;
-            stats.deliver_no_ack += counted.deliver_no_ack;
-            stats.redeliver += counted.redeliver;
-        });
-        counted
+impl<'a> DeliveryTarget<'a> {
+    #[inline]
+    fn new(consumer: &'a Consumer, frame_max: u32) -> Self {
+        Self { channel: consumer.channel, frame_max, consumer_tag: consumer.tag.as_bytes() }
     }
+}
 
-    /// Encodes messages, each after its extension sections.
-    fn put_with_sections(
-        &mut self,
-        target: &DeliveryTarget<'_>,
-        consumer: &Consumer,
-        delivery: &Delivery,
-        out: &mut Output,
-    ) -> MessageCounters {
-        let (mut rest, mut counted) = (delivery.clone(), MessageCounters::default());
-        while let Some(run) = sections::next_run(&mut rest, target.channel, target.frame_max, out) {
-            counted.add(&self.put_run(target, consumer, &run, out));
-        }
-        counted
+/// Encodes the messages of consumers as basic.deliver.
+pub(crate) struct DeliveryEncoder<'o, 'b> {
+    frame_max: u32,
+    cache: FrameCache<'b>,
+    out: &'o mut Output,
+}
+
+impl<'o> DeliveryEncoder<'o, '_> {
+    #[inline]
+    pub(crate) fn new(frame_max: u32, out: &'o mut Output) -> Self {
+        Self { frame_max, cache: FrameCache::default(), out }
+    }
+}
+
+impl<'b> DeliverySink<'b> for DeliveryEncoder<'_, 'b> {
+    #[inline]
+    fn begin_run(&mut self, _: &Consumer, _: &'b Delivery, _first_tag: u64) {
+        self.cache = FrameCache::default();
     }
 
     #[inline]
-    fn put_run(
-        &mut self,
-        target: &DeliveryTarget<'_>,
-        consumer: &Consumer,
-        delivery: &Delivery,
-        out: &mut Output,
-    ) -> MessageCounters {
-        if consumer.has_receipts {
-            self.put_with_receipts(target, delivery, consumer.no_ack, out)
-        } else if consumer.gets_bcc && bcc::is_in(delivery) {
-            self.put_with_headers(target, delivery, bcc::restore, out)
-        } else {
-            self.put_records(target, delivery, out)
+    fn send(&mut self, consumer: &Consumer, message: Outgoing<'b, '_>) {
+        let Outgoing { tag, redelivered, record, properties } = message;
+        let target = DeliveryTarget::new(consumer, self.frame_max);
+        put_record(&target, tag, redelivered, &record, properties, self.out);
+    }
+
+    #[inline]
+    fn send_unchanged(&mut self, consumer: &Consumer, message: Outgoing<'b, '_>) {
+        let Outgoing { tag, redelivered, record, properties } = message;
+        let target = DeliveryTarget::new(consumer, self.frame_max);
+        let cached = self.cache.frames(&target, &record, properties);
+        if !cached.is_some_and(|(frames, body)| frames.put(self.out.buf(), tag, redelivered, body))
+        {
+            self.send(consumer, message);
         }
     }
 
-    fn put_records(
-        &mut self,
-        target: &DeliveryTarget<'_>,
-        delivery: &Delivery,
-        out: &mut Output,
-    ) -> MessageCounters {
-        if delivery.returns != ReturnCounts::default() {
-            return self.put_with_headers(target, delivery, |_, properties| properties, out);
+    #[inline]
+    fn send_with_offset(&mut self, consumer: &Consumer, message: Outgoing<'b, '_>) {
+        let Outgoing { tag, redelivered, record, properties } = message;
+        let target = DeliveryTarget::new(consumer, self.frame_max);
+        let cached = self.cache.frames(&target, &record, properties);
+        let is_sent = cached.is_some_and(|(frames, body)| {
+            frames.set_properties(properties);
+            frames.put(self.out.buf(), tag, redelivered, body)
+        });
+        if !is_sent {
+            self.send(consumer, message);
         }
-        if delivery.from_stream {
-            return self.put_with_stream_offsets(target, delivery, out);
-        }
-        let mut counted = MessageCounters::default();
-        let mut cache = FrameCache::default();
-        for at in delivery.first..delivery.first + delivery.n {
-            let record = delivery.block.record(at);
-            let redelivered = delivery.redelivered || record.redelivered();
-            counted.redeliver += u64::from(redelivered);
-            counted.deliver_bytes += record.body_len() as u64;
-            let tag = self.next_delivery_tag;
-            let put = cache
-                .frames(target, &record, record.properties())
-                .is_some_and(|(frames, body)| frames.put(out.buf(), tag, redelivered, body));
-            if !put {
-                put_record(target, tag, redelivered, &record, record.properties(), out);
-            }
-            self.next_delivery_tag += 1;
-        }
-        counted
     }
+}
 
-    /// Encodes messages with any delivery count headers, and with those that `extend` adds.
-    fn put_with_headers(
+impl Channel {
+    /// Encodes a run of messages for one consumer.
+    #[inline]
+    pub(crate) fn deliver<'b>(
         &mut self,
-        target: &DeliveryTarget<'_>,
-        delivery: &Delivery,
-        extend: impl for<'p> Fn(&Record<'_>, Cow<'p, [u8]>) -> Cow<'p, [u8]>,
-        out: &mut Output,
-    ) -> MessageCounters {
-        let mut counted = MessageCounters::default();
-        for at in delivery.first..delivery.first + delivery.n {
-            let record = delivery.block.record(at);
-            let redelivered = delivery.redelivered || record.redelivered();
-            counted.redeliver += u64::from(redelivered);
-            counted.deliver_bytes += record.body_len() as u64;
-            let properties = extend(&record, with_returns(record.properties(), delivery.returns));
-            put_record(target, self.next_delivery_tag, redelivered, &record, &properties, out);
-            self.next_delivery_tag += 1;
-        }
-        counted
-    }
-
-    /// Encodes messages with their receipts, and with any delivery count headers.
-    fn put_with_receipts(
-        &mut self,
-        target: &DeliveryTarget<'_>,
-        delivery: &Delivery,
-        no_ack: bool,
-        out: &mut Output,
-    ) -> MessageCounters {
-        let Some(receipts) = &mut self.receipts else { unreachable!("basic.consume enables them") };
-        let mut counted = MessageCounters::default();
-        for at in delivery.first..delivery.first + delivery.n {
-            let (record, tag) = (delivery.block.record(at), self.next_delivery_tag);
-            let redelivered = delivery.redelivered || record.redelivered();
-            counted.redeliver += u64::from(redelivered);
-            counted.deliver_bytes += record.body_len() as u64;
-            let properties = with_returns(record.properties(), delivery.returns);
-            let properties = receipts.issue(tag, &properties, no_ack);
-            put_record(target, tag, redelivered, &record, &properties, out);
-            self.next_delivery_tag += 1;
-        }
-        counted
-    }
-
-    /// Encodes stream messages with their `x-stream-offset` header.
-    fn put_with_stream_offsets(
-        &mut self,
-        target: &DeliveryTarget<'_>,
-        delivery: &Delivery,
-        out: &mut Output,
-    ) -> MessageCounters {
-        let mut counted = MessageCounters::default();
-        let (mut cache, mut with_offset) = (FrameCache::default(), OffsetProperties::default());
-        let offsets = delivery.first_seq.index()..;
-        for (at, offset) in (delivery.first..delivery.first + delivery.n).zip(offsets) {
-            let record = delivery.block.record(at);
-            counted.deliver_bytes += record.body_len() as u64;
-            let tag = self.next_delivery_tag;
-            let properties = with_offset.put(record.properties(), offset);
-            let put = cache.frames(target, &record, properties).is_some_and(|(frames, body)| {
-                frames.set_properties(properties);
-                frames.put(out.buf(), tag, false, body)
-            });
-            if !put {
-                put_record(target, tag, false, &record, properties, out);
-            }
-            self.next_delivery_tag += 1;
-        }
-        counted
+        recipient: Recipient<'_, 'b>,
+        client: &mut ClientState,
+        encoder: &mut DeliveryEncoder<'_, 'b>,
+    ) {
+        self.subscriber.deliver(recipient, client, &mut self.stats, encoder);
     }
 
     /// Encodes messages for the direct reply-to consumer. They come from no queue and need no ack.
@@ -208,37 +101,13 @@ impl Channel {
         let (number, frame_max) = (self.key.number, shared.frame_max);
         let target =
             DeliveryTarget { channel: number, frame_max, consumer_tag: reply.tag.as_bytes() };
-        for at in 0..block.len() {
+        for (at, tag) in (0..block.len()).zip(self.subscriber.take_tags(block.len())..) {
             let record = block.record(at);
-            put_record(&target, self.next_delivery_tag, false, &record, record.properties(), out);
-            self.next_delivery_tag += 1;
+            put_record(&target, tag, false, &record, record.properties(), out);
         }
         let n = u64::from(block.len());
         self.stats.count(&mut shared.client, |counters| counters.deliver_no_ack += n);
         shared.client.counters.replies += n;
-    }
-
-    /// Encodes basic.get-ok with its content.
-    pub(crate) fn put_get_result(
-        &mut self,
-        result: &GetResult<'_>,
-        shared: &Shared,
-        out: &mut Output,
-    ) {
-        let record = result.delivery.block.record(result.delivery.first);
-        let redelivered = result.delivery.redelivered || record.redelivered();
-        let (number, tag) = (self.key.number, self.next_delivery_tag);
-        self.next_delivery_tag += 1;
-        let remaining = u32::try_from(result.remaining).unwrap_or(u32::MAX);
-        put_get_ok(out.buf(), number, tag, redelivered, record.address(), remaining);
-        let properties = with_returns(record.properties(), result.delivery.returns);
-        put_content(number, shared.frame_max, &properties, record.body(), out);
-        if !result.no_ack {
-            let seq = result.delivery.first_seq;
-            let value =
-                Delivered { queue: result.queue, consumer: None, seq, deadline: 0, timeout_ms: 0 };
-            self.unacked.push(Run { first: tag, n: 1, value });
-        }
     }
 }
 
@@ -274,13 +143,17 @@ impl<'b> FrameCache<'b> {
     }
 }
 
-/// A message fetched by basic.get.
-pub(crate) struct GetResult<'a> {
-    pub(crate) queue: QueueId,
-    pub(crate) delivery: &'a Delivery,
-    /// The number of ready messages left in the queue.
-    pub(crate) remaining: u64,
-    pub(crate) no_ack: bool,
+/// Encodes basic.get-ok with its content.
+pub(super) fn put_fetched(
+    channel: u16,
+    frame_max: u32,
+    message: &FetchedMessage,
+    out: &mut Output,
+) {
+    let (record, redelivered) = (message.record(), message.is_redelivered());
+    let remaining = u32::try_from(message.remaining).unwrap_or(u32::MAX);
+    put_get_ok(out.buf(), channel, message.tag, redelivered, record.address(), remaining);
+    put_content(channel, frame_max, &message.properties(), record.body(), out);
 }
 
 #[inline]

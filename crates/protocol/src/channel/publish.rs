@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use leveret_codec::{FRAME_END, Frame, FrameKind, Publish, Splitter, decode_content_header};
-use leveret_engine::record::sections::Sections;
 use leveret_engine::{BODY_BY_REFERENCE, Body, NewRecord};
+use leveret_frontend::subscriber::ANNOTATION_ADDRESS;
 use leveret_frontend::{
     Broker, Message, Output, PlainMessage, PublishContext, PublishHooks, Publisher, Put, Staged,
 };
@@ -14,7 +14,6 @@ use leveret_frontend::{
 use crate::channel::authorize::Operation;
 use crate::channel::content::{Content, PartialMessage, expect_header};
 use crate::channel::deliver::put_unroutable;
-use crate::channel::receipts::ANNOTATION_ADDRESS;
 use crate::channel::reply_to::ReplyConsumer;
 use crate::channel::transaction::Transaction;
 use crate::channel::{BASIC_PUBLISH, Channel};
@@ -206,9 +205,6 @@ impl Channel {
         message: &Message<'_>,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        if self.sections.as_ref().is_some_and(|pending| !pending.is_empty()) {
-            return self.admit_with_sections(message, context);
-        }
         if message.address == ANNOTATION_ADDRESS {
             return self.annotate(message, context);
         }
@@ -216,25 +212,6 @@ impl Channel {
         publisher.publish(message, &mut publish_context)?;
         self.mark_confirms(context);
         Ok(())
-    }
-
-    /// Like [`Self::admit`], for a message with pending sections. They stay pending after an error,
-    /// because the publish is repeated once a backend has authorised it.
-    #[cold]
-    fn admit_with_sections<B: Broker>(
-        &mut self,
-        message: &Message<'_>,
-        context: &mut Context<'_, B>,
-    ) -> Result<(), Fault> {
-        assert!(self.transaction.is_none(), "a connection that carries sections has a transaction");
-        let pending = self.sections.replace(Box::default()).unwrap_or_default();
-        context.broker.set_sections(pending.parse().map_err(ConnectionError::Sections)?);
-        let admitted = self.admit(message, context);
-        context.broker.set_sections(Sections::NONE);
-        if admitted.is_err() {
-            self.sections = Some(pending);
-        }
-        admitted
     }
 
     /// Publishes a message directly to a queue; see [`crate::Connection::put`].

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use leveret_codec::amqp::basic;
 use leveret_engine::names;
-use leveret_frontend::{Broker, REPLY_PREFIX};
+use leveret_frontend::Broker;
+use leveret_frontend::subscriber::{tag_in_use, tag_or_generated};
 
 use crate::channel::Channel;
 use crate::connection::shared::Context;
-use crate::error::{ChannelError, ConnectionError, Fault};
+use crate::error::{ChannelError, Fault};
 
 /// The name of the pseudo-queue.
 pub(crate) const REPLY_QUEUE: &str = names::REPLY_TO;
@@ -35,9 +36,9 @@ impl Channel {
         if self.reply.is_some() {
             return Err(ChannelError::ReplyConsumerSet.into());
         }
-        let tag = self.new_tag(method.consumer_tag.as_str(), context);
-        if self.consumers.contains_key(&tag) {
-            return Err(ConnectionError::ConsumerTagReused(tag.to_string()).into());
+        let tag = tag_or_generated(method.consumer_tag.as_str(), context.broker);
+        if self.subscriber.has_consumer(&tag) {
+            return Err(tag_in_use(&tag).into());
         }
         let token = context.broker.open_reply(self.key);
         self.reply = Some(ReplyConsumer { tag: tag.clone(), token });
@@ -63,13 +64,4 @@ impl Channel {
             context.broker.close_reply(self.key);
         }
     }
-}
-
-/// Checks a name for queue.declare. Returns `Some(true)` for the pseudo-queue or a live reply
-/// address, `Some(false)` for a dead reply address, and `None` for an ordinary name.
-pub(crate) fn probe<B: Broker>(name: &str, broker: &B) -> Option<bool> {
-    if name == REPLY_QUEUE {
-        return Some(true);
-    }
-    name.strip_prefix(REPLY_PREFIX).map(|token| broker.reply_alive(token))
 }

@@ -1,32 +1,27 @@
-//! Transactions: publishes and acks are buffered until tx.commit.
+//! Transactions: publishes are buffered here until tx.commit, and settlements in the subscriber.
 //!
 //! A message is routed when it is published, and returned, if unroutable, at the commit. A message
 //! for a deduplication or recent-history exchange is routed again at the commit, because a
 //! rolled-back transaction must not change the exchange's state.
 
 use leveret_codec::amqp::{AMQPClass, tx};
-use leveret_engine::{
-    Block, Confirm, ConfirmOutcome, NewRecord, QueueId, Record, Settlement, Timestamp,
-};
-use leveret_frontend::{
-    Broker, ConfirmTracker, Delivered, Run, Screening, Staged, Unacked, message_ttl, route_deferred,
-};
+use leveret_engine::{Block, Confirm, ConfirmOutcome, NewRecord, QueueId, Record, Timestamp};
+use leveret_frontend::{Broker, ConfirmTracker, Screening, Staged, message_ttl, route_deferred};
 use smallvec::SmallVec;
 
 use crate::channel::Channel;
 use crate::channel::deliver::put_unroutable;
 use crate::connection::shared::Context;
 use crate::error::{ChannelError, Fault};
-use crate::limits::{TRANSACTION_ACKS_MAX, TRANSACTION_BYTES_MAX};
+use crate::limits::TRANSACTION_BYTES_MAX;
 
-/// The uncommitted work of a transactional channel.
+/// The uncommitted publishes of a transactional channel.
 #[derive(Debug, Default)]
 pub(crate) struct Transaction {
     /// The staged messages. Only the last block may have room.
     blocks: Vec<Block>,
     /// The routing result of each record in `blocks`, in order.
     published: Vec<StagedMessage>,
-    settles: Vec<(Run<Delivered>, Settlement)>,
     bytes: usize,
     /// Whether the size limit was exceeded, which makes the commit fail.
     too_large: bool,
@@ -106,31 +101,9 @@ impl Transaction {
         self.published.push(pending);
     }
 
-    /// Fails if the transaction cannot buffer another settlement.
-    pub(crate) fn check_settle_limit(&self) -> Result<(), ChannelError> {
-        if self.settles.len() >= TRANSACTION_ACKS_MAX {
-            return Err(ChannelError::TransactionTooLarge);
-        }
-        Ok(())
-    }
-
-    /// Buffers an ack, requeue or rejection.
-    pub(crate) fn settle(&mut self, run: Run<Delivered>, how: Settlement) {
-        self.settles.push((run, how));
-    }
-
-    /// Returns the numbers of uncommitted publishes and of uncommitted settled deliveries.
-    pub(crate) fn uncommitted(&self) -> (u64, u64) {
-        let settles = self.settles.iter().map(|(run, _)| u64::from(run.n)).sum();
-        (self.published.len() as u64, settles)
-    }
-
-    /// Discards the publishes and makes the settled deliveries unacknowledged again.
-    pub(crate) fn rollback(&mut self, unacked: &mut Unacked) {
-        for (run, _) in std::mem::take(&mut self.settles) {
-            unacked.restore(run);
-        }
-        *self = Self::default();
+    /// Returns the number of uncommitted publishes.
+    pub(crate) fn n_uncommitted(&self) -> u64 {
+        self.published.len() as u64
     }
 
     /// Applies a queue's response to the commit's publishes. Returns whether all queues have
@@ -158,6 +131,7 @@ impl Channel {
             return Err(ChannelError::ConfirmToTx.into());
         }
         self.transaction.get_or_insert_default();
+        self.subscriber.enable_transactions();
         self.reply(AMQPClass::Tx(tx::AMQPMethod::SelectOk(tx::SelectOk {})), context);
         Ok(())
     }
@@ -212,10 +186,8 @@ impl Channel {
                 context.broker.publish(*queue, &record, confirm);
             }
         }
-        if let Some(receipts) = &mut self.receipts {
-            receipts.commit();
-        }
-        self.commit_settles(&mut transaction.settles, context);
+        let (subscriber, mut cx, _) = self.subscriber(context);
+        subscriber.commit(&mut cx);
         if confirms.outstanding() == 0 {
             self.commit_ok(context);
             return Ok(());
@@ -225,26 +197,6 @@ impl Channel {
         }
         self.waiting = Some(crate::channel::PendingCall::Commit);
         Ok(())
-    }
-
-    /// Applies the buffered settlements. Consecutive settlements of the same kind are applied in
-    /// delivery order.
-    // rabbitmq: seen with 4.3 and 3.10
-    fn commit_settles<B: Broker>(
-        &mut self,
-        settles: &mut [(Run<Delivered>, Settlement)],
-        context: &mut Context<'_, B>,
-    ) {
-        for group in settles.chunk_by_mut(|(_, one), (_, next)| one == next) {
-            group.sort_unstable_by_key(|(run, _)| run.first);
-        }
-        for (run, how) in &*settles {
-            if *how == Settlement::Ack {
-                self.stats.record_acks(&mut context.shared.client, run.value.queue, run.n.into());
-            }
-            self.free_credit(run.value.queue, context.shared);
-            self.send_settlement(run, *how, context);
-        }
     }
 
     /// Completes a commit after every queue has responded.
@@ -275,15 +227,8 @@ impl Channel {
         let Some(transaction) = &mut self.transaction else {
             return Err(ChannelError::NotTransactional.into());
         };
-        let deadlines = transaction.settles.iter().map(|(run, _)| run.value.deadline);
-        deadlines.for_each(|deadline| context.shared.ack_timer.watch(deadline));
-        transaction.rollback(&mut self.unacked);
-        if let Some(receipts) = &mut self.receipts {
-            receipts.rollback();
-        }
-        if let Some(visibility) = &self.visibility {
-            visibility.on_rollback(&mut context.shared.visibility_timer);
-        }
+        **transaction = Transaction::default();
+        self.subscriber.rollback(&mut context.shared.consumers);
         self.reply(AMQPClass::Tx(tx::AMQPMethod::RollbackOk(tx::RollbackOk {})), context);
         Ok(())
     }

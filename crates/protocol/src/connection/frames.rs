@@ -96,8 +96,7 @@ impl Connection {
         let plain = match frame.kind {
             FrameKind::METHOD => frame.payload.len() >= METHOD_MIN,
             FrameKind::HEADER => frame.payload.len() >= HEADER_MIN,
-            FrameKind::BODY => true,
-            kind => kind == FrameKind::SECTIONS && self.shared.carries_sections,
+            kind => kind == FrameKind::BODY,
         };
         if !plain {
             self.fail_on_frame_kind(frame, now, broker, out);

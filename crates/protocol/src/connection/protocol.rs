@@ -10,6 +10,7 @@ use leveret_frontend::{
 
 use crate::connection::Connection;
 
+#[deny(clippy::missing_trait_methods)]
 impl Protocol for Connection {
     const NAME: &'static str = "AMQP 0-9-1";
 
@@ -70,7 +71,7 @@ impl Protocol for Connection {
     }
 
     fn refresh_settings(&mut self, topology: &Topology) {
-        self.shared.consumers.values_mut().for_each(|it| it.refresh_settings(topology));
+        self.shared.consumers.refresh_settings(topology);
     }
 
     #[inline]

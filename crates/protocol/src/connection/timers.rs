@@ -3,6 +3,7 @@
 
 use leveret_codec::put_heartbeat;
 use leveret_engine::Timestamp;
+use leveret_frontend::subscriber::Input;
 use leveret_frontend::{Broker, ConnectionEnd, Output};
 
 use crate::connection::shared::Context;
@@ -41,9 +42,9 @@ impl Connection {
             Phase::AwaitingClose { until, .. } => Some(until),
             Phase::Closed | Phase::ClosingByClient => None,
             Phase::Running => {
-                let (acks, client) = (self.shared.ack_timer.due(), &self.shared.client);
+                let client = &self.shared.client;
                 let access = [client.token_deadline(), client.decisions_deadline()];
-                [heartbeat, acks, self.shared.visibility_timer.due(), self.close_wait_deadline()]
+                [heartbeat, self.shared.consumers.next_deadline(), self.close_wait_deadline()]
                     .into_iter()
                     .chain(access)
                     .flatten()
@@ -82,7 +83,8 @@ impl Connection {
         out: &mut Output,
     ) {
         let is_paused = self.input_paused || !self.wants_read();
-        if !self.shared.visibility_timer.take_if_due(now, is_paused) {
+        let input = if is_paused { Input::HeldBack } else { Input::Processed };
+        if !self.shared.consumers.take_visibility_timeout(now, input) {
             return;
         }
         let mut context = Context { shared: &mut self.shared, broker, out, now };
@@ -92,17 +94,17 @@ impl Connection {
 
     // rabbitmq: consumer timeout
     fn check_ack_timeouts<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output) {
-        if !self.shared.ack_timer.take_if_due(now) {
+        if !self.shared.consumers.take_ack_timeout(now) {
             return;
         }
         for number in self.channels.numbers() {
             let Self { shared, channels, .. } = self;
             let Some(channel) = channels.get_mut(number) else { continue };
-            if let Err(error) =
+            if let Err(fault) =
                 channel.check_ack_timeouts(&mut Context { shared, broker, out, now })
             {
                 channel.clear_method();
-                self.fault(number, error.into(), now, broker, out);
+                self.fault(number, fault, now, broker, out);
             }
         }
         self.finish_turn(now, broker, out);

@@ -1,11 +1,11 @@
 //! [`Host`] for the links of this node: connections to the local broker, and their permissions.
 
+use super::session::LinkSession;
 use super::sockets::{LinkSockets, Tenancy};
 use crate::admin::process_view::ProcessView;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::info::{Protocol, ServerInfo};
-use crate::net::connection_task::serve_in_process;
 use crate::net::link_peer::PEER_PREFIX;
 use crate::net::listener::accept::ConnectionSlots;
 use leveret_cluster::metadata::FeatureLevel;
@@ -16,25 +16,13 @@ use leveret_engine::view::{BoxFuture, LinkId, LinkKind, NodeView as _, Registry 
 use leveret_engine::{BrokerError, QueueId, Topology, TopologyCommand, User};
 use leveret_frontend::Peer;
 use leveret_links::plan::SHOVEL;
-use leveret_links::{Host, Identity, LinkError, Services, Transport};
+use leveret_links::{Host, Identity, LinkError, LocalSession, Services};
 use leveret_node::{DemandWatch, Endpoints, Node};
-use leveret_protocol::Connection;
 use parking_lot::Mutex;
-use std::io::{self, IoSlice};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
-use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{oneshot, watch};
 use tracing::info_span;
-
-/// The most bytes in transit in each direction of a connection, which is one read of its task.
-const PIPE_BYTES: usize = 256 * 1024;
-
-/// How long the input that a dropped link has left is still read, if the node takes it.
-const HANG_UP_DELAY: Duration = Duration::from_millis(500);
 
 /// The user name of the downstream side of federation links.
 const DOWNSTREAM_USER: &str = "rmq-federation";
@@ -104,9 +92,8 @@ impl LocalBroker {
         self.open.closed().await;
     }
 
-    /// Opens a connection, and serves it on a task of the current runtime. Without a `user`, it
-    /// logs in like any client.
-    fn connect(&self, user: Option<Arc<User>>, loopback: bool) -> Pipe {
+    /// Opens a connection. Without a `user`, it logs in like any client.
+    fn connect(&self, user: Option<Arc<User>>, loopback: bool) -> LinkSession {
         let number = self.n_connections.fetch_add(1, Ordering::Relaxed) + 1;
         let (address, local) = (format!("{PEER_PREFIX}{number}"), self.view.name());
         let span = info_span!(
@@ -119,21 +106,8 @@ impl LocalBroker {
         let certificate_name = user.as_ref().map(|user| Arc::clone(&user.name));
         let peer = Peer { address: address.into(), loopback, certificate_name, known: user };
         let endpoints = Endpoints { local: local.into(), tls: None };
-        let mut session = self.node.open_session::<Connection>(peer, endpoints, self.clock.now());
-        session.protocol_mut().carry_sections();
-        let ((stream, served), (alive, dropped)) =
-            (tokio::io::duplex(PIPE_BYTES), oneshot::channel());
-        let hang_up = async {
-            let _dropped = dropped.await;
-            tokio::time::sleep(HANG_UP_DELAY).await;
-        };
-        let serve = serve_in_process(served, session, Arc::clone(&self.clock), span, hang_up);
-        let open = self.open.subscribe();
-        tokio::spawn(async move {
-            serve.await;
-            drop(open);
-        });
-        Pipe { stream, _alive: alive }
+        let session = self.node.open_session(peer, endpoints, self.clock.now());
+        LinkSession::new(session, Arc::clone(&self.clock), span, self.open.subscribe())
     }
 }
 
@@ -205,23 +179,6 @@ impl LinkHost {
 }
 
 impl Host for LinkHost {
-    fn connect(&self, identity: Identity) -> BoxFuture<'_, Result<Box<dyn Transport>, LinkError>> {
-        Box::pin(async move {
-            let mut user = match identity {
-                Identity::Login => None,
-                Identity::Owner => Some(self.owner()?),
-                Identity::Downstream => {
-                    Some(User { name: DOWNSTREAM_USER.into(), ..User::operator() })
-                }
-            };
-            // An administrator could give itself this tag.
-            if let Some(user) = user.as_mut().filter(|user| user.has_tag("administrator")) {
-                user.tags.push("impersonator".into());
-            }
-            Ok(Box::new(self.broker.connect(user.map(Arc::new), self.is_loopback())) as _)
-        })
-    }
-
     fn watch_bindings(&self, exchange: &str) -> Option<BindingWatch> {
         self.broker.read(|topology| topology.vhost(&self.id.vhost)?.watch_bindings(exchange))
     }
@@ -271,6 +228,19 @@ impl Host for LinkHost {
 }
 
 impl Services for LinkHost {
+    fn open_session(&self, identity: Identity) -> Result<Box<dyn LocalSession>, LinkError> {
+        let mut user = match identity {
+            Identity::Login => None,
+            Identity::Owner => Some(self.owner()?),
+            Identity::Downstream => Some(User { name: DOWNSTREAM_USER.into(), ..User::operator() }),
+        };
+        // An administrator could give itself this tag.
+        if let Some(user) = user.as_mut().filter(|user| user.has_tag("administrator")) {
+            user.tags.push("impersonator".into());
+        }
+        Ok(Box::new(self.broker.connect(user.map(Arc::new), self.is_loopback())))
+    }
+
     fn reserve_socket(&self) -> Result<Box<dyn Send + Sync>, LinkError> {
         let is_shared = self.broker.read(|topology| topology.vhosts().nth(1).is_some());
         let tenancy = if is_shared { Tenancy::Shared } else { Tenancy::Sole };
@@ -296,52 +266,5 @@ impl Services for LinkHost {
         let if_defined_at = progress.as_ref().and_then(|progress| progress.defined_at);
         let spec = ProgressSpec { key: self.progress_key(), progress, if_defined_at };
         Box::pin(self.broker.propose(TopologyCommand::SetLinkProgress(Box::new(spec))))
-    }
-}
-
-/// A link's end of a connection.
-struct Pipe {
-    stream: DuplexStream,
-    /// Tells the broker's end when this one is dropped.
-    _alive: oneshot::Sender<()>,
-}
-
-impl AsyncRead for Pipe {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
-    }
-}
-
-impl AsyncWrite for Pipe {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

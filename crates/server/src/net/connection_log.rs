@@ -33,7 +33,7 @@ pub(super) fn span(peer: &Peer) -> Span {
 
 /// Fills in a connection's span as the handshake proceeds.
 #[derive(Default)]
-pub(super) struct SpanFields {
+pub(crate) struct SpanFields {
     /// The connection state at the last update.
     state: Option<ConnectionState>,
     /// Whether `connection_name`, `user` and `vhost` are recorded. The text format would repeat a
@@ -43,7 +43,7 @@ pub(super) struct SpanFields {
 
 impl SpanFields {
     /// Records the fields that have become known. Does nothing unless the state has changed.
-    pub(super) fn update<P: Protocol>(&mut self, span: &Span, protocol: &P) {
+    pub(crate) fn update<P: Protocol>(&mut self, span: &Span, protocol: &P) {
         let state = Some(protocol.state());
         if std::mem::replace(&mut self.state, state) == state {
             return;

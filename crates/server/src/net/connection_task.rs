@@ -188,29 +188,9 @@ pub async fn serve_protocol<P: Protocol, S: Transport>(
     let (client, endpoints) = peer.describe();
     let session = span.in_scope(|| context.node.open_session::<P>(client, endpoints, clock.now()));
     let mut task = Task::new(stream, session, clock);
-    let end = task.run(Some(&peer), &span).await;
+    let end = task.run(&peer, &span).await;
     task.finish(&end, &span).await;
     span.in_scope(|| log_end(&peer, task.session.protocol(), &end));
-}
-
-/// Serves a client within this process, which does its own logging. The connection also ends when
-/// `hang_up` completes, because a blocked session does not read the end of the stream.
-pub(crate) async fn serve_in_process(
-    stream: DuplexStream,
-    session: ClientSession<Connection>,
-    clock: Arc<Clock>,
-    span: Span,
-    hang_up: impl Future<Output = ()>,
-) {
-    let mut task = Task::new(stream, session, clock);
-    // The client may be waiting for this thread, and stops reading while its destination is
-    // blocked.
-    (task.may_spin, task.send_timer) = (false, SendTimer::new(None));
-    let end = tokio::select! {
-        end = task.run(None, &span) => end,
-        () = hang_up => End::Closed,
-    };
-    task.finish(&end, &span).await;
 }
 
 /// The reason why the task ended.
@@ -246,8 +226,6 @@ struct Task<P: Protocol, S> {
     handshake: Option<SpanFields>,
     /// Whether the last read acknowledged at least [`BUSY_ACKS`] messages.
     busy: bool,
-    /// Whether to spin for the input of a busy client.
-    may_spin: bool,
 }
 
 impl<P: Protocol, S: Transport> Task<P, S> {
@@ -264,12 +242,11 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             lingers_until: None,
             handshake: Some(SpanFields::default()),
             busy: false,
-            may_spin: true,
         }
     }
 
-    /// Serves the client until the connection ends. With a `peer`, logs when it is open.
-    fn run(&mut self, peer: Option<&Peer>, span: &Span) -> impl Future<Output = End> {
+    /// Serves the client until the connection ends.
+    fn run(&mut self, peer: &Peer, span: &Span) -> impl Future<Output = End> {
         poll_fn(move |cx| {
             // Entered once per poll, however many messages the poll handles.
             let _entered = span.enter();
@@ -297,7 +274,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
         }
     }
 
-    fn poll(&mut self, peer: Option<&Peer>, span: &Span, cx: &mut task::Context<'_>) -> Poll<End> {
+    fn poll(&mut self, peer: &Peer, span: &Span, cx: &mut task::Context<'_>) -> Poll<End> {
         for _ in 0..ROUNDS {
             let now = self.clock.now();
             let wanted_read = self.session.wants_read(now);
@@ -313,9 +290,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             }
             if self.handshake.is_some() && self.session.is_open() {
                 self.handshake = None;
-                if let Some(peer) = peer {
-                    log_open(peer, self.session.protocol());
-                }
+                log_open(peer, self.session.protocol());
             }
             if self.session.is_closed() && self.poll_close(cx, now) {
                 return Poll::Ready(End::Closed);
@@ -413,7 +388,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             return None;
         }
         self.busy = false;
-        if !self.may_spin || workers::has_waiting_tasks() {
+        if workers::has_waiting_tasks() {
             return None;
         }
         for _ in 0..SPIN_READS {

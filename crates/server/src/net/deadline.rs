@@ -14,7 +14,7 @@ use crate::clock::Clock;
 
 /// Wakes one task no later than its deadline.
 #[derive(Default)]
-pub(super) struct Deadline {
+pub(crate) struct Deadline {
     /// The time that the timer is set to, and the timer.
     armed: Option<(Timestamp, Pin<Box<Sleep>>)>,
 }
@@ -22,7 +22,7 @@ pub(super) struct Deadline {
 impl Deadline {
     /// Returns whether `deadline` has passed. If not, the task is woken by then.
     #[inline]
-    pub(super) fn poll(
+    pub(crate) fn poll(
         &mut self,
         deadline: Timestamp,
         clock: &Clock,

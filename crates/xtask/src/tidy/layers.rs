@@ -54,7 +54,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: LINKS,
-        may_use: &[CLIENT, TLS, ENGINE, CODEC],
+        may_use: &[CLIENT, TLS, FRONTEND, ENGINE, CODEC],
         reason: "a link is a client of both brokers, with no other access to the node",
     },
     Layer {

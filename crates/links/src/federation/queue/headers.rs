@@ -7,8 +7,9 @@ use std::sync::Arc;
 use leveret_codec::{PropertiesWriter, TableView, TableWriter, ValueView};
 
 use crate::LinkError;
+use crate::amqp::copy_unrouted;
 use crate::federation::received_from;
-use crate::transfer::{Delivery, Outgoing, Rewrite, Verdict, copy_unrouted};
+use crate::transfer::{Delivery, Outgoing, Rewrite, Verdict};
 
 const ORIGINAL_EXCHANGE: &str = "x-original-exchange";
 const ORIGINAL_ROUTING_KEY: &str = "x-original-routing-key";

@@ -18,7 +18,7 @@ const OFFSET_BYTES: usize = 8;
 
 /// A reusable buffer for properties with the offset header.
 #[derive(Default)]
-pub(crate) struct OffsetProperties<'b> {
+pub(super) struct OffsetProperties<'b> {
     /// The stored properties of the previous message.
     previous: Option<&'b [u8]>,
     /// `previous` with the header added.
@@ -31,7 +31,7 @@ pub(crate) struct OffsetProperties<'b> {
 
 impl<'b> OffsetProperties<'b> {
     /// Returns the properties to deliver for the message at `offset`.
-    pub(crate) fn put(&mut self, properties: &'b [u8], offset: u64) -> &[u8] {
+    pub(super) fn put(&mut self, properties: &'b [u8], offset: u64) -> &[u8] {
         if self.previous != Some(properties) {
             if !self.rewrite(properties) {
                 // Not expected: the properties were validated when they were published.

@@ -11,18 +11,19 @@ mod progress;
 
 use std::collections::BTreeMap;
 
-use leveret_engine::{ConsumerId, QueueId, QueueMeta, Settlement, Timestamp};
-use leveret_frontend::{Broker, Delivered, Run, RunValue, TagRuns};
+use leveret_engine::{ConsumerId, QueueId, QueueMeta, Timestamp};
 
 use self::progress::Progress;
-use crate::channel::Channel;
-use crate::connection::shared::Context;
+use super::{Input, SubscribeContext, Tags};
+use crate::broker::Broker;
 use crate::limits::{VISIBILITY_GRACE_MS, VISIBILITY_TICK_MS_MAX, VISIBILITY_TICKS};
+use crate::tag_runs::{Run, RunValue, TagRuns};
+use crate::unacked::{Delivered, Unacked};
 
 /// A connection's timer for its visibility timeouts. It is never later than the earliest deadline,
 /// except while the connection is not read. Settling does not move it.
 #[derive(Debug, Default)]
-pub(crate) struct VisibilityTimer {
+pub(super) struct VisibilityTimer {
     earliest: Option<Timestamp>,
     /// Whether the connection was not being read when the timer was last due.
     was_paused: bool,
@@ -62,7 +63,7 @@ impl RunValue for Deadline {
 }
 
 /// Returns the visibility timeout of a queue's deliveries in milliseconds; 0 means none.
-pub(super) fn visibility_timeout_ms(queue: &QueueMeta, no_ack: bool) -> u64 {
+pub(super) fn timeout_ms(queue: &QueueMeta, no_ack: bool) -> u64 {
     // A queue with a visibility timeout counts deliveries, which is cheaper to check.
     let may_have_one = !no_ack && queue.settings.counts_deliveries;
     may_have_one.then(|| queue.extensions().visibility_timeout).flatten().unwrap_or(0)
@@ -75,7 +76,7 @@ fn round_up(at: Timestamp, ms: u64) -> Timestamp {
 }
 
 impl VisibilityTimer {
-    pub(crate) fn due(&self) -> Option<Timestamp> {
+    pub(super) fn due(&self) -> Option<Timestamp> {
         self.earliest
     }
 
@@ -84,7 +85,7 @@ impl VisibilityTimer {
     ///
     /// While the broker does not read the connection, and shortly afterwards, the timer is
     /// postponed instead: the client may have settled in time.
-    pub(crate) fn take_if_due(&mut self, now: Timestamp, is_paused: bool) -> bool {
+    pub(super) fn take_if_due(&mut self, now: Timestamp, is_paused: bool) -> bool {
         if self.earliest.take_if(|earliest| *earliest <= now).is_none() {
             return false;
         }
@@ -115,7 +116,7 @@ impl Visibility {
     }
 
     /// Restarts the timeouts of the deliveries after `tag`.
-    pub(super) fn note_progress(&mut self, tag: u64, now: Timestamp) {
+    fn note_progress(&mut self, tag: u64, now: Timestamp) {
         let Some((shortest, longest)) = self.timeouts_ms else { return };
         let since = Timestamp(now.0.saturating_sub(longest));
         self.progress.note(tag, round_up(now, shortest), since);
@@ -131,17 +132,23 @@ impl Visibility {
         }
     }
 
-    /// Notes a client's settlement of `tag`, in time or not. A late consumer has caught up once it
+    /// Notes a client's settlement of `tags`, in time or not. A late consumer has caught up once it
     /// reaches the last of its deliveries that timed out.
     pub(super) fn on_client_settle(
         &mut self,
-        (tag, multiple): (u64, bool),
+        tags: Tags,
         now: Timestamp,
         broker: &mut impl Broker,
     ) {
-        self.note_progress(tag, now);
-        let covers = |last: u64| last == tag || multiple && (tag == 0 || last < tag);
-        for (consumer, (queue, _)) in self.late.extract_if(.., |_, (_, last)| covers(*last)) {
+        let (progress, covered) = match tags {
+            Tags::One(tag) => (tag, tag..=tag),
+            Tags::Through(tag) => (tag, 0..=tag),
+            Tags::All => (0, 0..=u64::MAX),
+        };
+        self.note_progress(progress, now);
+        for (consumer, (queue, _)) in
+            self.late.extract_if(.., |_, (_, last)| covered.contains(last))
+        {
             broker.rest(queue, consumer, 0);
         }
     }
@@ -158,59 +165,56 @@ impl Visibility {
     pub(super) fn on_rollback(&self, timer: &mut VisibilityTimer) {
         self.deadlines.iter().for_each(|run| timer.watch(run.value.at));
     }
-}
 
-impl Channel {
-    /// Starts the visibility timeout of the last `n` deliveries, unless `timeout_ms` is 0.
-    #[inline]
-    pub(crate) fn start_visibility_timeout(
+    /// Starts the timeout of deliveries.
+    pub(super) fn start(
         &mut self,
-        n: u32,
+        run: &Run<Delivered>,
         timeout_ms: u64,
         timer: &mut VisibilityTimer,
         now: Timestamp,
     ) {
-        if timeout_ms > 0 {
-            let value = Deadline { at: timer.start(timeout_ms, now), timeout_ms, is_fixed: false };
-            let first = self.next_delivery_tag - u64::from(n);
-            let visibility = self.visibility.get_or_insert_default();
-            visibility.deadlines.push(Run { first, n, value });
-            let (shortest, longest) = visibility.timeouts_ms.unwrap_or((u64::MAX, 0));
-            visibility.timeouts_ms = Some((shortest.min(timeout_ms), longest.max(timeout_ms)));
-        }
+        let value = Deadline { at: timer.start(timeout_ms, now), timeout_ms, is_fixed: false };
+        self.deadlines.push(Run { first: run.first, n: run.n, value });
+        let (shortest, longest) = self.timeouts_ms.unwrap_or((u64::MAX, 0));
+        self.timeouts_ms = Some((shortest.min(timeout_ms), longest.max(timeout_ms)));
     }
 
     /// Lets a delivery time out `ms` from now. Returns `false` if it has no visibility timeout.
-    pub(super) fn restart_visibility_timeout<B>(
+    pub(super) fn restart(
         &mut self,
         tag: u64,
         ms: u64,
-        context: &mut Context<'_, B>,
+        timer: &mut VisibilityTimer,
+        now: Timestamp,
     ) -> bool {
-        let Some(visibility) = &mut self.visibility else { return false };
-        let Some(mut run) = visibility.deadlines.take(tag) else { return false };
-        run.value.at = context.shared.visibility_timer.start(ms, context.now);
+        let Some(mut run) = self.deadlines.take(tag) else { return false };
+        run.value.at = timer.start(ms, now);
         run.value.is_fixed = true;
-        visibility.deadlines.restore(run);
-        visibility.note_progress(tag, context.now);
+        self.deadlines.restore(run);
+        self.note_progress(tag, now);
         true
     }
 
-    /// Requeues the deliveries that have timed out, and sets the timer for the others.
-    pub(crate) fn check_visibility_timeouts<B: Broker>(&mut self, context: &mut Context<'_, B>) {
-        let Some(visibility) = &mut self.visibility else { return };
-        let (timer, mut late) = (&mut context.shared.visibility_timer, Vec::new());
+    /// Removes the deliveries that have timed out from `unacked` and returns them, for the caller
+    /// to requeue. Rests their consumers, and sets the timer for the other deliveries.
+    pub(super) fn take_late<B: Broker>(
+        &mut self,
+        unacked: &mut Unacked,
+        input: Input,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> Vec<Run<Delivered>> {
+        let (timer, mut late) = (&mut cx.consumers.timers().visibility, Vec::new());
         // The queue, the rest and the last late tag of each late consumer.
         let mut rests = BTreeMap::new();
-        for due in visibility.deadlines.iter() {
-            let deadline = visibility.deadline(due);
-            if deadline > context.now {
+        for due in self.deadlines.iter() {
+            let deadline = self.deadline(due);
+            if deadline > cx.now {
                 timer.watch(deadline);
-            } else if self.buffered_bytes > 0 {
-                // A settlement may be waiting behind a pending call.
-                timer.watch(context.now.plus(VISIBILITY_GRACE_MS));
+            } else if input == Input::HeldBack {
+                timer.watch(cx.now.plus(VISIBILITY_GRACE_MS));
             } else {
-                self.unacked.take_range(due.first, due.n, |run| {
+                unacked.take_range(due.first, due.n, |run| {
                     let rest =
                         (run.value.queue, due.value.timeout_ms, run.first + u64::from(run.n) - 1);
                     rests.extend(run.value.consumer.map(|consumer| (consumer, rest)));
@@ -218,26 +222,22 @@ impl Channel {
                 });
             }
         }
-        let Some(last) = late.last() else { return };
-        let last_tag = last.first + u64::from(last.n) - 1;
-        visibility.last_timed_out = visibility.last_timed_out.max(last_tag);
+        let Some(last) = late.last() else { return late };
+        self.last_timed_out = self.last_timed_out.max(last.first + u64::from(last.n) - 1);
         // Rest first, so that the messages do not go back to the same consumer.
         for (consumer, (queue, ms, last_tag)) in rests {
-            let (_, highest) = visibility.late.entry(consumer).or_insert((queue, 0));
+            let (_, highest) = self.late.entry(consumer).or_insert((queue, 0));
             *highest = last_tag.max(*highest);
-            context.broker.rest(queue, consumer, ms);
+            cx.broker.rest(queue, consumer, ms);
         }
-        visibility.late.retain(|consumer, _| context.shared.consumers.contains_key(consumer));
-        context.broker.count_visibility_timeouts(late.iter().map(|run| u64::from(run.n)).sum());
-        for run in late {
-            self.free_credit(run.value.queue, context.shared);
-            self.send_settlement(&run, Settlement::RequeueFailed, context);
-        }
+        self.late.retain(|consumer, _| cx.consumers.get(*consumer).is_some());
+        cx.broker.count_visibility_timeouts(late.iter().map(|run| u64::from(run.n)).sum());
+        late
     }
 
     /// Returns whether the settlement of a tag that is not outstanding counts as late instead of
     /// unknown. Only the highest timed-out tag is kept, since a client need never settle them.
     pub(super) fn may_be_late(&self, tag: u64) -> bool {
-        self.visibility.as_ref().is_some_and(|it| (1..=it.last_timed_out).contains(&tag))
+        (1..=self.last_timed_out).contains(&tag)
     }
 }

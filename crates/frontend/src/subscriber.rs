@@ -1,0 +1,548 @@
+//! The consuming side that all protocols share: validation, prefetch, unacknowledged deliveries,
+//! timeouts, receipts and the headers that a delivery adds.
+//!
+//! A connection has one [`Consumers`], and a [`Subscriber`] for each channel. A request that needs
+//! the node returns a [`Call`]. The protocol sends it, holds back the channel's further input, and
+//! passes the answer to the matching method:
+//!
+//! | Request | Answer | Method |
+//! |---|---|---|
+//! | [`Subscriber::subscribe`] | `Consuming` | [`Subscriber::on_subscribed`] |
+//! | [`Subscriber::unsubscribe`] | `Cancelled` | [`Subscriber::on_unsubscribed`] |
+//! | [`Subscriber::fetch`] | `Got` | [`Subscriber::on_fetched`] |
+//!
+//! [`Subscriber::deliver`] and [`Subscriber::settle`] are on the hot path. A run of deliveries is
+//! recorded with one update, and acks that arrive in order only trim the oldest run.
+
+mod ack_timeout;
+mod bcc;
+mod consumers;
+mod outstanding;
+mod prefetch;
+mod receipts;
+mod sink;
+mod stream_offset;
+mod subscription;
+mod visibility;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leveret_codec::ReplyCode;
+use leveret_engine::{
+    BrokerError, ChannelKey, ConsumerId, Delivery, HandOver, QueueId, QueueKind, Settlement,
+    Timestamp,
+};
+
+use crate::access::Access;
+use crate::broker::{Answer, Broker, Call};
+use crate::client::ClientState;
+use crate::error::ErrorReply;
+use crate::info::ConsumerInfo;
+use crate::limits::CANCELS_PER_STEP;
+use crate::publisher::message::Message;
+use crate::stats::ChannelStats;
+use crate::unacked::Delivered;
+use outstanding::Outstanding;
+use prefetch::Prefetch;
+
+pub use consumers::{Consumer, Consumers, Recipient, Role};
+pub use outstanding::Tags;
+pub use receipts::ANNOTATION_ADDRESS;
+pub use sink::{DeliverySink, FetchedMessage, Outgoing};
+pub use subscription::{Subscription, tag_in_use, tag_or_generated};
+
+/// The environment of a subscriber's operation.
+#[derive(Debug)]
+pub struct SubscribeContext<'a, B> {
+    /// The connection's state.
+    pub client: &'a mut ClientState,
+    /// The connection's consumers.
+    pub consumers: &'a mut Consumers,
+    /// The channel's statistics.
+    pub stats: &'a mut ChannelStats,
+    /// The node.
+    pub broker: &'a mut B,
+    /// The current time.
+    pub now: Timestamp,
+}
+
+/// The consuming side of one channel. Delivery tags count its deliveries from 1.
+#[derive(Debug)]
+pub struct Subscriber {
+    key: ChannelKey,
+    /// The channel's consumers by tag, without one that the client is cancelling.
+    by_tag: BTreeMap<Arc<str>, ConsumerId>,
+    prefetch: Prefetch,
+    outstanding: Outstanding,
+    pending: Option<Pending>,
+    /// The number of unanswered cancellations after a timeout or [`Self::close`].
+    n_cancelling: u32,
+}
+
+/// The request whose call is unanswered.
+#[derive(Debug)]
+enum Pending {
+    Subscribe(Box<Consumer>),
+    Unsubscribe(ConsumerId),
+    Fetch { queue: QueueId, no_ack: bool, visibility_ms: u64 },
+}
+
+/// Whether the broker keeps up with a client's input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Input {
+    /// All of it has been processed.
+    Processed,
+    /// Some is unread or waits behind a pending call, and may contain a settlement.
+    HeldBack,
+}
+
+impl Subscriber {
+    /// Creates the subscriber of a channel. `prefetch` is that of its consumers; 0 means unlimited.
+    #[must_use]
+    pub fn new(key: ChannelKey, prefetch: u16) -> Self {
+        Self {
+            key,
+            by_tag: BTreeMap::new(),
+            prefetch: Prefetch::new(prefetch),
+            outstanding: Outstanding::default(),
+            pending: None,
+            n_cancelling: 0,
+        }
+    }
+
+    /// Sets the prefetch of later consumers, and removes the limit that they share.
+    pub fn set_prefetch(&mut self, count: u16) {
+        self.prefetch.set_per_consumer(count);
+    }
+
+    /// Sets the prefetch that all consumers of the channel share, including the existing ones.
+    pub fn set_shared_prefetch<B: Broker>(&mut self, count: u16, cx: &mut SubscribeContext<'_, B>) {
+        let Some(credit) = self.prefetch.set_shared(count) else { return };
+        for consumer in self.by_tag.values().filter_map(|id| cx.consumers.get(*id)) {
+            let (queue, consumer, credit) = (consumer.queue, consumer.id, credit.clone());
+            cx.client.call(self.key, Call::ShareCredit { queue, consumer, credit }, cx.broker);
+        }
+    }
+
+    /// Returns whether [`Self::announce_credit`] must be called before the turn ends.
+    #[inline]
+    #[must_use]
+    pub fn has_credit_to_announce(&self) -> bool {
+        self.prefetch.has_changed()
+    }
+
+    /// Notifies the queues of all the channel's consumers that shared credit may be available. Only
+    /// the queues know whether they were waiting for it.
+    pub fn announce_credit<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
+        self.prefetch.announce(self.by_tag.values().copied(), |consumer| {
+            if let Some(queue) = cx.consumers.get(consumer).map(|known| known.queue) {
+                cx.client.call(self.key, Call::Credit { queue, consumer }, cx.broker);
+            }
+        });
+    }
+
+    /// Returns whether a consumer of the channel has this tag.
+    #[must_use]
+    pub fn has_consumer(&self, tag: &str) -> bool {
+        self.by_tag.contains_key(tag)
+    }
+
+    /// Validates a new consumer, and returns the call that starts it.
+    ///
+    /// # Errors
+    /// The consumer is refused. Nothing has changed, so the request can be repeated.
+    // rabbitmq: basic.consume
+    pub fn subscribe<B: Broker>(
+        &mut self,
+        subscription: Subscription<'_>,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> Result<Call, ErrorReply> {
+        if self.has_consumer(subscription.tag) {
+            return Err(tag_in_use(subscription.tag));
+        }
+        let (consumer, spec) =
+            subscription.validate(self.key, self.by_tag.len(), &self.prefetch, cx)?;
+        cx.stats.evict_deleted_queues(cx.broker);
+        if consumer.has_receipts {
+            self.outstanding.enable_receipts(cx.broker);
+        }
+        let queue = consumer.queue;
+        self.await_answer(Pending::Subscribe(Box::new(consumer)));
+        Ok(Call::Consume { queue, spec })
+    }
+
+    /// Registers the consumer if its queue has accepted it, and returns its tag.
+    ///
+    /// # Errors
+    /// The queue has refused the consumer.
+    pub fn on_subscribed<B: Broker>(
+        &mut self,
+        result: Result<(), BrokerError>,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> Result<Arc<str>, ErrorReply> {
+        let Some(Pending::Subscribe(consumer)) = self.pending.take() else {
+            unreachable!("no subscription is pending");
+        };
+        result?;
+        let tag = consumer.tag.clone();
+        self.by_tag.insert(tag.clone(), consumer.id);
+        cx.consumers.insert(*consumer, &cx.broker.topology());
+        Ok(tag)
+    }
+
+    /// Returns the call that cancels a consumer, or `None` if no consumer has this tag.
+    // rabbitmq: basic.cancel
+    pub fn unsubscribe(&mut self, tag: &str, consumers: &Consumers) -> Option<Call> {
+        let consumer = self.by_tag.remove(tag)?;
+        let Some(queue) = consumers.get(consumer).map(|it| it.queue) else {
+            unreachable!("the connection knows each consumer of its channels");
+        };
+        self.await_answer(Pending::Unsubscribe(consumer));
+        Some(Call::Cancel { queue, consumer, hand_over: HandOver::AtOnce })
+    }
+
+    /// Sends the cancelled consumer's remaining deliveries, along with earlier ones for other
+    /// consumers. Returns its tag, unless its queue has cancelled it meanwhile.
+    pub fn on_unsubscribed<'b, B: Broker>(
+        &mut self,
+        last: &'b [Delivery],
+        cx: &mut SubscribeContext<'_, B>,
+        sink: &mut impl DeliverySink<'b>,
+    ) -> Option<Arc<str>> {
+        let Some(Pending::Unsubscribe(id)) = self.pending.take() else {
+            unreachable!("no cancellation is pending");
+        };
+        for delivery in last {
+            let Some(recipient) = cx.consumers.recipient(delivery, cx.now) else { continue };
+            let queue = recipient.consumer.queue;
+            self.deliver(recipient, cx.client, cx.stats, sink);
+            cx.client.tap_if_watched(self.key.number, queue, delivery, cx.broker);
+        }
+        cx.consumers.remove(id).map(|consumer| consumer.tag)
+    }
+
+    /// Removes the consumer of an [`Event::Cancelled`](crate::Event::Cancelled), and returns its
+    /// tag unless it was gone already.
+    pub fn on_cancelled(&mut self, id: ConsumerId, consumers: &mut Consumers) -> Option<Arc<str>> {
+        let tag = consumers.remove(id)?.tag;
+        self.by_tag.remove(&tag);
+        Some(tag)
+    }
+
+    /// Returns the call that fetches one message without a consumer.
+    ///
+    /// # Errors
+    /// As for [`Access::queue_for_get`].
+    // rabbitmq: basic.get
+    pub fn fetch<B: Broker>(
+        &mut self,
+        queue: &str,
+        no_ack: bool,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> Result<Call, ErrorReply> {
+        let queue = Access::new(cx.client, &cx.broker.topology()).queue_for_get(queue)?;
+        cx.stats.evict_deleted_queues(cx.broker);
+        let is_timed = cx.consumers.role() != Role::Operator;
+        let visibility_ms = if is_timed { visibility::timeout_ms(&queue, no_ack) } else { 0 };
+        self.await_answer(Pending::Fetch { queue: queue.id, no_ack, visibility_ms });
+        Ok(Call::Get { queue: queue.id, no_ack })
+    }
+
+    /// Returns the fetched message, or `None` if the queue had none.
+    ///
+    /// # Errors
+    /// The queue has refused the request.
+    pub fn on_fetched<B: Broker>(
+        &mut self,
+        result: Result<Option<(Delivery, u64)>, BrokerError>,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> Result<Option<FetchedMessage>, ErrorReply> {
+        let Some(Pending::Fetch { queue, no_ack, visibility_ms }) = self.pending.take() else {
+            unreachable!("no fetch is pending");
+        };
+        let found = result?;
+        cx.stats.record_get(cx.client, queue, found.as_ref().map(|(it, _)| it), no_ack);
+        let Some((delivery, remaining)) = found else { return Ok(None) };
+        let tag = self.outstanding.take_tags(1);
+        if !no_ack {
+            let seq = delivery.first_seq;
+            let value = Delivered { queue, consumer: None, seq, deadline: 0, timeout_ms: 0 };
+            self.outstanding.push(1, value, visibility_ms, cx.consumers.timers(), cx.now);
+        }
+        cx.client.tap_if_watched(self.key.number, queue, &delivery, cx.broker);
+        Ok(Some(FetchedMessage { tag, remaining, delivery }))
+    }
+
+    fn await_answer(&mut self, request: Pending) {
+        let earlier = self.pending.replace(request);
+        assert!(earlier.is_none(), "a request has overtaken {earlier:?}");
+    }
+
+    /// Passes a run of messages to `sink`, and records those that need an acknowledgement.
+    #[inline]
+    pub fn deliver<'b>(
+        &mut self,
+        recipient: Recipient<'_, 'b>,
+        client: &mut ClientState,
+        stats: &mut ChannelStats,
+        sink: &mut impl DeliverySink<'b>,
+    ) {
+        let Recipient { consumer, delivery, timers, now } = recipient;
+        debug_assert_eq!(consumer.channel, self.key.number);
+        let first_tag = self.outstanding.take_tags(delivery.n);
+        let receipts = self.outstanding.receipts().filter(|_| consumer.has_receipts);
+        let mut counted = sink::send_run(consumer, delivery, first_tag, receipts, sink);
+        if consumer.no_ack {
+            counted.deliver_no_ack = u64::from(delivery.n);
+        } else {
+            counted.deliver = u64::from(delivery.n);
+            let timeout_ms = consumer.ack_timeout_ms();
+            let value = Delivered {
+                queue: consumer.queue,
+                consumer: Some(consumer.id),
+                seq: delivery.first_seq,
+                deadline: timers.ack.start(timeout_ms, now),
+                timeout_ms: u32::try_from(timeout_ms).unwrap_or(u32::MAX),
+            };
+            self.outstanding.push(delivery.n, value, consumer.visibility_ms, timers, now);
+        }
+        stats.count(client, |counters| counters.add(&counted));
+        stats.record_queue(consumer.queue, |stats| {
+            stats.deliver += counted.deliver;
+            stats.deliver_no_ack += counted.deliver_no_ack;
+            stats.redeliver += counted.redeliver;
+        });
+    }
+
+    /// Reserves the tags of `n` deliveries that come from no queue and need no acknowledgement,
+    /// such as direct replies. Returns the first.
+    pub fn take_tags(&mut self, n: u32) -> u64 {
+        self.outstanding.take_tags(n)
+    }
+
+    /// Acknowledges, requeues or rejects deliveries: now, or at the commit of a transaction.
+    ///
+    /// # Errors
+    /// The tag is unknown, or the transaction is full. Nothing is settled then.
+    // rabbitmq: ack, nack, reject
+    #[inline]
+    pub fn settle<B: Broker>(
+        &mut self,
+        tags: Tags,
+        how: Settlement,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> Result<(), Box<ErrorReply>> {
+        let (prefetch, by_tag) = (&mut self.prefetch, &self.by_tag);
+        self.outstanding.settle(tags, how, cx, |queue, all| prefetch.free(queue, by_tag, all))
+    }
+
+    /// Requeues all unacknowledged deliveries that are not settled in an open transaction.
+    // rabbitmq: recover
+    pub fn recover<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
+        self.prefetch.free_all();
+        self.outstanding.recover(cx);
+    }
+
+    /// Makes all later settlements and annotations wait for [`Self::commit`].
+    pub fn enable_transactions(&mut self) {
+        self.outstanding.enable_transactions();
+    }
+
+    /// Applies the settlements and annotations since the last commit or rollback.
+    pub fn commit<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
+        let (prefetch, by_tag) = (&mut self.prefetch, &self.by_tag);
+        self.outstanding.commit(cx, |queue, all| prefetch.free(queue, by_tag, all));
+    }
+
+    /// Discards them, which makes their deliveries unacknowledged again.
+    pub fn rollback(&mut self, consumers: &mut Consumers) {
+        self.outstanding.rollback(consumers.timers());
+    }
+
+    /// Applies a message to [`ANNOTATION_ADDRESS`]. Returns `false` if it names no unsettled
+    /// delivery of this channel; it is then unroutable, whatever else it contains.
+    ///
+    /// # Errors
+    /// The annotation is invalid, or the user may no longer read the queue.
+    pub fn annotate<B: Broker>(
+        &mut self,
+        message: &Message<'_>,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> Result<bool, ErrorReply> {
+        self.outstanding.annotate(message, cx)
+    }
+
+    /// Requeues the deliveries that have exceeded their consumer timeout, and passes the tags of
+    /// the consumers that it cancels to `notify`. Call it on every channel once
+    /// [`Consumers::take_ack_timeout`] holds.
+    ///
+    /// # Errors
+    /// A late consumer cannot be cancelled, so the channel must be closed.
+    // rabbitmq: consumer timeout, as in 4.3
+    pub fn check_ack_timeouts<B: Broker>(
+        &mut self,
+        cx: &mut SubscribeContext<'_, B>,
+        mut notify: impl FnMut(&str),
+    ) -> Result<(), ErrorReply> {
+        let late = self.outstanding.overdue(cx.consumers.timers(), cx.now);
+        // Cancel first, so that no message is requeued to a consumer that is about to time out.
+        for run in &late {
+            if let Some(tag) = self.cancel_timed_out(&run.value, cx)? {
+                notify(&tag);
+            }
+        }
+        let (prefetch, by_tag) = (&mut self.prefetch, &self.by_tag);
+        self.outstanding.time_out(&late, cx, |queue, all| prefetch.free(queue, by_tag, all));
+        Ok(())
+    }
+
+    /// Cancels the consumer of a late delivery and returns its tag, unless that has happened.
+    fn cancel_timed_out<B: Broker>(
+        &mut self,
+        late: &Delivered,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> Result<Option<Arc<str>>, ErrorReply> {
+        let kind = cx.broker.topology().queue_by_id(late.queue).map(|queue| queue.kind);
+        // A deleted queue waits for no acknowledgement.
+        let (Some(kind), Some(id)) = (kind, late.consumer) else { return Ok(None) };
+        if self.outstanding.timed_out().is_some_and(|timed_out| timed_out.has_cancelled(id)) {
+            return Ok(None);
+        }
+        let can_notify = kind == QueueKind::Quorum && cx.consumers.hears_cancels();
+        let tag = cx.consumers.get(id).map(|consumer| consumer.tag.clone());
+        let Some(tag) = tag.filter(|tag| can_notify && self.has_consumer(tag)) else {
+            return Err(ack_timeout::error(self.key.number, late.timeout_ms));
+        };
+        self.on_cancelled(id, cx.consumers);
+        self.outstanding.note_cancelled(id);
+        self.cancel_without_waiting(late.queue, id, cx);
+        Ok(Some(tag))
+    }
+
+    /// Returns whether a consumer timeout has ever fired on the channel.
+    #[must_use]
+    pub fn has_had_ack_timeout(&self) -> bool {
+        self.outstanding.timed_out().is_some()
+    }
+
+    /// Requeues the deliveries that have exceeded their visibility timeout. Call it on every
+    /// channel once [`Consumers::take_visibility_timeout`] holds.
+    pub fn check_visibility_timeouts<B: Broker>(
+        &mut self,
+        input: Input,
+        cx: &mut SubscribeContext<'_, B>,
+    ) {
+        let (prefetch, by_tag) = (&mut self.prefetch, &self.by_tag);
+        self.outstanding.expire(input, cx, |queue, all| prefetch.free(queue, by_tag, all));
+    }
+
+    /// Cancels the consumers and then requeues the deliveries, so that none returns to this
+    /// channel. Abandons a pending request and a transaction. Returns the number of consumers.
+    pub fn close<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) -> u32 {
+        self.abandon_request(cx);
+        let n_consumers = self.by_tag.len() as u32;
+        self.cancel_all(cx);
+        self.prefetch.close();
+        self.outstanding.close(cx);
+        n_consumers
+    }
+
+    /// Undoes the effects that the pending call will have.
+    fn abandon_request<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
+        match self.pending.take() {
+            // Cancel the new consumer, so that the messages assigned to it are requeued.
+            Some(Pending::Subscribe(new)) => self.cancel_without_waiting(new.queue, new.id, cx),
+            // Cancel again without waiting for the consumer's remaining deliveries.
+            Some(Pending::Unsubscribe(id)) => self.remove_and_cancel(id, cx),
+            Some(Pending::Fetch { queue, no_ack: false, .. }) => {
+                cx.client.abandon_get(self.key, queue);
+            }
+            Some(Pending::Fetch { no_ack: true, .. }) | None => {}
+        }
+    }
+
+    /// Cancels all consumers: in steps while the connection has many, however they are spread over
+    /// its channels.
+    fn cancel_all<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
+        let n_steps = self.by_tag.len().div_ceil(CANCELS_PER_STEP);
+        let mut ids = std::mem::take(&mut self.by_tag).into_values();
+        let mut cancel_some = |cx: &mut SubscribeContext<'_, B>| {
+            ids.by_ref().take(CANCELS_PER_STEP).for_each(|id| self.remove_and_cancel(id, cx));
+        };
+        for _ in 0..n_steps {
+            if cx.consumers.len() <= CANCELS_PER_STEP {
+                cancel_some(cx);
+                continue;
+            }
+            let SubscribeContext { client, consumers, stats, broker, now } = cx;
+            broker.run_step(&mut |broker| {
+                cancel_some(&mut SubscribeContext { client, consumers, stats, broker, now: *now });
+            });
+        }
+    }
+
+    fn remove_and_cancel<B: Broker>(&mut self, id: ConsumerId, cx: &mut SubscribeContext<'_, B>) {
+        if let Some(consumer) = cx.consumers.remove(id) {
+            self.cancel_without_waiting(consumer.queue, id, cx);
+        }
+    }
+
+    fn cancel_without_waiting<B: Broker>(
+        &mut self,
+        queue: QueueId,
+        consumer: ConsumerId,
+        cx: &mut SubscribeContext<'_, B>,
+    ) {
+        let call = Call::Cancel { queue, consumer, hand_over: HandOver::WhenSettled };
+        if cx.client.call(self.key, call, cx.broker).is_none() {
+            self.n_cancelling += 1;
+        }
+    }
+
+    /// Returns whether `answer` belongs to a cancellation that no request waits for, and if so
+    /// notes it. Pass every asynchronous answer of the channel here first.
+    pub fn absorb(&mut self, answer: &Answer) -> bool {
+        let is_own = self.n_cancelling > 0 && matches!(answer, Answer::Cancelled(_));
+        self.n_cancelling -= u32::from(is_own);
+        is_own
+    }
+
+    /// Returns whether such a cancellation is unanswered.
+    #[must_use]
+    pub fn is_cancelling(&self) -> bool {
+        self.n_cancelling > 0
+    }
+
+    /// Returns a snapshot for the management API.
+    #[must_use]
+    pub fn info(&self, consumers: &Consumers) -> SubscriberInfo {
+        let own = self.by_tag.values().filter_map(|id| consumers.get(*id));
+        SubscriberInfo {
+            consumers: own.map(Consumer::info).collect(),
+            unacked: self.outstanding.n_unacked(),
+            uncommitted_acks: self.outstanding.n_uncommitted(),
+            prefetch: self.prefetch.per_consumer(),
+            global_prefetch: self.prefetch.shared_limit(),
+        }
+    }
+}
+
+/// The subscriber's part of a [`ChannelInfo`](crate::ChannelInfo).
+#[derive(Clone, Debug)]
+pub struct SubscriberInfo {
+    /// The channel's consumers.
+    pub consumers: Vec<ConsumerInfo>,
+    /// Deliveries that wait for an ack.
+    pub unacked: u64,
+    /// Deliveries that are settled in the open transaction.
+    pub uncommitted_acks: u64,
+    /// The prefetch for new consumers.
+    pub prefetch: u16,
+    /// The prefetch shared by all consumers; 0 means unlimited.
+    pub global_prefetch: u32,
+}
+
+fn precondition_failed(explanation: &str) -> ErrorReply {
+    ErrorReply::new(ReplyCode::PRECONDITION_FAILED, explanation)
+}

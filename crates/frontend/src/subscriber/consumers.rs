@@ -1,0 +1,259 @@
+//! The consumers of a connection, and the timers of their deliveries.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leveret_codec::Table;
+use leveret_engine::settings::DeliveryLimitRules;
+use leveret_engine::{ConsumerId, Delivery, QueueId, Settlement, Timestamp, Topology};
+
+use super::Input;
+use super::ack_timeout::AckTimer;
+use super::visibility::{self, VisibilityTimer};
+use crate::broker::{Broker, Watchers};
+use crate::client::ClientState;
+use crate::config::ConnectionConfig;
+use crate::info::ConsumerInfo;
+
+/// The purpose for which a client holds messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It processes them. Timeouts apply, and a requeue may count as a failed delivery.
+    Application,
+    /// It is a shovel or federation link. Neither the time for which it holds a message nor its
+    /// requeues count against that message.
+    Link,
+    /// It inspects or moves them for an operator. No timeout applies, and it chooses itself whether
+    /// a requeue counts.
+    Operator,
+}
+
+/// The consumers of all channels of one connection.
+#[derive(Debug)]
+pub struct Consumers {
+    config: Arc<ConnectionConfig>,
+    role: Role,
+    hears_cancels: bool,
+    by_id: BTreeMap<ConsumerId, Consumer>,
+    timers: Timers,
+}
+
+/// The next checks for deliveries that have timed out.
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    pub(super) ack: AckTimer,
+    pub(super) visibility: VisibilityTimer,
+}
+
+/// The connection's record of a consumer.
+#[derive(Clone, Debug)]
+pub struct Consumer {
+    /// The consumer's id.
+    pub id: ConsumerId,
+    /// The channel's number.
+    pub channel: u16,
+    /// The name by which the client knows it.
+    pub tag: Arc<str>,
+    /// The queue.
+    pub queue: QueueId,
+    pub(super) queue_name: Arc<str>,
+    pub(super) no_ack: bool,
+    pub(super) exclusive: bool,
+    pub(super) prefetch: u16,
+    pub(super) arguments: Table,
+    /// The acknowledgement timeout in milliseconds; 0 means none.
+    pub(super) consumer_timeout_ms: u64,
+    /// The queue's visibility timeout in milliseconds; 0 means none.
+    pub(super) visibility_ms: u64,
+    /// Whether its deliveries carry a receipt.
+    pub(super) has_receipts: bool,
+    /// Whether it is the link of a federated exchange, whose deliveries have their `BCC` header.
+    pub(super) gets_bcc: bool,
+}
+
+/// A delivery with its consumer; the input of [`Subscriber::deliver`](super::Subscriber::deliver).
+#[derive(Debug)]
+pub struct Recipient<'a, 'b> {
+    pub(super) consumer: &'a Consumer,
+    pub(super) delivery: &'b Delivery,
+    pub(super) timers: &'a mut Timers,
+    pub(super) now: Timestamp,
+}
+
+impl Recipient<'_, '_> {
+    /// Returns the number of the consumer's channel.
+    #[inline]
+    #[must_use]
+    pub fn channel(&self) -> u16 {
+        self.consumer.channel
+    }
+}
+
+impl Consumers {
+    /// Creates an empty table.
+    #[must_use]
+    pub fn new(config: Arc<ConnectionConfig>, role: Role) -> Self {
+        let (by_id, timers) = Default::default();
+        Self { config, role, hears_cancels: false, by_id, timers }
+    }
+
+    /// Changes the role, once the client has introduced itself.
+    ///
+    /// # Panics
+    /// If the connection has consumers.
+    pub fn set_role(&mut self, role: Role) {
+        assert!(self.by_id.is_empty(), "the role decides the timeouts of a consumer");
+        self.role = role;
+    }
+
+    /// Records that the client can be told of a consumer's cancellation. A consumer timeout on a
+    /// quorum queue then cancels the consumer instead of closing its channel.
+    pub fn enable_cancel_notices(&mut self) {
+        self.hears_cancels = true;
+    }
+
+    /// Returns whether [`Self::enable_cancel_notices`] was called.
+    #[must_use]
+    pub fn hears_cancels(&self) -> bool {
+        self.hears_cancels
+    }
+
+    /// Finds the consumer of a delivery that is made at `now`, or `None` if it is gone.
+    #[inline]
+    pub fn recipient<'b>(
+        &mut self,
+        delivery: &'b Delivery,
+        now: Timestamp,
+    ) -> Option<Recipient<'_, 'b>> {
+        let consumer = self.by_id.get(&delivery.consumer)?;
+        Some(Recipient { consumer, delivery, timers: &mut self.timers, now })
+    }
+
+    /// Implements [`Protocol::tap`](crate::Protocol::tap).
+    pub fn tap<B: Broker>(
+        &self,
+        client: &ClientState,
+        delivery: &Delivery,
+        watchers: Watchers,
+        broker: &mut B,
+    ) {
+        if let Some(consumer) = self.get(delivery.consumer) {
+            client.tap_delivered(consumer.channel, consumer.queue, delivery, watchers, broker);
+        }
+    }
+
+    /// Implements [`Protocol::refresh_settings`](crate::Protocol::refresh_settings).
+    pub fn refresh_settings(&mut self, topology: &Topology) {
+        self.by_id.values_mut().for_each(|it| it.refresh_settings(self.role, topology));
+    }
+
+    /// Returns when a delivery may time out next.
+    #[inline]
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Timestamp> {
+        [self.timers.ack.due(), self.timers.visibility.due()].into_iter().flatten().min()
+    }
+
+    /// Returns whether a consumer timeout may have passed, and if so clears that timer.
+    pub fn take_ack_timeout(&mut self, now: Timestamp) -> bool {
+        self.timers.ack.take_if_due(now)
+    }
+
+    /// Returns whether a visibility timeout may have passed, and if so clears that timer. It is
+    /// postponed while the broker holds back the client's input.
+    pub fn take_visibility_timeout(&mut self, now: Timestamp, input: Input) -> bool {
+        self.timers.visibility.take_if_due(now, input == Input::HeldBack)
+    }
+
+    #[inline]
+    pub(super) fn get(&self, id: ConsumerId) -> Option<&Consumer> {
+        self.by_id.get(&id)
+    }
+
+    pub(super) fn insert(&mut self, mut consumer: Consumer, topology: &Topology) {
+        consumer.refresh_settings(self.role, topology);
+        let earlier = self.by_id.insert(consumer.id, consumer);
+        assert!(earlier.is_none(), "a consumer id is used twice");
+    }
+
+    pub(super) fn remove(&mut self, id: ConsumerId) -> Option<Consumer> {
+        self.by_id.remove(&id)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    pub(super) fn role(&self) -> Role {
+        self.role
+    }
+
+    pub(super) fn config(&self) -> &ConnectionConfig {
+        &self.config
+    }
+
+    pub(super) fn timers(&mut self) -> &mut Timers {
+        &mut self.timers
+    }
+
+    /// Returns the settlement that a queue gets for the one that the client asks for.
+    #[inline]
+    pub(super) fn settlement<B: Broker>(
+        &self,
+        how: Settlement,
+        queue: QueueId,
+        broker: &B,
+    ) -> Settlement {
+        match (how, self.role) {
+            (Settlement::RequeueFailed, Role::Link) => Settlement::Requeue,
+            (Settlement::Requeue, Role::Application) => self.requeue_settlement(queue, broker),
+            _ => how,
+        }
+    }
+
+    /// Returns the settlement of a client's requeue: a failure if the queue counts every requeue.
+    /// The queue cannot decide this, because the broker also requeues on its own account.
+    #[cold]
+    fn requeue_settlement<B: Broker>(&self, queue: QueueId, broker: &B) -> Settlement {
+        let topology = broker.topology();
+        let rules = DeliveryLimitRules::of_version(&self.config.product_version);
+        if topology.queue_by_id(queue).is_some_and(|meta| meta.counts_requeues_under(rules))
+            && !broker.is_shutting_down()
+        {
+            Settlement::RequeueFailed
+        } else {
+            Settlement::Requeue
+        }
+    }
+}
+
+impl Consumer {
+    /// Returns the acknowledgement timeout in milliseconds; 0 means none. A visibility timeout
+    /// replaces it.
+    #[inline]
+    pub(super) fn ack_timeout_ms(&self) -> u64 {
+        if self.visibility_ms > 0 { 0 } else { self.consumer_timeout_ms }
+    }
+
+    /// Reads the settings of its queue that a policy changes for a running consumer.
+    fn refresh_settings(&mut self, role: Role, topology: &Topology) {
+        if let Some(queue) = topology.queue_by_id(self.queue)
+            && role == Role::Application
+        {
+            self.visibility_ms = visibility::timeout_ms(queue, self.no_ack);
+        }
+    }
+
+    pub(super) fn info(&self) -> ConsumerInfo {
+        ConsumerInfo {
+            id: self.id,
+            tag: self.tag.clone(),
+            queue: self.queue,
+            queue_name: self.queue_name.clone(),
+            no_ack: self.no_ack,
+            exclusive: self.exclusive,
+            prefetch: self.prefetch,
+            arguments: self.arguments.clone(),
+        }
+    }
+}

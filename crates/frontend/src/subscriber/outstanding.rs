@@ -1,0 +1,402 @@
+//! A channel's deliveries between their sending and their settlement.
+//!
+//! This is on the hot path. Every delivery that needs an acknowledgement leaves through
+//! [`Outstanding::send`], which tells the parts that keep state about it.
+
+use leveret_codec::{Properties, ValueView};
+use leveret_engine::annotation::RECEIPT_HEADER;
+use leveret_engine::{ConsumerId, QueueId, Settlement, Timestamp};
+
+use super::ack_timeout::{self, TimedOut};
+use super::consumers::{Consumers, Timers};
+use super::receipts::{self, Receipts};
+use super::visibility::Visibility;
+use super::{Input, SubscribeContext, precondition_failed};
+use crate::broker::Broker;
+use crate::error::ErrorReply;
+use crate::limits::TRANSACTION_ACKS_MAX;
+use crate::publisher::message::Message;
+use crate::tag_runs::Run;
+use crate::unacked::{Delivered, Unacked};
+
+/// The deliveries that a settlement names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tags {
+    /// The one with this tag.
+    One(u64),
+    /// The one with this tag, and all earlier ones.
+    Through(u64),
+    /// All that are unacknowledged.
+    All,
+}
+
+/// Called before deliveries from a queue are settled, which frees their credit.
+pub(super) trait FreeCredit: FnMut(QueueId, &Consumers) {}
+
+impl<F: FnMut(QueueId, &Consumers)> FreeCredit for F {}
+
+#[derive(Debug, Default)]
+pub(super) struct Outstanding {
+    last_tag: u64,
+    unacked: Unacked,
+    /// The settlements of the open transaction; `Some` in transactional mode.
+    staged: Option<Vec<(Run<Delivered>, Settlement)>>,
+    /// `Some` once a delivery has exceeded its consumer timeout.
+    timed_out: Option<Box<TimedOut>>,
+    /// `Some` once a delivery has had a visibility timeout.
+    visibility: Option<Box<Visibility>>,
+    /// `Some` once a consumer has asked for receipts.
+    receipts: Option<Box<Receipts>>,
+    scratch_runs: Vec<Run<Delivered>>,
+}
+
+impl Outstanding {
+    /// Reserves the tags of the next `n` deliveries, and returns the first.
+    #[inline]
+    pub(super) fn take_tags(&mut self, n: u32) -> u64 {
+        let first = self.last_tag + 1;
+        self.last_tag += u64::from(n);
+        first
+    }
+
+    /// Records that the last `n` tags wait for an acknowledgement. Starts their visibility timeout,
+    /// unless `visibility_ms` is 0.
+    #[inline]
+    pub(super) fn push(
+        &mut self,
+        n: u32,
+        value: Delivered,
+        visibility_ms: u64,
+        timers: &mut Timers,
+        now: Timestamp,
+    ) {
+        let run = Run { first: self.last_tag + 1 - u64::from(n), n, value };
+        self.unacked.push(run);
+        if visibility_ms > 0 {
+            let visibility = self.visibility.get_or_insert_default();
+            visibility.start(&run, visibility_ms, &mut timers.visibility, now);
+        }
+    }
+
+    pub(super) fn n_unacked(&self) -> u64 {
+        self.unacked.len()
+    }
+
+    pub(super) fn n_uncommitted(&self) -> u64 {
+        self.staged.iter().flatten().map(|(run, _)| u64::from(run.n)).sum()
+    }
+
+    #[inline]
+    pub(super) fn settle<B: Broker>(
+        &mut self,
+        tags: Tags,
+        how: Settlement,
+        cx: &mut SubscribeContext<'_, B>,
+        mut free: impl FreeCredit,
+    ) -> Result<(), Box<ErrorReply>> {
+        if self.staged.as_ref().is_some_and(|staged| staged.len() >= TRANSACTION_ACKS_MAX) {
+            return Err(transaction_too_large());
+        }
+        if let Some(visibility) = &mut self.visibility {
+            visibility.on_client_settle(tags, cx.now, cx.broker);
+        }
+        match tags {
+            Tags::One(tag) => match self.unacked.take(tag) {
+                Some(run) => self.settle_run(run, how, cx, &mut free),
+                None => self.settle_late(tag)?,
+            },
+            Tags::Through(tag) if !self.unacked.contains(tag) && !self.is_late(tag) => {
+                return Err(unknown_tag(tag));
+            }
+            Tags::Through(tag) => self.settle_through(tag, how, cx, &mut free),
+            Tags::All => self.settle_through(u64::MAX, how, cx, &mut free),
+        }
+        Ok(())
+    }
+
+    /// Ignores the settlement of a delivery that has timed out, and fails for any other tag.
+    #[cold]
+    fn settle_late(&mut self, tag: u64) -> Result<(), Box<ErrorReply>> {
+        if !self.is_late(tag) {
+            return Err(unknown_tag(tag));
+        }
+        if let Some(timed_out) = &mut self.timed_out {
+            timed_out.forget(tag..tag.saturating_add(1));
+        }
+        Ok(())
+    }
+
+    /// Returns whether a tag that is not outstanding may have timed out.
+    fn is_late(&self, tag: u64) -> bool {
+        self.timed_out.as_ref().is_some_and(|timed_out| timed_out.contains(tag))
+            || self.visibility.as_ref().is_some_and(|visibility| visibility.may_be_late(tag))
+    }
+
+    fn settle_through<B: Broker>(
+        &mut self,
+        tag: u64,
+        how: Settlement,
+        cx: &mut SubscribeContext<'_, B>,
+        free: &mut impl FreeCredit,
+    ) {
+        if let Some(timed_out) = &mut self.timed_out {
+            timed_out.forget(0..tag.saturating_add(1));
+        }
+        let mut runs = std::mem::take(&mut self.scratch_runs);
+        self.unacked.take_through(tag, |run| runs.push(run));
+        if how == Settlement::Ack {
+            runs.sort_by_key(|run| run.value.consumer);
+        } else {
+            sort_by_queue_and_tag(&mut runs, cx);
+        }
+        for run in runs.drain(..) {
+            self.settle_run(run, how, cx, free);
+        }
+        self.scratch_runs = runs;
+    }
+
+    #[inline]
+    fn settle_run<B: Broker>(
+        &mut self,
+        run: Run<Delivered>,
+        how: Settlement,
+        cx: &mut SubscribeContext<'_, B>,
+        free: &mut impl FreeCredit,
+    ) {
+        if let Some(visibility) = &mut self.visibility {
+            visibility.on_timely_settle(&run, cx.broker);
+        }
+        match &mut self.staged {
+            Some(staged) => staged.push((run, how)),
+            None => self.apply(&run, how, cx, free),
+        }
+    }
+
+    /// Counts a settlement, frees its credit and sends it.
+    #[inline]
+    fn apply<B: Broker>(
+        &mut self,
+        run: &Run<Delivered>,
+        how: Settlement,
+        cx: &mut SubscribeContext<'_, B>,
+        free: &mut impl FreeCredit,
+    ) {
+        if how == Settlement::Ack {
+            cx.stats.record_acks(cx.client, run.value.queue, run.n.into());
+        }
+        free(run.value.queue, cx.consumers);
+        self.send(run, how, cx);
+    }
+
+    /// Passes a settlement to the node, with the annotations of its deliveries.
+    #[inline]
+    fn send<B: Broker>(
+        &mut self,
+        run: &Run<Delivered>,
+        how: Settlement,
+        cx: &mut SubscribeContext<'_, B>,
+    ) {
+        if let Some(visibility) = &mut self.visibility {
+            visibility.on_settle(run);
+        }
+        if let Some(receipts) = &mut self.receipts {
+            receipts.on_settle(run, how, cx.broker);
+        }
+        let Delivered { queue, consumer, .. } = run.value;
+        let how = cx.consumers.settlement(how, queue, cx.broker);
+        cx.client.settle(queue, consumer, run.range(), how, cx.broker);
+    }
+
+    /// Requeues all that the client holds, at its request.
+    pub(super) fn recover<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
+        if let Some(visibility) = &mut self.visibility {
+            visibility.on_client_settle(Tags::All, cx.now, cx.broker);
+        }
+        self.requeue_all(Settlement::Requeue, cx);
+    }
+
+    /// Requeues all deliveries of a closing channel. They have failed unless the node stops.
+    pub(super) fn close<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
+        for (run, _) in self.staged.take().into_iter().flatten() {
+            self.unacked.restore(run);
+        }
+        let is_failure = !cx.broker.is_shutting_down();
+        self.requeue_all(
+            if is_failure { Settlement::RequeueFailed } else { Settlement::Requeue },
+            cx,
+        );
+    }
+
+    /// Requeues the unacknowledged deliveries grouped by consumer, which is observable because a
+    /// quorum queue redelivers in requeue order.
+    // rabbitmq: seen with 4.3
+    fn requeue_all<B: Broker>(&mut self, how: Settlement, cx: &mut SubscribeContext<'_, B>) {
+        let mut runs = Vec::new();
+        self.unacked.take_all(|run| runs.push(run));
+        match how {
+            Settlement::Requeue => sort_by_queue_and_tag(&mut runs, cx),
+            // The channel is closing, so the consumer tags are no longer known.
+            _ => runs.sort_by_key(|run| run.value.consumer),
+        }
+        for run in runs {
+            self.send(&run, how, cx);
+        }
+    }
+
+    pub(super) fn enable_transactions(&mut self) {
+        self.staged.get_or_insert_default();
+    }
+
+    /// Applies the staged settlements. Consecutive ones of the same kind go in delivery order.
+    // rabbitmq: seen with 4.3 and 3.10
+    pub(super) fn commit<B: Broker>(
+        &mut self,
+        cx: &mut SubscribeContext<'_, B>,
+        mut free: impl FreeCredit,
+    ) {
+        if let Some(receipts) = &mut self.receipts {
+            receipts.commit();
+        }
+        let mut settles = self.take_staged();
+        for group in settles.chunk_by_mut(|(_, one), (_, next)| one == next) {
+            group.sort_unstable_by_key(|(run, _)| run.first);
+        }
+        for (run, how) in settles {
+            self.apply(&run, how, cx, &mut free);
+        }
+    }
+
+    pub(super) fn rollback(&mut self, timers: &mut Timers) {
+        for (run, _) in self.take_staged() {
+            timers.ack.watch(run.value.deadline);
+            self.unacked.restore(run);
+        }
+        if let Some(receipts) = &mut self.receipts {
+            receipts.rollback();
+        }
+        if let Some(visibility) = &self.visibility {
+            visibility.on_rollback(&mut timers.visibility);
+        }
+    }
+
+    fn take_staged(&mut self) -> Vec<(Run<Delivered>, Settlement)> {
+        let Some(staged) = &mut self.staged else { unreachable!("transactions are not enabled") };
+        std::mem::take(staged)
+    }
+
+    pub(super) fn enable_receipts<B: Broker>(&mut self, broker: &mut B) {
+        self.receipts.get_or_insert_with(|| Box::new(Receipts::new(broker.random())));
+    }
+
+    #[inline]
+    pub(super) fn receipts(&mut self) -> Option<&mut Receipts> {
+        self.receipts.as_deref_mut()
+    }
+
+    /// Applies an annotation. Returns `false` if it names no unsettled delivery.
+    pub(super) fn annotate<B: Broker>(
+        &mut self,
+        message: &Message<'_>,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> Result<bool, ErrorReply> {
+        let summary = Properties::new(message.properties).summary();
+        let summary =
+            summary.map_err(|error| ErrorReply::undecodable(error, message.properties))?;
+        let headers = summary.headers.unwrap_or_default();
+        let Some(receipts) = &mut self.receipts else { return Ok(false) };
+        let receipt = headers.get(RECEIPT_HEADER).and_then(ValueView::as_str);
+        let Some(tag) = receipt.and_then(|it| receipts.tag_of(it)) else { return Ok(false) };
+        let Some(delivered) = self.unacked.get(tag) else { return Ok(false) };
+        let headers = receipts::validate(headers, message, delivered.queue, cx)?;
+        headers.update(receipts.annotation(tag, self.staged.is_some()));
+        // A keep-alive cannot wait for the commit of the work that it covers.
+        if let Some(ms) = headers.extend_ms {
+            self.restart_timeout(tag, ms, cx.consumers.timers(), cx.now);
+        }
+        Ok(true)
+    }
+
+    /// Lets a delivery time out `ms` from now, if it has a timeout of either kind.
+    fn restart_timeout(&mut self, tag: u64, ms: u64, timers: &mut Timers, now: Timestamp) {
+        let visibility = self.visibility.as_mut();
+        if visibility.is_some_and(|it| it.restart(tag, ms, &mut timers.visibility, now)) {
+            return;
+        }
+        if let Some(mut run) = self.unacked.take(tag) {
+            timers.ack.restart(&mut run.value, ms, now);
+            self.unacked.restore(run);
+        }
+    }
+
+    /// Returns the deliveries that have exceeded their consumer timeout, and sets the timer for the
+    /// others.
+    pub(super) fn overdue(&self, timers: &mut Timers, now: Timestamp) -> Vec<Run<Delivered>> {
+        ack_timeout::overdue(&self.unacked, &mut timers.ack, now)
+    }
+
+    /// Requeues the result of [`Self::overdue`].
+    pub(super) fn time_out<B: Broker>(
+        &mut self,
+        late: &[Run<Delivered>],
+        cx: &mut SubscribeContext<'_, B>,
+        mut free: impl FreeCredit,
+    ) {
+        if late.is_empty() {
+            return;
+        }
+        for run in late {
+            self.unacked.take_range(run.first, run.n, |_| ());
+            self.apply(run, Settlement::Requeue, cx, &mut free);
+        }
+        self.timed_out.get_or_insert_default().record(late, &self.unacked);
+    }
+
+    pub(super) fn timed_out(&self) -> Option<&TimedOut> {
+        self.timed_out.as_deref()
+    }
+
+    /// Records that a consumer timeout has cancelled a consumer.
+    pub(super) fn note_cancelled(&mut self, consumer: ConsumerId) {
+        self.timed_out.get_or_insert_default().note_cancelled(consumer);
+    }
+
+    /// Requeues the deliveries that have exceeded their visibility timeout.
+    pub(super) fn expire<B: Broker>(
+        &mut self,
+        input: Input,
+        cx: &mut SubscribeContext<'_, B>,
+        mut free: impl FreeCredit,
+    ) {
+        let Some(visibility) = &mut self.visibility else { return };
+        for run in visibility.take_late(&mut self.unacked, input, cx) {
+            self.apply(&run, Settlement::RequeueFailed, cx, &mut free);
+        }
+    }
+}
+
+#[cold]
+fn unknown_tag(tag: u64) -> Box<ErrorReply> {
+    Box::new(ErrorReply::unknown_delivery_tag(tag))
+}
+
+#[cold]
+fn transaction_too_large() -> Box<ErrorReply> {
+    Box::new(precondition_failed("transaction is too large"))
+}
+
+/// Sorts deliveries that are rejected or requeued together into RabbitMQ's order: by queue name,
+/// then fetched messages first, then by consumer tag.
+// rabbitmq: seen with 4.3 and 3.10
+fn sort_by_queue_and_tag<B: Broker>(runs: &mut [Run<Delivered>], cx: &SubscribeContext<'_, B>) {
+    let source = |run: &Run<Delivered>| (run.value.queue, run.value.consumer);
+    let Some(first) = runs.first().map(source) else { return };
+    if runs.iter().all(|run| source(run) == first) {
+        return;
+    }
+    let topology = cx.broker.topology();
+    runs.sort_by_cached_key(|run| {
+        let queue = topology.queue_by_id(run.value.queue).map(|queue| queue.name.clone());
+        let consumer = run.value.consumer.and_then(|id| cx.consumers.get(id));
+        (queue, consumer.map(|consumer| consumer.tag.clone()), run.value.consumer)
+    });
+}

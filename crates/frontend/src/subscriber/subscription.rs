@@ -1,0 +1,156 @@
+//! A request for a consumer, and its validation in RabbitMQ's order.
+
+use std::sync::Arc;
+
+use leveret_codec::{ReplyCode, Table};
+use leveret_engine::{
+    ArgumentError, BrokerError, ChannelKey, ConsumerSpec, QueueKind, QueueMeta, StreamRead, link,
+    names,
+};
+
+use super::consumers::{Consumer, Consumers, Role};
+use super::prefetch::Prefetch;
+use super::{SubscribeContext, precondition_failed, receipts};
+use crate::access::Access;
+use crate::broker::Broker;
+use crate::error::ErrorReply;
+
+/// A request for a consumer.
+#[derive(Clone, Debug)]
+pub struct Subscription<'a> {
+    /// The queue's name.
+    pub queue: &'a str,
+    /// The name by which the client will know the consumer. An empty one is generated.
+    pub tag: &'a str,
+    /// Whether deliveries are acknowledged automatically.
+    pub no_ack: bool,
+    /// Whether the queue may have no other consumer.
+    pub exclusive: bool,
+    /// The arguments under their AMQP 0-9-1 names, such as `x-priority` and `x-stream-offset`.
+    pub arguments: Table,
+}
+
+/// Returns the error for a consumer tag that its channel already has.
+#[must_use]
+pub fn tag_in_use(tag: &str) -> ErrorReply {
+    ErrorReply::new(ReplyCode::NOT_ALLOWED, &format!("attempt to reuse consumer tag '{tag}'"))
+}
+
+/// Returns the client's consumer tag, or generates one if it is empty.
+pub fn tag_or_generated<B: Broker>(tag: &str, broker: &mut B) -> Arc<str> {
+    if tag.is_empty() { names::consumer_tag(broker.random()).into() } else { tag.into() }
+}
+
+impl Subscription<'_> {
+    /// Returns the records of the consumer for its connection and for its queue. The channel
+    /// already has `n_consumers`.
+    pub(super) fn validate<B: Broker>(
+        self,
+        channel: ChannelKey,
+        n_consumers: usize,
+        prefetch: &Prefetch,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> Result<(Consumer, ConsumerSpec), ErrorReply> {
+        let Self { queue, tag, no_ack, exclusive, mut arguments } = self;
+        let queue = Access::new(cx.client, &cx.broker.topology()).readable_queue(queue)?;
+        check_count(n_consumers, cx.consumers)?;
+        let read = StreamRead::from_arguments(&arguments, queue.kind, &queue.resource())?;
+        check_queue_kind(&queue, no_ack, prefetch)?;
+        let has_receipts = receipts::are_requested(&arguments, &queue, cx.broker)?;
+        arguments.remove(link::CONSUMER_ARGUMENT);
+        if cx.consumers.role() == Role::Link {
+            arguments.insert(link::CONSUMER_ARGUMENT, true);
+        }
+        let spec = ConsumerSpec {
+            id: cx.broker.next_consumer_id(),
+            channel,
+            tag: tag_or_generated(tag, cx.broker),
+            no_ack,
+            exclusive,
+            prefetch: prefetch.per_consumer(),
+            priority: priority(&arguments, &queue)?,
+            channel_credit: prefetch.shared().cloned(),
+            read,
+            arguments: arguments.clone(),
+            user: cx.client.user_name.clone(),
+        };
+        let consumer = Consumer {
+            id: spec.id,
+            channel: channel.number,
+            tag: spec.tag.clone(),
+            queue: queue.id,
+            queue_name: queue.name.clone(),
+            no_ack,
+            exclusive,
+            prefetch: spec.prefetch,
+            consumer_timeout_ms: timeout_ms(&arguments, &queue, cx.consumers).unwrap_or(0),
+            visibility_ms: 0,
+            has_receipts,
+            gets_bcc: link::reveals_bcc(&queue, &arguments),
+            arguments,
+        };
+        Ok((consumer, spec))
+    }
+}
+
+fn check_count(n_consumers: usize, consumers: &Consumers) -> Result<(), ErrorReply> {
+    match consumers.config().consumer_max_per_channel {
+        Some(max) if n_consumers >= max as usize => {
+            let text = format!("reached maximum ({max}) of consumers per channel");
+            Err(ErrorReply::new(ReplyCode::NOT_ALLOWED, &text))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Rejects the consumer options that quorum queues and streams do not support.
+fn check_queue_kind(
+    queue: &QueueMeta,
+    no_ack: bool,
+    prefetch: &Prefetch,
+) -> Result<(), ErrorReply> {
+    if queue.kind != QueueKind::Classic && prefetch.shared_limit() > 0 {
+        return Err(BrokerError::GlobalQos(queue.resource()).into());
+    }
+    if queue.kind != QueueKind::Stream {
+        return Ok(());
+    }
+    let resource = queue.resource();
+    if prefetch.per_consumer() == 0 {
+        let text = format!("consumer prefetch count is not set for stream {resource}");
+        return Err(precondition_failed(&text));
+    }
+    if no_ack {
+        let text = format!("automatic acknowledgement not supported by stream {resource}");
+        return Err(BrokerError::NotImplemented(Arc::from(text)).into());
+    }
+    Ok(())
+}
+
+/// Returns the consumer timeout in milliseconds, if there is one.
+fn timeout_ms(arguments: &Table, queue: &QueueMeta, consumers: &Consumers) -> Option<u64> {
+    let of_queue = queue.settings.consumer_timeout;
+    match queue.kind {
+        _ if consumers.role() != Role::Application => None,
+        QueueKind::Quorum => {
+            let own = arguments.get("x-consumer-timeout");
+            let own = own.and_then(|value| u64::try_from(value.as_i64()?).ok());
+            own.or(of_queue).or_else(|| consumers.config().consumer_timeout_ms)
+        }
+        QueueKind::Classic | QueueKind::Stream => of_queue,
+    }
+}
+
+/// Returns the consumer's `x-priority` argument, or 0.
+fn priority(arguments: &Table, queue: &QueueMeta) -> Result<i32, BrokerError> {
+    let Some(value) = arguments.get("x-priority") else { return Ok(0) };
+    if let Some(number) = value.as_i64() {
+        return Ok(number.clamp(i32::MIN.into(), i32::MAX.into()) as i32);
+    }
+    let kind = value.kind().name();
+    Err(BrokerError::InvalidArgument(Box::new(ArgumentError::Invalid {
+        argument: Arc::from("x-priority"),
+        resource: queue.resource(),
+        reason: Arc::from(format!("\"expected integer, got {kind}\"")),
+    })))
+}
