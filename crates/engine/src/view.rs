@@ -6,6 +6,7 @@ mod admin;
 mod cluster;
 mod diagnostics;
 mod links;
+mod protocols;
 mod redrive;
 mod workbench;
 
@@ -39,6 +40,8 @@ pub use leveret_codec::{
     Properties, PropertiesWriter, Table, TableView, TableWriter, Value, ValueView,
 };
 pub use links::{LinkCounts, LinkId, LinkKind, LinkState, LinkView, Links};
+#[doc(hidden)]
+pub use protocols::{AMQP_0_9_1, ProtocolTotals};
 pub use redrive::{
     PutMessage, REDRIVE_FAILURES_KEPT, Redrive, RedriveFailure, RedriveState, RedriveView,
 };
@@ -121,6 +124,18 @@ pub trait Registry: Send + Sync {
     /// connection samples one publish at a time.
     fn confirm_times(&self) -> Distribution {
         Distribution::default()
+    }
+    /// Returns the name of a connection's protocol, or `None` if the connection has ended. The
+    /// default suits a registry whose only protocol is AMQP 0-9-1.
+    #[doc(hidden)]
+    fn protocol_of(&self, _id: ConnectionId) -> Option<&'static str> {
+        Some(AMQP_0_9_1)
+    }
+    /// Returns the totals of AMQP 0-9-1 and of each other protocol that has had a connection, by
+    /// name. The default is as for [`Self::protocol_of`].
+    #[doc(hidden)]
+    fn protocol_totals(&self) -> Vec<ProtocolTotals> {
+        vec![ProtocolTotals::of_amqp(self)]
     }
 }
 

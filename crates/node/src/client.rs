@@ -128,7 +128,7 @@ impl ClientServices {
     ) -> ClientSession<P> {
         let id = self.state.ids().connection();
         let connection = P::new(id, self.config_for(&peer), peer, now);
-        let handle = Arc::new(ConnectionHandle::new(id, endpoints));
+        let handle = Arc::new(ConnectionHandle::new(id, P::NAME, endpoints));
         self.state.connections().add(&handle);
         self.alarms.notify_client(&handle);
         ClientSession::new(Arc::clone(self), connection, handle)

@@ -20,7 +20,7 @@ use leveret_engine::drops::DropTotal;
 use leveret_engine::event::cluster::ClusterEvent;
 use leveret_engine::view::{
     Backlogs, ChannelFlows, ChannelView, ConnectionView, ConsumerView, DelayedMessageView,
-    DeleteConditions, Distribution, ExchangeTotals, PeerAlarm, QueueFlow,
+    DeleteConditions, Distribution, ExchangeTotals, PeerAlarm, ProtocolTotals, QueueFlow,
     QueueMetrics, Registry, ReplicaLogView, RoutedTotals, Totals, VhostTotals,
 };
 use leveret_engine::{
@@ -775,6 +775,8 @@ impl Registry for Node {
         fn queue_flow(id: QueueId) -> Option<QueueFlow>;
         fn backlogs() -> Backlogs;
         fn confirm_times() -> Distribution;
+        fn protocol_of(id: ConnectionId) -> Option<&'static str>;
+        fn protocol_totals() -> Vec<ProtocolTotals>;
     }
 }
 

@@ -12,11 +12,13 @@ use std::sync::Arc;
 use leveret_engine::auth::LoginCounts;
 use leveret_engine::drops::DropTotal;
 use leveret_engine::view::{
-    Backlogs, ChannelFlows, ChannelView, ConnectionView, ConsumerView, DelayedMessageView,
-    Distribution, ExchangeTotals, MessageStats, MessageSummary, QueueFlow, QueueMetrics, Registry,
-    ReplicaLogView, RoutedTotals, Totals, VhostTotals,
+    AMQP_0_9_1, Backlogs, ChannelFlows, ChannelView, ConnectionView, ConsumerView,
+    DelayedMessageView, Distribution, ExchangeTotals, MessageStats, MessageSummary, ProtocolTotals,
+    QueueFlow, QueueMetrics, Registry, ReplicaLogView, RoutedTotals, Totals, VhostTotals,
 };
-use leveret_engine::{DeathCount, QueueId, QueueResidence, Stage, Timestamp, Topology};
+use leveret_engine::{
+    ConnectionId, DeathCount, QueueId, QueueResidence, Stage, Timestamp, Topology,
+};
 use leveret_frontend::{ChannelInfo, FlowsInfo, MessageCounters};
 
 use crate::auth::Authenticator;
@@ -51,6 +53,7 @@ impl NodeViews {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl Registry for NodeViews {
     fn with_topology(&self, f: &mut dyn FnMut(&Topology)) {
         f(&self.state.topology().read());
@@ -260,6 +263,30 @@ impl Registry for NodeViews {
 
     fn confirm_times(&self) -> Distribution {
         self.stats.stages().confirm_distribution()
+    }
+
+    fn protocol_of(&self, id: ConnectionId) -> Option<&'static str> {
+        self.state.connections().with(id, |handle| handle.protocol)
+    }
+
+    fn protocol_totals(&self) -> Vec<ProtocolTotals> {
+        let mut publishers = HashMap::<_, u64>::new();
+        for handle in self.state.connections().all() {
+            let details = handle.details();
+            let channels = details.iter().flat_map(|details| &details.channels);
+            *publishers.entry(handle.protocol).or_default() +=
+                channels.filter(|channel| channel.counters.publish > 0).count() as u64;
+        }
+        let mut all = self.stats.connections().protocol_counters();
+        all.entry(AMQP_0_9_1).or_default();
+        let totals = all.into_iter().map(|(name, counters)| ProtocolTotals {
+            name,
+            publishers: publishers.get(name).copied().unwrap_or(0),
+            messages: message_stats(&counters),
+            published_bytes: counters.publish_bytes,
+            published_sizes: counters.publish_sizes,
+        });
+        totals.collect()
     }
 }
 

@@ -11,7 +11,7 @@ use crate::samples::Subject;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::HeaderMap;
-use leveret_engine::view::{ChannelView, ConnectionView, ConsumerView, TlsView};
+use leveret_engine::view::{AMQP_0_9_1, ChannelView, ConnectionView, ConsumerView, TlsView};
 use leveret_engine::{ConnectionId, QueueId};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -77,7 +77,7 @@ fn to_json(
         "vhost": &*connection.vhost,
         "user": &*connection.user,
         "user_who_performed_action": &*connection.user,
-        "protocol": "AMQP 0-9-1",
+        "protocol": app.registry.protocol_of(connection.id).unwrap_or(AMQP_0_9_1),
         "auth_mechanism": connection.mechanism,
         "type": "network",
         "state": connection.state,

@@ -76,18 +76,17 @@ impl Collector for ValueCollector<'_> {
 /// Collects a family with one histogram.
 pub(super) struct HistogramCollector<'a> {
     desc: Desc,
-    labels: Labels,
-    distribution: &'a Distribution,
+    series: &'a [(Labels, &'a Distribution)],
 }
 
 impl<'a> HistogramCollector<'a> {
     pub(super) fn new(
         name: String,
         help: &str,
-        labels: Labels,
-        distribution: &'a Distribution,
+        series: &'a [(Labels, &'a Distribution)],
     ) -> prometheus::Result<Self> {
-        Ok(Self { desc: describe(name, help, &labels)?, labels, distribution })
+        let labels = series.first().map_or(&[][..], |(labels, _)| labels);
+        Ok(Self { desc: describe(name, help, labels)?, series })
     }
 }
 
@@ -97,20 +96,25 @@ impl Collector for HistogramCollector<'_> {
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        let buckets = self.distribution.buckets.iter().map(|(bound, count)| {
-            let mut bucket = proto::Bucket::default();
-            bucket.set_upper_bound(*bound);
-            bucket.set_cumulative_count(*count);
-            bucket
-        });
-        let mut histogram = proto::Histogram::default();
-        histogram.set_bucket(buckets.collect());
-        histogram.set_sample_count(self.distribution.count);
-        histogram.set_sample_sum(self.distribution.sum);
-        let mut series = proto::Metric::from_label(self.labels.clone());
-        series.set_histogram(histogram);
-        vec![family(&self.desc, MetricType::HISTOGRAM, vec![series])]
+        let series = self.series.iter().map(|(labels, of)| histogram_series(labels, of));
+        vec![family(&self.desc, MetricType::HISTOGRAM, series.collect())]
     }
+}
+
+fn histogram_series(labels: &[LabelPair], distribution: &Distribution) -> proto::Metric {
+    let buckets = distribution.buckets.iter().map(|(bound, count)| {
+        let mut bucket = proto::Bucket::default();
+        bucket.set_upper_bound(*bound);
+        bucket.set_cumulative_count(*count);
+        bucket
+    });
+    let mut histogram = proto::Histogram::default();
+    histogram.set_bucket(buckets.collect());
+    histogram.set_sample_count(distribution.count);
+    histogram.set_sample_sum(distribution.sum);
+    let mut series = proto::Metric::from_label(labels.to_vec());
+    series.set_histogram(histogram);
+    series
 }
 
 /// Builds a descriptor, which validates the metric name, the help text and the label names.

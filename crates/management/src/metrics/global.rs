@@ -6,10 +6,10 @@ use super::definition::{Kind, Metric};
 use super::scrape::Scrape;
 use crate::State;
 use leveret_engine::settings::{DeadLetterStrategy, QueueKind};
-use leveret_engine::view::{Distribution, MessageStats, Totals};
+use leveret_engine::view::{Distribution, MessageStats, ProtocolTotals, Totals};
 use leveret_engine::{DeathCount, DeathReason};
 
-/// The `protocol` label. All traffic is AMQP 0-9-1.
+/// The `protocol` label of deliveries and consumers. Queues count those, and know no protocol.
 const PROTOCOL: (&str, &str) = ("protocol", "amqp091");
 
 const PUBLISHED: [Metric<MessageStats>; 6] = [
@@ -90,25 +90,31 @@ const DELIVERED: [Metric<MessageStats>; 8] = [
 ];
 
 pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {
-    let protocol = [labels(&[PROTOCOL])];
-    scrape.objects(&PUBLISHED, &[totals.messages], Some(&protocol));
+    let protocols = state.registry.protocol_totals();
+    let of_protocol = |it: &ProtocolTotals| labels(&[("protocol", &protocol_label(it.name))]);
+    let (all_labels, messages): (Vec<_>, Vec<_>) =
+        protocols.iter().map(|it| (of_protocol(it), it.messages)).unzip();
+    scrape.objects(&PUBLISHED, &messages, Some(&all_labels));
     delivered(totals, scrape);
     dead_letters(&state.registry.deaths(), scrape);
-    let channels = state.registry.channels();
-    let publishers = channels.iter().filter(|channel| channel.stats.publish > 0).count() as u64;
-    for (name, help, n) in [
-        ("global_publishers", "Current number of publishers", publishers),
-        ("global_consumers", "Current number of consumers", totals.consumers),
-    ] {
-        scrape.series(Kind::Gauge, name, help, [(labels(&[PROTOCOL]), n)]);
-    }
-    let help = "Size of messages received from publishers";
-    scrape.histogram("message_size_bytes", help, labels(&[PROTOCOL]), &message_sizes(totals));
+    let publishers = protocols.iter().map(|it| (of_protocol(it), it.publishers));
+    scrape.series(Kind::Gauge, "global_publishers", "Current number of publishers", publishers);
+    let consumers = [(labels(&[PROTOCOL]), totals.consumers)];
+    scrape.series(Kind::Gauge, "global_consumers", "Current number of consumers", consumers);
+    let sizes: Vec<_> = protocols.iter().map(message_sizes).collect();
+    let series: Vec<_> = all_labels.into_iter().zip(&sizes).collect();
+    scrape.histograms("message_size_bytes", "Size of messages received from publishers", &series);
     streams(scrape);
 }
 
+/// Returns the `protocol` label for a protocol's name.
+// rabbitmq: amqp091, amqp10, mqtt311, mqtt50
+fn protocol_label(name: &str) -> String {
+    name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "").to_ascii_lowercase()
+}
+
 /// Converts the node's per-bucket message size counts to a cumulative distribution.
-fn message_sizes(totals: &Totals) -> Distribution {
+fn message_sizes(totals: &ProtocolTotals) -> Distribution {
     let mut cumulative = 0;
     let buckets = MESSAGE_SIZE_BOUNDS.iter().zip(&totals.published_sizes).map(|((bound, _), n)| {
         cumulative += n;
@@ -194,5 +200,16 @@ fn streams(scrape: &mut Scrape) {
     for error in STREAM_ERRORS {
         let help = "Total number of errors of the stream protocol";
         scrape.counter(&format!("global_stream_error_{error}_total"), help, 0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn protocol_labels_are_those_of_rabbitmq() {
+        let names = ["AMQP 0-9-1", "AMQP 1.0", "MQTT 3.1.1", "STOMP"];
+        assert_eq!(names.map(protocol_label), [PROTOCOL.1, "amqp10", "mqtt311", "stomp"]);
     }
 }

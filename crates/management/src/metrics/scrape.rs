@@ -93,7 +93,17 @@ impl Scrape {
 
     /// Adds a histogram whose buckets the broker has already counted.
     pub(super) fn histogram(&mut self, name: &str, help: &str, labels: Labels, of: &Distribution) {
-        self.add_valid(HistogramCollector::new(self.full_name(name), help, labels, of));
+        self.histograms(name, help, &[(labels, of)]);
+    }
+
+    /// Like [`Self::histogram`], with several series.
+    pub(super) fn histograms(
+        &mut self,
+        name: &str,
+        help: &str,
+        series: &[(Labels, &Distribution)],
+    ) {
+        self.add_valid(HistogramCollector::new(self.full_name(name), help, series));
     }
 
     /// Returns the response body.

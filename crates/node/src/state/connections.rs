@@ -22,6 +22,8 @@ const INFO_AGE_MS: u64 = 1000;
 /// The state that a connection shares with the rest of the node.
 pub(crate) struct ConnectionHandle {
     pub(crate) id: ConnectionId,
+    /// The [`Protocol::NAME`].
+    pub(crate) protocol: &'static str,
     pub(crate) mailbox: Mailbox,
     pub(crate) endpoints: Endpoints,
     /// The size of its unconfirmed publishes to remote or replicated queues.
@@ -105,9 +107,10 @@ impl ConnectionHandle {
         if self.retries.load(Ordering::Relaxed) { Attempt::Retried } else { Attempt::Final }
     }
 
-    pub(crate) fn new(id: ConnectionId, endpoints: Endpoints) -> Self {
+    pub(crate) fn new(id: ConnectionId, protocol: &'static str, endpoints: Endpoints) -> Self {
         Self {
             id,
+            protocol,
             mailbox: Mailbox::default(),
             endpoints,
             unconfirmed: UnconfirmedBytes::default(),

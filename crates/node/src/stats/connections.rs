@@ -1,6 +1,7 @@
-//! Connection totals per node and vhost. They include closed connections, so they never decrease.
+//! Connection totals per node, vhost and protocol. They include closed connections, so they never
+//! decrease.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use leveret_frontend::{ConnectionCounters, MessageCounters};
@@ -36,11 +37,12 @@ impl Counters {
     }
 }
 
-/// The counters of closed connections, for the node and for each existing vhost.
+/// The counters of closed connections, for the node, each existing vhost and each protocol.
 pub(crate) struct ConnectionTotals {
     state: Arc<NodeState>,
     node: Mutex<Counters>,
     vhosts: Mutex<HashMap<Arc<str>, Counters>>,
+    protocols: Mutex<BTreeMap<&'static str, MessageCounters>>,
 }
 
 impl ConnectionTotals {
@@ -49,6 +51,7 @@ impl ConnectionTotals {
             state: Arc::clone(state),
             node: Mutex::default(),
             vhosts: Mutex::default(),
+            protocols: Mutex::default(),
         })
     }
 
@@ -57,6 +60,7 @@ impl ConnectionTotals {
         if let Some(vhost) = handle.vhost() {
             self.vhosts.lock().entry(vhost).or_default().add(counted);
         }
+        self.protocols.lock().entry(handle.protocol).or_default().add(&counted.0.messages);
         let mut totals = self.node.lock();
         totals.connections_closed += 1;
         totals.add(counted);
@@ -67,6 +71,15 @@ impl ConnectionTotals {
         let mut totals = *self.node.lock();
         for handle in self.state.connections().all() {
             totals.add(handle.counters());
+        }
+        totals
+    }
+
+    /// Returns the message counters of each protocol that has had a connection.
+    pub(crate) fn protocol_counters(&self) -> BTreeMap<&'static str, MessageCounters> {
+        let mut totals = self.protocols.lock().clone();
+        for handle in self.state.connections().all() {
+            totals.entry(handle.protocol).or_default().add(&handle.counters().0.messages);
         }
         totals
     }

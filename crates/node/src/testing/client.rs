@@ -44,7 +44,8 @@ impl Client {
         let node = Arc::clone(node);
         let id = node.state().ids().connection();
         let endpoints = Endpoints { local: "test".into(), tls: None };
-        let handle = Arc::new(ConnectionHandle::new(id, endpoints));
+        let handle =
+            Arc::new(ConnectionHandle::new(id, leveret_engine::view::AMQP_0_9_1, endpoints));
         node.state().connections().add(&handle);
         let channel = ChannelKey { connection: id, number: 1, incarnation: 1 };
         Self {

@@ -295,3 +295,15 @@ fn graceful_close_cancels_many_consumers_in_steps() {
         assert_eq!((N_STEPS.get(), counts.consumers, counts.ready), (3, 0, 10));
     }
 }
+
+#[test]
+fn publishes_count_under_the_protocol_of_their_connection() {
+    use leveret_engine::view::Registry as _;
+    let (node, _) = with_backlog(3, 1);
+    let id = node.node.state().ids().connection();
+    let other = Arc::new(ConnectionHandle::new(id, "STOMP", crate::Endpoints::default()));
+    node.node.state().connections().add(&other);
+    assert_eq!(node.node.protocol_of(id), Some("STOMP"));
+    let totals = node.node.protocol_totals().into_iter().map(|it| (it.name, it.messages.publish));
+    assert_eq!(totals.collect::<Vec<_>>(), [("AMQP 0-9-1", 3), ("STOMP", 0)]);
+}
