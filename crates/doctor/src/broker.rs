@@ -6,6 +6,7 @@ use super::report::Report;
 use anyhow::{Context as _, bail, ensure};
 use leveret_client::http::Method;
 use leveret_config::Config;
+use leveret_config::plugins::support;
 use leveret_config::topology::dry_run_topology;
 use leveret_ctl::Target;
 use serde_json::Value;
@@ -78,7 +79,9 @@ fn connection(connection: &Value, report: &mut Report) {
     match text(connection, "protocol") {
         // Plugins open direct connections, and have findings of their own.
         protocol if protocol.is_empty() || protocol.starts_with("Direct") => return,
-        "AMQP 0-9-1" => report.works("protocols", "clients use AMQP 0-9-1").at(&user),
+        protocol if protocol == "AMQP 0-9-1" || support(&plugin_of(protocol)).is_built_in() => {
+            report.works("protocols", &format!("clients use {protocol}")).at(&user);
+        }
         protocol => {
             let next = "move these clients to AMQP 0-9-1, or keep them on RabbitMQ";
             return report.lacks("protocols", &format!("clients use {protocol}"), next).at(user);
@@ -92,6 +95,15 @@ fn connection(connection: &Value, report: &mut Report) {
     let version = text(connection, "ssl_protocol");
     if matches!(version, "sslv3" | "tlsv1" | "tlsv1.1") {
         report.lacks("tls", &format!("clients use {version}"), "use TLS 1.2 or 1.3").at(user);
+    }
+}
+
+/// Returns the plugin that serves a protocol, such as `rabbitmq_web_mqtt` for `Web MQTT 5.0`.
+fn plugin_of(protocol: &str) -> String {
+    let words = protocol.split(' ').filter(|word| word.starts_with(char::is_alphabetic));
+    match words.collect::<Vec<_>>().join("_").to_lowercase().as_str() {
+        "amqp" => "rabbitmq_amqp1_0".to_owned(),
+        name => format!("rabbitmq_{name}"),
     }
 }
 
@@ -144,4 +156,17 @@ async fn get(target: &Target, path: &str) -> anyhow::Result<Value> {
         tokio::time::timeout(REQUEST_TIMEOUT, target.call(Method::GET, path, None)).await;
     let name = path.split('?').next().unwrap_or(path);
     response.map_err(anyhow::Error::from).flatten().with_context(|| format!("cannot read {name}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::plugin_of;
+
+    #[test]
+    fn protocols_name_their_plugins() {
+        assert_eq!(
+            ["AMQP 1.0", "MQTT 5-0", "Web STOMP 1.2", "stream"].map(plugin_of),
+            ["rabbitmq_amqp1_0", "rabbitmq_mqtt", "rabbitmq_web_stomp", "rabbitmq_stream"]
+        );
+    }
 }

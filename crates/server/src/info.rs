@@ -1,6 +1,5 @@
 //! [`ServerInfo`]: the name, data directory and listeners of a running broker.
 
-use leveret_engine::view::ListenerView;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -24,7 +23,7 @@ pub struct ServerInfo {
     pub management_prefix: String,
     /// The URL path of the metrics.
     pub metrics_path: String,
-    /// The listeners and their bound addresses.
+    /// The listeners that [`Protocol`] has a variant for, and their bound addresses.
     pub listeners: Vec<(Protocol, SocketAddr)>,
 }
 
@@ -46,6 +45,15 @@ pub enum Protocol {
 }
 
 impl Protocol {
+    /// Returns the variant with this [name](Self::name). The enum is released, so a newer service
+    /// has none.
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        use Protocol::{Amqp, Amqps, Http, Https, Prometheus, PrometheusTls};
+        [Amqp, Amqps, Http, Https, Prometheus, PrometheusTls]
+            .into_iter()
+            .find(|it| it.name() == name)
+    }
+
     /// Returns whether the listener uses TLS.
     #[must_use]
     pub fn is_tls(self) -> bool {
@@ -72,14 +80,5 @@ impl ServerInfo {
     pub fn address(&self, protocol: Protocol) -> Option<SocketAddr> {
         let mut all = self.listeners.iter().filter(|(served, _)| *served == protocol);
         all.next().map(|(_, address)| *address)
-    }
-
-    pub(crate) fn views(&self) -> Vec<ListenerView> {
-        let view = |(protocol, address): &(Protocol, SocketAddr)| ListenerView {
-            protocol: protocol.name().into(),
-            ip: address.ip().to_string().into(),
-            port: address.port(),
-        };
-        self.listeners.iter().map(view).collect()
     }
 }

@@ -11,6 +11,7 @@ pub(crate) mod old_volume;
 mod recovery;
 pub(crate) mod reload;
 pub(crate) mod service_manager;
+pub(crate) mod services;
 mod settings;
 pub mod signals;
 mod start;
@@ -61,9 +62,10 @@ pub struct Server {
     node: Arc<Node>,
     clock: Arc<Clock>,
     info: ServerInfo,
+    pub(crate) listeners: Vec<services::Listener>,
     slots: ConnectionSlots,
     pub(crate) live: Live,
-    /// The AMQP accept loops.
+    /// The accept loops of the client protocols.
     accepting: JoinSet<()>,
     /// The HTTP listeners, timers and other background tasks.
     background: JoinSet<()>,

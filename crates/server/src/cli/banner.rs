@@ -3,7 +3,8 @@
 mod ready_lines;
 
 use crate::config::LogFormat;
-use crate::startup::{Protocol, Server, ServerInfo};
+use crate::startup::services::{Listener, Role};
+use crate::startup::{Server, ServerInfo};
 use leveret_engine::view::Registry as _;
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -28,12 +29,13 @@ pub(crate) fn show(server: &Server, warning: Option<String>) {
     let (info, config) = (server.info(), Arc::clone(&server.live.config.borrow()));
     let mut printed = String::new();
     if config.log.format == LogFormat::Plain {
-        printed = text(&info, &accounts(server, &info.default_user, &config.auth.loopback_users));
+        let accounts = accounts(server, &info.default_user, &config.auth.loopback_users);
+        printed = text(&info, &server.listeners, &accounts);
     } else {
-        let listeners: Vec<String> = info
+        let listeners: Vec<String> = server
             .listeners
             .iter()
-            .map(|(protocol, address)| format!("{} {address}", protocol.name()))
+            .map(|Listener { kind, address }| format!("{} {address}", kind.name()))
             .collect();
         info!(
             node = info.node_name,
@@ -74,17 +76,17 @@ fn accounts(server: &Server, default_user: &str, loopback_users: &[String]) -> V
     accounts.filter(|it| *it.name == *default_user || it.default_password.is_some()).collect()
 }
 
-fn text(info: &ServerInfo, accounts: &[Account]) -> String {
+fn text(info: &ServerInfo, listeners: &[Listener], accounts: &[Account]) -> String {
     let mut text = format!(
         "\nleveret {} is ready: node {}, data in {}\n\n",
         env!("CARGO_PKG_VERSION"),
         info.node_name,
         info.data_dir.display()
     );
-    for (protocol, address) in &info.listeners {
-        let (label, url) = label_and_url(info, *protocol, *address);
+    for listener in listeners {
+        let (label, url) = label_and_url(info, *listener);
         // Writing into a String cannot fail.
-        let _ = writeln!(text, "  {label:<12}{url}{}", wildcard_note(*address));
+        let _ = writeln!(text, "  {label:<12}{url}{}", wildcard_note(listener.address));
     }
     text.push('\n');
     text.push_str(&login_hints(info, accounts));
@@ -95,24 +97,18 @@ fn text(info: &ServerInfo, accounts: &[Account]) -> String {
 }
 
 /// Returns the label and URL of a listener.
-fn label_and_url(
-    info: &ServerInfo,
-    protocol: Protocol,
-    address: SocketAddr,
-) -> (&'static str, String) {
+fn label_and_url(info: &ServerInfo, Listener { kind, address }: Listener) -> (String, String) {
     let (prefix, metrics) = (&info.management_prefix, &info.metrics_path);
     let authority = if address.ip().is_unspecified() {
         format!("localhost:{}", address.port())
     } else {
         address.to_string()
     };
-    match protocol {
-        Protocol::Amqp => ("AMQP", format!("amqp://{authority}")),
-        Protocol::Amqps => ("AMQP, TLS", format!("amqps://{authority}")),
-        Protocol::Http => ("Management", format!("http://{authority}{prefix}/")),
-        Protocol::Https => ("Management", format!("https://{authority}{prefix}/")),
-        Protocol::Prometheus => ("Metrics", format!("http://{authority}{metrics}")),
-        Protocol::PrometheusTls => ("Metrics", format!("https://{authority}{metrics}")),
+    let origin = format!("{}://{authority}", kind.scheme());
+    match kind.role() {
+        Role::Clients(_) => (kind.title(), origin),
+        Role::Management => ("Management".to_owned(), format!("{origin}{prefix}/")),
+        Role::Metrics => ("Metrics".to_owned(), format!("{origin}{metrics}")),
     }
 }
 
@@ -152,6 +148,7 @@ fn login_hint(account: &Account, ctl: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::startup::services::ListenerKind;
 
     fn banner(loopback_only: bool) -> String {
         let guest = Account {
@@ -168,12 +165,14 @@ mod tests {
             ctl_options: " --data-dir /var/lib/leveret".to_owned(),
             management_prefix: String::new(),
             metrics_path: "/metrics".to_owned(),
-            listeners: vec![
-                (Protocol::Amqp, "0.0.0.0:5672".parse().unwrap()),
-                (Protocol::Http, "127.0.0.1:15672".parse().unwrap()),
-            ],
+            listeners: Vec::new(),
         };
-        text(&info, &[guest])
+        let listeners =
+            [("amqp", "0.0.0.0:5672"), ("http", "127.0.0.1:15672")].map(|(name, address)| {
+                let kind = ListenerKind::all().find(|kind| kind.name() == name).unwrap();
+                Listener { kind, address: address.parse().unwrap() }
+            });
+        text(&info, &listeners, &[guest])
     }
 
     #[test]

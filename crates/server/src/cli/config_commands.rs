@@ -9,8 +9,10 @@ use leveret_client::escape;
 
 use crate::cli::Serve;
 use crate::cluster::mutual_tls::MutualTls;
+use crate::config::additions::Additions;
 use crate::config::{Config, reference};
 use crate::net::tls::Acceptors;
+use crate::startup::services::ListenerKind;
 use crate::startup::{check_definitions, check_integrations};
 
 /// The subcommands of `leveret config`.
@@ -54,7 +56,7 @@ fn check(options: &Serve) -> anyhow::Result<String> {
         let path = path.display();
         lines.extend(skipped.iter().map(|note| format!("warning: skipping {path}, {note}")));
     }
-    lines.extend(summary(config));
+    lines.extend(summary(config, &loaded.additions));
     lines.extend(definitions.iter().map(|(path, _)| format!("  definitions  {}", path.display())));
     Ok(lines.join("\n") + "\n")
 }
@@ -69,21 +71,14 @@ pub(crate) fn check_files(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Summarises the node name, data directory and listeners.
-fn summary(config: &Config) -> Vec<String> {
-    let listening = [
-        ("AMQP", &config.amqp.listen),
-        ("AMQP, TLS", &config.amqp.tls_listen),
-        ("management", &config.management.listen),
-        ("management, TLS", &config.management.tls_listen),
-        ("metrics", &config.prometheus.listen),
-        ("metrics, TLS", &config.prometheus.tls_listen),
-    ];
+fn summary(config: &Config, additions: &Additions) -> Vec<String> {
     let mut lines = vec![
         format!("  node  {}", config.node_name),
         format!("  data  {}", config.data_dir.display()),
     ];
-    let listening = listening.iter().filter(|(_, addresses)| !addresses.is_empty());
-    lines.extend(listening.map(|(name, addresses)| format!("  {name}  {}", addresses.join(", "))));
+    for (kind, addresses) in ListenerKind::configured(config, additions) {
+        lines.push(format!("  {}  {}", kind.title(), addresses.join(", ")));
+    }
     lines
 }
 

@@ -1,14 +1,15 @@
 //! The TCP listeners. They are bound early, so that an unusable address fails the start before
 //! recovery, and they listen only once the broker is ready.
 
-use super::{Protocol, Server, StartError};
+use super::services::{Listener, ListenerKind, Role};
+use super::{Server, StartError};
 use crate::config::Config;
-use crate::config::tls::TlsService;
+use crate::config::additions::Additions;
 use crate::net::connection_task::Context;
 use crate::net::http;
 use crate::net::listener::{self, Bound, accept, address};
 use crate::net::proxy::Proxies;
-use crate::net::tls::ClientTls;
+use crate::net::tls::{Acceptors, ClientTls, TlsError};
 use crate::net::workers::Workers;
 use axum::Router;
 use axum::response::Redirect;
@@ -16,39 +17,37 @@ use axum::routing::get;
 use leveret_auth::oauth2::sign_on;
 use leveret_management::State;
 use leveret_management::sign_on::SignOn;
-use leveret_protocol::Connection;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// A listener that is bound but not yet listening.
 pub(super) struct BoundListener {
-    /// The configuration key, for errors.
-    key: &'static str,
-    protocol: Protocol,
+    kind: ListenerKind,
     socket: Bound,
 }
 
 impl BoundListener {
-    pub(super) fn endpoint(&self) -> (Protocol, SocketAddr) {
-        (self.protocol, self.socket.address())
+    pub(super) fn endpoint(&self) -> Listener {
+        Listener { kind: self.kind, address: self.socket.address() }
     }
 }
 
+/// Loads the certificates and keys of all TLS listeners.
+pub(super) fn load_tls(config: &Config, additions: &Additions) -> Result<Acceptors, TlsError> {
+    let listeners = ListenerKind::configured(config, additions);
+    Acceptors::load_for(config, &listeners.filter_map(|(kind, _)| kind.tls()).collect::<Vec<_>>())
+}
+
 /// Binds the addresses of all listeners.
-pub(super) fn bind(config: &Config) -> Result<Vec<BoundListener>, StartError> {
+pub(super) fn bind(
+    config: &Config,
+    additions: &Additions,
+) -> Result<Vec<BoundListener>, StartError> {
     let mut all = Vec::new();
-    for (key, protocol, texts) in [
-        ("amqp.listen", Protocol::Amqp, &config.amqp.listen),
-        ("amqp.tls_listen", Protocol::Amqps, &config.amqp.tls_listen),
-        ("management.listen", Protocol::Http, &config.management.listen),
-        ("management.tls_listen", Protocol::Https, &config.management.tls_listen),
-        ("prometheus.listen", Protocol::Prometheus, &config.prometheus.listen),
-        ("prometheus.tls_listen", Protocol::PrometheusTls, &config.prometheus.tls_listen),
-    ] {
-        let failed = |source| StartError::Listen { key, source };
+    for (kind, texts) in ListenerKind::configured(config, additions) {
+        let failed = |source| StartError::Listen { key: kind.key(), source };
         for listen in address::resolve(texts).map_err(failed)? {
             let socket = listener::bind(listen.address, listen.ipv6_only).map_err(failed)?;
-            all.push(BoundListener { key, protocol, socket });
+            all.push(BoundListener { kind, socket });
         }
     }
     Ok(all)
@@ -68,13 +67,13 @@ impl Server {
         let sign_on = sign_on::Plan::new(config, &self.live.additions.management.oauth)
             .start(Arc::clone(&self.clock) as _);
         let (api, metrics) = (api_router(config, state, sign_on), metrics_router(config, state));
-        for BoundListener { key, protocol, socket } in listeners {
-            let failed = |source| StartError::Listen { key, source };
+        for BoundListener { kind, socket } in listeners {
+            let failed = |source| StartError::Listen { key: kind.key(), source };
             let backlog = config.amqp.backlog;
-            let tls = tls_service(protocol).map(|service| self.live.acceptors.subscribe(service));
+            let tls = kind.tls().map(|service| self.live.acceptors.subscribe(service));
             let closing = self.closing.subscribe();
-            match protocol {
-                Protocol::Amqp | Protocol::Amqps => {
+            match kind.role() {
+                Role::Clients(accept_all) => {
                     let config = Some(self.live.config.subscribe());
                     let acceptor = accept::Acceptor {
                         proxies: Proxies::Amqp(self.live.config.subscribe()),
@@ -83,7 +82,7 @@ impl Server {
                         context: Arc::clone(&context),
                         workers: workers.clone(),
                     };
-                    let serve = move |socket| acceptor.clone().run::<Connection>(socket);
+                    let serve = move |socket| accept_all(acceptor.clone(), socket);
                     let run = self.maintenance.listeners().attach(socket, backlog, serve);
                     let (run, links_started) = (run.map_err(failed)?, self.links.started());
                     // Clients wait in the backlog meanwhile.
@@ -92,29 +91,19 @@ impl Server {
                         run.await;
                     })
                 }
-                Protocol::Http | Protocol::Https => {
+                Role::Management => {
                     let socket = socket.listen(backlog).map_err(failed)?;
                     let proxies = Proxies::Management(self.live.config.subscribe());
                     let run = http::run_behind(proxies, socket, tls, api.clone(), closing);
                     self.background.spawn(run)
                 }
-                Protocol::Prometheus | Protocol::PrometheusTls => {
+                Role::Metrics => {
                     let socket = socket.listen(backlog).map_err(failed)?;
                     self.background.spawn(http::run(socket, tls, metrics.clone(), closing))
                 }
             };
         }
         Ok(())
-    }
-}
-
-/// Returns the service whose TLS settings a listener uses, or `None` for a plain listener.
-fn tls_service(protocol: Protocol) -> Option<TlsService> {
-    match protocol {
-        Protocol::Amqps => Some(TlsService::Amqp),
-        Protocol::Https => Some(TlsService::Management),
-        Protocol::PrometheusTls => Some(TlsService::Prometheus),
-        Protocol::Amqp | Protocol::Http | Protocol::Prometheus => None,
     }
 }
 

@@ -3,8 +3,9 @@
 
 use super::listeners::{self, BoundListener};
 use super::recovery::{self, RecoveredNode};
+use super::services::Listener;
 use super::settings::limit;
-use super::{Live, Server, ServerInfo, StartError, definitions, timers};
+use super::{Live, Protocol, Server, ServerInfo, StartError, definitions, timers};
 use crate::admin::backend::AdminBackend;
 use crate::admin::control::{self, ControlState};
 use crate::admin::process_view::{ProcessInfo, ProcessView};
@@ -71,6 +72,7 @@ struct Process {
     additions: Arc<Additions>,
     unread_data: Vec<PathBuf>,
     info: ServerInfo,
+    listeners: Vec<Listener>,
     tls: Acceptors,
     clock: Arc<Clock>,
     background: JoinSet<()>,
@@ -101,7 +103,7 @@ impl Server {
 
         // Lock the data directory and load the files that the configuration names.
         let data_dir = DataDir::lock(&config.data_dir)?;
-        let tls = Acceptors::load(&config)?;
+        let tls = listeners::load_tls(&config, &additions)?;
         let clock = Arc::new(Clock::start());
         let integrations = Integrations::new(&config, &clock)?;
         let ldap_tls = &additions.auth.ldap.ssl_options;
@@ -116,7 +118,8 @@ impl Server {
         // Open the control socket before any port, so that a reachable broker always has one.
         let starting = app.starting_router();
         let mut plane = ControlPlane::open(app, data_dir.path(), starting);
-        let listeners = listeners::bind(&config)?;
+        let bound = listeners::bind(&config, &additions)?;
+        let listeners: Vec<_> = bound.iter().map(BoundListener::endpoint).collect();
         let info = server_info(&config, &data_dir, &listeners);
 
         // Rebuild the node from disk.
@@ -128,8 +131,17 @@ impl Server {
             meta: Arc::clone(&recovered.raft.store),
         };
         let additions = Arc::new(additions);
-        let process =
-            Process { additions, unread_data, info, tls, clock, background, closing, data_dir };
+        let process = Process {
+            additions,
+            unread_data,
+            info,
+            listeners,
+            tls,
+            clock,
+            background,
+            closing,
+            data_dir,
+        };
         let mut server = Self::assemble(&config, process, recovered, cluster.as_ref());
 
         // Start the background tasks and import the definitions.
@@ -147,7 +159,7 @@ impl Server {
 
         // Serve peers, clients and local commands.
         server.serve_peers(&state);
-        server.serve_listeners(&config, listeners, &state)?;
+        server.serve_listeners(&config, bound, &state)?;
         server.links.start(&server.raft.consensus, server.maintenance.listeners());
         let routes = server.control_router(state, cluster, sources);
         drop(router.send_replace(routes.merge(app.router())));
@@ -158,7 +170,17 @@ impl Server {
     /// Builds the server around a recovered node and takes the first resource readings.
     fn assemble(
         config: &Arc<Config>,
-        Process { additions, unread_data, info, tls, clock, background, closing, data_dir }: Process,
+        Process {
+            additions,
+            unread_data,
+            info,
+            listeners,
+            tls,
+            clock,
+            background,
+            closing,
+            data_dir,
+        }: Process,
         RecoveredNode { storage, node, raft, store, .. }: RecoveredNode,
         cluster: Option<&ClusterEndpoint>,
     ) -> Self {
@@ -171,7 +193,7 @@ impl Server {
             store,
             Arc::clone(&raft.consensus),
             Arc::clone(&clock),
-            process_info(config, &additions, unread_data, &info, sockets, cluster),
+            process_info(config, &additions, unread_data, (&info, &listeners), sockets, cluster),
             (thresholds, tls.clone(), peer_tls.clone()),
             live_config.subscribe(),
         ));
@@ -192,6 +214,7 @@ impl Server {
             node,
             clock,
             info,
+            listeners,
             slots,
             live: Live {
                 config: live_config,
@@ -340,11 +363,12 @@ impl Server {
     }
 }
 
-fn server_info(config: &Config, data_dir: &DataDir, listeners: &[BoundListener]) -> ServerInfo {
+fn server_info(config: &Config, data_dir: &DataDir, listeners: &[Listener]) -> ServerInfo {
     let auth = &config.auth;
     let default_user = leveret_auth::accepts_internal_users(auth).then_some(&auth.default_user);
     let is_default = config.data_dir == Config::default().data_dir;
     let named = || format!(" --data-dir {}", data_dir.path().display());
+    let released = |it: &Listener| Some((Protocol::named(it.kind.name())?, it.address));
     ServerInfo {
         ctl_options: if is_default { String::new() } else { named() },
         management_prefix: config.management.path_prefix.clone(),
@@ -354,7 +378,7 @@ fn server_info(config: &Config, data_dir: &DataDir, listeners: &[BoundListener])
         default_user: default_user.cloned().unwrap_or_default(),
         well_known_password: auth.default_user == "guest" && auth.default_pass.0 == "guest",
         loopback_only: auth.loopback_users.contains(&auth.default_user),
-        listeners: listeners.iter().map(BoundListener::endpoint).collect(),
+        listeners: listeners.iter().filter_map(released).collect(),
     }
 }
 
@@ -362,7 +386,7 @@ fn process_info(
     config: &Config,
     additions: &Arc<Additions>,
     unread_data: Vec<PathBuf>,
-    info: &ServerInfo,
+    (info, listeners): (&ServerInfo, &[Listener]),
     sockets_total: u64,
     cluster: Option<&ClusterEndpoint>,
 ) -> ProcessInfo {
@@ -374,7 +398,7 @@ fn process_info(
         unread_data,
         connection_max: limit(config.amqp.connection_max),
         sockets_total,
-        listeners: info.views(),
+        listeners: listeners.iter().map(Listener::view).collect(),
         default_queue_type: config.default_queue_type.vhost_default(),
         additions: Arc::clone(additions),
     }

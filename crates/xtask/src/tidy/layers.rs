@@ -142,7 +142,7 @@ pub(super) fn check(path: &str, text: &str) -> anyhow::Result<Vec<Finding>> {
         .and_then(|package| package.get("name"))
         .and_then(toml::Value::as_str)
         .unwrap_or_default();
-    let Some(layer) = LAYERS.iter().find(|layer| layer.package == package) else {
+    let Some(layer) = LAYERS.iter().find(|layer| layer.package == row_of(package)) else {
         return Ok(vec![Finding::new(
             path,
             None,
@@ -150,13 +150,19 @@ pub(super) fn check(path: &str, text: &str) -> anyhow::Result<Vec<Finding>> {
         )]);
     };
     Ok(super::manifest::dependencies(&manifest)
-        .filter(|(name, _)| name.starts_with("leveret-") && *name != layer.package)
-        .filter(|(name, _)| !layer.may_use.contains(name))
+        .filter(|(name, _)| name.starts_with("leveret-") && *name != package)
+        .filter(|(name, _)| !layer.may_use.contains(&row_of(name)))
         .map(|(name, _)| {
             let what = format!("{package} must not use {name}: {}", layer.reason);
             Finding::new(path, None, what)
         })
         .collect())
+}
+
+/// Returns the package whose row applies. All client protocols, such as `leveret-protocol-stomp`,
+/// share one.
+fn row_of(package: &str) -> &str {
+    if package.starts_with("leveret-protocol-") { PROTOCOL } else { package }
 }
 
 #[cfg(test)]
@@ -189,6 +195,16 @@ mod tests {
             [dev-dependencies]\nleveret-engine.workspace = true\n\
             [target.'cfg(unix)'.dependencies]\nleveret-node.workspace = true\n";
         assert_eq!(check_lines(text).len(), 2);
+    }
+
+    #[test]
+    fn further_protocol_has_the_row_of_amqp() {
+        let text = "[package]\nname = 'leveret-protocol-x'\n[dependencies]\n\
+            leveret-frontend.workspace = true\nleveret-protocol.workspace = true\n";
+        assert!(matches!(&check_lines(text)[..], [only] if only.contains("use leveret-protocol:")));
+        let text = "[package]\nname = 'leveret-server'\n\
+            [dependencies]\nleveret-protocol-x.workspace = true\n";
+        assert!(check_lines(text).is_empty());
     }
 
     #[test]

@@ -30,8 +30,8 @@ const ACCEPTS_PER_TURN: u64 = 32;
 // rabbitmq: ssl_handshake_timeout
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A limit on concurrent connections. All AMQP listeners and links share one. When no slot is free,
-/// clients wait in the kernel's backlog.
+/// A limit on concurrent connections. All client listeners and links share one. When no slot is
+/// free, clients wait in the kernel's backlog.
 #[derive(Clone, Debug)]
 pub struct ConnectionSlots {
     free: Arc<Semaphore>,

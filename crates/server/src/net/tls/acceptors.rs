@@ -20,6 +20,8 @@ pub(crate) struct Acceptors(Arc<[Served]>);
 
 struct Served {
     service: TlsService,
+    /// Whether only the listeners of other sections use these settings.
+    is_lent: bool,
     acceptor: watch::Sender<Acceptor>,
     files: Mutex<FileWatch>,
 }
@@ -34,11 +36,20 @@ impl Acceptors {
     /// # Errors
     /// Fails if a file is missing or invalid.
     pub(crate) fn load(config: &Config) -> Result<Self, TlsError> {
+        Self::load_for(config, &[])
+    }
+
+    /// Like [`Self::load`], and also loads those in `needed`, whose settings other listeners use.
+    pub(crate) fn load_for(config: &Config, needed: &[TlsService]) -> Result<Self, TlsError> {
         let mut acceptors = Vec::new();
-        for service in TlsService::ALL.into_iter().filter(|service| service.is_enabled(config)) {
+        for service in TlsService::ALL {
+            let is_lent = !service.is_enabled(config);
+            if is_lent && !needed.contains(&service) {
+                continue;
+            }
             let files = Mutex::new(FileWatch::new(&service.settings(config).paths()));
             let acceptor = watch::Sender::new(listener_acceptor(service.settings(config))?);
-            acceptors.push(Served { service, acceptor, files });
+            acceptors.push(Served { service, is_lent, acceptor, files });
         }
         Ok(Self(acceptors.into()))
     }
@@ -57,7 +68,7 @@ impl Acceptors {
     /// Fails if a file is missing or invalid.
     pub(crate) fn renew(&self, config: &Config) -> Result<Renewal<'_>, TlsError> {
         let mut renewed = Vec::new();
-        for served in self.0.iter().filter(|served| served.service.is_enabled(config)) {
+        for served in self.0.iter().filter(|served| served.follows(config)) {
             let settings = served.service.settings(config);
             renewed.push((served, FileWatch::new(&settings.paths()), listener_acceptor(settings)?));
         }
@@ -66,7 +77,7 @@ impl Acceptors {
 
     /// Makes new connections use the files that have changed and are valid.
     pub(crate) fn refresh(&self, config: &Config) {
-        for served in self.0.iter().filter(|served| served.service.is_enabled(config)) {
+        for served in self.0.iter().filter(|served| served.follows(config)) {
             let settings = served.service.settings(config);
             let load = || {
                 let renewed = listener_acceptor(settings).map_err(|error| error.to_string())?;
@@ -91,6 +102,13 @@ impl Acceptors {
             all.extend(shown);
         }
         all
+    }
+}
+
+impl Served {
+    /// Returns whether the settings in `config` are meant for its listeners.
+    fn follows(&self, config: &Config) -> bool {
+        self.is_lent || self.service.is_enabled(config)
     }
 }
 

@@ -102,6 +102,18 @@ async fn each_listener_has_its_own_files_and_verification() {
 }
 
 #[tokio::test]
+async fn settings_that_only_another_section_uses_are_loaded_and_renewed() {
+    let mut listener = Listener::new("lent");
+    listener.config.amqp.tls_listen.clear();
+    let acceptors = Acceptors::load_for(&listener.config, &[TlsService::Amqp]).unwrap();
+    let current = || acceptors.subscribe(TlsService::Amqp).borrow().clone();
+    assert_ne!(listener.verdict_of(&current(), &[]).await, "ok");
+    listener.config.tls.fail_if_no_peer_cert = false;
+    acceptors.renew(&listener.config).unwrap().apply();
+    assert_eq!(listener.verdict_of(&current(), &[]).await, "ok");
+}
+
+#[tokio::test]
 async fn listener_that_a_reload_removes_keeps_its_verification_until_the_restart() {
     let mut listener = Listener::new("removed");
     let acceptors = Acceptors::load(&listener.config).unwrap();

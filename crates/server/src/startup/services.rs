@@ -1,0 +1,166 @@
+//! The table of the services that listen on TCP ports. Binding, serving, the banner,
+//! `leveret config check` and the listeners of the HTTP API all follow it.
+//!
+//! A client protocol is one row, with `Role::Clients(serve::<P>)`. It shares the connection slots,
+//! the maintenance mode and the settings of `[amqp]` for the backlog and the PROXY protocol.
+
+use crate::config::Config;
+use crate::config::additions::Additions;
+use crate::config::tls::TlsService;
+use crate::net::listener::accept::Acceptor;
+use leveret_engine::view::{BoxFuture, ListenerView};
+use leveret_frontend::Protocol;
+use std::net::SocketAddr;
+use tokio::net::TcpListener;
+
+/// The services, in the order in which they are bound and shown.
+static SERVICES: &[Service] = &[
+    Service {
+        title: "AMQP",
+        role: Role::Clients(serve::<leveret_protocol::Connection>),
+        addresses: |config, _| [&config.amqp.listen, &config.amqp.tls_listen],
+        keys: ["amqp.listen", "amqp.tls_listen"],
+        names: ["amqp", "amqp/ssl"],
+        schemes: ["amqp", "amqps"],
+        tls: TlsService::Amqp,
+    },
+    Service {
+        title: "management",
+        role: Role::Management,
+        addresses: |config, _| [&config.management.listen, &config.management.tls_listen],
+        keys: ["management.listen", "management.tls_listen"],
+        names: ["http", "https"],
+        schemes: ["http", "https"],
+        tls: TlsService::Management,
+    },
+    Service {
+        title: "metrics",
+        role: Role::Metrics,
+        addresses: |config, _| [&config.prometheus.listen, &config.prometheus.tls_listen],
+        keys: ["prometheus.listen", "prometheus.tls_listen"],
+        names: ["http/prometheus", "https/prometheus"],
+        schemes: ["http", "https"],
+        tls: TlsService::Prometheus,
+    },
+];
+
+/// A row of the table. Each pair has the value without TLS, then the one with it.
+struct Service {
+    title: &'static str,
+    role: Role,
+    /// Returns the configured addresses.
+    addresses: for<'c> fn(&'c Config, &'c Additions) -> [&'c [String]; 2],
+    /// The configuration keys of those addresses.
+    keys: [&'static str; 2],
+    /// RabbitMQ's names of the listeners.
+    names: [&'static str; 2],
+    schemes: [&'static str; 2],
+    /// The section with the TLS settings. Several services may share one.
+    tls: TlsService,
+}
+
+/// The way in which a service handles its connections.
+#[derive(Clone, Copy)]
+pub(crate) enum Role {
+    /// They are messaging clients, which this accept loop serves.
+    Clients(fn(Acceptor, TcpListener) -> BoxFuture<'static, ()>),
+    Management,
+    Metrics,
+}
+
+fn serve<P: Protocol + Send + 'static>(
+    acceptor: Acceptor,
+    listener: TcpListener,
+) -> BoxFuture<'static, ()> {
+    Box::pin(acceptor.run::<P>(listener))
+}
+
+/// A service, with or without TLS.
+#[derive(Clone, Copy)]
+pub(crate) struct ListenerKind {
+    service: &'static Service,
+    is_tls: bool,
+}
+
+impl ListenerKind {
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        SERVICES.iter().flat_map(|service| [false, true].map(|is_tls| Self { service, is_tls }))
+    }
+
+    /// Returns the kinds that have addresses, each with those.
+    pub(crate) fn configured<'c>(
+        config: &'c Config,
+        additions: &'c Additions,
+    ) -> impl Iterator<Item = (Self, &'c [String])> {
+        let all = Self::all().map(|it| (it, it.pick((it.service.addresses)(config, additions))));
+        all.filter(|(_, addresses)| !addresses.is_empty())
+    }
+
+    pub(crate) fn role(self) -> Role {
+        self.service.role
+    }
+
+    /// Returns the configuration key of the addresses.
+    pub(crate) fn key(self) -> &'static str {
+        self.pick(self.service.keys)
+    }
+
+    /// Returns RabbitMQ's name, such as `amqp/ssl`.
+    pub(crate) fn name(self) -> &'static str {
+        self.pick(self.service.names)
+    }
+
+    /// Returns the name for operators, such as `AMQP, TLS`.
+    pub(crate) fn title(self) -> String {
+        format!("{}{}", self.service.title, self.pick(["", ", TLS"]))
+    }
+
+    pub(crate) fn scheme(self) -> &'static str {
+        self.pick(self.service.schemes)
+    }
+
+    /// Returns the section with the TLS settings, or `None` without TLS.
+    pub(crate) fn tls(self) -> Option<TlsService> {
+        self.is_tls.then_some(self.service.tls)
+    }
+
+    fn pick<T>(self, [plain, secure]: [T; 2]) -> T {
+        if self.is_tls { secure } else { plain }
+    }
+}
+
+/// A listener and its bound address.
+#[derive(Clone, Copy)]
+pub(crate) struct Listener {
+    pub(crate) kind: ListenerKind,
+    pub(crate) address: SocketAddr,
+}
+
+impl Listener {
+    pub(super) fn view(&self) -> ListenerView {
+        ListenerView {
+            protocol: self.kind.name().into(),
+            ip: self.address.ip().to_string().into(),
+            port: self.address.port(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_key_names_the_addresses_of_its_listener() {
+        for kind in ListenerKind::all() {
+            let (section, key) = kind.key().split_once('.').unwrap();
+            let text = format!("[{section}]\n{key} = ['probe:1']");
+            let config: Config = toml::from_str(&text).unwrap_or_default();
+            let additions: Additions = toml::from_str(&text).unwrap_or_default();
+            let found = ListenerKind::configured(&config, &additions)
+                .filter(|(_, addresses)| *addresses == ["probe:1"])
+                .map(|(kind, _)| kind.name());
+            assert_eq!(found.collect::<Vec<_>>(), [kind.name()]);
+        }
+    }
+}
