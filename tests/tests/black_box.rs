@@ -38,6 +38,7 @@ mod migrate;
 mod migrate_sources;
 mod mirrors;
 mod oauth2;
+mod openapi;
 mod operations;
 mod order;
 mod patterns;

@@ -1,4 +1,5 @@
-//! The HTTP API's route table and middleware. Each submodule holds the handlers of one resource.
+//! The HTTP API's middleware. `routes` has the route table, and each other submodule holds the
+//! handlers of one resource.
 
 mod bindings;
 mod connections;
@@ -20,6 +21,7 @@ mod queue_actions;
 mod queues;
 mod redrives;
 mod replicas;
+mod routes;
 mod stats;
 mod status;
 mod users;
@@ -28,22 +30,21 @@ mod workbench;
 
 use crate::State;
 use crate::audit;
-use crate::body::limit_anonymous;
 use crate::caller::{Caller, check_exists, read};
 use crate::error::ApiError;
 use axum::Router;
 use axum::extract::Request;
-use axum::http::header::{CACHE_CONTROL, LOCATION, X_CONTENT_TYPE_OPTIONS};
+use axum::http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderValue, Method, StatusCode};
 use axum::middleware::{Next, from_fn, map_response};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get, post, put};
 use leveret_engine::BrokerError;
 use leveret_engine::command::{Command, Outcome, TopologyCommand};
 use leveret_engine::names::DEFAULT_EXCHANGE_ALIAS;
 use leveret_engine::topology::Topology;
 use leveret_engine::view::MemberView;
 use percent_encoding::percent_decode;
+use serde::Serialize;
 use std::sync::Arc;
 use tower::util::MapRequest;
 
@@ -62,14 +63,7 @@ pub use parameters::redact_parameters;
 pub use policies::WARNING;
 
 pub(crate) fn router(state: App) -> Router {
-    let api: Router = Router::new()
-        .merge(broker_routes())
-        .merge(object_routes())
-        .merge(user_routes())
-        .merge(policy_routes())
-        .merge(link_routes())
-        .merge(leveret_routes())
-        .merge(health::routes())
+    let api: Router = routes::router()
         .method_not_allowed_fallback(async || ApiError::method_not_allowed())
         .fallback(async || ApiError::not_found())
         .layer(from_fn(options))
@@ -116,12 +110,6 @@ async fn options(request: Request, next: Next) -> Response {
     response
 }
 
-/// Redirects `/api` to the API reference page.
-async fn redirect_to_reference() -> Response {
-    // The location is relative, so it also works behind a path prefix.
-    (StatusCode::MOVED_PERMANENTLY, [(LOCATION, "api/index.html")]).into_response()
-}
-
 /// Rejects a path with a malformed percent escape (400) or invalid UTF-8 (404).
 // rabbitmq: cowboy returns 400 for a malformed escape
 async fn check_path_encoding(request: Request, next: Next) -> Response {
@@ -137,211 +125,8 @@ async fn check_path_encoding(request: Request, next: Next) -> Response {
     next.run(request).await
 }
 
-fn broker_routes() -> Router<App> {
-    Router::new()
-        .route("/", get(redirect_to_reference))
-        .route("/overview", get(node::overview))
-        .route("/nodes", get(node::list))
-        .route("/nodes/{name}", get(node::one))
-        .route("/nodes/{name}/memory", get(status::memory))
-        .route("/nodes/{name}/memory/relative", get(status::memory_relative))
-        .route("/nodes/{name}/memory/ets", get(status::tables))
-        .route("/nodes/{name}/memory/ets/relative", get(status::tables))
-        .route("/feature-flags", get(status::feature_flags))
-        .route("/feature-flags/{name}/enable", put(status::enable_feature_flag))
-        .route("/deprecated-features", get(status::deprecated_features))
-        .route("/deprecated-features/used", get(status::deprecated_features_used))
-        .route("/reset", delete(status::reset))
-        .route("/reset/{name}", delete(status::reset_node))
-        .route("/rebalance/queues", post(status::rebalance))
-        .route("/login", post(status::login).layer(from_fn(limit_anonymous)).delete(status::logout))
-        .route("/cluster-name", get(node::cluster_name).put(node::put_cluster_name))
-        .route("/config/effective", get(node::configuration))
-        .route("/version", get(node::version))
-        .route("/extensions", get(node::extensions))
-        .route("/whoami", get(users::whoami))
-        .route("/auth/hash_password/{password}", get(users::hash_password))
-        .route(
-            "/auth/attempts/{node}",
-            get(status::login_attempts).delete(status::reset_login_attempts),
-        )
-        .route(
-            "/auth/attempts/{node}/source",
-            get(status::login_sources).delete(status::reset_login_attempts),
-        )
-        .route("/definitions", get(definitions::export).post(definitions::import))
-        .route("/all-configuration", get(definitions::export).post(definitions::import))
-        .route(
-            "/definitions/{vhost}",
-            get(definitions::export_vhost).post(definitions::import_vhost),
-        )
-        .route("/connections", get(connections::list))
-        .route("/connections/{name}", get(connections::one).delete(connections::close))
-        .route("/connections/{name}/channels", get(connections::channels_of))
-        .route("/connections/{name}/sessions", get(connections::sessions))
-        .route(
-            "/connections/username/{user}",
-            get(connections::of_user).delete(connections::close_of_user),
-        )
-        .route("/channels", get(connections::channels))
-        .route("/channels/{name}", get(connections::channel))
-        .route("/consumers", get(connections::consumers))
-        .route("/consumers/{vhost}", get(connections::consumers_in))
-}
-
-fn object_routes() -> Router<App> {
-    Router::new()
-        .route("/vhosts", get(vhosts::list))
-        .route("/vhosts/{vhost}", get(vhosts::one).put(vhosts::put).delete(vhosts::delete))
-        .route("/vhosts/{vhost}/start/{node}", post(status::start_vhost))
-        .route(
-            "/vhosts/{vhost}/deletion/protection",
-            post(vhosts::protect).delete(vhosts::unprotect),
-        )
-        .route("/vhosts/{vhost}/permissions", get(permissions::of_vhost))
-        .route("/vhosts/{vhost}/topic-permissions", get(permissions::topics_of_vhost))
-        .route("/vhosts/{vhost}/connections", get(connections::list_in))
-        .route("/vhosts/{vhost}/channels", get(connections::channels_in))
-        .route("/exchanges", get(exchanges::list))
-        .route("/exchanges/{vhost}", get(exchanges::list_in))
-        .route(
-            "/exchanges/{vhost}/{name}",
-            get(exchanges::one).put(exchanges::put).delete(exchanges::delete),
-        )
-        .route("/exchanges/{vhost}/{name}/publish", post(messages::publish))
-        .route("/exchanges/{vhost}/{name}/bindings/source", get(bindings::from_exchange))
-        .route("/exchanges/{vhost}/{name}/bindings/destination", get(bindings::to_exchange))
-        .route("/queues", get(queues::list))
-        .route("/queues/detailed", get(queues::list))
-        .route("/queues/{vhost}", get(queues::list_in))
-        .route("/queues/{vhost}/{name}", get(queues::one).put(queues::put).delete(queues::delete))
-        .route("/queues/{vhost}/{name}/bindings", get(bindings::to_queue))
-        .route("/queues/{vhost}/{name}/get", post(messages::get))
-        .route("/queues/{vhost}/{name}/actions", post(queue_actions::act))
-        .route("/queues/{vhost}/{name}/contents", delete(queues::purge))
-        .route("/queues/quorum/{vhost}/{name}/status", get(diagnosis::quorum_status))
-        .route("/queues/quorum/{vhost}/{name}/replicas/add", post(queue_actions::add_replica))
-        .route(
-            "/queues/quorum/{vhost}/{name}/replicas/delete",
-            delete(queue_actions::delete_replica),
-        )
-        .route("/queues/quorum/replicas/on/{node}/grow", post(queue_actions::grow))
-        .route("/queues/quorum/replicas/on/{node}/shrink", delete(queue_actions::shrink))
-        .route("/bindings", get(bindings::list))
-        .route("/bindings/{vhost}", get(bindings::list_in))
-        .route(
-            "/bindings/{vhost}/e/{source}/{kind}/{destination}",
-            get(bindings::between).post(bindings::post),
-        )
-        .route(
-            "/bindings/{vhost}/e/{source}/{kind}/{destination}/{properties}",
-            get(bindings::one).delete(bindings::delete),
-        )
-}
-
-fn user_routes() -> Router<App> {
-    Router::new()
-        .route("/users", get(users::list))
-        .route("/users/without-permissions", get(users::without_permissions))
-        .route("/users/bulk-delete", post(users::bulk_delete))
-        .route("/users/{user}", get(users::one).put(users::put).delete(users::delete))
-        .route("/users/{user}/queues", get(queues::of_user))
-        .route("/users/{user}/permissions", get(permissions::of_user))
-        .route("/users/{user}/topic-permissions", get(permissions::topics_of_user))
-        .route("/permissions", get(permissions::list))
-        .route(
-            "/permissions/{vhost}/{user}",
-            get(permissions::one).put(permissions::put).delete(permissions::delete),
-        )
-        .route("/topic-permissions", get(permissions::topics))
-        .route(
-            "/topic-permissions/{vhost}/{user}",
-            get(permissions::topics_of)
-                .put(permissions::put_topic)
-                .delete(permissions::delete_topics),
-        )
-        .route(
-            "/topic-permissions/{vhost}/{user}/{exchange}",
-            get(permissions::topic).delete(permissions::delete_topic),
-        )
-        .route("/vhost-limits", get(limits::vhosts))
-        .route("/vhost-limits/{vhost}", get(limits::vhost))
-        .route("/vhost-limits/{vhost}/{limit}", put(limits::put_vhost).delete(limits::clear_vhost))
-        .route("/user-limits", get(limits::users))
-        .route("/user-limits/{user}", get(limits::user))
-        .route("/user-limits/{user}/{limit}", put(limits::put_user).delete(limits::clear_user))
-}
-
-fn policy_routes() -> Router<App> {
-    Router::new()
-        .route("/policies", get(policies::list))
-        .route("/policies/{vhost}", get(policies::list_in))
-        .route(
-            "/policies/{vhost}/{name}",
-            get(policies::one).put(policies::put).delete(policies::delete),
-        )
-        .route("/operator-policies", get(policies::operator_list))
-        .route("/operator-policies/{vhost}", get(policies::operator_list_in))
-        .route(
-            "/operator-policies/{vhost}/{name}",
-            get(policies::operator_one)
-                .put(policies::operator_put)
-                .delete(policies::operator_delete),
-        )
-        .route("/parameters", get(parameters::list))
-        .route("/parameters/{component}", get(parameters::list_of))
-        .route("/parameters/{component}/{vhost}", get(parameters::list_in))
-        .route(
-            "/parameters/{component}/{vhost}/{name}",
-            get(parameters::one).put(parameters::put).delete(parameters::delete),
-        )
-        .route("/global-parameters", get(parameters::globals))
-        .route(
-            "/global-parameters/{name}",
-            get(parameters::global).put(parameters::put_global).delete(parameters::delete_global),
-        )
-}
-
-fn link_routes() -> Router<App> {
-    use links::{federation, shovels};
-    Router::new()
-        .route("/shovels", get(shovels::list))
-        .route("/shovels/{vhost}", get(shovels::list))
-        .route("/shovels/vhost/{vhost}/{name}", get(shovels::one).delete(shovels::delete))
-        .route("/shovels/vhost/{vhost}/{name}/restart", delete(shovels::restart))
-        .route("/federation-links", get(federation::list))
-        .route("/federation-links/{vhost}", get(federation::list))
-        .route("/federation-links/state/down", get(federation::list_down))
-        .route("/federation-links/{vhost}/state/down", get(federation::list_down))
-        .route("/federation-links/vhost/{vhost}/{id}/{node}/restart", delete(federation::restart))
-}
-
-/// Routes that RabbitMQ does not have.
-fn leveret_routes() -> Router<App> {
-    Router::new()
-        .route("/leveret/authenticate", post(users::authenticate))
-        .route("/leveret/redrives", get(redrives::list).post(redrives::start))
-        .route("/leveret/redrives/{id}", get(redrives::one).delete(redrives::cancel))
-        .route("/leveret/queues/{vhost}/{name}/messages", get(messages::peek).post(redrives::put))
-        .route("/leveret/queues/{vhost}/{name}/messages/{id}", get(workbench::one))
-        .route("/leveret/queues/{vhost}/{name}/messages/{id}/replay", post(workbench::replay::post))
-        .route("/leveret/queues/{vhost}/{name}/browse", get(workbench::browse))
-        .route("/leveret/queues/{vhost}/{name}/summary", get(workbench::summary))
-        .route("/leveret/queues/{vhost}/{name}/export", get(workbench::export::get))
-        .route("/leveret/exchanges/{vhost}/{name}/delayed", get(delayed::list))
-        .route("/leveret/exchanges/{vhost}/{name}/delayed/{id}", delete(delayed::cancel))
-        .route("/leveret/maintenance", put(maintenance::drain).delete(maintenance::revive))
-        .route("/leveret/queues/{vhost}/{name}/explanation", get(diagnosis::explanation))
-        .route("/leveret/queues/{vhost}/{name}/leader", post(queue_actions::transfer_leadership))
-        .route("/leveret/queues/{vhost}/{name}/promote", post(queue_actions::promote))
-        .route(
-            "/leveret/replicas/on/{node}",
-            post(queue_actions::grow_with_results).delete(queue_actions::shrink_with_results),
-        )
-}
-
 /// Returns a 200 response with a JSON body.
-fn reply(value: serde_json::Value) -> ApiResult {
+fn reply(value: impl Serialize) -> ApiResult {
     Ok(axum::Json(value).into_response())
 }
 

@@ -1,7 +1,6 @@
-//! The layout of counters in a sample, and RabbitMQ's names for them.
+//! The layout of counters in a sample.
 //!
-//! A sample is an array of values. Each list of names has the same order as its values, and the
-//! `*_AT` constants are offsets into the array.
+//! A sample is an array of values, and the `*_AT` constants are offsets into it.
 
 use leveret_engine::QueueCounts;
 use leveret_engine::auth::LoginProtocol;
@@ -10,58 +9,25 @@ use leveret_engine::view::{
     VhostTotals,
 };
 
-/// Publish counters.
-pub(crate) const PUBLISHED: [&str; 4] =
-    ["publish", "confirm", "return_unroutable", "drop_unroutable"];
-
-/// Exchange counters.
-pub(crate) const EXCHANGE: [&str; 2] = ["publish_in", "publish_out"];
-
-/// Delivery counters.
-pub(crate) const DELIVERED: [&str; 8] = [
-    "get",
-    "get_no_ack",
-    "deliver",
-    "deliver_no_ack",
-    "redeliver",
-    "ack",
-    "deliver_get",
-    "get_empty",
-];
-
-/// Connection, channel and queue churn counters.
-pub(crate) const CHURN: [&str; 7] = [
-    "connection_created",
-    "connection_closed",
-    "channel_created",
-    "channel_closed",
-    "queue_declared",
-    "queue_created",
-    "queue_deleted",
-];
-
-/// Message store counters: group commits written and chunks read.
-pub(crate) const DISK: [&str; 2] = ["disk_writes", "disk_reads"];
-
-/// Queue lengths.
-pub(crate) const LENGTHS: [&str; 3] = ["messages", "messages_ready", "messages_unacknowledged"];
-
-/// Connection byte counters.
-pub(crate) const BYTES: [&str; 2] = ["recv_oct", "send_oct"];
+/// The number of publish counters, with which the result of [`messages`] begins.
+pub(crate) const N_PUBLISH_COUNTERS: usize = 4;
 
 /// Offset of the queue lengths in a sample of a node, vhost or queue.
-pub(crate) const LENGTHS_AT: usize = PUBLISHED.len() + DELIVERED.len();
+pub(crate) const LENGTHS_AT: usize = 12;
 
 /// Offset of the byte counters in a vhost's sample.
-pub(crate) const VHOST_BYTES_AT: usize = LENGTHS_AT + LENGTHS.len();
+pub(crate) const VHOST_BYTES_AT: usize = LENGTHS_AT + N_LENGTHS;
 
 /// Offset of the churn counters in a node's sample.
-pub(crate) const CHURN_AT: usize = LENGTHS_AT + LENGTHS.len();
+pub(crate) const CHURN_AT: usize = LENGTHS_AT + N_LENGTHS;
 
 /// Offset of the disk counters in a node's sample.
-pub(crate) const DISK_AT: usize = CHURN_AT + CHURN.len();
+pub(crate) const DISK_AT: usize = CHURN_AT + N_CHURN_COUNTERS;
 
-/// Returns the values for [`DISK`].
+const N_LENGTHS: usize = 3;
+const N_CHURN_COUNTERS: usize = 7;
+
+/// Returns the group commits written and the chunks read.
 pub(crate) fn disk(node: &dyn NodeView) -> [u64; 2] {
     let store = node.store().unwrap_or_default();
     [store.groups, store.chunk_reads]
@@ -75,7 +41,7 @@ pub(crate) fn login_protocol(protocol: LoginProtocol) -> &'static str {
     }
 }
 
-/// Returns the values for [`PUBLISHED`], followed by those for [`DELIVERED`].
+/// Returns the publish counters, followed by the delivery counters.
 pub(crate) fn messages(stats: &MessageStats) -> [u64; LENGTHS_AT] {
     [
         stats.publish,
@@ -114,14 +80,14 @@ impl Lengths {
         self.unacked += counts.unacked;
     }
 
-    /// Returns the values for [`LENGTHS`].
-    pub(crate) fn values(self) -> [u64; 3] {
+    /// Returns the number of all, of the ready and of the unacknowledged messages.
+    pub(crate) fn values(self) -> [u64; N_LENGTHS] {
         [self.ready + self.unacked, self.ready, self.unacked]
     }
 }
 
-/// Returns the values for [`CHURN`].
-pub(crate) fn churn(totals: &Totals) -> [u64; 7] {
+/// Returns the connection, channel and queue churn counters.
+pub(crate) fn churn(totals: &Totals) -> [u64; N_CHURN_COUNTERS] {
     [
         totals.connections_opened,
         totals.connections_closed,
@@ -153,7 +119,7 @@ pub(crate) fn of_channel(channel: &ChannelView) -> Box<[u64]> {
     messages(&channel.stats).into()
 }
 
-/// Returns the values for [`EXCHANGE`].
+/// Returns the messages that entered and left an exchange.
 pub(crate) fn passed(totals: &ExchangeTotals) -> [u64; 2] {
     [totals.published, totals.routed]
 }

@@ -2,6 +2,7 @@
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use leveret_api::ErrorBody;
 use leveret_engine::BrokerError;
 use leveret_engine::view::{ReplicaChangeError, WorkbenchError};
 use serde_json::{Value, json};
@@ -212,7 +213,7 @@ impl IntoResponse for ApiError {
         if self.status == StatusCode::METHOD_NOT_ALLOWED {
             return self.status.into_response();
         }
-        let body = json!({ "error": self.error, "reason": self.reason });
+        let body = ErrorBody { error: self.error.to_owned(), reason: self.reason };
         let mut response = (self.status, axum::Json(body)).into_response();
         if self.challenge {
             let challenge = HeaderValue::from_static("Basic realm=\"RabbitMQ Management\"");

@@ -10,6 +10,7 @@ use leveret_engine::QueueSettings;
 use leveret_engine::view::{
     MemberState, MemberView, PeerAlarm, QueueFlow, ReplicaLogView, ReplicaSetView,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -63,7 +64,9 @@ pub(crate) struct LeaderFacts {
 
 /// A kind of problem. The order is that of the report: a cause precedes its consequences, and a
 /// stop precedes a slowdown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Cause {
     NoMajority,
@@ -89,13 +92,8 @@ pub(crate) enum Cause {
     FollowerOutOfSync,
 }
 
-/// A problem and its remedy, each in a sentence.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Finding {
-    pub(crate) cause: Cause,
-    pub(crate) problem: String,
-    pub(crate) advice: String,
-}
+/// A problem and its remedy.
+pub(crate) type Finding = leveret_api::Finding<Cause>;
 
 impl Cause {
     fn finding(self, problem: impl Into<String>, advice: impl Into<String>) -> Finding {
@@ -104,21 +102,7 @@ impl Cause {
 }
 
 /// The findings about a queue, and its state if the leader has reported it.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Explanation {
-    pub(crate) summary: Option<String>,
-    pub(crate) findings: Vec<Finding>,
-}
-
-impl Explanation {
-    /// Adds the explanation of another node. Nodes that agree use the same words.
-    pub(crate) fn merge(&mut self, other: Self) {
-        self.summary = self.summary.take().or(other.summary);
-        self.findings.extend(other.findings);
-        self.findings.sort();
-        self.findings.dedup();
-    }
-}
+pub(crate) type Explanation = leveret_api::Explanation<Cause>;
 
 /// Returns the problems that follow from one node's facts.
 pub(crate) fn explain(facts: &Facts) -> Explanation {

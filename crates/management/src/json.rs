@@ -1,34 +1,34 @@
 //! Converts argument tables and parameter values to and from JSON.
 
 use crate::error::ApiError;
+use leveret_api::Object;
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::view::{Table, Value as Field};
-use serde_json::{Map, Number, Value, json};
+use serde_json::{Map, Number, Value};
 use std::sync::Arc;
 
 /// Converts a table to JSON. As in RabbitMQ, types that JSON lacks map to the nearest JSON type.
-pub(crate) fn table(table: &Table) -> Value {
-    let fields = table.iter().map(|(key, value)| (key.to_owned(), field(value)));
-    Value::Object(fields.collect())
+pub(crate) fn table(table: &Table) -> Object {
+    table.iter().map(|(key, value)| (key.to_owned(), field(value))).collect()
 }
 
 fn field(value: &Field) -> Value {
     match value {
-        Field::Bool(v) => json!(v),
-        Field::Byte(v) => json!(v),
-        Field::UnsignedByte(v) => json!(v),
-        Field::Short(v) => json!(v),
-        Field::UnsignedShort(v) => json!(v),
-        Field::Int(v) => json!(v),
-        Field::UnsignedInt(v) => json!(v),
-        Field::Long(v) | Field::LongUpper(v) => json!(v),
+        Field::Bool(v) => (*v).into(),
+        Field::Byte(v) => (*v).into(),
+        Field::UnsignedByte(v) => (*v).into(),
+        Field::Short(v) => (*v).into(),
+        Field::UnsignedShort(v) => (*v).into(),
+        Field::Int(v) => (*v).into(),
+        Field::UnsignedInt(v) => (*v).into(),
+        Field::Long(v) | Field::LongUpper(v) => (*v).into(),
         Field::Float(v) => float(f64::from(*v)),
         Field::Double(v) => float(*v),
         Field::Decimal { scale, value } => float(f64::from(*value) / 10f64.powi(i32::from(*scale))),
-        Field::LongString(v) | Field::ByteArray(v) => json!(String::from_utf8_lossy(v)),
+        Field::LongString(v) | Field::ByteArray(v) => String::from_utf8_lossy(v).into(),
         Field::Array(values) => Value::Array(values.iter().map(field).collect()),
-        Field::Timestamp(v) => json!(v),
-        Field::Table(inner) => table(inner),
+        Field::Timestamp(v) => (*v).into(),
+        Field::Table(inner) => table(inner).into(),
         Field::Void => Value::Null,
     }
 }
@@ -72,19 +72,23 @@ pub(crate) fn reject_null(value: &Value) -> Result<(), ApiError> {
 pub(crate) fn parameter(value: &ParameterValue) -> Value {
     match value {
         ParameterValue::Null => Value::Null,
-        ParameterValue::Bool(v) => json!(v),
-        ParameterValue::Integer(v) => json!(v),
+        ParameterValue::Bool(v) => (*v).into(),
+        ParameterValue::Integer(v) => (*v).into(),
         ParameterValue::Float(v) => float(*v),
-        ParameterValue::String(text) => json!(text),
+        ParameterValue::String(text) => (**text).into(),
         ParameterValue::List(values) => Value::Array(values.iter().map(parameter).collect()),
-        ParameterValue::Object(fields) => definition(fields),
+        ParameterValue::Object(fields) => definition(fields).into(),
     }
 }
 
 /// Converts a policy definition to JSON.
-pub(crate) fn definition(fields: &[(Arc<str>, ParameterValue)]) -> Value {
-    let fields = fields.iter().map(|(key, value)| (key.to_string(), parameter(value)));
-    Value::Object(fields.collect())
+pub(crate) fn definition(fields: &[(Arc<str>, ParameterValue)]) -> Object {
+    fields.iter().map(|(key, value)| (key.to_string(), parameter(value))).collect()
+}
+
+/// Converts names or tags to strings.
+pub(crate) fn strings<T: ToString>(items: impl IntoIterator<Item = T>) -> Vec<String> {
+    items.into_iter().map(|item| item.to_string()).collect()
 }
 
 /// Converts JSON to a parameter value.
@@ -115,13 +119,14 @@ pub(crate) fn to_definition(fields: &Map<String, Value>) -> Vec<(Arc<str>, Param
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn json_round_trips_through_tables() {
         let value = json!({"i": -5, "big": 9_000_000_000_i64, "f": 1.5, "s": "ü", "b": true,
                            "n": null, "l": [1, "x", {"y": 2}], "t": {"k": "v"}});
         let Value::Object(fields) = &value else { unreachable!() };
-        assert_eq!(table(&to_table(fields)), value);
+        assert_eq!(Value::Object(table(&to_table(fields))), value);
         assert_eq!(to_table(fields).get("i"), Some(&Field::Long(-5)));
         assert_eq!(to_table(fields).get("s"), Some(&Field::LongString("ü".into())));
         assert_eq!(parameter(&to_parameter(&value)), value);

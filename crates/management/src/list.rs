@@ -6,7 +6,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use rows::{Key, PeerStats, Row, Rows};
+pub(crate) use rows::{Key, PeerStats, Row, Rows, write_json};
 pub(crate) use stream::{JsonObject, JsonStream, LISTING};
 
 use crate::aggregate::{self, PeerResults};
@@ -18,8 +18,9 @@ use axum::extract::{FromRequestParts, Query};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use columns::Columns;
+use leveret_api as api;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use std::cmp::Ordering;
@@ -189,10 +190,10 @@ impl ListQuery {
     }
 
     /// Returns a single object as a response, reduced to the requested columns.
-    pub(crate) fn reply_one(&self, item: &Value) -> Result<Response, ApiError> {
+    pub(crate) fn reply_one(&self, item: &impl Serialize) -> Result<Response, ApiError> {
         Ok(match self.columns.selects_all() {
             true => axum::Json(item).into_response(),
-            false => axum::Json(self.columns.project(item.clone())).into_response(),
+            false => axum::Json(self.columns.project(api::to_json(item))).into_response(),
         })
     }
 
@@ -276,13 +277,17 @@ impl ListQuery {
         }
         let mut items: Vec<_> = rows.into_iter().skip(first).take(size).collect();
         items.shrink_to_fit();
+        let counts = api::Page::<Value> {
+            total_count: total as u64,
+            item_count: items.len() as u64,
+            filtered_count: filtered as u64,
+            page: number as u64,
+            page_size: size as u64,
+            page_count: filtered.div_ceil(size) as u64,
+            items: Vec::new(),
+        };
         let mut page = JsonObject::default();
-        page.field("total_count", total);
-        page.field("item_count", items.len());
-        page.field("filtered_count", filtered);
-        page.field("page", number);
-        page.field("page_size", size);
-        page.field("page_count", filtered.div_ceil(size));
+        page.fields_except(&counts, "items");
         page.projected_list("items", Rows(items), self.columns.clone());
         Ok(page.finish())
     }

@@ -2,8 +2,8 @@
 
 use crate::State;
 use crate::caller::read;
+use leveret_api::{MemoryBreakdown, MemoryTotal};
 use leveret_engine::settings::QueueKind;
-use serde_json::{Map, Value, json};
 
 /// Memory use in bytes, by category.
 pub(crate) struct Memory {
@@ -53,38 +53,29 @@ impl Memory {
         ]
     }
 
-    /// Returns the categories for the HTTP API, each mapped through `of`. Erlang-only categories
-    /// are 0.
-    pub(crate) fn fields(&self, of: impl Fn(u64) -> u64) -> Map<String, Value> {
-        let [classic, quorum, stream] = self.queues;
-        let uses = [
-            ("connection_readers", 0),
-            ("connection_writers", 0),
-            ("connection_channels", 0),
-            ("connection_other", 0),
-            ("queue_procs", classic),
-            ("stream_queue_procs", stream),
-            ("stream_queue_replica_reader_procs", 0),
-            ("stream_queue_coordinator_procs", 0),
-            ("quorum_queue_procs", quorum),
-            ("quorum_queue_dlx_procs", 0),
-            ("plugins", 0),
-            ("metadata_store", 0),
-            ("other_proc", 0),
-            ("metrics", 0),
-            ("mgmt_db", 0),
-            ("quorum_ets", 0),
-            ("mnesia", 0),
-            ("metadata_store_ets", 0),
-            ("other_ets", 0),
-            ("binary", 0),
-            ("msg_index", self.store),
-            ("code", 0),
-            ("atom", 0),
-            ("other_system", self.other),
-            ("allocated_unused", 0),
-            ("reserved_unallocated", 0),
-        ];
-        uses.into_iter().map(|(name, bytes)| (name.to_owned(), json!(of(bytes)))).collect()
+    /// Returns the categories for the HTTP API in bytes.
+    pub(crate) fn in_bytes(&self) -> MemoryBreakdown {
+        let total = MemoryTotal::Bytes { erlang: self.rss, rss: self.rss, allocated: self.rss };
+        MemoryBreakdown { strategy: Some("rss".to_owned()), ..self.breakdown(total, |bytes| bytes) }
+    }
+
+    /// Returns the categories for the HTTP API in percent.
+    // rabbitmq: rounds up, so any non-zero use is at least 1%
+    pub(crate) fn in_percent(&self) -> MemoryBreakdown {
+        let percent = |bytes: u64| (bytes * 100).div_ceil(self.rss.max(1)).min(100);
+        self.breakdown(MemoryTotal::Percent(100), percent)
+    }
+
+    fn breakdown(&self, total: MemoryTotal, of: impl Fn(u64) -> u64) -> MemoryBreakdown {
+        let [queue_procs, quorum_queue_procs, stream_queue_procs] = self.queues.map(&of);
+        MemoryBreakdown {
+            queue_procs,
+            quorum_queue_procs,
+            stream_queue_procs,
+            msg_index: of(self.store),
+            other_system: of(self.other),
+            total,
+            ..MemoryBreakdown::default()
+        }
     }
 }

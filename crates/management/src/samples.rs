@@ -282,7 +282,7 @@ mod tests {
         let rounds: VecDeque<u64> = (1..=9).map(|n| n * 5000).collect();
         rounds.iter().for_each(|at| add(&mut series, *at, 100 + at / 5000));
         let range = Some(Range { age_ms: 20_000, step_ms: 5000, with_oldest: true });
-        let details = History::new(&rounds, Some(&series)).details(0, range);
+        let details = leveret_api::to_json(&History::new(&rounds, Some(&series)).details(0, range));
         let samples: Vec<_> = details["samples"].as_array().unwrap().iter().collect();
         let shown: Vec<_> = samples.iter().map(|sample| sample["sample"].as_u64()).collect();
         assert_eq!(shown, [109, 108, 107, 107, 107].map(Some));
@@ -302,7 +302,8 @@ mod tests {
         let rounds = VecDeque::from([time(last - 1), time(last)]);
         for (age_ms, step_ms) in [(600_000, 5000), (3_600_000, 60_000), (86_400_000, 600_000)] {
             let range = Some(Range { age_ms, step_ms, with_oldest: false });
-            let details = History::new(&rounds, Some(&series)).details(0, range);
+            let details =
+                leveret_api::to_json(&History::new(&rounds, Some(&series)).details(0, range));
             let samples = details["samples"].as_array().unwrap();
             assert_eq!(samples.len() as u64, age_ms / step_ms + 1);
             for sample in samples {

@@ -9,6 +9,7 @@ mod link_owners;
 mod links;
 mod messages;
 mod redrives;
+mod reference;
 mod sign_on;
 
 use crate::fake::{Fake, send};

@@ -14,11 +14,11 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use leveret_api as api;
 use leveret_engine::command::{BindingSpec, Command, Destination};
 use leveret_engine::topology::{Binding, Topology, Vhost};
 use leveret_engine::view::Table;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Characters that are percent-encoded in a properties key.
@@ -43,7 +43,7 @@ fn properties_key(binding: &Binding) -> String {
 
 /// Returns a stable 32-bit hash of the arguments (FNV-1a over their JSON).
 fn arguments_hash(arguments: &Table) -> String {
-    let text = json::table(arguments).to_string();
+    let text = api::to_json(&json::table(arguments)).to_string();
     let hash = text
         .bytes()
         .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
@@ -58,20 +58,20 @@ fn identified_by<'a>(bindings: &'a [Binding], segment: &str) -> Option<&'a Bindi
     exact.or_else(|| bindings.iter().find(has_key))
 }
 
-fn to_json(vhost: &str, binding: &Binding) -> Value {
+pub(super) fn to_api(vhost: &str, binding: &Binding) -> api::Binding {
     let kind = match binding.destination {
         Destination::Exchange(_) => "exchange",
         Destination::Queue(_) => "queue",
     };
-    json!({
-        "source": &*binding.source,
-        "vhost": vhost,
-        "destination": &**binding.destination.name(),
-        "destination_type": kind,
-        "routing_key": String::from_utf8_lossy(&binding.key),
-        "arguments": json::table(&binding.arguments),
-        "properties_key": properties_key(binding),
-    })
+    api::Binding {
+        source: binding.source.to_string(),
+        vhost: Some(vhost.to_owned()),
+        destination: binding.destination.name().to_string(),
+        destination_type: kind.to_owned(),
+        routing_key: String::from_utf8_lossy(&binding.key).into_owned(),
+        arguments: json::table(&binding.arguments),
+        properties_key: Some(properties_key(binding)),
+    }
 }
 
 /// Returns the implicit binding from the default exchange to a queue.
@@ -124,9 +124,9 @@ async fn reply_with(
 }
 
 /// Returns bindings of a vhost as list items.
-pub(super) fn rows(vhost: &Vhost, bindings: impl IntoIterator<Item = Binding>) -> Rows {
+fn rows(vhost: &Vhost, bindings: impl IntoIterator<Item = Binding>) -> Rows {
     let vhost = Arc::clone(vhost.name());
-    Rows::lazy(bindings, |_| Key::default(), move |binding| to_json(&vhost, binding))
+    Rows::lazy(bindings, |_| Key::default(), move |binding| to_api(&vhost, binding))
 }
 
 pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
@@ -307,7 +307,7 @@ pub(super) async fn one(
     caller: Caller,
     query: ListQuery,
 ) -> ApiResult {
-    query.reply_one(&to_json(&path.0, &find(&app, &caller, &path)?))
+    query.reply_one(&to_api(&path.0, &find(&app, &caller, &path)?))
 }
 
 pub(super) async fn delete(
@@ -324,6 +324,7 @@ pub(super) async fn delete(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::{Value, json};
 
     fn binding(key: &str, arguments: Value) -> Binding {
         let Value::Object(fields) = &arguments else { unreachable!() };

@@ -11,10 +11,13 @@ use crate::samples::Subject;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::HeaderMap;
+use leveret_api::{
+    Channel, ChannelDetails, Connection, ConnectionDetails, Consumer, Object, QueueName, read,
+    to_json,
+};
 use leveret_engine::view::{AMQP_0_9_1, ChannelView, ConnectionView, ConsumerView, TlsView};
 use leveret_engine::{ConnectionId, QueueId};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -26,100 +29,99 @@ const REASON_HEADER: &str = "x-reason";
 
 /// The value of the TLS fields in lists, for a connection without TLS. A single connection has
 /// empty strings instead.
-const NO_TLS_IN_LISTS: Value = Value::Null;
-/// The field that carries a connection's ID in responses between nodes.
-const CONNECTION_ID: &str = "leveret_number";
+const NO_TLS_IN_LISTS: Option<&str> = None;
+
 /// The path of the list of all connections.
 const CONNECTIONS: &str = "/api/connections";
 
 /// The path at which a peer lists the consumers of its queues.
 const CONSUMERS: &str = "/api/consumers";
-/// The field that carries the client-provided connection name.
-const CLIENT_NAME: &str = "user_provided_name";
 
 fn name(connection: &ConnectionView) -> String {
     format!("{} -> {}", connection.peer, connection.local)
 }
 
 /// Splits a socket address into host (without IPv6 brackets) and port.
-fn host_and_port(address: &str) -> (String, u16) {
+pub(super) fn host_and_port(address: &str) -> (String, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
     (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or(0))
 }
 
 /// Returns the short form of a connection that other objects embed.
-pub(super) fn details(connection: &ConnectionView) -> Value {
-    let (host, port) = host_and_port(&connection.peer);
-    let mut details = json!({"name": name(connection), "peer_host": host, "peer_port": port});
-    insert_client_name(&mut details, connection);
-    details
-}
-
-/// Inserts the client-provided connection name, if any. RabbitMQ includes it only in connection
-/// lists.
-fn insert_client_name(details: &mut Value, connection: &ConnectionView) {
-    if let Some(given) = &connection.user_provided_name {
-        details[CLIENT_NAME] = json!(&**given);
+pub(super) fn details(connection: &ConnectionView) -> ConnectionDetails {
+    let (peer_host, peer_port) = host_and_port(&connection.peer);
+    ConnectionDetails {
+        name: name(connection),
+        peer_host,
+        peer_port,
+        user_provided_name: client_name(connection),
     }
 }
 
-fn to_json(
+/// Returns the client-provided connection name, if any. RabbitMQ includes it only in connection
+/// lists.
+fn client_name(connection: &ConnectionView) -> Option<String> {
+    connection.user_provided_name.as_deref().map(str::to_owned)
+}
+
+/// Converts a connection. Without TLS, each TLS field is `without_tls`.
+fn to_api(
     app: &App,
     connection: &ConnectionView,
     query: &ListQuery,
-    without_tls: &Value,
-) -> Value {
+    without_tls: Option<&str>,
+) -> Connection {
     let (peer_host, peer_port) = host_and_port(&connection.peer);
     let (host, port) = host_and_port(&connection.local);
-    let mut value = json!({
-        "name": name(connection),
-        "node": app.node.name(),
-        "vhost": &*connection.vhost,
-        "user": &*connection.user,
-        "user_who_performed_action": &*connection.user,
-        "protocol": app.registry.protocol_of(connection.id).unwrap_or(AMQP_0_9_1),
-        "auth_mechanism": connection.mechanism,
-        "type": "network",
-        "state": connection.state,
-        "channels": connection.channels,
-        "channel_max": connection.channel_max,
-        "frame_max": connection.frame_max,
-        "timeout": connection.heartbeat,
-        "connected_at": connection.connected_at.0,
-        "host": host,
-        "port": port,
-        "peer_host": peer_host,
-        "peer_port": peer_port,
-        "ssl": connection.tls.is_some(),
-        "client_properties": json::table(&connection.client_properties),
-        "recv_oct": connection.received_bytes,
-        "send_oct": connection.sent_bytes,
-        "recv_cnt": connection.received_frames,
-        "send_cnt": connection.sent_packets,
-        "send_pend": 0,
-        "garbage_collection": {},
-        "reductions": 0,
-    });
-    stats::insert_byte_details(app, &mut value, &Subject::Connection(connection.id), query);
-    insert_tls(&mut value, connection.tls.as_deref(), without_tls);
-    insert_client_name(&mut value, connection);
-    value
-}
-
-/// Inserts the negotiated TLS parameters. Without TLS, each field is set to `without`.
-fn insert_tls(value: &mut Value, tls: Option<&TlsView>, without: &Value) {
-    let text = |of: fn(&TlsView) -> Option<&str>| match tls {
-        Some(tls) => json!(of(tls).unwrap_or_default()),
-        None => without.clone(),
+    // Reductions exist only in Erlang, and are beyond the end of a sample.
+    let [recv_oct_details, send_oct_details, reductions_details] =
+        stats::details(app, &Subject::Connection(connection.id), 0, query.ranges.data);
+    let tls = |of: fn(&TlsView) -> Option<&str>| {
+        let text = connection.tls.as_deref().map(|tls| of(tls).unwrap_or_default());
+        text.or(without_tls).map(str::to_owned)
     };
-    value["ssl_protocol"] = text(|tls| Some(&tls.protocol));
-    value["ssl_key_exchange"] = text(|_| None);
-    value["ssl_cipher"] = text(|tls| Some(&tls.cipher));
-    value["ssl_hash"] = text(|_| None);
-    value["peer_cert_subject"] = text(|tls| tls.peer_cert_subject.as_deref());
-    value["peer_cert_issuer"] = text(|tls| tls.peer_cert_issuer.as_deref());
-    value["peer_cert_validity"] = text(|tls| tls.peer_cert_validity.as_deref());
-    value["peer_cert_serial_number"] = text(|_| None);
+    Connection {
+        name: name(connection),
+        node: app.node.name().to_owned(),
+        vhost: connection.vhost.to_string(),
+        user: connection.user.to_string(),
+        user_who_performed_action: connection.user.to_string(),
+        protocol: app.registry.protocol_of(connection.id).unwrap_or(AMQP_0_9_1).to_owned(),
+        auth_mechanism: connection.mechanism.to_owned(),
+        kind: "network".to_owned(),
+        state: connection.state.to_owned(),
+        channels: connection.channels,
+        channel_max: connection.channel_max,
+        frame_max: connection.frame_max,
+        timeout: connection.heartbeat,
+        connected_at: connection.connected_at.0,
+        host,
+        port,
+        peer_host,
+        peer_port,
+        ssl: connection.tls.is_some(),
+        client_properties: json::table(&connection.client_properties),
+        recv_oct: connection.received_bytes,
+        send_oct: connection.sent_bytes,
+        recv_cnt: connection.received_frames,
+        send_cnt: connection.sent_packets,
+        send_pend: 0,
+        garbage_collection: Object::new(),
+        reductions: 0,
+        recv_oct_details,
+        send_oct_details,
+        reductions_details,
+        ssl_protocol: tls(|tls| Some(&tls.protocol)),
+        ssl_key_exchange: tls(|_| None),
+        ssl_cipher: tls(|tls| Some(&tls.cipher)),
+        ssl_hash: tls(|_| None),
+        peer_cert_subject: tls(|tls| tls.peer_cert_subject.as_deref()),
+        peer_cert_issuer: tls(|tls| tls.peer_cert_issuer.as_deref()),
+        peer_cert_validity: tls(|tls| tls.peer_cert_validity.as_deref()),
+        peer_cert_serial_number: tls(|_| None),
+        user_provided_name: client_name(connection),
+        leveret_number: None,
+    }
 }
 
 /// Returns the local connections that the caller may see, oldest first.
@@ -146,12 +148,9 @@ async fn reply_connections(
         let (all, query) = (visible(&app, &caller), query.clone());
         let names =
             |it: &ConnectionView| (Key::new(&it.vhost, name(it)), it.user_provided_name.clone());
-        Rows::of_clients(all.into_iter().filter(keep), names, move |connection| {
-            let mut value = to_json(&app, connection, &query, &NO_TLS_IN_LISTS);
-            if has_ids {
-                value[CONNECTION_ID] = json!(connection.id.0);
-            }
-            value
+        Rows::of_clients(all.into_iter().filter(keep), names, move |connection| Connection {
+            leveret_number: has_ids.then_some(connection.id.0),
+            ..to_api(&app, connection, &query, NO_TLS_IN_LISTS)
         })
     };
     query.reply_with(peers, rows).await
@@ -204,7 +203,7 @@ pub(super) async fn one(
         return Ok(response);
     }
     let connection = find(&app, &caller, &name)?;
-    query.reply_one(&to_json(&app, &connection, &query, &json!("")))
+    query.reply_one(&to_api(&app, &connection, &query, Some("")))
 }
 
 /// Fails for every connection, because only AMQP 1.0 has sessions.
@@ -289,41 +288,35 @@ fn channel_name(connection: &ConnectionView, number: u16) -> String {
     format!("{} ({number})", name(connection))
 }
 
-fn channel_json(
+fn channel_to_api(
     app: &App,
     connection: &ConnectionView,
     channel: &ChannelView,
     query: &ListQuery,
-) -> Value {
-    let mut value = json!({
-        "name": channel_name(connection, channel.key.number),
-        "number": channel.key.number,
-        "node": app.node.name(),
-        "vhost": &*connection.vhost,
-        "user": &*connection.user,
-        "user_who_performed_action": &*connection.user,
-        "connection_details": details(connection),
-        "state": "running",
-        "pending_raft_commands": 0,
-        "cached_segments": 0,
-        "garbage_collection": {},
-        "reductions": 0,
-        "reductions_details": {"rate": 0.0},
-        "transactional": channel.transactional,
-        "confirm": channel.confirm,
-        "consumer_count": channel.consumers,
-        "messages_unacknowledged": channel.unacked,
-        "messages_unconfirmed": channel.unconfirmed,
-        "messages_uncommitted": channel.uncommitted,
-        "acks_uncommitted": channel.uncommitted_acks,
-        "prefetch_count": channel.prefetch,
-        "global_prefetch_count": channel.global_prefetch,
-    });
+) -> Channel {
     let subject = &Subject::Channel(channel.key);
-    let messages = stats::of_messages(app, subject, &channel.stats, query);
-    stats::insert_idle_since(app, &mut value, subject);
-    stats::insert(&mut value, messages);
-    value
+    Channel {
+        name: channel_name(connection, channel.key.number),
+        number: channel.key.number,
+        node: app.node.name().to_owned(),
+        vhost: connection.vhost.to_string(),
+        user: connection.user.to_string(),
+        user_who_performed_action: connection.user.to_string(),
+        connection_details: details(connection),
+        state: "running".to_owned(),
+        transactional: channel.transactional,
+        confirm: channel.confirm,
+        consumer_count: channel.consumers,
+        messages_unacknowledged: channel.unacked,
+        messages_unconfirmed: channel.unconfirmed,
+        messages_uncommitted: channel.uncommitted,
+        acks_uncommitted: channel.uncommitted_acks,
+        prefetch_count: channel.prefetch,
+        global_prefetch_count: channel.global_prefetch,
+        idle_since: stats::idle_since(app, subject),
+        message_stats: stats::of_messages(app, subject, &channel.stats, query),
+        ..Channel::default()
+    }
 }
 
 /// Returns the channels of these connections, ordered by connection and channel number.
@@ -342,7 +335,7 @@ fn channels_on(app: &App, connections: Vec<ConnectionView>, query: &ListQuery) -
             let key = Key::new(&on.vhost, channel_name(on, channel.key.number));
             (key, on.user_provided_name.clone())
         },
-        move |(on, channel)| channel_json(&app, on, channel, &query),
+        move |(on, channel)| channel_to_api(&app, on, channel, &query),
     )
 }
 
@@ -409,20 +402,18 @@ pub(super) async fn channel(
     };
     let channel = app.registry.channels().into_iter().find(is_wanted);
     let channel = channel.ok_or_else(ApiError::not_found)?;
-    let mut value = channel_json(&app, &connection, &channel, &query);
+    let mut value = channel_to_api(&app, &connection, &channel, &query);
     let number = channel.key.number;
     // rabbitmq: per-exchange and per-queue statistics exist only in rates_mode `detailed`
-    for key in ["publishes", "deliveries"] {
-        value[key] = json!([]);
-    }
+    (value.publishes, value.deliveries) = (Some(Vec::new()), Some(Vec::new()));
     let local = consumer_rows(&app, |consumer| {
         consumer.channel.connection == connection.id && number == consumer.channel.number
     });
-    let mut consumers: Vec<Value> = local.into_values().collect();
+    let mut consumers: Vec<Consumer> = local.into_values().map(|it| read(&it)).collect();
     if consumers.len() < channel.consumers as usize {
         consumers.extend(remote_consumers(&app, &caller, &request, &channel).await);
     }
-    value["consumer_details"] = consumers.into();
+    value.consumer_details = Some(consumers);
     query.reply_one(&value)
 }
 
@@ -432,17 +423,16 @@ async fn remote_consumers(
     caller: &Caller,
     request: &ApiRequest,
     channel: &ChannelView,
-) -> Vec<Value> {
+) -> Vec<Consumer> {
     let parts = app.gather(caller, &request.for_path_on_peers(CONSUMERS)).await.parts;
-    let is_own = |consumer: &Value| {
-        let details = &consumer["channel_details"];
-        details[CONNECTION_ID] == channel.key.connection.0
-            && details["number"] == channel.key.number
+    let is_own = |Consumer { channel_details: details, .. }: &Consumer| {
+        details.leveret_number == Some(channel.key.connection.0)
+            && details.number == channel.key.number
     };
     let all = parts.iter().flat_map(|part| Rows::split(part).into_values());
-    let mut consumers: Vec<Value> = all.filter(is_own).collect();
+    let mut consumers: Vec<Consumer> = all.map(|it| read(&it)).filter(is_own).collect();
     let connections = ConnectionIndex::new(app, caller, &[]);
-    consumers.iter_mut().for_each(|consumer| connections.fill_details(consumer));
+    consumers.iter_mut().for_each(|it| connections.fill_details(&mut it.channel_details));
     consumers
 }
 
@@ -458,7 +448,7 @@ fn consumer_rows(app: &App, keep: impl Fn(&ConsumerView) -> bool) -> Rows {
         consumers,
         |_| Key::default(),
         move |consumer| {
-            consumer_json(&app, consumer, connections.get(&consumer.channel.connection))
+            consumer_to_api(&app, consumer, connections.get(&consumer.channel.connection))
         },
     )
 }
@@ -469,50 +459,46 @@ pub(super) async fn of_queue(
     caller: &Caller,
     request: &ApiRequest,
     queue: QueueId,
-) -> Value {
+) -> Vec<Consumer> {
     let rows = consumer_rows(app, |consumer| consumer.queue == queue);
-    let mut consumers: Vec<Value> = rows.into_values().collect();
-    let lacks_details = |consumer: &Value| consumer["channel_details"].get(CONNECTION_ID).is_some();
+    let mut consumers: Vec<Consumer> = rows.into_values().map(|it| read(&it)).collect();
+    let lacks_details = |consumer: &Consumer| consumer.channel_details.leveret_number.is_some();
     if !request.local_only && consumers.iter().any(lacks_details) {
         let parts = ConnectionIndex::gather(app, caller, request).await;
         let connections = ConnectionIndex::new(app, caller, &parts);
-        consumers.iter_mut().for_each(|consumer| connections.fill_details(consumer));
+        consumers.iter_mut().for_each(|it| connections.fill_details(&mut it.channel_details));
     }
-    consumers.into()
+    consumers
 }
 
-fn consumer_json(app: &App, consumer: &ConsumerView, connection: Option<&ConnectionView>) -> Value {
+fn consumer_to_api(
+    app: &App,
+    consumer: &ConsumerView,
+    connection: Option<&ConnectionView>,
+) -> Consumer {
     let number = consumer.channel.number;
-    let channel_details = connection.map_or_else(
+    let user = connection.map_or(&consumer.user, |connection| &connection.user).to_string();
+    let mut channel_details = ChannelDetails { number, user, ..ChannelDetails::default() };
+    match connection {
+        Some(connection) => ConnectionSummary::of(app, connection).fill(&mut channel_details),
         // The connection is on another node.
-        || json!({"number": number, "user": &*consumer.user, CONNECTION_ID: consumer.channel.connection.0}),
-        |connection| {
-            let (host, port) = host_and_port(&connection.peer);
-            let mut details = json!({
-                "name": channel_name(connection, number),
-                "number": number,
-                "node": app.node.name(),
-                "connection_name": name(connection),
-                "peer_host": host,
-                "peer_port": port,
-                "user": &*connection.user,
-            });
-            insert_client_name(&mut details, connection);
-            details
+        None => channel_details.leveret_number = Some(consumer.channel.connection.0),
+    }
+    Consumer {
+        consumer_tag: consumer.tag.to_string(),
+        ack_required: !consumer.no_ack,
+        active: consumer.active,
+        activity_status: activity(consumer).to_owned(),
+        exclusive: consumer.exclusive,
+        prefetch_count: consumer.prefetch,
+        consumer_timeout: consumer.timeout_ms,
+        arguments: json::table(&consumer.arguments),
+        queue: QueueName {
+            name: consumer.queue_name.to_string(),
+            vhost: consumer.vhost.to_string(),
         },
-    );
-    json!({
-        "consumer_tag": &*consumer.tag,
-        "ack_required": !consumer.no_ack,
-        "active": consumer.active,
-        "activity_status": activity(consumer),
-        "exclusive": consumer.exclusive,
-        "prefetch_count": consumer.prefetch,
-        "consumer_timeout": consumer.timeout_ms,
-        "arguments": json::table(&consumer.arguments),
-        "queue": {"name": &*consumer.queue_name, "vhost": &*consumer.vhost},
-        "channel_details": channel_details,
-    })
+        channel_details,
+    }
 }
 
 fn activity(consumer: &ConsumerView) -> &'static str {
@@ -530,53 +516,59 @@ fn activity(consumer: &ConsumerView) -> &'static str {
 struct ConnectionIndex(HashMap<u64, ConnectionSummary>);
 
 /// The fields of a connection that a consumer's `channel_details` repeat.
-#[derive(Deserialize)]
 struct ConnectionSummary {
-    #[serde(rename = "leveret_number")]
-    id: u64,
-    name: String,
     node: String,
-    peer_host: String,
-    peer_port: u16,
-    user_provided_name: Option<String>,
+    details: ConnectionDetails,
+}
+
+impl ConnectionSummary {
+    fn of(app: &App, connection: &ConnectionView) -> Self {
+        Self { node: app.node.name().to_owned(), details: details(connection) }
+    }
+
+    fn fill(&self, channel: &mut ChannelDetails) {
+        let ConnectionDetails { name, peer_host, peer_port, user_provided_name } =
+            self.details.clone();
+        channel.name = Some(format!("{name} ({})", channel.number));
+        (channel.connection_name, channel.node) = (Some(name), Some(self.node.clone()));
+        (channel.peer_host, channel.peer_port) = (Some(peer_host), Some(peer_port));
+        channel.user_provided_name = user_provided_name;
+    }
 }
 
 impl ConnectionIndex {
     /// Collects the summaries of the peers' connections.
     async fn gather(app: &App, caller: &Caller, request: &ApiRequest) -> Vec<Bytes> {
-        let query = format!("columns={CONNECTION_ID},name,node,peer_host,peer_port,{CLIENT_NAME}");
+        let query =
+            "columns=leveret_number,name,node,peer_host,peer_port,user_provided_name".to_owned();
         app.gather(caller, &request.for_path(CONNECTIONS).with_query(query)).await.parts
     }
 
     fn new(app: &App, caller: &Caller, parts: &[Bytes]) -> Self {
-        let own = visible(app, caller).into_iter().map(|connection| {
-            let (peer_host, peer_port) = host_and_port(&connection.peer);
-            ConnectionSummary {
-                id: connection.id.0,
-                name: name(&connection),
-                node: app.node.name().to_owned(),
-                peer_host,
-                peer_port,
-                user_provided_name: connection.user_provided_name.as_deref().map(str::to_owned),
-            }
-        });
-        let others = parts.iter().flat_map(|part| Rows::split(part).into_values());
-        let others = others.filter_map(|it| serde_json::from_value::<ConnectionSummary>(it).ok());
-        Self(others.chain(own).map(|connection| (connection.id, connection)).collect())
+        let own =
+            visible(app, caller).into_iter().map(|it| (it.id.0, ConnectionSummary::of(app, &it)));
+        let others =
+            parts.iter().flat_map(|part| Rows::split(part).into_values()).filter_map(|it| {
+                let Connection { leveret_number, node, .. } = read(&it);
+                Some((leveret_number?, ConnectionSummary { node, details: read(&it) }))
+            });
+        Self(others.chain(own).collect())
     }
 
-    /// Replaces the connection ID in a consumer, if it has one, with the connection's details.
-    fn fill_details(&self, consumer: &mut Value) {
-        let details = &mut consumer["channel_details"];
-        let id = details.as_object_mut().and_then(|all| all.remove(CONNECTION_ID));
-        let Some(connection) = id.and_then(|id| self.0.get(&id.as_u64()?)) else { return };
-        details["name"] = json!(format!("{} ({})", connection.name, details["number"]));
-        details["connection_name"] = json!(connection.name);
-        details["node"] = json!(connection.node);
-        details["peer_host"] = json!(connection.peer_host);
-        details["peer_port"] = json!(connection.peer_port);
-        if let Some(given) = &connection.user_provided_name {
-            details[CLIENT_NAME] = json!(given);
+    /// Replaces the connection ID of a consumer, if it has one, with the connection's details.
+    fn fill_details(&self, channel: &mut ChannelDetails) {
+        if let Some(connection) = channel.leveret_number.take().and_then(|id| self.0.get(&id)) {
+            connection.fill(channel);
+        }
+    }
+
+    /// Like [`Self::fill_details`], and keeps the consumer's fields that only a newer peer knows.
+    fn fill_json(&self, consumer: &mut Value) {
+        let json = &mut consumer["channel_details"];
+        let mut details: ChannelDetails = read(json);
+        if details.leveret_number.is_some() {
+            self.fill_details(&mut details);
+            *json = to_json(&details);
         }
     }
 }
@@ -605,7 +597,7 @@ async fn reply_consumers(
         }
         parts.iter().for_each(|part| rows.append(Rows::split(part)));
         let connections = ConnectionIndex::new(&app, &caller, &connections);
-        rows.map(move |consumer| connections.fill_details(consumer))
+        rows.map(move |consumer| connections.fill_json(consumer))
     };
     query.reply_with(peers, rows).await
 }

@@ -6,8 +6,10 @@ mod notes;
 
 pub use notes::DefinitionNote;
 
-use super::exchanges::definition_json;
-use super::{ApiResult, App, no_content};
+use super::{
+    ApiResult, App, bindings, exchanges, limits, no_content, parameters, permissions, policies,
+    users, vhosts,
+};
 use crate::body::RequestBody;
 use crate::caller::Caller;
 use crate::error::ApiError;
@@ -17,17 +19,20 @@ use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderValue, header};
 use import::{DryRun, ImportedLinks, Reporting, import_document};
+use leveret_api as api;
 use leveret_engine::QueueMeta;
 use leveret_engine::auth::User;
 use leveret_engine::command::Destination;
 use leveret_engine::topology::{Binding, Topology, Vhost};
+use schemars::JsonSchema;
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
 use std::sync::Arc;
 
-/// The `download` query parameter: the file name that a browser saves the export under.
-#[derive(Deserialize)]
+/// The query parameters of an export.
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "ExportParameters")]
 pub(super) struct Download {
+    /// The file name that a browser saves the export under.
     download: Option<String>,
 }
 
@@ -89,9 +94,7 @@ fn export_one(vhost: &Vhost, version: &str) -> JsonObject {
     let mut document = new_document(version, "single_virtual_host");
     document.field("explanation", format!("Definitions of virtual host '{}'", vhost.name()));
     document.field("original_vhost_name", &**vhost.name());
-    for (key, value) in vhost_fields(vhost) {
-        document.field(&key, value);
-    }
+    document.fields_except(&vhost_definition(vhost), "name");
     for (key, rows) in objects(&[vhost]) {
         document.list(key, without_field(rows, "vhost"));
     }
@@ -100,16 +103,16 @@ fn export_one(vhost: &Vhost, version: &str) -> JsonObject {
 
 fn export_all(topology: &Topology, version: &str, cluster: &str) -> JsonObject {
     let mut document = new_document(version, "cluster");
-    document.list("users", topology.users().map(super::users::to_json).collect());
-    document.list("vhosts", topology.vhosts().map(vhost_json).collect());
-    let permissions = topology.permissions().map(|p| super::permissions::to_json(p));
+    document.list("users", topology.users().map(users::to_api).collect());
+    document.list("vhosts", topology.vhosts().map(vhost_definition).collect());
+    let permissions = topology.permissions().map(|p| permissions::to_api(p));
     document.list("permissions", permissions.collect());
     let topics = topology.vhosts().flat_map(|vhost| vhost.topic_permissions());
-    let topics = topics.map(|p| super::permissions::topic_json(&p.spec));
+    let topics = topics.map(|p| permissions::topic_to_api(&p.spec));
     document.list("topic_permissions", topics.collect());
     // rabbitmq: internal global parameters are not exported
-    let globals = super::parameters::all_globals(topology)
-        .filter(|global| !global["name"].as_str().is_some_and(|n| n.starts_with("internal")));
+    let globals =
+        parameters::all_globals(topology).filter(|global| !global.name.starts_with("internal"));
     document.list("global_parameters", globals.collect());
     document.field("original_cluster_name", cluster);
     document.field("explanation", format!("Definitions of cluster '{cluster}'"));
@@ -119,34 +122,22 @@ fn export_all(topology: &Topology, version: &str, cluster: &str) -> JsonObject {
     document
 }
 
-fn vhost_json(vhost: &Vhost) -> Value {
-    let mut shown = vhost_fields(vhost);
-    shown.insert("name".to_owned(), json!(&**vhost.name()));
-    Value::Object(shown)
-}
-
-/// Returns the exported fields of a vhost, except its name.
-fn vhost_fields(vhost: &Vhost) -> Map<String, Value> {
-    let info = vhost.info();
-    let tags: Vec<&str> = info.tags.iter().map(|tag| &**tag).collect();
-    let kind = info.default_queue_type.unwrap_or_default().name();
-    let mut vhost_fields = Map::new();
-    // Older importers read the description and tags outside `metadata`.
-    let mut metadata =
-        json!({"description": &*info.description, "tags": tags, "default_queue_type": kind});
-    if info.protected {
-        metadata["protected_from_deletion"] = true.into();
+/// Returns the exported fields of a vhost.
+fn vhost_definition(vhost: &Vhost) -> api::VhostDefinition {
+    let mut metadata = vhosts::metadata(vhost);
+    metadata.protected_from_deletion.take_if(|is_protected| !*is_protected);
+    api::VhostDefinition {
+        description: metadata.description.clone(),
+        tags: metadata.tags.clone(),
+        metadata,
+        limits: limits::of_vhost(vhost).unwrap_or_default(),
+        name: Some(vhost.name().to_string()),
     }
-    vhost_fields.insert("description".to_owned(), json!(&*info.description));
-    vhost_fields.insert("tags".to_owned(), json!(tags));
-    vhost_fields.insert("metadata".to_owned(), metadata);
-    vhost_fields.insert("limits".to_owned(), Value::Object(super::limits::of_vhost(vhost)));
-    vhost_fields
 }
 
 /// Returns the lists of the parameters, policies, queues, exchanges and bindings of the vhosts.
 fn objects(vhosts: &[&Vhost]) -> [(&'static str, Rows); 5] {
-    let parameters = vhosts.iter().flat_map(|vhost| super::parameters::of_vhost(vhost));
+    let parameters = vhosts.iter().flat_map(|vhost| parameters::of_vhost(vhost));
     let policies = vhosts.iter().flat_map(|vhost| vhost.policies());
     let queues = vhosts.iter().flat_map(|vhost| vhost.queues());
     let queues =
@@ -158,26 +149,34 @@ fn objects(vhosts: &[&Vhost]) -> [(&'static str, Rows); 5] {
     let mut bindings = Rows::default();
     for vhost in vhosts {
         let exported = vhost.bindings().filter(|binding| !binds_exclusive_queue(vhost, binding));
-        bindings.append(super::bindings::rows(vhost, exported));
+        let name = Arc::clone(vhost.name());
+        let convert = move |it: &Binding| api::Binding {
+            properties_key: None,
+            ..bindings::to_api(&name, it)
+        };
+        bindings.append(Rows::lazy(exported, |_| Key::default(), convert));
     }
     [
         ("parameters", parameters.collect()),
-        ("policies", policies.map(|policy| super::policies::to_json(policy)).collect()),
-        ("queues", Rows::lazy(queues.cloned(), |_| Key::default(), |it| queue_json(it))),
-        ("exchanges", Rows::lazy(exchanges.cloned(), |_| Key::default(), |it| definition_json(it))),
-        ("bindings", without_field(bindings, "properties_key")),
+        ("policies", policies.map(|policy| policies::to_api(policy)).collect()),
+        ("queues", Rows::lazy(queues.cloned(), |_| Key::default(), |it| queue_definition(it))),
+        (
+            "exchanges",
+            Rows::lazy(exchanges.cloned(), |_| Key::default(), |it| exchanges::definition(it)),
+        ),
+        ("bindings", bindings),
     ]
 }
 
-fn queue_json(queue: &QueueMeta) -> Value {
-    json!({
-        "name": &*queue.name,
-        "vhost": &*queue.vhost,
-        "durable": queue.durable,
-        "auto_delete": queue.auto_delete,
-        "arguments": json::table(&queue.display_arguments()),
-        "type": queue.kind.name(),
-    })
+fn queue_definition(queue: &QueueMeta) -> api::QueueDefinition {
+    api::QueueDefinition {
+        name: queue.name.to_string(),
+        vhost: Some(queue.vhost.to_string()),
+        durable: queue.durable,
+        auto_delete: queue.auto_delete,
+        arguments: json::table(&queue.display_arguments()),
+        kind: queue.kind.name().to_owned(),
+    }
 }
 
 fn binds_exclusive_queue(vhost: &Vhost, binding: &Binding) -> bool {
@@ -199,8 +198,12 @@ fn without_field(rows: Rows, key: &'static str) -> Rows {
 }
 
 /// The query parameters of an import.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "ImportParameters")]
 pub(super) struct ImportQuery {
+    /// With `stopped`, new and changed shovels and upstreams are stored
+    /// [stopped](../operating/links.md#links-that-are-stored-stopped). The default is `started`.
+    #[schemars(with = "String")]
     #[serde(default)]
     links: ImportedLinks,
 }

@@ -8,12 +8,13 @@ use crate::error::ApiError;
 use crate::list::ListQuery;
 use crate::timestamp::rfc3339;
 use axum::extract::{Path, State};
+use leveret_api::DelayedMessage;
 use leveret_engine::auth::Resource;
 use leveret_engine::error::Permission;
 use leveret_engine::exchange::delay;
 use leveret_engine::view::DelayedMessageView;
 use leveret_engine::{BrokerError, QueueMeta};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::sync::Arc;
 
 /// Maximum number of messages listed, earliest due first. An exchange may hold millions.
@@ -32,7 +33,7 @@ pub(super) async fn list(
         return app.forward(&node, &caller, &request, Vec::new()).await;
     }
     query
-        .reply(move |_| app.registry.delayed(queue.id, LISTED_MAX).iter().map(to_json).collect())
+        .reply(move |_| app.registry.delayed(queue.id, LISTED_MAX).iter().map(to_api).collect())
         .await
 }
 
@@ -79,14 +80,14 @@ fn delay_queue(
     }
 }
 
-fn to_json(waiting: &DelayedMessageView) -> Value {
+fn to_api(waiting: &DelayedMessageView) -> DelayedMessage {
     let message = waiting.message.as_ref();
-    json!({
-        "id": waiting.id,
-        "due": waiting.due.0,
-        "due_at": rfc3339(waiting.due),
-        "routing_key": message.map(|message| &message.routing_key),
-        "properties": message.map(|message| messages::properties::to_json(&message.properties)),
-        "payload_bytes": message.map(|message| message.body_bytes),
-    })
+    DelayedMessage {
+        id: waiting.id,
+        due: waiting.due.0,
+        due_at: rfc3339(waiting.due),
+        routing_key: message.map(|message| message.routing_key.to_string()),
+        properties: message.map_or(Value::Null, |it| messages::properties::to_json(&it.properties)),
+        payload_bytes: message.map(|message| message.body_bytes),
+    }
 }

@@ -8,10 +8,10 @@ use crate::aggregate::ApiRequest;
 use crate::caller::Caller;
 use crate::explain::{self, Facts, Leader, LeaderFacts};
 use axum::extract::{Path, State};
+use leveret_api::{NumberOrWord, ReplicaStatus, read_list};
 use leveret_engine::QueueKind;
 use leveret_engine::queue_meta::QueueMeta;
 use leveret_engine::view::{LeaderView, PeerAlarm, ReplicaLogView, ReplicaView};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Returns the state of each replica of a quorum queue, as its own node reports it. The term is the
@@ -25,18 +25,19 @@ pub(super) async fn quorum_status(
 ) -> ApiResult {
     let queue = queues::find(&app, &caller, &vhost, &name)?;
     match queue.kind {
-        QueueKind::Classic => return failed(CLASSIC, json!({})),
-        QueueKind::Stream => return failed("not_quorum_queue", json!({})),
+        QueueKind::Classic => return failed(CLASSIC),
+        QueueKind::Stream => return failed("not_quorum_queue"),
         QueueKind::Quorum => {}
     }
     let mut peers = app.gather(&caller, &request).await;
-    let reported: Vec<Value> = peers.take_values().collect();
-    let reported = reported.iter().filter_map(Value::as_array).flatten();
+    let reported: Vec<ReplicaStatus> = peers.take_values().flat_map(|it| read_list(&it)).collect();
     let view = replicas::of_queue(&app, &queue);
-    let to_json = |replica: &ReplicaView| {
+    let to_api = |replica: &ReplicaView| {
         // Each node fills in the positions of its own replica only.
-        let is_own = |row: &&Value| row["Node Name"] == *replica.node && row["Term"].is_u64();
-        if let Some(row) = reported.clone().find(is_own) {
+        let is_own = |row: &&ReplicaStatus| {
+            row.node == *replica.node && matches!(row.term, NumberOrWord::Number(_))
+        };
+        if let Some(row) = reported.iter().find(is_own) {
             return row.clone();
         }
         let is_down = app.find_peer(&replica.node).is_some_and(|peer| !peer.is_running());
@@ -50,7 +51,7 @@ pub(super) async fn quorum_status(
         let log = is_here.then(|| app.registry.replica_log(queue.id, app.propose.now()));
         status_row(&app, replica, state, log.flatten().as_ref())
     };
-    Ok(peers.mark_missing(reply(view.copies.iter().map(to_json).collect())?))
+    Ok(peers.mark_missing(reply(view.copies.iter().map(to_api).collect::<Vec<_>>())?))
 }
 
 /// Builds a row. Without a log the positions are empty, as in RabbitMQ for an unreachable node.
@@ -59,23 +60,23 @@ fn status_row(
     replica: &ReplicaView,
     state: &str,
     log: Option<&ReplicaLogView>,
-) -> Value {
+) -> ReplicaStatus {
     let known = |read: &dyn Fn(&ReplicaLogView) -> u64| {
-        log.map_or_else(|| json!(""), |log| json!(read(log)))
+        log.map_or_else(NumberOrWord::default, |log| NumberOrWord::Number(read(log)))
     };
-    json!({
-        "Node Name": &*replica.node,
-        "Raft State": state,
-        "Membership": if replica.in_sync { "voter" } else { "promotable" },
-        "Last Log Index": known(&|log| log.last_index),
-        "Last Written": known(&|log| log.written_index),
-        "Last Applied": known(&|log| log.applied_index),
-        "Commit Index": known(&|log| log.commit_index),
-        "Snapshot Index": known(&|log| log.snapshot_index),
+    ReplicaStatus {
+        node: replica.node.to_string(),
+        raft_state: state.to_owned(),
+        membership: if replica.in_sync { "voter" } else { "promotable" }.to_owned(),
+        last_log_index: known(&|log| log.last_index),
+        last_written: known(&|log| log.written_index),
+        last_applied: known(&|log| log.applied_index),
+        commit_index: known(&|log| log.commit_index),
+        snapshot_index: known(&|log| log.snapshot_index),
         // A standalone node has had one leader.
-        "Term": known(&|log| log.epoch.max(1)),
-        "Machine Version": known(&|_| app.cluster.feature_level().into()),
-    })
+        term: known(&|log| log.epoch.max(1)),
+        machine_version: known(&|_| app.cluster.feature_level().into()),
+    }
 }
 
 /// Returns the reasons why a queue is slow or stuck. RabbitMQ has no such route.
@@ -91,7 +92,7 @@ pub(super) async fn explanation(
     for part in peers.take_values().filter_map(|part| serde_json::from_value(part).ok()) {
         explanation.merge(part);
     }
-    Ok(peers.mark_missing(reply(json!(explanation))?))
+    Ok(peers.mark_missing(reply(explanation)?))
 }
 
 /// Collects this node's knowledge. `missing` are the peers that have not reported.

@@ -8,36 +8,46 @@ use crate::error::ApiError;
 use crate::json;
 use crate::list::{Key, ListQuery, PeerStats, Rows};
 use axum::extract::{Path, Query, State};
+use leveret_api as api;
 use leveret_engine::Permission;
 use leveret_engine::auth::Resource;
 use leveret_engine::command::{Command, ExchangeDeclare};
 use leveret_engine::exchange::Exchange;
 use leveret_engine::names::strip;
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Returns the fields that declare an exchange, as a definitions file has them.
-pub(super) fn definition_json(exchange: &Exchange) -> Value {
+pub(super) fn definition(exchange: &Exchange) -> api::ExchangeDefinition {
     let declare = exchange.declaration();
-    json!({
-        "name": &*exchange.name,
-        "vhost": &*exchange.vhost,
-        "type": &*declare.kind,
-        "durable": exchange.durable,
-        "auto_delete": exchange.auto_delete,
-        "internal": exchange.internal,
-        "arguments": json::table(&declare.arguments),
-    })
+    api::ExchangeDefinition {
+        name: exchange.name.to_string(),
+        vhost: Some(exchange.vhost.to_string()),
+        kind: declare.kind.to_string(),
+        durable: exchange.durable,
+        auto_delete: exchange.auto_delete,
+        internal: exchange.internal,
+        arguments: json::table(&declare.arguments),
+    }
 }
 
-pub(super) fn to_json(exchange: &Exchange) -> Value {
-    let mut value = definition_json(exchange);
-    value["user_who_performed_action"] = json!(&*exchange.created_by);
-    if let Some(policy) = &exchange.policy {
-        value["policy"] = json!(&*policy.name);
+fn to_api(exchange: &Exchange, message_stats: Option<api::MessageStats>) -> api::Exchange {
+    api::Exchange {
+        definition: definition(exchange),
+        user_who_performed_action: exchange.created_by.to_string(),
+        policy: exchange.policy.as_ref().map(|policy| policy.name.to_string()),
+        message_stats,
+        ..api::Exchange::default()
     }
+}
+
+/// Adds the peers' statistics, which may have counters that this release lacks.
+fn merged(exchange: &api::Exchange, others: &PeerStats) -> Value {
+    let mut value = api::to_json(exchange);
+    others.merge_into(&mut value, &MERGED_FIELDS);
     value
 }
 
@@ -80,12 +90,9 @@ async fn reply_list(
         exchanges.retain(|exchange| !request.local_only || counted.contains_key(&key(exchange)));
         let (query, others) = (query.clone(), PeerStats::new(&parts));
         Rows::lazy(exchanges, key, move |exchange| {
-            let mut value = to_json(exchange);
-            if let Some(totals) = counted.get(&key(exchange)) {
-                stats::insert(&mut value, stats::of_exchange(&app, totals, &query));
-            }
-            others.merge_into(&mut value, &MERGED_FIELDS);
-            value
+            let own =
+                counted.get(&key(exchange)).and_then(|it| stats::of_exchange(&app, it, &query));
+            merged(&to_api(exchange, own), &others)
         })
     };
     query.reply_with(peers, rows).await
@@ -133,16 +140,11 @@ pub(super) async fn one(
 ) -> ApiResult {
     let exchange = find(&app, &caller, &vhost, &name)?;
     let peers = gather(&app, &caller, &request, &query).await;
-    let mut value = to_json(&exchange);
     let mut totals = app.registry.exchange_totals().into_iter();
     let totals = totals.find(|t| t.vhost == exchange.vhost && t.exchange == exchange.name);
-    if let Some(totals) = totals {
-        stats::insert(&mut value, stats::of_exchange(&app, &totals, &query));
-    }
-    PeerStats::new(&peers.parts).merge_into(&mut value, &MERGED_FIELDS);
-    for key in ["incoming", "outgoing"] {
-        value[key] = json!([]);
-    }
+    let mut shown = to_api(&exchange, totals.and_then(|it| stats::of_exchange(&app, &it, &query)));
+    (shown.incoming, shown.outgoing) = (Some(Vec::new()), Some(Vec::new()));
+    let value = merged(&shown, &PeerStats::new(&peers.parts));
     Ok(peers.mark_missing(query.reply_one(&value)?))
 }
 
@@ -211,10 +213,13 @@ fn check(app: &App, caller: &Caller, vhost: &str, name: &str) -> Result<(), ApiE
 }
 
 /// The query parameters of a conditional delete.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "DeleteParameters")]
 pub(super) struct Conditions {
+    /// If `true`, fail if the queue has consumers, or the exchange has bindings.
     #[serde(default, rename = "if-unused", deserialize_with = "is_true")]
     pub(super) if_unused: bool,
+    /// If `true`, fail if the queue has messages.
     #[serde(default, rename = "if-empty", deserialize_with = "is_true")]
     pub(super) if_empty: bool,
 }

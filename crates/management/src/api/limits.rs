@@ -7,17 +7,28 @@ use crate::error::ApiError;
 use crate::json;
 use crate::list::{ListQuery, Rows};
 use axum::extract::{Path, State};
+use leveret_api::{Limits, UserLimits, VhostLimits};
+use leveret_engine::auth::User;
 use leveret_engine::command::{Command, UserLimit, VhostLimit};
 use leveret_engine::topology::Vhost;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
-/// Returns the limits of a vhost, keyed by their API names.
-pub(super) fn of_vhost(vhost: &Vhost) -> Map<String, Value> {
-    let limits = vhost.limits();
-    [("max-connections", limits.connections), ("max-queues", limits.queues)]
-        .into_iter()
-        .filter_map(|(name, value)| Some((name.to_owned(), json!(value?))))
-        .collect()
+/// Returns the limits of a vhost, if it has any.
+pub(super) fn of_vhost(vhost: &Vhost) -> Option<Limits> {
+    let set = vhost.limits();
+    let limits =
+        Limits { max_connections: set.connections, max_queues: set.queues, max_channels: None };
+    (limits != Limits::default()).then_some(limits)
+}
+
+/// Returns the limits of a user, if there are any.
+pub(super) fn of_user(user: &User) -> Option<Limits> {
+    let limits = Limits {
+        max_connections: user.max_connections,
+        max_queues: None,
+        max_channels: user.max_channels,
+    };
+    (limits != Limits::default()).then_some(limits)
 }
 
 /// Parses the name of a vhost limit.
@@ -40,7 +51,7 @@ pub(super) fn user_limit(name: &str) -> Option<UserLimit> {
 
 /// Returns RabbitMQ's error text for an unknown limit.
 pub(super) fn unknown(name: &str, value: &Value, of: &str) -> String {
-    format!("Unrecognised terms [{{{},{}}}] in {of}", json::term(&json!(name)), json::term(value))
+    format!("Unrecognised terms [{{{},{}}}] in {of}", json::term(&name.into()), json::term(value))
 }
 
 /// Parses a limit value. A negative number clears the limit. The error is RabbitMQ's text.
@@ -51,9 +62,8 @@ pub(super) fn value(name: &str, value: &Value) -> Result<Option<u64>, String> {
     Ok(u64::try_from(number).ok())
 }
 
-fn to_json(vhost: &Vhost) -> Option<Value> {
-    let limits = of_vhost(vhost);
-    (!limits.is_empty()).then(|| json!({"vhost": &**vhost.name(), "value": limits}))
+fn to_api(vhost: &Vhost) -> Option<VhostLimits> {
+    Some(VhostLimits { vhost: vhost.name().to_string(), value: of_vhost(vhost)? })
 }
 
 pub(super) async fn vhosts(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
@@ -62,7 +72,7 @@ pub(super) async fn vhosts(State(app): State<App>, caller: Caller, query: ListQu
             app.read(|topology| {
                 let visible =
                     topology.vhosts().filter(|vhost| caller.can_list_vhost(topology, vhost.name()));
-                visible.filter_map(to_json).collect()
+                visible.filter_map(to_api).collect()
             })
         })
         .await
@@ -77,7 +87,7 @@ pub(super) async fn vhost(
     let shown = app.read(|topology| {
         caller
             .check_vhost_visible(topology, &vhost)
-            .map(|()| topology.vhost(&vhost).and_then(to_json))
+            .map(|()| topology.vhost(&vhost).and_then(to_api))
     })?;
     query.reply(move |_| shown.into_iter().collect()).await
 }
@@ -149,9 +159,9 @@ fn user_limits(app: &App, keep: impl Fn(&str) -> bool) -> Rows {
         topology
             .users()
             .filter(|user| keep(&user.name))
-            .map(|user| (user.name.clone(), super::users::limits(user)))
-            .filter(|(_, limits)| limits.as_object().is_some_and(|limits| !limits.is_empty()))
-            .map(|(name, limits)| json!({"user": &*name, "value": limits}))
+            .filter_map(|user| {
+                Some(UserLimits { user: user.name.to_string(), value: of_user(user)? })
+            })
             .collect()
     })
 }

@@ -16,11 +16,12 @@ use crate::json;
 use crate::links::{Phase, local_links};
 use crate::list::ListQuery;
 use crate::timestamp::date_and_time;
+use leveret_api::LinkStatus;
 use leveret_engine::topology::Topology;
 use leveret_engine::view::{LinkCounts, LinkId, LinkKind, LinkState, LinkView};
 use merge::Merged;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::HashSet;
 use std::sync::PoisonError;
 use unreported::MOVING;
@@ -32,8 +33,8 @@ struct Listing {
     kinds: [LinkKind; 2],
     /// Returns the links that are defined, on whichever node they are placed.
     defined: fn(&App) -> Vec<LinkId>,
-    /// Returns the fields that are specific to the list.
-    to_json: fn(&App, &LinkView) -> Value,
+    /// Returns a link's row, given the fields that both lists have.
+    to_json: fn(&App, &LinkView, LinkStatus) -> Value,
 }
 
 /// The part of a list that a request selects.
@@ -68,7 +69,7 @@ impl Listing {
                 |id: &LinkId| self.kinds.contains(&id.kind) && vhosts.contains(&*id.vhost);
             let mut merged = Merged::default();
             for link in local_links(&app).iter().filter(|link| is_wanted(&link.id)) {
-                merged.add(&self.row(&app, link, app.node.name()).to_string());
+                merged.add(&self.row(&app, link, status(link, app.node.name())).to_string());
             }
             parts.iter().for_each(|part| merged.add_list(part));
             if !request.local_only {
@@ -79,29 +80,12 @@ impl Listing {
         query.reply_with(peers, rows).await
     }
 
-    fn row(&self, app: &App, link: &LinkView, node: &str) -> Value {
-        let mut row = (self.to_json)(app, link);
+    fn row(&self, app: &App, link: &LinkView, status: LinkStatus) -> Value {
+        let mut row = (self.to_json)(app, link, status);
+        // A link names the fields that describe its ends.
         for (name, value) in &link.fields {
             row[*name] = json::parameter(value);
         }
-        row["node"] = json!(node);
-        row["timestamp"] = json!(date_and_time(link.since));
-        match &link.state {
-            LinkState::Running => row["blocked_status"] = json!("running"),
-            LinkState::Blocked(reason) => {
-                row["blocked_status"] = json!("blocked");
-                row["reason"] = json!(&**reason);
-            }
-            LinkState::Starting | LinkState::Failed(_) | LinkState::Stopped(_) => {}
-        }
-        let counts = &link.counts;
-        row["forwarded"] = json!(counts.forwarded);
-        row["forwarded_bytes"] = json!(counts.forwarded_bytes);
-        row["pending"] = json!(counts.pending);
-        row["refused"] = json!(counts.refused);
-        row["failures"] = json!(counts.failures);
-        row["leveret_state"] = json!(Phase::of(&link.state).name());
-        row["leveret_since"] = json!(link.since.0);
         row
     }
 
@@ -119,14 +103,37 @@ impl Listing {
             let since = earlier.map_or(now, |(_, since)| since);
             let (counts, fields) = (LinkCounts::default(), Vec::new());
             let link = LinkView { id: id.clone(), state, since, counts, fields };
-            let mut row = self.row(app, &link, node);
+            let mut status = status(&link, node);
             if link.state == LinkState::Starting {
-                row["reason"] = json!(MOVING);
+                status.reason = Some(MOVING.to_owned());
             }
-            if merged.add_fallback(&row.to_string()) {
+            if merged.add_fallback(&self.row(app, &link, status).to_string()) {
                 seen.insert(link.id, (link.state, since));
             }
         }
+    }
+}
+
+fn status(link: &LinkView, node: &str) -> LinkStatus {
+    let (blocked_status, reason) = match &link.state {
+        LinkState::Running => (Some("running"), None),
+        LinkState::Blocked(reason) => (Some("blocked"), Some(reason.to_string())),
+        LinkState::Starting | LinkState::Failed(_) | LinkState::Stopped(_) => (None, None),
+    };
+    let LinkCounts { forwarded, forwarded_bytes, pending, refused, failures, .. } = link.counts;
+    LinkStatus {
+        node: node.to_owned(),
+        timestamp: date_and_time(link.since),
+        blocked_status: blocked_status.map(str::to_owned),
+        reason,
+        warning: None,
+        forwarded,
+        forwarded_bytes,
+        pending,
+        refused,
+        failures,
+        leveret_state: Phase::of(&link.state).name().to_owned(),
+        leveret_since: link.since.0,
     }
 }
 

@@ -3,9 +3,9 @@
 use super::{ApiResult, App, no_content, reply};
 use crate::caller::Caller;
 use axum::extract::State;
+use leveret_api::{DrainReport, RemainingLeader};
 use leveret_engine::queue_meta::QueueMeta;
 use leveret_engine::view::LeaderView;
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// The most queues that are listed in a response. All are counted.
@@ -22,14 +22,16 @@ pub(super) async fn drain(State(app): State<App>, caller: Caller) -> ApiResult {
         queues.retain(|queue| app.cluster.leader(queue.id) == LeaderView::Here);
         queues.sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
     }
-    let listed = queues.iter().take(LISTED_MAX).map(
-        |queue| json!({"vhost": &*queue.vhost, "name": &*queue.name, "reason": reason(&app, queue)}),
-    );
-    reply(json!({
-        "connections_left": drained.n_connections,
-        "leaders_left": queues.len(),
-        "queues": listed.collect::<Value>(),
-    }))
+    let listed = queues.iter().take(LISTED_MAX).map(|queue| RemainingLeader {
+        vhost: queue.vhost.to_string(),
+        name: queue.name.to_string(),
+        reason: reason(&app, queue).to_owned(),
+    });
+    reply(DrainReport {
+        connections_left: drained.n_connections,
+        leaders_left: queues.len() as u64,
+        queues: listed.collect(),
+    })
 }
 
 /// Returns the reason why a queue's leader has not moved.

@@ -11,6 +11,7 @@ use crate::list::{JsonStream, Key, LISTING, Rows};
 use axum::extract::{Path, Query, State};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use leveret_api::{Message, Published};
 use leveret_engine::QueueMeta;
 use leveret_engine::auth::Resource;
 use leveret_engine::error::Permission;
@@ -18,8 +19,9 @@ use leveret_engine::limits::NAME_BYTES_MAX;
 use leveret_engine::view::{
     AdminAckMode, AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
 };
+use schemars::JsonSchema;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::sync::Arc;
 
 pub(super) mod properties;
@@ -124,18 +126,23 @@ async fn reply_messages(
     reservation.shrink_to(messages.iter().map(size).sum());
     let convert = move |message: &AdminMessage| {
         let _held = &reservation;
-        to_json(message, encoding)
+        to_api(message, encoding)
     };
     let stream = JsonStream::list(Rows::lazy(messages, |_| Key::default(), convert));
     Ok(LISTING.finish(|| stream.begin()).await)
 }
 
 /// The query parameters of a peek.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "PeekParameters")]
 pub(super) struct PeekQuery {
+    /// Maximum number of messages. The default is 10.
     #[serde(default = "default_peek_count")]
     count: u32,
+    /// Maximum bytes of each payload. The default is all.
     truncate: Option<usize>,
+    /// `auto`, the default, returns UTF-8 payloads as text and others as base64; `base64` encodes
+    /// all.
     encoding: Option<String>,
 }
 
@@ -226,10 +233,10 @@ fn required_integer(fields: &Fields, key: &str) -> Result<i64, ApiError> {
 /// Returns a message in the JSON format that the API returns and accepts for publishing.
 #[must_use]
 pub fn message_json(message: &AdminMessage) -> Value {
-    to_json(message, Encoding::Auto)
+    leveret_api::to_json(&to_api(message, Encoding::Auto))
 }
 
-pub(super) fn to_json(message: &AdminMessage, encoding: Encoding) -> Value {
+pub(super) fn to_api(message: &AdminMessage, encoding: Encoding) -> Message {
     let text = match encoding {
         Encoding::Auto => str::from_utf8(&message.body).ok(),
         Encoding::Base64 => None,
@@ -238,16 +245,16 @@ pub(super) fn to_json(message: &AdminMessage, encoding: Encoding) -> Value {
         Some(text) => (text.to_owned(), "string"),
         None => (STANDARD.encode(&message.body), "base64"),
     };
-    json!({
-        "payload_bytes": message.body_bytes,
-        "redelivered": message.redelivered,
-        "exchange": message.exchange,
-        "routing_key": message.routing_key,
-        "message_count": message.message_count,
-        "properties": properties::to_json(&message.properties),
-        "payload": payload,
-        "payload_encoding": encoding,
-    })
+    Message {
+        payload_bytes: message.body_bytes,
+        redelivered: message.redelivered,
+        exchange: message.exchange.clone(),
+        routing_key: message.routing_key.clone(),
+        message_count: Some(message.message_count),
+        properties: properties::to_json(&message.properties),
+        payload,
+        payload_encoding: encoding.to_owned(),
+    }
 }
 
 pub(super) async fn publish(
@@ -280,8 +287,8 @@ pub(super) async fn publish(
     };
     let published = app.propose.publish(message).await.map_err(publish_error)?;
     match published {
-        AdminPublishOutcome::Routed => reply(json!({"routed": true})),
-        AdminPublishOutcome::Unroutable => reply(json!({"routed": false})),
+        AdminPublishOutcome::Routed => reply(Published { routed: true }),
+        AdminPublishOutcome::Unroutable => reply(Published { routed: false }),
         AdminPublishOutcome::Rejected => {
             let reason = "rejected Unable to publish message. Check queue limits.";
             Err(ApiError::bad_request(reason))

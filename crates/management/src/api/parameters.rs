@@ -9,16 +9,17 @@ use crate::error::ApiError;
 use crate::json;
 use crate::list::{ListQuery, Rows};
 use axum::extract::{Path, State};
+use leveret_api::{GlobalParameter, Parameter, Policy, to_json};
 use leveret_engine::command::Command;
 use leveret_engine::parameter::{owner, uris};
 use leveret_engine::topology::{Topology, VHOST_BOUNDS, Vhost};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 const OPERATOR_POLICY: &str = "operator_policy";
 const VHOST_LIMITS: &str = "vhost-limits";
 
 /// Returns the parameters that the caller may see and that match `keep`.
-pub(super) fn select(app: &App, caller: &Caller, keep: impl Fn(&Value) -> bool) -> Rows {
+pub(super) fn select(app: &App, caller: &Caller, keep: impl Fn(&Parameter) -> bool) -> Rows {
     app.read(|topology| {
         topology
             .vhosts()
@@ -31,20 +32,21 @@ pub(super) fn select(app: &App, caller: &Caller, keep: impl Fn(&Value) -> bool) 
 
 /// Returns the parameters of a vhost. As in RabbitMQ, they include its limits and operator
 /// policies.
-pub(super) fn of_vhost(vhost: &Vhost) -> impl Iterator<Item = Value> {
-    let to_json = move |component: &str, name: &str, value: Value| json!({"vhost": &**vhost.name(), "component": component, "name": name, "value": value});
+pub(super) fn of_vhost(vhost: &Vhost) -> impl Iterator<Item = Parameter> {
+    let parameter = move |component: &str, name: &str, value| Parameter {
+        vhost: Some(vhost.name().to_string()),
+        component: component.to_owned(),
+        name: name.to_owned(),
+        value,
+    };
     let stored = vhost
         .parameters()
-        .map(move |(component, name, value)| to_json(component, name, json::parameter(value)));
-    let limits = Some(super::limits::of_vhost(vhost)).filter(|limits| !limits.is_empty());
-    let limits = limits.map(|limits| to_json(VHOST_LIMITS, "limits", Value::Object(limits)));
+        .map(move |(component, name, value)| parameter(component, name, json::parameter(value)));
+    let limits = super::limits::of_vhost(vhost);
+    let limits = limits.map(|limits| parameter(VHOST_LIMITS, "limits", to_json(&limits)));
     stored.chain(limits).chain(vhost.operator_policies().map(move |policy| {
-        let mut value = super::policies::to_json(policy);
-        if let Some(fields) = value.as_object_mut() {
-            fields.shift_remove("vhost");
-            fields.shift_remove("name");
-        }
-        to_json(OPERATOR_POLICY, &policy.name, value)
+        let value = Policy { vhost: None, name: None, ..super::policies::to_api(policy) };
+        parameter(OPERATOR_POLICY, &policy.name, to_json(&value))
     }))
 }
 
@@ -78,9 +80,7 @@ pub(super) async fn list_of(
     query: ListQuery,
 ) -> ApiResult {
     caller.require_policymaker()?;
-    query
-        .reply(move |_| select(&app, &caller, |parameter| parameter["component"] == *component))
-        .await
+    query.reply(move |_| select(&app, &caller, |parameter| parameter.component == component)).await
 }
 
 pub(super) async fn list_in(
@@ -93,7 +93,7 @@ pub(super) async fn list_in(
     query
         .reply(move |_| {
             select(&app, &caller, |parameter| {
-                parameter["component"] == *component && parameter["vhost"] == *vhost
+                parameter.component == component && parameter.vhost.as_ref() == Some(&vhost)
             })
         })
         .await
@@ -114,7 +114,7 @@ pub(super) async fn one(
     query: ListQuery,
 ) -> ApiResult {
     allow(&app, &caller, &vhost)?;
-    let is_wanted = |it: &Value| it["component"] == *component && it["name"] == *name;
+    let is_wanted = |it: &Parameter| it.component == component && it.name == name;
     let found = app.read(|topology| of_vhost(topology.vhost(&vhost)?).find(is_wanted));
     query.reply_one(&found.ok_or_else(ApiError::not_found)?)
 }
@@ -169,11 +169,17 @@ pub(super) async fn delete(
 /// A global parameter that always exists. It is an empty list until it is set.
 const CLUSTER_TAGS: &str = "cluster_tags";
 
-pub(super) fn all_globals(topology: &Topology) -> impl Iterator<Item = Value> {
+pub(super) fn all_globals(topology: &Topology) -> impl Iterator<Item = GlobalParameter> {
     let is_unset = topology.global_parameter(CLUSTER_TAGS).is_none();
-    let tags = is_unset.then(|| json!({"name": CLUSTER_TAGS, "value": []}));
+    let tags = is_unset.then(|| GlobalParameter {
+        name: CLUSTER_TAGS.to_owned(),
+        value: Value::Array(Vec::new()),
+    });
     let given = topology.global_parameters();
-    let given = given.map(|(name, value)| json!({"name": name, "value": json::parameter(value)}));
+    let given = given.map(|(name, value)| GlobalParameter {
+        name: name.to_string(),
+        value: json::parameter(value),
+    });
     tags.into_iter().chain(given)
 }
 
@@ -189,7 +195,7 @@ pub(super) async fn global(
     query: ListQuery,
 ) -> ApiResult {
     caller.require_policymaker()?;
-    let found = app.read(|topology| all_globals(topology).find(|it| it["name"] == *name));
+    let found = app.read(|topology| all_globals(topology).find(|it| it.name == name));
     query.reply_one(&found.ok_or_else(ApiError::not_found)?)
 }
 

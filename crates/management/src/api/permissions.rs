@@ -6,40 +6,41 @@ use crate::caller::Caller;
 use crate::error::{ApiError, code_points};
 use crate::list::{ListQuery, Rows};
 use axum::extract::{Path, State};
+use leveret_api::{Permission, PermissionRequest, TopicPermission, TopicPermissionRequest};
 use leveret_engine::BrokerError;
 use leveret_engine::auth::Permissions;
 use leveret_engine::command::{Command, PermissionSpec, TopicPermissionSpec};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-pub(super) fn to_json(permissions: &Permissions) -> Value {
-    json!({
-        "user": &*permissions.user,
-        "vhost": &*permissions.vhost,
-        "configure": &**permissions.configure.source(),
-        "write": &**permissions.write.source(),
-        "read": &**permissions.read.source(),
-    })
+pub(super) fn to_api(permissions: &Permissions) -> Permission {
+    let [configure, write, read] = [&permissions.configure, &permissions.write, &permissions.read]
+        .map(|pattern| pattern.source().to_string());
+    Permission {
+        user: permissions.user.to_string(),
+        vhost: permissions.vhost.to_string(),
+        patterns: PermissionRequest { configure, write, read },
+    }
 }
 
-pub(super) fn topic_json(spec: &TopicPermissionSpec) -> Value {
-    json!({
-        "user": &*spec.user,
-        "vhost": &*spec.vhost,
-        "exchange": &*spec.exchange,
-        "write": &*spec.write,
-        "read": &*spec.read,
-    })
+pub(super) fn topic_to_api(spec: &TopicPermissionSpec) -> TopicPermission {
+    let [exchange, write, read] =
+        [&spec.exchange, &spec.write, &spec.read].map(|it| it.to_string());
+    TopicPermission {
+        user: spec.user.to_string(),
+        vhost: spec.vhost.to_string(),
+        patterns: TopicPermissionRequest { exchange, write, read },
+    }
 }
 
 fn select(app: &App, keep: impl Fn(&Permissions) -> bool) -> Rows {
-    app.read(|topology| topology.permissions().filter(|p| keep(p)).map(|p| to_json(p)).collect())
+    app.read(|topology| topology.permissions().filter(|p| keep(p)).map(|p| to_api(p)).collect())
 }
 
 fn select_topics(app: &App, keep: impl Fn(&TopicPermissionSpec) -> bool) -> Rows {
     app.read(|topology| {
         let all = topology.vhosts().flat_map(|vhost| vhost.topic_permissions());
         let all = all.map(|permission| &permission.spec);
-        all.filter(|spec| keep(spec)).map(topic_json).collect()
+        all.filter(|spec| keep(spec)).map(topic_to_api).collect()
     })
 }
 
@@ -89,7 +90,7 @@ pub(super) async fn one(
 ) -> ApiResult {
     caller.require_administrator()?;
     let found =
-        app.read(|topology| topology.vhost(&vhost)?.permissions_of(&user).map(|p| to_json(p)));
+        app.read(|topology| topology.vhost(&vhost)?.permissions_of(&user).map(|p| to_api(p)));
     query.reply_one(&found.ok_or_else(ApiError::not_found)?)
 }
 
@@ -218,7 +219,7 @@ pub(super) async fn put_topic(
         write: fields.required_text("write")?.into(),
         read: fields.required_text("read")?.into(),
     };
-    set(&app, &caller, Command::SetTopicPermission(spec), |pattern| json!(pattern)).await?;
+    set(&app, &caller, Command::SetTopicPermission(spec), |pattern| pattern.into()).await?;
     put_reply(!had)
 }
 

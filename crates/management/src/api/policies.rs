@@ -11,13 +11,14 @@ use crate::list::{ListQuery, Rows};
 use axum::extract::{Path, State};
 use axum::http::{HeaderName, HeaderValue};
 use axum::response::Response;
+use leveret_api as api;
 use leveret_engine::BrokerError;
 use leveret_engine::auth::Pattern;
 use leveret_engine::command::{ApplyTo, Command, PolicySpec};
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::policy::{Policy, PolicyOwner};
 use leveret_engine::topology::Vhost;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::sync::Arc;
 
 /// The response header that warns when an accepted policy or parameter will not take full effect.
@@ -50,15 +51,15 @@ fn allow_put(owner: PolicyOwner, app: &App, caller: &Caller, vhost: &str) -> Res
     allow(owner, app, caller, vhost).map_err(|error| error.or_missing("vhost_not_found"))
 }
 
-pub(super) fn to_json(policy: &Policy) -> Value {
-    json!({
-        "vhost": &*policy.vhost,
-        "name": &*policy.name,
-        "pattern": &**policy.pattern.source(),
-        "apply-to": policy.apply_to.name(),
-        "definition": json::definition(&policy.definition),
-        "priority": policy.priority,
-    })
+pub(super) fn to_api(policy: &Policy) -> api::Policy {
+    api::Policy {
+        vhost: Some(policy.vhost.to_string()),
+        name: Some(policy.name.to_string()),
+        pattern: policy.pattern.source().to_string(),
+        apply_to: policy.apply_to.name().to_owned(),
+        definition: json::definition(&policy.definition),
+        priority: policy.priority,
+    }
 }
 
 fn in_all_vhosts(app: &App, caller: &Caller, owner: PolicyOwner) -> Rows {
@@ -67,7 +68,7 @@ fn in_all_vhosts(app: &App, caller: &Caller, owner: PolicyOwner) -> Rows {
             .vhosts()
             .filter(|vhost| caller.can_list_objects(topology, vhost.name()))
             .flat_map(|vhost| all(owner, vhost))
-            .map(|policy| to_json(&policy))
+            .map(|policy| to_api(&policy))
             .collect()
     })
 }
@@ -88,10 +89,10 @@ fn find(
     caller: &Caller,
     (vhost, name): &(String, String),
     owner: PolicyOwner,
-) -> Result<Value, ApiError> {
+) -> Result<api::Policy, ApiError> {
     let found = in_vhost(app, caller, vhost, owner)?;
     let found = found.iter().find(|policy| *policy.name == **name);
-    found.map(|policy| to_json(policy)).ok_or_else(ApiError::not_found)
+    found.map(|policy| to_api(policy)).ok_or_else(ApiError::not_found)
 }
 
 /// Parses a policy from a request body, and reports all validation errors together.
@@ -201,7 +202,7 @@ pub(super) async fn list_in(
     query: ListQuery,
 ) -> ApiResult {
     let policies = in_vhost(&app, &caller, &vhost, PolicyOwner::User)?;
-    query.reply(move |_| policies.iter().map(|policy| to_json(policy)).collect()).await
+    query.reply(move |_| policies.iter().map(|policy| to_api(policy)).collect()).await
 }
 
 pub(super) async fn operator_list_in(
@@ -211,7 +212,7 @@ pub(super) async fn operator_list_in(
     query: ListQuery,
 ) -> ApiResult {
     let policies = in_vhost(&app, &caller, &vhost, PolicyOwner::Operator)?;
-    query.reply(move |_| policies.iter().map(|policy| to_json(policy)).collect()).await
+    query.reply(move |_| policies.iter().map(|policy| to_api(policy)).collect()).await
 }
 
 pub(super) async fn one(

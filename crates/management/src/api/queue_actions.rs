@@ -10,10 +10,10 @@ use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::filter::{FILTERING, Filter};
 use axum::extract::{Path, State};
+use leveret_api::ReplicaResult;
 use leveret_engine::queue_meta::QueueMeta;
 use leveret_engine::view::ReplicaChange;
 use leveret_engine::{QueueId, QueueKind};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 pub(super) async fn act(
@@ -170,7 +170,7 @@ async fn grow_on(
     caller: &Caller,
     node: &str,
     body: RequestBody,
-) -> Result<Value, ApiError> {
+) -> Result<Vec<ReplicaResult>, ApiError> {
     check_member(app, caller, node)?;
     let fields = body.fields().await?;
     let only_even = match fields.text("strategy")?.unwrap_or("all") {
@@ -195,7 +195,7 @@ async fn grow_on(
 }
 
 /// Removes all quorum queue replicas from `node`. Returns the result for each queue.
-async fn shrink_on(app: &App, caller: &Caller, node: &str) -> Result<Value, ApiError> {
+async fn shrink_on(app: &App, caller: &Caller, node: &str) -> Result<Vec<ReplicaResult>, ApiError> {
     check_member(app, caller, node)?;
     let all = matching_queues(app, ".*", ".*").await?;
     let quorum = all.into_iter().filter(|queue| queue.kind == QueueKind::Quorum);
@@ -252,16 +252,22 @@ pub(super) async fn shrink_with_results(
 }
 
 /// Applies the changes one at a time and returns the result of each.
-async fn apply_each(app: &App, changes: Vec<(ReplicaChange, Arc<QueueMeta>)>) -> Value {
+async fn apply_each(
+    app: &App,
+    changes: Vec<(ReplicaChange, Arc<QueueMeta>)>,
+) -> Vec<ReplicaResult> {
     let mut done = Vec::new();
     for (change, queue) in changes {
         let (result, reason) = match app.cluster.change(change).await {
             Ok(()) => ("ok", None),
             Err(error) => ("error", Some(error.to_string())),
         };
-        done.push(json!({
-            "vhost": &*queue.vhost, "name": &*queue.name, "result": result, "reason": reason,
-        }));
+        done.push(ReplicaResult {
+            vhost: queue.vhost.to_string(),
+            name: queue.name.to_string(),
+            result: result.to_owned(),
+            reason,
+        });
     }
-    done.into()
+    done
 }

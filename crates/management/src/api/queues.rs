@@ -8,9 +8,10 @@ use crate::caller::Caller;
 use crate::counters;
 use crate::error::ApiError;
 use crate::json;
-use crate::list::{ListQuery, Row, Rows};
+use crate::list::{ListQuery, Row, Rows, write_json};
 use crate::samples::Subject;
 use axum::extract::{Path, Query, State};
+use leveret_api::{Details, NumberOrWord, Object, Queue};
 use leveret_engine::auth::Resource;
 use leveret_engine::command::{Command, QueueDeclare};
 use leveret_engine::names::strip;
@@ -21,30 +22,31 @@ use leveret_engine::{Permission, QueueCounts};
 use leveret_engine::queue_meta::QueueMeta;
 use leveret_engine::topology::Topology;
 use leveret_engine::view::{DeleteConditions, LeaderView, QueueMetrics};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::sync::Arc;
 
 /// Returns a queue as a list item. With `disable_stats`, statistics are omitted.
-fn to_json(app: &App, queue: &QueueMeta, query: &ListQuery) -> Value {
+fn to_api(app: &App, queue: &QueueMeta, query: &ListQuery) -> Queue {
     let queue_stats = app.registry.queue_figures(queue.id);
     let policies = [&queue.policy, &queue.operator_policy].map(Option::as_deref);
-    let mut value = json!({
-        "name": &*queue.name,
-        "vhost": &*queue.vhost,
-        "type": queue.kind.name(),
-        "node": app.node.name(),
-        "state": if queue_stats.is_some() { "running" } else { "down" },
-        "durable": queue.durable,
-        "auto_delete": queue.auto_delete,
-        "exclusive": queue.exclusive_owner.is_some(),
-        "arguments": json::table(&queue.arguments),
-        "policy": policies[0].map(|policy| &*policy.name),
-        "operator_policy": policies[1].map(|policy| &*policy.name),
-        "effective_policy_definition":
-            json::definition(&effective_definition(policies[0], policies[1])),
-        "internal": false,
-        "internal_owner": false,
-    });
+    let mut value = Queue {
+        name: queue.name.to_string(),
+        vhost: queue.vhost.to_string(),
+        kind: queue.kind.name().to_owned(),
+        node: app.node.name().to_owned(),
+        state: if queue_stats.is_some() { "running" } else { "down" }.to_owned(),
+        durable: queue.durable,
+        auto_delete: queue.auto_delete,
+        exclusive: queue.exclusive_owner.is_some(),
+        arguments: json::table(&queue.arguments),
+        policy: policies[0].map(|policy| policy.name.to_string()),
+        operator_policy: policies[1].map(|policy| policy.name.to_string()),
+        effective_policy_definition: json::definition(&effective_definition(
+            policies[0],
+            policies[1],
+        )),
+        ..Queue::default()
+    };
     super::replicas::insert(app, &mut value, queue);
     if query.without_stats {
         if let Some(queue_stats) = queue_stats.filter(|_| query.with_totals) {
@@ -59,25 +61,29 @@ fn to_json(app: &App, queue: &QueueMeta, query: &ListQuery) -> Value {
     if queue.settings.counts_deliveries && !is_3_quorum {
         let limit = queue.settings.delivery_limit;
         // rabbitmq: quorum queues, seen with 4.3
-        value["delivery_limit"] = limit.map_or_else(|| json!("unlimited"), |limit| json!(limit));
+        value.delivery_limit = Some(NumberOrWord::limit(limit.map(u64::from)));
     }
     if let Some(queue_stats) = queue_stats {
         insert_stats(&mut value, &queue_stats);
         insert_residence(app, &mut value, queue, &queue_stats);
         let subject = &Subject::Queue(queue.id);
-        stats::insert_idle_since(app, &mut value, subject);
-        stats::insert_length_details(app, &mut value, subject, query);
+        value.idle_since = Some(stats::idle_since(app, subject));
+        [
+            value.messages_details,
+            value.messages_ready_details,
+            value.messages_unacknowledged_details,
+        ] = stats::length_details(app, subject, query);
         let messages = counters::queue_messages(&queue_stats);
-        stats::insert(&mut value, stats::of_messages(app, subject, &messages, query));
+        value.message_stats = stats::of_messages(app, subject, &messages, query);
     }
     value
 }
 
 /// Inserts the message counts, which `enable_queue_totals` requests even without other statistics.
-fn insert_totals(value: &mut Value, counts: &QueueCounts) {
-    value["messages"] = json!(n_messages(counts));
-    value["messages_ready"] = json!(counts.ready);
-    value["messages_unacknowledged"] = json!(counts.unacked);
+fn insert_totals(value: &mut Queue, counts: &QueueCounts) {
+    value.messages = Some(n_messages(counts));
+    value.messages_ready = Some(counts.ready);
+    value.messages_unacknowledged = Some(counts.unacked);
 }
 
 /// Returns the number of all messages in a queue, including parked ones.
@@ -86,66 +92,53 @@ fn n_messages(counts: &QueueCounts) -> u64 {
 }
 
 /// Inserts constant values for RabbitMQ-specific fields that tools read.
-fn insert_constants(value: &mut Value) {
-    value["reductions"] = json!(0);
-    value["reductions_details"] = json!({"rate": 0.0});
-    value["storage_version"] = json!(2);
+fn insert_constants(value: &mut Queue) {
+    value.reductions = Some(0);
+    value.reductions_details = Some(Details::default());
+    value.storage_version = Some(2);
 }
 
-fn insert_stats(value: &mut Value, queue_stats: &QueueMetrics) {
+fn insert_stats(value: &mut Queue, queue_stats: &QueueMetrics) {
     let counts = &queue_stats.counts;
     insert_totals(value, counts);
-    for (key, n) in [
-        (
-            "message_bytes",
-            counts.ready_bytes + counts.unacked_bytes + counts.dead_bytes + counts.delayed_bytes,
-        ),
-        ("message_bytes_ready", counts.ready_bytes),
-        ("message_bytes_unacknowledged", counts.unacked_bytes),
-        ("messages_dlx", counts.dead),
-        ("message_bytes_dlx", counts.dead_bytes),
-        ("messages_delayed", counts.delayed),
-        ("message_bytes_delayed", counts.delayed_bytes),
-        ("consumers", u64::from(counts.consumers)),
-        ("memory", queue_stats.memory),
-    ] {
-        value[key] = json!(n);
-    }
-    value["exclusive_consumer_tag"] = json!(queue_stats.exclusive_consumer.as_deref());
-    value["single_active_consumer_tag"] = json!(queue_stats.single_active_consumer.as_deref());
+    value.message_bytes =
+        Some(counts.ready_bytes + counts.unacked_bytes + counts.dead_bytes + counts.delayed_bytes);
+    value.message_bytes_ready = Some(counts.ready_bytes);
+    value.message_bytes_unacknowledged = Some(counts.unacked_bytes);
+    value.messages_dlx = Some(counts.dead);
+    value.message_bytes_dlx = Some(counts.dead_bytes);
+    value.messages_delayed = Some(counts.delayed);
+    value.message_bytes_delayed = Some(counts.delayed_bytes);
+    value.consumers = Some(u64::from(counts.consumers));
+    value.memory = Some(queue_stats.memory);
+    value.exclusive_consumer_tag =
+        Some(queue_stats.exclusive_consumer.as_deref().map(str::to_owned));
+    value.single_active_consumer_tag =
+        Some(queue_stats.single_active_consumer.as_deref().map(str::to_owned));
 }
 
 /// Inserts the in-memory and persistent message counts, and the consumer capacity.
-fn insert_residence(app: &App, value: &mut Value, queue: &QueueMeta, queue_stats: &QueueMetrics) {
+fn insert_residence(app: &App, value: &mut Queue, queue: &QueueMeta, queue_stats: &QueueMetrics) {
     let residence = app.registry.queue_residence(queue.id).unwrap_or_default();
     // A non-durable queue loses its messages on restart, whatever their delivery mode.
     let persistent = |n: u64| if queue.durable { n } else { 0 };
-    for (key, n) in [
-        ("messages_ram", residence.resident),
-        ("messages_ready_ram", residence.ready_resident),
-        (
-            "messages_unacknowledged_ram",
-            residence.resident.saturating_sub(residence.ready_resident),
-        ),
-        ("message_bytes_ram", residence.resident_bytes),
-        ("messages_persistent", persistent(residence.persistent)),
-        ("message_bytes_persistent", persistent(residence.persistent_bytes)),
-    ] {
-        value[key] = json!(n);
-    }
-    value["head_message_timestamp"] = json!(residence.head_timestamp);
+    value.messages_ram = Some(residence.resident);
+    value.messages_ready_ram = Some(residence.ready_resident);
+    value.messages_unacknowledged_ram =
+        Some(residence.resident.saturating_sub(residence.ready_resident));
+    value.message_bytes_ram = Some(residence.resident_bytes);
+    value.messages_persistent = Some(persistent(residence.persistent));
+    value.message_bytes_persistent = Some(persistent(residence.persistent_bytes));
+    value.head_message_timestamp = Some(residence.head_timestamp);
     let capacity = app.samples.capacity(queue.id, queue_stats);
-    // rabbitmq: consumer_utilisation is the older name
-    for key in ["consumer_capacity", "consumer_utilisation"] {
-        value[key] = json!(capacity);
-    }
+    (value.consumer_capacity, value.consumer_utilisation) = (Some(capacity), Some(capacity));
 }
 
 /// Inserts the connection that owns an exclusive queue.
-fn insert_owner(app: &App, value: &mut Value, queue: &QueueMeta) {
+fn insert_owner(app: &App, value: &mut Queue, queue: &QueueMeta) {
     let Some(owner) = queue.exclusive_owner else { return };
     if let Some(connection) = app.registry.connections().into_iter().find(|c| c.id == owner) {
-        value["owner_pid_details"] = super::connections::details(&connection);
+        value.owner_pid_details = Some(super::connections::details(&connection));
     }
 }
 
@@ -167,13 +160,13 @@ impl Row for QueueRow {
     fn column(&self, column: &str) -> Option<Value> {
         let count = |of: fn(&QueueCounts) -> u64| {
             let queue_stats = self.list.0.registry.queue_figures(self.queue.id);
-            json!(queue_stats.map(|queue_stats| of(&queue_stats.counts)))
+            Value::from(queue_stats.map(|queue_stats| of(&queue_stats.counts)))
         };
         Some(match column {
-            "name" => json!(&*self.queue.name),
-            "vhost" => json!(&*self.queue.vhost),
-            "type" => json!(self.queue.kind.name()),
-            "durable" => json!(self.queue.durable),
+            "name" => Value::from(&*self.queue.name),
+            "vhost" => Value::from(&*self.queue.vhost),
+            "type" => Value::from(self.queue.kind.name()),
+            "durable" => Value::from(self.queue.durable),
             "messages" => count(n_messages),
             "messages_ready" => count(|counts| counts.ready),
             "messages_unacknowledged" => count(|counts| counts.unacked),
@@ -184,7 +177,12 @@ impl Row for QueueRow {
 
     fn to_json(&self) -> Value {
         let (app, query) = &*self.list;
-        to_json(app, &self.queue, query)
+        leveret_api::to_json(&to_api(app, &self.queue, query))
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        let (app, query) = &*self.list;
+        write_json(&to_api(app, &self.queue, query), out);
     }
 }
 
@@ -299,17 +297,15 @@ pub(super) async fn one(
     {
         return Ok(response);
     }
-    let mut value = to_json(&app, &queue, &query);
+    let mut value = to_api(&app, &queue, &query);
     if query.without_stats {
         return query.reply_one(&value);
     }
     insert_owner(&app, &mut value, &queue);
-    for key in ["incoming", "deliveries"] {
-        value[key] = json!([]);
-    }
-    value["garbage_collection"] = json!({});
-    value["consumer_details"] =
-        super::connections::of_queue(&app, &caller, &request, queue.id).await;
+    (value.incoming, value.deliveries) = (Some(Vec::new()), Some(Vec::new()));
+    value.garbage_collection = Some(Object::new());
+    value.consumer_details =
+        Some(super::connections::of_queue(&app, &caller, &request, queue.id).await);
     query.reply_one(&value)
 }
 

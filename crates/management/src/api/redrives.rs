@@ -17,6 +17,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use leveret_api as api;
 use leveret_engine::auth::Resource;
 use leveret_engine::browse::MessageId;
 use leveret_engine::error::Permission;
@@ -25,7 +26,7 @@ use leveret_engine::view::{
     JobDetails, JobScope, PutMessage, Redrive, RedriveFailure, RedriveState, RedriveView,
 };
 use leveret_engine::{BrokerError, QueueMeta, Timestamp};
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 use std::sync::Arc;
 
 /// Allowance per message beyond its body: the properties (at most one frame of the default size),
@@ -44,10 +45,10 @@ pub(super) async fn list(State(app): State<App>, request: ApiRequest, caller: Ca
     let mut seen = Vec::new();
     for view in app.propose.redrives() {
         if is_visible(&app, &caller, &view).await {
-            seen.push(to_json(&app, &view));
+            seen.push(to_api(&app, &view));
         }
     }
-    let mut seen = Value::Array(seen);
+    let mut seen = api::to_json(&seen);
     for part in peers.take_values() {
         aggregate::merge(&mut seen, part);
     }
@@ -77,7 +78,7 @@ pub(super) async fn one(
     if let Some(response) = forward_if_remote(&app, id, &caller, &request).await {
         return Ok(response);
     }
-    reply(to_json(&app, &find(&app, &caller, id).await?))
+    reply(to_api(&app, &find(&app, &caller, id).await?))
 }
 
 pub(super) async fn cancel(
@@ -146,7 +147,7 @@ pub(super) async fn start(
         workbench => workbench?.start(wanted, scope)?,
     };
     let all = app.propose.redrives();
-    let view = all.iter().find(|view| view.id == id).map(|view| to_json(&app, view));
+    let view = all.iter().find(|view| view.id == id).map(|view| to_api(&app, view));
     Ok((StatusCode::ACCEPTED, axum::Json(view)).into_response())
 }
 
@@ -265,7 +266,7 @@ fn check_target(queue: &QueueMeta) -> Result<(), ApiError> {
     super::queues::check_not_exclusive(queue)
 }
 
-fn to_json(app: &App, view: &RedriveView) -> Value {
+fn to_api(app: &App, view: &RedriveView) -> api::Redrive {
     let details = app.propose.workbench().and_then(|workbench| workbench.details(view.id));
     let JobDetails { scope, n_deleted, n_missing, failed_ids } = details.unwrap_or_default();
     let action = match view.wanted.to {
@@ -275,7 +276,7 @@ fn to_json(app: &App, view: &RedriveView) -> Value {
     };
     let filter = scope.filter.and_then(|filter| serde_json::from_str::<Value>(filter.text()).ok());
     let failures = view.failures.iter().enumerate();
-    let failures = failures.map(|(at, failure)| failure_json(failure, failed_ids.get(at)));
+    let failures = failures.map(|(at, failure)| failure_to_api(failure, failed_ids.get(at)));
     let (state, error) = match &view.state {
         RedriveState::Running => ("running", None),
         RedriveState::Done => ("done", None),
@@ -283,47 +284,46 @@ fn to_json(app: &App, view: &RedriveView) -> Value {
         RedriveState::Failed(reason) => ("failed", Some(reason)),
     };
     let wanted = &view.wanted;
-    let targets: Map<String, Value> =
-        view.moved.iter().map(|(queue, n)| (queue.to_string(), json!(n))).collect();
-    json!({
-        "id": view.id,
-        "vhost": &*wanted.vhost,
-        "queue": &*wanted.queue,
-        "to": wanted.to.as_deref(),
-        "died_in": wanted.died_in.as_deref(),
-        "reason": wanted.reason.as_deref(),
-        "before": wanted.before.map(|at| at.0),
-        "rate": wanted.rate,
-        "limit": wanted.limit,
-        "dry_run": wanted.dry_run,
-        "user": &*wanted.user.name,
-        "state": state,
-        "error": error,
-        "started": view.started.0,
-        "ended": view.ended.map(|at| at.0),
-        "total": view.total,
-        "looked": view.looked,
-        "passed": view.passed,
-        "moved": view.moved.values().sum::<u64>(),
-        "moved_to": targets,
-        "failed": view.failed,
-        "failures": failures.collect::<Vec<_>>(),
-        "action": action,
-        "filter": filter,
-        "counted": scope.counted,
-        "deleted": n_deleted,
-        "missing": n_missing,
-    })
+    let text = |name: &Option<Arc<str>>| name.as_deref().map(str::to_owned);
+    api::Redrive {
+        id: view.id,
+        vhost: wanted.vhost.to_string(),
+        queue: wanted.queue.to_string(),
+        to: text(&wanted.to),
+        died_in: text(&wanted.died_in),
+        reason: text(&wanted.reason),
+        before: wanted.before.map(|at| at.0),
+        rate: wanted.rate,
+        limit: wanted.limit,
+        dry_run: wanted.dry_run,
+        user: wanted.user.name.to_string(),
+        state: state.to_owned(),
+        error: error.map(ToString::to_string),
+        started: view.started.0,
+        ended: view.ended.map(|at| at.0),
+        total: view.total,
+        looked: view.looked,
+        passed: view.passed,
+        moved: view.moved.values().sum(),
+        moved_to: view.moved.iter().map(|(queue, n)| (queue.to_string(), *n)).collect(),
+        failed: view.failed,
+        failures: failures.collect(),
+        action: action.to_owned(),
+        filter: filter.unwrap_or_default(),
+        counted: scope.counted,
+        deleted: n_deleted,
+        missing: n_missing,
+    }
 }
 
-fn failure_json(failure: &RedriveFailure, id: Option<&MessageId>) -> Value {
-    json!({
-        "id": id.map(MessageId::to_string),
-        "position": failure.position,
-        "message_id": failure.message_id,
-        "queue": failure.queue.as_deref(),
-        "reason": failure.reason,
-    })
+fn failure_to_api(failure: &RedriveFailure, id: Option<&MessageId>) -> api::RedriveFailure {
+    api::RedriveFailure {
+        id: id.map(MessageId::to_string),
+        position: failure.position,
+        message_id: failure.message_id.clone(),
+        queue: failure.queue.as_deref().map(str::to_owned),
+        reason: failure.reason.clone(),
+    }
 }
 
 /// Appends messages to a queue with their original exchange and routing key, for migration from
@@ -350,10 +350,8 @@ pub(super) async fn put(
     let n = messages.len();
     let put = app.propose.put(&vhost, &queue, messages).await;
     put.map_err(|refused| ApiError::bad_request(refused.text))?;
-    if n == 0 {
-        return reply(json!({"put": 0, "request_bytes_max": request_bytes_max}));
-    }
-    reply(json!({"put": n}))
+    let request_bytes_max = (n == 0).then_some(request_bytes_max as u64);
+    reply(api::Imported { put: n as u64, request_bytes_max })
 }
 
 fn parse_messages(text: &[u8]) -> Result<Vec<PutMessage>, ApiError> {

@@ -2,18 +2,18 @@
 //! queues (as in 3.x), and `leader`, `members` and `online` for quorum queues and streams.
 
 use super::App;
+use leveret_api::{Queue, ReplicaCounts};
 use leveret_engine::QueueKind;
 use leveret_engine::queue_meta::QueueMeta;
 use leveret_engine::view::{LeaderView, ReplicaSetView, ReplicaView};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Inserts the queue's leader and followers, and overrides `state` if the queue is unavailable.
-pub(super) fn insert(app: &App, value: &mut Value, queue: &QueueMeta) {
+pub(super) fn insert(app: &App, value: &mut Queue, queue: &QueueMeta) {
     match app.cluster.leader(queue.id) {
         LeaderView::Here => {}
-        LeaderView::There(node) => value["node"] = json!(&*node),
-        LeaderView::Nobody => value["state"] = json!("down"),
+        LeaderView::There(node) => value.node = node.to_string(),
+        LeaderView::Nobody => value.state = "down".to_owned(),
     }
     let Some(view) = app.cluster.copies(queue.id) else {
         return insert_single_replica(value, queue);
@@ -21,40 +21,42 @@ pub(super) fn insert(app: &App, value: &mut Value, queue: &QueueMeta) {
     let leader = view.leader.clone();
     let first = view.copies.first().map(|replica| replica.node.clone());
     if let Some(node) = leader.clone().or(first) {
-        value["node"] = json!(&*node);
+        value.node = node.to_string();
     }
-    let names = |keep: fn(&ReplicaView) -> bool, with_leader: bool| -> Value {
+    let names = |keep: fn(&ReplicaView) -> bool, with_leader: bool| {
         let all = view.copies.iter().filter(|replica| keep(replica));
         let all = all.filter(|replica| with_leader || Some(&replica.node) != leader.as_ref());
-        all.map(|replica| json!(&*replica.node)).collect()
+        Some(all.map(|replica| replica.node.to_string()).collect())
     };
     match queue.kind {
         QueueKind::Quorum | QueueKind::Stream => {
-            value["leader"] = json!(leader.as_deref());
-            value["members"] = names(|_| true, true);
-            value["online"] = names(|replica| replica.online, true);
+            value.leader = Some(leader.as_deref().map(str::to_owned));
+            value.members = names(|_| true, true);
+            value.online = names(|replica| replica.online, true);
             let ready =
                 view.copies.iter().filter(|replica| replica.online && replica.in_sync).count();
             if leader.is_some() && ready < view.min_in_sync as usize {
-                value["state"] = json!("minority");
+                value.state = "minority".to_owned();
             }
         }
         QueueKind::Classic if is_mirrored(queue, view.copies.len()) => {
-            value["slave_nodes"] = names(|replica| replica.online, false);
-            value["synchronised_slave_nodes"] =
+            value.slave_nodes = names(|replica| replica.online, false);
+            value.synchronised_slave_nodes =
                 names(|replica| replica.online && replica.in_sync, false);
-            value["recoverable_slaves"] = names(|replica| replica.in_sync, false);
+            value.recoverable_slaves = names(|replica| replica.in_sync, false);
         }
         QueueKind::Classic => {}
     }
     if let Some(found) = app.cluster.redundancy(queue.id).filter(|it| it.target > 1) {
-        value["leveret_replicas"] = json!({
-            "target": found.target, "in_sync": found.n_in_sync, "restoring": found.is_restoring,
+        value.leveret_replicas = Some(ReplicaCounts {
+            target: found.target as u64,
+            in_sync: found.n_in_sync as u64,
+            restoring: found.is_restoring,
         });
     }
     // No remaining replica has all messages, so an operator has to promote one.
     if view.lost {
-        value["state"] = json!("crashed");
+        value.state = "crashed".to_owned();
     }
 }
 
@@ -68,11 +70,11 @@ pub(super) fn of_queue(app: &App, queue: &QueueMeta) -> ReplicaSetView {
 }
 
 /// Inserts the replica fields of a queue that exists on one node only.
-fn insert_single_replica(value: &mut Value, queue: &QueueMeta) {
+fn insert_single_replica(value: &mut Queue, queue: &QueueMeta) {
     if matches!(queue.kind, QueueKind::Quorum | QueueKind::Stream) {
-        value["leader"] = value["node"].clone();
-        value["members"] = json!([value["node"]]);
-        value["online"] = value["members"].clone();
+        value.leader = Some(Some(value.node.clone()));
+        value.members = Some(vec![value.node.clone()]);
+        value.online = value.members.clone();
     }
 }
 

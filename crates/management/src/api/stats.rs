@@ -2,139 +2,146 @@
 //! or queue length, in RabbitMQ's format.
 
 use super::App;
-use crate::counters::{
-    BYTES, CHURN, CHURN_AT, DELIVERED, DISK, DISK_AT, EXCHANGE, LENGTHS, LENGTHS_AT, PUBLISHED,
-    VHOST_BYTES_AT, messages, passed,
-};
+use crate::counters::{self, CHURN_AT, DISK_AT, LENGTHS_AT, Lengths, N_PUBLISH_COUNTERS};
 use crate::list::ListQuery;
-use crate::samples::{History, Range, Subject};
+use crate::samples::{Range, Subject};
 use crate::timestamp::rfc3339;
-use leveret_engine::view::{ExchangeTotals, MessageStats};
-use serde_json::{Map, Value, json};
+use leveret_api::{self as api, ChurnRates, Details, QueueTotals};
+use leveret_engine::view::{ExchangeTotals, MessageStats, Totals};
 
-/// Returns the message counters of a node, vhost, queue or channel, with their rates.
+/// Returns the message counters of a node, vhost, queue or channel, with their rates, unless all
+/// are 0.
 // rabbitmq: a group of counters is absent until one of them is non-zero
 pub(super) fn of_messages(
     app: &App,
     subject: &Subject,
     stats: &MessageStats,
     query: &ListQuery,
-) -> Map<String, Value> {
-    let values = messages(stats);
-    let mut shown = Map::new();
+) -> Option<api::MessageStats> {
+    let values = counters::messages(stats);
+    let (published, delivered) = values.split_at(N_PUBLISH_COUNTERS);
+    let (has_published, has_delivered) = (has_counted(published), has_counted(delivered));
+    if !has_published && !has_delivered {
+        return None;
+    }
+    let mut shown = api::MessageStats::default();
     app.samples.with(subject, |history| {
-        let (published, delivered) = values.split_at(PUBLISHED.len());
-        // Queues report only `publish`; confirms and returns are counted per channel and exchange.
-        let names = if matches!(subject, Subject::Queue(_)) { 1 } else { PUBLISHED.len() };
-        let range = query.ranges.messages;
-        insert_group(
-            &mut shown,
-            PUBLISHED.get(..names).unwrap_or(&PUBLISHED),
-            published,
-            (history, 0, range),
-        );
-        insert_group(&mut shown, &DELIVERED, delivered, (history, PUBLISHED.len(), range));
+        let counter =
+            |at: usize| (Some(values[at]), Some(history.details(at, query.ranges.messages)));
+        if has_published {
+            (shown.publish, shown.publish_details) = counter(0);
+        }
+        // Confirms and returns are counted per channel and exchange.
+        if has_published && !matches!(subject, Subject::Queue(_)) {
+            (shown.confirm, shown.confirm_details) = counter(1);
+            (shown.return_unroutable, shown.return_unroutable_details) = counter(2);
+            (shown.drop_unroutable, shown.drop_unroutable_details) = counter(3);
+        }
+        if has_delivered {
+            (shown.get, shown.get_details) = counter(4);
+            (shown.get_no_ack, shown.get_no_ack_details) = counter(5);
+            (shown.deliver, shown.deliver_details) = counter(6);
+            (shown.deliver_no_ack, shown.deliver_no_ack_details) = counter(7);
+            (shown.redeliver, shown.redeliver_details) = counter(8);
+            (shown.ack, shown.ack_details) = counter(9);
+            (shown.deliver_get, shown.deliver_get_details) = counter(10);
+            (shown.get_empty, shown.get_empty_details) = counter(11);
+        }
     });
-    shown
+    Some(shown)
 }
 
-/// Returns the counters of an exchange, with their rates.
+/// Returns the counters of an exchange, with their rates, unless both are 0.
 pub(super) fn of_exchange(
     app: &App,
     totals: &ExchangeTotals,
     query: &ListQuery,
-) -> Map<String, Value> {
+) -> Option<api::MessageStats> {
+    let [published, routed] =
+        Some(counters::passed(totals)).filter(|values| has_counted(values))?;
     let subject = Subject::Exchange(totals.vhost.clone(), totals.exchange.clone());
-    let mut shown = Map::new();
-    app.samples.with(&subject, |history| {
-        let range = query.ranges.messages;
-        insert_group(&mut shown, &EXCHANGE, &passed(totals), (history, 0, range));
+    let [publish_in_details, publish_out_details] =
+        details(app, &subject, 0, query.ranges.messages).map(Some);
+    let (publish_in, publish_out) = (Some(published), Some(routed));
+    Some(api::MessageStats {
+        publish_in,
+        publish_in_details,
+        publish_out,
+        publish_out_details,
+        ..api::MessageStats::default()
+    })
+}
+
+fn has_counted(values: &[u64]) -> bool {
+    values.iter().any(|value| *value != 0)
+}
+
+/// Adds the disk read and write counters of this node.
+pub(super) fn insert_disk(app: &App, shown: &mut api::MessageStats, query: &ListQuery) {
+    [shown.disk_writes, shown.disk_reads] = counters::disk(&*app.node).map(Some);
+    [shown.disk_writes_details, shown.disk_reads_details] =
+        details(app, &Subject::Node, DISK_AT, query.ranges.messages).map(Some);
+}
+
+/// Returns the queue lengths of a node or vhost, with their rates.
+pub(super) fn of_lengths(
+    app: &App,
+    subject: &Subject,
+    lengths: Lengths,
+    query: &ListQuery,
+) -> QueueTotals {
+    let [messages, messages_ready, messages_unacknowledged] = lengths.values();
+    let [messages_details, messages_ready_details, messages_unacknowledged_details] =
+        length_details(app, subject, query);
+    QueueTotals {
+        messages,
+        messages_ready,
+        messages_unacknowledged,
+        messages_details,
+        messages_ready_details,
+        messages_unacknowledged_details,
+    }
+}
+
+/// Returns the details of all, of the ready and of the unacknowledged messages.
+pub(super) fn length_details(
+    app: &App,
+    subject: &Subject,
+    query: &ListQuery,
+) -> [Option<Details>; 3] {
+    details(app, subject, LENGTHS_AT, query.ranges.lengths).map(Some)
+}
+
+/// Returns the churn counters of this node, with their rates.
+pub(super) fn of_churn(app: &App, totals: &Totals, query: &ListQuery) -> ChurnRates {
+    let (values, mut shown) = (counters::churn(totals), ChurnRates::default());
+    app.samples.with(&Subject::Node, |history| {
+        let counter =
+            |at: usize| (values[at], history.details(CHURN_AT + at, query.ranges.messages));
+        (shown.connection_created, shown.connection_created_details) = counter(0);
+        (shown.connection_closed, shown.connection_closed_details) = counter(1);
+        (shown.channel_created, shown.channel_created_details) = counter(2);
+        (shown.channel_closed, shown.channel_closed_details) = counter(3);
+        (shown.queue_declared, shown.queue_declared_details) = counter(4);
+        (shown.queue_created, shown.queue_created_details) = counter(5);
+        (shown.queue_deleted, shown.queue_deleted_details) = counter(6);
     });
     shown
 }
 
-fn insert_group(
-    shown: &mut Map<String, Value>,
-    names: &[&str],
-    values: &[u64],
-    (history, at, range): (&History<'_>, usize, Option<Range>),
-) {
-    if values.iter().all(|value| *value == 0) {
-        return;
-    }
-    for (n, (name, value)) in names.iter().zip(values).enumerate() {
-        shown.insert((*name).to_owned(), json!(value));
-        shown.insert(format!("{name}_details"), history.details(at + n, range));
-    }
-}
-
-/// Inserts `message_stats` into `object`, unless it is empty.
-pub(super) fn insert(object: &mut Value, stats: Map<String, Value>) {
-    if let (Some(object), false) = (object.as_object_mut(), stats.is_empty()) {
-        object.insert("message_stats".to_owned(), Value::Object(stats));
-    }
-}
-
-/// Inserts `messages_details` and the details of the other queue lengths.
-pub(super) fn insert_length_details(
-    app: &App,
-    object: &mut Value,
-    subject: &Subject,
-    query: &ListQuery,
-) {
-    insert_details(app, object, subject, (&LENGTHS, LENGTHS_AT), query.ranges.lengths);
-}
-
-/// Inserts the details of the churn counters.
-pub(super) fn insert_churn_details(app: &App, object: &mut Value, query: &ListQuery) {
-    insert_details(app, object, &Subject::Node, (&CHURN, CHURN_AT), query.ranges.messages);
-}
-
-/// Inserts the time of the object's last change, or the current time if it has not been sampled
+/// Returns the time of the object's last change, or the current time if it has not been sampled
 /// yet.
-// rabbitmq: idle_since
-pub(super) fn insert_idle_since(app: &App, object: &mut Value, subject: &Subject) {
-    let since = app.samples.idle_since(subject).unwrap_or_else(|| app.propose.now());
-    object["idle_since"] = json!(rfc3339(since));
+pub(super) fn idle_since(app: &App, subject: &Subject) -> String {
+    rfc3339(app.samples.idle_since(subject).unwrap_or_else(|| app.propose.now()))
 }
 
-/// Inserts the details of a vhost's byte counters.
-pub(super) fn insert_vhost_byte_details(
+/// Returns the details of the `N` values from offset `at` of an object's samples. Values beyond
+/// the end of a sample are 0.
+pub(super) fn details<const N: usize>(
     app: &App,
-    object: &mut Value,
     subject: &Subject,
-    query: &ListQuery,
-) {
-    insert_details(app, object, subject, (&BYTES, VHOST_BYTES_AT), query.ranges.data);
-}
-
-/// Inserts the details of a connection's byte counters.
-pub(super) fn insert_byte_details(
-    app: &App,
-    object: &mut Value,
-    subject: &Subject,
-    query: &ListQuery,
-) {
-    insert_details(app, object, subject, (&BYTES, 0), query.ranges.data);
-    // Reductions exist only in Erlang; the out-of-range index yields 0.
-    insert_details(app, object, subject, (&["reductions"], usize::MAX), query.ranges.data);
-}
-
-/// Inserts the details of the disk read and write counters.
-pub(super) fn insert_disk_details(app: &App, object: &mut Value, query: &ListQuery) {
-    insert_details(app, object, &Subject::Node, (&DISK, DISK_AT), query.ranges.messages);
-}
-
-fn insert_details(
-    app: &App,
-    object: &mut Value,
-    subject: &Subject,
-    (names, at): (&[&str], usize),
+    at: usize,
     range: Option<Range>,
-) {
-    app.samples.with(subject, |history| {
-        for (n, name) in names.iter().enumerate() {
-            object[format!("{name}_details")] = history.details(at.saturating_add(n), range);
-        }
-    });
+) -> [Details; N] {
+    app.samples.with(subject, |history| std::array::from_fn(|n| history.details(at + n, range)))
 }

@@ -13,10 +13,11 @@ use axum::extract::{Path, State};
 use axum::http::Extensions;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use leveret_api::{
+    DeprecatedFeature, EtsMemory, FeatureFlag, LoginAttempts, LoginForm, NodeMemory, Session, Token,
+};
 use leveret_engine::auth::LoginCounts;
 use leveret_engine::topology::Topology;
-use serde::Deserialize;
-use serde_json::{Value, json};
 
 /// The RabbitMQ 3.13 feature flags that leveret reports. They cannot be disabled.
 const FEATURE_FLAGS: [&str; 22] = [
@@ -45,20 +46,16 @@ const FEATURE_FLAGS: [&str; 22] = [
 ];
 
 pub(super) async fn feature_flags(_caller: Caller, query: ListQuery) -> ApiResult {
-    let to_json = |name: &&str| {
-        json!({
-            "name": name,
-            "desc": "",
-            "doc_url": "",
-            "state": "enabled",
-            "stability": "required",
-            "require_level": "hard",
-            "experiment_level": "supported",
-            "callbacks": [],
-            "provided_by": "rabbit",
-        })
+    let to_api = |name: &&str| FeatureFlag {
+        name: (*name).to_owned(),
+        state: "enabled".to_owned(),
+        stability: "required".to_owned(),
+        require_level: "hard".to_owned(),
+        experiment_level: "supported".to_owned(),
+        provided_by: "rabbit".to_owned(),
+        ..FeatureFlag::default()
     };
-    query.reply(move |_| FEATURE_FLAGS.iter().map(to_json).collect()).await
+    query.reply(move |_| FEATURE_FLAGS.iter().map(to_api).collect()).await
 }
 
 pub(super) async fn enable_feature_flag(Path(name): Path<String>, caller: Caller) -> ApiResult {
@@ -109,19 +106,18 @@ fn has_transient(topology: &Topology) -> bool {
         .any(|queue| !queue.durable && queue.exclusive_owner.is_none())
 }
 
-fn deprecated_json(feature: &Deprecated) -> Value {
-    json!({
-        "name": feature.name,
-        "state": "permitted",
-        "desc": "",
-        "deprecation_phase": "permitted_by_default",
-        "doc_url": "",
-        "provided_by": "rabbit",
-    })
+fn deprecated_to_api(feature: &Deprecated) -> DeprecatedFeature {
+    DeprecatedFeature {
+        name: feature.name.to_owned(),
+        state: "permitted".to_owned(),
+        deprecation_phase: "permitted_by_default".to_owned(),
+        provided_by: "rabbit".to_owned(),
+        ..DeprecatedFeature::default()
+    }
 }
 
 pub(super) async fn deprecated_features(_caller: Caller, query: ListQuery) -> ApiResult {
-    query.reply(move |_| DEPRECATED.iter().map(deprecated_json).collect()).await
+    query.reply(move |_| DEPRECATED.iter().map(deprecated_to_api).collect()).await
 }
 
 pub(super) async fn deprecated_features_used(
@@ -130,19 +126,9 @@ pub(super) async fn deprecated_features_used(
     query: ListQuery,
 ) -> ApiResult {
     let used = |topology: &Topology| {
-        DEPRECATED.iter().filter(|one| (one.is_used)(topology)).map(deprecated_json).collect()
+        DEPRECATED.iter().filter(|one| (one.is_used)(topology)).map(deprecated_to_api).collect()
     };
     query.reply(move |_| app.read(used)).await
-}
-
-/// Returns the memory breakdown for `/nodes/NAME?memory=true` and `/nodes/NAME/memory`.
-pub(super) fn memory_of(app: &App) -> Value {
-    let memory = Memory::of(app);
-    let mut fields = memory.fields(|bytes| bytes);
-    let rss = memory.rss;
-    fields.insert("strategy".to_owned(), json!("rss"));
-    fields.insert("total".to_owned(), json!({"erlang": rss, "rss": rss, "allocated": rss}));
-    Value::Object(fields)
 }
 
 pub(super) async fn memory(
@@ -156,7 +142,7 @@ pub(super) async fn memory(
         return app.forward(&name, &caller, &request, Vec::new()).await;
     }
     app.check_local_node(&name)?;
-    reply(json!({"memory": memory_of(&app)}))
+    reply(NodeMemory { memory: Memory::of(&app).in_bytes() })
 }
 
 pub(super) async fn memory_relative(
@@ -170,12 +156,7 @@ pub(super) async fn memory_relative(
         return app.forward(&name, &caller, &request, Vec::new()).await;
     }
     app.check_local_node(&name)?;
-    let memory = Memory::of(&app);
-    let total = memory.rss.max(1);
-    // rabbitmq: rounds up, so any non-zero use is at least 1%
-    let mut fields = memory.fields(|bytes| (bytes * 100).div_ceil(total).min(100));
-    fields.insert("total".to_owned(), json!(100));
-    reply(json!({"memory": fields}))
+    reply(NodeMemory { memory: Memory::of(&app).in_percent() })
 }
 
 /// Returns the memory of Erlang's ETS tables, which is always 0.
@@ -188,7 +169,7 @@ pub(super) async fn tables(
     if !app.has_node(&name) {
         return Err(ApiError::not_found());
     }
-    reply(json!({"ets_tables_memory": {"total": 0}}))
+    reply(EtsMemory { ets_tables_memory: [("total".to_owned(), 0)].into() })
 }
 
 pub(super) async fn rebalance(State(app): State<App>, caller: Caller) -> ApiResult {
@@ -248,15 +229,13 @@ pub(super) async fn login_attempts(
 ) -> ApiResult {
     caller.require_monitoring()?;
     app.check_local_node(&name)?;
-    let to_json = |counts: &LoginCounts| {
-        json!({
-            "protocol": login_protocol(counts.protocol),
-            "auth_attempts": counts.succeeded + counts.failed,
-            "auth_attempts_failed": counts.failed,
-            "auth_attempts_succeeded": counts.succeeded,
-        })
+    let to_api = |counts: &LoginCounts| LoginAttempts {
+        protocol: login_protocol(counts.protocol).to_owned(),
+        auth_attempts: counts.succeeded + counts.failed,
+        auth_attempts_failed: counts.failed,
+        auth_attempts_succeeded: counts.succeeded,
     };
-    query.reply(move |_| app.registry.login_counts().iter().map(to_json).collect()).await
+    query.reply(move |_| app.registry.login_counts().iter().map(to_api).collect()).await
 }
 
 /// Returns an empty list: attempts are not tracked by source, which is also RabbitMQ's default.
@@ -267,7 +246,7 @@ pub(super) async fn login_sources(
 ) -> ApiResult {
     caller.require_monitoring()?;
     app.check_local_node(&name)?;
-    reply(json!([]))
+    reply(Vec::<LoginAttempts>::new())
 }
 
 pub(super) async fn reset_login_attempts(
@@ -281,26 +260,17 @@ pub(super) async fn reset_login_attempts(
     no_content()
 }
 
-/// The fields of the login form.
-#[derive(Deserialize)]
-pub(super) struct Login {
-    #[serde(default)]
-    username: String,
-    #[serde(default)]
-    password: String,
-}
-
 pub(super) async fn login(
     State(app): State<App>,
     extensions: Extensions,
-    Form(login): Form<Login>,
+    Form(login): Form<LoginForm>,
 ) -> ApiResult {
     let caller = Caller::log_in(&app, &extensions, &login.username, &login.password).await?;
     let token = STANDARD.encode(format!("{}:{}", login.username, login.password));
-    reply(json!({
-        "user": super::users::caller_json(&caller),
-        "token": {"type": "basic", "value": token},
-    }))
+    reply(Session {
+        user: super::users::identity(&caller),
+        token: Token { kind: "basic".to_owned(), value: token },
+    })
 }
 
 /// Does nothing: the server keeps no session, and the client discards its own token.

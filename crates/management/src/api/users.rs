@@ -4,29 +4,35 @@ use super::{ApiResult, App, no_content};
 use crate::body::{Fields, RequestBody};
 use crate::caller::Caller;
 use crate::error::ApiError;
+use crate::json;
 use crate::list::ListQuery;
 use axum::extract::{Path, State};
+use leveret_api as api;
 use leveret_engine::BrokerError;
 use leveret_engine::auth::{
     Credentials, HashAlgorithm, LoginProtocol, LoginRequest, PasswordHash, User,
 };
 use leveret_engine::command::{Command, UserSpec};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::sync::Arc;
 
 pub(super) async fn whoami(caller: Caller, query: ListQuery) -> ApiResult {
-    query.reply_one(&caller_json(&caller))
+    query.reply_one(&identity(&caller))
 }
 
 /// Returns the caller's name and tags.
-pub(super) fn caller_json(caller: &Caller) -> Value {
+pub(super) fn identity(caller: &Caller) -> api::Identity {
     let user = caller.user();
-    json!({"name": &*user.name, "tags": tags(user), "is_internal_user": user.grant.is_none()})
+    api::Identity {
+        name: user.name.to_string(),
+        tags: json::strings(user.tags.iter()),
+        is_internal_user: user.grant.is_none(),
+    }
 }
 
 pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
     caller.require_administrator()?;
-    query.reply(move |_| app.read(|topology| topology.users().map(to_json).collect())).await
+    query.reply(move |_| app.read(|topology| topology.users().map(to_api).collect())).await
 }
 
 pub(super) async fn without_permissions(
@@ -41,7 +47,7 @@ pub(super) async fn without_permissions(
                 topology
                     .users()
                     .filter(|user| !topology.permissions().any(|own| own.user == user.name))
-                    .map(to_json)
+                    .map(to_api)
                     .collect()
             })
         })
@@ -55,7 +61,7 @@ pub(super) async fn one(
     query: ListQuery,
 ) -> ApiResult {
     caller.require_administrator()?;
-    let user = app.read(|topology| topology.user(&name).map(to_json));
+    let user = app.read(|topology| topology.user(&name).map(to_api));
     query.reply_one(&user.ok_or_else(ApiError::not_found)?)
 }
 
@@ -177,32 +183,16 @@ pub(super) async fn hash_password(
 ) -> ApiResult {
     caller.require_administrator()?;
     let hash = app.hashing.hash(&password).await;
-    query.reply_one(&json!({"ok": hash.to_base64()}))
+    query.reply_one(&api::HashedPassword { ok: hash.to_base64() })
 }
 
-fn tags(user: &User) -> Vec<&str> {
-    user.tags.iter().map(|tag| &**tag).collect()
-}
-
-/// Returns the limits of a user, keyed by their API names.
-pub(super) fn limits(user: &User) -> Value {
-    let mut limits = serde_json::Map::new();
-    let all = [("max-connections", user.max_connections), ("max-channels", user.max_channels)];
-    for (name, value) in all {
-        if let Some(value) = value {
-            limits.insert(name.to_owned(), json!(value));
-        }
-    }
-    Value::Object(limits)
-}
-
-pub(super) fn to_json(user: &Arc<User>) -> Value {
+pub(super) fn to_api(user: &Arc<User>) -> api::User {
     let hash = user.password.as_ref();
-    json!({
-        "name": &*user.name,
-        "password_hash": hash.map_or_else(String::new, PasswordHash::to_base64),
-        "hashing_algorithm": hash.map(PasswordHash::algorithm).unwrap_or_default().name(),
-        "tags": tags(user),
-        "limits": limits(user),
-    })
+    api::User {
+        name: user.name.to_string(),
+        password_hash: hash.map_or_else(String::new, PasswordHash::to_base64),
+        hashing_algorithm: hash.map(PasswordHash::algorithm).unwrap_or_default().name().to_owned(),
+        tags: api::Words::List(json::strings(user.tags.iter())),
+        limits: super::limits::of_user(user).unwrap_or_default(),
+    }
 }

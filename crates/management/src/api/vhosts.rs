@@ -4,17 +4,18 @@ use super::{ApiResult, App, no_content, stats};
 use crate::aggregate::ApiRequest;
 use crate::body::{Fields, RequestBody};
 use crate::caller::Caller;
-use crate::counters::{LENGTHS, Lengths};
+use crate::counters::{Lengths, VHOST_BYTES_AT};
 use crate::error::ApiError;
+use crate::json;
 use crate::list::{Key, ListQuery, PeerStats, Rows};
 use crate::samples::Subject;
 use axum::extract::{Path, State};
+use leveret_api as api;
 use leveret_engine::auth::User;
 use leveret_engine::command::{Command, PermissionSpec, VhostSpec};
 use leveret_engine::topology::{Topology, Vhost};
 use leveret_engine::view::VhostTotals;
 use leveret_engine::{QueueId, QueueKind};
-use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -41,7 +42,7 @@ pub(super) fn list_local(
     app: &App,
     caller: &Caller,
     query: &ListQuery,
-) -> impl Iterator<Item = Value> {
+) -> impl Iterator<Item = api::Vhost> {
     let totals = app.registry.vhost_totals();
     visible(app, caller).into_iter().map(move |row| with_messages(app, row, &totals, query))
 }
@@ -65,7 +66,7 @@ pub(super) async fn one(
     let peers = app.gather(&caller, &request.with_query(query.unshaped_query())).await;
     let row = app.read(|topology| topology.vhost(&name).map(|vhost| row(vhost, app.node.name())));
     let row = row.ok_or_else(ApiError::not_found)?;
-    let mut vhost = with_messages(&app, row, &app.registry.vhost_totals(), &query);
+    let mut vhost = api::to_json(&with_messages(&app, row, &app.registry.vhost_totals(), &query));
     PeerStats::new(&peers.parts).merge_into(&mut vhost, &MERGED_FIELDS);
     Ok(peers.mark_missing(query.reply_one(&vhost)?))
 }
@@ -86,30 +87,35 @@ const MERGED_FIELDS: [&str; 12] = [
     "cluster_state",
 ];
 
-/// A vhost's name, JSON and queues. The queues' messages are counted after the topology lock is
+/// A vhost's name, settings and queues. The queues' messages are counted after the topology lock is
 /// released.
-type Row = (Arc<str>, Value, Vec<QueueId>);
+type Row = (Arc<str>, api::Vhost, Vec<QueueId>);
 
 fn row(vhost: &Vhost, node: &str) -> Row {
     let info = vhost.info();
-    let kind = info.default_queue_type.unwrap_or_default().name();
-    let tags: Vec<&str> = info.tags.iter().map(|tag| &**tag).collect();
-    let value = json!({
-        "name": &*info.name,
-        "description": &*info.description,
-        "tags": tags,
-        "default_queue_type": kind,
-        "metadata": {
-            "description": &*info.description,
-            "tags": tags,
-            "default_queue_type": kind,
-            "protected_from_deletion": info.protected,
-        },
-        "tracing": info.tracing,
-        "protected_from_deletion": info.protected,
-        "cluster_state": {node: "running"},
-    });
+    let metadata = metadata(vhost);
+    let value = api::Vhost {
+        name: info.name.to_string(),
+        description: metadata.description.clone(),
+        tags: metadata.tags.clone(),
+        default_queue_type: metadata.default_queue_type.clone(),
+        metadata,
+        tracing: info.tracing,
+        protected_from_deletion: info.protected,
+        cluster_state: [(node.to_owned(), "running".to_owned())].into(),
+        ..api::Vhost::default()
+    };
     (info.name.clone(), value, vhost.queues().map(|queue| queue.id).collect())
+}
+
+pub(super) fn metadata(vhost: &Vhost) -> api::VhostMetadata {
+    let info = vhost.info();
+    api::VhostMetadata {
+        description: info.description.to_string(),
+        tags: json::strings(info.tags.iter()),
+        default_queue_type: info.default_queue_type.unwrap_or_default().name().to_owned(),
+        protected_from_deletion: Some(info.protected),
+    }
 }
 
 fn with_messages(
@@ -117,21 +123,18 @@ fn with_messages(
     (name, mut value, queues): Row,
     totals: &HashMap<Arc<str>, VhostTotals>,
     query: &ListQuery,
-) -> Value {
+) -> api::Vhost {
     let mut lengths = Lengths::default();
     for metrics in queues.into_iter().filter_map(|id| app.registry.queue_figures(id)) {
         lengths.add(&metrics.counts);
     }
-    for (key, n) in LENGTHS.iter().zip(lengths.values()) {
-        value[*key] = json!(n);
-    }
     let totals = totals.get(&name).copied().unwrap_or_default();
-    value["recv_oct"] = json!(totals.received_bytes);
-    value["send_oct"] = json!(totals.sent_bytes);
     let subject = &Subject::Vhost(name);
-    stats::insert_length_details(app, &mut value, subject, query);
-    stats::insert_vhost_byte_details(app, &mut value, subject, query);
-    stats::insert(&mut value, stats::of_messages(app, subject, &totals.messages, query));
+    value.totals = stats::of_lengths(app, subject, lengths, query);
+    (value.recv_oct, value.send_oct) = (totals.received_bytes, totals.sent_bytes);
+    [value.recv_oct_details, value.send_oct_details] =
+        stats::details(app, subject, VHOST_BYTES_AT, query.ranges.data);
+    value.message_stats = stats::of_messages(app, subject, &totals.messages, query);
     value
 }
 

@@ -18,6 +18,7 @@ use crate::aggregate::ApiRequest;
 use crate::budget::{Reservation, Workers};
 use crate::caller::Caller;
 use crate::error::ApiError;
+use crate::list::write_json;
 use axum::body::Bytes;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
@@ -25,14 +26,15 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use leveret_api as api;
 use leveret_engine::browse::{BrowsedMessage, Cursor, MessageId, Selection};
 use leveret_engine::view::{
     AdminMessage, MessageFilter as _, Properties, Scan, Scanned, ValueView, Workbench,
     WorkbenchError,
 };
 use leveret_engine::{QueueMeta, Seq, Timestamp};
+use schemars::JsonSchema;
 use serde::Deserialize;
-use serde_json::{Value, json};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -55,20 +57,32 @@ const QUERY_IDS_MAX: usize = 100;
 const REASON_HEADER: &str = "x-dead-letter-reason";
 const DESCRIPTION_HEADER: &str = "x-dead-letter-description";
 
-/// The query parameters of the reading routes.
-#[derive(Clone, Default, Deserialize)]
+/// The query parameters of the routes that browse, summarise and export messages.
+#[derive(Clone, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "BrowseParameters")]
 pub(super) struct ScanQuery {
+    /// A [filter](http-api.md#filters) as JSON.
     filter: Option<String>,
+    /// Comma-separated message ids.
     ids: Option<String>,
+    /// The `next` of an earlier response, or a message id. One that is no longer valid gets 409.
+    /// The default is the head.
     from: Option<String>,
+    /// The `until` of an earlier response, which leaves out the messages that arrived since. The
+    /// default is the tail.
     until: Option<String>,
+    /// Messages to pass over first, whether they match or not.
     #[serde(default)]
     skip: u64,
+    /// Maximum number of messages, at most 1,000. The default is 50.
     count: Option<usize>,
+    /// Maximum bytes of each payload. The default is all.
     truncate: Option<usize>,
+    /// `auto`, the default, returns UTF-8 payloads as text and others as base64; `base64` encodes
+    /// all.
     encoding: Option<String>,
-    /// Whether messages have `properties_base64`.
+    /// If `true`, messages have `properties_base64`.
     #[serde(default)]
     lossless: bool,
 }
@@ -109,16 +123,16 @@ async fn page(
     let (scanner, format) = (Scanner::new(app, &queue, &query)?, Format::of(&query)?);
     let reservation = FETCHED.reserve(FETCH_BYTES).await?;
     let work = move || {
-        let (mut text, mut n) = (String::from("{\"messages\":["), 0);
+        let (mut text, mut n) = (b"{\"messages\":[".to_vec(), 0);
         let scanned = scanner.run(|message| {
-            text.push_str(if n == 0 { "" } else { "," });
-            text.push_str(&format.to_json(message).to_string());
+            text.extend((n > 0).then_some(b','));
+            write_json(&format.to_api(message), &mut text);
             n += 1;
             n < count && text.len() < PAGE_BYTES_MAX
         })?;
         // The remaining fields continue the object.
-        text.push_str("],");
-        text.push_str(&progress_json(&scanned).to_string()[1..]);
+        text.extend(b"],");
+        text.extend(&api::to_json(&progress(&scanned)).to_string().as_bytes()[1..]);
         Ok(text)
     };
     Ok(reply_text(SCANNING.run(work).await?, reservation))
@@ -142,9 +156,7 @@ pub(super) async fn summary(
             summary.add(message);
             true
         })?;
-        let mut all = summary.into_json();
-        crate::aggregate::merge(&mut all, progress_json(&scanned));
-        Ok(all)
+        Ok(api::Summary { progress: progress(&scanned), ..summary.into_api() })
     };
     super::reply(SCANNING.run(work).await?)
 }
@@ -162,8 +174,9 @@ pub(super) async fn one(
     }
     let (id, format) = (parse_id(&id)?, Format::of(&parse_query(query)?)?);
     let reservation = FETCHED.reserve(FETCH_BYTES).await?;
-    let text = read_one(&app, &queue, id, move |it| format.to_json(it).to_string()).await?;
-    Ok(reply_text(text, reservation))
+    let text =
+        read_one(&app, &queue, id, move |it| api::to_json(&format.to_api(it)).to_string()).await?;
+    Ok(reply_text(text.into_bytes(), reservation))
 }
 
 /// Returns the result of `read` on the message with this id, in a queue that this node leads.
@@ -256,7 +269,7 @@ impl Format {
         })
     }
 
-    fn to_json(self, message: &BrowsedMessage<'_>) -> Value {
+    fn to_api(self, message: &BrowsedMessage<'_>) -> api::BrowsedMessage {
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         let (record, body) = (message.record, message.record.body().bytes());
         let shown = AdminMessage {
@@ -268,34 +281,28 @@ impl Format {
             body: truncate(body, self.body_bytes_max).to_vec(),
             body_bytes: body.len() as u64,
         };
-        let death = message.death().map(|death| {
-            json!({
-                "queue": death.queue,
-                "reason": death.reason,
-                "exchange": text(death.exchange),
-                "routing_key": text(death.routing_key),
-                "time": death.at.map(|at| at.0),
-            })
+        let death = message.death().map(|death| api::Death {
+            queue: death.queue.to_owned(),
+            reason: death.reason.to_owned(),
+            exchange: text(death.exchange),
+            routing_key: text(death.routing_key),
+            time: death.at.map(|at| at.0),
         });
-        let mut all = json!({
-            "id": message.id().to_string(),
-            "time": message.time().start().0,
-            "death": death,
-            "dead_letter_reason": header_text(message, REASON_HEADER).map(text),
-            "dead_letter_description": header_text(message, DESCRIPTION_HEADER).map(text),
-            "delayed_until": message.delayed_until.map(|at| at.0),
-            "truncated": shown.body.len() < body.len(),
-        });
-        if message.from_stream {
-            all["offset"] = message.cursor.seq.index().into();
+        api::BrowsedMessage {
+            id: message.id().to_string(),
+            time: message.time().start().0,
+            death,
+            dead_letter_reason: header_text(message, REASON_HEADER).map(text),
+            dead_letter_description: header_text(message, DESCRIPTION_HEADER).map(text),
+            delayed_until: message.delayed_until.map(|at| at.0),
+            truncated: shown.body.len() < body.len(),
+            offset: message.from_stream.then(|| message.cursor.seq.index()),
+            message: api::Message {
+                message_count: None,
+                ..messages::to_api(&shown, self.encoding)
+            },
+            properties_base64: self.is_lossless.then(|| STANDARD.encode(&shown.properties)),
         }
-        let mut common = messages::to_json(&shown, self.encoding);
-        common.as_object_mut().map(|fields| fields.shift_remove("message_count"));
-        crate::aggregate::merge(&mut all, common);
-        if self.is_lossless {
-            all["properties_base64"] = STANDARD.encode(&shown.properties).into();
-        }
-        all
     }
 }
 
@@ -315,16 +322,16 @@ fn header_text<'a>(message: &BrowsedMessage<'a>, name: &str) -> Option<&'a [u8]>
 }
 
 /// Returns the fields that tell how far a scan got.
-fn progress_json(Scanned { outline, n_visited, next }: &Scanned) -> Value {
+fn progress(Scanned { outline, n_visited, next }: &Scanned) -> api::ScanProgress {
     let ends: Vec<_> = outline.ends.iter().map(|end| format!("{:x}", end.0)).collect();
-    json!({
-        "next": next.map(|cursor| cursor.to_string()),
-        "until": ends.join("-"),
-        "scanned": n_visited,
-        "ready": outline.counts.ready,
-        "unacked": outline.counts.unacked,
-        "delayed": outline.counts.delayed,
-    })
+    api::ScanProgress {
+        next: next.map(|cursor| cursor.to_string()),
+        until: ends.join("-"),
+        scanned: *n_visited,
+        ready: outline.counts.ready,
+        unacked: outline.counts.unacked,
+        delayed: outline.counts.delayed,
+    }
 }
 
 fn parse_ends(text: &str) -> Option<Vec<Seq>> {
@@ -363,14 +370,14 @@ pub(super) fn check_not_stream(queue: &QueueMeta) -> Result<(), ApiError> {
 }
 
 /// Returns a JSON response that keeps its share of `reservation` until it is written.
-fn reply_text(text: String, mut reservation: Reservation) -> Response {
+fn reply_text(text: Vec<u8>, mut reservation: Reservation) -> Response {
     struct Reserved {
-        text: String,
+        text: Vec<u8>,
         _reservation: Reservation,
     }
     impl AsRef<[u8]> for Reserved {
         fn as_ref(&self) -> &[u8] {
-            self.text.as_bytes()
+            &self.text
         }
     }
     reservation.shrink_to(text.capacity());

@@ -1,9 +1,10 @@
 //! The items of a list. A `serde_json::Value` takes about twelve times the memory of its text, so
-//! an item is held as its source or as text, and becomes a `Value` only while it is written.
+//! an item is held as its source or as text, and becomes a `Value` only to be changed, sorted or
+//! reduced to columns.
 
 use crate::aggregate;
 use axum::body::Bytes;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use std::collections::HashMap;
@@ -30,10 +31,19 @@ pub(crate) trait Row: Send + Sync {
     /// Converts the item to JSON.
     fn to_json(&self) -> Value;
 
-    /// Returns the item's JSON text, if it is held in that form.
-    fn text(&self) -> Option<&[u8]> {
-        None
+    /// Appends the item's JSON text.
+    fn write(&self, out: &mut Vec<u8>) {
+        write_json(&self.to_json(), out);
     }
+}
+
+/// Appends a value as JSON text.
+#[expect(
+    clippy::expect_used,
+    reason = "the API's types have string keys, and a Vec takes any write"
+)]
+pub(crate) fn write_json(value: &impl Serialize, out: &mut Vec<u8>) {
+    serde_json::to_writer(out, value).expect("valid JSON");
 }
 
 /// The fields that identify an item.
@@ -71,10 +81,10 @@ impl Rows {
     }
 
     /// Collects items that `to_json` converts when they are written.
-    pub(crate) fn lazy<T: Send + Sync + 'static>(
+    pub(crate) fn lazy<T: Send + Sync + 'static, R: Serialize>(
         items: impl IntoIterator<Item = T>,
         key: impl Fn(&T) -> Key,
-        to_json: impl Fn(&T) -> Value + Send + Sync + 'static,
+        to_json: impl Fn(&T) -> R + Send + Sync + 'static,
     ) -> Self {
         let to_json = Arc::new(to_json);
         let row = |item| Lazy { key: key(&item), item, to_json: Arc::clone(&to_json) };
@@ -82,10 +92,10 @@ impl Rows {
     }
 
     /// Like [`Self::lazy`], for items that also have a client-provided name.
-    pub(crate) fn of_clients<T: Send + Sync + 'static>(
+    pub(crate) fn of_clients<T: Send + Sync + 'static, R: Serialize>(
         items: impl IntoIterator<Item = T>,
         names: impl Fn(&T) -> (Key, Option<Arc<str>>),
-        to_json: impl Fn(&T) -> Value + Send + Sync + 'static,
+        to_json: impl Fn(&T) -> R + Send + Sync + 'static,
     ) -> Self {
         let to_json = Arc::new(to_json);
         Self::of(items.into_iter().map(|item| {
@@ -116,11 +126,13 @@ impl Rows {
     }
 }
 
-impl FromIterator<Value> for Rows {
-    fn from_iter<I: IntoIterator<Item = Value>>(items: I) -> Self {
-        Self::of(items.into_iter().map(|item| Text {
-            key: Key::of(&item),
-            text: Bytes::copy_from_slice(item.to_string().as_bytes()),
+impl<T: Serialize> FromIterator<T> for Rows {
+    fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
+        let mut text = Vec::new();
+        Self::of(items.into_iter().map(|item| {
+            text.clear();
+            write_json(&item, &mut text);
+            Text::new(Bytes::copy_from_slice(&text))
         }))
     }
 }
@@ -157,12 +169,16 @@ struct Text {
 }
 
 impl Text {
+    fn new(text: Bytes) -> Self {
+        Self { key: serde_json::from_slice(&text).unwrap_or_default(), text }
+    }
+
     fn split(text: &Bytes) -> Vec<Self> {
-        let item =
-            |text: Bytes| Self { key: serde_json::from_slice(&text).unwrap_or_default(), text };
         match serde_json::from_slice::<Vec<&RawValue>>(text) {
-            Ok(all) => all.iter().map(|raw| item(text.slice_ref(raw.get().as_bytes()))).collect(),
-            Err(_) => vec![item(text.clone())],
+            Ok(all) => {
+                all.iter().map(|raw| Self::new(text.slice_ref(raw.get().as_bytes()))).collect()
+            }
+            Err(_) => vec![Self::new(text.clone())],
         }
     }
 }
@@ -181,8 +197,8 @@ impl Row for Text {
         serde_json::from_slice(&self.text).unwrap_or_default()
     }
 
-    fn text(&self) -> Option<&[u8]> {
-        Some(&self.text)
+    fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.text);
     }
 }
 
@@ -193,7 +209,7 @@ struct Lazy<T, F> {
     to_json: Arc<F>,
 }
 
-impl<T: Send + Sync, F: Fn(&T) -> Value + Send + Sync> Row for Lazy<T, F> {
+impl<T: Send + Sync, R: Serialize, F: Fn(&T) -> R + Send + Sync> Row for Lazy<T, F> {
     fn name(&self) -> Option<&str> {
         self.key.name.as_deref()
     }
@@ -203,7 +219,11 @@ impl<T: Send + Sync, F: Fn(&T) -> Value + Send + Sync> Row for Lazy<T, F> {
     }
 
     fn to_json(&self) -> Value {
-        (self.to_json)(&self.item)
+        leveret_api::to_json(&(self.to_json)(&self.item))
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        write_json(&(self.to_json)(&self.item), out);
     }
 }
 
@@ -228,6 +248,10 @@ impl<R: Row> Row for Client<R> {
 
     fn to_json(&self) -> Value {
         self.row.to_json()
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        self.row.write(out);
     }
 }
 

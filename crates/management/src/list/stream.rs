@@ -2,13 +2,15 @@
 
 use super::Rows;
 use super::columns::Columns;
-use super::rows::Row;
+use super::rows::{Row, write_json};
 use crate::budget::Workers;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse as _, Response};
 use http_body::Frame;
+use leveret_api::to_json;
 use leveret_engine::view::BoxFuture;
+use serde::Serialize;
 use serde_json::Value;
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -39,9 +41,16 @@ enum Part {
 pub(crate) struct JsonObject(JsonStream);
 
 impl JsonObject {
-    pub(crate) fn field(&mut self, key: &str, value: impl Into<Value>) {
+    pub(crate) fn field(&mut self, key: &str, value: impl Serialize) {
         self.key(key);
-        self.0.text(value.into().to_string());
+        self.0.text(to_json(&value).to_string());
+    }
+
+    /// Adds the fields of a struct, except the one called `omitted`.
+    pub(crate) fn fields_except(&mut self, all: &impl Serialize, omitted: &str) {
+        let all = to_json(all);
+        let fields = all.as_object().into_iter().flatten();
+        fields.filter(|(key, _)| *key != omitted).for_each(|(key, value)| self.field(key, value));
     }
 
     pub(crate) fn list(&mut self, key: &str, rows: Rows) {
@@ -113,13 +122,9 @@ impl JsonStream {
 }
 
 fn write(row: &dyn Row, columns: &Columns, out: &mut Vec<u8>) {
-    match row.text().filter(|_| columns.selects_all()) {
-        Some(text) => out.extend_from_slice(text),
-        #[expect(
-            clippy::expect_used,
-            reason = "a Value has string keys, and a Vec takes any write"
-        )]
-        None => serde_json::to_writer(out, &columns.project(row.to_json())).expect("valid JSON"),
+    match columns.selects_all() {
+        true => row.write(out),
+        false => write_json(&columns.project(row.to_json()), out),
     }
 }
 

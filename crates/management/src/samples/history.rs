@@ -1,7 +1,7 @@
 //! Computes rates and sample lists from one object's history, in RabbitMQ's format.
 
 use super::Series;
-use serde_json::{Map, Value, json};
+use leveret_api::{Details, OldestSample, Sample};
 use std::collections::VecDeque;
 
 /// Maximum number of samples per value in a response. This exceeds the number retained, to allow
@@ -30,13 +30,12 @@ impl<'a> History<'a> {
 
     /// Returns the `*_details` object of the value at `index`: its rate, and its samples if `range`
     /// is given.
-    pub(crate) fn details(&self, index: usize, range: Option<Range>) -> Value {
-        let mut fields = Map::new();
-        fields.insert("rate".to_owned(), json!(self.rate(index)));
+    pub(crate) fn details(&self, index: usize, range: Option<Range>) -> Details {
+        let mut details = Details { rate: self.rate(index), ..Details::default() };
         if let Some(range) = range {
-            self.insert_samples(index, range, &mut fields);
+            self.insert_samples(index, range, &mut details);
         }
-        Value::Object(fields)
+        details
     }
 
     /// Returns the change per second between the last two rounds.
@@ -58,7 +57,7 @@ impl<'a> History<'a> {
     }
 
     // rabbitmq: rabbit_mgmt_stats format_range: the newest sample first, at multiples of the step
-    fn insert_samples(&self, index: usize, range: Range, fields: &mut Map<String, Value>) {
+    fn insert_samples(&self, index: usize, range: Range, details: &mut Details) {
         let Some(&last) = self.rounds.back() else { return };
         let newest = last - last % range.step_ms;
         let count = (range.age_ms / range.step_ms).min(SAMPLES_SHOWN_MAX);
@@ -66,17 +65,17 @@ impl<'a> History<'a> {
         let samples: Vec<(u64, u64)> =
             times.map(|time| (time, self.at(time, index).unwrap_or(0))).collect();
         let sum: f64 = samples.iter().map(|(_, value)| *value as f64).sum();
-        fields.insert("avg".to_owned(), json!(sum / samples.len().max(1) as f64));
+        details.avg = Some(sum / samples.len().max(1) as f64);
         if let (Some(&(last, now)), Some(&(first, then))) = (samples.first(), samples.last()) {
-            fields.insert("avg_rate".to_owned(), json!(per_second(now, then, last - first)));
+            details.avg_rate = Some(per_second(now, then, last - first));
         }
-        let shown = samples.iter().map(|(time, value)| json!({"sample": value, "timestamp": time}));
-        fields.insert("samples".to_owned(), shown.collect());
+        let shown = samples.iter().map(|&(timestamp, sample)| Sample { sample, timestamp });
+        details.samples = Some(shown.collect());
         if range.with_oldest {
             // Older samples are padding. The time is in a `timestamp` field, which a merge with the
             // peers' responses does not sum.
             let oldest = self.series.map_or(last, |series| series.since);
-            fields.insert("leveret_oldest".to_owned(), json!({"timestamp": oldest}));
+            details.leveret_oldest = Some(OldestSample { timestamp: oldest });
         }
     }
 }
@@ -90,6 +89,8 @@ fn per_second(now: u64, then: u64, ms: u64) -> f64 {
 mod tests {
     use super::*;
     use crate::samples::Point;
+    use leveret_api::to_json;
+    use serde_json::json;
 
     fn history(points: &[(u64, u64)]) -> (VecDeque<u64>, Series) {
         let rounds = (1..=4).map(|n| n * 5000).collect();
@@ -108,7 +109,7 @@ mod tests {
         ] {
             let (rounds, series) = history(points);
             let history = History::new(&rounds, Some(&series));
-            assert_eq!(history.details(0, None), json!({"rate": rate}));
+            assert_eq!(to_json(&history.details(0, None)), json!({"rate": rate}));
         }
     }
 
@@ -116,7 +117,7 @@ mod tests {
     fn samples_are_the_values_at_multiples_of_the_step() {
         let (rounds, series) = history(&[(5000, 10), (20_000, 40)]);
         let range = Some(Range { age_ms: 10_000, step_ms: 10_000, with_oldest: false });
-        let details = History::new(&rounds, Some(&series)).details(0, range);
+        let details = to_json(&History::new(&rounds, Some(&series)).details(0, range));
         let samples =
             json!([{"sample": 40, "timestamp": 20_000}, {"sample": 10, "timestamp": 10_000}]);
         assert_eq!(details["samples"], samples);

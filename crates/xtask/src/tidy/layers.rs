@@ -12,6 +12,7 @@ struct Layer {
     reason: &'static str,
 }
 
+const API: &str = "leveret-api";
 const AUTH: &str = "leveret-auth";
 const CLIENT: &str = "leveret-client";
 const CLUSTER: &str = "leveret-cluster";
@@ -37,6 +38,7 @@ const LAYERS: &[Layer] = &[
     Layer { package: STORE, may_use: &[], reason: "the store sees slots and bytes, not AMQP" },
     Layer { package: TEXT, may_use: &[], reason: "every edge may use these functions" },
     Layer { package: TLS, may_use: &[], reason: "every user of TLS passes it plain options" },
+    Layer { package: API, may_use: &[], reason: "the broker and its tools share only the JSON" },
     Layer {
         package: ENGINE,
         may_use: &[CODEC],
@@ -64,7 +66,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: CTL,
-        may_use: &[CLIENT, MANAGEMENT, CONFIG, CODEC],
+        may_use: &[API, CLIENT, MANAGEMENT, CONFIG, CODEC],
         reason: "the tools reach a broker through its HTTP API and AMQP",
     },
     Layer {
@@ -84,7 +86,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: MANAGEMENT,
-        may_use: &[ENGINE, TEXT],
+        may_use: &[API, ENGINE, TEXT],
         reason: "the HTTP API reads and commands through the engine's traits",
     },
     Layer {
@@ -106,7 +108,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         package: SERVER,
         may_use: &[
-            CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, CLIENT, LINKS,
+            API, CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, CLIENT, LINKS,
             PERF, CTL, GIT_COMMIT, CONFIG, AUTH, DOCTOR, TLS,
         ],
         reason: "the binary may see all, but not the tests or the development commands",
@@ -118,7 +120,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: "leveret-tests",
-        may_use: &[CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, SERVER],
+        may_use: &[API, CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, SERVER],
         reason: "black-box tests and the simulator may see all that ships",
     },
     Layer {

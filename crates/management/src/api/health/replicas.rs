@@ -1,15 +1,15 @@
 //! Health checks on queue replicas: whether this node can be stopped safely, and whether every
 //! queue has a leader.
 
-use super::{App, failed, ok};
-use crate::api::{ApiResult, reply};
+use super::{App, failed_with, ok, ok_with};
+use crate::api::ApiResult;
 use crate::caller::Caller;
 use crate::filter::{FILTERING, Filter};
 use axum::extract::{Path, State};
+use leveret_api::{CriticalQueue, HealthCheck};
 use leveret_engine::QueueKind;
 use leveret_engine::queue_meta::QueueMeta;
 use leveret_engine::view::{MemberView, ReplicaSetView};
-use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -26,21 +26,21 @@ fn queues(app: &App, keep: impl Fn(&QueueMeta, &ReplicaSetView) -> bool) -> Vec<
     queues
 }
 
-fn to_json(queue: &QueueMeta) -> Value {
-    json!({
-        "name": &*queue.name,
-        "readable_name": queue.resource().to_string(),
-        "virtual_host": &*queue.vhost,
-        "type": queue.kind.name(),
-    })
+fn to_api(queue: &QueueMeta) -> CriticalQueue {
+    CriticalQueue {
+        name: queue.name.to_string(),
+        readable_name: queue.resource().to_string(),
+        virtual_host: queue.vhost.to_string(),
+        kind: queue.kind.name().to_owned(),
+    }
 }
 
 fn report(reason: &str, queues: &[Arc<QueueMeta>]) -> ApiResult {
     if queues.is_empty() {
         return ok();
     }
-    let shown: Vec<Value> = queues.iter().take(LISTED_MAX).map(|queue| to_json(queue)).collect();
-    failed(reason, json!({"queues": shown}))
+    let shown = queues.iter().take(LISTED_MAX).map(|queue| to_api(queue)).collect();
+    failed_with(reason, HealthCheck { queues: Some(shown), ..HealthCheck::default() })
 }
 
 /// Returns this node and all cluster members, or `None` unless there are at least two.
@@ -51,7 +51,10 @@ fn membership(app: &App) -> Option<(MemberView, Vec<MemberView>)> {
 }
 
 fn single_node() -> ApiResult {
-    reply(json!({"status": "ok", "reason": "single node cluster"}))
+    ok_with(HealthCheck {
+        reason: Some("single node cluster".to_owned()),
+        ..HealthCheck::default()
+    })
 }
 
 fn needs_majority(kind: QueueKind) -> bool {
@@ -76,14 +79,17 @@ fn report_or_restoring(
 
 /// Fails if stopping this node would cost the Raft group, a quorum queue or a stream its majority,
 /// and while such a queue is being restored.
-pub(super) async fn quorum_critical(State(app): State<App>, _caller: Caller) -> ApiResult {
+pub(in crate::api) async fn quorum_critical(State(app): State<App>, _caller: Caller) -> ApiResult {
     let Some((own, members)) = membership(&app) else { return single_node() };
     let voters = members.iter().filter(|member| member.votes);
     let left =
         voters.clone().filter(|voter| voter.is_running() && voter.connected && !voter.here).count();
     if own.votes && left <= voters.count() / 2 {
         let reason = "the cluster would lose its Raft majority if the target node is shut down";
-        return failed(reason, json!({"queues": []}));
+        return failed_with(
+            reason,
+            HealthCheck { queues: Some(Vec::new()), ..HealthCheck::default() },
+        );
     }
     let critical = queues(&app, |queue, view| {
         let mut ready = view.copies.iter().filter(|replica| replica.in_sync && replica.online);
@@ -98,7 +104,10 @@ pub(super) async fn quorum_critical(State(app): State<App>, _caller: Caller) -> 
 
 /// Fails if this node leads a mirrored queue that has no online, in-sync mirror, and while a
 /// mirrored queue is being restored.
-pub(super) async fn mirror_sync_critical(State(app): State<App>, _caller: Caller) -> ApiResult {
+pub(in crate::api) async fn mirror_sync_critical(
+    State(app): State<App>,
+    _caller: Caller,
+) -> ApiResult {
     let Some((own, _)) = membership(&app) else { return single_node() };
     let critical = queues(&app, |queue, view| {
         let other = |replica: &leveret_engine::view::ReplicaView| {
@@ -114,7 +123,7 @@ pub(super) async fn mirror_sync_critical(State(app): State<App>, _caller: Caller
 }
 
 /// Fails if a quorum queue or stream has no leader. The path may filter by vhost and name pattern.
-pub(super) async fn leaderless(
+pub(in crate::api) async fn leaderless(
     State(app): State<App>,
     Path(path): Path<HashMap<String, String>>,
     _caller: Caller,

@@ -9,9 +9,10 @@ use crate::error::ApiError;
 use crate::links::Phase;
 use crate::list::ListQuery;
 use axum::extract::{Path, State};
+use leveret_api::{FederationLink, LinkStatus};
 use leveret_engine::parameter::uris::without_secrets;
 use leveret_engine::view::{LinkId, LinkKind, LinkState, LinkView};
-use serde_json::{Value, json};
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 static LINKS: Listing = Listing {
@@ -65,29 +66,32 @@ fn defined(app: &App) -> Vec<LinkId> {
     app.propose.links().map(|links| links.defined()).unwrap_or_default()
 }
 
-fn to_json(app: &App, link: &LinkView) -> Value {
+fn to_json(app: &App, link: &LinkView, status: LinkStatus) -> Value {
     let id = &link.id;
-    let kind = type_name(id);
-    let mut row = json!({
-        "type": kind,
-        "vhost": &*id.vhost,
-        "upstream": &*id.upstream,
-        "id": short_id(id),
-        "status": Phase::of(&link.state).federation_status(),
-    });
-    row[kind] = json!(&*id.name);
-    row[format!("upstream_{kind}")] = json!(&*id.upstream_resource);
+    let mut row = FederationLink {
+        kind: type_name(id).to_owned(),
+        vhost: id.vhost.to_string(),
+        upstream: id.upstream.to_string(),
+        id: short_id(id),
+        status: Phase::of(&link.state).federation_status().to_owned(),
+        link: status,
+        ..FederationLink::default()
+    };
     if let LinkState::Failed(error) | LinkState::Stopped(error) = &link.state {
-        row["error"] = json!(&**error);
+        row.error = Some(error.to_string());
     }
-    // Clients need these fields in every state. The link's own fields replace them.
+    // Clients need `uri` and `consumer_tag` in every state. The link's own fields replace them.
     if !link.fields.iter().any(|(name, _)| *name == "uri") {
-        row["uri"] = json!(first_uri(app, id).unwrap_or_default());
+        row.uri = first_uri(app, id).unwrap_or_default();
     }
+    let names = (Some(id.name.to_string()), Some(id.upstream_resource.to_string()));
     if id.kind == LinkKind::FederatedQueue {
-        row["consumer_tag"] = json!(format!("federation-link-{}", id.upstream));
+        (row.queue, row.upstream_queue) = names;
+        row.consumer_tag = Some(format!("federation-link-{}", id.upstream));
+    } else {
+        (row.exchange, row.upstream_exchange) = names;
     }
-    row
+    leveret_api::to_json(&row)
 }
 
 fn type_name(id: &LinkId) -> &'static str {

@@ -90,8 +90,8 @@ impl Row for LinkRow {
         serde_json::from_str(&self.text).unwrap_or_default()
     }
 
-    fn text(&self) -> Option<&[u8]> {
-        Some(self.text.as_bytes())
+    fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self.text.as_bytes());
     }
 }
 

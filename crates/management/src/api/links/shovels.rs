@@ -12,11 +12,12 @@ use crate::list::ListQuery;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
+use leveret_api::{LinkStatus, NumberOrWord, Parameter, Shovel};
 use leveret_engine::command::Command;
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::parameter::uris::without_secrets;
 use leveret_engine::view::{LinkId, LinkKind, LinkState, LinkView};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::sync::Arc;
 
 /// The parameter component of dynamic shovels.
@@ -52,7 +53,7 @@ pub(in crate::api) async fn one(
         topology.vhost(&vhost)?.parameter(COMPONENT, &name).map(without_secrets)
     })?;
     let value = json::parameter(&found.ok_or_else(ApiError::not_found)?);
-    query.reply_one(&json!({"vhost": vhost, "component": COMPONENT, "name": name, "value": value}))
+    query.reply_one(&Parameter { vhost: Some(vhost), component: COMPONENT.to_owned(), name, value })
 }
 
 /// Deletes a shovel. Succeeds if it does not exist, and fails if it is static.
@@ -132,18 +133,19 @@ fn dynamic_id(vhost: Arc<str>, name: Arc<str>) -> LinkId {
     LinkId { kind: LinkKind::DynamicShovel, vhost, name, upstream, upstream_resource }
 }
 
-fn to_json(_: &App, link: &LinkView) -> Value {
-    let mut row = json!({"name": &*link.id.name, "type": "static"});
-    if link.id.kind == LinkKind::DynamicShovel {
-        row["type"] = json!("dynamic");
-        row["vhost"] = json!(&*link.id.vhost);
-    }
-    row["state"] = json!(Phase::of(&link.state).shovel_state());
+fn to_json(_: &App, link: &LinkView, mut status: LinkStatus) -> Value {
     if let LinkState::Failed(reason) | LinkState::Stopped(reason) = &link.state {
-        row["reason"] = json!(&**reason);
+        status.reason = Some(reason.to_string());
     }
-    let remaining = link.counts.remaining.map_or_else(|| json!("unlimited"), Value::from);
-    row["remaining_unacked"] = remaining.clone();
-    row["remaining"] = remaining;
-    row
+    let is_dynamic = link.id.kind == LinkKind::DynamicShovel;
+    leveret_api::to_json(&Shovel {
+        name: link.id.name.to_string(),
+        kind: if is_dynamic { "dynamic" } else { "static" }.to_owned(),
+        vhost: is_dynamic.then(|| link.id.vhost.to_string()),
+        state: Phase::of(&link.state).shovel_state().to_owned(),
+        remaining_unacked: NumberOrWord::limit(link.counts.remaining),
+        remaining: NumberOrWord::limit(link.counts.remaining),
+        status,
+        ..Shovel::default()
+    })
 }

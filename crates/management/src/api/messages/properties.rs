@@ -6,7 +6,7 @@ use crate::json;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use leveret_engine::view::{Properties, PropertiesWriter, Table, TableView, TableWriter};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 /// Converts encoded properties to JSON, omitting those that are not set.
 // rabbitmq: a message without properties has an empty list
@@ -27,7 +27,7 @@ pub(in crate::api) fn to_json(bytes: &[u8]) -> Value {
         ("content_type", properties.content_type()),
     ] {
         if let Some(text) = text {
-            put(key, json!(String::from_utf8_lossy(text)));
+            put(key, String::from_utf8_lossy(text).into());
         }
     }
     for (key, number) in [
@@ -36,13 +36,16 @@ pub(in crate::api) fn to_json(bytes: &[u8]) -> Value {
         ("delivery_mode", properties.delivery_mode().map(u64::from)),
     ] {
         if let Some(number) = number {
-            put(key, json!(number));
+            put(key, number.into());
         }
     }
     if let Some(headers) = properties.headers() {
-        put("headers", Table::try_from(headers).map_or(Value::Null, |table| json::table(&table)));
+        put(
+            "headers",
+            Table::try_from(headers).map_or(Value::Null, |table| json::table(&table).into()),
+        );
     }
-    if fields.is_empty() { json!([]) } else { Value::Object(fields) }
+    if fields.is_empty() { Value::Array(Vec::new()) } else { Value::Object(fields) }
 }
 
 /// Encodes the `properties` field of a request body. Unknown keys are ignored. The field
@@ -184,6 +187,7 @@ fn number<N: TryFrom<u64>>(given: &Map<String, Value>, key: &str) -> Result<Opti
 mod tests {
     use super::*;
     use leveret_engine::view::Value as Field;
+    use serde_json::json;
 
     fn encode(headers: &[(&str, Field)], rest: PropertiesWriter<'_>) -> Vec<u8> {
         let fields = headers.iter().map(|(key, value)| ((*key).to_owned(), value.clone()));

@@ -6,6 +6,7 @@ use crate::body::Fields;
 use crate::error::ApiError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use leveret_api::{PublishRequest, to_json};
 use leveret_engine::limits::TTL_MS_MAX;
 use leveret_engine::view::Properties;
 use serde_json::{Map, Value, json};
@@ -97,12 +98,12 @@ impl SavedMessage {
             (STANDARD.encode(&self.body), "base64")
         };
         let shown = Some(properties::to_json(&self.properties)).filter(Value::is_object);
-        json!({
-            "routing_key": routing_key,
-            "properties": shown.unwrap_or_else(|| json!({})),
-            "properties_base64": STANDARD.encode(&self.properties),
-            "payload": payload,
-            "payload_encoding": encoding,
+        to_json(&PublishRequest {
+            routing_key: routing_key.to_owned(),
+            properties: shown.unwrap_or_else(|| Map::new().into()),
+            properties_base64: Some(STANDARD.encode(&self.properties)),
+            payload,
+            payload_encoding: encoding.to_owned(),
         })
     }
 }

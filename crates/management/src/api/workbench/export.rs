@@ -21,6 +21,9 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+/// The media type of an export.
+pub(in crate::api) const JSON_LINES: &str = "application/x-ndjson";
+
 pub(in crate::api) async fn get(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
@@ -43,7 +46,7 @@ pub(in crate::api) async fn get(
         return Ok(first);
     }
     let body = Body::new(Lines(Some(Box::pin(export.convert(first)))));
-    let headers = [(CONTENT_TYPE, "application/x-ndjson".to_owned()), (CONTENT_DISPOSITION, file)];
+    let headers = [(CONTENT_TYPE, JSON_LINES.to_owned()), (CONTENT_DISPOSITION, file)];
     Ok((headers, body).into_response())
 }
 

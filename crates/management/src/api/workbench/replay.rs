@@ -8,9 +8,9 @@ use crate::body::{Fields, RequestBody};
 use crate::caller::Caller;
 use crate::error::ApiError;
 use axum::extract::{Path, State};
+use leveret_api::Replayed;
 use leveret_engine::auth::User;
 use leveret_engine::view::{Properties, Replay};
-use serde_json::json;
 use std::sync::Arc;
 
 const FIELDS: [&str; 5] = ["to", "payload", "payload_encoding", "properties", "keep"];
@@ -48,7 +48,7 @@ pub(in crate::api) async fn post(
     let keeps_original = fields.flag("keep")?;
     let replay = Replay { user, source, id, to, properties, body, keeps_original };
     let replayed = find_workbench(&app)?.replay(replay).await?;
-    reply(json!({"queue": &*replayed.queue, "removed": replayed.is_removed}))
+    reply(Replayed { queue: replayed.queue.to_string(), removed: replayed.is_removed })
 }
 
 fn edited_body(app: &App, fields: &Fields) -> Result<Option<Vec<u8>>, ApiError> {

@@ -1,9 +1,9 @@
 //! [`Summary`]: counts messages by the queue and the reason of their first death.
 
 use super::{REASON_HEADER, header_text};
+use leveret_api as api;
 use leveret_engine::Timestamp;
 use leveret_engine::browse::BrowsedMessage;
-use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -61,25 +61,30 @@ impl Summary {
     }
 
     /// Returns the groups, largest first, and the totals.
-    pub(super) fn into_json(self) -> Value {
+    pub(super) fn into_api(self) -> api::Summary {
         let mut groups = Vec::from_iter(self.groups);
         groups.sort_by_key(|(_, group)| Reverse(group.n));
         let n_grouped: u64 = groups.iter().map(|(_, group)| group.n).sum();
         let groups = groups.iter().map(|(names, group)| {
-            let [queue, reason, given] =
-                names.each_ref().map(|name| name.as_deref().map(String::from_utf8_lossy));
-            json!({
-                "queue": queue,
-                "reason": reason,
-                "dead_letter_reason": given,
-                "count": group.n,
-                "bytes": group.body_bytes,
-                "oldest": group.oldest.0,
-                "newest": group.newest.0,
-            })
+            let [queue, reason, dead_letter_reason] = names
+                .each_ref()
+                .map(|name| name.as_deref().map(|it| String::from_utf8_lossy(it).into_owned()));
+            api::SummaryGroup {
+                queue,
+                reason,
+                dead_letter_reason,
+                count: group.n,
+                bytes: group.body_bytes,
+                oldest: group.oldest.0,
+                newest: group.newest.0,
+            }
         });
-        let groups: Vec<_> = groups.collect();
-        json!({"groups": groups, "other": self.n_other, "matched": n_grouped + self.n_other})
+        api::Summary {
+            groups: groups.collect(),
+            other: self.n_other,
+            matched: n_grouped + self.n_other,
+            ..api::Summary::default()
+        }
     }
 }
 
@@ -87,6 +92,7 @@ impl Summary {
 mod tests {
     use super::super::filter::tests::{dead_in, with_message};
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn groups_are_bounded_in_number_and_size() {
@@ -95,7 +101,7 @@ mod tests {
         for queue in ["x".repeat(NAME_BYTES_MAX + 1)].into_iter().chain(names).chain(["7".into()]) {
             with_message(&dead_in(&queue), |message| summary.add(message));
         }
-        let all = summary.into_json();
+        let all = api::to_json(&summary.into_api());
         assert_eq!(all["groups"].as_array().unwrap().len(), GROUPS_MAX);
         assert_eq!((&all["other"], &all["matched"]), (&json!(2), &json!(GROUPS_MAX + 3)));
         let largest = json!({

@@ -1,0 +1,105 @@
+//! The document that exports and imports the topology.
+
+use crate::{
+    Binding, GlobalParameter, Limits, Object, Parameter, Permission, Policy, TopicPermission, User,
+    VhostMetadata,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The definitions of a cluster or of one virtual host. An import needs none of the fields.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Definitions {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rabbit_version: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rabbitmq_version: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub product_name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub product_version: Option<String>,
+    /// `cluster` or `single_virtual_host`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rabbitmq_definition_format: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub explanation: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub original_cluster_name: Option<String>,
+    /// Only for a cluster, as are the next four lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub users: Option<Vec<User>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vhosts: Option<Vec<VhostDefinition>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub permissions: Option<Vec<Permission>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub topic_permissions: Option<Vec<TopicPermission>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub global_parameters: Option<Vec<GlobalParameter>>,
+    /// Only for one vhost, as are the next four fields.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub original_vhost_name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub description: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tags: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metadata: Option<VhostMetadata>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limits: Option<Limits>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parameters: Option<Vec<Parameter>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub policies: Option<Vec<Policy>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queues: Option<Vec<QueueDefinition>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exchanges: Option<Vec<ExchangeDefinition>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bindings: Option<Vec<Binding>>,
+}
+
+/// The fields that create a virtual host. Older importers read the description and tags outside
+/// `metadata`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct VhostDefinition {
+    pub description: String,
+    pub tags: Vec<String>,
+    pub metadata: VhostMetadata,
+    pub limits: Limits,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+}
+
+/// The fields that declare a queue.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct QueueDefinition {
+    pub name: String,
+    /// Absent in the definitions of one vhost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vhost: Option<String>,
+    pub durable: bool,
+    pub auto_delete: bool,
+    pub arguments: Object,
+    #[serde(rename = "type")]
+    pub kind: String,
+}
+
+/// The fields that declare an exchange.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ExchangeDefinition {
+    pub name: String,
+    /// Absent in the definitions of one vhost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vhost: Option<String>,
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub durable: bool,
+    pub auto_delete: bool,
+    pub internal: bool,
+    pub arguments: Object,
+}

@@ -1,0 +1,45 @@
+//! The requests and responses of the HTTP API, which the broker writes and its tools read.
+//!
+//! Doc comments become the descriptions of the OpenAPI document and of the reference pages, so
+//! their links are relative to `docs/reference`. A field is `null` if it is an `Option`, and absent
+//! instead if it also has `skip_serializing_if`.
+//!
+//! Tools talk to other releases and to RabbitMQ, so every struct has defaults, states are strings,
+//! and responses are parsed with [`read`].
+//!
+//! This crate is internal.
+
+#![doc(hidden)]
+#![forbid(unsafe_code)]
+
+mod clients;
+mod common;
+pub mod control;
+mod definitions;
+mod json;
+mod links;
+mod messages;
+mod nodes;
+pub mod openapi;
+mod overview;
+mod queues;
+mod routing;
+mod stats;
+mod users;
+mod vhosts;
+mod workbench;
+
+pub use clients::*;
+pub use common::*;
+pub use definitions::*;
+pub use json::{Object, read, read_list, to_json};
+pub use links::*;
+pub use messages::*;
+pub use nodes::*;
+pub use overview::*;
+pub use queues::*;
+pub use routing::*;
+pub use stats::*;
+pub use users::*;
+pub use vhosts::*;
+pub use workbench::*;

@@ -1,0 +1,74 @@
+//! Exchanges and bindings.
+
+use crate::{ExchangeDefinition, MessageStats, Object};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// An exchange.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Exchange {
+    #[serde(flatten)]
+    pub definition: ExchangeDefinition,
+    /// The user who declared it.
+    pub user_who_performed_action: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub policy: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message_stats: Option<MessageStats>,
+    /// Empty, and only in a single exchange.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub incoming: Option<Vec<Value>>,
+    /// Empty, and only in a single exchange.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outgoing: Option<Vec<Value>>,
+}
+
+/// Declares an exchange.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ExchangeRequest {
+    /// The default is `direct`.
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
+    /// The default is `false`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub durable: Option<bool>,
+    /// The default is `false`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub auto_delete: Option<bool>,
+    /// The default is `false`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub internal: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub arguments: Option<Object>,
+}
+
+/// A binding.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Binding {
+    pub source: String,
+    /// Absent in the definitions of one vhost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vhost: Option<String>,
+    pub destination: String,
+    /// `queue` or `exchange`.
+    pub destination_type: String,
+    pub routing_key: String,
+    pub arguments: Object,
+    /// Identifies the binding in a path. Absent in definitions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub properties_key: Option<String>,
+}
+
+/// Creates a binding.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct BindingRequest {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub routing_key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub arguments: Option<Object>,
+}
