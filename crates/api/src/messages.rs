@@ -82,7 +82,7 @@ pub struct ImportedMessage {
 
 /// The result of an import.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
+// No default: a tool deletes the originals once it has read `put`.
 pub struct Imported {
     /// The number of messages that were stored.
     pub put: u64,

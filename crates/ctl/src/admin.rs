@@ -19,6 +19,7 @@ use arguments::Invocation;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use endpoint::Endpoint;
+use leveret_api::Published;
 use leveret_client::http::Method;
 use listing::Listing;
 use operations::Operation;
@@ -235,7 +236,9 @@ impl Command {
             response => response?,
         };
         self.report(&match operation.verb {
-            "publish" if response["routed"] == true => "Message published".to_owned(),
+            "publish" if leveret_api::read::<Published>(&response).routed => {
+                "Message published".to_owned()
+            }
             "publish" => "Message published but NOT routed".to_owned(),
             verb => format!("{} {verb}d", operation.object),
         });

@@ -6,7 +6,8 @@ use crate::output::{print_json, print_text, printable};
 use crate::target::{LocalHost, Target};
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use leveret_client::http::Method;
+use leveret_api::control::{ClusterStatus, Joined, UnderReplicated, UnderReplicatedQueue};
+use leveret_api::read;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -62,8 +63,8 @@ enum Verb {
     },
     /// Show the nodes of the cluster and its feature level.
     ///
-    /// The `votes` column is `leads` for the Raft leader and `yes` for other voters. `leads` counts
-    /// the queues that a node leads, and `copies` counts its queue replicas. `version` is
+    /// The `voter` column is `leader` for the Raft leader and `yes` for other voters. `leaders`
+    /// counts the queues that a node leads, and `replicas` counts its queue replicas. `version` is
     /// `unknown` for a node that does not answer, or that runs 0.2.0 or older.
     Status {
         /// Print the status as JSON.
@@ -107,55 +108,50 @@ pub(crate) async fn forget(target: &Target, node: String) -> anyhow::Result<Stri
 
 impl Verb {
     async fn run(&self, target: &Target) -> anyhow::Result<String> {
-        let post =
-            |path, body: Value| async move { target.call(Method::POST, path, Some(&body)).await };
         Ok(match self {
             Self::Init => {
-                let response = post(INIT, json!({})).await?;
-                await_restart(target, |status| status["cluster"] == response["cluster"]).await?;
+                let created: Joined = read(&target.post(INIT, &json!({})).await?);
+                await_restart(target, created.cluster.as_deref()).await?;
                 format!(
                     "created cluster {}; on every other node, run: leveret cluster join THIS_NODE:PORT",
-                    text(&response["cluster"])
+                    created.cluster.unwrap_or_default()
                 )
             }
             Self::Join { seed } => {
-                let response = post(JOIN, json!(Seed { seed: seed.clone() })).await?;
-                await_restart(target, |status| status["cluster"] == response["cluster"]).await?;
-                format!(
-                    "joined cluster {} as node {}",
-                    text(&response["cluster"]),
-                    response["node"]
-                )
+                let joined: Joined = read(&target.post(JOIN, &Seed { seed: seed.clone() }).await?);
+                await_restart(target, joined.cluster.as_deref()).await?;
+                joined_line(joined)
             }
             Self::Leave => {
-                post(LEAVE, json!({})).await?;
-                await_restart(target, |status| status["cluster"].is_null()).await?;
+                target.post(LEAVE, &json!({})).await?;
+                await_restart(target, None).await?;
                 "left the cluster; this broker is now standalone and empty".into()
             }
             Self::Forget { node } => {
-                post(FORGET, json!(Named { node: node.clone() })).await?;
+                target.post(FORGET, &Named { node: node.clone() }).await?;
                 format!("removed node {node} from the cluster")
             }
             Self::TransferLeader { node } => {
-                post(TRANSFER, json!(Named { node: node.clone() })).await?;
+                target.post(TRANSFER, &Named { node: node.clone() }).await?;
                 format!("node {node} is the Raft leader")
             }
             Self::FeatureLevelMax { level } => {
-                let status = target.call(Method::GET, STATUS, None).await?;
-                let current = status["feature_level"].as_u64();
-                if let Some(current) = current.filter(|current| *current > u64::from(*level)) {
-                    let subject = if status["cluster"].is_null() { "broker" } else { "cluster" };
+                let status: ClusterStatus = target.read(STATUS).await?;
+                if let Some(current) = status.feature_level.filter(|current| current > level) {
+                    let subject = if status.cluster.is_none() { "broker" } else { "cluster" };
                     bail!(
                         "the {subject} is already at feature level {current}, which cannot be lowered"
                     );
                 }
-                post(CONFIGURATION, json!({"cluster": {"feature_level_max": level}})).await?;
+                target
+                    .post(CONFIGURATION, &json!({"cluster": {"feature_level_max": level}}))
+                    .await?;
                 format!(
                     "this node allows feature levels up to {level}, until its next start or SIGHUP"
                 )
             }
             Self::Status { json } => {
-                let status = target.call(Method::GET, STATUS, None).await?;
+                let status = target.get(STATUS).await?;
                 if *json {
                     serde_json::to_string_pretty(&status)?
                 } else {
@@ -166,15 +162,12 @@ impl Verb {
     }
 }
 
-/// Waits until the broker has restarted and its cluster status satisfies `is_done`.
-pub(crate) async fn await_restart(
-    target: &Target,
-    is_done: impl Fn(&Value) -> bool,
-) -> anyhow::Result<()> {
+/// Waits until the broker has restarted as a node of `cluster`, or standalone for `None`.
+pub(crate) async fn await_restart(target: &Target, cluster: Option<&str>) -> anyhow::Result<()> {
     let poll = async {
         loop {
-            match target.call(Method::GET, STATUS, None).await {
-                Ok(status) if is_done(&status) => return,
+            match target.read::<ClusterStatus>(STATUS).await {
+                Ok(status) if status.cluster.as_deref() == cluster => return,
                 _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
@@ -188,71 +181,74 @@ pub(crate) async fn await_restart(
     Ok(())
 }
 
-fn text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+pub(crate) fn joined_line(Joined { cluster, node, .. }: Joined) -> String {
+    format!("joined cluster {} as node {}", cluster.unwrap_or_default(), node.unwrap_or_default())
 }
 
 /// Formats the cluster status as a table. Reads the JSON keys that brokers of every release send.
 fn format_status(status: &Value) -> String {
-    if status["cluster"].is_null() {
-        let ready = status["ready"] == true;
-        let next = if ready {
+    let status: ClusterStatus = read(status);
+    let own = build(status.version.as_deref(), status.commit.as_deref());
+    let mut release = Vec::from_iter(own.map(|build| format!("this node runs leveret {build}")));
+    release.extend(feature_level(&status));
+    let Some(cluster) = &status.cluster else {
+        let next = if status.ready == Some(true) {
             "create one with `leveret cluster init`, or join one with `leveret cluster join HOST:PORT`"
         } else {
             "to enable clustering, start it with `cluster.listen` and `cluster.secret`"
         };
-        let mut lines = vec![format!("this broker belongs to no cluster; {next}")];
-        lines.extend(build(status).map(|build| format!("this node runs leveret {build}")));
-        lines.extend(feature_level(status));
-        return lines.join("\n");
-    }
+        release.insert(0, format!("this broker belongs to no cluster; {next}"));
+        return release.join("\n");
+    };
     let mut lines =
-        vec![format!("cluster {}, this is node {}", text(&status["cluster"]), status["node"])];
-    if status["leader"].is_null() {
+        vec![format!("cluster {cluster}, this is node {}", status.node.unwrap_or_default())];
+    if status.leader.flatten().is_none() {
         lines.push("no Raft leader: a majority of the voters is not connected".into());
     }
-    lines.extend(build(status).map(|build| format!("this node runs leveret {build}")));
-    lines.extend(feature_level(status));
+    lines.extend(release);
     lines.push(String::new());
     let headers =
-        ["node", "name", "address", "role", "state", "votes", "leads", "copies", "version"];
+        ["node", "name", "address", "role", "state", "voter", "leaders", "replicas", "version"];
     let mut rows = vec![headers.map(str::to_owned)];
-    for node in status["nodes"].as_array().into_iter().flatten() {
-        let votes = match (node["votes"] == true, node["leads_agreement"] == true) {
-            (_, true) => "leads",
+    for node in status.nodes.unwrap_or_default() {
+        let voter = match (node.votes, node.leads_agreement) {
+            (_, true) => "leader",
             (true, _) => "yes",
             _ => "no",
         };
-        let state = match node["state"].as_str().unwrap_or_default() {
-            "up" if node["connected"] == false => "unreached",
-            state => state,
-        };
-        let cells =
-            ["node", "name", "address", "role", "leads", "copies"].map(|key| text(&node[key]));
-        let [number, name, address, role, leads, copies] = cells;
-        let (state, votes) = (state.into(), votes.into());
-        let version = build(node).unwrap_or_else(|| "unknown".into());
-        rows.push([number, name, address, role, state, votes, leads, copies, version]);
+        let is_unreached = node.state == "up" && node.connected == Some(false);
+        let version = build(node.version.as_deref(), node.commit.as_deref());
+        rows.push([
+            node.node.to_string(),
+            node.name,
+            node.address.unwrap_or_default(),
+            node.role,
+            if is_unreached { "unreached".to_owned() } else { node.state },
+            voter.to_owned(),
+            node.leads.to_string(),
+            node.copies.to_string(),
+            version.unwrap_or_else(|| "unknown".into()),
+        ]);
     }
     lines.extend(layout::columns(rows, 6));
-    lines.extend(under_replicated(&status["under_replicated"]));
+    lines.extend(under_replicated(status.under_replicated.unwrap_or_default()));
     lines.join("\n")
 }
 
 /// Formats the version and commit of the broker or of a member, if the status has them.
-fn build(of: &Value) -> Option<String> {
-    Some(format!("{} ({})", of["version"].as_str()?, of["commit"].as_str()?))
+fn build(version: Option<&str>, commit: Option<&str>) -> Option<String> {
+    Some(format!("{} ({})", version?, commit?))
 }
 
 /// Formats the queues that have fewer in-sync replicas than their target, if there are any.
-fn under_replicated(found: &Value) -> Vec<String> {
-    let Some(count) = found["count"].as_u64().filter(|count| *count > 0) else { return Vec::new() };
+fn under_replicated(UnderReplicated { count, queues }: UnderReplicated) -> Vec<String> {
+    if count == 0 {
+        return Vec::new();
+    }
     let mut lines = vec![String::new(), format!("under-replicated queues: {count}")];
     let mut n_unlisted = count;
-    for queue in found["queues"].as_array().into_iter().flatten() {
-        let [name, vhost, in_sync, target] =
-            ["name", "vhost", "in_sync", "target"].map(|key| text(&queue[key]));
-        let next = match queue["restoring"] == true {
+    for UnderReplicatedQueue { vhost, name, in_sync, target, restoring } in queues {
+        let next = match restoring {
             true => "being restored",
             false => "start its nodes, add a node, or run `leveret ctl grow`",
         };
@@ -265,14 +261,12 @@ fn under_replicated(found: &Value) -> Vec<String> {
 
 /// Formats the feature level and the nodes that block its increase. Returns no lines for a broker
 /// whose release has no feature levels.
-fn feature_level(status: &Value) -> Vec<String> {
-    let (level, supported) = (&status["feature_level"], &status["feature_level_supported"]);
-    if level.is_null() {
-        return Vec::new();
-    }
+fn feature_level(status: &ClusterStatus) -> Vec<String> {
+    let Some(level) = status.feature_level else { return Vec::new() };
+    let supported = status.feature_level_supported;
     let mut lines = vec![format!("feature level {level} (this node supports level {supported})")];
-    for blocker in status["feature_level_blockers"].as_array().into_iter().flatten() {
-        let (name, reason) = (text(&blocker["name"]), text(&blocker["reason"]));
+    for blocker in &status.feature_level_blockers {
+        let (name, reason) = (blocker.name.as_deref().unwrap_or("a removed node"), &blocker.reason);
         lines.push(format!("  held back by {name}, which {reason}"));
     }
     lines
@@ -294,7 +288,9 @@ mod tests {
         let status = json!({"cluster": "0a", "node": 1, "leader": 1, "nodes": nodes});
         let text = format_status(&status);
         let line = |name| text.lines().find(|line| line.contains(name)).unwrap();
-        assert!(line("rabbit@1").contains("leads"), "{text}");
+        assert!(line("rabbit@1").contains("leader"), "{text}");
+        let headers = Vec::from_iter(line("address").split_whitespace());
+        assert_eq!(headers[5..8], ["voter", "leaders", "replicas"]);
         assert!(line("rabbit@2").contains("unreached"), "{text}");
     }
 

@@ -21,6 +21,7 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use connection::{Endpoint, Message};
 use interrupt::Interrupt;
+use leveret_api::{Definitions, ExchangeDefinition, Overview, Queue, read, read_list};
 use leveret_client::Uri;
 use leveret_client::http::Method;
 use requeue::Requeuer;
@@ -101,6 +102,7 @@ pub fn run(mut args: MigrateArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
         let detail = async || progress::object_counts(&args.target).await;
         let import = progress::shown("Definitions", import, detail).await;
         import.context("cannot import the definitions of the old broker")?;
+        let definitions: Definitions = read(&definitions);
         print_line(&import_summary(&definitions));
         if let Some(warning) = access::guest_warning(&definitions, &args.target).await {
             print_line(warning);
@@ -133,14 +135,14 @@ async fn fetch(from: &Target, path: &str, is_valid: fn(&Value) -> bool) -> anyho
 
 /// Whether a broker is a RabbitMQ 3.x. Older releases of leveret advertise 3.x without its rules.
 async fn is_3_series(broker: &Target) -> bool {
-    let overview = broker.get("/api/overview").await.unwrap_or_default();
-    text(&overview["rabbitmq_version"]).starts_with("3.")
-        && !text(&overview["erlang_full_version"]).starts_with("leveret")
+    let overview: Overview = broker.read("/api/overview").await.unwrap_or_default();
+    overview.rabbitmq_version.starts_with("3.")
+        && !overview.erlang_full_version.starts_with("leveret")
 }
 
 async fn advertises_3_series(broker: &Target) -> bool {
-    let overview = broker.get("/api/overview").await.unwrap_or_default();
-    text(&overview["rabbitmq_version"]).starts_with("3.")
+    let overview: Overview = broker.read("/api/overview").await.unwrap_or_default();
+    overview.rabbitmq_version.starts_with("3.")
 }
 
 /// Adds the internal exchanges, which RabbitMQ 4 omits from its definitions.
@@ -148,39 +150,39 @@ async fn advertises_3_series(broker: &Target) -> bool {
 fn add_internal_exchanges(definitions: &mut Value, exchanges: &Value) {
     let Some(known) = definitions["exchanges"].as_array_mut() else { return };
     for exchange in exchanges.as_array().into_iter().flatten() {
-        let is_same = |other: &Value| {
-            other["vhost"] == exchange["vhost"] && other["name"] == exchange["name"]
-        };
-        let is_user_defined = !text(&exchange["name"]).starts_with("amq.");
-        if is_user_defined && exchange["internal"] == true && !known.iter().any(is_same) {
+        let ExchangeDefinition { vhost, name, internal, .. } = read(exchange);
+        let is_same = |other: ExchangeDefinition| other.vhost == vhost && other.name == name;
+        if internal && !name.starts_with("amq.") && !known.iter().map(read).any(is_same) {
             known.push(exchange.clone());
         }
     }
 }
 
-fn has_links(definitions: &Value) -> bool {
-    let mut parameters = definitions["parameters"].as_array().into_iter().flatten();
-    parameters.any(|it| matches!(it["component"].as_str(), Some("shovel" | "federation-upstream")))
+fn has_links(definitions: &Definitions) -> bool {
+    let mut parameters = definitions.parameters.iter().flatten();
+    parameters.any(|it| matches!(&*it.component, "shovel" | "federation-upstream"))
 }
 
-fn import_summary(definitions: &Value) -> String {
-    let count = |section: &str| {
-        let n = definitions[section].as_array().map_or(0, Vec::len);
-        format!("{n} {section}")
-    };
-    let sections =
-        ["vhosts", "users", "permissions", "policies", "exchanges", "queues", "bindings"];
-    format!("Imported: {}.", sections.map(count).join(", "))
+fn import_summary(all: &Definitions) -> String {
+    let sections = [
+        ("vhosts", all.vhosts.iter().flatten().count()),
+        ("users", all.users.iter().flatten().count()),
+        ("permissions", all.permissions.iter().flatten().count()),
+        ("policies", all.policies.iter().flatten().count()),
+        ("exchanges", all.exchanges.iter().flatten().count()),
+        ("queues", all.queues.iter().flatten().count()),
+        ("bindings", all.bindings.iter().flatten().count()),
+    ];
+    format!("Imported: {}.", sections.map(|(section, n)| format!("{n} {section}")).join(", "))
 }
 
 async fn move_messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::Result<ExitCode> {
-    let queues = fetch(from, "/api/queues", Value::is_array).await?;
-    let is_wanted = |queue: &&Value| {
-        args.vhost.as_ref().is_none_or(|only| only == text(&queue["vhost"]))
-            && (args.queue.is_empty() || args.queue.iter().any(|only| only == text(&queue["name"])))
-    };
-    let queues: Vec<&Value> = queues.as_array().into_iter().flatten().filter(is_wanted).collect();
-    let is_missing = |name: &&String| !queues.iter().any(|queue| text(&queue["name"]) == *name);
+    let mut queues: Vec<Queue> = read_list(&fetch(from, "/api/queues", Value::is_array).await?);
+    queues.retain(|queue| {
+        args.vhost.as_ref().is_none_or(|only| *only == queue.vhost)
+            && (args.queue.is_empty() || args.queue.contains(&queue.name))
+    });
+    let is_missing = |name: &&String| !queues.iter().any(|queue| queue.name == **name);
     let missing = args.queue.iter().filter(is_missing);
     let mut incomplete: Vec<String> =
         missing.map(|name| format!("{name}: the old broker has no such queue")).collect();
@@ -192,15 +194,15 @@ async fn move_messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::
     }
     let interrupt = Interrupt::listen().context("cannot handle signals")?;
     let (mut n_moved, mut has_copies) = (0, false);
-    for queue in queues {
-        let (vhost, name) = (text(&queue["vhost"]), text(&queue["name"]));
+    for queue in &queues {
+        let (vhost, name) = (&*queue.vhost, &*queue.name);
         let mut outcome = Outcome::default();
         let endpoint = Endpoint { uri: uri.with_vhost(vhost), trust: &args.target };
         if let Err(error) = move_queue(&endpoint, queue, &interrupt, &mut outcome).await {
             outcome.problems.insert(0, access::explain(&error, &endpoint.uri, &args.target).await);
-        } else if queue["type"] == "stream" {
+        } else if queue.kind == "stream" {
             // Its consumers take no messages away.
-        } else if let Some(n @ 1..) = queue["messages_unacknowledged"].as_u64() {
+        } else if let Some(n @ 1..) = queue.messages_unacknowledged {
             outcome
                 .problems
                 .push(format!("consumers of the old broker hold {n} unacknowledged messages"));
@@ -216,7 +218,7 @@ async fn move_messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::
             print_line(&format!("{name} in {vhost}: {} messages", outcome.n_moved));
         }
         n_moved += outcome.n_moved;
-        has_copies |= outcome.n_moved > 0 && queue["type"] == "stream";
+        has_copies |= outcome.n_moved > 0 && queue.kind == "stream";
         if !outcome.problems.is_empty() {
             incomplete.push(format!("{name} in {vhost}: {}", outcome.problems.join("; ")));
         }
@@ -248,15 +250,15 @@ struct Outcome {
 /// Moves or copies the messages of a queue, according to its type.
 async fn move_queue(
     endpoint: &Endpoint<'_>,
-    queue: &Value,
+    queue: &Queue,
     interrupt: &Interrupt,
     outcome: &mut Outcome,
 ) -> anyhow::Result<()> {
-    if queue["exclusive"] == true {
+    if queue.exclusive {
         bail!("an exclusive queue is accessible only to its own connection");
     }
     interrupt.check().context("not started")?;
-    if queue["type"] == "stream" {
+    if queue.kind == "stream" {
         return stream::copy(endpoint, queue, interrupt, outcome).await;
     }
     drain(endpoint, queue, interrupt, outcome).await
@@ -265,11 +267,11 @@ async fn move_queue(
 /// Moves the ready messages of a queue. `queue` is its entry in the old broker's HTTP API.
 async fn drain(
     endpoint: &Endpoint<'_>,
-    queue: &Value,
+    queue: &Queue,
     interrupt: &Interrupt,
     outcome: &mut Outcome,
 ) -> anyhow::Result<()> {
-    let (vhost, name) = (text(&queue["vhost"]), text(&queue["name"]));
+    let (vhost, name) = (&*queue.vhost, &*queue.name);
     let mut source = Source::open(endpoint, name, interrupt.clone())?;
     outcome.n_consumers = source.n_consumers();
     if source.is_empty() {
@@ -321,14 +323,10 @@ fn fill_batch(source: &mut Source, batch: &mut Vec<Message>) -> anyhow::Result<b
 }
 
 /// Returns a queue's numeric limit: the lower of the argument `x-KEY` and the policy key `KEY`.
-fn limit(queue: &Value, key: &str) -> Option<u64> {
+fn limit(queue: &Queue, key: &str) -> Option<u64> {
     let values =
-        [&queue["arguments"][format!("x-{key}")], &queue["effective_policy_definition"][key]];
-    values.into_iter().filter_map(Value::as_u64).min()
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+        [queue.arguments.get(&format!("x-{key}")), queue.effective_policy_definition.get(key)];
+    values.into_iter().flatten().filter_map(Value::as_u64).min()
 }
 
 #[cfg(test)]
@@ -345,7 +343,11 @@ mod tests {
         let all = ["outer", "known", "inner", "amq.rabbitmq.trace"];
         let all: Vec<Value> = all.iter().map(|name| exchange(name, *name != "outer")).collect();
         add_internal_exchanges(&mut definitions, &json!(all));
-        let names = definitions["exchanges"].as_array().unwrap().iter().map(|x| text(&x["name"]));
+        let names = definitions["exchanges"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|x| x["name"].as_str().unwrap());
         assert_eq!(names.collect::<Vec<_>>(), ["outer", "known", "inner"]);
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::target::Target;
 use indicatif::{ProgressBar, ProgressStyle};
+use leveret_api::{ObjectTotals, Overview};
 use leveret_client::escape;
 use std::future::Future;
 use std::io::IsTerminal as _;
@@ -109,14 +110,12 @@ pub async fn shown<T>(
 /// Describes the broker's current exchange and queue counts, as the detail of an import's progress
 /// line.
 pub(crate) async fn object_counts(target: &Target) -> String {
-    let overview = target.get("/api/overview?columns=object_totals").await.unwrap_or_default();
-    let totals = &overview["object_totals"];
-    match (totals["exchanges"].as_u64(), totals["queues"].as_u64()) {
-        (Some(exchanges), Some(queues)) => {
-            format!(", the broker has {exchanges} exchanges and {queues} queues")
-        }
-        _ => String::new(),
-    }
+    let overview = target.read::<Overview>("/api/overview?columns=object_totals").await;
+    let Ok(Overview { object_totals: ObjectTotals { exchanges, queues, .. }, .. }) = overview
+    else {
+        return String::new();
+    };
+    format!(", the broker has {exchanges} exchanges and {queues} queues")
 }
 
 #[cfg(test)]

@@ -11,11 +11,14 @@ use crate::failure::Failure;
 use crate::reason;
 use crate::socket_path::SocketPath;
 use anyhow::bail;
+use leveret_api::{ErrorBody, read, read_list, to_json};
 use leveret_client::http::{
     self, HttpClient, HttpError, HttpOptions, HttpUrl, Method, Redirects, StatusCode, header,
 };
 use leveret_client::tls::TlsError;
 use leveret_management::WARNING;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -265,11 +268,36 @@ impl Target {
     pub(crate) async fn get(&self, path: &str) -> anyhow::Result<Value> {
         self.call(Method::GET, path, None).await
     }
+
+    /// Gets an object, of which absent and unknown fields are tolerated.
+    pub(crate) async fn read<T: DeserializeOwned + Default>(
+        &self,
+        path: &str,
+    ) -> anyhow::Result<T> {
+        Ok(read(&self.get(path).await?))
+    }
+
+    /// Like [`Self::read`], for a list.
+    pub(crate) async fn list<T: DeserializeOwned + Default>(
+        &self,
+        path: &str,
+    ) -> anyhow::Result<Vec<T>> {
+        Ok(read_list(&self.get(path).await?))
+    }
+
+    pub(crate) async fn post(&self, path: &str, body: &impl Serialize) -> anyhow::Result<Value> {
+        self.call(Method::POST, path, Some(&to_json(body))).await
+    }
+
+    pub(crate) async fn put(&self, path: &str, body: &impl Serialize) -> anyhow::Result<()> {
+        self.call(Method::PUT, path, Some(&to_json(body))).await.map(drop)
+    }
 }
 
 /// Converts an error response into a [`Failure`] that names the cause.
 fn response_error(path: &str, status: StatusCode, body: &Value) -> Failure {
-    let reason = match (&body["reason"], body) {
+    let ErrorBody { error, reason } = read(body);
+    let reason = match (&reason, body) {
         // rabbitmq: an Erlang tuple
         (term, _) if term[0] == "no_such_user" => return Failure::not_found(path),
         // A proxy's error page says no more than its status.
@@ -284,8 +312,8 @@ fn response_error(path: &str, status: StatusCode, body: &Value) -> Failure {
              --url http://USER:PASSWORD@HOST:15672",
         ),
         // rabbitmq: requires_rabbit_app_running
-        _ if body["error"] == APP_STOPPED => Failure::usage(reason),
-        _ if body["error"] == UNREACHABLE => Failure::unavailable(reason),
+        _ if error == APP_STOPPED => Failure::usage(reason),
+        _ if error == UNREACHABLE => Failure::unavailable(reason),
         _ if reason.is_empty() => Failure::refused(format!("the broker responded with {status}")),
         _ => Failure::refused(reason),
     }

@@ -9,7 +9,7 @@
 //! | `users` | users, permissions, user limits |
 //! | `policies` | policies, parameters, vhost limits |
 //! | `links` | shovels and federation |
-//! | `replicas` | cluster status, queue replicas |
+//! | `replicas`, `cluster_status` | queue replicas, cluster status |
 //! | `messages`, `redrive`, `workbench` | publishing, searching, moving and deleting messages |
 //! | `publish_file` | restoring exported messages |
 //! | `node`, `health`, `status`, `memory`, `report` | node status and health checks |
@@ -22,6 +22,7 @@
 //! A new verb also needs an entry in [`VERB_GROUPS`], which lays out `--help`.
 
 mod app;
+mod cluster_status;
 mod columns;
 mod compat;
 mod eval;
@@ -60,6 +61,7 @@ use crate::failure::Failure;
 use crate::output::{has_printed, print_csv, print_json, print_line, print_text};
 use crate::target::{LocalHost, Target};
 use clap::{Args, Subcommand};
+use leveret_api::Name;
 use leveret_client::http::Method;
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -259,6 +261,12 @@ impl Options {
         self.require(&format!("/api/vhosts/{}", path_segment(&self.vhost))).await
     }
 
+    /// Returns the `name` of each object in the list at `path`.
+    async fn names(&self, path: &str) -> anyhow::Result<Vec<String>> {
+        let all = self.target.list::<Name>(&format!("{path}?columns=name")).await?;
+        Ok(all.into_iter().map(|object| object.name).collect())
+    }
+
     fn print_table(&self, table: &Table) {
         let headers = !self.silent && !self.no_table_headers;
         let text = || table.render(self.formatter, headers);
@@ -276,12 +284,6 @@ fn matches_node_name(node: &str, named: &str) -> bool {
         long.strip_prefix(short).is_some_and(|rest| rest.is_empty() || rest.starts_with(['@', '.']))
     };
     !node.is_empty() && (begins(node, named) || begins(named, node))
-}
-
-/// Returns the `name` of each object in a JSON array.
-fn names_of(list: &Value) -> Vec<String> {
-    let names = list.as_array().into_iter().flatten().filter_map(|object| object["name"].as_str());
-    names.map(str::to_owned).collect()
 }
 
 /// Percent-encodes a name as one URL path segment.

@@ -4,6 +4,7 @@
 use super::Command;
 use crate::verbs::path_segment;
 use anyhow::{Context as _, ensure};
+use leveret_api::{LinkStatus, read};
 use leveret_client::http::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -66,7 +67,7 @@ impl Verification {
                 continue;
             }
             let is_stopped = links.as_array().into_iter().flatten().any(|link| {
-                link["leveret_state"] == "stopped"
+                read::<LinkStatus>(link).leveret_state == "stopped"
                     && link["vhost"] == vhost
                     && link[self.status.1] == name
             });

@@ -1,16 +1,18 @@
 //! Advice on users: the permissions that a migration lacks, and a `guest` that it leaves behind.
 
-use super::text;
 use crate::target::Target;
+use leveret_api::{Definitions, Identity};
 use leveret_client::{ClientError, Uri};
-use serde_json::Value;
 
 const GUEST_REMAINS: &str = "Warning: the old broker has no user guest, but the target has, because \
     an import removes nothing. Remove it with `leveret ctl delete_user guest`.";
 
 /// Returns a warning if only the target has the user `guest`.
-pub(super) async fn guest_warning(definitions: &Value, target: &Target) -> Option<&'static str> {
-    let has_guest = definitions["users"].as_array()?.iter().any(|user| user["name"] == "guest");
+pub(super) async fn guest_warning(
+    definitions: &Definitions,
+    target: &Target,
+) -> Option<&'static str> {
+    let has_guest = definitions.users.as_ref()?.iter().any(|user| user.name == "guest");
     (!has_guest && target.get("/api/users/guest").await.is_ok()).then_some(GUEST_REMAINS)
 }
 
@@ -27,8 +29,8 @@ pub(super) async fn explain(error: &anyhow::Error, source: &Uri, target: &Target
         let grant = set_permissions(&source.vhost, &source.user);
         return format!("{reason}; at the old broker, run: rabbitmqctl {grant}");
     }
-    let identity = target.get("/api/whoami").await.unwrap_or_default();
-    let grant = set_permissions(&source.vhost, identity.get("name").map_or("USER", text));
+    let identity = target.read::<Identity>("/api/whoami").await;
+    let grant = set_permissions(&source.vhost, identity.as_ref().map_or("USER", |it| &it.name));
     format!("{reason}; at the target, run: leveret ctl {grant}")
 }
 

@@ -7,10 +7,10 @@ use anyhow::bail;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::BytesMut;
+use leveret_api::ImportedMessage;
 use leveret_client::{Client, ClientError, POLL_INTERVAL, Uri, tcp_connect};
 use leveret_codec::amqp::{AMQPClass, basic};
 use leveret_codec::{Frame, FrameKind, Method, decode_content_header, decode_method, put_method};
-use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -49,16 +49,16 @@ pub(super) struct Message {
 
 impl Message {
     /// Encodes the message for leveret's HTTP API.
-    pub(super) fn to_json(&self) -> Value {
-        json!({
-            "exchange": self.exchange,
-            "routing_key": self.routing_key,
-            "properties": STANDARD.encode(&self.properties),
-            "payload": STANDARD.encode(&self.body),
-        })
+    pub(super) fn to_api(&self) -> ImportedMessage {
+        ImportedMessage {
+            exchange: self.exchange.clone(),
+            routing_key: self.routing_key.clone(),
+            properties: STANDARD.encode(&self.properties),
+            payload: STANDARD.encode(&self.body),
+        }
     }
 
-    /// Returns an upper bound on the length of [`Message::to_json`] in a request.
+    /// Returns an upper bound on the length of [`Message::to_api`] in a request.
     pub(super) fn json_bytes(&self) -> usize {
         const KEYS_AND_PADDING: usize = 100;
         const ESCAPED: usize = r"\u0000".len();

@@ -10,9 +10,10 @@ use super::connection::{CHANNEL, Connection, Endpoint, Event, Message};
 use super::source::{Next, Source};
 use crate::output::print_line;
 use anyhow::{Context as _, bail};
+use leveret_api::{NumberOrWord, Queue};
 use leveret_codec::amqp::{AMQPClass, basic, confirm};
 use leveret_codec::{Properties, put_body, put_content_header, put_method, short_string};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -156,7 +157,7 @@ impl<'a> Requeuer<'a> {
     /// body.
     fn save(&mut self, message: &Message) -> anyhow::Result<()> {
         let vhost = &self.endpoint.uri.vhost;
-        let line = json!({"vhost": vhost, "queue": self.queue, "messages": [message.to_json()]});
+        let line = json!({"vhost": vhost, "queue": self.queue, "messages": [message.to_api()]});
         let path = rescue_file();
         append(&path, &format!("{line}\n"))
             .with_context(|| format!("cannot save a message in {}", path.display()))?;
@@ -178,11 +179,14 @@ fn append(path: &Path, line: &str) -> std::io::Result<()> {
 
 /// Returns how often the queue allows a message to be requeued. An underestimate only causes a
 /// needless republish.
-pub(super) fn delivery_limit(queue_info: &Value) -> Option<u64> {
-    let reported = &queue_info["delivery_limit"];
-    let default = queue_info["type"] == "quorum" && reported != "unlimited";
-    let configured =
-        reported.as_u64().into_iter().chain(super::limit(queue_info, "delivery-limit"));
+pub(super) fn delivery_limit(queue_info: &Queue) -> Option<u64> {
+    let reported = match queue_info.delivery_limit {
+        Some(NumberOrWord::Number(limit)) => Some(limit),
+        Some(NumberOrWord::Word(_)) | None => None,
+    };
+    let default =
+        queue_info.kind == "quorum" && queue_info.delivery_limit != Some(NumberOrWord::limit(None));
+    let configured = reported.into_iter().chain(super::limit(queue_info, "delivery-limit"));
     configured.min().or_else(|| default.then_some(QUORUM_DELIVERY_LIMIT))
 }
 
@@ -199,7 +203,7 @@ mod tests {
             (json!({"delivery_limit": 9, "arguments": {"x-delivery-limit": 3}}), Some(3)),
             (json!({"effective_policy_definition": {"delivery-limit": 0}}), Some(0)),
         ] {
-            assert_eq!(delivery_limit(&queue_info), expected, "{queue_info}");
+            assert_eq!(delivery_limit(&leveret_api::read(&queue_info)), expected, "{queue_info}");
         }
     }
 }

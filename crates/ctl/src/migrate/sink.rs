@@ -7,8 +7,7 @@ use super::connection::Message;
 use crate::target::Target;
 use crate::verbs::path_segment;
 use anyhow::{Context as _, bail};
-use leveret_client::http::Method;
-use serde_json::{Value, json};
+use leveret_api::{ImportRequest, Imported, Queue};
 
 /// Bytes of JSON at which a batch is sent. A larger message is sent alone.
 pub(super) const BATCH_BYTES: usize = 8 * 1024 * 1024;
@@ -49,11 +48,11 @@ impl<'a> Sink<'a> {
         let queue_path = format!("{}/{}", path_segment(vhost), path_segment(queue));
         let mut sink =
             Self { target, queue_path, request_bytes: 0, has_length_limit: true, is_stream: false };
-        let limit = sink.post(&[]).await?["request_bytes_max"].as_u64();
+        let limit = sink.post(&[]).await?.and_then(|response| response.request_bytes_max);
         let limit = limit.map_or(REQUEST_BYTES_ASSUMED, |bytes| bytes as usize);
         sink.request_bytes = limit.saturating_sub(ENVELOPE_BYTES);
         let queue = sink.queue().await?;
-        sink.is_stream = queue["type"] == "stream";
+        sink.is_stream = queue.kind == "stream";
         // A stream's limit is its retention, which removes old messages and refuses none.
         let capacity = if sink.is_stream { Capacity::UNLIMITED } else { Capacity::of(&queue) };
         if capacity.n_messages == 0 || capacity.bytes == 0 {
@@ -73,17 +72,18 @@ impl<'a> Sink<'a> {
         let n = batch_len(messages, self.request_bytes, self.capacity().await?)?;
         let response = self.post(&messages[..n]).await?;
         // A proxy or a login page may answer 200 as well, and the caller deletes the originals.
-        if response["put"] != n {
+        if response.is_none_or(|response| response.put != n as u64) {
             bail!("the target did not confirm the messages");
         }
         Ok(n)
     }
 
-    async fn post(&self, messages: &[Message]) -> anyhow::Result<Value> {
+    /// Returns `None` if the response is not that of an import.
+    async fn post(&self, messages: &[Message]) -> anyhow::Result<Option<Imported>> {
         let path = format!("/api/leveret/queues/{}/messages", self.queue_path);
-        let mut body = json!({});
-        body["messages"] = messages.iter().map(Message::to_json).collect();
-        self.target.call(Method::POST, &path, Some(&body)).await.context("the target")
+        let body = ImportRequest { messages: messages.iter().map(Message::to_api).collect() };
+        let response = self.target.post(&path, &body).await.context("the target")?;
+        Ok(serde_json::from_value(response).ok())
     }
 
     async fn capacity(&self) -> anyhow::Result<Capacity> {
@@ -93,8 +93,8 @@ impl<'a> Sink<'a> {
         Ok(Capacity::of(&self.queue().await?))
     }
 
-    async fn queue(&self) -> anyhow::Result<Value> {
-        self.target.get(&format!("/api/queues/{}", self.queue_path)).await.context("the target")
+    async fn queue(&self) -> anyhow::Result<Queue> {
+        self.target.read(&format!("/api/queues/{}", self.queue_path)).await.context("the target")
     }
 }
 
@@ -105,15 +105,15 @@ impl Capacity {
     const UNLIMITED: Self =
         Self { n_messages: u64::MAX, bytes: u64::MAX, counts_properties: false };
 
-    fn of(queue: &Value) -> Self {
-        let left = |key: &str, used: &str| {
-            let used = queue[used].as_u64().unwrap_or(0);
+    fn of(queue: &Queue) -> Self {
+        let left = |key: &str, used: Option<u64>| {
+            let used = used.unwrap_or(0);
             super::limit(queue, key).map_or(u64::MAX, |limit| limit.saturating_sub(used))
         };
         Self {
-            n_messages: left("max-length", "messages_ready"),
-            bytes: left("max-length-bytes", "message_bytes_ready"),
-            counts_properties: queue["type"] != "classic",
+            n_messages: left("max-length", queue.messages_ready),
+            bytes: left("max-length-bytes", queue.message_bytes_ready),
+            counts_properties: queue.kind != "classic",
         }
     }
 
@@ -180,7 +180,9 @@ mod tests {
             let (exchange, routing_key) = (name.repeat(50), name.repeat(50));
             let (properties, body) = (vec![0; size], vec![0; size]);
             let message = Message { exchange, routing_key, properties, body, ..Message::default() };
-            assert!(message.to_json().to_string().len() < message.json_bytes());
+            assert!(
+                leveret_api::to_json(&message.to_api()).to_string().len() < message.json_bytes()
+            );
         }
     }
 }

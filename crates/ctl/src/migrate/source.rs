@@ -10,10 +10,10 @@ use super::interrupt::Interrupt;
 use super::requeue::delivery_limit;
 use crate::output::print_line;
 use anyhow::bail;
+use leveret_api::Queue;
 use leveret_client::POLL_INTERVAL;
 use leveret_codec::amqp::{AMQPClass, basic, queue};
 use leveret_codec::{put_ack, put_method, put_nack, short_string};
-use serde_json::Value;
 use std::time::Duration;
 
 const CONSUMER_TAG: &str = "leveret-migrate";
@@ -118,16 +118,18 @@ impl Source {
     }
 
     /// Returns the delivery limit against which the old broker counts a return of the messages.
-    pub(super) fn counted_limit(&self, queue_info: &Value) -> Option<u64> {
+    pub(super) fn counted_limit(&self, queue_info: &Queue) -> Option<u64> {
         // Only a quorum queue has a limit, and it is consumed, which leveret does not count.
         delivery_limit(queue_info).filter(|_| !self.connection.knows_links())
     }
 
     /// Starts consuming. `queue_info` is the queue's entry in the old broker's HTTP API.
-    pub(super) fn start(&mut self, queue_info: &Value) -> anyhow::Result<()> {
+    pub(super) fn start(&mut self, queue_info: &Queue) -> anyhow::Result<()> {
         self.prefetch = prefetch(queue_info);
-        let (is_quorum, is_used) = (queue_info["type"] == "quorum", self.n_consumers > 0);
-        if is_quorum && is_used && queue_info["arguments"]["x-single-active-consumer"] == true {
+        let (is_quorum, is_used) = (queue_info.kind == "quorum", self.n_consumers > 0);
+        let has_one_active =
+            queue_info.arguments.get("x-single-active-consumer") == Some(&true.into());
+        if is_quorum && is_used && has_one_active {
             bail!("its single active consumer is still connected to the old broker; stop it");
         }
         if is_quorum && let Some(limit) = self.counted_limit(queue_info) {
@@ -140,7 +142,7 @@ impl Source {
         // Cancelling the last consumer would delete an auto-delete queue with its remaining
         // messages. On a classic queue, an exclusive or single active consumer blocks other
         // consumers, but not `basic.get`.
-        if queue_info["auto_delete"] == true || (is_used && !is_quorum) {
+        if queue_info.auto_delete || (is_used && !is_quorum) {
             self.state = State::Getting(0);
             return Ok(());
         }
@@ -294,8 +296,8 @@ pub(super) fn passive_declare(queue: &str) -> AMQPClass {
     AMQPClass::Queue(queue::AMQPMethod::Declare(declare))
 }
 
-pub(super) fn prefetch(queue_info: &Value) -> u16 {
-    let totals = queue_info["message_bytes"].as_u64().zip(queue_info["messages"].as_u64());
+pub(super) fn prefetch(queue_info: &Queue) -> u16 {
+    let totals = queue_info.message_bytes.zip(queue_info.messages);
     let Some(average) = totals.and_then(|(bytes, n_messages)| bytes.checked_div(n_messages)) else {
         return PREFETCH_UNKNOWN_SIZE;
     };
@@ -305,12 +307,14 @@ pub(super) fn prefetch(queue_info: &Value) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use leveret_api::read;
     use serde_json::json;
 
     #[test]
     fn the_prefetch_shrinks_as_messages_grow() {
-        let of = |bytes: u64, n: u64| prefetch(&json!({"message_bytes": bytes, "messages": n}));
+        let of =
+            |bytes: u64, n: u64| prefetch(&read(&json!({"message_bytes": bytes, "messages": n})));
         assert_eq!([of(0, 9), of(10 << 20, 10), of(100 << 20, 1)], [PREFETCH_MAX, 16, 1]);
-        assert_eq!([of(0, 0), prefetch(&json!({}))], [PREFETCH_UNKNOWN_SIZE; 2]);
+        assert_eq!([of(0, 0), prefetch(&read(&json!({})))], [PREFETCH_UNKNOWN_SIZE; 2]);
     }
 }

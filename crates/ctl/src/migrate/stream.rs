@@ -7,16 +7,16 @@
 mod copies;
 mod reader;
 
+use super::Outcome;
 use super::connection::{Endpoint, Message};
 use super::interrupt::Interrupt;
 use super::sink::{BATCH_BYTES, Sink};
-use super::{Outcome, text};
 use crate::output::print_line;
 use crate::progress;
 use anyhow::{Context as _, bail, ensure};
 use copies::{Copied, Copies, Rest};
+use leveret_api::Queue;
 use reader::Reader;
-use serde_json::Value;
 
 /// The maximum number of messages in a batch. Each batch costs a sync of the target's disk.
 const BATCH_MESSAGES: usize = 2000;
@@ -31,11 +31,11 @@ const START_AGAIN: &str = "stop its publishers at the target, save the messages 
 /// Copies the messages that the target lacks. `queue` is the entry in the old broker's HTTP API.
 pub(super) async fn copy(
     endpoint: &Endpoint<'_>,
-    queue: &Value,
+    queue: &Queue,
     interrupt: &Interrupt,
     outcome: &mut Outcome,
 ) -> anyhow::Result<()> {
-    let (target, vhost, name) = (endpoint.trust, text(&queue["vhost"]), text(&queue["name"]));
+    let (target, vhost, name) = (endpoint.trust, &*queue.vhost, &*queue.name);
     let Some(end) = reader::find_end(endpoint, name, interrupt)? else { return Ok(()) };
     let sink = Sink::open(target, vhost, name).await?;
     ensure!(sink.is_stream(), "the queue of this name at the target is not a stream; delete it");

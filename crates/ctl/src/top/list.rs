@@ -2,8 +2,9 @@
 
 use crate::verbs::{format_bytes, path_segment};
 use clap::ValueEnum;
+use leveret_api::{Connection, Details, Queue, read};
 use leveret_client::escape;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// The kind of object that is listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -116,63 +117,61 @@ impl List {
 
     /// Formats one row, with control characters escaped.
     pub(super) fn cells(self, item: &Value) -> [String; 6] {
-        let name = match self {
-            Self::Queues => item["name"].as_str().unwrap_or_default(),
-            Self::Connections => client_name(item),
+        let cells = match self {
+            Self::Queues => queue_cells(read(item)),
+            Self::Connections => connection_cells(read(item)),
         };
-        let name = escape::line(&qualify_with_vhost(name, item)).into_owned();
-        let text = |key: &str| escape::line(item[key].as_str().unwrap_or_default()).into_owned();
-        match self {
-            Self::Queues => [
-                name,
-                count(&item["messages_ready"]),
-                count(&item["messages_unacknowledged"]),
-                rate(&item["message_stats"]["publish_details"]["rate"]),
-                rate(&item["message_stats"]["deliver_get_details"]["rate"]),
-                count(&item["consumers"]),
-            ],
-            Self::Connections => [
-                name,
-                text("user"),
-                text("state"),
-                byte_rate(&item["recv_oct_details"]["rate"]),
-                byte_rate(&item["send_oct_details"]["rate"]),
-                count(&item["channels"]),
-            ],
-        }
+        cells.map(|cell| escape::line(&cell).into_owned())
     }
+}
+
+fn queue_cells(queue: Queue) -> [String; 6] {
+    let count = |n: Option<u64>| n.unwrap_or(0).to_string();
+    let stats = queue.message_stats.unwrap_or_default();
+    [
+        qualify_with_vhost(&queue.name, &queue.vhost),
+        count(queue.messages_ready),
+        count(queue.messages_unacknowledged),
+        rate(stats.publish_details.as_ref()),
+        rate(stats.deliver_get_details.as_ref()),
+        count(queue.consumers),
+    ]
+}
+
+fn connection_cells(connection: Connection) -> [String; 6] {
+    let byte_rate = |details: Details| format_bytes(details.rate.round() as u64);
+    [
+        qualify_with_vhost(client_name(&connection), &connection.vhost),
+        connection.user,
+        connection.state,
+        byte_rate(connection.recv_oct_details),
+        byte_rate(connection.send_oct_details),
+        connection.channels.to_string(),
+    ]
 }
 
 /// Returns the client-provided connection name, or else the peer address.
-fn client_name(connection: &Value) -> &str {
-    let name = connection["name"].as_str().unwrap_or_default();
-    let peer = name.split_once(" -> ").map_or(name, |(peer, _)| peer);
-    connection["user_provided_name"].as_str().unwrap_or(peer)
+fn client_name(Connection { name, user_provided_name, .. }: &Connection) -> &str {
+    let peer = name.split_once(" -> ").map_or(&**name, |(peer, _)| peer);
+    user_provided_name.as_deref().unwrap_or(peer)
 }
 
 /// Prefixes a name with its vhost, unless that is `/`.
-fn qualify_with_vhost(name: &str, item: &Value) -> String {
-    match item["vhost"].as_str() {
-        Some("/") | None => name.to_owned(),
-        Some(vhost) => format!("{vhost}: {name}"),
+fn qualify_with_vhost(name: &str, vhost: &str) -> String {
+    match vhost {
+        "/" | "" => name.to_owned(),
+        vhost => format!("{vhost}: {name}"),
     }
 }
 
-pub(super) fn count(value: &Value) -> String {
-    value.as_u64().unwrap_or(0).to_string()
-}
-
-pub(super) fn rate(value: &Value) -> String {
-    format!("{:.1}", value.as_f64().unwrap_or(0.0))
-}
-
-fn byte_rate(value: &Value) -> String {
-    format_bytes(&json!(value.as_f64().unwrap_or(0.0).round() as u64))
+pub(super) fn rate(details: Option<&Details>) -> String {
+    format!("{:.1}", details.map_or(0.0, |details| details.rate))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn client_provided_name_replaces_the_peer_address() {

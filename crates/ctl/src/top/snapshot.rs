@@ -1,10 +1,11 @@
 //! The data of one refresh of `leveret top`, and its text for a pipe.
 
 use super::TopArgs;
-use super::list::{List, Sort, count, rate};
+use super::list::{List, Sort, rate};
 use crate::layout;
 use crate::output::printable;
 use crate::verbs::{blocking_alarms, format_bytes, path_segment};
+use leveret_api::{Node, ObjectTotals, Overview, Page, read};
 use serde_json::Value;
 use std::iter::once;
 
@@ -13,9 +14,9 @@ const ROWS_MAX: usize = 200;
 
 /// The data of one refresh. All text in it is escaped.
 pub(super) struct Snapshot {
-    overview: Value,
-    /// Null if the user may not read it.
-    node: Value,
+    overview: Overview,
+    /// `None` if the user may not read it.
+    node: Option<Node>,
     pub(super) list: List,
     sort: Sort,
     pub(super) rows: Vec<[String; 6]>,
@@ -27,8 +28,10 @@ impl Snapshot {
     pub(super) async fn fetch(args: &TopArgs, (list, sort): (List, Sort)) -> anyhow::Result<Self> {
         let overview = args.target.get("/api/overview").await?;
         // A user without the `monitoring` tag cannot read the node, but can still list queues.
-        let node = match overview["node"].as_str() {
-            Some(name) => args.target.get(&format!("/api/nodes/{}", path_segment(name))).await.ok(),
+        let node = match read::<Overview>(&overview).node {
+            Some(name) => {
+                args.target.get(&format!("/api/nodes/{}", path_segment(&name))).await.ok()
+            }
             None => None,
         };
         let page = args.target.get(&list.path(args.vhost.as_deref(), sort, ROWS_MAX)).await?;
@@ -41,10 +44,11 @@ impl Snapshot {
         (list, sort): (List, Sort),
         page: &Value,
     ) -> Self {
-        let rows = page["items"].as_array().into_iter().flatten().map(|item| list.cells(item));
-        let total = page["filtered_count"].as_u64().unwrap_or(0);
-        let (overview, node) = (printable(overview), printable(node));
-        Self { overview, node, list, sort, rows: rows.collect(), total }
+        let page: Page<Value> = read(page);
+        let rows = page.items.iter().map(|item| list.cells(item)).collect();
+        let (overview, node) =
+            (read(&printable(overview)), node.is_object().then(|| read(&printable(node))));
+        Self { overview, node, list, sort, rows, total: page.filtered_count }
     }
 
     /// Returns the whole snapshot as lines of text.
@@ -60,39 +64,39 @@ impl Snapshot {
     }
 
     pub(super) fn title(&self) -> String {
-        let cluster = self.overview["cluster_name"].as_str().unwrap_or_default();
-        let uptime = self.node["uptime"].as_u64().map(|ms| format!(" up {} s", ms / 1000));
+        let cluster = &self.overview.cluster_name;
+        let uptime = self.node.as_ref().map(|node| format!(" up {} s", node.uptime / 1000));
         format!("leveret top   {cluster}{}", uptime.unwrap_or_default())
     }
 
     pub(super) fn alarm(&self) -> Option<String> {
-        let alarms = blocking_alarms(&self.node);
+        let alarms = blocking_alarms(self.node.as_ref()?);
         (!alarms.is_empty()).then(|| format!("ALARM: {}", alarms.join(" and ")))
     }
 
     /// Returns the lines with the totals of the cluster and the resources of the node.
     pub(super) fn totals(&self) -> Vec<String> {
-        let Self { overview, node, .. } = self;
-        let objects = |key: &str| count(&overview["object_totals"][key]);
-        let queued = |key: &str| count(&overview["queue_totals"][key]);
-        let per_second = |key: &str| rate(&overview["message_stats"][key]["rate"]);
+        let Overview { object_totals, queue_totals: queued, message_stats: stats, .. } =
+            &self.overview;
+        let ObjectTotals { connections, channels, queues, consumers, .. } = object_totals;
+        let consumers = consumers.unwrap_or(0);
         let mut lines = vec![
-            ["connections", "channels", "consumers", "queues"]
-                .map(|key| format!("{} {key}", objects(key)))
-                .join(", "),
+            format!(
+                "{connections} connections, {channels} channels, {consumers} consumers, {queues} queues"
+            ),
             format!(
                 "{} ready, {} unacknowledged   in {}/s, out {}/s, acknowledged {}/s",
-                queued("messages_ready"),
-                queued("messages_unacknowledged"),
-                per_second("publish_details"),
-                per_second("deliver_get_details"),
-                per_second("ack_details"),
+                queued.messages_ready,
+                queued.messages_unacknowledged,
+                rate(stats.publish_details.as_ref()),
+                rate(stats.deliver_get_details.as_ref()),
+                rate(stats.ack_details.as_ref()),
             ),
         ];
-        if !node.is_null() {
+        if let Some(node) = &self.node {
             let [used, limit, free] =
-                ["mem_used", "mem_limit", "disk_free"].map(|key| format_bytes(&node[key]));
-            let name = node["name"].as_str().filter(|_| !node["leveret_cluster"].is_null());
+                [node.mem_used, node.mem_limit, node.disk_free].map(format_bytes);
+            let name = node.leveret_cluster.as_ref().map(|_| &node.name);
             let place = name.map(|name| format!(" on {name}")).unwrap_or_default();
             lines.push(format!("memory {used} of {limit}, disk free {free}{place}"));
         }

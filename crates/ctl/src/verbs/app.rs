@@ -8,8 +8,9 @@ use crate::control_api::{
 use crate::failure::Failure;
 use crate::target::Target;
 use clap::Subcommand;
+use leveret_api::control::{Joined, ResetOutcome, Started};
+use leveret_api::read;
 use leveret_client::http::Method;
-use serde_json::{Value, json};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -98,9 +99,7 @@ pub(super) async fn status(target: &Target) -> anyhow::Result<AppStatus> {
     {
         return Ok(serde_json::from_value(status)?);
     }
-    let overview = target.get("/api/overview?columns=node").await?;
-    let node = overview["node"].as_str().unwrap_or_default().to_owned();
-    Ok(AppStatus { node, state: AppState::Running })
+    Ok(AppStatus { node: super::node::node_name(target).await?, state: AppState::Running })
 }
 
 /// Like [`status`], and allows for a process that has just been started or is restarting.
@@ -141,14 +140,14 @@ async fn stop_app(target: &Target) -> anyhow::Result<()> {
 }
 
 async fn start_app(target: &Target) -> anyhow::Result<()> {
-    let mut response = Value::Null;
+    let mut response = Started::default();
     if await_status(target).await?.state == AppState::Stopped {
-        response = target.call(Method::POST, START_APP, None).await?;
+        response = read(&target.call(Method::POST, START_APP, None).await?);
     }
     while check_state(target, &[AppState::Running]).await.is_err() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    response["not_reset"].as_str().map_or(Ok(()), |reason| Err(Failure::refused(reason).into()))
+    response.not_reset.map_or(Ok(()), |reason| Err(Failure::refused(reason).into()))
 }
 
 async fn reset(options: &Options, request: ResetRequest) -> anyhow::Result<()> {
@@ -157,8 +156,8 @@ async fn reset(options: &Options, request: ResetRequest) -> anyhow::Result<()> {
         let text = "this command requires the broker to be stopped; stop it with `stop_app`";
         return Err(Failure::usage(text).into());
     }
-    let response = options.target.call(Method::POST, RESET, Some(&json!(request))).await?;
-    options.print_info(if response["pending"] == true {
+    let response: ResetOutcome = read(&options.target.post(RESET, &request).await?);
+    options.print_info(if response.pending {
         "The node will leave its cluster and start empty, unless join_cluster names that cluster"
     } else {
         "The broker is reset; its previous data is in *.before-N in its data directory"
@@ -177,22 +176,20 @@ async fn join_cluster(options: &Options, node: &str) -> anyhow::Result<()> {
     if state == AppState::Waiting {
         stop_app(target).await?;
     }
-    let request = json!(Named { node: node.to_owned() });
-    let response = target.call(Method::POST, JOIN_CLUSTER, Some(&request)).await;
+    let response = target.post(JOIN_CLUSTER, &Named { node: node.to_owned() }).await;
     if state == AppState::Waiting && response.is_ok() {
         start_app(target).await?;
     } else if state == AppState::Waiting {
         target.call(Method::POST, START_APP, None).await?;
     }
-    let response = response?;
-    if response["already_member"] == true {
+    let joined: Joined = read(&response?);
+    if joined.already_member == Some(true) {
         options.print_info("The node is already a member of this cluster");
         return Ok(());
     }
     if state == AppState::Running {
-        crate::cluster::await_restart(target, |it| it["cluster"] == response["cluster"]).await?;
+        crate::cluster::await_restart(target, joined.cluster.as_deref()).await?;
     }
-    let cluster = response["cluster"].as_str().unwrap_or_default();
-    options.print_info(&format!("joined cluster {cluster} as node {}", response["node"]));
+    options.print_info(&crate::cluster::joined_line(joined));
     Ok(())
 }

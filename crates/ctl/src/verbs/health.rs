@@ -1,10 +1,10 @@
 //! Health checks, with the texts of rabbitmq-diagnostics. A failed check exits with 69.
 
-use super::node::text;
 use super::{Options, app, listeners, path_segment, status};
 use crate::control_api::{AppState, AppStatus};
 use crate::failure::Failure;
 use anyhow::Context as _;
+use leveret_api::{Node, NodeAlarm, read_list};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
@@ -113,23 +113,22 @@ impl Check<'_> {
 }
 
 pub(super) async fn check_ports(options: &Options) -> anyhow::Result<()> {
-    let overview = options.target.get("/api/overview").await?;
-    let (node, listeners) = (text(&overview["node"]), listeners::own(&overview));
+    let (node, listeners) = listeners::fetch(options).await?;
     options
         .print_info(&format!("Testing TCP connections to all active listeners on node {node} ..."));
     let mut ports = Vec::new();
     for listener in &listeners {
-        let (ip, port) = (text(&listener["ip_address"]), text(&listener["port"]));
-        let host = match &*ip {
+        let port = listener.api.port;
+        let host = match &*listener.api.ip_address {
             "0.0.0.0" => "127.0.0.1",
             "::" => "::1",
             ip => ip,
         };
-        let connection = TcpStream::connect((host, port.parse::<u16>()?)).await;
+        let connection = TcpStream::connect((host, port)).await;
         connection.with_context(|| {
             Failure::unavailable(format!("cannot connect to {host}, port {port}"))
         })?;
-        ports.push(port);
+        ports.push(port.to_string());
     }
     let message = format!("Successfully connected to ports {} on node {node}", ports.join(", "));
     options.print_result(&message, json!({"node": node, "listeners": listeners}));
@@ -141,14 +140,15 @@ pub(super) async fn alarms(options: &Options) -> anyhow::Result<()> {
     options.print_info(&format!("Asking node {node} to report any known resource alarms ..."));
     let alarms = cluster_alarms(&options.target.get("/api/nodes").await?);
     let lines = |is_local: bool| {
-        let selected = alarms.iter().filter(|alarm| (alarm["node"] == *node) == is_local);
+        let selected = alarms.iter().filter(|alarm| (alarm.node == node) == is_local);
         selected.map(status::alarm_line).collect::<Vec<_>>()
     };
     let (local, global) = (lines(true), lines(false));
     if alarms.is_empty() {
         options.print_result(&no_alarms(&node), json!({"node": node, "alarms": []}));
     } else if options.is_json() {
-        let fields = json!({"node": node, "alarms": alarms, "local": local, "global": global});
+        let all = Value::from_iter(alarms.iter().map(status::alarm_json));
+        let fields = json!({"node": node, "alarms": all, "local": local, "global": global});
         options.print_result(&format!("Node {node} reported alarms"), fields);
     } else {
         local.iter().chain(&global).for_each(|line| options.print_result(line, json!({})));
@@ -161,9 +161,9 @@ fn no_alarms(node: &str) -> String {
 }
 
 /// Returns each alarm once, whether reported by its node or by a peer whose publishers it blocks.
-fn cluster_alarms(nodes: &Value) -> Vec<Value> {
+fn cluster_alarms(nodes: &Value) -> Vec<NodeAlarm> {
     let mut alarms = Vec::new();
-    for alarm in nodes.as_array().into_iter().flatten().flat_map(status::alarms) {
+    for alarm in read_list::<Node>(nodes).iter().flat_map(status::alarms) {
         if !alarms.contains(&alarm) {
             alarms.push(alarm);
         }

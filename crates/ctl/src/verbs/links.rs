@@ -6,6 +6,7 @@ use super::{Options, path_segment};
 use crate::failure::Failure;
 use crate::output::print_text;
 use clap::Subcommand;
+use leveret_api::{FederationLink, LinkStatus, Parameter, ValueRequest, read};
 use leveret_client::http::Method;
 use serde_json::{Value, json};
 
@@ -156,7 +157,7 @@ async fn delete_shovel(options: &Options, name: &str, force: bool) -> anyhow::Re
         options.target.call_optional(Method::DELETE, &format!("/api/shovels/vhost/{rest}")).await?;
         return Err(not_found(options, "shovel", name));
     };
-    if parameter["value"]["internal"] == true && !force {
+    if read::<Parameter>(&parameter).value["internal"] == true && !force {
         let text = format!(
             "Cannot delete protected shovel '{name}' in virtual host '{vhost}' without --force"
         );
@@ -170,7 +171,7 @@ async fn start(options: &Options, component: &str, name: &str) -> anyhow::Result
     let (kind, vhost) = (component.replace('-', " "), &options.vhost);
     options.print_info(&format!("Starting {kind} {name} in vhost {vhost}"));
     let (path, value) = read_parameter(options, component, name).await?;
-    put(path, json!({"value": value})).send(options).await.map(drop)
+    put(path, &ValueRequest { value }).send(options).await.map(drop)
 }
 
 /// Returns the path and the value of a parameter.
@@ -183,7 +184,7 @@ async fn read_parameter(
     let path = format!("/api/parameters/{component}/{vhost}/{}", path_segment(name));
     let found = options.target.call_optional(Method::GET, &path).await?;
     let parameter = found.ok_or_else(|| not_found(options, component, name))?;
-    Ok((path, parameter["value"].clone()))
+    Ok((path, read::<Parameter>(&parameter).value))
 }
 
 // rabbitmq: a missing shovel or link has the exit code 69
@@ -207,12 +208,14 @@ async fn federation_status(options: &Options, only_down: bool) -> anyhow::Result
 
 async fn restart_federation_link(options: &Options, id: &str) -> anyhow::Result<()> {
     options.print_info(&format!("Restarting federation link {id}"));
-    let links = options.target.get("/api/federation-links?columns=id,vhost,node").await?;
-    let Some(link) = links.as_array().into_iter().flatten().find(|link| link["id"] == id) else {
+    let links = options
+        .target
+        .list::<FederationLink>("/api/federation-links?columns=id,vhost,node")
+        .await?;
+    let Some(link) = links.iter().find(|link| link.id == id) else {
         return Err(Failure::unavailable("Link with the given ID was not found").into());
     };
-    let [vhost, id, node] =
-        ["vhost", "id", "node"].map(|key| path_segment(link[key].as_str().unwrap_or_default()));
+    let [vhost, id, node] = [&link.vhost, &link.id, &link.link.node].map(|it| path_segment(it));
     if node.is_empty() {
         return Err(Failure::unavailable(
             "no node runs the link; `federation_status` gives the reason",
@@ -226,11 +229,12 @@ async fn restart_federation_link(options: &Options, id: &str) -> anyhow::Result<
 /// Converts the API's rows to rabbitmqctl's, in which an absent value is an empty string.
 fn status_table(mut links: Value, columns: &[&str]) -> Table {
     for link in links.as_array_mut().into_iter().flatten().filter(|link| link.is_object()) {
-        let timestamp = link["timestamp"].as_str().and_then(|text| text.split_once(' '));
+        let status: LinkStatus = read(link);
+        let timestamp = status.timestamp.split_once(' ');
         link["last_changed"] = json!(timestamp.map(|(date, time)| format!("{date} {time:0>8}")));
-        if link["blocked_status"] == "blocked" {
+        if status.blocked_status.as_deref() == Some("blocked") {
             link["state"] = json!("blocked");
-            link["error"] = link["reason"].clone();
+            link["error"] = status.reason.into();
         }
     }
     let mut table = Table::from_json(&links, columns);

@@ -385,7 +385,8 @@ impl ListVerb {
         let Some(list) = list.as_array_mut() else { return Ok(()) };
         match self {
             Self::ListQueues { filter, .. } => {
-                let own = if filter.local { node_name(options).await? } else { String::new() };
+                let own =
+                    if filter.local { node_name(&options.target).await? } else { String::new() };
                 list.retain(|queue| filter.matches(queue, &own));
             }
             // Ansible sets an absent limit as -1, and expects to read that back.

@@ -1,43 +1,62 @@
 //! The listeners of a node, in rabbitmqctl's form.
 
-use super::node::text;
-use serde_json::{Value, json};
+use super::Options;
+use leveret_api::{self as api, Overview};
+use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Returns the listeners of the node that responded. An overview has those of all nodes.
-pub(super) fn own(overview: &Value) -> Vec<Value> {
-    all(overview).filter(|listener| listener["node"] == overview["node"]).collect()
+/// A listener, with the fields that only rabbitmqctl has.
+#[derive(Serialize)]
+pub(super) struct Listener {
+    #[serde(flatten)]
+    pub(super) api: api::Listener,
+    interface: String,
+    purpose: String,
 }
 
-/// Returns an object with the listeners of each node.
-pub(super) fn by_node(overview: &Value) -> Value {
+impl Listener {
+    pub(super) fn line(&self) -> String {
+        format!("Interface: {}", self.address())
+    }
+
+    /// Formats the address, followed by the other fields.
+    pub(super) fn address(&self) -> String {
+        let Self { api: api::Listener { port, protocol, .. }, interface, purpose } = self;
+        format!("{interface}, port: {port}, protocol: {protocol}, purpose: {purpose}")
+    }
+}
+
+/// Returns the name and the listeners of the target's node.
+pub(super) async fn fetch(options: &Options) -> anyhow::Result<(String, Vec<Listener>)> {
+    let overview = options.target.read("/api/overview").await?;
+    let listeners = own(&overview);
+    Ok((overview.node.unwrap_or_default(), listeners))
+}
+
+/// Returns the listeners of the node that responded. An overview has those of all nodes.
+pub(super) fn own(overview: &Overview) -> Vec<Listener> {
+    all(overview).filter(|listener| Some(&listener.api.node) == overview.node.as_ref()).collect()
+}
+
+/// Returns the listeners of each node.
+pub(super) fn by_node(overview: &Overview) -> BTreeMap<String, Vec<Listener>> {
     let mut nodes = BTreeMap::<_, Vec<_>>::new();
     for listener in all(overview) {
-        nodes.entry(text(&listener["node"])).or_default().push(listener);
+        nodes.entry(listener.api.node.clone()).or_default().push(listener);
     }
-    json!(nodes)
+    nodes
 }
 
-fn all(overview: &Value) -> impl Iterator<Item = Value> {
-    overview["listeners"].as_array().into_iter().flatten().map(|listener| {
-        let (mut listener, address) = (listener.clone(), text(&listener["ip_address"]));
-        listener["interface"] =
-            json!(if address.contains(':') { format!("[{address}]") } else { address });
-        listener["purpose"] = json!(purpose(&text(&listener["protocol"])));
-        listener
+fn all(overview: &Overview) -> impl Iterator<Item = Listener> {
+    overview.listeners.iter().flatten().map(|listener| {
+        let ip = &listener.ip_address;
+        let interface = if ip.contains(':') { format!("[{ip}]") } else { ip.clone() };
+        Listener {
+            api: listener.clone(),
+            interface,
+            purpose: purpose(&listener.protocol).to_owned(),
+        }
     })
-}
-
-/// Formats one of the results of [`own`].
-pub(super) fn line(listener: &Value) -> String {
-    format!("Interface: {}", address(listener))
-}
-
-/// Formats a listener's address, followed by its other fields.
-pub(super) fn address(listener: &Value) -> String {
-    let [interface, port, protocol, purpose] =
-        ["interface", "port", "protocol", "purpose"].map(|key| text(&listener[key]));
-    format!("{interface}, port: {port}, protocol: {protocol}, purpose: {purpose}")
 }
 
 fn purpose(protocol: &str) -> &str {

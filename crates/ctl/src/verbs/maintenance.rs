@@ -5,6 +5,7 @@ use super::node::node_name;
 use super::table::Format;
 use crate::output::{print_json, print_line};
 use clap::Subcommand;
+use leveret_api::{DrainReport, Node, RemainingLeader, read, read_list};
 use leveret_client::http::Method;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -46,7 +47,7 @@ impl MaintenanceVerb {
         match self {
             Self::Drain => drain(options).await?,
             Self::Revive => {
-                let node = node_name(options).await?;
+                let node = node_name(&options.target).await?;
                 options.print_info(&format!("Taking node {node} out of maintenance mode ..."));
                 options.target.call(Method::DELETE, MAINTENANCE, None).await?;
             }
@@ -71,7 +72,7 @@ impl MaintenanceVerb {
 }
 
 async fn drain(options: &Options) -> anyhow::Result<()> {
-    let node = node_name(options).await?;
+    let node = node_name(&options.target).await?;
     options.print_info(&format!("Putting node {node} into maintenance mode ..."));
     let mut report = options.target.call(Method::PUT, MAINTENANCE, None).await?;
     if options.formatter == Format::Json {
@@ -86,18 +87,16 @@ async fn drain(options: &Options) -> anyhow::Result<()> {
 
 /// Returns a line for each thing that a drain has left on the node.
 fn leftovers(report: &Value) -> Vec<String> {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let stays = |queue: &Value| {
-        let [name, vhost, reason] = ["name", "vhost", "reason"].map(|key| text(&queue[key]));
+    let DrainReport { connections_left, leaders_left, queues } = read(report);
+    let stays = |RemainingLeader { vhost, name, reason }| {
         format!("Queue '{name}' in vhost '{vhost}' is still led by this node: {reason}")
     };
-    let mut lines: Vec<_> = report["queues"].as_array().into_iter().flatten().map(stays).collect();
-    let count = |key: &str| report[key].as_u64().unwrap_or(0);
-    let n_unlisted = count("leaders_left").saturating_sub(lines.len() as u64);
+    let mut lines: Vec<_> = queues.into_iter().map(stays).collect();
+    let n_unlisted = leaders_left.saturating_sub(lines.len() as u64);
     if n_unlisted > 0 {
         lines.push(format!("Further queues that are still led by this node: {n_unlisted}"));
     }
-    if let n @ 1.. = count("connections_left") {
+    if let n @ 1.. = connections_left {
         lines.push(format!("Client connections that are still closing: {n}"));
     }
     lines
@@ -106,7 +105,7 @@ fn leftovers(report: &Value) -> Vec<String> {
 /// Fails if no wait can give the other nodes a Raft majority. A node that does not answer yet is
 /// left to the wait.
 async fn refuse_if_always_critical(options: &Options) -> anyhow::Result<()> {
-    if let Ok(node) = node_name(options).await
+    if let Ok(node) = node_name(&options.target).await
         && let Ok(nodes) = options.target.get("/api/nodes").await
         && is_voter_of_two(&nodes, &node)
     {
@@ -119,8 +118,10 @@ async fn refuse_if_always_critical(options: &Options) -> anyhow::Result<()> {
 }
 
 fn is_voter_of_two(nodes: &Value, name: &str) -> bool {
-    let is_voter = |node: &Value| node["name"] == name && node["leveret_cluster"]["votes"] == true;
-    nodes.as_array().is_some_and(|nodes| nodes.len() == 2 && nodes.iter().any(is_voter))
+    let is_voter =
+        |node: &Node| node.name == name && node.leveret_cluster.iter().any(|it| it.votes);
+    let nodes = read_list::<Node>(nodes);
+    nodes.len() == 2 && nodes.iter().any(is_voter)
 }
 
 /// Waits until a health check passes, and prints each new reason why it does not.

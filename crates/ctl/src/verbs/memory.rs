@@ -3,6 +3,7 @@
 use super::table::Format;
 use super::{Options, node, path_segment};
 use crate::output::{print_json, print_line};
+use leveret_api::NodeMemory;
 use serde_json::{Value, json};
 
 /// The unit of the sizes in a report.
@@ -29,11 +30,11 @@ impl Unit {
     }
 
     /// Formats a number of bytes with at most four decimals.
-    pub(super) fn format(&self, bytes: &Value) -> String {
+    pub(super) fn format(&self, bytes: u64) -> String {
         if self.name == "bytes" {
-            return format!("{} bytes", bytes.as_u64().unwrap_or(0));
+            return format!("{bytes} bytes");
         }
-        format!("{} {}", decimal(bytes.as_f64().unwrap_or(0.0) / self.bytes, 4), self.name)
+        format!("{} {}", decimal(bytes as f64 / self.bytes, 4), self.name)
     }
 }
 
@@ -50,15 +51,15 @@ fn decimal(number: f64, n_decimals: usize) -> String {
     if text.ends_with('.') { format!("{text}0") } else { text.to_owned() }
 }
 
-/// Returns the bytes that a node uses, by category.
+/// Returns the bytes that a node uses, by category. Each release of RabbitMQ has other categories.
 pub(super) async fn fetch(options: &Options, node: &str) -> anyhow::Result<Value> {
     let path = format!("/api/nodes/{}/memory", path_segment(node));
-    Ok(options.target.get(&path).await?["memory"].clone())
+    Ok(options.target.read::<NodeMemory<Value>>(&path).await?.memory)
 }
 
 /// Prints the memory breakdown.
 pub(super) async fn print(options: &Options, unit: &Unit) -> anyhow::Result<()> {
-    let name = node::node_name(options).await?;
+    let name = node::node_name(&options.target).await?;
     let memory = fetch(options, &name).await?;
     if options.formatter == Format::Json {
         let part = |(name, bytes, percentage): (&String, u64, String)| {
@@ -75,7 +76,7 @@ pub(super) async fn print(options: &Options, unit: &Unit) -> anyhow::Result<()> 
 /// Returns one line per category. rabbitmqctl's reports differ in the `percent_sign`.
 pub(super) fn lines(memory: &Value, unit: &Unit, percent_sign: &str) -> Vec<String> {
     let line = |(name, bytes, percentage): (&String, u64, String)| {
-        format!("{name}: {} ({percentage}{percent_sign})", unit.format(&bytes.into()))
+        format!("{name}: {} ({percentage}{percent_sign})", unit.format(bytes))
     };
     parts(memory).into_iter().map(line).collect()
 }

@@ -71,9 +71,7 @@ impl MessageFilter {
 }
 
 /// Builds an object from the entries that have a value.
-pub(super) fn without_nulls<'a>(
-    entries: impl IntoIterator<Item = (&'a str, Value)>,
-) -> Map<String, Value> {
+fn without_nulls<'a>(entries: impl IntoIterator<Item = (&'a str, Value)>) -> Map<String, Value> {
     let given = entries.into_iter().filter(|(_, value)| !value.is_null());
     given.map(|(key, value)| (key.to_owned(), value)).collect()
 }

@@ -5,8 +5,9 @@ use super::workbench::print_note;
 use super::{Options, path_segment};
 use anyhow::bail;
 use clap::{Subcommand, ValueEnum};
+use leveret_api::{GetRequest, Message, PublishRequest, Published, read};
 use leveret_client::http::Method;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::path::PathBuf;
 
 /// Verbs for individual messages.
@@ -103,13 +104,16 @@ impl MessageVerb {
         match self {
             Self::Publish { exchange, routing_key, payload, properties } => {
                 let properties = super::request::parse_json("properties", properties)?;
-                let body = json!({
-                    "properties": properties, "routing_key": routing_key,
-                    "payload": payload, "payload_encoding": "string",
-                });
+                let body = PublishRequest {
+                    routing_key: routing_key.clone(),
+                    properties,
+                    properties_base64: None,
+                    payload: payload.clone(),
+                    payload_encoding: "string".to_owned(),
+                };
                 let path = format!("/api/exchanges/{vhost}/{}/publish", path_segment(exchange));
-                let response = options.target.call(Method::POST, &path, Some(&body)).await?;
-                if response["routed"] != true {
+                let response = options.target.post(&path, &body).await?;
+                if !read::<Published>(&response).routed {
                     bail!(
                         "the message reached no queue: no binding matches {routing_key}, or it is \
                          waiting in a delayed message exchange (see list_delayed)"
@@ -129,9 +133,14 @@ impl MessageVerb {
                 Ok(())
             }
             Self::Get { queue, count, ackmode } => {
-                let body = json!({"count": count, "ackmode": ackmode.name(), "encoding": "auto"});
+                let body = GetRequest {
+                    count: (*count).into(),
+                    ackmode: ackmode.name(),
+                    encoding: "auto".to_owned(),
+                    truncate: None,
+                };
                 let path = format!("/api/queues/{vhost}/{}/get", path_segment(queue));
-                let messages = options.target.call(Method::POST, &path, Some(&body)).await?;
+                let messages = options.target.post(&path, &body).await?;
                 print_messages(options, &messages, *count);
                 Ok(())
             }
@@ -157,7 +166,8 @@ impl MessageVerb {
 fn print_messages(options: &Options, messages: &Value, n_requested: u32) {
     options.print_table(&Table::from_json(messages, &COLUMNS));
     let all = messages.as_array().map(Vec::as_slice).unwrap_or_default();
-    let n_left = all.last().and_then(|last| last["message_count"].as_u64()).unwrap_or_default();
+    let n_left =
+        all.last().and_then(|last| read::<Message>(last).message_count).unwrap_or_default();
     if all.len() < n_requested as usize && n_left > 0 {
         print_note(&format!(
             "one request returns only {} messages, and the queue has {n_left} more; use `browse` \

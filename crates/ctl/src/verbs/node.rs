@@ -5,9 +5,11 @@ use super::memory::{self, Unit};
 use super::table::{Format, Table};
 use super::{Options, listeners, status};
 use crate::output::{print_json, print_line};
+use crate::target::Target;
 use clap::Subcommand;
+use leveret_api::{Node, Overview};
 use leveret_client::http::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::Duration;
 
 /// Interval between polls while waiting for a condition.
@@ -131,9 +133,9 @@ impl NodeVerb {
             Self::Alarms => health::alarms(options).await,
             Self::MemoryBreakdown { unit } => memory::print(options, unit).await,
             Self::Version => {
-                let overview = options.target.get("/api/overview").await?;
-                let version = text(&overview["rabbitmq_version"]);
-                let fields = json!({"node": overview["node"], "value": {"version": version}});
+                let Overview { node, rabbitmq_version: version, .. } =
+                    options.target.read("/api/overview").await?;
+                let fields = json!({"node": node, "value": {"version": version}});
                 options.print_result(&version, fields);
                 Ok(())
             }
@@ -144,7 +146,7 @@ impl NodeVerb {
             Self::AwaitOnlineNodes { count } => await_nodes(options, *count).await,
             Self::ListNodeAuthAttemptStats => login_attempts(options).await,
             Self::ResetStatsDb { .. } => {
-                let node = node_name(options).await?;
+                let node = node_name(&options.target).await?;
                 options.print_info(&format!("Resetting statistics database on node {node}"));
                 options.target.call(Method::DELETE, "/api/reset", None).await.map(drop)
             }
@@ -177,15 +179,9 @@ impl NodeVerb {
 }
 
 /// Returns the alarms that block a node's publishers: its own, then those of its peers.
-pub(crate) fn blocking_alarms(node: &Value) -> Vec<String> {
-    let peers = node["leveret_peer_alarms"].as_array().into_iter().flatten();
-    let peers = peers.map(|it| format!("{} on {}", text(&it["resource"]), text(&it["node"])));
-    alarms_of(node).map(str::to_owned).chain(peers).collect()
-}
-
-fn alarms_of(node: &Value) -> impl Iterator<Item = &'static str> {
-    let all = [("mem_alarm", "memory"), ("disk_free_alarm", "disk")];
-    all.into_iter().filter(move |(key, _)| node[*key] == true).map(|(_, alarm)| alarm)
+pub(crate) fn blocking_alarms(node: &Node) -> Vec<String> {
+    let peers = node.leveret_peer_alarms.iter().map(|it| format!("{} on {}", it.resource, it.node));
+    node.alarms().into_iter().map(str::to_owned).chain(peers).collect()
 }
 
 async fn await_startup(options: &Options) {
@@ -200,8 +196,8 @@ async fn await_nodes(options: &Options, count: usize) -> anyhow::Result<()> {
         options.timeout
     ));
     let running = async || {
-        let nodes = options.target.get("/api/nodes?columns=running").await.ok()?;
-        Some(nodes.as_array()?.iter().filter(|node| node["running"] == true).count())
+        let nodes = options.target.list::<Node>("/api/nodes?columns=running").await.ok()?;
+        Some(nodes.iter().filter(|node| node.running).count())
     };
     while running().await.is_none_or(|running| running < count) {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -210,12 +206,12 @@ async fn await_nodes(options: &Options, count: usize) -> anyhow::Result<()> {
 }
 
 /// Returns the node name of the target broker.
-pub(super) async fn node_name(options: &Options) -> anyhow::Result<String> {
-    Ok(text(&options.target.get("/api/overview?columns=node").await?["node"]))
+pub(super) async fn node_name(target: &Target) -> anyhow::Result<String> {
+    Ok(target.read::<Overview>("/api/overview?columns=node").await?.node.unwrap_or_default())
 }
 
 async fn login_attempts(options: &Options) -> anyhow::Result<()> {
-    let name = node_name(options).await?;
+    let name = node_name(&options.target).await?;
     options.print_info(&format!("Listing authentication attempts for node \"{name}\" ..."));
     let path = format!("/api/auth/attempts/{}", super::path_segment(&name));
     let columns = ["protocol", "auth_attempts", "auth_attempts_failed", "auth_attempts_succeeded"];
@@ -224,25 +220,19 @@ async fn login_attempts(options: &Options) -> anyhow::Result<()> {
 }
 
 async fn print_listeners(options: &Options) -> anyhow::Result<()> {
-    let overview = options.target.get("/api/overview").await?;
-    let (node, listeners) = (text(&overview["node"]), listeners::own(&overview));
+    let (node, listeners) = listeners::fetch(options).await?;
     options.print_info(&format!("Asking node {node} to report its protocol listeners ..."));
     if options.formatter == Format::Json {
         print_json(&json!({"result": "ok", "node": node, "listeners": listeners}).to_string());
     } else {
-        listeners.iter().for_each(|listener| print_line(&listeners::line(listener)));
+        listeners.iter().for_each(|listener| print_line(&listener.line()));
     }
     Ok(())
 }
 
-/// Returns a string as it is, and any other value as JSON.
-pub(super) fn text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
-}
-
 /// Formats a byte count with a decimal unit.
-pub(crate) fn format_bytes(value: &Value) -> String {
-    let n = value.as_f64().unwrap_or(0.0);
+pub(crate) fn format_bytes(bytes: u64) -> String {
+    let n = bytes as f64;
     for (unit, size) in [("GB", 1e9), ("MB", 1e6), ("kB", 1e3)] {
         if n >= size {
             return format!("{:.1} {unit}", n / size);

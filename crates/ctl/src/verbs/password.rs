@@ -6,6 +6,7 @@ use crate::control_api::CONFIGURATION;
 use crate::failure::Failure;
 use crate::text_lines::TextLines;
 use anyhow::{Context as _, bail};
+use leveret_api::HashedPassword;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde_json::json;
 use std::io::{self, Write as _};
@@ -19,9 +20,10 @@ pub(super) async fn print_hash(options: &Options, given: Option<&str>) -> anyhow
     } else {
         // The path of the second request holds the password, and its errors may quote that path.
         target.get("/api/whoami").await?;
-        let response =
-            target.get(&format!("/api/auth/hash_password/{}", path_segment(&password))).await;
-        let hash = response.ok().and_then(|response| response["ok"].as_str().map(str::to_owned));
+        let response = target
+            .read::<HashedPassword>(&format!("/api/auth/hash_password/{}", path_segment(&password)))
+            .await;
+        let hash = response.ok().map(|response| response.ok).filter(|hash| !hash.is_empty());
         hash.ok_or_else(|| {
             Failure::refused("the broker did not hash the password; this needs an administrator")
         })?

@@ -4,7 +4,8 @@ use super::request::{Request, delete, parse_json, put, send_all};
 use super::{Options, path_segment};
 use anyhow::bail;
 use clap::Subcommand;
-use serde_json::{Value, json};
+use leveret_api::{Name, PolicyRequest, ValueRequest};
+use serde_json::Value;
 
 /// The names of a vhost's limits.
 pub(super) const VHOST_LIMITS: [&str; 2] = ["max-connections", "max-queues"];
@@ -119,7 +120,7 @@ impl PolicyVerb {
                 format!(
                     "Setting runtime parameter \"{name}\" for component \"{component}\" to \"{value}\" in vhost \"{vhost}\" ..."
                 ),
-                vec![put(parameter(component, &v, name), value_of(value)?)],
+                vec![put(parameter(component, &v, name), &value_of(value)?)],
             ),
             Self::ClearParameter { component, name } => (
                 format!(
@@ -131,7 +132,7 @@ impl PolicyVerb {
                 format!("Setting global runtime parameter \"{name}\" to \"{value}\" ..."),
                 vec![put(
                     format!("/api/global-parameters/{}", path_segment(name)),
-                    value_of(value)?,
+                    &value_of(value)?,
                 )],
             ),
             Self::ClearGlobalParameter { name } => (
@@ -140,7 +141,7 @@ impl PolicyVerb {
             ),
             Self::SetClusterName { name } => (
                 format!("Setting cluster name to {name} ..."),
-                vec![put("/api/cluster-name".into(), json!({"name": name}))],
+                vec![put("/api/cluster-name".into(), &Name { name: name.clone() })],
             ),
         };
         let result = send_all(options, &message, requests).await;
@@ -161,8 +162,8 @@ fn parameter(component: &str, vhost: &str, name: &str) -> String {
     format!("/api/parameters/{}/{vhost}/{}", path_segment(component), path_segment(name))
 }
 
-fn value_of(text: &str) -> anyhow::Result<Value> {
-    Ok(json!({"value": parse_json("value", text)?}))
+fn value_of(text: &str) -> anyhow::Result<ValueRequest> {
+    Ok(ValueRequest { value: parse_json("value", text)? })
 }
 
 impl PolicyArgs {
@@ -174,13 +175,13 @@ impl PolicyArgs {
     }
 
     fn request(&self, base_path: &str, apply_to: &str) -> anyhow::Result<Request> {
-        let body = json!({
-            "pattern": self.pattern,
-            "definition": parse_json("definition", &self.definition)?,
-            "priority": self.priority,
-            "apply-to": self.apply_to.as_deref().unwrap_or(apply_to),
-        });
-        Ok(put(format!("{base_path}/{}", path_segment(&self.name)), body))
+        let body = PolicyRequest {
+            pattern: self.pattern.clone(),
+            definition: parse_json("definition", &self.definition)?,
+            priority: Some(self.priority),
+            apply_to: Some(self.apply_to.as_deref().unwrap_or(apply_to).to_owned()),
+        };
+        Ok(put(format!("{base_path}/{}", path_segment(&self.name)), &body))
     }
 }
 
@@ -201,7 +202,7 @@ pub(super) fn limits(definition: &str, base_path: &str) -> anyhow::Result<Vec<Re
         bail!("limits must be a JSON object such as {{\"max-connections\": 10}}");
     };
     let request = |(name, value): (&String, &Value)| {
-        put(format!("{base_path}/{}", path_segment(name)), json!({"value": value}))
+        put(format!("{base_path}/{}", path_segment(name)), &ValueRequest { value: value.clone() })
     };
     Ok(limits.iter().map(request).collect())
 }

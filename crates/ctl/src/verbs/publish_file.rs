@@ -8,9 +8,8 @@ use crate::text_lines::TextLines;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use leveret_client::http::Method;
+use leveret_api::{ImportRequest, Imported, ImportedMessage, Published, read};
 use leveret_management::SavedMessage;
-use serde_json::json;
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Seek as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -105,7 +104,7 @@ impl TargetQueue<'_> {
         let vhost = &self.options.vhost;
         let path = format!("/api/exchanges/{}/amq.default/publish", path_segment(vhost));
         let request = message.into_publish_request(self.name);
-        if self.options.target.call(Method::POST, &path, Some(&request)).await?["routed"] != true {
+        if !read::<Published>(&self.options.target.post(&path, &request).await?).routed {
             bail!("no queue {} in vhost {vhost}; see list_queues", self.name);
         }
         Ok(())
@@ -114,18 +113,17 @@ impl TargetQueue<'_> {
     /// Stores messages without routing them, with the address that a publish would give them.
     async fn put(&self, messages: &[SavedMessage]) -> anyhow::Result<()> {
         let (vhost, queue) = (path_segment(&self.options.vhost), path_segment(self.name));
-        let entry = |message: &SavedMessage| {
-            json!({
-                "exchange": "",
-                "routing_key": self.name,
-                "properties": STANDARD.encode(message.properties()),
-                "payload": STANDARD.encode(message.body()),
-            })
+        let entry = |message: &SavedMessage| ImportedMessage {
+            exchange: String::new(),
+            routing_key: self.name.to_owned(),
+            properties: STANDARD.encode(message.properties()),
+            payload: STANDARD.encode(message.body()),
         };
-        let request = json!({"messages": Vec::from_iter(messages.iter().map(entry))});
+        let request = ImportRequest { messages: messages.iter().map(entry).collect() };
         let path = format!("/api/leveret/queues/{vhost}/{queue}/messages");
-        let response = self.options.target.call(Method::POST, &path, Some(&request)).await?;
-        ensure!(response["put"] == messages.len(), "unexpected response from {path}");
+        let response = self.options.target.post(&path, &request).await?;
+        let n_put = serde_json::from_value(response).ok().map(|Imported { put, .. }| put);
+        ensure!(n_put == Some(messages.len() as u64), "unexpected response from {path}");
         Ok(())
     }
 }

@@ -4,16 +4,17 @@
 //! The broker runs each as a job; these verbs count, confirm, start, monitor and cancel it.
 
 use super::Options;
-use super::message_filter::{MessageFilter, without_nulls};
+use super::message_filter::MessageFilter;
 use super::table::{Format, Table};
 use crate::failure::Failure;
 use crate::output::{print_json, print_line, print_text, printable};
 use crate::progress;
 use anyhow::bail;
 use clap::Subcommand;
+use leveret_api::{Redrive, RedriveRequest, read};
 use leveret_client::escape;
 use leveret_client::http::Method;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
@@ -26,6 +27,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const FAILURES_SHOWN: usize = 20;
 
 const PATH: &str = "/api/leveret/redrives";
+
+/// The `action` of a deletion.
+const DELETE: &str = "delete";
 
 /// Verbs for redrives.
 #[derive(Debug, Subcommand)]
@@ -92,12 +96,18 @@ impl RedriveVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
         match self {
             Self::Redrive { queue, to, job } => {
+                let mut request = RedriveRequest { to: to.clone(), ..job.request(options, queue)? };
                 // A redrive has these three as fields of its own, which older brokers know too.
-                let fields = ["died_in", "reason", "older_than"];
-                job.run(options, job.body(options, queue, ("to", json!(to)), &fields)?).await
+                let mut take = |key| request.filter.as_mut()?.remove(key);
+                let text = |value: Value| value.as_str().map(str::to_owned);
+                request.died_in = take("died_in").and_then(text);
+                request.reason = take("reason").and_then(text);
+                request.older_than = take("older_than").and_then(|seconds| seconds.as_u64());
+                job.run(options, request).await
             }
             Self::DeleteMessages { queue, job } => {
-                job.run(options, job.body(options, queue, ("action", json!("delete")), &[])?).await
+                let action = Some(DELETE.to_owned());
+                job.run(options, RedriveRequest { action, ..job.request(options, queue)? }).await
             }
             Self::ListRedrives => {
                 options.print_info("Listing redrives ...");
@@ -122,45 +132,37 @@ impl RedriveVerb {
 }
 
 impl JobArgs {
-    /// Builds the request. The conditions named in `fields` go beside the filter instead of in it.
-    fn body(
-        &self,
-        options: &Options,
-        queue: &str,
-        action: (&str, Value),
-        fields: &[&str],
-    ) -> anyhow::Result<Value> {
-        let (mut filter, ids) = (self.filter.to_json()?, &self.filter.ids);
-        let mut body = without_nulls(fields.iter().map(|key| (*key, json!(filter.remove(*key)))));
-        body.extend(without_nulls([
-            action,
-            ("vhost", json!(options.vhost)),
-            ("queue", json!(queue)),
-            ("dry_run", json!(self.dry_run)),
-            ("rate", json!(self.rate)),
-            ("limit", json!(self.limit)),
-            ("ids", json!((!ids.is_empty()).then_some(ids))),
-            ("filter", json!((!filter.is_empty()).then_some(filter))),
-        ]));
-        Ok(body.into())
+    /// Returns the part of a request that redrives and deletions share.
+    fn request(&self, options: &Options, queue: &str) -> anyhow::Result<RedriveRequest> {
+        Ok(RedriveRequest {
+            vhost: options.vhost.clone(),
+            queue: queue.to_owned(),
+            filter: Some(self.filter.to_json()?),
+            ids: Some(self.filter.ids.clone()).filter(|ids| !ids.is_empty()),
+            rate: self.rate,
+            limit: self.limit,
+            dry_run: Some(self.dry_run),
+            ..RedriveRequest::default()
+        })
     }
 
-    async fn run(&self, options: &Options, mut body: Value) -> anyhow::Result<()> {
-        let deletes = body["action"] == "delete";
+    async fn run(&self, options: &Options, mut body: RedriveRequest) -> anyhow::Result<()> {
+        body.filter.take_if(|filter| filter.is_empty());
+        let deletes = body.action.as_deref() == Some(DELETE);
         let asks = !self.yes && io::stdin().is_terminal() && progress::is_interactive();
         if !self.dry_run && (asks || deletes) {
-            let mut dry_run = body.clone();
-            dry_run["dry_run"] = true.into();
-            let count = watch(options, start(options, &dry_run).await?).await?;
-            if count["state"] != "done" || count[if deletes { "deleted" } else { "moved" }] == 0 {
-                return finish(options, count);
+            let dry_run = RedriveRequest { dry_run: Some(true), ..body.clone() };
+            let response = watch(options, start(options, &dry_run).await?).await?;
+            let count: Redrive = read(&printable(&response));
+            if count.state != "done" || n_changed(&count) == 0 {
+                return finish(options, &response);
             }
             if !self.yes {
                 confirm(&count, asks).await?;
             }
             // An older broker, which reports no action, cannot restrict a job to a count.
-            if !count["action"].is_null() {
-                body["counted"] = count["id"].clone();
+            if !count.action.is_empty() {
+                body.counted = Some(count.id);
             }
         }
         let id = start(options, &body).await?;
@@ -168,31 +170,30 @@ impl JobArgs {
             print_line(&id.to_string());
             return Ok(());
         }
-        finish(options, watch(options, id).await?)
+        finish(options, &watch(options, id).await?)
     }
 }
 
-async fn start(options: &Options, body: &Value) -> anyhow::Result<u64> {
-    let started = options.target.call(Method::POST, PATH, Some(body)).await?;
-    started["id"].as_u64().ok_or_else(|| anyhow::anyhow!("the broker returned no redrive id"))
+async fn start(options: &Options, body: &RedriveRequest) -> anyhow::Result<u64> {
+    let started: Redrive = read(&options.target.post(PATH, body).await?);
+    anyhow::ensure!(!started.state.is_empty(), "the broker returned no redrive id");
+    Ok(started.id)
+}
+
+/// Returns the number of messages that a job has deleted or moved.
+fn n_changed(job: &Redrive) -> u64 {
+    if job.action == DELETE { job.deleted } else { job.moved }
 }
 
 /// Shows the result of a dry run, and fails unless the user agrees to it on the terminal.
-async fn confirm(count: &Value, has_terminal: bool) -> anyhow::Result<()> {
-    let count = printable(count);
-    let text = |key: &str| count[key].as_str().unwrap_or_default();
-    let (verb, key) =
-        if text("action") == "delete" { ("delete", "deleted") } else { ("move", "moved") };
-    let subject = format!(
-        "{verb} {} messages from queue '{}' in vhost '{}'",
-        count[key],
-        text("queue"),
-        text("vhost")
-    );
+async fn confirm(count: &Redrive, has_terminal: bool) -> anyhow::Result<()> {
+    let (verb, n) = (if count.action == DELETE { "delete" } else { "move" }, n_changed(count));
+    let subject =
+        format!("{verb} {n} messages from queue '{}' in vhost '{}'", count.queue, count.vhost);
     if !has_terminal {
         return Err(Failure::usage(format!("this would {subject}; pass --yes to do so")).into());
     }
-    write!(io::stderr(), "{}Really {subject}? [y/N] ", escape::lines(&summary(&count)))?;
+    write!(io::stderr(), "{}Really {subject}? [y/N] ", escape::lines(&summary(count)))?;
     // The count has taken over Ctrl-C, and a blocking task would keep the runtime from ending.
     let (sender, answer) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(io::stdin().lines().next()));
@@ -213,11 +214,12 @@ async fn watch(options: &Options, id: u64) -> anyhow::Result<Value> {
     let path = format!("{PATH}/{id}");
     let poll = async {
         loop {
-            let view = options.target.get(&path).await?;
-            if view["state"] != "running" {
-                return Ok(view);
+            let response = options.target.get(&path).await?;
+            let Redrive { state, looked, total, .. } = read(&response);
+            if state != "running" {
+                return Ok(response);
             }
-            show(&format!("{} of {} examined", view["looked"], view["total"]));
+            show(&format!("{looked} of {total} examined"));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
@@ -235,46 +237,47 @@ async fn watch(options: &Options, id: u64) -> anyhow::Result<Value> {
     result
 }
 
-fn finish(options: &Options, view: Value) -> anyhow::Result<()> {
+fn finish(options: &Options, response: &Value) -> anyhow::Result<()> {
     if options.formatter == Format::Json {
-        print_json(&view.to_string());
+        print_json(&response.to_string());
     } else {
-        print_text(&summary(&printable(&view)));
+        print_text(&summary(&read(&printable(response))));
     }
-    match view["state"].as_str() {
-        Some("failed") => bail!("{}", view["error"].as_str().unwrap_or("the redrive failed")),
-        Some("cancelled") => bail!("the job was cancelled before it finished"),
-        _ if view["failed"] != 0 => bail!("{} messages could not be moved", view["failed"]),
-        _ if view["looked"] == 0 && view["missing"].as_u64() > Some(0) => {
+    let view: Redrive = read(response);
+    match &*view.state {
+        "" => bail!("the broker did not report the state of the job"),
+        "failed" => bail!("{}", view.error.as_deref().unwrap_or("the redrive failed")),
+        "cancelled" => bail!("the job was cancelled before it finished"),
+        _ if view.failed != 0 => bail!("{} messages could not be moved", view.failed),
+        _ if view.looked == 0 && view.missing > 0 => {
             bail!("the selected messages are no longer ready")
         }
         _ => Ok(()),
     }
 }
 
-fn summary(view: &Value) -> String {
-    let key = if view["action"] == "delete" { "deleted" } else { "moved" };
-    let verb = if view["dry_run"] == true { format!("would be {key}") } else { key.to_owned() };
+fn summary(view: &Redrive) -> String {
+    let key = if view.action == DELETE { "deleted" } else { "moved" };
+    let verb = if view.dry_run { format!("would be {key}") } else { key.to_owned() };
     let mut text = format!(
         "{}: {} of {} examined, {} {verb}, {} skipped, {} failed\n",
-        view["state"].as_str().unwrap_or_default(),
-        view["looked"],
-        view["total"],
-        view[key],
-        view["passed"],
-        view["failed"]
+        view.state,
+        view.looked,
+        view.total,
+        n_changed(view),
+        view.passed,
+        view.failed
     );
-    if let Some(n @ 1..) = view["missing"].as_u64() {
+    if let n @ 1.. = view.missing {
         let _ = writeln!(text, "  no longer ready: {n}");
     }
-    for (queue, n) in view["moved_to"].as_object().into_iter().flatten() {
+    for (queue, n) in &view.moved_to {
         let _ = writeln!(text, "  to {queue}: {n}");
     }
-    let failures = view["failures"].as_array().map(Vec::as_slice).unwrap_or_default();
-    for failure in failures.iter().take(FAILURES_SHOWN) {
-        let id = failure["message_id"].as_str().map(|id| format!(" ({id})")).unwrap_or_default();
-        let reason = failure["reason"].as_str().unwrap_or_default();
-        let _ = writeln!(text, "  message {}{id}: {reason}", failure["position"]);
+    for failure in view.failures.iter().take(FAILURES_SHOWN) {
+        let id = failure.message_id.as_ref().map(|id| format!(" ({id})")).unwrap_or_default();
+        let reason = &failure.reason;
+        let _ = writeln!(text, "  message {}{id}: {reason}", failure.position);
     }
     text
 }
@@ -282,6 +285,7 @@ fn summary(view: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn summary_lists_destinations_and_failures() {
@@ -291,7 +295,7 @@ mod tests {
             "failures": [{"position": 2, "message_id": "m", "reason": "no queue"}],
         });
         assert_eq!(
-            summary(&view),
+            summary(&read(&view)),
             "done: 3 of 3 examined, 1 moved, 1 skipped, 1 failed\n  to jobs: 1\n  message 2 (m): no queue\n"
         );
     }

@@ -3,13 +3,13 @@
 use super::health::Check;
 use super::request::{Request, delete_with_body, post, send_all};
 use super::table::{Format, Table};
-use super::{Options, listeners, path_segment};
+use super::{Options, cluster_status, path_segment};
 use crate::failure::Failure;
-use crate::output::{print_json, print_line, print_text, printable};
+use crate::output::{print_json, print_line};
 use crate::progress::{self, Progress};
 use clap::{Subcommand, ValueEnum};
-use serde_json::{Value, json};
-use std::fmt::Write as _;
+use leveret_api::{ActionRequest, Explanation, Finding, GrowRequest, NodeRequest, Queue, read};
+use serde_json::json;
 use std::time::Duration;
 
 /// Interval between polls while mirrors synchronise.
@@ -155,17 +155,17 @@ impl ReplicaVerb {
         let (vhost, v) = (&options.vhost, path_segment(&options.vhost));
         let action = |queue: &str, action: &str| {
             let path = format!("/api/queues/{v}/{}/actions", path_segment(queue));
-            post(path, json!({"action": action}))
+            post(path, &ActionRequest { action: action.to_owned() })
         };
         let quorum = |queue: &str, what: &str| {
             format!("/api/queues/quorum/{v}/{}/replicas/{what}", path_segment(queue))
         };
         let lead = |queue: &str, how: &str, node: &str| {
             let path = format!("/api/leveret/queues/{v}/{}/{how}", path_segment(queue));
-            post(path, json!({"node": node}))
+            post(path, &NodeRequest { node: node.to_owned() })
         };
         let (message, request) = match self {
-            Self::ClusterStatus => return cluster_status(options).await,
+            Self::ClusterStatus => return cluster_status::print(options).await,
             Self::SyncQueue { queue } => {
                 let message = format!("Synchronising queue '{queue}' in vhost '{vhost}' ...");
                 send_all(options, &message, vec![action(queue, "sync")]).await?;
@@ -183,32 +183,34 @@ impl ReplicaVerb {
             Self::StreamStatus { queue } => return print_replicas(options, queue, "stream").await,
             Self::AddMember { queue, node } => (
                 format!("Adding a replica for queue {queue} on node {node}..."),
-                post(quorum(queue, "add"), json!({"node": node})),
+                post(quorum(queue, "add"), &NodeRequest { node: node.to_owned() }),
             ),
             Self::DeleteMember { queue, node } => (
                 format!("Removing a replica of queue {queue} on node {node}..."),
-                delete_with_body(quorum(queue, "delete"), json!({"node": node})),
+                delete_with_body(quorum(queue, "delete"), &NodeRequest { node: node.to_owned() }),
             ),
             Self::Grow { node, strategy, vhost_pattern, queue_pattern } => {
                 let strategy = match strategy {
                     Strategy::All => "all",
                     Strategy::Even => "even",
                 };
-                let body = json!({
-                    "strategy": strategy, "vhost_pattern": vhost_pattern, "queue_pattern": queue_pattern,
-                });
+                let body = GrowRequest {
+                    strategy: Some(strategy.to_owned()),
+                    vhost_pattern: Some(vhost_pattern.clone()),
+                    queue_pattern: Some(queue_pattern.clone()),
+                };
                 let path = format!("/api/leveret/replicas/on/{}", path_segment(node));
                 options.print_info(&format!("Growing quorum queues on {node}..."));
-                return print_results(options, post(path, body)).await;
+                return print_results(options, post(path, &body)).await;
             }
             Self::Shrink { node } => {
                 let path = format!("/api/leveret/replicas/on/{}", path_segment(node));
                 options.print_info(&format!("Shrinking quorum queues on {node}..."));
-                return print_results(options, delete_with_body(path, json!({}))).await;
+                return print_results(options, delete_with_body(path, &json!({}))).await;
             }
             Self::Rebalance { kind: _ } => (
                 "Rebalancing leaders of queues ...".to_owned(),
-                post("/api/rebalance/queues".to_owned(), json!({})),
+                post("/api/rebalance/queues".to_owned(), &json!({})),
             ),
             Self::TransferQueueLeader { queue, node } => (
                 format!("Moving the leader of queue '{queue}' in vhost '{vhost}' to {node} ..."),
@@ -234,9 +236,9 @@ impl ReplicaVerb {
 /// Prints the replicas of a queue. Fails unless its type is `kind`.
 async fn print_replicas(options: &Options, name: &str, kind: &str) -> anyhow::Result<()> {
     let place = format!("{}/{}", path_segment(&options.vhost), path_segment(name));
-    let queue = options.target.get(&format!("/api/queues/{place}")).await?;
-    if queue["type"] != kind {
-        let text = format!("'{name}' is not a {kind} queue: its type is {}", queue["type"]);
+    let queue: Queue = options.target.read(&format!("/api/queues/{place}")).await?;
+    if queue.kind != kind {
+        let text = format!("'{name}' is not a {kind} queue: its type is {:?}", queue.kind);
         return Err(Failure::usage(text).into());
     }
     let (noun, node) = (if kind == "stream" { kind } else { "queue" }, options.node_name().await?);
@@ -257,19 +259,18 @@ async fn print_replicas(options: &Options, name: &str, kind: &str) -> anyhow::Re
 }
 
 // rabbitmq: rabbitmq-streams stream_status
-fn stream_table(queue: &Value) -> Table {
-    let online = queue["online"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let row = |node: &Value| {
+fn stream_table(queue: &Queue) -> Table {
+    let row = |node: &String| {
         let state = match node {
-            node if *node == queue["leader"] => "writer",
-            node if online.contains(node) => "replica",
+            node if queue.leader.iter().flatten().any(|leader| leader == node) => "writer",
+            node if queue.online.iter().flatten().any(|online| online == node) => "replica",
             _ => "noproc",
         };
-        vec![node.clone(), json!(state)]
+        vec![node.as_str().into(), state.into()]
     };
     Table {
         columns: ["node", "role"].map(str::to_owned).into(),
-        rows: queue["members"].as_array().into_iter().flatten().map(row).collect(),
+        rows: queue.members.iter().flatten().map(row).collect(),
     }
 }
 
@@ -279,18 +280,17 @@ async fn explain(options: &Options, name: &str) -> anyhow::Result<()> {
     if options.formatter == Format::Json {
         print_json(&format!("{found:#}"));
     } else {
-        explanation_lines(&found, name).iter().for_each(|line| print_line(line));
+        explanation_lines(read(&found), name).iter().for_each(|line| print_line(line));
     }
     Ok(())
 }
 
-fn explanation_lines(explanation: &Value, name: &str) -> Vec<String> {
-    let summary = explanation["summary"].as_str().map(|text| format!("Queue '{name}': {text}"));
-    let mut lines: Vec<String> = summary.into_iter().collect();
-    let findings = explanation["findings"].as_array().map(Vec::as_slice).unwrap_or_default();
-    for finding in findings {
-        let [problem, advice] =
-            ["problem", "advice"].map(|key| finding[key].as_str().unwrap_or(""));
+fn explanation_lines(
+    Explanation { summary, findings }: Explanation<String>,
+    name: &str,
+) -> Vec<String> {
+    let mut lines = Vec::from_iter(summary.map(|text| format!("Queue '{name}': {text}")));
+    for Finding { problem, advice, .. } in &findings {
         lines.extend([format!("- {problem}"), format!("  What to do: {advice}")]);
     }
     if findings.is_empty() {
@@ -304,9 +304,9 @@ async fn watch_sync(options: &Options, queue: &str, cancel: Request) -> anyhow::
     let path = format!("/api/queues/{}/{}", path_segment(&options.vhost), path_segment(queue));
     let progress = Progress::bar("mirrors are in sync");
     loop {
-        let queue = options.target.get(&path).await?;
-        let count = |key: &str| queue[key].as_array().map_or(0, Vec::len);
-        let (ready, all) = (count("synchronised_slave_nodes"), count("slave_nodes"));
+        let queue: Queue = options.target.read(&path).await?;
+        let count = |nodes: Option<Vec<String>>| nodes.unwrap_or_default().len();
+        let (ready, all) = (count(queue.synchronised_slave_nodes), count(queue.slave_nodes));
         progress.set_count(ready as u64, all as u64);
         if ready >= all {
             return Ok(());
@@ -326,162 +326,6 @@ async fn print_results(options: &Options, request: Request) -> anyhow::Result<()
     Ok(())
 }
 
-async fn cluster_status(options: &Options) -> anyhow::Result<()> {
-    let nodes = options.target.get("/api/nodes").await?;
-    let name = options.target.get("/api/cluster-name").await?;
-    let overview = options.target.get("/api/overview").await?;
-    let flags = options.target.get("/api/feature-flags").await.unwrap_or_default();
-    let mut status = status_json(&nodes, &name);
-    status["listeners"] = listeners::by_node(&overview);
-    status["cluster_tags"] = overview["cluster_tags"].clone();
-    status["feature_flags"] = flags;
-    if options.formatter == Format::Json {
-        print_json(&format!("{status:#}"));
-        return Ok(());
-    }
-    options.print_info(&format!(
-        "Cluster status of node {} ...",
-        super::node::text(&overview["node"])
-    ));
-    print_text(&status_text(&printable(&nodes), &printable(&status)));
-    Ok(())
-}
-
-fn names(nodes: &Value, keep: impl Fn(&Value) -> bool) -> Vec<&str> {
-    let all = nodes.as_array().into_iter().flatten();
-    all.filter(|node| keep(node)).filter_map(|node| node["name"].as_str()).collect()
-}
-
-fn alarms(node: &Value) -> Vec<&'static str> {
-    let all = [("mem_alarm", "memory"), ("disk_free_alarm", "disk")].into_iter();
-    all.filter(|(key, _)| node[*key] == true).map(|(_, alarm)| alarm).collect()
-}
-
-// rabbitmq: rabbitmqctl cluster_status --formatter json
-fn status_json(nodes: &Value, name: &Value) -> Value {
-    let running = names(nodes, |node| node["running"] == true);
-    let of = |what: &dyn Fn(&Value) -> Value| -> Value {
-        let all = nodes.as_array().into_iter().flatten();
-        let fields = all.filter(|node| node["running"] == true && !what(node).is_null());
-        fields
-            .filter_map(|node| Some((node["name"].as_str()?.to_owned(), what(node))))
-            .collect::<serde_json::Map<_, _>>()
-            .into()
-    };
-    json!({
-        "cluster_name": name["name"],
-        "disk_nodes": names(nodes, |_| true),
-        "ram_nodes": [],
-        "running_nodes": running,
-        "partitions": of(&|node| {
-            let unreachable = &node["partitions"];
-            if unreachable.as_array().is_some_and(|all| !all.is_empty()) { unreachable.clone() } else { Value::Null }
-        }),
-        "alarms": of(&|node| {
-            let on = alarms(node);
-            if on.is_empty() { Value::Null } else { json!(on) }
-        }),
-        "maintenance_status": of(&|node| {
-            json!(if node["being_drained"] == true { "under maintenance" } else { "not under maintenance" })
-        }),
-        "versions": of(&|node| {
-            json!({
-                "rabbitmq_name": "RabbitMQ", "rabbitmq_version": node["rabbitmq_version"],
-                "erlang_version": node["erlang_version"], "leveret": node["erlang_full_version"],
-            })
-        }),
-        "cpu_cores": of(&|node| node["processors"].clone()),
-        "nodes": nodes.as_array().into_iter().flatten().map(|node| {
-            json!({"name": node["name"], "cluster": node["leveret_cluster"]})
-        }).collect::<Vec<_>>(),
-    })
-}
-
-/// Formats the result of [`status_json`] in rabbitmqctl's sections, followed by leveret's.
-fn status_text(nodes: &Value, status: &Value) -> String {
-    let mut out = String::new();
-    let mut section = |title: &str, lines: Vec<String>| {
-        let lines = if lines.is_empty() { vec!["(none)".to_owned()] } else { lines };
-        let _ = writeln!(out, "{title}\n\n{}\n", lines.join("\n"));
-    };
-    let all = || nodes.as_array().into_iter().flatten();
-    let name = status["cluster_name"].as_str().unwrap_or_default();
-    let n_cores: u64 = all().filter_map(|node| node["processors"].as_u64()).sum();
-    let cores = format!("Total CPU cores available cluster-wide: {n_cores}");
-    section("Basics", vec![format!("Cluster name: {name}"), cores]);
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let described = |node: &Value| {
-        let own = &node["leveret_cluster"];
-        if own.is_null() {
-            return format!("{}  standalone", text(&node["name"]));
-        }
-        let votes = match (own["votes"] == true, own["leads_agreement"] == true) {
-            (_, true) => "Raft leader",
-            (true, _) => "voter",
-            _ => "non-voter",
-        };
-        let is_unreachable = node["running"] != true && own["state"] == "up";
-        format!(
-            "{}  {}, {}, {votes}, leads {} queues, has {} replicas",
-            text(&node["name"]),
-            if is_unreachable { "unreachable".to_owned() } else { text(&own["state"]) },
-            text(&own["role"]),
-            own["queues_led"],
-            own["copies"],
-        )
-    };
-    let fields = |key: &str| status[key].as_object().into_iter().flatten();
-    let each = |key: &str, line: &dyn Fn(&String, &Value) -> String| {
-        fields(key).map(|(name, value)| line(name, value)).collect::<Vec<_>>()
-    };
-    let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
-    section("Cluster Tags", each("cluster_tags", &|tag, value| format!("{tag}: {}", text(value))));
-    section("Disk Nodes", items(&status["disk_nodes"]).iter().map(text).collect());
-    section("Running Nodes", items(&status["running_nodes"]).iter().map(text).collect());
-    section(
-        "Versions",
-        each("versions", &|node, it| {
-            format!(
-                "{node}: RabbitMQ {} on {}",
-                text(&it["rabbitmq_version"]),
-                text(&it["leveret"])
-            )
-        }),
-    );
-    section(
-        "CPU Cores",
-        each("cpu_cores", &|node, n| format!("Node: {node}, available CPU cores: {n}")),
-    );
-    section(
-        "Maintenance status",
-        each("maintenance_status", &|node, it| format!("Node: {node}, status: {}", text(it))),
-    );
-    let alarm = |node: &Value| {
-        let on = alarms(node);
-        (!on.is_empty()).then(|| format!("{}: {}", text(&node["name"]), on.join(", ")))
-    };
-    section("Alarms", all().filter_map(alarm).collect());
-    let unreachable = |node: &Value| {
-        let unreachable: Vec<_> =
-            node["partitions"].as_array().into_iter().flatten().map(text).collect();
-        (!unreachable.is_empty())
-            .then(|| format!("{} cannot reach {}", text(&node["name"]), unreachable.join(", ")))
-    };
-    section("Network Partitions", all().filter_map(unreachable).collect());
-    let listener =
-        |it: Value| format!("Node: {}, interface: {}", text(&it["node"]), listeners::address(&it));
-    section(
-        "Listeners",
-        fields("listeners").flat_map(|(_, all)| items(all)).map(listener).collect(),
-    );
-    let flag = |it: &Value| format!("Flag: {}, state: {}", text(&it["name"]), text(&it["state"]));
-    section("Feature flags", items(&status["feature_flags"]).iter().map(flag).collect());
-    section("Nodes", all().map(described).collect());
-    let drained = names(nodes, |node| node["being_drained"] == true);
-    section("Under Maintenance", drained.into_iter().map(str::to_owned).collect());
-    out
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -499,34 +343,7 @@ mod tests {
     #[test]
     fn stream_replicas_are_writer_replica_or_noproc() {
         let queue = json!({"leader": "b", "members": ["a", "b", "c"], "online": ["a", "b"]});
-        let table = stream_table(&queue).render(Format::Table, false);
+        let table = stream_table(&read(&queue)).render(Format::Table, false);
         assert_eq!(table, "a\treplica\nb\twriter\nc\tnoproc\n");
-    }
-
-    #[test]
-    fn cluster_status_shows_roles_alarms_and_partitions() {
-        let nodes = json!([
-            {"name": "rabbit@a", "running": true, "mem_alarm": true, "partitions": ["rabbit@b"],
-             "leveret_cluster": {"state": "up", "role": "data", "votes": true, "leads_agreement": true,
-                                 "queues_led": 2, "copies": 5}},
-            {"name": "rabbit@c", "running": false,
-             "leveret_cluster": {"state": "down", "role": "witness", "votes": true,
-                                 "leads_agreement": false, "queues_led": 0, "copies": 0}},
-        ]);
-        let name = json!({"name": "hares"});
-        let text = status_text(&nodes, &status_json(&nodes, &name));
-        for line in [
-            "Cluster name: hares",
-            "rabbit@a  up, data, Raft leader, leads 2 queues, has 5 replicas",
-            "rabbit@c  down, witness, voter, leads 0 queues, has 0 replicas",
-            "rabbit@a: memory",
-            "rabbit@a cannot reach rabbit@b",
-        ] {
-            assert!(text.lines().any(|l| l == line), "{line} is not in\n{text}");
-        }
-        let shown = status_json(&nodes, &name);
-        assert_eq!(shown["running_nodes"], json!(["rabbit@a"]));
-        assert_eq!(shown["disk_nodes"], json!(["rabbit@a", "rabbit@c"]));
-        assert_eq!(shown["alarms"], json!({"rabbit@a": ["memory"]}));
     }
 }

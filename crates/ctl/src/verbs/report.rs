@@ -24,10 +24,8 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
     ] {
         section(&list, options).await;
     }
-    let vhosts = options.target.get("/api/vhosts").await?;
-    let names = vhosts.as_array().into_iter().flatten().filter_map(|vhost| vhost["name"].as_str());
-    for vhost in names {
-        let options = Options { vhost: vhost.to_owned(), ..options.clone() };
+    for vhost in options.names("/api/vhosts").await? {
+        let options = Options { vhost, ..options.clone() };
         for list in [
             ListVerb::ListQueues { columns: all(), filter: QueueFilter::default() },
             ListVerb::ListExchanges { columns: all() },

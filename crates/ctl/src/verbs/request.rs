@@ -2,7 +2,9 @@
 
 use super::Options;
 use anyhow::Context as _;
+use leveret_api::to_json;
 use leveret_client::http::Method;
+use serde::Serialize;
 use serde_json::Value;
 
 /// A management API request.
@@ -14,16 +16,16 @@ pub(super) struct Request {
     optional: bool,
 }
 
-pub(super) fn put(path: String, body: Value) -> Request {
-    Request { method: Method::PUT, path, body: Some(body), optional: false }
+pub(super) fn put(path: String, body: &impl Serialize) -> Request {
+    Request { method: Method::PUT, path, body: Some(to_json(body)), optional: false }
 }
 
-pub(super) fn post(path: String, body: Value) -> Request {
-    Request { method: Method::POST, path, body: Some(body), optional: false }
+pub(super) fn post(path: String, body: &impl Serialize) -> Request {
+    Request { method: Method::POST, path, body: Some(to_json(body)), optional: false }
 }
 
-pub(super) fn delete_with_body(path: String, body: Value) -> Request {
-    Request { method: Method::DELETE, path, body: Some(body), optional: false }
+pub(super) fn delete_with_body(path: String, body: &impl Serialize) -> Request {
+    Request { method: Method::DELETE, path, body: Some(to_json(body)), optional: false }
 }
 
 impl Request {

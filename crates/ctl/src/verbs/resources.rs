@@ -8,9 +8,10 @@ use crate::output::print_json;
 use crate::progress;
 use anyhow::Context as _;
 use clap::Subcommand;
+use leveret_api::{Connection, Queue, Vhost, VhostRequest, Words};
 use leveret_client::escape;
 use leveret_client::http::Method;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use std::fs::{File, Permissions};
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
@@ -142,8 +143,7 @@ impl ResourceVerb {
         let (message, requests) = match self {
             Self::AddVhost { name, description, tags, default_queue_type } => {
                 let body = metadata([description, tags, default_queue_type]);
-                let request =
-                    put(format!("/api/vhosts/{}", path_segment(name)), Value::Object(body));
+                let request = put(format!("/api/vhosts/{}", path_segment(name)), &body);
                 (format!("Adding vhost \"{name}\" ..."), vec![request])
             }
             Self::SetVhostTags { name, tags } => {
@@ -163,7 +163,7 @@ impl ResourceVerb {
                 format!(
                     "Protecting virtual host \"{name}\" from removal by updating its metadata..."
                 ),
-                vec![post(protection_path(name), json!({}))],
+                vec![post(protection_path(name), &json!({}))],
             ),
             Self::DisableVhostDeletionProtection { name } => (
                 format!(
@@ -194,14 +194,14 @@ impl ResourceVerb {
                     if *all { "across all vhosts".into() } else { format!("in vhost {vhost}") };
                 options
                     .print_info(&format!("Closing all connections {scope}, reason: {reason}..."));
-                let n = close_matching(options, reason, |c| *all || c["vhost"] == **vhost).await?;
+                let n = close_matching(options, reason, |c| *all || c.vhost == *vhost).await?;
                 return options.print_value(&format!("Closed {n} connections")).await;
             }
             Self::CloseAllUserConnections { user, reason } => {
                 options.print_info(&format!(
                     "Closing connections of user {user}, reason: {reason}..."
                 ));
-                return close_matching(options, reason, |c| c["user"] == **user).await.map(drop);
+                return close_matching(options, reason, |c| c.user == *user).await.map(drop);
             }
             Self::ImportDefinitions { file } => return import(options, file).await,
             Self::ExportDefinitions { file } => return export(options, file).await,
@@ -221,8 +221,13 @@ impl ResourceVerb {
         let (action, state) =
             if is_on { ("Starting", "enabled") } else { ("Stopping", "disabled") };
         let message = format!("{action} tracing for vhost \"{vhost}\" ...");
-        update_vhost(options, &message, vhost, Map::from_iter([("tracing".into(), json!(is_on))]))
-            .await?;
+        update_vhost(
+            options,
+            &message,
+            vhost,
+            VhostRequest { tracing: Some(is_on), ..VhostRequest::default() },
+        )
+        .await?;
         options.print_value(&format!("Trace {state} for vhost {vhost}")).await
     }
 }
@@ -232,10 +237,10 @@ async fn delete_queue(options: &Options, name: &str, query: &str) -> anyhow::Res
     options.print_info(&format!("Deleting queue '{name}' on vhost '{vhost}' ..."));
     let path = format!("/api/queues/{}/{}", path_segment(vhost), path_segment(name));
     // A queue that is down has no count, and can still be deleted.
-    let queue =
-        options.target.get(&format!("{path}?columns=messages_ready")).await.unwrap_or_default();
+    let queue: Queue =
+        options.target.read(&format!("{path}?columns=messages_ready")).await.unwrap_or_default();
     delete(format!("{path}?{query}")).send(options).await?;
-    let count = queue["messages_ready"].as_u64().map(|n| format!(" with {n} ready messages"));
+    let count = queue.messages_ready.map(|n| format!(" with {n} ready messages"));
     options.print_result(
         &format!("Queue was successfully deleted{}", count.unwrap_or_default()),
         json!({}),
@@ -248,9 +253,14 @@ fn protection_path(vhost: &str) -> String {
 }
 
 /// Builds a vhost's metadata from the description, tags and default queue type that were given.
-fn metadata(given: [&Option<String>; 3]) -> Map<String, Value> {
-    let keys = ["description", "tags", "default_queue_type"].into_iter().zip(given);
-    keys.filter_map(|(key, value)| Some((key.to_owned(), json!(value.as_ref()?)))).collect()
+fn metadata(given: [&Option<String>; 3]) -> VhostRequest {
+    let [description, tags, default_queue_type] = given.map(Option::clone);
+    VhostRequest {
+        description,
+        tags: tags.map(Words::Text),
+        default_queue_type,
+        ..VhostRequest::default()
+    }
 }
 
 /// Updates the given metadata fields of a vhost and preserves the others.
@@ -258,23 +268,24 @@ async fn update_vhost(
     options: &Options,
     message: &str,
     name: &str,
-    changed: Map<String, Value>,
+    changed: VhostRequest,
 ) -> anyhow::Result<()> {
     options.print_info(message);
     let path = format!("/api/vhosts/{}", path_segment(name));
-    let current = options.target.get(&path).await?;
-    let mut body = Map::new();
-    for key in ["description", "default_queue_type", "tracing"] {
-        body.insert(key.to_owned(), current[key].clone());
-    }
-    let tags = current["tags"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    body.insert("tags".to_owned(), json!(tags.collect::<Vec<_>>().join(",")));
-    body.extend(changed);
-    options.target.call(Method::PUT, &path, Some(&Value::Object(body))).await.map(drop)
+    let current: Vhost = options.target.read(&path).await?;
+    let current_type = Some(current.default_queue_type).filter(|kind| !kind.is_empty());
+    let body = VhostRequest {
+        description: changed.description.or(Some(current.description)),
+        tags: changed.tags.or_else(|| Some(Words::List(current.tags).joined())),
+        default_queue_type: changed.default_queue_type.or(current_type),
+        tracing: changed.tracing.or(Some(current.tracing)),
+        protected_from_deletion: None,
+    };
+    options.target.put(&path, &body).await
 }
 
 async fn restart_vhost(options: &Options) -> anyhow::Result<()> {
-    let (vhost, node) = (&options.vhost, node_name(options).await?);
+    let (vhost, node) = (&options.vhost, node_name(&options.target).await?);
     options.print_info(&format!("Trying to restart vhost '{vhost}' on node '{node}' ..."));
     let path = format!("/api/vhosts/{}/start/{}", path_segment(vhost), path_segment(&node));
     options.target.call(Method::POST, &path, Some(&json!({}))).await?;
@@ -292,15 +303,14 @@ async fn close(options: &Options, name: &str, reason: &str) -> anyhow::Result<()
 async fn close_matching(
     options: &Options,
     reason: &str,
-    is_match: impl Fn(&Value) -> bool,
+    is_match: impl Fn(&Connection) -> bool,
 ) -> anyhow::Result<usize> {
-    let connections = options.target.get("/api/connections").await?;
-    let matching = connections.as_array().into_iter().flatten().filter(|c| is_match(c));
-    let names: Vec<_> = matching.filter_map(|connection| connection["name"].as_str()).collect();
-    for name in &names {
-        close(options, name, reason).await?;
+    let mut connections = options.target.list("/api/connections").await?;
+    connections.retain(is_match);
+    for connection in &connections {
+        close(options, &connection.name, reason).await?;
     }
-    Ok(names.len())
+    Ok(connections.len())
 }
 
 async fn import(options: &Options, file: &str) -> anyhow::Result<()> {

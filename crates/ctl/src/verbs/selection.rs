@@ -2,7 +2,7 @@
 // rabbitmq: rabbitmqctl connects to the named node
 
 use super::app::{self, AppVerb};
-use super::{Options, Verb, matches_node_name, names_of};
+use super::{Options, Verb, matches_node_name};
 use crate::control_api::SOCKET;
 use crate::failure::Failure;
 use crate::target::Tunnel;
@@ -59,8 +59,8 @@ async fn check_node(options: &Options, verb: &Verb, named: &str) -> anyhow::Resu
     if matches_node_name(&own, named) {
         return Ok(());
     }
-    let nodes = options.target.get("/api/nodes?columns=name").await.unwrap_or_default();
-    let message = if !names_of(&nodes).iter().any(|node| matches_node_name(node, named)) {
+    let nodes = options.names("/api/nodes").await.unwrap_or_default();
+    let message = if !nodes.iter().any(|node| matches_node_name(node, named)) {
         format!(
             "{named} is neither this broker, which is {own}, nor a node of its cluster; pass that node's data directory with --data-dir, or its URL with --url"
         )

@@ -1,200 +1,227 @@
 //! `status`: rabbitmqctl's report, followed by leveret's own figures.
 
 use super::memory::{self, Unit};
-use super::node::{blocking_alarms, format_bytes, text};
+use super::node::{blocking_alarms, format_bytes};
 use super::table::Format;
-use super::{Options, listeners, names_of, path_segment};
+use super::{Options, listeners, path_segment};
 use crate::output::{print_json, print_text, printable};
+use leveret_api::{Node, NodeAlarm, Overview, StoreStats, read};
 use serde_json::{Value, json};
+use std::fmt::Display;
+
+const LOG_FILE: &str = "<stdout>";
 
 pub(super) async fn print(options: &Options, unit: &Unit) -> anyhow::Result<()> {
     let overview = options.target.get("/api/overview").await?;
-    let name = text(&overview["node"]);
+    let name = read::<Overview>(&overview).node.unwrap_or_default();
     let node = options.target.get(&format!("/api/nodes/{}", path_segment(&name))).await?;
     let memory = memory::fetch(options, &name).await?;
-    let n_vhosts = names_of(&options.target.get("/api/vhosts?columns=name").await?).len();
-    let status = status_json(&overview, &node, &memory, n_vhosts);
+    let n_vhosts = options.names("/api/vhosts").await?.len();
     if options.formatter == Format::Json {
+        let mut status = Status::new(&overview, &node, memory, n_vhosts).to_json();
+        // leveret adds the two responses as they are.
+        (status["overview"], status["node"]) = (overview, node);
         print_json(&format!("{status:#}"));
         return Ok(());
     }
     options.print_info(&format!("Status of node {name} ..."));
-    print_text(&status_text(&printable(&status), unit));
+    let status =
+        Status::new(&printable(&overview), &printable(&node), printable(&memory), n_vhosts);
+    print_text(&status.to_text(unit));
     Ok(())
 }
 
-// rabbitmq: rabbitmqctl status --formatter json; `overview` and `node` are leveret's
-fn status_json(overview: &Value, node: &Value, memory: &Value, n_vhosts: usize) -> Value {
-    let totals = &overview["object_totals"];
-    let tags = overview["node_tags"].as_object().filter(|tags| !tags.is_empty());
-    json!({
-        "pid": text(&node["os_pid"]).parse::<u32>().ok(),
-        "os": "Linux",
-        "uptime": node["uptime"].as_u64().unwrap_or(0) / 1000,
-        "is_under_maintenance": node["being_drained"] == true,
-        "rabbitmq_version": overview["rabbitmq_version"],
-        "product_name": "",
-        "product_version": "",
-        "erlang_version": node["erlang_full_version"],
-        "crypto_lib_version": node["crypto_lib_version"],
-        "processes": {"used": node["proc_used"], "limit": node["proc_total"]},
-        "run_queue": node["run_queue"],
-        "net_ticktime": node["net_ticktime"],
-        "enabled_plugin_file": "",
-        "active_plugins": node["enabled_plugins"],
-        "data_directory": node["db_dir"],
-        "raft_data_directory": node["db_dir"],
-        "config_files": node["config_files"],
-        "log_files": ["<stdout>"],
-        "alarms": alarms(node),
-        "tags": tags.map_or_else(|| json!([]), |tags| json!(tags)),
-        "memory": memory,
-        "vm_memory_calculation_strategy": node["mem_calculation_strategy"],
-        "vm_memory_high_watermark_setting": {"absolute": node["mem_limit"]},
-        "vm_memory_high_watermark_limit": node["mem_limit"],
-        "disk_free_limit": node["disk_free_limit"],
-        "disk_free": node["disk_free"],
-        "totals": {
-            "connection_count": totals["connections"],
-            "queue_count": totals["queues"],
-            "virtual_host_count": n_vhosts,
-        },
-        "listeners": listeners::own(overview),
-        "overview": overview,
-        "node": node,
-    })
+/// The responses that the report is made of.
+struct Status {
+    overview: Overview,
+    node: Node,
+    memory: Value,
+    n_vhosts: usize,
 }
 
-/// Returns the alarms that block a node's publishers, as rabbitmqctl's JSON has them.
-pub(super) fn alarms(node: &Value) -> Vec<Value> {
-    let alarm = |node: &Value, resource: &Value| json!({"node": node, "type": "resource_limit", "resource": resource});
-    let own = [("mem_alarm", "memory"), ("disk_free_alarm", "disk")].into_iter();
-    let own = own.filter(|(key, _)| node[*key] == true);
-    let peers = node["leveret_peer_alarms"].as_array().into_iter().flatten();
-    own.map(|(_, resource)| alarm(&node["name"], &json!(resource)))
-        .chain(peers.map(|it| alarm(&it["node"], &it["resource"])))
-        .collect()
+impl Status {
+    fn new(overview: &Value, node: &Value, memory: Value, n_vhosts: usize) -> Self {
+        Self { overview: read(overview), node: read(node), memory, n_vhosts }
+    }
+
+    // rabbitmq: rabbitmqctl status --formatter json
+    fn to_json(&self) -> Value {
+        let Self { overview, node, memory, n_vhosts } = self;
+        let tags = &overview.node_tags;
+        json!({
+            "pid": node.os_pid.parse::<u32>().ok(),
+            "os": "Linux",
+            "uptime": node.uptime / 1000,
+            "is_under_maintenance": node.being_drained,
+            "rabbitmq_version": overview.rabbitmq_version,
+            "product_name": "",
+            "product_version": "",
+            "erlang_version": node.erlang_full_version,
+            "crypto_lib_version": node.crypto_lib_version,
+            "processes": {"used": node.proc_used, "limit": node.proc_total},
+            "run_queue": node.run_queue,
+            "net_ticktime": node.net_ticktime,
+            "enabled_plugin_file": "",
+            "active_plugins": node.enabled_plugins,
+            "data_directory": node.db_dir,
+            "raft_data_directory": node.db_dir,
+            "config_files": node.config_files,
+            "log_files": [LOG_FILE],
+            "alarms": Value::from_iter(alarms(node).iter().map(alarm_json)),
+            "tags": if tags.is_empty() { Value::Array(Vec::new()) } else { tags.clone().into() },
+            "memory": memory,
+            "vm_memory_calculation_strategy": node.mem_calculation_strategy,
+            "vm_memory_high_watermark_setting": {"absolute": node.mem_limit},
+            "vm_memory_high_watermark_limit": node.mem_limit,
+            "disk_free_limit": node.disk_free_limit,
+            "disk_free": node.disk_free,
+            "totals": {
+                "connection_count": overview.object_totals.connections,
+                "queue_count": overview.object_totals.queues,
+                "virtual_host_count": n_vhosts,
+            },
+            "listeners": listeners::own(overview),
+        })
+    }
+
+    fn to_text(&self, unit: &Unit) -> String {
+        let Self { overview, node, .. } = self;
+        let bullets =
+            |items: &[String]| items.iter().map(|it| format!(" * {it}")).collect::<Vec<_>>();
+        let plugins =
+            [vec!["Enabled plugins:".to_owned(), String::new()], bullets(&node.enabled_plugins)];
+        let directories =
+            fields(&[("Node data directory", &node.db_dir), ("Raft data directory", &node.db_dir)]);
+        let disk = fields(&[
+            ("Low free disk space watermark", &unit.format(node.disk_free_limit)),
+            ("Free disk space", &unit.format(node.disk_free)),
+        ]);
+        let totals =
+            if node.leveret_cluster.is_none() { "Totals" } else { "Totals of the cluster" };
+        let mut sections = vec![
+            section("Runtime", self.runtime_lines()),
+            section("Plugins", plugins.concat()),
+            section("Data directory", directories),
+            section("Config files", bullets(&node.config_files)),
+            section("Log file(s)", bullets(&[LOG_FILE.to_owned()])),
+            section("Alarms", alarms(node).iter().map(alarm_line)),
+            section("Tags", overview.node_tags.iter().map(tag_line)),
+            section("Memory", self.memory_lines(unit)),
+            section("Free Disk Space", disk),
+            section(totals, self.total_lines()),
+            section("Resources", resource_lines(node)),
+        ];
+        sections
+            .extend(node.leveret_store.iter().map(|it| section("Message store", store_lines(it))));
+        sections.push(section(
+            "Listeners",
+            listeners::own(overview).iter().map(listeners::Listener::line),
+        ));
+        format!("{}\n", sections.concat().trim_end())
+    }
+
+    /// Puppet takes the first number after "RabbitMQ" for the version.
+    fn runtime_lines(&self) -> Vec<String> {
+        let Self { overview, node, .. } = self;
+        fields(&[
+            ("OS PID", &node.os_pid),
+            ("OS", &"Linux"),
+            ("Uptime (seconds)", &(node.uptime / 1000)),
+            ("Is under maintenance?", &node.being_drained),
+            ("RabbitMQ version", &overview.rabbitmq_version),
+            ("Node name", &overview.node.as_deref().unwrap_or_default()),
+            ("Version", &concat!("leveret ", env!("CARGO_PKG_VERSION"))),
+            ("RabbitMQ version for clients", &overview.rabbitmq_version),
+            ("Cluster name", &overview.cluster_name),
+        ])
+    }
+
+    fn memory_lines(&self, unit: &Unit) -> Vec<String> {
+        let limit = unit.format(self.node.mem_limit);
+        let mut lines = fields(&[
+            ("Total memory used", &unit.format(self.node.mem_used)),
+            ("Calculation strategy", &self.node.mem_calculation_strategy),
+            ("Memory high watermark setting", &format!("{limit}, computed to: {limit}")),
+        ]);
+        lines.push(String::new());
+        lines.extend(memory::lines(&self.memory, unit, " %"));
+        lines
+    }
+
+    fn total_lines(&self) -> Vec<String> {
+        let (objects, queued) = (&self.overview.object_totals, &self.overview.queue_totals);
+        fields(&[
+            ("Connection count", &objects.connections),
+            ("Queue count", &objects.queues),
+            ("Virtual host count", &self.n_vhosts),
+            ("Channel count", &objects.channels),
+            ("Consumer count", &objects.consumers.unwrap_or_default()),
+            ("Messages ready", &queued.messages_ready),
+            ("Messages unacknowledged", &queued.messages_unacknowledged),
+        ])
+    }
 }
 
-/// Formats one of the results of [`alarms`].
-pub(super) fn alarm_line(alarm: &Value) -> String {
-    let resource = if alarm["resource"] == "memory" { "Memory" } else { "Free disk space" };
-    format!("{resource} alarm on node {}", text(&alarm["node"]))
+/// Returns the alarms that block a node's publishers: its own, then those of its peers.
+pub(super) fn alarms(node: &Node) -> Vec<NodeAlarm> {
+    let own = |resource: &str| NodeAlarm { node: node.name.clone(), resource: resource.to_owned() };
+    node.alarms().into_iter().map(own).chain(node.leveret_peer_alarms.clone()).collect()
+}
+
+/// Returns an alarm as rabbitmqctl's JSON has it.
+pub(super) fn alarm_json(alarm: &NodeAlarm) -> Value {
+    json!({"node": alarm.node, "type": "resource_limit", "resource": alarm.resource})
+}
+
+pub(super) fn alarm_line(alarm: &NodeAlarm) -> String {
+    let resource = if alarm.resource == "memory" { "Memory" } else { "Free disk space" };
+    format!("{resource} alarm on node {}", alarm.node)
+}
+
+/// Formats a tag of a node or of the cluster.
+pub(super) fn tag_line((name, value): (&String, &Value)) -> String {
+    format!("{name}: {}", value.as_str().map_or_else(|| value.to_string(), str::to_owned))
 }
 
 /// Formats a section of a report, with the empty line that ends it.
-pub(super) fn section(title: &str, lines: &[String]) -> String {
+pub(super) fn section(title: &str, lines: impl IntoIterator<Item = String>) -> String {
+    let lines = Vec::from_iter(lines);
     let body = if lines.is_empty() { "(none)".to_owned() } else { lines.join("\n") };
     format!("{title}\n\n{body}\n\n")
 }
 
 /// Formats `NAME: VALUE` lines.
-fn fields(fields: &[(&str, &Value)]) -> Vec<String> {
-    fields.iter().map(|(name, value)| format!("{name}: {}", text(value))).collect()
+fn fields(fields: &[(&str, &dyn Display)]) -> Vec<String> {
+    fields.iter().map(|(name, value)| format!("{name}: {value}")).collect()
 }
 
-fn each(list: &Value, line: impl Fn(&Value) -> String) -> Vec<String> {
-    list.as_array().into_iter().flatten().map(line).collect()
-}
-
-fn status_text(status: &Value, unit: &Unit) -> String {
-    let bullets = |key: &str| each(&status[key], |item| format!(" * {}", text(item)));
-    let size = |key: &str| json!(unit.format(&status[key]));
-    let plugins = [vec!["Enabled plugins:".to_owned(), String::new()], bullets("active_plugins")];
-    let directories = [
-        ("Node data directory", &status["data_directory"]),
-        ("Raft data directory", &status["raft_data_directory"]),
-    ];
-    let tags = status["tags"].as_object().into_iter().flatten();
-    let tags: Vec<_> = tags.map(|(name, value)| (&**name, value)).collect();
-    let disk = [
-        ("Low free disk space watermark", &size("disk_free_limit")),
-        ("Free disk space", &size("disk_free")),
-    ];
-    let node = &status["node"];
-    let totals = if node["leveret_cluster"].is_null() { "Totals" } else { "Totals of the cluster" };
-    let mut sections = vec![
-        section("Runtime", &runtime_lines(status)),
-        section("Plugins", &plugins.concat()),
-        section("Data directory", &fields(&directories)),
-        section("Config files", &bullets("config_files")),
-        section("Log file(s)", &bullets("log_files")),
-        section("Alarms", &each(&status["alarms"], alarm_line)),
-        section("Tags", &fields(&tags)),
-        section("Memory", &memory_lines(status, unit)),
-        section("Free Disk Space", &fields(&disk)),
-        section(totals, &total_lines(status)),
-        section("Resources", &resource_lines(node)),
-    ];
-    if node["leveret_store"].is_object() {
-        sections.push(section("Message store", &store_lines(&node["leveret_store"])));
-    }
-    sections.push(section("Listeners", &each(&status["listeners"], listeners::line)));
-    format!("{}\n", sections.concat().trim_end())
-}
-
-/// Puppet takes the first number after "RabbitMQ" for the version.
-fn runtime_lines(status: &Value) -> Vec<String> {
-    fields(&[
-        ("OS PID", &status["pid"]),
-        ("OS", &status["os"]),
-        ("Uptime (seconds)", &status["uptime"]),
-        ("Is under maintenance?", &status["is_under_maintenance"]),
-        ("RabbitMQ version", &status["rabbitmq_version"]),
-        ("Node name", &status["overview"]["node"]),
-        ("Version", &json!(concat!("leveret ", env!("CARGO_PKG_VERSION")))),
-        ("RabbitMQ version for clients", &status["rabbitmq_version"]),
-        ("Cluster name", &status["overview"]["cluster_name"]),
-    ])
-}
-
-fn memory_lines(status: &Value, unit: &Unit) -> Vec<String> {
-    let limit = unit.format(&status["vm_memory_high_watermark_limit"]);
-    let mut lines = fields(&[
-        ("Total memory used", &json!(unit.format(&status["node"]["mem_used"]))),
-        ("Calculation strategy", &status["vm_memory_calculation_strategy"]),
-        ("Memory high watermark setting", &json!(format!("{limit}, computed to: {limit}"))),
-    ]);
-    lines.push(String::new());
-    lines.extend(memory::lines(&status["memory"], unit, " %"));
-    lines
-}
-
-fn total_lines(status: &Value) -> Vec<String> {
-    let objects = &status["overview"]["object_totals"];
-    let queued = &status["overview"]["queue_totals"];
-    fields(&[
-        ("Connection count", &objects["connections"]),
-        ("Queue count", &objects["queues"]),
-        ("Virtual host count", &status["totals"]["virtual_host_count"]),
-        ("Channel count", &objects["channels"]),
-        ("Consumer count", &objects["consumers"]),
-        ("Messages ready", &queued["messages_ready"]),
-        ("Messages unacknowledged", &queued["messages_unacknowledged"]),
-    ])
-}
-
-fn resource_lines(node: &Value) -> Vec<String> {
+fn resource_lines(node: &Node) -> Vec<String> {
     let alarms = blocking_alarms(node);
-    let size = |key: &str| format_bytes(&node[key]);
     vec![
         format!("Alarms: {}", if alarms.is_empty() { "(none)".into() } else { alarms.join(", ") }),
-        format!("Memory used: {} of {}", size("mem_used"), size("mem_limit")),
-        format!("Disk free: {}, alarm below {}", size("disk_free"), size("disk_free_limit")),
-        format!("File descriptors: {} of {}", node["fd_used"], node["fd_total"]),
+        format!("Memory used: {} of {}", format_bytes(node.mem_used), format_bytes(node.mem_limit)),
+        format!(
+            "Disk free: {}, alarm below {}",
+            format_bytes(node.disk_free),
+            format_bytes(node.disk_free_limit)
+        ),
+        format!("File descriptors: {} of {}", node.fd_used, node.fd_total),
     ]
 }
 
-fn store_lines(store: &Value) -> Vec<String> {
-    let size = |key: &str| format_bytes(&store[key]);
+fn store_lines(store: &StoreStats) -> Vec<String> {
     vec![
-        format!("Group commits: {}", store["groups"]),
-        format!("Mean sync: {} µs", store["sync_micros_mean"]),
-        format!("In the log: {} in {} records", size("window_bytes"), store["window_records"]),
-        format!("Chunks: {}", store["chunks"]),
-        format!("On disk: {}", size("disk_bytes")),
-        format!("Memory of the database: {} in write buffers", size("memory_bytes")),
-        format!("Slow writes: {}", store["slow_writes"]),
+        format!("Group commits: {}", store.groups),
+        format!("Mean sync: {} µs", store.sync_micros_mean),
+        format!(
+            "In the log: {} in {} records",
+            format_bytes(store.window_bytes),
+            store.window_records
+        ),
+        format!("Chunks: {}", store.chunks),
+        format!("On disk: {}", format_bytes(store.disk_bytes)),
+        format!("Memory of the database: {} in write buffers", format_bytes(store.memory_bytes)),
+        format!("Slow writes: {}", store.slow_writes),
     ]
 }
 
@@ -203,7 +230,7 @@ mod tests {
     use super::*;
 
     fn text_of(overview: &Value, node: &Value) -> String {
-        status_text(&status_json(overview, node, &json!({}), 1), &Unit::default())
+        Status::new(overview, node, json!({}), 1).to_text(&Unit::default())
     }
 
     #[test]

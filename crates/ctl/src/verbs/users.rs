@@ -2,12 +2,15 @@
 
 use super::password::password_or_stdin;
 use super::request::{delete, delete_if_exists, put, send_all};
-use super::{Options, names_of, path_segment};
+use super::{Options, path_segment};
 use crate::failure::Failure;
-use anyhow::{Context as _, bail};
+use anyhow::{bail, ensure};
 use clap::Subcommand;
+use leveret_api::{
+    AuthenticateRequest, PermissionRequest, TopicPermissionRequest, User, UserRequest, Words, read,
+};
 use leveret_client::http::Method;
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
 /// Verbs for users and their permissions.
 #[derive(Debug, Subcommand)]
@@ -138,17 +141,17 @@ impl UserVerb {
                 format!("Setting permissions for user \"{user}\" in vhost \"{vhost}\" ..."),
                 vec![put(
                     path(&format!("permissions/{v}"), user),
-                    json!({"configure": configure, "write": write, "read": read}),
+                    &permissions([configure, write, read]),
                 )],
             ),
             Self::SetPermissionsGlobally { user, configure, write, read } => {
-                let body = json!({"configure": configure, "write": write, "read": read});
-                let vhosts = names_of(&options.target.get("/api/vhosts?columns=name").await?);
+                let body = permissions([configure, write, read]);
+                let vhosts = options.names("/api/vhosts").await?;
                 let of =
                     |vhost: &String| path(&format!("permissions/{}", path_segment(vhost)), user);
                 (
                     format!("Setting permissions for user \"{user}\" in all virtual hosts ..."),
-                    vhosts.iter().map(|vhost| put(of(vhost), body.clone())).collect(),
+                    vhosts.iter().map(|vhost| put(of(vhost), &body)).collect(),
                 )
             }
             Self::ClearPermissions { user } => (
@@ -161,7 +164,11 @@ impl UserVerb {
                 ),
                 vec![put(
                     path(&format!("topic-permissions/{v}"), user),
-                    json!({"exchange": exchange, "write": write, "read": read}),
+                    &TopicPermissionRequest {
+                        exchange: exchange.clone(),
+                        write: write.clone(),
+                        read: read.clone(),
+                    },
                 )],
             ),
             Self::ClearTopicPermissions { user, exchange } => {
@@ -223,26 +230,23 @@ impl UserVerb {
             Self::ChangePassword { user, password } => (
                 format!("Changing password for user \"{user}\" ..."),
                 user,
-                ("password", json!(password_or_stdin(password.as_deref())?)),
+                Change::Password(password_or_stdin(password.as_deref())?),
             ),
-            Self::ClearPassword { user } => (
-                format!("Clearing password for user \"{user}\" ..."),
-                user,
-                ("password_hash", json!("")),
-            ),
+            Self::ClearPassword { user } => {
+                (format!("Clearing password for user \"{user}\" ..."), user, Change::ClearPassword)
+            }
             Self::SetUserTags { user, tags } => (
                 format!("Setting tags for user \"{user}\" to [{}] ...", tags.join(", ")),
                 user,
-                ("tags", json!(tags.join(","))),
+                Change::Tags(tags.join(",")),
             ),
             _ => return Ok(()),
         };
         options.print_info(&message);
         let path = path("users", user);
         let current = options.target.get(&path).await?;
-        let fields = current.as_object().context("the broker's response is not a user object")?;
-        let body = Value::Object(updated_user(fields, changed));
-        options.target.call(Method::PUT, &path, Some(&body)).await.map(drop)
+        ensure!(current.is_object(), "the broker's response is not a user object");
+        options.target.put(&path, &updated_user(read(&current), changed)).await
     }
 }
 
@@ -255,16 +259,19 @@ async fn add(
 ) -> anyhow::Result<()> {
     options.print_info(&format!("Adding user \"{user}\" ..."));
     let path = path("users", user);
-    let key = if hashed { "password_hash" } else { "password" };
     let password = password_or_stdin(password)?;
-    let mut body = json!({key: password, "tags": ""});
-    if hashed && let Some(algorithm) = algorithm_of(&password) {
-        body["hashing_algorithm"] = json!(format!("rabbit_password_hashing_{algorithm}"));
+    let mut body = UserRequest { tags: Words::Text(String::new()), ..UserRequest::default() };
+    if hashed {
+        body.hashing_algorithm =
+            algorithm_of(&password).map(|it| format!("rabbit_password_hashing_{it}"));
+        body.password_hash = Some(password);
+    } else {
+        body.password = Some(password);
     }
     if options.target.call_optional(Method::GET, &path).await?.is_some() {
         return Err(Failure::refused(format!("User \"{user}\" already exists")).into());
     }
-    options.target.call(Method::PUT, &path, Some(&body)).await?;
+    options.target.put(&path, &body).await?;
     let done = "Done. Don't forget to grant the user permissions to some virtual hosts! See 'leveret ctl help set_permissions' to learn more.";
     if options.is_json() {
         options.print_result(done, json!({"node": options.node_name().await?, "status": "ok"}));
@@ -300,28 +307,40 @@ pub(super) async fn is_valid_login(
     user: &str,
     password: &str,
 ) -> anyhow::Result<bool> {
-    let body = json!({"name": user, "password": password});
-    match options.target.call(Method::POST, "/api/leveret/authenticate", Some(&body)).await {
+    let body = AuthenticateRequest { name: user.to_owned(), password: password.to_owned() };
+    match options.target.post("/api/leveret/authenticate", &body).await {
         Ok(_) => Ok(true),
         Err(error) if error.to_string().ends_with(" - invalid credentials") => Ok(false),
         Err(error) => Err(error),
     }
 }
 
+/// A change to one of a user's fields.
+enum Change {
+    Password(String),
+    ClearPassword,
+    Tags(String),
+}
+
 /// Builds the PUT body that changes one of a user's current fields.
-fn updated_user(current: &Map<String, Value>, (key, value): (&str, Value)) -> Map<String, Value> {
-    let mut fields = current.clone();
-    fields.retain(|name, _| matches!(&**name, "password_hash" | "hashing_algorithm" | "tags"));
-    if let Some(tags) = fields.get("tags").and_then(Value::as_array) {
-        let tags: Vec<&str> = tags.iter().filter_map(Value::as_str).collect();
-        let tags = tags.join(",");
-        fields.insert("tags".into(), json!(tags));
+fn updated_user(current: User, change: Change) -> UserRequest {
+    let mut body = UserRequest {
+        password: None,
+        password_hash: Some(current.password_hash),
+        hashing_algorithm: Some(current.hashing_algorithm).filter(|name| !name.is_empty()),
+        tags: current.tags.joined(),
+    };
+    match change {
+        Change::Password(password) => (body.password, body.password_hash) = (Some(password), None),
+        Change::ClearPassword => body.password_hash = Some(String::new()),
+        Change::Tags(tags) => body.tags = Words::Text(tags),
     }
-    if key == "password" {
-        fields.remove("password_hash");
-    }
-    fields.insert(key.into(), value);
-    fields
+    body
+}
+
+fn permissions(patterns: [&String; 3]) -> PermissionRequest {
+    let [configure, write, read] = patterns.map(String::clone);
+    PermissionRequest { configure, write, read }
 }
 
 fn path(of: &str, user: &str) -> String {
@@ -335,13 +354,12 @@ mod tests {
     #[test]
     fn update_preserves_the_other_user_fields() {
         let current = json!({"name": "u", "password_hash": "h", "hashing_algorithm": "a", "tags": ["x", "y"], "limits": {}});
-        let current = current.as_object().unwrap();
-        let fields = updated_user(current, ("password", json!("new")));
+        let fields = updated_user(read(&current), Change::Password("new".into()));
         assert_eq!(
-            Value::Object(fields),
+            leveret_api::to_json(&fields),
             json!({"hashing_algorithm": "a", "tags": "x,y", "password": "new"})
         );
-        let fields = updated_user(current, ("tags", json!("z")));
-        assert_eq!(fields["password_hash"], "h");
+        let fields = updated_user(read(&current), Change::Tags("z".into()));
+        assert_eq!(fields.password_hash.unwrap(), "h");
     }
 }

@@ -1,6 +1,6 @@
 //! Verbs that search a queue without changing it, and that edit and replay one message.
 
-use super::message_filter::{MessageFilter, without_nulls};
+use super::message_filter::MessageFilter;
 use super::request::parse_json;
 use super::table::{Format, Table};
 use super::{Options, path_segment};
@@ -10,9 +10,11 @@ use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
+use leveret_api::{
+    BrowsePage, ReplayRequest, Replayed, ScanProgress, Summary, SummaryGroup, read, to_json,
+};
 use leveret_client::escape;
-use leveret_client::http::Method;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -128,14 +130,14 @@ impl WorkbenchVerb {
                     None => payload.clone().map(String::into_bytes),
                 };
                 let properties = properties.as_deref().map(|it| parse_json("properties", it));
-                let body = without_nulls([
-                    ("to", json!(to)),
-                    ("payload", json!(payload.map(|bytes| STANDARD.encode(bytes)))),
-                    ("payload_encoding", json!("base64")),
-                    ("properties", json!(properties.transpose()?)),
-                    ("keep", json!(keep)),
-                ]);
-                replay(options, queue, id, &body.into()).await
+                let body = ReplayRequest {
+                    to: to.clone(),
+                    payload: payload.map(|bytes| STANDARD.encode(bytes)),
+                    payload_encoding: Some("base64".to_owned()),
+                    properties: properties.transpose()?,
+                    keep: Some(*keep),
+                };
+                replay(options, queue, id, &body).await
             }
         }
     }
@@ -146,8 +148,7 @@ async fn browse(mut pages: Pages<'_>, count: usize, truncate: Option<u64>) -> an
     let mut messages = Vec::new();
     while messages.len() < count && !pages.is_done {
         let n = (count - messages.len()).min(PAGE_MESSAGES_MAX);
-        messages
-            .extend(take_list(&mut pages.next(&format!("count={n}{truncate}")).await?, "messages"));
+        messages.extend(pages.next_messages(&format!("count={n}{truncate}")).await?);
     }
     let (options, next) = (pages.options, pages.from.take());
     drop(pages);
@@ -163,18 +164,17 @@ async fn browse(mut pages: Pages<'_>, count: usize, truncate: Option<u64>) -> an
 }
 
 async fn summarize(mut pages: Pages<'_>) -> anyhow::Result<()> {
-    const NAMES: [&str; 3] = ["queue", "reason", "dead_letter_reason"];
-    let number = |value: &Value| value.as_u64().unwrap_or_default();
-    let (mut groups, mut n_other) = (BTreeMap::<_, Value>::new(), 0);
+    let (mut groups, mut n_other) = (BTreeMap::<_, SummaryGroup>::new(), 0);
     while !pages.is_done {
-        let mut page = pages.next("").await?;
-        n_other += number(&page["other"]);
-        for mut group in take_list(&mut page, "groups") {
-            let key = NAMES.map(|name| group[name].to_string());
+        let page: Summary = read(&pages.next("").await?);
+        n_other += page.other;
+        for mut group in page.groups {
+            // As JSON, a name sorts before its absence.
+            let key = [&group.queue, &group.reason, &group.dead_letter_reason]
+                .map(|name| to_json(name).to_string());
             if let Some(earlier) = groups.get(&key) {
-                for sum in ["count", "bytes"] {
-                    group[sum] = (number(&group[sum]) + number(&earlier[sum])).into();
-                }
+                group.count += earlier.count;
+                group.bytes += earlier.bytes;
             }
             groups.insert(key, group);
         }
@@ -182,9 +182,9 @@ async fn summarize(mut pages: Pages<'_>) -> anyhow::Result<()> {
     let options = pages.options;
     drop(pages);
     let mut groups = Vec::from_iter(groups.into_values());
-    groups.sort_by_key(|group| Reverse(number(&group["count"])));
+    groups.sort_by_key(|group| Reverse(group.count));
     let columns = ["died_in=queue", "reason", "dead_letter_reason", "count", "bytes"];
-    options.print_table(&Table::from_json(&groups.into(), &columns));
+    options.print_table(&Table::from_json(&to_json(&groups), &columns));
     if n_other > 0 {
         print_note(&format!("{n_other} messages are in further groups; narrow the selection"));
     }
@@ -194,9 +194,10 @@ async fn summarize(mut pages: Pages<'_>) -> anyhow::Result<()> {
 async fn export(mut pages: Pages<'_>) -> anyhow::Result<()> {
     pages.shows_progress &= !io::stdout().is_terminal();
     while !pages.is_done {
-        let mut page = pages.next(&format!("count={PAGE_MESSAGES_MAX}&lossless=true")).await?;
+        let messages =
+            pages.next_messages(&format!("count={PAGE_MESSAGES_MAX}&lossless=true")).await?;
         let line = |message: &Value| format!("{}\n", escape::json(&message.to_string()));
-        let lines: String = take_list(&mut page, "messages").iter().map(line).collect();
+        let lines: String = messages.iter().map(line).collect();
         // Unlike a listing, an export must not be cut short without an error.
         let mut out = io::stdout();
         let written = out.write_all(lines.as_bytes()).and_then(|()| out.flush());
@@ -205,12 +206,16 @@ async fn export(mut pages: Pages<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn replay(options: &Options, queue: &str, id: &str, body: &Value) -> anyhow::Result<()> {
+async fn replay(
+    options: &Options,
+    queue: &str,
+    id: &str,
+    body: &ReplayRequest,
+) -> anyhow::Result<()> {
     let path = format!("{}/messages/{}/replay", queue_path(options, queue), path_segment(id));
-    let replayed = options.target.call(Method::POST, &path, Some(body)).await?;
-    let target = replayed["queue"].as_str().unwrap_or_default();
+    let Replayed { queue: target, removed } = read(&options.target.post(&path, body).await?);
     options.print_info(&format!("Message replayed to queue {target}"));
-    if replayed["removed"] != true && body["keep"] != true {
+    if !removed && body.keep != Some(true) {
         bail!("the copy is in queue {target}, but the original may remain in queue {queue}");
     }
     Ok(())
@@ -260,15 +265,21 @@ impl<'a> Pages<'a> {
             path.extend(value.as_deref().map(|value| format!("&{key}={}", path_segment(value))));
         }
         let page = self.options.target.get(&path).await?;
-        let text = |key: &str| page[key].as_str().map(str::to_owned);
-        (self.from, self.until) = (text("next"), self.until.take().or_else(|| text("until")));
+        let progress: ScanProgress = read(&page);
+        self.from = progress.next;
+        self.until.get_or_insert(progress.until);
         self.is_done = self.from.is_none();
-        self.n_scanned += page["scanned"].as_u64().unwrap_or_default();
+        self.n_scanned += progress.scanned;
         if self.shows_progress {
-            let total: u64 = ["ready", "delayed"].iter().filter_map(|key| page[key].as_u64()).sum();
+            let total = progress.ready + progress.delayed;
             progress::overwrite_line(&format!("{} of {total} examined", self.n_scanned));
         }
         Ok(page)
+    }
+
+    /// Returns the messages of the next page as they are, with the fields of a newer broker.
+    async fn next_messages(&mut self, parameters: &str) -> anyhow::Result<Vec<Value>> {
+        Ok(read::<BrowsePage<Value>>(&self.next(parameters).await?).messages)
     }
 }
 
@@ -278,10 +289,6 @@ impl Drop for Pages<'_> {
             progress::overwrite_line("");
         }
     }
-}
-
-fn take_list(page: &mut Value, key: &str) -> Vec<Value> {
-    page.get_mut(key).and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default()
 }
 
 fn queue_path(options: &Options, queue: &str) -> String {

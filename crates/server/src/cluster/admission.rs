@@ -107,6 +107,6 @@ async fn join_cluster(
     };
     match joiner.join(&target).await? {
         Some(joined) => control.become_node(&joined),
-        None => Ok(Json(json!({"already_member": true}))),
+        None => Ok(super::routes::already_member()),
     }
 }

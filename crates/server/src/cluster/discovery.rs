@@ -24,7 +24,7 @@ use leveret_cluster::wire::HandshakeRefusal;
 use leveret_ctl::control_api::INIT;
 use leveret_engine::Timestamp;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -206,5 +206,5 @@ async fn init(State(discovery): State<Arc<Discovery>>) -> Result<Json<Value>, Re
         return Err(Rejection::new("this node has just created a cluster"));
     }
     let record = progress.created.insert(discovery.settings.create_cluster());
-    Ok(Json(json!({"cluster": record.cluster().to_string(), "node": record.node().0})))
+    Ok(super::routes::joined(&record))
 }

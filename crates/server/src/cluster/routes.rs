@@ -13,6 +13,8 @@ use axum::extract::{Json, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use leveret_api::control::{self, ClusterStatus, Joined, Member};
+use leveret_api::to_json;
 use leveret_cluster::admission::joining::sole_replicas;
 use leveret_cluster::admission::removal::missing_voters;
 use leveret_cluster::ids::NodeId;
@@ -114,11 +116,20 @@ fn reject<T>(reason: impl Into<String>) -> Result<T, Rejection> {
     Err(Rejection::new(reason))
 }
 
-async fn status(State(control): State<ClusterControl>) -> Json<Value> {
-    let (mut status, Build { version, commit }) = (control.status().await, Build::own());
-    status["version"] = version.into();
-    status["commit"] = commit.into();
-    Json(status)
+async fn status(State(control): State<ClusterControl>) -> Json<ClusterStatus> {
+    let Build { version, commit } = Build::own();
+    Json(ClusterStatus { version: Some(version), commit: Some(commit), ..control.status().await })
+}
+
+/// Returns the response to a request that has made this broker a node of a cluster.
+pub(super) fn joined(record: &MemberRecord) -> Json<Value> {
+    let (cluster, node) = (Some(record.cluster().to_string()), Some(record.node().0));
+    Json(to_json(&Joined { already_member: None, cluster, node }))
+}
+
+/// Returns the response to a request to join the cluster that this node belongs to.
+pub(super) fn already_member() -> Json<Value> {
+    Json(to_json(&Joined { already_member: Some(true), ..Joined::default() }))
 }
 
 async fn init(State(control): State<ClusterControl>) -> Result<Json<Value>, Rejection> {
@@ -287,8 +298,7 @@ impl ClusterControl {
         membership::schedule_join(&self.data_dir, record)
             .inspect_err(|_| self.is_restarting.store(false, Ordering::Release))?;
         self.restart_soon();
-        let cluster = record.cluster().to_string();
-        Ok(Json(json!({"cluster": cluster, "node": record.node().0})))
+        Ok(joined(record))
     }
 
     /// Requests a restart after the current response has been sent.
@@ -373,22 +383,22 @@ impl ClusterControl {
         self.node.feature_level().max(self.consensus.feature_level_max())
     }
 
-    fn standalone_status(&self) -> Value {
+    fn standalone_status(&self) -> ClusterStatus {
         let (level, max) = (self.node.feature_level(), self.consensus.feature_level_max());
         let blocker = (self.level_max() < FeatureLevel::SUPPORTED).then(|| {
             let reason = LevelBlocker::Held(max).to_string();
-            json!({"node": null, "name": "this broker", "reason": reason})
+            control::LevelBlocker { node: None, name: Some("this broker".to_owned()), reason }
         });
-        json!({
-            "cluster": null,
-            "ready": self.settings.is_some(),
-            "feature_level": level.0,
-            "feature_level_supported": FeatureLevel::SUPPORTED.0,
-            "feature_level_blockers": blocker.as_slice(),
-        })
+        ClusterStatus {
+            ready: Some(self.settings.is_some()),
+            feature_level: Some(level.0),
+            feature_level_supported: FeatureLevel::SUPPORTED.0,
+            feature_level_blockers: blocker.into_iter().collect(),
+            ..ClusterStatus::default()
+        }
     }
 
-    async fn status(&self) -> Value {
+    async fn status(&self) -> ClusterStatus {
         let Some(record) = &self.record else {
             return self.standalone_status();
         };
@@ -397,7 +407,11 @@ impl ClusterControl {
             tokio::join!(self.consensus.feature_level_blockers(), builds::of_members(self, me));
         let blocker = |(id, blocker): &(NodeId, LevelBlocker)| {
             let name = name_of(&self.node, *id);
-            json!({"node": id.0, "name": name, "reason": blocker.to_string()})
+            control::LevelBlocker {
+                node: Some(id.0),
+                name: name.as_deref().map(str::to_owned),
+                reason: blocker.to_string(),
+            }
         };
         let status = self.consensus.status();
         let connected =
@@ -408,36 +422,37 @@ impl ClusterControl {
                 let (is_voter, is_leader) =
                     (status.voters.contains(&id), status.leader == Some(id));
                 let n_unlisted = unlisted.get(&id).copied().unwrap_or_default();
-                json!({
-                    "node": id.0,
-                    "name": node.name,
-                    "address": node.addresses.first(),
-                    "role": if node.role == NodeRole::Witness { "witness" } else { "data" },
-                    "state": super::view::state(node.state).name(),
-                    "voter": is_voter,
-                    "raft_leader": is_leader,
-                    "connected": id == me || connected.contains(&id),
-                    "leads": node.n_leaders + n_unlisted,
-                    "replicas": node.n_replicas + n_unlisted,
-                    "version": builds.get(&id).map(|build| &build.version),
-                    "commit": builds.get(&id).map(|build| &build.commit),
-                    // The former names of `voter`, `raft_leader` and `replicas`.
-                    "votes": is_voter,
-                    "leads_agreement": is_leader,
-                    "copies": node.n_replicas + n_unlisted,
-                })
+                Member {
+                    node: id.0,
+                    name: node.name.to_string(),
+                    address: node.addresses.first().map(ToString::to_string),
+                    role: if node.role == NodeRole::Witness { "witness" } else { "data" }
+                        .to_owned(),
+                    state: super::view::state(node.state).name().to_owned(),
+                    voter: is_voter,
+                    raft_leader: is_leader,
+                    connected: Some(id == me || connected.contains(&id)),
+                    leads: node.n_leaders + n_unlisted,
+                    replicas: node.n_replicas + n_unlisted,
+                    version: builds.get(&id).map(|build| build.version.clone()),
+                    commit: builds.get(&id).map(|build| build.commit.clone()),
+                    votes: is_voter,
+                    leads_agreement: is_leader,
+                    copies: node.n_replicas + n_unlisted,
+                }
             };
             metadata.nodes().map(of).collect()
         });
-        json!({
-            "cluster": record.cluster().to_string(),
-            "node": me.0,
-            "leader": status.leader.map(|leader| leader.0),
-            "feature_level": self.node.feature_level().0,
-            "feature_level_supported": FeatureLevel::SUPPORTED.0,
-            "feature_level_blockers": blockers.iter().map(blocker).collect::<Vec<_>>(),
-            "nodes": nodes,
-            "under_replicated": super::view::under_replicated(&self.node),
-        })
+        ClusterStatus {
+            cluster: Some(record.cluster().to_string()),
+            node: Some(me.0),
+            leader: Some(status.leader.map(|leader| leader.0)),
+            feature_level: Some(self.node.feature_level().0),
+            feature_level_supported: FeatureLevel::SUPPORTED.0,
+            feature_level_blockers: blockers.iter().map(blocker).collect(),
+            nodes: Some(nodes),
+            under_replicated: Some(super::view::under_replicated(&self.node)),
+            ..ClusterStatus::default()
+        }
     }
 }

@@ -16,11 +16,12 @@ use crate::storage::data_dir::DataDir;
 use axum::Router;
 use axum::extract::{Json, State};
 use axum::routing::post;
+use leveret_api::control::{ResetOutcome, Started};
 use leveret_cluster::metadata::FeatureLevel;
 use leveret_ctl::control_api::{
     APP_STOPPED, AppState, JOIN_CLUSTER, Named, RESET, ResetRequest, START_APP,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -101,11 +102,11 @@ async fn standing(State(stopped): State<Arc<Stopped>>) -> Result<Json<Standing>,
 async fn reset(
     State(stopped): State<Arc<Stopped>>,
     Json(ResetRequest { force }): Json<ResetRequest>,
-) -> Result<Json<Value>, Rejection> {
+) -> Result<Json<ResetOutcome>, Rejection> {
     let mut node = stopped.node.lock().await;
     let Some(record) = node.record.as_ref().filter(|record| !record.peers().is_empty()) else {
         stopped.clear(&mut node)?;
-        return Ok(Json(json!({"pending": false})));
+        return Ok(Json(ResetOutcome { pending: false }));
     };
     // rabbitmq: no_running_cluster_nodes
     if !force && !joining::reaches_a_peer(stopped.settings()?, record, RESET_TIMEOUT).await {
@@ -115,7 +116,7 @@ async fn reset(
         ));
     }
     node.reset = Some(if force { Reset::Forced } else { Reset::Agreed });
-    Ok(Json(json!({"pending": true})))
+    Ok(Json(ResetOutcome { pending: true }))
 }
 
 async fn join_cluster(
@@ -129,20 +130,20 @@ async fn join_cluster(
     let (n_messages, level_max) = (node.n_messages, stopped.level_max);
     let joiner = Joiner { settings, record, count_messages: &|| n_messages, reset, level_max };
     let Some(joined) = joiner.join(&target).await? else {
-        return Ok(Json(json!({"already_member": true})));
+        return Ok(super::routes::already_member());
     };
     membership::schedule_join(stopped.data_dir.path(), &joined)?;
     node.record = membership::apply_pending(stopped.data_dir.path())?;
     node.n_messages = 0;
     stopped.is_empty.store(false, Ordering::Release);
-    Ok(Json(json!({"cluster": joined.cluster().to_string(), "node": joined.node().0})))
+    Ok(super::routes::joined(&joined))
 }
 
 /// Starts the broker, even if a pending reset fails.
-async fn start_app(State(stopped): State<Arc<Stopped>>) -> Json<Value> {
+async fn start_app(State(stopped): State<Arc<Stopped>>) -> Json<Started> {
     let reset = stopped.finish_reset(RESET_TIMEOUT).await;
     stopped.app.give(Order::StartApp);
-    Json(json!({"not_reset": reset.err().map(|rejection| rejection.reason)}))
+    Json(Started { not_reset: reset.err().map(|rejection| rejection.reason) })
 }
 
 impl Stopped {

@@ -9,6 +9,7 @@ use axum::body::{Body, to_bytes};
 use hyper::client::conn::http1;
 use hyper::{Request, header};
 use hyper_util::rt::TokioIo;
+use leveret_api::control::{UnderReplicated, UnderReplicatedQueue};
 use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::{
     ClusterCommand, MetadataError, NodeInfo, NodeRole, NodeState, SyncMode,
@@ -23,7 +24,6 @@ use leveret_engine::view::{
 use leveret_engine::{BrokerError, QueueId};
 use leveret_management::Client;
 use leveret_node::{Leads, Node};
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +77,7 @@ pub(super) fn count_unlisted_queues(node: &Node) -> BTreeMap<NodeId, u64> {
 }
 
 /// Describes the queues that have fewer in-sync replicas than their target, for `cluster status`.
-pub(super) fn under_replicated(node: &Node) -> Value {
+pub(super) fn under_replicated(node: &Node) -> UnderReplicated {
     let mut found: Vec<_> = node.with_metadata(|metadata| {
         let all = metadata.queues().filter_map(|(id, _)| Some((id, metadata.redundancy(id)?)));
         all.filter(|(_, redundancy)| redundancy.is_below_target()).collect()
@@ -87,13 +87,16 @@ pub(super) fn under_replicated(node: &Node) -> Value {
     node.with_topology(&mut |topology| {
         queues.extend(listed.iter().filter_map(|(id, it)| {
             let queue = topology.queue_by_id(*id)?;
-            Some(json!({
-                "vhost": queue.vhost, "name": queue.name,
-                "in_sync": it.n_in_sync, "target": it.target, "restoring": it.is_restoring,
-            }))
+            Some(UnderReplicatedQueue {
+                vhost: queue.vhost.to_string(),
+                name: queue.name.to_string(),
+                in_sync: it.n_in_sync as u64,
+                target: it.target as u64,
+                restoring: it.is_restoring,
+            })
         }));
     });
-    json!({"count": found.len(), "queues": queues})
+    UnderReplicated { count: found.len() as u64, queues }
 }
 
 /// Describes a rejected cluster command for operators, with node names instead of ids.

@@ -108,8 +108,8 @@ const LAYERS: &[Layer] = &[
     Layer {
         package: SERVER,
         may_use: &[
-            API, CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, CLIENT, LINKS,
-            PERF, CTL, GIT_COMMIT, CONFIG, AUTH, DOCTOR, TLS,
+            API, CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, CLIENT,
+            LINKS, PERF, CTL, GIT_COMMIT, CONFIG, AUTH, DOCTOR, TLS,
         ],
         reason: "the binary may see all, but not the tests or the development commands",
     },
@@ -120,7 +120,9 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         package: "leveret-tests",
-        may_use: &[API, CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, SERVER],
+        may_use: &[
+            API, CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, SERVER,
+        ],
         reason: "black-box tests and the simulator may see all that ships",
     },
     Layer {

@@ -6,12 +6,12 @@
 
 use super::reader::{OFFSET, number_header};
 use crate::migrate::connection::Message;
-use crate::migrate::text;
 use crate::target::Target;
 use crate::verbs::path_segment;
 use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use leveret_api::{BrowsedMessage, read};
 use leveret_codec::{Change, Properties, PropertyChanges, TableWriter, rewrite};
 
 /// The headers with the offset at the old broker, and with the offset at the target.
@@ -129,8 +129,9 @@ impl<'a> Copies<'a> {
         let page = page.context("the target")?;
         let messages = page["messages"].as_array().context("the target did not list the stream")?;
         let Some(message) = messages.first() else { return Ok((0, Err(Rest::Empty))) };
-        let position = message["offset"].as_u64().unwrap_or(0);
-        let properties = STANDARD.decode(text(&message["properties_base64"]))?;
+        let BrowsedMessage { message, offset, properties_base64, .. } = read(message);
+        let position = offset.unwrap_or(0);
+        let properties = STANDARD.decode(properties_base64.unwrap_or_default())?;
         let marks =
             number_header(&properties, OLD_OFFSET).zip(number_header(&properties, POSITION));
         let found = match marks {
@@ -139,8 +140,8 @@ impl<'a> Copies<'a> {
             Some((old_offset, _)) => Ok(Copied {
                 old_offset,
                 position,
-                body_bytes: message["payload_bytes"].as_u64().unwrap_or(0),
-                body_start: STANDARD.decode(text(&message["payload"]))?,
+                body_bytes: message.payload_bytes,
+                body_start: STANDARD.decode(&message.payload)?,
                 properties,
             }),
         };

@@ -3,13 +3,12 @@
 use crate::migrate::connection::{CHANNEL, Connection, Endpoint, Event, Message};
 use crate::migrate::interrupt::Interrupt;
 use crate::migrate::source::{STALL_TIMEOUT, passive_declare, prefetch};
-use crate::migrate::text;
 use anyhow::{Context as _, bail, ensure};
+use leveret_api::Queue;
 use leveret_client::POLL_INTERVAL;
 use leveret_codec::amqp::{AMQPClass, basic, queue};
 use leveret_codec::amqp_types::{AMQPValue, FieldTable};
 use leveret_codec::{Properties, put_ack, short_string};
-use serde_json::Value;
 use std::time::Duration;
 
 /// The consumer argument and the header with an offset.
@@ -73,7 +72,7 @@ pub(super) fn find_end(
 /// A consumer of the messages below an offset.
 pub(super) struct Reader<'a> {
     endpoint: &'a Endpoint<'a>,
-    queue: &'a Value,
+    queue: &'a Queue,
     connection: Connection,
     interrupt: &'a Interrupt,
     gaps: Gaps,
@@ -86,7 +85,7 @@ impl<'a> Reader<'a> {
     /// Starts at the offset `from`, or else at the oldest message.
     pub(super) fn open(
         endpoint: &'a Endpoint<'a>,
-        queue: &'a Value,
+        queue: &'a Queue,
         from: Option<u64>,
         end: u64,
         interrupt: &'a Interrupt,
@@ -96,7 +95,7 @@ impl<'a> Reader<'a> {
             Some(offset) => AMQPValue::LongLongInt(offset.try_into()?),
             None => AMQPValue::LongString("first".into()),
         };
-        consume(&mut connection, text(&queue["name"]), "leveret-migrate", start)?;
+        consume(&mut connection, &queue.name, "leveret-migrate", start)?;
         let gaps = Gaps::default();
         Ok(Self { endpoint, queue, connection, interrupt, gaps, next: from.unwrap_or(0), end })
     }
