@@ -142,14 +142,14 @@ fn every_operation_matches_the_openapi_document() {
     create_topology(&mut checker);
     create_links(&mut checker, &broker);
     create_messages(&mut checker);
-    let _clients = [connect(&broker, &mut checker), Client::connect(&broker)];
+    let client = connect(&broker, &mut checker);
     read_all(&mut checker);
     change_all(&mut checker, &node);
-    delete_all(&mut checker);
-
     let (status, error) = checker.api.request("GET", "/api/queues/%2F/absent", "");
     assert_eq!(status, 404);
     checker.validate("/paths/~1api~1queues~1{vhost}~1{name}/get/responses/default", &error);
+    delete_all(&mut checker, client);
+
     let mut left = checker.operations();
     left.retain(|operation| !checker.exercised.contains(operation));
     let named = NOT_EXERCISED.map(|(operation, _)| operation.to_owned());
@@ -336,7 +336,7 @@ fn change_all(checker: &mut Checker, node: &str) {
     let grow = to_json(&api::GrowRequest { strategy: some("all"), ..Default::default() });
     let replay = api::ReplayRequest { keep: Some(true), ..Default::default() };
     let message = api::ImportedMessage { properties: "AAA=".into(), ..Default::default() };
-    let import = api::ImportRequest { messages: vec![message] };
+    let import = api::ImportRequest { messages: vec![message; 90] };
     let on_node = api::NodeRequest { node: node.into() };
     let users = api::BulkDeleteRequest { users: vec!["absent".into()] };
     let sync = api::ActionRequest { action: "sync".into() };
@@ -355,14 +355,25 @@ fn change_all(checker: &mut Checker, node: &str) {
     ] {
         checker.send(operation, &body);
     }
+    // Only a running redrive can be cancelled.
+    let slow = api::RedriveRequest {
+        vhost: "/".into(),
+        queue: "q".into(),
+        to: some("replicated"),
+        rate: Some(1),
+        ..api::RedriveRequest::default()
+    };
+    let slow: api::Redrive = read(&checker.send("POST /api/leveret/redrives", &to_json(&slow)));
+    checker.set("redrives/{id}", &slow.id.to_string());
 }
 
 /// Sends every DELETE. The order of the document is reversed, so that a part goes before its whole.
-fn delete_all(checker: &mut Checker) {
+fn delete_all(checker: &mut Checker, client: Client) {
     const LAST: [&str; 4] =
         ["queues/{vhost}/{name}", "permissions/{vhost}/{user}", "vhosts/{vhost}", "users/{user}"];
     let topic = api::TopicPermissionRequest { exchange: "q".into(), ..Default::default() };
     checker.call("DELETE /api/connections/{name}");
+    drop(client);
     for operation in checker.operations().into_iter().rev() {
         let Some(route) = operation.strip_prefix("DELETE /api/") else { continue };
         let is_named = NOT_EXERCISED.iter().any(|(named, _)| *named == operation);

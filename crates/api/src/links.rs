@@ -94,6 +94,9 @@ pub struct LinkStatus {
     pub reason: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
+    /// Messages that reached no queue at the destination, once there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unroutable: Option<u64>,
     pub forwarded: u64,
     pub forwarded_bytes: u64,
     pub pending: u64,

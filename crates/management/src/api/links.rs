@@ -127,6 +127,7 @@ fn status(link: &LinkView, node: &str) -> LinkStatus {
         blocked_status: blocked_status.map(str::to_owned),
         reason,
         warning: None,
+        unroutable: None,
         forwarded,
         forwarded_bytes,
         pending,
