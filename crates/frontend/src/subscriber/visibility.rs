@@ -11,6 +11,7 @@ mod progress;
 
 use std::collections::BTreeMap;
 
+use leveret_engine::settings::DeliveryLimitRules;
 use leveret_engine::{ConsumerId, QueueId, QueueMeta, Timestamp};
 
 use self::progress::Progress;
@@ -66,7 +67,8 @@ impl RunValue for Deadline {
 pub(super) fn timeout_ms(queue: &QueueMeta, no_ack: bool) -> u64 {
     // A queue with a visibility timeout counts deliveries, which is cheaper to check.
     let may_have_one = !no_ack && queue.settings.counts_deliveries;
-    may_have_one.then(|| queue.extensions().visibility_timeout).flatten().unwrap_or(0)
+    let timeout = || queue.effective_settings(DeliveryLimitRules::default()).visibility_timeout_ms;
+    may_have_one.then(timeout).flatten().unwrap_or(0)
 }
 
 /// Rounds a time up to the resolution of a timeout of `ms`.
