@@ -38,9 +38,12 @@ impl Identity {
     pub(crate) fn certify(self) -> Result<CertifiedKey, Error> {
         let key = provider().key_provider.load_private_key(self.key)?;
         let certified = CertifiedKey::new(self.chain, key);
-        // Every version embeds the key verbatim.
         let own = certified.end_entity_cert()?;
-        let is_in_own = |public: &[u8]| own.windows(public.len()).any(|part| part == public);
+        let is_in_own = |public: &[u8]| match parse(own) {
+            Some(parsed) => parsed.public_key().raw == public,
+            // Every version embeds the key verbatim.
+            None => own.windows(public.len()).any(|part| part == public),
+        };
         if certified.key.public_key().is_some_and(|public| !is_in_own(&public)) {
             return Err(InconsistentKeys::KeyMismatch.into());
         }

@@ -99,9 +99,12 @@ pub(crate) fn parse(text: &[u8], password: &str) -> Result<PrivateKeyDer<'static
     let Some(section) = first.filter(|section| is_encrypted(section)) else {
         return PrivateKeyDer::from_pem_slice(text).map_err(|_| KeyError::Malformed);
     };
-    if password.is_empty() {
-        return Err(KeyError::NoPassword);
-    }
+    // The empty password may be the right one.
+    decrypt(section, password)
+        .map_err(|error| if password.is_empty() { KeyError::NoPassword } else { error })
+}
+
+fn decrypt(section: &Pem, password: &str) -> Result<PrivateKeyDer<'static>, KeyError> {
     let der = match section.headers().get("DEK-Info") {
         Some(parameters) => decrypt_traditional(parameters, section.contents(), password)?,
         None => decrypt_pkcs8(section.contents(), password)?,

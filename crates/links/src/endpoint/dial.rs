@@ -113,7 +113,8 @@ fn certificates(key: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 fn private_key(path: &Path, options: &TlsOptions) -> Result<PrivateKeyDer<'static>, LinkError> {
     let password = options.key_password.as_deref().unwrap_or_default();
     leveret_tls::private_key_in(&read("keyfile", path)?, password).ok_or_else(|| {
-        let reason = "it contains no plain private key, and no PKCS #8 key that password decrypts";
+        let reason =
+            "it contains no plain private key, and no encrypted key that password decrypts";
         file_error("keyfile", path, reason)
     })
 }

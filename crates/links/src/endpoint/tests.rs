@@ -218,7 +218,7 @@ async fn tls_verifies_the_server_and_presents_an_encrypted_client_key() {
         ("password=secret&verify=verify_none".into(), ""),
         (format!("password=secret&cacertfile={ca}"), "not valid for name"),
         (format!("password=secret&{name}"), "certificate"),
-        ("password=wrong&verify=verify_none".into(), "no PKCS #8 key that password decrypts"),
+        ("password=wrong&verify=verify_none".into(), "no encrypted key that password decrypts"),
     ] {
         let uri = format!("amqps://{address}?certfile={certificate}&keyfile={key}&{query}");
         match endpoint(&uri).dial(&*harness.cx.host).await {
