@@ -308,7 +308,7 @@ impl Level {
     /// Evicts the block of the slot at `first`, now or as soon as its chunk is stored. Returns the
     /// bytes that this frees and whether the block is already evicted, or `None` if it has no
     /// chunk.
-    pub(in crate::queue) fn evict(&mut self, first: u64) -> Option<(usize, bool)> {
+    pub(in crate::queue::storage) fn evict(&mut self, first: u64) -> Option<(usize, bool)> {
         let at = self.slot_index(first)?;
         let slot = &mut self.slots[at];
         let stored = slot.stored_gcn().is_some();
@@ -331,7 +331,11 @@ impl Level {
     }
 
     /// Restores the block of the slot at `first` from its chunk.
-    pub(in crate::queue) fn load(&mut self, first: u64, data: &Bytes) -> Result<(), Corrupt> {
+    pub(in crate::queue::storage) fn load(
+        &mut self,
+        first: u64,
+        data: &Bytes,
+    ) -> Result<(), Corrupt> {
         if let Some(at) = self.slot_index(first) {
             self.slots[at].load(self.priority, data)?;
             self.disk.get_or_insert_default().paged_out -= 1;

@@ -66,7 +66,7 @@ impl Level {
 
     /// Makes every live, unparked message ready again, and returns their amount. A hidden message
     /// stays hidden unless a later one is visible.
-    pub(in crate::queue) fn requeue_all(&mut self, redelivered: bool) -> Amount {
+    pub(in crate::queue::storage) fn requeue_all(&mut self, redelivered: bool) -> Amount {
         if let Some(marks) = &mut self.marks {
             marks.held = RangeSet::new();
         }
