@@ -326,7 +326,8 @@ enum Change {
 fn updated_user(current: User, change: Change) -> UserRequest {
     let mut body = UserRequest {
         password: None,
-        password_hash: Some(current.password_hash),
+        // A broker may hide the hash, and an empty one would clear the password.
+        password_hash: Some(current.password_hash).filter(|hash| !hash.is_empty()),
         hashing_algorithm: Some(current.hashing_algorithm).filter(|name| !name.is_empty()),
         tags: current.tags.joined(),
     };
@@ -361,5 +362,7 @@ mod tests {
         );
         let fields = updated_user(read(&current), Change::Tags("z".into()));
         assert_eq!(fields.password_hash.unwrap(), "h");
+        let fields = updated_user(read(&json!({"name": "u"})), Change::Tags("z".into()));
+        assert_eq!(fields.password_hash, None);
     }
 }
