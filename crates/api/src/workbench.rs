@@ -190,7 +190,9 @@ pub struct RedriveRequest {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Redrive {
+    /// The number of the job.
     pub id: u64,
+    /// As in the request, like the other fields of the same names.
     pub vhost: String,
     pub queue: String,
     pub to: Option<String>,
@@ -239,9 +241,14 @@ pub struct Redrive {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RedriveFailure {
+    /// The id under which the message is browsed.
     pub id: Option<String>,
+    /// Its position in the source queue.
     pub position: u64,
+    /// Its `message_id` property.
     pub message_id: Option<String>,
+    /// The queue that it was meant for.
     pub queue: Option<String>,
+    /// Why it was not moved.
     pub reason: String,
 }
