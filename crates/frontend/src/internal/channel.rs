@@ -279,6 +279,9 @@ impl Channel {
         answer: Answer,
         context: &mut Context<'_, B>,
     ) -> Result<(), ErrorReply> {
+        if self.subscriber.absorb(&answer) {
+            return Ok(());
+        }
         let (mut cx, responses) = context.for_subscriber(&mut self.stats);
         let response = match (self.pending.take(), answer) {
             (Some(PendingCall::Open), Answer::Opened(result)) => {
