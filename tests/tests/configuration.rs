@@ -59,7 +59,7 @@ fn erlang_terms_and_bitnami_variables_configure_the_broker() {
     let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
     write("advanced.config", "[{rabbitmq_prometheus, [{return_per_object_metrics, true}]}].");
     write("rabbitmq-env.conf", "SERVER_START_ARGS='-rabbit cluster_name <<\"hares\">>'\r\n");
-    write("enabled_plugins", "[rabbitmq_management,rabbitmq_stomp].");
+    write("enabled_plugins", "[rabbitmq_management,rabbitmq_sharding].");
     write("queues.json", r#"{"queues": [{"name": "orders", "vhost": "b", "durable": true}]}"#);
     let options = configured(&folder, "")
         .set("RABBITMQ_USERNAME", "anna")
@@ -76,7 +76,11 @@ fn erlang_terms_and_bitnami_variables_configure_the_broker() {
     ctl(&folder, &["add_user", "guest", "guest"]);
     ctl(&folder, &["set_user_tags", "guest", "administrator"]);
     assert!(leveret_tests::series::metrics(&broker, "/metrics").contains("queue=\"orders\""));
-    assert!(broker.log().contains("not available in leveret: rabbitmq_stomp"), "{}", broker.log());
+    assert!(
+        broker.log().contains("not available in leveret: rabbitmq_sharding"),
+        "{}",
+        broker.log()
+    );
 }
 
 #[test]

@@ -138,7 +138,7 @@ fn compose_services_get_their_variables_mounts_and_builds() {
 configs:\n  more: {file: ./custom.txt}";
     let dockerfile =
         "FROM rabbitmq:3 AS mq\nCOPY --chown=a old.config /etc/rabbitmq/advanced.config
-        RUN apt-get update && \\\n rabbitmq-plugins enable --offline rabbitmq_stomp && true";
+        RUN apt-get update && \\\n rabbitmq-plugins enable --offline rabbitmq_stream && true";
     let (lines, _) = of_files(&[
         ("compose.yaml", compose),
         (".env", "KEY=ranch_connection_max # why\nRABBITMQ_PLUGINS=unused"),
@@ -153,7 +153,7 @@ configs:\n  more: {file: ./custom.txt}";
         &[
             ("unsupported configuration", "ranch_connection_max (RABBITMQ_SERVER_ADDITIONAL"),
             ("unsupported configuration: custom.txt:2", "b in compose.yaml"),
-            ("unsupported plugins", ": rabbitmq_stomp"),
+            ("unsupported plugins", ": rabbitmq_stream"),
             ("differs cluster", "two nodes"),
             ("differs configuration", "fhc_read_buffering, hipe_compile"),
         ],
@@ -164,10 +164,10 @@ configs:\n  more: {file: ./custom.txt}";
 #[test]
 fn compose_service_may_have_several_merge_keys() {
     let compose = "x-a: &a\n  image: rabbitmq\n  environment: [RABBITMQ_PLUGINS=rabbitmq_mqtt]
-x-b: &b\n  environment: [RABBITMQ_PLUGINS=rabbitmq_stomp]
+x-b: &b\n  environment: [RABBITMQ_PLUGINS=rabbitmq_stream]
 services:\n  mq:\n    <<: *a\n    <<: *b\n";
     let (lines, _) = of_files(&[("compose.yaml", compose)]);
-    assert_has(&lines, &[("unsupported plugins", ": rabbitmq_stomp")]);
+    assert_has(&lines, &[("unsupported plugins", ": rabbitmq_stream")]);
     assert!(!lines.contains("rabbitmq_mqtt"), "{lines}");
 }
 

@@ -4,7 +4,7 @@ mod definitions;
 mod delivered;
 mod error;
 mod level;
-mod listeners;
+pub(crate) mod listeners;
 mod messages;
 mod metadata;
 pub(crate) mod old_volume;

@@ -285,7 +285,7 @@ fn files_of_the_cluster_operator_load() {
         ("etc/rabbitmq/conf.d/11-default_user.conf", "default_user = u\ndefault_pass = p\n"),
         ("etc/rabbitmq/conf.d/90-userDefinedConfiguration.conf", own),
         ("etc/rabbitmq/enabled_plugins", "[rabbitmq_mqtt]."),
-        ("operator/enabled_plugins", "[rabbitmq_peer_discovery_k8s,rabbitmq_stomp]."),
+        ("operator/enabled_plugins", "[rabbitmq_peer_discovery_k8s,rabbitmq_sharding]."),
     ];
     let variables = [
         ("RABBITMQ_ENABLED_PLUGINS_FILE", "/operator/enabled_plugins"),
@@ -294,7 +294,7 @@ fn files_of_the_cluster_operator_load() {
         ("RABBITMQ_NODENAME", "rabbit@mq-server-0.mq-nodes.default"),
     ];
     assert_eq!(account(&config(&files, &variables)), ("u", "p"));
-    assert!(messages(&files, &variables).contains("not available in leveret: rabbitmq_stomp;"));
+    assert!(messages(&files, &variables).contains("not available in leveret: rabbitmq_sharding;"));
 }
 
 #[test]

@@ -103,7 +103,7 @@ fn files_that_an_init_container_copies_are_examined_and_tools_are_not_brokers() 
   initContainers: [{image: busybox, command: [cp, -r, /in, /out]}]
   containers: [{image: rabbitmq, volumeMounts: [{name: data, mountPath: /var/lib/rabbitmq}]}]
 ---\nkind: ConfigMap\nmetadata: {name: conf}
-data: {rabbitmq.conf: hipe_compile = true, enabled_plugins: '[rabbitmq_stomp].'}
+data: {rabbitmq.conf: hipe_compile = true, enabled_plugins: '[rabbitmq_stream].'}
 ---\nkind: Job\nmetadata: {name: setup}
 spec: {template: {spec: {containers: [{image: 'rabbitmq:3', args: [rabbitmqctl, force_gc]}]}}}";
     let (lines, _) = of_input(text);
@@ -111,7 +111,7 @@ spec: {template: {spec: {containers: [{image: 'rabbitmq:3', args: [rabbitmqctl, 
         &lines,
         &[
             ("differs configuration", "hipe_compile"),
-            ("unsupported plugins", "rabbitmq_stomp"),
+            ("unsupported plugins", "rabbitmq_stream"),
             ("unsupported commands: `rabbitmqctl force_gc`", "Job setup"),
         ],
     );

@@ -48,6 +48,8 @@ fn check(options: &Serve) -> anyhow::Result<String> {
     let loaded = options.load(crate::cli::program::environment())?;
     let config = &loaded.config;
     check_files(config)?;
+    // A listener among the additions may borrow the TLS settings of a service that has none.
+    crate::startup::listeners::load_tls(config, &loaded.additions)?;
     crate::startup::old_volume::check(config, &loaded.additions, &loaded.unread_data)?;
     let definitions = check_definitions(config)?;
     let mut lines = vec!["the configuration is valid: a broker can start with it".to_owned()];

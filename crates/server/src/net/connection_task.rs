@@ -183,11 +183,22 @@ pub async fn serve_protocol<P: Protocol, S: Transport>(
     peer: Peer,
     context: Arc<Context>,
 ) {
+    serve_configured(stream, peer, context, |_: &mut P| {}).await;
+}
+
+/// Like [`serve_protocol`]. `configure` gives the protocol its own settings before any input.
+pub(crate) async fn serve_configured<P: Protocol, S: Transport>(
+    stream: S,
+    peer: Peer,
+    context: Arc<Context>,
+    configure: impl FnOnce(&mut P),
+) {
     let span = connection_log::span(&peer);
     let clock = Arc::clone(&context.clock);
     let (client, endpoints) = peer.describe();
     let session = span.in_scope(|| context.node.open_session::<P>(client, endpoints, clock.now()));
     let mut task = Task::new(stream, session, clock);
+    configure(task.session.protocol_mut());
     let end = task.run(&peer, &span).await;
     task.finish(&end, &span).await;
     span.in_scope(|| log_end(&peer, task.session.protocol(), &end));

@@ -32,7 +32,7 @@ impl BoundListener {
 }
 
 /// Loads the certificates and keys of all TLS listeners.
-pub(super) fn load_tls(config: &Config, additions: &Additions) -> Result<Acceptors, TlsError> {
+pub(crate) fn load_tls(config: &Config, additions: &Additions) -> Result<Acceptors, TlsError> {
     let listeners = ListenerKind::configured(config, additions);
     Acceptors::load_for(config, &listeners.filter_map(|(kind, _)| kind.tls()).collect::<Vec<_>>())
 }
@@ -82,7 +82,8 @@ impl Server {
                         context: Arc::clone(&context),
                         workers: workers.clone(),
                     };
-                    let serve = move |socket| accept_all(acceptor.clone(), socket);
+                    let additions = Additions::clone(&self.live.additions);
+                    let serve = move |socket| accept_all(acceptor.clone(), socket, &additions);
                     let run = self.maintenance.listeners().attach(socket, backlog, serve);
                     let (run, links_started) = (run.map_err(failed)?, self.links.started());
                     // Clients wait in the backlog meanwhile.

@@ -1,7 +1,7 @@
 //! The table of the services that listen on TCP ports. Binding, serving, the banner,
 //! `leveret config check` and the listeners of the HTTP API all follow it.
 //!
-//! A client protocol is one row, with `Role::Clients(serve::<P>)`. It shares the connection slots,
+//! A client protocol is one row, with `Role::Clients`. It shares the connection slots,
 //! the maintenance mode and the settings of `[amqp]` for the backlog and the PROXY protocol.
 
 use crate::config::Config;
@@ -9,7 +9,7 @@ use crate::config::additions::Additions;
 use crate::config::tls::TlsService;
 use crate::net::listener::accept::Acceptor;
 use leveret_engine::view::{BoxFuture, ListenerView};
-use leveret_frontend::Protocol;
+use leveret_protocol::Connection;
 use std::net::SocketAddr;
 use tokio::net::TcpListener;
 
@@ -17,7 +17,9 @@ use tokio::net::TcpListener;
 static SERVICES: &[Service] = &[
     Service {
         title: "AMQP",
-        role: Role::Clients(serve::<leveret_protocol::Connection>),
+        role: Role::Clients(|acceptor, listener, _| {
+            Box::pin(acceptor.run(listener, |_: &mut Connection| {}))
+        }),
         addresses: |config, _| [&config.amqp.listen, &config.amqp.tls_listen],
         keys: ["amqp.listen", "amqp.tls_listen"],
         names: ["amqp", "amqp/ssl"],
@@ -62,17 +64,11 @@ struct Service {
 /// The way in which a service handles its connections.
 #[derive(Clone, Copy)]
 pub(crate) enum Role {
-    /// They are messaging clients, which this accept loop serves.
-    Clients(fn(Acceptor, TcpListener) -> BoxFuture<'static, ()>),
+    /// They are messaging clients, which this accept loop serves. It passes the protocol's own
+    /// section of the configuration to each new connection.
+    Clients(fn(Acceptor, TcpListener, &Additions) -> BoxFuture<'static, ()>),
     Management,
     Metrics,
-}
-
-fn serve<P: Protocol + Send + 'static>(
-    acceptor: Acceptor,
-    listener: TcpListener,
-) -> BoxFuture<'static, ()> {
-    Box::pin(acceptor.run::<P>(listener))
 }
 
 /// A service, with or without TLS.

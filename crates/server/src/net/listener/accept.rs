@@ -123,11 +123,16 @@ pub async fn run_protocol<P: Protocol + Send + 'static>(
     match Workers::for_runtime() {
         Ok(workers) => {
             let acceptor = Acceptor { proxies: Proxies::Never, tls, slots, context, workers };
-            acceptor.run::<P>(listener).await;
+            acceptor.run(listener, |_: &mut P| {}).await;
         }
         Err(error) => error!(%error, "cannot start the connection threads"),
     }
 }
+
+/// Gives each new connection the settings that only its protocol `P` has.
+pub(crate) trait Configure<P>: Fn(&mut P) + Clone + Send + Sync + 'static {}
+
+impl<P, F: Fn(&mut P) + Clone + Send + Sync + 'static> Configure<P> for F {}
 
 /// The settings and resources of a client listener.
 #[derive(Clone)]
@@ -142,11 +147,15 @@ pub(crate) struct Acceptor {
 impl Acceptor {
     /// Accepts clients that speak protocol `P` until the future is dropped, which closes the
     /// listener at once. The loop runs on the workers, so a new client wakes only one thread.
-    pub(crate) async fn run<P: Protocol + Send + 'static>(self, listener: TcpListener) {
+    pub(crate) async fn run<P: Protocol + Send + 'static>(
+        self,
+        listener: TcpListener,
+        configure: impl Configure<P>,
+    ) {
         let workers = self.workers.clone();
         let task = listener.into_std().and_then(|listener| {
             let listener = mio::net::TcpListener::from_std(listener);
-            workers.spawn(listener, |listener| self.accept_all::<P>(listener))
+            workers.spawn(listener, |listener| self.accept_all(listener, configure))
         });
         match task {
             Ok(task) => {
@@ -160,6 +169,7 @@ impl Acceptor {
     async fn accept_all<P: Protocol + Send + 'static>(
         self,
         listener: Socket<mio::net::TcpListener>,
+        configure: impl Configure<P>,
     ) {
         let port = listener.io().local_addr().map_or(0, |address| address.port());
         let mut exhausted = false;
@@ -167,7 +177,8 @@ impl Acceptor {
         for n in 1_u64.. {
             let Some(slot) = self.slots.acquire(port, &mut last_full_warning).await else { return };
             let accepted = listener.accept().await;
-            match accepted.and_then(|(stream, remote)| self.spawn::<P>(stream, remote, slot)) {
+            let spawn = |(stream, remote)| self.spawn(stream, remote, slot, configure.clone());
+            match accepted.and_then(spawn) {
                 Ok(()) => exhausted = false,
                 Err(error) if is_exhausted(&error) => {
                     if !exhausted {
@@ -194,6 +205,7 @@ impl Acceptor {
         stream: TcpStream,
         remote: SocketAddr,
         slot: OwnedSemaphorePermit,
+        configure: impl Configure<P>,
     ) -> io::Result<()> {
         let local = stream.local_addr()?;
         if let Err(error) = socket::prepare(&stream) {
@@ -206,9 +218,11 @@ impl Acceptor {
             let _slot = slot;
             let Some(peer) = admission.client(&mut stream, peer).await else { return };
             match tls {
-                None => connection_task::serve_protocol::<P, _>(stream, peer, context).await,
+                None => connection_task::serve_configured(stream, peer, context, configure).await,
                 // Boxed, so that the tasks of plain connections do not reserve space for TLS.
-                Some(acceptor) => Box::pin(serve_tls::<P>(stream, peer, acceptor, context)).await,
+                Some(acceptor) => {
+                    Box::pin(serve_tls(stream, peer, acceptor, context, configure)).await
+                }
             }
         };
         self.workers.spawn(stream, serve).map(drop)
@@ -234,6 +248,7 @@ async fn serve_tls<P: Protocol>(
     mut peer: Peer,
     tls: ClientAcceptor,
     context: Arc<Context>,
+    configure: impl Configure<P>,
 ) {
     match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, tls.acceptor.rustls.accept(stream)).await {
         Ok(Ok(stream)) => {
@@ -243,7 +258,7 @@ async fn serve_tls<P: Protocol>(
                 (session.protocol, session.cipher) = (forwarded.protocol, forwarded.cipher);
             }
             peer.tls = Some(session);
-            connection_task::serve_protocol::<P, _>(stream, peer, context).await;
+            connection_task::serve_configured(stream, peer, context, configure).await;
         }
         Ok(Err(error)) => {
             let _entered = connection_log::span(&peer).entered();
