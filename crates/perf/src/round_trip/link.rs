@@ -107,11 +107,17 @@ impl Link {
         &mut self,
         mut handle: impl FnMut(Part<'_>, &mut BytesMut) -> Result<(), PerfError>,
     ) -> Result<(), PerfError> {
-        if !self.next_frame(&mut handle)? {
-            self.fill()?;
-        }
+        self.receive_frame(&mut handle)?;
         while self.next_frame(&mut handle)? {}
         Ok(())
+    }
+
+    /// Passes one buffered frame to `handle`. If there is none, reads once instead.
+    pub(super) fn receive_frame(
+        &mut self,
+        mut handle: impl FnMut(Part<'_>, &mut BytesMut) -> Result<(), PerfError>,
+    ) -> Result<(), PerfError> {
+        if self.next_frame(&mut handle)? { Ok(()) } else { self.fill() }
     }
 
     /// Handles one frame. Returns `false` if none is complete.

@@ -12,7 +12,8 @@ use super::link::{CHANNEL, Link, Part};
 use crate::error::PerfError;
 use crate::shared::{Event, Run};
 
-/// Runs server `index` until the run stops. The replies and acks of one read share one write.
+/// Runs server `index` until the run stops. Each reply has its own write, as with most client
+/// libraries.
 pub(crate) fn serve(
     run: &Run,
     index: usize,
@@ -26,7 +27,8 @@ pub(crate) fn serve(
     let frame_max = link.frame_max;
     let (mut scratch, mut replying, mut received) = (Vec::new(), false, 0);
     while !run.consuming_stopped() {
-        link.receive(|part, output| {
+        let before = received;
+        link.receive_frame(|part, output| {
             match part {
                 Part::Header(header) => replying = begin_reply(&header, &mut scratch, output)?,
                 Part::Body(body) if replying => put_body(output, CHANNEL, frame_max, body),
@@ -40,8 +42,10 @@ pub(crate) fn serve(
             }
             Ok(())
         })?;
-        run.consumers[index].received.store(received, Relaxed);
-        link.flush()?;
+        if received > before {
+            run.consumers[index].received.store(received, Relaxed);
+            link.flush()?;
+        }
     }
     link.close()
 }
