@@ -5,6 +5,7 @@
 //! their own cluster or a very long queue, run only when they are named.
 
 mod applications;
+mod cost;
 mod long_queue;
 mod peers;
 mod report;
@@ -28,7 +29,7 @@ use scenarios::{SCENARIOS, Scenario};
 #[derive(Args)]
 pub(crate) struct Options {
     /// Row groups (`transient`, `latency`, `memory`, `shapes`, `persistent`, `compare`), words of a
-    /// row's name, `applications`, or scenarios (`long-queue`, `routing`, `management`,
+    /// row's name, `applications`, `cost`, or scenarios (`long-queue`, `routing`, `management`,
     /// `monitoring`, `failover`, `failover-gaps`, `mirrored`, `replica-sync`). Default: all rows.
     words: Vec<String>,
     /// Number of runs per row; the table shows the median and the range.
@@ -64,6 +65,9 @@ pub(crate) struct Options {
     /// Write the results of `applications` to this file as an SVG bar chart.
     #[arg(long, value_name = "FILE")]
     chart: Option<PathBuf>,
+    /// Store the results of `cost` as its baseline, instead of comparing them with it.
+    #[arg(long)]
+    save_baseline: bool,
 }
 
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> {
@@ -76,6 +80,10 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
         && (options.chart.is_some() || !options.only.is_empty() || !options.pid.is_empty())
     {
         bail!("--chart, --only and --pid need the benchmark `{}`", applications::NAME);
+    }
+    let has_cost = options.words.iter().any(|word| word == cost::NAME);
+    if options.save_baseline && !has_cost {
+        bail!("--save-baseline needs the benchmark `{}`", cost::NAME);
     }
     let program = match &options.program {
         Some(program) => program.clone(),
@@ -104,6 +112,9 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> anyhow::Result<()> 
         println!("\n== {}: {}", scenario.name, scenario.summary);
         (scenario.run)(checkout, &runner)?;
     }
+    if has_cost {
+        cost::run(checkout, &runner, options.save_baseline)?;
+    }
     Ok(())
 }
 
@@ -118,12 +129,15 @@ fn select(
             bail!("the `{COMPARE}` rows need --against URI");
         }
         let known = rows().any(|row| row.is_selected(std::slice::from_ref(word)))
-            || word == applications::NAME
+            || [applications::NAME, cost::NAME].contains(&word.as_str())
             || SCENARIOS.iter().any(|scenario| scenario.name == word);
         if !known {
             let rows = ROWS.iter().map(|row| (row.group, row.name));
             let scenarios = SCENARIOS.iter().map(|scenario| (scenario.name, scenario.summary));
-            let loads = [(applications::NAME, "typical loads on leveret and on other brokers")];
+            let loads = [
+                (applications::NAME, "typical loads on leveret and on other brokers"),
+                (cost::NAME, "instructions, allocations and system calls per message"),
+            ];
             let all: Vec<_> =
                 rows.chain(loads).chain(scenarios).map(|(a, b)| format!("{a}: {b}")).collect();
             bail!("unknown benchmark `{word}`; available:\n  {}", all.join("\n  "));

@@ -11,8 +11,8 @@ use anyhow::{Context, bail};
 use crate::checkout::Checkout;
 use crate::process;
 
-/// Timeout from process start to the first accepted connection.
-const START_LIMIT: Duration = Duration::from_secs(20);
+/// Timeout from process start to the first accepted connection, even under valgrind.
+const START_LIMIT: Duration = Duration::from_secs(120);
 
 /// The address of a broker under test.
 #[derive(Clone, Debug)]
@@ -71,10 +71,19 @@ impl Broker {
         scratch: &Path,
         configure: impl FnOnce(&mut Command),
     ) -> anyhow::Result<Self> {
+        Self::launch(process::command(program), program, scratch, configure)
+    }
+
+    /// Like [`Self::start_with`], with a `command` that runs `program` in its own process.
+    pub(crate) fn launch(
+        mut command: Command,
+        program: &Path,
+        scratch: &Path,
+        configure: impl FnOnce(&mut Command),
+    ) -> anyhow::Result<Self> {
         let [amqp, management, prometheus] = free_ports()?;
         let log = scratch.join("broker.log");
         let file = File::create(&log)?;
-        let mut command = process::command(program);
         command
             .arg("serve")
             .arg("--data-dir")

@@ -75,10 +75,19 @@ impl Runner {
         &self,
         configure: impl FnOnce(&mut Command),
     ) -> anyhow::Result<Broker> {
-        if self.data_dir().exists() {
-            fs::remove_dir_all(self.data_dir())?;
-        }
+        self.remove_data()?;
         Broker::start_with(&self.program, &self.dir, configure)
+    }
+
+    /// Starts a broker with an empty data directory through `launcher`, whose last argument is the
+    /// program.
+    pub(super) fn fresh_broker_under(&self, launcher: Command) -> anyhow::Result<Broker> {
+        self.remove_data()?;
+        Broker::launch(launcher, &self.program, &self.dir, |_| {})
+    }
+
+    fn remove_data(&self) -> std::io::Result<()> {
+        if self.data_dir().exists() { fs::remove_dir_all(self.data_dir()) } else { Ok(()) }
     }
 
     /// Returns the data directory of the brokers that this runner starts.
