@@ -130,6 +130,7 @@ impl QueueExecutor {
                     self.state.journal().append(cell, &mut turn.ops);
                 }
             }
+            self.state.journal().hurry_if(|| queue.awaits_durability());
             if turn.fx.delete.take().is_some() {
                 turn.deletes.extend(self.deletions.decide_deletion(cell));
             }

@@ -460,6 +460,13 @@ impl Node {
         self.commit.set_syncing(syncing);
     }
 
+    /// Sets whether [`Node::seal`] leaves a small group open that has only acks which nothing waits
+    /// for. The caller must end this within a few milliseconds, and before it stops.
+    #[doc(hidden)]
+    pub fn defer_acks(&self, defers: bool) {
+        self.state.journal().defer_acks(defers);
+    }
+
     /// Returns whether the open group is large enough to be written during the previous group's
     /// fsync. If not, `waker` is woken when it is.
     pub fn wants_second_writer(&self, waker: &Waker) -> bool {

@@ -48,6 +48,10 @@ const DISK_FAILED: i32 = 74;
 /// The exit code after a panic in a storage thread: `EX_SOFTWARE`.
 const PANICKED: i32 = 70;
 
+/// How long after a group commit the next one may wait if it has only acks. A crash within this
+/// time redelivers their messages.
+const ACK_DELAY_MAX: Duration = Duration::from_millis(4);
+
 /// The number of chunk reader threads. With two, the disk stays busy while one passes its chunk to
 /// the node.
 const READERS: usize = 2;
@@ -177,6 +181,7 @@ impl Shared {
         loop {
             let mut guard = self.stages.write.lock();
             let Some(group) = self.next_group(&waker, &mut guard) else { break };
+            self.node.defer_acks(true);
             self.commit(group, guard);
         }
         // Updates the durable marker.
@@ -186,11 +191,13 @@ impl Shared {
     }
 
     /// Waits for the next group. Returns `None` at shutdown once everything is written.
+    #[expect(clippy::disallowed_methods, reason = "the delay needs a finer clock than the node")]
     fn next_group(
         &self,
         waker: &Waker,
         flush_thread: &mut Option<JoinHandle<()>>,
     ) -> Option<SealedGroup> {
+        let acks_due_at = Instant::now() + ACK_DELAY_MAX;
         loop {
             // Read the flag before sealing, so that no write that preceded it is missed. At
             // shutdown, first finish the other threads' work, which may produce more writes.
@@ -202,13 +209,18 @@ impl Shared {
             if let Err(failed) = self.node.serve_replicas(&*self.store, self.clock.now()) {
                 exit_on_failure(&failed);
             }
+            let ack_delay =
+                acks_due_at.checked_duration_since(Instant::now()).filter(|_| !stopping);
+            if ack_delay.is_none() {
+                self.node.defer_acks(false);
+            }
             if let Some(group) = self.seal(waker) {
                 return Some(group);
             }
             if stopping {
                 return None;
             }
-            thread::park();
+            ack_delay.map_or_else(thread::park, thread::park_timeout);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tests of group commit, checkpoints and recovery, on an in-memory store that simulates crashes.
 
 mod dead_letter_order;
+mod deferred_acks;
 mod late_loads;
 mod memory;
 mod pinned;
@@ -56,6 +57,11 @@ impl Bench {
     }
 
     fn try_with(store: MemoryStore) -> Result<Self, RecoveryError> {
+        Self::try_declaring(store, Table::default())
+    }
+
+    /// Like [`Self::try_with`], with these arguments for both queues.
+    fn try_declaring(store: MemoryStore, arguments: Table) -> Result<Self, RecoveryError> {
         let limits = TopologyLimits::default();
         let config = TopologyConfig { limits, loopback_users: Vec::new(), boot: 1 };
         let mut topology = Topology::new(config);
@@ -74,7 +80,8 @@ impl Bench {
                 .into(),
         };
         topology.apply(&Command::PutPolicy(to_dead), NOW).unwrap();
-        let [main, dead] = ["main", "dead"].map(|name| declare(&mut topology, name));
+        let [main, dead] =
+            ["main", "dead"].map(|name| declare(&mut topology, name, arguments.clone()));
         let connection = leveret_frontend::ConnectionConfig::default();
         let seed = [7; 32];
         let config = NodeConfig {
@@ -188,7 +195,7 @@ impl Bench {
     }
 }
 
-fn declare(topology: &mut Topology, name: &str) -> QueueId {
+fn declare(topology: &mut Topology, name: &str, arguments: Table) -> QueueId {
     let declare = QueueDeclare {
         vhost: "/".into(),
         name: name.into(),
@@ -196,7 +203,7 @@ fn declare(topology: &mut Topology, name: &str) -> QueueId {
         durable: true,
         exclusive_owner: None,
         auto_delete: false,
-        arguments: Default::default(),
+        arguments,
         user: "guest".into(),
         id: None,
     };

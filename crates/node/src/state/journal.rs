@@ -8,9 +8,9 @@
 //!
 //! The store's writer (a thread in the server, the main loop in the simulator) calls
 //! `GroupCommit::seal`, writes the batch, calls `GroupCommit::written`, fsyncs, and calls
-//! `GroupCommit::synced`. There is no batching delay: ops that arrive meanwhile form the next
-//! group, or several if they exceed the size limit. A second writer can write a large group during
-//! the fsync; see `GroupCommit::wants_second_writer`.
+//! `GroupCommit::synced`. Ops that arrive meanwhile form the next group, or several if they exceed
+//! the size limit. Only a group of acks can be delayed; see [`Journal::defer_acks`]. A second writer
+//! can write a large group during the fsync; see `GroupCommit::wants_second_writer`.
 //!
 //! # Invariants
 //!
@@ -87,6 +87,8 @@ pub(crate) struct Journal {
     closing: AtomicBool,
     closed: Condvar,
     loads: LoadQueue,
+    /// Whether the open group has acks and is not urgent. Written under the lock.
+    has_only_acks: AtomicBool,
     /// Whether store tasks are waiting for the writer.
     tasks_wanted: AtomicBool,
     /// Whether a separate batch of checkpoints is being written concurrently with the groups.
@@ -138,6 +140,10 @@ struct OpenGroup {
     throttled_loads: Vec<ChunkLoad>,
     /// Whether the previous group is being fsynced.
     syncing: bool,
+    /// Whether a small group is due only if it is urgent.
+    defers_acks: bool,
+    /// Whether the group has anything but acks that nothing waits for.
+    is_urgent: bool,
     waker: Option<Waker>,
     /// Wakes the writer that handles a large group during an fsync.
     second_writer: Option<Waker>,
@@ -177,9 +183,12 @@ impl Journal {
         if bytes == 0 {
             return ops.clear();
         }
+        let are_acks = ops.iter().all(|it| matches!(it.op, QueueOp::Ack(_)));
         let waker = {
             let mut open = self.open.lock();
             let entry = open.entry(cell, false);
+            open.is_urgent |= !are_acks;
+            self.has_only_acks.store(!open.is_urgent, Ordering::Relaxed);
             match open.entries.get_mut(entry).map(|entry| &mut entry.content) {
                 Some(Content::Ops(known)) if known.is_empty() => std::mem::swap(known, ops),
                 Some(Content::Ops(known)) => known.append(ops),
@@ -193,6 +202,21 @@ impl Journal {
             open.waker_if_due()
         };
         wake(waker);
+    }
+
+    /// Makes the open group due if it has deferred acks and `is_awaited` returns true. The caller
+    /// holds the lock of the queue that it asks, and has appended that queue's ops.
+    #[inline]
+    pub(crate) fn hurry_if(&self, is_awaited: impl FnOnce() -> bool) {
+        if self.has_only_acks.load(Ordering::Relaxed) && is_awaited() {
+            let waker = {
+                let mut open = self.open.lock();
+                open.is_urgent |= !open.entries.is_empty();
+                self.has_only_acks.store(false, Ordering::Relaxed);
+                open.waker_if_due()
+            };
+            wake(waker);
+        }
     }
 
     /// Keeps the open group from closing until the guard is dropped, so that a dead letter's
@@ -355,7 +379,8 @@ impl Drop for GroupHold {
 impl OpenGroup {
     /// Returns whether a group should be sealed now.
     fn is_due(&self) -> bool {
-        let is_worth_writing = !self.syncing || self.bytes >= Limits::get().early_group_bytes;
+        let may_wait = self.syncing || (self.defers_acks && !self.is_urgent);
+        let is_worth_writing = !may_wait || self.bytes >= Limits::get().early_group_bytes;
         !self.full.is_empty() || (!self.entries.is_empty() && is_worth_writing)
     }
 
@@ -386,6 +411,7 @@ impl OpenGroup {
     fn close(&mut self) -> ClosedGroup {
         let number = self.number;
         self.number += 1;
+        self.is_urgent = false;
         let (entries, bytes) = (std::mem::take(&mut self.entries), std::mem::take(&mut self.bytes));
         ClosedGroup { number, entries, bytes }
     }

@@ -73,6 +73,13 @@ impl Queue {
         self.log.last_durable()
     }
 
+    /// Returns whether [`Self::mark_durable`] may release a confirm or a delivery.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_durability(&self) -> bool {
+        self.log.has_confirms_until_durable() || self.has_groups() || self.is_stream()
+    }
+
     /// Returns a lower bound for the ops that published the live messages; 0 if unknown.
     #[must_use]
     pub fn oldest_op(&self) -> OpIndex {

@@ -97,6 +97,13 @@ impl Journal {
         wake(waker);
     }
 
+    /// Sets whether a small group may wait if it has only acks on which no confirm or delivery
+    /// depends. Such acks then share the fsync of the next publish instead of delaying it. The
+    /// writer must end this within a few milliseconds, and before it stops.
+    pub(crate) fn defer_acks(&self, defers: bool) {
+        self.open.lock().defers_acks = defers;
+    }
+
     /// Returns whether a group is due during an fsync. If not, `waker` is woken when one is.
     pub(crate) fn wants_second_writer(&self, waker: &Waker) -> bool {
         let mut open = self.open.lock();

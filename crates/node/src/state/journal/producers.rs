@@ -38,6 +38,7 @@ impl Journal {
         let waker = {
             let mut open = self.open.lock();
             let at = open.entry(cell, false);
+            open.is_urgent = true;
             open.entries[at].producers.0.append(&mut update.0);
             open.bytes += bytes;
             self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);

@@ -78,6 +78,7 @@ impl Journal {
         let (number, waker) = {
             let mut open = self.open.lock();
             let at = open.entry(cell, true);
+            open.is_urgent = true;
             if let Some(Content::Replica { writes, last: upto, ticket: newest }) =
                 open.entries.get_mut(at).map(|entry| &mut entry.content)
             {
