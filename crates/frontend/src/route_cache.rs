@@ -49,7 +49,8 @@ struct Set {
     next: usize,
 }
 
-/// A small set-associative cache. It allocates when the first route is inserted.
+/// A small set-associative cache. Most channels use few routes, so it has no set at first, then
+/// one, and [`SETS`] once that is full.
 #[derive(Debug, Default)]
 pub(crate) struct RouteCache {
     /// The routing version at the last validation. Every entry is at least as new.
@@ -91,7 +92,7 @@ impl RouteCache {
             return None;
         }
         let hash = hash(address);
-        let set = set_of(hash);
+        let set = self.set_of(hash);
         let routes = &self.sets.get(set)?.routes;
         let way = routes.iter().position(|route| route.hash == hash && route.address == address)?;
         Some(RouteSlot { set, way })
@@ -128,11 +129,14 @@ impl RouteCache {
         if address.len() > ROUTE_ADDRESS_MAX {
             return;
         }
-        if self.sets.is_empty() {
-            self.sets.resize_with(SETS, Set::default);
+        match &*self.sets {
+            [] => self.sets = vec![Set::default()],
+            [only] if only.routes.len() == WAYS => self.spread(),
+            _ => {}
         }
         let hash = hash(address);
-        let Some(set) = self.sets.get_mut(set_of(hash)) else { return };
+        let at = self.set_of(hash);
+        let set = &mut self.sets[at];
         if set.routes.len() < WAYS {
             set.next = set.routes.len();
             set.routes.push(Route::default());
@@ -149,6 +153,22 @@ impl RouteCache {
         set.next = (set.next + 1) % WAYS;
     }
 
+    /// Replaces the single set by [`SETS`] sets with the same routes.
+    #[cold]
+    fn spread(&mut self) {
+        let routes = std::mem::take(&mut self.sets[0]).routes;
+        self.sets.resize_with(SETS, Set::default);
+        for route in routes {
+            let at = self.set_of(route.hash);
+            self.sets[at].routes.push(route);
+        }
+    }
+
+    #[inline]
+    fn set_of(&self, hash: u64) -> usize {
+        if self.sets.len() == SETS { hash as usize % SETS } else { 0 }
+    }
+
     /// Returns whether `exchange` is the one that last passed its checks.
     pub(crate) fn is_checked(&self, exchange: &[u8]) -> bool {
         self.exchange.as_ref().is_some_and(|checked| checked.name == exchange)
@@ -163,11 +183,6 @@ impl RouteCache {
     ) {
         self.exchange = Some(CheckedExchange { name: exchange.to_vec(), counters, dependencies });
     }
-}
-
-#[inline]
-fn set_of(hash: u64) -> usize {
-    hash as usize % SETS
 }
 
 /// Hashes the length and both ends of the address, where names usually differ.
@@ -236,6 +251,19 @@ mod tests {
         assert!(routes.find(b"\0\x01q").is_some() && routes.is_checked(b"x"));
         routes.validate(8, || None);
         assert!(routes.find(b"\0\x01q").is_none() && !routes.is_checked(b"x"));
+    }
+
+    #[test]
+    fn routes_survive_the_growth_from_one_set() {
+        let (mut routes, counters) = (RouteCache::default(), Arc::default());
+        for key in 0..=WAYS as u8 {
+            assert!(routes.sets.len() <= 1);
+            routes.insert(&[key], &[QueueId(key.into())], &counters, RouteDependencies::default());
+        }
+        assert_eq!(routes.sets.len(), SETS);
+        for key in 0..=WAYS as u8 {
+            assert_eq!(routes.targets(routes.find(&[key]).unwrap()), [QueueId(key.into())]);
+        }
     }
 
     #[test]

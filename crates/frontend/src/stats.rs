@@ -32,7 +32,8 @@ pub struct ChannelStats {
     exchanges: Vec<ExchangeStats>,
     /// The current exchange, which is that of the last publish.
     last: ExchangeIndex,
-    queues: BTreeMap<QueueId, MessageStats>,
+    /// Boxed, because the map has room for eleven values from the first one on.
+    queues: BTreeMap<QueueId, Box<MessageStats>>,
     /// The routing version at the last scan for deleted queues.
     scanned_at: u64,
     /// The calls that must still pay for earlier scans.
@@ -126,7 +127,11 @@ impl ChannelStats {
         self.last = at as ExchangeIndex;
         let new = || ExchangeStats { counters: Arc::clone(exchange), ..ExchangeStats::default() };
         match self.exchanges.get_mut(at) {
-            None => self.exchanges.push(new()),
+            None => {
+                // Most channels publish to one exchange.
+                self.exchanges.reserve_exact(1);
+                self.exchanges.push(new());
+            }
             Some(stats) if Arc::ptr_eq(&stats.counters, exchange) => {}
             // The entry is being replaced, or its exchange was deleted and declared again.
             Some(stats) => {
@@ -230,10 +235,12 @@ impl ChannelStats {
             let name = exchange.counters.name();
             exchange.queues.iter().map(|(queue, count)| (name.clone(), *queue, count.n))
         });
+        let n_routed = self.exchanges.iter().map(|exchange| exchange.queues.len()).sum();
+        let queues = self.queues.iter().map(|(queue, stats)| (*queue, **stats));
         FlowsInfo {
             exchanges: exchanges.collect(),
-            queues: self.queues.iter().map(|(queue, stats)| (*queue, *stats)).collect(),
-            routed: routed.collect(),
+            queues: collect_exactly(self.queues.len(), queues),
+            routed: collect_exactly(n_routed, routed),
         }
     }
 }
@@ -256,6 +263,14 @@ impl ExchangeStats {
             (*queue, count.n - std::mem::replace(&mut count.flushed, count.n))
         }));
     }
+}
+
+/// Collects `n` items without the spare capacity that `collect` gives a short list. Every channel
+/// keeps such lists in its snapshot.
+pub(crate) fn collect_exactly<T>(n: usize, items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut all = Vec::with_capacity(n);
+    all.extend(items);
+    all
 }
 
 /// Returns the counters of a queue, or `None` if the queue is new and the table is full.

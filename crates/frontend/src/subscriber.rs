@@ -519,7 +519,7 @@ impl Subscriber {
     pub fn info(&self, consumers: &Consumers) -> SubscriberInfo {
         let own = self.by_tag.values().filter_map(|id| consumers.get(*id));
         SubscriberInfo {
-            consumers: own.map(Consumer::info).collect(),
+            consumers: crate::stats::collect_exactly(self.by_tag.len(), own.map(Consumer::info)),
             unacked: self.outstanding.n_unacked(),
             uncommitted_acks: self.outstanding.n_uncommitted(),
             prefetch: self.prefetch.per_consumer(),

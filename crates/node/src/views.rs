@@ -110,12 +110,11 @@ impl Registry for NodeViews {
     }
 
     fn channels(&self) -> Vec<ChannelView> {
-        let mut channels = Vec::new();
-        for handle in self.state.connections().all() {
-            if let Some(details) = handle.details() {
-                channels.extend(details.channels.iter().map(channel_view));
-            }
-        }
+        let handles = self.state.connections().all();
+        let all: Vec<_> = handles.iter().filter_map(|handle| handle.details()).collect();
+        // Reserve once: memory freed by repeated growth would stay resident for a while.
+        let mut channels = Vec::with_capacity(all.iter().map(|it| it.channels.len()).sum());
+        channels.extend(all.iter().flat_map(|details| &details.channels).map(channel_view));
         channels
     }
 

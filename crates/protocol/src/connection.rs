@@ -272,9 +272,11 @@ impl Connection {
     #[must_use]
     pub fn channel_infos(&mut self) -> Vec<ChannelInfo> {
         let Self { shared, channels, .. } = self;
+        let mut infos = Vec::with_capacity(channels.len());
         let numbers = channels.numbers().into_iter();
         let info = |number| Some(channels.get_mut(number)?.info(&shared.consumers));
-        numbers.filter_map(info).collect()
+        infos.extend(numbers.filter_map(info));
+        infos
     }
 
     /// Returns the connection state, as RabbitMQ names it.

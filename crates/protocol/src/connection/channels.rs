@@ -7,7 +7,8 @@ use crate::channel::Channel;
 
 #[derive(Debug, Default)]
 pub(crate) struct Channels {
-    slots: Vec<Channel>,
+    #[expect(clippy::vec_box, reason = "spare capacity would cost a whole channel per slot")]
+    slots: Vec<Box<Channel>>,
     by_number: BTreeMap<u16, usize>,
     last: usize,
 }
@@ -22,13 +23,13 @@ impl Channels {
         if self.slots.get(self.last).is_none_or(|channel| channel.key.number != number) {
             self.last = *self.by_number.get(&number)?;
         }
-        self.slots.get_mut(self.last)
+        self.slots.get_mut(self.last).map(Box::as_mut)
     }
 
     pub(crate) fn insert(&mut self, channel: Channel) {
         self.last = self.slots.len();
         self.by_number.insert(channel.key.number, self.last);
-        self.slots.push(channel);
+        self.slots.push(Box::new(channel));
     }
 
     pub(crate) fn remove(&mut self, number: u16) {
@@ -46,6 +47,6 @@ impl Channels {
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Channel> {
-        self.slots.iter_mut()
+        self.slots.iter_mut().map(Box::as_mut)
     }
 }

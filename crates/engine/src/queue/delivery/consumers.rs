@@ -482,6 +482,10 @@ impl Consumers {
             self.entries[key as usize] = Some(consumer);
             return key;
         }
+        if self.entries.is_empty() {
+            // Most queues have one consumer, and a push would reserve four.
+            self.entries.reserve_exact(1);
+        }
         self.entries.push(Some(consumer));
         // A node has fewer consumers than 2^32.
         (self.entries.len() - 1) as u32
