@@ -7,7 +7,17 @@ use tikv_jemalloc_ctl::{Access as _, AsName as _, arenas};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// How long jemalloc keeps freed pages by default, in milliseconds.
+const JEMALLOC_DECAY_MS: isize = 10_000;
+
+/// How long it keeps them here. A busy broker reuses pages sooner than that, and the remainder
+/// would only add to its peak.
+const DECAY_MS: isize = 1000;
+
 fn main() -> std::process::ExitCode {
+    if let Err(error) = shorten_decay() {
+        eprintln!("warning: cannot configure the allocator: {error}");
+    }
     leveret_server::monitor::allocator::set_purge(|| {
         if let Err(error) = purge_arenas() {
             tracing::warn!(%error, "cannot return unused memory to the system");
@@ -19,6 +29,17 @@ fn main() -> std::process::ExitCode {
         leveret_server::set_commit(commit);
     }
     leveret_server::run()
+}
+
+/// Applies [`DECAY_MS`] to the first arena and to those of later threads, unless `MALLOC_CONF` has
+/// changed the time.
+fn shorten_decay() -> tikv_jemalloc_ctl::Result<()> {
+    let configured_ms: isize = "opt.dirty_decay_ms\0".name().read()?;
+    if configured_ms == JEMALLOC_DECAY_MS {
+        "arenas.dirty_decay_ms\0".name().write(DECAY_MS)?;
+        "arena.0.dirty_decay_ms\0".name().write(DECAY_MS)?;
+    }
+    Ok(())
 }
 
 /// Returns jemalloc's unused pages to the system. Setting an arena's decay time to 0 does that at

@@ -1,6 +1,6 @@
 //! Has the allocator return its unused pages to the system when memory is scarce.
 //!
-//! An allocator keeps freed pages for reuse, jemalloc for ten seconds. They count as resident
+//! An allocator keeps freed pages for reuse, jemalloc for one second. They count as resident
 //! memory, so a burst of short-lived buffers could raise the memory alarm although little is in
 //! use.
 
