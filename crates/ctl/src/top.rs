@@ -62,7 +62,7 @@ pub fn run(mut args: TopArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
             print_text(&snapshot.text());
             return Ok(ExitCode::SUCCESS);
         }
-        watch(args, snapshot).await
+        Box::pin(watch(args, snapshot)).await
     })
 }
 
