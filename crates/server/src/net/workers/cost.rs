@@ -12,6 +12,11 @@ use super::schedule::BACKLOG_NS;
 /// One turn in this many is measured. It is prime, so that alternating kinds of turn all count.
 const SAMPLE_INTERVAL: u64 = 7;
 
+/// The same for a task whose turns take less than [`SHORT_NS`], where two system calls would show.
+const SHORT_SAMPLE_INTERVAL: u64 = 31;
+
+const SHORT_NS: u64 = 50_000;
+
 /// The estimate of a new task, in nanoseconds. A burst of new connections thus counts as load.
 const INITIAL_NS: u64 = 20_000;
 
@@ -35,7 +40,12 @@ impl Cost {
     pub(super) fn measure<R>(&self, cpu_ns: impl Fn() -> u64, turn: impl FnOnce() -> R) -> R {
         let n_turns = self.n_turns.load(Ordering::Relaxed);
         self.n_turns.store(n_turns + 1, Ordering::Relaxed);
-        let started_ns = n_turns.is_multiple_of(SAMPLE_INTERVAL).then(&cpu_ns);
+        let is_sampled = if self.ns() < SHORT_NS {
+            n_turns.is_multiple_of(SHORT_SAMPLE_INTERVAL)
+        } else {
+            n_turns.is_multiple_of(SAMPLE_INTERVAL)
+        };
+        let started_ns = is_sampled.then(&cpu_ns);
         let result = turn();
         if let Some(started_ns) = started_ns {
             // Capped, so that one unusually long turn is soon forgotten.
@@ -61,7 +71,7 @@ mod tests {
     fn estimate_follows_the_turns_up_and_down() {
         let (cost, clock) = (Cost::new(), Cell::new(0));
         let run = |n_samples, turn_ns| {
-            for _ in 0..n_samples * SAMPLE_INTERVAL {
+            for _ in 0..n_samples * SHORT_SAMPLE_INTERVAL {
                 cost.measure(|| clock.get(), || clock.set(clock.get() + turn_ns));
             }
             cost.ns()
