@@ -54,9 +54,6 @@ use crate::state::{
 use crate::stats::{Spans, Stats};
 use crate::views::{NodeViews, Peeked, QueueAdmin, QueueBrowser};
 
-/// A lease that ends within this many milliseconds may have lapsed by the time it is checked.
-const LEASE_MARGIN_MS: u64 = 500;
-
 /// One broker, without threads, sockets or a clock.
 ///
 /// It is a facade: each method delegates to the part that owns the state in question.
@@ -612,11 +609,7 @@ impl Node {
         self.deletions.retry_deletions(now);
         self.applier.recent().expire(now);
         self.state.journal().loads().retry_postponed();
-        if previous <= now.plus(LEASE_MARGIN_MS) {
-            // Reads and deliveries may have stopped for lack of a lease.
-            self.state.resume_clients();
-            self.replicas.poll_replicas(now);
-        }
+        self.replicas.resume_after_lapse(previous, now);
     }
 
     /// Takes the frames to send, in order per peer. `waker` is woken when there are more.

@@ -37,6 +37,9 @@ use crate::state::{Armed, NodeState, Peers, QueueCell, Timer, Turn};
 pub(crate) use self::assignment::refill;
 pub use self::scrub::Scrub;
 
+/// A lease that ends within this many milliseconds may have lapsed by the time it is checked.
+const LEASE_MARGIN_MS: u64 = 500;
+
 /// How long a leader sends nothing more to a follower without a peer connection, in milliseconds. A
 /// new peer connection ends the wait.
 const DISCONNECTED_RESEND_MS: u64 = 3_600_000;
@@ -216,6 +219,15 @@ impl ReplicaManager {
     /// Arms the timer for the end of the lease. It is the only timer that idle leaders need.
     pub(crate) fn watch_lease(&self) {
         self.state.timers().arm(Timer::Lease, &self.lease_timer, Some(self.state.lease_until()));
+    }
+
+    /// Resumes the reads and deliveries that may have stopped before a new lease, if the
+    /// `previous` one had lapsed.
+    pub(crate) fn resume_after_lapse(&self, previous: Timestamp, now: Timestamp) {
+        if previous <= now.plus(LEASE_MARGIN_MS) {
+            self.state.resume_clients();
+            self.poll_replicas(now);
+        }
     }
 
     /// Stops the deliveries of all leaders if the lease has ended (R14).

@@ -9,8 +9,8 @@
 //! The store's writer (a thread in the server, the main loop in the simulator) calls
 //! `GroupCommit::seal`, writes the batch, calls `GroupCommit::written`, fsyncs, and calls
 //! `GroupCommit::synced`. Ops that arrive meanwhile form the next group, or several if they exceed
-//! the size limit. Only a group of acks can be delayed; see [`Journal::defer_acks`]. A second writer
-//! can write a large group during the fsync; see `GroupCommit::wants_second_writer`.
+//! the size limit. Only a group of acks can be delayed; see [`Journal::defer_acks`]. A second
+//! writer can write a large group during the fsync; see `GroupCommit::wants_second_writer`.
 //!
 //! # Invariants
 //!
