@@ -206,5 +206,5 @@ async fn init(State(discovery): State<Arc<Discovery>>) -> Result<Json<Value>, Re
         return Err(Rejection::new("this node has just created a cluster"));
     }
     let record = progress.created.insert(discovery.settings.create_cluster());
-    Ok(super::routes::joined(&record))
+    Ok(super::routes::joined(record))
 }
