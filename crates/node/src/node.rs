@@ -458,10 +458,10 @@ impl Node {
     }
 
     /// Sets whether [`Node::seal`] leaves a small group open that has only acks which nothing waits
-    /// for. The caller must end this within a few milliseconds, and before it stops.
+    /// for. If it returns true, the caller must end that in a few milliseconds or when it stops.
     #[doc(hidden)]
-    pub fn defer_acks(&self, defers: bool) {
-        self.state.journal().defer_acks(defers);
+    pub fn defer_acks(&self, defers: bool) -> bool {
+        self.state.journal().defer_acks(defers)
     }
 
     /// Returns whether the open group is large enough to be written during the previous group's

@@ -177,11 +177,11 @@ impl Storage {
 impl Shared {
     /// Runs the main writer: commits one group after another and sleeps when there is none.
     fn run_writer(self) {
-        let waker = waker();
+        let (waker, mut defers_acks) = (waker(), false);
         loop {
             let mut guard = self.stages.write.lock();
-            let Some(group) = self.next_group(&waker, &mut guard) else { break };
-            self.node.defer_acks(true);
+            let Some(group) = self.next_group(&waker, &mut guard, defers_acks) else { break };
+            defers_acks = self.node.defer_acks(true);
             self.commit(group, guard);
         }
         // Updates the durable marker.
@@ -196,8 +196,9 @@ impl Shared {
         &self,
         waker: &Waker,
         flush_thread: &mut Option<JoinHandle<()>>,
+        defers_acks: bool,
     ) -> Option<SealedGroup> {
-        let acks_due_at = Instant::now() + ACK_DELAY_MAX;
+        let mut acks_due_at = defers_acks.then(|| Instant::now() + ACK_DELAY_MAX);
         loop {
             // Read the flag before sealing, so that no write that preceded it is missed. At
             // shutdown, first finish the other threads' work, which may produce more writes.
@@ -209,9 +210,8 @@ impl Shared {
             if let Err(failed) = self.node.serve_replicas(&*self.store, self.clock.now()) {
                 exit_on_failure(&failed);
             }
-            let ack_delay =
-                acks_due_at.checked_duration_since(Instant::now()).filter(|_| !stopping);
-            if ack_delay.is_none() {
+            let ack_delay = acks_due_at.and_then(|at| at.checked_duration_since(Instant::now()));
+            if (stopping || ack_delay.is_none()) && acks_due_at.take().is_some() {
                 self.node.defer_acks(false);
             }
             if let Some(group) = self.seal(waker) {

@@ -55,6 +55,10 @@ pub use self::loads::ChunkLoad;
 pub(crate) use self::loads::chunk_key;
 pub(crate) use self::replicas::{BEFORE_ANY_EXPIRY, ChunkDestination, ReplicaWrite};
 
+/// For how many groups after an ack more acks are expected. Deferring costs the writer a timer per
+/// group, which a node without acks is spared.
+const DEFERRABLE_GROUPS: u8 = 8;
+
 /// The default of [`BacklogMax`]. A fast disk writes this in tens of milliseconds.
 const BACKLOG_BYTES_DEFAULT: usize = 8 * 1024 * 1024;
 
@@ -144,6 +148,8 @@ struct OpenGroup {
     defers_acks: bool,
     /// Whether the group has anything but acks that nothing waits for.
     is_urgent: bool,
+    /// How many more groups may be deferred unless further acks arrive.
+    n_deferrable: u8,
     waker: Option<Waker>,
     /// Wakes the writer that handles a large group during an fsync.
     second_writer: Option<Waker>,
@@ -188,6 +194,9 @@ impl Journal {
             let mut open = self.open.lock();
             let entry = open.entry(cell, false);
             open.is_urgent |= !are_acks;
+            if are_acks {
+                open.n_deferrable = DEFERRABLE_GROUPS;
+            }
             self.has_only_acks.store(!open.is_urgent, Ordering::Relaxed);
             match open.entries.get_mut(entry).map(|entry| &mut entry.content) {
                 Some(Content::Ops(known)) if known.is_empty() => std::mem::swap(known, ops),
@@ -412,6 +421,7 @@ impl OpenGroup {
         let number = self.number;
         self.number += 1;
         self.is_urgent = false;
+        self.n_deferrable = self.n_deferrable.saturating_sub(1);
         let (entries, bytes) = (std::mem::take(&mut self.entries), std::mem::take(&mut self.bytes));
         ClosedGroup { number, entries, bytes }
     }

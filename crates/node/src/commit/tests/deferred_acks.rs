@@ -5,10 +5,27 @@ use super::*;
 /// Returns a node that defers acks, with 10 stored messages.
 fn deferring() -> Bench {
     let bench = Bench::new();
-    bench.publish(numbers(0..10), true);
-    bench.commit();
-    bench.node.defer_acks(true);
+    start_deferring(&bench);
     bench
+}
+
+fn start_deferring(bench: &Bench) {
+    bench.publish(numbers(0..11), true);
+    bench.commit();
+    assert!(!bench.node.defer_acks(true), "nothing is deferred before the first ack");
+    assert!(bench.get(Settlement::Ack).is_some());
+    assert_eq!(bench.commit(), 1);
+    assert!(bench.node.defer_acks(true));
+}
+
+#[test]
+fn deferring_ends_when_no_more_acks_arrive() {
+    let bench = deferring();
+    for number in 11..20 {
+        bench.publish(numbers(number..number + 1), true);
+        bench.commit();
+    }
+    assert!(!bench.node.defer_acks(true));
 }
 
 #[test]
@@ -25,7 +42,7 @@ fn acks_are_written_when_the_delay_ends() {
 fn publish_is_written_at_once_with_the_acks_before_it() {
     let bench = deferring();
     bench.get(Settlement::Ack);
-    bench.publish(numbers(10..13), true);
+    bench.publish(numbers(11..14), true);
     assert_eq!(bench.commit(), 1);
     assert_eq!(bench.crash().ready(), (12, 0));
     bench.get(Settlement::Ack);
@@ -44,9 +61,7 @@ fn dead_letter_is_written_at_once() {
 fn ack_that_frees_a_message_group_is_written_at_once() {
     let header = crate::testing::amqp::table(&[("x-message-group-header", "group".into())]);
     let bench = Bench::try_declaring(MemoryStore::new(StoreId(1)), header).unwrap();
-    bench.publish(numbers(0..10), true);
-    bench.commit();
-    bench.node.defer_acks(true);
+    start_deferring(&bench);
     assert!(bench.get(Settlement::Ack).is_some());
     assert_eq!(bench.commit(), 1);
 }

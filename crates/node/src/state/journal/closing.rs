@@ -99,9 +99,12 @@ impl Journal {
 
     /// Sets whether a small group may wait if it has only acks on which no confirm or delivery
     /// depends. Such acks then share the fsync of the next publish instead of delaying it. The
-    /// writer must end this within a few milliseconds, and before it stops.
-    pub(crate) fn defer_acks(&self, defers: bool) {
-        self.open.lock().defers_acks = defers;
+    /// writer must end this within a few milliseconds, and before it stops. Returns whether acks
+    /// are deferred now, which requires a recent one.
+    pub(crate) fn defer_acks(&self, defers: bool) -> bool {
+        let mut open = self.open.lock();
+        open.defers_acks = defers && open.n_deferrable > 0;
+        open.defers_acks
     }
 
     /// Returns whether a group is due during an fsync. If not, `waker` is woken when one is.

@@ -71,8 +71,13 @@ mod tests {
     fn estimate_follows_the_turns_up_and_down() {
         let (cost, clock) = (Cost::new(), Cell::new(0));
         let run = |n_samples, turn_ns| {
-            for _ in 0..n_samples * SHORT_SAMPLE_INTERVAL {
-                cost.measure(|| clock.get(), || clock.set(clock.get() + turn_ns));
+            let n_reads = Cell::new(0);
+            let read = || {
+                n_reads.set(n_reads.get() + 1);
+                clock.get()
+            };
+            while n_reads.get() < 2 * n_samples {
+                cost.measure(read, || clock.set(clock.get() + turn_ns));
             }
             cost.ns()
         };
