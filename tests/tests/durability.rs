@@ -64,6 +64,41 @@ fn confirmed_messages_survive_a_kill_intact_and_in_order() {
     assert_eq!(drain(&mut client, "kept", true), (1..=1_000).collect::<Vec<_>>());
 }
 
+/// Acks 50 of 60 messages one by one, so that the last acks wait for a group commit. Then ends the
+/// broker with `end`, and checks that none of those messages returns.
+fn check_that_last_acks_are_written(name: &str, end: impl FnOnce(Broker)) {
+    let folder = Folder::new(name);
+    let Some(broker) = folder.open() else { return };
+    let mut client = Client::connect(&broker);
+    client.confirms(1);
+    client.declare_durable(1, name, FieldTable::default());
+    publish(&mut client, name, 1..=60);
+    for _ in 0..50 {
+        let message = client.get(1, name, false).unwrap();
+        client.ack(1, message.delivery_tag, false);
+    }
+    assert_eq!(client.counts(1, name), (10, 0));
+    end(broker);
+    assert_eq!(Client::connect(&folder.open().unwrap()).counts(1, name), (10, 0));
+}
+
+#[test]
+fn last_acks_are_written_at_a_clean_shutdown() {
+    check_that_last_acks_are_written("acks-stop", |broker| {
+        broker.signal(Signal::TERM);
+        broker.wait();
+    });
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "no client can see when an ack is written")]
+fn last_acks_are_written_without_further_traffic() {
+    check_that_last_acks_are_written("acks-idle", |broker| {
+        std::thread::sleep(std::time::Duration::from_secs(3));
+        broker.kill();
+    });
+}
+
 #[test]
 fn acked_messages_do_not_return_after_a_kill() {
     let folder = Folder::new("acked");
