@@ -30,6 +30,10 @@ use self::task::{Instance, Task};
 use crate::plan::{Definition, Plan, Schedule, Wanted};
 use crate::{Host, Link, LinkError, StopSignal};
 
+/// What happens to the messages in transit when a link is ended by force.
+const LATE_STOP_EFFECT: &str = "its messages in transit may be forwarded again, or be lost if its \
+                                ack-mode is not on-confirm";
+
 /// The most links that run on one node. Vhosts that want more get equal shares, and their further
 /// links are stopped.
 pub const LINKS_MAX: usize = 10_000;
@@ -213,7 +217,7 @@ impl Supervisor {
             }
         };
         if tokio::time::timeout(limit, all_ended).await.is_err() {
-            warn!("a link did not stop in time; its unconfirmed messages may be forwarded again");
+            warn!("a link did not stop in time; {LATE_STOP_EFFECT}");
         }
     }
 

@@ -253,7 +253,7 @@ impl Runner {
                 }
                 () = &mut overdue => {
                     let link = Named(&self.cx.id);
-                    warn!("{link} did not stop in time; its unconfirmed messages may be forwarded again");
+                    warn!("{link} did not stop in time; {}", super::LATE_STOP_EFFECT);
                     return Ok(Ending::Stopped);
                 }
                 ending = &mut run => return ending,
