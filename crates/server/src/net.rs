@@ -3,6 +3,7 @@
 pub(crate) mod connection_log;
 pub mod connection_task;
 pub(crate) mod control_socket;
+mod cork;
 pub(crate) mod deadline;
 pub mod http;
 pub(crate) mod link_peer;

@@ -36,6 +36,7 @@ use tracing::{Span, error};
 
 use crate::clock::Clock;
 use crate::net::connection_log::{self, SpanFields, log_end, log_open};
+use crate::net::cork::Cork;
 use crate::net::deadline::Deadline;
 use crate::net::send_timer::SendTimer;
 use crate::net::tls::TlsInfo;
@@ -229,6 +230,7 @@ struct Task<P: Protocol, S> {
     has_pending_frames: bool,
     /// Whether the transport may still hold written bytes in a buffer of its own, as TLS does.
     unflushed: bool,
+    cork: Cork,
     send_timer: SendTimer,
     timer: Deadline,
     /// The deadline for writing the remaining output once the session is closed.
@@ -249,6 +251,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             pending: Vec::new(),
             has_pending_frames: false,
             unflushed: false,
+            cork: Cork::new(),
             timer: Deadline::default(),
             lingers_until: None,
             handshake: Some(SpanFields::default()),
@@ -291,12 +294,18 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             let wanted_read = self.session.wants_read(now);
             let received = match self.receive(cx, now) {
                 Ok(received) => received,
-                Err(end) => return Poll::Ready(end),
+                Err(end) => {
+                    // A client that has only closed its sending side still reads.
+                    _ = self.cork.is_holding().then(|| self.send(cx, now));
+                    return Poll::Ready(end);
+                }
             };
             self.update_span(span);
             self.session.run(now, cx.waker());
             self.update_span(span);
-            if let Err(end) = self.send(cx, now) {
+            if !self.is_corked(cx)
+                && let Err(end) = self.send(cx, now)
+            {
                 return Poll::Ready(end);
             }
             if self.handshake.is_some() && self.session.is_open() {
@@ -411,6 +420,19 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             thread::yield_now();
         }
         None
+    }
+
+    /// Returns whether the output waits for the turns of other connections to add to it.
+    #[inline]
+    fn is_corked(&mut self, cx: &task::Context<'_>) -> bool {
+        // A full socket must be probed on time.
+        self.send_timer.deadline().is_none()
+            && !self.session.is_closed()
+            && self.cork.holds(
+                self.session.output().len(),
+                || workers::join_pass(cx.waker()),
+                workers::is_running,
+            )
     }
 
     /// Writes output and checks the send timeout.

@@ -9,6 +9,7 @@
 
 mod cost;
 mod group;
+mod poller;
 mod schedule;
 mod socket;
 mod task;
@@ -19,11 +20,13 @@ mod tests;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Waker;
 
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use self::group::Group;
+pub(crate) use self::schedule::Pass;
 pub(crate) use self::socket::Socket;
 use self::task::Task;
 
@@ -115,6 +118,17 @@ impl Drop for RunningGroups {
 /// Returns whether the current thread is a worker, and other tasks are waiting for it.
 pub(crate) fn has_waiting_tasks() -> bool {
     Group::current_has_queued()
+}
+
+/// Has `waker` woken at the end of the current pass, and returns that pass. Returns `None` if the
+/// current thread is no worker, or no other task is waiting.
+pub(crate) fn join_pass(waker: &Waker) -> Option<Pass> {
+    Group::join_current_pass(waker)
+}
+
+/// Returns whether a pass of the current thread's group has yet to end.
+pub(crate) fn is_running(pass: Pass) -> bool {
+    Group::current_is_in(pass)
 }
 
 /// Runs slow work while another thread takes over the tasks of this one, which may be a worker or a

@@ -6,25 +6,24 @@
 use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
+use std::task::Waker;
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use mio::{Events, Interest, Poll, Registry, Token};
+use mio::{Interest, Poll, Registry, Token};
 use parking_lot::{Mutex, MutexGuard};
 use slab::Slab;
 use tokio::runtime::Handle;
 use tracing::warn;
 
 use super::Workers;
-use super::schedule::{Help, Rest, Schedule, Step};
+use super::poller::Poller;
+use super::schedule::{Help, Pass, Rest, Schedule, Step};
 use super::socket::Socket;
 use super::task::Task;
 
 /// The interval of the watchdog. An unexpectedly long turn delays other connections by up to two.
 const TICK: Duration = Duration::from_millis(2);
-
-/// The most socket events per poll.
-const EVENTS_MAX: usize = 1024;
 
 /// The token of the event that interrupts the poller. No task has this key.
 const INTERRUPT: Token = Token(usize::MAX);
@@ -37,7 +36,7 @@ thread_local! {
 pub(super) struct Group {
     state: Mutex<State>,
     /// Never contended: the schedule gives the poller to one thread at a time.
-    poller: Mutex<(Poll, Events)>,
+    poller: Mutex<Poller>,
     registry: Registry,
     interrupt: mio::Waker,
     runtime: Handle,
@@ -48,6 +47,8 @@ pub(super) struct Group {
 struct State {
     schedule: Schedule<Arc<Task>, Worker>,
     tasks: Slab<Arc<Task>>,
+    /// The tasks that wait for the end of the pass.
+    after_pass: Vec<Waker>,
     is_stopped: bool,
 }
 
@@ -63,12 +64,17 @@ impl PartialEq for Worker {
 impl Group {
     pub(super) fn new(size: usize, runtime: Handle) -> io::Result<Arc<Self>> {
         let poll = Poll::new()?;
-        let state = State { schedule: Schedule::new(size), tasks: Slab::new(), is_stopped: false };
+        let state = State {
+            schedule: Schedule::new(size),
+            tasks: Slab::new(),
+            after_pass: Vec::new(),
+            is_stopped: false,
+        };
         Ok(Arc::new(Self {
             state: Mutex::new(state),
             registry: poll.registry().try_clone()?,
             interrupt: mio::Waker::new(poll.registry(), INTERRUPT)?,
-            poller: Mutex::new((poll, Events::with_capacity(EVENTS_MAX))),
+            poller: Mutex::new(Poller::new(poll)),
             runtime,
             size,
             started_at: Instant::now(),
@@ -136,6 +142,7 @@ impl Group {
             let mut state = self.state.lock();
             state.is_stopped = true;
             state.schedule.clear();
+            state.after_pass.clear();
             state.schedule.sleepers().iter().for_each(|sleeper| sleeper.0.unpark());
             state.tasks.iter().map(|(_, task)| Arc::clone(task)).collect()
         };
@@ -157,6 +164,22 @@ impl Group {
     pub(super) fn current_has_queued() -> bool {
         CURRENT
             .with_borrow(|it| it.as_ref().is_some_and(|it| it.state.lock().schedule.has_queued()))
+    }
+
+    /// Has `waker` woken at the end of the pass of this thread's group, if tasks are waiting.
+    pub(super) fn join_current_pass(waker: &Waker) -> Option<Pass> {
+        CURRENT.with_borrow(|group| {
+            let mut state = group.as_ref()?.state.lock();
+            // The waker would keep a stopped group alive.
+            let pass = if state.is_stopped { None } else { state.schedule.join_pass() }?;
+            state.after_pass.push(waker.clone());
+            Some(pass)
+        })
+    }
+
+    /// Returns whether this thread has a group that is still in `pass`.
+    pub(super) fn current_is_in(pass: Pass) -> bool {
+        CURRENT.with_borrow(|it| it.as_ref().is_some_and(|it| it.state.lock().schedule.is_in(pass)))
     }
 
     /// Releases the lock, and then wakes a thread if the schedule needs one.
@@ -191,7 +214,7 @@ impl Group {
         let _runtime = self.runtime.enter();
         CURRENT.set(Some(Arc::clone(&self)));
         let me = Worker(thread::current());
-        let mut now_ns = self.now_ns();
+        let (mut now_ns, mut wakers) = (self.now_ns(), Vec::new());
         let mut state = self.state.lock();
         while !state.is_stopped {
             match state.schedule.next(&me, now_ns) {
@@ -209,6 +232,10 @@ impl Group {
                     drop(state);
                     (state, now_ns) = self.poll(wait);
                 }
+                Step::EndPass => {
+                    std::mem::swap(&mut state.after_pass, &mut wakers);
+                    MutexGuard::unlocked(&mut state, || wakers.drain(..).for_each(Waker::wake));
+                }
                 Step::Sleep => {
                     state = self.sleep(state, &me);
                     now_ns = self.now_ns();
@@ -220,15 +247,12 @@ impl Group {
 
     /// Queues the tasks whose sockets are ready. Returns the lock and the time.
     fn poll(&self, wait: bool) -> (MutexGuard<'_, State>, u64) {
-        let (poll, events) = &mut *self.poller.lock();
-        match poll.poll(events, (!wait).then_some(Duration::ZERO)) {
-            Err(error) if error.kind() != io::ErrorKind::Interrupted => exit_on_failure(&error),
-            _ => {}
-        }
+        let mut poller = self.poller.lock();
+        let events = poller.poll(wait).unwrap_or_else(|error| exit_on_failure(&error));
         let now_ns = self.now_ns();
         let mut state = self.state.lock();
         state.schedule.polled(now_ns);
-        for event in &*events {
+        for event in events {
             let Some(task) = state.tasks.get(event.token().0) else { continue };
             task.readiness.note(event);
             if !state.is_stopped && task.mark_woken() {

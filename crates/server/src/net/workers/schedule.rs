@@ -3,6 +3,9 @@
 //!
 //! The *load* is the estimated CPU time of the queued and running turns. One thread is always
 //! *busy* or waits for the sockets, and each [`BACKLOG_NS`] of load calls for one more.
+//!
+//! A *pass* begins when a task asks to be woken at its end. It lasts until no task is queued and no
+//! socket is ready, or for [`PASS_NS_MAX`].
 
 use std::collections::VecDeque;
 
@@ -12,6 +15,9 @@ pub(super) const BACKLOG_NS: u64 = 250_000;
 
 /// The interval at which the sockets are checked while the queue is never empty, in nanoseconds.
 const POLL_INTERVAL_NS: u64 = 200_000;
+
+/// The longest pass, in nanoseconds. It is the most that output waits for more.
+const PASS_NS_MAX: u64 = 500_000;
 
 /// The number of idle ticks after which the watchdog pauses, so that an idle broker does not wake.
 const IDLE_TICKS_MAX: u32 = 5;
@@ -39,8 +45,17 @@ pub(super) struct Schedule<T, W> {
     sleepers: Vec<W>,
     poller: Poller,
     polled_at_ns: u64,
+    /// Whether a turn has begun since the last poll.
+    has_run: bool,
+    pass: Pass,
+    /// When the current pass ends at the latest, or `None` between passes.
+    pass_ends_at_ns: Option<u64>,
     watchdog: Watchdog,
 }
+
+/// The number of a pass.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pass(u64);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Poller {
@@ -67,6 +82,8 @@ pub(super) enum Step<T> {
     Run(T, Running),
     /// Poll the sockets, then call [`Schedule::polled`].
     Poll { wait: bool },
+    /// Wake the tasks that have joined the pass.
+    EndPass,
     /// Sleep as [`Schedule::rest`] says.
     Sleep,
     /// End, because the thread that this one replaced is back.
@@ -117,6 +134,9 @@ impl<T, W: Clone + PartialEq> Schedule<T, W> {
             sleepers: Vec::new(),
             poller: Poller::Free,
             polled_at_ns: 0,
+            has_run: false,
+            pass: Pass::default(),
+            pass_ends_at_ns: None,
             watchdog: Watchdog::default(),
         }
     }
@@ -137,13 +157,23 @@ impl<T, W: Clone + PartialEq> Schedule<T, W> {
     /// Returns the next step of a busy thread.
     pub(super) fn next(&mut self, thread: &W, now_ns: u64) -> Step<T> {
         let can_poll = self.poller == Poller::Free;
-        if can_poll && !self.queue.is_empty() && now_ns > self.polled_at_ns + POLL_INTERVAL_NS {
+        let is_quiet = self.queue.is_empty() && !(can_poll && self.has_run);
+        if self.pass_ends_at_ns.take_if(|at_ns| is_quiet || now_ns >= *at_ns).is_some() {
+            self.pass.0 += 1;
+            return Step::EndPass;
+        }
+        let is_poll_due = if self.queue.is_empty() {
+            self.pass_ends_at_ns.is_some()
+        } else {
+            now_ns > self.polled_at_ns + POLL_INTERVAL_NS
+        };
+        if can_poll && is_poll_due {
             self.poller = Poller::Returning;
             return Step::Poll { wait: false };
         }
         if let Some((task, cost_ns)) = self.queue.pop_front() {
             self.n_running += 1;
-            self.watchdog.has_progress = true;
+            (self.has_run, self.watchdog.has_progress) = (true, true);
             return Step::Run(task, Running { cost_ns, n_stalls: self.watchdog.n_stalls });
         }
         self.n_busy -= 1;
@@ -159,6 +189,19 @@ impl<T, W: Clone + PartialEq> Schedule<T, W> {
         }
     }
 
+    /// Returns the current pass, and begins one if tasks are queued. Call it in a turn.
+    pub(super) fn join_pass(&mut self) -> Option<Pass> {
+        if !self.queue.is_empty() {
+            self.pass_ends_at_ns.get_or_insert(self.polled_at_ns + PASS_NS_MAX);
+        }
+        self.pass_ends_at_ns.map(|_| self.pass)
+    }
+
+    /// Returns whether `pass` has yet to end.
+    pub(super) fn is_in(&self, pass: Pass) -> bool {
+        self.pass == pass
+    }
+
     /// Records the end of a turn.
     pub(super) fn finish(&mut self, turn: Running) {
         self.n_running -= 1;
@@ -170,13 +213,14 @@ impl<T, W: Clone + PartialEq> Schedule<T, W> {
     pub(super) fn polled(&mut self, now_ns: u64) {
         debug_assert!(self.poller != Poller::Free);
         self.n_busy += usize::from(self.poller == Poller::Waiting);
-        (self.poller, self.polled_at_ns) = (Poller::Free, now_ns);
+        (self.poller, self.polled_at_ns, self.has_run) = (Poller::Free, now_ns, false);
     }
 
     /// Returns a thread to wake, if one is needed. Call it whenever the load may have grown, and
     /// at the start of each turn.
     pub(super) fn help(&mut self) -> Option<Help<W>> {
-        let has_work = !self.queue.is_empty() || self.poller == Poller::Free;
+        let has_work =
+            !self.queue.is_empty() || self.pass_ends_at_ns.is_some() || self.poller == Poller::Free;
         // Without a sleeper there is no watchdog, so no task may wait while a thread is idle.
         let is_unwatched = self.sleepers.is_empty() && self.poller == Poller::Waiting;
         if has_work

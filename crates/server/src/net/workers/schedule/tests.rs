@@ -80,6 +80,48 @@ fn sockets_are_checked_while_the_queue_is_never_empty() {
 }
 
 #[test]
+fn pass_ends_when_no_task_and_no_socket_is_ready() {
+    let mut schedule = ready(1, 2, SHORT_NS);
+    let turn = run(&mut schedule, 0);
+    let pass = schedule.join_pass().unwrap();
+    schedule.finish(turn);
+    let turn = run(&mut schedule, 0);
+    assert_eq!(schedule.join_pass(), Some(pass));
+    schedule.finish(turn);
+    assert_eq!(schedule.next(&0, 0), Step::Poll { wait: false });
+    schedule.polled(0);
+    assert!(schedule.is_in(pass));
+    assert_eq!(schedule.next(&0, 0), Step::EndPass);
+    assert!(!schedule.is_in(pass));
+    schedule.push(0, SHORT_NS);
+    run(&mut schedule, 0);
+    assert_eq!(schedule.join_pass(), None, "no other task is waiting");
+}
+
+#[test]
+fn pass_ends_at_its_limit_while_tasks_are_queued() {
+    let mut schedule = ready(1, 3, SHORT_NS);
+    let turn = run(&mut schedule, 0);
+    schedule.join_pass().unwrap();
+    schedule.finish(turn);
+    assert_eq!(schedule.next(&0, PASS_NS_MAX), Step::EndPass);
+}
+
+#[test]
+fn another_thread_ends_the_pass_of_a_blocked_one() {
+    let mut schedule = ready(2, 2, SHORT_NS);
+    let turn = run(&mut schedule, 0);
+    schedule.join_pass().unwrap();
+    schedule.finish(turn);
+    run(&mut schedule, 0);
+    schedule.block();
+    assert_eq!(schedule.help(), Some(Help::Sleeper(1)));
+    assert_eq!(schedule.next(&1, 0), Step::Poll { wait: false });
+    schedule.polled(0);
+    assert_eq!(schedule.next(&1, 0), Step::EndPass);
+}
+
+#[test]
 fn watchdog_replaces_a_stalled_thread_until_its_turn_ends() {
     let mut schedule = ready(2, 1, SHORT_NS);
     let turn = run(&mut schedule, 0);
@@ -154,6 +196,7 @@ fn some_thread_always_serves_the_queue_and_the_sockets() {
                     Step::Run(_, turn) => Doing::Running(turn),
                     Step::Poll { .. } => Doing::Polling,
                     Step::Sleep => Doing::Sleeping,
+                    Step::EndPass => panic!("no task has joined a pass"),
                     Step::Exit => panic!("no thread was replaced"),
                 },
                 Doing::Running(turn) => {
