@@ -48,6 +48,7 @@ const LOADS: &[Load] = &[
         "256 B, 16 callers, 4 servers",
         "--pattern rpc --size 256 -x 16 -y 4",
     ),
+    load("rpc-1", "RPC, one at a time", "256 B, 1 caller, 1 server", "--pattern rpc --size 256"),
     load(
         "drain",
         "Draining a queue",
@@ -66,6 +67,12 @@ const LOADS: &[Load] = &[
         "1 KiB, 20 workers, prefetch 10",
         "--size 1k --persistent --properties -x 50 --confirms 1 -y 20 --prefetch 10 --ack-every 1 \
          --queue-args x-queue-type=quorum",
+    ),
+    load(
+        "confirm-1",
+        "1 publisher confirming each",
+        "1 KiB, 1 worker, prefetch 10",
+        "--size 1k --persistent --properties --confirms 1 --prefetch 10 --ack-every 1",
     ),
     load(
         "churn",
