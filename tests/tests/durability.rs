@@ -86,7 +86,7 @@ fn check_that_last_acks_are_written(name: &str, end: impl FnOnce(Broker)) {
 fn last_acks_are_written_at_a_clean_shutdown() {
     check_that_last_acks_are_written("acks-stop", |broker| {
         broker.signal(Signal::TERM);
-        broker.wait();
+        assert!(broker.wait().0.success());
     });
 }
 
