@@ -9,7 +9,7 @@ import pytest
 from brokers import RabbitMQ, wait_for
 from ledger import Consumer, Publisher
 
-GUIDE = Path(__file__).parents[2] / "docs" / "operating" / "migrating.md"
+GUIDE = Path(__file__).parents[2] / "docs" / "reference" / "migrating.md"
 EXCHANGE, ROUTING_KEY = "shop", "order.placed"
 MIRRORING = {"ha-mode": "all", "ha-sync-mode": "automatic"}
 NUMBERS_PER_PUBLISHER = 1_000_000

@@ -43,7 +43,7 @@ def mirror(node, name, pattern):
 
 
 def await_replicas(nodes):
-    """Waits as docs/operating/upgrading.md asks before a node is stopped."""
+    """Waits as docs/reference/upgrading.md asks before a node is stopped."""
     for queue in "ha.work", DEAD_LETTERS:
         leader_when_in_sync(nodes, queue)
     # A follower that was slow on a busy machine must keep up for as long as 80 s before it rejoins.

@@ -102,7 +102,7 @@ pub struct LinkStatus {
     pub pending: u64,
     pub refused: u64,
     pub failures: u64,
-    /// The [state](../operating/links.md#states): `starting`, `running`, `blocked`, `failed` or
+    /// The [state](links.md#states): `starting`, `running`, `blocked`, `failed` or
     /// `stopped`.
     pub leveret_state: String,
     /// The start of that state, in Unix milliseconds.

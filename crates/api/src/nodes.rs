@@ -62,7 +62,7 @@ pub struct Node {
     /// One for the broker, and one for each connection, channel and queue.
     pub proc_used: u64,
     pub proc_total: u64,
-    /// The directories with [RabbitMQ's data](../operating/migrating.md#an-existing-volume) that
+    /// The directories with [RabbitMQ's data](migrating.md#an-existing-volume) that
     /// the node found at its start. Absent if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leveret_unread_data: Option<Vec<String>>,

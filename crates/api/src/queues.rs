@@ -140,7 +140,7 @@ pub struct Queue {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ReplicaCounts {
-    /// The [target](../operating/cluster.md#replica-counts) number of replicas.
+    /// The [target](cluster.md#replica-counts) number of replicas.
     pub target: u64,
     /// The replicas that are online and in sync.
     pub in_sync: u64,
@@ -259,7 +259,7 @@ impl<C: Ord> Explanation<C> {
 /// A problem and its remedy, each in a sentence.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Finding<C> {
-    /// The [cause](../operating/troubleshooting.md#a-slow-or-stuck-queue), for programs.
+    /// The [cause](../guide/troubleshooting.md#a-slow-or-stuck-queue), for programs.
     pub cause: C,
     #[serde(default)]
     pub problem: String,

@@ -47,7 +47,7 @@ pub struct BrowsedMessage {
     pub dead_letter_reason: Option<String>,
     /// The header `x-dead-letter-description`.
     pub dead_letter_description: Option<String>,
-    /// The end of its [delayed retry](../operating/queue-types.md#delayed-retries) in Unix
+    /// The end of its [delayed retry](queue-types.md#delayed-retries) in Unix
     /// milliseconds, or `null` if it is ready.
     pub delayed_until: Option<u64>,
     /// Whether `payload` is incomplete.
@@ -147,7 +147,7 @@ pub struct RedriveRequest {
     pub queue: String,
     /// The target queue. Without it, each message returns to the queue that first dead-lettered it,
     /// if the
-    /// [dead-letter routes confirm that](../operating/dead-letters.md#forged-x-death-headers), and
+    /// [dead-letter routes confirm that](dead-letters.md#forged-x-death-headers), and
     /// other messages stay.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,

@@ -21,7 +21,7 @@ pub(crate) struct Options {
 }
 
 /// The directories of `docs` that are installed as the manual.
-const MANUAL: [&str; 2] = ["operating", "reference"];
+const MANUAL: [&str; 2] = ["guide", "reference"];
 
 /// RabbitMQ's command names, each with the script in `docker` that implements it. They are
 /// installed in a separate directory so that RabbitMQ can be installed alongside.

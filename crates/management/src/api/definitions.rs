@@ -202,7 +202,7 @@ fn without_field(rows: Rows, key: &'static str) -> Rows {
 #[schemars(rename = "ImportParameters")]
 pub(super) struct ImportQuery {
     /// With `stopped`, new and changed shovels and upstreams are stored
-    /// [stopped](../operating/links.md#links-that-are-stored-stopped). The default is `started`.
+    /// [stopped](links.md#links-that-are-stored-stopped). The default is `started`.
     #[schemars(with = "String")]
     #[serde(default)]
     links: ImportedLinks,

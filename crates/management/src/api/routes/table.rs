@@ -257,7 +257,7 @@ fn queues() -> Vec<Route> {
         get("/queues/quorum/{vhost}/{name}/status", diagnosis::quorum_status, Management,
             returns::<Vec<ReplicaStatus>>().or(503, Body::json::<HealthCheck>()),
             "Lists a quorum queue's replicas with their state and [log \
-             positions](../operating/monitoring.md#replication)."),
+             positions](monitoring.md#replication)."),
         post("/queues/quorum/{vhost}/{name}/replicas/add", queue_actions::add_replica,
             Administrator, no_content().takes::<NodeRequest>(),
             "Adds a replica on the body's `node`."),
@@ -418,7 +418,7 @@ fn links() -> Vec<Route> {
     vec![
         get("/shovels", shovels::list, Monitoring, list::<Shovel>(),
             "Lists the shovels of the cluster with their \
-             [status](../operating/links.md#monitoring). Only administrators see static shovels."),
+             [status](links.md#monitoring). Only administrators see static shovels."),
         get("/shovels/{vhost}", shovels::list, Monitoring, list::<Shovel>(),
             "Lists the shovels in a vhost."),
         get("/shovels/vhost/{vhost}/{name}", shovels::one, Monitoring, object::<Parameter>(),
