@@ -9,7 +9,7 @@ import pytest
 from brokers import RabbitMQ, wait_for
 from ledger import Consumer, Publisher
 
-GUIDE = Path(__file__).parents[2] / "docs" / "reference" / "migrating.md"
+GUIDE = Path(__file__).parents[2] / "docs" / "guide" / "switch-live.md"
 EXCHANGE, ROUTING_KEY = "shop", "order.placed"
 MIRRORING = {"ha-mode": "all", "ha-sync-mode": "automatic"}
 NUMBERS_PER_PUBLISHER = 1_000_000
@@ -21,9 +21,8 @@ class Guide:
 
     def __init__(self, old, new):
         self.old, self.new = old, new
-        chapter = GUIDE.read_text().split("\n## Without downtime\n")[1].split("\n## ")[0]
-        sections = (section.split("\n", 1) for section in chapter.split("\n### ")[1:])
-        self.blocks = {title: re.findall(r"```sh\n(.*?)```", text, re.DOTALL) for title, text in sections}
+        sections = (section.split("\n", 1) for section in GUIDE.read_text().split("\n## ")[1:])
+        self.blocks = {title: re.findall(r"```sh no-run\n(.*?)```", text, re.DOTALL) for title, text in sections}
 
     def run(self, block):
         """Runs a block and returns its output."""
