@@ -1,4 +1,6 @@
 """Jobs that are due later: the exchange keeps them until their time has come. No plugin, no queue for each delay."""
+import os
+
 import pika
 
 LATER = "later"
@@ -16,3 +18,25 @@ def schedule(channel, queue, body, delay_ms):
     """Has `body` appear in `queue` in `delay_ms` milliseconds, never earlier."""
     channel.basic_publish(LATER, queue, body, pika.BasicProperties(
         headers={"x-delay": delay_ms}, delivery_mode=pika.DeliveryMode.Persistent))
+
+
+def main() -> None:
+    """Schedules two jobs, and prints them as they become due."""
+    parameters = pika.URLParameters(os.environ.get("AMQP_URL", "amqp://localhost"))
+    with pika.BlockingConnection(parameters) as connection:
+        channel = connection.channel()
+        queue = "delayed-demo"
+        declare(channel, queue)
+        schedule(channel, queue, b"due after 1 s", 1000)
+        schedule(channel, queue, b"due after 0.5 s", 500)
+        deliveries = channel.consume(queue, auto_ack=True)
+        for _ in range(2):
+            print(next(deliveries)[2].decode())
+        channel.cancel()
+        channel.queue_delete(queue)
+        channel.exchange_delete(LATER)
+
+
+if __name__ == "__main__":
+    LATER = "later-demo"
+    main()

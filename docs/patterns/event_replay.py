@@ -1,4 +1,7 @@
 """Events that are kept: every reader begins where it likes, as often as it likes, and takes nothing from the others."""
+import os
+
+import pika
 
 
 def declare(channel, stream, max_bytes=1_000_000_000):
@@ -20,3 +23,29 @@ def read(channel, stream, offset, handle):
         channel.basic_ack(method.delivery_tag)
 
     return channel.basic_consume(stream, on_message, arguments={"x-stream-offset": offset})
+
+
+def main() -> None:
+    """Stores three events, and reads them from the start and again from offset 2."""
+    parameters = pika.URLParameters(os.environ.get("AMQP_URL", "amqp://localhost"))
+    with pika.BlockingConnection(parameters) as connection:
+        channel = connection.channel()
+        stream = "replay-demo"
+        channel.confirm_delivery()
+        declare(channel, stream)
+        for event in ("created", "paid", "shipped"):
+            channel.basic_publish("", stream, event)
+
+        events: list[str] = []
+        for start, n_events in (("first", 3), (2, 1)):
+            events.clear()
+            tag = read(channel, stream, start, lambda offset, body: events.append(f"{offset} {body.decode()}"))
+            while len(events) < n_events:
+                connection.process_data_events(time_limit=1)
+            channel.basic_cancel(tag)
+            print(f"from {start}:", ", ".join(events))
+        channel.queue_delete(stream)
+
+
+if __name__ == "__main__":
+    main()

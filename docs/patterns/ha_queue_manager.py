@@ -2,6 +2,7 @@
 is in trouble, and operations are told. Nothing but the HTTP API of any node, and Python's own library."""
 import base64
 import json
+import os
 import urllib.error
 import urllib.parse
 import urllib.request
@@ -115,3 +116,20 @@ def webhook(notify, port=0, secret=None):
             pass
 
     return HTTPServer(("127.0.0.1", port), Notices)
+
+
+def main() -> None:
+    """Protects one queue, and reports its leader and any troubles; a single node has no room for a mirror."""
+    manager = Manager([os.environ.get("MANAGEMENT_URL", "http://localhost:15672")], notify=print)
+    manager.protect("^ha-demo$")
+    manager.ask("PUT", "queues/%2F/ha-demo", {"durable": True})
+    queue = manager.ask("GET", "queues/%2F/ha-demo")
+    print(f"ha-demo has the policy {queue['policy']} and is led by {queue['node']}")
+    if not manager.look():
+        print("no troubles")
+    manager.ask("DELETE", "queues/%2F/ha-demo")
+    manager.ask("DELETE", "policies/%2F/" + urllib.parse.quote("ha-^ha-demo$"))
+
+
+if __name__ == "__main__":
+    main()

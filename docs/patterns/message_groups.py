@@ -1,8 +1,9 @@
 """Message groups: one queue and any number of workers, with each customer's messages in order."""
 import logging
+import os
 from collections.abc import Callable
 
-from pika import BasicProperties, DeliveryMode
+from pika import BasicProperties, BlockingConnection, DeliveryMode, URLParameters
 from pika.adapters.blocking_connection import BlockingChannel
 from pika.spec import Basic
 
@@ -39,3 +40,34 @@ def work(channel: BlockingChannel, queue: str, handle: Callable[[bytes], None]) 
     # With a larger prefetch, a slow message would delay the other customers that this worker holds.
     channel.basic_qos(prefetch_count=1)
     channel.basic_consume(queue, on_message)
+
+
+def main() -> None:
+    """Fails Ann's first message once: Bob's passes it, and her second waits."""
+    parameters = URLParameters(os.environ.get("AMQP_URL", "amqp://localhost"))
+    with BlockingConnection(parameters) as connection:
+        channel = connection.channel()
+        queue = "groups-demo"
+        channel.confirm_delivery()
+        declare(channel, queue)
+        for customer, number in (("ann", 1), ("ann", 2), ("bob", 1)):
+            publish(channel, queue, customer, f"{customer} {number}".encode())
+        attempts: list[bytes] = []
+
+        def handle(body: bytes) -> None:
+            attempts.append(body)
+            if len(attempts) == 1:
+                print(body.decode(), "failed")
+                raise TimeoutError
+            print(body.decode(), "done")
+
+        work(channel, queue, handle)
+        while len(attempts) < 4:
+            connection.process_data_events(time_limit=1)
+        channel.queue_delete(queue)
+        channel.queue_delete(f"{queue}.dead")
+
+
+if __name__ == "__main__":
+    logging.disable()  # The demonstration's failures are intended.
+    main()

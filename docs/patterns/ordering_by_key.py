@@ -1,4 +1,7 @@
 """Order for each key, and still many workers: a key always goes to the same queue, and each queue has one worker at a time."""
+import os
+
+import pika
 
 ORDERED = "ordered"
 
@@ -35,3 +38,29 @@ def work(channel, names, handle):
 def publish(channel, key, body):
     """Publishes an event of `key`, such as a customer's number."""
     channel.basic_publish(ORDERED, key, body)
+
+
+def main() -> None:
+    """Publishes three events for each of two customers, and prints them in their order of arrival."""
+    parameters = pika.URLParameters(os.environ.get("AMQP_URL", "amqp://localhost"))
+    with pika.BlockingConnection(parameters) as connection:
+        channel = connection.channel()
+        names = declare(channel, partitions=3)
+        for number in (1, 2, 3):
+            for customer in ("ann", "bob"):
+                publish(channel, customer, str(number))
+
+        events: list[tuple[str, str]] = []
+        work(channel, names, lambda _queue, key, body: events.append((key, body.decode())))
+        while len(events) < 6:
+            connection.process_data_events(time_limit=1)
+        for customer in ("ann", "bob"):
+            print(f"{customer}:", *(number for key, number in events if key == customer))
+        for name in names:
+            channel.queue_delete(name)
+        channel.exchange_delete(ORDERED)
+
+
+if __name__ == "__main__":
+    ORDERED = "ordered-demo"
+    main()

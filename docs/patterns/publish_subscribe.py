@@ -2,6 +2,8 @@
 
 Each subscription is a queue of its own, so each gets every event that it asked for, also while its program is down.
 """
+import os
+
 import pika
 
 EVENTS = "events"
@@ -65,3 +67,35 @@ def publish(channel, topic, body):
     """Tells all subscriptions of `topic`. The channel confirms: when this returns, it is on their disks."""
     kept = pika.BasicProperties(delivery_mode=pika.DeliveryMode.Persistent)
     channel.basic_publish(EVENTS, topic, body, kept)
+
+
+def main() -> None:
+    """Publishes one event to two subscriptions, of which one fails until the event is dead-lettered."""
+    parameters = pika.URLParameters(os.environ.get("AMQP_URL", "amqp://localhost"))
+    with pika.BlockingConnection(parameters) as connection:
+        channel = connection.channel()
+        mail = Subscription(connection.channel(), "mail-demo", ["#"], delays_ms=())
+        bills = Subscription(connection.channel(), "bills-demo", ["order.*"], delays_ms=(200, 400))
+
+        def fail(topic: str, _body: bytes) -> None:
+            print("bills failed on", topic)
+            raise RuntimeError("the database is down")
+
+        mail.listen(lambda topic, _body: print("mail handled", topic))
+        bills.listen(fail)
+        channel.confirm_delivery()
+        publish(channel, "order.paid", b"order 17")
+        while not channel.queue_declare("bills-demo.dead", passive=True).method.message_count:
+            connection.sleep(0.1)
+        print("bills gave up")
+
+        for subscription in (mail, bills):
+            name = subscription.name
+            for queue in (name, f"{name}.dead", *map(subscription.waiting, subscription.delays_ms)):
+                channel.queue_delete(queue)
+        channel.exchange_delete(EVENTS)
+
+
+if __name__ == "__main__":
+    EVENTS = "events-demo"
+    main()

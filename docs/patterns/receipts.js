@@ -1,5 +1,6 @@
 'use strict';
 // Receipts: a worker tells the broker why a job failed, and when to retry it.
+const amqp = require('amqplib');
 
 /** The job can never succeed. */
 class Invalid extends Error {
@@ -47,4 +48,25 @@ async function work(channel, queue, handle) {
   }, { arguments: { 'x-receipts': true } });
 }
 
+/** Runs a job that is throttled once and then turns out to be invalid. */
+async function main() {
+  const connection = await amqp.connect(process.env.AMQP_URL ?? 'amqp://localhost');
+  const channel = await connection.createChannel();
+  const queue = 'receipts-demo';
+  await declare(channel, queue);
+  channel.sendToQueue(queue, Buffer.from('job 1'));
+  const errors = [new RetryLater('Throttled', 500), new Invalid('BadAddress', 'no such street')];
+  await work(channel, queue, (body) => {
+    console.log(`${body} failed`);
+    throw errors.shift();
+  });
+  const dead = await new Promise((resolve) => channel.consume(`${queue}.dead`, resolve, { noAck: true }));
+  console.log('dead letter:', dead.properties.headers['x-dead-letter-reason']);
+  await channel.deleteQueue(queue);
+  await channel.deleteQueue(`${queue}.dead`);
+  await connection.close();
+}
+
 module.exports = { Invalid, RetryLater, declare, work };
+
+if (require.main === module) main();

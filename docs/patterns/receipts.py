@@ -1,7 +1,8 @@
 """Receipts: a worker tells the broker why a job failed, and when to retry it."""
+import os
 from collections.abc import Callable
 
-from pika import BasicProperties
+from pika import BasicProperties, BlockingConnection, URLParameters
 from pika.adapters.blocking_connection import BlockingChannel
 from pika.spec import Basic
 
@@ -44,3 +45,30 @@ def work(channel: BlockingChannel, queue: str, handle: Callable[[bytes], None]) 
 
     channel.basic_qos(prefetch_count=1)
     channel.basic_consume(queue, on_message, arguments={"x-receipts": True})
+
+
+def main() -> None:
+    """Runs a job that is throttled once and then turns out to be invalid."""
+    parameters = URLParameters(os.environ.get("AMQP_URL", "amqp://localhost"))
+    with BlockingConnection(parameters) as connection:
+        channel = connection.channel()
+        queue = "receipts-demo"
+        declare(channel, queue)
+        channel.basic_publish("", queue, b"job 1")
+        errors = [RetryLater("Throttled", 500), Invalid("BadAddress", "no such street")]
+
+        def handle(body: bytes) -> None:
+            print(body.decode(), "failed")
+            raise errors.pop(0)
+
+        work(channel, queue, handle)
+        while not channel.queue_declare(f"{queue}.dead", passive=True).method.message_count:
+            connection.sleep(0.1)
+        _, properties, _ = channel.basic_get(f"{queue}.dead", auto_ack=True)
+        print("dead letter:", properties.headers["x-dead-letter-reason"])
+        channel.queue_delete(queue)
+        channel.queue_delete(f"{queue}.dead")
+
+
+if __name__ == "__main__":
+    main()
