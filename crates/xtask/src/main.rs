@@ -10,9 +10,11 @@
 
 mod api;
 mod bench;
+mod book;
 mod broker;
 mod build;
 mod checkout;
+mod conda;
 mod deny;
 mod differential;
 mod fmt;
@@ -21,9 +23,11 @@ mod installed;
 mod interop;
 mod lint;
 mod long_runs;
+mod manual;
 mod package;
 mod process;
 mod programs;
+mod release;
 mod rocksdb;
 mod run;
 mod setup;
@@ -33,6 +37,7 @@ mod test;
 mod tidy;
 mod unit;
 mod upgrade;
+mod workflows;
 
 use std::process::ExitCode;
 
@@ -65,7 +70,7 @@ enum Command {
     /// Check crate layering, the node's import order, file headers and sizes, and links in docs.
     Tidy,
     /// Check the licences and sources of all dependencies.
-    Deny,
+    Deny(deny::Options),
     /// Build the broker and the programs that test it, with the dev profile.
     Programs,
     /// Check that the last release's Rust API is intact, and that no new item joins it unlisted.
@@ -84,6 +89,12 @@ enum Command {
     Upgrade(upgrade::Options),
     /// Build a tarball and a Debian package of the release binary.
     Package(package::Options),
+    /// Build the tarball, Debian package, image context, Helm chart, SBOM and checksums.
+    Release(release::Options),
+    /// Build the manual as a searchable site.
+    Book,
+    /// Check the GitHub workflows with actionlint.
+    Workflows,
     /// Test the Debian package and the Docker image in a fresh Debian.
     Installed(installed::Options),
     /// Run benchmarks on the release binary.
@@ -137,7 +148,7 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Fmt(options) => fmt::run(&checkout, &options),
         Command::Lint => lint::run(&checkout),
         Command::Tidy => tidy::run(&checkout),
-        Command::Deny => deny::run(&checkout),
+        Command::Deny(options) => deny::run(&checkout, &options),
         Command::Programs => programs::run(&checkout),
         Command::Api => api::run(&checkout),
         Command::Unit(options) => unit::run(&checkout, &options),
@@ -147,6 +158,9 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Soak(options) => soak::run(&checkout, &options),
         Command::Upgrade(options) => upgrade::run(&checkout, &options),
         Command::Package(options) => package::run(&checkout, &options),
+        Command::Release(options) => release::run(&checkout, &options),
+        Command::Book => book::run(&checkout),
+        Command::Workflows => workflows::run(&checkout),
         Command::Installed(options) => installed::run(&checkout, &options),
         Command::Bench(options) => bench::run(&checkout, &options),
     }

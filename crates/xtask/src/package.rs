@@ -6,12 +6,12 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::Args;
 
 use crate::build::{self, Profile};
 use crate::checkout::Checkout;
-use crate::process;
+use crate::{manual, process};
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -19,9 +19,6 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
 }
-
-/// The directories of `docs` that are installed as the manual.
-const MANUAL: [&str; 2] = ["guide", "reference"];
 
 /// RabbitMQ's command names, each with the script in `docker` that implements it. They are
 /// installed in a separate directory so that RabbitMQ can be installed alongside.
@@ -64,19 +61,31 @@ pub(crate) fn tarball(
     scratch: &Path,
     binary: &Path,
 ) -> anyhow::Result<PathBuf> {
-    use std::env::consts::{ARCH, OS};
-    let name = format!("leveret-{}-{OS}-{ARCH}", env!("CARGO_PKG_VERSION"));
-    let tree = Tree { root: scratch.join(&name) };
-    let program = tree.path("bin/leveret")?;
-    process::show(process::command("strip").arg(binary).arg("-o").arg(program))?;
+    let name = stem();
+    let tree = Tree::new(scratch.join(&name));
+    tree.copy_stripped(binary, "bin/leveret")?;
     copy_commands(checkout, &tree, "sbin")?;
-    copy_manual(checkout, &tree, "doc")?;
+    tree.write_all("doc", &manual::collect(checkout.root())?)?;
     tree.copy(&checkout.root().join("LICENSE"), "LICENSE")?;
-    let archive = scratch.join(format!("{name}.tar.gz"));
+    let tarball = scratch.join(format!("{name}.tar.gz"));
+    archive(scratch, &name, &tarball)?;
+    Ok(tarball)
+}
+
+/// Returns the start of the names of files that are specific to a version and a platform.
+pub(crate) fn stem() -> String {
+    use std::env::consts::{ARCH, OS};
+    format!("leveret-{}-{OS}-{ARCH}", env!("CARGO_PKG_VERSION"))
+}
+
+/// Writes the entry `name` of `directory` to a gzipped tar file, with root as the owner.
+///
+/// # Errors
+/// Fails if `tar` fails.
+pub(crate) fn archive(directory: &Path, name: &str, file: &Path) -> anyhow::Result<()> {
     let mut tar = process::command("tar");
-    tar.current_dir(scratch).args(["--owner=0", "--group=0", "-czf"]).arg(&archive).arg(&name);
-    process::show(&mut tar)?;
-    Ok(archive)
+    tar.current_dir(directory).args(["--owner=0", "--group=0", "-czf"]).arg(file).arg(name);
+    process::show(&mut tar)
 }
 
 fn copy_commands(checkout: &Checkout, tree: &Tree, directory: &str) -> anyhow::Result<()> {
@@ -87,23 +96,12 @@ fn copy_commands(checkout: &Checkout, tree: &Tree, directory: &str) -> anyhow::R
     Ok(())
 }
 
-fn copy_manual(checkout: &Checkout, tree: &Tree, directory: &str) -> anyhow::Result<()> {
-    for section in MANUAL {
-        for page in fs::read_dir(checkout.root().join("docs").join(section))? {
-            let page = page?;
-            let name = format!("{directory}/{section}/{}", page.file_name().display());
-            tree.copy(&page.path(), &name)?;
-        }
-    }
-    Ok(())
-}
-
 /// Builds the Debian package of `binary` in `scratch` and returns its path.
 ///
 /// # Errors
 /// Fails if a file cannot be written or a Debian tool fails.
 pub(crate) fn make(checkout: &Checkout, scratch: &Path, binary: &Path) -> anyhow::Result<PathBuf> {
-    let tree = Tree { root: scratch.join("root") };
+    let tree = Tree::new(scratch.join("root"));
     fill(checkout, &tree, binary)?;
     let libraries = libraries(scratch, &tree.root.join("usr/bin/leveret"))?;
     tree.write("DEBIAN/control", control(&tree, &libraries)?.as_bytes())?;
@@ -118,8 +116,7 @@ pub(crate) fn make(checkout: &Checkout, scratch: &Path, binary: &Path) -> anyhow
 /// Writes everything except the control file into the package tree.
 fn fill(checkout: &Checkout, tree: &Tree, binary: &Path) -> anyhow::Result<()> {
     let texts = checkout.root().join("crates/xtask/debian");
-    let program = tree.path("usr/bin/leveret")?;
-    process::show(process::command("strip").arg(binary).arg("-o").arg(&program))?;
+    let program = tree.copy_stripped(binary, "usr/bin/leveret")?;
     tree.copy(&texts.join("leveret.service"), "usr/lib/systemd/system/leveret.service")?;
     tree.copy(&texts.join("leveret.toml"), "etc/leveret/leveret.toml")?;
     // dpkg does not overwrite a conffile that the administrator has changed.
@@ -128,23 +125,28 @@ fn fill(checkout: &Checkout, tree: &Tree, binary: &Path) -> anyhow::Result<()> {
         tree.copy_program(&texts.join(script), &format!("DEBIAN/{script}"))?;
     }
     copy_commands(checkout, tree, "usr/lib/leveret/bin")?;
-    copy_manual(checkout, tree, "usr/share/doc/leveret")?;
+    tree.write_all("usr/share/doc/leveret", &manual::collect(checkout.root())?)?;
     tree.copy(&checkout.root().join("LICENSE"), "usr/share/doc/leveret/copyright")?;
-    let completion = process::command(&program).args(["completion", "bash"]).output()?;
-    if !completion.status.success() {
-        bail!("`leveret completion bash` failed ({})", completion.status);
-    }
-    tree.write("usr/share/bash-completion/completions/leveret", &completion.stdout)
+    let completion = process::stdout(process::command(&program).args(["completion", "bash"]))?;
+    tree.write("usr/share/bash-completion/completions/leveret", completion.as_bytes())
 }
 
 /// The directory tree of a package.
-struct Tree {
+pub(crate) struct Tree {
     root: PathBuf,
 }
 
 impl Tree {
+    pub(crate) fn new(root: PathBuf) -> Self {
+        Self { root }
+    }
+
+    pub(crate) fn root(&self) -> &Path {
+        &self.root
+    }
+
     /// Returns the path of a file in the tree, creating its parent directory.
-    fn path(&self, name: &str) -> anyhow::Result<PathBuf> {
+    pub(crate) fn path(&self, name: &str) -> anyhow::Result<PathBuf> {
         let path = self.root.join(name);
         if let Some(folder) = path.parent() {
             fs::create_dir_all(folder)?;
@@ -152,13 +154,24 @@ impl Tree {
         Ok(path)
     }
 
-    fn write(&self, name: &str, bytes: &[u8]) -> anyhow::Result<()> {
+    pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> anyhow::Result<()> {
         fs::write(self.path(name)?, bytes).with_context(|| format!("{name} cannot be written"))
     }
 
-    fn copy(&self, from: &Path, name: &str) -> anyhow::Result<()> {
+    pub(crate) fn write_all(&self, directory: &str, files: &manual::Files) -> anyhow::Result<()> {
+        files.iter().try_for_each(|(name, bytes)| self.write(&format!("{directory}/{name}"), bytes))
+    }
+
+    pub(crate) fn copy(&self, from: &Path, name: &str) -> anyhow::Result<()> {
         let bytes = fs::read(from).with_context(|| format!("{} is missing", from.display()))?;
         self.write(name, &bytes)
+    }
+
+    /// Copies a binary without its symbols, and returns the path of the copy.
+    pub(crate) fn copy_stripped(&self, binary: &Path, name: &str) -> anyhow::Result<PathBuf> {
+        let program = self.path(name)?;
+        process::show(process::command("strip").arg(binary).arg("-o").arg(&program))?;
+        Ok(program)
     }
 
     /// Copies a file and makes it executable.

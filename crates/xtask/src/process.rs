@@ -82,6 +82,20 @@ pub(crate) fn show(command: &mut Command) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Runs a command with inherited error output, and returns its standard output.
+///
+/// # Errors
+/// Fails if the command cannot start or exits with a non-zero status.
+pub(crate) fn stdout(command: &mut Command) -> anyhow::Result<String> {
+    let line = command_line(command);
+    let output = command.stderr(Stdio::inherit()).output();
+    let output = output.with_context(|| format!("cannot start `{line}`"))?;
+    if !output.status.success() {
+        bail!("`{line}` failed ({})", output.status);
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
 /// The outcome of a command with a timeout.
 pub(crate) enum Ended {
     Exited(ExitStatus),

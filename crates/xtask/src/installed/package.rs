@@ -11,12 +11,14 @@ use crate::checkout::Checkout;
 use crate::{package, process};
 
 /// Required files, as the prefix and suffix of a line of `dpkg-deb --contents`.
-const CONTENTS: [(&str, &str); 5] = [
+const CONTENTS: [(&str, &str); 7] = [
     ("-rwxr-xr-x root/root", "./usr/bin/leveret"),
     ("-rw-r--r-- root/root", "./usr/lib/systemd/system/leveret.service"),
     ("-rw-r--r-- root/root", "./etc/leveret/leveret.toml"),
     ("-rw-r--r-- root/root", "./usr/share/bash-completion/completions/leveret"),
     ("-rw-r--r-- root/root", "./usr/share/doc/leveret/copyright"),
+    ("-rw-r--r-- root/root", "./usr/share/doc/leveret/guarantees.md"),
+    ("-rw-r--r-- root/root", "./usr/share/doc/leveret/repository/docker/README.md"),
 ];
 
 /// Docker options that systemd needs to run in a container.

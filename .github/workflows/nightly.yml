@@ -1,0 +1,51 @@
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  all-tests:
+    uses: ./.github/workflows/test.yml
+    with:
+      all: true
+
+  seeds:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { crate: leveret-node, test: every_invariant_holds, seeds: 10000 }
+          - { crate: leveret-node, test: invariants_hold_with, seeds: 2000 }
+          - { crate: leveret-node, test: one_justified_fate, seeds: 10000 }
+          - { crate: leveret-cluster, test: delivered_despite_faults, seeds: 10000 }
+          - { crate: leveret-cluster, test: members_agree, seeds: 100 }
+    env:
+      LEVERET_SEEDS: ${{ matrix.seeds }}
+      LEVERET_SIMULATION_SEEDS: ${{ matrix.seeds }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      # Each run continues where the previous one ended.
+      - name: Run new seeds
+        run: |
+          first=$((GITHUB_RUN_NUMBER * LEVERET_SEEDS))
+          echo "$LEVERET_SEEDS seeds from $first"
+          export LEVERET_SEED=$first LEVERET_SIMULATION_FROM=$first
+          cargo test --locked --package ${{ matrix.crate }} --lib ${{ matrix.test }} -- --nocapture
+
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: cargo xtask deny --advisories
