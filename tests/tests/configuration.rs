@@ -367,3 +367,20 @@ fn request_is_applied_and_audited_after_the_client_disconnects() {
     });
     assert_eq!(Management(broker.management()).get("/api/users/anna")["name"], "anna");
 }
+
+#[test]
+fn reference_lists_no_working_policy_key_as_without_effect() {
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/arguments.md");
+    let page = fs::read_to_string(page).unwrap();
+    let between = |start, end| page.split_once(start).unwrap().1.split_once(end).unwrap().0;
+    let without_effect = between("## Accepted without effect", "\n## ");
+    let generated = between("<!-- generated: policy-only keys -->", "<!-- end generated -->");
+    for row in generated.lines() {
+        let Some(key) = row.split('`').nth(1) else { continue };
+        assert_eq!(
+            without_effect.contains(&format!("`{key}`")),
+            row.contains("No effect"),
+            "{key}"
+        );
+    }
+}

@@ -6,8 +6,8 @@ use std::process::{Command, Output};
 
 use leveret_tests::codec::{PropertiesWriter, TableWriter};
 use leveret_tests::{
-    Broker, Client, Folder, Options, Outgoing, TIMEOUT, arguments, eventually, exchange, leveret,
-    queue,
+    Broker, Client, Folder, Management, Options, Outgoing, TIMEOUT, arguments, eventually,
+    exchange, leveret, queue,
 };
 use serde_json::Value;
 
@@ -432,6 +432,55 @@ fn password_checks_never_show_the_password() {
     shown += &fails(&["ctl", "--url", &url, "hash_password", "s3cret"]);
     shown += &broker.log();
     assert!(!shown.contains("s3cret"), "{shown}");
+}
+
+#[test]
+fn debug_level_logs_each_http_request_without_its_secrets() {
+    let Some(broker) = Broker::own(&Options::default().set("LEVERET_LOG_LEVEL", "debug")) else {
+        return;
+    };
+    let http = Management(broker.management());
+    let hash = "/api/auth/hash_password/s3cret";
+    assert_eq!(http.request("GET", "/api/vhosts/none?token=s3cret", "").0, 404);
+    assert_eq!(http.request("GET", hash, "").0, 200);
+    // The audit log has this request too.
+    assert_eq!(http.request_as("guest:s3cret", "GET", hash).0, 401);
+    let log = broker.log();
+    for (path, status) in [("/api/vhosts/none", 404), ("/api/auth/hash_password/***", 200)] {
+        let fields = format!("method=GET path=\"{path}\" status={status}");
+        assert!(log.lines().any(|it| it.contains("HTTP request") && it.contains(&fields)), "{log}");
+    }
+    assert!(log.contains("refused by HTTP") && !log.contains("s3cret"), "{log}");
+}
+
+#[test]
+fn queue_command_has_the_output_and_exit_codes_of_ctl() {
+    let folder = Folder::new("queue-command");
+    let Some(_broker) = folder.open() else { return };
+    let (data, file) = (folder.data(), folder.path().join("queues.json"));
+    let queues = r#"{"queues": [{"name": "orders", "vhost": "/", "durable": true}]}"#;
+    std::fs::write(&file, queues).unwrap();
+    ctl(&data, &["import_definitions", file.to_str().unwrap()]);
+    ctl(&data, &["publish", "amq.default", "orders", "hello"]);
+    let data = data.to_str().unwrap();
+    for (verb, in_ctl, argument, succeeds) in [
+        ("browse", "browse", "orders", true),
+        ("export", "export_messages", "orders", true),
+        ("explain", "explain_queue", "missing", false),
+        ("explain", "explain_queue", "--no-such-flag", false),
+    ] {
+        let new = run(&["queue", verb, argument, "--data-dir", data]);
+        let old = run(&["ctl", in_ctl, argument, "--data-dir", data]);
+        assert_eq!((new.status, text(&new.stdout)), (old.status, text(&old.stdout)));
+        assert_eq!(new.status.success(), succeeds, "{verb}: {}", text(&new.stderr));
+    }
+}
+
+#[test]
+fn mistyped_verb_is_a_usage_error_that_suggests_the_nearest_first() {
+    let output = run(&["ctl", "list_queus"]);
+    assert_eq!(output.status.code(), Some(64));
+    assert!(text(&output.stderr).contains("exist: 'list_queues', "), "{output:?}");
 }
 
 #[test]

@@ -402,7 +402,7 @@ fn unknown_key(given: &Table, known: &Table, prefix: &str) -> Option<String> {
 }
 
 /// Returns the dotted paths of all leaves.
-fn paths(known: &Table, prefix: &str) -> Vec<String> {
+pub(super) fn paths(known: &Table, prefix: &str) -> Vec<String> {
     let mut found = Vec::new();
     for (key, value) in known {
         match value {
@@ -479,7 +479,8 @@ fn overlay_environment(
         let mut single = Table::new();
         put(&mut single, &paths[at], value.clone());
         if let Err(error) = additions::split(single) {
-            return Err(ConfigError::BadVariable { name, reason: toml_error::reason(&error) });
+            let reason = toml_error::reason(&error, Some(&paths[at]));
+            return Err(ConfigError::BadVariable { name, reason });
         }
         put(table, &paths[at], value);
     }

@@ -296,7 +296,8 @@ pub struct Prometheus {
 #[serde(deny_unknown_fields, default)]
 pub struct Log {
     /// `off`, `error`, `warn`, `info`, `debug`, `trace`, or a filter by module path such as
-    /// `info,leveret_server=debug`. `debug` logs a line for every HTTP request and failed client.
+    /// `info,leveret_server=debug`. `debug` logs a line for every failed client, and the method,
+    /// path and status of every HTTP request.
     pub level: String,
     /// `plain` for text, or `json` for one JSON object per line.
     pub format: LogFormat,

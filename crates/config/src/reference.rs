@@ -80,6 +80,13 @@ fn current_schema() -> Value {
     schema
 }
 
+/// Returns the unit of a key, which the first sentence of its description names.
+pub(super) fn unit(path: &str) -> Option<&'static str> {
+    let text = description(schema().pointer(&pointer(path))?).to_lowercase();
+    let mut words = text.split(". ").next()?.split(|c: char| !c.is_alphabetic());
+    words.find_map(|word| ["milliseconds", "seconds", "bytes"].into_iter().find(|it| *it == word))
+}
+
 /// Returns the JSON pointer to a key's schema.
 fn pointer(path: &str) -> String {
     format!("/properties/{}", path.replace('.', "/properties/"))
@@ -151,6 +158,18 @@ mod tests {
             assert!(page.contains(&format!("\n| `{key}` |")), "{key}");
         }
         assert!(!page.contains("|  |\n"), "a key has no description");
+    }
+
+    #[test]
+    fn every_duration_has_a_unit() {
+        let keys = load::paths(&load::known_keys(), "");
+        let is_duration =
+            |key: &&String| ["timeout", "interval", "ttl"].iter().any(|end| key.ends_with(end));
+        for key in keys.iter().filter(is_duration) {
+            assert_eq!(unit(key), Some("milliseconds"), "{key}");
+        }
+        assert_eq!(unit("auth.oauth2.leeway"), Some("seconds"));
+        assert_eq!(unit("amqp.channel_max"), None);
     }
 
     #[test]

@@ -135,6 +135,28 @@ fn no_error_quotes_a_value_whatever_its_key() {
 }
 
 #[test]
+fn type_error_names_the_expected_value_and_its_unit() {
+    for (text, expected) in [
+        ("amqp.send_timeout = '30s'", "a whole number of milliseconds for `amqp.send_timeout`"),
+        ("amqp.send_timeout = -1", "a whole number of milliseconds"),
+        ("amqp.heartbeat = 70000", "a whole number of seconds up to 65535"),
+        ("amqp.frame_max = '128kB'", "a whole number of bytes"),
+        ("AMQP.heartbeat = 1.5", "a whole number of seconds"),
+        ("ignore_rabbitmq_data = true\namqp.heartbeat = ''", "a whole number of seconds"),
+        ("limits.vhost_max = 'many'", "a whole number for `limits.vhost_max`"),
+        ("traces.share = 'half'", "a number"),
+        ("amqp.proxy_protocol = 'yes'", "true or false"),
+        ("data_dir = 1", "a path"),
+        ("amqp = 1", "a table"),
+    ] {
+        let error = of_file("unit", text).unwrap_err();
+        assert!(error.contains(&format!(", expected {expected}")), "{text}: {error}");
+    }
+    let error = with(None, &[("LEVERET_AMQP_SEND_TIMEOUT", "30s")], &Flags::default()).unwrap_err();
+    assert!(error.ends_with("expected a whole number of milliseconds"), "{error}");
+}
+
+#[test]
 fn type_error_shows_its_line() {
     let error = of_file("kind", "\n[amqp]\nheartbeat = 'often'\n").unwrap_err();
     assert!(error.contains("line 3"), "{error}");

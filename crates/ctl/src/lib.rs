@@ -5,7 +5,7 @@
 //!
 //! | Module | Command |
 //! |---|---|
-//! | [`verbs`] | `leveret ctl`, the rabbitmqctl equivalent |
+//! | [`verbs`] | `leveret ctl`, the rabbitmqctl equivalent, and `leveret queue` |
 //! | [`admin`] | `leveret admin`, the rabbitmqadmin equivalent |
 //! | [`cluster`] | `leveret cluster` |
 //! | [`migrate`] | `leveret migrate` |

@@ -18,6 +18,7 @@
 //! | `app` | `stop_app`, `reset`, `join_cluster` and `start_app` |
 //! | `eval` | the Erlang expressions that common tools send |
 //! | `compat` | RabbitMQ verbs that map to another command or do not apply |
+//! | `queue` | `leveret queue`: shorter names for the verbs that rabbitmqctl lacks |
 //!
 //! A new verb also needs an entry in [`VERB_GROUPS`], which lays out `--help`.
 
@@ -40,6 +41,7 @@ mod node;
 mod password;
 mod policies;
 mod publish_file;
+mod queue;
 mod redrive;
 mod replicas;
 mod report;
@@ -53,6 +55,8 @@ mod workbench;
 
 #[doc(hidden)]
 pub use eval::EVAL_FUNCTIONS;
+#[doc(hidden)]
+pub use queue::QueueArgs;
 
 pub use self::help::VERB_GROUPS;
 pub(crate) use self::node::{blocking_alarms, format_bytes};
@@ -99,7 +103,9 @@ Examples:
   leveret ctl list_queues name messages consumers
   leveret ctl add_user anna secret && leveret ctl set_permissions anna '.*' '.*' '.*'
   leveret ctl set_policy ttl '^tmp\\.' '{\"message-ttl\":60000}' --apply-to queues
-  leveret ctl --url http://admin:secret@broker:15672 status --formatter json";
+  leveret ctl --url http://admin:secret@broker:15672 status --formatter json
+
+The verbs that examine and repair a queue are also under `leveret queue`.";
 
 /// The options shared by all verbs.
 #[derive(Clone, Debug, Args)]
@@ -184,7 +190,7 @@ impl Verb {
     fn ignores_timeout(&self) -> bool {
         match self {
             Self::Redrive(_) | Self::Workbench(_) => true,
-            Self::Message(verb) => matches!(verb, messages::MessageVerb::PublishFile { .. }),
+            Self::Message(verb) => matches!(verb, messages::MessageVerb::PublishFile(_)),
             Self::Resource(verb) => {
                 matches!(verb, resources::ResourceVerb::ImportDefinitions { .. })
             }

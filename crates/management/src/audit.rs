@@ -12,13 +12,14 @@ use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use leveret_engine::auth::User;
+use std::borrow::Cow;
 
 /// The log target of audit lines, for use in `log.level` filters.
 const TARGET: &str = "audit";
 
 pub(crate) async fn log(mut request: Request, next: Next) -> Response {
     let method = request.method().clone();
-    let path = request.uri().path().to_owned();
+    let path = redact_path(request.uri().path()).into_owned();
     let client = request.extensions().get::<Client>().map(Client::to_string).unwrap_or_default();
     let claimed_name = credentials(request.headers()).map(|(name, _)| name).ok();
     let authenticated = AuthenticatedUser::default();
@@ -40,6 +41,16 @@ pub(crate) async fn log(mut request: Request, next: Next) -> Response {
         tracing::warn!(target: TARGET, user, claimed, client, %method, path, status, "refused by HTTP");
     }
     response
+}
+
+/// Returns a request's path for a log line. It masks the password of
+/// `/api/auth/hash_password/{password}`, the only secret that is part of a path.
+#[must_use]
+pub fn redact_path(path: &str) -> Cow<'_, str> {
+    match path.split_once("/auth/hash_password/") {
+        Some((prefix, _)) => format!("{prefix}/auth/hash_password/***").into(),
+        None => path.into(),
+    }
 }
 
 fn name(user: &User) -> &str {

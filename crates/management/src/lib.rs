@@ -49,6 +49,8 @@ mod tests;
 pub use api::SavedMessage;
 pub use api::{DefinitionNote, examine_definitions};
 pub use api::{PLUGINS, WARNING, dry_run_definitions, message_json, redact_parameters};
+#[doc(hidden)]
+pub use audit::redact_path;
 pub use hashing::PasswordHasher;
 pub use leveret_text::decode_text;
 #[expect(deprecated, reason = "re-exports the deprecated aliases")]

@@ -3,6 +3,7 @@
 mod banner;
 pub(crate) mod config_commands;
 mod data_commands;
+mod help;
 pub(crate) mod program;
 #[cfg(test)]
 mod reference;
@@ -18,7 +19,7 @@ use leveret_ctl::cluster::ClusterArgs;
 use leveret_ctl::migrate::MigrateArgs;
 use leveret_ctl::plugins::PluginsArgs;
 use leveret_ctl::top::TopArgs;
-use leveret_ctl::verbs::CtlArgs;
+use leveret_ctl::verbs::{CtlArgs, QueueArgs};
 use leveret_doctor::DoctorArgs;
 use leveret_perf::PerfArgs;
 use std::path::PathBuf;
@@ -27,16 +28,18 @@ use std::path::PathBuf;
 #[derive(Debug, Parser)]
 #[command(name = "leveret", version = crate::version::text(), max_term_width = 100)]
 #[command(arg_required_else_help = true, subcommand_required = true)]
-#[command(
-    after_help = "Start a broker with `leveret serve`, then connect with any AMQP 0-9-1 client."
-)]
+#[command(help_template = help::template(), after_help = HELP)]
 pub(crate) struct Cli {
     /// The command to run.
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
-/// The top-level commands.
+const HELP: &str = "\
+Start a broker with `leveret serve`, then connect with any AMQP 0-9-1 client.
+`leveret help COMMAND` describes a command.";
+
+/// The top-level commands, in the order of `--help`. A new one also needs a task in `help`.
 #[derive(Debug, Subcommand)]
 #[expect(clippy::large_enum_variant, reason = "a process has one command")]
 pub(crate) enum Command {
@@ -48,7 +51,15 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: ConfigCommand,
     },
-    Perf(PerfArgs),
+    Top(TopArgs),
+    Queue(QueueArgs),
+    Cluster(ClusterArgs),
+    Ctl(CtlArgs),
+    Admin(AdminArgs),
+    #[command(hide = true)]
+    Plugins(PluginsArgs),
+    Backup(BackupArgs),
+    Restore(RestoreArgs),
     /// Verify every checksum in a data directory and report its contents.
     ///
     /// The broker must be stopped. Nothing is modified.
@@ -59,16 +70,9 @@ pub(crate) enum Command {
     /// users, queues) is corrupt. The corrupt files are kept beside the repaired ones. Copy the
     /// directory first.
     Repair(DataArgs),
-    Admin(AdminArgs),
-    Backup(BackupArgs),
-    Restore(RestoreArgs),
-    Cluster(ClusterArgs),
-    Ctl(CtlArgs),
     Doctor(DoctorArgs),
     Migrate(MigrateArgs),
-    #[command(hide = true)]
-    Plugins(PluginsArgs),
-    Top(TopArgs),
+    Perf(PerfArgs),
     /// Print a shell completion script: `source <(leveret completion bash)`.
     Completion {
         /// The shell to generate the script for.

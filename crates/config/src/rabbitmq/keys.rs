@@ -5,8 +5,8 @@ use super::auth::{self, AuthKeys};
 use super::oauth2::{self, OAuth2Keys};
 use super::tls::{self, TlsKeys};
 use super::{Translated, new_vhosts, sign_on};
-use crate::additions;
 use crate::load::{leaf, parse_variable, put};
+use crate::{additions, toml_error};
 use toml::{Table, Value};
 
 /// RabbitMQ keys that map directly to a leveret key.
@@ -463,7 +463,7 @@ pub(super) fn assign(
     };
     let mut single = Table::new();
     put(&mut single, path, value.clone());
-    additions::split(single).map_err(|error| error.message().to_owned())?;
+    additions::split(single).map_err(|error| toml_error::in_plain_words(&error, Some(path)))?;
     put(table, path, value);
     Ok(())
 }

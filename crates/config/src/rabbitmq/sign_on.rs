@@ -176,7 +176,7 @@ mod tests {
         }
         for (line, expected) in [
             ("management.oauth.clientid = 'x'", "did you mean `management.oauth.client_id`"),
-            ("management.oauth.enabled = 3", "expected a boolean"),
+            ("management.oauth.enabled = 3", "expected true or false"),
             ("management.oauth.client_secret = 12345", "management.oauth.client_secret"),
             ("management.oauth.enabled = true\namqp.heartbeat = 'x'", "amqp.heartbeat"),
         ] {

@@ -238,7 +238,7 @@ mod tests {
     use crate::migrate::MigrateArgs;
     use crate::plugins::PluginsArgs;
     use crate::top::TopArgs;
-    use crate::verbs::CtlArgs;
+    use crate::verbs::{CtlArgs, QueueArgs};
     use clap::Args;
     use clap::error::ErrorKind;
 
@@ -305,6 +305,7 @@ mod tests {
             command::<ClusterArgs>(),
             command::<MigrateArgs>(),
             command::<PluginsArgs>(),
+            command::<QueueArgs>(),
             command::<TopArgs>(),
         ];
         while let Some(command) = pending.pop() {

@@ -26,29 +26,8 @@ pub(super) enum MessageVerb {
         #[arg(long, value_name = "JSON", default_value = "{}")]
         properties: String,
     },
-    /// Publish the messages in a JSON Lines file to a queue.
-    ///
-    /// Use this to restore the output of `export_messages`, or the messages in the set-aside
-    /// directory of a data directory. Nothing is published if a line is invalid, and the headers
-    /// `CC` and `BCC` send no copy to another queue.
-    PublishFile {
-        /// Name of the queue.
-        queue: String,
-        /// File with one JSON object per line, with the keys `properties`, `payload` and
-        /// `payload_encoding`.
-        file: PathBuf,
-    },
-    /// Show the next messages of a queue without changing it.
-    ///
-    /// Messages appear in delivery order and are not marked as redelivered. At most 10,000 are
-    /// shown; `browse` reaches all of them and can filter.
-    Peek {
-        /// Name of the queue.
-        queue: String,
-        /// Maximum number of messages to show.
-        #[arg(long, value_name = "N", default_value_t = 10)]
-        count: u32,
-    },
+    PublishFile(PublishFileArgs),
+    Peek(PeekArgs),
     /// Fetch messages from a queue; requeues them by default.
     ///
     /// Requeued messages keep their position and are marked as redelivered.
@@ -76,6 +55,33 @@ pub(super) enum MessageVerb {
         /// Message id, as shown by `list_delayed`.
         id: u64,
     },
+}
+
+/// Publish the messages in a JSON Lines file to a queue.
+///
+/// Use this to restore the output of `export_messages`, or the messages in the set-aside
+/// directory of a data directory. Nothing is published if a line is invalid, and the headers
+/// `CC` and `BCC` send no copy to another queue.
+#[derive(Debug, clap::Args)]
+pub(super) struct PublishFileArgs {
+    /// Name of the queue.
+    queue: String,
+    /// File with one JSON object per line, with the keys `properties`, `payload` and
+    /// `payload_encoding`.
+    file: PathBuf,
+}
+
+/// Show the next messages of a queue without changing it.
+///
+/// Messages appear in delivery order and are not marked as redelivered. At most 10,000 are
+/// shown; `browse` reaches all of them and can filter.
+#[derive(Debug, clap::Args)]
+pub(super) struct PeekArgs {
+    /// Name of the queue.
+    queue: String,
+    /// Maximum number of messages to show.
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    count: u32,
 }
 
 /// The `ackmode` values of RabbitMQ's HTTP API.
@@ -122,10 +128,10 @@ impl MessageVerb {
                 options.print_info("Message published");
                 Ok(())
             }
-            Self::PublishFile { queue, file } => {
+            Self::PublishFile(PublishFileArgs { queue, file }) => {
                 super::publish_file::run(options, queue, file).await
             }
-            Self::Peek { queue, count } => {
+            Self::Peek(PeekArgs { queue, count }) => {
                 options.print_info(&format!("Peeking at messages in queue {queue} ..."));
                 let path = format!("/api/leveret/queues/{vhost}/{}/messages", path_segment(queue));
                 let messages = options.target.get(&format!("{path}?count={count}")).await?;

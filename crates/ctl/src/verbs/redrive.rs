@@ -35,39 +35,51 @@ const DELETE: &str = "delete";
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 pub(super) enum RedriveVerb {
-    /// Move dead letters back to their original queues.
-    ///
-    /// Each message returns to the queue that first dead-lettered it, with its original exchange
-    /// and routing key. It is removed only after that queue has accepted it; a message that cannot
-    /// be moved stays and is reported. Ctrl-C cancels the redrive; messages already moved stay
-    /// moved. On a terminal, it shows a count and asks first.
-    Redrive {
-        /// Name of the queue that holds the dead letters.
-        queue: String,
-        /// Move messages to this queue instead, including those that are not dead letters; they
-        /// keep their exchange and routing key.
-        #[arg(long, value_name = "QUEUE")]
-        to: Option<String>,
-        #[command(flatten)]
-        job: JobArgs,
-    },
-    /// Delete selected messages from a queue, without dead-lettering them.
-    ///
-    /// It shows a count and asks first; a script must pass --yes. Messages that arrive after the
-    /// count are never deleted.
-    DeleteMessages {
-        /// Name of the queue.
-        queue: String,
-        #[command(flatten)]
-        job: JobArgs,
-    },
-    /// List the running and recently finished redrives and deletions.
-    ListRedrives,
-    /// Cancel a redrive or a deletion; messages already moved stay moved.
-    CancelRedrive {
-        /// Id of the redrive, as shown by `list_redrives`.
-        id: u64,
-    },
+    Redrive(RedriveArgs),
+    DeleteMessages(DeleteMessagesArgs),
+    ListRedrives(ListRedrivesArgs),
+    CancelRedrive(CancelRedriveArgs),
+}
+
+/// Move dead letters back to their original queues.
+///
+/// Each message returns to the queue that first dead-lettered it, with its original exchange
+/// and routing key. It is removed only after that queue has accepted it; a message that cannot
+/// be moved stays and is reported. Ctrl-C cancels the redrive; messages already moved stay
+/// moved. On a terminal, it shows a count and asks first.
+#[derive(Debug, clap::Args)]
+pub(super) struct RedriveArgs {
+    /// Name of the queue that holds the dead letters.
+    queue: String,
+    /// Move messages to this queue instead, including those that are not dead letters; they
+    /// keep their exchange and routing key.
+    #[arg(long, value_name = "QUEUE")]
+    to: Option<String>,
+    #[command(flatten)]
+    job: JobArgs,
+}
+
+/// Delete selected messages from a queue, without dead-lettering them.
+///
+/// It shows a count and asks first; a script must pass --yes. Messages that arrive after the
+/// count are never deleted.
+#[derive(Debug, clap::Args)]
+pub(super) struct DeleteMessagesArgs {
+    /// Name of the queue.
+    queue: String,
+    #[command(flatten)]
+    job: JobArgs,
+}
+
+/// List the running and recently finished redrives and deletions.
+#[derive(Debug, clap::Args)]
+pub(super) struct ListRedrivesArgs;
+
+/// Cancel a redrive or a deletion; messages already moved stay moved.
+#[derive(Debug, clap::Args)]
+pub(super) struct CancelRedriveArgs {
+    /// Id of the redrive, as shown by `list_redrives`.
+    id: u64,
 }
 
 /// The flags of a verb that starts a job.
@@ -95,7 +107,7 @@ pub(super) struct JobArgs {
 impl RedriveVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
         match self {
-            Self::Redrive { queue, to, job } => {
+            Self::Redrive(RedriveArgs { queue, to, job }) => {
                 let mut request = RedriveRequest { to: to.clone(), ..job.request(options, queue)? };
                 // A redrive has these three as fields of its own, which older brokers know too.
                 let mut take = |key| request.filter.as_mut()?.remove(key);
@@ -105,11 +117,11 @@ impl RedriveVerb {
                 request.older_than = take("older_than").and_then(|seconds| seconds.as_u64());
                 job.run(options, request).await
             }
-            Self::DeleteMessages { queue, job } => {
+            Self::DeleteMessages(DeleteMessagesArgs { queue, job }) => {
                 let action = Some(DELETE.to_owned());
                 job.run(options, RedriveRequest { action, ..job.request(options, queue)? }).await
             }
-            Self::ListRedrives => {
+            Self::ListRedrives(ListRedrivesArgs) => {
                 options.print_info("Listing redrives ...");
                 let columns = [
                     "id", "vhost", "queue", "to", "state", "looked", "total", "moved", "passed",
@@ -123,7 +135,7 @@ impl RedriveVerb {
                 options.print_table(&Table::from_json(&list, &columns));
                 Ok(())
             }
-            Self::CancelRedrive { id } => {
+            Self::CancelRedrive(CancelRedriveArgs { id }) => {
                 options.print_info(&format!("Cancelling redrive {id} ..."));
                 options.target.call(Method::DELETE, &format!("{PATH}/{id}"), None).await.map(drop)
             }

@@ -36,13 +36,7 @@ pub(super) enum ReplicaVerb {
         /// Name of the mirrored queue.
         queue: String,
     },
-    /// Say why a queue is slow or stuck, and what to do.
-    ///
-    /// Looks at consumers, length limits, alarms, disks, followers and the cluster's majority.
-    ExplainQueue {
-        /// Name of the queue.
-        queue: String,
-    },
+    ExplainQueue(ExplainQueueArgs),
     /// Show the replicas of a quorum queue with their log positions.
     QuorumStatus {
         /// Name of the quorum queue.
@@ -95,23 +89,8 @@ pub(super) enum ReplicaVerb {
         #[arg(default_value = "all")]
         kind: String,
     },
-    /// Transfer a queue's leadership to another replica.
-    TransferQueueLeader {
-        /// Name of the queue.
-        queue: String,
-        /// Name of the node whose replica becomes the leader.
-        node: String,
-    },
-    /// Force an out-of-sync replica to lead; can lose messages.
-    ///
-    /// Use this only when no in-sync replica will come back. Messages that only those replicas held
-    /// are lost.
-    PromoteQueue {
-        /// Name of the queue.
-        queue: String,
-        /// Name of the node whose replica becomes the leader.
-        node: String,
-    },
+    TransferQueueLeader(TransferQueueLeaderArgs),
+    PromoteQueue(PromoteQueueArgs),
     /// Exit with 0 if this node can stop without a loss of quorum.
     ///
     /// Fails if a queue or the metadata Raft group depends on this node for its majority.
@@ -120,6 +99,36 @@ pub(super) enum ReplicaVerb {
     ///
     /// Fails if this node leads a mirrored queue that has no in-sync mirror.
     CheckIfNodeIsMirrorSyncCritical,
+}
+
+/// Say why a queue is slow or stuck, and what to do.
+///
+/// Looks at consumers, length limits, alarms, disks, followers and the cluster's majority.
+#[derive(Debug, clap::Args)]
+pub(super) struct ExplainQueueArgs {
+    /// Name of the queue.
+    queue: String,
+}
+
+/// Transfer a queue's leadership to another replica.
+#[derive(Debug, clap::Args)]
+pub(super) struct TransferQueueLeaderArgs {
+    /// Name of the queue.
+    queue: String,
+    /// Name of the node whose replica becomes the leader.
+    node: String,
+}
+
+/// Force an out-of-sync replica to lead; can lose messages.
+///
+/// Use this only when no in-sync replica will come back. Messages that only those replicas held
+/// are lost.
+#[derive(Debug, clap::Args)]
+pub(super) struct PromoteQueueArgs {
+    /// Name of the queue.
+    queue: String,
+    /// Name of the node whose replica becomes the leader.
+    node: String,
 }
 
 /// Selects the queues to which `grow` adds a replica.
@@ -178,7 +187,7 @@ impl ReplicaVerb {
                 format!("Stopping synchronising queue '{queue}' in vhost '{vhost}' ..."),
                 action(queue, "cancel_sync"),
             ),
-            Self::ExplainQueue { queue } => return explain(options, queue).await,
+            Self::ExplainQueue(ExplainQueueArgs { queue }) => return explain(options, queue).await,
             Self::QuorumStatus { queue } => return print_replicas(options, queue, "quorum").await,
             Self::StreamStatus { queue } => return print_replicas(options, queue, "stream").await,
             Self::AddMember { queue, node } => (
@@ -212,11 +221,11 @@ impl ReplicaVerb {
                 "Rebalancing leaders of queues ...".to_owned(),
                 post("/api/rebalance/queues".to_owned(), &json!({})),
             ),
-            Self::TransferQueueLeader { queue, node } => (
+            Self::TransferQueueLeader(TransferQueueLeaderArgs { queue, node }) => (
                 format!("Moving the leader of queue '{queue}' in vhost '{vhost}' to {node} ..."),
                 lead(queue, "leader", node),
             ),
-            Self::PromoteQueue { queue, node } => (
+            Self::PromoteQueue(PromoteQueueArgs { queue, node }) => (
                 format!(
                     "Promoting the replica of queue '{queue}' in vhost '{vhost}' on {node} ..."
                 ),

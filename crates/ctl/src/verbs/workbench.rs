@@ -41,87 +41,107 @@ const COLUMNS: [&str; 11] = [
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 pub(super) enum WorkbenchVerb {
-    /// Search the ready messages and delayed retries of a queue without changing it.
-    ///
-    /// `--formatter json` shows the properties and headers too.
-    Browse {
-        /// Name of the queue.
-        queue: String,
-        /// Maximum number of messages to show.
-        #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
-        count: u32,
-        /// Start at this message id, or at the cursor that an earlier call printed.
-        #[arg(long, value_name = "ID")]
-        from: Option<String>,
-        /// Pass over this many messages first, whether they match or not.
-        #[arg(long, value_name = "N", default_value_t = 0)]
-        skip: u64,
-        /// Show at most this many bytes of each body [default: all].
-        #[arg(long, value_name = "BYTES")]
-        truncate: Option<u64>,
-        #[command(flatten)]
-        filter: MessageFilter,
-    },
-    /// Count the dead letters of a queue by source queue and reason.
-    SummarizeMessages {
-        /// Name of the queue.
-        queue: String,
-        #[command(flatten)]
-        filter: MessageFilter,
-    },
-    /// Write messages to standard output as JSON Lines, without removing them.
-    ///
-    /// `publish_file` publishes such a file, with the exact bodies and header types.
-    ExportMessages {
-        /// Name of the queue.
-        queue: String,
-        #[command(flatten)]
-        filter: MessageFilter,
-    },
-    /// Edit one message and send it back to its original queue.
-    ///
-    /// The message is removed only after that queue has accepted the copy.
-    ReplayMessage {
-        /// Name of the queue that holds the message.
-        queue: String,
-        /// Id of the message, as shown by `browse`.
-        id: String,
-        /// Send the message to this queue instead.
-        #[arg(long, value_name = "QUEUE")]
-        to: Option<String>,
-        /// Replace the body with this text.
-        #[arg(long, value_name = "TEXT")]
-        payload: Option<String>,
-        /// Replace the body with the contents of this file.
-        #[arg(long = "payload-file", value_name = "FILE", conflicts_with = "payload")]
-        payload_file: Option<PathBuf>,
-        /// The properties and headers to change, such as `{"headers": {"x": 1, "y": null}}`; `null`
-        /// removes one.
-        #[arg(long, value_name = "JSON")]
-        properties: Option<String>,
-        /// Leave the original message in its queue.
-        #[arg(long)]
-        keep: bool,
-    },
+    Browse(BrowseArgs),
+    SummarizeMessages(SummarizeMessagesArgs),
+    ExportMessages(ExportMessagesArgs),
+    ReplayMessage(ReplayMessageArgs),
+}
+
+/// Search the ready messages and delayed retries of a queue without changing it.
+///
+/// `--formatter json` shows the properties and headers too.
+#[derive(Debug, clap::Args)]
+pub(super) struct BrowseArgs {
+    /// Name of the queue.
+    queue: String,
+    /// Maximum number of messages to show.
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
+    count: u32,
+    /// Start at this message id, or at the cursor that an earlier call printed.
+    #[arg(long, value_name = "ID")]
+    from: Option<String>,
+    /// Pass over this many messages first, whether they match or not.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    skip: u64,
+    /// Show at most this many bytes of each body [default: all].
+    #[arg(long, value_name = "BYTES")]
+    truncate: Option<u64>,
+    #[command(flatten)]
+    filter: MessageFilter,
+}
+
+/// Count the dead letters of a queue by source queue and reason.
+#[derive(Debug, clap::Args)]
+pub(super) struct SummarizeMessagesArgs {
+    /// Name of the queue.
+    queue: String,
+    #[command(flatten)]
+    filter: MessageFilter,
+}
+
+/// Write messages to standard output as JSON Lines, without removing them.
+///
+/// `publish_file` publishes such a file, with the exact bodies and header types.
+#[derive(Debug, clap::Args)]
+pub(super) struct ExportMessagesArgs {
+    /// Name of the queue.
+    queue: String,
+    #[command(flatten)]
+    filter: MessageFilter,
+}
+
+/// Edit one message and send it back to its original queue.
+///
+/// The message is removed only after that queue has accepted the copy.
+#[derive(Debug, clap::Args)]
+pub(super) struct ReplayMessageArgs {
+    /// Name of the queue that holds the message.
+    queue: String,
+    /// Id of the message, as shown by `browse`.
+    id: String,
+    /// Send the message to this queue instead.
+    #[arg(long, value_name = "QUEUE")]
+    to: Option<String>,
+    /// Replace the body with this text.
+    #[arg(long, value_name = "TEXT")]
+    payload: Option<String>,
+    /// Replace the body with the contents of this file.
+    #[arg(long = "payload-file", value_name = "FILE", conflicts_with = "payload")]
+    payload_file: Option<PathBuf>,
+    /// The properties and headers to change, such as `{"headers": {"x": 1, "y": null}}`; `null`
+    /// removes one.
+    #[arg(long, value_name = "JSON")]
+    properties: Option<String>,
+    /// Leave the original message in its queue.
+    #[arg(long)]
+    keep: bool,
 }
 
 impl WorkbenchVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
         match self {
-            Self::Browse { queue, count, from, skip, truncate, filter } => {
+            Self::Browse(BrowseArgs { queue, count, from, skip, truncate, filter }) => {
                 options.print_info(&format!("Browsing messages in queue {queue} ..."));
                 let mut pages = Pages::new(options, queue, "browse", filter)?;
                 (pages.from, pages.skip) = (from.clone(), *skip);
                 browse(pages, *count as usize, *truncate).await
             }
-            Self::SummarizeMessages { queue, filter } => {
+            Self::SummarizeMessages(SummarizeMessagesArgs { queue, filter }) => {
                 options.print_info(&format!("Summarizing messages in queue {queue} ..."));
                 summarize(Pages::new(options, queue, "summary", filter)?).await
             }
-            Self::ExportMessages { queue, filter } => {
+            Self::ExportMessages(ExportMessagesArgs { queue, filter }) => {
                 export(Pages::new(options, queue, "browse", filter)?).await
             }
-            Self::ReplayMessage { queue, id, to, payload, payload_file, properties, keep } => {
+            Self::ReplayMessage(ReplayMessageArgs {
+                queue,
+                id,
+                to,
+                payload,
+                payload_file,
+                properties,
+                keep,
+            }) => {
                 let payload = match payload_file {
                     Some(file) => Some(
                         std::fs::read(file)

@@ -33,13 +33,13 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 /// Runs the command given by the process arguments and returns its exit code: 0 on success, 1 on
-/// failure, 2 for a usage error, and 130 after a second interrupt. `leveret ctl` also uses
-/// rabbitmqctl's exit codes.
+/// failure, 2 for a usage error, and 130 after a second interrupt. `leveret ctl` and
+/// `leveret queue` also use rabbitmqctl's exit codes.
 #[must_use]
 pub fn run() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(error) => return show_usage(&error),
+        Err(error) => return show_usage(error),
     };
     let done = match cli.command {
         Command::Serve(options) => serve(&options),
@@ -51,6 +51,7 @@ pub fn run() -> ExitCode {
         Command::Config { command } => config_commands::run(&command),
         Command::Cluster(options) => cluster::run(options, local_host()),
         Command::Ctl(options) => verbs::run(options.with_hasher(hash_password), local_host()),
+        Command::Queue(options) => verbs::run(options.into_ctl(), local_host()),
         Command::Doctor(options) => Ok(leveret_doctor::run(&options, doctor_host())),
         Command::Migrate(options) => leveret_doctor::refuse_as_source(options.source())
             .and_then(|()| migrate::run(options, local_host())),
@@ -72,14 +73,17 @@ pub fn run() -> ExitCode {
     })
 }
 
-/// Prints the requested help or the usage error. For `leveret ctl` and `leveret plugins`, a usage
-/// error has rabbitmqctl's exit code.
-fn show_usage(error: &clap::Error) -> ExitCode {
+/// Prints the requested help or the usage error. For `ctl`, `queue` and `plugins`, a usage error
+/// has rabbitmqctl's exit code.
+fn show_usage(mut error: clap::Error) -> ExitCode {
+    let first_word = std::env::args_os().nth(1);
+    cli::help::rank_suggestions(&mut error, first_word.as_deref());
     let _ = error.print();
     if !error.use_stderr() {
         return ExitCode::SUCCESS;
     }
-    let for_ctl = std::env::args_os().nth(1).is_some_and(|word| word == "ctl" || word == "plugins");
+    let for_ctl =
+        first_word.is_some_and(|word| matches!(word.to_str(), Some("ctl" | "queue" | "plugins")));
     ExitCode::from(if for_ctl { USAGE } else { 2 })
 }
 

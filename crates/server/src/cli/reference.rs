@@ -14,7 +14,7 @@ const HEAD: &str = "\
 The options of a command that has subcommands apply to all of them.
 
 The exit code is 0 on success, 1 on failure, 2 for a usage error, and 130 after a second interrupt.
-`leveret ctl` also uses rabbitmqctl's exit codes.
+`leveret ctl` and `leveret queue` also use rabbitmqctl's exit codes.
 
 | Command | Description |
 |---|---|
@@ -29,9 +29,24 @@ fn page() -> String {
         writeln!(page, "| [`{name}`](#leveret-{name}) | {about} |").unwrap();
     }
     for command in subcommands(&root) {
-        section(&mut page, command, &root, &[]);
+        match command.get_name() {
+            "queue" => queue_section(&mut page, command),
+            _ => section(&mut page, command, &root, &[]),
+        }
     }
     page
+}
+
+/// Writes the section of `leveret queue`, which links each verb to its equivalent in `leveret ctl`.
+fn queue_section(page: &mut String, queue: &Command) {
+    let about = paragraph(queue.get_long_about());
+    write!(page, "\n## leveret queue\n\n`leveret queue [OPTIONS] <COMMAND>`\n\n{about}\n").unwrap();
+    page.push_str("\n| Command | Description | Same as |\n|---|---|---|\n");
+    for verb in subcommands(queue) {
+        let (name, about) = (verb.get_name(), cell(verb.get_about()));
+        let in_ctl = verb.get_all_aliases().next().unwrap_or(name);
+        writeln!(page, "| `{name}` | {about} | [`ctl {in_ctl}`](#leveret-ctl-{in_ctl}) |").unwrap();
+    }
 }
 
 fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {

@@ -1,5 +1,6 @@
 //! Serves a router over HTTP/1, with or without TLS. Limits the number of connections, the time to
-//! send request headers and the time for which a response may stay unread.
+//! send request headers and the time for which a response may stay unread. Logs each request
+//! at the `debug` level.
 
 use crate::monitor::resources;
 use crate::net::connection_task::Peer;
@@ -13,7 +14,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use leveret_management::Client;
+use leveret_management::{Client, redact_path};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
@@ -103,7 +104,15 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(client);
-        router.call(request)
+        let (method, uri) = (request.method().clone(), request.uri().clone());
+        let response = router.call(request);
+        async move {
+            response.await.inspect(|response| {
+                let status = response.status().as_u16();
+                // The query and the headers are left out, because they can contain tokens.
+                debug!(%client, %method, path = &*redact_path(uri.path()), status, "HTTP request");
+            })
+        }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
