@@ -461,8 +461,8 @@ pub struct Cluster {
     /// two data nodes tolerate the loss of one.
     pub role: ClusterRole,
     /// Highest feature level that this broker, or its cluster, may reach; 255 means no limit. Set
-    /// it before the first start of a new release to keep a rollback possible: 1 for 0.2.0, and 0
-    /// for 0.1.0. In a cluster, one node is enough. It never lowers the level.
+    /// it before the first start of a new release to keep a rollback possible: use the level of the
+    /// old release. In a cluster, one node is enough. It never lowers the level.
     pub feature_level_max: u8,
     /// Mutual TLS between nodes. A node whose certificate is not signed by a listed CA is rejected.
     /// Set all three files on all nodes, or on none. SIGHUP reads them again; turning TLS on or off
