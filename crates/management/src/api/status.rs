@@ -72,7 +72,7 @@ struct Deprecated {
     is_used: fn(&Topology) -> bool,
 }
 
-/// All deprecated features are permitted: leveret supports what any RabbitMQ since 3.8 supports.
+/// The deprecated features that leveret reports. It permits all of them.
 const DEPRECATED: [Deprecated; 5] = [
     Deprecated { name: "classic_queue_mirroring", is_used: mirrors },
     Deprecated { name: "global_qos", is_used: never },
