@@ -41,7 +41,6 @@ Start a broker with `leveret serve`, then connect with any AMQP 0-9-1 client.
 
 /// The top-level commands, in the order of `--help`. A new one also needs a task in `help`.
 #[derive(Debug, Subcommand)]
-#[expect(clippy::large_enum_variant, reason = "a process has one command")]
 pub(crate) enum Command {
     /// Run the broker in the foreground.
     Serve(Serve),
