@@ -99,6 +99,7 @@ fn invalid_joins_are_refused_with_a_reason() {
     let seed = first.address.to_string();
     let refused = second.cluster_err(&["join", &seed]);
     assert!(refused.contains("belongs to no cluster"), "{refused}");
+    assert!(refused.contains("`leveret cluster init`"), "{refused}");
     first.cluster_ok(&["init"]);
     let refused = first.cluster_err(&["init"]);
     assert!(refused.contains("already"), "{refused}");

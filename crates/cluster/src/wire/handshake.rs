@@ -113,9 +113,7 @@ pub enum HandshakeRefusal {
     #[error("a node name must not exceed {NAME_BYTES_MAX} bytes")]
     Name,
     /// The called node is not in any cluster.
-    #[error(
-        "the called node belongs to no cluster that node '{name}' could join; run `leveret cluster init` on it first"
-    )]
+    #[error("the called node belongs to no cluster yet, so node '{name}' cannot connect to it")]
     NoCluster {
         /// The name of the refused node.
         name: Arc<str>,

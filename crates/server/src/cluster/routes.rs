@@ -21,8 +21,11 @@ use leveret_cluster::ids::NodeId;
 use leveret_cluster::metadata::{
     ClusterCommand, ClusterReply, FeatureLevel, MetadataError, NodeRole,
 };
-use leveret_cluster::transport::Transport;
-use leveret_cluster::{ClusterCommandError, LevelBlocker, MetaConsensus as _, RaftConsensus};
+use leveret_cluster::transport::{HandshakeError, Transport};
+use leveret_cluster::wire::HandshakeRefusal;
+use leveret_cluster::{
+    ClusterCommandError, JoinError, LevelBlocker, MetaConsensus as _, RaftConsensus,
+};
 use leveret_ctl::control_api::{
     FORGET, INIT, JOIN, LEAVE, Named, STATUS, Seed, TRANSFER, UNREACHABLE,
 };
@@ -155,8 +158,21 @@ async fn join(
         ));
     }
     check_level(settings, &seed, control.level_max()).await?;
-    let joined = settings.join(&seed).await.map_err(|error| Rejection::new(error.to_string()))?;
+    let joined = settings.join(&seed).await.map_err(|error| explain_failed_join(&error))?;
     control.become_node(&joined)
+}
+
+/// Adds advice that only suits an operator's join. Members get the same refusal from a node that
+/// is about to replace one of them, where `init` would found a second cluster.
+fn explain_failed_join(error: &JoinError) -> Rejection {
+    let advice = match error {
+        JoinError::Greet(HandshakeError::Refused {
+            refused: HandshakeRefusal::NoCluster { .. },
+            ..
+        }) => "; name a member, or run `leveret cluster init` on it if no cluster exists yet",
+        _ => "",
+    };
+    Rejection::new(format!("{error}{advice}"))
 }
 
 async fn leave(State(control): State<ClusterControl>) -> Result<Json<Value>, Rejection> {
