@@ -28,8 +28,8 @@ RESOLUTION = 0.002
 
 def poison_messages(run):
     """The documented policy bounds a worker that already loops, on a queue that already exists."""
-    readme = (Path(__file__).parents[2] / "docs/patterns/README.md").read_text()
-    policy = json.loads(re.search(r"set_policy retries \S+ '(\{.*?\})'", readme, re.DOTALL)[1])
+    guide = (Path(__file__).parents[2] / "docs/guide/retries.md").read_text()
+    policy = json.loads(re.search(r"set_policy retries \S+ '(\{.*?\})'", guide, re.DOTALL)[1])
     limit, backoff = policy["requeue-limit"], policy["delayed-retry-min"] / 1000
     policy_is_set, failed_over = threading.Event(), threading.Event()
 
