@@ -64,6 +64,16 @@ fn dashboard_and_alerts_query_only_exported_series() {
 }
 
 #[test]
+fn reference_lists_every_alert() {
+    let page = read("../docs/reference/metrics.md");
+    let (_, table) = page.split_once("\n## Alerts\n").unwrap();
+    for rule in alert_rules() {
+        let name = rule["alert"].as_str().unwrap().strip_prefix("Leveret").unwrap();
+        assert!(table.contains(&format!("`{name}`")), "{name} is not listed");
+    }
+}
+
+#[test]
 fn every_alert_has_a_passing_promtool_test() {
     let tests = read("prometheus-alerts.test.yaml");
     for rule in alert_rules() {
