@@ -137,7 +137,7 @@ fn errors_have_line_numbers_and_suggestions() {
         (
             "number",
             "\n\nheartbeat = often\n",
-            "rabbitmq.conf:3: invalid type: string \"often\", expected a whole number of seconds",
+            "rabbitmq.conf:3: invalid type: string \"often\", expected a whole number of seconds up to 65535",
         ),
         (
             "truth",
