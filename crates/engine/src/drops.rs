@@ -3,8 +3,13 @@
 //! Only the node that decides on a drop reports it. Applying an op on a follower or during recovery
 //! reports nothing, so a cluster counts each drop once.
 
+mod runs;
+
 use crate::queue::storage::ops::DropReason;
 use std::sync::Arc;
+
+#[doc(hidden)]
+pub use runs::{DropDetail, DroppedRuns};
 
 /// How many recent entries of a batch are searched for one to merge with.
 const MERGE_DEPTH: usize = 4;

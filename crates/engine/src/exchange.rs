@@ -182,6 +182,11 @@ impl Exchange {
         self.exchange_type().name()
     }
 
+    /// Returns the type by which it routes, which for a delayed message exchange is another one.
+    pub(crate) fn routing_kind(&self) -> ExchangeKind {
+        check::delayed_kind(&self.arguments).filter(|_| self.kind.delays()).unwrap_or(self.kind)
+    }
+
     /// Returns the resource name used in error texts.
     #[must_use]
     pub fn resource(&self) -> ResourceName {

@@ -25,6 +25,7 @@ mod backpressure;
 mod coordinator;
 mod deaths;
 pub mod delivery;
+mod discards;
 pub mod effects;
 pub mod features;
 mod identity;

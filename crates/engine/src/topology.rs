@@ -24,6 +24,8 @@ mod patterns;
 mod policies;
 mod queues;
 mod rehearsal;
+#[doc(hidden)]
+pub mod route_test;
 mod snapshot;
 mod transient;
 mod users;

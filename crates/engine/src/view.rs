@@ -8,6 +8,7 @@ mod diagnostics;
 mod links;
 mod protocols;
 mod redrive;
+mod whereabouts;
 mod workbench;
 
 use crate::auth::{LoginCounts, LoginRequest, LoginResult, User};
@@ -48,6 +49,8 @@ pub use redrive::{
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
+#[doc(hidden)]
+pub use whereabouts::{DropGroup, DropPublisher, DropQuery, DropSample, MessageState, Whereabouts};
 pub use workbench::{
     JobDetails, JobScope, MessageFilter, QueueOutline, Replay, Replayed, Scan, Scanned, Visitor,
     Workbench, WorkbenchError,
@@ -324,6 +327,11 @@ pub trait Proposer: Send + Sync {
     fn redrive(&self, wanted: Redrive) -> Option<u64>;
     /// Returns the operations on chosen messages, if the broker has them.
     fn workbench(&self) -> Option<Arc<dyn Workbench>> {
+        None
+    }
+    /// Returns the search for messages and their drops, if the broker has it.
+    #[doc(hidden)]
+    fn whereabouts(&self) -> Option<Arc<dyn Whereabouts>> {
         None
     }
     /// Returns the shovels and federation links, if the broker runs them.

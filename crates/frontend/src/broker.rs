@@ -124,6 +124,18 @@ pub trait Broker {
     /// Reports that a message published to `exchange` reached no queue and is not returned.
     fn dropped(&mut self, _vhost: &Arc<str>, _exchange: &[u8], _cause: DropCause) {}
 
+    /// Like [`dropped`](Broker::dropped), which it calls by default, with the message itself.
+    #[doc(hidden)]
+    fn dropped_message(
+        &mut self,
+        vhost: &Arc<str>,
+        exchange: &[u8],
+        _record: &NewRecord<'_>,
+        cause: DropCause,
+    ) {
+        self.dropped(vhost, exchange, cause);
+    }
+
     /// Reports that an error has closed a channel, for the log.
     fn channel_failed(&mut self, _exception: &ChannelException<'_>) {}
 

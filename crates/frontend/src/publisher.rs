@@ -313,8 +313,8 @@ impl Publisher {
         if targets.is_empty() && mandatory {
             context.hooks.return_message(message.address, record);
         } else if targets.is_empty() {
-            let (exchange, _) = message.names();
-            context.broker.dropped(&context.client.vhost, exchange, screening.drop_cause());
+            let ((exchange, _), cause) = (message.names(), screening.drop_cause());
+            context.broker.dropped_message(&context.client.vhost, exchange, record, cause);
         }
         let mut confirm = self.confirms.as_mut().map(|confirms| {
             let exchange = context.stats.current_exchange();

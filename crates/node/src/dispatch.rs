@@ -76,6 +76,9 @@ impl Dispatcher {
             let Some(deletion) = turn.deletes.pop() else { break };
             self.deletions.propose_deletion(deletion, turn.now);
         }
+        if let Some(samples) = turn.drop_samples.take() {
+            self.stats.describe_drops(*samples, turn.now);
+        }
         for dropped in turn.fx.dropped.drain(..) {
             self.stats.drops().record(dropped, turn.now);
         }

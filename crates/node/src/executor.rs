@@ -11,6 +11,7 @@ use std::sync::Arc;
 use leveret_cluster::ids::ProducerId;
 use leveret_cluster::replication;
 use leveret_cluster::wire::proxy::ProxyEvent;
+use leveret_engine::drops::DropDetail;
 use leveret_engine::{Confirm, ConfirmOutcome, ConsumerId, Effects, Queue, QueueId, Timestamp};
 use leveret_frontend::Event;
 
@@ -80,6 +81,12 @@ impl QueueExecutor {
         })
     }
 
+    /// Returns how many dropped messages a call collects.
+    #[inline]
+    pub(crate) fn drop_detail(&self) -> DropDetail {
+        if self.stats.spans().sampler().is_none() { DropDetail::Sampled } else { DropDetail::Traced }
+    }
+
     pub(crate) fn store_tasks(&self) -> &StoreTasks {
         &self.store_tasks
     }
@@ -105,6 +112,7 @@ impl QueueExecutor {
             queue.raise_format(self.peers.queue_format());
             let throttle = self.state.letter_throttle();
             queue.throttle_letters(throttle.is_on());
+            queue.set_drop_detail(self.drop_detail());
             debug_assert!(queue.emitted_ops().is_empty(), "a queue was unlocked with ops to log");
             if queue.emitted_ops().is_empty() {
                 queue.swap_ops(&mut turn.ops);
@@ -143,6 +151,9 @@ impl QueueExecutor {
             }
             if !turn.fx.dead_letters.is_empty() || !turn.fx.due.is_empty() {
                 self.append_to_outbox(cell, turn);
+            }
+            if let Some(runs) = queue.take_dropped() {
+                turn.drop_samples().add(cell.id, (queue.vhost(), queue.name()), runs);
             }
             (
                 result,

@@ -106,5 +106,7 @@ pub use renamed::{CopiesError, Load, OldCopy, Sealed, SlowWork, Taken, Untold};
 #[doc(hidden)]
 pub use replication::Scrub;
 pub use state::{ChunkLoad, DemandObserver, DemandWatch, Endpoints, Leads, LinkWatch, Membership};
+#[doc(hidden)]
+pub use stats::DropSpan;
 pub use stats::{Span, Spans, Step, distribution};
 pub use views::{Peeked, QueueBrowser};

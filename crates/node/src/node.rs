@@ -131,7 +131,7 @@ impl Node {
             &executor, &replicas, &leader, &origin, &coordinator, &router, &dispatcher,
         );
         let views = NodeViews::new(&state, &stats, &auth);
-        let admin = QueueAdmin::new(&state, &executor, &dispatcher, now);
+        let admin = QueueAdmin::new(&state, &stats, &executor, &dispatcher, now);
         let commit =
             GroupCommit::new(&state, &remote, &executor, &replicas, &leader, &origin, &dispatcher);
         let clients = ClientServices::new(

@@ -6,6 +6,7 @@ mod connections;
 mod consumer;
 mod demand;
 mod disk;
+mod drop_samples;
 mod exchanges;
 mod id_map;
 mod ids;
@@ -31,7 +32,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use leveret_cluster::limits::Limits;
-use leveret_engine::drops::DropCause;
+use leveret_engine::drops::{DropCause, DroppedRuns};
 use leveret_engine::settings::DeliveryLimitRules;
 use leveret_engine::topology::RouteVersions;
 use leveret_engine::{Confirm, QueueId, QueueMeta, Timestamp, Topology};
@@ -53,6 +54,7 @@ pub use self::connections::Endpoints;
 pub(crate) use self::connections::{ConnectionDetails, ConnectionHandle, SentTotals};
 pub(crate) use self::consumer::{ProxyConsumer, decode_delivery, weight};
 pub use self::demand::{DemandObserver, DemandWatch};
+pub(crate) use self::drop_samples::{DropSamples, SiteSamples};
 pub(crate) use self::exchanges::ExchangeCell;
 pub(crate) use self::id_map::IdMap;
 pub(crate) use self::ids::{
@@ -315,6 +317,22 @@ impl NodeState {
         match self.queue_meta(queue) {
             Some(meta) => turn.record_drop(&meta.vhost, &meta.name, cause, n),
             None => turn.record_drop(&"".into(), &format!("#{}", queue.0).into(), cause, n),
+        }
+    }
+
+    /// Collects the publishes that a queue's leader has refused, so that they are described.
+    pub(crate) fn sample_refused(
+        &self,
+        queue: QueueId,
+        (runs, publisher): (DroppedRuns, Option<Arc<ConnectionHandle>>),
+        turn: &mut Turn<'_>,
+    ) {
+        if !runs.is_empty()
+            && let Some(meta) = self.queue_meta(queue)
+        {
+            let samples = turn.drop_samples();
+            samples.add(queue, (&meta.vhost, &meta.name), runs);
+            publisher.iter().for_each(|publisher| samples.attribute(queue, publisher));
         }
     }
 

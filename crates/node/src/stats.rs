@@ -4,11 +4,14 @@ mod connections;
 mod deaths;
 mod drops;
 mod exchanges;
+mod removals;
 mod spans;
 mod stages;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use leveret_engine::Timestamp;
 
 use self::connections::ConnectionTotals;
 use self::deaths::DeathCounters;
@@ -16,10 +19,11 @@ use self::drops::DropLog;
 use self::exchanges::ExchangeStats;
 use self::spans::SpanTable;
 use self::stages::StageTimes;
-use crate::state::NodeState;
+use crate::state::{DropSamples, NodeState};
 
 pub(crate) use self::connections::Counters;
-pub use self::spans::{Span, Spans, Step};
+pub(crate) use self::removals::{is_removal, log_purge, log_removal};
+pub use self::spans::{DropSpan, Span, Spans, Step};
 pub use self::stages::distribution;
 
 /// The statistics of a node.
@@ -55,6 +59,15 @@ impl Stats {
 
     pub(crate) fn drops(&self) -> &DropLog {
         &self.drops
+    }
+
+    /// Adds the dropped messages of a turn to the recent drops, and ends their traces.
+    #[cold]
+    pub(crate) fn describe_drops(&self, samples: DropSamples, now: Timestamp) {
+        for samples in samples.into_sites() {
+            self.drops.sample(&samples, now);
+            self.spans.note_drops(&samples, now);
+        }
     }
 
     pub(crate) fn exchanges(&self) -> &ExchangeStats {

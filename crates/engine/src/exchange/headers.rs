@@ -6,6 +6,7 @@
 // rabbitmq: headers exchange
 
 mod criteria;
+pub(crate) mod explain;
 mod value;
 
 use super::targets::{Target, TargetSet};

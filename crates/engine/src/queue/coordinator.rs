@@ -13,6 +13,7 @@ mod publish;
 mod settle;
 mod storage;
 
+use crate::drops::DropDetail;
 use crate::exchange::deduplication::KeySource;
 use crate::format::QueueFormat;
 use crate::ids::{QueueId, SeqRange};
@@ -22,6 +23,7 @@ use crate::queue::delivery::consumers::Consumers;
 use crate::queue::delivery::failover::ConsumerWait;
 use crate::queue::delivery::requeued::RequeueOrder;
 use crate::queue::delivery::resting;
+use crate::queue::discards::Discards;
 use crate::queue::effects::{DeleteCause, Effects};
 use crate::queue::features::deduplication::DeduplicationWindow;
 use crate::queue::features::groups::Groups;
@@ -33,7 +35,7 @@ use crate::queue::features::{expiry, steps};
 use crate::queue::identity::Identity;
 use crate::queue::latency::LatencySampler;
 use crate::queue::replica::Replica;
-use crate::queue::stats::{Discarded, QueueStats};
+use crate::queue::stats::QueueStats;
 use crate::queue::storage::disk::Disk;
 use crate::queue::storage::log::OpLog;
 use crate::queue::storage::messages::Messages;
@@ -67,10 +69,11 @@ pub struct Queue {
     /// `None` unless the queue is a stream.
     stream: Option<Box<Segments>>,
     stats: QueueStats,
-    /// `None` until a message is discarded.
-    discarded: Option<Box<Discarded>>,
+    discards: Discards,
     latency: LatencySampler,
     progress: Progress,
+    /// How many dropped messages are collected for [`Queue::take_dropped`].
+    drop_detail: DropDetail,
     /// Whether a disk alarm holds back letters.
     letter_flow: LetterFlow,
     /// Quorum queues only: the number of unsettled messages fetched with `basic.get`.
@@ -129,9 +132,10 @@ impl Queue {
             dedup,
             stream,
             stats: QueueStats::default(),
-            discarded: None,
+            discards: Discards::default(),
             latency: LatencySampler::default(),
             progress: Progress::new(now),
+            drop_detail: DropDetail::Counted,
             letter_flow: LetterFlow::Free,
             unsettled_gets: 0,
             is_rejecting: false,

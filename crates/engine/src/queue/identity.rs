@@ -4,8 +4,7 @@
 use crate::drops::{DropCause, Dropped};
 use crate::exchange::history;
 use crate::ids::QueueId;
-use crate::queue::effects::{ConfirmOutcome, ConfirmRun, Effects, confirms_for, n_unconfirmed};
-use std::ops::Range;
+use crate::queue::effects::Effects;
 use std::sync::Arc;
 
 #[derive(Clone, Debug)]
@@ -16,23 +15,16 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// Reports `n` messages as dropped. The queue of a recent-history exchange reports nothing: it
+    /// Whether the queue reports its drops. The queue of a recent-history exchange does not: it
     /// holds copies of messages that were routed.
-    pub(super) fn report_drop(&self, cause: DropCause, n: u64, fx: &mut Effects) {
-        if !history::is_queue(&self.name) {
-            Dropped::in_queue(&mut fx.dropped, (&self.vhost, &self.name), cause, n);
-        }
+    pub(super) fn reports_drops(&self) -> bool {
+        !history::is_queue(&self.name)
     }
 
-    /// Refuses records. Those without a publisher confirm are reported as dropped, because their
-    /// publisher is not notified.
-    pub(super) fn refuse_records(
-        &self,
-        confirms: &[ConfirmRun],
-        records: Range<u32>,
-        fx: &mut Effects,
-    ) {
-        self.report_drop(DropCause::Refused, n_unconfirmed(confirms, records.clone()), fx);
-        fx.settled.extend(confirms_for(confirms, records, ConfirmOutcome::Rejected));
+    /// Reports `n` messages as dropped.
+    pub(super) fn report_drop(&self, cause: DropCause, n: u64, fx: &mut Effects) {
+        if self.reports_drops() {
+            Dropped::in_queue(&mut fx.dropped, (&self.vhost, &self.name), cause, n);
+        }
     }
 }

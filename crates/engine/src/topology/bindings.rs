@@ -68,9 +68,17 @@ pub struct Binding {
     pub durable: bool,
 }
 
+type BindingParts<'a> = (Target, &'a Arc<[u8]>, Option<&'a Arc<[u8]>>);
+
 impl Bindings {
     pub(super) fn len(&self) -> usize {
         self.slots.len()
+    }
+
+    /// Returns the destination, the key and the encoded arguments of a binding.
+    pub(super) fn parts(&self, slot: u32) -> Option<BindingParts<'_>> {
+        let Identity { target, key, arguments, .. } = &self.slots.get(slot)?.identity;
+        Some((*target, key, arguments.as_ref()))
     }
 }
 

@@ -11,6 +11,7 @@ mod origins;
 mod patterns;
 mod policies;
 mod records;
+mod route_test;
 mod snapshot;
 mod versions;
 

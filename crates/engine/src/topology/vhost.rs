@@ -287,7 +287,8 @@ impl Vhost {
         true
     }
 
-    fn route_through(
+    /// Routes a message through one exchange, and leaves its destinations in `out.targets`.
+    pub(super) fn route_through(
         &self,
         exchange: u32,
         message: &Routable<'_>,
@@ -346,6 +347,6 @@ impl Vhost {
 }
 
 /// Returns whether a routing key names a backing queue, which the default exchange does not reach.
-fn is_backing_queue_name(key: &[u8]) -> bool {
+pub(super) fn is_backing_queue_name(key: &[u8]) -> bool {
     [delay::PREFIX, history::PREFIX].iter().any(|prefix| key.starts_with(prefix.as_bytes()))
 }

@@ -160,7 +160,8 @@ impl Publisher {
         if let Some(confirms) = &mut self.confirms {
             confirms.register_refused();
         } else if !message.mandatory {
-            context.broker.dropped(&context.client.vhost, message.names().0, DropCause::Refused);
+            let (vhost, exchange) = (&context.client.vhost, message.names().0);
+            context.broker.dropped_message(vhost, exchange, record, DropCause::Refused);
         }
     }
 
@@ -184,7 +185,8 @@ impl Publisher {
         }
         if !context.broker.reply(token, &record) {
             context.stats.count(context.client, |counters| counters.drop_unroutable += 1);
-            context.broker.dropped(&context.client.vhost, b"", DropCause::Unroutable);
+            let vhost = &context.client.vhost;
+            context.broker.dropped_message(vhost, b"", &record, DropCause::Unroutable);
         }
         if let Some(confirms) = &mut self.confirms {
             confirms.register(context.stats.current_exchange(), 0);

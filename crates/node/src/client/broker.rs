@@ -28,6 +28,7 @@ use super::batch::{Batches, Push, QueueBatch};
 use super::commands::ClientCommands;
 use crate::proxy::{PendingRequest, RequestKind};
 use crate::state::{ConnectionHandle, QueueCell, Removal, Retry, Turn, declare_counts};
+use crate::stats::log_purge;
 
 /// The bytes that a message adds to [`Turn::backlog_bytes`] besides its body: about the size of its
 /// frames.
@@ -421,6 +422,18 @@ impl Broker for NodeBroker<'_, '_> {
         Dropped::at_exchange(self.turn.dropped(), vhost, exchange, cause);
     }
 
+    fn dropped_message(
+        &mut self,
+        vhost: &Arc<str>,
+        exchange: &[u8],
+        record: &NewRecord<'_>,
+        cause: DropCause,
+    ) {
+        self.dropped(vhost, exchange, cause);
+        let runs = self.turn.drop_samples().of_exchange(vhost, exchange, self.handle);
+        runs.copy(self.services.executor.drop_detail(), cause, |block| block.push(record));
+    }
+
     #[cold]
     fn channel_failed(&mut self, exception: &ChannelException<'_>) {
         // The task's span names the connection, but gets the user and vhost only after a turn.
@@ -550,6 +563,9 @@ impl Broker for NodeBroker<'_, '_> {
             }
             Call::Purge { queue } => {
                 let purged = self.with_live_queue(queue, |queue, fx| Ok(queue.purge(fx)));
+                if let Some(Ok(n)) = purged {
+                    log_purge(&self.services.state, self.handle, queue, n);
+                }
                 Answer::Purged(purged.unwrap_or(Ok(0)))
             }
             Call::Counts { queue } if !self.services.peers.leads(queue) => {
@@ -659,6 +675,9 @@ fn flush_publishes(
         queue.publish_as(incoming, publisher.attempt(), now, fx);
         queue.needs_backpressure(now)
     });
+    if let Some(samples) = &mut turn.drop_samples {
+        samples.attribute(batch.cell.id, publisher);
+    }
     batch.settles.drain(..early);
     if needs_backpressure {
         turn.backlog_bytes += bytes;

@@ -19,6 +19,7 @@ use crate::metadata::MetadataApplier;
 use crate::proposals::{MetadataProposer, PeerAcks, check_delete, delete_command};
 use crate::proxy::{OriginProxy, PendingRequest, ProxyCoordinator, RequestKind};
 use crate::state::{ConnectionHandle, NodeState, Peers, QueueCell, Retry, Turn, declare_counts};
+use crate::stats::{is_removal, log_removal};
 
 /// Proposes the topology changes of clients, and answers them at once or when they are applied.
 pub(crate) struct ClientCommands {
@@ -71,6 +72,13 @@ impl ClientCommands {
         + Sync
         + 'static,
     ) -> Option<Answer> {
+        let removal = is_removal(&command).then(|| Arc::new((Arc::clone(handle), command.clone())));
+        let reply = move |this: &Self, proposed: ProposalResult, now: Timestamp| {
+            if let (Some((handle, command)), Ok(outcome)) = (removal.as_deref(), &proposed) {
+                log_removal(handle, command, outcome);
+            }
+            reply(this, proposed, now)
+        };
         let command = match handle.details() {
             Some(client) => command.by(&client.connection.user),
             None => command,

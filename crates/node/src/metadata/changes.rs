@@ -204,6 +204,10 @@ impl ChangeHandler {
             FollowUp::Publish(event) => self.events.publish_event(event, &mut turn),
             FollowUp::Replay(replay) => self.router.replay(&replay, &mut turn),
             FollowUp::Disconnect { clients, text } => {
+                if let Clients::Vhost(name) = &clients {
+                    // Only now, because closing its queues has recorded more drops.
+                    self.stats.drops().forget_vhost(name);
+                }
                 self.state.connections().close_where(&text, |details| match &clients {
                     Clients::Vhost(name) => details.connection.vhost == *name,
                     Clients::User(name) => details.connection.user == *name,
@@ -215,7 +219,7 @@ impl ChangeHandler {
 
     /// Forwards the dead letters of a queue that is being deleted, and reports its other messages
     /// as dropped. A letter in flight is reported if it fails. Only the leader does this.
-    fn report_deletion(&self, cell: &QueueCell, queue: &Queue, fx: &mut Effects) {
+    fn report_deletion(&self, cell: &QueueCell, queue: &mut Queue, fx: &mut Effects) {
         if !queue.is_leader() {
             return;
         }
@@ -226,6 +230,6 @@ impl ChangeHandler {
             let (vhost, name) = (Arc::clone(queue.vhost()), Arc::clone(queue.name()));
             self.state.letters().note_deleted(cell.id, DeletedSource { vhost, name, cause });
         }
-        queue.report_drop(cause, queue.n_messages() - n_in_flight, fx);
+        queue.report_deleted(cause, queue.n_messages() - n_in_flight, fx);
     }
 }

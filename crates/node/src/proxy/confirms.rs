@@ -82,7 +82,7 @@ impl ConfirmRelay {
     ) {
         let Some(proxy) = self.proxies.get(queue) else { return };
         let mut confirms = Vec::new();
-        let (ended, n_dropped) = {
+        let (ended, n_dropped, refused) = {
             let mut state = proxy.state.lock();
             let connection = connection_of(producer);
             let publisher = state.producers.get_mut(&connection);
@@ -91,15 +91,17 @@ impl ConfirmRelay {
             };
             publisher.confirm(first, n, outcome, &mut confirms);
             let (ended, n_dropped) = (publisher.is_over(), publisher.take_dropped());
+            let refused = (n_dropped > 0).then(|| publisher.take_refused());
             if ended {
                 state.producers.remove(&connection);
             }
-            (ended, n_dropped)
+            (ended, n_dropped, refused)
         };
         let is_dead_lettered = || {
             self.state.queue_meta(queue).is_some_and(|meta| meta.settings.dead_letters_refused())
         };
-        if n_dropped > 0 && !is_dead_lettered() {
+        if let Some(refused) = refused.filter(|_| !is_dead_lettered()) {
+            self.state.sample_refused(queue, refused, turn);
             self.state.record_drop_in(queue, DropCause::Refused, n_dropped, turn);
         }
         self.state.confirm_publishers(confirms, turn);

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use leveret_cluster::ids::ProducerId;
+use leveret_engine::drops::{DropCause, DropDetail, DroppedRuns};
 use leveret_engine::queue::effects::{confirms_for, n_unconfirmed};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{
@@ -16,6 +17,9 @@ use crate::state::ConnectionHandle;
 
 /// The estimated overhead of one retained block, in bytes.
 const ENTRY_BYTES: usize = 128;
+
+/// Refused messages without a confirm, and their publisher.
+pub(super) type Refused = (DroppedRuns, Option<Arc<ConnectionHandle>>);
 
 /// The unconfirmed publishes of one connection to one queue.
 pub(crate) struct Producer {
@@ -36,6 +40,8 @@ pub(crate) struct Producer {
     pub(crate) ended: bool,
     /// Refused messages without a confirm, until [`Self::take_dropped`] collects them.
     n_dropped: u64,
+    /// Those messages, until [`Self::take_refused`] collects them.
+    refused: DroppedRuns,
 }
 
 struct PendingBlock {
@@ -79,6 +85,7 @@ impl Producer {
             n_sent: 0,
             ended: false,
             n_dropped: 0,
+            refused: DroppedRuns::default(),
         }
     }
 
@@ -179,7 +186,13 @@ impl Producer {
             let record = |number: u64| (number.clamp(sent.first, sent.end()) - sent.first) as u32;
             let records = record(numbers.start)..record(numbers.end);
             if outcome == ConfirmOutcome::Rejected {
-                self.n_dropped += n_unconfirmed(&sent.confirms, records.clone());
+                let n_dropped = n_unconfirmed(&sent.confirms, records.clone());
+                self.n_dropped += n_dropped;
+                let is_dropped = |at: &u32| n_unconfirmed(&sent.confirms, *at..at + 1) > 0;
+                // The block is shared, so collecting all that a trace may need costs little.
+                for at in records.clone().filter(is_dropped).take(n_dropped as usize) {
+                    self.refused.share(DropDetail::Traced, DropCause::Refused, &sent.block, at..at + 1);
+                }
             }
             confirms.extend(confirms_for(&sent.confirms, records, outcome));
         }
@@ -188,6 +201,11 @@ impl Producer {
     /// Returns how many messages without a confirm were rejected since the last call.
     pub(super) fn take_dropped(&mut self) -> u64 {
         std::mem::take(&mut self.n_dropped)
+    }
+
+    /// Takes the messages that [`Self::take_dropped`] counts, with their publisher.
+    pub(super) fn take_refused(&mut self) -> Refused {
+        (std::mem::take(&mut self.refused), self.handle.clone())
     }
 
     /// Returns how many unconfirmed messages have not been sent to the current leader.

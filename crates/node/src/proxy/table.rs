@@ -18,7 +18,7 @@ use parking_lot::{Mutex, ReentrantMutex, RwLock};
 
 use super::annotations::HeldAnnotations;
 use super::numbers::PublishNumbers;
-use super::producer::Producer;
+use super::producer::{Producer, Refused};
 use super::settlements::settle_of;
 use crate::state::{
     IdMap, Leads, NodeState, Peers, ProxyConsumer, Route, assert_not_routing, connection_of,
@@ -309,16 +309,17 @@ impl ProxyState {
         running
     }
 
-    /// Nacks the publishes of all clients. Returns the nacks, and the number of dropped messages
-    /// that requested no confirm.
-    pub(super) fn refuse_publishes(&mut self) -> (Vec<Confirm>, u64) {
+    /// Nacks the publishes of all clients. Returns the nacks, and the dropped messages that
+    /// requested no confirm, with their number.
+    pub(super) fn refuse_publishes(&mut self) -> (Vec<Confirm>, Vec<Refused>, u64) {
         let mut confirms = Vec::new();
         self.producers.values_mut().for_each(|publisher| publisher.nack_all(&mut confirms));
         let n_dropped = self.producers.values_mut().map(Producer::take_dropped).sum();
+        let refused = self.producers.values_mut().map(Producer::take_refused).collect();
         let gone = self.producers.extract_if(|_, publisher| publisher.is_over());
         let gone: Vec<_> = gone.map(|(_, publisher)| publisher.id).collect();
         gone.into_iter().for_each(|producer| self.note_ended(producer));
-        (confirms, n_dropped)
+        (confirms, refused, n_dropped)
     }
 }
 

@@ -75,6 +75,9 @@ impl DeadLetterRouter {
                 None => {
                     if let Some(cause) = self.router.send(&dead.vhost, &message, wanted, turn) {
                         turn.record_drop(&dead.vhost, &dead.queue, cause, 1);
+                        let at = dead.first + n as u32;
+                        let runs = turn.drop_samples().of_queue(&dead.vhost, &dead.queue);
+                        runs.share(self.executor.drop_detail(), cause, &dead.block, at..at + 1);
                     }
                 }
                 Some(held) => self.send_tracked(&dead.vhost, &message, wanted, held, turn),
@@ -272,7 +275,7 @@ impl DeadLetterRouter {
             }
             // After a failover, the next leader resends the letter and reports any drop.
             if let Some(cause) = dropped.filter(|_| queue.is_leader()) {
-                queue.report_drop(cause, 1, fx);
+                queue.report_dropped_letter(letter.position, cause, fx);
             }
             queue.confirm_dead_letter(letter.position, is_done, now, fx);
         });

@@ -18,6 +18,7 @@ use leveret_frontend::Event;
 use smallvec::SmallVec;
 
 use super::connections::{ConnectionHandle, ConnectionTable};
+use super::drop_samples::DropSamples;
 use super::journal::GroupHold;
 use super::letters::LetterOutcome;
 use super::mailbox::Ready;
@@ -60,6 +61,8 @@ pub(crate) struct Turn<'a> {
     pub(crate) tracked: Vec<Confirm>,
     /// Work for the proxies, oldest first.
     pub(crate) proxy_work: VecDeque<ProxyWork>,
+    /// Dropped messages to describe. Most turns have none.
+    pub(crate) drop_samples: Option<Box<DropSamples>>,
 }
 
 /// Drains a turn's work list. The dispatcher implements it.
@@ -109,6 +112,7 @@ impl<'a> Turn<'a> {
             producer_confirms: Vec::new(),
             tracked: Vec::new(),
             proxy_work: VecDeque::new(),
+            drop_samples: None,
         }
     }
 
@@ -141,6 +145,7 @@ impl Turn<'_> {
             && self.letter_outcomes.is_empty()
             && self.deletes.is_empty()
             && self.fx.dropped.is_empty()
+            && self.drop_samples.is_none()
     }
 
     /// Schedules work for the proxies at the end of this turn.
@@ -151,6 +156,11 @@ impl Turn<'_> {
     /// Returns the messages dropped in this turn. They are counted and logged when it ends.
     pub(crate) fn dropped(&mut self) -> &mut Vec<Dropped> {
         &mut self.fx.dropped
+    }
+
+    /// Returns the dropped messages that are described when this turn ends.
+    pub(crate) fn drop_samples(&mut self) -> &mut DropSamples {
+        self.drop_samples.get_or_insert_default()
     }
 
     /// Takes the empty block that a queue returned for reuse, if any.

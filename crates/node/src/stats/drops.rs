@@ -1,11 +1,15 @@
-//! Counts and logs messages that are permanently dropped.
+//! Counts, logs and remembers messages that are permanently dropped.
 //!
 //! Code that has a `Turn` calls `Turn::record_drop`; queues report through their effects. Both are
 //! collected per turn and reach the counters and the log in `Dispatcher::finish`, when no queue is
 //! locked. Code without a turn calls [`DropLog::record`]. Only the node that decides on a drop
 //! records it, never a follower or a replay.
+//!
+//! The messages themselves take a second way, `Turn::drop_samples`, as far as they are in memory.
 
+mod describe;
 mod limiter;
+mod recent;
 #[cfg(test)]
 mod tests;
 
@@ -14,11 +18,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::metadata::MetadataEvent;
 use leveret_engine::drops::{DropCause, DropSite, DropTotal, Dropped};
+use leveret_engine::view::{DropGroup, DropQuery};
 use leveret_engine::{Command, Timestamp};
 use parking_lot::Mutex;
 
+use self::describe::{describe, is_unroutable};
 use self::limiter::{Limiter, Line};
-use crate::state::{Armed, NodeState, Peers, Timer};
+use self::recent::RecentDrops;
+use crate::state::{Armed, NodeState, Peers, SiteSamples, Timer};
+
+pub(super) use self::describe::client_of;
+
+/// The most routing keys in one log line.
+const LOGGED_KEYS_MAX: usize = 8;
 
 /// The drop counters of a node and the state of their log.
 pub(crate) struct DropLog {
@@ -27,6 +39,7 @@ pub(crate) struct DropLog {
     /// Indexed by cause. Each has its own log budget, so routine drops cannot crowd out warnings.
     accounts: [Account; DropCause::ALL.len()],
     armed: Armed,
+    recent: Mutex<RecentDrops>,
     /// Every drop with its time.
     #[cfg(test)]
     pub(crate) history: Mutex<Vec<(Dropped, Timestamp)>>,
@@ -46,6 +59,7 @@ impl DropLog {
             peers: Arc::clone(state.peers()),
             accounts: Default::default(),
             armed: Armed::default(),
+            recent: Mutex::default(),
             #[cfg(test)]
             history: Mutex::default(),
         })
@@ -61,6 +75,26 @@ impl DropLog {
         DropCause::ALL.into_iter().zip(&self.accounts).map(total).collect()
     }
 
+    /// Returns the recent drops that match, the latest first.
+    pub(crate) fn recent(&self, query: &DropQuery) -> Vec<DropGroup> {
+        self.recent.lock().select(query)
+    }
+
+    /// Forgets the recent drops of a deleted vhost.
+    pub(crate) fn forget_vhost(&self, vhost: &str) {
+        self.recent.lock().forget_vhost(vhost);
+    }
+
+    /// Keeps descriptions of dropped messages, which [`Self::record`] counts afterwards.
+    pub(super) fn sample(&self, samples: &SiteSamples, now: Timestamp) {
+        let SiteSamples { vhost, site, runs, publisher } = samples;
+        for cause in runs.causes() {
+            let records = runs.messages().filter(|(own, _)| *own == cause);
+            let described = records.map(|(_, it)| describe(&it, cause, publisher.as_deref(), now));
+            self.recent.lock().sample((vhost, site), cause, described, now);
+        }
+    }
+
     /// Logs the suppressed counts that are due at `now`, and returns when the next are.
     fn flush(&self, now: Timestamp) -> Option<Timestamp> {
         let flush = |(cause, account): (DropCause, &Account)| {
@@ -68,7 +102,7 @@ impl DropLog {
                 let mut limiter = account.limiter.lock();
                 (limiter.flush(now), limiter.due())
             };
-            lines.iter().for_each(|line| log(cause, line));
+            lines.iter().for_each(|line| self.log(cause, line));
             due
         };
         DropCause::ALL.into_iter().zip(&self.accounts).filter_map(flush).min()
@@ -81,13 +115,14 @@ impl DropLog {
         let Dropped { vhost, site, cause, n } = dropped;
         let account = &self.accounts[cause as usize];
         account.n_messages.fetch_add(n, Ordering::Relaxed);
+        self.recent.lock().count((&vhost, &site), cause, n, now);
         let (line, due) = {
             let mut limiter = account.limiter.lock();
             (limiter.admit((vhost, site), n, now), limiter.due())
         };
         self.state.timers().arm(Timer::DropLog, &self.armed, due);
         if let Some(line) = line {
-            log(cause, &line);
+            self.log(cause, &line);
         }
     }
 
@@ -144,10 +179,20 @@ impl DropLog {
     pub(crate) fn flush_all(&self) {
         self.flush(Timestamp(u64::MAX));
     }
+
+    /// Writes a line, for unroutable messages with the keys that were sampled since the last one.
+    fn log(&self, cause: DropCause, line: &Line) {
+        let keys = line.place.as_ref().filter(|_| is_unroutable(cause)).map(|(vhost, site)| {
+            self.recent.lock().take_new_keys((vhost, site), cause, LOGGED_KEYS_MAX)
+        });
+        write_line(cause, line, &keys.unwrap_or_default());
+    }
 }
 
 /// Writes one line. Names are fields, which the log formatter quotes and escapes.
-fn log(cause: DropCause, line: &Line) {
+fn write_line(cause: DropCause, line: &Line, keys: &[String]) {
+    let routing_key = keys.first().map(String::as_str);
+    let other_keys = keys.get(1..).filter(|rest| !rest.is_empty()).map(tracing::field::debug);
     let (vhost, queue, exchange) = match &line.place {
         Some((vhost, DropSite::Queue(name))) => (Some(&**vhost), Some(&**name), None),
         Some((vhost, DropSite::Exchange(name))) => (Some(&**vhost), None, Some(&**name)),
@@ -160,8 +205,8 @@ fn log(cause: DropCause, line: &Line) {
         (None, _) => "messages dropped in further queues or exchanges",
     };
     if cause.is_routine() {
-        tracing::info!(vhost, queue, exchange, reason, count, "{text}");
+        tracing::info!(vhost, queue, exchange, reason, count, routing_key, other_keys, "{text}");
     } else {
-        tracing::warn!(vhost, queue, exchange, reason, count, "{text}");
+        tracing::warn!(vhost, queue, exchange, reason, count, routing_key, other_keys, "{text}");
     }
 }

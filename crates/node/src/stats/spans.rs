@@ -3,11 +3,13 @@
 
 use std::sync::{Arc, OnceLock};
 
+use leveret_engine::drops::{DropCause, DropSite};
+use leveret_engine::view::Properties;
 use leveret_engine::{Timestamp, TraceContext, TraceSampler};
 use leveret_frontend::{Tap, TapEvent};
 use parking_lot::Mutex;
 
-use crate::state::NodeState;
+use crate::state::{NodeState, SiteSamples};
 
 /// The maximum number of buffered spans, a few megabytes. The exporter takes them every second, so
 /// this also bounds the cost of tracing on a busy node.
@@ -49,6 +51,27 @@ pub enum Step {
     },
 }
 
+/// The drop of a traced message, which ends its way through the broker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DropSpan {
+    /// The trace and the parent span.
+    pub context: TraceContext,
+    /// The time of the drop.
+    pub at: Timestamp,
+    /// The vhost.
+    pub vhost: Arc<str>,
+    /// The queue or exchange that dropped the message.
+    pub site: DropSite,
+    /// The cause.
+    pub cause: DropCause,
+    /// The exchange that the message was published to.
+    pub exchange: String,
+    /// The message's routing key.
+    pub routing_key: String,
+    /// The size of the body, in bytes.
+    pub body_bytes: usize,
+}
+
 /// A batch of spans for the exporter.
 #[derive(Debug, Default)]
 pub struct Spans {
@@ -63,6 +86,8 @@ pub(crate) struct SpanTable {
     state: Arc<NodeState>,
     sampler: OnceLock<TraceSampler>,
     waiting: Mutex<Spans>,
+    /// They have their own limit, so that publishes and deliveries cannot crowd them out.
+    waiting_drops: Mutex<Vec<DropSpan>>,
 }
 
 impl SpanTable {
@@ -71,6 +96,7 @@ impl SpanTable {
             state: Arc::clone(state),
             sampler: OnceLock::default(),
             waiting: Mutex::default(),
+            waiting_drops: Mutex::default(),
         })
     }
 
@@ -95,6 +121,39 @@ impl SpanTable {
     /// Takes the spans that were recorded since the last call.
     pub(crate) fn take_spans(&self) -> Spans {
         std::mem::take(&mut *self.waiting.lock())
+    }
+
+    /// Takes the spans of the drops that were recorded since the last call.
+    pub(crate) fn take_drop_spans(&self) -> Vec<DropSpan> {
+        std::mem::take(&mut *self.waiting_drops.lock())
+    }
+
+    /// Records a span for each dropped message that belongs to a sampled trace.
+    pub(super) fn note_drops(&self, samples: &SiteSamples, now: Timestamp) {
+        let sampler = self.sampler();
+        if sampler.is_none() {
+            return;
+        }
+        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+        for (cause, record) in samples.runs.messages() {
+            let headers = Properties::new(record.properties()).headers();
+            let Some(context) = sampler.context(headers) else { continue };
+            let mut waiting = self.waiting_drops.lock();
+            if waiting.len() >= WAITING_MAX {
+                self.waiting.lock().dropped += 1;
+                continue;
+            }
+            waiting.push(DropSpan {
+                context,
+                at: now,
+                vhost: Arc::clone(&samples.vhost),
+                site: samples.site.clone(),
+                cause,
+                exchange: text(record.exchange()),
+                routing_key: text(record.routing_key()),
+                body_bytes: record.body_len(),
+            });
+        }
     }
 
     pub(crate) fn note_span(&self, context: TraceContext, tap: &Tap<'_>, now: Timestamp) {

@@ -12,6 +12,7 @@ use super::QueueBrowser;
 use crate::dispatch::Dispatcher;
 use crate::executor::QueueExecutor;
 use crate::state::{NodeState, Peers, Removal, Turn};
+use crate::stats::Stats;
 
 /// The maximum that one peek reads under the queue's lock; the caller repeats the call for more.
 const PEEK_BUDGET: Budget = Budget { records: 256, bytes: 1 << 20 };
@@ -40,6 +41,7 @@ pub struct Peeked {
 impl QueueAdmin {
     pub(crate) fn new(
         state: &Arc<NodeState>,
+        stats: &Arc<Stats>,
         executor: &Arc<QueueExecutor>,
         dispatcher: &Arc<Dispatcher>,
         now: Timestamp,
@@ -49,7 +51,7 @@ impl QueueAdmin {
             peers: Arc::clone(state.peers()),
             executor: Arc::clone(executor),
             dispatcher: Arc::clone(dispatcher),
-            browser: QueueBrowser::new(state, executor, dispatcher, now),
+            browser: QueueBrowser::new(state, stats, executor, dispatcher, now),
         })
     }
 

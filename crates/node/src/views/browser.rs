@@ -1,19 +1,25 @@
-//! [`QueueBrowser`]: scans the queues that this node leads, and removes chosen messages from them.
+//! [`QueueBrowser`]: scans the queues that this node leads, removes chosen messages from them, and
+//! shows the messages that the node has dropped.
 
 use std::sync::Arc;
 
 use leveret_engine::browse::{Cursor, Era, START, Slice};
-use leveret_engine::view::{QueueOutline, Scan, Scanned, Visitor, WorkbenchError};
+use leveret_engine::view::{DropGroup, DropQuery, MessageState, QueueOutline, Scan, Scanned, Visitor, WorkbenchError};
 use leveret_engine::{ChunkId, Effects, Queue, QueueId, Seq, Timestamp};
 use leveret_store::MessageStore;
 
 use crate::dispatch::Dispatcher;
 use crate::executor::QueueExecutor;
 use crate::state::{NodeState, QueueCell, Turn, chunk_key};
+use crate::stats::{DropSpan, Stats};
+
+/// Takes the next block's worth of the messages that a scan visits.
+type TakeSlice = fn(&Queue, Seq, &[Seq]) -> Option<Slice>;
 
 /// The workbench's access to queues. Each call locks a queue for one block or one batch at a time.
 pub struct QueueBrowser {
     state: Arc<NodeState>,
+    stats: Arc<Stats>,
     executor: Arc<QueueExecutor>,
     dispatcher: Arc<Dispatcher>,
     /// The start of this process, which delimits the eras of unreplicated queues.
@@ -23,12 +29,13 @@ pub struct QueueBrowser {
 impl QueueBrowser {
     pub(super) fn new(
         state: &Arc<NodeState>,
+        stats: &Arc<Stats>,
         executor: &Arc<QueueExecutor>,
         dispatcher: &Arc<Dispatcher>,
         started: Timestamp,
     ) -> Self {
         let (state, executor) = (Arc::clone(state), Arc::clone(executor));
-        Self { state, executor, dispatcher: Arc::clone(dispatcher), started }
+        Self { state, stats: Arc::clone(stats), executor, dispatcher: Arc::clone(dispatcher), started }
     }
 
     /// Returns the current era, counts and ends of a queue.
@@ -56,6 +63,51 @@ impl QueueBrowser {
         store: &dyn MessageStore,
         visit: Visitor<'_>,
     ) -> Result<Scanned, WorkbenchError> {
+        self.scan_slices(Queue::slice, scan, store, visit)
+    }
+
+    /// Like [`Self::scan`], for all stored messages, whatever their state.
+    ///
+    /// # Errors
+    /// As [`Self::scan`].
+    #[doc(hidden)]
+    pub fn scan_stored(
+        &self,
+        scan: &Scan,
+        store: &dyn MessageStore,
+        visit: Visitor<'_>,
+    ) -> Result<Scanned, WorkbenchError> {
+        self.scan_slices(Queue::stored_slice, scan, store, visit)
+    }
+
+    /// Returns the state of a message, or `None` if it has left its queue.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn state_of(&self, queue: QueueId, position: Seq) -> Option<MessageState> {
+        self.state.queues().get(queue)?.queue.lock().state_of(position)
+    }
+
+    /// Returns the recent drops that match, the latest first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn recent_drops(&self, query: &DropQuery) -> Vec<DropGroup> {
+        self.stats.drops().recent(query)
+    }
+
+    /// Takes the spans of the traced messages that were dropped since the last call.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_drop_spans(&self) -> Vec<DropSpan> {
+        self.stats.spans().take_drop_spans()
+    }
+
+    fn scan_slices(
+        &self,
+        take: TakeSlice,
+        scan: &Scan,
+        store: &dyn MessageStore,
+        visit: Visitor<'_>,
+    ) -> Result<Scanned, WorkbenchError> {
         let outline = self.outline(scan.queue)?;
         let until = scan.until.clone().unwrap_or_else(|| outline.ends.clone());
         let Cursor { era, mut seq } = scan.from.unwrap_or(Cursor { era: outline.era, seq: START });
@@ -63,7 +115,7 @@ impl QueueBrowser {
         let only = scan.only.as_deref();
         while let Some(from) = only.map_or(Some(seq), |only| only.next_from(seq)) {
             let cell = self.cell(scan.queue)?;
-            let Some(mut slice) = self.slice(&cell, Cursor { era, seq: from }, &until)? else {
+            let Some(mut slice) = self.slice(take, &cell, Cursor { era, seq: from }, &until)? else {
                 break;
             };
             let n_skipped = slice.skip(n_to_skip);
@@ -176,12 +228,13 @@ impl QueueBrowser {
 
     fn slice(
         &self,
+        take: TakeSlice,
         cell: &QueueCell,
         from: Cursor,
         until: &[Seq],
     ) -> Result<Option<Slice>, WorkbenchError> {
         let queue = cell.queue.lock();
-        self.check_era(&queue, from.era).map(|()| queue.slice(from.seq, until))
+        self.check_era(&queue, from.era).map(|()| take(&queue, from.seq, until))
     }
 
     fn change<R>(

@@ -170,12 +170,8 @@ impl Channel {
                 None => pending.targets.is_empty() && !pending.mandatory,
             };
             if is_dropped {
-                let exchange = stored.exchange();
-                context.broker.dropped(
-                    &context.shared.client.vhost,
-                    exchange,
-                    screening.drop_cause(),
-                );
+                let (vhost, cause) = (&context.shared.client.vhost, screening.drop_cause());
+                context.broker.dropped_message(vhost, stored.exchange(), &record, cause);
             }
             let n_answers = screening.n_answers(pending.targets.len());
             let mut confirm = (n_answers > 0).then(|| (self.key, confirms.register(0, n_answers)));

@@ -11,7 +11,7 @@ use leveret_engine::command::Outcome;
 use leveret_engine::view::{
     AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, BoxFuture,
     DeleteConditions, JobScope, Links, Proposer, PutMessage, Redrive, RedriveView, Registry,
-    Workbench,
+    Whereabouts, Workbench,
 };
 use leveret_engine::{
     AuthError, BrokerError, Command, ConnectionId, ParameterValue, QueueId, Timestamp,
@@ -242,6 +242,10 @@ impl Proposer for AdminBackend {
     }
 
     fn workbench(&self) -> Option<Arc<dyn Workbench>> {
+        Some(Arc::clone(&self.workbench) as _)
+    }
+
+    fn whereabouts(&self) -> Option<Arc<dyn Whereabouts>> {
         Some(Arc::clone(&self.workbench) as _)
     }
 

@@ -8,9 +8,10 @@ mod worker;
 use self::replay_slots::ReplaySlots;
 use crate::clock::Clock;
 use leveret_engine::view::{
-    BoxFuture, JobDetails, JobScope, Redrive, RedriveView, Replay, Replayed, Scan, Scanned,
-    Visitor, Workbench, WorkbenchError,
+    BoxFuture, DropGroup, DropQuery, JobDetails, JobScope, MessageState, Redrive, RedriveView, Replay, Replayed, Scan, Scanned,
+    Visitor, Whereabouts, Workbench, WorkbenchError,
 };
+use leveret_engine::{QueueId, Seq};
 use leveret_node::Node;
 use leveret_node::workbench::Jobs;
 use leveret_store::MessageStore;
@@ -89,6 +90,20 @@ impl Workbench for NodeWorkbench {
 
     fn replay(&self, replay: Replay) -> BoxFuture<'_, Result<Replayed, WorkbenchError>> {
         Box::pin(self.run_replay(replay))
+    }
+}
+
+impl Whereabouts for NodeWorkbench {
+    fn recent_drops(&self, query: &DropQuery) -> Vec<DropGroup> {
+        self.broker.node.browser().recent_drops(query)
+    }
+
+    fn scan_stored(&self, scan: &Scan, visit: Visitor<'_>) -> Result<Scanned, WorkbenchError> {
+        self.broker.node.browser().scan_stored(scan, &*self.broker.store()?, visit)
+    }
+
+    fn state_of(&self, queue: QueueId, position: Seq) -> Option<MessageState> {
+        self.broker.node.browser().state_of(queue, position)
     }
 }
 

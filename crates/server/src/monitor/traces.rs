@@ -9,8 +9,9 @@ use crate::random::random;
 use leveret_client::http::address::{Address, AddressError};
 use leveret_client::http::header::{HeaderMap, HeaderName, HeaderValue};
 use leveret_client::http::{Redirects, Trust};
-use leveret_engine::TraceSampler;
-use leveret_node::{Node, Span, Spans, Step};
+use leveret_engine::drops::DropSite;
+use leveret_engine::{Timestamp, TraceContext, TraceSampler};
+use leveret_node::{DropSpan, Node, Span, Spans, Step};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +33,9 @@ const POST_SPANS_MAX: usize = 512;
 /// The span kind `INTERNAL`. With `PRODUCER` or `CONSUMER`, service graphs would hide the edge
 /// between the publishing and consuming services.
 const SPAN_KIND_INTERNAL: u8 = 1;
+
+/// The span status `ERROR`, which makes a dropped message stand out in its trace.
+const STATUS_ERROR: u8 = 2;
 
 /// An invalid `[traces]` configuration.
 #[derive(Debug, thiserror::Error)]
@@ -102,11 +106,15 @@ pub(crate) async fn run(exporter: Exporter, node: Arc<Node>, name: String) {
     let mut is_healthy = true;
     loop {
         interval.tick().await;
+        // Drops are taken first, so that none is exported before the span of its publish.
+        let drops = node.browser().take_drop_spans();
         let Spans { spans, dropped } = node.take_spans();
         if dropped > 0 {
             warn!(dropped, "span buffer overflowed; lower traces.sample_ratio");
         }
-        for batch in spans.chunks(POST_SPANS_MAX) {
+        let mut all = spans.iter().map(span_json).chain(drops.iter().map(drop_json)).peekable();
+        while all.peek().is_some() {
+            let batch = all.by_ref().take(POST_SPANS_MAX).collect();
             let posted = exporter.post(&body(batch, &name).to_string()).await;
             match &posted {
                 Ok(()) if !is_healthy => {
@@ -127,33 +135,26 @@ pub(crate) async fn run(exporter: Exporter, node: Arc<Node>, name: String) {
 }
 
 /// Builds an `ExportTraceServiceRequest`.
-fn body(spans: &[Span], node: &str) -> Value {
+fn body(spans: Vec<Value>, node: &str) -> Value {
     let version = env!("CARGO_PKG_VERSION");
     let resource = [
         text("service.name", "leveret"),
         text("service.version", version),
         text("service.instance.id", node),
     ];
-    let spans: Vec<Value> =
-        spans.iter().map(|span| span_json(span, u64::from_ne_bytes(random()))).collect();
     json!({"resourceSpans": [{
         "resource": {"attributes": resource},
         "scopeSpans": [{"scope": {"name": "leveret", "version": version}, "spans": spans}],
     }]})
 }
 
-fn span_json(span: &Span, id: u64) -> Value {
-    let mut attributes = vec![
-        text("messaging.system", "rabbitmq"),
-        text("messaging.rabbitmq.destination.routing_key", &span.routing_key),
-        text("leveret.vhost", &span.vhost),
-        text("leveret.exchange", &span.exchange),
-        number("messaging.message.body.size", span.body_bytes),
-    ];
-    let (operation, destination) = match &span.step {
+fn span_json(span: &Span) -> Value {
+    let mut attributes =
+        message_attributes(&span.vhost, &span.exchange, &span.routing_key, span.body_bytes);
+    let operation = match &span.step {
         Step::Published { queues } => {
             attributes.push(number("leveret.queues", *queues));
-            ("publish", if span.exchange.is_empty() { "amq.default" } else { &span.exchange })
+            ("publish", exchange_name(&span.exchange))
         }
         Step::Delivered { queue, redelivered } => {
             let value = json!({"boolValue": redelivered});
@@ -161,20 +162,57 @@ fn span_json(span: &Span, id: u64) -> Value {
             ("deliver", &**queue)
         }
     };
+    operation_json(span.context, span.at, operation, attributes)
+}
+
+fn drop_json(span: &DropSpan) -> Value {
+    let mut attributes =
+        message_attributes(&span.vhost, &span.exchange, &span.routing_key, span.body_bytes);
+    let (kind, name) = match &span.site {
+        DropSite::Queue(name) => ("queue", &**name),
+        DropSite::Exchange(name) => ("exchange", exchange_name(name)),
+    };
+    let reason = span.cause.as_str();
+    attributes.extend([text("leveret.drop.reason", reason), text("leveret.drop.place", kind)]);
+    let mut json = operation_json(span.context, span.at, ("drop", name), attributes);
+    json["status"] = json!({"code": STATUS_ERROR, "message": reason});
+    json
+}
+
+fn message_attributes(vhost: &str, exchange: &str, key: &str, body_bytes: usize) -> Vec<Value> {
+    vec![
+        text("messaging.system", "rabbitmq"),
+        text("messaging.rabbitmq.destination.routing_key", key),
+        text("leveret.vhost", vhost),
+        text("leveret.exchange", exchange),
+        number("messaging.message.body.size", body_bytes),
+    ]
+}
+
+fn operation_json(
+    context: TraceContext,
+    at: Timestamp,
+    (operation, destination): (&str, &str),
+    mut attributes: Vec<Value>,
+) -> Value {
     attributes.push(text("messaging.operation.name", operation));
     attributes.push(text("messaging.destination.name", destination));
     // The clock has millisecond resolution, so a span covers the millisecond of its event.
     let nanoseconds = |ms: u64| format!("{ms}000000");
     json!({
-        "traceId": format!("{:032x}", span.context.trace),
-        "spanId": format!("{id:016x}"),
-        "parentSpanId": format!("{:016x}", span.context.parent),
+        "traceId": format!("{:032x}", context.trace),
+        "spanId": format!("{:016x}", u64::from_ne_bytes(random())),
+        "parentSpanId": format!("{:016x}", context.parent),
         "name": format!("{operation} {destination}"),
         "kind": SPAN_KIND_INTERNAL,
-        "startTimeUnixNano": nanoseconds(span.at.0),
-        "endTimeUnixNano": nanoseconds(span.at.0 + 1),
+        "startTimeUnixNano": nanoseconds(at.0),
+        "endTimeUnixNano": nanoseconds(at.0 + 1),
         "attributes": attributes,
     })
+}
+
+fn exchange_name(name: &str) -> &str {
+    if name.is_empty() { "amq.default" } else { name }
 }
 
 fn text(key: &str, value: &str) -> Value {

@@ -2,7 +2,7 @@
 //! an operator's purge or move.
 
 use super::Queue;
-use crate::drops::DropCause;
+use crate::drops::{DropCause, DropDetail, DroppedRuns};
 use crate::ids::{Seq, SeqRange};
 use crate::queue::deaths::DeadLetterRoute;
 use crate::queue::delivery::hold::Chosen;
@@ -132,10 +132,55 @@ impl Queue {
         self.identity.report_drop(cause, n, fx);
     }
 
+    /// Reports that the parked letter at `position` is dropped. Call it before the letter leaves.
+    #[doc(hidden)]
+    pub fn report_dropped_letter(&mut self, position: Seq, cause: DropCause, fx: &mut Effects) {
+        self.report_dropped(cause, 1, &[SeqRange { first: position, n: 1 }], fx);
+    }
+
+    /// Reports that `n` messages are lost with the queue. Parked dead letters may be among them,
+    /// but are not collected, because others of them are still being routed.
+    #[doc(hidden)]
+    pub fn report_deleted(&mut self, cause: DropCause, n: u64, fx: &mut Effects) {
+        if n == 0 {
+            return;
+        }
+        let ranges = self.messages.ranges(|level| {
+            let mut live = level.live_ranges();
+            let dead = level.marks.iter().flat_map(|marks| marks.dead());
+            dead.for_each(|(_, range)| _ = live.remove(range));
+            Vec::from_iter(live.iter())
+        });
+        self.report_dropped(cause, n, &ranges, fx);
+    }
+
+    /// Sets how many dropped messages are collected. Unless that is none, the caller must call
+    /// [`Self::take_dropped`] before it releases the queue.
+    #[doc(hidden)]
+    #[inline]
+    pub fn set_drop_detail(&mut self, detail: DropDetail) {
+        self.drop_detail = detail;
+    }
+
+    /// Takes the dropped messages that were collected since the last call, if there are any.
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_dropped(&mut self) -> Option<DroppedRuns> {
+        self.discards.take_runs()
+    }
+
+    /// Reports the `n` messages in `ranges` as dropped, and collects those that are in memory.
+    fn report_dropped(&mut self, cause: DropCause, n: u64, ranges: &[SeqRange], fx: &mut Effects) {
+        self.report_drop(cause, n, fx);
+        if self.identity.reports_drops() {
+            self.discards.share(self.drop_detail, cause, &self.messages, ranges);
+        }
+    }
+
     /// Purges the `n` messages in `ranges`, and returns `n`.
     fn emit_purge(&mut self, n: u64, ranges: Vec<SeqRange>, fx: &mut Effects) -> u64 {
         if n > 0 {
-            self.report_drop(DropCause::Purged, n, fx);
+            self.report_dropped(DropCause::Purged, n, &ranges, fx);
             self.emit(QueueOp::Purge(ranges.into()), fx);
         }
         n
@@ -228,10 +273,10 @@ impl Queue {
         };
         let (first, _) = self.offsets();
         let Some(end) = segments.excess(settings, now).filter(|end| *end > first) else { return };
-        self.report_drop_op(DropReason::Truncated, end - first, fx);
         let mut ranges = Vec::new();
         push_seq_ranges(stream::LEVEL, first..end, &mut ranges);
         for range in ranges {
+            self.report_drop_op(DropReason::Truncated, range, fx);
             self.emit(QueueOp::Drop { range, reason: DropReason::Truncated }, fx);
         }
     }
@@ -294,7 +339,7 @@ impl Queue {
     fn discard_now(&mut self, at: usize, range: Range<u64>, reason: DropReason, fx: &mut Effects) {
         deaths::count(&self.settings, range.end - range.start, reason, fx);
         if !self.settings.dead_letters(reason) {
-            self.report_drop_op(reason, range.end - range.start, fx);
+            self.report_drop_op(reason, self.messages.seq_range(at, &range), fx);
         }
         if let Some(route) = DeadLetterRoute::of(&self.identity, &self.settings) {
             route.send(&self.messages[at], range.clone(), reason, fx);
@@ -304,10 +349,10 @@ impl Queue {
     }
 
     /// Reports messages that leave by a drop op and are not dead-lettered.
-    fn report_drop_op(&self, reason: DropReason, n: u64, fx: &mut Effects) {
+    fn report_drop_op(&mut self, reason: DropReason, range: SeqRange, fx: &mut Effects) {
         // The deletion of a queue has reported all its messages, unacknowledged ones included.
         if let Some(cause) = DropCause::of_op(reason).filter(|_| !self.closed) {
-            self.report_drop(cause, n, fx);
+            self.report_dropped(cause, range.n.into(), &[range], fx);
         }
     }
 

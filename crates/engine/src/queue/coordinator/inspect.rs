@@ -20,7 +20,7 @@ use crate::queue::{
 };
 use crate::record::Record;
 use crate::time::Timestamp;
-use crate::view::QueueFlow;
+use crate::view::{MessageState, QueueFlow};
 use bytes::Bytes;
 
 /// Counts.
@@ -67,7 +67,7 @@ impl Queue {
     /// Returns the counters of messages that were dropped, purged or refused.
     #[must_use]
     pub fn discarded(&self) -> Discarded {
-        self.discarded.as_deref().copied().unwrap_or_default()
+        self.discards.counts()
     }
 
     /// Whether the queue has message groups.
@@ -186,6 +186,35 @@ impl Queue {
     #[must_use]
     pub fn slice(&self, from: Seq, until: &[Seq]) -> Option<Slice> {
         slice::first(&self.messages, from, until, &self.parked, &self.settings)
+    }
+
+    /// Like [`Self::slice`], for all stored messages, whatever their state.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stored_slice(&self, from: Seq, until: &[Seq]) -> Option<Slice> {
+        slice::first_stored(&self.messages, from, until, &self.settings)
+    }
+
+    /// Returns the state of the message at a position, or `None` if there is none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn state_of(&self, position: Seq) -> Option<MessageState> {
+        let at = position.index();
+        let level = self.messages.level(position.level()).filter(|level| level.is_live(at))?;
+        let marks = level.marks.as_deref();
+        Some(if self.is_stream() || level.first_ready(at..at + 1).is_some() {
+            MessageState::Ready
+        } else if marks.is_some_and(|marks| marks.death(at).is_some()) {
+            MessageState::DeadLetter
+        } else if let Some(due) = marks.and_then(|marks| marks.due(at)) {
+            MessageState::Delayed(due)
+        } else if marks.is_some_and(|marks| marks.held().contains(at)) {
+            MessageState::Moving
+        } else {
+            let n_unacked = self.messages.unacked().n;
+            let holds_all = |it: &ConsumerView<'_>| n_unacked > 0 && u64::from(it.unacked) == n_unacked;
+            MessageState::Unacked(self.consumers().find(holds_all).map(|it| it.spec.tag.clone()))
+        })
     }
 
     /// Returns the offsets of the oldest message and of the next message to be published.

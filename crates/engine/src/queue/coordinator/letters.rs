@@ -181,7 +181,7 @@ impl Queue {
     fn finish_letter(&mut self, position: Seq, fx: &mut Effects) {
         let Some(reason) = drop_reason(&self.messages, position, &self.settings) else { return };
         if let Some(cause) = self.parked.drop_cause(position) {
-            self.report_drop(cause, 1, fx);
+            self.report_dropped_letter(position, cause, fx);
         }
         deaths::count_confirmed(&self.settings, reason, fx);
         self.emit(QueueOp::Drop { range: SeqRange { first: position, n: 1 }, reason }, fx);

@@ -217,11 +217,11 @@ impl Queue {
             QueueOp::Ack(ranges) => self.stats.finished += self.finish(&ranges, &mut footprint),
             QueueOp::Purge(ranges) => {
                 let n = self.finish(&ranges, &mut footprint);
-                self.discarded.get_or_insert_default().purged += n;
+                self.discards.counts_mut().purged += n;
             }
             QueueOp::Drop { range, reason } => {
                 let n = self.finish(&[range], &mut footprint);
-                *self.discarded.get_or_insert_default().counter(reason) += n;
+                *self.discards.counts_mut().counter(reason) += n;
                 if let Some(segments) =
                     self.stream.as_mut().filter(|_| reason == DropReason::Truncated)
                 {

@@ -7,7 +7,7 @@ use crate::ids::{Seq, SeqRange};
 use crate::queue::backpressure::{BACKLOG_BYTES, BACKLOG_RECORDS, is_long};
 use crate::queue::deaths;
 use crate::queue::deaths::DeadLetterRoute;
-use crate::queue::effects::{ConfirmOutcome, ConfirmRun, Effects, PublishBatch, confirms_for};
+use crate::queue::effects::{ConfirmOutcome, ConfirmRun, Effects, PublishBatch, confirms_for, n_unconfirmed};
 use crate::queue::features::deduplication::part_of;
 use crate::queue::features::expiry::{expired_by, first_expiry};
 use crate::queue::features::{delays, priorities, stream};
@@ -48,11 +48,12 @@ impl Queue {
         fx: &mut Effects,
     ) {
         if !self.replica.is_leader() {
-            return self.identity.refuse_records(&batch.confirms, 0..batch.block.len(), fx);
+            return self.refuse_records(&batch.block, 0..batch.block.len(), &batch.confirms, fx);
         }
         if self.closed {
             let n = batch.block.len();
             self.report_drop(DropCause::QueueDeleted, n.into(), fx);
+            self.copy_dropped(DropCause::QueueDeleted, &batch.block, 0..n, |_| true);
             return fx.settled.extend(confirms_for(
                 &batch.confirms,
                 0..n,
@@ -106,9 +107,9 @@ impl Queue {
                 let original = if is_durable { seen.last_op() } else { OpIndex::default() };
                 let answers = confirms_for(confirms, at..at + 1, ConfirmOutcome::Accepted);
                 self.log.confirm_after(original, answers, fx);
-                self.discarded.get_or_insert_default().duplicates += 1;
+                self.discards.counts_mut().duplicates += 1;
                 self.report_drop(DropCause::Duplicate, 1, fx);
-
+                self.copy_dropped(DropCause::Duplicate, block, at..at + 1, |_| true);
                 at += 1;
                 continue;
             }
@@ -153,8 +154,8 @@ impl Queue {
             block.hide_redelivered();
         }
         if self.parked.is_full_of_delayed(block.len(), &self.settings) {
-            self.identity.refuse_records(&confirms, 0..block.len(), fx);
-            self.discarded.get_or_insert_default().refused += u64::from(block.len());
+            self.refuse_records(&block, 0..block.len(), &confirms, fx);
+            self.discards.counts_mut().refused += u64::from(block.len());
             return;
         }
         let before = self.drops_undelivered().then(|| self.next_positions());
@@ -258,14 +259,14 @@ impl Queue {
         attempt: Attempt,
         fx: &mut Effects,
     ) {
-        self.discarded.get_or_insert_default().refused += 1;
+        self.discards.counts_mut().refused += 1;
         if attempt == Attempt::Retried {
-            return self.identity.refuse_records(confirms, at..at + 1, fx);
+            return self.refuse_records(block, at..at + 1, confirms, fx);
         }
         if self.settings.dead_letters_refused() {
             fx.settled.extend(confirms_for(confirms, at..at + 1, ConfirmOutcome::Rejected));
         } else {
-            self.identity.refuse_records(confirms, at..at + 1, fx);
+            self.refuse_records(block, at..at + 1, confirms, fx);
         }
         if self.settings.overflow != Overflow::RejectPublishDlx {
             return;
@@ -273,6 +274,37 @@ impl Queue {
         deaths::count(&self.settings, 1, DropReason::MaxLength, fx);
         let route = DeadLetterRoute::of(&self.identity, &self.settings);
         fx.dead_letters.extend(route.map(|route| route.refused(block, at)));
+    }
+
+    /// Refuses records. Those without a publisher confirm are reported as dropped, because their
+    /// publisher is not notified.
+    fn refuse_records(
+        &mut self,
+        block: &Block,
+        records: Range<u32>,
+        confirms: &[ConfirmRun],
+        fx: &mut Effects,
+    ) {
+        let n_dropped = n_unconfirmed(confirms, records.clone());
+        if n_dropped > 0 {
+            self.report_drop(DropCause::Refused, n_dropped, fx);
+            let is_dropped = |at| n_unconfirmed(confirms, at..at + 1) > 0;
+            self.copy_dropped(DropCause::Refused, block, records.clone(), is_dropped);
+        }
+        fx.settled.extend(confirms_for(confirms, records, ConfirmOutcome::Rejected));
+    }
+
+    /// Collects the dropped ones among `records` of a publish for [`Self::take_dropped`].
+    fn copy_dropped(
+        &mut self,
+        cause: DropCause,
+        block: &Block,
+        records: Range<u32>,
+        is_dropped: impl Fn(u32) -> bool,
+    ) {
+        if self.identity.reports_drops() {
+            self.discards.copy(self.drop_detail, cause, (block, records), is_dropped);
+        }
     }
 
     /// Appends a block, split by priority if needed. Confirms it, as `records` of its batch, at

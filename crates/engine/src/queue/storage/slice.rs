@@ -20,7 +20,7 @@ use bytes::Bytes;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-/// The messages of one block that were ready, or waited for a delayed retry, at one moment.
+/// The messages of one block that a scan visits, as they were at one moment.
 #[derive(Debug)]
 pub struct Slice {
     /// The position of the block's first record.
@@ -57,10 +57,31 @@ pub(in crate::queue) fn first(
     settings: &QueueSettings,
 ) -> Option<Slice> {
     let has_retries = parked.delayed_retries(settings).n > 0;
+    let scope = if has_retries { Scope::ReadyAndRetries } else { Scope::Ready };
+    first_in(scope, levels, from, until, settings)
+}
+
+/// Does the work of [`Queue::stored_slice`].
+pub(in crate::queue) fn first_stored(
+    levels: &[Level],
+    from: Seq,
+    until: &[Seq],
+    settings: &QueueSettings,
+) -> Option<Slice> {
+    first_in(Scope::Stored, levels, from, until, settings)
+}
+
+fn first_in(
+    scope: Scope,
+    levels: &[Level],
+    from: Seq,
+    until: &[Seq],
+    settings: &QueueSettings,
+) -> Option<Slice> {
     levels.iter().filter(|level| level.priority <= from.level()).find_map(|level| {
         let end = until.iter().find(|end| end.level() == level.priority)?.index();
         let start = if level.priority == from.level() { from.index() } else { 0 };
-        let listing = Listing { level, has_retries };
+        let listing = Listing { level, scope };
         first_slice(listing, start..end.min(level.visible()), settings.stream.is_some())
     })
 }
@@ -69,14 +90,25 @@ pub(in crate::queue) fn first(
 #[derive(Clone, Copy)]
 struct Listing<'a> {
     level: &'a Level,
-    /// Whether its delayed messages are retries, and not those of a delayed message exchange.
-    has_retries: bool,
+    scope: Scope,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Ready,
+    /// The delayed messages are retries, and not those of a delayed message exchange.
+    ReadyAndRetries,
+    Stored,
 }
 
 impl Listing<'_> {
-    /// Returns the first ready part of `range`, or an earlier delayed retry with its due time.
+    /// Returns the first listed part of `range`, with its due time if it is listed as a retry.
     fn first(self, range: Range<u64>) -> Option<(Range<u64>, Option<Timestamp>)> {
-        let delayed = self.level.first_delayed(&range).filter(|_| self.has_retries);
+        if self.scope == Scope::Stored {
+            return (!range.is_empty()).then_some((range, None));
+        }
+        let has_retries = self.scope == Scope::ReadyAndRetries;
+        let delayed = self.level.first_delayed(&range).filter(|_| has_retries);
         let ready = self.level.first_ready(range.start..delayed.map_or(range.end, |(at, _)| at));
         let delayed = delayed.map(|(at, until)| (at..at + 1, Some(until)));
         ready.map(|ready| (ready, None)).or(delayed)

@@ -30,6 +30,7 @@ use crate::state::{
     ConnectionHandle, Leads, NodeState, Peers, ProxyConsumer, Retry, Route, Turn, declare_counts,
     decode_delivery,
 };
+use crate::stats::log_purge;
 
 pub(crate) use self::table::{PendingRequest, RequestKind, RequestTable};
 
@@ -214,6 +215,7 @@ impl Requester {
             }
             RequestKind::Purge { .. } => {
                 let n = self.executor.with_queue(&cell, turn, |queue, fx| queue.purge(fx));
+                log_purge(&self.state, &request.handle, request.queue, n);
                 request.answer(Answer::Purged(Ok(n)));
             }
             // A transient queue moves only to a node that has synchronized with its leader, which
@@ -318,6 +320,7 @@ impl Requester {
                 self.complete_get(from, &request, (*channel, *no_ack), found);
             }
             (RequestKind::Purge { .. }, ProxyResponse::Purged(n)) => {
+                log_purge(&self.state, &request.handle, request.queue, n);
                 request.answer(Answer::Purged(Ok(n)))
             }
             (RequestKind::Apply { reply, .. }, ProxyResponse::Applied(outcome)) => {

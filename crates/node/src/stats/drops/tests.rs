@@ -1,8 +1,10 @@
 //! Every kind of drop is counted once per cluster, and messages that live on are not.
 
-use leveret_engine::{ParameterValue, QueueDeclare, Settlement, Value};
+use leveret_engine::{ParameterValue, QueueDeclare, Settlement, TraceSampler, Value};
 
+use super::describe::HEADER_BYTES_MAX;
 use super::limiter::INTERVAL_MS;
+use super::recent::GROUP_SAMPLES_MAX;
 use super::*;
 use crate::node::Node;
 use crate::state::Turn;
@@ -20,6 +22,29 @@ fn counts<'a>(nodes: impl Iterator<Item = &'a Arc<Node>>, of: fn(&DropTotal) -> 
 
 fn dropped(broker: &Standalone) -> Counts {
     counts([&broker.node].into_iter(), |it| it.n_messages)
+}
+
+fn recent(node: &Node) -> Vec<DropGroup> {
+    let (vhosts, n_max) = (vec!["/".into()], usize::MAX);
+    let query = DropQuery { vhosts, n_groups_max: n_max, n_samples_max: n_max, ..Default::default() };
+    node.stats().drops().recent(&query)
+}
+
+/// Returns the cause, the routing key and the publisher's user of each sample, sorted.
+fn samples(node: &Node) -> Vec<String> {
+    let mut all = Vec::new();
+    for group in recent(node) {
+        all.extend(group.samples.iter().map(|sample| {
+            let user = sample.publisher.as_ref().map_or("-", |it| &it.user);
+            format!("{} {} {user}", group.cause.as_str(), sample.routing_key)
+        }));
+    }
+    all.sort();
+    all
+}
+
+fn traced() -> [(&'static str, Value); 1] {
+    [("traceparent", format!("00-{:032x}-{:016x}-01", 1, 1).as_str().into())]
 }
 
 fn in_cluster(world: &World, of: fn(&DropTotal) -> u64) -> Counts {
@@ -186,6 +211,65 @@ fn message_over_its_delivery_limit_counts() {
 }
 
 #[test]
+fn each_kind_of_drop_is_described_and_ends_its_trace() {
+    let mut broker = Standalone::new();
+    broker.node.follow_traces(TraceSampler::new(1.0));
+    broker.queue("ttl", &[ttl()]);
+    broker.queue("head", &holds_one("drop-head"));
+    broker.queue("full", &holds_one("reject-publish"));
+    broker.queue("lost", &to_queue("missing"));
+    broker.queue("cycle", &to_queue("cycle"));
+    broker.queue("unused", &[("x-expires", Value::Int(100))]);
+    broker.queue("once", &[("x-message-deduplication", Value::Bool(true))]);
+    broker.apply(exchange("later", "x-delayed-message", &[("x-delayed-type", "direct".into())]));
+    let [trace] = traced();
+    let headers = [trace, ("x-deduplication-header", "k".into()), ("x-delay", Value::Int(10))];
+    let mut client = broker.connect();
+    for key in ["ttl", "head", "head", "full", "full", "lost", "cycle", "unused", "once", "once", "no"] {
+        client.publish("", key, &headers);
+    }
+    client.publish("later", "due", &headers).flush(broker.now);
+    broker.sync();
+    broker.pass(1000);
+    broker.node.purge_queue("/", "head", broker.now).unwrap();
+    broker.apply(Command::DeleteQueue { vhost: "/".into(), name: "full".into(), id: None });
+    let expected = [
+        "dead_letter_cycle cycle -",
+        "dead_letter_unroutable lost -",
+        "delayed_unroutable due -",
+        "duplicate once guest",
+        "expired ttl -",
+        "maxlen head -",
+        "purged head -",
+        "queue_deleted full -",
+        "queue_unused unused -",
+        "refused full guest",
+        "unroutable no guest",
+    ];
+    assert_eq!(samples(&broker.node), expected);
+    assert_eq!(broker.node.stats().spans().take_drop_spans().len(), expected.len());
+    broker.apply(Command::DeleteVhost { name: "/".into() });
+    assert_eq!(samples(&broker.node), [""; 0]);
+}
+
+#[test]
+fn flood_keeps_few_samples_without_large_headers_but_ends_every_trace() {
+    let broker = Standalone::new();
+    broker.node.follow_traces(TraceSampler::new(1.0));
+    let mut client = broker.connect();
+    client.publish("", "large", &[("h", "x".repeat(HEADER_BYTES_MAX).as_str().into())]);
+    for _ in 0..300 {
+        client.publish("", "none", &traced());
+    }
+    client.flush(broker.now);
+    let [group] = &recent(&broker.node)[..] else { panic!("expected one group") };
+    assert_eq!((group.n_messages, group.samples.len()), (301, GROUP_SAMPLES_MAX));
+    let without_headers = group.samples.iter().filter(|it| it.headers.is_none());
+    assert_eq!(Vec::from_iter(without_headers.map(|it| &it.routing_key)), ["large"]);
+    assert_eq!(broker.node.stats().spans().take_drop_spans().len(), 300);
+}
+
+#[test]
 fn suppressed_counts_are_flushed_by_a_timer() {
     let mut broker = Standalone::new();
     let mut client = broker.connect();
@@ -232,6 +316,8 @@ fn refusals_by_a_queue_on_another_node_count_once() {
     world.run_for(2000);
     let counts = in_cluster(&world, |it| it.n_messages);
     assert_eq!(counts, [("dead_letter_refused", 1), ("refused", 2)]);
+    let described = [0, 1, 2].map(|at| samples(world.node(at).unwrap()).join(", "));
+    assert_eq!(described, ["dead_letter_refused main -", "refused full guest, refused full guest", ""]);
 }
 
 #[test]

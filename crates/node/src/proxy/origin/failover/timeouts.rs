@@ -42,11 +42,12 @@ impl OriginFailover {
             }
             return;
         }
-        let (confirms, n_dropped) = state.refuse_publishes();
+        let (confirms, refused, n_dropped) = state.refuse_publishes();
         let is_unreachable = overdue == Service::Unreachable;
         let cancelled = if is_unreachable { state.cancel_consumers() } else { Vec::new() };
         drop(state);
         requests.retain(|number| is_unreachable || self.open_requests.is_get(*number));
+        refused.into_iter().for_each(|refused| self.state.sample_refused(proxy.id, refused, turn));
         self.state.record_drop_in(proxy.id, DropCause::Refused, n_dropped, turn);
         self.state.confirm_publishers(confirms, turn);
         self.requests.refuse_requests(proxy.id, requests, turn);

@@ -1,0 +1,108 @@
+//! Compares a message's headers with one binding for the route test, and names the mistake if they
+//! nearly match.
+
+use super::criteria::{Criteria, Criterion, Mode};
+use super::{Fields, fields};
+use crate::topology::route_test::{MissCause, Verdict, is_typo};
+use leveret_codec::{Table, TableView, Value, key_bytes};
+
+/// The most characters of a value that a sentence quotes.
+const QUOTED_MAX: usize = 100;
+
+/// The headers of the tested message.
+pub(crate) struct HeaderComparer<'a> {
+    fields: Fields<'a>,
+    table: Table,
+}
+
+impl<'a> HeaderComparer<'a> {
+    pub(crate) fn new(headers: Option<TableView<'a>>) -> Self {
+        let headers = headers.unwrap_or_default();
+        Self { fields: fields(headers), table: Table::try_from(headers).unwrap_or_default() }
+    }
+
+    /// Compares the headers with the arguments of a binding.
+    pub(crate) fn compare(&self, arguments: &Table) -> Verdict {
+        let Criteria { mode, criteria } = Criteria::read(arguments);
+        let (met, unmet): (Vec<_>, Vec<_>) =
+            criteria.iter().partition(|criterion| criterion.is_met_by(&self.fields));
+        let is_match = if mode == Mode::All { unmet.is_empty() } else { !met.is_empty() };
+        if is_match {
+            return Verdict::Match;
+        }
+        if criteria.is_empty() {
+            return MissCause::XMatch.verdict(
+                "x-match is any, but the binding names no header; those that begin with x- count \
+                 only with any-with-x.",
+            );
+        }
+        let argument_of = |criterion: &Criterion| {
+            arguments.iter().find(|(name, _)| key_bytes(name) == criterion.name)
+        };
+        let unmet = Vec::from_iter(unmet.into_iter().filter_map(argument_of));
+        let verdicts = unmet.iter().map(|(name, wanted)| self.explain(name, wanted));
+        match verdicts.fold(Verdict::Far, Verdict::closer) {
+            Verdict::Far if !met.is_empty() => {
+                let names = Vec::from_iter(unmet.iter().map(|(name, _)| *name)).join("', '");
+                MissCause::XMatch.verdict(format!(
+                    "The message lacks '{names}', and the binding needs all its headers because \
+                     x-match is not any."
+                ))
+            }
+            verdict => verdict,
+        }
+    }
+
+    /// Explains why the message does not meet one criterion.
+    fn explain(&self, name: &str, wanted: &Value) -> Verdict {
+        let Some(found) = self.table.get(name) else { return self.explain_absence(name) };
+        let (found_text, wanted_text) = (plain(found), plain(wanted));
+        let cause = match found_text.as_ref().zip(wanted_text.as_ref()) {
+            Some((found, wanted)) if found == wanted => MissCause::HeaderType,
+            Some((found, wanted)) if found.eq_ignore_ascii_case(wanted) => MissCause::Case,
+            _ => MissCause::HeaderValue,
+        };
+        let (found, wanted) = (describe(found, found_text), describe(wanted, wanted_text));
+        cause.verdict(format!("The header '{name}' is {found}, and the binding needs {wanted}."))
+    }
+
+    fn explain_absence(&self, name: &str) -> Verdict {
+        let verdicts = self.table.iter().map(|(given, _)| {
+            let cause = if given.eq_ignore_ascii_case(name) {
+                MissCause::Case
+            } else if is_typo(given.as_bytes(), name.as_bytes()) {
+                MissCause::Typo
+            } else {
+                return Verdict::Far;
+            };
+            cause.verdict(format!("The message has the header '{given}' instead of '{name}'."))
+        });
+        verdicts.fold(Verdict::Far, Verdict::closer)
+    }
+}
+
+/// Returns a scalar as text, without its type.
+fn plain(value: &Value) -> Option<String> {
+    match value {
+        Value::LongString(text) | Value::ByteArray(text) => {
+            Some(String::from_utf8_lossy(text).into_owned())
+        }
+        Value::Bool(value) => Some(value.to_string()),
+        Value::Float(value) => Some(value.to_string()),
+        Value::Double(value) => Some(value.to_string()),
+        Value::Timestamp(value) => Some(value.to_string()),
+        other => other.as_i64().map(|value| value.to_string()),
+    }
+}
+
+fn describe(value: &Value, text: Option<String>) -> String {
+    let Some(text) = text else { return format!("a value of type {}", value.kind().name()) };
+    let text: String = text.chars().take(QUOTED_MAX).collect();
+    match value {
+        Value::LongString(_) | Value::ByteArray(_) => format!("the string '{text}'"),
+        Value::Bool(_) => format!("the boolean {text}"),
+        Value::Float(_) | Value::Double(_) => format!("the float {text}"),
+        Value::Timestamp(_) => format!("the timestamp {text}"),
+        _ => format!("the integer {text}"),
+    }
+}
