@@ -37,6 +37,7 @@ mod memory;
 mod migrate;
 mod migrate_sources;
 mod mirrors;
+mod missing;
 mod oauth2;
 mod openapi;
 mod operations;

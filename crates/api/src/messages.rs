@@ -21,6 +21,19 @@ pub struct Message {
     pub payload: String,
     /// `string` or `base64`.
     pub payload_encoding: String,
+    /// The text of a gzip or deflate body. Absent in a get and in an export.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decompressed: Option<Decompressed>,
+}
+
+/// The preview of a compressed body.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Decompressed {
+    /// At most 64 KiB, and no more than `truncate`.
+    pub text: String,
+    /// Whether `text` is only the start of the body.
+    pub truncated: bool,
 }
 
 /// Gets messages.

@@ -25,6 +25,9 @@ pub struct ScanProgress {
     pub until: String,
     /// Messages that this request examined.
     pub scanned: u64,
+    /// Those among them that may match, but whose [compressed body](http-api.md#filters) could not
+    /// be read to its end.
+    pub unsearched: u64,
     /// The queue's ready messages.
     pub ready: u64,
     /// The queue's unacknowledged messages.

@@ -11,6 +11,7 @@
 //! | `links` | shovels and federation |
 //! | `replicas`, `cluster_status` | queue replicas, cluster status |
 //! | `messages`, `redrive`, `workbench` | publishing, searching, moving and deleting messages |
+//! | `missing` | `leveret message`: searching a vhost, recent drops, the route test |
 //! | `publish_file` | restoring exported messages |
 //! | `node`, `health`, `status`, `memory`, `report` | node status and health checks |
 //! | `maintenance` | `drain`, `revive` and the waits before them |
@@ -37,6 +38,7 @@ mod maintenance;
 mod memory;
 mod message_filter;
 mod messages;
+mod missing;
 mod node;
 mod password;
 mod policies;
@@ -55,6 +57,8 @@ mod workbench;
 
 #[doc(hidden)]
 pub use eval::EVAL_FUNCTIONS;
+#[doc(hidden)]
+pub use missing::MessageArgs;
 #[doc(hidden)]
 pub use queue::QueueArgs;
 
@@ -182,6 +186,8 @@ enum Verb {
     Redrive(redrive::RedriveVerb),
     #[command(flatten)]
     Workbench(workbench::WorkbenchVerb),
+    #[command(flatten)]
+    Missing(missing::MissingVerb),
 }
 
 impl Verb {
@@ -191,6 +197,8 @@ impl Verb {
         match self {
             Self::Redrive(_) | Self::Workbench(_) => true,
             Self::Message(verb) => matches!(verb, messages::MessageVerb::PublishFile(_)),
+            // It applies the timeout itself, to show the matches so far.
+            Self::Missing(verb) => matches!(verb, missing::MissingVerb::FindMessage(_)),
             Self::Resource(verb) => {
                 matches!(verb, resources::ResourceVerb::ImportDefinitions { .. })
             }
@@ -325,6 +333,7 @@ pub fn run(mut args: CtlArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
                 Verb::Message(verb) => verb.run(&args.options).await,
                 Verb::Redrive(verb) => verb.run(&args.options).await,
                 Verb::Workbench(verb) => verb.run(&args.options).await,
+                Verb::Missing(verb) => verb.run(&args.options).await,
             };
             if result.is_ok()
                 && args.options.is_json()

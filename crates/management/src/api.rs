@@ -13,6 +13,7 @@ mod link_owners;
 mod links;
 mod maintenance;
 mod messages;
+mod missing;
 mod node;
 mod parameters;
 mod permissions;

@@ -10,6 +10,13 @@ pub(crate) fn rfc3339(at: Timestamp) -> String {
     format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}+00:00", at.date())
 }
 
+/// Formats the Unix milliseconds of a response like the API's other times.
+#[doc(hidden)]
+#[must_use]
+pub fn format_unix_ms(unix_ms: u64) -> String {
+    rfc3339(Timestamp(unix_ms))
+}
+
 /// Formats a timestamp as RabbitMQ does in the status of a link: `2026-12-01 4:03:42`, in UTC.
 pub(crate) fn date_and_time(at: Timestamp) -> String {
     let at = to_utc(at);

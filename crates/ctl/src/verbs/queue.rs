@@ -4,6 +4,7 @@
 //! it also accepts.
 
 use super::messages::{MessageVerb, PeekArgs, PublishFileArgs};
+use super::missing::{ListDropsArgs, MissingVerb};
 use super::redrive::{
     CancelRedriveArgs, DeleteMessagesArgs, ListRedrivesArgs, RedriveArgs, RedriveVerb,
 };
@@ -39,6 +40,8 @@ enum QueueVerb {
     Explain(ExplainQueueArgs),
     Peek(PeekArgs),
     Browse(BrowseArgs),
+    #[command(alias = "list_drops")]
+    Drops(ListDropsArgs),
     #[command(alias = "summarize_messages")]
     Summarize(SummarizeMessagesArgs),
     #[command(alias = "export_messages")]
@@ -69,6 +72,7 @@ impl QueueArgs {
             QueueVerb::Explain(args) => Verb::Replica(ReplicaVerb::ExplainQueue(args)),
             QueueVerb::Peek(args) => Verb::Message(MessageVerb::Peek(args)),
             QueueVerb::Browse(args) => Verb::Workbench(WorkbenchVerb::Browse(args)),
+            QueueVerb::Drops(args) => Verb::Missing(MissingVerb::ListDrops(args)),
             QueueVerb::Summarize(args) => Verb::Workbench(WorkbenchVerb::SummarizeMessages(args)),
             QueueVerb::Export(args) => Verb::Workbench(WorkbenchVerb::ExportMessages(args)),
             QueueVerb::Import(args) => Verb::Message(MessageVerb::PublishFile(args)),

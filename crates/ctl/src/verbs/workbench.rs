@@ -175,7 +175,10 @@ async fn browse(mut pages: Pages<'_>, count: usize, truncate: Option<u64>) -> an
     if options.formatter == Format::Json {
         print_json(&Value::Array(messages).to_string());
     } else {
-        options.print_table(&Table::from_json(&messages.into(), &COLUMNS));
+        let is_compressed = messages.iter().any(|it| it.get("decompressed").is_some());
+        let preview = is_compressed.then_some("decompressed=decompressed.text");
+        let columns = Vec::from_iter(COLUMNS.into_iter().chain(preview));
+        options.print_table(&Table::from_json(&messages.into(), &columns));
     }
     if let Some(next) = next {
         print_note(&format!("the queue has further messages; continue with --from {next}"));
@@ -250,6 +253,7 @@ struct Pages<'a> {
     skip: u64,
     until: Option<String>,
     n_scanned: u64,
+    n_unsearched: u64,
     is_done: bool,
     shows_progress: bool,
 }
@@ -273,6 +277,7 @@ impl<'a> Pages<'a> {
             skip: 0,
             until: None,
             n_scanned: 0,
+            n_unsearched: 0,
             is_done: false,
             shows_progress: progress::is_interactive() && !options.quiet && !options.silent,
         })
@@ -290,6 +295,7 @@ impl<'a> Pages<'a> {
         self.until.get_or_insert(progress.until);
         self.is_done = self.from.is_none();
         self.n_scanned += progress.scanned;
+        self.n_unsearched += progress.unsearched;
         if self.shows_progress {
             let total = progress.ready + progress.delayed;
             progress::overwrite_line(&format!("{} of {total} examined", self.n_scanned));
@@ -307,6 +313,13 @@ impl Drop for Pages<'_> {
     fn drop(&mut self) {
         if self.shows_progress {
             progress::overwrite_line("");
+        }
+        if self.n_unsearched > 0 {
+            print_note(&format!(
+                "{} compressed bodies were not searched to their end: they are damaged, too large, \
+                 or neither gzip nor deflate",
+                self.n_unsearched
+            ));
         }
     }
 }

@@ -24,6 +24,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::sync::Arc;
 
+pub(super) mod compressed;
 pub(super) mod properties;
 pub(super) mod saved;
 
@@ -82,7 +83,7 @@ pub(super) async fn get(
     };
     let reservation = FETCHED.reserve(FETCH_BYTES).await?;
     let got = app.propose.get(wanted).await.map_err(get_error)?;
-    reply_messages(got, encoding, reservation).await
+    reply_messages(got, move |it| to_api(it, encoding), reservation).await
 }
 
 fn get_error(refused: AdminError) -> ApiError {
@@ -119,14 +120,14 @@ async fn check_permission(
 /// Streams messages, and keeps their share of `reservation` until the last one is written.
 async fn reply_messages(
     messages: Vec<AdminMessage>,
-    encoding: Encoding,
+    to_api: impl Fn(&AdminMessage) -> Message + Send + Sync + 'static,
     mut reservation: Reservation,
 ) -> ApiResult {
     let size = |it: &AdminMessage| size_of_val(it) + it.body.len() + it.properties.len();
     reservation.shrink_to(messages.iter().map(size).sum());
     let convert = move |message: &AdminMessage| {
         let _held = &reservation;
-        to_api(message, encoding)
+        to_api(message)
     };
     let stream = JsonStream::list(Rows::lazy(messages, |_| Key::default(), convert));
     Ok(LISTING.finish(|| stream.begin()).await)
@@ -164,16 +165,17 @@ pub(super) async fn peek(
         return app.forward(&node, &caller, &request, Vec::new()).await;
     }
     queues::check_leader(&app, &queue)?;
-    let wanted = AdminPeek {
-        queue: queue.id,
-        count: query.count.min(PEEK_COUNT_MAX),
-        keep_bytes: query.truncate.unwrap_or(usize::MAX),
-    };
+    let keep_bytes = query.truncate.unwrap_or(usize::MAX);
+    let wanted = AdminPeek { queue: queue.id, count: query.count.min(PEEK_COUNT_MAX), keep_bytes };
     let reservation = FETCHED.reserve(FETCH_BYTES).await?;
     let seen = app.propose.peek(wanted).await.map_err(|_| {
         ApiError::unavailable("timed out reading messages from disk; request fewer messages")
     })?;
-    reply_messages(seen, encoding, reservation).await
+    let with_preview = move |it: &AdminMessage| Message {
+        decompressed: compressed::preview(&it.properties, &it.body, keep_bytes),
+        ..to_api(it, encoding)
+    };
+    reply_messages(seen, with_preview, reservation).await
 }
 
 /// Returns a queue whose messages the caller may read without removing them.
@@ -254,6 +256,7 @@ pub(super) fn to_api(message: &AdminMessage, encoding: Encoding) -> Message {
         properties: properties::to_json(&message.properties),
         payload,
         payload_encoding: encoding.to_owned(),
+        decompressed: None,
     }
 }
 

@@ -12,7 +12,7 @@ mod summary;
 
 use self::filter::Filter;
 use self::summary::Summary;
-use super::messages::{self, Encoding, FETCH_BYTES, FETCHED};
+use super::messages::{self, Encoding, FETCH_BYTES, FETCHED, compressed};
 use super::{ApiResult, App, queues};
 use crate::aggregate::ApiRequest;
 use crate::budget::{Reservation, Workers};
@@ -39,10 +39,10 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// The threads that scan queues.
-static SCANNING: Workers = Workers::new(2);
+pub(super) static SCANNING: Workers = Workers::new(2);
 
 /// The time after which a scan ends, in milliseconds. A peer must respond within three seconds.
-const SCAN_MS: u64 = 1000;
+pub(super) const SCAN_MS: u64 = 1000;
 
 const PAGE_MESSAGES_DEFAULT: usize = 50;
 const PAGE_MESSAGES_MAX: usize = 1000;
@@ -132,7 +132,7 @@ async fn page(
         })?;
         // The remaining fields continue the object.
         text.extend(b"],");
-        text.extend(&api::to_json(&progress(&scanned)).to_string().as_bytes()[1..]);
+        text.extend(&api::to_json(&scanner.progress(&scanned)).to_string().as_bytes()[1..]);
         Ok(text)
     };
     Ok(reply_text(SCANNING.run(work).await?, reservation))
@@ -156,7 +156,7 @@ pub(super) async fn summary(
             summary.add(message);
             true
         })?;
-        Ok(api::Summary { progress: progress(&scanned), ..summary.into_api() })
+        Ok(api::Summary { progress: scanner.progress(&scanned), ..summary.into_api() })
     };
     super::reply(SCANNING.run(work).await?)
 }
@@ -234,6 +234,20 @@ impl Scanner {
         let mut visit = time_limited(|| self.app.propose.now(), visit);
         Ok(self.workbench.scan(&self.scan, &mut visit)?)
     }
+
+    /// Returns the fields that tell how far a scan got.
+    fn progress(&self, Scanned { outline, n_visited, next }: &Scanned) -> api::ScanProgress {
+        let ends: Vec<_> = outline.ends.iter().map(|end| format!("{:x}", end.0)).collect();
+        api::ScanProgress {
+            next: next.map(|cursor| cursor.to_string()),
+            until: ends.join("-"),
+            scanned: *n_visited,
+            unsearched: self.filter.as_ref().map_or(0, Filter::n_unsearched),
+            ready: outline.counts.ready,
+            unacked: outline.counts.unacked,
+            delayed: outline.counts.delayed,
+        }
+    }
 }
 
 /// Returns a visitor that accepts messages until `visit` has returned false or [`SCAN_MS`] have
@@ -281,17 +295,11 @@ impl Format {
             body: truncate(body, self.body_bytes_max).to_vec(),
             body_bytes: body.len() as u64,
         };
-        let death = message.death().map(|death| api::Death {
-            queue: death.queue.to_owned(),
-            reason: death.reason.to_owned(),
-            exchange: text(death.exchange),
-            routing_key: text(death.routing_key),
-            time: death.at.map(|at| at.0),
-        });
+        let preview = || compressed::preview(record.properties(), body, self.body_bytes_max);
         api::BrowsedMessage {
             id: message.id().to_string(),
             time: message.time().start().0,
-            death,
+            death: death_to_api(message),
             dead_letter_reason: header_text(message, REASON_HEADER).map(text),
             dead_letter_description: header_text(message, DESCRIPTION_HEADER).map(text),
             delayed_until: message.delayed_until.map(|at| at.0),
@@ -299,11 +307,23 @@ impl Format {
             offset: message.from_stream.then(|| message.cursor.seq.index()),
             message: api::Message {
                 message_count: None,
+                decompressed: if self.is_lossless { None } else { preview() },
                 ..messages::to_api(&shown, self.encoding)
             },
             properties_base64: self.is_lossless.then(|| STANDARD.encode(&shown.properties)),
         }
     }
+}
+
+pub(super) fn death_to_api(message: &BrowsedMessage<'_>) -> Option<api::Death> {
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    message.death().map(|death| api::Death {
+        queue: death.queue.to_owned(),
+        reason: death.reason.to_owned(),
+        exchange: text(death.exchange),
+        routing_key: text(death.routing_key),
+        time: death.at.map(|at| at.0),
+    })
 }
 
 /// Returns at most `bytes_max` bytes of a body. Text is not cut inside a character.
@@ -319,19 +339,6 @@ fn truncate(body: &[u8], bytes_max: usize) -> &[u8] {
 
 fn header_text<'a>(message: &BrowsedMessage<'a>, name: &str) -> Option<&'a [u8]> {
     Properties::new(message.record.properties()).headers()?.get(name).and_then(ValueView::as_bytes)
-}
-
-/// Returns the fields that tell how far a scan got.
-fn progress(Scanned { outline, n_visited, next }: &Scanned) -> api::ScanProgress {
-    let ends: Vec<_> = outline.ends.iter().map(|end| format!("{:x}", end.0)).collect();
-    api::ScanProgress {
-        next: next.map(|cursor| cursor.to_string()),
-        until: ends.join("-"),
-        scanned: *n_visited,
-        ready: outline.counts.ready,
-        unacked: outline.counts.unacked,
-        delayed: outline.counts.delayed,
-    }
 }
 
 fn parse_ends(text: &str) -> Option<Vec<Seq>> {

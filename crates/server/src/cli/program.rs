@@ -33,8 +33,8 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 /// Runs the command given by the process arguments and returns its exit code: 0 on success, 1 on
-/// failure, 2 for a usage error, and 130 after a second interrupt. `leveret ctl` and
-/// `leveret queue` also use rabbitmqctl's exit codes.
+/// failure, 2 for a usage error, and 130 after a second interrupt. `leveret ctl`,
+/// `leveret queue` and `leveret message` also use rabbitmqctl's exit codes.
 #[must_use]
 pub fn run() -> ExitCode {
     let cli = match Cli::try_parse() {
@@ -52,6 +52,7 @@ pub fn run() -> ExitCode {
         Command::Cluster(options) => cluster::run(options, local_host()),
         Command::Ctl(options) => verbs::run(options.with_hasher(hash_password), local_host()),
         Command::Queue(options) => verbs::run(options.into_ctl(), local_host()),
+        Command::Message(options) => verbs::run(options.into_ctl(), local_host()),
         Command::Doctor(options) => Ok(leveret_doctor::run(&options, doctor_host())),
         Command::Migrate(options) => leveret_doctor::refuse_as_source(options.source())
             .and_then(|()| migrate::run(options, local_host())),
@@ -73,8 +74,8 @@ pub fn run() -> ExitCode {
     })
 }
 
-/// Prints the requested help or the usage error. For `ctl`, `queue` and `plugins`, a usage error
-/// has rabbitmqctl's exit code.
+/// Prints the requested help or the usage error. For `ctl`, `queue`, `message` and `plugins`, a
+/// usage error has rabbitmqctl's exit code.
 fn show_usage(mut error: clap::Error) -> ExitCode {
     let first_word = std::env::args_os().nth(1);
     cli::help::rank_suggestions(&mut error, first_word.as_deref());
@@ -83,7 +84,7 @@ fn show_usage(mut error: clap::Error) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let for_ctl =
-        first_word.is_some_and(|word| matches!(word.to_str(), Some("ctl" | "queue" | "plugins")));
+        first_word.is_some_and(|word| matches!(word.to_str(), Some("ctl" | "queue" | "message" | "plugins")));
     ExitCode::from(if for_ctl { USAGE } else { 2 })
 }
 

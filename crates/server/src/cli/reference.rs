@@ -30,19 +30,19 @@ fn page() -> String {
     }
     for command in subcommands(&root) {
         match command.get_name() {
-            "queue" => queue_section(&mut page, command),
+            "queue" | "message" => short_names_section(&mut page, command),
             _ => section(&mut page, command, &root, &[]),
         }
     }
     page
 }
 
-/// Writes the section of `leveret queue`, which links each verb to its equivalent in `leveret ctl`.
-fn queue_section(page: &mut String, queue: &Command) {
-    let about = paragraph(queue.get_long_about());
-    write!(page, "\n## leveret queue\n\n`leveret queue [OPTIONS] <COMMAND>`\n\n{about}\n").unwrap();
+/// Writes the section of a command whose verbs all have an equivalent in `leveret ctl`.
+fn short_names_section(page: &mut String, command: &Command) {
+    let (name, about) = (command.get_name(), paragraph(command.get_long_about()));
+    write!(page, "\n## leveret {name}\n\n`leveret {name} [OPTIONS] <COMMAND>`\n\n{about}\n").unwrap();
     page.push_str("\n| Command | Description | Same as |\n|---|---|---|\n");
-    for verb in subcommands(queue) {
+    for verb in subcommands(command) {
         let (name, about) = (verb.get_name(), cell(verb.get_about()));
         let in_ctl = verb.get_all_aliases().next().unwrap_or(name);
         writeln!(page, "| `{name}` | {about} | [`ctl {in_ctl}`](#leveret-ctl-{in_ctl}) |").unwrap();

@@ -3,6 +3,7 @@
 
 use super::{FORM, Route, delete, get, openapi, post, put, redirect_to_reference, text};
 use crate::api::links::{federation, shovels};
+use crate::api::missing::{drops, route_test, search};
 use crate::api::{
     bindings, connections, definitions, delayed, diagnosis, exchanges, health, limits, maintenance,
     messages, node, parameters, permissions, policies, queue_actions, queues, redrives, status,
@@ -14,6 +15,7 @@ use leveret_api::openapi::{
     Body, created_or_updated, empty, health_check, list, no_content, object, responds, returns,
 };
 use leveret_api::{
+    MessageSearch, RecentDrops, RouteTest,
     ActionRequest, AuthenticateRequest, Binding, BindingRequest, BrowsePage, BrowsedMessage,
     BulkDeleteRequest, Channel, Connection, Consumer, Definitions, DelayedMessage,
     DeprecatedFeature, DrainReport, EtsMemory, Exchange, ExchangeRequest, Extension, FeatureFlag,
@@ -538,6 +540,18 @@ fn leveret() -> Vec<Route> {
         post("/leveret/queues/{vhost}/{name}/messages/{id}/replay", workbench::replay::post,
             Policymaker, returns::<Replayed>().takes::<ReplayRequest>(),
             "[Edits a message and replays it](#replay-a-message)."),
+        get("/leveret/messages/{vhost}/{message_id}", search::get, Management,
+            returns::<MessageSearch>().query::<search::SearchParameters>(),
+            "[Searches a vhost](missing-messages.md#search) for a message id or correlation id."),
+        get("/leveret/drops", drops::list, Management,
+            returns::<RecentDrops>().query::<drops::DropParameters>(),
+            "Lists [recent drops](missing-messages.md#recent-drops)."),
+        get("/leveret/drops/{vhost}", drops::list_in, Management,
+            returns::<RecentDrops>().query::<drops::DropParameters>(),
+            "Lists the recent drops of a vhost."),
+        get("/leveret/exchanges/{vhost}/{name}/route", route_test::get, Management,
+            returns::<RouteTest>().query::<route_test::RouteParameters>(),
+            "[Tests a route](missing-messages.md#route-test) without publishing."),
         get("/leveret/redrives", redrives::list, Policymaker, returns::<Vec<Redrive>>(),
             "Lists [redrives, moves and deletions](#redrive-messages)."),
         post("/leveret/redrives", redrives::start, Policymaker,

@@ -3,6 +3,7 @@
 use super::json_path::JsonPath;
 use super::{REASON_HEADER, header_text};
 use crate::api::exchange_name;
+use crate::api::messages::compressed::Content;
 use crate::error::ApiError;
 use leveret_engine::browse::BrowsedMessage;
 use leveret_engine::view::{MessageFilter, Properties, ValueView};
@@ -10,6 +11,8 @@ use leveret_engine::{DeathReason, Timestamp};
 use memchr::memmem::Finder;
 use serde_json::Value;
 use std::borrow::Cow;
+use std::cell::OnceCell;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The maximum number of conditions. Each may read the whole message.
 const CONDITIONS_MAX: usize = 32;
@@ -45,6 +48,7 @@ pub(in crate::api) struct Filter {
     /// Those on the body come last, because they cost the most.
     conditions: Vec<Condition>,
     text: String,
+    n_unsearched: AtomicU64,
 }
 
 /// One condition. An expected value of `None` asks only for presence.
@@ -96,13 +100,25 @@ impl Filter {
             Condition::Body(_) => 1,
             _ => 0,
         });
-        Ok(Self { conditions, text })
+        Ok(Self { conditions, text, n_unsearched: AtomicU64::new(0) })
+    }
+
+    /// The messages that were passed over although their body could not be read to its end.
+    pub(super) fn n_unsearched(&self) -> u64 {
+        self.n_unsearched.load(Ordering::Relaxed)
     }
 }
 
 impl MessageFilter for Filter {
     fn matches(&self, message: &BrowsedMessage<'_>) -> bool {
-        self.conditions.iter().all(|condition| condition.matches(message))
+        let (record, content) = (message.record, OnceCell::new());
+        let read = || Content::of(record.properties(), record.body().bytes());
+        let body = || &*content.get_or_init(read).bytes;
+        let is_match = self.conditions.iter().all(|condition| condition.matches(message, body));
+        if !is_match && content.get().is_some_and(|content| !content.is_complete) {
+            self.n_unsearched.fetch_add(1, Ordering::Relaxed);
+        }
+        is_match
     }
 
     fn text(&self) -> &str {
@@ -156,7 +172,7 @@ impl Condition {
         }
     }
 
-    fn matches(&self, message: &BrowsedMessage<'_>) -> bool {
+    fn matches<'a>(&self, message: &BrowsedMessage<'_>, body: impl Fn() -> &'a [u8]) -> bool {
         let record = message.record;
         match self {
             Self::Header(name, expected) => {
@@ -183,8 +199,8 @@ impl Condition {
             // A message whose time is not exact matches only if all of its bounds do.
             Self::NotAfter(limit) => message.time().end() <= limit,
             Self::After(limit) => message.time().start() > limit,
-            Self::Body(finder) => finder.find(record.body().bytes()).is_some(),
-            Self::Json(path, expected) => path.find(record.body().bytes()).is_some_and(|found| {
+            Self::Body(finder) => finder.find(body()).is_some(),
+            Self::Json(path, expected) => path.find(body()).is_some_and(|found| {
                 expected.as_ref().is_none_or(|expected| has_json_text(found, expected))
             }),
         }
@@ -236,7 +252,7 @@ fn invalid(problem: &str) -> ApiError {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(in crate::api) mod tests {
     use super::*;
     use leveret_engine::browse::{Cursor, Era, START};
     use leveret_engine::view::{PropertiesWriter, Table, Value as Field};
@@ -246,7 +262,7 @@ pub(super) mod tests {
     const NOW: Timestamp = Timestamp(1_000_000);
 
     /// Passes a message with these headers to `read`. It arrived between 900 s and 950 s.
-    pub(in crate::api::workbench) fn with_message<T>(
+    pub(in crate::api) fn with_message<T>(
         headers: &Table,
         read: impl FnOnce(&BrowsedMessage<'_>) -> T,
     ) -> T {
