@@ -23,7 +23,7 @@ macro_rules! files {
     };
 }
 
-const FILES: [(&str, &str, &str); 50] = files![
+const FILES: [(&str, &str, &str); 53] = files![
     ("/", HTML, "index.html"),
     ("/api/index.html", HTML, "api.html"),
     // RabbitMQ 3.x serves rabbitmqadmin here. The script calls `leveret admin` if it is installed.
@@ -46,6 +46,7 @@ const FILES: [(&str, &str, &str); 50] = files![
     ("/web/definitions.js", SCRIPT, "definitions.js"),
     ("/web/dom.js", SCRIPT, "dom.js"),
     ("/web/drawing.js", SCRIPT, "drawing.js"),
+    ("/web/drops.js", SCRIPT, "drops.js"),
     ("/web/exchanges.js", SCRIPT, "exchanges.js"),
     ("/web/filter.js", SCRIPT, "filter.js"),
     ("/web/guided.js", SCRIPT, "guided.js"),
@@ -55,6 +56,7 @@ const FILES: [(&str, &str, &str); 50] = files![
     ("/web/links.js", SCRIPT, "links.js"),
     ("/web/login.js", SCRIPT, "login.js"),
     ("/web/message.js", SCRIPT, "message.js"),
+    ("/web/missing.js", SCRIPT, "missing.js"),
     ("/web/node.js", SCRIPT, "node.js"),
     ("/web/overview.js", SCRIPT, "overview.js"),
     ("/web/people.js", SCRIPT, "people.js"),
@@ -63,6 +65,7 @@ const FILES: [(&str, &str, &str); 50] = files![
     ("/web/queues.js", SCRIPT, "queues.js"),
     ("/web/replay.js", SCRIPT, "replay.js"),
     ("/web/results.js", SCRIPT, "results.js"),
+    ("/web/route-test.js", SCRIPT, "route-test.js"),
     ("/web/route.js", SCRIPT, "route.js"),
     ("/web/rules.js", SCRIPT, "rules.js"),
     ("/web/scan.js", SCRIPT, "scan.js"),

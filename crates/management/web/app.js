@@ -14,6 +14,7 @@ import * as links from "./links.js";
 import * as node from "./node.js";
 import * as channel from "./channel.js";
 import * as definitions from "./definitions.js";
+import * as missing from "./missing.js";
 import * as user from "./user.js";
 import * as vhost from "./vhost.js";
 import * as workbench from "./workbench.js";
@@ -30,6 +31,7 @@ const STALE_MS = 10000;
 
 const places = [
   ["", "Overview"], ["queues", "Queues"], ["exchanges", "Exchanges"], ["topology", "Topology"], ["connections", "Connections"], ["channels", "Channels"],
+  ["messages", "Missing messages"],
   ["users", "Users", "administrator"], ["vhosts", "Virtual hosts"], ["policies", "Policies"], ["links", "Links", "monitoring"], ["definitions", "Definitions", "administrator"], ["nodes", "Nodes", "monitoring"],
 ];
 
@@ -37,12 +39,13 @@ const places = [
 const views = new Map(Object.entries({
   "": [overview.view], queues: [queues.view, queues.view, queue.view, workbench.view], exchanges: [exchanges.list, exchanges.list, exchanges.one], topology: [topology.view],
   connections: [clients.connections, clients.connection], channels: [clients.channels, channel.view], users: [people.users, user.view], vhosts: [people.vhosts, vhost.view],
+  messages: [missing.view],
   policies: [rules.policies, rules.policies, rules.policies], links: [links.view, links.view, links.view], definitions: [definitions.view], nodes: [node.list, node.one],
 }));
 
 // The sections whose first name is a virtual host, and all whose first page follows the selector.
 const IN_VHOST = ["queues", "exchanges", "policies", "links"];
-const SCOPED = [...IN_VHOST, "", "topology", "connections", "channels", "definitions"];
+const SCOPED = [...IN_VHOST, "", "topology", "connections", "channels", "messages", "definitions"];
 
 const notFound = () => ({ node: h("div", {}, h("h1", {}, "Page not found"), h("p", {}, h("a", { href: "#/" }, "Go to the overview"))), update: async () => {} });
 

@@ -5,11 +5,13 @@ import { bindingForm, bindingTable } from "./bindings.js";
 import { range, rates } from "./chart.js";
 import { box, danger, facts, fold, form, h, number, pairs, rate, tag } from "./dom.js";
 import { draw } from "./drawing.js";
+import { dropsBox } from "./drops.js";
 import { guide } from "./guided.js";
 import { federationBox } from "./links.js";
 import { delayedMessages, publishForm } from "./publish.js";
 import { features, paged } from "./queues.js";
 import { describe, exchangeLabel as shownName, exchangeLink, heading, linkTo } from "./route.js";
+import { routeTest } from "./route-test.js";
 import { vhostField } from "./session.js";
 import { exchangeArguments } from "./settings.js";
 import { exchangeBox, grouped, namedQueues, queueBox } from "./topology.js";
@@ -38,7 +40,7 @@ export function list(_names, query, refresh) {
   return paged("Exchanges", "exchanges", columns, "name,vhost,type,durable,auto_delete,internal,arguments,policy,message_stats", { query, extra: fold("Add an exchange", add) });
 }
 
-export function one([vhost, segment], _query, refresh) {
+export function one([vhost, segment], query, refresh) {
   const name = segment === "amq.default" ? "" : segment;
   const here = `exchanges/${path(vhost, segment)}`;
   const head = h("span");
@@ -50,6 +52,7 @@ export function one([vhost, segment], _query, refresh) {
   const incomingBox = box("Bindings to this exchange", incoming.node);
   incomingBox.hidden = true;
   const delayed = delayedMessages(vhost, segment, refresh);
+  const drops = dropsBox("exchange", vhost, segment);
   const federation = federationBox("exchange", vhost, name, refresh);
   const publish = fold("Publish a message", publishForm(vhost, segment, null, refresh));
   let delays = false;
@@ -57,7 +60,7 @@ export function one([vhost, segment], _query, refresh) {
   const node = h("div", {},
     h("div", { class: "head" }, h("a", { class: "link", href: "#/exchanges" }, "Exchanges"), heading(shownName(name), vhost), head, h("span", { class: "grow" }),
       name && !name.startsWith("amq.") ? danger("Delete", question, async () => { await ask("DELETE", here); location.hash = "#/exchanges"; return `Deleted ${describe("exchange", name, vhost)}.`; }) : ""),
-    h("section", { class: "box" }, h("h2", {}, "Routing"), drawing),
+    routeTest(vhost, segment, query), h("section", { class: "box" }, h("h2", {}, "Routing"), drawing), drops.node,
     h("div", { class: "row" }, h("section", { class: "box" }, h("h2", {}, "Details"), about), traffic.node), federation.node,
     box("Bindings from this exchange", outgoing.node), name ? fold("Add a binding", bindingForm({ vhost, source: name }, refresh)) : "", incomingBox, delayed.node, publish);
   async function update() {
@@ -71,7 +74,7 @@ export function one([vhost, segment], _query, refresh) {
       ["Policy", exchange.policy ? linkTo(exchange.policy, "policies", vhost, exchange.policy) : "none"], ["Declared by", exchange.user_who_performed_action],
     ]));
     traffic.update(exchange);
-    await Promise.all([flow(drawing, vhost, exchange, to, from), delays && delayed.update(), federation.update(exchange)]);
+    await Promise.all([flow(drawing, vhost, exchange, to, from), delays && delayed.update(), federation.update(exchange), drops.update()]);
   }
   return { node, update };
 }

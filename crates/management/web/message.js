@@ -14,6 +14,7 @@ import { exchangeLabel, linkTo } from "./route.js";
  * @property {string} payload possibly truncated
  * @property {"string" | "base64"} payload_encoding
  * @property {number} payload_bytes the size before truncation
+ * @property {{ text: string, truncated: boolean }} [decompressed] the text of a gzip or deflate body
  */
 
 const REASONS = new Map([
@@ -111,12 +112,15 @@ export function readPayload(message) {
 function payloadView(message) {
   const { text, isBase64, nBytes } = readPayload(message);
   const isWhole = nBytes === message.payload_bytes;
-  const formatted = isWhole && !isBase64 ? indent(text) : null;
+  const { decompressed } = message;
+  const indented = isWhole && !isBase64 ? indent(text) : null;
+  const formatted = decompressed ? indent(decompressed.text) ?? decompressed.text : indented;
   const body = h("div", { class: "payload mono", tabindex: 0 }, formatted ?? text);
   const raw = h("input", { type: "checkbox", onchange: () => { body.textContent = raw.checked ? text : formatted; } });
   return h("div", {},
     h("div", { class: "line" },
-      h("span", { class: "soft" }, `Payload: ${plural(message.payload_bytes, "byte")}${isBase64 ? ", base64" : ""}`),
+      h("span", { class: "soft" }, `Payload: ${plural(message.payload_bytes, "byte")}${isBase64 && !decompressed ? ", base64" : ""}`),
+      decompressed ? tag(decompressed.truncated ? "decompressed, start only" : "decompressed") : null,
       isWhole ? null : tag(`truncated to ${number(nBytes)} bytes`, "warn"),
       h("span", { class: "grow" }), formatted ? h("label", { class: "check soft" }, raw, "raw") : null),
     body);

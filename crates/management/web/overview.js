@@ -3,6 +3,7 @@
 import { get } from "./api.js";
 import { lengths, range, rates } from "./chart.js";
 import { box, h, number, rate, stat, table, tag } from "./dom.js";
+import { missingPanel } from "./missing.js";
 import { nobodyConsumes, queueLink, queueRate, stateTag } from "./queues.js";
 import { heading } from "./route.js";
 import { scoped, selectedVhost } from "./session.js";
@@ -42,11 +43,13 @@ export function view() {
     { title: "Bound to", cell: (l) => l.ip_address },
     { title: "Port", number: true, cell: (l) => l.port },
   ], { empty: "This requires the monitoring tag." });
+  const missing = missingPanel();
   const listening = h("section", { class: "box flush" }, listeners.node);
   const node = h("div", {},
     h("div", { class: "head" }, heading("Overview", vhost), version), stats,
     h("div", { class: "row" }, waiting.node, traffic.node),
     box("Longest queues", h("div", { class: "box flush" }, longest.node)),
+    missing.node,
     h("div", { class: "row" }, odd.node, h("section", { class: "box" }, h("h2", {}, "Listening ports"), listening)));
   async function update() {
     const [cluster, one, page, connections] = await Promise.all([
@@ -54,6 +57,7 @@ export function view() {
       vhost === null ? null : vhostWithSamples(vhost),
       get(`${scoped("queues")}?page=1&page_size=8&sort=messages&sort_reverse=true&columns=name,vhost,type,state,messages_details.rate,messages_ready,messages_unacknowledged,consumers,message_stats.publish_details.rate,message_stats.deliver_get_details.rate`),
       vhost === null ? null : get(`${scoped("connections")}?page=1&page_size=1&columns=name`),
+      missing.update(),
     ]);
     const all = one ?? cluster;
     const [totals, objects, messages] = [all.queue_totals ?? all, all.object_totals ?? { connections: connections?.total_count }, all.message_stats ?? {}];

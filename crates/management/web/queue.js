@@ -6,6 +6,7 @@ import { consumerTable } from "./channel.js";
 import { lengths, range, rates } from "./chart.js";
 import { deadLetterRoute } from "./dead-letters.js";
 import { bytes, box, danger, download, facts, fold, form, h, number, pairs, plural, stat, tag } from "./dom.js";
+import { dropsBox } from "./drops.js";
 import { JobPanel } from "./jobs.js";
 import { federationBox } from "./links.js";
 import { messageView } from "./message.js";
@@ -30,6 +31,7 @@ export function view([vhost, name], _query, refresh) {
   const traffic = rates([["publish", "Publish"], ["deliver_get", "Deliver / get"], ["ack", "Consumer ack"], ["redeliver", "Redelivered"]]);
   const consumers = consumerTable("channel");
   const bindings = bindingTable(`${here}/bindings`, "source", refresh);
+  const drops = dropsBox("queue", vhost, name);
   const federation = federationBox("queue", vhost, name, refresh);
   const findings = h("div");
   const full = describe("queue", name, vhost);
@@ -47,7 +49,7 @@ export function view([vhost, name], _query, refresh) {
   const node = h("div", {},
     h("div", { class: "head" }, h("a", { class: "link", href: "#/queues" }, "Queues"), heading(name, vhost), head, h("span", { class: "grow" }),
       h("span", { class: "buttons" }, h("a", { class: "button", href: href("queues", vhost, name, "messages") }, "Browse messages"), purge, remove)),
-    stats, findings, h("div", { class: "row" }, waiting.node, traffic.node), federation.node,
+    stats, findings, h("div", { class: "row" }, waiting.node, traffic.node), drops.node, federation.node,
     messages(vhost, name, refresh), fold("Publish a message", publishForm(vhost, "amq.default", name, refresh)), moving,
     box("Consumers", h("div", { class: "box flush" }, consumers.node)),
     box("Bindings", bindings.node), fold("Add a binding", bindingForm({ vhost, destination: name, destination_type: "queue" }, refresh)), box("Details", about));
@@ -78,7 +80,7 @@ export function view([vhost, name], _query, refresh) {
     waiting.update(queue);
     traffic.update(queue);
     consumers.show(queue.consumer_details ?? []);
-    await federation.update(queue);
+    await Promise.all([federation.update(queue), drops.update()]);
   }
   return { node, update };
 }

@@ -87,7 +87,7 @@ export class ResultList {
         h("span", { class: "soft" }, time === null ? "" : dateTime(time)),
         h("span", { class: "link" }, properties.message_id ?? (message.offset === undefined ? "(none)" : `offset ${message.offset}`)),
         h("span", {}, death ? [death.queue, " ", tag(death.reason)] : message.routing_key, cause ? tag(cause, "warn") : null, due ? tag(`delayed until ${dateTime(due)}`) : null),
-        h("span", { class: "mono" }, isBase64 ? tag("base64") : null, text)),
+        h("span", { class: "mono" }, message.decompressed ? [tag("decompressed"), message.decompressed.text] : [isBase64 ? tag("base64") : null, text])),
       body);
     const box = h("input", { type: "checkbox", value: id, "aria-label": `Select ${properties.message_id ?? "message"}`, onchange: () => this.#select([id], box.checked) });
     return h("div", { class: "result" }, box, details);

@@ -169,6 +169,7 @@ class Workbench {
    */
   async #turn(starts) {
     const messages = [];
+    let nUnsearched = 0;
     this.#starts = starts;
     this.#next = starts.at(-1).from ?? null;
     this.#previous.disabled = this.#following.disabled = true;
@@ -180,11 +181,13 @@ class Workbench {
         messages.push(...part.messages);
         this.#results.show(part.messages, true);
         this.#next = part.next;
+        nUnsearched += part.unsearched ?? 0;
         return messages.length < PAGE_SIZE ? { count: PAGE_SIZE - messages.length } : null;
       });
       if (outcome === "abandoned") return null;
       const end = outcome === "stopped" ? "; the scan was stopped" : this.#next === null ? "; end of the queue" : "";
-      this.#outcome.textContent = `Page ${number(starts.length)}: ${plural(messages.length, "message")}${end}`;
+      const unsearched = nUnsearched > 0 ? `; ${plural(nUnsearched, "compressed message")} could not be searched` : "";
+      this.#outcome.textContent = `Page ${number(starts.length)}: ${plural(messages.length, "message")}${end}${unsearched}`;
       this.#following.disabled = this.#next === null;
     } catch (error) {
       this.#outcome.replaceChildren(h("span", { class: "problem" }, error.message));
