@@ -55,14 +55,14 @@ export function dropTable() {
   const once = (cell) => ({ group, index }) => (index === 0 ? cell(group) : null);
   const rows = table([
     { title: "Dropped by", cell: once(({ vhost, kind, name }) => placeLink(vhost, kind, name)) },
-    { title: "Time", cell: ({ group, message }) => dateTime(message?.time ?? group.last) },
+    { title: "Time", cell: ({ group, message }) => h("time", {}, dateTime(message?.time ?? group.last)) },
     { title: "Reason", cell: once(({ reason, explanation }) => [tag(reason, "warn"), soft(explanation)]) },
     { title: "Total", number: true, cell: once(({ count, not_kept: rest }) => [number(count), rest > 0 ? soft(`${number(rest)} only counted`) : null]) },
     { title: "Message", cell: describe },
     { title: "Publisher", cell: ({ message }) => (message ? publisher(message) : null) },
   ], { empty: "No message was dropped since the nodes started.", cards: true });
   const lines = (group) => (group.messages.length ? group.messages : [null]).map((message, index) => ({ group, message, index }));
-  return { node: h("div", { class: "box flush" }, rows.node), show: (groups) => rows.show(groups.flatMap(lines)) };
+  return { node: h("div", { class: "box flush drops" }, rows.node), show: (groups) => rows.show(groups.flatMap(lines)) };
 }
 
 /**

@@ -30,9 +30,9 @@ export function missingPanel() {
     const answer = await get(`${scoped("leveret/drops")}?groups=4&messages=1`).catch(() => null);
     drops.show(answer?.groups ?? []);
     if (!answer?.groups.length) latest.replaceChildren();
-    else if (!all.isConnected) latest.append(drops.node, h("p", {}, all));
+    else if (!all.isConnected) latest.append(h("p", {}, all), drops.node);
   }
-  return { node: box("Where did my message go?", latest, searchForm("", search)), update };
+  return { node: box("Where did my message go?", searchForm("", search), latest), update };
 }
 
 /**
@@ -79,7 +79,7 @@ async function search(id, area) {
     { title: "Time", cell: ({ time }) => dateTime(time) },
     { title: "Message", cell: identity },
   ], { cards: true });
-  const [storedBox, drops, gaps] = [h("div", { class: "box flush" }, stored.node), dropTable(), h("div")];
+  const [storedBox, drops, gaps] = [h("div", { class: "box flush drops" }, stored.node), dropTable(), h("div")];
   const [found, dropped] = [[], []];
   let [nQueues, nMessages, isStopped] = [0, 0, false];
   const status = h("span", { role: "status" }, "Searching…");
@@ -107,5 +107,5 @@ async function search(id, area) {
   }
   stop.remove();
   const isAbsent = found.length + dropped.length === 0;
-  status.textContent = `${summary()}.${steps.length ? " The search ended early." : isAbsent ? " A message that was acknowledged leaves no record." : ""}`;
+  status.textContent = `${summary()}.${steps.length ? " The search ended early." : isAbsent ? " An acknowledged message leaves no record, nor does a drop that was only counted." : ""}`;
 }

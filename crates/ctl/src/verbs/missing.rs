@@ -188,8 +188,8 @@ fn print_search(options: &Options, search: &MessageSearch) {
     search.unsearched.iter().for_each(|part| print_note(&part.explanation));
     if n_rows == 0 {
         print_note(&format!(
-            "no match among {n_messages} stored messages and the recent drops; a message that was \
-             acknowledged leaves no record"
+            "no match among {n_messages} stored messages and the recent drops; an acknowledged \
+             message leaves no record, nor does a drop that was only counted"
         ));
     }
 }
