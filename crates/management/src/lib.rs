@@ -52,12 +52,12 @@ pub use api::{PLUGINS, WARNING, dry_run_definitions, message_json, redact_parame
 #[doc(hidden)]
 pub use audit::redact_path;
 pub use hashing::PasswordHasher;
-#[doc(hidden)]
-pub use timestamp::format_unix_ms;
 pub use leveret_text::decode_text;
 #[expect(deprecated, reason = "re-exports the deprecated aliases")]
 pub use renamed::{Hashing, ROUND_EVERY, rehearse_definitions};
 pub use samples::{SAMPLE_INTERVAL, Samples};
+#[doc(hidden)]
+pub use timestamp::format_unix_ms;
 
 use axum::Router;
 use leveret_engine::view::{Cluster, NodeView, Proposer, Registry};

@@ -84,7 +84,11 @@ impl QueueExecutor {
     /// Returns how many dropped messages a call collects.
     #[inline]
     pub(crate) fn drop_detail(&self) -> DropDetail {
-        if self.stats.spans().sampler().is_none() { DropDetail::Sampled } else { DropDetail::Traced }
+        if self.stats.spans().sampler().is_none() {
+            DropDetail::Sampled
+        } else {
+            DropDetail::Traced
+        }
     }
 
     pub(crate) fn store_tasks(&self) -> &StoreTasks {

@@ -18,8 +18,17 @@ use std::time::Duration;
 /// The most messages that the broker lists in one response.
 const LISTED_MAX: u32 = 2000;
 
-const DROP_COLUMNS: [&str; 9] =
-    ["time", "kind", "name", "reason", "count", "routing_key", "message_id", "publisher", "exchange"];
+const DROP_COLUMNS: [&str; 9] = [
+    "time",
+    "kind",
+    "name",
+    "reason",
+    "count",
+    "routing_key",
+    "message_id",
+    "publisher",
+    "exchange",
+];
 
 const FOUND_COLUMNS: [&str; 7] =
     ["state", "kind", "name", "detail", "routing_key", "message_id", "correlation_id"];
@@ -142,7 +151,9 @@ impl FindMessageArgs {
         let mut search = MessageSearch::default();
         let steps = async {
             search = options.target.read(&path).await?;
-            while let Some(next) = search.next.as_ref().filter(|_| search.found.len() < *count as usize) {
+            while let Some(next) =
+                search.next.as_ref().filter(|_| search.found.len() < *count as usize)
+            {
                 let step: MessageSearch =
                     options.target.read(&format!("{path}?from={}", path_segment(next))).await?;
                 search.found.extend(step.found);
@@ -158,7 +169,8 @@ impl FindMessageArgs {
         outcome.unwrap_or(Ok(()))?;
         print_search(options, &search);
         if is_late {
-            let text = format!("the search is incomplete after {} s; raise --timeout", options.timeout);
+            let text =
+                format!("the search is incomplete after {} s; raise --timeout", options.timeout);
             return Err(Failure::timed_out(text).into());
         }
         if search.next.is_some() {
@@ -212,7 +224,8 @@ impl ListDropsArgs {
         options.print_info(&format!("Listing dropped messages in vhost {} ...", options.vhost));
         let filter = query([("queue", queue), ("exchange", exchange), ("reason", reason)]);
         let (vhost, n_groups) = (path_segment(&options.vhost), LISTED_MAX / count);
-        let path = format!("/api/leveret/drops/{vhost}?groups={n_groups}&messages={count}&{filter}");
+        let path =
+            format!("/api/leveret/drops/{vhost}?groups={n_groups}&messages={count}&{filter}");
         let drops: RecentDrops = options.target.read(&path).await?;
         if options.is_json() {
             print_json(&to_json(&drops).to_string());
@@ -222,7 +235,10 @@ impl ListDropsArgs {
         for group in &drops.groups {
             rows.extend(group.messages.iter().map(|message| drop_row(group, message)));
             if group.messages.is_empty() {
-                rows.push(drop_row(group, &DroppedMessage { time: group.last, ..Default::default() }));
+                rows.push(drop_row(
+                    group,
+                    &DroppedMessage { time: group.last, ..Default::default() },
+                ));
             }
         }
         options.print_table(&Table::from_json(&rows.into(), &DROP_COLUMNS));
@@ -251,7 +267,11 @@ fn drop_row(group: &DropGroup, message: &DroppedMessage) -> Value {
 /// Describes the connection that published a message, or else the properties that name its origin.
 fn publisher(message: &DroppedMessage) -> Option<String> {
     let parts = match &message.publisher {
-        Some(it) => vec![("", it.client_name.as_ref()), ("user ", Some(&it.user)), ("", it.connection.as_ref())],
+        Some(it) => vec![
+            ("", it.client_name.as_ref()),
+            ("user ", Some(&it.user)),
+            ("", it.connection.as_ref()),
+        ],
         None => vec![("app_id ", message.app_id.as_ref()), ("user_id ", message.user_id.as_ref())],
     };
     let known = parts.into_iter().filter_map(|(label, text)| Some(format!("{label}{}", text?)));
@@ -266,7 +286,8 @@ impl TestRouteArgs {
         }
         let message =
             query([("routing_key", routing_key), ("headers", headers), ("properties", properties)]);
-        let (vhost, exchange) = (path_segment(&options.vhost), path_segment(exchange_label(exchange)));
+        let (vhost, exchange) =
+            (path_segment(&options.vhost), path_segment(exchange_label(exchange)));
         let path = format!("/api/leveret/exchanges/{vhost}/{exchange}/route?{message}");
         let test: RouteTest = options.target.read(&path).await?;
         if options.formatter == Format::Json {
@@ -295,7 +316,8 @@ fn route_lines(test: &RouteTest) -> Vec<String> {
 fn hop_lines(hop: &RouteHop) -> Vec<String> {
     let RouteHop { kind, match_count, binding_count, compared_count, .. } = hop;
     let name = exchange_label(&hop.name);
-    let mut lines = vec![format!("exchange {name} ({kind}): {match_count} of {binding_count} bindings match")];
+    let mut lines =
+        vec![format!("exchange {name} ({kind}): {match_count} of {binding_count} bindings match")];
     lines.extend(hop.notes.iter().map(|note| format!("  note: {note}")));
     if compared_count < binding_count {
         lines.push(format!("  note: Only {compared_count} bindings were compared."));
@@ -308,7 +330,8 @@ fn hop_lines(hop: &RouteHop) -> Vec<String> {
 
 fn binding_text(binding: &TestedBinding) -> String {
     let TestedBinding { destination, destination_type, routing_key, arguments, .. } = binding;
-    let arguments = if arguments.is_empty() { String::new() } else { format!(" {}", to_json(arguments)) };
+    let arguments =
+        if arguments.is_empty() { String::new() } else { format!(" {}", to_json(arguments)) };
     let why = binding.explanation.as_ref().map(|text| format!(". {text}")).unwrap_or_default();
     format!("'{routing_key}'{arguments} to {destination_type} {destination}{why}")
 }

@@ -303,7 +303,9 @@ impl PendingHop {
         for binding in bindings {
             let argument_bytes = binding.arguments.as_ref().map_or(0, |encoded| encoded.len());
             let work = match rule {
-                Rule::Exact | Rule::Topic => binding.key.len().max(SIZE_MIN) * key_bytes.max(SIZE_MIN),
+                Rule::Exact | Rule::Topic => {
+                    binding.key.len().max(SIZE_MIN) * key_bytes.max(SIZE_MIN)
+                }
                 Rule::Headers => argument_bytes * (argument_bytes + header_bytes),
                 Rule::Chosen => 0,
             };

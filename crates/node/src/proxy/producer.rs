@@ -191,7 +191,12 @@ impl Producer {
                 let is_dropped = |at: &u32| n_unconfirmed(&sent.confirms, *at..at + 1) > 0;
                 // The block is shared, so collecting all that a trace may need costs little.
                 for at in records.clone().filter(is_dropped).take(n_dropped as usize) {
-                    self.refused.share(DropDetail::Traced, DropCause::Refused, &sent.block, at..at + 1);
+                    self.refused.share(
+                        DropDetail::Traced,
+                        DropCause::Refused,
+                        &sent.block,
+                        at..at + 1,
+                    );
                 }
             }
             confirms.extend(confirms_for(&sent.confirms, records, outcome));

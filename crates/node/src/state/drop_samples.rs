@@ -81,7 +81,12 @@ impl DropSamples {
         };
         let depth = self.sites.iter().rev().take(MERGE_DEPTH).position(fits).unwrap_or_else(|| {
             let (vhost, publisher) = (Arc::clone(vhost), publisher.cloned());
-            self.sites.push(SiteSamples { vhost, site: site(), runs: DroppedRuns::default(), publisher });
+            self.sites.push(SiteSamples {
+                vhost,
+                site: site(),
+                runs: DroppedRuns::default(),
+                publisher,
+            });
             self.last_added = None;
             0
         });

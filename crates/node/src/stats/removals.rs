@@ -34,7 +34,8 @@ pub(crate) fn is_removal(command: &Command) -> bool {
 
 /// Logs a command that has removed something.
 pub(crate) fn log_removal(handle: &ConnectionHandle, command: &Command, outcome: &Outcome) {
-    if matches!(outcome, Outcome::Deleted { existed: false } | Outcome::Unbound { existed: false }) {
+    if matches!(outcome, Outcome::Deleted { existed: false } | Outcome::Unbound { existed: false })
+    {
         return;
     }
     match command {
@@ -51,7 +52,15 @@ pub(crate) fn log_removal(handle: &ConnectionHandle, command: &Command, outcome:
             };
             let key = String::from_utf8_lossy(&binding.key);
             let (vhost, exchange, routing_key) = (&*binding.vhost, &*binding.source, &*key);
-            log_by!(handle, "binding removed by a client", vhost, exchange, queue, destination, routing_key);
+            log_by!(
+                handle,
+                "binding removed by a client",
+                vhost,
+                exchange,
+                queue,
+                destination,
+                routing_key
+            );
         }
         _ => debug_assert!(false, "not a removal: {command:?}"),
     }

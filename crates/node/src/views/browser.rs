@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use leveret_engine::browse::{Cursor, Era, START, Slice};
-use leveret_engine::view::{DropGroup, DropQuery, MessageState, QueueOutline, Scan, Scanned, Visitor, WorkbenchError};
+use leveret_engine::view::{
+    DropGroup, DropQuery, MessageState, QueueOutline, Scan, Scanned, Visitor, WorkbenchError,
+};
 use leveret_engine::{ChunkId, Effects, Queue, QueueId, Seq, Timestamp};
 use leveret_store::MessageStore;
 
@@ -35,7 +37,13 @@ impl QueueBrowser {
         started: Timestamp,
     ) -> Self {
         let (state, executor) = (Arc::clone(state), Arc::clone(executor));
-        Self { state, stats: Arc::clone(stats), executor, dispatcher: Arc::clone(dispatcher), started }
+        Self {
+            state,
+            stats: Arc::clone(stats),
+            executor,
+            dispatcher: Arc::clone(dispatcher),
+            started,
+        }
     }
 
     /// Returns the current era, counts and ends of a queue.
@@ -115,7 +123,8 @@ impl QueueBrowser {
         let only = scan.only.as_deref();
         while let Some(from) = only.map_or(Some(seq), |only| only.next_from(seq)) {
             let cell = self.cell(scan.queue)?;
-            let Some(mut slice) = self.slice(take, &cell, Cursor { era, seq: from }, &until)? else {
+            let Some(mut slice) = self.slice(take, &cell, Cursor { era, seq: from }, &until)?
+            else {
                 break;
             };
             let n_skipped = slice.skip(n_to_skip);

@@ -8,8 +8,8 @@ mod worker;
 use self::replay_slots::ReplaySlots;
 use crate::clock::Clock;
 use leveret_engine::view::{
-    BoxFuture, DropGroup, DropQuery, JobDetails, JobScope, MessageState, Redrive, RedriveView, Replay, Replayed, Scan, Scanned,
-    Visitor, Whereabouts, Workbench, WorkbenchError,
+    BoxFuture, DropGroup, DropQuery, JobDetails, JobScope, MessageState, Redrive, RedriveView,
+    Replay, Replayed, Scan, Scanned, Visitor, Whereabouts, Workbench, WorkbenchError,
 };
 use leveret_engine::{QueueId, Seq};
 use leveret_node::Node;

@@ -83,8 +83,8 @@ fn show_usage(mut error: clap::Error) -> ExitCode {
     if !error.use_stderr() {
         return ExitCode::SUCCESS;
     }
-    let for_ctl =
-        first_word.is_some_and(|word| matches!(word.to_str(), Some("ctl" | "queue" | "message" | "plugins")));
+    let for_ctl = first_word
+        .is_some_and(|word| matches!(word.to_str(), Some("ctl" | "queue" | "message" | "plugins")));
     ExitCode::from(if for_ctl { USAGE } else { 2 })
 }
 

@@ -40,7 +40,8 @@ fn page() -> String {
 /// Writes the section of a command whose verbs all have an equivalent in `leveret ctl`.
 fn short_names_section(page: &mut String, command: &Command) {
     let (name, about) = (command.get_name(), paragraph(command.get_long_about()));
-    write!(page, "\n## leveret {name}\n\n`leveret {name} [OPTIONS] <COMMAND>`\n\n{about}\n").unwrap();
+    write!(page, "\n## leveret {name}\n\n`leveret {name} [OPTIONS] <COMMAND>`\n\n{about}\n")
+        .unwrap();
     page.push_str("\n| Command | Description | Same as |\n|---|---|---|\n");
     for verb in subcommands(command) {
         let (name, about) = (verb.get_name(), cell(verb.get_about()));

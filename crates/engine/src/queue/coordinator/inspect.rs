@@ -212,7 +212,8 @@ impl Queue {
             MessageState::Moving
         } else {
             let n_unacked = self.messages.unacked().n;
-            let holds_all = |it: &ConsumerView<'_>| n_unacked > 0 && u64::from(it.unacked) == n_unacked;
+            let holds_all =
+                |it: &ConsumerView<'_>| n_unacked > 0 && u64::from(it.unacked) == n_unacked;
             MessageState::Unacked(self.consumers().find(holds_all).map(|it| it.spec.tag.clone()))
         })
     }

@@ -7,7 +7,9 @@ use crate::ids::{Seq, SeqRange};
 use crate::queue::backpressure::{BACKLOG_BYTES, BACKLOG_RECORDS, is_long};
 use crate::queue::deaths;
 use crate::queue::deaths::DeadLetterRoute;
-use crate::queue::effects::{ConfirmOutcome, ConfirmRun, Effects, PublishBatch, confirms_for, n_unconfirmed};
+use crate::queue::effects::{
+    ConfirmOutcome, ConfirmRun, Effects, PublishBatch, confirms_for, n_unconfirmed,
+};
 use crate::queue::features::deduplication::part_of;
 use crate::queue::features::expiry::{expired_by, first_expiry};
 use crate::queue::features::{delays, priorities, stream};

@@ -51,7 +51,8 @@ impl<'a> Content<'a> {
             None
         };
         decompressed.unwrap_or_else(|| {
-            let is_compressed = is_read || body.starts_with(GZIP_MAGIC) || declares(properties, &UNREAD);
+            let is_compressed =
+                is_read || body.starts_with(GZIP_MAGIC) || declares(properties, &UNREAD);
             Self { bytes: body.into(), is_complete: !is_compressed || body.is_empty() }
         })
     }
@@ -90,8 +91,11 @@ pub(in crate::api) fn preview(
 fn declares(properties: Properties<'_>, names: &[&str]) -> bool {
     let header = properties.headers().and_then(|all| all.get("compression"));
     let texts = [properties.content_encoding(), header.and_then(ValueView::as_bytes)];
-    let mut words = texts.into_iter().flatten().flat_map(|text| text.split(|it| b":,/".contains(it)));
-    words.any(|word| names.iter().any(|name| word.trim_ascii().eq_ignore_ascii_case(name.as_bytes())))
+    let mut words =
+        texts.into_iter().flatten().flat_map(|text| text.split(|it| b":,/".contains(it)));
+    words.any(|word| {
+        names.iter().any(|name| word.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
+    })
 }
 
 #[cfg(test)]

@@ -165,7 +165,8 @@ pub(super) async fn restrict(app: &App, caller: &Caller, groups: &mut [api::Drop
             restrict_topics(app, caller, group).await;
         }
         let publishers = group.messages.iter_mut().filter_map(|it| it.publisher.as_mut());
-        for publisher in publishers.filter(|it| !caller.is_monitor() && it.user != **caller.name()) {
+        for publisher in publishers.filter(|it| !caller.is_monitor() && it.user != **caller.name())
+        {
             (publisher.connection, publisher.client_name) = (None, None);
         }
     }
@@ -227,15 +228,25 @@ fn sample_to_api(sample: &DropSample, node: &str) -> api::DroppedMessage {
 fn explain(cause: DropCause) -> &'static str {
     match cause {
         DropCause::Expired => "The TTL ran out, and the queue has no dead-letter exchange.",
-        DropCause::MaxLength => "The queue was over its length limit, and has no dead-letter exchange.",
+        DropCause::MaxLength => {
+            "The queue was over its length limit, and has no dead-letter exchange."
+        }
         DropCause::Rejected => "A consumer rejected it, and the queue has no dead-letter exchange.",
-        DropCause::DeliveryLimit => "It exceeded the delivery limit, and the queue has no dead-letter exchange.",
-        DropCause::DeadLetterUnroutable => "The dead-letter exchange does not exist or has no matching binding.",
-        DropCause::DeadLetterCycle => "The dead-letter route leads back to a queue that it has died in.",
+        DropCause::DeliveryLimit => {
+            "It exceeded the delivery limit, and the queue has no dead-letter exchange."
+        }
+        DropCause::DeadLetterUnroutable => {
+            "The dead-letter exchange does not exist or has no matching binding."
+        }
+        DropCause::DeadLetterCycle => {
+            "The dead-letter route leads back to a queue that it has died in."
+        }
         DropCause::DeadLetterRefused => "The dead-letter queue refused it.",
         DropCause::DelayedUnroutable => "No binding matched when its delay ended.",
         DropCause::Duplicate => "Deduplication suppressed it.",
-        DropCause::Refused => "The queue was full or unavailable, and the publisher uses no confirms.",
+        DropCause::Refused => {
+            "The queue was full or unavailable, and the publisher uses no confirms."
+        }
         DropCause::Unroutable => "No binding matched, and it was not published as mandatory.",
         DropCause::Purged => "It was purged or deleted on request.",
         DropCause::QueueDeleted => "The queue was deleted.",
@@ -272,7 +283,8 @@ mod tests {
     fn size_of_a_list_is_limited() {
         let is_accepted = |(groups, messages)| {
             let (groups, messages) = (Some(groups), Some(messages));
-            let given = DropParameters { queue: None, exchange: None, reason: None, groups, messages };
+            let given =
+                DropParameters { queue: None, exchange: None, reason: None, groups, messages };
             given.into_query(Vec::new()).is_ok()
         };
         let sizes = [(20, 100), (LISTED_MAX, 0), (21, 100), (0, 1), (usize::MAX, 2)];

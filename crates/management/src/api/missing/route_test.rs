@@ -89,7 +89,8 @@ fn routing_keys<'a>(
         }
     }
     if keys.len() > KEYS_MAX || keys.iter().any(|key| key.len() > NAME_BYTES_MAX) {
-        let reason = format!("a test takes {KEYS_MAX} routing keys of {NAME_BYTES_MAX} bytes at most");
+        let reason =
+            format!("a test takes {KEYS_MAX} routing keys of {NAME_BYTES_MAX} bytes at most");
         return Err(ApiError::bad_request(reason));
     }
     Ok(keys)

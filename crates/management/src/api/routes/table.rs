@@ -15,17 +15,16 @@ use leveret_api::openapi::{
     Body, created_or_updated, empty, health_check, list, no_content, object, responds, returns,
 };
 use leveret_api::{
-    MessageSearch, RecentDrops, RouteTest,
     ActionRequest, AuthenticateRequest, Binding, BindingRequest, BrowsePage, BrowsedMessage,
     BulkDeleteRequest, Channel, Connection, Consumer, Definitions, DelayedMessage,
     DeprecatedFeature, DrainReport, EtsMemory, Exchange, ExchangeRequest, Extension, FeatureFlag,
     FederationLink, GetRequest, GlobalParameter, GrowRequest, HashedPassword, HealthCheck,
-    Identity, ImportRequest, Imported, LoginAttempts, LoginForm, MemoryBreakdown, Message, Name,
-    NodeEntry, NodeMemory, NodeRequest, Object, Overview, Parameter, Permission, PermissionRequest,
-    Policy, PolicyRequest, PublishRequest, Published, Queue, QueueRequest, Redrive, RedriveRequest,
-    ReplayRequest, Replayed, ReplicaResult, ReplicaStatus, Session, Shovel, Summary,
-    TopicPermission, TopicPermissionRequest, User, UserLimits, UserRequest, ValueRequest, Vhost,
-    VhostLimits, VhostRequest,
+    Identity, ImportRequest, Imported, LoginAttempts, LoginForm, MemoryBreakdown, Message,
+    MessageSearch, Name, NodeEntry, NodeMemory, NodeRequest, Object, Overview, Parameter,
+    Permission, PermissionRequest, Policy, PolicyRequest, PublishRequest, Published, Queue,
+    QueueRequest, RecentDrops, Redrive, RedriveRequest, ReplayRequest, Replayed, ReplicaResult,
+    ReplicaStatus, RouteTest, Session, Shovel, Summary, TopicPermission, TopicPermissionRequest,
+    User, UserLimits, UserRequest, ValueRequest, Vhost, VhostLimits, VhostRequest,
 };
 
 /// The title of a section, and its routes.

@@ -117,7 +117,8 @@ impl RecentDrops {
     pub(super) fn select(&self, query: &DropQuery) -> Vec<DropGroup> {
         let mut found = Vec::new();
         for (vhost, drops) in query.vhosts.iter().filter_map(|it| self.vhosts.get_key_value(it)) {
-            let newest = drops.by_age.values().rev().filter_map(|key| drops.view(vhost, key, query));
+            let newest =
+                drops.by_age.values().rev().filter_map(|key| drops.view(vhost, key, query));
             found.extend(newest.take(query.n_groups_max));
             found.sort_by_key(|group| Reverse(group.last));
             found.truncate(query.n_groups_max);
@@ -185,7 +186,8 @@ impl VhostDrops {
             && let Some((_, key)) = self.by_age.pop_first()
         {
             let samples = self.groups.remove(&key).map(|group| group.samples).unwrap_or_default();
-            self.bytes -= key_bytes(&key) + samples.iter().map(|it| sample_bytes(it)).sum::<usize>();
+            self.bytes -=
+                key_bytes(&key) + samples.iter().map(|it| sample_bytes(it)).sum::<usize>();
         }
         debug_assert_eq!(self.groups.len(), self.by_age.len());
     }
@@ -254,7 +256,8 @@ mod tests {
 
     fn add(recent: &mut RecentDrops, vhost: &str, queue: usize, n: usize, ms: u64) {
         let place = (&vhost.into(), &DropSite::Queue(format!("q{queue}").into()));
-        let sample = |n: usize| DropSample { routing_key: format!("{n:255}"), ..DropSample::default() };
+        let sample =
+            |n: usize| DropSample { routing_key: format!("{n:255}"), ..DropSample::default() };
         recent.sample(place, CAUSE, (0..n).map(sample), Timestamp(ms));
         recent.count(place, CAUSE, n as u64, Timestamp(ms));
     }
@@ -269,7 +272,8 @@ mod tests {
         let mut recent = RecentDrops::default();
         (0..30).for_each(|queue| add(&mut recent, "/", queue, 1000, 0));
         add(&mut recent, "/", 0, 1000, 999);
-        let kept = |recent: &RecentDrops| groups(recent, "/").iter().map(|it| it.n_kept).sum::<u64>();
+        let kept =
+            |recent: &RecentDrops| groups(recent, "/").iter().map(|it| it.n_kept).sum::<u64>();
         assert_eq!(kept(&recent), VHOST_SAMPLES_PER_SECOND as u64 + 10);
         add(&mut recent, "/", 0, 1000, 1000);
         let latest = &groups(&recent, "/")[0];

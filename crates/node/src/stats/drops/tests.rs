@@ -26,7 +26,8 @@ fn dropped(broker: &Standalone) -> Counts {
 
 fn recent(node: &Node) -> Vec<DropGroup> {
     let (vhosts, n_max) = (vec!["/".into()], usize::MAX);
-    let query = DropQuery { vhosts, n_groups_max: n_max, n_samples_max: n_max, ..Default::default() };
+    let query =
+        DropQuery { vhosts, n_groups_max: n_max, n_samples_max: n_max, ..Default::default() };
     node.stats().drops().recent(&query)
 }
 
@@ -225,7 +226,9 @@ fn each_kind_of_drop_is_described_and_ends_its_trace() {
     let [trace] = traced();
     let headers = [trace, ("x-deduplication-header", "k".into()), ("x-delay", Value::Int(10))];
     let mut client = broker.connect();
-    for key in ["ttl", "head", "head", "full", "full", "lost", "cycle", "unused", "once", "once", "no"] {
+    for key in
+        ["ttl", "head", "head", "full", "full", "lost", "cycle", "unused", "once", "once", "no"]
+    {
         client.publish("", key, &headers);
     }
     client.publish("later", "due", &headers).flush(broker.now);
@@ -317,7 +320,10 @@ fn refusals_by_a_queue_on_another_node_count_once() {
     let counts = in_cluster(&world, |it| it.n_messages);
     assert_eq!(counts, [("dead_letter_refused", 1), ("refused", 2)]);
     let described = [0, 1, 2].map(|at| samples(world.node(at).unwrap()).join(", "));
-    assert_eq!(described, ["dead_letter_refused main -", "refused full guest, refused full guest", ""]);
+    assert_eq!(
+        described,
+        ["dead_letter_refused main -", "refused full guest, refused full guest", ""]
+    );
 }
 
 #[test]
