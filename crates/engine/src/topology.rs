@@ -181,6 +181,13 @@ impl Topology {
         &self.route_versions
     }
 
+    /// Invalidates the cached routes that pass an exchange, although it has not changed.
+    #[doc(hidden)]
+    pub fn invalidate_routes(&mut self, vhost: &str, exchange: &str) {
+        self.route_versions.note_exchange(vhost, exchange);
+        self.route_versions.publish();
+    }
+
     /// Returns the configured limits.
     #[must_use]
     pub fn limits(&self) -> &TopologyLimits {

@@ -8,6 +8,8 @@ mod diagnostics;
 mod links;
 mod protocols;
 mod redrive;
+#[doc(hidden)]
+pub mod traffic;
 mod whereabouts;
 mod workbench;
 
@@ -94,6 +96,11 @@ pub trait Registry: Send + Sync {
     fn routed(&self) -> Vec<RoutedTotals>;
     /// Returns each channel's counters per exchange and queue, in no particular order.
     fn flows(&self) -> Vec<ChannelFlows>;
+    /// Returns the publishers, flows and tails of this node, if it tracks them.
+    #[doc(hidden)]
+    fn traffic(&self) -> Option<&dyn traffic::Traffic> {
+        None
+    }
     /// Returns the dead-letter counters of the queues that this node leads, by queue type, reason
     /// and strategy, including confirmed dead letters where the strategy waits for confirms. Every
     /// possible combination is listed, even with a count of 0.

@@ -11,16 +11,18 @@ use leveret_engine::command::Outcome;
 use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::record::sections::Sections;
-use leveret_engine::topology::RouteVersions;
+use leveret_engine::topology::{RouteVersions, Vhost};
 use leveret_engine::view::BoxFuture;
 use leveret_engine::{
     Annotation, AuthError, Block, BrokerError, ChannelCredit, ChannelKey, Command, Confirm,
     ConsumerId, ConsumerSpec, Delivery, Exchange, HandOver, NewRecord, QueueDeclare, QueueId,
-    QueueMeta, Record, RouteDecision, Seq, Settle, Timestamp, Topology, TraceContext, TraceSampler,
-    User,
+    QueueMeta, Record, RouteDecision, Routed, Seq, Settle, Timestamp, Topology, TraceContext,
+    TraceSampler, User,
 };
 
+use crate::client::ClientState;
 use crate::error::ChannelException;
+use crate::info::FlowsInfo;
 
 /// The node's interface to one connection. No method blocks.
 ///
@@ -145,6 +147,17 @@ pub trait Broker {
     /// Copies a message to the vhost's firehose. Called only while the firehose is enabled.
     // rabbitmq: rabbit_trace
     fn tap(&mut self, tap: &Tap<'_>);
+
+    /// Shows a routed message to the live tails of the exchanges that it has passed. Returns
+    /// whether there are any; its route must then not be cached.
+    #[doc(hidden)]
+    fn tail(&self, _vhost: &Vhost, _routed: &Routed, _record: &NewRecord<'_>) -> bool {
+        false
+    }
+
+    /// Reports the final counters of a closing channel that has published.
+    #[doc(hidden)]
+    fn publisher_closed(&mut self, _client: &ClientState, _channel: ChannelKey, _: &FlowsInfo) {}
 
     /// Returns the sampler that selects the distributed traces to record. Lock-free.
     fn followed(&self) -> TraceSampler;

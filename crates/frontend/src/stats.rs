@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::view::MessageStats;
-use leveret_engine::{Delivery, QueueId};
+use leveret_engine::{ChannelKey, Delivery, QueueId};
 
 use crate::broker::Broker;
 use crate::client::ClientState;
@@ -224,6 +224,17 @@ impl ChannelStats {
     /// Adds the counts since the last flush to the exchanges' shared counters.
     pub fn flush(&mut self) {
         self.exchanges.iter_mut().for_each(ExchangeStats::flush);
+    }
+
+    /// Flushes the counters of a closing channel, and hands those of its publishes to the node.
+    #[doc(hidden)]
+    pub fn close<B: Broker>(&mut self, channel: ChannelKey, client: &ClientState, broker: &mut B) {
+        if !self.exchanges.is_empty() {
+            self.flush();
+            broker.publisher_closed(client, channel, &self.info());
+            // The channel may be in further snapshots, which must not count them again.
+            self.exchanges.clear();
+        }
     }
 
     /// Returns a snapshot for the management API.

@@ -28,7 +28,7 @@ use crate::proposals::{Deletions, MetadataProposer, PeerAcks};
 use crate::proxy::{LeaderProxy, OriginProxy, ProxyCoordinator, ProxyTable};
 use crate::routing::Router;
 use crate::state::{ConnectionHandle, Endpoints, NodeState, Peers};
-use crate::stats::Stats;
+use crate::stats::{MANAGEMENT_PEER, Stats};
 use crate::views::NamedConfig;
 
 #[cfg(test)]
@@ -154,12 +154,12 @@ impl ClientServices {
         now: Timestamp,
     ) -> ClientSession<P> {
         let peer = Peer {
-            address: Arc::from("management"),
+            address: Arc::from(MANAGEMENT_PEER),
             loopback: true,
             certificate_name: Some(Arc::clone(&user.name)),
             known: Some(Arc::clone(user)),
         };
-        let endpoints = Endpoints { local: Arc::from("management"), tls: None };
+        let endpoints = Endpoints { local: Arc::from(MANAGEMENT_PEER), tls: None };
         self.open_session(peer, endpoints, now)
     }
 }

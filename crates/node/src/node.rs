@@ -122,7 +122,7 @@ impl Node {
         let coordinator = ProxyCoordinator::new(
             &state, &deletions, &acks, &remote, &replicas, &proxies, &leader, &origin,
         );
-        let router = Router::new(&state, &dedup, &origin);
+        let router = Router::new(&state, &stats, &dedup, &origin);
         let letters = DeadLetterRouter::new(&state, &executor, &origin, &router);
         let dispatcher =
             Dispatcher::new(&state, &stats, &deletions, &dedup, &leader, &origin, &letters);
@@ -143,7 +143,6 @@ impl Node {
         state.set_dispatcher(Arc::downgrade(&dispatcher) as _);
         applier.changes().open_queues(now);
         applier.transient().open_transients(now);
-        let machine = Arc::downgrade(&applier);
         let node = Arc::new(Self {
             state, stats, auth, alarms, cluster_events, proposer, deletions, acks, dedup, replicas,
             leader, origin, coordinator, dispatcher, applier, views, admin, commit, clients, health,
@@ -151,7 +150,7 @@ impl Node {
             #[cfg(test)]
             internals: tests::Internals { remote, executor, proxies, router },
         });
-        node.applier.attach(machine, now);
+        node.applier.attach(Arc::downgrade(&node.applier) as _, now);
         node
     }
 
@@ -767,6 +766,7 @@ impl Registry for Node {
         fn exchange_totals() -> Vec<ExchangeTotals>;
         fn routed() -> Vec<RoutedTotals>;
         fn flows() -> Vec<ChannelFlows>;
+        fn traffic() -> Option<&dyn leveret_engine::view::traffic::Traffic>;
         fn deaths() -> Vec<DeathCount>;
         fn visibility_timeouts() -> u64;
         fn drops() -> Vec<DropTotal>;

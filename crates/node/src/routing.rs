@@ -14,6 +14,8 @@ use leveret_cluster::limits::Limits;
 use leveret_engine::drops::DropCause;
 use leveret_engine::event::EventMessage;
 use leveret_engine::queue::Attempt;
+use leveret_engine::topology::Vhost;
+use leveret_engine::view::traffic::{Source, SourceKind};
 use leveret_engine::{
     Block, ConfirmRun, Exchange, PublishBatch, QueueMeta, Routable, RouteDecision, Routed,
     Timestamp,
@@ -25,6 +27,7 @@ use crate::dedup::Deduplicator;
 use crate::events::EventSink;
 use crate::proxy::OriginProxy;
 use crate::state::{ExchangeCell, NodeState, Peers, QueueCell, Turn};
+use crate::stats::{Growth, Sender, Stats};
 
 pub(crate) use self::dead_letters::DeadLetterRouter;
 pub(crate) use self::history::Replay;
@@ -33,11 +36,15 @@ pub(crate) use self::history::Replay;
 /// milliseconds.
 const BACKLOG_THROTTLE_MS: u64 = 1_000;
 
+/// The publisher of traces, events and replays.
+pub(crate) const BROKER: Source<&str> = Source::internal(SourceKind::Broker, "");
+
 /// Routes messages that originate in the node: dead letters, delayed messages, replays, traces and
 /// events.
 pub(crate) struct Router {
     state: Arc<NodeState>,
     peers: Arc<Peers>,
+    stats: Arc<Stats>,
     dedup: Arc<Deduplicator>,
     origin: Arc<OriginProxy>,
 }
@@ -56,17 +63,20 @@ pub(crate) struct InternalMessage<'a> {
     pub(crate) keys: &'a [&'a [u8]],
     /// A block with the message as its only record.
     pub(crate) block: &'a Block,
+    pub(crate) source: Source<&'a str>,
 }
 
 impl Router {
     pub(crate) fn new(
         state: &Arc<NodeState>,
+        stats: &Arc<Stats>,
         dedup: &Arc<Deduplicator>,
         origin: &Arc<OriginProxy>,
     ) -> Arc<Self> {
         Arc::new(Self {
             state: Arc::clone(state),
             peers: Arc::clone(state.peers()),
+            stats: Arc::clone(stats),
             dedup: Arc::clone(dedup),
             origin: Arc::clone(origin),
         })
@@ -158,15 +168,41 @@ impl Router {
             let keep = || message.block.clone();
             self.screen(exchange, routable.properties, &mut targets.screening, now, keep)
         };
-        vhost.route(message.exchange, &routable, pass, &mut routed);
+        let has_exchange = vhost.route(message.exchange, &routable, pass, &mut routed);
         let queues = vhost.routed(&routed).filter(|queue| wanted(queue));
         targets.cells.extend(queues.filter_map(|queue| self.state.queues().get(queue.id)));
+        // A preview is the routing of a letter that was counted when it was first sent.
+        if has_exchange && !targets.screening.is_preview {
+            self.observe(vhost, &routed, message, &targets.cells, now);
+        }
         if targets.screening.is_duplicate {
             targets.if_none = DropCause::Duplicate;
         } else if !routed.is_empty() {
             targets.if_none = DropCause::DeadLetterCycle;
         }
         targets
+    }
+
+    /// Counts a routed message for its publisher, and shows it to the live tails on its way.
+    fn observe(
+        &self,
+        vhost: &Vhost,
+        routed: &Routed,
+        message: &InternalMessage<'_>,
+        cells: &[Arc<QueueCell>],
+        now: Timestamp,
+    ) {
+        let InternalMessage { exchange, block, source, .. } = *message;
+        let sender = Sender { vhost: vhost.name(), source, host: "" };
+        let queues = std::iter::once(None).chain(cells.iter().map(|cell| Some(cell.id)));
+        self.stats.publishers().add(&sender, Some(exchange), queues.map(Growth::one), now);
+        let tails = self.stats.tails();
+        if tails.watches_exchanges() {
+            tails.offer_routed(vhost, routed, || (block.clone(), source.into_owned()), now);
+        }
+        for cell in cells.iter().filter(|cell| tails.may_watch_queue(cell.id)) {
+            tails.offer_queued(cell.id, block, || source.into_owned(), now);
+        }
     }
 
     /// Passes a message through a stateful exchange; `keep` builds its block if the exchange
@@ -229,6 +265,7 @@ impl Router {
 impl EventSink for Router {
     fn publish_event(&self, vhost: &str, message: &EventMessage, turn: &mut Turn<'_>) {
         let EventMessage { exchange, key, block } = message;
-        self.send_diagnostic(vhost, &InternalMessage { exchange, keys: &[key], block }, turn);
+        let message = InternalMessage { exchange, keys: &[key], block, source: BROKER };
+        self.send_diagnostic(vhost, &message, turn);
     }
 }

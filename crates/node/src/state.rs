@@ -2,6 +2,7 @@
 //!
 //! [`NodeState`] hands the tables out. The code that acts on them is in the modules above this one.
 
+mod baseline;
 mod connections;
 mod consumer;
 mod demand;

@@ -4,9 +4,11 @@ mod connections;
 mod deaths;
 mod drops;
 mod exchanges;
+mod publishers;
 mod removals;
 mod spans;
 mod stages;
+mod tails;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,11 +19,14 @@ use self::connections::ConnectionTotals;
 use self::deaths::DeathCounters;
 use self::drops::DropLog;
 use self::exchanges::ExchangeStats;
+use self::publishers::PublisherTable;
 use self::spans::SpanTable;
 use self::stages::StageTimes;
+use self::tails::Tails;
 use crate::state::{DropSamples, NodeState};
 
 pub(crate) use self::connections::Counters;
+pub(crate) use self::publishers::{Counted, Growth, MANAGEMENT_PEER, Sender};
 pub(crate) use self::removals::{is_removal, log_purge, log_removal};
 pub use self::spans::{DropSpan, Span, Spans, Step};
 pub use self::stages::distribution;
@@ -32,8 +37,10 @@ pub(crate) struct Stats {
     deaths: Arc<DeathCounters>,
     drops: Arc<DropLog>,
     exchanges: Arc<ExchangeStats>,
+    publishers: PublisherTable,
     spans: Arc<SpanTable>,
     stages: Arc<StageTimes>,
+    tails: Tails,
     visibility_timeouts: AtomicU64,
 }
 
@@ -46,7 +53,17 @@ impl Stats {
         let spans = SpanTable::new(state);
         let stages = Arc::<StageTimes>::default();
         let visibility_timeouts = AtomicU64::new(0);
-        Arc::new(Self { connections, deaths, drops, exchanges, spans, stages, visibility_timeouts })
+        Arc::new(Self {
+            connections,
+            deaths,
+            drops,
+            exchanges,
+            publishers: PublisherTable::default(),
+            spans,
+            stages,
+            tails: Tails::default(),
+            visibility_timeouts,
+        })
     }
 
     pub(crate) fn connections(&self) -> &ConnectionTotals {
@@ -72,6 +89,15 @@ impl Stats {
 
     pub(crate) fn exchanges(&self) -> &ExchangeStats {
         &self.exchanges
+    }
+
+    pub(crate) fn publishers(&self) -> &PublisherTable {
+        &self.publishers
+    }
+
+    #[inline]
+    pub(crate) fn tails(&self) -> &Tails {
+        &self.tails
     }
 
     pub(crate) fn spans(&self) -> &SpanTable {

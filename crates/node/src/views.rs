@@ -5,12 +5,14 @@ mod admin;
 mod browser;
 mod name;
 mod replicas;
+mod traffic;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use leveret_engine::auth::LoginCounts;
 use leveret_engine::drops::DropTotal;
+use leveret_engine::view::traffic::Traffic;
 use leveret_engine::view::{
     AMQP_0_9_1, Backlogs, ChannelFlows, ChannelView, ConnectionView, ConsumerView,
     DelayedMessageView, Distribution, ExchangeTotals, MessageStats, MessageSummary, ProtocolTotals,
@@ -21,6 +23,7 @@ use leveret_engine::{
 };
 use leveret_frontend::{ChannelInfo, FlowsInfo, MessageCounters};
 
+use self::traffic::TrafficView;
 use crate::auth::Authenticator;
 use crate::state::{ConnectionHandle, NodeState, Peers, add_delivered};
 use crate::stats::{Counters, Stats};
@@ -36,6 +39,7 @@ pub(crate) struct NodeViews {
     peers: Arc<Peers>,
     stats: Arc<Stats>,
     auth: Arc<Authenticator>,
+    traffic: TrafficView,
 }
 
 impl NodeViews {
@@ -49,6 +53,7 @@ impl NodeViews {
             peers: Arc::clone(state.peers()),
             stats: Arc::clone(stats),
             auth: Arc::clone(auth),
+            traffic: TrafficView::new(state, stats),
         })
     }
 }
@@ -214,6 +219,10 @@ impl Registry for NodeViews {
             details.channels.iter().map(|channel| flows(channel, vhost, &topology))
         });
         channels.collect()
+    }
+
+    fn traffic(&self) -> Option<&dyn Traffic> {
+        Some(&self.traffic)
     }
 
     fn deaths(&self) -> Vec<DeathCount> {

@@ -101,6 +101,13 @@ impl ExchangeCounters {
         self.by_queue().counts.iter().map(|(queue, n)| (*queue, *n)).collect()
     }
 
+    /// Returns the messages routed to one queue, if there are any.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn routed_to(&self, queue: QueueId) -> Option<u64> {
+        self.by_queue().counts.get(&queue).copied()
+    }
+
     /// Prunes deleted queues once the map has grown large. Call this periodically, because RPC
     /// replies can go to a new queue each time.
     pub fn forget_queues(&self, is_there: impl Fn(QueueId) -> bool) {

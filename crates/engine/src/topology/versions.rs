@@ -115,6 +115,11 @@ impl RouteVersions {
         }
     }
 
+    /// Records that all routes through an exchange are stale.
+    pub(super) fn note_exchange(&self, vhost: &str, exchange: &str) {
+        self.note(exchange_slot(vhost, exchange));
+    }
+
     /// Increments the routing version, after the changes of a command are recorded.
     pub(super) fn publish(&self) {
         self.current.fetch_add(1, Ordering::Release);

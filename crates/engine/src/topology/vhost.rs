@@ -344,6 +344,13 @@ impl Vhost {
     pub fn routed<'a>(&'a self, routed: &'a Routed) -> impl Iterator<Item = &'a Arc<QueueMeta>> {
         routed.slots().iter().filter_map(|&slot| Some(&self.queues.at(slot)?.meta))
     }
+
+    /// Returns the exchanges that a successful [`Vhost::route`] has just passed.
+    #[doc(hidden)]
+    pub fn passed<'a>(&'a self, routed: &'a Routed) -> impl Iterator<Item = &'a Arc<Exchange>> {
+        let slots = (0..).map_while(|position| routed.visited(position));
+        slots.filter_map(|slot| Some(&self.exchanges.at(slot)?.meta))
+    }
 }
 
 /// Returns whether a routing key names a backing queue, which the default exchange does not reach.

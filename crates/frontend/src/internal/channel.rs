@@ -359,7 +359,7 @@ impl Channel {
         self.flush_confirms(context.client, context.responses);
         let consumers = self.subscriber.close(&mut context.for_subscriber(&mut self.stats).0);
         self.publisher.close(context.client);
-        self.stats.flush();
+        self.stats.close(self.key, context.client, context.broker);
         if self.is_counted {
             let call = Call::CloseChannel { user: context.client.user_name.clone(), consumers };
             context.client.call(self.key, call, context.broker);

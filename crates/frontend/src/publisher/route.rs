@@ -84,7 +84,7 @@ impl Publisher {
             record.properties = properties;
             record.address = message::address_with_bcc(message.address, bcc, address);
         }
-        let RouteFacts { traced, screening, dependencies } =
+        let RouteFacts { traced, is_tailed, screening, dependencies } =
             route(message, checked, &record, routed, context)?;
         let targets = SmallVec::<[_; 4]>::from_slice(routed.queues());
         if traced || checked.is_sampled {
@@ -92,8 +92,8 @@ impl Publisher {
             let channel = self.key.number;
             context.client.tap_published(channel, &record, &targets, watchers, context.broker);
         }
-        // While the firehose is on, routes are not cached, so that every message takes this path.
-        let is_new = !traced && self.routes.find(message.address).is_none();
+        // A watched route is not cached, so that every message takes this path.
+        let is_new = !traced && !is_tailed && self.routes.find(message.address).is_none();
         if is_new {
             context.stats.evict_deleted_queues(context.broker);
         }
@@ -221,6 +221,8 @@ pub(super) fn check_extra_keys<B: Broker, H>(
 struct RouteFacts {
     /// Whether the vhost's firehose is on.
     traced: bool,
+    /// Whether an exchange on the route has a live tail.
+    is_tailed: bool,
     /// The decisions of the stateful exchanges.
     screening: Screening,
     /// Meaningful only for a route that can be cached.
@@ -251,13 +253,15 @@ fn route<B: Broker, H: PublishHooks>(
     let is_preview = context.hooks.is_transactional();
     let mut screening = Screening { is_preview, ..Screening::default() };
     let pass = |exchange: &Exchange| context.broker.screen(exchange, record, &mut screening);
-    let dependencies = match access.vhost() {
-        Some(vhost) if vhost.route(&name, &routable, pass, routed) => {
-            RouteDependencies::of_route(vhost, routing_key, routed)
-        }
-        _ => RouteDependencies::default(),
+    let (dependencies, is_tailed) = match access.vhost() {
+        Some(vhost) if vhost.route(&name, &routable, pass, routed) => (
+            RouteDependencies::of_route(vhost, routing_key, routed),
+            context.broker.tail(vhost, routed, record),
+        ),
+        _ => (RouteDependencies::default(), false),
     };
-    Ok(RouteFacts { traced: context.client.is_traced(&topology), screening, dependencies })
+    let traced = context.client.is_traced(&topology);
+    Ok(RouteFacts { traced, is_tailed, screening, dependencies })
 }
 
 /// Routes a staged message again at commit, because a stateful exchange deferred its decision

@@ -12,14 +12,17 @@ use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::record::sections::{Sections, SectionsBuf};
-use leveret_engine::topology::RouteVersions;
+use leveret_engine::topology::{RouteVersions, Vhost};
+use leveret_engine::view::traffic::Source;
 use leveret_engine::view::{BoxFuture, DeleteConditions};
 use leveret_engine::{
     Annotation, AuthError, Block, BrokerError, ChannelKey, Command, ConsumerId, ConsumerSpec,
     Delivery, Effects, Exchange, HandOver, NewRecord, Queue, QueueDeclare, QueueId, QueueMeta,
-    RouteDecision, Seq, Settle, Timestamp, Topology, TraceContext, TraceSampler, User,
+    RouteDecision, Routed, Seq, Settle, Timestamp, Topology, TraceContext, TraceSampler, User,
 };
-use leveret_frontend::{Answer, Broker, Call, ChannelException, Counts, Event, Screening, Tap};
+use leveret_frontend::{
+    Answer, Broker, Call, ChannelException, ClientState, Counts, Event, FlowsInfo, Screening, Tap,
+};
 use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
 
@@ -28,7 +31,7 @@ use super::batch::{Batches, Push, QueueBatch};
 use super::commands::ClientCommands;
 use crate::proxy::{PendingRequest, RequestKind};
 use crate::state::{ConnectionHandle, QueueCell, Removal, Retry, Turn, declare_counts};
-use crate::stats::log_purge;
+use crate::stats::{Sender, log_purge};
 
 /// The bytes that a message adds to [`Turn::backlog_bytes`] besides its body: about the size of its
 /// frames.
@@ -447,6 +450,22 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     #[inline]
+    fn tail(&self, vhost: &Vhost, routed: &Routed, record: &NewRecord<'_>) -> bool {
+        let tails = self.services.stats.tails();
+        let message = || (block_of(record, &self.sections), source_of(self.handle));
+        tails.watches_exchanges() && tails.offer_routed(vhost, routed, message, self.turn.now)
+    }
+
+    fn publisher_closed(&mut self, client: &ClientState, channel: ChannelKey, flows: &FlowsInfo) {
+        let details = self.handle.details();
+        let details = details.as_deref();
+        let name = details.and_then(|it| it.connection.user_provided_name.as_deref());
+        let sender = Sender::client(&client.vhost, &client.user_name, &client.peer.address, name);
+        let before = details.and_then(|it| it.channel(channel)).map(|it| &it.flows);
+        self.services.stats.publishers().add_channel(&sender, before, flows, self.turn.now);
+    }
+
+    #[inline]
     fn followed(&self) -> TraceSampler {
         self.services.stats.spans().sampler()
     }
@@ -637,6 +656,13 @@ fn block_of(record: &NewRecord<'_>, sections: &SectionsBuf) -> Block {
     block
 }
 
+/// Returns a connection's identity as a publisher. It is blank until its first turn has ended.
+fn source_of(handle: &ConnectionHandle) -> Source {
+    let details = handle.details();
+    let sender = details.as_ref().map(|it| Sender::of(&it.connection));
+    sender.unwrap_or_else(|| Sender::client("", "", "", None)).source.into_owned()
+}
+
 #[inline]
 fn flush_publishes(
     services: &ClientServices,
@@ -648,6 +674,10 @@ fn flush_publishes(
         return;
     }
     let now = turn.now;
+    let tails = services.stats.tails();
+    if tails.may_watch_queue(batch.cell.id) {
+        tails.offer_queued(batch.cell.id, &batch.block, || source_of(publisher), now);
+    }
     let early = std::mem::take(&mut batch.early);
     if services.origin.publishes().uses_proxy(&batch.cell, Some(publisher)) {
         let settles: SmallVec<[Settle; 4]> = batch.settles.drain(..early).collect();

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use leveret_engine::record::sections::Sections;
+use leveret_engine::view::traffic::SourceKind;
 use leveret_engine::{Budget, Delivery, Timestamp};
 use leveret_frontend::{
     Answer, Broker as _, ConnectionEnd, ConnectionInfo, ConnectionState, Event, Output, Protocol,
@@ -21,6 +22,7 @@ use super::batch::Batches;
 use super::broker::NodeBroker;
 use super::leased::{LeasedDeliveries, OutputState};
 use crate::state::{ConnectionHandle, LocalMail, Mail, Ready, Retry, Source, Turn};
+use crate::stats::{Growth, Sender};
 
 /// The output size at which a connection stops taking deliveries until the socket drains. It is
 /// about one loopback write; more would only add latency and memory.
@@ -205,6 +207,17 @@ impl<P: Protocol> ClientSession<P> {
             connection.put(channel, put, now, broker, out);
             broker.set_sections(Sections::NONE);
         });
+        // Channels count only the messages that pass an exchange.
+        if let Some(details) = self.handle.details() {
+            let mut sender = Sender::of(&details.connection);
+            sender.source.kind = SourceKind::Move;
+            self.services.stats.publishers().add(
+                &sender,
+                None,
+                [Growth::one(Some(put.queue))],
+                now,
+            );
+        }
     }
 
     /// Returns the protocol state machine.
@@ -356,7 +369,7 @@ impl<P: Protocol> ClientSession<P> {
             self.leased.note_fetched(messages.get + messages.get_no_ack, &self.out);
         }
         append_ready(&mut self.ready, &mut self.local.ready);
-        self.refresh_due = self.handle.refresh(&mut self.connection, self.out.total(), now);
+        self.refresh_report(now);
         result
     }
 
@@ -476,7 +489,15 @@ impl<P: Protocol> ClientSession<P> {
             });
         }
         append_ready(&mut self.ready, &mut self.local.ready);
-        self.refresh_due = self.handle.refresh(&mut self.connection, self.out.total(), now);
+        self.refresh_report(now);
+    }
+
+    #[inline]
+    fn refresh_report(&mut self, now: Timestamp) {
+        let (services, sent) = (&self.services, self.out.total());
+        self.refresh_due = self.handle.refresh(&mut self.connection, sent, now, |before, after| {
+            services.stats.publishers().add_connection(before, after, now);
+        });
     }
 
     /// Reads the settings that deliveries depend on, if a vhost or a policy may have changed.

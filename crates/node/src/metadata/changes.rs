@@ -144,6 +144,8 @@ impl ChangeHandler {
             }
             Change::VhostRemoved(name) => {
                 self.stats.exchanges().forget_vhost(&name);
+                self.stats.publishers().forget_vhost(&name);
+                self.stats.tails().forget_vhost(&name);
                 let text = format!("vhost '{name}' is deleted");
                 Some(FollowUp::Disconnect { clients: Clients::Vhost(name), text })
             }

@@ -12,6 +12,7 @@ use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::delay::DueMessage;
 use leveret_engine::queue::features::parked::{LetterAnswer, LetterTarget};
 use leveret_engine::settings::DeadLetterStrategy;
+use leveret_engine::view::traffic::{Source, SourceKind};
 use leveret_engine::{Block, DeadLetter, PublishBatch, QueueId, QueueMeta, Seq};
 use leveret_frontend::Screening;
 use smallvec::SmallVec;
@@ -58,12 +59,13 @@ impl DeadLetterRouter {
         };
         let is_flushed =
             dead.held_at.is_none() && self.state.letters().deleted_source(dead.source).is_some();
+        let source = Source::internal(SourceKind::DeadLetter, &dead.queue);
         for (letter, n) in dead.republish(turn.now).zip(0..) {
             let mut block = Block::new();
             letter.push_to(&mut block);
             let keys = letter.routing_keys();
             let message =
-                InternalMessage { exchange: letter.exchange(), keys: &keys, block: &block };
+                InternalMessage { exchange: letter.exchange(), keys: &keys, block: &block, source };
             let wanted = |queue: &QueueMeta| !letter.is_cycle(&queue.name);
             match held_at(n) {
                 None if is_flushed => {
@@ -96,7 +98,9 @@ impl DeadLetterRouter {
     /// Routes a delayed message that is due. It is dropped if it is unroutable.
     pub(crate) fn release_delayed(&self, due: &DueMessage, turn: &mut Turn<'_>) {
         let (block, keys) = (due.released(turn.now), due.routing_keys());
-        let message = InternalMessage { exchange: &due.exchange, keys: &keys, block: &block };
+        let source = Source::internal(SourceKind::Delayed, &due.exchange);
+        let message =
+            InternalMessage { exchange: &due.exchange, keys: &keys, block: &block, source };
         let (queue, position) = (due.source, due.position);
         let letter =
             Letter { queue, position, retry_policy: RetryPolicy::WhileRejected, target: None };

@@ -4,7 +4,7 @@
 use leveret_engine::firehose::{EXCHANGE, Event, Observation, TraceMessage};
 use leveret_frontend::{Tap, TapEvent};
 
-use super::{InternalMessage, Router};
+use super::{BROKER, InternalMessage, Router};
 use crate::state::Turn;
 
 impl Router {
@@ -13,7 +13,12 @@ impl Router {
         let connection = format!("{} -> {local}", tap.peer);
         let Some(trace) = self.trace_message(tap, &connection) else { return };
         let keys = [trace.routing_key.as_slice()];
-        let message = InternalMessage { exchange: EXCHANGE, keys: &keys, block: &trace.block };
+        let message = InternalMessage {
+            exchange: EXCHANGE,
+            keys: &keys,
+            block: &trace.block,
+            source: BROKER,
+        };
         self.send_diagnostic(tap.vhost, &message, turn);
     }
 

@@ -8,7 +8,7 @@ use leveret_engine::{BindingSpec, BrokerError, Destination, PublishBatch, QueueI
 use smallvec::SmallVec;
 
 use super::grants::{admit_copy, size_of_copy};
-use super::{InternalMessage, Router};
+use super::{BROKER, InternalMessage, Router};
 use crate::state::Turn;
 
 /// Recent messages for a new binding.
@@ -80,7 +80,12 @@ impl Router {
                 // rabbitmq: newest first, unlike to a queue; seen with 4.3 and 3.10
                 for message in replay.messages.iter().rev() {
                     let (block, keys) = (message.to_replay_block(now), message.routing_keys());
-                    let message = InternalMessage { exchange: name, keys: &keys, block: &block };
+                    let message = InternalMessage {
+                        exchange: name,
+                        keys: &keys,
+                        block: &block,
+                        source: BROKER,
+                    };
                     self.send(&replay.vhost, &message, |_| true, turn);
                 }
             }

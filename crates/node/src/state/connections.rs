@@ -7,12 +7,13 @@ use std::sync::{Arc, OnceLock};
 use leveret_cluster::limits::Limits;
 use leveret_engine::queue::Attempt;
 use leveret_engine::view::TlsView;
-use leveret_engine::{ConnectionId, QueueId, Timestamp, link};
+use leveret_engine::{ChannelKey, ConnectionId, QueueId, Timestamp, link};
 use leveret_frontend::{
     ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState, Event, Protocol,
 };
 use parking_lot::{Mutex, RwLock};
 
+use super::baseline::{Baseline, Window};
 use super::id_map::IdMap;
 use super::mailbox::Mailbox;
 
@@ -86,12 +87,21 @@ struct Report {
     state: Option<ConnectionState>,
     /// When `details` was captured.
     at: Timestamp,
+    baseline: Baseline,
 }
 
 /// The rarely changing properties of a connection and its channels.
 pub(crate) struct ConnectionDetails {
     pub(crate) connection: ConnectionInfo,
+    /// Ordered by number.
     pub(crate) channels: Vec<ChannelInfo>,
+}
+
+impl ConnectionDetails {
+    pub(crate) fn channel(&self, key: ChannelKey) -> Option<&ChannelInfo> {
+        let at = self.channels.binary_search_by_key(&key.number, |it| it.key.number).ok()?;
+        Some(&self.channels[at]).filter(|channel| channel.key == key)
+    }
 }
 
 impl ConnectionHandle {
@@ -161,12 +171,13 @@ impl ConnectionHandle {
 
     /// Updates the report at the end of a turn: the counters always, and the details if the state
     /// has changed or they are too old. If it keeps the details, returns when an idle connection
-    /// must call it again.
+    /// must call it again. Otherwise calls `on_capture` with the old and the new details.
     pub(crate) fn refresh(
         &self,
         connection: &mut impl Protocol,
         bytes_sent: u64,
         now: Timestamp,
+        on_capture: impl FnOnce(Option<&ConnectionDetails>, &ConnectionDetails),
     ) -> Option<Timestamp> {
         let mut report = self.report.lock();
         report.counters = connection.counters();
@@ -183,10 +194,28 @@ impl ConnectionHandle {
         };
         let retries = link::is_client_with(&details.connection.client_properties, link::RETRIES);
         self.retries.store(retries, Ordering::Relaxed);
+        let Report { details: before, at, baseline, .. } = &mut *report;
+        on_capture(before.as_deref(), &details);
+        if let Some(before) = before {
+            baseline.advance(&before.channels, *at, now);
+        }
         report.details = Some(Arc::new(details));
         report.state = Some(state);
         report.at = now;
         None
+    }
+
+    /// Runs `read` on the details, if there are any, and on the window for their rates. The
+    /// connection's task waits meanwhile.
+    pub(crate) fn with_window(
+        &self,
+        now: Timestamp,
+        read: impl for<'a> FnOnce(&'a ConnectionDetails, Window<'a>),
+    ) {
+        let report = self.report.lock();
+        if let Some(details) = &report.details {
+            read(details, report.baseline.window(report.at, now));
+        }
     }
 
     /// Returns the protocol's counters and the output totals.

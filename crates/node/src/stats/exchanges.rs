@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use leveret_engine::QueueId;
 use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::topology::Topology;
+use leveret_engine::view::traffic::{Object, Target};
 use leveret_engine::view::{ExchangeTotals, RoutedTotals};
 use parking_lot::Mutex;
 
@@ -51,6 +53,22 @@ impl ExchangeStats {
             }
         }
         all
+    }
+
+    /// Returns the messages on each route into a queue or out of an exchange.
+    pub(crate) fn routes(&self, target: &Target) -> Vec<(Arc<str>, QueueId, u64)> {
+        let vhosts = self.0.lock();
+        let Some(exchanges) = vhosts.get(&target.vhost) else { return Vec::new() };
+        match &target.object {
+            Object::Queue(queue) => exchanges
+                .iter()
+                .filter_map(|(name, it)| Some((Arc::clone(name), *queue, it.routed_to(*queue)?)))
+                .collect(),
+            Object::Exchange(name) => {
+                let routed = exchanges.get(name).into_iter().flat_map(|it| it.routed_by_queue());
+                routed.map(|(queue, n)| (Arc::clone(name), queue, n)).collect()
+            }
+        }
     }
 
     /// Drops the per-queue counters of deleted queues.

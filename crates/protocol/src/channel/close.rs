@@ -73,7 +73,7 @@ impl Channel {
         let consumers = subscriber.close(&mut cx);
         self.publisher.close(&mut context.shared.client);
         self.transaction = None;
-        self.stats.flush();
+        self.stats.close(self.key, &context.shared.client, context.broker);
         if counted {
             let user = context.shared.client.user_name.clone();
             context.call(self.key, Call::CloseChannel { user, consumers });

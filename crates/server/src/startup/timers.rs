@@ -48,6 +48,9 @@ pub(super) async fn samples(state: leveret_management::State, clock: Arc<Clock>)
         // With many queues this takes milliseconds and must not stall connections. `spawn_blocking`
         // would let a round outlive this task while it holds state that shutdown closes next.
         tokio::task::block_in_place(|| {
+            if let Some(traffic) = state.registry.traffic() {
+                traffic.sweep(clock.now());
+            }
             state.samples.take(&*state.registry, &*state.node, clock.now())
         });
     }
