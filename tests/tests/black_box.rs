@@ -47,6 +47,7 @@ mod perf;
 mod power_loss;
 mod procedures;
 mod proxy_protocol;
+mod publishers;
 mod redrive;
 mod reload;
 mod restart;

@@ -1,9 +1,8 @@
 //! Connections, channels and consumers.
 
-use crate::{Details, MessageStats, Object};
+use crate::{Details, ExchangeFlow, MessageStats, Object, QueueFlow};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 /// A client connection. Without TLS, the `ssl_*` and `peer_cert_*` fields are `null` in a list and
 /// empty in a single connection.
@@ -105,12 +104,12 @@ pub struct Channel {
     pub idle_since: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_stats: Option<MessageStats>,
-    /// Empty, and only in a single channel.
+    /// The exchanges to which it publishes. Only in a single channel.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub publishes: Option<Vec<Value>>,
-    /// Empty, and only in a single channel.
+    pub publishes: Option<Vec<ExchangeFlow>>,
+    /// The queues from which it receives. Only in a single channel.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub deliveries: Option<Vec<Value>>,
+    pub deliveries: Option<Vec<QueueFlow>>,
     /// Only in a single channel.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub consumer_details: Option<Vec<Consumer>>,

@@ -1,9 +1,11 @@
 //! Queues and their replicas.
 
-use crate::{ConnectionDetails, Consumer, Details, MessageStats, NumberOrWord, Object};
+use crate::{
+    ChannelFlow, ConnectionDetails, Consumer, Details, ExchangeFlow, MessageStats, NumberOrWord,
+    Object,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 /// A queue. The counts are absent while it is down, and with `disable_stats`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -124,12 +126,12 @@ pub struct Queue {
     /// The owner of an exclusive queue. Only in a single queue, as are the fields below.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner_pid_details: Option<ConnectionDetails>,
-    /// Always empty.
+    /// The exchanges to which its messages were published. Only in a single queue.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub incoming: Option<Vec<Value>>,
-    /// Always empty.
+    pub incoming: Option<Vec<ExchangeFlow>>,
+    /// The open channels that receive from it. Only in a single queue.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub deliveries: Option<Vec<Value>>,
+    pub deliveries: Option<Vec<ChannelFlow>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub garbage_collection: Option<Object>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,9 +1,8 @@
 //! Exchanges and bindings.
 
-use crate::{ExchangeDefinition, MessageStats, Object};
+use crate::{ChannelFlow, ExchangeDefinition, MessageStats, Object, QueueFlow};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 /// An exchange.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -17,12 +16,12 @@ pub struct Exchange {
     pub policy: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_stats: Option<MessageStats>,
-    /// Empty, and only in a single exchange.
+    /// The open channels that publish to it. Only in a single exchange.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub incoming: Option<Vec<Value>>,
-    /// Empty, and only in a single exchange.
+    pub incoming: Option<Vec<ChannelFlow>>,
+    /// The queues that those messages reached. Only in a single exchange.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub outgoing: Option<Vec<Value>>,
+    pub outgoing: Option<Vec<QueueFlow>>,
 }
 
 /// Declares an exchange.

@@ -5,7 +5,7 @@
 //!
 //! | Module | Command |
 //! |---|---|
-//! | [`verbs`] | `leveret ctl`, the rabbitmqctl equivalent, and `leveret queue` |
+//! | [`verbs`] | `leveret ctl`, the rabbitmqctl equivalent, `leveret queue` and `leveret exchange` |
 //! | [`admin`] | `leveret admin`, the rabbitmqadmin equivalent |
 //! | [`cluster`] | `leveret cluster` |
 //! | [`migrate`] | `leveret migrate` |

@@ -7,6 +7,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 static HAS_PRINTED: AtomicBool = AtomicBool::new(false);
+static IS_CLOSED: AtomicBool = AtomicBool::new(false);
 
 /// Prints one line.
 pub(crate) fn print_line(text: &str) {
@@ -48,10 +49,16 @@ pub(crate) fn has_printed() -> bool {
     HAS_PRINTED.load(Ordering::Relaxed)
 }
 
+/// Returns whether a write has failed, as it does when the reader of a pipe has exited.
+pub(crate) fn is_closed() -> bool {
+    IS_CLOSED.load(Ordering::Relaxed)
+}
+
 fn write(text: &str) {
     HAS_PRINTED.store(true, Ordering::Relaxed);
     let mut out = io::stdout();
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+    let written = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+    IS_CLOSED.fetch_or(written.is_err(), Ordering::Relaxed);
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@
 //! | `replicas`, `cluster_status` | queue replicas, cluster status |
 //! | `messages`, `redrive`, `workbench` | publishing, searching, moving and deleting messages |
 //! | `missing` | `leveret message`: searching a vhost, recent drops, the route test |
+//! | `traffic` | top publishers and live tails |
 //! | `publish_file` | restoring exported messages |
 //! | `node`, `health`, `status`, `memory`, `report` | node status and health checks |
 //! | `maintenance` | `drain`, `revive` and the waits before them |
@@ -20,6 +21,7 @@
 //! | `eval` | the Erlang expressions that common tools send |
 //! | `compat` | RabbitMQ verbs that map to another command or do not apply |
 //! | `queue` | `leveret queue`: shorter names for the verbs that rabbitmqctl lacks |
+//! | `exchange` | `leveret exchange`: the same for an exchange |
 //!
 //! A new verb also needs an entry in [`VERB_GROUPS`], which lays out `--help`.
 
@@ -28,6 +30,7 @@ mod cluster_status;
 mod columns;
 mod compat;
 mod eval;
+mod exchange;
 mod health;
 mod help;
 mod links;
@@ -52,11 +55,14 @@ mod resources;
 mod selection;
 mod status;
 mod table;
+mod traffic;
 mod users;
 mod workbench;
 
 #[doc(hidden)]
 pub use eval::EVAL_FUNCTIONS;
+#[doc(hidden)]
+pub use exchange::ExchangeArgs;
 #[doc(hidden)]
 pub use missing::MessageArgs;
 #[doc(hidden)]
@@ -141,7 +147,7 @@ struct Options {
     /// Accepted for rabbitmqctl's sake; node names of both kinds work.
     #[arg(short = 'l', long, hide = true, global = true)]
     longnames: bool,
-    /// Timeout in seconds. Does not apply to the verbs that scan a queue, `publish_file`,
+    /// Timeout in seconds. Does not apply to the verbs that scan or tail a queue, `publish_file`,
     /// `import_definitions` or `sync_queue`.
     #[arg(short, long, value_name = "SECONDS", default_value_t = 60, global = true)]
     timeout: u64,
@@ -159,6 +165,8 @@ enum Verb {
     Resource(resources::ResourceVerb),
     #[command(flatten)]
     Replica(replicas::ReplicaVerb),
+    #[command(flatten)]
+    Traffic(traffic::TrafficVerb),
     #[command(flatten)]
     User(users::UserVerb),
     #[command(flatten)]
@@ -199,6 +207,7 @@ impl Verb {
             Self::Message(verb) => matches!(verb, messages::MessageVerb::PublishFile(_)),
             // It applies the timeout itself, to show the matches so far.
             Self::Missing(verb) => matches!(verb, missing::MissingVerb::FindMessage(_)),
+            Self::Traffic(verb) => verb.is_tail(),
             Self::Resource(verb) => {
                 matches!(verb, resources::ResourceVerb::ImportDefinitions { .. })
             }
@@ -210,7 +219,7 @@ impl Verb {
     /// Returns whether `--formatter json` prints an object if the verb has no other output. The
     /// output of the verbs for messages may be empty, such as an export of no messages.
     fn confirms_in_json(&self) -> bool {
-        !matches!(self, Self::Message(_) | Self::Redrive(_) | Self::Workbench(_))
+        !matches!(self, Self::Message(_) | Self::Traffic(_) | Self::Redrive(_) | Self::Workbench(_))
     }
 
     /// Returns whether the result depends on which node of the cluster handles the verb.
@@ -321,6 +330,7 @@ pub fn run(mut args: CtlArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
                 Verb::List(verb) => verb.run(&args.options).await,
                 Verb::Resource(verb) => verb.run(&args.options).await,
                 Verb::Replica(verb) => verb.run(&args.options).await,
+                Verb::Traffic(verb) => verb.run(&args.options).await,
                 Verb::User(verb) => verb.run(&args.options).await,
                 Verb::Policy(verb) => verb.run(&args.options).await,
                 Verb::Link(verb) => verb.run(&args.options).await,

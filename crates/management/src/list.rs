@@ -197,6 +197,11 @@ impl ListQuery {
         })
     }
 
+    /// Returns whether the response includes a top-level field.
+    pub(crate) fn selects(&self, field: &str) -> bool {
+        self.columns.selects(field)
+    }
+
     /// Returns the query string to send to peers. For page n, it requests pages 1 to n, since any
     /// of those items can end up on the merged page.
     pub(crate) fn peer_query(&self) -> String {

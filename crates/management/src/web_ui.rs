@@ -23,7 +23,7 @@ macro_rules! files {
     };
 }
 
-const FILES: [(&str, &str, &str); 53] = files![
+const FILES: [(&str, &str, &str); 57] = files![
     ("/", HTML, "index.html"),
     ("/api/index.html", HTML, "api.html"),
     // RabbitMQ 3.x serves rabbitmqadmin here. The script calls `leveret admin` if it is installed.
@@ -53,6 +53,7 @@ const FILES: [(&str, &str, &str); 53] = files![
     ("/web/jobs.js", SCRIPT, "jobs.js"),
     ("/web/json.js", SCRIPT, "json.js"),
     ("/web/link-forms.js", SCRIPT, "link-forms.js"),
+    ("/web/link-problems.js", SCRIPT, "link-problems.js"),
     ("/web/links.js", SCRIPT, "links.js"),
     ("/web/login.js", SCRIPT, "login.js"),
     ("/web/message.js", SCRIPT, "message.js"),
@@ -60,7 +61,9 @@ const FILES: [(&str, &str, &str); 53] = files![
     ("/web/node.js", SCRIPT, "node.js"),
     ("/web/overview.js", SCRIPT, "overview.js"),
     ("/web/people.js", SCRIPT, "people.js"),
+    ("/web/permitted.js", SCRIPT, "permitted.js"),
     ("/web/publish.js", SCRIPT, "publish.js"),
+    ("/web/publishers.js", SCRIPT, "publishers.js"),
     ("/web/queue.js", SCRIPT, "queue.js"),
     ("/web/queues.js", SCRIPT, "queues.js"),
     ("/web/replay.js", SCRIPT, "replay.js"),
@@ -73,6 +76,7 @@ const FILES: [(&str, &str, &str); 53] = files![
     ("/web/settings.js", SCRIPT, "settings.js"),
     ("/web/sign-on.js", SCRIPT, "sign-on.js"),
     ("/web/summary.js", SCRIPT, "summary.js"),
+    ("/web/tail.js", SCRIPT, "tail.js"),
     ("/web/tokens.js", SCRIPT, "tokens.js"),
     ("/web/topology.js", SCRIPT, "topology.js"),
     ("/web/upsert.js", SCRIPT, "upsert.js"),

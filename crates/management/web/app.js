@@ -19,6 +19,7 @@ import * as user from "./user.js";
 import * as vhost from "./vhost.js";
 import * as workbench from "./workbench.js";
 import { loginPage } from "./login.js";
+import { loadPermissions } from "./permitted.js";
 import { currentRoute, href, remember } from "./route.js";
 import { may, selectedVhost, selectVhost, session } from "./session.js";
 import { resumeSignOn, signOut } from "./sign-on.js";
@@ -108,7 +109,7 @@ function showVhosts() {
 }
 
 async function loadVhosts() {
-  const all = await get("vhosts?columns=name,default_queue_type");
+  const [all] = await Promise.all([get("vhosts?columns=name,default_queue_type"), loadPermissions(session.name)]);
   session.vhosts = all.map(({ name }) => name);
   session.queueTypes = new Map(all.map(({ name, default_queue_type: type }) => [name, type]));
 }

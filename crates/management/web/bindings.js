@@ -3,6 +3,7 @@
 import { ask, get, path } from "./api.js";
 import { danger, form, h, pager, pairs, table, tag } from "./dom.js";
 import { guide } from "./guided.js";
+import { permitted } from "./permitted.js";
 import { describe, exchangeLink, linkTo } from "./route.js";
 import { BINDING_ARGUMENTS } from "./settings.js";
 
@@ -39,15 +40,23 @@ export function bindingTable(resource, end, refresh) {
     end === "source" ? { title: "From", cell: (binding) => exchangeLink(binding.vhost, binding.source) } : { title: "To", cell: to },
     { title: "Routing key", cell: (binding) => h("span", { class: "mono" }, binding.routing_key) },
     { title: "Arguments", cell: (binding) => pairs(binding.arguments, "") },
-    { title: "", cell: (binding) => (binding.source ? unbindButton(binding, refresh) : "") },
+    { title: "", cell: (binding) => (binding.mayUnbind ? unbindButton(binding, refresh) : "") },
   ], { cards: true, empty: "No bindings." });
   const pages = pager(PAGE_SIZE, refresh);
   async function update() {
     const page = await pages.fetch((query) => get(`${resource}?${query}`));
-    list.show(page.items);
+    list.show(await Promise.all(page.items.map(async (binding) => ({ ...binding, mayUnbind: await mayUnbind(binding) }))));
     return page;
   }
   return { node: h("div", { class: "box flush" }, list.node, pages.node), update };
+}
+
+/**
+ * @param {Binding} binding
+ * @returns {Promise<boolean>}
+ */
+async function mayUnbind({ vhost, source, destination, destination_type: type }) {
+  return source !== "" && (await permitted(vhost, "exchange", source)).read && (await permitted(vhost, type, destination)).write;
 }
 
 /**

@@ -5,8 +5,10 @@ import { consumersOf, prefetch } from "./channel.js";
 import { dataRates, range } from "./chart.js";
 import { box, bytes, danger, duration, facts, h, number, pairs, rate, table, tag } from "./dom.js";
 import { dateTime } from "./message.js";
+import { withhold } from "./permitted.js";
 import { channelLink, clientLink, paged, queueLink } from "./queues.js";
 import { describe, heading } from "./route.js";
+import { may, session } from "./session.js";
 
 const state = (name) => tag(name ?? "", name === "running" ? "good" : name === "blocked" || name === "blocking" ? "bad" : "warn");
 
@@ -36,14 +38,16 @@ export function connection([name]) {
   };
   const about = h("div");
   const list = table(channelColumns, { empty: "No channels." });
+  const close = danger("Close", question, async () => { await ask("DELETE", `connections/${path(name)}`); location.hash = "#/connections"; return "Connection closed."; });
+  withhold(close);
   const node = h("div", {},
-    h("div", { class: "head" }, h("a", { class: "link", href: "#/connections" }, "Connections"), title, h("span", { class: "grow" }),
-      danger("Close", question, async () => { await ask("DELETE", `connections/${path(name)}`); location.hash = "#/connections"; return "Connection closed."; })),
+    h("div", { class: "head" }, h("a", { class: "link", href: "#/connections" }, "Connections"), title, h("span", { class: "grow" }), close),
     h("div", { class: "row" }, box("Details", about), traffic.node), box("Channels", h("div", { class: "box flush" }, list.node)), box("Client", library));
   async function update() {
     const [c, channels] = await Promise.all([get(`connections/${path(name)}?${range()}`), get(`connections/${path(name)}/channels`)]);
     const { capabilities, ...client } = c.client_properties ?? {};
     title.replaceChildren(heading(c.user_provided_name || name, c.vhost));
+    close.hidden = !may("administrator") && c.user !== session.name;
     traffic.update(c);
     about.replaceChildren(facts([
       ["Addresses", name], ["User", c.user], ["Node", c.node], ["State", state(c.state)], ["Protocol", c.protocol], ["SASL mechanism", c.auth_mechanism],

@@ -7,13 +7,17 @@ import { box, danger, facts, fold, form, h, number, pairs, rate, tag } from "./d
 import { draw } from "./drawing.js";
 import { dropsBox } from "./drops.js";
 import { guide } from "./guided.js";
+import { linkProblems } from "./link-problems.js";
 import { federationBox } from "./links.js";
+import { mayEver, permitted, withhold } from "./permitted.js";
 import { delayedMessages, publishForm } from "./publish.js";
+import { publishersBox } from "./publishers.js";
 import { features, paged } from "./queues.js";
 import { describe, exchangeLabel as shownName, exchangeLink, heading, linkTo } from "./route.js";
 import { routeTest } from "./route-test.js";
 import { vhostField } from "./session.js";
 import { exchangeArguments } from "./settings.js";
+import { tailBox } from "./tail.js";
 import { exchangeBox, grouped, namedQueues, queueBox } from "./topology.js";
 
 const KINDS = ["direct", "fanout", "topic", "headers", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random", "x-recent-history", "x-delayed-message", "x-message-deduplication"];
@@ -37,7 +41,7 @@ export function list(_names, query, refresh) {
     return status === 201 ? `Added ${describe("exchange", name, vhost)}.` : `The ${describe("exchange", name, vhost)} already exists and was not changed.`;
   });
   guide(add, "arguments", () => exchangeArguments(add.elements.type.value));
-  return paged("Exchanges", "exchanges", columns, "name,vhost,type,durable,auto_delete,internal,arguments,policy,message_stats", { query, extra: fold("Add an exchange", add) });
+  return paged("Exchanges", "exchanges", columns, "name,vhost,type,durable,auto_delete,internal,arguments,policy,message_stats", { query, extra: mayEver("configure") ? fold("Add an exchange", add) : null });
 }
 
 export function one([vhost, segment], query, refresh) {
@@ -57,24 +61,32 @@ export function one([vhost, segment], query, refresh) {
   const publish = fold("Publish a message", publishForm(vhost, segment, null, refresh));
   let delays = false;
   const question = () => `Delete ${describe("exchange", name, vhost)} with its bindings${delays ? " and its delayed messages" : ""}?`;
+  const remove = danger("Delete", question, async () => { await ask("DELETE", here); location.hash = "#/exchanges"; return `Deleted ${describe("exchange", name, vhost)}.`; });
+  const bind = fold("Add a binding", bindingForm({ vhost, source: name }, refresh));
+  const [links, publishers, tail] = [linkProblems({ type: "exchange", vhost, name }), publishersBox("exchange", vhost, segment), tailBox("exchange", vhost, name)];
+  withhold(remove, bind, publish, tail);
   const node = h("div", {},
     h("div", { class: "head" }, h("a", { class: "link", href: "#/exchanges" }, "Exchanges"), heading(shownName(name), vhost), head, h("span", { class: "grow" }),
-      name && !name.startsWith("amq.") ? danger("Delete", question, async () => { await ask("DELETE", here); location.hash = "#/exchanges"; return `Deleted ${describe("exchange", name, vhost)}.`; }) : ""),
+      name && !name.startsWith("amq.") ? remove : ""), links.node,
     routeTest(vhost, segment, query), h("section", { class: "box" }, h("h2", {}, "Routing"), drawing), drops.node,
-    h("div", { class: "row" }, h("section", { class: "box" }, h("h2", {}, "Details"), about), traffic.node), federation.node,
-    box("Bindings from this exchange", outgoing.node), name ? fold("Add a binding", bindingForm({ vhost, source: name }, refresh)) : "", incomingBox, delayed.node, publish);
+    h("div", { class: "row" }, h("section", { class: "box" }, h("h2", {}, "Details"), about), traffic.node), publishers.node, name ? tail : "", federation.node,
+    box("Bindings from this exchange", outgoing.node), name ? bind : "", incomingBox, delayed.node, publish);
   async function update() {
     const [exchange, from, to] = await Promise.all([get(`${here}?${range()}`), outgoing.update(), incoming.update()]);
     delays = exchange.type === "x-delayed-message";
     incomingBox.hidden = to.items.length === 0;
-    publish.hidden = exchange.internal;
+    const can = await permitted(vhost, "exchange", name);
+    remove.hidden = !can.configure;
+    publish.hidden = exchange.internal || !can.write;
+    bind.hidden = !can.read || !mayEver("write", vhost);
+    tail.hidden = !can.read;
     head.replaceChildren(tag(exchange.type), ...features(exchange));
     about.replaceChildren(facts([
       ["Type", exchange.type], ["Arguments", pairs(exchange.arguments)],
       ["Policy", exchange.policy ? linkTo(exchange.policy, "policies", vhost, exchange.policy) : "none"], ["Declared by", exchange.user_who_performed_action],
     ]));
     traffic.update(exchange);
-    await Promise.all([flow(drawing, vhost, exchange, to, from), delays && delayed.update(), federation.update(exchange), drops.update()]);
+    await Promise.all([flow(drawing, vhost, exchange, to, from), delays && delayed.update(), federation.update(exchange), drops.update(), publishers.update(), links.update()]);
   }
   return { node, update };
 }

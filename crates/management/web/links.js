@@ -3,6 +3,7 @@
 import { ask, get, path } from "./api.js";
 import { box, danger, duration, h, number, pager, pairs, plural, rate, table, tag, tell } from "./dom.js";
 import { shovelForm, upstreamForm } from "./link-forms.js";
+import { mayManage } from "./permitted.js";
 import { describe, exchangeLabel, exchangeLink, heading, linkTo, remember } from "./route.js";
 import { may, scoped, selectedVhost } from "./session.js";
 
@@ -27,7 +28,7 @@ export function view(_names, query, refresh) {
     remember({ name: search.value });
     tell(update);
   } });
-  const mayChange = may("policymaker");
+  const mayChange = mayManage();
   const node = h("div", { class: "links" },
     h("div", { class: "head" }, heading("Links", selectedVhost()), h("span", { class: "grow" }), search),
     box("Shovels", shovels.node), mayChange ? shovelForm(refresh) : null, box("Federation links", federation.node),
@@ -139,7 +140,7 @@ function counters({ pending, refused, failures, remaining }) {
  * @returns {object[]}
  */
 function shovelColumns(refresh) {
-  const actions = (link) => (link.type === "dynamic" && may("policymaker") ? [
+  const actions = (link) => (link.type === "dynamic" && mayManage(link.vhost) ? [
     runButton(link, "shovel", link.name, `shovels/vhost/${path(link.vhost, link.name)}`, refresh),
     deleteButton("shovel", link, "Messages that it has not moved stay at the source.", refresh),
   ] : "");
@@ -167,7 +168,7 @@ function shovelEnd(link, end) {
  */
 function federationColumns(refresh) {
   const object = ({ vhost, queue, exchange }) => (queue === undefined ? exchangeLink(vhost, exchange) : linkTo(queue, "queues", vhost, queue));
-  const actions = (link) => (may("policymaker")
+  const actions = (link) => (mayManage(link.vhost)
     ? runButton(link, "federation-upstream", link.upstream, `federation-links/vhost/${path(link.vhost, link.id, link.node)}`, refresh) : "");
   return [
     { title: "Name", cell: (link) => [object(link), detail(`${link.type} in ${link.vhost}`)] },

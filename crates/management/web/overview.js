@@ -3,6 +3,7 @@
 import { get } from "./api.js";
 import { lengths, range, rates } from "./chart.js";
 import { box, h, number, rate, stat, table, tag } from "./dom.js";
+import { linkProblems } from "./link-problems.js";
 import { missingPanel } from "./missing.js";
 import { nobodyConsumes, queueLink, queueRate, stateTag } from "./queues.js";
 import { heading } from "./route.js";
@@ -24,6 +25,7 @@ export function view() {
   const vhost = selectedVhost();
   const stats = h("div", { class: "stats" });
   const version = h("span", { class: "soft" });
+  const links = linkProblems();
   const waiting = lengths();
   const traffic = rates([["publish", "Publish"], ["deliver_get", "Deliver / get"], ["ack", "Consumer ack"], ["confirm", "Publisher confirm"]]);
   const odd = rates([["redeliver", "Redelivered"], ["return_unroutable", "Unroutable (return)"], ["drop_unroutable", "Unroutable (drop)"], ["get_empty", "Get (empty)"]], "Redelivered and unroutable");
@@ -46,7 +48,7 @@ export function view() {
   const missing = missingPanel();
   const listening = h("section", { class: "box flush" }, listeners.node);
   const node = h("div", {},
-    h("div", { class: "head" }, heading("Overview", vhost), version), stats,
+    h("div", { class: "head" }, heading("Overview", vhost), version), stats, links.node,
     h("div", { class: "row" }, waiting.node, traffic.node),
     box("Longest queues", h("div", { class: "box flush" }, longest.node)),
     missing.node,
@@ -58,6 +60,7 @@ export function view() {
       get(`${scoped("queues")}?page=1&page_size=8&sort=messages&sort_reverse=true&columns=name,vhost,type,state,messages_details.rate,messages_ready,messages_unacknowledged,consumers,message_stats.publish_details.rate,message_stats.deliver_get_details.rate`),
       vhost === null ? null : get(`${scoped("connections")}?page=1&page_size=1&columns=name`),
       missing.update(),
+      links.update(),
     ]);
     const all = one ?? cluster;
     const [totals, objects, messages] = [all.queue_totals ?? all, all.object_totals ?? { connections: connections?.total_count }, all.message_stats ?? {}];

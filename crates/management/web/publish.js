@@ -3,6 +3,7 @@
 import { ask, get, path } from "./api.js";
 import { box, danger, duration, form, h, number, table } from "./dom.js";
 import { dateTime } from "./message.js";
+import { permitted } from "./permitted.js";
 import { describe } from "./route.js";
 
 /** The API ignores other keys in `properties`. */
@@ -80,12 +81,13 @@ export function delayedMessages(vhost, exchange, refresh) {
     refresh();
     return "Delayed message deleted.";
   });
+  let mayCancel = false;
   const list = table([
     { title: "Due", cell: ({ due }) => dateTime(due) },
     { title: "Routing key", cell: (message) => message.routing_key },
     { title: "Message ID", cell: (message) => message.properties?.message_id },
     { title: "Bytes", number: true, cell: (message) => number(message.payload_bytes) },
-    { title: "", cell: cancel },
+    { title: "", cell: (message) => (mayCancel ? cancel(message) : "") },
   ], { cards: true, empty: "No messages are waiting." });
   const more = h("div", { class: "pages soft" });
   const node = box("Delayed messages", h("div", { class: "box flush" }, list.node, more));
@@ -95,6 +97,7 @@ export function delayedMessages(vhost, exchange, refresh) {
     let all = [];
     try {
       all = await get(resource);
+      mayCancel = (await permitted(vhost, "exchange", exchange)).write;
       list.show(all.slice(0, DELAYED_SHOWN));
     } catch (error) {
       // Reading them needs a permission that the rest of the page does not.

@@ -8,12 +8,16 @@ import { deadLetterRoute } from "./dead-letters.js";
 import { bytes, box, danger, download, facts, fold, form, h, number, pairs, plural, stat, tag } from "./dom.js";
 import { dropsBox } from "./drops.js";
 import { JobPanel } from "./jobs.js";
+import { linkProblems } from "./link-problems.js";
 import { federationBox } from "./links.js";
 import { messageView } from "./message.js";
+import { mayEver, permitted, withhold } from "./permitted.js";
 import { publishForm } from "./publish.js";
+import { publishersBox } from "./publishers.js";
 import { features, stateTag, underReplicated } from "./queues.js";
 import { describe, exchangeLink, heading, href, linkTo } from "./route.js";
 import { may } from "./session.js";
+import { tailBox } from "./tail.js";
 
 // Of each payload, in a peek. A message that is removed is shown whole, since no other copy remains.
 const SHOWN_BYTES = 50000;
@@ -33,6 +37,8 @@ export function view([vhost, name], _query, refresh) {
   const bindings = bindingTable(`${here}/bindings`, "source", refresh);
   const drops = dropsBox("queue", vhost, name);
   const federation = federationBox("queue", vhost, name, refresh);
+  const links = linkProblems({ type: "queue", vhost, name });
+  const publishers = publishersBox("queue", vhost, name);
   const findings = h("div");
   const full = describe("queue", name, vhost);
   const counts = () => get(`${here}?columns=messages,messages_ready,messages_delayed,consumers`);
@@ -46,17 +52,35 @@ export function view([vhost, name], _query, refresh) {
     return `Delete ${full}? It has ${amount(messages, "message")} and ${amount(consumers, "consumer")}.`;
   }, async () => { await ask("DELETE", here); location.hash = "#/queues"; return `Deleted ${full}.`; });
   const moving = may("policymaker") ? move(vhost, name, refresh) : h("div");
+  const browse = h("a", { class: "button", href: href("queues", vhost, name, "messages") }, "Browse messages");
+  const [tail, getting] = [tailBox("queue", vhost, name), messages(vhost, name, refresh)];
+  const publish = fold("Publish a message", publishForm(vhost, "amq.default", name, refresh));
+  const bind = fold("Add a binding", bindingForm({ vhost, destination: name, destination_type: "queue" }, refresh));
+  withhold(browse, tail, getting, purge, remove, publish, moving, bind);
+  async function offerActions({ exclusive, type }) {
+    const [can, { write: publishes }] = await Promise.all([permitted(vhost, "queue", name), permitted(vhost, "exchange", "")]);
+    const reads = can.read && !exclusive;
+    // The broker lets every reader remove messages, but a read-only user is not invited to.
+    const removes = reads && type !== "stream" && (can.write || can.configure);
+    browse.hidden = tail.hidden = getting.hidden = !reads;
+    for (const option of getting.querySelector("[name=ackmode]").options) option.hidden = option.disabled = option.value !== LOOK && !removes;
+    purge.hidden = !removes;
+    remove.hidden = !can.configure || exclusive;
+    publish.hidden = !publishes;
+    moving.hidden = !reads || type === "stream" || !publishes;
+    bind.hidden = !can.write || exclusive || !mayEver("read", vhost);
+  }
   const node = h("div", {},
     h("div", { class: "head" }, h("a", { class: "link", href: "#/queues" }, "Queues"), heading(name, vhost), head, h("span", { class: "grow" }),
-      h("span", { class: "buttons" }, h("a", { class: "button", href: href("queues", vhost, name, "messages") }, "Browse messages"), purge, remove)),
-    stats, findings, h("div", { class: "row" }, waiting.node, traffic.node), drops.node, federation.node,
-    messages(vhost, name, refresh), fold("Publish a message", publishForm(vhost, "amq.default", name, refresh)), moving,
+      h("span", { class: "buttons" }, browse, purge, remove)),
+    stats, links.node, findings, h("div", { class: "row" }, waiting.node, traffic.node), publishers.node, drops.node, federation.node,
+    tail, getting, publish, moving,
     box("Consumers", h("div", { class: "box flush" }, consumers.node)),
-    box("Bindings", bindings.node), fold("Add a binding", bindingForm({ vhost, destination: name, destination_type: "queue" }, refresh)), box("Details", about));
+    box("Bindings", bindings.node), bind, box("Details", about));
   async function update() {
     const [queue, explanation] = await Promise.all([get(`${here}?${range()}`), get(`leveret/${here}/explanation`).catch(() => null), bindings.update()]);
     const isStream = queue.type === "stream";
-    purge.hidden = moving.hidden = isStream;
+    await offerActions(queue);
     head.replaceChildren(stateTag(queue), tag(queue.type), ...features(queue));
     // A queue that is down has no figures.
     const figure = (label, value, format = number) => stat(label, value === undefined ? "–" : format(value));
@@ -80,7 +104,7 @@ export function view([vhost, name], _query, refresh) {
     waiting.update(queue);
     traffic.update(queue);
     consumers.show(queue.consumer_details ?? []);
-    await Promise.all([federation.update(queue), drops.update()]);
+    await Promise.all([federation.update(queue), drops.update(), publishers.update(), links.update()]);
   }
   return { node, update };
 }

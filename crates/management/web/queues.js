@@ -3,6 +3,7 @@
 import { find, get, path, request } from "./api.js";
 import { fold, form, h, number, rate, table, tag, tell } from "./dom.js";
 import { guide } from "./guided.js";
+import { mayEver } from "./permitted.js";
 import { describe, heading, linkTo, remember } from "./route.js";
 import { scoped, selectedVhost, session, vhostField } from "./session.js";
 import { queueArguments } from "./settings.js";
@@ -146,5 +147,6 @@ export function view(_names, query, refresh) {
   const { vhost, type, durable, auto_delete: autoDelete } = add.elements;
   const defaultType = () => (durable.checked && !autoDelete.checked ? session.queueTypes.get(vhost.value) : "classic");
   guide(add, "arguments", () => queueArguments(type.value || defaultType()));
-  return paged("Queues", "queues", columns, COLUMNS, { query, empty: "No queues yet. Declare one from a client, or add one below.", extra: fold("Add a queue", add) });
+  const extra = mayEver("configure") ? fold("Add a queue", add) : null;
+  return paged("Queues", "queues", columns, COLUMNS, { query, empty: `No queues yet.${extra ? " Declare one from a client, or add one below." : ""}`, extra });
 }

@@ -3,6 +3,7 @@
 import { ask, find, get, path, request } from "./api.js";
 import { box, danger, h, pairs, table } from "./dom.js";
 import { guide } from "./guided.js";
+import { mayManage } from "./permitted.js";
 import { describe, heading } from "./route.js";
 import { may, scoped, selectedVhost, vhostField } from "./session.js";
 import { policyKeys } from "./settings.js";
@@ -13,7 +14,7 @@ const APPLY_TO = [["queues", "Queues"], ["exchanges", "Exchanges"], ["all", "Exc
 
 export function policies([, wanted], _query, refresh) {
   const all = { policies: [], "operator-policies": [] };
-  const mayChange = (kind) => may(kind === "policies" ? "policymaker" : "administrator");
+  const mayChange = (kind) => (kind === "policies" ? mayManage() : may("administrator"));
   const columns = (kind) => [
     { title: "Name", cell: (p) => (kind === "policies" && p.name === wanted ? h("mark", {}, p.name) : p.name) },
     { title: "Virtual host", cell: (p) => p.vhost }, { title: "Pattern", cell: (p) => h("span", { class: "mono" }, p.pattern) },

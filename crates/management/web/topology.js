@@ -7,7 +7,7 @@ import { box, h, number, rate, tell } from "./dom.js";
 import { draw } from "./drawing.js";
 import { nobodyConsumes } from "./queues.js";
 import { exchangeLabel, heading, href, remember } from "./route.js";
-import { defaultVhost } from "./session.js";
+import { defaultVhost, selectedVhost } from "./session.js";
 
 // Queues in one drawing, and exchanges that lead to them.
 const QUEUES = 30;
@@ -32,7 +32,9 @@ export function view(_names, query) {
     remember({ name: state.name });
     waiting = setTimeout(() => node.isConnected && tell(update), 250);
   } });
-  const node = h("div", {}, h("div", { class: "head" }, heading("Topology", state.vhost), count, h("span", { class: "grow" }), search), area,
+  let title = heading("Topology", state.vhost);
+  let isSettled = selectedVhost() !== null;
+  const node = h("div", {}, h("div", { class: "head" }, title, count, h("span", { class: "grow" }), search), area,
     h("p", { class: "soft" }, "The busiest queues and the exchanges bound to them. A queue that is bound to one exchange has its total incoming rate on the arrow."),
     box("Dead-letter routes", deadLetters));
 
@@ -49,7 +51,21 @@ export function view(_names, query) {
     return bindings;
   }
 
+  // Unless the user has selected a virtual host, one without queues gives way to that of the busiest queue.
+  async function chooseVhost() {
+    const first = (resource, sort = "") => get(`${resource}?page=1&page_size=1&columns=vhost${sort}`).then(({ items }) => items[0]?.vhost);
+    // A monitoring user may have no permissions in the default one.
+    const vhost = await first(`queues/${path(state.vhost)}`).catch(() => null) ?? await first("queues", "&sort=message_stats.publish_details.rate&sort_reverse=true");
+    if (vhost === undefined) return;
+    isSettled = true;
+    state.vhost = vhost;
+    const named = heading("Topology", vhost);
+    title.replaceWith(named);
+    title = named;
+  }
+
   async function update() {
+    if (!isSettled) await chooseVhost();
     for (const [key, { at }] of known) if (Date.now() - at >= KEPT_MS) known.delete(key);
     const mine = latest += 1;
     const asked = new URLSearchParams({ page: 1, page_size: QUEUES, sort: "message_stats.publish_details.rate", sort_reverse: true, columns: `${COLUMNS},${ROUTE_COLUMNS}` });

@@ -5,6 +5,7 @@ import { get, path } from "./api.js";
 import { box, h, number, plural, tell } from "./dom.js";
 import { filterForm, filterOf } from "./filter.js";
 import { JobPanel } from "./jobs.js";
+import { permitted } from "./permitted.js";
 import { ResultList } from "./results.js";
 import { heading, href } from "./route.js";
 import { Scanner } from "./scan.js";
@@ -44,6 +45,9 @@ class Workbench {
   #previous = h("button", { type: "button", onclick: () => this.#turn(this.#starts.slice(0, -1)) }, "Previous");
   #following = h("button", { type: "button", onclick: () => this.#turn([...this.#starts, { from: this.#next }]) }, "Next");
   #changers = h("span", { class: "line", hidden: true });
+  /** The actions that publish, which need the write permission on the default exchange. */
+  #movers = h("span", { class: "line" });
+  #export = h("span", { hidden: true });
   #filter = filterForm((query) => this.#search(query));
   #summary;
   #results;
@@ -65,7 +69,7 @@ class Workbench {
     this.#results = new ResultList({
       resource: this.#resource,
       source: this.#source,
-      mayReplay: () => !this.#changers.hidden,
+      mayReplay: () => !this.#changers.hidden && !this.#movers.hidden,
       selectionChanged: () => {
         this.#jobs.dismiss();
         this.#showScope();
@@ -83,13 +87,16 @@ class Workbench {
   async update() {
     const { vhost, queue: name } = this.#source;
     const queue = await get(`${path("queues", vhost, name)}?columns=type,messages,messages_ready,messages_delayed`);
+    const [can, { write: publishes }] = await Promise.all([permitted(vhost, "queue", name), permitted(vhost, "exchange", "")]);
     const delayed = queue.messages_delayed ?? 0;
     const unlisted = queue.messages - queue.messages_ready - delayed;
     this.#counts.textContent = queue.messages === undefined ? "The queue is down"
       : `${number(queue.messages_ready)} ready${delayed > 0 ? `, ${number(delayed)} delayed` : ""}${unlisted > 0 ? `; ${number(unlisted)} unacked, which are not listed` : ""}`;
     const isFirst = this.#isStream === null;
     this.#isStream = queue.type === "stream";
-    this.#changers.hidden = this.#isStream || !may("policymaker");
+    this.#changers.hidden = this.#isStream || !may("policymaker") || !can.read || !(can.write || can.configure || publishes);
+    this.#movers.hidden = !publishes;
+    this.#export.hidden = !can.read;
     if (isFirst) this.#start();
     if (!this.#changers.hidden) await this.#jobs.resume();
   }
@@ -105,11 +112,13 @@ class Workbench {
       return rate.reportValidity() && this.#jobs.propose({ action, ...selection(), to: to.value || undefined, rate: Number(rate.value) || undefined });
     });
     const button = (text, onclick, more) => h("button", { type: "button", onclick, ...more }, text);
-    this.#changers.append(
-      rate, button("Redrive", () => propose("redrive"), { title: "Return dead letters to the queue that first dead-lettered them" }),
-      to, button("Move", () => propose("move")), button("Delete", () => propose("delete"), { class: "bad" }));
+    this.#movers.append(
+      button("Redrive", () => propose("redrive"), { title: "Return dead letters to the queue that first dead-lettered them" }),
+      to, button("Move", () => propose("move")));
+    this.#changers.append(rate, this.#movers, button("Delete", () => propose("delete"), { class: "bad" }));
     const save = () => tell(() => this.#exporter.save(`${this.#resource}/export`, selection(), `${this.#source.queue}.jsonl`));
-    return h("div", { class: "line" }, this.#scope, h("span", { class: "grow" }), this.#changers, button("Export", save, { title: "Download as JSON lines" }));
+    this.#export.append(button("Export", save, { title: "Download as JSON lines" }));
+    return h("div", { class: "line" }, this.#scope, h("span", { class: "grow" }), this.#changers, this.#export);
   }
 
   #showScope() {

@@ -19,7 +19,7 @@ use leveret_ctl::cluster::ClusterArgs;
 use leveret_ctl::migrate::MigrateArgs;
 use leveret_ctl::plugins::PluginsArgs;
 use leveret_ctl::top::TopArgs;
-use leveret_ctl::verbs::{CtlArgs, MessageArgs, QueueArgs};
+use leveret_ctl::verbs::{CtlArgs, ExchangeArgs, MessageArgs, QueueArgs};
 use leveret_doctor::DoctorArgs;
 use leveret_perf::PerfArgs;
 use std::path::PathBuf;
@@ -52,6 +52,7 @@ pub(crate) enum Command {
     },
     Top(TopArgs),
     Queue(QueueArgs),
+    Exchange(ExchangeArgs),
     Message(MessageArgs),
     Cluster(ClusterArgs),
     Ctl(CtlArgs),

@@ -17,9 +17,9 @@ pub(super) struct KnownDifferences {
 struct Entry {
     line: String,
     wanted: bool,
-    /// The verb and path, or `*`.
+    /// The verb and path, or `*`. Alternatives are separated by ` or `.
     request: String,
-    /// A JSON path, or `*` followed by a path suffix.
+    /// A JSON path, or `*` followed by a path suffix. Alternatives are as for `request`.
     location: String,
     matched: Cell<bool>,
 }
@@ -81,10 +81,11 @@ impl Entry {
     }
 
     fn matches(&self, request: &str, difference: &Difference) -> bool {
-        let location = match self.location.strip_prefix('*') {
+        let is_here = |location: &str| match location.strip_prefix('*') {
             Some(end) => difference.location.ends_with(end),
-            None => difference.location == self.location,
+            None => difference.location == location,
         };
-        location && (self.request == "*" || self.request == request)
+        self.location.split(" or ").any(is_here)
+            && self.request.split(" or ").any(|listed| listed == "*" || listed == request)
     }
 }

@@ -71,6 +71,8 @@ pub const VERB_GROUPS: &[(&str, &[&str])] = &[
             "list_queues",
             "list_unresponsive_queues",
             "explain_queue",
+            "list_queue_publishers",
+            "tail_queue",
             "purge_queue",
             "delete_queue",
         ],
@@ -115,7 +117,10 @@ pub const VERB_GROUPS: &[(&str, &[&str])] = &[
             "trace_off",
         ],
     ),
-    ("Exchanges and bindings", &["list_exchanges", "list_bindings"]),
+    (
+        "Exchanges and bindings",
+        &["list_exchanges", "list_bindings", "list_exchange_publishers", "tail_exchange"],
+    ),
     (
         "Connections",
         &[

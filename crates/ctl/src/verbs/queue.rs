@@ -9,6 +9,7 @@ use super::redrive::{
     CancelRedriveArgs, DeleteMessagesArgs, ListRedrivesArgs, RedriveArgs, RedriveVerb,
 };
 use super::replicas::{ExplainQueueArgs, PromoteQueueArgs, ReplicaVerb, TransferQueueLeaderArgs};
+use super::traffic::{PublishersArgs, TailArgs, TrafficVerb};
 use super::workbench::{
     BrowseArgs, ExportMessagesArgs, ReplayMessageArgs, SummarizeMessagesArgs, WorkbenchVerb,
 };
@@ -39,6 +40,10 @@ enum QueueVerb {
     #[command(alias = "explain_queue")]
     Explain(ExplainQueueArgs),
     Peek(PeekArgs),
+    #[command(alias = "list_queue_publishers")]
+    Publishers(PublishersArgs),
+    #[command(alias = "tail_queue")]
+    Tail(TailArgs),
     Browse(BrowseArgs),
     #[command(alias = "list_drops")]
     Drops(ListDropsArgs),
@@ -71,6 +76,8 @@ impl QueueArgs {
         let verb = match self.verb {
             QueueVerb::Explain(args) => Verb::Replica(ReplicaVerb::ExplainQueue(args)),
             QueueVerb::Peek(args) => Verb::Message(MessageVerb::Peek(args)),
+            QueueVerb::Publishers(args) => Verb::Traffic(TrafficVerb::ListQueuePublishers(args)),
+            QueueVerb::Tail(args) => Verb::Traffic(TrafficVerb::TailQueue(args)),
             QueueVerb::Browse(args) => Verb::Workbench(WorkbenchVerb::Browse(args)),
             QueueVerb::Drops(args) => Verb::Missing(MissingVerb::ListDrops(args)),
             QueueVerb::Summarize(args) => Verb::Workbench(WorkbenchVerb::SummarizeMessages(args)),

@@ -404,8 +404,9 @@ pub(super) async fn channel(
     let channel = channel.ok_or_else(ApiError::not_found)?;
     let mut value = channel_to_api(&app, &connection, &channel, &query);
     let number = channel.key.number;
-    // rabbitmq: per-exchange and per-queue statistics exist only in rates_mode `detailed`
-    (value.publishes, value.deliveries) = (Some(Vec::new()), Some(Vec::new()));
+    let (publishes, deliveries) =
+        super::traffic::flows::of_channel(&app, &connection.vhost, channel.key);
+    (value.publishes, value.deliveries) = (Some(publishes), Some(deliveries));
     let local = consumer_rows(&app, |consumer| {
         consumer.channel.connection == connection.id && number == consumer.channel.number
     });

@@ -54,14 +54,15 @@ fn merged(exchange: &api::Exchange, others: &PeerStats) -> Value {
 /// The exchange fields that are merged across all nodes.
 const MERGED_FIELDS: [&str; 1] = ["message_stats"];
 
-/// Collects the peers' message statistics of the requested exchanges.
+/// Collects the peers' message statistics and flows of the requested exchanges.
 async fn gather(
     app: &App,
     caller: &Caller,
     request: &ApiRequest,
     query: &ListQuery,
 ) -> PeerResults {
-    let query = format!("columns=vhost,name,message_stats&{}", query.unshaped_query());
+    let query =
+        format!("columns=vhost,name,message_stats,incoming,outgoing&{}", query.unshaped_query());
     app.gather(caller, &request.with_query(query)).await
 }
 
@@ -143,7 +144,11 @@ pub(super) async fn one(
     let mut totals = app.registry.exchange_totals().into_iter();
     let totals = totals.find(|t| t.vhost == exchange.vhost && t.exchange == exchange.name);
     let mut shown = to_api(&exchange, totals.and_then(|it| stats::of_exchange(&app, &it, &query)));
-    (shown.incoming, shown.outgoing) = (Some(Vec::new()), Some(Vec::new()));
+    if query.selects("incoming") || query.selects("outgoing") {
+        let (incoming, outgoing) =
+            super::traffic::flows::of_exchange(&app, &caller, &exchange, &peers);
+        (shown.incoming, shown.outgoing) = (Some(incoming), Some(outgoing));
+    }
     let value = merged(&shown, &PeerStats::new(&peers.parts));
     Ok(peers.mark_missing(query.reply_one(&value)?))
 }

@@ -302,7 +302,8 @@ pub(super) async fn one(
         return query.reply_one(&value);
     }
     insert_owner(&app, &mut value, &queue);
-    (value.incoming, value.deliveries) = (Some(Vec::new()), Some(Vec::new()));
+    let flows = super::traffic::flows::of_queue(&app, &caller, (&request, &query), &queue).await;
+    (value.incoming, value.deliveries) = (Some(flows.incoming), Some(flows.deliveries));
     value.garbage_collection = Some(Object::new());
     value.consumer_details =
         Some(super::connections::of_queue(&app, &caller, &request, queue.id).await);

@@ -7,6 +7,7 @@ use crate::list::ListQuery;
 use crate::samples::{Range, Subject};
 use crate::timestamp::rfc3339;
 use leveret_api::{self as api, ChurnRates, Details, QueueTotals};
+use leveret_engine::view::traffic::FlowView;
 use leveret_engine::view::{ExchangeTotals, MessageStats, Totals};
 
 /// Returns the message counters of a node, vhost, queue or channel, with their rates, unless all
@@ -19,36 +20,52 @@ pub(super) fn of_messages(
     query: &ListQuery,
 ) -> Option<api::MessageStats> {
     let values = counters::messages(stats);
-    let (published, delivered) = values.split_at(N_PUBLISH_COUNTERS);
-    let (has_published, has_delivered) = (has_counted(published), has_counted(delivered));
-    if !has_published && !has_delivered {
+    if !has_counted(&values) {
         return None;
     }
-    let mut shown = api::MessageStats::default();
-    app.samples.with(subject, |history| {
-        let counter =
-            |at: usize| (Some(values[at]), Some(history.details(at, query.ranges.messages)));
-        if has_published {
-            (shown.publish, shown.publish_details) = counter(0);
-        }
-        // Confirms and returns are counted per channel and exchange.
-        if has_published && !matches!(subject, Subject::Queue(_)) {
-            (shown.confirm, shown.confirm_details) = counter(1);
-            (shown.return_unroutable, shown.return_unroutable_details) = counter(2);
-            (shown.drop_unroutable, shown.drop_unroutable_details) = counter(3);
-        }
-        if has_delivered {
-            (shown.get, shown.get_details) = counter(4);
-            (shown.get_no_ack, shown.get_no_ack_details) = counter(5);
-            (shown.deliver, shown.deliver_details) = counter(6);
-            (shown.deliver_no_ack, shown.deliver_no_ack_details) = counter(7);
-            (shown.redeliver, shown.redeliver_details) = counter(8);
-            (shown.ack, shown.ack_details) = counter(9);
-            (shown.deliver_get, shown.deliver_get_details) = counter(10);
-            (shown.get_empty, shown.get_empty_details) = counter(11);
-        }
+    let mut shown = app.samples.with(subject, |history| {
+        with_details(&values, |at| history.details(at, query.ranges.messages))
     });
+    // Confirms and returns are counted per channel and exchange.
+    if matches!(subject, Subject::Queue(_)) {
+        (shown.confirm, shown.confirm_details) = (None, None);
+        (shown.return_unroutable, shown.return_unroutable_details) = (None, None);
+        (shown.drop_unroutable, shown.drop_unroutable_details) = (None, None);
+    }
     Some(shown)
+}
+
+/// Returns a channel's counters for one exchange or queue, with their rates.
+pub(super) fn of_flow(flow: &FlowView) -> api::MessageStats {
+    let (values, earlier) = (counters::messages(&flow.stats), counters::messages(&flow.earlier));
+    with_details(&values, |at| {
+        let rate = values[at].saturating_sub(earlier[at]) as f64 * 1000.0 / flow.window_ms as f64;
+        Details { rate, ..Details::default() }
+    })
+}
+
+/// Returns the groups of `values` that have counted, each value with the `details` of its offset.
+fn with_details(values: &[u64], details: impl Fn(usize) -> Details) -> api::MessageStats {
+    let (published, delivered) = values.split_at(N_PUBLISH_COUNTERS);
+    let counter = |at: usize| (Some(values[at]), Some(details(at)));
+    let mut shown = api::MessageStats::default();
+    if has_counted(published) {
+        (shown.publish, shown.publish_details) = counter(0);
+        (shown.confirm, shown.confirm_details) = counter(1);
+        (shown.return_unroutable, shown.return_unroutable_details) = counter(2);
+        (shown.drop_unroutable, shown.drop_unroutable_details) = counter(3);
+    }
+    if has_counted(delivered) {
+        (shown.get, shown.get_details) = counter(4);
+        (shown.get_no_ack, shown.get_no_ack_details) = counter(5);
+        (shown.deliver, shown.deliver_details) = counter(6);
+        (shown.deliver_no_ack, shown.deliver_no_ack_details) = counter(7);
+        (shown.redeliver, shown.redeliver_details) = counter(8);
+        (shown.ack, shown.ack_details) = counter(9);
+        (shown.deliver_get, shown.deliver_get_details) = counter(10);
+        (shown.get_empty, shown.get_empty_details) = counter(11);
+    }
+    shown
 }
 
 /// Returns the counters of an exchange, with their rates, unless both are 0.

@@ -26,6 +26,11 @@ impl Columns {
         self.0.is_empty()
     }
 
+    /// Returns whether a top-level field, or a part of it, is selected.
+    pub(super) fn selects(&self, field: &str) -> bool {
+        self.selects_all() || self.0.iter().any(|path| below(path, field).is_some())
+    }
+
     pub(super) fn project(&self, item: Value) -> Value {
         if self.selects_all() {
             return item;

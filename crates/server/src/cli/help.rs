@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 /// The tasks of `leveret --help` in display order, each with its commands.
 const TASKS: [(&str, &[&str]); 5] = [
     ("Run a broker", &["serve", "config"]),
-    ("Operate a running broker", &["top", "queue", "message", "cluster", "ctl", "admin"]),
+    ("Operate a running broker", &["top", "queue", "exchange", "message", "cluster", "ctl", "admin"]),
     ("Back up and recover", &["backup", "restore", "check", "repair"]),
     ("Switch from RabbitMQ", &["doctor", "migrate"]),
     ("Other tools", &["perf", "completion"]),
@@ -61,7 +61,7 @@ pub(super) fn rank_suggestions(error: &mut clap::Error, first_word: Option<&OsSt
 /// Completes a verb that was typed without its command: `list_queues` is `ctl list_queues`.
 fn with_its_command(verb: &str) -> Option<String> {
     let root = commands();
-    ["queue", "message", "ctl"].into_iter().find_map(|command| {
+    ["queue", "exchange", "message", "ctl"].into_iter().find_map(|command| {
         let verb = root.find_subcommand(command)?.find_subcommand(verb)?;
         Some(format!("{command} {}", verb.get_name()))
     })

@@ -52,6 +52,7 @@ pub fn run() -> ExitCode {
         Command::Cluster(options) => cluster::run(options, local_host()),
         Command::Ctl(options) => verbs::run(options.with_hasher(hash_password), local_host()),
         Command::Queue(options) => verbs::run(options.into_ctl(), local_host()),
+        Command::Exchange(options) => verbs::run(options.into_ctl(), local_host()),
         Command::Message(options) => verbs::run(options.into_ctl(), local_host()),
         Command::Doctor(options) => Ok(leveret_doctor::run(&options, doctor_host())),
         Command::Migrate(options) => leveret_doctor::refuse_as_source(options.source())

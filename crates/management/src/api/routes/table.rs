@@ -4,6 +4,8 @@
 use super::{FORM, Route, delete, get, openapi, post, put, redirect_to_reference, text};
 use crate::api::links::{federation, shovels};
 use crate::api::missing::{drops, route_test, search};
+use crate::api::permitted;
+use crate::api::traffic::{flows, publishers, tail};
 use crate::api::{
     bindings, connections, definitions, delayed, diagnosis, exchanges, health, limits, maintenance,
     messages, node, parameters, permissions, policies, queue_actions, queues, redrives, status,
@@ -26,11 +28,12 @@ use leveret_api::{
     ReplicaStatus, RouteTest, Session, Shovel, Summary, TopicPermission, TopicPermissionRequest,
     User, UserLimits, UserRequest, ValueRequest, Vhost, VhostLimits, VhostRequest,
 };
+use leveret_api::{Permitted, PermittedInVhost, QueueFlows, TailPage, TopPublishers};
 
 /// The title of a section, and its routes.
 type Section = (&'static str, fn() -> Vec<Route>);
 
-pub(super) const SECTIONS: [Section; 10] = [
+pub(super) const SECTIONS: [Section; 11] = [
     ("Cluster and nodes", nodes),
     ("Connections, channels and consumers", clients),
     ("Virtual hosts", vhosts),
@@ -41,6 +44,7 @@ pub(super) const SECTIONS: [Section; 10] = [
     ("Shovels and federation", links),
     ("Health checks", health),
     ("leveret only", leveret),
+    ("leveret only: publishers and tails", traffic),
 ];
 
 #[rustfmt::skip]
@@ -450,6 +454,27 @@ fn links() -> Vec<Route> {
 }
 
 #[rustfmt::skip]
+fn traffic() -> Vec<Route> {
+    vec![
+        get("/leveret/queues/{vhost}/{name}/publishers", publishers::of_queue, Management,
+            returns::<TopPublishers>().query::<publishers::PublisherQuery>(),
+            "The [top publishers](publishers.md#top-publishers) of a queue."),
+        get("/leveret/exchanges/{vhost}/{name}/publishers", publishers::of_exchange, Management,
+            returns::<TopPublishers>().query::<publishers::PublisherQuery>(),
+            "The top publishers of an exchange."),
+        get("/leveret/queues/{vhost}/{name}/tail", tail::of_queue, Management,
+            returns::<TailPage>().query::<tail::TailQuery>(),
+            "Polls the [live tail](publishers.md#live-tail) of a queue."),
+        get("/leveret/exchanges/{vhost}/{name}/tail", tail::of_exchange, Management,
+            returns::<TailPage>().query::<tail::TailQuery>(),
+            "Polls the live tail of an exchange."),
+        get("/leveret/queues/{vhost}/{name}/flows", flows::queue_only, Management,
+            returns::<QueueFlows>(),
+            "A queue's `incoming` and `deliveries`, also while it has no leader."),
+    ]
+}
+
+#[rustfmt::skip]
 fn health() -> Vec<Route> {
     vec![
         get("/health/checks/is-in-service", health::in_service, Anonymous, health_check(),
@@ -585,6 +610,11 @@ fn leveret() -> Vec<Route> {
         delete("/leveret/replicas/on/{node}", queue_actions::shrink_with_results, Administrator,
             returns::<Vec<ReplicaResult>>(),
             "Removes all quorum queue replicas from a node, with a result per queue."),
+        get("/leveret/permitted", permitted::list, Management, returns::<Vec<PermittedInVhost>>(),
+            "The extent of your own permissions in each vhost."),
+        get("/leveret/permitted/{vhost}/{kind}/{name}", permitted::one, Management,
+            returns::<Permitted>(),
+            "Your own permissions on one name. `kind` is `q` for a queue or `e` for an exchange."),
         post("/leveret/authenticate", users::authenticate, Administrator,
             no_content().takes::<AuthenticateRequest>(),
             "[Checks a user's password](#check-a-password)."),
