@@ -30,6 +30,7 @@ pub mod effects;
 pub mod features;
 mod identity;
 pub mod latency;
+mod mishaps;
 mod replica;
 pub mod stats;
 pub mod storage;

@@ -21,6 +21,7 @@ mod link_progress;
 mod mirrored;
 pub(crate) mod parameters;
 mod patterns;
+mod pauses;
 mod policies;
 mod queues;
 mod rehearsal;

@@ -5,6 +5,8 @@
 mod admin;
 mod cluster;
 mod diagnostics;
+#[doc(hidden)]
+pub mod holders;
 mod links;
 mod protocols;
 mod redrive;
@@ -341,6 +343,12 @@ pub trait Proposer: Send + Sync {
     fn whereabouts(&self) -> Option<Arc<dyn Whereabouts>> {
         None
     }
+    /// Returns the view of unacknowledged deliveries, if the broker has one.
+    #[doc(hidden)]
+    fn holders(&self) -> Option<&dyn holders::Holders> {
+        None
+    }
+
     /// Returns the shovels and federation links, if the broker runs them.
     fn links(&self) -> Option<Arc<dyn Links>> {
         None

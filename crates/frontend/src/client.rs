@@ -155,6 +155,17 @@ impl ClientState {
         how: Settlement,
         broker: &mut B,
     ) {
+        self.merge_settle(queue, Settle { consumer, range, how }, broker);
+    }
+
+    /// Like [`Self::settle`]. Returns whether the settlement has extended the pending one.
+    #[inline]
+    pub(crate) fn merge_settle<B: Broker>(
+        &mut self,
+        queue: QueueId,
+        Settle { consumer, range, how }: Settle,
+        broker: &mut B,
+    ) -> bool {
         if let Some((last_queue, last)) = &mut self.pending_settle
             && *last_queue == queue
             && last.consumer == consumer
@@ -163,10 +174,11 @@ impl ClientState {
             && let Some(n) = last.range.n.checked_add(range.n)
         {
             last.range.n = n;
-            return;
+            return true;
         }
         self.flush_settles(broker);
         self.pending_settle = Some((queue, Settle { consumer, range, how }));
+        false
     }
 
     /// Passes the pending settlement to the node.

@@ -37,7 +37,7 @@ use crate::info::{
 };
 use crate::output::Output;
 use crate::protocol::{Protocol, Put};
-use crate::subscriber::{Consumers, Role, Subscriber};
+use crate::subscriber::{Consumers, Role, SubscribeContext, Subscriber};
 use channel::{Channel, Context, Publishing};
 use lane::Lane;
 
@@ -743,6 +743,21 @@ impl Protocol for InternalClient {
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {
         let channels = self.lanes.iter_mut().filter_map(|lane| lane.channel.as_mut());
         channels.map(|channel| channel.info(&self.consumers)).collect()
+    }
+
+    fn visit_subscribers<B: Broker>(
+        &mut self,
+        now: Timestamp,
+        broker: &mut B,
+        _out: &mut Output,
+        mut visit: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
+    ) {
+        let Self { client, consumers, lanes, .. } = self;
+        for channel in lanes.iter_mut().filter_map(|lane| lane.channel.as_mut()) {
+            let (subscriber, stats) = channel.subscriber();
+            visit(subscriber, &mut SubscribeContext { client, consumers, stats, broker, now });
+        }
+        client.flush_settles(broker);
     }
 }
 

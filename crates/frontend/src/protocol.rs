@@ -10,6 +10,7 @@ use crate::info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState,
 };
 use crate::output::Output;
+use crate::subscriber::{SubscribeContext, Subscriber};
 
 /// The server side of one client connection, as a state machine without IO.
 ///
@@ -128,6 +129,18 @@ pub trait Protocol: Sized {
     /// Returns a snapshot of each channel, ordered by number. Also adds the channels' pending
     /// counts to the shared exchange counters.
     fn channel_infos(&mut self) -> Vec<ChannelInfo>;
+
+    /// Passes the subscriber of each channel to `visit`, for an operator who examines or releases
+    /// deliveries. Then sends on the settlements that `visit` has made.
+    #[doc(hidden)]
+    fn visit_subscribers<B: Broker>(
+        &mut self,
+        _now: Timestamp,
+        _broker: &mut B,
+        _out: &mut Output,
+        _visit: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
+    ) {
+    }
 }
 
 /// A message that the broker itself publishes directly to a queue; see [`Protocol::put`].

@@ -15,11 +15,14 @@
 //! recorded with one update, and acks that arrive in order only trim the oldest run.
 
 mod ack_timeout;
+mod activity;
 mod bcc;
 mod consumers;
+mod delivery_times;
 mod outstanding;
 mod prefetch;
 mod receipts;
+mod released;
 mod sink;
 mod stream_offset;
 mod subscription;
@@ -29,6 +32,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_codec::ReplyCode;
+use leveret_engine::view::holders::{HolderId, HolderView, Survey};
 use leveret_engine::{
     BrokerError, ChannelKey, ConsumerId, Delivery, HandOver, QueueId, QueueKind, Settlement,
     Timestamp,
@@ -512,6 +516,44 @@ impl Subscriber {
     #[must_use]
     pub fn is_cancelling(&self) -> bool {
         self.n_cancelling > 0
+    }
+
+    /// Returns the channel's consumers and other holders of deliveries. Visits every run of
+    /// unacknowledged deliveries.
+    pub fn holders<B>(&self, survey: Survey, cx: &SubscribeContext<'_, B>) -> Vec<HolderView> {
+        let running = self.by_tag.values().filter_map(|id| cx.consumers.get(*id));
+        let found = self.outstanding.survey(survey, running.map(|it| (it.queue, Some(it.id))), cx);
+        let (connection, channel) = (self.key.connection, self.key.number);
+        let complete = |((queue, consumer), view): (activity::Source, HolderView)| {
+            let running = consumer.and_then(|id| cx.consumers.get(id));
+            HolderView {
+                id: HolderId { connection, channel, consumer },
+                queue,
+                user: Arc::clone(&cx.client.user_name),
+                tag: running.map(|it| Arc::clone(&it.tag)),
+                no_ack: running.is_some_and(|it| it.no_ack),
+                prefetch: running.map_or(0, |it| it.prefetch),
+                ..view
+            }
+        };
+        found.into_iter().map(complete).collect()
+    }
+
+    /// Requeues the deliveries of a holder, if it is on this channel, and returns their number. The
+    /// client's settlements of them are ignored, and a consumer gets no further messages before the
+    /// first.
+    pub fn release<B: Broker>(
+        &mut self,
+        queue: QueueId,
+        holder: HolderId,
+        cx: &mut SubscribeContext<'_, B>,
+    ) -> u64 {
+        if holder.channel != self.key.number {
+            return 0;
+        }
+        let (prefetch, by_tag) = (&mut self.prefetch, &self.by_tag);
+        let source = (queue, holder.consumer);
+        self.outstanding.release(source, cx, |queue, all| prefetch.free(queue, by_tag, all))
     }
 
     /// Returns a snapshot for the management API.

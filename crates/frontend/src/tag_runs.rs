@@ -153,6 +153,11 @@ impl<V: RunValue> TagRuns<V> {
         self.at_or_above(tag).is_some_and(|run| run.contains(tag))
     }
 
+    /// Returns whether any of `tags` is in the set.
+    pub(crate) fn contains_any(&self, tags: &std::ops::Range<u64>) -> bool {
+        self.at_or_above(tags.start).is_some_and(|run| run.first < tags.end)
+    }
+
     /// Returns the value of `tag`, if it is in the set.
     #[must_use]
     pub fn get(&self, tag: u64) -> Option<V> {

@@ -109,4 +109,6 @@ pub use state::{ChunkLoad, DemandObserver, DemandWatch, Endpoints, Leads, LinkWa
 #[doc(hidden)]
 pub use stats::DropSpan;
 pub use stats::{Span, Spans, Step, distribution};
+#[doc(hidden)]
+pub use views::HolderDesk;
 pub use views::{Peeked, QueueBrowser};

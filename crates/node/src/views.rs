@@ -3,6 +3,7 @@
 
 mod admin;
 mod browser;
+mod holders;
 mod name;
 mod replicas;
 mod traffic;
@@ -31,6 +32,7 @@ use crate::stats::{Counters, Stats};
 pub use self::admin::Peeked;
 pub(crate) use self::admin::{QueueAdmin, admin_message};
 pub use self::browser::QueueBrowser;
+pub use self::holders::HolderDesk;
 pub(crate) use self::name::{NamedConfig, cluster_name};
 
 /// The node as the management API reads it.

@@ -2,6 +2,7 @@
 
 pub(crate) mod backend;
 pub(crate) mod control;
+mod holders;
 pub(crate) mod internal_client;
 pub(crate) mod process_view;
 mod workbench;

@@ -3,9 +3,12 @@
 
 use super::Command;
 use crate::auth::{Dialect, Dialects};
+use crate::ids::QueueId;
 use crate::link::ProgressSpec;
 use crate::parameter::ParameterValue;
 use crate::parameter::owner::Ownership;
+use crate::queue_meta::QueueMeta;
+use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -35,6 +38,8 @@ pub enum TopologyCommand {
     PutLink(LinkSpec),
     /// Stores or removes the progress of a link.
     SetLinkProgress(Box<ProgressSpec>),
+    /// Pauses or resumes the deliveries of a queue.
+    SetPause(Box<PauseSpec>),
 }
 
 /// The definition of a shovel, an upstream or an upstream set that has an owner.
@@ -51,6 +56,39 @@ pub struct LinkSpec {
     pub value: ParameterValue,
     /// The owner.
     pub ownership: Ownership,
+}
+
+/// A request to pause or resume a queue.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PauseSpec {
+    /// The vhost.
+    pub vhost: Arc<str>,
+    /// The queue's name.
+    pub name: Arc<str>,
+    /// The queue's id, so that a later queue of the same name is not affected.
+    pub id: QueueId,
+    /// `None` resumes the queue.
+    pub pause: Option<Pause>,
+}
+
+/// An operator's pause of a queue's deliveries.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pause {
+    /// The user who paused the queue.
+    pub by: Arc<str>,
+    /// The start of the pause.
+    pub at: Timestamp,
+}
+
+impl PauseSpec {
+    /// Returns the command that pauses a queue, or resumes it if `pause` is `None`.
+    #[must_use]
+    pub fn command(queue: &QueueMeta, pause: Option<Pause>) -> TopologyCommand {
+        let (vhost, name) = (Arc::clone(&queue.vhost), Arc::clone(&queue.name));
+        TopologyCommand::SetPause(Box::new(Self { vhost, name, id: queue.id, pause }))
+    }
 }
 
 impl From<Command> for TopologyCommand {
@@ -106,14 +144,24 @@ impl TopologyCommand {
         }
     }
 
-    /// Returns the [`Command`] that this one consists of, with its wrappers. Only such commands can
-    /// be transient.
+    /// Returns the pause or resume that this command is, if it is one.
+    #[must_use]
+    pub fn pause_spec(&self) -> Option<&PauseSpec> {
+        match self {
+            Self::By { command, .. } => command.pause_spec(),
+            Self::SetPause(spec) => Some(spec),
+            _ => None,
+        }
+    }
+
+    /// Returns the [`Command`] that this one consists of, with its wrappers. Only such commands are
+    /// announced to peers as transient topology.
     #[must_use]
     pub fn basic(&self) -> Option<&Command> {
         match self {
             Self::Basic(command) | Self::WithDialects { command, .. } => Some(command),
             Self::By { command, .. } => command.basic(),
-            Self::PutLink(_) | Self::SetLinkProgress(_) => None,
+            Self::PutLink(_) | Self::SetLinkProgress(_) | Self::SetPause(_) => None,
         }
     }
 }

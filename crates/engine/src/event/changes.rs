@@ -39,6 +39,11 @@ impl TopologyCommand {
     /// [`AppliedCommand`].
     #[must_use]
     pub fn events(&self, applied: &Applied, topology: &Topology, node: &str) -> Vec<Event> {
+        if let Some(spec) = self.pause_spec().filter(|_| !applied.changes.is_empty()) {
+            let key = if spec.pause.is_some() { "queue.paused" } else { "queue.resumed" };
+            let actor = self.actor().map_or(INTERNAL_USER, |user| user);
+            return vec![event_by(actor, key, |it| put_names(it, &spec.vhost, &spec.name))];
+        }
         let Some(command) = self.for_events() else { return Vec::new() };
         AppliedCommand { command: &command, applied, topology, node }.collect_events()
     }
@@ -49,7 +54,7 @@ impl TopologyCommand {
             Self::Basic(command) | Self::WithDialects { command, .. } => Cow::Borrowed(command),
             Self::By { user, command } => Cow::Owned(command.for_events()?.into_owned().by(user)),
             Self::PutLink(spec) => Cow::Owned(spec.unowned()),
-            Self::SetLinkProgress(_) => return None,
+            Self::SetLinkProgress(_) | Self::SetPause(_) => return None,
         })
     }
 }

@@ -70,6 +70,10 @@ impl TopologyCommand {
                 let value = owner::write(&value, &ownership);
                 Command::PutParameter { vhost, component, name, value }
             }
+            Self::SetPause(_) => {
+                let text = "pausing a queue needs feature level 2";
+                return Err(BrokerError::Validation(text.into()));
+            }
             Self::SetLinkProgress(_) => {
                 let text = "the progress of a link needs feature level 2";
                 return Err(BrokerError::Validation(text.into()));
@@ -202,8 +206,10 @@ impl Topology {
     #[must_use]
     pub fn snapshot_commands(&self) -> Vec<Command> {
         let mut commands = self.snapshot();
-        // It is not part of the topology that this function has always returned.
-        commands.retain(|command| !matches!(command, TopologyCommand::SetLinkProgress(_)));
+        // These are not part of the topology that this function has always returned.
+        commands.retain(|command| {
+            !matches!(command, TopologyCommand::SetLinkProgress(_) | TopologyCommand::SetPause(_))
+        });
         let commands: Result<_, _> =
             commands.into_iter().map(TopologyCommand::into_legacy).collect();
         commands.unwrap_or_else(|error| panic!("cannot take a snapshot as commands: {error}"))

@@ -9,6 +9,7 @@ mod failover;
 mod inspect;
 mod letters;
 mod log;
+mod operator;
 mod publish;
 mod settle;
 mod storage;
@@ -305,7 +306,8 @@ impl Queue {
 
     /// Records that a consumer was cancelled on a node that could not notify the leader.
     pub fn note_consumer_left(&mut self, fx: &mut Effects) {
-        self.consumer_left = self.settings.auto_delete;
+        // The consumers of a paused queue may be stopped, and its messages wait for the next ones.
+        self.consumer_left = self.settings.auto_delete && !self.replica.is_paused();
         self.delete_if_abandoned(fx);
     }
 
@@ -348,7 +350,8 @@ impl Queue {
     /// Returns the time at which the queue expires if it stays unused.
     // rabbitmq: ttl, queue ttl
     fn unused_until(&self) -> Option<Timestamp> {
-        let until = self.last_used.plus(self.settings.expires?);
+        let expires = self.settings.expires.filter(|_| !self.replica.is_paused())?;
+        let until = self.last_used.plus(expires);
         if !self.replica.knows_consumers()
             || self.counts().consumers > 0
             || self.owes_dead_letters()
@@ -391,7 +394,7 @@ impl Queue {
     fn backlog(&self) -> Backlog<'_> {
         // Hidden messages may turn out to wait for their groups, and only a drop corrects that.
         let may_claim = !self.has_groups() || self.settings.overflow == Overflow::DropHead;
-        let is_served = may_claim && self.replica.is_delivery_enabled();
+        let is_served = may_claim && self.replica.may_deliver();
         Backlog {
             settings: &self.settings,
             ready: self.messages.ready(),

@@ -1,9 +1,11 @@
 //! [`Discards`]: the counters of the messages that a queue has discarded, and the dropped messages
-//! that the node has yet to take. A queue that has discarded nothing has no memory for them.
+//! that the node has yet to take. They share one allocation with the queue's [`Mishaps`], and a
+//! queue that has neither discarded nor requeued a message has none.
 
 use crate::block::Block;
 use crate::drops::{DropCause, DropDetail, DroppedRuns};
 use crate::ids::SeqRange;
+use crate::queue::mishaps::Mishaps;
 use crate::queue::positions;
 use crate::queue::stats::Discarded;
 use crate::queue::storage::messages::Messages;
@@ -16,6 +18,7 @@ pub(super) struct Discards(Option<Box<State>>);
 struct State {
     counts: Discarded,
     runs: DroppedRuns,
+    mishaps: Mishaps,
 }
 
 impl Discards {
@@ -25,6 +28,14 @@ impl Discards {
 
     pub(super) fn counts_mut(&mut self) -> &mut Discarded {
         &mut self.0.get_or_insert_default().counts
+    }
+
+    pub(super) fn mishaps(&self) -> Option<&Mishaps> {
+        self.0.as_ref().map(|state| &state.mishaps)
+    }
+
+    pub(super) fn mishaps_mut(&mut self) -> &mut Mishaps {
+        &mut self.0.get_or_insert_default().mishaps
     }
 
     /// Collects those of the messages in `ranges` that are in memory, before they leave.

@@ -35,6 +35,8 @@ pub(super) struct Replica {
     consumer_wait: ConsumerWait,
     /// The number of earlier leaders, whose positions no new message may get.
     n_earlier_leaders: u16,
+    /// Whether an operator has paused deliveries. Messages still expire and are dead-lettered.
+    is_paused: bool,
 }
 
 impl Replica {
@@ -48,6 +50,7 @@ impl Replica {
         always_parks_dead_letters: false,
         consumer_wait: ConsumerWait::None,
         n_earlier_leaders: 0,
+        is_paused: false,
     };
 
     pub(super) fn is_leader(&self) -> bool {
@@ -56,6 +59,15 @@ impl Replica {
 
     pub(super) fn is_delivery_enabled(&self) -> bool {
         self.delivery_enabled
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    /// Whether delivery is enabled and not paused.
+    pub(super) fn may_deliver(&self) -> bool {
+        self.delivery_enabled && !self.is_paused
     }
 
     pub(super) fn was_interrupted(&self) -> bool {
@@ -135,8 +147,12 @@ impl Replica {
 
     /// Returns the state for an emptied queue, which keeps what the node has set.
     pub(super) fn emptied(&self) -> Self {
-        let Self { always_parks_dead_letters, consumer_wait, .. } = *self;
-        Self { always_parks_dead_letters, consumer_wait, ..Self::STANDALONE }
+        let Self { always_parks_dead_letters, consumer_wait, is_paused, .. } = *self;
+        Self { always_parks_dead_letters, consumer_wait, is_paused, ..Self::STANDALONE }
+    }
+
+    pub(super) fn set_paused(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
     }
 
     pub(super) fn set_replicated(&mut self, replicated: bool) {

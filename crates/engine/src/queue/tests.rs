@@ -15,6 +15,7 @@ mod latency;
 mod letters;
 mod loads;
 mod model;
+mod operator;
 mod paged_deaths;
 mod parked;
 mod peek;

@@ -135,6 +135,7 @@ impl Topology {
             }
             TopologyCommand::PutLink(spec) => self.admit_record(&spec.unowned()).map(|()| None),
             TopologyCommand::SetLinkProgress(_) => Ok(None),
+            TopologyCommand::SetPause(spec) => self.submit_pause(spec),
         }
     }
 
@@ -192,6 +193,7 @@ impl Topology {
             }
             TopologyCommand::PutLink(spec) => self.put_link(spec, &mut changes)?,
             TopologyCommand::SetLinkProgress(spec) => self.set_link_progress(spec),
+            TopologyCommand::SetPause(spec) => self.set_pause(spec, &mut changes)?,
         };
         self.note_changes(None, &changes);
         Ok(Applied { outcome, changes: changes.0 })

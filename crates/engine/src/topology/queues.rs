@@ -132,6 +132,7 @@ impl Vhost {
         self.object_bytes -= removed.map_or(0, |it| footprint::object(&it.meta.arguments));
         self.deleting.remove(&slot);
         self.mirrored.remove(&meta.id);
+        self.pauses.remove(&meta.id);
         n
     }
 }

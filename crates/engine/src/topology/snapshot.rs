@@ -33,6 +33,7 @@ impl Topology {
             vhost.snapshot(&mut out);
         }
         out.extend(self.snapshot_link_progress());
+        out.extend(self.snapshot_pauses());
         out.push(Command::SetNextQueue(QueueId(self.ids.durable)));
         out.0
     }

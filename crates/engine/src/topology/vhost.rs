@@ -6,6 +6,7 @@ mod names;
 use super::binding_watch::Watches;
 use super::bindings::Bindings;
 use super::parameters::LinkParameter;
+use super::pauses::StoredPause;
 use crate::auth::{Permissions, TopicPermissions};
 use crate::command::Command;
 use crate::exchange::targets::Target;
@@ -35,6 +36,8 @@ pub struct Vhost {
     pub(super) deleting: BTreeMap<u32, Command>,
     /// The non-durable queues that are committed.
     pub(super) mirrored: BTreeSet<QueueId>,
+    /// The queues whose deliveries are paused.
+    pub(super) pauses: BTreeMap<QueueId, StoredPause>,
     /// The most recently computed queue settings. Most queues have equal settings and share this
     /// allocation.
     pub(super) last_settings: Arc<QueueSettings>,
@@ -110,6 +113,7 @@ impl Vhost {
             queue_ids: Vec::new(),
             deleting: BTreeMap::new(),
             mirrored: BTreeSet::new(),
+            pauses: BTreeMap::new(),
             last_settings: Arc::default(),
             bindings: Bindings::default(),
             policies: PolicySet::default(),

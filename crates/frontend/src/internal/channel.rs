@@ -368,6 +368,10 @@ impl Channel {
         (self.key, self.subscriber)
     }
 
+    pub(super) fn subscriber(&mut self) -> (&mut Subscriber, &mut ChannelStats) {
+        (&mut self.subscriber, &mut self.stats)
+    }
+
     pub(super) fn info(&mut self, consumers: &Consumers) -> ChannelInfo {
         let SubscriberInfo { consumers, unacked, uncommitted_acks, prefetch, global_prefetch } =
             self.subscriber.info(consumers);

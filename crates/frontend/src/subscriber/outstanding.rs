@@ -1,15 +1,21 @@
 //! A channel's deliveries between their sending and their settlement.
 //!
 //! This is on the hot path. Every delivery that needs an acknowledgement leaves through
-//! [`Outstanding::send`], which tells the parts that keep state about it.
+//! [`Outstanding::forget`], which tells the parts that keep state about it.
+
+use std::collections::BTreeMap;
 
 use leveret_codec::{Properties, ValueView};
 use leveret_engine::annotation::RECEIPT_HEADER;
-use leveret_engine::{ConsumerId, QueueId, Settlement, Timestamp};
+use leveret_engine::view::holders::{HeldDelivery, HolderView, Survey};
+use leveret_engine::{ConsumerId, QueueId, Settle, Settlement, Timestamp};
 
 use super::ack_timeout::{self, TimedOut};
+use super::activity::{Activity, Moment, Source, source_of};
 use super::consumers::{Consumers, Timers};
+use super::delivery_times::DeliveryTimes;
 use super::receipts::{self, Receipts};
+use super::released::Released;
 use super::visibility::Visibility;
 use super::{Input, SubscribeContext, precondition_failed};
 use crate::broker::Broker;
@@ -47,6 +53,10 @@ pub(super) struct Outstanding {
     visibility: Option<Box<Visibility>>,
     /// `Some` once a consumer has asked for receipts.
     receipts: Option<Box<Receipts>>,
+    /// `Some` once an operator has released deliveries.
+    released: Option<Box<Released>>,
+    times: DeliveryTimes,
+    activity: Activity,
     scratch_runs: Vec<Run<Delivered>>,
 }
 
@@ -71,11 +81,22 @@ impl Outstanding {
         now: Timestamp,
     ) {
         let run = Run { first: self.last_tag + 1 - u64::from(n), n, value };
+        if self.times.is_due(now) {
+            self.mark_time(run.first, now);
+        }
         self.unacked.push(run);
         if visibility_ms > 0 {
             let visibility = self.visibility.get_or_insert_default();
             visibility.start(&run, visibility_ms, &mut timers.visibility, now);
         }
+    }
+
+    #[cold]
+    fn mark_time(&mut self, tag: u64, now: Timestamp) {
+        let Self { times, unacked, staged, .. } = self;
+        // A rollback makes the staged deliveries unacknowledged again.
+        let staged = staged.iter().flatten().map(|(run, _)| run.first).min().unwrap_or(u64::MAX);
+        times.mark(tag, now, |tags| staged < tags.end || unacked.contains_any(&tags));
     }
 
     pub(super) fn n_unacked(&self) -> u64 {
@@ -103,7 +124,7 @@ impl Outstanding {
         match tags {
             Tags::One(tag) => match self.unacked.take(tag) {
                 Some(run) => self.settle_run(run, how, cx, &mut free),
-                None => self.settle_late(tag)?,
+                None => self.settle_late(tag, cx.broker)?,
             },
             Tags::Through(tag) if !self.unacked.contains(tag) && !self.is_late(tag) => {
                 return Err(unknown_tag(tag));
@@ -114,22 +135,26 @@ impl Outstanding {
         Ok(())
     }
 
-    /// Ignores the settlement of a delivery that has timed out, and fails for any other tag.
+    /// Ignores the settlement of a delivery that was taken back, and fails for any other tag.
     #[cold]
-    fn settle_late(&mut self, tag: u64) -> Result<(), Box<ErrorReply>> {
+    fn settle_late(&mut self, tag: u64, broker: &mut impl Broker) -> Result<(), Box<ErrorReply>> {
         if !self.is_late(tag) {
             return Err(unknown_tag(tag));
         }
         if let Some(timed_out) = &mut self.timed_out {
             timed_out.forget(tag..tag.saturating_add(1));
         }
+        if let Some(released) = &mut self.released {
+            released.on_late_settle(tag..=tag, broker);
+        }
         Ok(())
     }
 
-    /// Returns whether a tag that is not outstanding may have timed out.
+    /// Returns whether a tag that is not outstanding may have timed out or been released.
     fn is_late(&self, tag: u64) -> bool {
         self.timed_out.as_ref().is_some_and(|timed_out| timed_out.contains(tag))
             || self.visibility.as_ref().is_some_and(|visibility| visibility.may_be_late(tag))
+            || self.released.as_ref().is_some_and(|released| released.may_be_late(tag))
     }
 
     fn settle_through<B: Broker>(
@@ -141,6 +166,9 @@ impl Outstanding {
     ) {
         if let Some(timed_out) = &mut self.timed_out {
             timed_out.forget(0..tag.saturating_add(1));
+        }
+        if let Some(released) = &mut self.released {
+            released.on_late_settle(0..=tag, cx.broker);
         }
         let mut runs = std::mem::take(&mut self.scratch_runs);
         self.unacked.take_through(tag, |run| runs.push(run));
@@ -183,6 +211,8 @@ impl Outstanding {
     ) {
         if how == Settlement::Ack {
             cx.stats.record_acks(cx.client, run.value.queue, run.n.into());
+        } else {
+            self.activity.note_return(run, how, moment(&self.times, cx));
         }
         free(run.value.queue, cx.consumers);
         self.send(run, how, cx);
@@ -196,21 +226,96 @@ impl Outstanding {
         how: Settlement,
         cx: &mut SubscribeContext<'_, B>,
     ) {
+        self.forget(run, how, cx.broker);
+        let Delivered { queue, consumer, .. } = run.value;
+        let how = cx.consumers.settlement(how, queue, cx.broker);
+        let settle = Settle { consumer, range: run.range(), how };
+        // A merged ack has the holder of the previous one, unless both are of `basic.get`.
+        let is_merged = cx.client.merge_settle(queue, settle, cx.broker) && consumer.is_some();
+        if !is_merged && how == Settlement::Ack && !self.activity.is_open(run, cx.now) {
+            self.activity.note_acks(run, moment(&self.times, cx));
+        }
+    }
+
+    #[inline]
+    fn forget<B: Broker>(&mut self, run: &Run<Delivered>, how: Settlement, broker: &mut B) {
         if let Some(visibility) = &mut self.visibility {
             visibility.on_settle(run);
         }
         if let Some(receipts) = &mut self.receipts {
-            receipts.on_settle(run, how, cx.broker);
+            receipts.on_settle(run, how, broker);
         }
-        let Delivered { queue, consumer, .. } = run.value;
-        let how = cx.consumers.settlement(how, queue, cx.broker);
-        cx.client.settle(queue, consumer, run.range(), how, cx.broker);
+    }
+
+    /// Requeues the deliveries of a holder for an operator, and returns their number. That is no
+    /// failed delivery, whatever the queue's limits count.
+    pub(super) fn release<B: Broker>(
+        &mut self,
+        source: Source,
+        cx: &mut SubscribeContext<'_, B>,
+        mut free: impl FreeCredit,
+    ) -> u64 {
+        let runs =
+            Vec::from_iter(self.unacked.iter().filter(|it| source_of(it) == source).copied());
+        let (Some(first), Some(last)) = (runs.first(), runs.last()) else { return 0 };
+        let tags = first.first..=last.first + u64::from(last.n) - 1;
+        self.released.get_or_insert_default().record(source, tags, cx.consumers, cx.broker);
+        let (queue, consumer) = source;
+        free(queue, cx.consumers);
+        for run in &runs {
+            self.unacked.take_range(run.first, run.n, |_| ());
+            self.forget(run, Settlement::Requeue, cx.broker);
+            cx.client.settle(queue, consumer, run.range(), Settlement::Requeue, cx.broker);
+        }
+        runs.iter().map(|run| u64::from(run.n)).sum()
+    }
+
+    /// Returns the deliveries and settlements of the `running` consumers, of the other holders of
+    /// deliveries, and of recent `basic.get` calls.
+    pub(super) fn survey<B>(
+        &self,
+        survey: Survey,
+        running: impl Iterator<Item = Source>,
+        cx: &SubscribeContext<'_, B>,
+    ) -> BTreeMap<Source, HolderView> {
+        let is_wanted = |(queue, _): &Source| survey.queue.is_none_or(|wanted| wanted == *queue);
+        let gets = self.activity.sources().filter(|(_, consumer)| consumer.is_none());
+        let known = running.chain(gets).filter(is_wanted);
+        let mut all: BTreeMap<_, _> = known.map(|it| (it, HolderView::default())).collect();
+        let mut oldest_tags = BTreeMap::new();
+        for run in self.unacked.iter().filter(|run| is_wanted(&source_of(run))) {
+            let view = all.entry(source_of(run)).or_default();
+            oldest_tags.entry(source_of(run)).or_insert(run.first);
+            view.n_unacked += u64::from(run.n);
+            let listed = (0..run.n.into()).take(survey.n_deliveries - view.deliveries.len());
+            view.deliveries.extend(listed.map(|n: u64| HeldDelivery {
+                tag: run.first + n,
+                position: run.value.seq.plus(n),
+                at: self.times.of(run.first + n),
+            }));
+        }
+        all.retain(|source, view| {
+            let (progress, acked_tag) =
+                self.activity.progress(*source, cx.stats.totals.ack, cx.now);
+            let oldest_tag = oldest_tags.get(source);
+            view.oldest = oldest_tag.map(|tag| self.times.of(*tag));
+            view.is_oldest_overtaken = oldest_tag.is_some_and(|tag| *tag < acked_tag);
+            let released = self.released.as_ref().zip(source.1);
+            view.is_released = released.is_some_and(|(all, id)| all.is_resting(id));
+            view.progress = progress;
+            let n_recent = progress.n_recently_acked + progress.n_recently_requeued;
+            source.1.is_some() || view.n_unacked + n_recent > 0
+        });
+        all
     }
 
     /// Requeues all that the client holds, at its request.
     pub(super) fn recover<B: Broker>(&mut self, cx: &mut SubscribeContext<'_, B>) {
         if let Some(visibility) = &mut self.visibility {
             visibility.on_client_settle(Tags::All, cx.now, cx.broker);
+        }
+        if let Some(released) = &mut self.released {
+            released.on_late_settle(0..=u64::MAX, cx.broker);
         }
         self.requeue_all(Settlement::Requeue, cx);
     }
@@ -312,6 +417,8 @@ impl Outstanding {
         // A keep-alive cannot wait for the commit of the work that it covers.
         if let Some(ms) = headers.extend_ms {
             self.restart_timeout(tag, ms, cx.consumers.timers(), cx.now);
+            let run = Run { first: tag, n: 1, value: delivered };
+            self.activity.note_kept_alive(&run, moment(&self.times, cx));
         }
         Ok(true)
     }
@@ -374,6 +481,11 @@ impl Outstanding {
     }
 }
 
+#[inline]
+fn moment<'a, B>(times: &'a DeliveryTimes, cx: &'a SubscribeContext<'_, B>) -> Moment<'a> {
+    Moment { times, consumers: cx.consumers, n_acks: cx.stats.totals.ack, now: cx.now }
+}
+
 #[cold]
 fn unknown_tag(tag: u64) -> Box<ErrorReply> {
     Box::new(ErrorReply::unknown_delivery_tag(tag))
@@ -388,9 +500,8 @@ fn transaction_too_large() -> Box<ErrorReply> {
 /// then fetched messages first, then by consumer tag.
 // rabbitmq: seen with 4.3 and 3.10
 fn sort_by_queue_and_tag<B: Broker>(runs: &mut [Run<Delivered>], cx: &SubscribeContext<'_, B>) {
-    let source = |run: &Run<Delivered>| (run.value.queue, run.value.consumer);
-    let Some(first) = runs.first().map(source) else { return };
-    if runs.iter().all(|run| source(run) == first) {
+    let Some(first) = runs.first().map(source_of) else { return };
+    if runs.iter().all(|run| source_of(run) == first) {
         return;
     }
     let topology = cx.broker.topology();

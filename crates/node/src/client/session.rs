@@ -21,7 +21,7 @@ use super::ClientServices;
 use super::batch::Batches;
 use super::broker::NodeBroker;
 use super::leased::{LeasedDeliveries, OutputState};
-use crate::state::{ConnectionHandle, LocalMail, Mail, Ready, Retry, Source, Turn};
+use crate::state::{ConnectionHandle, Errand, LocalMail, Mail, Ready, Retry, Source, Turn};
 use crate::stats::{Growth, Sender};
 
 /// The output size at which a connection stops taking deliveries until the socket drains. It is
@@ -165,12 +165,34 @@ impl<P: Protocol> ClientSession<P> {
             }
             self.handle_events(events, now);
         }
+        if !self.mail.errands.is_empty() {
+            self.run_errands(now);
+        }
         if self.silent_until.is_some() && !(self.out.is_empty() && self.connection.wants_read()) {
             self.extend_silence(now);
         }
         if self.can_resume_input() || self.next_deadline().is_some_and(|at| at <= now) {
             self.connection.set_input_paused(self.is_held_back(now));
             self.turn(now, |connection, broker, out| connection.tick(now, broker, out));
+        }
+    }
+
+    #[cold]
+    fn run_errands(&mut self, now: Timestamp) {
+        for errand in std::mem::take(&mut self.mail.errands) {
+            let (mut holders, mut n_released) = (Vec::new(), 0);
+            self.turn(now, |connection, broker, out| {
+                connection.visit_subscribers(now, broker, out, |subscriber, cx| match errand {
+                    Errand::Survey(survey, _) => holders.extend(subscriber.holders(survey, cx)),
+                    Errand::Release(queue, id, _) => {
+                        n_released += subscriber.release(queue, id, cx)
+                    }
+                });
+            });
+            match errand {
+                Errand::Survey(_, answer) => answer(holders),
+                Errand::Release(.., answer) => answer(n_released),
+            }
         }
     }
 

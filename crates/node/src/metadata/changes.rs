@@ -108,6 +108,9 @@ impl ChangeHandler {
         }
         for queue in topology.vhosts().flat_map(|vhost| vhost.queues()) {
             let cell = self.state.queues().add(queue, now);
+            if topology.pause_of(queue).is_some() {
+                cell.queue.lock().pause_deliveries();
+            }
             let deadline = cell.queue.lock().next_deadline();
             self.state.timers().arm(Timer::Queue(cell.id), &cell.armed, deadline);
         }
@@ -198,7 +201,7 @@ impl ChangeHandler {
                         queue.configure(settings, now, fx);
                         had_groups
                     });
-                    if had_groups {
+                    if self.follow_pause(&cell, &meta, &mut turn) || had_groups {
                         self.executor.retry_gets(&cell, &mut turn);
                     }
                 }
@@ -217,6 +220,22 @@ impl ChangeHandler {
             }
         }
         self.dispatcher.finish(&mut turn);
+    }
+
+    /// Pauses or resumes a queue as the topology says, and returns whether that was a change. The
+    /// two are never locked together, so the comparison is repeated until they agree.
+    fn follow_pause(&self, cell: &Arc<QueueCell>, meta: &QueueMeta, turn: &mut Turn<'_>) -> bool {
+        let (now, mut is_changed) = (turn.now, false);
+        loop {
+            let is_wanted = self.state.topology().read().pause_of(meta).is_some();
+            if cell.queue.lock().are_deliveries_paused() == is_wanted {
+                return is_changed;
+            }
+            is_changed = true;
+            self.executor.with_queue(cell, turn, |queue, fx| {
+                if is_wanted { queue.pause_deliveries() } else { queue.resume_deliveries(now, fx) }
+            });
+        }
     }
 
     /// Forwards the dead letters of a queue that is being deleted, and reports its other messages

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use leveret_cluster::bugs::Regression;
-use leveret_engine::command::VhostSpec;
+use leveret_engine::command::{PauseSpec, VhostSpec};
 use leveret_engine::link::ProgressSpec;
 use leveret_engine::{Applied, Command, Topology, TopologyCommand};
 
@@ -99,6 +99,7 @@ fn subject(command: &TopologyCommand) -> String {
         TopologyCommand::By { command, .. } => subject(command),
         TopologyCommand::PutLink(spec) => basic_subject(&spec.unowned()),
         TopologyCommand::SetLinkProgress(spec) => format!("progress {:?}", spec.key),
+        TopologyCommand::SetPause(spec) => format!("{spec:?}"),
     }
 }
 
@@ -135,6 +136,9 @@ fn inverse(command: &TopologyCommand) -> Option<TopologyCommand> {
         }
         TopologyCommand::By { command, .. } => inverse(command),
         TopologyCommand::PutLink(spec) => basic_inverse(&spec.unowned()).map(Into::into),
+        TopologyCommand::SetPause(spec) => {
+            Some(TopologyCommand::SetPause(Box::new(PauseSpec { pause: None, ..(**spec).clone() })))
+        }
         TopologyCommand::SetLinkProgress(spec) => {
             let removal = ProgressSpec { progress: None, ..(**spec).clone() };
             Some(TopologyCommand::SetLinkProgress(Box::new(removal)))
@@ -289,6 +293,25 @@ mod tests {
                 assert!(steps_between(&with(from), &with(from)).is_empty());
                 assert_eq!(steps_between(&with(from), &[vhost("/", "")]).len(), 1);
             }
+        }
+    }
+
+    #[test]
+    fn pause_is_added_replaced_and_removed() {
+        let paused_by = |user: Option<&str>| {
+            let mut topology = topology_of(&[vhost("/", ""), queue("q")]);
+            let pause = user.map(|by| leveret_engine::command::Pause { by: by.into(), at: NOW });
+            let command = PauseSpec::command(topology.queue("/", "q").unwrap(), pause);
+            topology.apply_command(&command).unwrap();
+            topology
+        };
+        let mut topology = paused_by(None);
+        for user in [Some("ann"), Some("bob"), None] {
+            let wanted = paused_by(user).snapshot();
+            install_snapshot(&mut topology, &wanted);
+            assert_eq!(verify_snapshot(&topology, &wanted), Ok(()));
+            let pause = topology.pause_of(topology.queue("/", "q").unwrap());
+            assert_eq!(pause.map(|pause| &*pause.by), user);
         }
     }
 

@@ -86,7 +86,9 @@ impl RegistryUpdate<'_> {
     /// Records a command that a client of this node has applied to the routing table.
     pub(crate) fn local(&mut self, command: &TopologyCommand, applied: &Applied) {
         let Some(command) = command.basic() else {
-            assert!(applied.changes.is_empty(), "only a basic command can be transient");
+            // The pause of a transient queue concerns only the queue's node.
+            let is_local = applied.changes.is_empty() || command.pause_spec().is_some();
+            assert!(is_local, "only a basic command can change the transient topology");
             return;
         };
         self.state.registry.record_local(self.topology, command, applied);

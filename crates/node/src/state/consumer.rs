@@ -296,6 +296,14 @@ impl ProxyConsumer {
         (inbox.held_up > 0 && inbox.leader == Some(leader)).then(|| (inbox.clear(), bytes))
     }
 
+    /// Like [`Self::recall`], whatever keeps the deliveries from the client.
+    pub(crate) fn withdraw(&self, leader: NodeId) -> Option<(Vec<SeqRange>, u64)> {
+        let mut inbox = self.inbox.lock();
+        let bytes = inbox.deliveries.iter().map(weight).sum();
+        let has_any = !inbox.deliveries.is_empty() && inbox.leader == Some(leader);
+        has_any.then(|| (inbox.clear(), bytes))
+    }
+
     /// Subjects the consumer to the channel's prefetch limit, counting its unacked messages.
     pub(crate) fn share(&self, credit: Arc<ChannelCredit>) {
         let mut inbox = self.inbox.lock();

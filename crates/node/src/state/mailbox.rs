@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use leveret_engine::queue::storage::ops::OpIndex;
-use leveret_engine::{ChannelKey, ConsumerId, QueueDeclare};
+use leveret_engine::view::holders::{HolderId, HolderView, Survey};
+use leveret_engine::{ChannelKey, ConsumerId, QueueDeclare, QueueId};
 use leveret_frontend::Event;
 use parking_lot::Mutex;
 
@@ -56,6 +57,16 @@ impl Retry {
     }
 }
 
+/// An operator's request about a connection's deliveries, with the receiver of its answer. It is
+/// dropped unanswered if the connection closes first.
+pub(crate) enum Errand {
+    Survey(Survey, Box<dyn FnOnce(Vec<HolderView>) + Send>),
+    Release(QueueId, HolderId, Box<dyn FnOnce(u64) + Send>),
+}
+
+/// The most errands that wait for one connection. Further ones are dropped unanswered.
+const ERRANDS_MAX: usize = 64;
+
 #[derive(Default)]
 pub(crate) struct Mailbox {
     inner: Mutex<Inner>,
@@ -66,6 +77,7 @@ pub(crate) struct Inner {
     events: Vec<Event>,
     ready: Vec<Ready>,
     retries: Vec<Retry>,
+    errands: Vec<Errand>,
     resumed: bool,
     waker: Option<Waker>,
     closed: bool,
@@ -77,6 +89,7 @@ pub(crate) struct Mail {
     pub(crate) events: Vec<Event>,
     pub(crate) ready: Vec<Ready>,
     pub(crate) retries: Vec<Retry>,
+    pub(crate) errands: Vec<Errand>,
     /// Whether backpressure has ended, so that the connection may read again.
     pub(crate) resumed: bool,
 }
@@ -105,6 +118,15 @@ impl Mailbox {
     /// Asks the connection to retry a call.
     pub(crate) fn retry(&self, retry: Retry) {
         self.push(|inner| inner.retries.push(retry));
+    }
+
+    /// Asks the connection to run an operator's errand.
+    pub(crate) fn ask(&self, errand: Errand) {
+        self.push(|inner| {
+            if inner.errands.len() < ERRANDS_MAX {
+                inner.errands.push(errand);
+            }
+        });
     }
 
     /// Wakes the connection without an event, so that it recomputes its next deadline.
@@ -144,6 +166,24 @@ impl Mailbox {
         mail.events.append(&mut inner.events);
         mail.ready.append(&mut inner.ready);
         mail.retries.append(&mut inner.retries);
+        if !inner.errands.is_empty() {
+            mail.errands.append(&mut inner.errands);
+        }
         mail.resumed |= std::mem::take(&mut inner.resumed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errands_beyond_the_limit_are_dropped() {
+        let (mailbox, mut mail) = (Mailbox::default(), Mail::default());
+        for _ in 0..=ERRANDS_MAX {
+            mailbox.ask(Errand::Survey(Survey::default(), Box::new(drop)));
+        }
+        mailbox.drain(&mut mail, Waker::noop());
+        assert_eq!(mail.errands.len(), ERRANDS_MAX);
     }
 }

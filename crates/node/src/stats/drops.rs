@@ -113,6 +113,7 @@ impl DropLog {
         #[cfg(test)]
         self.history.lock().push((dropped.clone(), now));
         let Dropped { vhost, site, cause, n } = dropped;
+        self.note_lost_letters(&vhost, &site, (cause, n), now);
         let account = &self.accounts[cause as usize];
         account.n_messages.fetch_add(n, Ordering::Relaxed);
         self.recent.lock().count((&vhost, &site), cause, n, now);
@@ -123,6 +124,25 @@ impl DropLog {
         self.state.timers().arm(Timer::DropLog, &self.armed, due);
         if let Some(line) = line {
             self.log(cause, &line);
+        }
+    }
+
+    /// Tells a queue that its dead letters were lost, so that its explanation can say so.
+    fn note_lost_letters(
+        &self,
+        vhost: &str,
+        site: &DropSite,
+        (cause, n): (DropCause, u64),
+        now: Timestamp,
+    ) {
+        use DropCause::{DeadLetterCycle, DeadLetterRefused, DeadLetterUnroutable};
+        if let DeadLetterUnroutable | DeadLetterCycle | DeadLetterRefused = cause
+            && let DropSite::Queue(name) = site
+        {
+            let id = self.state.topology().read().queue(vhost, name).map(|queue| queue.id);
+            if let Some(cell) = id.and_then(|id| self.state.queues().get(id)) {
+                cell.queue.lock().note_lost_letters(cause, n, now);
+            }
         }
     }
 

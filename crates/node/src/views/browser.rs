@@ -10,6 +10,7 @@ use leveret_engine::view::{
 use leveret_engine::{ChunkId, Effects, Queue, QueueId, Seq, Timestamp};
 use leveret_store::MessageStore;
 
+use super::HolderDesk;
 use crate::dispatch::Dispatcher;
 use crate::executor::QueueExecutor;
 use crate::state::{NodeState, QueueCell, Turn, chunk_key};
@@ -44,6 +45,13 @@ impl QueueBrowser {
             dispatcher: Arc::clone(dispatcher),
             started,
         }
+    }
+
+    /// Returns the access to unacknowledged messages, which scans leave out.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn holders(&self) -> HolderDesk<'_> {
+        HolderDesk { state: &self.state }
     }
 
     /// Returns the current era, counts and ends of a queue.

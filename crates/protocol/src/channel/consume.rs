@@ -233,7 +233,7 @@ impl Channel {
 
     /// Borrows the subscriber together with its context and the output.
     #[inline]
-    pub(super) fn subscriber<'a, B>(
+    pub(crate) fn subscriber<'a, B>(
         &'a mut self,
         context: &'a mut Context<'_, B>,
     ) -> (&'a mut Subscriber, SubscribeContext<'a, B>, &'a mut Output) {

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use leveret_engine::{ConnectionId, Delivery, Timestamp, Topology};
+use leveret_frontend::subscriber::{SubscribeContext, Subscriber};
 use leveret_frontend::{
     Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
     ConnectionState, Event, Output, Peer, Protocol, Put, Watchers,
 };
 
 use crate::connection::Connection;
+use crate::connection::shared::Context;
 
 #[deny(clippy::missing_trait_methods)]
 impl Protocol for Connection {
@@ -131,5 +133,21 @@ impl Protocol for Connection {
 
     fn channel_infos(&mut self) -> Vec<ChannelInfo> {
         Self::channel_infos(self)
+    }
+
+    fn visit_subscribers<B: Broker>(
+        &mut self,
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+        mut visit: impl FnMut(&mut Subscriber, &mut SubscribeContext<'_, B>),
+    ) {
+        self.shared.now = now;
+        let mut context = Context { shared: &mut self.shared, broker, out, now };
+        for channel in self.channels.iter_mut() {
+            let (subscriber, mut cx, _) = channel.subscriber(&mut context);
+            visit(subscriber, &mut cx);
+        }
+        self.finish_turn(now, broker, out);
     }
 }

@@ -1,5 +1,6 @@
 //! [`AdminBackend`]: applies the management API's changes to the node and waits for their results.
 
+use crate::admin::holders::NodeHolders;
 use crate::admin::internal_client;
 use crate::admin::workbench::NodeWorkbench;
 use crate::clock::Clock;
@@ -8,6 +9,7 @@ use crate::config::vhost_defaults::VhostDefaults;
 use crate::random::random;
 use leveret_engine::auth::{LoginRequest, LoginResult, User};
 use leveret_engine::command::Outcome;
+use leveret_engine::view::holders::Holders;
 use leveret_engine::view::{
     AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, BoxFuture,
     DeleteConditions, JobScope, Links, Proposer, PutMessage, Redrive, RedriveView, Registry,
@@ -40,6 +42,7 @@ pub(crate) struct AdminBackend {
     pub(crate) node: Arc<Node>,
     pub(crate) clock: Arc<Clock>,
     workbench: Arc<NodeWorkbench>,
+    holders: NodeHolders,
     links: Arc<dyn Links>,
     vhost_defaults: VhostDefaults,
     message_bytes_max: usize,
@@ -57,6 +60,7 @@ impl AdminBackend {
         let workbench = NodeWorkbench::new(Arc::clone(&node), Arc::clone(&clock), store, frame_max);
         let message_bytes_max = config.amqp.max_message_size.0 as usize;
         Self {
+            holders: NodeHolders { node: Arc::clone(&node), clock: Arc::clone(&clock) },
             node,
             clock,
             workbench: Arc::new(workbench),
@@ -247,6 +251,10 @@ impl Proposer for AdminBackend {
 
     fn whereabouts(&self) -> Option<Arc<dyn Whereabouts>> {
         Some(Arc::clone(&self.workbench) as _)
+    }
+
+    fn holders(&self) -> Option<&dyn Holders> {
+        Some(&self.holders)
     }
 
     fn links(&self) -> Option<Arc<dyn Links>> {

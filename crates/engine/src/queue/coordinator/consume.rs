@@ -129,6 +129,9 @@ impl Queue {
     /// Assigns nothing to a consumer for `ms` milliseconds, or ends its rest if `ms` is 0. If all
     /// other consumers rest, it takes their place. A sole or single active consumer never rests.
     /// Any consumer with a prefetch limit is late from such a call until one with an `ms` of 0.
+    ///
+    /// After a rest of `u64::MAX` milliseconds has begun, even a sole consumer gets nothing until
+    /// that call, and a single active one makes way for the next.
     pub fn rest_consumer(
         &mut self,
         consumer: ConsumerId,
@@ -313,7 +316,8 @@ impl Queue {
 
     fn fetch(&mut self, now: Timestamp, fx: &mut Effects) -> Option<Delivery> {
         self.last_used = now;
-        let head = if self.replica.is_serving() { self.head(1, now, fx) } else { None };
+        let may_deliver = self.replica.is_serving() && !self.replica.is_paused();
+        let head = if may_deliver { self.head(1, now, fx) } else { None };
         let delivery = head.and_then(|(at, range)| {
             let level = &self.messages[at];
             let (delivery, unacked) = take::single(level, level.piece(range)?);
@@ -335,7 +339,7 @@ impl Queue {
     pub(super) fn assign(&mut self, expired_by: Timestamp, fx: &mut Effects) {
         self.reserve_claimed();
         if self.messages.ready().n == 0
-            || !self.replica.is_delivery_enabled()
+            || !self.replica.may_deliver()
             || self.log.waits_for_hidden()
         {
             return;

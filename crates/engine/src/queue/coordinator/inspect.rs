@@ -110,7 +110,8 @@ impl Queue {
     /// Whether a consumer could receive a new message immediately.
     #[must_use]
     pub fn has_ready_consumer(&self) -> bool {
-        self.consumers.as_ref().is_some_and(|consumers| consumers.eligible().next().is_some())
+        let consumers = self.consumers.as_ref().filter(|_| !self.replica.is_paused());
+        consumers.is_some_and(|consumers| consumers.eligible().next().is_some())
     }
 
     /// Whether the queue has no ready message and a consumer of priority 0 or more has room for
@@ -123,7 +124,10 @@ impl Queue {
     // rabbitmq: federated queues
     #[must_use]
     pub fn has_demand(&self) -> bool {
-        if !self.replica.is_serving() || self.is_stream() || !self.backlog().has_room_for_upstream()
+        if !self.replica.is_serving()
+            || self.replica.is_paused()
+            || self.is_stream()
+            || !self.backlog().has_room_for_upstream()
         {
             return false;
         }

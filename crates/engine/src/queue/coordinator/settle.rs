@@ -162,6 +162,9 @@ impl Queue {
             if is_requeue && holder.is_some_and(|(all, id)| all.is_link(id)) {
                 self.requeue_uncounted(settle.range);
             } else {
+                if is_requeue {
+                    self.sample_requeue(&settle, now);
+                }
                 self.settle_one(&settle, &mut acked, now, fx);
             }
             given_back |= is_requeue;

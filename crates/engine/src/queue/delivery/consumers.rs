@@ -9,6 +9,7 @@
 use crate::ids::{ChannelKey, ConsumerId, Seq, SeqRange};
 use crate::limits::{LATE_PROBES_MIN, LATE_WINDOW};
 use crate::queue::delivery::credit::ChannelCredit;
+use crate::queue::delivery::resting;
 use crate::queue::effects::Effects;
 use crate::queue::features::stream::{Reader, StreamRead};
 use crate::queue::{ConsumerView, positions};
@@ -197,7 +198,8 @@ impl Consumer {
     pub(super) fn note_timeout(&mut self) {
         if !self.spec.no_ack && self.prefetch() > 0 {
             let is_probe = self.unacked == LATE_WINDOW;
-            self.lost_probes = Some(self.lost_probes.map_or(0, |n| n + u32::from(is_probe)));
+            self.lost_probes =
+                Some(self.lost_probes.map_or(0, |n| n.saturating_add(is_probe.into())));
         }
     }
 
@@ -516,13 +518,19 @@ impl Consumers {
         true
     }
 
-    /// Selects the next single active consumer.
+    /// Selects the next single active consumer. A released one yields to any other that comes.
     fn activate_next(&mut self) {
-        self.active = self.candidates.first().map(|(.., key)| *key);
-        self.is_yielding = false;
-        if let Some(key) = self.active {
-            self.add_to_ring(key);
-        }
+        let mut keys = self.candidates.iter().map(|(.., key)| *key);
+        let served = keys.clone().find(|key| !self.get(*key).is_some_and(resting::is_released));
+        self.active = served.or_else(|| keys.next());
+        self.is_yielding = self.active != served;
+        served.into_iter().for_each(|key| self.add_to_ring(key));
+    }
+
+    /// Takes a consumer out of turn. A single active one yields once its messages are settled.
+    pub(super) fn make_way(&mut self, key: u32) {
+        self.remove_from_ring(key);
+        self.is_yielding |= self.active == Some(key);
     }
 
     /// Suspends or resumes a consumer. The caller must unassign its messages.

@@ -9,14 +9,21 @@
 //! timed out as its prefetch allows, or [`LATE_PROBES_MIN`](crate::limits::LATE_PROBES_MIN). A
 //! lone delivery that times out does not count, because the message may be at fault.
 //!
+//! A consumer whose deliveries an operator has *released* is cut off in the same way, whether or
+//! not others are served, until its client settles one of them.
+//!
 //! *Invariant:* a consumer rests only while another one is served.
 
-use super::consumers::Consumers;
+use super::consumers::{Consumer, Consumers};
 use crate::ids::ConsumerId;
 #[cfg(doc)]
 use crate::queue::Queue;
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
+use crate::view::holders::REST_UNTIL_SETTLED;
+
+/// The lost probes of a released consumer, which are more than any prefetch allows.
+const RELEASED: Option<u32> = Some(u32::MAX);
 
 /// Rests the consumer with this key for `ms` milliseconds, as [`Queue::rest_consumer`] describes.
 /// Returns whether it rests, in which case the caller must unassign its messages.
@@ -28,6 +35,15 @@ pub(in crate::queue) fn rest(
     now: Timestamp,
 ) -> bool {
     let Some(late) = consumers.get_mut(key) else { unreachable!("a key names a consumer") };
+    if ms == REST_UNTIL_SETTLED {
+        late.lost_probes = RELEASED;
+        consumers.rests.remove(&key);
+        consumers.make_way(key);
+        if !is_any_served(consumers, None) {
+            end_rests(consumers, Timestamp(u64::MAX));
+        }
+        return true;
+    }
     if ms > 0 {
         late.note_timeout()
     } else {
@@ -58,6 +74,11 @@ pub(in crate::queue) fn review(consumers: &mut Consumers, now: Timestamp) -> boo
     let until = if is_any_served(consumers, None) { now } else { Timestamp(u64::MAX) };
     end_rests(consumers, until);
     true
+}
+
+/// Whether an operator has released the consumer's deliveries, and it has not settled one since.
+pub(in crate::queue) fn is_released(consumer: &Consumer) -> bool {
+    consumer.lost_probes == RELEASED
 }
 
 /// Returns the time at which the next rest ends.

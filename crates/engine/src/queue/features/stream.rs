@@ -184,8 +184,7 @@ impl<'a> Readers<'a> {
         replica: &Replica,
         stats: &'a mut QueueStats,
     ) -> Self {
-        let (level, is_delivery_enabled) =
-            (messages.level_mut(LEVEL), replica.is_delivery_enabled());
+        let (level, is_delivery_enabled) = (messages.level_mut(LEVEL), replica.may_deliver());
         Self { consumers, source: Source { level, is_delivery_enabled, stats } }
     }
 

@@ -150,3 +150,23 @@ fn parameter_values_serialize_as_plain_json() {
     assert_eq!(value.get("b").and_then(|b| b.get("c")).and_then(|c| c.as_str()), Some("d"));
     assert_eq!(serde_json::to_string(&value).unwrap(), text);
 }
+
+#[test]
+fn pause_keeps_its_first_author_in_a_snapshot_and_has_events() {
+    use crate::command::{Pause, PauseSpec};
+    let mut topology = populated();
+    let queue = Arc::clone(topology.queue("/", "a").unwrap());
+    let mut change = |by: Option<&str>| {
+        let pause = by.map(|by| Pause { by: by.into(), at: Timestamp(7) });
+        let command = PauseSpec::command(&queue, pause).by(&"ann".into());
+        assert!(command.clone().into_legacy().is_err());
+        let applied = topology.apply_command(&command).unwrap();
+        let events = command.events(&applied, &topology, "node").into_iter();
+        let keys = events.map(|event| event.into_message(Timestamp(7)).unwrap().key);
+        let restored = topology.deferred_clone()();
+        (keys.flatten().collect(), restored.pause_of(&queue).map(|pause| pause.by.to_string()))
+    };
+    assert_eq!(change(Some("ann")), (b"queue.paused".to_vec(), Some("ann".to_owned())));
+    assert_eq!(change(Some("bob")), (Vec::new(), Some("ann".to_owned())));
+    assert_eq!(change(None), (b"queue.resumed".to_vec(), None));
+}

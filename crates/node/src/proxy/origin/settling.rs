@@ -6,7 +6,9 @@
 use std::sync::Arc;
 
 use leveret_cluster::bugs::Regression;
+use leveret_cluster::ids::NodeId;
 use leveret_cluster::wire::proxy::{ProxyRequest, SettledRange};
+use leveret_engine::view::holders::REST_UNTIL_SETTLED;
 use leveret_engine::{
     ConsumerId, Delivery, Effects, Queue, QueueId, SeqRange, Settle, Settlement, Timestamp,
 };
@@ -185,8 +187,23 @@ impl SettleForwarder {
             }
             (Leads::There(leader), _) if self.peers.uses_annotations() => {
                 self.peers.send_request(leader, ProxyRequest::Rest { queue, consumer, ms });
+                if ms == REST_UNTIL_SETTLED {
+                    self.put_back_untaken(leader, queue, consumer);
+                }
             }
             _ => {}
+        }
+    }
+
+    /// Returns the deliveries that wait in the inbox of a released consumer, whose client may have
+    /// stopped reading.
+    fn put_back_untaken(&self, leader: NodeId, queue: QueueId, consumer: ConsumerId) {
+        let Some(proxy) = self.proxies.get(queue) else { return };
+        let state = proxy.state.lock();
+        let untaken = state.consumers.get(&consumer).and_then(|it| it.withdraw(leader));
+        if let Some((untaken, bytes)) = untaken {
+            self.peers.send_request(leader, ProxyRequest::PutBack { queue, consumer, untaken });
+            self.peers.send_request(leader, ProxyRequest::Room { queue, consumer, bytes });
         }
     }
 

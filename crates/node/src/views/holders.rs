@@ -1,0 +1,89 @@
+//! [`HolderDesk`]: asks this node's connections who holds which messages, and its queues what keeps
+//! going wrong. Nothing is collected until an operator asks.
+
+use leveret_engine::view::Properties;
+use leveret_engine::view::holders::{HolderId, HolderView, MessageOutline, Survey, Troubles};
+use leveret_engine::{Queue, QueueId, Seq, Timestamp};
+use leveret_frontend::ChannelInfo;
+use leveret_frontend::limits::QUEUES_COUNTED;
+
+use crate::state::{Errand, NodeState};
+
+/// The leading bytes of a body that its outline has.
+const BODY_START_BYTES: usize = 100;
+
+/// The management API's access to unacknowledged deliveries.
+#[doc(hidden)]
+pub struct HolderDesk<'a> {
+    pub(super) state: &'a NodeState,
+}
+
+impl HolderDesk<'_> {
+    /// Sends a survey to the connections that it concerns, judging by details that are up to a
+    /// second old. Each of them calls a clone of `answer`, or drops it if it closes.
+    pub fn survey(
+        &self,
+        survey: Survey,
+        answer: impl FnOnce(Vec<HolderView>) + Clone + Send + 'static,
+    ) {
+        for handle in self.state.connections().all() {
+            let details = handle.details();
+            let mut channels = details.iter().flat_map(|details| &details.channels);
+            if channels.any(|channel| is_concerned(channel, survey)) {
+                handle.mailbox.ask(Errand::Survey(survey, Box::new(answer.clone())));
+            }
+        }
+    }
+
+    /// Asks a holder's connection to requeue its deliveries. `answer` gets their number, and is
+    /// dropped if there is no such connection.
+    pub fn release(
+        &self,
+        queue: QueueId,
+        holder: HolderId,
+        answer: impl FnOnce(u64) + Send + 'static,
+    ) {
+        if let Some(handle) = self.state.connections().get(holder.connection) {
+            handle.mailbox.ask(Errand::Release(queue, holder, Box::new(answer)));
+        }
+    }
+
+    /// Returns the troubles of a queue, or `None` unless this node leads it.
+    #[must_use]
+    pub fn troubles(&self, queue: QueueId, now: Timestamp) -> Option<Troubles> {
+        self.with_led_queue(queue, |queue| Some(queue.troubles(now)))
+    }
+
+    /// Returns a message of a queue that this node leads, unless it is gone or paged out.
+    #[must_use]
+    pub fn message(&self, queue: QueueId, position: Seq) -> Option<MessageOutline> {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        self.with_led_queue(queue, |queue| {
+            let record = queue.record_at(position)?;
+            let body = record.body().bytes();
+            Some(MessageOutline {
+                exchange: text(record.exchange()),
+                routing_key: text(record.routing_key()),
+                message_id: Properties::new(record.properties()).message_id().map(text),
+                body_start: text(body.get(..BODY_START_BYTES).unwrap_or(body)),
+                body_bytes: body.len() as u64,
+            })
+        })
+    }
+
+    fn with_led_queue<R>(&self, id: QueueId, read: impl FnOnce(&Queue) -> Option<R>) -> Option<R> {
+        let cell = self.state.queues().get(id).filter(|_| self.state.peers().leads(id))?;
+        read(&cell.queue.lock())
+    }
+}
+
+/// Returns whether a channel may have holders that the survey asks for.
+fn is_concerned(channel: &ChannelInfo, survey: Survey) -> bool {
+    let Some(queue) = survey.queue else {
+        return channel.unacked > 0 || channel.counters.redeliver > 0;
+    };
+    let used = &channel.flows.queues;
+    channel.consumers.iter().any(|consumer| consumer.queue == queue)
+        || used.len() >= QUEUES_COUNTED
+        || used.iter().any(|(id, _)| *id == queue)
+}
