@@ -55,6 +55,7 @@ mod shovels;
 mod shutdown;
 mod startup;
 mod streams;
+mod stuck;
 mod tls;
 mod traces;
 mod version;

@@ -307,6 +307,12 @@ fn connect(broker: &Broker, checker: &mut Checker) -> Client {
     });
     checker.set("channels/{name}", &channel.name);
     checker.set("connections/{name}", &channel.connection_details.name);
+    checker.parameters.push(("{name}/consumers".to_owned(), "spare/consumers".to_owned()));
+    let holder = eventually("the consumer is listed", TIMEOUT, || {
+        let list = checker.call("GET /api/leveret/queues/{vhost}/{name}/consumers");
+        read::<api::HolderList>(&list).consumers.pop()
+    });
+    checker.set("consumers/{id}", &holder.id);
     client
 }
 
@@ -351,6 +357,8 @@ fn change_all(checker: &mut Checker, node: &str) {
         ("POST /api/queues/quorum/replicas/on/{node}/grow", grow.clone()),
         ("POST /api/leveret/replicas/on/{node}", grow),
         ("POST /api/leveret/queues/{vhost}/{name}/messages/{id}/replay", to_json(&replay)),
+        ("POST /api/leveret/queues/{vhost}/{name}/consumers/{id}/release", Value::Null),
+        ("PUT /api/leveret/queues/{vhost}/{name}/pause", Value::Null),
         ("POST /api/leveret/queues/{vhost}/{name}/messages", to_json(&import)),
     ] {
         checker.send(operation, &body);

@@ -2,7 +2,7 @@
 
 use crate::{
     ChannelFlow, ConnectionDetails, Consumer, Details, ExchangeFlow, MessageStats, NumberOrWord,
-    Object,
+    Object, Pause,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,8 +18,8 @@ pub struct Queue {
     pub kind: String,
     /// The node of the queue's leader.
     pub node: String,
-    /// `running`, `down` without a leader, `minority` with too few in-sync replicas, or `crashed`
-    /// if a replica must be promoted.
+    /// `running`, `paused` by an operator, `down` without a leader, `minority` with too few in-sync
+    /// replicas, or `crashed` if a replica must be promoted.
     pub state: String,
     pub durable: bool,
     pub auto_delete: bool,
@@ -50,6 +50,9 @@ pub struct Queue {
     /// For replicated queues in a cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leveret_replicas: Option<ReplicaCounts>,
+    /// While its deliveries are paused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leveret_pause: Option<Pause>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reductions: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -13,6 +13,7 @@
 //! | `messages`, `redrive`, `workbench` | publishing, searching, moving and deleting messages |
 //! | `missing` | `leveret message`: searching a vhost, recent drops, the route test |
 //! | `traffic` | top publishers and live tails |
+//! | `deliveries` | stuck consumers, unacknowledged messages, pausing a queue |
 //! | `publish_file` | restoring exported messages |
 //! | `node`, `health`, `status`, `memory`, `report` | node status and health checks |
 //! | `maintenance` | `drain`, `revive` and the waits before them |
@@ -29,6 +30,7 @@ mod app;
 mod cluster_status;
 mod columns;
 mod compat;
+mod deliveries;
 mod eval;
 mod exchange;
 mod health;
@@ -167,6 +169,8 @@ enum Verb {
     Replica(replicas::ReplicaVerb),
     #[command(flatten)]
     Traffic(traffic::TrafficVerb),
+    #[command(flatten)]
+    Delivery(deliveries::DeliveryVerb),
     #[command(flatten)]
     User(users::UserVerb),
     #[command(flatten)]
@@ -331,6 +335,7 @@ pub fn run(mut args: CtlArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
                 Verb::Resource(verb) => verb.run(&args.options).await,
                 Verb::Replica(verb) => verb.run(&args.options).await,
                 Verb::Traffic(verb) => verb.run(&args.options).await,
+                Verb::Delivery(verb) => verb.run(&args.options).await,
                 Verb::User(verb) => verb.run(&args.options).await,
                 Verb::Policy(verb) => verb.run(&args.options).await,
                 Verb::Link(verb) => verb.run(&args.options).await,

@@ -2,14 +2,18 @@
 //! the API merges the findings of all nodes.
 
 mod consumers;
+pub(crate) mod holders;
 mod replicas;
 #[cfg(test)]
 mod tests;
+pub(crate) mod troubles;
 
-use leveret_engine::QueueSettings;
+use leveret_engine::command::Pause;
+use leveret_engine::view::holders::Troubles;
 use leveret_engine::view::{
     MemberState, MemberView, PeerAlarm, QueueFlow, ReplicaLogView, ReplicaSetView,
 };
+use leveret_engine::{QueueSettings, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -30,6 +34,9 @@ pub(crate) struct Facts {
     /// `None` on a standalone node, and for a queue that is not in the cluster metadata.
     pub(crate) replicas: Option<ReplicaSetView>,
     pub(crate) leader: Leader,
+    pub(crate) pause: Option<Pause>,
+    pub(crate) is_dead_letter_exchange_missing: bool,
+    pub(crate) now: Timestamp,
 }
 
 impl Facts {
@@ -58,6 +65,7 @@ pub(crate) enum Leader {
 pub(crate) struct LeaderFacts {
     pub(crate) flow: QueueFlow,
     pub(crate) log: ReplicaLogView,
+    pub(crate) troubles: Troubles,
     /// Whether the node throttles its publishers, because its disk falls behind.
     pub(crate) is_throttling: bool,
 }
@@ -76,6 +84,14 @@ pub(crate) enum Cause {
     NoQuorum,
     Alarm,
     LeaderChanging,
+    Paused,
+    DeadLetterExchangeMissing,
+    DeadLettersLost,
+    ConsumerStuck,
+    RequeueLoop,
+    ConsumerRequeuing,
+    DeliveryOverdue,
+    ConsumerReleased,
     QueueFull,
     SlowDisk,
     FollowerLagging,
@@ -120,11 +136,19 @@ pub(crate) fn explain(facts: &Facts) -> Explanation {
         if let Some(leader) = leader {
             replicas::replication(facts, leader, &mut findings);
             consumers::limits(&facts.settings, &leader.flow, &mut findings);
-            if unavailable.is_none() {
+            findings.extend(troubles::of_consumers(&leader.troubles, leader.flow.counts.ready));
+            findings.extend(troubles::dead_letters(
+                &facts.settings,
+                facts.is_dead_letter_exchange_missing,
+                leader.troubles.lost_letters,
+                facts.now,
+            ));
+            if unavailable.is_none() && facts.pause.is_none() {
                 consumers::delivery(&facts.settings, &leader.flow, &mut findings);
             }
         }
         findings.extend(unavailable);
+        findings.extend(facts.pause.as_ref().map(|it| troubles::paused(it, &facts.settings)));
     }
     findings.sort();
     Explanation { summary: leader.map(|leader| summary(facts, &leader.flow)), findings }
@@ -156,4 +180,13 @@ fn summary(facts: &Facts, flow: &QueueFlow) -> String {
 /// Formats a number with a noun that has a regular plural.
 fn count(n: u64, noun: &str) -> String {
     format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
+}
+
+/// Formats a period in the largest unit of which it has at least two.
+fn period(ms: u64) -> String {
+    match ms / 1000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3600),
+    }
 }

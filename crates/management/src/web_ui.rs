@@ -23,7 +23,7 @@ macro_rules! files {
     };
 }
 
-const FILES: [(&str, &str, &str); 57] = files![
+const FILES: &[(&str, &str, &str)] = &files![
     ("/", HTML, "index.html"),
     ("/api/index.html", HTML, "api.html"),
     // RabbitMQ 3.x serves rabbitmqadmin here. The script calls `leveret admin` if it is installed.
@@ -75,6 +75,7 @@ const FILES: [(&str, &str, &str); 57] = files![
     ("/web/session.js", SCRIPT, "session.js"),
     ("/web/settings.js", SCRIPT, "settings.js"),
     ("/web/sign-on.js", SCRIPT, "sign-on.js"),
+    ("/web/stuck.js", SCRIPT, "stuck.js"),
     ("/web/summary.js", SCRIPT, "summary.js"),
     ("/web/tail.js", SCRIPT, "tail.js"),
     ("/web/tokens.js", SCRIPT, "tokens.js"),
@@ -86,7 +87,7 @@ const FILES: [(&str, &str, &str); 57] = files![
 ];
 
 pub(crate) fn router() -> Router {
-    FILES.into_iter().fold(Router::new(), |router, (path, kind, text)| {
+    FILES.iter().copied().fold(Router::new(), |router, (path, kind, text)| {
         router.route(path, get(async move || serve(kind, text)))
     })
 }

@@ -8,6 +8,7 @@ import { missingPanel } from "./missing.js";
 import { nobodyConsumes, queueLink, queueRate, stateTag } from "./queues.js";
 import { heading } from "./route.js";
 import { scoped, selectedVhost } from "./session.js";
+import { stuckPanel } from "./stuck.js";
 import { vhostWithSamples } from "./vhost.js";
 
 // What somebody who was woken up looks for first.
@@ -23,6 +24,7 @@ function trouble(queue) {
 
 export function view() {
   const vhost = selectedVhost();
+  const stuck = stuckPanel();
   const stats = h("div", { class: "stats" });
   const version = h("span", { class: "soft" });
   const links = linkProblems();
@@ -48,7 +50,7 @@ export function view() {
   const missing = missingPanel();
   const listening = h("section", { class: "box flush" }, listeners.node);
   const node = h("div", {},
-    h("div", { class: "head" }, heading("Overview", vhost), version), stats, links.node,
+    h("div", { class: "head" }, heading("Overview", vhost), version), stats, links.node, stuck.node,
     h("div", { class: "row" }, waiting.node, traffic.node),
     box("Longest queues", h("div", { class: "box flush" }, longest.node)),
     missing.node,
@@ -77,6 +79,7 @@ export function view() {
     odd.update(all);
     longest.show(page.items);
     listeners.show(cluster.listeners ?? []);
+    await stuck.update();
   }
   return { node, update };
 }

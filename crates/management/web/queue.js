@@ -17,6 +17,7 @@ import { publishersBox } from "./publishers.js";
 import { features, stateTag, underReplicated } from "./queues.js";
 import { describe, exchangeLink, heading, href, linkTo } from "./route.js";
 import { may } from "./session.js";
+import { holdersBox } from "./stuck.js";
 import { tailBox } from "./tail.js";
 
 // Of each payload, in a peek. A message that is removed is shown whole, since no other copy remains.
@@ -40,6 +41,7 @@ export function view([vhost, name], _query, refresh) {
   const links = linkProblems({ type: "queue", vhost, name });
   const publishers = publishersBox("queue", vhost, name);
   const findings = h("div");
+  const holders = holdersBox(vhost, name, refresh);
   const full = describe("queue", name, vhost);
   const counts = () => get(`${here}?columns=messages,messages_ready,messages_delayed,consumers`);
   const amount = (count, noun) => (count === undefined ? `an unknown number of ${noun}s` : plural(count, noun));
@@ -72,8 +74,8 @@ export function view([vhost, name], _query, refresh) {
   }
   const node = h("div", {},
     h("div", { class: "head" }, h("a", { class: "link", href: "#/queues" }, "Queues"), heading(name, vhost), head, h("span", { class: "grow" }),
-      h("span", { class: "buttons" }, browse, purge, remove)),
-    stats, links.node, findings, h("div", { class: "row" }, waiting.node, traffic.node), publishers.node, drops.node, federation.node,
+      h("span", { class: "buttons" }, browse, holders.button, purge, remove)),
+    stats, links.node, findings, holders.node, h("div", { class: "row" }, waiting.node, traffic.node), publishers.node, drops.node, federation.node,
     tail, getting, publish, moving,
     box("Consumers", h("div", { class: "box flush" }, consumers.node)),
     box("Bindings", bindings.node), bind, box("Details", about));
@@ -104,7 +106,7 @@ export function view([vhost, name], _query, refresh) {
     waiting.update(queue);
     traffic.update(queue);
     consumers.show(queue.consumer_details ?? []);
-    await Promise.all([federation.update(queue), drops.update(), publishers.update(), links.update()]);
+    await Promise.all([holders.update(queue), federation.update(queue), drops.update(), publishers.update(), links.update()]);
   }
   return { node, update };
 }

@@ -77,7 +77,7 @@ export const channelLink = (name, given) => clientLink(name, given, "channels");
 export const queueLink = (vhost, name) => linkTo(name, "queues", vhost, name);
 
 // A tag for a queue that is not running.
-export const stateTag = (queue) => (queue.state && queue.state !== "running" ? tag(queue.state, "bad") : "");
+export const stateTag = (queue) => (queue.state && queue.state !== "running" ? tag(queue.state, queue.state === "paused" ? "warn" : "bad") : "");
 
 // A queue that is down has no figures, which is not a rate of zero.
 export const queueRate = (queue, name) => (queue.messages_ready === undefined ? "" : rate(queue.message_stats?.[`${name}_details`]?.rate));
@@ -95,7 +95,7 @@ export function copies(queue) {
   const shown = [queue.node];
   const short = underReplicated(queue);
   if (short) shown.push(" ", short);
-  else if (!stateTag(queue) && all > 0) shown.push(" ", tag(ready === all ? `+${all}` : `+${ready} of ${all}`, ready === all ? "good" : "warn"));
+  else if ((!stateTag(queue) || queue.state === "paused") && all > 0) shown.push(" ", tag(ready === all ? `+${all}` : `+${ready} of ${all}`, ready === all ? "good" : "warn"));
   return shown;
 }
 

@@ -128,8 +128,9 @@ impl List {
 fn queue_cells(queue: Queue) -> [String; 6] {
     let count = |n: Option<u64>| n.unwrap_or(0).to_string();
     let stats = queue.message_stats.unwrap_or_default();
+    let pause = if queue.state == "paused" { " (paused)" } else { "" };
     [
-        qualify_with_vhost(&queue.name, &queue.vhost),
+        qualify_with_vhost(&queue.name, &queue.vhost) + pause,
         count(queue.messages_ready),
         count(queue.messages_unacknowledged),
         rate(stats.publish_details.as_ref()),

@@ -78,6 +78,17 @@ pub const VERB_GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "Deliveries",
+        &[
+            "list_stuck_queues",
+            "list_queue_consumers",
+            "list_unacked",
+            "release_messages",
+            "pause_queue",
+            "resume_queue",
+        ],
+    ),
+    (
         "Queue replicas",
         &[
             "quorum_status",

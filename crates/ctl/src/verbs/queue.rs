@@ -3,6 +3,9 @@
 //! Each shares its arguments, help text and implementation with a verb of `leveret ctl`, whose name
 //! it also accepts.
 
+use super::deliveries::{
+    ConsumersArgs, DeliveryVerb, PauseArgs, ReleaseArgs, ResumeArgs, StuckArgs, UnackedArgs,
+};
 use super::messages::{MessageVerb, PeekArgs, PublishFileArgs};
 use super::missing::{ListDropsArgs, MissingVerb};
 use super::redrive::{
@@ -39,6 +42,18 @@ Examples:
 enum QueueVerb {
     #[command(alias = "explain_queue")]
     Explain(ExplainQueueArgs),
+    #[command(alias = "list_stuck_queues")]
+    Stuck(StuckArgs),
+    #[command(alias = "list_queue_consumers")]
+    Consumers(ConsumersArgs),
+    #[command(alias = "list_unacked")]
+    Unacked(UnackedArgs),
+    #[command(alias = "release_messages")]
+    Release(ReleaseArgs),
+    #[command(alias = "pause_queue")]
+    Pause(PauseArgs),
+    #[command(alias = "resume_queue")]
+    Resume(ResumeArgs),
     Peek(PeekArgs),
     #[command(alias = "list_queue_publishers")]
     Publishers(PublishersArgs),
@@ -75,6 +90,12 @@ impl QueueArgs {
     pub fn into_ctl(self) -> CtlArgs {
         let verb = match self.verb {
             QueueVerb::Explain(args) => Verb::Replica(ReplicaVerb::ExplainQueue(args)),
+            QueueVerb::Stuck(args) => Verb::Delivery(DeliveryVerb::ListStuckQueues(args)),
+            QueueVerb::Consumers(args) => Verb::Delivery(DeliveryVerb::ListQueueConsumers(args)),
+            QueueVerb::Unacked(args) => Verb::Delivery(DeliveryVerb::ListUnacked(args)),
+            QueueVerb::Release(args) => Verb::Delivery(DeliveryVerb::ReleaseMessages(args)),
+            QueueVerb::Pause(args) => Verb::Delivery(DeliveryVerb::PauseQueue(args)),
+            QueueVerb::Resume(args) => Verb::Delivery(DeliveryVerb::ResumeQueue(args)),
             QueueVerb::Peek(args) => Verb::Message(MessageVerb::Peek(args)),
             QueueVerb::Publishers(args) => Verb::Traffic(TrafficVerb::ListQueuePublishers(args)),
             QueueVerb::Tail(args) => Verb::Traffic(TrafficVerb::TailQueue(args)),

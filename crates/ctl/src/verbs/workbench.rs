@@ -324,7 +324,7 @@ impl Drop for Pages<'_> {
     }
 }
 
-fn queue_path(options: &Options, queue: &str) -> String {
+pub(super) fn queue_path(options: &Options, queue: &str) -> String {
     format!("/api/leveret/queues/{}/{}", path_segment(&options.vhost), path_segment(queue))
 }
 

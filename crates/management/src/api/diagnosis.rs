@@ -3,7 +3,7 @@
 
 use super::health::failed;
 use super::queue_actions::CLASSIC;
-use super::{ApiResult, App, queues, replicas, reply};
+use super::{ApiResult, App, holders, queues, replicas, reply};
 use crate::aggregate::ApiRequest;
 use crate::caller::Caller;
 use crate::explain::{self, Facts, Leader, LeaderFacts};
@@ -87,10 +87,21 @@ pub(super) async fn explanation(
     caller: Caller,
 ) -> ApiResult {
     let queue = queues::find(&app, &caller, &vhost, &name)?;
-    let mut peers = app.gather(&caller, &request).await;
+    let holders = async {
+        // The node that merges the parts asks for the holders itself.
+        if request.local_only {
+            None
+        } else {
+            Some(holders::of_queue(&app, &caller, &request, &queue).await)
+        }
+    };
+    let (mut peers, holders) = tokio::join!(app.gather(&caller, &request), holders);
     let mut explanation = explain::explain(&facts(&app, &queue, &peers.missing));
     for part in peers.take_values().filter_map(|part| serde_json::from_value(part).ok()) {
         explanation.merge(part);
+    }
+    if let Some((holders, _)) = holders {
+        explain::holders::add_findings(&mut explanation, &holders.consumers);
     }
     Ok(peers.mark_missing(reply(explanation)?))
 }
@@ -107,7 +118,9 @@ fn facts(app: &App, queue: &QueueMeta, missing: &[Arc<str>]) -> Facts {
     let leader = match app.cluster.leader(queue.id) {
         LeaderView::Here => app.registry.queue_flow(queue.id).map_or(Leader::Nobody, |flow| {
             let log = app.registry.replica_log(queue.id, app.propose.now()).unwrap_or_default();
-            Leader::Here(Box::new(LeaderFacts { flow, log, is_throttling: backlogs.is_throttling }))
+            let troubles = app.propose.holders().and_then(|it| it.troubles(queue.id));
+            let (troubles, is_throttling) = (troubles.unwrap_or_default(), backlogs.is_throttling);
+            Leader::Here(Box::new(LeaderFacts { flow, log, troubles, is_throttling }))
         }),
         LeaderView::There(name) if !members.iter().any(|it| it.name == name && it.connected) => {
             Leader::Unreachable(name)
@@ -116,7 +129,15 @@ fn facts(app: &App, queue: &QueueMeta, missing: &[Arc<str>]) -> Facts {
         LeaderView::There(_) => Leader::Peer,
         LeaderView::Nobody => Leader::Nobody,
     };
+    let (pause, is_dead_letter_exchange_missing) = app.read(|topology| {
+        let mut targets = queue.settings.dead_letter.iter();
+        let is_missing = targets.any(|it| topology.exchange(&queue.vhost, &it.exchange).is_none());
+        (topology.pause_of(queue).cloned(), is_missing)
+    });
     Facts {
+        pause,
+        is_dead_letter_exchange_missing,
+        now: app.propose.now(),
         isolation: app.cluster.isolation(),
         partitioned: app.cluster.partitions(),
         alarms: own.chain(app.node.peer_alarms()).collect(),

@@ -48,6 +48,10 @@ fn to_api(app: &App, queue: &QueueMeta, query: &ListQuery) -> Queue {
         ..Queue::default()
     };
     super::replicas::insert(app, &mut value, queue);
+    value.leveret_pause = super::pauses::of_queue(app, queue);
+    if value.leveret_pause.is_some() && value.state == "running" {
+        "paused".clone_into(&mut value.state);
+    }
     if query.without_stats {
         if let Some(queue_stats) = queue_stats.filter(|_| query.with_totals) {
             insert_totals(&mut value, &queue_stats.counts);

@@ -3,6 +3,9 @@
 use super::replicas::SLOW_MS;
 use super::*;
 use leveret_engine::Overflow;
+use leveret_engine::drops::DropCause;
+use leveret_engine::settings::DeadLetterTarget;
+use leveret_engine::view::holders::LostLetters;
 use leveret_engine::view::{
     Alarm, ConsumerFlow, ConsumerState, FollowerState, FollowerView, GroupFlow, Lag, MemberState,
     ReplicaView,
@@ -43,6 +46,9 @@ fn healthy() -> Facts {
             lost: false,
         }),
         leader: Leader::Here(Box::new(leader)),
+        pause: None,
+        is_dead_letter_exchange_missing: false,
+        now: Timestamp(0),
     }
 }
 
@@ -259,4 +265,28 @@ fn running_node_behind_a_partition_is_not_called_down() {
     let (leader, partitioned) = (Leader::Unreachable("b".into()), vec!["b".into()]);
     let facts = Facts { leader, partitioned, ..healthy() };
     assert_finds(&facts, &[(Cause::LeaderUnreachable, "running but partitioned from a")]);
+}
+
+#[test]
+fn pause_replaces_the_findings_about_consumers_and_warns_of_drops() {
+    let mut facts = with_backlog(&[ConsumerState::Open]);
+    facts.pause = Some(Pause { by: "ann".into(), at: Timestamp(0) });
+    assert_finds(&facts, &[(Cause::Paused, "by 'ann' at 1970-01-01 0:00:00 UTC. Resume")]);
+    Arc::make_mut(&mut facts.settings).message_ttl = Some(500);
+    assert_finds(&facts, &[(Cause::Paused, "still drops messages after its TTL of 500 ms")]);
+}
+
+#[test]
+fn lost_dead_letters_name_the_exchange_until_the_loss_is_old() {
+    let mut facts = Facts { is_dead_letter_exchange_missing: true, ..healthy() };
+    let target = DeadLetterTarget { exchange: "dlx".into(), routing_key: Some("key".into()) };
+    Arc::make_mut(&mut facts.settings).dead_letter = Some(target);
+    assert_finds(&facts, &[(Cause::DeadLetterExchangeMissing, "'dlx' does not exist")]);
+    facts.is_dead_letter_exchange_missing = false;
+    let lost = LostLetters { cause: DropCause::DeadLetterUnroutable, n: 3, last_at: facts.now };
+    leader(&mut facts).troubles.lost_letters = Some(lost);
+    let text = "'dlx' had no binding for the routing key 'key'. The queue has lost 3 dead letters";
+    assert_finds(&facts, &[(Cause::DeadLettersLost, text)]);
+    facts.now = facts.now.plus(troubles::LOSS_REPORTED_MS);
+    assert_finds(&facts, &[]);
 }

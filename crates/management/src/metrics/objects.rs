@@ -22,6 +22,7 @@ struct Queue {
     metrics: QueueMetrics,
     residence: QueueResidence,
     capacity: f64,
+    is_paused: bool,
 }
 
 impl Queue {
@@ -101,6 +102,12 @@ const QUEUE: [Metric<Queue>; 12] = [
         |q| q.metrics.counts.unacked_bytes,
     ),
 ];
+
+const QUEUE_PAUSED: [Metric<Queue>; 1] = [Metric::gauge(
+    "leveret_queue_paused",
+    "Queues whose deliveries an operator has paused",
+    |q| q.is_paused.into(),
+)];
 
 const QUEUE_HEAD: [Metric<Queue>; 1] = [Metric::float(
     Kind::Gauge,
@@ -276,6 +283,7 @@ fn queues(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Sc
     }
     if all {
         scrape.objects(&QUEUE, &queues, labels);
+        scrape.objects(&QUEUE_PAUSED, &queues, labels);
         disk_and_age(state, &queues, labels, scrape);
     }
     if delivery {
@@ -291,13 +299,14 @@ fn queues(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Sc
 }
 
 fn find_queues(state: &State, selection: &Selection, all: bool) -> Vec<Queue> {
-    let mut metas: Vec<Arc<QueueMeta>> = read(&*state.registry, |topology| {
+    let mut metas: Vec<(Arc<QueueMeta>, bool)> = read(&*state.registry, |topology| {
         let vhosts = topology.vhosts().filter(|vhost| selection.includes_vhost(vhost.name()));
-        vhosts.flat_map(|vhost| vhost.queues()).cloned().collect()
+        let queues = vhosts.flat_map(|vhost| vhost.queues());
+        queues.map(|queue| (Arc::clone(queue), topology.pause_of(queue).is_some())).collect()
     });
     // Matching can be slow, so it runs without the topology lock.
-    metas.retain(|queue| selection.includes_queue(&queue.name));
-    let look = |meta: Arc<QueueMeta>| {
+    metas.retain(|(queue, _)| selection.includes_queue(&queue.name));
+    let look = |(meta, is_paused): (Arc<QueueMeta>, bool)| {
         let metrics = state.registry.queue_figures(meta.id)?;
         let (residence, capacity) = if all {
             let capacity = state.samples.capacity(meta.id, &metrics);
@@ -305,7 +314,7 @@ fn find_queues(state: &State, selection: &Selection, all: bool) -> Vec<Queue> {
         } else {
             Default::default()
         };
-        Some(Queue { meta, metrics, residence, capacity })
+        Some(Queue { meta, metrics, residence, capacity, is_paused })
     };
     let mut queues = Vec::with_capacity(metas.len());
     queues.extend(metas.into_iter().filter_map(look));

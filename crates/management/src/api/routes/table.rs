@@ -11,6 +11,7 @@ use crate::api::{
     messages, node, parameters, permissions, policies, queue_actions, queues, redrives, status,
     users, vhosts, workbench,
 };
+use crate::api::{holders, pauses, stuck};
 use crate::explain::Explanation;
 use leveret_api::openapi::Access::{Administrator, Anonymous, Management, Monitoring, Policymaker};
 use leveret_api::openapi::{
@@ -28,6 +29,7 @@ use leveret_api::{
     ReplicaStatus, RouteTest, Session, Shovel, Summary, TopicPermission, TopicPermissionRequest,
     User, UserLimits, UserRequest, ValueRequest, Vhost, VhostLimits, VhostRequest,
 };
+use leveret_api::{HolderList, Pause, Released, StuckList, UnackedList};
 use leveret_api::{Permitted, PermittedInVhost, QueueFlows, TailPage, TopPublishers};
 
 /// The title of a section, and its routes.
@@ -598,6 +600,22 @@ fn leveret() -> Vec<Route> {
         get("/leveret/queues/{vhost}/{name}/explanation", diagnosis::explanation, Management,
             returns::<Explanation>(),
             "[Explains](#explain-a-queue) why a queue is slow or stuck."),
+        get("/leveret/stuck-queues", stuck::list, Management,
+            returns::<StuckList>().query::<stuck::StuckQuery>(),
+            "Lists the queues that are paused or have [stuck consumers](consumers.md#states)."),
+        get("/leveret/queues/{vhost}/{name}/consumers", holders::list, Management,
+            returns::<HolderList>(),
+            "Shows the [progress](consumers.md#figures) of a queue's consumers."),
+        get("/leveret/queues/{vhost}/{name}/unacked", holders::unacked, Management,
+            returns::<UnackedList>().query::<holders::UnackedQuery>(),
+            "Lists the oldest unacknowledged messages with their holders."),
+        post("/leveret/queues/{vhost}/{name}/consumers/{id}/release", holders::release, Management,
+            returns::<Released>().query::<holders::ReleaseQuery>(),
+            "[Releases](consumers.md#releasing-messages) the messages of one consumer."),
+        put("/leveret/queues/{vhost}/{name}/pause", pauses::pause, Management, returns::<Pause>(),
+            "[Pauses](consumers.md#pausing-a-queue) the deliveries of a queue."),
+        delete("/leveret/queues/{vhost}/{name}/pause", pauses::resume, Management, no_content(),
+            "Resumes the deliveries of a queue."),
         post("/leveret/queues/{vhost}/{name}/leader", queue_actions::transfer_leadership,
             Administrator, no_content().takes::<NodeRequest>(),
             "[Transfers leadership](#leaders-and-replicas) to an in-sync replica."),

@@ -1,0 +1,269 @@
+//! Routes below `/leveret/queues/V/Q` that show who holds a queue's unacknowledged messages, and
+//! release them: `consumers` and `unacked`. Each node reports the holders among its own clients.
+
+use super::{ApiResult, App, connections, messages, queues, reply};
+use crate::aggregate::{ApiRequest, PeerResults};
+use crate::caller::Caller;
+use crate::error::ApiError;
+use crate::explain::holders::{assess, excuse_reader, mark_stuck};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
+use leveret_api::{Holder, HolderList, QueueName, Released, UnackedList, UnackedMessage, read};
+use leveret_engine::view::holders::{HolderId, HolderView, Survey};
+use leveret_engine::{Overflow, Permission, QueueKind, QueueMeta, Seq};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// The most holders in a response.
+pub(super) const HOLDERS_MAX: usize = 1000;
+
+const MESSAGES_DEFAULT: usize = 50;
+const MESSAGES_MAX: usize = 1000;
+
+/// The query parameters of the list of unacknowledged messages.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "UnackedParameters")]
+pub(super) struct UnackedQuery {
+    /// Maximum number of messages, at most 1,000. The default is 50.
+    count: Option<usize>,
+    /// The `id` or the tag of a consumer. The default is all.
+    consumer: Option<String>,
+}
+
+/// The query parameters of a release.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ReleaseParameters")]
+pub(super) struct ReleaseQuery {
+    /// If `true`, releases the messages even if the queue's TTL or length limit may drop them.
+    #[serde(default)]
+    force: bool,
+}
+
+pub(super) fn parse<T>(query: Result<Query<T>, QueryRejection>) -> Result<T, ApiError> {
+    query.map(|Query(query)| query).map_err(|error| ApiError::bad_request(error.body_text()))
+}
+
+pub(super) async fn list(
+    State(app): State<App>,
+    Path((vhost, name)): Path<(String, String)>,
+    request: ApiRequest,
+    caller: Caller,
+) -> ApiResult {
+    let queue = queues::find(&app, &caller, &vhost, &name)?;
+    let (list, peers) = of_queue(&app, &caller, &request, &queue).await;
+    Ok(peers.mark_missing(reply(list)?))
+}
+
+/// Returns a queue's holders on all nodes, or only on this one if a peer asks.
+pub(super) async fn of_queue(
+    app: &App,
+    caller: &Caller,
+    request: &ApiRequest,
+    queue: &QueueMeta,
+) -> (HolderList, PeerResults) {
+    let [vhost, name] =
+        [&queue.vhost, &queue.name].map(|it| utf8_percent_encode(it, NON_ALPHANUMERIC));
+    let request = request.for_path(&format!("/api/leveret/queues/{vhost}/{name}/consumers"));
+    let own = survey(app, caller, Survey { queue: Some(queue.id), n_deliveries: 0 });
+    let (own, mut peers) = tokio::join!(own, app.gather(caller, &request));
+    let consumers = own.into_iter().map(|(holder, _)| holder).collect();
+    let mut list = HolderList { consumers, omitted: 0 };
+    for HolderList { consumers, omitted } in peers.take_values().map(|part| read(&part)) {
+        list.consumers.extend(consumers);
+        list.omitted += omitted;
+    }
+    if !request.local_only {
+        mark_stuck(&mut list.consumers);
+    }
+    list.consumers.sort_by_cached_key(|it| (Reverse(it.oldest_delivery_age_ms), it.id.clone()));
+    list.omitted += truncate(&mut list.consumers, HOLDERS_MAX);
+    (list, peers)
+}
+
+/// Returns the holders among this node's clients in the vhosts that the caller may see.
+pub(super) async fn survey(
+    app: &App,
+    caller: &Caller,
+    survey: Survey,
+) -> Vec<(Holder, HolderView)> {
+    let Some(holders) = app.propose.holders() else { return Vec::new() };
+    let (views, now) = (holders.survey(survey).await, app.propose.now());
+    let found: Vec<(Arc<QueueMeta>, HolderView)> = app.read(|topology| {
+        let with_queue = |it: HolderView| Some((Arc::clone(topology.queue_by_id(it.queue)?), it));
+        let all = views.into_iter().filter_map(with_queue);
+        all.filter(|(queue, _)| caller.can_list_objects(topology, &queue.vhost)).collect()
+    });
+    let all = if found.is_empty() { Vec::new() } else { app.registry.connections() };
+    let visible = all.iter().filter(|it| caller.is_monitor() || it.user == *caller.name());
+    let visible: HashMap<_, _> = visible.map(|connection| (connection.id, connection)).collect();
+    let to_api = |(queue, view): (Arc<QueueMeta>, HolderView)| {
+        let connection = visible.get(&view.id.connection).map(|it| connections::details(it));
+        let kind = match (view.id.consumer, &view.tag) {
+            (None, _) => "get",
+            (Some(_), None) => "cancelled",
+            (Some(_), Some(_)) => "consumer",
+        };
+        let mut holder = Holder {
+            id: view.id.to_string(),
+            queue: QueueName { name: queue.name.to_string(), vhost: queue.vhost.to_string() },
+            kind: kind.to_owned(),
+            consumer_tag: view.tag.as_deref().map(str::to_owned),
+            user: view.user.to_string(),
+            node: app.node.name().to_owned(),
+            connection_name: connection.as_ref().map(|it| it.name.clone()),
+            user_provided_name: connection.and_then(|it| it.user_provided_name),
+            channel: view.id.channel,
+            ack_required: !view.no_ack,
+            prefetch_count: view.prefetch,
+            ..assess(&view, now)
+        };
+        if queue.kind == QueueKind::Stream {
+            excuse_reader(&mut holder);
+        }
+        (holder, view)
+    };
+    found.into_iter().map(to_api).collect()
+}
+
+/// Keeps the first `n` items, and returns the number of the others.
+pub(super) fn truncate<T>(items: &mut Vec<T>, n: usize) -> u64 {
+    items.drain(n.min(items.len())..).count() as u64
+}
+
+/// Lists the oldest unacknowledged messages. The queue's leader merges the deliveries of all nodes,
+/// and adds what it knows of each message.
+pub(super) async fn unacked(
+    State(app): State<App>,
+    Path((vhost, name)): Path<(String, String)>,
+    request: ApiRequest,
+    caller: Caller,
+    query: Result<Query<UnackedQuery>, QueryRejection>,
+) -> ApiResult {
+    let queue = messages::find_readable(&app, &caller, &vhost, &name).await?;
+    let UnackedQuery { count, consumer } = parse(query)?;
+    let count = count.unwrap_or(MESSAGES_DEFAULT);
+    if !(1..=MESSAGES_MAX).contains(&count) {
+        let reason = format!("count must be between 1 and {MESSAGES_MAX}, got {count}");
+        return Err(ApiError::bad_request(reason));
+    }
+    if let Some(node) = queues::remote_leader(&app, &queue).filter(|_| !request.local_only) {
+        return app.forward(&node, &caller, &request, Vec::new()).await;
+    }
+    let own = survey(&app, &caller, Survey { queue: Some(queue.id), n_deliveries: count });
+    let (mut own, mut peers) = tokio::join!(own, app.gather(&caller, &request));
+    if let Some(wanted) = consumer {
+        own.retain(|(it, _)| it.id == wanted || it.consumer_tag.as_ref() == Some(&wanted));
+    }
+    let mut list = oldest_deliveries(&app, &own, count);
+    for UnackedList { messages, omitted } in peers.take_values().map(|part| read(&part)) {
+        list.messages.extend(messages);
+        list.omitted += omitted;
+    }
+    list.messages.sort_by_key(|message| (message.delivered_at, message.position));
+    list.omitted += truncate(&mut list.messages, count);
+    if !request.local_only {
+        list.messages.iter_mut().for_each(|message| add_content(&app, &queue, message));
+    }
+    Ok(peers.mark_missing(reply(list)?))
+}
+
+fn oldest_deliveries(app: &App, holders: &[(Holder, HolderView)], count: usize) -> UnackedList {
+    let all =
+        holders.iter().flat_map(|(it, view)| view.deliveries.iter().map(move |one| (it, one)));
+    let mut all = Vec::from_iter(all);
+    all.sort_by_key(|(_, delivery)| (delivery.at, delivery.position));
+    all.truncate(count);
+    let n_unacked: u64 = holders.iter().map(|(holder, _)| holder.unacked).sum();
+    let now = app.propose.now();
+    let messages = all.iter().map(|(holder, delivery)| UnackedMessage {
+        holder: holder.id.clone(),
+        consumer_tag: holder.consumer_tag.clone(),
+        user: holder.user.clone(),
+        connection_name: holder.connection_name.clone(),
+        user_provided_name: holder.user_provided_name.clone(),
+        delivery_tag: delivery.tag,
+        delivered_at: delivery.at.0,
+        age_ms: now.since(delivery.at),
+        position: Some(delivery.position.0),
+        ..UnackedMessage::default()
+    });
+    UnackedList { messages: messages.collect(), omitted: n_unacked - all.len() as u64 }
+}
+
+/// Replaces the position of a message with its content, if this node has that in memory.
+fn add_content(app: &App, queue: &QueueMeta, message: &mut UnackedMessage) {
+    let place = app.propose.holders().zip(message.position.take());
+    if let Some(found) = place.and_then(|(holders, at)| holders.message(queue.id, Seq(at))) {
+        (message.exchange, message.routing_key) = (Some(found.exchange), Some(found.routing_key));
+        message.message_id = found.message_id;
+        message.payload_start = Some(found.body_start);
+        message.payload_bytes = Some(found.body_bytes);
+    }
+}
+
+/// Requeues the messages of one holder. The queue's leader checks that they fit, and the holder's
+/// node takes them back.
+pub(super) async fn release(
+    State(app): State<App>,
+    Path((vhost, name, id)): Path<(String, String, String)>,
+    request: ApiRequest,
+    caller: Caller,
+    query: Result<Query<ReleaseQuery>, QueryRejection>,
+) -> ApiResult {
+    let queue = queues::find(&app, &caller, &vhost, &name)?;
+    caller.authorize(|| queues::check(&app, &caller, &vhost, &name, Permission::Read)).await?;
+    let ReleaseQuery { force } = parse(query)?;
+    if queue.kind == QueueKind::Stream {
+        return Err(ApiError::bad_request("a stream's readers keep no messages from each other"));
+    }
+    if !request.local_only {
+        queues::check_leader(&app, &queue)?;
+        if let Some(node) = queues::remote_leader(&app, &queue) {
+            return app.forward(&node, &caller, &request, Vec::new()).await;
+        }
+    }
+    let gone = || ApiError::missing(format!("queue '{name}' has no consumer with the id '{id}'"));
+    let holder_id = HolderId::parse(&id).ok_or_else(gone)?;
+    let (list, _) = of_queue(&app, &caller, &request, &queue).await;
+    let holder = list.consumers.iter().find(|holder| holder.id == id).ok_or_else(gone)?;
+    // As for closing its connection.
+    if holder.user != **caller.name() {
+        caller.require_administrator()?;
+    }
+    if !force && !request.local_only {
+        check_room(&app, &queue, holder.unacked)?;
+    }
+    if holder.node != app.node.name() {
+        return app.broadcast_find(&caller, &request).await.ok_or_else(gone);
+    }
+    let holders = app.propose.holders().ok_or_else(gone)?;
+    let silent = "the consumer's connection has closed or is busy; list its messages and retry";
+    let released = holders.release(queue.id, holder_id).await;
+    reply(Released { released: released.ok_or_else(|| ApiError::unavailable(silent))? })
+}
+
+/// Refuses a release of `n` messages after which the queue's own settings may drop some.
+fn check_room(app: &App, queue: &QueueMeta, n: u64) -> Result<(), ApiError> {
+    let settings = &queue.settings;
+    let counts = app.registry.queue_figures(queue.id).unwrap_or_default().counts;
+    let overflows = settings.max_length.is_some_and(|max| counts.ready + n > max)
+        || settings
+            .max_length_bytes
+            .is_some_and(|max| counts.ready_bytes + counts.unacked_bytes > max);
+    let limit = match settings.message_ttl {
+        _ if n == 0 || settings.dead_letter.is_some() => return Ok(()),
+        _ if overflows && settings.overflow == Overflow::DropHead => "length limit",
+        Some(_) => "message TTL",
+        None => return Ok(()),
+    };
+    Err(ApiError::bad_request(format!(
+        "the queue's {limit} may drop the released messages, and it has no dead-letter exchange; \
+         change that, or force the release"
+    )))
+}
