@@ -56,6 +56,7 @@ mod shutdown;
 mod startup;
 mod streams;
 mod stuck;
+mod timeline;
 mod tls;
 mod traces;
 mod version;

@@ -32,7 +32,8 @@ pub struct Sample {
     pub timestamp: u64,
 }
 
-/// The answering node's oldest measurement. Older samples are padding.
+/// The time since which all nodes have measured. Older samples are padding, or for queue lengths
+/// the peaks of the [history](timeline.md#history).
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct OldestSample {

@@ -9,6 +9,10 @@ pub const MESSAGES: &str = "messages";
 /// The metadata store's directory.
 pub const META: &str = "meta";
 
+/// The directory of the timeline and the week's samples.
+#[doc(hidden)]
+pub const HISTORY: &str = "history";
+
 /// The file with the cluster and node identity of a member.
 pub const MEMBER: &str = "cluster.json";
 

@@ -10,6 +10,7 @@
 //! | [`cluster`] | `leveret cluster` |
 //! | [`migrate`] | `leveret migrate` |
 //! | [`top`] | `leveret top` |
+//! | `timeline` | `leveret timeline` and `leveret history` |
 //! | [`plugins`] | `leveret plugins`, the rabbitmq-plugins equivalent |
 //!
 //! Start with [`Target`], which sends management API requests over the control socket or HTTP, then
@@ -31,6 +32,8 @@ mod reason;
 mod socket_path;
 mod target;
 mod text_lines;
+#[doc(hidden)]
+pub mod timeline;
 pub mod top;
 pub mod verbs;
 

@@ -1,8 +1,10 @@
 //! The management API client. Connects to the control socket in a broker's data directory, or over
 //! HTTP with a user name and password.
 
+mod missing;
 mod remote;
 
+pub(crate) use missing::MissingNodes;
 pub use remote::TlsOptions;
 pub(crate) use remote::parse_url;
 
@@ -75,6 +77,8 @@ pub struct Target {
     /// The client for `url`, which is kept because it holds the CA certificates.
     #[arg(skip)]
     remote_client: OnceLock<HttpClient>,
+    #[arg(skip)]
+    missing: MissingNodes,
 }
 
 /// A management API request.
@@ -91,7 +95,8 @@ impl Target {
     #[must_use]
     pub fn remote(url: &str, trust: TlsOptions) -> Self {
         let (url, host) = (Some(url.to_owned()), LocalHost::default());
-        Self { data_dir: None, url, trust, host, remote_client: OnceLock::new() }
+        let (remote_client, missing) = (OnceLock::new(), MissingNodes::default());
+        Self { data_dir: None, url, trust, host, remote_client, missing }
     }
 
     /// Sets the directories that are searched when neither `--data-dir` nor `--url` is given.
@@ -102,6 +107,11 @@ impl Target {
     /// Returns the memory of this machine in bytes.
     pub(crate) fn memory_total(&self) -> Option<u64> {
         self.host.memory_total
+    }
+
+    /// Returns the nodes that responses have left out.
+    pub(crate) fn missing_nodes(&self) -> &MissingNodes {
+        &self.missing
     }
 
     pub(crate) fn is_url(&self) -> bool {
@@ -150,6 +160,7 @@ impl Target {
         }
         let response = http::send(builder, RESPONSE_BYTES_MAX).await;
         let response = response.map_err(|error| self.explain(error, &base))?;
+        self.missing.note(request.path, &response.headers);
         if let Some(warning) = response.headers.get(WARNING) {
             let warning = String::from_utf8_lossy(warning.as_bytes());
             let _ =

@@ -112,6 +112,8 @@ pub use wire::Corrupt;
 
 // Events, tracing and management views.
 pub mod event;
+#[doc(hidden)]
+pub mod timeline;
 mod trace_context;
 pub mod view;
 

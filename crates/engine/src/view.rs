@@ -118,6 +118,11 @@ pub trait Registry: Send + Sync {
     }
     /// Returns the counters of each vhost that has had clients.
     fn vhost_totals(&self) -> HashMap<Arc<str>, VhostTotals>;
+    /// Returns the inbox of the timeline. The default is an empty one that has no reader.
+    #[doc(hidden)]
+    fn timeline(&self) -> Arc<crate::timeline::Inbox> {
+        Arc::default()
+    }
     /// Returns the log of this node's replica of a queue, or `None` if it has none. The cost is
     /// bounded per follower.
     fn replica_log(&self, _id: QueueId, _now: Timestamp) -> Option<ReplicaLogView> {
@@ -648,7 +653,7 @@ pub struct Totals {
     pub ready_bytes: u64,
     /// Bytes of bodies of unacknowledged messages.
     pub unacked_bytes: u64,
-    /// The arrival time of the oldest ready message in any queue, or slightly earlier.
+    /// The arrival time of the oldest ready message outside streams, or slightly earlier.
     pub oldest_ready: Option<Timestamp>,
     /// Connections opened.
     pub connections_opened: u64,

@@ -274,6 +274,12 @@ pub(crate) fn merge(to: &mut Value, more: Value) {
             for (key, value) in more {
                 match to.get_mut(&key) {
                     Some(Value::Array(own)) if key == "samples" => merge_samples(own, value),
+                    // Before the later time, the sum lacks a node.
+                    Some(own) if key == "leveret_oldest" => {
+                        if own["timestamp"].as_u64() < value["timestamp"].as_u64() {
+                            *own = value;
+                        }
+                    }
                     // Averages are summed like their samples; timestamps are not.
                     Some(own) if key != "timestamp" => merge(own, value),
                     Some(_) => {}

@@ -29,6 +29,7 @@ mod routes;
 mod stats;
 mod status;
 mod stuck;
+mod timeline;
 mod traffic;
 mod users;
 mod vhosts;
@@ -44,11 +45,12 @@ use axum::http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderValue, Method, StatusCode};
 use axum::middleware::{Next, from_fn, map_response};
 use axum::response::{IntoResponse, Response};
-use leveret_engine::BrokerError;
 use leveret_engine::command::{Command, Outcome, TopologyCommand};
 use leveret_engine::names::DEFAULT_EXCHANGE_ALIAS;
+use leveret_engine::timeline::Note;
 use leveret_engine::topology::Topology;
 use leveret_engine::view::MemberView;
+use leveret_engine::{BrokerError, QueueMeta};
 use percent_encoding::percent_decode;
 use serde::Serialize;
 use std::sync::Arc;
@@ -200,6 +202,12 @@ impl State {
         command: impl Into<TopologyCommand>,
     ) -> Result<Outcome, BrokerError> {
         self.propose.propose_command(command.into().by(caller.name())).await
+    }
+
+    /// Puts the caller's action on a queue on the timeline.
+    fn note(&self, caller: &Caller, queue: &QueueMeta, note: Note) {
+        let note = note.about(Some(&queue.vhost), &queue.name).by(Some(caller.name()));
+        self.registry.timeline().note(note.on(self.node.name()));
     }
 
     /// Proposes a command that creates or updates an object, and returns 201 or 204.

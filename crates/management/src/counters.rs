@@ -15,6 +15,9 @@ pub(crate) const N_PUBLISH_COUNTERS: usize = 4;
 /// Offset of the queue lengths in a sample of a node, vhost or queue.
 pub(crate) const LENGTHS_AT: usize = 12;
 
+/// Offsets of the counters whose rates the history keeps, in the order of its figures.
+pub(crate) const RATES_AT: [usize; 8] = [0, 10, 9, 8, 1, 2, 3, 11];
+
 /// Offset of the byte counters in a vhost's sample.
 pub(crate) const VHOST_BYTES_AT: usize = LENGTHS_AT + N_LENGTHS;
 

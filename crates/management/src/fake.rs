@@ -13,6 +13,7 @@ use leveret_engine::auth::{
 };
 use leveret_engine::command::Outcome;
 use leveret_engine::drops::{DropCause, DropTotal};
+use leveret_engine::timeline::Inbox;
 use leveret_engine::topology::{Topology, TopologyConfig, default_commands};
 use leveret_engine::view::{
     AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, Alarm,
@@ -49,6 +50,7 @@ pub(crate) struct Fake {
     pub(crate) redrives: Mutex<Vec<RedriveView>>,
     pub(crate) links: Arc<FakeLinks>,
     pub(crate) samples: Arc<Samples>,
+    pub(crate) inbox: Arc<Inbox>,
     pub(crate) cluster: Mutex<Arc<dyn Cluster>>,
 }
 
@@ -76,6 +78,7 @@ impl Fake {
             redrives: Mutex::default(),
             links: Arc::default(),
             samples: Arc::default(),
+            inbox: Arc::default(),
             cluster: Mutex::new(Arc::new(Standalone)),
         })
     }
@@ -170,6 +173,10 @@ pub(crate) async fn send(router: Router, request: Request<Body>) -> Reply {
 impl Registry for Fake {
     fn with_topology(&self, f: &mut dyn FnMut(&Topology)) {
         f(&self.topology.lock().unwrap());
+    }
+
+    fn timeline(&self) -> Arc<Inbox> {
+        Arc::clone(&self.inbox)
     }
 
     fn queue_figures(&self, id: QueueId) -> Option<QueueMetrics> {

@@ -26,6 +26,8 @@ mod error;
 mod explain;
 mod filter;
 mod hashing;
+#[doc(hidden)]
+pub mod history;
 mod json;
 mod legacy;
 mod links;

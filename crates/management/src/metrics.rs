@@ -6,6 +6,7 @@
 //! metrics and add them to a [`Scrape`]. It wraps each family in a `collector` and encodes it with
 //! the `prometheus` crate.
 
+mod backlog;
 mod cluster;
 mod collector;
 mod compat;

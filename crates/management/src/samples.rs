@@ -1,18 +1,22 @@
 //! Keeps recent samples of counters and queue lengths, from which rates are computed.
 //!
 //! All objects are sampled in one round every few seconds. Memory is bounded, and there is no
-//! per-message cost.
+//! per-message cost. Each round also adds to the [`Archive`], which keeps peaks for a week.
 
 mod history;
+mod peaks;
 
 pub(crate) use history::{History, Range};
 
 use crate::counters::{self, Lengths};
+use crate::history::{Archive, Scope};
+use leveret_api::Details;
 use leveret_engine::view::{LinkId, LinkState};
 use leveret_engine::view::{NodeView, QueueMetrics, Registry};
-use leveret_engine::{ChannelKey, ConnectionId, QueueId, Timestamp};
+use leveret_engine::{ChannelKey, ConnectionId, QueueId, QueueMeta, Timestamp};
+use peaks::Peaks;
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 /// The interval between sampling rounds, equal to RabbitMQ's default statistics interval.
@@ -32,13 +36,16 @@ const AGE_MAX_MS: u64 = 87_600_000;
 /// Maximum number of samples of one object, which covers [`AGE_MAX_MS`] under [`THINNING`].
 const POINTS_MAX: usize = 320;
 
-/// Maximum number of samples across all objects, at about 150 bytes each. With many objects, each
-/// retains less than a day; the node's totals always do. An idle object needs only one sample.
+/// Maximum number of samples across all objects besides the latest of each, at about 150 bytes
+/// each. Beyond it, idle objects lose their past first, and then the longest histories are
+/// shortened. The node's totals always cover a day.
 const SAMPLES_MAX: usize = 200_000;
 
-/// Maximum number of objects sampled; the rest have no rates. Two samples of each take about 30
-/// MiB.
-const OBJECTS_MAX: usize = 100_000;
+/// The time without a change after which an object counts as idle, in milliseconds.
+const IDLE_AFTER_MS: u64 = 30_000;
+
+/// Maximum number of objects sampled; the rest have no rates.
+const OBJECTS_MAX: usize = 1_000_000;
 
 /// An object that is sampled.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -61,6 +68,9 @@ pub(crate) enum Subject {
 #[derive(Default)]
 pub struct Samples {
     retained: Mutex<Retained>,
+    archive: Archive,
+    /// The time of the first round of this process.
+    started: OnceLock<u64>,
     /// The links that no node reported in their last listing, with the first time of that state.
     pub(crate) unreported_links: Mutex<HashMap<LinkId, (LinkState, Timestamp)>>,
 }
@@ -93,21 +103,66 @@ struct Point {
 impl Samples {
     /// Samples every object once. Locks each queue briefly, so call it on a thread that may block.
     pub fn take(&self, registry: &dyn Registry, node: &dyn NodeView, now: Timestamp) {
-        let rows = read_all(registry, node);
+        let totals = registry.totals();
+        let rows = read_all(registry, counters::of_node(&totals, node));
+        let started = *self.started.get_or_init(|| now.0);
         let mut retained = self.lock();
         let Retained { rounds, series } = &mut *retained;
+        let elapsed_ms = rounds.back().map_or(0, |before| now.since(Timestamp(*before)));
+        let mut peaks = Peaks::new(node, totals.connections, elapsed_ms);
         rounds.push_back(now.0);
-        let per_object = (SAMPLES_MAX / rows.len().max(1)).clamp(2, POINTS_MAX);
         while rounds.len() > ROUNDS_MAX {
             rounds.pop_front();
         }
         for row in rows {
-            let points_max = if row.subject == Subject::Node { POINTS_MAX } else { per_object };
-            let series = series.entry(row.subject).or_default();
+            let series = series.entry(row.subject.clone()).or_default();
+            let is_new = series.points.is_empty();
+            peaks.add(&row, series.points.back().map(|point| &*point.values));
             series.update_capacity(row.delivers_at_once);
-            series.add(now.0, row.values, points_max);
+            series.add(now.0, row.values, POINTS_MAX);
+            // An exchange has no counters until its first message on this node.
+            if is_new && matches!(row.subject, Subject::Exchange(..)) {
+                series.since = started;
+            }
         }
-        series.retain(|_, series| series.seen == now.0);
+        let mut n_past = 0;
+        series.retain(|_, series| {
+            let exists = series.seen == now.0;
+            n_past += if exists { series.n_past() } else { 0 };
+            exists
+        });
+        if n_past > SAMPLES_MAX {
+            shed(series, SAMPLES_MAX, now);
+        }
+        drop(retained);
+        self.archive.add_reading(peaks.finish(), now);
+    }
+
+    /// Returns the timeline and the week's peaks.
+    #[doc(hidden)]
+    pub fn archive(&self) -> &Archive {
+        &self.archive
+    }
+
+    /// Replaces the padding from before this process with the archive's peaks, in the details of
+    /// all, of the ready and of the unacknowledged messages.
+    pub(crate) fn recall_lengths(&self, all: &mut [Details; 3], node: Option<&str>, of: Scope<'_>) {
+        let Some(&started) = self.started.get() else { return };
+        let [Some(total), Some(ready), Some(unacked)] =
+            all.each_mut().map(|it| it.samples.as_mut())
+        else {
+            return;
+        };
+        let samples = total.iter_mut().zip(ready).zip(unacked);
+        self.archive.with_charts(|charts| {
+            for ((total, ready), unacked) in samples.filter(|(_, it)| it.timestamp < started) {
+                if let Some(figures) = charts.figures_at(total.timestamp, node, of) {
+                    (ready.sample, unacked.sample) = figures.lengths();
+                    total.sample = ready.sample + unacked.sample;
+                }
+            }
+        });
+        all.iter_mut().for_each(history::set_averages);
     }
 
     /// Discards all samples.
@@ -117,7 +172,10 @@ impl Samples {
 
     /// Returns when the object's values last changed, or `None` if it has not been sampled yet.
     pub(crate) fn idle_since(&self, subject: &Subject) -> Option<Timestamp> {
-        self.lock().series.get(subject)?.points.back().map(|point| Timestamp(point.at))
+        let retained = self.lock();
+        let series = retained.series.get(subject)?;
+        // A sample that has lost its predecessors is backdated.
+        series.points.back().map(|point| Timestamp(point.at.max(series.since)))
     }
 
     /// Returns the queue's consumer capacity: a moving average of the rounds in which it could have
@@ -143,18 +201,39 @@ impl Samples {
     }
 }
 
+/// Reduces the samples that precede the latest of each object to `budget`, where possible without
+/// losing a rate.
+fn shed(all: &mut HashMap<Subject, Series>, budget: usize, now: Timestamp) {
+    let all = all.iter_mut().filter(|(subject, it)| **subject != Subject::Node && it.n_past() > 0);
+    let mut all: Vec<_> = all.map(|(_, series)| series).collect();
+    let changed = |series: &Series| series.points.back().map_or(0, |point| point.at);
+    all.sort_unstable_by_key(|series| changed(series));
+    let mut n_past: usize = all.iter().map(|series| series.n_past()).sum();
+    for series in &mut all {
+        if n_past <= budget || now.since(Timestamp(changed(series))) < IDLE_AFTER_MS {
+            break;
+        }
+        n_past -= series.n_past();
+        series.shorten(1);
+    }
+    let fits = |max: &usize| all.iter().map(|it| it.n_past().min(*max)).sum::<usize>() <= budget;
+    let past_max = (1..POINTS_MAX).collect::<Vec<_>>().partition_point(fits).max(1);
+    all.into_iter().for_each(|series| series.shorten(past_max + 1));
+}
+
 /// An object's values in the current round.
 struct Row {
     subject: Subject,
     values: Box<[u64]>,
     /// For a queue, whether a new message would be delivered immediately.
     delivers_at_once: bool,
+    queue: Option<Arc<QueueMeta>>,
 }
 
 impl Row {
     fn new(subject: Subject, values: Box<[u64]>) -> Self {
         let values = if values.iter().all(|value| *value == 0) { Box::default() } else { values };
-        Self { subject, values, delivers_at_once: false }
+        Self { subject, values, delivers_at_once: false, queue: None }
     }
 }
 
@@ -181,11 +260,28 @@ impl Series {
         self.thin(at);
         let is_expired = |point: &Point| at.saturating_sub(point.at) > AGE_MAX_MS;
         while self.points.len() > per_object || self.points.get(1).is_some_and(is_expired) {
-            self.points.pop_front();
-            // Backdate the oldest sample, so that charts do not show a jump from zero.
-            if let Some(oldest) = self.points.front_mut() {
-                self.since = std::mem::take(&mut oldest.at);
-            }
+            self.drop_oldest();
+        }
+    }
+
+    /// Returns the number of samples before the latest.
+    fn n_past(&self) -> usize {
+        self.points.len().saturating_sub(1)
+    }
+
+    /// Keeps only the latest `n_points` samples, and frees the memory of the others.
+    fn shorten(&mut self, n_points: usize) {
+        while self.points.len() > n_points {
+            self.drop_oldest();
+        }
+        self.points.shrink_to(2 * n_points);
+    }
+
+    fn drop_oldest(&mut self) {
+        self.points.pop_front();
+        // Backdate the oldest sample, so that charts do not show a jump from zero.
+        if let Some(oldest) = self.points.front_mut() {
+            self.since = std::mem::take(&mut oldest.at);
         }
     }
 
@@ -206,9 +302,8 @@ impl Series {
 }
 
 /// Reads the current values of up to [`OBJECTS_MAX`] objects.
-fn read_all(registry: &dyn Registry, node: &dyn NodeView) -> Vec<Row> {
-    let values = counters::of_node(&registry.totals(), node);
-    let mut rows = vec![Row::new(Subject::Node, values)];
+fn read_all(registry: &dyn Registry, of_node: Box<[u64]>) -> Vec<Row> {
+    let mut rows = vec![Row::new(Subject::Node, of_node)];
     read_queues(registry, &mut rows);
     for connection in registry.connections() {
         let values = counters::of_connection(&connection);
@@ -227,11 +322,11 @@ fn read_all(registry: &dyn Registry, node: &dyn NodeView) -> Vec<Row> {
 
 /// Appends a row for each queue, and one for each vhost with the total length of its queues.
 fn read_queues(registry: &dyn Registry, rows: &mut Vec<Row>) {
-    let mut vhosts: Vec<(Arc<str>, Vec<QueueId>)> = Vec::new();
+    let mut vhosts: Vec<(Arc<str>, Vec<Arc<QueueMeta>>)> = Vec::new();
     let mut room = OBJECTS_MAX;
     registry.with_topology(&mut |topology| {
         for vhost in topology.vhosts() {
-            let queues: Vec<_> = vhost.queues().map(|queue| queue.id).take(room).collect();
+            let queues: Vec<_> = vhost.queues().take(room).cloned().collect();
             room -= queues.len();
             vhosts.push((vhost.info().name.clone(), queues));
         }
@@ -241,11 +336,13 @@ fn read_queues(registry: &dyn Registry, rows: &mut Vec<Row>) {
     rows.reserve((OBJECTS_MAX - room).next_power_of_two());
     for (vhost, queues) in vhosts {
         let mut lengths = Lengths::default();
-        for id in queues {
+        for queue in queues {
+            let id = queue.id;
             let Some(stats) = registry.queue_figures(id) else { continue };
             lengths.add(&stats.counts);
             rows.push(Row {
                 delivers_at_once: stats.delivers_at_once,
+                queue: Some(queue),
                 ..Row::new(Subject::Queue(id), counters::of_queue(&stats))
             });
         }
@@ -274,6 +371,25 @@ mod tests {
         }
         let retained: Vec<u64> = series.points.iter().map(|point| point.values[0]).collect();
         assert_eq!(retained, [197, 198, 199]);
+    }
+
+    #[test]
+    fn idle_objects_lose_their_past_before_a_busy_one_is_shortened() {
+        let series = |times: std::ops::Range<u64>| {
+            let mut series = Series::default();
+            times.for_each(|n| series.add(n * 5000, Box::new([n]), POINTS_MAX));
+            series
+        };
+        let queue = |n| Subject::Queue(QueueId(n));
+        let mut all: HashMap<_, _> = (1..=1000).map(|n| (queue(n), series(0..3))).collect();
+        all.insert(queue(0), series(0..100));
+        all.insert(queue(1001), series(95..100));
+        let lens = |all: &HashMap<Subject, Series>| [0, 1001].map(|n| all[&queue(n)].points.len());
+        shed(&mut all, 200, Timestamp(500_000));
+        assert_eq!(lens(&all), [100, 5]);
+        assert!(all.values().map(Series::n_past).sum::<usize>() <= 200);
+        shed(&mut all, 50, Timestamp(500_000));
+        assert_eq!(lens(&all), [47, 5]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ mod messages;
 mod redrives;
 mod reference;
 mod sign_on;
+mod timeline;
 
 use crate::fake::{Fake, send};
 use crate::{Client, router};

@@ -7,6 +7,7 @@ import * as queues from "./queues.js";
 import * as queue from "./queue.js";
 import * as exchanges from "./exchanges.js";
 import * as topology from "./topology.js";
+import * as timeline from "./timeline.js";
 import * as clients from "./clients.js";
 import * as people from "./people.js";
 import * as rules from "./rules.js";
@@ -31,7 +32,7 @@ const REFRESH_MS = 3000;
 const STALE_MS = 10000;
 
 const places = [
-  ["", "Overview"], ["queues", "Queues"], ["exchanges", "Exchanges"], ["topology", "Topology"], ["connections", "Connections"], ["channels", "Channels"],
+  ["", "Overview"], ["timeline", "Timeline"], ["queues", "Queues"], ["exchanges", "Exchanges"], ["topology", "Topology"], ["connections", "Connections"], ["channels", "Channels"],
   ["messages", "Missing messages"],
   ["users", "Users", "administrator"], ["vhosts", "Virtual hosts"], ["policies", "Policies"], ["links", "Links", "monitoring"], ["definitions", "Definitions", "administrator"], ["nodes", "Nodes", "monitoring"],
 ];
@@ -39,6 +40,7 @@ const places = [
 // The pages of each section, by the number of names in the address.
 const views = new Map(Object.entries({
   "": [overview.view], queues: [queues.view, queues.view, queue.view, workbench.view], exchanges: [exchanges.list, exchanges.list, exchanges.one], topology: [topology.view],
+  timeline: [timeline.view],
   connections: [clients.connections, clients.connection], channels: [clients.channels, channel.view], users: [people.users, user.view], vhosts: [people.vhosts, vhost.view],
   messages: [missing.view],
   policies: [rules.policies, rules.policies, rules.policies], links: [links.view, links.view, links.view], definitions: [definitions.view], nodes: [node.list, node.one],
@@ -46,7 +48,7 @@ const views = new Map(Object.entries({
 
 // The sections whose first name is a virtual host, and all whose first page follows the selector.
 const IN_VHOST = ["queues", "exchanges", "policies", "links"];
-const SCOPED = [...IN_VHOST, "", "topology", "connections", "channels", "messages", "definitions"];
+const SCOPED = [...IN_VHOST, "", "timeline", "topology", "connections", "channels", "messages", "definitions"];
 
 const notFound = () => ({ node: h("div", {}, h("h1", {}, "Page not found"), h("p", {}, h("a", { href: "#/" }, "Go to the overview"))), update: async () => {} });
 

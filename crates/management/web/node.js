@@ -1,7 +1,9 @@
 // The nodes of the cluster and how they are; of one node: memory, disk, descriptors, what its store does.
 
 import { get, path } from "./api.js";
+import { resources } from "./chart.js";
 import { box, bytes, duration, facts, h, number, table, tag } from "./dom.js";
+import { pastOf } from "./past.js";
 
 function meter(used, limit, over) {
   const bar = h("i", { class: over ? "bad" : null });
@@ -49,9 +51,12 @@ export function one([wanted]) {
   const titles = ["Memory", "Disk", "Process", "Message store"];
   const rows = h("div", {}, h("div", { class: "row" }, areas.slice(0, 2).map((area, n) => box(titles[n], area))), h("div", { class: "row" }, areas.slice(2).map((area, n) => box(titles[n + 2], area))));
   const place = h("div");
-  const node = h("div", {}, h("div", { class: "head" }, h("a", { class: "link", href: "#/nodes" }, "Nodes"), name, how), place, rows);
+  const charts = resources();
+  const node = h("div", {}, h("div", { class: "head" }, h("a", { class: "link", href: "#/nodes" }, "Nodes"), name, how), place, rows,
+    h("div", { class: "row" }, charts.map((chart) => chart.node)));
   async function update() {
-    const one = await get(`nodes/${path(wanted)}`);
+    const [one, past] = await Promise.all([get(`nodes/${path(wanted)}`), pastOf({ node: wanted })]);
+    for (const chart of charts) chart.update({}, past);
     how.replaceChildren(...state(one));
     const cluster = one.leveret_cluster;
     place.replaceChildren(cluster ? box("Cluster membership", facts([

@@ -5,10 +5,12 @@ import { lengths, range, rates } from "./chart.js";
 import { box, h, number, rate, stat, table, tag } from "./dom.js";
 import { linkProblems } from "./link-problems.js";
 import { missingPanel } from "./missing.js";
+import { pastOf } from "./past.js";
 import { nobodyConsumes, queueLink, queueRate, stateTag } from "./queues.js";
 import { heading } from "./route.js";
 import { scoped, selectedVhost } from "./session.js";
 import { stuckPanel } from "./stuck.js";
+import { recentEvents } from "./timeline.js";
 import { vhostWithSamples } from "./vhost.js";
 
 // What somebody who was woken up looks for first.
@@ -29,6 +31,7 @@ export function view() {
   const version = h("span", { class: "soft" });
   const links = linkProblems();
   const waiting = lengths();
+  const recent = recentEvents();
   const traffic = rates([["publish", "Publish"], ["deliver_get", "Deliver / get"], ["ack", "Consumer ack"], ["confirm", "Publisher confirm"]]);
   const odd = rates([["redeliver", "Redelivered"], ["return_unroutable", "Unroutable (return)"], ["drop_unroutable", "Unroutable (drop)"], ["get_empty", "Get (empty)"]], "Redelivered and unroutable");
   const longest = table([
@@ -53,14 +56,16 @@ export function view() {
     h("div", { class: "head" }, heading("Overview", vhost), version), stats, links.node, stuck.node,
     h("div", { class: "row" }, waiting.node, traffic.node),
     box("Longest queues", h("div", { class: "box flush" }, longest.node)),
+    recent.node,
     missing.node,
     h("div", { class: "row" }, odd.node, h("section", { class: "box" }, h("h2", {}, "Listening ports"), listening)));
   async function update() {
-    const [cluster, one, page, connections] = await Promise.all([
+    const [cluster, one, page, connections, past] = await Promise.all([
       get(vhost === null ? `overview?${range()}` : "overview"),
       vhost === null ? null : vhostWithSamples(vhost),
       get(`${scoped("queues")}?page=1&page_size=8&sort=messages&sort_reverse=true&columns=name,vhost,type,state,messages_details.rate,messages_ready,messages_unacknowledged,consumers,message_stats.publish_details.rate,message_stats.deliver_get_details.rate`),
       vhost === null ? null : get(`${scoped("connections")}?page=1&page_size=1&columns=name`),
+      pastOf({ vhost }), recent.update(),
       missing.update(),
       links.update(),
     ]);
@@ -74,9 +79,7 @@ export function view() {
       stat("Connections", number(objects.connections), { href: "#/connections" }),
       // Who sees only some connections is not told of all consumers.
       objects.consumers === undefined ? "" : stat("Consumers", number(objects.consumers), sorted("consumers")));
-    waiting.update(all);
-    traffic.update(all);
-    odd.update(all);
+    for (const chart of [waiting, traffic, odd]) chart.update(all, past);
     longest.show(page.items);
     listeners.show(cluster.listeners ?? []);
     await stuck.update();

@@ -11,6 +11,7 @@ import { JobPanel } from "./jobs.js";
 import { linkProblems } from "./link-problems.js";
 import { federationBox } from "./links.js";
 import { messageView } from "./message.js";
+import { pastOf } from "./past.js";
 import { mayEver, permitted, withhold } from "./permitted.js";
 import { publishForm } from "./publish.js";
 import { publishersBox } from "./publishers.js";
@@ -80,6 +81,7 @@ export function view([vhost, name], _query, refresh) {
     box("Consumers", h("div", { class: "box flush" }, consumers.node)),
     box("Bindings", bindings.node), bind, box("Details", about));
   async function update() {
+    const pendingPast = pastOf({ vhost, queue: name });
     const [queue, explanation] = await Promise.all([get(`${here}?${range()}`), get(`leveret/${here}/explanation`).catch(() => null), bindings.update()]);
     const isStream = queue.type === "stream";
     await offerActions(queue);
@@ -103,9 +105,10 @@ export function view([vhost, name], _query, refresh) {
       ...(queue.consumers > 0 ? [["Consumer capacity", `${Math.round(100 * queue.consumer_capacity)}%`]] : []),
       ...(queue.owner_pid_details ? [["Exclusive owner", linkTo(queue.owner_pid_details.name, "connections", queue.owner_pid_details.name)]] : []),
     ]));
-    waiting.update(queue);
-    traffic.update(queue);
     consumers.show(queue.consumer_details ?? []);
+    const past = await pendingPast;
+    waiting.update(queue, past);
+    traffic.update(queue, past);
     await Promise.all([holders.update(queue), federation.update(queue), drops.update(), publishers.update(), links.update()]);
   }
   return { node, update };

@@ -4,6 +4,7 @@ import { limitSection, PERMISSIONS, permissionSection, TOPIC_PERMISSIONS } from 
 import { ask, find, get, path } from "./api.js";
 import { lengths, range, rates } from "./chart.js";
 import { box, danger, facts, h, number, plural, stat, tag } from "./dom.js";
+import { pastOf } from "./past.js";
 import { upsert } from "./upsert.js";
 
 /** @typedef {{ name: string, description: string, tags: string[], default_queue_type: string }} Vhost */
@@ -108,7 +109,8 @@ export function view([name], _query, refresh) {
       ["Description", vhost.description || "none"], ["Tags", vhost.tags.length ? vhost.tags.map((text) => tag(text)) : "none"], ["Default queue type", vhost.default_queue_type],
       ["Deletion protection", vhost.protected_from_deletion ? "enabled" : "disabled"], ["Tracing", vhost.tracing ? "enabled" : "disabled"],
     ]));
-    for (const chart of charts) chart.update(vhost);
+    const past = await pastOf({ vhost: name });
+    for (const chart of charts) chart.update(vhost, past);
   }
   return { node, update };
 }

@@ -10,7 +10,8 @@ use leveret_cluster::ids::NodeId;
 use leveret_engine::command::Change;
 use leveret_engine::event::clients::{ClientInfo, ConsumerInfo};
 use leveret_engine::event::{EVENT_EXCHANGE, EVENT_VHOST, Event, EventMessage};
-use leveret_engine::{ConsumerSpec, HandOver, QueueId, QueueMeta, Topology};
+use leveret_engine::timeline::Note;
+use leveret_engine::{ConsumerSpec, HandOver, QueueId, QueueMeta, Timestamp, Topology};
 use leveret_frontend::ConnectionEnd;
 
 use crate::state::{ConnectionDetails, ConnectionHandle, NodeState, Peers, Turn, node_of_id};
@@ -98,6 +99,16 @@ impl Events {
             self.publish_client_event(handle, turn, |client| {
                 client.cancelled(&queue.name, spec, &queue.settings, hand_over)
             });
+        }
+    }
+
+    /// Notes a client's purge for the timeline.
+    pub(crate) fn purged(&self, by: &ConnectionHandle, queue: QueueId, n: u64, now: Timestamp) {
+        if let Some(queue) = self.state.queue_meta(queue) {
+            let client = by.details();
+            let note = Note::purged(n, now).about(Some(&queue.vhost), &queue.name);
+            let note = note.by(client.as_ref().map(|client| &client.connection.user));
+            self.state.timeline().note(note.on(Arc::clone(self.state.name())));
         }
     }
 

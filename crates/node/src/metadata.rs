@@ -20,6 +20,7 @@ use leveret_cluster::{
     TopologyOutcome,
 };
 use leveret_engine::command::Outcome;
+use leveret_engine::timeline::Note;
 use leveret_engine::topology::Rehearsal;
 use leveret_engine::{
     Applied, BindingSpec, BrokerError, Command, Timestamp, Topology, TopologyCommand,
@@ -381,6 +382,7 @@ impl MetadataApplier {
             let changes = changes.unwrap_or_default();
             for change in changes.iter().filter(|_| is_own) {
                 self.cluster_events.warn_of_two_replicas(change);
+                self.state.queues().churn().count(change);
             }
             changes.iter().for_each(|change| self.mirroring.note_change(change));
             let mut follow_ups: Vec<_> = changes
@@ -388,6 +390,14 @@ impl MetadataApplier {
                 .chain(repairs)
                 .filter_map(|change| self.changes.apply_change(change, command.actor(), now))
                 .collect();
+            if let Some(note) =
+                applied.as_ref().ok().and_then(|it| command.note(it, &topology, now))
+            {
+                // Every node notes a committed change, so the entry outlives the proposer.
+                let is_local = matches!(source, CommandSource::Local);
+                let node = is_local.then(|| Arc::clone(self.state.name()));
+                self.state.timeline().note(Note { node, ..note });
+            }
             let was_listened = self.events.is_listened();
             self.events.update(&topology);
             if is_own

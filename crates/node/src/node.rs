@@ -709,8 +709,7 @@ impl Node {
         self.alarms.peer_alarms()
     }
 
-    /// Announces that [`Node::take_cluster_events`] will be called, as for a webhook. Otherwise a
-    /// cluster event counts as sent once it is on the event exchange.
+    /// Makes cluster events stay pending until [`Node::take_cluster_events`] has them sent.
     pub fn expect_event_sender(&self) {
         self.cluster_events.expect_event_sender();
     }
@@ -771,6 +770,7 @@ impl Registry for Node {
         fn visibility_timeouts() -> u64;
         fn drops() -> Vec<DropTotal>;
         fn vhost_totals() -> HashMap<Arc<str>, VhostTotals>;
+        fn timeline() -> Arc<leveret_engine::timeline::Inbox>;
         fn replica_log(id: QueueId, now: Timestamp) -> Option<ReplicaLogView>;
         fn queue_flow(id: QueueId) -> Option<QueueFlow>;
         fn backlogs() -> Backlogs;

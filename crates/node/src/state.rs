@@ -35,6 +35,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use leveret_cluster::limits::Limits;
 use leveret_engine::drops::{DropCause, DroppedRuns};
 use leveret_engine::settings::DeliveryLimitRules;
+use leveret_engine::timeline::Inbox;
 use leveret_engine::topology::RouteVersions;
 use leveret_engine::{Confirm, QueueId, QueueMeta, Timestamp, Topology};
 use leveret_frontend::{ConnectionConfig, Event};
@@ -121,6 +122,7 @@ pub(crate) struct NodeState {
     timers: Timers,
     ids: Ids,
     link_watch: LinkWatch,
+    timeline: Arc<Inbox>,
     /// The runner for work that must not stall the other tasks of its thread.
     blocking_runner: OnceLock<fn(&mut dyn FnMut())>,
     /// The topology's routing version, readable without its lock.
@@ -164,6 +166,7 @@ impl NodeState {
             timers: Timers::default(),
             ids: Ids::new(membership),
             link_watch: LinkWatch::default(),
+            timeline: Arc::default(),
             lease_until: AtomicU64::new(0),
             n_interruptions: AtomicU64::new(0),
             disk: DiskProgress::default(),
@@ -283,6 +286,11 @@ impl NodeState {
     #[inline]
     pub(crate) fn ids(&self) -> &Ids {
         &self.ids
+    }
+
+    /// Returns the inbox of the timeline. Its lock is the last in the lock order.
+    pub(crate) fn timeline(&self) -> &Arc<Inbox> {
+        &self.timeline
     }
 
     /// Returns the flag for changes that concern shovels and federation links.

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use leveret_engine::auth::LoginCounts;
 use leveret_engine::drops::DropTotal;
+use leveret_engine::timeline::Inbox;
 use leveret_engine::view::traffic::Traffic;
 use leveret_engine::view::{
     AMQP_0_9_1, Backlogs, ChannelFlows, ChannelView, ConnectionView, ConsumerView,
@@ -182,7 +183,7 @@ impl Registry for NodeViews {
             let (counts, oldest) = {
                 let queue = cell.queue.lock();
                 add_delivered(&mut totals.delivered, &queue);
-                (queue.counts(), queue.oldest_ready())
+                (queue.counts(), queue.oldest_ready().filter(|_| !queue.is_stream()))
             };
             if !self.peers.leads(cell.id) {
                 continue;
@@ -247,6 +248,10 @@ impl Registry for NodeViews {
             messages: message_stats(&counters.messages),
         };
         by_vhost.map(|(vhost, counters)| (vhost, show(counters))).collect()
+    }
+
+    fn timeline(&self) -> Arc<Inbox> {
+        Arc::clone(self.state.timeline())
     }
 
     fn replica_log(&self, id: QueueId, now: Timestamp) -> Option<ReplicaLogView> {

@@ -18,6 +18,7 @@ use leveret_ctl::admin::AdminArgs;
 use leveret_ctl::cluster::ClusterArgs;
 use leveret_ctl::migrate::MigrateArgs;
 use leveret_ctl::plugins::PluginsArgs;
+use leveret_ctl::timeline::{HistoryArgs, TimelineArgs};
 use leveret_ctl::top::TopArgs;
 use leveret_ctl::verbs::{CtlArgs, ExchangeArgs, MessageArgs, QueueArgs};
 use leveret_doctor::DoctorArgs;
@@ -51,6 +52,8 @@ pub(crate) enum Command {
         command: ConfigCommand,
     },
     Top(TopArgs),
+    Timeline(TimelineArgs),
+    History(HistoryArgs),
     Queue(QueueArgs),
     Exchange(ExchangeArgs),
     Message(MessageArgs),

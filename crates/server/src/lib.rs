@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `cli` | parses the command line and dispatches to the daemon or a tool |
 //! | [`startup`] | starts, reloads and shuts down a broker, and runs its timers |
+//! | `history` | stores the timeline and the week's samples, and copies them to peers |
 //! | `links` | runs shovels and federation links, and connects them to the node |
 //! | `admin` | the management API's backend and the control socket's routes |
 //! | `cluster` | cluster membership, discovery and graceful stop |
@@ -32,6 +33,7 @@ mod cluster;
 pub mod config;
 #[cfg(test)]
 mod generated_docs;
+mod history;
 mod info;
 mod links;
 pub mod monitor;

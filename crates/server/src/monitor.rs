@@ -1,5 +1,6 @@
 //! Monitoring: resource alarms, logging, trace export and the event webhook.
 
+pub(crate) mod alarm_events;
 pub mod alarms;
 pub mod allocator;
 pub(crate) mod disk_usage;

@@ -27,6 +27,7 @@ use crate::cluster::mutual_tls::MutualTls;
 use crate::cluster::{Displacement, GracefulStop, Maintenance, MajorityWatch};
 use crate::config::Config;
 use crate::config::additions::Additions;
+use crate::history::HistoryService;
 use crate::links::LinkService;
 use crate::net::listener::accept::ConnectionSlots;
 use crate::net::tls::Acceptors;
@@ -84,6 +85,8 @@ pub struct Server {
     maintenance: Arc<Maintenance>,
     displacement: Arc<Displacement>,
     links: LinkService,
+    /// Set once the start has succeeded.
+    history: Option<Arc<HistoryService>>,
     /// The stores are declared before `data_dir`, so that they close before its lock is released.
     storage: Storage,
     raft: metadata::RaftHandle,
@@ -166,6 +169,9 @@ impl Server {
         self.node.flush_drop_log();
         if let Some(delivered) = self.node.delivered_before() {
             delivered::save(self.data_dir.path(), upto, delivered);
+        }
+        if let Some(history) = &self.history {
+            history.stop();
         }
         // Acknowledged metadata changes are on disk. Pending ones fail.
         self.raft.consensus.shutdown();

@@ -2,6 +2,7 @@
 //! the requests to it.
 
 use super::arguments::Invocation;
+use crate::target::MissingNodes;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use leveret_client::escape;
@@ -87,6 +88,7 @@ pub(super) fn is_not_found(error: &anyhow::Error) -> bool {
 pub(super) struct Endpoint {
     client: HttpClient,
     base: HttpUrl,
+    missing: MissingNodes,
 }
 
 impl Endpoint {
@@ -112,7 +114,8 @@ impl Endpoint {
             keep_alive: None,
             redirects: Redirects::SameRequest,
         };
-        Ok(Self { client: HttpClient::direct(&base, options)?, base })
+        let client = HttpClient::direct(&base, options)?;
+        Ok(Self { client, base, missing: MissingNodes::default() })
     }
 
     pub(super) fn host(&self) -> &str {
@@ -134,6 +137,7 @@ impl Endpoint {
         let response = http::send(request, crate::target::RESPONSE_BYTES_MAX).await;
         let address = self.base.as_url().authority();
         let response = response.with_context(|| format!("no response from {address}"))?;
+        self.missing.note(&format!("/api{path}"), &response.headers);
         if let Some(warning) = response.headers.get(leveret_management::WARNING) {
             let warning = String::from_utf8_lossy(warning.as_bytes());
             let _ = writeln!(std::io::stderr(), "warning: {}", escape::line(&warning));

@@ -22,10 +22,14 @@ pub(super) struct Snapshot {
     pub(super) rows: Vec<[String; 6]>,
     /// The number of objects, including those beyond [`ROWS_MAX`].
     total: u64,
+    /// The warning that names the nodes whose figures are missing.
+    pub(super) missing: Option<String>,
 }
 
 impl Snapshot {
     pub(super) async fn fetch(args: &TopArgs, (list, sort): (List, Sort)) -> anyhow::Result<Self> {
+        // Forget the nodes that a failed refresh has missed.
+        args.target.missing_nodes().take();
         let overview = args.target.get("/api/overview").await?;
         // A user without the `monitoring` tag cannot read the node, but can still list queues.
         let node = match read::<Overview>(&overview).node {
@@ -35,7 +39,8 @@ impl Snapshot {
             None => None,
         };
         let page = args.target.get(&list.path(args.vhost.as_deref(), sort, ROWS_MAX)).await?;
-        Ok(Self::new(&overview, &node.unwrap_or_default(), (list, sort), &page))
+        let missing = args.target.missing_nodes().take().map(|text| format!("WARNING: {text}"));
+        Ok(Self { missing, ..Self::new(&overview, &node.unwrap_or_default(), (list, sort), &page) })
     }
 
     pub(super) fn new(
@@ -48,13 +53,14 @@ impl Snapshot {
         let rows = page.items.iter().map(|item| list.cells(item)).collect();
         let (overview, node) =
             (read(&printable(overview)), node.is_object().then(|| read(&printable(node))));
-        Self { overview, node, list, sort, rows, total: page.filtered_count }
+        Self { overview, node, list, sort, rows, total: page.filtered_count, missing: None }
     }
 
     /// Returns the whole snapshot as lines of text.
     pub(super) fn text(&self) -> String {
         let alarm = self.alarm().map(|alarm| format!("   {alarm}")).unwrap_or_default();
         let mut lines = vec![self.title() + &alarm];
+        lines.extend(self.missing.clone());
         lines.extend(self.totals());
         lines.push(String::new());
         let rows = once(self.list.headers().map(str::to_owned)).chain(self.rows.iter().cloned());

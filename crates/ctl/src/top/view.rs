@@ -39,7 +39,7 @@ impl View {
         let figures = if self.problem.is_some() { Style::new().dim() } else { Style::new() };
         let problem = self.problem.as_ref().map(|it| format!("NOT CURRENT, retrying: {it}"));
         let mut summary = paragraph(&snapshot.title(), bold);
-        let alerts = problem.into_iter().chain(snapshot.alarm());
+        let alerts = problem.into_iter().chain(snapshot.missing.clone()).chain(snapshot.alarm());
         summary.extend(alerts.flat_map(|text| paragraph(&text, alert)));
         summary.extend(snapshot.totals().iter().flat_map(|text| paragraph(text, figures)));
         summary.push(Line::default());

@@ -7,6 +7,7 @@ use crate::body::{Fields, RequestBody};
 use crate::caller::Caller;
 use crate::counters;
 use crate::error::ApiError;
+use crate::history::Scope;
 use crate::json;
 use crate::list::{ListQuery, Row, Rows, write_json};
 use crate::samples::Subject;
@@ -20,6 +21,7 @@ use leveret_engine::settings::DeliveryLimitRules;
 use leveret_engine::{Permission, QueueCounts};
 
 use leveret_engine::queue_meta::QueueMeta;
+use leveret_engine::timeline::Note;
 use leveret_engine::topology::Topology;
 use leveret_engine::view::{DeleteConditions, LeaderView, QueueMetrics};
 use serde_json::Value;
@@ -76,7 +78,7 @@ fn to_api(app: &App, queue: &QueueMeta, query: &ListQuery) -> Queue {
             value.messages_details,
             value.messages_ready_details,
             value.messages_unacknowledged_details,
-        ] = stats::length_details(app, subject, query);
+        ] = stats::length_details(app, subject, Scope::Queue(&queue.vhost, &queue.name), query);
         let messages = counters::queue_messages(&queue_stats);
         value.message_stats = stats::of_messages(app, subject, &messages, query);
     }
@@ -424,6 +426,7 @@ pub(super) async fn purge(
     if let Some(node) = remote_leader(&app, &queue) {
         return app.forward(&node, &caller, &request, Vec::new()).await;
     }
-    app.propose.purge_queue(&vhost, &name).await?;
+    let n_purged = app.propose.purge_queue(&vhost, &name).await?;
+    app.note(&caller, &queue, Note::purged(n_purged, app.propose.now()));
     no_content()
 }

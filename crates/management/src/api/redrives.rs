@@ -22,6 +22,7 @@ use leveret_engine::auth::Resource;
 use leveret_engine::browse::MessageId;
 use leveret_engine::error::Permission;
 use leveret_engine::limits::NAME_BYTES_MAX;
+use leveret_engine::timeline::{Audience, Note};
 use leveret_engine::view::{
     JobDetails, JobScope, PutMessage, Redrive, RedriveFailure, RedriveState, RedriveView,
 };
@@ -138,6 +139,7 @@ pub(super) async fn start(
         return app.forward(&node, &caller, &request, fields.to_bytes()).await;
     }
     super::queues::check_leader(&app, &queue)?;
+    let note = job_note(&wanted, fields.text("action")?, app.propose.now());
     let is_plain = SCOPE_FIELDS.iter().all(|key| fields.get(key).is_none());
     let id = match find_workbench(&app) {
         Err(_) if is_plain => app.propose.redrive(wanted).ok_or_else(|| {
@@ -146,9 +148,23 @@ pub(super) async fn start(
         })?,
         workbench => workbench?.start(wanted, scope)?,
     };
+    if let Some(note) = note {
+        app.note(&caller, &queue, note);
+    }
     let all = app.propose.redrives();
     let view = all.iter().find(|view| view.id == id).map(|view| to_api(&app, view));
     Ok((StatusCode::ACCEPTED, axum::Json(view)).into_response())
+}
+
+/// Describes the start of a job for the timeline. Its filter tells of messages, and is left out.
+fn job_note(job: &Redrive, action: Option<&str>, now: Timestamp) -> Option<Note> {
+    let (event, what) = match (action, &job.to) {
+        _ if job.dry_run => return None,
+        (Some("delete"), _) => ("messages.deleted", "delete messages".into()),
+        (_, Some(to)) => ("messages.moved", format!("move messages to '{to}'")),
+        (_, None) => ("messages.moved", "redrive dead letters".into()),
+    };
+    Some(Note::new(event, Audience::Management, now, format!("started a job to {what}")))
 }
 
 const FIELDS: [&str; 9] =

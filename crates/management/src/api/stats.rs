@@ -3,6 +3,7 @@
 
 use super::App;
 use crate::counters::{self, CHURN_AT, DISK_AT, LENGTHS_AT, Lengths, N_PUBLISH_COUNTERS};
+use crate::history::Scope;
 use crate::list::ListQuery;
 use crate::samples::{Range, Subject};
 use crate::timestamp::rfc3339;
@@ -107,9 +108,13 @@ pub(super) fn of_lengths(
     lengths: Lengths,
     query: &ListQuery,
 ) -> QueueTotals {
+    let scope = match subject {
+        Subject::Vhost(name) => Scope::Vhosts(std::slice::from_ref(name)),
+        _ => Scope::Totals,
+    };
     let [messages, messages_ready, messages_unacknowledged] = lengths.values();
     let [messages_details, messages_ready_details, messages_unacknowledged_details] =
-        length_details(app, subject, query);
+        length_details(app, subject, scope, query);
     QueueTotals {
         messages,
         messages_ready,
@@ -120,13 +125,21 @@ pub(super) fn of_lengths(
     }
 }
 
-/// Returns the details of all, of the ready and of the unacknowledged messages.
+/// Returns the details of all, of the ready and of the unacknowledged messages. Samples from before
+/// this node's start are the peaks that the history has for `scope`.
 pub(super) fn length_details(
     app: &App,
     subject: &Subject,
+    scope: Scope<'_>,
     query: &ListQuery,
 ) -> [Option<Details>; 3] {
-    details(app, subject, LENGTHS_AT, query.ranges.lengths).map(Some)
+    let mut all = details(app, subject, LENGTHS_AT, query.ranges.lengths);
+    if query.ranges.lengths.is_some() {
+        // Each node reports its own part of a total, but a queue may have had another leader.
+        let node = (!matches!(scope, Scope::Queue(..))).then(|| app.node.name());
+        app.samples.recall_lengths(&mut all, node, scope);
+    }
+    all.map(Some)
 }
 
 /// Returns the churn counters of this node, with their rates.

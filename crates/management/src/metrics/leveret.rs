@@ -14,6 +14,7 @@ pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {
     // The per-object endpoint has already reported this family per queue, and skips it here.
     let age = age_seconds(totals.oldest_ready, state.propose.now());
     scrape.gauge(OLDEST_MESSAGE_AGE, "Age of the oldest ready message", age);
+    super::backlog::collect(state, totals, scrape);
     for (stage, name, help) in [
         (Stage::Queue, "leveret_queue_wait_seconds", "Time from enqueue to delivery (sampled)"),
         (

@@ -62,21 +62,27 @@ impl<'a> History<'a> {
         let newest = last - last % range.step_ms;
         let count = (range.age_ms / range.step_ms).min(SAMPLES_SHOWN_MAX);
         let times = (0..=count).map_while(|n| newest.checked_sub(n * range.step_ms));
-        let samples: Vec<(u64, u64)> =
-            times.map(|time| (time, self.at(time, index).unwrap_or(0))).collect();
-        let sum: f64 = samples.iter().map(|(_, value)| *value as f64).sum();
-        details.avg = Some(sum / samples.len().max(1) as f64);
-        if let (Some(&(last, now)), Some(&(first, then))) = (samples.first(), samples.last()) {
-            details.avg_rate = Some(per_second(now, then, last - first));
-        }
-        let shown = samples.iter().map(|&(timestamp, sample)| Sample { sample, timestamp });
-        details.samples = Some(shown.collect());
+        let sample =
+            |timestamp| Sample { sample: self.at(timestamp, index).unwrap_or(0), timestamp };
+        details.samples = Some(times.map(sample).collect());
+        set_averages(details);
         if range.with_oldest {
-            // Older samples are padding. The time is in a `timestamp` field, which a merge with the
-            // peers' responses does not sum.
+            // Older samples are padding. The time is in a `timestamp` field, which older nodes do
+            // not sum when they merge responses.
             let oldest = self.series.map_or(last, |series| series.since);
             details.leveret_oldest = Some(OldestSample { timestamp: oldest });
         }
+    }
+}
+
+/// Computes the averages from the samples.
+pub(super) fn set_averages(details: &mut Details) {
+    let Some(samples) = &details.samples else { return };
+    let sum: f64 = samples.iter().map(|it| it.sample as f64).sum();
+    details.avg = Some(sum / samples.len().max(1) as f64);
+    if let (Some(now), Some(then)) = (samples.first(), samples.last()) {
+        details.avg_rate =
+            Some(per_second(now.sample, then.sample, now.timestamp - then.timestamp));
     }
 }
 

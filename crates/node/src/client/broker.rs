@@ -584,6 +584,7 @@ impl Broker for NodeBroker<'_, '_> {
                 let purged = self.with_live_queue(queue, |queue, fx| Ok(queue.purge(fx)));
                 if let Some(Ok(n)) = purged {
                     log_purge(&self.services.state, self.handle, queue, n);
+                    self.services.events.purged(self.handle, queue, n, now);
                 }
                 Answer::Purged(purged.unwrap_or(Ok(0)))
             }

@@ -8,6 +8,7 @@ mod limiter;
 mod outbox;
 #[cfg(test)]
 mod tests;
+mod timeline;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,6 +25,7 @@ use parking_lot::Mutex;
 
 use self::limiter::{Limiter, Summary};
 use self::outbox::{Outbox, PER_CHANGE_MAX};
+use self::timeline::ChangeNotes;
 use super::Events;
 use crate::state::{NodeState, Peers, Turn};
 use crate::stats::Stats;
@@ -125,14 +127,21 @@ impl ClusterEvents {
         }
         self.stats.drops().record_stale_promotions(notices, at);
         let mut pending = Vec::new();
+        let mut notes = ChangeNotes::new(self.state.timeline(), cause, at);
         for (n, notice) in notices.iter().enumerate() {
             let (event, queue) = classify(notice, &self.peers.metadata());
             self.counts[event as usize].fetch_add(1, Ordering::Relaxed);
+            if let Some(queue) = queue.and_then(|id| self.state.queue_meta(id)) {
+                notes.add_queue(event, notice, &queue);
+            }
             let is_logged =
                 queue.is_none() || self.limiter.lock().admit(event, || cause.reason(notice));
             let is_sent = n < PER_CHANGE_MAX;
             let info = (is_logged || is_sent).then(|| self.describe(notice, cause)).flatten();
             let Some(info) = info else { continue };
+            if queue.is_none() {
+                notes.add_node(&info);
+            }
             if is_logged {
                 log(&info, queue.map(|queue| self.peers.epoch_of(queue).0));
             }
@@ -141,6 +150,7 @@ impl ClusterEvents {
                 pending.push(PendingClusterEvent { timed, notice: info });
             }
         }
+        notes.finish();
         let mut outbox = self.outbox.lock();
         outbox.dropped += notices.len().saturating_sub(PER_CHANGE_MAX) as u64;
         outbox.push(pending);

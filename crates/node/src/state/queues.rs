@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Poll;
 
 use leveret_cluster::ids::Epoch;
+use leveret_engine::command::Change;
 use leveret_engine::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use leveret_engine::settings::DeliveryLimitRules;
 use leveret_engine::view::{MessageStats, Totals};
@@ -128,7 +129,8 @@ impl QueueCell {
     }
 }
 
-/// Counters of queue declarations, creations and deletions.
+/// Counters of queue declarations, creations and deletions. Only the node that makes a change
+/// counts it, so that the sum over a cluster is right.
 #[derive(Default)]
 pub(crate) struct Churn {
     declared: AtomicU64,
@@ -139,6 +141,15 @@ pub(crate) struct Churn {
 impl Churn {
     pub(crate) fn declared(&self) {
         self.declared.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn count(&self, change: &Change) {
+        let counter = match change {
+            Change::QueueAdded(_) => &self.created,
+            Change::QueueRemoved(_) => &self.deleted,
+            _ => return,
+        };
+        counter.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn add_to(&self, totals: &mut Totals) {
@@ -193,7 +204,6 @@ impl QueueTable {
     }
 
     pub(crate) fn add(&self, meta: &QueueMeta, now: Timestamp) -> Arc<QueueCell> {
-        self.churn.created.fetch_add(1, Ordering::Relaxed);
         let cell = Arc::new(QueueCell::new(meta, self, now));
         self.cells.write().insert(meta.id, Arc::clone(&cell));
         self.usage.request(meta.id);
@@ -202,7 +212,6 @@ impl QueueTable {
     }
 
     pub(crate) fn remove(&self, id: QueueId) -> Option<Arc<QueueCell>> {
-        self.churn.deleted.fetch_add(1, Ordering::Relaxed);
         let mut cells = self.cells.write();
         let cell = cells.remove(&id)?;
         self.usage.request(id);

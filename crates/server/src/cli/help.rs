@@ -10,7 +10,10 @@ use std::fmt::Write as _;
 /// The tasks of `leveret --help` in display order, each with its commands.
 const TASKS: [(&str, &[&str]); 5] = [
     ("Run a broker", &["serve", "config"]),
-    ("Operate a running broker", &["top", "queue", "exchange", "message", "cluster", "ctl", "admin"]),
+    (
+        "Operate a running broker",
+        &["top", "timeline", "history", "queue", "exchange", "message", "cluster", "ctl", "admin"],
+    ),
     ("Back up and recover", &["backup", "restore", "check", "repair"]),
     ("Switch from RabbitMQ", &["doctor", "migrate"]),
     ("Other tools", &["perf", "completion"]),

@@ -59,6 +59,8 @@ pub fn run() -> ExitCode {
             .and_then(|()| migrate::run(options, local_host())),
         Command::Plugins(options) => plugins::run(&options),
         Command::Top(options) => top::run(options, local_host()),
+        Command::Timeline(options) => leveret_ctl::timeline::run(options, local_host()),
+        Command::History(options) => leveret_ctl::timeline::run_history(options, local_host()),
         Command::Completion { shell } => {
             // A closed pipe is not an error.
             let _ = std::io::stdout().write_all(&cli::completion(shell));

@@ -194,13 +194,14 @@ pub(super) fn former_peers(data_dir: &Path) -> Result<Vec<String>, MembershipFil
     }
 }
 
-/// Renames the stores so that the broker starts empty. Deleting them is left to the operator.
+/// Renames the stores and the history so that the broker starts empty. Deleting them is left to the
+/// operator.
 fn retire_stores(data_dir: &Path) -> Result<(), MembershipFileError> {
     let former = data_dir.join(FORMER);
     if former.exists() {
         fs::remove_file(&former).map_err(|error| failed(&former, &error))?;
     }
-    for name in [META, MESSAGES] {
+    for name in [META, MESSAGES, crate::config::data_files::HISTORY] {
         let from = data_dir.join(name);
         if !from.exists() {
             continue;

@@ -1,5 +1,5 @@
-//! Posts cluster events to the webhook in order, one JSON object each. An event is retried until it
-//! is accepted, another node has delivered it, or the retries run out.
+//! Posts cluster events and alarms to the webhook in order, one JSON object each. An event is
+//! retried until it is accepted, another node has delivered it, or the retries run out.
 
 use super::majority_event::MajorityEvent;
 use super::post::post;
@@ -9,6 +9,7 @@ use leveret_client::http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use leveret_client::http::{Redirects, Trust};
 use leveret_engine::Timestamp;
 use leveret_engine::event::cluster::ClusterEventInfo;
+use leveret_engine::timeline::Note;
 use leveret_node::{ClusterEventBatch, Node};
 use serde_json::{Value, json};
 use std::future::poll_fn;
@@ -110,9 +111,28 @@ pub(crate) async fn run(
     webhook: WebhookClient,
     node: Arc<Node>,
     majority: Receiver<MajorityEvent>,
+    alarms: Receiver<Note>,
 ) {
-    // The loss of the majority does not wait behind the events of thousands of queues.
-    tokio::join!(post_cluster_events(&webhook, &node), post_majority_events(&webhook, majority));
+    // Alarms and the loss of the majority do not wait behind the events of thousands of queues.
+    tokio::join!(
+        post_cluster_events(&webhook, &node),
+        post_majority_events(&webhook, majority),
+        post_alarms(&webhook, alarms),
+    );
+}
+
+async fn post_alarms(webhook: &WebhookClient, mut alarms: Receiver<Note>) {
+    loop {
+        match alarms.recv().await {
+            Ok(Note { event, node, names, at, detail, .. }) => {
+                let mut body = body(event, &node.unwrap_or_default(), None, at, &detail);
+                body["resource"] = names.first().map(|name| &**name).into();
+                webhook.deliver(&body, || true).await;
+            }
+            Err(RecvError::Lagged(dropped)) => warn_of_overflow(dropped),
+            Err(RecvError::Closed) => return,
+        }
+    }
 }
 
 async fn post_majority_events(webhook: &WebhookClient, mut events: Receiver<MajorityEvent>) {

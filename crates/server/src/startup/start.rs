@@ -20,7 +20,9 @@ use crate::config::additions::Additions;
 use crate::config::data_location::rabbitmq_nodes;
 use crate::config::formation::Formation;
 use crate::config::{Config, LdapTls};
+use crate::history::HistoryService;
 use crate::links::LinkService;
+use crate::monitor::alarm_events::AlarmEvents;
 use crate::monitor::alarms::Thresholds;
 use crate::monitor::resources;
 use crate::monitor::traces::{self, Exporter};
@@ -35,6 +37,7 @@ use axum::Router;
 use leveret_auth::Chain;
 use leveret_auth::oauth2::Keys;
 use leveret_ctl::control_api::AppState;
+use leveret_engine::view::Registry as _;
 use leveret_management::{PasswordHasher, State};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -88,7 +91,7 @@ impl Server {
     pub async fn start(config: Config) -> Result<Self, StartError> {
         let app = App::new(&config.node_name, AppState::Starting);
         let unread_data = rabbitmq_nodes::near(&config.data_dir);
-        Self::start_as(config, Additions::default(), unread_data, app).await
+        Box::pin(Self::start_as(config, Additions::default(), unread_data, app)).await
     }
 
     /// Like [`Server::start`], and reports its progress to `app`. The management API shows
@@ -146,7 +149,8 @@ impl Server {
 
         // Start the background tasks and import the definitions.
         server.set_backends(backends, &config, integrations.tokens.clone());
-        server.start_integrations(integrations);
+        let alarms = AlarmEvents::new(&config.node_name, server.node.timeline());
+        server.start_integrations(integrations, &alarms);
         server.start_lease_watch();
         let state = server.management_state(&config);
         definitions::load(&state, &config.definitions).await?;
@@ -155,12 +159,16 @@ impl Server {
             let reason = format!("cannot stop the links of the restored backup: {error}");
             StartError::Agreement(leveret_cluster::OpenError::Kept(reason))
         })?;
-        server.start_timers(&state);
+        let history =
+            HistoryService::open(server.data_dir.path(), &state, &server.node, &server.clock);
+        server.start_timers(&state, alarms);
 
         // Serve peers, clients and local commands.
-        server.serve_peers(&state);
+        server.serve_peers(&state, &history);
         server.serve_listeners(&config, bound, &state)?;
         server.links.start(&server.raft.consensus, server.maintenance.listeners());
+        history.start(&mut server.background);
+        server.history = Some(history);
         let routes = server.control_router(state, cluster, sources);
         drop(router.send_replace(routes.merge(app.router())));
         app.set_state(AppState::Running);
@@ -236,6 +244,7 @@ impl Server {
             maintenance,
             displacement: Arc::default(),
             links,
+            history: None,
             storage,
             raft,
             data_dir,
@@ -255,7 +264,8 @@ impl Server {
     }
 
     /// Starts the OAuth 2 key refresh, the trace export and the event webhook, if configured.
-    fn start_integrations(&mut self, Integrations { webhook, traces, tokens }: Integrations) {
+    fn start_integrations(&mut self, integrations: Integrations, alarms: &AlarmEvents) {
+        let Integrations { webhook, traces, tokens } = integrations;
         if let Some(keys) = tokens {
             self.live.tokens = Some(Arc::clone(&keys));
             let node = Arc::clone(&self.node);
@@ -267,8 +277,8 @@ impl Server {
         }
         if let Some(webhook) = webhook {
             self.node.expect_event_sender();
-            let majority = self.majority.subscribe();
-            self.background.spawn(webhook::run(webhook, Arc::clone(&self.node), majority));
+            let (majority, alarms) = (self.majority.subscribe(), alarms.subscribe());
+            self.background.spawn(webhook::run(webhook, Arc::clone(&self.node), majority, alarms));
         }
     }
 
@@ -314,20 +324,25 @@ impl Server {
 
     /// Starts rate sampling, the node's deadlines, paging, the resource alarms and the upkeep of
     /// maintenance mode.
-    fn start_timers(&mut self, state: &State) {
+    fn start_timers(&mut self, state: &State, alarms: AlarmEvents) {
         let (node, clock, config) = (&self.node, &self.clock, self.live.config.subscribe());
         let view = Arc::clone(&self.live.view);
         self.background.spawn(timers::samples(state.clone(), Arc::clone(clock)));
         self.background.spawn(timers::deadlines(Arc::clone(node), Arc::clone(clock)));
         self.background.spawn(paging(Arc::clone(node), config.clone()));
-        self.background.spawn(timers::alarms(Arc::clone(node), view, config));
+        self.background.spawn(timers::alarms(
+            Arc::clone(node),
+            view,
+            config,
+            (alarms, Arc::clone(clock)),
+        ));
         self.background.spawn(Arc::clone(&self.maintenance).run());
     }
 
-    /// Starts answering the management requests that peers forward.
-    fn serve_peers(&self, state: &State) {
+    /// Starts answering the management requests that peers forward, and receiving their history.
+    fn serve_peers(&self, state: &State, history: &Arc<HistoryService>) {
         if let Some(transport) = &self.transport {
-            let router = leveret_management::router(state.clone());
+            let router = leveret_management::router(state.clone()).merge(history.peer_router());
             let closing = self.closing.subscribe();
             transport.set_stream_handler(Arc::new(PeerHttpService { router, closing }));
         }

@@ -3,6 +3,7 @@
 use crate::admin::process_view::ProcessView;
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::monitor::alarm_events::AlarmEvents;
 use crate::monitor::alarms::{Alarms, Thresholds};
 use crate::monitor::resources::Readings;
 use crate::monitor::{allocator, resources};
@@ -61,6 +62,7 @@ pub(super) async fn alarms(
     node: Arc<Node>,
     view: Arc<ProcessView>,
     mut config: watch::Receiver<Arc<Config>>,
+    (mut events, clock): (AlarmEvents, Arc<Clock>),
 ) {
     let mut before = Alarms::default();
     loop {
@@ -69,6 +71,7 @@ pub(super) async fn alarms(
         let mut pause = allocator::purge_if_scarce(thresholds.memory);
         let alarms = check_alarms(&node, &view, thresholds);
         log_changes(before, alarms, &view, thresholds);
+        events.observe(alarms, (&view.readings(), thresholds), clock.now());
         before = alarms;
         let interval = config.borrow_and_update().resources.monitor_interval;
         let due = Duration::from_millis(thresholds.next_check_ms(&view.readings(), interval));

@@ -21,7 +21,7 @@ const NOT_OWNER: u32 = 0o077;
 const STICKY: u32 = 0o1000;
 
 /// The directories in a data directory. Repair and leaving a cluster add suffixes to these names.
-const OWN_DIRECTORIES: [&str; 3] = ["messages", "meta", "set-aside"];
+const OWN_DIRECTORIES: [&str; 5] = ["deduplication", "history", "messages", "meta", "set-aside"];
 
 /// The files in a data directory.
 const OWN_FILES: [&str; 10] = [

@@ -5,6 +5,7 @@ use super::{FORM, Route, delete, get, openapi, post, put, redirect_to_reference,
 use crate::api::links::{federation, shovels};
 use crate::api::missing::{drops, route_test, search};
 use crate::api::permitted;
+use crate::api::timeline::{self, HistoryQuery, TimelineQuery};
 use crate::api::traffic::{flows, publishers, tail};
 use crate::api::{
     bindings, connections, definitions, delayed, diagnosis, exchanges, health, limits, maintenance,
@@ -593,6 +594,12 @@ fn leveret() -> Vec<Route> {
         delete("/leveret/exchanges/{vhost}/{name}/delayed/{id}", delayed::cancel, Management,
             no_content(),
             "Cancels a delayed message."),
+        get("/leveret/timeline", timeline::entries, Management,
+            returns::<leveret_api::Timeline>().query::<TimelineQuery>(),
+            "Lists past [events](timeline.md#events) with their authors."),
+        get("/leveret/history", timeline::history, Management,
+            returns::<leveret_api::History>().query::<HistoryQuery>(),
+            "The [peaks](timeline.md#history) of queue lengths, rates and resources for a week."),
         put("/leveret/maintenance", maintenance::drain, Administrator, returns::<DrainReport>(),
             "Starts this node's [maintenance mode](#maintenance-mode)."),
         delete("/leveret/maintenance", maintenance::revive, Administrator, no_content(),

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use leveret_cluster::metadata::{ClusterCommand, Metadata, MetadataEvent, NodeState};
 
+const PLANNED_STOP: &str = "was drained and has stopped";
+
 /// The metadata change behind a batch of events.
 #[derive(Debug)]
 pub(crate) enum Cause {
@@ -25,7 +27,7 @@ impl Cause {
         let (id, what) = match command {
             C::Register { node, .. } => (node, "has started"),
             C::Fence { node, .. } => match metadata.node(*node).map(|it| it.state) {
-                Some(NodeState::Draining) => (node, "was drained and has stopped"),
+                Some(NodeState::Draining) => (node, PLANNED_STOP),
                 _ => (node, "is down"),
             },
             C::Unfence { node, .. } => (node, "responds again"),
@@ -40,6 +42,11 @@ impl Cause {
         };
         let name = metadata.node(*id).map(|node| Arc::clone(&node.name));
         Self::Node(name.unwrap_or_else(|| id.to_string().into()), what)
+    }
+
+    /// Returns whether a node has stopped after it was drained.
+    pub(super) fn is_planned_stop(&self) -> bool {
+        matches!(self, Self::Node(_, PLANNED_STOP))
     }
 
     /// Returns the name of the node that changed, if any.

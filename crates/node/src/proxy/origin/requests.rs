@@ -216,6 +216,7 @@ impl Requester {
             RequestKind::Purge { .. } => {
                 let n = self.executor.with_queue(&cell, turn, |queue, fx| queue.purge(fx));
                 log_purge(&self.state, &request.handle, request.queue, n);
+                self.events.purged(&request.handle, request.queue, n, now);
                 request.answer(Answer::Purged(Ok(n)));
             }
             // A transient queue moves only to a node that has synchronized with its leader, which
@@ -321,6 +322,7 @@ impl Requester {
             }
             (RequestKind::Purge { .. }, ProxyResponse::Purged(n)) => {
                 log_purge(&self.state, &request.handle, request.queue, n);
+                self.events.purged(&request.handle, queue, n, turn.now);
                 request.answer(Answer::Purged(Ok(n)))
             }
             (RequestKind::Apply { reply, .. }, ProxyResponse::Applied(outcome)) => {
