@@ -118,16 +118,17 @@ tests:
 
   - interval: 1m
     input_series:
-      - {series: 'leveret_queue_oldest_message_age_seconds{instance="a"}', values: 300x19 301x60}
+      - {series: 'leveret_queue_backlog_age_seconds{instance="a",vhost="shop",queue="jobs"}', values: 300x19 301x60}
+      - {series: 'leveret_queue_oldest_message_age_seconds{instance="a",vhost="shop",queue="parked"}', values: 9000x80}
     alert_rule_test:
       - {alertname: LeveretBacklog, eval_time: 24m, exp_alerts: []}
       - alertname: LeveretBacklog
         eval_time: 25m
         exp_alerts:
-          - exp_labels: {severity: warning, instance: a}
+          - exp_labels: {severity: warning, instance: a, vhost: shop, queue: jobs}
             exp_annotations:
-              summary: 'A message on a has waited for more than five minutes'
-              description: 'Find the queue with /metrics/detailed?family=queue_metrics, and run `leveret ctl explain_queue QUEUE`.'
+              summary: 'A message in jobs (vhost shop) has waited for more than five minutes'
+              description: '`leveret queue explain -p shop jobs` gives the reason.'
 
   - interval: 1m
     input_series:

@@ -74,12 +74,12 @@ groups:
           description: 'Run `leveret ctl explain_queue QUEUE` on their queues.'
 
       - alert: LeveretBacklog
-        expr: max without (vhost, queue) (leveret_queue_oldest_message_age_seconds) > 300
+        expr: leveret_queue_backlog_age_seconds > 300
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'A message on {{ $labels.instance }} has waited for more than five minutes'
-          description: 'Find the queue with /metrics/detailed?family=queue_metrics, and run `leveret ctl explain_queue QUEUE`.'
+          summary: 'A message in {{ $labels.queue }} (vhost {{ $labels.vhost }}) has waited for more than five minutes'
+          description: '`leveret queue explain -p {{ $labels.vhost }} {{ $labels.queue }}` gives the reason.'
 
       - alert: LeveretMessagesDropped
         expr: increase(leveret_messages_dropped_total{reason=~"dead_letter_.*|delayed_unroutable|delivery_limit|refused|corrupt"}[5m]) > 0
