@@ -46,7 +46,9 @@ pub use leveret_codec::{
 };
 pub use links::{LinkCounts, LinkId, LinkKind, LinkState, LinkView, Links};
 #[doc(hidden)]
-pub use protocols::{AMQP_0_9_1, ProtocolTotals};
+pub use protocols::{
+    AMQP_0_9_1, ProtocolLogins, ProtocolTotals, family, version_term, without_transport,
+};
 pub use redrive::{
     PutMessage, REDRIVE_FAILURES_KEPT, Redrive, RedriveFailure, RedriveState, RedriveView,
 };
@@ -147,6 +149,12 @@ pub trait Registry: Send + Sync {
     #[doc(hidden)]
     fn protocol_of(&self, _id: ConnectionId) -> Option<&'static str> {
         Some(AMQP_0_9_1)
+    }
+    /// Returns the login counters of AMQP 0-9-1, of HTTP and of each other protocol that has had a
+    /// login. The default is as for [`Self::protocol_of`].
+    #[doc(hidden)]
+    fn protocol_logins(&self) -> Vec<ProtocolLogins> {
+        self.login_counts().iter().map(ProtocolLogins::of).collect()
     }
     /// Returns the totals of AMQP 0-9-1 and of each other protocol that has had a connection, by
     /// name. The default is as for [`Self::protocol_of`].

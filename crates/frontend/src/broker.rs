@@ -22,7 +22,7 @@ use leveret_engine::{
 
 use crate::client::ClientState;
 use crate::error::ChannelException;
-use crate::info::FlowsInfo;
+use crate::info::{ConnectionInfo, FlowsInfo};
 
 /// The node's interface to one connection. No method blocks.
 ///
@@ -58,6 +58,13 @@ pub trait Broker {
     ) -> BoxFuture<'static, LoginResult> {
         Box::pin(std::future::ready(self.log_in(login, now).map_err(Into::into)))
     }
+
+    /// Names the connection's protocol with its version, such as `Web STOMP 1.2`, in place of
+    /// [`Protocol::NAME`](crate::Protocol::NAME), and makes `info` known before the turn ends. Call
+    /// it before [`authenticate`](Broker::authenticate), so that the login is counted and reported
+    /// under that name. Only the first name has an effect.
+    #[doc(hidden)]
+    fn identify(&mut self, _protocol: &'static str, _info: ConnectionInfo) {}
 
     /// Returns a waker that sends [`Answer::Noted`] to `channel`. The default suits a node without
     /// external backends, whose futures are always ready.

@@ -3,7 +3,6 @@
 //! A sample is an array of values, and the `*_AT` constants are offsets into it.
 
 use leveret_engine::QueueCounts;
-use leveret_engine::auth::LoginProtocol;
 use leveret_engine::view::{
     ChannelView, ConnectionView, ExchangeTotals, MessageStats, NodeView, QueueMetrics, Totals,
     VhostTotals,
@@ -34,14 +33,6 @@ const N_CHURN_COUNTERS: usize = 7;
 pub(crate) fn disk(node: &dyn NodeView) -> [u64; 2] {
     let store = node.store().unwrap_or_default();
     [store.groups, store.chunk_reads]
-}
-
-/// Returns RabbitMQ's name for a login protocol.
-pub(crate) fn login_protocol(protocol: LoginProtocol) -> &'static str {
-    match protocol {
-        LoginProtocol::Amqp => "amqp091",
-        LoginProtocol::Http => "http",
-    }
 }
 
 /// Returns the publish counters, followed by the delivery counters.

@@ -6,6 +6,7 @@ mod built_in;
 mod failures;
 mod passwords;
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
@@ -14,7 +15,7 @@ use leveret_engine::auth::{
     AuthBackends, Credentials, HashAlgorithm, InternalUsers, LoginCounts, LoginError,
     LoginProtocol, LoginRequest, LoginResult, PasswordHash, TokenValidator,
 };
-use leveret_engine::view::BoxFuture;
+use leveret_engine::view::{AMQP_0_9_1, BoxFuture, ProtocolLogins, family};
 use leveret_engine::{AuthError, PeerAddress, Timestamp, User};
 use parking_lot::Mutex;
 use tracing::warn;
@@ -51,6 +52,8 @@ struct Logins {
     failures_max: Option<u32>,
     amqp: Counts,
     http: Counts,
+    /// The other client protocols, by [`family`].
+    others: BTreeMap<&'static str, Counts>,
     failures: Failures,
 }
 
@@ -60,10 +63,19 @@ struct Counts {
     failed: u64,
 }
 
+/// A login, and the name of its connection's protocol. The released [`LoginProtocol`] has one
+/// variant for all messaging clients.
+#[derive(Clone, Copy)]
+struct Attempt<'a> {
+    login: &'a LoginRequest<'a>,
+    protocol: &'static str,
+}
+
 impl Logins {
-    fn counts(&mut self, protocol: LoginProtocol) -> &mut Counts {
-        match protocol {
-            LoginProtocol::Amqp => &mut self.amqp,
+    fn counts(&mut self, attempt: Attempt<'_>) -> &mut Counts {
+        match attempt.login.protocol {
+            LoginProtocol::Amqp if attempt.protocol == AMQP_0_9_1 => &mut self.amqp,
+            LoginProtocol::Amqp => self.others.entry(family(attempt.protocol)).or_default(),
             LoginProtocol::Http => &mut self.http,
         }
     }
@@ -71,14 +83,14 @@ impl Logins {
     /// Refuses a login whose key has failed too often.
     fn check_limit(
         &mut self,
-        login: &LoginRequest<'_>,
+        attempt: Attempt<'_>,
         key: FailureKey,
         now: Timestamp,
     ) -> Result<(), AuthError> {
         // Loopback is never blocked: all local clients share it, as do those behind a local proxy.
-        let max = self.failures_max.filter(|_| !login.loopback);
+        let max = self.failures_max.filter(|_| !attempt.login.loopback);
         if max.is_some_and(|max| self.failures.count(key, now) >= max) {
-            self.counts(login.protocol).failed += 1;
+            self.counts(attempt).failed += 1;
             return Err(AuthError::TooManyFailures);
         }
         Ok(())
@@ -88,13 +100,13 @@ impl Logins {
     /// reveal nothing.
     fn record(
         &mut self,
-        login: &LoginRequest<'_>,
+        attempt: Attempt<'_>,
         key: FailureKey,
         result: LoginResult,
         now: Timestamp,
     ) -> LoginResult {
-        self.check_limit(login, key, now)?;
-        let counts = self.counts(login.protocol);
+        self.check_limit(attempt, key, now)?;
+        let (login, counts) = (attempt.login, self.counts(attempt));
         *(if result.is_ok() { &mut counts.succeeded } else { &mut counts.failed }) += 1;
         if let (Err(LoginError::Refused(_)), Some(max)) = (&result, self.failures_max)
             && !login.loopback
@@ -133,6 +145,16 @@ impl Authenticator {
         login: &LoginRequest<'_>,
         now: Timestamp,
     ) -> BoxFuture<'static, LoginResult> {
+        self.authenticate_over(AMQP_0_9_1, login, now)
+    }
+
+    /// Like [`Self::authenticate`], and counts a client's login under the protocol `name`.
+    pub(crate) fn authenticate_over(
+        self: &Arc<Self>,
+        name: &'static str,
+        login: &LoginRequest<'_>,
+        now: Timestamp,
+    ) -> BoxFuture<'static, LoginResult> {
         let password = match login.proof {
             Credentials::Password(password) => Some(password.to_vec()),
             Credentials::Certificate => None,
@@ -147,7 +169,7 @@ impl Authenticator {
                 Some(chain) => &*chain.backends,
                 None => &built_in,
             };
-            this.attempt(backends, &login, now).await
+            this.attempt(backends, Attempt { login: &login, protocol: name }, now).await
         })
     }
 
@@ -162,7 +184,7 @@ impl Authenticator {
         now: Timestamp,
     ) -> Result<Arc<User>, AuthError> {
         let built_in = self.built_in(now);
-        let attempt = pin!(self.attempt(&built_in, login, now));
+        let attempt = pin!(self.attempt(&built_in, Attempt { login, protocol: AMQP_0_9_1 }, now));
         match attempt.poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(Ok(user)) => Ok(user),
             Poll::Ready(Err(LoginError::Refused(error))) => Err(error),
@@ -201,10 +223,22 @@ impl Authenticator {
         vec![of(LoginProtocol::Amqp, logins.amqp), of(LoginProtocol::Http, logins.http)]
     }
 
+    /// Like [`Self::login_counts`], with the protocols that the released type cannot name.
+    pub(crate) fn protocol_logins(&self) -> Vec<ProtocolLogins> {
+        let mut all: Vec<_> = self.login_counts().iter().map(ProtocolLogins::of).collect();
+        all.extend(self.logins.lock().others.iter().map(|(family, counts)| ProtocolLogins {
+            label: family.to_ascii_lowercase(),
+            succeeded: counts.succeeded,
+            failed: counts.failed,
+        }));
+        all
+    }
+
     /// Resets the login counters to zero.
     pub(crate) fn reset_login_counts(&self) {
         let mut logins = self.logins.lock();
         (logins.amqp, logins.http) = (Counts::default(), Counts::default());
+        logins.others.clear();
     }
 
     /// Sets the maximum number of failed logins per address, user and minute; `None` is unlimited.
@@ -227,29 +261,26 @@ impl Authenticator {
     async fn attempt(
         &self,
         backends: &dyn AuthBackends,
-        login: &LoginRequest<'_>,
+        attempt: Attempt<'_>,
         now: Timestamp,
     ) -> LoginResult {
-        let key = self.check_limit(login, now)?;
+        let (login, key) = (attempt.login, self.check_limit(attempt, now)?);
         let result = backends.log_in(login, self).await.and_then(|user| {
             let peer = PeerAddress { loopback: login.loopback };
             self.state.topology().read().check_loopback(&user, peer)?;
             Ok(user)
         });
-        self.logins.lock().record(login, key, result, now)
+        self.logins.lock().record(attempt, key, result, now)
     }
 
     /// Applies the limit on failed logins, and returns the key under which this one is counted.
-    fn check_limit(
-        &self,
-        login: &LoginRequest<'_>,
-        now: Timestamp,
-    ) -> Result<FailureKey, AuthError> {
+    fn check_limit(&self, attempt: Attempt<'_>, now: Timestamp) -> Result<FailureKey, AuthError> {
+        let login = attempt.login;
         // Clients with tokens often send the same name or none, so the token identifies them.
         let token = login.token().filter(|_| self.find(login.user).is_none());
         let mut logins = self.logins.lock();
         let key = logins.failures.key(login.ip(), token.unwrap_or(login.user));
-        logins.check_limit(login, key, now).map(|()| key)
+        logins.check_limit(attempt, key, now).map(|()| key)
     }
 
     fn built_in(&self, now: Timestamp) -> BuiltIn<'_> {
@@ -296,7 +327,14 @@ mod tests {
         let (protocol, proof) = (LoginProtocol::Amqp, Credentials::Password(b"pw"));
         let login = LoginRequest { protocol, user, proof, address: "192.0.2.1", loopback: false };
         let key = logins.failures.key(login.ip(), user);
-        logins.record(&login, key, result, Timestamp(1_000_000)).err()
+        logins
+            .record(
+                Attempt { login: &login, protocol: AMQP_0_9_1 },
+                key,
+                result,
+                Timestamp(1_000_000),
+            )
+            .err()
     }
 
     #[test]

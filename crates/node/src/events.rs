@@ -186,10 +186,10 @@ impl Events {
         turn: &mut Turn<'_>,
     ) {
         self.publish_client_event(handle, turn, |client| {
-            ClientInfo { user, vhost, ..*client }.logged_in()
+            ClientInfo { user, vhost, ..*client }.logged_in_over(handle.protocol())
         });
         self.publish_client_event(handle, turn, |client| {
-            ClientInfo { user, vhost, ..*client }.connected()
+            ClientInfo { user, vhost, ..*client }.connected_over(handle.protocol())
         });
     }
 
@@ -204,7 +204,7 @@ impl Events {
         let refused = matches!(end, ConnectionEnd::LoginRefused { .. });
         if let ConnectionEnd::LoginRefused { user, reason } = end {
             self.publish_client_event(handle, turn, |client| {
-                ClientInfo { user, ..*client }.login_refused(reason)
+                ClientInfo { user, ..*client }.login_refused_over(handle.protocol(), reason)
             });
         }
         if refused || was_open {

@@ -776,6 +776,7 @@ impl Registry for Node {
         fn backlogs() -> Backlogs;
         fn confirm_times() -> Distribution;
         fn protocol_of(id: ConnectionId) -> Option<&'static str>;
+        fn protocol_logins() -> Vec<leveret_engine::view::ProtocolLogins>;
         fn protocol_totals() -> Vec<ProtocolTotals>;
     }
 }

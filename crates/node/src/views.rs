@@ -17,8 +17,9 @@ use leveret_engine::timeline::Inbox;
 use leveret_engine::view::traffic::Traffic;
 use leveret_engine::view::{
     AMQP_0_9_1, Backlogs, ChannelFlows, ChannelView, ConnectionView, ConsumerView,
-    DelayedMessageView, Distribution, ExchangeTotals, MessageStats, MessageSummary, ProtocolTotals,
-    QueueFlow, QueueMetrics, Registry, ReplicaLogView, RoutedTotals, Totals, VhostTotals,
+    DelayedMessageView, Distribution, ExchangeTotals, MessageStats, MessageSummary, ProtocolLogins,
+    ProtocolTotals, QueueFlow, QueueMetrics, Registry, ReplicaLogView, RoutedTotals, Totals,
+    VhostTotals, without_transport,
 };
 use leveret_engine::{
     ConnectionId, DeathCount, QueueId, QueueResidence, Stage, Timestamp, Topology,
@@ -281,7 +282,11 @@ impl Registry for NodeViews {
     }
 
     fn protocol_of(&self, id: ConnectionId) -> Option<&'static str> {
-        self.state.connections().with(id, |handle| handle.protocol)
+        self.state.connections().with(id, ConnectionHandle::protocol)
+    }
+
+    fn protocol_logins(&self) -> Vec<ProtocolLogins> {
+        self.auth.protocol_logins()
     }
 
     fn protocol_totals(&self) -> Vec<ProtocolTotals> {
@@ -289,7 +294,7 @@ impl Registry for NodeViews {
         for handle in self.state.connections().all() {
             let details = handle.details();
             let channels = details.iter().flat_map(|details| &details.channels);
-            *publishers.entry(handle.protocol).or_default() +=
+            *publishers.entry(without_transport(handle.protocol())).or_default() +=
                 channels.filter(|channel| channel.counters.publish > 0).count() as u64;
         }
         let mut all = self.stats.connections().protocol_counters();

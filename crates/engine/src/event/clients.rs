@@ -8,6 +8,7 @@ use crate::queue::delivery::consumers::{ConsumerSpec, HandOver};
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use crate::topology::INTERNAL_USER;
+use crate::view::{AMQP_0_9_1, version_term};
 use leveret_codec::{Table, TableWriter, ValueView};
 use std::net::IpAddr;
 
@@ -51,20 +52,20 @@ impl ClientInfo<'_> {
         format!("{} -> {}", self.peer, self.local)
     }
 
-    fn put_login(&self, headers: &mut TableWriter<'_>) {
+    fn put_login(&self, protocol: &str, headers: &mut TableWriter<'_>) {
         headers.string("connection_type", "network");
         headers.string("name", self.user);
         headers.string("connection_name", self.name());
-        self.put_endpoints(headers);
+        self.put_endpoints(protocol, headers);
     }
 
-    fn put_endpoints(&self, headers: &mut TableWriter<'_>) {
+    fn put_endpoints(&self, protocol: &str, headers: &mut TableWriter<'_>) {
         let ((peer_host, peer_port), (host, _)) =
             (split_host_port(self.peer), split_host_port(self.local));
         headers.string("peer_host", host_term(peer_host));
         headers.long("peer_port", peer_port);
         headers.string("host", host_term(host));
-        headers.string("protocol", "{0,9,1}");
+        headers.string("protocol", version_term(protocol));
         headers.string("auth_mechanism", self.mechanism);
         headers.bool("ssl", self.tls);
     }
@@ -76,14 +77,28 @@ impl ClientInfo<'_> {
     /// Builds the event for a successful login.
     #[must_use]
     pub fn logged_in(&self) -> Event {
-        Event::new("user.authentication.success", |headers| self.put_login(headers))
+        self.logged_in_over(AMQP_0_9_1)
+    }
+
+    /// Like [`Self::logged_in`], for the protocol with this name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn logged_in_over(&self, protocol: &str) -> Event {
+        Event::new("user.authentication.success", |headers| self.put_login(protocol, headers))
     }
 
     /// Builds the event for a failed login.
     #[must_use]
     pub fn login_refused(&self, reason: &str) -> Event {
+        self.login_refused_over(AMQP_0_9_1, reason)
+    }
+
+    /// Like [`Self::login_refused`], for the protocol with this name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn login_refused_over(&self, protocol: &str, reason: &str) -> Event {
         Event::new("user.authentication.failure", |headers| {
-            self.put_login(headers);
+            self.put_login(protocol, headers);
             // rabbitmq: an Erlang string, which is a list of characters
             let error = format!("user '{}' - {reason}", self.user);
             headers.array("error", |list| {
@@ -97,10 +112,17 @@ impl ClientInfo<'_> {
     /// Builds the event for a connection that has opened its vhost.
     #[must_use]
     pub fn connected(&self) -> Event {
+        self.connected_over(AMQP_0_9_1)
+    }
+
+    /// Like [`Self::connected`], for the protocol with this name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn connected_over(&self, protocol: &str) -> Event {
         Event::new("connection.created", |headers| {
             headers.string("type", "network");
             headers.string("name", self.name());
-            self.put_endpoints(headers);
+            self.put_endpoints(protocol, headers);
             headers.long("port", split_host_port(self.local).1);
             headers.string("user", self.user);
             headers.string("vhost", self.vhost);

@@ -4,7 +4,6 @@
 use super::{ApiResult, App, no_content, reply};
 use crate::aggregate::ApiRequest;
 use crate::caller::Caller;
-use crate::counters::login_protocol;
 use crate::error::ApiError;
 use crate::list::ListQuery;
 use crate::memory::Memory;
@@ -16,8 +15,8 @@ use base64::engine::general_purpose::STANDARD;
 use leveret_api::{
     DeprecatedFeature, EtsMemory, FeatureFlag, LoginAttempts, LoginForm, NodeMemory, Session, Token,
 };
-use leveret_engine::auth::LoginCounts;
 use leveret_engine::topology::Topology;
+use leveret_engine::view::ProtocolLogins;
 
 /// The RabbitMQ 3.13 feature flags that leveret reports. They cannot be disabled.
 const FEATURE_FLAGS: [&str; 22] = [
@@ -229,13 +228,13 @@ pub(super) async fn login_attempts(
 ) -> ApiResult {
     caller.require_monitoring()?;
     app.check_local_node(&name)?;
-    let to_api = |counts: &LoginCounts| LoginAttempts {
-        protocol: login_protocol(counts.protocol).to_owned(),
+    let to_api = |counts: &ProtocolLogins| LoginAttempts {
+        protocol: counts.label.clone(),
         auth_attempts: counts.succeeded + counts.failed,
         auth_attempts_failed: counts.failed,
         auth_attempts_succeeded: counts.succeeded,
     };
-    query.reply(move |_| app.registry.login_counts().iter().map(to_api).collect()).await
+    query.reply(move |_| app.registry.protocol_logins().iter().map(to_api).collect()).await
 }
 
 /// Returns an empty list: attempts are not tracked by source, which is also RabbitMQ's default.

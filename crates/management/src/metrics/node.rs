@@ -5,8 +5,7 @@ use super::collector::labels;
 use super::definition::{Kind, Metric};
 use super::scrape::Scrape;
 use crate::State;
-use crate::counters::login_protocol;
-use leveret_engine::auth::LoginCounts;
+use leveret_engine::view::ProtocolLogins;
 use leveret_engine::view::{Alarm, RaftView, Resources, StoreView, Totals};
 
 const CHURN: [Metric<Totals>; 7] = [
@@ -78,7 +77,7 @@ const DISK: [Metric<StoreView>; 8] = [
     ),
 ];
 
-const LOGINS: [Metric<LoginCounts>; 3] = [
+const LOGINS: [Metric<ProtocolLogins>; 3] = [
     Metric::counter("auth_attempts_total", "Total number of authentication attempts", |l| {
         l.succeeded + l.failed
     }),
@@ -153,8 +152,8 @@ pub(super) fn collect(state: &State, selection: &Selection, totals: &Totals, scr
         scrape.object(&DISK, &state.node.store().unwrap_or_default());
     }
     if selection.has("auth_attempt_metrics") {
-        let logins = state.registry.login_counts();
-        let label = |one: &LoginCounts| labels(&[("protocol", login_protocol(one.protocol))]);
+        let logins = state.registry.protocol_logins();
+        let label = |one: &ProtocolLogins| labels(&[("protocol", &one.label)]);
         let labels: Vec<_> = logins.iter().map(label).collect();
         scrape.objects(&LOGINS, &logins, Some(&labels));
     }

@@ -349,7 +349,11 @@ impl Broker for NodeBroker<'_, '_> {
         login: &LoginRequest<'_>,
         now: Timestamp,
     ) -> BoxFuture<'static, LoginResult> {
-        self.services.auth.authenticate(login, now)
+        self.services.auth.authenticate_over(self.handle.protocol(), login, now)
+    }
+
+    fn identify(&mut self, protocol: &'static str, info: leveret_frontend::ConnectionInfo) {
+        self.handle.identify(protocol, info);
     }
 
     fn waker(&self, channel: ChannelKey) -> Waker {

@@ -252,6 +252,12 @@ impl<P: Protocol> ClientSession<P> {
         &mut self.connection
     }
 
+    /// Returns the name of the connection's protocol, with its version once that is known.
+    #[doc(hidden)]
+    pub fn protocol_name(&self) -> &'static str {
+        self.handle.protocol()
+    }
+
     /// Returns the bytes to write to the socket.
     pub fn output(&mut self) -> &mut Output {
         &mut self.out

@@ -24,7 +24,9 @@ const INFO_AGE_MS: u64 = 1000;
 pub(crate) struct ConnectionHandle {
     pub(crate) id: ConnectionId,
     /// The [`Protocol::NAME`].
-    pub(crate) protocol: &'static str,
+    protocol: &'static str,
+    /// The name with the version that the client has chosen, if the protocol has several.
+    version: OnceLock<&'static str>,
     pub(crate) mailbox: Mailbox,
     pub(crate) endpoints: Endpoints,
     /// The size of its unconfirmed publishes to remote or replicated queues.
@@ -121,6 +123,7 @@ impl ConnectionHandle {
         Self {
             id,
             protocol,
+            version: OnceLock::new(),
             mailbox: Mailbox::default(),
             endpoints,
             unconfirmed: UnconfirmedBytes::default(),
@@ -130,6 +133,19 @@ impl ConnectionHandle {
             retries: AtomicBool::new(false),
             report: Mutex::default(),
         }
+    }
+
+    /// Returns the name of the connection's protocol, with its version once that is known.
+    pub(crate) fn protocol(&self) -> &'static str {
+        self.version.get().copied().unwrap_or(self.protocol)
+    }
+
+    /// Records the protocol's name and the details of a connection that has no channel yet.
+    pub(crate) fn identify(&self, protocol: &'static str, connection: ConnectionInfo) {
+        self.version.get_or_init(|| protocol);
+        let details = ConnectionDetails { connection, channels: Vec::new() };
+        let mut report = self.report.lock();
+        (report.details, report.state) = (Some(Arc::new(details)), None);
     }
 
     /// Records the vhost that the connection has opened.

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use leveret_engine::view::without_transport;
 use leveret_frontend::{ConnectionCounters, MessageCounters};
 use parking_lot::Mutex;
 
@@ -60,7 +61,11 @@ impl ConnectionTotals {
         if let Some(vhost) = handle.vhost() {
             self.vhosts.lock().entry(vhost).or_default().add(counted);
         }
-        self.protocols.lock().entry(handle.protocol).or_default().add(&counted.0.messages);
+        self.protocols
+            .lock()
+            .entry(without_transport(handle.protocol()))
+            .or_default()
+            .add(&counted.0.messages);
         let mut totals = self.node.lock();
         totals.connections_closed += 1;
         totals.add(counted);
@@ -79,7 +84,10 @@ impl ConnectionTotals {
     pub(crate) fn protocol_counters(&self) -> BTreeMap<&'static str, MessageCounters> {
         let mut totals = self.protocols.lock().clone();
         for handle in self.state.connections().all() {
-            totals.entry(handle.protocol).or_default().add(&handle.counters().0.messages);
+            totals
+                .entry(without_transport(handle.protocol()))
+                .or_default()
+                .add(&handle.counters().0.messages);
         }
         totals
     }
