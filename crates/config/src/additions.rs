@@ -5,7 +5,8 @@
 //! one table, which [`split`] then divides between the two types.
 
 use super::sign_on::WebOAuth;
-use super::{Config, LdapTls};
+use super::websocket::{WebListener, WebStomp};
+use super::{Config, LdapTls, Secret};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
@@ -21,6 +22,10 @@ pub struct Additions {
     pub ignore_rabbitmq_data: bool,
     pub management: Management,
     pub auth: Auth,
+    /// STOMP over WebSocket, which is RabbitMQ's plugin `rabbitmq_web_stomp`.
+    pub web_stomp: WebStomp,
+    /// MQTT over WebSocket, which is RabbitMQ's plugin `rabbitmq_web_mqtt`.
+    pub web_mqtt: WebListener,
 }
 
 /// The newer keys of `[auth]`.
@@ -51,6 +56,11 @@ impl Additions {
     pub fn shown_with(&self, config: &Config) -> Result<Json, toml::ser::Error> {
         let mut masked = self.clone();
         masked.management.oauth.redact();
+        let secrets =
+            [&mut masked.web_stomp.listener.tls.password, &mut masked.web_mqtt.tls.password];
+        for secret in secrets.into_iter().filter(|secret| !secret.0.is_empty()) {
+            *secret = Secret("***".to_owned());
+        }
         let mut shown = Json::Null;
         for part in [serde_json::to_value(config.without_secrets()), serde_json::to_value(masked)] {
             append(&mut shown, part.map_err(<toml::ser::Error as serde::ser::Error>::custom)?);
@@ -76,6 +86,14 @@ fn append(whole: &mut Json, part: Json) {
 /// Returns the keys of [`Additions`] with their defaults.
 pub(super) fn defaults() -> Table {
     Table::try_from(Additions::default()).unwrap_or_default()
+}
+
+/// Like [`defaults`], with an example value for each optional key.
+pub(super) fn examples() -> Table {
+    let mut example = Additions::default();
+    super::tls::set_example(&mut example.web_stomp.listener.tls);
+    super::tls::set_example(&mut example.web_mqtt.tls);
+    Table::try_from(example).unwrap_or_default()
 }
 
 /// Deserialises a whole configuration.

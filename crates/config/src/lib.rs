@@ -8,6 +8,7 @@
 //! | [`environment`], [`layout`], `rabbitmq` | read RabbitMQ's variables and files |
 //! | [`erlang`] | parses Erlang terms |
 //! | [`plugins`] | RabbitMQ's plugins and their support |
+//! | `protocols`, [`websocket`] | the listeners of the client protocols that are plugins in RabbitMQ |
 //! | [`data_location`], [`data_files`] | find the data directory, and name its contents |
 //! | [`formation`] | translates RabbitMQ's peer discovery |
 //! | [`topology`], [`vhost_defaults`], [`definitions`] | the objects that a broker starts with |
@@ -42,6 +43,7 @@ mod new_vhosts;
 mod oauth2;
 mod password_hashing;
 pub mod plugins;
+mod protocols;
 mod rabbitmq;
 pub mod reference;
 mod renamed;
@@ -54,6 +56,7 @@ mod traces;
 mod unsupported;
 pub mod values;
 pub mod vhost_defaults;
+pub mod websocket;
 
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

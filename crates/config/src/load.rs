@@ -12,7 +12,9 @@ use super::formation::NODE_TIMEOUT_MS_MIN;
 use super::layout::is_rabbitmq_file;
 use super::toml_error;
 use super::unsupported::{Unenforced, Unsupported};
-use super::{CertLoginFrom, Cluster, ClusterTls, Config, Tls, Verify, aliases, plugins, rabbitmq};
+use super::{
+    CertLoginFrom, Cluster, ClusterTls, Config, Tls, Verify, aliases, plugins, protocols, rabbitmq,
+};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
@@ -173,6 +175,7 @@ impl Merged {
         warnings.extend(plugins::warning(&plugins));
         warnings.extend(unsupported.check(&config)?);
         validate(&config)?;
+        super::websocket::validate(&config, &additions)?;
         warnings.extend(check_parts(&config, &additions)?);
         Ok(Validated { config, additions, warnings, unread_data: self.unread_data })
     }
@@ -234,6 +237,9 @@ pub fn merge_layers(
     merge(&mut table, variables);
     warnings.extend(overlay_environment(&mut table, environment, &known, &mut unsupported)?);
     overlay_flags(&mut table, flags);
+    let plugins = plugins::enabled(&rabbitmq, files, &mut warnings);
+    protocols::open_default_listeners(&mut table, &plugins);
+    unsupported.retain(|key| !protocols::is_of_closed_protocol(key, &table));
     let names_data_dir = table.contains_key("data_dir");
     let (mut config, additions) = additions::split(table).map_err(|source| {
         ConfigError::Unusable { key: "configuration", reason: toml_error::describe(&source) }
@@ -257,7 +263,6 @@ pub fn merge_layers(
     if names_issuer && !config.auth.oauth2.verify_issuer {
         warnings.push(UNCHECKED_ISSUER.to_owned());
     }
-    let plugins = plugins::enabled(&rabbitmq, files, &mut warnings);
     unsupported.scan(&rabbitmq);
     let without_effect = read.without_effect;
     Ok(Merged {
@@ -385,7 +390,7 @@ pub(crate) fn known_keys() -> Table {
     };
     super::tls::set_examples(&mut example);
     let mut known = Table::try_from(example).unwrap_or_default();
-    merge(&mut known, additions::defaults());
+    merge(&mut known, additions::examples());
     known
 }
 

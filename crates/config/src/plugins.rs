@@ -31,7 +31,7 @@ pub fn parse_names(list: &str) -> impl Iterator<Item = String> {
     names.filter(|name| !name.is_empty()).map(str::to_ascii_lowercase)
 }
 
-/// Returns the enabled plugins. They change no behaviour, so an invalid file is only a warning.
+/// Returns the enabled plugins. They only open listeners, so an invalid file is only a warning.
 pub(super) fn enabled(
     environment: &Environment,
     files: &Files,

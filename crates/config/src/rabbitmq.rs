@@ -22,6 +22,7 @@ mod shovels;
 mod sign_on;
 mod terms;
 mod tls;
+mod websocket;
 
 use super::environment::Environment;
 use super::environment::arguments::{self, Argument};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// The entry of `crl_sources` that stands for a certificate's CRL distribution points.
 pub const CRL_SOURCE_HTTP: &str = "http";
 
-/// The `[amqp.tls]`, `[management.tls]` and `[prometheus.tls]` sections.
+/// The TLS settings of one kind of listener, such as `[amqp.tls]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ListenerTls {
@@ -126,19 +126,19 @@ pub enum TlsService {
 /// The full names of a section's keys, for errors.
 #[derive(Debug)]
 pub struct KeyNames {
-    listen: &'static str,
+    pub(super) listen: &'static str,
     /// The start of all the section's keys.
     pub prefix: &'static str,
-    certfile: &'static str,
-    keyfile: &'static str,
+    pub(super) certfile: &'static str,
+    pub(super) keyfile: &'static str,
     pub password: &'static str,
-    cacertfile: &'static str,
-    fail_if_no_peer_cert: &'static str,
-    versions: &'static str,
-    ciphers: &'static str,
+    pub(super) cacertfile: &'static str,
+    pub(super) fail_if_no_peer_cert: &'static str,
+    pub(super) versions: &'static str,
+    pub(super) ciphers: &'static str,
     pub crl_sources: &'static str,
     /// The prefix of the same settings in `rabbitmq.conf`.
-    rabbitmq: &'static str,
+    pub(super) rabbitmq: &'static str,
 }
 
 macro_rules! key_names {
@@ -158,6 +158,7 @@ macro_rules! key_names {
         }
     };
 }
+pub(super) use key_names;
 
 impl TlsService {
     pub const ALL: [Self; 3] = [Self::Amqp, Self::Management, Self::Prometheus];
@@ -261,7 +262,7 @@ impl<'a> TlsSettings<'a> {
         ConfigError::Unusable { key, reason }
     }
 
-    fn validate(self) -> Result<(), ConfigError> {
+    pub(super) fn validate(self) -> Result<(), ConfigError> {
         let KeyNames { certfile, cacertfile, .. } = self.names;
         let unusable = |key, setting: &str, reason: &str| Err(self.unusable(key, setting, reason));
         if self.certfile().is_none() {
@@ -295,11 +296,16 @@ pub(super) fn validate(config: &Config) -> Result<(), ConfigError> {
 /// Gives each optional key of the listeners an example value of its type.
 pub(super) fn set_examples(config: &mut Config) {
     for tls in [&mut config.amqp.tls, &mut config.management.tls, &mut config.prometheus.tls] {
-        for file in [&mut tls.certfile, &mut tls.keyfile, &mut tls.cacertfile] {
-            *file = Some(PathBuf::new());
-        }
-        tls.verify = Some(Verify::VerifyNone);
-        tls.fail_if_no_peer_cert = Some(false);
+        set_example(tls);
     }
     config.amqp.cert_login_san.kind = Some(SanType::Dns);
+}
+
+/// Gives each optional key of one listener an example value of its type.
+pub(super) fn set_example(tls: &mut ListenerTls) {
+    for file in [&mut tls.certfile, &mut tls.keyfile, &mut tls.cacertfile] {
+        *file = Some(PathBuf::new());
+    }
+    tls.verify = Some(Verify::VerifyNone);
+    tls.fail_if_no_peer_cert = Some(false);
 }

@@ -49,6 +49,11 @@ impl Unsupported {
         self.restrictions.extend(restrictions);
     }
 
+    /// Keeps only the restrictions whose name passes `keep`.
+    pub(super) fn retain(&mut self, keep: impl Fn(&str) -> bool) {
+        self.restrictions.retain(|found| keep(&found.name));
+    }
+
     /// Examines a variable that has leveret's prefix but names no key.
     pub(super) fn add_unknown_variable(&mut self, name: &str, value: &str, nearest: Option<&str>) {
         if variables::is_misspelt_restriction(name, value, nearest) {

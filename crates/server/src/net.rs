@@ -1,4 +1,4 @@
-//! Sockets: AMQP and HTTP listeners, the task of each client connection, and TLS.
+//! Sockets: client and HTTP listeners, the task of each client connection, TLS and WebSocket.
 
 pub(crate) mod connection_log;
 pub mod connection_task;
@@ -11,5 +11,6 @@ pub mod listener;
 pub mod proxy;
 mod send_timer;
 pub mod tls;
+pub(crate) mod websocket;
 pub(crate) mod workers;
 mod write_timeout;

@@ -4,6 +4,7 @@
 use super::auth::{self, AuthKeys};
 use super::oauth2::{self, OAuth2Keys};
 use super::tls::{self, TlsKeys};
+use super::websocket::{self, WebKeys};
 use super::{Translated, new_vhosts, sign_on};
 use crate::load::{leaf, parse_variable, put};
 use crate::{additions, toml_error};
@@ -131,7 +132,7 @@ pub(super) fn known_keys_like(words: &[&str]) -> Vec<String> {
         parts.collect::<Vec<_>>().join(".")
     };
     let same = DIRECT.iter().map(|(key, _)| *key);
-    let tls = tls::patterns().map(|pattern| filled(&pattern));
+    let tls = tls::patterns().chain(websocket::common_keys()).map(|pattern| filled(&pattern));
     let converted = CONVERTED.into_iter().chain(auth::KEYS).chain(oauth2::COMMON_KEYS);
     let converted = converted.chain(sign_on::COMMON_KEYS);
     tls.chain(same.chain(converted).chain(without_effect()).map(filled)).collect()
@@ -153,19 +154,19 @@ pub(crate) fn matches_pattern(pattern: &str, words: &[&str]) -> bool {
 
 /// A listener whose IP address and port are set by separate keys.
 #[derive(Debug, Default)]
-struct ListenerParts {
-    ip: Option<String>,
-    port: Option<String>,
+pub(super) struct ListenerParts {
+    pub(super) ip: Option<String>,
+    pub(super) port: Option<String>,
     /// Whether another key enables the listener, with the default address.
     is_implied: bool,
 }
 
 impl ListenerParts {
-    fn is_given(&self) -> bool {
+    pub(super) fn is_given(&self) -> bool {
         self.ip.is_some() || self.port.is_some() || self.is_implied
     }
 
-    fn address(&self, port: &str) -> Value {
+    pub(super) fn address(&self, port: &str) -> Value {
         let port = self.port.as_deref().unwrap_or(port);
         let text = match self.ip.as_deref() {
             None => format!("*:{port}"),
@@ -194,6 +195,7 @@ pub(super) struct Translator {
     console_level: bool,
     oauth2: OAuth2Keys,
     auth: AuthKeys,
+    web: WebKeys,
 }
 
 impl Translator {
@@ -212,6 +214,7 @@ impl Translator {
             console_level: false,
             oauth2: OAuth2Keys::default(),
             auth: AuthKeys::default(),
+            web: WebKeys::default(),
         }
     }
 
@@ -223,6 +226,9 @@ impl Translator {
     pub(super) fn add(&mut self, words: &[&str], value: &str) -> Result<bool, String> {
         if self.oauth2.add(words, value)? || sign_on::add(&mut self.translated.table, words, value)?
         {
+            return Ok(true);
+        }
+        if self.web.add(&mut self.translated.table, &self.known, words, value)? {
             return Ok(true);
         }
         let key_path = words.join(".");
@@ -269,12 +275,7 @@ impl Translator {
     }
 
     fn push(&mut self, path: &str, value: &str) {
-        let mut list = match leaf(&self.translated.table, path) {
-            Some(Value::Array(list)) => list.clone(),
-            _ => Vec::new(),
-        };
-        list.push(Value::String(value.to_owned()));
-        put(&mut self.translated.table, path, Value::Array(list));
+        push(&mut self.translated.table, path, value);
     }
 
     /// Starts a list as empty, replacing its default.
@@ -436,6 +437,7 @@ impl Translator {
                 put(table, &format!("{section}.listen"), listen);
             }
         }
+        self.web.finish(table);
         self.tls.finish(table);
         self.auth.finish(&mut self.translated.table);
         self.translated
@@ -468,12 +470,22 @@ pub(super) fn assign(
     Ok(())
 }
 
+/// Appends an item to a list.
+pub(super) fn push(table: &mut Table, path: &str, value: &str) {
+    let mut list = match leaf(table, path) {
+        Some(Value::Array(list)) => list.clone(),
+        _ => Vec::new(),
+    };
+    list.push(Value::String(value.to_owned()));
+    put(table, path, Value::Array(list));
+}
+
 fn listen_path(kind: &str) -> &'static str {
     if kind == "ssl" { "amqp.tls_listen" } else { "amqp.listen" }
 }
 
 /// Converts a listener value: a port, or an address and port. IPv6 addresses need no brackets.
-fn address(value: &str) -> String {
+pub(super) fn address(value: &str) -> String {
     match value.rsplit_once(':') {
         None => format!("*:{value}"),
         Some((host, port)) if host.contains(':') && !host.starts_with('[') => {
@@ -483,7 +495,7 @@ fn address(value: &str) -> String {
     }
 }
 
-fn expect_none(value: &str) -> Result<(), String> {
+pub(super) fn expect_none(value: &str) -> Result<(), String> {
     if value == "none" { Ok(()) } else { Err(format!("expected none, found {value}")) }
 }
 

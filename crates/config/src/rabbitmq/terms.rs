@@ -16,7 +16,7 @@ use crate::erlang::Term;
 pub(super) const HAS_CODE: &str = "leveret does not run Erlang code; write the value itself";
 
 /// The applications with settings that can matter, and the prefix of their keys.
-const APPLICATIONS: [(&str, &str); 10] = [
+const APPLICATIONS: &[(&str, &str)] = &[
     ("rabbit", ""),
     ("rabbitmq_auth_backend_cache", "auth_cache."),
     ("rabbitmq_auth_backend_http", "auth_http."),
@@ -27,10 +27,12 @@ const APPLICATIONS: [(&str, &str); 10] = [
     ("rabbitmq_prometheus", "prometheus."),
     ("rabbitmq_trust_store", "trust_store."),
     ("rabbitmq_web_dispatch", "http_dispatch."),
+    ("rabbitmq_web_mqtt", "web_mqtt."),
+    ("rabbitmq_web_stomp", "web_stomp."),
 ];
 
 /// The settings whose key is not their name after the application's prefix.
-const RENAMED: [(&str, &str); 29] = [
+const RENAMED: &[(&str, &str)] = &[
     ("auth_http.ssl_hostname_verification", "auth_http.ssl_options.hostname_verification"),
     ("auth_ldap.pool_size", "auth_ldap.connection_pool_size"),
     ("auth_ldap.resource_access_query", "auth_ldap.queries.resource_access"),
@@ -60,6 +62,12 @@ const RENAMED: [(&str, &str); 29] = [
     ("ssl_listeners", "listeners.ssl"),
     ("stream_queues_enabled", "queue_types.stream.enabled"),
     ("tcp_listeners", "listeners.tcp"),
+    ("web_mqtt.cowboy_ws_opts", "web_mqtt.ws_opts"),
+    ("web_mqtt.ssl_config", "web_mqtt.ssl"),
+    ("web_mqtt.tcp_config", "web_mqtt.tcp"),
+    ("web_stomp.cowboy_ws_opts", "web_stomp.ws_opts"),
+    ("web_stomp.ssl_config", "web_stomp.ssl"),
+    ("web_stomp.tcp_config", "web_stomp.tcp"),
 ];
 
 /// The keys below `auth_oauth2` that make up the setting `key_config`.

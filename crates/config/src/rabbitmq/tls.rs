@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 use toml::{Table, Value};
 
 /// The key prefix of each listener, and its section.
-const LISTENERS: [(&str, &str); 4] = [
+const LISTENERS: [(&str, &str); 6] = [
     ("management.listener.ssl_opts.", "management.tls"),
     ("management.ssl.", "management.tls"),
     ("prometheus.ssl.", "prometheus.tls"),
     ("ssl_options.", AMQP),
+    ("web_mqtt.ssl.", "web_mqtt.tls"),
+    ("web_stomp.ssl.", "web_stomp.tls"),
 ];
 
 const AMQP: &str = "amqp.tls";
@@ -90,6 +92,10 @@ impl TlsKeys {
         };
         let own = |name: &str| format!("{section}.{name}");
         match name.split('.').collect::<Vec<_>>().as_slice() {
+            // These keys sort after `ssl_options`, whose files they must not replace.
+            ["cacertfile" | "certfile" | "keyfile"] if section.starts_with("web_") => {
+                set(&own(name), value)
+            }
             ["cacertfile" | "certfile" | "keyfile"] => {
                 if section != AMQP {
                     set(&own(name), value)?;
@@ -144,14 +150,15 @@ impl TlsKeys {
         let verifies_peer = |table: &Table, section: &str| {
             leaf(table, &format!("{section}.verify")).and_then(Value::as_str) == Some("verify_peer")
         };
-        for section in ["management", "prometheus"] {
+        for section in ["management", "prometheus", "web_mqtt", "web_stomp"] {
             let is_enabled = leaf(table, &format!("{section}.tls_listen")).is_some();
             if is_enabled && verifies_peer(table, "tls") {
                 put_default(table, &format!("{section}.tls.verify"), "verify_none".into());
             }
         }
         // rabbitmq: since Erlang 26, verify_peer demands a certificate by default
-        for section in ["tls", "management.tls", "prometheus.tls"] {
+        for section in ["tls", "management.tls", "prometheus.tls", "web_mqtt.tls", "web_stomp.tls"]
+        {
             if verifies_peer(table, section) {
                 put_default(table, &format!("{section}.fail_if_no_peer_cert"), true.into());
             }

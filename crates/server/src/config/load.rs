@@ -4,7 +4,7 @@
 use super::additions::Additions;
 use super::files::Files;
 use super::tls::{TlsService, TlsSettings};
-use super::{Config, shovels};
+use super::{Config, shovels, websocket};
 use leveret_tls::suites::{self, SuitesError};
 use std::path::Path;
 
@@ -38,6 +38,8 @@ pub(crate) fn check_parts(
 ) -> Result<Vec<String>, ConfigError> {
     let mut enabled = TlsService::ALL.into_iter().filter(|service| service.is_enabled(config));
     enabled.try_for_each(|service| check_suites(service.settings(config)))?;
+    let mut web = websocket::tls_settings(config, additions);
+    web.try_for_each(check_suites)?;
     shovels::validate(config)?;
     leveret_auth::check_settings(config, additions)
 }

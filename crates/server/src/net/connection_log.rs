@@ -13,6 +13,7 @@
 //! for further fields.
 
 use super::connection_task::{End, Peer};
+use leveret_engine::view::AMQP_0_9_1;
 use leveret_frontend::{ConnectionEnd, ConnectionState, Protocol};
 use tracing::field::Empty;
 use tracing::{Span, debug, error, info, info_span, warn};
@@ -61,14 +62,15 @@ impl SpanFields {
     }
 }
 
-/// Logs that the connection is open.
-pub(super) fn log_open<P: Protocol>(peer: &Peer, protocol: &P) {
+/// Logs that the connection is open. The line names any protocol but AMQP 0-9-1.
+pub(super) fn log_open<P: Protocol>(peer: &Peer, protocol: &P, name: &str) {
     let client = protocol.info();
     info!(
         client = %peer.remote,
         user = &*client.user,
         vhost = &*client.vhost,
         name = client.user_provided_name.as_deref().unwrap_or_default(),
+        protocol = (name != AMQP_0_9_1).then_some(name),
         "connection open"
     );
 }
@@ -104,6 +106,9 @@ pub(super) fn log_end<P: Protocol>(peer: &Peer, protocol: &P, end: &End) {
             warn!(%client, "closed: the client stopped reading (see amqp.send_timeout)");
         }
         (End::Io(cause), _) => warn!(%client, %cause, "connection lost"),
+        (End::Closed | End::Eof, _) if P::NAME != AMQP_0_9_1 => {
+            warn!(%client, "client closed the socket without DISCONNECT");
+        }
         (End::Closed | End::Eof, _) => {
             warn!(%client, "client closed the socket without connection.close")
         }

@@ -113,6 +113,21 @@ impl Transport for TcpStream {
 
 impl Transport for DuplexStream {}
 
+#[doc(hidden)]
+impl Transport for Box<dyn Transport> {
+    fn look(&self, room: &mut [u8]) -> Option<usize> {
+        (**self).look(room)
+    }
+
+    fn write_now(&mut self, slices: &[IoSlice<'_>]) -> Option<usize> {
+        (**self).write_now(slices)
+    }
+
+    fn is_drained(&self) -> bool {
+        (**self).is_drained()
+    }
+}
+
 impl Transport for Socket {
     fn look(&self, room: &mut [u8]) -> Option<usize> {
         read_directly(self.io(), room)
@@ -310,7 +325,7 @@ impl<P: Protocol, S: Transport> Task<P, S> {
             }
             if self.handshake.is_some() && self.session.is_open() {
                 self.handshake = None;
-                log_open(peer, self.session.protocol());
+                log_open(peer, self.session.protocol(), self.session.protocol_name());
             }
             if self.session.is_closed() && self.poll_close(cx, now) {
                 return Poll::Ready(End::Closed);

@@ -24,7 +24,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The bytes examined at once. Most headers fit.
 const PEEK_BYTES: usize = 512;
 
-/// The PROXY protocol settings of one kind of listener. They follow reloads.
+/// The PROXY protocol settings of one kind of listener.
 #[derive(Clone, Default)]
 pub(crate) enum Proxies {
     /// The listener never expects a header.
@@ -34,6 +34,9 @@ pub(crate) enum Proxies {
     Amqp(watch::Receiver<Arc<Config>>),
     /// The `management` section applies.
     Management(watch::Receiver<Arc<Config>>),
+    /// A header is required from these networks, or from all if there are none. It takes a restart
+    /// to change that.
+    Required(Arc<[Network]>),
 }
 
 /// The treatment of a new connection.
@@ -77,6 +80,7 @@ impl Proxies {
         };
         match self {
             Self::Never => Admission::Direct,
+            Self::Required(trusted) => decide(true, trusted),
             Self::Amqp(config) => {
                 let amqp = &config.borrow().amqp;
                 decide(amqp.proxy_protocol, &amqp.trusted_proxies)

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConnection;
 
-pub(crate) use acceptors::{Acceptors, ClientAcceptor, ClientTls};
+pub(crate) use acceptors::{Acceptors, ClientAcceptor, ClientTls, TlsSection};
 pub use certificate::PeerCertificate;
 pub use leveret_tls::TlsError;
 

@@ -7,17 +7,21 @@ use crate::config::Config;
 use crate::config::additions::Additions;
 use crate::net::connection_task::Context;
 use crate::net::http;
-use crate::net::listener::{self, Bound, accept, address};
+use crate::net::listener::{self, Bound, ListenError, accept, address};
 use crate::net::proxy::Proxies;
-use crate::net::tls::{Acceptors, ClientTls, TlsError};
+use crate::net::tls::{Acceptors, Certificates, ClientTls, TlsError};
 use crate::net::workers::Workers;
 use axum::Router;
 use axum::response::Redirect;
 use axum::routing::get;
 use leveret_auth::oauth2::sign_on;
+use leveret_engine::view::BoxFuture;
 use leveret_management::State;
 use leveret_management::sign_on::SignOn;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use tokio::net::TcpListener;
+use tokio::task::AbortHandle;
 
 /// A listener that is bound but not yet listening.
 pub(super) struct BoundListener {
@@ -34,7 +38,8 @@ impl BoundListener {
 /// Loads the certificates and keys of all TLS listeners.
 pub(crate) fn load_tls(config: &Config, additions: &Additions) -> Result<Acceptors, TlsError> {
     let listeners = ListenerKind::configured(config, additions);
-    Acceptors::load_for(config, &listeners.filter_map(|(kind, _)| kind.tls()).collect::<Vec<_>>())
+    let needed: Vec<_> = listeners.filter_map(|(kind, _)| kind.tls()).collect();
+    Acceptors::load_sections(config, additions, &needed)
 }
 
 /// Binds the addresses of all listeners.
@@ -67,6 +72,7 @@ impl Server {
         let sign_on = sign_on::Plan::new(config, &self.live.additions.management.oauth)
             .start(Arc::clone(&self.clock) as _);
         let (api, metrics) = (api_router(config, state, sign_on), metrics_router(config, state));
+        let mut protocols = BTreeMap::new();
         for BoundListener { kind, socket } in listeners {
             let failed = |source| StartError::Listen { key: kind.key(), source };
             let backlog = config.amqp.backlog;
@@ -74,23 +80,16 @@ impl Server {
             let closing = self.closing.subscribe();
             match kind.role() {
                 Role::Clients(accept_all) => {
-                    let config = Some(self.live.config.subscribe());
-                    let acceptor = accept::Acceptor {
-                        proxies: Proxies::Amqp(self.live.config.subscribe()),
-                        tls: tls.map(|certificates| ClientTls { certificates, config }),
-                        slots: self.slots.clone(),
-                        context: Arc::clone(&context),
-                        workers: workers.clone(),
-                    };
-                    let additions = Additions::clone(&self.live.additions);
-                    let serve = move |socket| accept_all(acceptor.clone(), socket, &additions);
-                    let run = self.maintenance.listeners().attach(socket, backlog, serve);
-                    let (run, links_started) = (run.map_err(failed)?, self.links.started());
-                    // Clients wait in the backlog meanwhile.
-                    self.accepting.spawn(async move {
-                        links_started.await;
-                        run.await;
-                    })
+                    let acceptor = self.acceptor(tls, &context, &workers);
+                    let serve = move |socket| accept_all(acceptor.clone(), socket);
+                    self.serve_clients(socket, backlog, serve).map_err(failed)?
+                }
+                Role::Protocol(settings) => {
+                    let acceptor = self.acceptor(tls, &context, &workers);
+                    let shared = protocols.entry(kind.service());
+                    let listener = shared.or_insert_with(|| settings(&self.live.additions)).clone();
+                    let serve = move |socket| listener.run(acceptor.clone(), socket);
+                    self.serve_clients(socket, backlog, serve).map_err(failed)?
                 }
                 Role::Management => {
                     let socket = socket.listen(backlog).map_err(failed)?;
@@ -105,6 +104,38 @@ impl Server {
             };
         }
         Ok(())
+    }
+
+    fn acceptor(
+        &self,
+        tls: Option<Certificates>,
+        context: &Arc<Context>,
+        workers: &Workers,
+    ) -> accept::Acceptor {
+        let config = Some(self.live.config.subscribe());
+        accept::Acceptor {
+            proxies: Proxies::Amqp(self.live.config.subscribe()),
+            tls: tls.map(|certificates| ClientTls { certificates, config }),
+            slots: self.slots.clone(),
+            context: Arc::clone(context),
+            workers: workers.clone(),
+        }
+    }
+
+    /// Runs a client listener, which the maintenance mode closes and opens.
+    fn serve_clients(
+        &mut self,
+        socket: Bound,
+        backlog: u32,
+        serve: impl Fn(TcpListener) -> BoxFuture<'static, ()> + Send + Sync + 'static,
+    ) -> Result<AbortHandle, ListenError> {
+        let run = self.maintenance.listeners().attach(socket, backlog, serve)?;
+        let links_started = self.links.started();
+        // Clients wait in the backlog meanwhile.
+        Ok(self.accepting.spawn(async move {
+            links_started.await;
+            run.await;
+        }))
     }
 }
 

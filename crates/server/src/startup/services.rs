@@ -1,13 +1,15 @@
 //! The table of the services that listen on TCP ports. Binding, serving, the banner,
 //! `leveret config check` and the listeners of the HTTP API all follow it.
 //!
-//! A client protocol is one row, with `Role::Clients`. It shares the connection slots,
-//! the maintenance mode and the settings of `[amqp]` for the backlog and the PROXY protocol.
+//! A further client protocol is a row with `Role::Protocol`, and another one for WebSocket. It
+//! shares the connection slots, the maintenance mode and the backlog of `[amqp]`.
 
 use crate::config::Config;
 use crate::config::additions::Additions;
 use crate::config::tls::TlsService;
 use crate::net::listener::accept::Acceptor;
+use crate::net::listener::protocol::ProtocolListener;
+use crate::net::tls::TlsSection;
 use leveret_engine::view::{BoxFuture, ListenerView};
 use leveret_protocol::Connection;
 use std::net::SocketAddr;
@@ -17,14 +19,14 @@ use tokio::net::TcpListener;
 static SERVICES: &[Service] = &[
     Service {
         title: "AMQP",
-        role: Role::Clients(|acceptor, listener, _| {
+        role: Role::Clients(|acceptor, listener| {
             Box::pin(acceptor.run(listener, |_: &mut Connection| {}))
         }),
         addresses: |config, _| [&config.amqp.listen, &config.amqp.tls_listen],
         keys: ["amqp.listen", "amqp.tls_listen"],
         names: ["amqp", "amqp/ssl"],
         schemes: ["amqp", "amqps"],
-        tls: TlsService::Amqp,
+        tls: TlsSection::Of(TlsService::Amqp),
     },
     Service {
         title: "management",
@@ -33,7 +35,7 @@ static SERVICES: &[Service] = &[
         keys: ["management.listen", "management.tls_listen"],
         names: ["http", "https"],
         schemes: ["http", "https"],
-        tls: TlsService::Management,
+        tls: TlsSection::Of(TlsService::Management),
     },
     Service {
         title: "metrics",
@@ -42,7 +44,7 @@ static SERVICES: &[Service] = &[
         keys: ["prometheus.listen", "prometheus.tls_listen"],
         names: ["http/prometheus", "https/prometheus"],
         schemes: ["http", "https"],
-        tls: TlsService::Prometheus,
+        tls: TlsSection::Of(TlsService::Prometheus),
     },
 ];
 
@@ -58,15 +60,16 @@ struct Service {
     names: [&'static str; 2],
     schemes: [&'static str; 2],
     /// The section with the TLS settings. Several services may share one.
-    tls: TlsService,
+    tls: TlsSection,
 }
 
 /// The way in which a service handles its connections.
 #[derive(Clone, Copy)]
 pub(crate) enum Role {
-    /// They are messaging clients, which this accept loop serves. It passes the protocol's own
-    /// section of the configuration to each new connection.
-    Clients(fn(Acceptor, TcpListener, &Additions) -> BoxFuture<'static, ()>),
+    /// They are AMQP 0-9-1 clients, which this accept loop serves.
+    Clients(fn(Acceptor, TcpListener) -> BoxFuture<'static, ()>),
+    /// They are clients of another protocol. The function is called once per service.
+    Protocol(fn(&Additions) -> ProtocolListener),
     Management,
     Metrics,
 }
@@ -96,6 +99,11 @@ impl ListenerKind {
         self.service.role
     }
 
+    /// Returns a name that the service's listeners with and without TLS share.
+    pub(super) fn service(self) -> &'static str {
+        self.service.title
+    }
+
     /// Returns the configuration key of the addresses.
     pub(crate) fn key(self) -> &'static str {
         self.pick(self.service.keys)
@@ -116,7 +124,7 @@ impl ListenerKind {
     }
 
     /// Returns the section with the TLS settings, or `None` without TLS.
-    pub(crate) fn tls(self) -> Option<TlsService> {
+    pub(crate) fn tls(self) -> Option<TlsSection> {
         self.is_tls.then_some(self.service.tls)
     }
 

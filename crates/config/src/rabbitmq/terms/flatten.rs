@@ -142,9 +142,11 @@ fn listeners(key: &[&str], term: &Term) -> Converted {
         _ => scalar(item),
     };
     match (key, term) {
-        (["listeners", _], List(items)) if items.is_empty() => one("", "none"),
-        (["prometheus", "tcp"], List(items)) if items.is_empty() => one("listener", "none"),
-        (["listeners", _], _) => {
+        ([.., "listeners", _], List(items)) if items.is_empty() => one("", "none"),
+        (["prometheus" | "web_mqtt" | "web_stomp", "tcp"], List(items)) if items.is_empty() => {
+            one("listener", "none")
+        }
+        ([.., "listeners", _], _) => {
             expect(numbered(term, listener), "expected a list of ports or {Address, Port}")
         }
         ([.., "ip"] | ["distribution", "listener", "interface"], _) => one("", &address(term)?),

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_rustls::server::TlsStream;
 use tracing::{debug, error, warn};
 
 /// The pause when file descriptors are exhausted: long enough for some to be closed, and short
@@ -134,6 +135,20 @@ pub(crate) trait Configure<P>: Fn(&mut P) + Clone + Send + Sync + 'static {}
 
 impl<P, F: Fn(&mut P) + Clone + Send + Sync + 'static> Configure<P> for F {}
 
+/// Starts the task of an accepted stream, which holds the slot until it ends.
+pub(super) trait Spawn:
+    Fn(&Acceptor, TcpStream, Peer, OwnedSemaphorePermit) -> io::Result<()> + Send + Sync + 'static
+{
+}
+
+impl<F> Spawn for F where
+    F: Fn(&Acceptor, TcpStream, Peer, OwnedSemaphorePermit) -> io::Result<()>
+        + Send
+        + Sync
+        + 'static
+{
+}
+
 /// The settings and resources of a client listener.
 #[derive(Clone)]
 pub(crate) struct Acceptor {
@@ -145,17 +160,25 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    /// Accepts clients that speak protocol `P` until the future is dropped, which closes the
-    /// listener at once. The loop runs on the workers, so a new client wakes only one thread.
+    /// Accepts clients that speak protocol `P`; see [`Self::run_with`].
     pub(crate) async fn run<P: Protocol + Send + 'static>(
         self,
         listener: TcpListener,
         configure: impl Configure<P>,
     ) {
+        let spawn = move |acceptor: &Self, stream, peer, slot| {
+            acceptor.spawn(stream, peer, slot, configure.clone())
+        };
+        self.run_with(listener, spawn).await;
+    }
+
+    /// Accepts clients until the future is dropped, which closes the listener at once. The loop
+    /// runs on the workers, so a new client wakes only one thread.
+    pub(super) async fn run_with(self, listener: TcpListener, spawn: impl Spawn) {
         let workers = self.workers.clone();
         let task = listener.into_std().and_then(|listener| {
             let listener = mio::net::TcpListener::from_std(listener);
-            workers.spawn(listener, |listener| self.accept_all(listener, configure))
+            workers.spawn(listener, |listener| self.accept_all(listener, spawn))
         });
         match task {
             Ok(task) => {
@@ -166,19 +189,18 @@ impl Acceptor {
         }
     }
 
-    async fn accept_all<P: Protocol + Send + 'static>(
-        self,
-        listener: Socket<mio::net::TcpListener>,
-        configure: impl Configure<P>,
-    ) {
+    async fn accept_all(self, listener: Socket<mio::net::TcpListener>, spawn: impl Spawn) {
         let port = listener.io().local_addr().map_or(0, |address| address.port());
         let mut exhausted = false;
         let mut last_full_warning = None;
         for n in 1_u64.. {
             let Some(slot) = self.slots.acquire(port, &mut last_full_warning).await else { return };
             let accepted = listener.accept().await;
-            let spawn = |(stream, remote)| self.spawn(stream, remote, slot, configure.clone());
-            match accepted.and_then(spawn) {
+            let start = |(stream, remote)| {
+                let peer = prepare(&stream, remote)?;
+                spawn(&self, stream, peer, slot)
+            };
+            match accepted.and_then(start) {
                 Ok(()) => exhausted = false,
                 Err(error) if is_exhausted(&error) => {
                     if !exhausted {
@@ -203,17 +225,13 @@ impl Acceptor {
     fn spawn<P: Protocol + Send + 'static>(
         &self,
         stream: TcpStream,
-        remote: SocketAddr,
+        peer: Peer,
         slot: OwnedSemaphorePermit,
         configure: impl Configure<P>,
     ) -> io::Result<()> {
-        let local = stream.local_addr()?;
-        if let Err(error) = socket::prepare(&stream) {
-            debug!(%remote, %error, "cannot set socket options");
-        }
-        let peer = Peer { remote: unmapped(remote), local: unmapped(local), tls: None };
         let tls = self.tls.as_ref().map(ClientTls::current);
-        let (admission, context) = (self.proxies.admission(remote.ip()), Arc::clone(&self.context));
+        let (admission, context) =
+            (self.proxies.admission(peer.remote.ip()), Arc::clone(&self.context));
         let serve = |mut stream| async move {
             let _slot = slot;
             let Some(peer) = admission.client(&mut stream, peer).await else { return };
@@ -227,6 +245,15 @@ impl Acceptor {
         };
         self.workers.spawn(stream, serve).map(drop)
     }
+}
+
+/// Sets the options of an accepted stream, and returns its endpoints.
+fn prepare(stream: &TcpStream, remote: SocketAddr) -> io::Result<Peer> {
+    let local = stream.local_addr()?;
+    if let Err(error) = socket::prepare(stream) {
+        debug!(%remote, %error, "cannot set socket options");
+    }
+    Ok(Peer { remote: unmapped(remote), local: unmapped(local), tls: None })
 }
 
 fn is_exhausted(error: &io::Error) -> bool {
@@ -250,6 +277,17 @@ async fn serve_tls<P: Protocol>(
     context: Arc<Context>,
     configure: impl Configure<P>,
 ) {
+    if let Some(stream) = accept_tls(stream, &mut peer, tls).await {
+        connection_task::serve_configured(stream, peer, context, configure).await;
+    }
+}
+
+/// Performs the TLS handshake and adds its details to `peer`. A failure is logged.
+pub(super) async fn accept_tls(
+    stream: Socket,
+    peer: &mut Peer,
+    tls: ClientAcceptor,
+) -> Option<TlsStream<Socket>> {
     match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, tls.acceptor.rustls.accept(stream)).await {
         Ok(Ok(stream)) => {
             let mut session = tls.session_info(stream.get_ref().1);
@@ -258,14 +296,14 @@ async fn serve_tls<P: Protocol>(
                 (session.protocol, session.cipher) = (forwarded.protocol, forwarded.cipher);
             }
             peer.tls = Some(session);
-            connection_task::serve_configured(stream, peer, context, configure).await;
+            return Some(stream);
         }
         Ok(Err(error)) => {
-            let _entered = connection_log::span(&peer).entered();
+            let _entered = connection_log::span(peer).entered();
             warn!(client = %peer.remote, %error, "TLS handshake failed");
         }
         Err(_) => {
-            let _entered = connection_log::span(&peer).entered();
+            let _entered = connection_log::span(peer).entered();
             warn!(
                 client = %peer.remote,
                 "TLS handshake timed out after {} s",
@@ -273,4 +311,5 @@ async fn serve_tls<P: Protocol>(
             );
         }
     }
+    None
 }

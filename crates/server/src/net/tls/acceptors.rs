@@ -5,8 +5,10 @@ use super::{
     Acceptor, Certificates, TlsError, TlsInfo, certificate, check_renewal, listener_acceptor,
     session_info,
 };
-use crate::config::tls::TlsService;
-use crate::config::{Config, SanLogin};
+use crate::config::additions::Additions;
+use crate::config::tls::{TlsService, TlsSettings};
+use crate::config::websocket::WebService;
+use crate::config::{Config, ListenerTls, SanLogin};
 use leveret_engine::view::CertificateView;
 use leveret_tls::FileWatch;
 use parking_lot::Mutex;
@@ -18,9 +20,51 @@ use tokio_rustls::rustls::ServerConnection;
 #[derive(Clone)]
 pub(crate) struct Acceptors(Arc<[Served]>);
 
+/// A section of the configuration with TLS settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TlsSection {
+    Of(TlsService),
+    Web(WebService),
+}
+
+impl From<TlsService> for TlsSection {
+    fn from(service: TlsService) -> Self {
+        Self::Of(service)
+    }
+}
+
+/// The place of a section's current settings.
+enum Source {
+    Config(TlsService),
+    /// The section's own keys take effect only at a start; the defaults of `[tls]` follow reloads.
+    Web(WebService, Box<ListenerTls>),
+}
+
+impl Source {
+    fn section(&self) -> TlsSection {
+        match *self {
+            Self::Config(service) => TlsSection::Of(service),
+            Self::Web(service, _) => TlsSection::Web(service),
+        }
+    }
+
+    fn is_enabled(&self, config: &Config) -> bool {
+        matches!(self, Self::Config(service) if service.is_enabled(config))
+    }
+
+    fn settings<'a>(&'a self, config: &'a Config) -> TlsSettings<'a> {
+        match self {
+            Self::Config(service) => service.settings(config),
+            Self::Web(service, own) => {
+                TlsSettings { own, shared: &config.tls, names: service.names() }
+            }
+        }
+    }
+}
+
 struct Served {
-    service: TlsService,
-    /// Whether only the listeners of other sections use these settings.
+    source: Source,
+    /// Whether only listeners that a reload cannot remove use these settings.
     is_lent: bool,
     acceptor: watch::Sender<Acceptor>,
     files: Mutex<FileWatch>,
@@ -36,28 +80,35 @@ impl Acceptors {
     /// # Errors
     /// Fails if a file is missing or invalid.
     pub(crate) fn load(config: &Config) -> Result<Self, TlsError> {
-        Self::load_for(config, &[])
+        Self::load_sections(config, &Additions::default(), &[])
     }
 
     /// Like [`Self::load`], and also loads those in `needed`, whose settings other listeners use.
-    pub(crate) fn load_for(config: &Config, needed: &[TlsService]) -> Result<Self, TlsError> {
+    pub(crate) fn load_sections(
+        config: &Config,
+        additions: &Additions,
+        needed: &[TlsSection],
+    ) -> Result<Self, TlsError> {
+        let web =
+            WebService::ALL.map(|it| Source::Web(it, it.section(additions).tls.clone().into()));
         let mut acceptors = Vec::new();
-        for service in TlsService::ALL {
-            let is_lent = !service.is_enabled(config);
-            if is_lent && !needed.contains(&service) {
+        for source in TlsService::ALL.map(Source::Config).into_iter().chain(web) {
+            let is_lent = !source.is_enabled(config);
+            if is_lent && !needed.contains(&source.section()) {
                 continue;
             }
-            let files = Mutex::new(FileWatch::new(&service.settings(config).paths()));
-            let acceptor = watch::Sender::new(listener_acceptor(service.settings(config))?);
-            acceptors.push(Served { service, is_lent, acceptor, files });
+            let files = Mutex::new(FileWatch::new(&source.settings(config).paths()));
+            let acceptor = watch::Sender::new(listener_acceptor(source.settings(config))?);
+            acceptors.push(Served { source, is_lent, acceptor, files });
         }
         Ok(Self(acceptors.into()))
     }
 
     /// Returns the current acceptor of a service, which must have a TLS listener.
     #[expect(clippy::expect_used, reason = "the alternative is to serve a TLS port without TLS")]
-    pub(crate) fn subscribe(&self, service: TlsService) -> Certificates {
-        let found = self.0.iter().find(|served| served.service == service);
+    pub(crate) fn subscribe(&self, section: impl Into<TlsSection>) -> Certificates {
+        let section = section.into();
+        let found = self.0.iter().find(|served| served.source.section() == section);
         found.expect("every TLS listener has an acceptor").acceptor.subscribe()
     }
 
@@ -69,7 +120,7 @@ impl Acceptors {
     pub(crate) fn renew(&self, config: &Config) -> Result<Renewal<'_>, TlsError> {
         let mut renewed = Vec::new();
         for served in self.0.iter().filter(|served| served.follows(config)) {
-            let settings = served.service.settings(config);
+            let settings = served.source.settings(config);
             renewed.push((served, FileWatch::new(&settings.paths()), listener_acceptor(settings)?));
         }
         Ok(Renewal(renewed))
@@ -78,7 +129,7 @@ impl Acceptors {
     /// Makes new connections use the files that have changed and are valid.
     pub(crate) fn refresh(&self, config: &Config) {
         for served in self.0.iter().filter(|served| served.follows(config)) {
-            let settings = served.service.settings(config);
+            let settings = served.source.settings(config);
             let load = || {
                 let renewed = listener_acceptor(settings).map_err(|error| error.to_string())?;
                 check_renewal(&served.acceptor.borrow().shown, &renewed.shown).map(|()| renewed)
@@ -108,7 +159,7 @@ impl Acceptors {
 impl Served {
     /// Returns whether the settings in `config` are meant for its listeners.
     fn follows(&self, config: &Config) -> bool {
-        self.is_lent || self.service.is_enabled(config)
+        self.is_lent || self.source.is_enabled(config)
     }
 }
 

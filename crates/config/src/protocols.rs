@@ -1,0 +1,39 @@
+//! The client protocols that are plugins in RabbitMQ. One listens only if its plugin is enabled or
+//! a key names an address.
+
+use super::load::{leaf, put};
+use super::plugins;
+use std::collections::BTreeSet;
+use toml::{Table, Value};
+
+/// Each protocol's section, which is its plugin's name after `rabbitmq_`, and its default port.
+const SECTIONS: [(&str, u16); 4] =
+    [("mqtt", 1883), ("stomp", 61613), ("web_mqtt", 15675), ("web_stomp", 15674)];
+
+/// Gives the protocols of the `enabled` plugins their default address, unless `listen` is set.
+pub(super) fn open_default_listeners(table: &mut Table, enabled: &BTreeSet<String>) {
+    let enabled = plugins::with_dependencies(enabled);
+    for (section, port) in SECTIONS {
+        let (plugin, key) = (format!("rabbitmq_{section}"), format!("{section}.listen"));
+        let is_wanted = enabled.contains(&plugin) && plugins::support(&plugin).is_built_in();
+        if is_wanted && leaf(table, &key).is_none() {
+            put(table, &key, vec![format!("*:{port}")].into());
+        }
+    }
+}
+
+/// Returns whether a RabbitMQ key belongs to a protocol through which no client can connect.
+pub(super) fn is_of_closed_protocol(key: &str, table: &Table) -> bool {
+    let has_addresses = |path: String| match leaf(table, &path) {
+        Some(Value::Array(addresses)) => !addresses.is_empty(),
+        value => value.is_some_and(|address| address.as_str() != Some("")),
+    };
+    let listens = |section: &str| {
+        ["listen", "tls_listen"].iter().any(|key| has_addresses(format!("{section}.{key}")))
+    };
+    let section = key.split('.').next().unwrap_or_default();
+    // A protocol's settings also apply over WebSocket.
+    SECTIONS.iter().any(|(known, _)| *known == section)
+        && !listens(section)
+        && !listens(&format!("web_{section}"))
+}

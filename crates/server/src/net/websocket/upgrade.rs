@@ -1,0 +1,206 @@
+//! The HTTP request that opens a WebSocket, and its response.
+
+use std::io;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::{Framing, WebSocket};
+use crate::net::connection_task::Transport;
+
+/// The time for the whole request to arrive, after which the connection is closed.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The longest request, which leaves room for a site's cookies. A longer one gets status 431.
+pub(super) const REQUEST_BYTES_MAX: usize = 32 * 1024;
+
+/// The most header lines; more get status 431.
+const HEADERS_MAX: usize = 100;
+
+// spec: RFC 6455, 1.3
+const ACCEPT_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+
+/// The requirements of a protocol on its WebSocket.
+#[derive(Clone, Copy)]
+pub(crate) struct Subprotocols {
+    /// The names that it accepts, the preferred one first.
+    pub(crate) names: &'static [&'static str],
+    /// Whether a client that offers none of them is refused.
+    pub(crate) is_required: bool,
+    pub(crate) framing: Framing,
+}
+
+/// The WebSocket settings of a listener.
+pub(crate) struct Endpoint {
+    pub(crate) subprotocols: Subprotocols,
+    pub(crate) path: String,
+    /// The origins whose pages may connect; empty allows all.
+    pub(crate) origins: Vec<String>,
+    pub(crate) frame_max: Option<u64>,
+}
+
+/// The facts of an upgrade request that concern the protocol.
+#[derive(Default)]
+pub(crate) struct Upgrade {
+    /// The user and password of an `Authorization: Basic` header.
+    pub(crate) credentials: Option<(String, Vec<u8>)>,
+}
+
+/// The reason why a connection did not become a WebSocket.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UpgradeError {
+    #[error("the connection closed without sending data")]
+    HealthCheck,
+    #[error("the request did not arrive in time")]
+    TimedOut,
+    #[error("{reason}")]
+    Refused { status: &'static str, reason: &'static str },
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl Endpoint {
+    /// Reads the client's request and answers it.
+    pub(crate) async fn accept(
+        &self,
+        mut stream: Box<dyn Transport>,
+    ) -> Result<(WebSocket, Upgrade), UpgradeError> {
+        let exchange = async {
+            let judged = read_request(&mut stream).await.and_then(|request| self.judge(&request));
+            match &judged {
+                Ok((response, _)) => stream.write_all(response.as_bytes()).await?,
+                Err(UpgradeError::Refused { status, reason }) => {
+                    stream.write_all(refusal(status, reason).as_bytes()).await?;
+                    stream.shutdown().await?;
+                }
+                Err(_) => {}
+            }
+            let (_, upgrade) = judged?;
+            stream.flush().await?;
+            Ok::<_, UpgradeError>(upgrade)
+        };
+        let timed = tokio::time::timeout(REQUEST_TIMEOUT, exchange).await;
+        let upgrade = timed.map_err(|_| UpgradeError::TimedOut)??;
+        Ok((WebSocket::new(stream, self.subprotocols.framing, self.frame_max), upgrade))
+    }
+
+    /// Returns the response to a complete request that may open a WebSocket.
+    fn judge(&self, bytes: &[u8]) -> Result<(String, Upgrade), UpgradeError> {
+        let mut room = [httparse::EMPTY_HEADER; HEADERS_MAX];
+        let mut request = httparse::Request::new(&mut room);
+        match request.parse(bytes) {
+            Ok(httparse::Status::Complete(len)) if len == bytes.len() => {}
+            Ok(_) => return refuse(BAD_REQUEST, "data was sent before the upgrade's response"),
+            Err(httparse::Error::TooManyHeaders) => return refuse(TOO_LARGE, "too many headers"),
+            Err(_) => return refuse(BAD_REQUEST, NOT_HTTP),
+        }
+        let headers = Headers(request.headers);
+        if request.path.and_then(|target| target.split('?').next()) != Some(self.path.as_str()) {
+            return refuse("404 Not Found", "the path is not the listener's ws_path");
+        }
+        let is_upgrade = request.method == Some("GET")
+            && headers.has_token("upgrade", "websocket")
+            && headers.has_token("connection", "upgrade")
+            && headers.has_token("sec-websocket-version", "13");
+        if !is_upgrade {
+            return refuse("426 Upgrade Required", "expected an upgrade to WebSocket version 13");
+        }
+        let is_key = |key: &&[u8]| STANDARD.decode(key).is_ok_and(|nonce| nonce.len() == 16);
+        let Some(key) = headers.values("sec-websocket-key").find(is_key) else {
+            return refuse(BAD_REQUEST, "Sec-WebSocket-Key is missing or invalid");
+        };
+        // Only browsers send an origin, and only they can be trusted to tell the truth.
+        if !headers.values("origin").all(|origin| self.allows(origin)) {
+            return refuse("403 Forbidden", "the origin is not among the listener's allow_origins");
+        }
+        let Subprotocols { names, is_required, .. } = self.subprotocols;
+        let chosen = match names.iter().find(|it| headers.has_token("sec-websocket-protocol", it)) {
+            Some(name) => format!("Sec-WebSocket-Protocol: {name}\r\n"),
+            None if is_required => {
+                return refuse(BAD_REQUEST, "no supported subprotocol is offered");
+            }
+            None => String::new(),
+        };
+        let proof = digest(&SHA1_FOR_LEGACY_USE_ONLY, &[key, ACCEPT_SUFFIX.as_bytes()].concat());
+        let response = format!(
+            "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+             Sec-WebSocket-Accept: {}\r\n{chosen}\r\n",
+            STANDARD.encode(proof)
+        );
+        Ok((response, Upgrade { credentials: headers.values("authorization").find_map(basic) }))
+    }
+
+    fn allows(&self, origin: &[u8]) -> bool {
+        let matches = |allowed: &String| {
+            allowed == "*" || allowed.trim_end_matches('/').as_bytes().eq_ignore_ascii_case(origin)
+        };
+        self.origins.is_empty() || self.origins.iter().any(matches)
+    }
+}
+
+const BAD_REQUEST: &str = "400 Bad Request";
+const TOO_LARGE: &str = "431 Request Header Fields Too Large";
+const NOT_HTTP: &str = "this port expects an HTTP request for a WebSocket";
+
+fn refuse<T>(status: &'static str, reason: &'static str) -> Result<T, UpgradeError> {
+    Err(UpgradeError::Refused { status, reason })
+}
+
+fn refusal(status: &str, reason: &str) -> String {
+    format!(
+        "HTTP/1.1 {status}\r\nConnection: close\r\nSec-WebSocket-Version: 13\r\n\
+         Content-Type: text/plain\r\nContent-Length: {}\r\n\r\n{reason}\n",
+        reason.len() + 1
+    )
+}
+
+/// Reads until the input has an empty line.
+async fn read_request(stream: &mut Box<dyn Transport>) -> Result<Vec<u8>, UpgradeError> {
+    let (mut request, mut buffer) = (Vec::new(), [0; 1024]);
+    loop {
+        let n = match stream.read(&mut buffer).await {
+            Ok(0) | Err(_) if request.is_empty() => return Err(UpgradeError::HealthCheck),
+            Ok(0) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+            read => read?,
+        };
+        let unsearched = request.len().saturating_sub(2);
+        request.extend_from_slice(&buffer[..n]);
+        if !request[0].is_ascii_uppercase() {
+            return refuse(BAD_REQUEST, NOT_HTTP);
+        }
+        if request.len() > REQUEST_BYTES_MAX {
+            return refuse(TOO_LARGE, "the request is too long");
+        }
+        let is_empty_line = |bytes: &[u8]| matches!(bytes, b"\n\r\n" | [_, b'\n', b'\n']);
+        if request[unsearched..].windows(3).any(is_empty_line) {
+            return Ok(request);
+        }
+    }
+}
+
+/// Decodes the value of an `Authorization` header with the scheme `Basic`.
+fn basic(value: &[u8]) -> Option<(String, Vec<u8>)> {
+    let (scheme, encoded) = str::from_utf8(value).ok()?.split_once(' ')?;
+    let pair =
+        STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    let colon = pair.iter().position(|byte| *byte == b':')?;
+    Some((str::from_utf8(&pair[..colon]).ok()?.to_owned(), pair[colon + 1..].to_vec()))
+}
+
+struct Headers<'a>(&'a [httparse::Header<'a>]);
+
+impl<'a> Headers<'a> {
+    fn values(&self, name: &'a str) -> impl Iterator<Item = &'a [u8]> {
+        let named = self.0.iter().filter(move |header| header.name.eq_ignore_ascii_case(name));
+        named.map(|header| header.value.trim_ascii())
+    }
+
+    /// Returns whether a comma-separated list has an item.
+    fn has_token(&self, name: &'a str, token: &str) -> bool {
+        let mut items = self.values(name).flat_map(|value| value.split(|byte| *byte == b','));
+        items.any(|item| item.trim_ascii().eq_ignore_ascii_case(token.as_bytes()))
+    }
+}
