@@ -145,7 +145,8 @@ fn dead_letters_and_http_publishes_name_their_source() {
     expect_publishers(&api, GUEST, "/api/leveret/queues/%2F/jobs/publishers", &["http//guest 1 0"]);
     expect_publishers(&api, GUEST, &format!("{REPORTS}/publishers"), &["dead_letter/jobs/ 1 0"]);
     assert_eq!(poll(&api, GUEST, REPORTS, &mut cursor).messages[0].publisher.name, "jobs");
-    let import = json!({"messages": [{"properties": "AAA=", "payload": ""}]});
+    let message = json!({"exchange": "", "routing_key": "", "properties": "AAA=", "payload": ""});
+    let import = json!({"messages": [message]});
     send(&api, "POST", "leveret/queues/%2F/views/messages", &import);
     expect_publishers(
         &api,
