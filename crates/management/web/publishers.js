@@ -72,8 +72,9 @@ export function publishersBox(type, vhost, name) {
     h("div", { class: "box flush" }, list.node, more));
   async function update() {
     const query = new URLSearchParams({ count: PUBLISHERS_SHOWN, by: byUser.checked ? "user" : "name" });
-    const { publishers, omitted } = await get(`leveret/${path(`${type}s`, vhost, name)}/publishers?${query}`);
-    list.show(publishers);
+    // A failure here must not hide the rest of the page.
+    const { publishers = [], omitted = 0, problem } = await get(`leveret/${path(`${type}s`, vhost, name)}/publishers?${query}`).catch((error) => ({ problem: error.message }));
+    list.show(publishers, problem);
     more.hidden = omitted === 0;
     more.textContent = `and ${number(omitted)} more`;
   }
