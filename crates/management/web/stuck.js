@@ -1,6 +1,6 @@
 // Stuck consumers and pauses: the overview's panel, and the parts of a queue's page that show and release held messages.
 
-import { ask, find, get, path } from "./api.js";
+import { ask, get, path } from "./api.js";
 import { box, bytes, duration, fold, h, number, plural, rate, table, tag, tell } from "./dom.js";
 import { permitted } from "./permitted.js";
 import { clientLink, queueLink } from "./queues.js";
