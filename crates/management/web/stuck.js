@@ -1,6 +1,6 @@
 // Stuck consumers and pauses: the overview's panel, and the parts of a queue's page that show and release held messages.
 
-import { ask, get, path } from "./api.js";
+import { ask, find, get, path } from "./api.js";
 import { box, bytes, duration, fold, h, number, plural, rate, table, tag, tell } from "./dom.js";
 import { permitted } from "./permitted.js";
 import { clientLink, queueLink } from "./queues.js";
@@ -101,7 +101,9 @@ export function holdersBox(vhost, name, refresh) {
   progress.hidden = held.hidden = true;
   held.addEventListener("toggle", () => held.open && refresh());
   async function update(queue) {
-    const [holders, can] = await Promise.all([get(`${here}/consumers`), permitted(vhost, "queue", name)]);
+    const [holders, can] = await Promise.all([find(`${here}/consumers`), permitted(vhost, "queue", name)]);
+    // The request for the queue itself reports its deletion.
+    if (holders === null) return;
     pause.show(queue, can.configure);
     mayRelease = can.read && queue.type !== "stream";
     held.hidden = !can.read || queue.exclusive || !(held.open || queue.messages_unacknowledged > 0);
