@@ -9,12 +9,13 @@ mod peaks;
 pub(crate) use history::{History, Range};
 
 use crate::counters::{self, Lengths};
-use crate::history::{Archive, Scope};
+use crate::history::{Archive, Scope, Timeline};
 use leveret_api::Details;
 use leveret_engine::view::{LinkId, LinkState};
 use leveret_engine::view::{NodeView, QueueMetrics, Registry};
 use leveret_engine::{ChannelKey, ConnectionId, QueueId, QueueMeta, Timestamp};
 use peaks::Peaks;
+use std::cell::LazyCell;
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -154,14 +155,21 @@ impl Samples {
             return;
         };
         let samples = total.iter_mut().zip(ready).zip(unacked);
-        self.archive.with_charts(|charts| {
-            for ((total, ready), unacked) in samples.filter(|(_, it)| it.timestamp < started) {
-                if let Some(figures) = charts.figures_at(total.timestamp, node, of) {
-                    (ready.sample, unacked.sample) = figures.lengths();
-                    total.sample = ready.sample + unacked.sample;
-                }
-            }
+        // The figures of a deleted vhost do not belong to a later one of the same name. Most queues
+        // of a list have no figures, and do not search the timeline.
+        let deleted_at = LazyCell::new(|| {
+            let deletions = self.archive.with_timeline(Timeline::vhost_deletions);
+            deletions.into_iter().filter(|(vhost, _)| of.is_in(vhost)).map(|(_, at)| at).max()
         });
+        for ((total, ready), unacked) in samples.filter(|(_, it)| it.timestamp < started) {
+            let at = total.timestamp;
+            if let Some(figures) = self.archive.with_charts(|it| it.figures_at(at, node, of))
+                && (figures.is_zero() || deleted_at.is_none_or(|deleted_at| deleted_at < at))
+            {
+                (ready.sample, unacked.sample) = figures.lengths();
+                total.sample = ready.sample + unacked.sample;
+            }
+        }
         all.iter_mut().for_each(history::set_averages);
     }
 

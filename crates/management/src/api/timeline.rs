@@ -119,8 +119,9 @@ fn chart(app: &App, caller: &Caller, query: &HistoryQuery) -> Result<api::Histor
     let query = ChartQuery {
         scope,
         node: query.node.as_deref(),
-        since: created.fold(since, |since, created| since.max(*created)),
+        since,
         until,
+        visible_since: created.copied().max().unwrap_or(0),
         step_ms: query.step.map(|seconds| seconds.saturating_mul(1000)),
         is_visible: &|vhost, at| access.may_see(vhost, at),
     };

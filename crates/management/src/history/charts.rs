@@ -37,6 +37,17 @@ pub(crate) enum Scope<'a> {
     Queue(&'a str, &'a str),
 }
 
+impl Scope<'_> {
+    /// Returns whether the scope is limited to vhosts, and `vhost` is one of them.
+    pub(crate) fn is_in(self, vhost: &str) -> bool {
+        match self {
+            Self::Totals => false,
+            Self::Vhosts(names) => names.iter().any(|name| **name == *vhost),
+            Self::Queue(own, _) => own == vhost,
+        }
+    }
+}
+
 /// The subject and the range of a chart. Times are Unix milliseconds.
 pub(crate) struct ChartQuery<'a> {
     pub(crate) scope: Scope<'a>,
@@ -45,6 +56,8 @@ pub(crate) struct ChartQuery<'a> {
     pub(crate) since: u64,
     pub(crate) until: u64,
     pub(crate) step_ms: Option<u64>,
+    /// Periods that began earlier are left out, because they belong to a deleted vhost.
+    pub(crate) visible_since: u64,
     /// Whether the caller may know the queues that a vhost had at a time.
     pub(crate) is_visible: &'a dyn Fn(&str, u64) -> bool,
 }
@@ -68,7 +81,8 @@ impl Charts {
         let unit_ms = if since < coarse_before(now) { COARSE_MS } else { FINE_MS };
         let wanted_ms = query.step_ms.unwrap_or((until - since) / POINTS_DEFAULT).min(AGE_MAX_MS);
         let step_ms = wanted_ms.max((until - since) / POINTS_MAX).max(1).next_multiple_of(unit_ms);
-        let periods: Vec<_> = self.between(since, until, query.node).collect();
+        let periods = self.between(since, until, query.node);
+        let periods: Vec<_> = periods.filter(|it| it.first >= query.visible_since).collect();
         let mut steps = BTreeMap::<u64, Peak>::new();
         for slot in periods.chunk_by(|a, b| (a.start(), a.is_coarse) == (b.start(), b.is_coarse)) {
             let start = slot[0].start();

@@ -28,8 +28,9 @@ fn reading(node: &str, queues: &[(&str, &str, u64)]) -> Reading {
 
 fn chart(archive: &Archive, scope: Scope<'_>, now: u64) -> History {
     let is_visible = &|_: &str, _| true;
+    let (node, step_ms) = (None, Some(1));
     let query =
-        ChartQuery { scope, node: None, since: 0, until: now, step_ms: Some(1), is_visible };
+        ChartQuery { scope, node, since: 0, until: now, step_ms, visible_since: 0, is_visible };
     archive.with_charts(|charts| charts.chart(&query, Timestamp(now)))
 }
 

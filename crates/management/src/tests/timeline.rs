@@ -87,6 +87,24 @@ async fn history_has_peaks_and_rates_within_the_callers_vhosts() {
 }
 
 #[tokio::test]
+async fn history_of_a_deleted_vhost_is_hidden_from_the_users_of_its_successor() {
+    let fake = Fake::new();
+    expect(&fake, "PUT", "/api/queues/%2F/q", None, 201).await;
+    fake.fill("q", 500, 500);
+    let measured = fake.now().0 - 10_000;
+    fake.samples.take(&*fake, &*fake, Timestamp(measured));
+    let deletion = Note::new(VHOST_DELETED, Audience::Administrator, Timestamp(measured + 1), "");
+    fake.inbox.note(deletion.about(Some(&"/".into()), &"/".into()));
+    add_user(&fake, "successor", "management").await;
+    permit(&fake, "successor", ".*").await;
+    for subject in ["", "&vhost=%2F", "&vhost=%2F&queue=q"] {
+        let path = format!("history?until={measured}{subject}");
+        assert_eq!(get_as(&fake, "guest", &path).await.1["points"][0]["messages_ready"], 500);
+        assert_eq!(get_as(&fake, "successor", &path).await.1["points"], json!([]), "{subject}");
+    }
+}
+
+#[tokio::test]
 async fn backlog_metric_names_queues_but_not_streams_delays_or_parked_dead_letters() {
     let fake = Fake::new();
     let dead = json!({"x-dead-letter-exchange": "amq.direct", "x-dead-letter-routing-key": "dead"});
