@@ -661,7 +661,7 @@ pub struct Totals {
     pub ready_bytes: u64,
     /// Bytes of bodies of unacknowledged messages.
     pub unacked_bytes: u64,
-    /// The arrival time of the oldest ready message outside streams, or slightly earlier.
+    /// The arrival time of the oldest ready message in any queue, or slightly earlier.
     pub oldest_ready: Option<Timestamp>,
     /// Connections opened.
     pub connections_opened: u64,

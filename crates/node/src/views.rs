@@ -184,7 +184,7 @@ impl Registry for NodeViews {
             let (counts, oldest) = {
                 let queue = cell.queue.lock();
                 add_delivered(&mut totals.delivered, &queue);
-                (queue.counts(), queue.oldest_ready().filter(|_| !queue.is_stream()))
+                (queue.counts(), queue.oldest_ready())
             };
             if !self.peers.leads(cell.id) {
                 continue;
