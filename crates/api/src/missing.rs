@@ -103,7 +103,7 @@ pub struct FoundMessage {
     /// `ready`, `unacked`, `delayed`, `dead_letter` while it waits for its dead-letter targets, or
     /// `moving` during a redrive.
     pub state: String,
-    /// The consumer that holds it, if that consumer holds all unacknowledged messages of the queue.
+    /// The consumer that holds it, if that is [known](missing-messages.md#search).
     pub consumer_tag: Option<String>,
     /// The end of its delay, in Unix milliseconds.
     pub delayed_until: Option<u64>,

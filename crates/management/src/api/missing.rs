@@ -2,6 +2,7 @@
 //! test. None of them changes anything.
 
 pub(super) mod drops;
+mod holders;
 pub(super) mod route_test;
 pub(super) mod search;
 

@@ -4,6 +4,7 @@
 //! The response has a cursor with the place of each node that is not done, so the server keeps no
 //! state and a client cancels by stopping.
 
+use super::holders::name_holders;
 use super::{MaybeQuery, check_each, drops, find_whereabouts, may_read, parse_query};
 use crate::aggregate::ApiRequest;
 use crate::api::workbench::{SCAN_MS, SCANNING, death_to_api};
@@ -88,6 +89,7 @@ pub(in crate::api) async fn get(
             "The queues and drops of {node} were not searched: it did not respond."
         ),
     }));
+    name_holders(&app, &caller, &request, &vhost, &mut search.found).await;
     drops::restrict(&app, &caller, &mut search.dropped).await;
     search.dropped.retain(|group| !group.messages.is_empty());
     Ok(peers.mark_missing(reply(search)?))
