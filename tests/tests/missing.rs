@@ -64,19 +64,25 @@ fn every_node_finds_a_message_in_each_state_and_among_the_drops() {
     client.nack(1, retried.delivery_tag, false, true);
     client.consume(1, "held", "worker", false);
     client.next_message(1);
+    // With a second holder, the leader alone cannot tell who has the message.
+    let mut other = Client::connect(nodes[0].broker());
+    other.consume(1, "held", "other", false);
+    client.publish_confirmed(1, &with_id("", "held", "m-3"));
+    client.publish_confirmed(1, &with_id("", "held", "m-4"));
+    other.next_message(1);
 
     let dropped = [" unroutable", "expiring expired", "full maxlen"];
     for node in &nodes {
         let search = eventually("the message is found everywhere", TIMEOUT, || {
             let search = node.http().get("/api/leveret/messages/%2F/m-1");
             let found = pairs(&search["found"], ["queue", "state"]);
+            let is_named = |message: &Value| message["consumer_tag"] == "worker";
             (found == ["held unacked", "ready ready", "retried delayed"]
+                && search["found"].as_array()?.iter().any(is_named)
                 && pairs(&search["dropped"], ["name", "reason"]) == dropped)
                 .then_some(search)
         });
         assert_eq!([&search["next"], &search["unsearched"]], [&Value::Null, &json!([])]);
-        let found = search["found"].as_array().unwrap();
-        assert!(found.iter().any(|message| message["consumer_tag"] == "worker"), "{search}");
         let drops = node.http().get("/api/leveret/drops");
         assert_eq!(pairs(&drops["groups"], ["name", "reason"]), dropped);
         let drops = node.http().get("/api/leveret/drops/%2F?exchange=amq.default");
@@ -102,6 +108,27 @@ fn every_node_finds_a_message_in_each_state_and_among_the_drops() {
     for group in as_anna("/api/leveret/drops")["groups"].as_array().unwrap() {
         assert_eq!(group["messages"] == json!([]), group["name"] != "full", "{group}");
     }
+}
+
+#[test]
+fn topic_permission_still_hides_drops_after_the_exchange_is_deleted() {
+    let folder = Folder::new("missing");
+    let Some(broker) = folder.broker(Options::default()) else { return };
+    let http = Management(broker.management());
+    send(http, "PUT", "exchanges/%2F/shop", &json!({"type": "topic"}));
+    send(http, "PUT", "users/anna", &json!({"password": "secret", "tags": "management"}));
+    send(http, "PUT", "permissions/%2F/anna", &json!({"configure": "", "write": "", "read": ".*"}));
+    let topics = json!({"exchange": "shop", "write": "^$", "read": "^public"});
+    send(http, "PUT", "topic-permissions/%2F/anna", &topics);
+    let mut client = Client::connect(&broker);
+    client.confirms(1);
+    client.publish_confirmed(1, &with_id("shop", "private", "m-1"));
+    client.call(1, exchange::Delete { exchange: "shop".into(), ..Default::default() });
+    let shown = |user| {
+        let drops = http.request_as(user, "GET", "/api/leveret/drops").1;
+        drops["groups"][0]["messages"].as_array().unwrap().len()
+    };
+    assert_eq!(["guest:guest", "anna:secret"].map(shown), [1, 0]);
 }
 
 #[test]

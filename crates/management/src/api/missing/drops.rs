@@ -175,6 +175,18 @@ pub(super) async fn restrict(app: &App, caller: &Caller, groups: &mut [api::Drop
 /// Removes the messages of an exchange whose keys the caller could not bind to.
 async fn restrict_topics(app: &App, caller: &Caller, group: &mut api::DropGroup) {
     let (user, vhost, exchange) = (caller.user(), &group.vhost, &group.name);
+    // `check_topic` allows every key of a deleted exchange, whose type is no longer known.
+    let is_uncheckable = app.read(|topology| {
+        topology.vhost(vhost).is_some_and(|found| {
+            let is_restricted =
+                user.grant.is_some() || found.topic_permissions_of(&user.name, exchange).is_some();
+            is_restricted && !user.operator && found.exchange(exchange).is_none()
+        })
+    });
+    if is_uncheckable {
+        group.readable = false;
+        return group.messages.clear();
+    }
     let may_bind = |message: &api::DroppedMessage| {
         let key = message.routing_key.as_bytes();
         app.read(|it| it.check_topic(user, vhost, Permission::Read, exchange, key).is_ok())
