@@ -34,7 +34,7 @@ use tracing::{info, warn};
 
 /// Runs the command given by the process arguments and returns its exit code: 0 on success, 1 on
 /// failure, 2 for a usage error, and 130 after a second interrupt. `leveret ctl`,
-/// `leveret queue` and `leveret message` also use rabbitmqctl's exit codes.
+/// `leveret queue`, `leveret exchange` and `leveret message` also use rabbitmqctl's exit codes.
 #[must_use]
 pub fn run() -> ExitCode {
     let cli = match Cli::try_parse() {
@@ -77,8 +77,8 @@ pub fn run() -> ExitCode {
     })
 }
 
-/// Prints the requested help or the usage error. For `ctl`, `queue`, `message` and `plugins`, a
-/// usage error has rabbitmqctl's exit code.
+/// Prints the requested help or the usage error. For `ctl`, `queue`, `exchange`, `message` and
+/// `plugins`, a usage error has rabbitmqctl's exit code.
 fn show_usage(mut error: clap::Error) -> ExitCode {
     let first_word = std::env::args_os().nth(1);
     cli::help::rank_suggestions(&mut error, first_word.as_deref());
@@ -86,8 +86,9 @@ fn show_usage(mut error: clap::Error) -> ExitCode {
     if !error.use_stderr() {
         return ExitCode::SUCCESS;
     }
-    let for_ctl = first_word
-        .is_some_and(|word| matches!(word.to_str(), Some("ctl" | "queue" | "message" | "plugins")));
+    let for_ctl = first_word.is_some_and(|word| {
+        matches!(word.to_str(), Some("ctl" | "queue" | "exchange" | "message" | "plugins"))
+    });
     ExitCode::from(if for_ctl { USAGE } else { 2 })
 }
 
