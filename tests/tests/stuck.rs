@@ -105,6 +105,18 @@ fn release_needs_permission_and_force_where_messages_may_be_dropped() {
 }
 
 #[test]
+fn release_is_refused_while_the_dead_letter_exchange_is_missing() {
+    let Some(node) = Node::new(1, SECRET) else { return };
+    let declaration = r#"{"arguments":{"x-message-ttl":600000,"x-dead-letter-exchange":"dlx"}}"#;
+    let mut client = fill(&node, declaration, 1);
+    assert!(client.get(1, "q", false).is_some());
+    let release = format!("{QUEUE}/consumers/{}/release", first_holder(&node, 1).id);
+    assert_eq!(node.http().request("POST", &release, "").0, 400);
+    assert_eq!(node.http().request("PUT", "/api/exchanges/%2F/dlx", r#"{"type":"fanout"}"#).0, 201);
+    assert_eq!(node.http().request("POST", &release, ""), (200, json!({"released": 1})));
+}
+
+#[test]
 fn explanation_finds_requeue_loops_and_lost_dead_letters() {
     let Some(node) = Node::new(1, SECRET) else { return };
     let mut client = fill(&node, r#"{"arguments":{"x-dead-letter-exchange":"dlx"}}"#, 1);

@@ -106,6 +106,12 @@ pub(super) async fn explanation(
     Ok(peers.mark_missing(reply(explanation)?))
 }
 
+/// Returns whether a queue names a dead-letter exchange that does not exist.
+pub(super) fn is_dead_letter_exchange_missing(app: &App, queue: &QueueMeta) -> bool {
+    let Some(target) = &queue.settings.dead_letter else { return false };
+    app.read(|topology| topology.exchange(&queue.vhost, &target.exchange).is_none())
+}
+
 /// Collects this node's knowledge. `missing` are the peers that have not reported.
 fn facts(app: &App, queue: &QueueMeta, missing: &[Arc<str>]) -> Facts {
     let node: Arc<str> = app.node.name().into();
@@ -129,14 +135,9 @@ fn facts(app: &App, queue: &QueueMeta, missing: &[Arc<str>]) -> Facts {
         LeaderView::There(_) => Leader::Peer,
         LeaderView::Nobody => Leader::Nobody,
     };
-    let (pause, is_dead_letter_exchange_missing) = app.read(|topology| {
-        let mut targets = queue.settings.dead_letter.iter();
-        let is_missing = targets.any(|it| topology.exchange(&queue.vhost, &it.exchange).is_none());
-        (topology.pause_of(queue).cloned(), is_missing)
-    });
     Facts {
-        pause,
-        is_dead_letter_exchange_missing,
+        pause: app.read(|topology| topology.pause_of(queue).cloned()),
+        is_dead_letter_exchange_missing: is_dead_letter_exchange_missing(app, queue),
         now: app.propose.now(),
         isolation: app.cluster.isolation(),
         partitioned: app.cluster.partitions(),

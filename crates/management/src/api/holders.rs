@@ -1,6 +1,7 @@
 //! Routes below `/leveret/queues/V/Q` that show who holds a queue's unacknowledged messages, and
 //! release them: `consumers` and `unacked`. Each node reports the holders among its own clients.
 
+use super::diagnosis::is_dead_letter_exchange_missing;
 use super::{ApiResult, App, connections, messages, queues, reply};
 use crate::aggregate::{ApiRequest, PeerResults};
 use crate::caller::Caller;
@@ -9,6 +10,7 @@ use crate::explain::holders::{assess, excuse_reader, mark_stuck};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use leveret_api::{Holder, HolderList, QueueName, Released, UnackedList, UnackedMessage, read};
+use leveret_engine::settings::DeadLetterStrategy;
 use leveret_engine::view::holders::{HolderId, HolderView, Survey};
 use leveret_engine::{Overflow, Permission, QueueKind, QueueMeta, Seq};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -239,13 +241,14 @@ pub(super) async fn release(
     if !force && !request.local_only {
         check_room(&app, &queue, holder.unacked)?;
     }
+    let unanswered = "the consumer's connection has closed or is busy; list its messages and retry";
+    let silent = || ApiError::unavailable(unanswered);
     if holder.node != app.node.name() {
-        return app.broadcast_find(&caller, &request).await.ok_or_else(gone);
+        return app.broadcast_find(&caller, &request).await.ok_or_else(silent);
     }
     let holders = app.propose.holders().ok_or_else(gone)?;
-    let silent = "the consumer's connection has closed or is busy; list its messages and retry";
-    let released = holders.release(queue.id, holder_id).await;
-    reply(Released { released: released.ok_or_else(|| ApiError::unavailable(silent))? })
+    let released = holders.release(queue.id, holder_id).await.ok_or_else(silent)?;
+    reply(Released { released })
 }
 
 /// Refuses a release of `n` messages after which the queue's own settings may drop some.
@@ -256,14 +259,17 @@ fn check_room(app: &App, queue: &QueueMeta, n: u64) -> Result<(), ApiError> {
         || settings
             .max_length_bytes
             .is_some_and(|max| counts.ready_bytes + counts.unacked_bytes > max);
+    let keeps_dead_letters = settings.dead_letter.is_some()
+        && (settings.dead_letter_strategy == DeadLetterStrategy::AtLeastOnce
+            || !is_dead_letter_exchange_missing(app, queue));
     let limit = match settings.message_ttl {
-        _ if n == 0 || settings.dead_letter.is_some() => return Ok(()),
+        _ if n == 0 || keeps_dead_letters => return Ok(()),
         _ if overflows && settings.overflow == Overflow::DropHead => "length limit",
         Some(_) => "message TTL",
         None => return Ok(()),
     };
     Err(ApiError::bad_request(format!(
-        "the queue's {limit} may drop the released messages, and it has no dead-letter exchange; \
-         change that, or force the release"
+        "the queue's {limit} may drop the released messages, and no dead-letter exchange exists \
+         for it; change that, or force the release"
     )))
 }

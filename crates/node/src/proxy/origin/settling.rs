@@ -176,7 +176,7 @@ impl SettleForwarder {
     }
 
     /// Asks a queue's leader to rest a consumer. The request is not repeated: without it a late
-    /// consumer is served as any other, and a rest ends by itself.
+    /// consumer is served as any other, and a rest ends by itself or when the consumer is resumed.
     pub(crate) fn rest(&self, queue: QueueId, consumer: ConsumerId, ms: u64, turn: &mut Turn<'_>) {
         match (self.peers.leader_of(queue), self.state.queues().get(queue)) {
             (Leads::Here, Some(cell)) => {
