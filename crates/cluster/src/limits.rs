@@ -44,6 +44,17 @@ pub struct Limits {
     /// further replica there. The other queues wait, those with the fewest replicas first.
     #[doc(hidden)]
     pub copies_per_node: usize,
+    /// The most entries of the transient topology that one step sends, merges or rechecks, and the
+    /// most removals in one batch. A queue's bindings are installed and removed with the queue.
+    #[doc(hidden)]
+    pub transient_entries_per_step: usize,
+    /// The size at which a page of the transient topology is full. The last entry may exceed it.
+    #[doc(hidden)]
+    pub transient_page_bytes: usize,
+    /// The number of peers' changes to the transient topology that may wait for a transfer to end.
+    /// Later ones are dropped unacknowledged, and arrive with another transfer.
+    #[doc(hidden)]
+    pub transient_deferred_entries: usize,
 
     /// The size of one connection's unconfirmed publishes to remote or replicated queues at which
     /// the connection is not read. It is large enough to keep a fast network and disk busy.
@@ -104,6 +115,9 @@ impl Limits {
         snapshot_in_flight_bytes: 64 << 20,
         handover_ranges: 4096,
         copies_per_node: 64,
+        transient_entries_per_step: 1024,
+        transient_page_bytes: 256 << 10,
+        transient_deferred_entries: 256 << 10,
 
         unconfirmed_bytes: 16 << 20,
         own_backlog_bytes: 64 << 20,

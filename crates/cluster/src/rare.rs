@@ -63,6 +63,11 @@ rare_branches! {
     GroupFull,
     /// A replication log that pins the commit log window is written again.
     LogRelocated,
+
+    // Transient topology.
+    /// The transient topology does not fit into one page.
+    #[doc(hidden)]
+    SetSentInPages,
 }
 
 #[cfg(any(test, feature = "planted-bugs"))]

@@ -16,6 +16,8 @@ pub mod proxy;
 pub mod routing;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;
+#[doc(hidden)]
+pub mod transfer;
 mod versions;
 
 use crate::ids::{Epoch, Incarnation};
@@ -39,6 +41,9 @@ pub const HANDSHAKE_BYTES_MAX: usize = 1 << 10;
 
 /// The highest frame kind. Kinds start at 1.
 const KINDS: u8 = 18;
+
+/// The kind of the frame that carries opaque bytes.
+const OPAQUE_KIND: u8 = 11;
 
 /// The size of a frame header.
 pub const HEADER_BYTES: usize = 16;
@@ -77,7 +82,8 @@ pub enum Frame {
     Tell(proxy::ProxyEvent),
     /// The sender's transient topology, at feature level 0.
     Transient(proxy::TransientUpdate),
-    /// An encoded Raft request or response.
+    /// An encoded Raft request or response. From feature level 2, a frame connection also carries
+    /// the transfer of the transient topology in it.
     Agreement(OpaqueBytes),
     /// Events that the sender has reported to operators, so that no other node needs to.
     Notified(Vec<TimedEvent>),
@@ -200,7 +206,7 @@ impl Frame {
             Self::Ask(..) => 8,
             Self::Tell(_) => 9,
             Self::Transient(_) => 10,
-            Self::Agreement(_) => 11,
+            Self::Agreement(_) => OPAQUE_KIND,
             Self::Notified(_) => 12,
             Self::Alarm(_) => 13,
             Self::Knows { .. } => 14,

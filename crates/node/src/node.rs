@@ -172,6 +172,7 @@ impl Node {
                 Timer::Lease => self.replicas.tick_lease(now),
                 Timer::Assignments => self.applier.backlog().step(now),
                 Timer::Rebuilds => self.replicas.tick_rebuilds(),
+                Timer::Transients => self.applier.transient().step(now),
             }
             self.dispatcher.finish(&mut turn);
         });
@@ -594,11 +595,7 @@ impl Node {
     pub fn set_lease(&self, until: Timestamp, now: Timestamp) {
         self.applier.renew(until, now);
         let previous = self.state.set_lease(until, now);
-        self.on_lease_renewed(previous, now);
-    }
-
-    /// Runs the periodic work that needs current metadata, which a new lease guarantees.
-    fn on_lease_renewed(&self, previous: Timestamp, now: Timestamp) {
+        // The rest needs current metadata, which a new lease guarantees.
         self.replicas.watch_lease();
         self.cluster_events.publish_due_events(now);
         self.origin.failover().apply_timeouts(now);
@@ -633,6 +630,7 @@ impl Node {
             match sender {
                 Sender::Publishes(queue) => self.origin.publishes().resume_publishes(queue, turn),
                 Sender::Deliveries(id) => self.leader.deliveries().serve_consumer(id, turn),
+                Sender::Transients => self.applier.transient().serve_fetches(),
             }
             self.dispatcher.finish(turn);
         }
@@ -650,6 +648,7 @@ impl Node {
             Frame::Tell(event) => self.origin.handle_event(from, event, now),
             Frame::Transient(update) => transient.receive_legacy_commands(from, update, now),
             Frame::Routing(message) => transient.receive_routing(from, message, now),
+            Frame::Agreement(bytes) => transient.receive_transfer(from, bytes, now),
             Frame::Notified(events) => self.cluster_events.receive_sent_events(&events),
             Frame::Alarm(reason) => self.alarms.receive_alarm(from, reason, now),
             Frame::Dedup(message) => self.dedup.sharing().receive(from, message, now),

@@ -60,7 +60,7 @@ pub(crate) use self::drop_samples::{DropSamples, SiteSamples};
 pub(crate) use self::exchanges::ExchangeCell;
 pub(crate) use self::id_map::IdMap;
 pub(crate) use self::ids::{
-    attempt_of, connection_of, first_id, is_created_by, node_of_id, own_connection,
+    attempt_of, boot_of, connection_of, first_id, is_created_by, node_of_id, own_connection,
     producer_channel, producer_id, producer_of,
 };
 pub use self::journal::ChunkLoad;
@@ -81,15 +81,15 @@ pub(crate) use self::removal::Removal;
 pub(crate) use self::replica::{ReplicaDriver, SnapshotStage, decode_entry_ops};
 pub(crate) use self::replies::{Replies, ReplyTarget};
 pub(crate) use self::send_queues::Sender;
-pub(crate) use self::timers::{Armed, Timer};
+pub(crate) use self::timers::{AT_ONCE, Armed, Timer};
 pub(crate) use self::turn::{
     DEDUP_CHANNEL, DrainTurn, LocalMail, ProxyWork, Turn, is_deduplicated, post,
 };
 pub(crate) use self::usage::Usage;
 pub use self::watch::LinkWatch;
-pub(crate) use self::work::count_visits;
+pub(crate) use self::work::{count_entries, count_visits};
 #[cfg(test)]
-pub(crate) use self::work::take_visits;
+pub(crate) use self::work::{take_entries, take_visits};
 
 /// The lapse of the lease that counts as an interruption, in milliseconds. Leaders requeue the
 /// messages of a silent node after that at the earliest, if a long node timeout delays its fencing.

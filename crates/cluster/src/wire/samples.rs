@@ -130,6 +130,32 @@ pub fn frames() -> Vec<Frame> {
     .collect()
 }
 
+/// Returns a sample of each message of a transfer.
+#[cfg(test)]
+pub(super) fn transfers() -> Vec<super::transfer::Transfer> {
+    use super::transfer::{Fetch, Page, PageEnd, Summary, Transfer, TransferBody, TransferId};
+    let Some(Frame::Routing(Routing { from, incarnation, to, body: Body::Delta(delta) })) =
+        routing().next()
+    else {
+        panic!("the first routing sample is a batch")
+    };
+    let (tag, seen) = (delta.removed[0], VersionVector::from([(incarnation, 5)]));
+    let (transfer, after) = (TransferId { requester: Incarnation(4), number: 6 }, Some(tag));
+    let page = |end| {
+        let (entries, known, removed) = (delta.added.clone(), vec![tag], vec![tag]);
+        TransferBody::Page { transfer, page: Some(Page { after, entries, known, removed, end }) }
+    };
+    let (position, awaits) = (LogPosition::MAX, Some(transfer.requester));
+    let bodies = [
+        TransferBody::Summary(Summary { seen: seen.clone(), position, awaits, opens_link: true }),
+        TransferBody::Fetch(Fetch { transfer, request: 7, after, seen: seen.clone() }),
+        page(PageEnd::More(tag)),
+        page(PageEnd::Last(seen)),
+        TransferBody::Page { transfer, page: None },
+    ];
+    bodies.map(|body| Transfer { from, incarnation, to, body }).into()
+}
+
 fn routing() -> impl Iterator<Item = Frame> {
     let (origin, position) = (Incarnation(3), LogPosition { entry: 70, commands: 2 });
     let (tag, queue) = (Tag { origin, batch: 5, serial: 9 }, QueueId(300));

@@ -6,6 +6,7 @@ use super::Frame;
 use super::dedup::DedupMessage;
 use super::proxy::{ProxyEvent, ProxyRequest, ProxyResponse, SettleAction};
 use super::routing::Body;
+use super::transfer::is_transfer;
 use crate::metadata::FeatureLevel;
 use crate::replication::ReplicaMessage;
 
@@ -43,6 +44,7 @@ impl Frame {
     #[must_use]
     pub fn min_version(&self) -> u16 {
         match self {
+            Self::Agreement(bytes) if is_transfer(bytes) => VERSION_5,
             Self::Hello(_)
             | Self::Proof(_)
             | Self::Refused(_)

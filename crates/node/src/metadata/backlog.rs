@@ -15,13 +15,10 @@ use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
 
 use crate::proxy::ProxyCoordinator;
 use crate::replication::ReplicaManager;
-use crate::state::{Armed, NodeState, Peers, Timer};
+use crate::state::{AT_ONCE, Armed, NodeState, Peers, Timer};
 
 /// How long a step waits for the Raft entry that is being applied, in milliseconds.
 const RETRY_MS: u64 = 2;
-
-/// A deadline that is due on every clock. Raft entries carry the time of their proposer.
-const AT_ONCE: Timestamp = Timestamp(1);
 
 /// The queues whose replica and proxy have not seen their latest assignment.
 pub(crate) struct AssignmentBacklog {

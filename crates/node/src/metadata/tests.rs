@@ -11,6 +11,7 @@ mod names;
 mod ordering;
 mod policies;
 mod repeats;
+mod scale;
 mod snapshots;
 
 use std::collections::BTreeSet;

@@ -4,15 +4,17 @@
 //! A transient queue is lost with its node; exchanges and bindings last as long as any node runs.
 //! Every change passes through the [`Registry`] under the topology's write lock, so a publisher
 //! never sees a partial change. Changes reach the peers by [`gossip`], or as plain commands at
-//! feature level 0.
+//! feature level 0. Work that grows with the number of queues runs in [steps](TransientSync::step).
 
 mod expected;
 mod gossip;
 mod registry;
+mod transfers;
 
 use std::sync::Arc;
 
 use leveret_cluster::ids::{Incarnation, NodeId};
+use leveret_cluster::limits::Limits;
 use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata, NodeState as Liveness};
 use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::TransientUpdate;
@@ -25,13 +27,16 @@ use parking_lot::Mutex;
 use self::expected::Expected;
 use self::gossip::Gossip;
 use self::registry::{Member, Registry};
+use self::transfers::Transfers;
 use super::changes::ChangeHandler;
 use crate::proposals::{Deletions, PeerAcks, delete_command};
 use crate::proxy::ProxyCoordinator;
-use crate::state::{Leads, Membership, NodeState, Peers, is_created_by};
+use crate::state::{AT_ONCE, Armed, Leads, Membership, NodeState, Peers, Timer, is_created_by};
 
 #[cfg(test)]
 pub(crate) use self::expected::EXPECTED_MS;
+#[cfg(test)]
+pub(super) use self::transfers::SNAPSHOT_RENEWALS;
 
 /// Synchronizes the transient topology (non-durable queues, exchanges and bindings) with the peers.
 pub(crate) struct TransientSync {
@@ -42,6 +47,7 @@ pub(crate) struct TransientSync {
     coordinator: Arc<ProxyCoordinator>,
     changes: Arc<ChangeHandler>,
     transients: Mutex<Transients>,
+    armed: Armed,
 }
 
 /// This node's replica of the transient topology, and the state of its synchronization with peers.
@@ -49,10 +55,13 @@ pub(crate) struct TransientSync {
 pub(crate) struct Transients {
     registry: Registry,
     gossip: Gossip,
+    transfers: Transfers,
     pub(super) expected: Expected,
     is_fenced: bool,
     /// Whether a snapshot was installed whose log position is not known yet.
     is_restored: bool,
+    /// Whether this node was in sync at its last lease renewal, and has not been fenced since.
+    was_serving: bool,
     lease_until: Timestamp,
 }
 
@@ -74,13 +83,30 @@ impl RegistryUpdate<'_> {
         let n_contested = self.state.registry.n_contested();
         let changes = self.state.registry.reconcile(self.topology);
         self.state.gossip.owes_acks |= self.state.registry.n_contested() < n_contested;
-        if let Some(delta) = self.state.registry.close_batch() {
+        while let Some(delta) = self.state.registry.close_batch() {
             let number = self.sync.acks.next_number();
             assert_eq!(number, delta.batch, "batches and acknowledgements share their numbers");
             self.sync.send_delta(self.state, &delta);
         }
         self.send_own_queues(&changes);
         self.changes.extend(changes);
+    }
+
+    /// Merges about `budget` entries that have arrived from peers, and reconciles them.
+    fn merge_some(&mut self, mut budget: usize) {
+        let new = self.state.registry.merge_some(&mut budget);
+        self.reconcile();
+        self.state.registry.note_merged(self.topology, &new);
+    }
+
+    /// Does one step's worth of the registry's work.
+    fn step(&mut self) {
+        let mut budget = Limits::get().transient_entries_per_step;
+        self.state.registry.touch_some(&mut budget);
+        self.merge_some(if self.state.registry.should_merge() { budget } else { 0 });
+        if !self.state.registry.is_merging() {
+            self.sync.report_progress(self.state);
+        }
     }
 
     /// Records a command that a client of this node has applied to the routing table.
@@ -149,13 +175,17 @@ impl RegistryUpdate<'_> {
     /// without it, although it may have declared the same names. Claims from before this node's own
     /// fencing keep their rank.
     fn outrank_queues_of(&mut self, node: NodeId) {
-        let Transients { registry, gossip, is_fenced, .. } = &mut *self.state;
-        if node != self.me.node
-            && !*is_fenced
-            && registry.is_replicated()
-            && registry.renew_claims(self.topology, gossip.since, self.sync.acks.acked_by(node))
-        {
+        let Transients { registry, gossip, is_fenced, .. } = &*self.state;
+        if node == self.me.node || *is_fenced || !registry.is_replicated() {
+            return;
+        }
+        let settled = self.sync.acks.settled_with(node);
+        let claims = registry.open_claims(self.topology, gossip.since, settled);
+        for some in claims.chunks(Limits::get().transient_entries_per_step) {
+            self.state.registry.renew_claims(some);
             self.reconcile();
+        }
+        if !claims.is_empty() {
             self.sync.acks.extend_waits();
         }
     }
@@ -194,6 +224,9 @@ impl RegistryUpdate<'_> {
             self.sync.peers.with_metadata(|all| (members(all), is_fenced(all, self.me.node)));
         self.state.is_fenced = is_fenced;
         let has_changed = self.state.registry.set_members(members);
+        if has_changed {
+            self.recheck_queues();
+        }
         let begins = self.sync.peers.feature_level() >= FeatureLevel::V1
             && !self.state.registry.is_replicated();
         if begins {
@@ -205,6 +238,21 @@ impl RegistryUpdate<'_> {
             self.reconcile();
             self.sync.update_expected(self.state);
             self.sync.introduce(self.state);
+            self.sync.review_offers(self.state);
+        }
+    }
+
+    /// Marks the first queues of the changed members as dirty. Feature level 0 cannot withhold its
+    /// acknowledgements, so it takes all of them.
+    fn recheck_queues(&mut self) {
+        let registry = &mut self.state.registry;
+        let step = Limits::get().transient_entries_per_step;
+        registry.touch_some(&mut if registry.is_replicated() { step } else { usize::MAX });
+        // A peer that returns waits for a serving node to install its queues. It may not have
+        // waited for this one, which therefore must not serve before it has installed them.
+        let is_returning = |it: &Member| it.is_live && registry.is_rechecking(it.incarnation);
+        if !self.state.was_serving && registry.members().iter().any(is_returning) {
+            self.sync.acks.forget_acks();
         }
     }
 
@@ -212,6 +260,7 @@ impl RegistryUpdate<'_> {
     /// confirmed changes without waiting for this node.
     fn resync(&mut self) {
         self.state.gossip.since = self.state.registry.position();
+        self.state.was_serving = false;
         self.sync.acks.forget_acks();
     }
 
@@ -268,6 +317,7 @@ impl TransientSync {
             coordinator: Arc::clone(coordinator),
             changes: Arc::clone(changes),
             transients: Mutex::default(),
+            armed: Armed::default(),
         })
     }
 
@@ -296,7 +346,17 @@ impl TransientSync {
         if std::mem::take(&mut update.state.gossip.owes_acks) {
             self.send_acks(update.state);
         }
+        if update.state.registry.has_work() {
+            self.state.timers().arm(Timer::Transients, &self.armed, Some(AT_ONCE));
+        }
         update.changes
+    }
+
+    /// Merges or rechecks a bounded number of entries. Clients and Raft get the topology's lock
+    /// between two steps.
+    pub(crate) fn step(&self, now: Timestamp) {
+        self.armed.reset();
+        self.change_transients(now, |update| update.step());
     }
 
     /// Returns the transient queue that `command` deletes, binds or unbinds, if it lives on another
@@ -324,6 +384,7 @@ impl TransientSync {
             state.lease_until = until;
             state.expected.tick(state.registry.members(), now);
             self.update_expected(state);
+            state.was_serving = self.state.is_synced_with_peers();
             if state.registry.is_replicated() {
                 self.gossip(state);
             }
@@ -336,18 +397,20 @@ impl TransientSync {
     fn update_expected(&self, state: &mut Transients) {
         let Some(me) = self.peers.membership() else { return };
         if state.has_become_unknown(me.node) {
+            state.was_serving = false;
             self.acks.forget_acks();
         }
         let nodes = || state.expected.nodes(state.registry.members(), me.node);
         self.acks.set_expected((!state.is_fenced).then(nodes));
     }
 
-    /// Sends the whole transient topology to a newly connected peer.
+    /// Sends the transient topology, or its summary, to a newly connected peer.
     pub(crate) fn send_all_to(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
         self.change_transients(now, |update| {
             update.state.expected.note_heard(incarnation);
             if update.state.registry.is_replicated() {
                 self.send_state(update.state, (node, incarnation), true);
+                update.state.transfers.resume_with(&self.peers, &update.state.registry, node);
             } else {
                 self.update_expected(update.state);
                 update.send_all(node);

@@ -5,7 +5,7 @@
 //! that starts or is unfenced serves no clients until it has exchanged its full transient topology
 //! with every expected peer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
 use leveret_cluster::ids::NodeId;
@@ -17,7 +17,7 @@ use leveret_frontend::{Answer, Declared, Event};
 use parking_lot::Mutex;
 
 use super::MetadataProposer;
-use crate::state::{ConnectionHandle, NodeState, Peers, Retry};
+use crate::state::{ConnectionHandle, NodeState, Peers, Retry, count_entries};
 
 /// Tracks which transient topology changes each peer has acknowledged, and holds back the replies
 /// that wait for that.
@@ -36,6 +36,8 @@ pub(crate) struct Inner {
     last: u64,
     /// The highest number that each peer has acknowledged.
     acked_by: BTreeMap<NodeId, u64>,
+    /// The highest number that all expected nodes have acknowledged at some time.
+    confirmed: u64,
     /// The highest number received from each peer, at feature level 0.
     received: BTreeMap<NodeId, u64>,
     /// The nodes to wait for (see `metadata::transient::expected`). `None` while this node is
@@ -43,7 +45,15 @@ pub(crate) struct Inner {
     expected: Option<Vec<NodeId>>,
     /// Whether acknowledgements need no direct connection, as from feature level 1 on.
     is_relayed: bool,
-    waiters: Vec<Waiter>,
+    /// In the order of their numbers, so that only the first has to be checked.
+    waiters: VecDeque<Waiter>,
+}
+
+impl Inner {
+    /// Holds a reply back until all changes so far are acknowledged.
+    fn hold(&mut self, answer: Reply) {
+        self.waiters.push_back(Waiter { upto: self.last, answer });
+    }
 }
 
 /// A reply that waits until all peers have acknowledged change `upto`.
@@ -97,9 +107,11 @@ impl PeerAcks {
         inner.last
     }
 
-    /// Returns the number of the last change that a peer is known to have applied.
-    pub(crate) fn acked_by(&self, node: NodeId) -> u64 {
-        self.inner.lock().acked_by.get(&node).copied().unwrap_or(0)
+    /// Returns the number of the last change that no longer waits for a peer. The peer has applied
+    /// it, or has to before it serves clients.
+    pub(crate) fn settled_with(&self, node: NodeId) -> u64 {
+        let inner = self.inner.lock();
+        inner.acked_by.get(&node).map_or(inner.confirmed, |acked| inner.confirmed.max(*acked))
     }
 
     /// Makes the waiting replies wait for all changes sent so far.
@@ -108,22 +120,25 @@ impl PeerAcks {
         waiters.iter_mut().for_each(|waiting| waiting.upto = *last);
     }
 
-    /// Returns the change number to wait for, or `None` if all changes after `before` are
-    /// acknowledged.
-    fn unacked_since(&self, inner: &Inner, before: u64) -> Option<u64> {
-        (inner.last > before && !self.is_acked(inner, inner.last)).then_some(inner.last)
+    /// Returns whether a change after `before` is not acknowledged yet.
+    fn is_unacked_since(&self, inner: &Inner, before: u64) -> bool {
+        inner.last > before && self.acked_by_all(inner) < Some(inner.last)
     }
 
-    /// Returns whether every node that may serve clients has acknowledged change `upto`.
-    fn is_acked(&self, inner: &Inner, upto: u64) -> bool {
-        let Some(expected) = &inner.expected else { return false };
-        let has_acked =
-            |node: &NodeId| inner.acked_by.get(node).is_some_and(|acked| *acked >= upto);
+    /// Returns the last change that every node that may serve clients has acknowledged; `None` if
+    /// one of them has acknowledged nothing.
+    fn acked_by_all(&self, inner: &Inner) -> Option<u64> {
+        let expected = inner.expected.as_ref()?;
+        let lowest = |nodes: &[NodeId]| {
+            nodes
+                .iter()
+                .try_fold(inner.last, |upto, node| Some(upto.min(*inner.acked_by.get(node)?)))
+        };
         if inner.is_relayed {
-            return expected.iter().all(has_acked);
+            return lowest(expected);
         }
         let linked = self.peers.reachable_nodes();
-        expected.iter().all(|node| linked.contains(node)) && linked.iter().all(has_acked)
+        lowest(&linked).filter(|_| expected.iter().all(|node| linked.contains(node)))
     }
 
     /// Sets the nodes to wait for; `None` while this node is fenced.
@@ -146,7 +161,7 @@ impl PeerAcks {
     /// Switches to the acknowledgements of feature level 1, and discards the earlier ones.
     pub(crate) fn begin_relayed_acks(&self) {
         let mut inner = self.inner.lock();
-        inner.is_relayed = true;
+        (inner.is_relayed, inner.confirmed) = (true, 0);
         inner.acked_by.clear();
         inner.received.clear();
     }
@@ -160,9 +175,10 @@ impl PeerAcks {
         answer: Answer,
     ) -> Option<Answer> {
         let mut inner = self.inner.lock();
-        let Some(upto) = self.unacked_since(&inner, before) else { return Some(answer) };
-        let answer = Reply::Client { handle: Arc::clone(handle), channel, answer };
-        inner.waiters.push(Waiter { upto, answer });
+        if !self.is_unacked_since(&inner, before) {
+            return Some(answer);
+        }
+        inner.hold(Reply::Client { handle: Arc::clone(handle), channel, answer });
         None
     }
 
@@ -179,9 +195,7 @@ impl PeerAcks {
             return Some(Answer::Declared(Ok(declared)));
         }
         let (handle, declare) = (Arc::clone(handle), Arc::clone(declare));
-        let answer = Reply::Declared { handle, channel, declare, declared };
-        let upto = self.last_sent();
-        self.inner.lock().waiters.push(Waiter { upto, answer });
+        self.inner.lock().hold(Reply::Declared { handle, channel, declare, declared });
         self.release_waiters();
         None
     }
@@ -189,11 +203,17 @@ impl PeerAcks {
     /// Sends an event to a node once all changes after `before` are acknowledged.
     pub(crate) fn send_once_acked(&self, before: u64, node: NodeId, event: ProxyEvent) {
         let mut inner = self.inner.lock();
-        if let Some(upto) = self.unacked_since(&inner, before) {
-            return inner.waiters.push(Waiter { upto, answer: Reply::Peer { node, event } });
+        if self.is_unacked_since(&inner, before) {
+            return inner.hold(Reply::Peer { node, event });
         }
         drop(inner);
         self.peers.send_event(node, event);
+    }
+
+    /// Sends an event to a node once this node has synchronized with its peers.
+    pub(crate) fn send_once_synced(&self, node: NodeId, event: ProxyEvent) {
+        self.inner.lock().hold(Reply::Peer { node, event });
+        self.release_waiters();
     }
 
     /// Like [`MetadataProposer::propose`], but reports a transient change only once every node that
@@ -216,8 +236,8 @@ impl PeerAcks {
 
     fn report_once_acked(&self, before: u64, done: ProposalCallback, outcome: ProposalResult) {
         let mut inner = self.inner.lock();
-        if let Some(upto) = self.unacked_since(&inner, before) {
-            return inner.waiters.push(Waiter { upto, answer: Reply::Outcome(done, outcome) });
+        if self.is_unacked_since(&inner, before) {
+            return inner.hold(Reply::Outcome(done, outcome));
         }
         drop(inner);
         done(outcome);
@@ -244,11 +264,12 @@ impl PeerAcks {
     /// synchronized with its peers.
     pub(crate) fn release_waiters(&self) {
         let mut inner = self.inner.lock();
-        let waiting = std::mem::take(&mut inner.waiters);
-        let (ready, rest): (Vec<_>, Vec<_>) =
-            waiting.into_iter().partition(|waiting| self.is_acked(&inner, waiting.upto));
-        inner.waiters = rest;
-        let became_synced = self.is_acked(&inner, 0) && !self.state.set_synced_with_peers(true);
+        let Some(acked) = self.acked_by_all(&inner) else { return };
+        inner.confirmed = inner.confirmed.max(acked);
+        let n_ready = inner.waiters.iter().take_while(|waiting| waiting.upto <= acked).count();
+        count_entries(n_ready);
+        let ready: Vec<_> = inner.waiters.drain(..n_ready).collect();
+        let became_synced = !self.state.set_synced_with_peers(true);
         drop(inner);
         if became_synced {
             self.state.resume_clients();

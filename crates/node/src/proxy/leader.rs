@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use leveret_cluster::bugs::Regression;
 use leveret_cluster::ids::{Epoch, NodeId};
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_cluster::rare::Rare;
 use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest, ProxyResponse};
 use leveret_engine::view::DeleteConditions;
@@ -158,6 +159,13 @@ impl LeaderProxy {
             // Only the inbound connection is up, so a response would be lost. The origin resends
             // once the outbound connection is up too.
             return;
+        }
+        if matches!(message, ProxyRequest::Apply { .. })
+            && self.peers.is_cluster_at(FeatureLevel::V2)
+            && !self.state.is_synced_with_peers()
+        {
+            // This node may still be fetching the exchange that the command names.
+            return self.acks.send_once_synced(from, ProxyEvent::Leads { queue });
         }
         if needs_takeover(&message) && self.await_takeover(queue, from, removal_of(&message)) {
             return;

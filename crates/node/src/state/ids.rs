@@ -108,3 +108,8 @@ pub(crate) fn producer_of(channel: ChannelKey) -> Option<ProducerId> {
 pub(crate) fn is_created_by(queue: QueueId, incarnation: Incarnation) -> bool {
     queue.is_from_boot(incarnation.0)
 }
+
+/// Returns [`QueueId::boot`] of the transient queues that `incarnation` creates.
+pub(crate) fn boot_of(incarnation: Incarnation) -> u32 {
+    incarnation.0 as u32 & 0xf_ffff
+}

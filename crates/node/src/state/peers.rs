@@ -18,6 +18,7 @@ use leveret_cluster::metadata::{
 use leveret_cluster::wire::Frame;
 use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest};
 use leveret_cluster::wire::routing::{Body, Routing};
+use leveret_cluster::wire::transfer::{Transfer, TransferBody};
 use leveret_engine::command::Change;
 use leveret_engine::{Command, QueueFormat, QueueId, QueueMeta, Timestamp, Topology};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockUpgradableReadGuard};
@@ -315,8 +316,19 @@ impl Peers {
     pub(crate) fn send_routing(&self, to: NodeId, body: Body) {
         let Some(me) = self.membership() else { return };
         let body = body.for_level(self.feature_level());
-        let frame =
-            Frame::Routing(Routing { from: me.node, incarnation: me.incarnation, to, body });
+        let message = Routing { from: me.node, incarnation: me.incarnation, to, body };
+        self.send_or_relay(to, Frame::Routing(message));
+    }
+
+    /// Sends a message that needs feature level 2.
+    pub(crate) fn send_transfer(&self, to: NodeId, body: TransferBody) {
+        let Some(me) = self.membership() else { return };
+        let message = Transfer { from: me.node, incarnation: me.incarnation, to, body };
+        self.send_or_relay(to, message.to_frame());
+    }
+
+    /// Sends a frame to a node, or through all other peers if it has no connection.
+    fn send_or_relay(&self, to: NodeId, frame: Frame) {
         if self.reaches(to) {
             return self.send_frame(to, frame);
         }

@@ -1,9 +1,9 @@
 //! The frames that wait to be sent to each peer, and the byte budget that makes senders wait.
 //!
 //! A peer connection never discards a frame while it is up. Bulk senders (forwarded publishes,
-//! deliveries, replication, direct replies) check the budget first and queue up for it; control
-//! frames are always accepted. Each bulk sender has its own window, so waiting holds bounded
-//! memory.
+//! deliveries, replication, direct replies, transient topology pages) check the budget first and
+//! queue up for it; control frames are always accepted. Each bulk sender has its own window, so
+//! waiting holds bounded memory.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use leveret_cluster::limits::Limits;
 use leveret_cluster::rare::Rare;
 use leveret_cluster::replication::ReplicaMessage;
 use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::routing::{Body, Routing};
 use leveret_engine::{ConsumerId, QueueId};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -32,6 +33,8 @@ pub(crate) enum Sender {
     Publishes(QueueId),
     /// Deliveries to one of the peer's consumers.
     Deliveries(ConsumerId),
+    /// A page of the transient topology.
+    Transients,
 }
 
 enum Waiter {
@@ -84,7 +87,8 @@ impl SendQueue {
         self.bytes >= Limits::get().link_bytes && !Regression::FullLinkResets.is_planted()
     }
 
-    /// Queues a frame. Consecutive small replication frames are merged, whatever their queues.
+    /// Queues a frame. Consecutive small replication frames are merged, whatever their queues, and
+    /// so are consecutive acknowledgements of transient changes.
     fn push(&mut self, frame: Frame) {
         let (bytes, limits) = (frame.payload_bytes(), Limits::get());
         self.bytes += OVERHEAD_BYTES + bytes;
@@ -96,12 +100,25 @@ impl SendQueue {
                 last.extend(messages);
                 self.last_bytes += bytes;
             }
+            (Some(Frame::Routing(last)), Frame::Routing(next)) if supersedes(&next, last) => {
+                *last = next;
+                self.bytes -= OVERHEAD_BYTES;
+            }
             (_, frame) => {
                 self.frames.push(frame);
                 self.last_bytes = bytes;
             }
         }
     }
+}
+
+/// Returns whether two messages are the same acknowledgement, except that `next` covers more.
+fn supersedes(next: &Routing, last: &Routing) -> bool {
+    let ack = |message: &Routing| match message.body {
+        Body::Ack { origin, batch, own } => Some(((message.incarnation, origin, own), batch)),
+        _ => None,
+    };
+    ack(next).zip(ack(last)).is_some_and(|(next, last)| next.0 == last.0 && next.1 >= last.1)
 }
 
 /// Unlocks, then wakes the transport.

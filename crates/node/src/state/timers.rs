@@ -16,6 +16,9 @@ use leveret_cluster::bugs::Regression;
 use leveret_engine::{QueueId, Timestamp};
 use parking_lot::Mutex;
 
+/// A deadline that is due on every clock. Raft entries carry the time of their proposer.
+pub(crate) const AT_ONCE: Timestamp = Timestamp(1);
+
 /// The owner of a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Timer {
@@ -35,6 +38,8 @@ pub(crate) enum Timer {
     Assignments,
     /// The next scan of the store for replicas that wait to be rebuilt.
     Rebuilds,
+    /// The next step of merging or rechecking the transient topology.
+    Transients,
 }
 
 /// The owner's cache of its deadline, which lets [`Timers::arm`] skip the lock.

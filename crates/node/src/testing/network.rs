@@ -6,6 +6,20 @@
 pub(super) struct Network {
     /// The peer connections by sender and receiver.
     paths: Vec<Vec<Path>>,
+    pub(super) traffic: Traffic,
+}
+
+/// The encoded sizes of the frames that were sent, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Traffic {
+    pub(crate) total: usize,
+    pub(crate) largest: usize,
+}
+
+impl Traffic {
+    pub(super) fn add(&mut self, bytes: usize) {
+        (self.total, self.largest) = (self.total + bytes, self.largest.max(bytes));
+    }
 }
 
 #[derive(Clone, Copy, Default)]

@@ -748,6 +748,7 @@ impl World {
                 }
                 continue;
             }
+            self.network.traffic.add(bytes.len());
             self.copied += snapshot_part_bytes(&frame);
             let delay = self.random.random_range(1..6);
             self.network.occupy(of, to, self.now, self.transmission_ms(bytes.len()));

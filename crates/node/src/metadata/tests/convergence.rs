@@ -4,6 +4,8 @@
 //! After every step, each serving node must have every binding that was confirmed to a client. At
 //! the end all routing tables must be equal.
 
+use leveret_cluster::limits::Limits;
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::ParameterValue;
 use leveret_engine::command::{ApplyTo, PolicySpec};
 use rand::Rng;
@@ -34,6 +36,11 @@ struct Run {
 
 impl Run {
     fn new(mut world: World, seed: u64) -> Self {
+        // Most seeds transfer and recheck the set in many steps.
+        Limits::set(|limits| {
+            limits.transient_entries_per_step = [1024, 1, 3][seed as usize % 3];
+            limits.transient_deferred_entries = [1024, 1024, 0, 4, 1024][seed as usize % 5];
+        });
         apply(&mut world, 0, Command::DeclareExchange(transient_exchange("stable")));
         declare(&mut world, 0, durable_queue("kept"));
         Self { world, seed, pending: Vec::new(), confirmed: Vec::new(), mirrors: false }
@@ -198,6 +205,18 @@ fn routing_tables_converge_when_the_feature_level_rises_under_load() {
         let mut run = Run::new(ready(World::at_v0(3, seed)), seed);
         (0..STEPS / 2).for_each(|step| run.step(step, false));
         run.world.raise_feature_level();
+        (STEPS / 2..STEPS).for_each(|step| run.step(step, true));
+        run.end();
+    }
+}
+
+#[test]
+fn routing_tables_converge_at_level_1_and_when_it_rises_under_faults() {
+    for seed in 0..seeds() / 2 {
+        let mut run = Run::new(ready(World::at_v1(3, seed)), seed);
+        (0..STEPS / 2).for_each(|step| run.step(step, true));
+        run.world.raise_feature_level();
+        assert_eq!(run.world.metadata().feature_level(), FeatureLevel::SUPPORTED);
         (STEPS / 2..STEPS).for_each(|step| run.step(step, true));
         run.end();
     }

@@ -6,32 +6,45 @@
 //! cannot be installed stays in the set until it can, or until it is certain that it never will be.
 //! The tables therefore converge for any order of Raft entries and peer messages.
 //!
+//! Work that grows with the set is done in steps: the merge of a peer's set, and the queues of a
+//! process whose liveness has changed.
+//!
 //! This module records changes and sends nothing. A standalone broker has no registry.
 
+mod backlog;
 mod claims;
+mod deferred;
+mod incoming;
+mod index;
 mod key;
 mod legacy;
 mod reconcile;
 mod set;
+mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leveret_cluster::bugs::Regression;
 use leveret_cluster::ids::{Incarnation, NodeId};
+use leveret_cluster::limits::Limits;
 use leveret_cluster::rare::Rare;
 use leveret_cluster::wire::routing::{
     Delta, Entry, FullSet, Item, LogPosition, Tag, VersionVector,
 };
+use leveret_cluster::wire::transfer::{Fetch, Page};
 use leveret_engine::{
     Applied, BindingSpec, Change, Command, Destination, Exchange, Outcome, QueueId, QueueMeta,
     Timestamp, Topology, TopologyCommand,
 };
 
+use self::backlog::Backlog;
 use self::key::Key;
 use self::reconcile::is_installed;
 use self::set::EntrySet;
 use crate::state::is_created_by;
+
+pub(crate) use self::incoming::IncomingSet;
 
 /// The maximum number of remembered deletions, for durable exchanges and for vhosts. At the limit
 /// the older half is forgotten. A late entry that refers to a forgotten one stays until its origin
@@ -50,6 +63,7 @@ pub(crate) struct Member {
 pub(crate) struct Registry {
     me: Incarnation,
     set: EntrySet,
+    backlog: Backlog,
     members: Vec<Member>,
     /// How far this node has applied the Raft log.
     position: LogPosition,
@@ -106,12 +120,23 @@ impl Registry {
         Self { me, set: EntrySet::new(me), members, ..Self::default() }
     }
 
+    pub(super) fn me(&self) -> Incarnation {
+        self.me
+    }
+
     pub(crate) fn position(&self) -> LogPosition {
         self.position
     }
 
     pub(super) fn members(&self) -> &[Member] {
         &self.members
+    }
+
+    /// Returns whether a process has been replaced or forgotten. One that is newer than all members
+    /// is not in this node's part of the Raft log yet.
+    pub(super) fn has_ended(&self, process: Incarnation) -> bool {
+        let processes = || self.members.iter().map(|member| member.incarnation);
+        processes().any(|it| it > process) && processes().all(|it| it != process)
     }
 
     pub(crate) fn seen(&self) -> &VersionVector {
@@ -125,6 +150,20 @@ impl Registry {
 
     pub(crate) fn full(&self) -> FullSet {
         self.set.full()
+    }
+
+    /// Takes a snapshot for a peer, in place of its previous one. No set may be partly merged.
+    pub(super) fn open_snapshot(&mut self, peer: Incarnation) {
+        self.set.open_snapshot(peer);
+    }
+
+    pub(super) fn close_snapshot(&mut self, peer: Incarnation) {
+        self.set.close_snapshot(peer);
+    }
+
+    /// Returns a page of the requester's snapshot, if it has one.
+    pub(super) fn page(&mut self, fetch: &Fetch) -> Option<Page> {
+        self.set.page(fetch)
     }
 
     /// Whether the set is exchanged with peers, as it is from feature level 1 on.
@@ -143,7 +182,7 @@ impl Registry {
         !self.blocked.is_empty()
     }
 
-    /// Returns the local changes since the last call as a batch for the peers.
+    /// Returns the next batch of local changes for the peers. Call it until it returns `None`.
     pub(super) fn close_batch(&mut self) -> Option<Delta> {
         if self.is_replicated() {
             return self.set.close_batch();
@@ -152,14 +191,50 @@ impl Registry {
         None
     }
 
-    /// Merges a batch and returns the new entries; `None` if an earlier batch is missing.
+    /// Merges a batch and returns the new entries; `None` if the batch has to wait.
     pub(super) fn merge_delta(&mut self, origin: Incarnation, delta: Delta) -> Option<Vec<Tag>> {
         self.set.merge_delta(origin, delta)
     }
 
-    /// Merges the set of a peer and returns the new entries.
-    pub(super) fn merge_full(&mut self, set: FullSet) -> Vec<Tag> {
-        self.set.merge_full(set)
+    /// Starts to merge the set of a peer; [`Registry::merge_some`] does the work.
+    pub(super) fn begin_merge(&mut self, set: IncomingSet) {
+        self.set.begin_merge(set);
+    }
+
+    /// Returns whether a peer's set is partly merged.
+    pub(super) fn is_merging(&self) -> bool {
+        self.set.is_merging()
+    }
+
+    /// Returns whether [`Registry::merge_some`] has work.
+    pub(super) fn has_unmerged(&self) -> bool {
+        self.set.has_unmerged()
+    }
+
+    /// Merges about `budget` entries that have arrived, and returns the new ones.
+    pub(super) fn merge_some(&mut self, budget: &mut usize) -> Vec<Tag> {
+        self.set.merge_some(budget)
+    }
+
+    /// Returns whether the next step should merge. It does not while a step's worth of entries is
+    /// ahead of the log, because a single Raft entry may make all of them dirty.
+    pub(super) fn should_merge(&self) -> bool {
+        self.has_unmerged() && self.ahead.len() < Limits::get().transient_entries_per_step
+    }
+
+    /// Marks up to `budget` keys of the backlog as dirty.
+    pub(super) fn touch_some(&mut self, budget: &mut usize) {
+        self.backlog.touch_some(&mut self.set, budget);
+    }
+
+    /// Returns whether a step has anything to do.
+    pub(super) fn has_work(&self) -> bool {
+        self.backlog.has_work(&self.set) || self.should_merge()
+    }
+
+    /// Returns whether the routing table may not reflect the liveness of a process yet.
+    pub(super) fn is_rechecking(&self, process: Incarnation) -> bool {
+        self.backlog.has_home(process)
     }
 
     /// Records which newly merged entries are ahead of this node's log position. Call it after
@@ -200,13 +275,22 @@ impl Registry {
         self.blocked.retain(|_, until| *until > self.position);
     }
 
-    /// Sets the cluster members. Returns whether they changed.
+    /// Sets the cluster members, and adds the queues of the changed ones to the backlog. Returns
+    /// whether there are any.
     pub(super) fn set_members(&mut self, members: Vec<Member>) -> bool {
         if self.members == members {
             return false;
         }
-        self.members = members;
-        self.set.touch_where(|key| matches!(key, Key::Queue(..)));
+        let before = std::mem::replace(&mut self.members, members);
+        for member in before.iter().chain(&self.members) {
+            let is_unchanged = before.contains(member) && self.members.contains(member);
+            if !is_unchanged && member.incarnation != self.me {
+                self.backlog.add_home(member.incarnation);
+            }
+            if self.has_ended(member.incarnation) {
+                self.set.forget_deferred(member.incarnation);
+            }
+        }
         true
     }
 
@@ -281,7 +365,7 @@ impl Registry {
                 }
                 Change::VhostRemoved(vhost) => {
                     self.deleted_vhosts.note(Arc::clone(vhost), self.position);
-                    self.set.touch_where(|key| key.vhost() == vhost);
+                    self.set.touch_vhost(vhost);
                 }
                 _ => {}
             }
@@ -368,11 +452,13 @@ impl Registry {
     }
 
     /// Retracts an exchange and its bindings. With `if_unused`, any binding from the exchange
-    /// prevents that, even one that is not installed.
+    /// prevents that, even one that is not installed. A partly merged bind counts as concurrent.
     fn retract_exchange(&mut self, key: Key, if_unused: bool) {
         if !if_unused || self.set.bindings_from(&key).next().is_none() {
-            self.set.retract(self.bindings_of(&key));
-            self.retract_key(&key);
+            let mut all = self.bindings_of(&key);
+            all.extend(tags(self.set.at(&key)));
+            all.retain(|tag| self.set.is_observed(*tag));
+            self.set.retract(all);
         }
         self.set.dirty.insert(key);
     }

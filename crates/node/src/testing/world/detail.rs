@@ -10,6 +10,7 @@ use leveret_cluster::limits::Limits;
 use leveret_engine::QueueId;
 
 use super::{Event, Scheduled, World};
+use crate::testing::network::Traffic;
 
 /// A connection takes no more frames while its earlier ones need this long to arrive, in
 /// milliseconds.
@@ -52,6 +53,11 @@ impl World {
             Touched::Nothing => {}
         }
         Some(touched)
+    }
+
+    /// Returns the traffic since the last call.
+    pub(crate) fn take_traffic(&mut self) -> Traffic {
+        std::mem::take(&mut self.network.traffic)
     }
 
     /// Returns the number of committed Raft entries.

@@ -8,11 +8,11 @@
 use std::cmp::Reverse;
 
 use leveret_cluster::ids::Incarnation;
-use leveret_cluster::wire::routing::{Entry, Item, LogPosition};
+use leveret_cluster::wire::routing::{Entry, Item, LogPosition, Tag};
 use leveret_engine::{QueueDeclare, QueueId, Topology};
 
 use super::key::Key;
-use super::{Registry, queue_id};
+use super::{Registry, queue_id, tags};
 use crate::state::is_created_by;
 
 impl Registry {
@@ -28,25 +28,27 @@ impl Registry {
         self.contested.len()
     }
 
-    /// Moves to the current log position the claims that this node has made from `since` on, in
-    /// batches after `acked`. Returns whether there were any.
-    pub(crate) fn renew_claims(
-        &mut self,
+    /// Returns the claims that this node has made from `since` on, in batches after `settled`.
+    pub(crate) fn open_claims(
+        &self,
         topology: &Topology,
         since: LogPosition,
-        acked: u64,
-    ) -> bool {
+        settled: u64,
+    ) -> Vec<Tag> {
         let is_own = |id| is_created_by(id, self.me) && !topology.is_committed(id);
-        let is_due = |entry: &&Entry| {
-            entry.tag.batch > acked && entry.made_at >= since && queue_id(entry).is_some_and(is_own)
-        };
-        let due = Vec::from_iter(self.set.all().filter(is_due).cloned());
-        let is_any_due = !due.is_empty();
-        for entry in due {
-            self.set.retract([entry.tag]);
-            self.set.add(entry.item, self.position);
+        let is_open =
+            |entry: &&Entry| entry.made_at >= since && queue_id(entry).is_some_and(is_own);
+        tags(self.set.own_after(settled).filter(is_open))
+    }
+
+    /// Moves claims to the current log position.
+    pub(crate) fn renew_claims(&mut self, claims: &[Tag]) {
+        for tag in claims {
+            if let Some(item) = self.set.get(*tag).map(|entry| entry.item.clone()) {
+                self.set.retract([*tag]);
+                self.set.add(item, self.position);
+            }
         }
-        is_any_due
     }
 
     /// Returns the queue with the latest log position, and then the lowest id. Feature level 0

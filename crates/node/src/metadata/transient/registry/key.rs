@@ -2,6 +2,7 @@
 //! have the same key.
 
 use std::cmp::Ordering;
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use leveret_cluster::wire::routing::Item;
@@ -9,7 +10,7 @@ use leveret_engine::{BindingSpec, Destination};
 
 /// The variants are in installation order: an exchange may own a queue, and a binding needs both of
 /// its ends.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Key {
     /// By vhost and name.
     Queue(Arc<str>, Arc<str>),
@@ -94,3 +95,9 @@ impl PartialEq for BindingKey {
 }
 
 impl Eq for BindingKey {}
+
+impl Hash for BindingKey {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.fields().hash(state);
+    }
+}

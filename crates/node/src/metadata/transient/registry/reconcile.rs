@@ -4,21 +4,25 @@
 //! A converted queue or exchange keeps its entry until it is deleted, because a node that has not
 //! applied the conversion still depends on the entry.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_cluster::wire::routing::{Entry, Item};
-use leveret_engine::{BindingSpec, Change, Command, Destination, QueueId, Topology};
+use leveret_engine::{
+    BindingSpec, Change, Command, Destination, ExchangeDeclare, QueueId, Topology,
+};
 
 use super::key::Key;
 use super::{Registry, queue_id, tags};
-use crate::state::is_created_by;
+use crate::state::{count_entries, is_created_by};
 
 impl Registry {
     /// Installs and removes queues, exchanges and bindings until no key is dirty. Returns the
     /// changes to the routing table.
     pub(crate) fn reconcile(&mut self, topology: &mut Topology) -> Vec<Change> {
-        let mut changes = Vec::new();
+        let (mut changes, mut collected) = (Vec::new(), BTreeMap::new());
         while let Some(key) = self.set.dirty.pop_first() {
+            count_entries(1);
             let obsolete =
                 tags(self.set.at(&key).filter(|it| self.is_obsolete(topology, &key, it)));
             self.set.retract(obsolete);
@@ -37,11 +41,38 @@ impl Registry {
             // dirty again when that changes.
             if let Some(Ok(applied)) = step.map(|command| topology.execute_command(&command.into()))
             {
-                self.note_effects(&applied.changes);
+                for change in &applied.changes {
+                    self.note_step_effect(&key, change, &mut collected);
+                }
                 changes.extend(applied.changes);
             }
         }
         changes
+    }
+
+    /// Records an effect of reconciling `key`.
+    ///
+    /// The table auto-deletes an exchange with its last installed binding, and it is installed
+    /// again at once if the set has bindings to a fenced node's queues. Those can be any number and
+    /// need no recheck. `collected` has the exchanges in between.
+    fn note_step_effect(
+        &mut self,
+        key: &Key,
+        change: &Change,
+        collected: &mut BTreeMap<Key, ExchangeDeclare>,
+    ) {
+        if let Change::ExchangeRemoved(exchange) | Change::ExchangeAdded(exchange) = change {
+            let changed = Key::exchange(&exchange.vhost, &exchange.name);
+            if matches!(change, Change::ExchangeAdded(_)) {
+                if collected.remove(&changed).is_some_and(|it| exchange.is_defined_by(&it)) {
+                    return self.set.touch_with_bindings_to(changed);
+                }
+            } else if changed != *key && !exchange.durable {
+                collected.insert(changed.clone(), exchange.declaration());
+                return self.set.touch_with_bindings_to(changed);
+            }
+        }
+        self.note_effects(std::slice::from_ref(change));
     }
 
     /// Returns whether an entry can certainly never be installed again.
@@ -131,6 +162,10 @@ impl Registry {
         let unused = tags(self.set.at(key).filter(|entry| {
             matches!(&entry.item, Item::Exchange { declare, bound: true } if declare.auto_delete)
         }));
+        if self.set.is_merging() && !unused.is_empty() {
+            // Its bindings may be among the entries that are not merged yet.
+            return self.backlog.postpone(key.clone());
+        }
         let is_last = !unused.is_empty() && unused.len() == self.set.at(key).count();
         self.set.retract(unused);
         if is_last {

@@ -175,6 +175,19 @@ fn shrunk_limits(random: &mut StdRng) -> Limits {
     limits
 }
 
+/// Shrinks the limits of the transient topology. Its own generator leaves the rest of a seed's plan
+/// as it is.
+fn shrunk_transient_limits(mut limits: Limits, seed: u64) -> Limits {
+    let random = &mut StdRng::seed_from_u64(seed);
+    let mut shrink = |limit: &mut usize, small: [usize; 2]| {
+        *limit = *[*limit, small[0], small[1]].choose(random).unwrap();
+    };
+    shrink(&mut limits.transient_entries_per_step, [1, 3]);
+    shrink(&mut limits.transient_page_bytes, [1, 256]);
+    shrink(&mut limits.transient_deferred_entries, [0, 4]);
+    limits
+}
+
 impl Plan {
     pub(super) fn of(seed: u64) -> Self {
         let random = &mut StdRng::seed_from_u64(!seed);
@@ -206,7 +219,7 @@ impl Plan {
             queues,
             exchanges,
             n_clients: random.random_range(2..6),
-            limits: shrunk_limits(random),
+            limits: shrunk_transient_limits(shrunk_limits(random), seed),
             detail: Detail {
                 snapshot_lag: *[2, 4, NO_SNAPSHOTS].choose(random).unwrap(),
                 path_rate: *[2 << 10, 1 << 20, 1 << 20].choose(random).unwrap(),
