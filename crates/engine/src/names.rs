@@ -15,6 +15,14 @@ pub const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 /// The name of the default exchange in permission checks and in the HTTP API.
 pub const DEFAULT_EXCHANGE_ALIAS: &str = "amq.default";
 
+/// The stream with a vhost's retained MQTT messages, sessions and wills.
+#[doc(hidden)]
+pub const MQTT_STORE: &str = "amq.mqtt.store";
+
+/// The prefix of the queues of MQTT subscriptions.
+#[doc(hidden)]
+pub const MQTT_QUEUE_PREFIX: &str = "mqtt-subscription-";
+
 const RESERVED_PREFIX: &str = "amq.";
 
 /// Removes carriage returns and line feeds from a name that a client sent.

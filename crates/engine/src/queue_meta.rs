@@ -81,6 +81,13 @@ impl QueueMeta {
         delay::exchange_of(&self.name).is_some() || history::is_queue(&self.name)
     }
 
+    /// Returns whether the queue is the internal stream with the vhost's MQTT state.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_mqtt_store(&self) -> bool {
+        &*self.name == crate::names::MQTT_STORE
+    }
+
     /// Checks that `connection` may use the queue.
     ///
     /// # Errors

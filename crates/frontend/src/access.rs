@@ -73,7 +73,22 @@ impl<'a> Access<'a> {
 
     /// Checks the topic write permission for a routing key. Applies only to topic exchanges.
     pub(crate) fn check_topic(&self, exchange: &str, key: &[u8]) -> Result<(), BrokerError> {
-        self.topology.check_topic(self.user()?, self.vhost_name(), Permission::Write, exchange, key)
+        self.check_topic_key(Permission::Write, exchange, key)
+    }
+
+    /// Checks the topic permission for a routing key (`Write`) or a binding key (`Read`).
+    ///
+    /// # Errors
+    /// Access is refused.
+    #[doc(hidden)]
+    pub fn check_topic_key(
+        &self,
+        permission: Permission,
+        exchange: &str,
+        key: &[u8],
+    ) -> Result<(), BrokerError> {
+        let client = (self.user()?, self.client.client_id.as_deref());
+        self.topology.check_client_topic(client, self.vhost_name(), permission, exchange, key)
     }
 
     /// Looks up an exchange without a permission check.

@@ -195,6 +195,30 @@ pub trait Broker {
         false
     }
 
+    /// Returns whether messages may have extension sections, which is from feature level 2 on.
+    #[doc(hidden)]
+    fn supports_sections(&self) -> bool {
+        false
+    }
+
+    /// Returns the identity of this process in its cluster, or `None` on a standalone broker.
+    #[doc(hidden)]
+    fn process(&self) -> Option<NodeProcess> {
+        None
+    }
+
+    /// Returns whether a process is a live member of this node's cluster.
+    #[doc(hidden)]
+    fn is_running(&self, _process: NodeProcess) -> bool {
+        false
+    }
+
+    /// Returns the port that the client has connected to, or 0 for a client within the process.
+    #[doc(hidden)]
+    fn local_port(&self) -> u16 {
+        0
+    }
+
     /// Reports, for the metrics, that `n` deliveries have exceeded their visibility timeout.
     fn count_visibility_timeouts(&mut self, _n: u64) {}
 
@@ -226,6 +250,16 @@ pub trait Broker {
     fn run_step(&mut self, work: &mut dyn FnMut(&mut Self)) {
         work(self);
     }
+}
+
+/// One run of a cluster node, from its start to its end.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeProcess {
+    /// The node's id.
+    pub node: u64,
+    /// The number under which the process has registered.
+    pub incarnation: u64,
 }
 
 /// The decisions of the stateful exchanges on one message's route; see [`Broker::screen`].

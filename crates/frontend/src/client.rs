@@ -28,6 +28,9 @@ pub struct ClientState {
     pub user_name: Arc<str>,
     /// The vhost; empty until the client opens one.
     pub vhost: Arc<str>,
+    /// The value of `{client_id}` in topic permissions, if the protocol has one.
+    #[doc(hidden)]
+    pub client_id: Option<Arc<str>>,
     /// The connection's counters, except `routed`; read them with [`Self::counters`].
     pub counters: ConnectionCounters,
     /// Limits the routed messages per turn.
@@ -54,6 +57,7 @@ impl ClientState {
             user: None,
             user_name: Arc::from(""),
             vhost: Arc::from(""),
+            client_id: None,
             counters: ConnectionCounters::default(),
             budget: TurnBudget::default(),
             unconfirmed: 0,

@@ -59,6 +59,8 @@ mod unacked;
 
 pub use access::Access;
 pub use alarm::AlarmState;
+#[doc(hidden)]
+pub use broker::NodeProcess;
 pub use broker::{
     Answer, Broker, Call, CloseReason, Counts, Declared, Event, Screening, Tap, TapEvent, Watchers,
 };
@@ -76,6 +78,8 @@ pub use info::{
 pub use internal::InternalClient;
 pub use output::Output;
 pub use protocol::{Protocol, Put};
+#[doc(hidden)]
+pub use publisher::TopicKeys;
 pub use publisher::message::{
     Message, PlainMessage, REPLY_PREFIX, check_body_size, encode_address, message_ttl,
 };

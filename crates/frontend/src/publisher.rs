@@ -44,6 +44,12 @@ pub trait PublishHooks {
         false
     }
 
+    /// Returns the keys by which an MQTT message is routed, if its routing key does not suffice.
+    #[doc(hidden)]
+    fn topic_keys(&self) -> Option<TopicKeys<'_>> {
+        None
+    }
+
     /// Returns the token of the channel's direct reply-to consumer, if it has one.
     fn reply_token(&self) -> Option<&str> {
         None
@@ -56,6 +62,22 @@ pub trait PublishHooks {
 
     /// Adds an admitted and routed message to the open transaction.
     fn stage(&mut self, _record: &NewRecord<'_>, _staged: Staged<'_>) {}
+}
+
+/// The keys of an MQTT topic that contains dots, or that is too long for a routing key.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct TopicKeys<'a> {
+    /// The routing key before it was cut. It replaces that key in routing and permission checks.
+    pub whole: &'a [u8],
+    /// A key with one word for each level, which reaches only the queues of MQTT subscriptions.
+    pub levels: &'a [u8],
+}
+
+/// Returns the key of a message's route in the cache.
+#[inline]
+fn route_key<'a>(message: &Message<'a>, hooks: &'a impl PublishHooks) -> &'a [u8] {
+    hooks.topic_keys().map_or(message.address, |keys| keys.levels)
 }
 
 /// The routing result of a message in a transaction.
@@ -138,7 +160,7 @@ impl Publisher {
         // Earlier acks may free room in a length-limited queue.
         context.client.flush_settles(context.broker);
         self.routes.validate(context.broker.routing_version(), || context.broker.route_versions());
-        let cached = self.routes.find(message.address);
+        let cached = self.routes.find(route_key(message, &context.hooks));
         if cached.is_none() {
             if let Some(token) = message.reply_token() {
                 return self.publish_reply(message, token, context);

@@ -12,6 +12,7 @@ use leveret_engine::auth::{
 };
 use leveret_engine::command::{Change, Outcome};
 use leveret_engine::exchange::{ExchangeCounters, RetainedMessage};
+use leveret_engine::record::sections::{Sections, SectionsBuf};
 use leveret_engine::settings::DeliveryLimitRules;
 use leveret_engine::topology::RouteVersions;
 use leveret_engine::topology::default_commands;
@@ -55,6 +56,7 @@ pub struct FakeNode {
     connections: BTreeMap<ConnectionId, (Arc<str>, Arc<str>)>,
     /// The number of open channels per user.
     channels: BTreeMap<Arc<str>, u64>,
+    sections: SectionsBuf,
     consumers: u64,
     randoms: u8,
 }
@@ -81,6 +83,7 @@ impl FakeNode {
             deferred: VecDeque::new(),
             connections: BTreeMap::new(),
             channels: BTreeMap::new(),
+            sections: SectionsBuf::default(),
             consumers: 0,
             randoms: 0,
         };
@@ -515,7 +518,15 @@ impl Broker for FakeNode {
             let first_record = incoming.block.len();
             incoming.confirms.push(ConfirmRun { first_record, n: 1, channel, first_tag });
         }
-        incoming.block.push(record);
+        incoming.block.push_with(record, self.sections.view());
+    }
+
+    fn set_sections(&mut self, sections: Sections<'_>) {
+        self.sections.set(sections);
+    }
+
+    fn supports_sections(&self) -> bool {
+        true
     }
 
     fn tap(&mut self, _tap: &Tap<'_>) {

@@ -28,6 +28,11 @@ impl SectionKind {
     /// Kinds from this one on belong to the message, and follow it into other queues. Lower kinds
     /// describe its stay in one queue.
     pub const FIRST_CARRIED: Self = Self(16);
+    /// The parts of an MQTT message that its AMQP 0-9-1 form lacks.
+    pub const MQTT: Self = Self(16);
+    /// Marks a record of [`MQTT_STORE`](crate::names::MQTT_STORE). Its content is empty, or the
+    /// offset before which that stream is obsolete, as a little-endian `u64`.
+    pub const MQTT_STORE: Self = Self(17);
 }
 
 /// One section.
@@ -137,6 +142,13 @@ impl SectionsBuf {
         }
         Sections::parse(&bytes)?;
         Ok(Self(bytes))
+    }
+
+    /// Replaces the sections, and keeps the allocation.
+    #[inline]
+    pub fn set(&mut self, sections: Sections<'_>) {
+        self.0.clear();
+        self.0.extend_from_slice(sections.0);
     }
 
     /// Borrows the sections.

@@ -6,6 +6,7 @@ use crate::auth::{AccessCheck, Resource, User};
 use crate::command::{BindingSpec, Destination, ExchangeDeclare, QueueDeclare};
 use crate::error::{BrokerError, Permission, ResourceName};
 use crate::exchange::ExchangeKind;
+use crate::names::MQTT_STORE;
 use leveret_codec::Value;
 use std::sync::Arc;
 
@@ -45,6 +46,8 @@ impl Topology {
         }
         let name = resource.checked_name();
         let allowed = match (user.decisions(), &user.grant) {
+            // Reading it would bypass the topic permissions.
+            _ if resource == Resource::Queue(MQTT_STORE) && !user.has_tag("administrator") => false,
             (Some(decisions), _) => {
                 let (vhost, kind, name) = (vhost.into(), resource.kind(), name.into());
                 decisions.allows(AccessCheck::Resource { vhost, kind, name, permission })
@@ -77,6 +80,22 @@ impl Topology {
         exchange: &str,
         key: &[u8],
     ) -> Result<(), BrokerError> {
+        self.check_client_topic((user, None), vhost, permission, exchange, key)
+    }
+
+    /// Like [`Self::check_topic`], with the value of `{client_id}` if the protocol has one.
+    ///
+    /// # Errors
+    /// [`BrokerError::TopicAccessRefused`].
+    #[doc(hidden)]
+    pub fn check_client_topic(
+        &self,
+        (user, client_id): (&User, Option<&str>),
+        vhost: &str,
+        permission: Permission,
+        exchange: &str,
+        key: &[u8],
+    ) -> Result<(), BrokerError> {
         let Some(vhost) = self.vhost(vhost) else { return Ok(()) };
         let record = vhost.topic_permissions_of(&user.name, exchange);
         if user.operator || (record.is_none() && user.grant.is_none()) {
@@ -93,7 +112,7 @@ impl Topology {
                 decisions.allows(AccessCheck::Topic { vhost, exchange, key, permission })
             }
             (None, Some(grant), _) => grant.allows_key(permission, vhost.name(), exchange, &topic),
-            (None, None, Some(record)) => record.allows(permission, &topic, None),
+            (None, None, Some(record)) => record.allows(permission, &topic, client_id),
             (None, None, None) => true,
         };
         if allowed {

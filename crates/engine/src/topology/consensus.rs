@@ -345,9 +345,11 @@ impl Topology {
         if self.examine_bind(spec)? {
             return Ok(Some(Outcome::Bound { created: false }));
         }
-        // Only its exchange may put messages into a backing queue.
+        // Only the broker may put messages into these queues.
         if let Destination::Queue(name) = &spec.destination
-            && let Some(queue) = self.queue(&spec.vhost, name).filter(|it| it.is_backing_queue())
+            && let Some(queue) = self
+                .queue(&spec.vhost, name)
+                .filter(|it| it.is_backing_queue() || it.is_mqtt_store())
         {
             return Err(BrokerError::ReservedName(queue.resource()));
         }

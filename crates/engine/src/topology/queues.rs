@@ -158,7 +158,7 @@ fn check_properties(declare: &QueueDeclare, kind: QueueKind) -> Result<(), Broke
     if kind == QueueKind::Classic {
         return Ok(());
     }
-    if declare.server_named {
+    if declare.server_named && &*declare.name != names::MQTT_STORE {
         return Err(BrokerError::ServerNamed(kind));
     }
     let unsupported = if declare.auto_delete {
@@ -266,6 +266,7 @@ impl Topology {
         let here = vhost.queues.len() as u64 + self.reservations.queues(Some(vhost));
         let all = self.n_queues() + self.reservations.queues(None);
         match (vhost.limits.queues, self.config.limits.queues) {
+            _ if &*declare.name == names::MQTT_STORE => Ok(()),
             (Some(limit), _) if is_limit_reached(limit, here, std::iter::once(vhost)) => {
                 Err(BrokerError::VhostQueueLimit { queue: declare.resource(), limit })
             }

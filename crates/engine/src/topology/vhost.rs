@@ -357,7 +357,9 @@ impl Vhost {
     }
 }
 
-/// Returns whether a routing key names a backing queue, which the default exchange does not reach.
+/// Returns whether a routing key names an internal queue, which the default exchange skips.
 pub(super) fn is_backing_queue_name(key: &[u8]) -> bool {
-    [delay::PREFIX, history::PREFIX].iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+    [delay::PREFIX, history::PREFIX, crate::names::MQTT_STORE]
+        .iter()
+        .any(|prefix| key.starts_with(prefix.as_bytes()))
 }

@@ -2,14 +2,18 @@
 //! rewriting, refusals and direct replies.
 
 use leveret_engine::drops::DropCause;
+use leveret_engine::names::MQTT_QUEUE_PREFIX;
 use leveret_engine::topology::RouteDependencies;
 use leveret_engine::{
-    BrokerError, Exchange, NewRecord, Permission, QueueId, Record, ResourceName, Routable, Routed,
+    BrokerError, Exchange, NewRecord, Permission, QueueId, Record, ResourceName, Routable,
+    RouteDecision, Routed,
 };
 use smallvec::SmallVec;
 
 use super::message::{self, Message, REPLY_PREFIX, Scratch};
-use super::{CheckedProperties, PublishContext, PublishHooks, Publisher, Staged};
+use super::{
+    CheckedProperties, PublishContext, PublishHooks, Publisher, Staged, TopicKeys, route_key,
+};
 use crate::access::Access;
 use crate::broker::{Broker, Screening, Watchers};
 use crate::client::ClientState;
@@ -19,7 +23,7 @@ impl Publisher {
     /// Checks, in order: write permission, that the exchange exists, that it is not internal, and
     /// the topic permission.
     // rabbitmq: basic.publish
-    pub(super) fn check_exchange<B: Broker, H>(
+    pub(super) fn check_exchange<B: Broker, H: PublishHooks>(
         &mut self,
         message: &Message<'_>,
         context: &PublishContext<'_, B, H>,
@@ -40,7 +44,8 @@ impl Publisher {
             let dependencies = RouteDependencies::of_exchange(access.vhost_name(), &name);
             self.routes.mark_checked(exchange, counters, dependencies);
         }
-        access.check_topic(&name, routing_key)?;
+        let key = context.hooks.topic_keys().map_or(routing_key, |keys| keys.whole);
+        access.check_topic(&name, key)?;
         Ok(())
     }
 
@@ -84,16 +89,24 @@ impl Publisher {
             record.properties = properties;
             record.address = message::address_with_bcc(message.address, bcc, address);
         }
+        let by_levels =
+            context.hooks.topic_keys().map(|keys| route_levels(message, keys, routed, context));
         let RouteFacts { traced, is_tailed, screening, dependencies } =
             route(message, checked, &record, routed, context)?;
-        let targets = SmallVec::<[_; 4]>::from_slice(routed.queues());
+        let mut targets = SmallVec::<[_; 4]>::from_slice(routed.queues());
+        if let Some(more) = by_levels {
+            targets.extend(more);
+            targets.sort_unstable();
+            targets.dedup();
+        }
+        let key = route_key(message, &context.hooks);
         if traced || checked.is_sampled {
             let watchers = Watchers { firehose: traced, traces: context.broker.followed() };
             let channel = self.key.number;
             context.client.tap_published(channel, &record, &targets, watchers, context.broker);
         }
         // A watched route is not cached, so that every message takes this path.
-        let is_new = !traced && !is_tailed && self.routes.find(message.address).is_none();
+        let is_new = !traced && !is_tailed && self.routes.find(key).is_none();
         if is_new {
             context.stats.evict_deleted_queues(context.broker);
         }
@@ -102,7 +115,7 @@ impl Publisher {
             && routed.depends_only_on_keys()
             && let Some(exchange) = context.stats.exchange_counters()
         {
-            self.routes.insert(message.address, &targets, exchange, dependencies);
+            self.routes.insert(key, &targets, exchange, dependencies);
         }
         if routed.is_refused() {
             if let Some(ticket) = screening.ticket {
@@ -239,7 +252,7 @@ fn route<B: Broker, H: PublishHooks>(
 ) -> Result<RouteFacts, Box<PublishError>> {
     let (exchange, routing_key) = message.names();
     let mut keys = SmallVec::<[&[u8]; 4]>::new();
-    keys.push(routing_key);
+    keys.push(context.hooks.topic_keys().map_or(routing_key, |keys| keys.whole));
     let topology = context.broker.topology();
     let access = Access::new(context.client, &topology);
     let name = String::from_utf8_lossy(exchange);
@@ -262,6 +275,23 @@ fn route<B: Broker, H: PublishHooks>(
     };
     let traced = context.client.is_traced(&topology);
     Ok(RouteFacts { traced, is_tailed, screening, dependencies })
+}
+
+/// Returns the queues of MQTT subscriptions that a topic reaches by its levels.
+fn route_levels<B: Broker, H>(
+    message: &Message<'_>,
+    keys: TopicKeys<'_>,
+    routed: &mut Routed,
+    context: &PublishContext<'_, B, H>,
+) -> SmallVec<[QueueId; 4]> {
+    let topology = context.broker.topology();
+    let Some(vhost) = topology.vhost(&context.client.vhost) else { return SmallVec::new() };
+    let exchange = String::from_utf8_lossy(message.names().0);
+    // A stateful exchange must not see the message twice.
+    let skip = |_: &Exchange| RouteDecision::Duplicate;
+    vhost.route(&exchange, &Routable::from_keys(&[keys.levels]), skip, routed);
+    let queues = vhost.routed(routed).filter(|queue| queue.name.starts_with(MQTT_QUEUE_PREFIX));
+    queues.map(|queue| queue.id).collect()
 }
 
 /// Routes a staged message again at commit, because a stateful exchange deferred its decision

@@ -140,8 +140,9 @@ fn objects(vhosts: &[&Vhost]) -> [(&'static str, Rows); 5] {
     let parameters = vhosts.iter().flat_map(|vhost| parameters::of_vhost(vhost));
     let policies = vhosts.iter().flat_map(|vhost| vhost.policies());
     let queues = vhosts.iter().flat_map(|vhost| vhost.queues());
-    let queues =
-        queues.filter(|queue| queue.exclusive_owner.is_none() && !queue.is_backing_queue());
+    let queues = queues.filter(|queue| {
+        queue.exclusive_owner.is_none() && !queue.is_backing_queue() && !queue.is_mqtt_store()
+    });
     let exchanges = vhosts.iter().flat_map(|vhost| vhost.exchanges());
     // rabbitmq: as 3.10. 4.3 omits internal exchanges, and then rejects its own export because of
     // the bindings to them.

@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::task::{Poll, Wake, Waker};
 
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::metadata::FeatureLevel;
 use leveret_engine::auth::{LoginRequest, LoginResult};
 use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::exchange::ExchangeCounters;
@@ -21,7 +23,8 @@ use leveret_engine::{
     RouteDecision, Routed, Seq, Settle, Timestamp, Topology, TraceContext, TraceSampler, User,
 };
 use leveret_frontend::{
-    Answer, Broker, Call, ChannelException, ClientState, Counts, Event, FlowsInfo, Screening, Tap,
+    Answer, Broker, Call, ChannelException, ClientState, Counts, Event, FlowsInfo, NodeProcess,
+    Screening, Tap,
 };
 use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
@@ -396,7 +399,7 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     fn set_sections(&mut self, sections: Sections<'_>) {
-        self.sections = sections.carried().into();
+        self.sections.set(sections.carried());
     }
 
     fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> RouteDecision {
@@ -498,6 +501,26 @@ impl Broker for NodeBroker<'_, '_> {
 
     fn is_shutting_down(&self) -> bool {
         self.services.state.connections().is_shutting_down()
+    }
+
+    fn supports_sections(&self) -> bool {
+        self.services.peers.feature_level() >= FeatureLevel::V2
+    }
+
+    fn process(&self) -> Option<NodeProcess> {
+        let me = self.services.peers.membership()?;
+        Some(NodeProcess { node: me.node.0, incarnation: me.incarnation.0 })
+    }
+
+    fn is_running(&self, process: NodeProcess) -> bool {
+        let metadata = self.services.peers.metadata();
+        let node = metadata.node(NodeId(process.node));
+        node.is_some_and(|node| node.is_live() && node.incarnation.0 == process.incarnation)
+    }
+
+    fn local_port(&self) -> u16 {
+        let port = self.handle.endpoints.local.rsplit(':').next();
+        port.and_then(|port| port.parse().ok()).unwrap_or(0)
     }
 
     fn count_visibility_timeouts(&mut self, n: u64) {

@@ -242,6 +242,13 @@ impl<P: Protocol> ClientSession<P> {
         }
     }
 
+    /// Leaves this session out of the node's lists and counts of connections. It then gets no
+    /// alarms, and is not closed with the others.
+    #[doc(hidden)]
+    pub fn hide(&self) {
+        self.services.state.connections().hide(self.handle.id);
+    }
+
     /// Returns the protocol state machine.
     pub fn protocol(&self) -> &P {
         &self.connection

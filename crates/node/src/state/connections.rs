@@ -256,6 +256,8 @@ impl ConnectionHandle {
 #[derive(Default)]
 pub(crate) struct ConnectionTable {
     handles: RwLock<IdMap<ConnectionId, Arc<ConnectionHandle>>>,
+    /// The connections that work for the broker itself. They are found only by id.
+    hidden: Mutex<BTreeSet<ConnectionId>>,
     is_shutting_down: AtomicBool,
 }
 
@@ -265,7 +267,12 @@ impl ConnectionTable {
     }
 
     pub(crate) fn remove(&self, id: ConnectionId) {
+        self.hidden.lock().remove(&id);
         self.handles.write().remove(&id);
+    }
+
+    pub(crate) fn hide(&self, id: ConnectionId) {
+        self.hidden.lock().insert(id);
     }
 
     /// Runs `work` on the connection if it still exists.
@@ -282,11 +289,13 @@ impl ConnectionTable {
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<ConnectionHandle>> {
-        self.handles.read().values().cloned().collect()
+        let hidden = self.hidden.lock().clone();
+        self.handles.read().values().filter(|it| !hidden.contains(&it.id)).cloned().collect()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.handles.read().len()
+        let n_hidden = self.hidden.lock().len();
+        self.handles.read().len().saturating_sub(n_hidden)
     }
 
     /// Closes the connections that match `predicate` with reply code 320 and `text`.

@@ -2,8 +2,10 @@
 //! an operator's purge or move.
 
 use super::Queue;
+use crate::block::Block;
 use crate::drops::{DropCause, DropDetail, DroppedRuns};
 use crate::ids::{Seq, SeqRange};
+use crate::names;
 use crate::queue::deaths::DeadLetterRoute;
 use crate::queue::delivery::hold::Chosen;
 use crate::queue::effects::Effects;
@@ -15,6 +17,7 @@ use crate::queue::storage::messages::transition::{Return, Taker, Transition};
 use crate::queue::storage::ops::{DropReason, QueueOp};
 use crate::queue::storage::paging;
 use crate::queue::{deaths, n_in, push_seq_ranges};
+use crate::record::sections::SectionKind;
 use crate::settings::{DeadLetterStrategy, Overflow};
 use crate::time::Timestamp;
 use std::ops::Range;
@@ -277,6 +280,26 @@ impl Queue {
         push_seq_ranges(stream::LEVEL, first..end, &mut ranges);
         for range in ranges {
             self.report_drop_op(DropReason::Truncated, range, fx);
+            self.emit(QueueOp::Drop { range, reason: DropReason::Truncated }, fx);
+        }
+    }
+
+    /// Removes the start of the MQTT store if a record of `block` declares it obsolete.
+    pub(super) fn drop_compacted(&mut self, block: &Block, fx: &mut Effects) {
+        if &*self.identity.name != names::MQTT_STORE {
+            return;
+        }
+        let offset_in = |at| {
+            let section = block.record(at).sections().get(SectionKind::MQTT_STORE)?;
+            section.content.try_into().ok().map(u64::from_le_bytes)
+        };
+        let (first, _) = self.offsets();
+        let next = self.messages.next_position(stream::LEVEL);
+        let end = (0..block.len()).filter_map(offset_in).max();
+        let Some(end) = end.filter(|end| (first + 1..=next).contains(end)) else { return };
+        let mut ranges = Vec::new();
+        push_seq_ranges(stream::LEVEL, first..end, &mut ranges);
+        for range in ranges {
             self.emit(QueueOp::Drop { range, reason: DropReason::Truncated }, fx);
         }
     }

@@ -147,6 +147,7 @@ impl Queue {
         }
         if self.is_stream() {
             block.stamp(now);
+            self.drop_compacted(&block, fx);
         }
         // A dead letter that goes straight to a consumer of a classic queue is not flagged as
         // redelivered for failures in other queues.
